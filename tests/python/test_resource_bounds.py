@@ -13,6 +13,7 @@ from billing import create_endpoint
 from large_payloads import RAISED
 from plain_client import HOUR, PlainClient, is_refused, metric, payloads, size_mib
 from support import Server, free_port, until
+from temporalio.api.operatorservice.v1 import DeleteNamespaceRequest, OperatorServiceStub
 from temporalio.client import Client
 from test_backups import mainstay, refused
 
@@ -141,6 +142,19 @@ def test_backlog_of_queues_without_labels_is_reported_as_other(tmp_path: Path) -
             client.start(queue=f"q{number}")
         until(lambda: metric(port, "approximate_backlog_count", "__other__"), lambda count: count == 5, within_s=20)
         assert metric(port, "approximate_backlog_age_seconds", "__other__") > 0
+
+
+def test_backlog_of_a_namespace_that_is_registered_again_is_reported(tmp_path: Path) -> None:
+    port = free_port()
+    with Server("--metrics-port", str(port), log=tmp_path / "log") as server, grpc.insecure_channel(server.address) as channel:
+        client = PlainClient(server, "again")
+        # Each has a random id, and the queues are reported in the order of those.
+        for count in range(1, 7):
+            client.call("RegisterNamespace", workflow_execution_retention_period={"seconds": 86_400})
+            for _ in range(count):
+                client.start()
+            until(lambda: metric(port, "approximate_backlog_count", '"again"'), lambda got, count=count: got >= count, within_s=20)
+            OperatorServiceStub(channel).DeleteNamespace(DeleteNamespaceRequest(namespace="again"))
 
 
 @pytest.mark.parametrize(("method", "order"), [("CountWorkflowExecutions", ""), ("ListWorkflowExecutions", " ORDER BY HistoryLength")])

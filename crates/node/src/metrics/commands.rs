@@ -1,13 +1,15 @@
 //! Commands and reads of shards: the operations of Temporal's `history` service, and of its persistence.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use mainstay_api::log::command::Op;
 use mainstay_api::operations::OpSpec;
 use mainstay_engine::Error;
+use mainstay_runtime::{Instant, Runtime};
 use metrics::{Counter, Histogram, counter, histogram};
 
-use super::{HandleCache, Operation, Role, kind_of};
+use super::{ErrorKind, HandleCache, Operation, Role, kind_of};
 
 const ALL: &str = "all";
 
@@ -21,30 +23,43 @@ impl Default for Commands {
 }
 
 /// A command that is proposed.
-pub(crate) struct Command {
+struct Command {
     operation: Operation,
     store: Access,
 }
 
 impl Commands {
-    /// Counts a command that begins. Returns the handles for its end.
-    pub(crate) fn begin(&self, op: Option<&Op>) -> std::sync::Arc<Command> {
+    /// Counts a command that begins.
+    pub(crate) fn begin<R: Runtime>(&self, op: Option<&Op>) -> CommandTimer<R> {
         let OpSpec { metric: name, store_metric: store, .. } = OpSpec::of(op);
         let command = self.0.get(&name, |_| Command {
             operation: Operation::new(name, Role::History, ALL, ALL),
             store: Access::new("persistence", store, Role::History),
         });
         command.operation.begun();
-        command
+        CommandTimer { command, begun: R::Instant::now(), error: Some(ErrorKind::CANCELED) }
     }
 }
 
-impl Command {
+/// A command under way. One that is dropped before its end was given up by its caller.
+pub(crate) struct CommandTimer<R: Runtime> {
+    command: Arc<Command>,
+    begun: R::Instant,
+    error: Option<ErrorKind>,
+}
+
+impl<R: Runtime> CommandTimer<R> {
     /// The command was applied or refused.
-    pub(crate) fn ended(&self, took: Duration, error: Option<&Error>) {
-        let kind = error.map(kind_of);
-        self.operation.ended(took, kind);
-        self.store.ended(took, kind.is_some_and(|kind| kind.counter == Some(super::errors::FAULT)));
+    pub(crate) fn end(mut self, error: Option<&Error>) {
+        self.error = error.map(kind_of);
+    }
+}
+
+impl<R: Runtime> Drop for CommandTimer<R> {
+    fn drop(&mut self) {
+        let took = R::Instant::now() - self.begun;
+        self.command.operation.ended(took, self.error);
+        self.command.store.ended(took, self.error.is_some_and(|kind| kind.counter == Some(super::errors::FAULT)));
     }
 }
 

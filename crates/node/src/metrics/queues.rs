@@ -1,14 +1,15 @@
 //! Task queues: who waits for whom, and how long. The operations of Temporal's `matching` service.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use mainstay_base::Duration;
 use mainstay_matching::{QueueKey, QueueKind};
-use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
+use metrics::{Counter, Histogram, counter, gauge, histogram};
 
 use super::outcomes::label;
 use super::{HandleCache, OTHER, Room};
+use crate::lock;
 use crate::namespace_registry::Registry;
 
 /// How many task queues have labels of their own, and how many have histograms of their own.
@@ -35,32 +36,23 @@ pub(crate) struct Queue {
     polled_at_once: Counter,
     timeouts: Counter,
     no_poller: Counter,
-    backlog: Gauge,
-    backlog_age: Gauge,
+    /// The label of its backlog. A node that lags gets a queue's tasks before it knows the name.
+    namespace: Mutex<String>,
 }
 
 impl Queue {
     /// `timed`: the name, if the queue has histograms of its own.
     fn new(namespace: String, name: &str, timed: &str, kind: QueueKind) -> Self {
-        let (task_type, add, poll) = match kind {
-            QueueKind::Workflow => ("Workflow", "AddWorkflowTask", "PollWorkflowTaskQueue"),
-            QueueKind::Activity => ("Activity", "AddActivityTask", "PollActivityTaskQueue"),
-            QueueKind::Nexus => ("Nexus", "DispatchNexusTask", "PollNexusTaskQueue"),
+        let (add, poll) = match kind {
+            QueueKind::Workflow => ("AddWorkflowTask", "PollWorkflowTaskQueue"),
+            QueueKind::Activity => ("AddActivityTask", "PollActivityTaskQueue"),
+            QueueKind::Nexus => ("DispatchNexusTask", "PollNexusTaskQueue"),
         };
-        let labels = |operation: &str, namespace: &str, name: &str| {
-            [
-                ("operation", operation.to_owned()),
-                ("service_name", "matching".to_owned()),
-                ("namespace", namespace.to_owned()),
-                ("taskqueue", name.to_owned()),
-                ("task_type", task_type.to_owned()),
-                ("partition", "0".to_owned()),
-            ]
-        };
+        let labels = |operation: &str, namespace: &str, name: &str| labels(operation, namespace, name, kind);
         let (manager, poll) = (labels("TaskQueueMgr", &namespace, name), labels(poll, &namespace, name));
         let times = labels("TaskQueueMgr", if timed == OTHER { OTHER } else { &namespace }, timed);
         Self {
-            added: counter!("service_requests", "operation" => add, "service_name" => "matching", "namespace" => namespace),
+            added: counter!("service_requests", "operation" => add, "service_name" => "matching", "namespace" => namespace.clone()),
             sync: histogram!("syncmatch_latency", &times),
             asynchronous: histogram!("asyncmatch_latency", &times),
             dispatch: histogram!("task_dispatch_latency", &times),
@@ -68,8 +60,7 @@ impl Queue {
             polled_at_once: counter!("poll_success_sync", &poll),
             timeouts: counter!("poll_timeouts", &poll),
             no_poller: counter!("no_poller_tasks", &manager),
-            backlog: gauge!("approximate_backlog_count", &manager),
-            backlog_age: gauge!("approximate_backlog_age_seconds", &manager),
+            namespace: Mutex::new(namespace),
         }
     }
 
@@ -104,13 +95,22 @@ impl Queue {
     pub(crate) fn timed_out(&self) {
         self.timeouts.increment(1);
     }
+}
 
-    fn set_backlog(&self, parts: impl IntoIterator<Item = (usize, Duration)>) {
-        let (count, age) =
-            parts.into_iter().fold((0, Duration::ZERO), |all, (count, age)| (all.0 + count, all.1.max(age)));
-        self.backlog.set(count as f64);
-        self.backlog_age.set(age.as_nanos() as f64 / 1e9);
-    }
+fn labels(operation: &str, namespace: &str, name: &str, kind: QueueKind) -> [(&'static str, String); 6] {
+    let task_type = match kind {
+        QueueKind::Workflow => "Workflow",
+        QueueKind::Activity => "Activity",
+        QueueKind::Nexus => "Nexus",
+    };
+    [
+        ("operation", operation.to_owned()),
+        ("service_name", "matching".to_owned()),
+        ("namespace", namespace.to_owned()),
+        ("taskqueue", name.to_owned()),
+        ("task_type", task_type.to_owned()),
+        ("partition", "0".to_owned()),
+    ]
 }
 
 impl Queues {
@@ -142,15 +142,28 @@ impl Queues {
 
     /// Sets the backlog gauges from the count and age of each backlog. Queues without labels of their own add up in [`OTHER`].
     pub(crate) fn report(&self, mut backlogs: BTreeMap<QueueKey, (usize, Duration)>) {
-        let own = self.normal.all();
+        // A namespace that is registered again has the labels of the deleted one.
+        let mut totals: BTreeMap<_, (usize, Duration)> = BTreeMap::new();
+        let mut add = |namespace: &str, name: &str, kind, (count, age): (usize, Duration)| {
+            let total = totals.entry(labels("TaskQueueMgr", namespace, name, kind)).or_default();
+            *total = (total.0 + count, total.1.max(age));
+        };
+        let (own, empty) = (self.normal.all(), (0, Duration::ZERO));
         for (key, queue) in &own {
-            queue.set_backlog(backlogs.remove(key));
+            let mut namespace = lock(&queue.namespace);
+            if *namespace == OTHER {
+                add(OTHER, &key.name, key.kind, empty);
+                *namespace = label(&self.registry, Some(&key.namespace_id));
+            }
+            add(&namespace, &key.name, key.kind, backlogs.remove(key).unwrap_or(empty));
         }
         if own.len() >= QUEUES {
-            for kind in [QueueKind::Workflow, QueueKind::Activity] {
-                let of_kind = backlogs.iter().filter(|(key, _)| key.kind == kind).map(|(_, backlog)| *backlog);
-                Queue::new(OTHER.to_owned(), OTHER, OTHER, kind).set_backlog(of_kind);
-            }
+            [QueueKind::Workflow, QueueKind::Activity].into_iter().for_each(|kind| add(OTHER, OTHER, kind, empty));
+            backlogs.into_iter().for_each(|(key, backlog)| add(OTHER, OTHER, key.kind, backlog));
+        }
+        for (labels, (count, age)) in totals {
+            gauge!("approximate_backlog_count", &labels).set(count as f64);
+            gauge!("approximate_backlog_age_seconds", &labels).set(age.as_nanos() as f64 / 1e9);
         }
     }
 }

@@ -306,8 +306,8 @@ pub(crate) fn stamp_and_propose<R: Runtime>(
     node.state().updates.attach(&mut command);
     let reserved = reserved_polls::reserve(node, &mut command);
     let subject = if node.state().watchers.is_empty() { None } else { subject(&command) };
-    let measured = node.state().meter.commands.begin(command.op.as_ref());
-    let (begun, is_new_work) = (R::Instant::now(), OpSpec::of(command.op.as_ref()).is_new_work);
+    let measured = node.state().meter.commands.begin::<R>(command.op.as_ref());
+    let is_new_work = OpSpec::of(command.op.as_ref()).is_new_work;
     let entry = stamped(node, command, proposal);
     node.0.disk.proposed(entry.len());
     // Only calls that are traced get this span.
@@ -335,7 +335,7 @@ pub(crate) fn stamp_and_propose<R: Runtime>(
         if outcome.is_ok() {
             in_flight.completed();
         }
-        measured.ended(R::Instant::now() - begun, outcome.as_ref().err());
+        measured.end(outcome.as_ref().err());
         outcome
     }
 }
