@@ -115,6 +115,22 @@ def test_follower_catches_up_with_reads_in_proportion_to_its_backlog(tmp_path: P
         assert sum(server.read_mib() for server in others) - before < 4 * 60
 
 
+def test_leader_reads_no_large_entry_for_a_follower_that_is_down(tmp_path: Path) -> None:
+    with one_shard(tmp_path) as (nodes, away, name):
+        client, others = PlainClient(nodes.servers[0]), [server for server in nodes.servers if server is not away]
+        for _ in range(30):
+            client.start(size=2_000_000)
+
+        def mib_in_three_seconds() -> float:
+            before = sum(server.read_mib() for server in others)
+            time.sleep(3)
+            return sum(server.read_mib() for server in others) - before
+
+        until(mib_in_three_seconds, lambda mib: mib < 2, within_s=20)
+        away.start()
+        until(lambda: applied(nodes, name) == applied(nodes, "node-1"))
+
+
 def test_result_that_a_full_disk_has_refused_is_awaited_before_its_timeout(tmp_path: Path) -> None:
     with on_small_disks(tmp_path, 1, 300) as ([server], [disk]):
         client = PlainClient(server)

@@ -15,7 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{FutureExt, Stream, StreamExt, stream};
 use mainstay_base::{Knob, measure, sometimes};
-use mainstay_runtime::{Instant, Quota, Runtime, Select2, select2};
+use mainstay_runtime::{Instant, Quota, Reservation, Runtime, Select2, select2};
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
@@ -29,11 +29,12 @@ use crate::Machine;
 use crate::group::{commit_notices, divergence};
 use crate::log::SYNC_MAX;
 use crate::log::group_log::GroupLog;
+use crate::log::large_entries::is_placeholder;
 use crate::peer::{LARGE_FRAME_BYTES, PeerError, Peers, RAFT_SERVICE};
 use crate::state::quarantine::Quarantine;
 use crate::state::snapshot::{OutgoingSnapshot, Transfers};
 use crate::wire::rpc::{self, Append, AppendReply, Method};
-use crate::wire::types::{Address, Data, LeaderId, LogId, Snapshot, Types, Vote, size};
+use crate::wire::types::{Address, Data, LeaderId, LogEntry, LogId, Snapshot, Types, Vote, size};
 use crate::wire::vote_limit::VOTE_WITHIN;
 
 /// Appends on their way to one peer.
@@ -249,6 +250,22 @@ fn garbled<R: Runtime, P: Send + Sync + 'static>(error: impl std::error::Error) 
 }
 
 impl<R: Runtime, M: Machine> Peer<R, M> {
+    /// Waits for the memory of an append, and reads the entry of a placeholder. That stays if the follower is down or the entry is gone.
+    async fn prepare(&self, entries: &mut Vec<LogEntry>) -> Option<Reservation> {
+        let Some(id) = entries.first().filter(|first| is_placeholder(first)).map(|first| first.log_id) else {
+            return self.appends.reserve_if_large(self.id, entries.iter().map(size).sum()).await;
+        };
+        let has_route = self.peers.as_ref().is_some_and(|peers| peers.has_route(self.id));
+        let (_, bytes) = self.log.tail().large.next(id.index).filter(|_| has_route)?;
+        let memory = self.appends.reserve_if_large(self.id, bytes).await;
+        match Box::pin(self.log.clone().load_chunk::<R>(id.index..id.index + 1)).await {
+            Ok(read) if read.first().is_some_and(|entry| entry.log_id == id) => *entries = read,
+            Ok(_) => {}
+            Err(error) => drop(self.log.health().failed(error)),
+        }
+        memory
+    }
+
     /// Sends an append; the future owns all that it needs. It is queued when it is first polled.
     fn append(
         &self,
@@ -262,6 +279,10 @@ impl<R: Runtime, M: Machine> Peer<R, M> {
                 sometimes!("replication: follower too far behind for the log");
                 let behind = format!("node {node} is too far behind and must take the whole state");
                 return Err(RPCError::Network(NetworkError::new(&AnyError::error(behind))));
+            }
+            if append.entries.iter().any(is_placeholder) {
+                sometimes!("replication: large entry not read for a follower");
+                return Err(failed(&PeerError::Unreachable(format!("node {node} is down, or its next entry is gone"))));
             }
             let last = append.entries.last().map(|entry| entry.log_id).or(append.prev);
             sent.now(node);
@@ -345,10 +366,7 @@ impl<R: Runtime, M: Machine> RaftNetworkV2<T<R, M>> for Peer<R, M> {
         let input =
             commit_notices::thinned::<R, _>(input, |request| request.entries.is_empty(), peer.tell_commits_within);
         // One after the other, so that they stay in order and nothing more is read while one waits.
-        let input = input.then(move |request| async move {
-            let bytes = request.entries.iter().map(size).sum();
-            (peer.appends.reserve_if_large(peer.id, bytes).await, request)
-        });
+        let input = input.then(move |mut request| async move { (peer.prepare(&mut request.entries).await, request) });
         let send = move |(memory, request)| peer.append(request).inspect(move |_| drop(memory));
         let answers = input.map(send).buffered(PIPELINE.get());
         Box::pin(async move { Ok(Box::pin(answers) as BoxStream<'s, _>) })

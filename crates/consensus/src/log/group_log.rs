@@ -20,9 +20,10 @@ use mainstay_storage::{LogOp, LogStore, StorageError};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::vote::RaftLeaderId;
 use openraft::{OptionalSend, RaftLogReader};
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, Semaphore, oneshot};
 
 use crate::log::health::Health;
+use crate::log::large_entries::placeholder;
 use crate::log::queue::{Item, Queue, SyncWaiter};
 use crate::log::sizes::EntrySizes;
 use crate::log::spans;
@@ -46,6 +47,9 @@ pub(crate) struct GroupLog {
     position: Mutex<AppliedPosition>,
     /// Notified whenever more of the log is durable.
     progress: Notify,
+    /// The last entry of an earlier process, and the node's permits for reading those.
+    last_old: Option<u64>,
+    old_reads: Arc<Semaphore>,
 }
 
 impl GroupLog {
@@ -55,6 +59,7 @@ impl GroupLog {
         store: Arc<dyn LogStore>,
         queue: Queue,
         health: Arc<Health>,
+        old_reads: Arc<Semaphore>,
     ) -> Result<Arc<Self>, StorageError> {
         let bounds = store.bounds(id)?;
         let purged = bounds.purge_mark.map(codec::read_log_id).transpose()?;
@@ -71,7 +76,8 @@ impl GroupLog {
         let vote = store.vote(id)?.map(codec::read_vote).transpose()?;
         let committed = store.committed(id)?.map(codec::read_log_id).transpose()?;
         let tail = Mutex::new(Tail::new(purged, last, vote, committed));
-        Ok(Arc::new(Self { id, store, queue, health, tail, position: Mutex::default(), progress: Notify::new() }))
+        let (position, progress, last_old) = (Mutex::default(), Notify::new(), last.map(|last| last.index));
+        Ok(Arc::new(Self { id, store, queue, health, tail, position, progress, last_old, old_reads }))
     }
 
     pub fn id(&self) -> u32 {
@@ -114,7 +120,33 @@ impl GroupLog {
         if parts.stored.is_empty() {
             return Ok(within(parts.held, CHUNK_BYTES.get()));
         }
+        drop(parts);
+        let _permit =
+            if Some(range.start) <= self.last_old { self.old_reads.clone().acquire_owned().await.ok() } else { None };
         R::disk(move || self.read_chunk(range, usize::MAX)).await
+    }
+
+    /// The same for a follower. A large entry comes alone, as a [placeholder](super::large_entries).
+    async fn load_for_follower<R: Runtime>(self: Arc<Self>, range: Range<u64>) -> Result<Vec<LogEntry>, StorageError> {
+        let (large, removals) = {
+            let tail = self.tail();
+            (tail.large.next(range.start), tail.removals())
+        };
+        let end = match large {
+            Some((id, _)) if id.index == range.start => return Ok(vec![placeholder(id)]),
+            Some((id, _)) => id.index.min(range.end),
+            None => range.end,
+        };
+        let mut entries = self.clone().load_chunk::<R>(range.start..end).await?;
+        if Some(range.start) <= self.last_old {
+            let mut tail = self.tail();
+            match entries.iter().position(|entry| tail.removals() == removals && tail.large.note(entry)) {
+                Some(0) => return Ok(vec![placeholder(entries[0].log_id)]),
+                Some(large) => entries.truncate(large),
+                None => {}
+            }
+        }
+        Ok(entries)
     }
 
     /// Reads the sizes of the entries that an earlier process has left. That is not done at the start, which it would delay.
@@ -389,7 +421,7 @@ impl<R: Runtime, P: Send + Sync + 'static> RaftLogReader<Types<R, P>> for Adapte
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<LogEntry>, io::Error> {
-        let entries = self.checked(self.log.clone().load_chunk::<R>(start..end).await)?;
+        let entries = self.checked(self.log.clone().load_for_follower::<R>(start..end).await)?;
         // When a follower turns out to lack entries, openraft may purge what its old stream is still about to send. It
         // takes an empty result for a heartbeat, and `group::network` ends the stream.
         if entries.first().is_some_and(|first| first.log_id.index != start) {
@@ -458,7 +490,7 @@ mod tests {
         let (buffer, store) = (Bytes::from(vec![7; 1 << 20]), Arc::new(mainstay_storage::MemoryLog::default()));
         let ((queue, _writer), health) =
             (Queue::new(), Arc::new(Health::new::<mainstay_runtime_tokio::TokioRuntime>(1)));
-        let log = GroupLog::open(1, store, queue, health).expect("opens");
+        let log = GroupLog::open(1, store, queue, health, Arc::new(Semaphore::new(1))).expect("opens");
         let payload = Payload::Normal(crate::wire::types::Command(buffer.slice(..9), Default::default()));
         let entry = LogEntry { log_id: LogId::new(LeaderId::new(0, 1).to_committed(), 0), payload };
         let appended = futures_util::FutureExt::now_or_never(log.clone().append(vec![entry], SyncWaiter::Nobody));

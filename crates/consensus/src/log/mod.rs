@@ -10,6 +10,7 @@
 mod disk_reserve;
 pub(crate) mod group_log;
 pub(crate) mod health;
+pub(crate) mod large_entries;
 mod queue;
 mod sizes;
 pub(crate) mod spans;
@@ -25,7 +26,7 @@ use std::time::Duration;
 use mainstay_base::{Knob, sometimes};
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_storage::{LogOp, LogStore, StorageError};
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 
 use crate::metrics::LogMeter;
 use crate::scheduling::let_others_run;
@@ -39,6 +40,8 @@ use queue::{Item, Queue, QueuedItem};
 /// Operations, and bytes of them, in one batch.
 const BATCH_OPERATIONS: Knob<usize> = Knob::new("log: operations of a batch", 1024, &[16, 64]);
 const BATCH_BYTES: u64 = 16 << 20;
+/// Concurrent reads of entries that an earlier process has left. Their sizes are not known before.
+const OLD_READS_MAX: usize = 4;
 /// The least time from one sync to the next while the CPUs are saturated, and otherwise.
 const COMMIT_DELAY: Knob<Duration> = Knob::near("consensus log: commit delay", Duration::from_millis(4));
 const USUAL_COMMIT_DELAY: Knob<Duration> = Knob::new("log: commit delay", Duration::ZERO, &[COMMIT_DELAY.production()]);
@@ -58,6 +61,7 @@ pub struct Log<R: Runtime> {
     shared: Arc<WriterStats>,
     syncs: Arc<Syncs<R>>,
     disk_reserve: Arc<DiskReserve>,
+    old_reads: Arc<Semaphore>,
     runtime: PhantomData<fn() -> R>,
 }
 
@@ -69,6 +73,7 @@ impl<R: Runtime> Clone for Log<R> {
             shared: self.shared.clone(),
             syncs: self.syncs.clone(),
             disk_reserve: self.disk_reserve.clone(),
+            old_reads: self.old_reads.clone(),
             runtime: PhantomData,
         }
     }
@@ -100,7 +105,8 @@ impl<R: Runtime> Log<R> {
         let (queue, receiver) = Queue::new();
         let (shared, syncs) = (Arc::<WriterStats>::default(), Arc::new(Syncs::new()));
         R::spawn_supervised("log writer", Writer::new(store.clone(), receiver, shared.clone(), syncs.clone()).run());
-        Self { store, queue, shared, syncs, disk_reserve: Arc::default(), runtime: PhantomData }
+        let old_reads = Arc::new(Semaphore::new(OLD_READS_MAX));
+        Self { store, queue, shared, syncs, disk_reserve: Arc::default(), old_reads, runtime: PhantomData }
     }
 
     /// Returns when everything queued before is durable.
@@ -150,8 +156,8 @@ impl<R: Runtime> Log<R> {
         // After a kill the store may hold what was never synced. It is synced before anything is applied from it; and
         // what an earlier run of the group in this process queued is written.
         self.barrier().await?;
-        let (store, queue) = (self.store.clone(), self.queue.clone());
-        R::disk(move || GroupLog::open(group, store, queue, health)).await
+        let (store, queue, old_reads) = (self.store.clone(), self.queue.clone(), self.old_reads.clone());
+        R::disk(move || GroupLog::open(group, store, queue, health, old_reads)).await
     }
 }
 

@@ -10,6 +10,7 @@ use std::ops::Range;
 
 use mainstay_base::Knob;
 
+use crate::log::large_entries::LargeEntries;
 use crate::log::sizes::EntrySizes;
 use crate::wire::types::{LogEntry, LogId, Vote, size};
 
@@ -46,6 +47,7 @@ pub(crate) struct Tail {
     bytes: usize,
     /// Of the whole log.
     sizes: EntrySizes,
+    pub large: LargeEntries,
     /// The number of the last operation.
     accepted: u64,
     /// The last operation that is durable, and with it all before.
@@ -66,6 +68,7 @@ impl Tail {
             held: VecDeque::new(),
             bytes: 0,
             sizes: EntrySizes::default(),
+            large: LargeEntries::default(),
             accepted: 0,
             done: 0,
             removals: 0,
@@ -130,6 +133,7 @@ impl Tail {
             self.last = Some(entry.log_id);
             self.bytes += size(&entry);
             self.sizes.push(next, size(&entry) as u64);
+            self.large.note(&entry);
             self.held.push_back(CachedEntry { number, entry });
         }
         self.check();
@@ -150,6 +154,7 @@ impl Tail {
         }
         self.last = last.max(self.purged);
         self.sizes.truncate(from);
+        self.large.retain(0..from);
         self.removals += 1;
         self.check();
         self.accept()
@@ -161,6 +166,7 @@ impl Tail {
             self.forget_first();
         }
         self.sizes.purge(upto.index);
+        self.large.retain(upto.index + 1..u64::MAX);
         self.purged = self.purged.max(Some(upto));
         self.last = self.last.max(Some(upto));
         self.removals += 1;

@@ -524,6 +524,11 @@ impl<R: Runtime> Peers<R> {
         lock(&self.0.links).get(&node).is_some_and(|link| link.is_down())
     }
 
+    /// Whether a call to a node would be sent, directly or through a relay.
+    pub(crate) fn has_route(&self, node: u64) -> bool {
+        self.route(node).is_some_and(|(link, _)| !link.is_down())
+    }
+
     /// Whether a node answers at the address that was last set for it.
     #[must_use]
     pub fn answers_at_its_address(&self, node: u64) -> bool {

@@ -17,7 +17,7 @@ use mainstay_api::record::{MemberRecord, NamespaceRecord};
 use mainstay_api::temporal::enums::v1::ResourceExhaustedCause;
 use mainstay_base::{RunId, features, sometimes};
 use mainstay_engine::{Call, EntityKey, Error};
-use mainstay_runtime::{Instant, Runtime};
+use mainstay_runtime::Runtime;
 use mainstay_shard::METADATA_GROUP;
 use prost::Message;
 use tracing::{Instrument, Span};
