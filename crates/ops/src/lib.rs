@@ -10,6 +10,6 @@ mod recorder;
 pub mod registry;
 mod serve;
 
-pub use process::measure_heaps;
+pub use process::{measure_heaps, resident_bytes};
 pub use recorder::{Recorder, install};
 pub use serve::{Admission, Check, Host, Readiness, ResponseFuture, Version, answers, keep_up, paths, scrape};

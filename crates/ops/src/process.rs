@@ -51,6 +51,12 @@ pub fn measure_heaps(allocated: f64, malloc: Option<(f64, f64)>) {
     gauge!("mainstay_memory_used_bytes", "part" => "heap_free").set((status.anonymous - total - allocated).max(0.0));
 }
 
+/// None where the system does not tell.
+#[must_use]
+pub fn resident_bytes() -> Option<u64> {
+    Status::read().map(|status| status.resident as u64)
+}
+
 #[derive(Default)]
 struct Status {
     resident: f64,

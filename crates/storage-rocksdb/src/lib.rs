@@ -15,7 +15,7 @@ mod usage;
 
 pub use allocator::{Allocator, allocated_bytes};
 pub use log::RocksLog;
-pub use malloc::{malloc_bytes, tune_allocator};
+pub use malloc::{malloc_bytes, release_freed_memory, tune_allocator};
 pub use pair::{Pair, Place};
 pub use state::{RocksState, open_for_reading};
 

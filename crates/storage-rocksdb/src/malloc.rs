@@ -5,9 +5,11 @@ unsafe extern "C" {
     safe fn mi_collect(force: bool);
 }
 
-/// Returns what Rust code has freed to the system now, and not after mimalloc's delay. RocksDB cannot reuse that memory.
-pub(crate) fn release_freed_memory() {
+/// Returns what was freed to the system now. Neither allocator can reuse the memory of the other.
+pub fn release_freed_memory() {
     mi_collect(true);
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    glibc::malloc_trim(0);
 }
 
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
@@ -30,6 +32,7 @@ mod glibc {
     #[expect(unsafe_code, reason = "these functions take and return only numbers")]
     unsafe extern "C" {
         pub safe fn mallopt(parameter: c_int, value: c_int) -> c_int;
+        pub safe fn malloc_trim(pad: usize) -> c_int;
         pub safe fn mallinfo() -> Mallinfo;
     }
 }

@@ -14,6 +14,7 @@ pub mod flags;
 mod hangup;
 pub mod http;
 mod join_cluster;
+mod memory_pressure;
 pub mod nexus;
 mod open_files;
 pub mod ops;
@@ -65,6 +66,7 @@ pub fn run(settings: Settings) -> Result<(), Failure> {
     telemetry::start(&settings.log, settings.cluster.as_ref().map(|cluster| cluster.name.as_str()));
     settings.remarks.iter().for_each(|remark| tracing::info!("{remark}"));
     settings.warnings.iter().for_each(|warning| tracing::warn!(component = "settings", "{warning}"));
+    settings.memory.map_or(Ok(()), memory_pressure::watch)?;
     let mut runtime = TokioRuntime::new(workers());
     let outcome = runtime.block_on(serve(settings));
     let (done, wait) = mpsc::channel();
