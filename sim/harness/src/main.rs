@@ -9,8 +9,8 @@ use clap::{Parser, Subcommand};
 use mainstay_sim::runner::batch::{self, Batch, Code};
 use mainstay_sim::runner::report::{self, Line};
 use mainstay_sim::runner::{
-    Seeds, What, api_coverage, marks, minimize, mutation_test, name, output, page, scale_out, search, shape, stored,
-    subprocess,
+    Seeds, What, api_coverage, costs, marks, minimize, mutation_test, name, output, page, scale_out, search, shape,
+    stored, subprocess,
 };
 use mainstay_sim::{Kept, Mutant, Shape, coverage, fault, play, play_with, say};
 use tracing_subscriber::EnvFilter;
@@ -72,6 +72,12 @@ enum Task {
         /// Show what the nodes log, as `warn` or `openraft=info,mainstay_node=debug` say it.
         #[arg(long)]
         log: Option<String>,
+    },
+    /// Count what a calm cluster does for a workflow and while it is idle, and compare that with the recorded amounts.
+    Costs {
+        /// The seed.
+        #[arg(default_value_t = 1)]
+        seed: u64,
     },
     /// Make a failing seed smaller: fewer faults and operations, the same violation.
     Minimize {
@@ -158,6 +164,7 @@ fn main() -> ExitCode {
         Task::Minimize { case, save } => smaller(&case, save.as_deref()).unwrap_or_else(refuse),
         Task::Report { what, seeds, to } => written(what, seeds, &to),
         Task::Mutants { seeds, only } => mutation_test::hunt(seeds, only),
+        Task::Costs { seed } => costs::run(seed),
         Task::ScaleOut(sizes) => scale_out::run(&sizes),
         Task::Subprocess { twice } => subprocess::serve(twice).map_or_else(refuse, |()| Code::Clean),
     };

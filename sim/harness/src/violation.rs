@@ -149,6 +149,12 @@ pub enum Invariant {
     DeletedNamespacesLeaveNothing,
     /// What an operator must not do is refused, with the status for it.
     InvalidOperationsAreRefused,
+    /// Metrics agree with each other, with the rows, and with what clients and histories say.
+    MetricsAreTrue,
+    /// A calm cluster spreads its replicas and leaders evenly.
+    LoadIsBalanced,
+    /// A calm cluster does no more work than was recorded.
+    CostsStayWithinBudget,
 }
 
 impl Invariant {

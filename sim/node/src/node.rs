@@ -179,7 +179,7 @@ impl SimNode {
         self.up.get()
     }
 
-    /// Has the process compare its memory with its rows. None if it does not serve, or cannot read them.
+    /// Has the process compare its memory with its rows, and set its gauges. None if it does not serve, or cannot read them.
     pub async fn audit_memory(&self) -> Option<MemoryAudit> {
         let (auditor, audit) = oneshot::channel();
         *lock(&self.machine.auditor) = Some(auditor);

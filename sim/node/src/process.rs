@@ -17,7 +17,7 @@ use mainstay_node::{
     StartError, Stores, salvage_state,
 };
 use mainstay_runtime::{AsyncRuntime, Runtime, Select2, select2};
-use mainstay_sim_runtime::{Disk, Listener, SimRuntime, close_sockets, trace};
+use mainstay_sim_runtime::{Disk, Listener, SimRuntime, close_sockets, metrics, trace};
 use mainstay_storage::{Budget, MemoryState, StateStore, StorageError};
 use tokio::sync::{Notify, oneshot};
 
@@ -56,6 +56,7 @@ pub(crate) struct Machine {
 /// One process, until it is killed or has stopped in order.
 pub(crate) async fn run(machine: Arc<Machine>, termination: Arc<Termination>) {
     close_sockets();
+    metrics::begin_process();
     let node = if machine.cluster.size == 1 {
         machine.start_alone().await
     } else {
@@ -107,6 +108,7 @@ impl Machine {
         loop {
             self.audit_asked.notified().await;
             if let (Some(auditor), Ok(audit)) = (lock(&self.auditor).take(), node.audit_memory()) {
+                node.set_gauges(0.0);
                 let _gone = auditor.send(audit);
             }
         }

@@ -20,6 +20,7 @@ use mainstay_storage::{
     LogBounds, LogOp, LogStore, MemoryLog, MemoryState, StateBatch, StateStore, StateView, StorageError, Usage, Visit,
 };
 
+use crate::metrics::DISK_OPERATIONS;
 use crate::{FATAL, draw, trace};
 
 /// Behind every key of a state.
@@ -285,6 +286,7 @@ struct Fence {
 impl Fence {
     /// Before any operation.
     fn check(&self) -> Result<(), StorageError> {
+        DISK_OPERATIONS.set(DISK_OPERATIONS.get() + 1);
         let mut inner = self.disk.inner();
         if inner.owner != self.me {
             return Err(StorageError::Io("the process that opened this store is dead".into()));

@@ -10,6 +10,7 @@ compile_error!("RUSTFLAGS replaces the flags of .cargo/config.toml, so it must c
 mod disk;
 pub mod http;
 pub mod marks;
+pub mod metrics;
 pub mod net;
 mod runtime;
 mod tasks;

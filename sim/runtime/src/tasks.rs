@@ -9,6 +9,7 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::task::{Context, Poll};
 
+use crate::metrics::TASK_POLLS;
 use crate::world;
 
 /// Boxed, so that the code of a task is compiled once for each type of result.
@@ -64,6 +65,7 @@ impl<T> Future for Task<T> {
     type Output = T;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
+        TASK_POLLS.set(TASK_POLLS.get() + 1);
         match &mut *self.0.0.lock().unwrap_or_else(PoisonError::into_inner) {
             Some(future) => future.as_mut().poll(context),
             None => Poll::Pending,

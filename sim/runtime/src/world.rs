@@ -269,7 +269,8 @@ fn run_here<T, F: Future<Output = T>>(settings: &Settings, scenario: impl FnOnce
             (answer, trace::now())
         })
     };
-    let ended = std::panic::catch_unwind(AssertUnwindSafe(run));
+    let ended =
+        metrics::with_local_recorder(&crate::metrics::Recorder, || std::panic::catch_unwind(AssertUnwindSafe(run)));
     let (trace, marks, knobs) = (trace::end(), marks::end(), knob::changed());
     // In the world, since sockets and timers that are dropped say so there.
     let clean = || runtime.block_on(async { tasks::end_all() });

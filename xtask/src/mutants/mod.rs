@@ -5,6 +5,7 @@
 
 mod catalog;
 mod mirror;
+mod released_rows;
 mod sample;
 mod schemata;
 mod search;
@@ -17,8 +18,9 @@ use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-use crate::{Failure, run, setup};
+use crate::{Failure, released, run, setup};
 use catalog::Mutant;
+use released_rows::Recordings;
 use search::{Search, Verdict};
 
 /// The word behind `cargo xtask sim`.
@@ -99,6 +101,7 @@ pub fn command(words: &[String]) -> Result<(), Failure> {
         mirror::update(top, &sources, &schemata::rewrite_all(top, mutants)?).map_err(failed)?;
         let mut cargo = Command::new("cargo");
         cargo.args([task, "--profile=series", "--package=mainstay-sim", "--message-format=short", "--keep-going"]);
+        cargo.args(["--package=mainstay-shard", "--bin=mainstay-sim", "--example", released::LOG_DIGESTS]);
         cargo.current_dir(&sources).env("CARGO_TARGET_DIR", &target);
         Ok::<_, Failure>(cargo)
     };
@@ -129,12 +132,12 @@ pub fn command(words: &[String]) -> Result<(), Failure> {
         names => names.contains(&mutant.name),
     };
     let (played, mut found): (Vec<Mutant>, _) = (mutants.iter().filter(is_played).cloned().collect(), 0);
-    play_all(&target.join("series/mainstay-sim"), &played, &options, |name, verdict| {
-        found += usize::from(verdict.found.is_some());
+    play_all(&target.join("series/mainstay-sim"), &played, &options, |name, result| {
+        found += usize::from(result.starts_with(sample::FOUND));
         mutants
             .iter_mut()
             .filter(|it| it.name == name && it.result.is_empty())
-            .for_each(|it| it.result = result(verdict));
+            .for_each(|it| it.result = result.into());
         unscored.map_or(Ok(()), |file| sample::write(file, &mutants))
     })?;
     if unscored.is_some() && options.names.is_empty() { show_score(&mutants) } else { score(found, played.len()) }
@@ -165,20 +168,31 @@ fn play_all(
     binary: &Path,
     mutants: &[Mutant],
     options: &Options,
-    tell: impl FnMut(&str, &Verdict) -> Result<(), Failure> + Send,
+    tell: impl FnMut(&str, &str) -> Result<(), Failure> + Send,
 ) -> Result<(), Failure> {
     let play = |mutant: Option<&str>, seed, limit| simulator::play(binary, mutant, seed, limit);
     let (seeds, tell) = (options.first_seed..options.first_seed.saturating_add(options.seeds), Mutex::new(tell));
-    let search = Search::new(&play, seeds.clone(), Duration::from_secs(options.cpu_seconds));
+    let (recordings, budget) = (Recordings::new(binary), Duration::from_secs(options.cpu_seconds));
+    let apply = |mutant: Option<&str>, seed, limit| recordings.play(mutant, seed, limit);
+    // The regression list is for the oracles.
+    let logs = if options.sample.is_some() { released_rows::SEEDS } else { 0..0 };
+    let (of_rows, search) = (Search::new(&apply, logs.clone(), budget / 4), Search::new(&play, seeds.clone(), budget));
     if mutants.len() >= MANY {
         println!("playing {} seeds without a mutant, to see which reach each", options.seeds);
         in_parallel(options.jobs, seeds, |seed| search.control(seed).map(drop))?;
+        in_parallel(options.jobs, logs, |seed| of_rows.control(seed).map(drop))?;
     }
-    println!("to see a failure: {}=NAME {} replay SEED", schemata::VARIABLE, binary.display());
+    println!("to see a failure: {}=NAME {} ARGUMENTS", schemata::VARIABLE, binary.display());
     in_parallel(options.jobs, mutants.iter(), |Mutant { name, description, .. }| {
-        let verdict = search.decide(name)?;
-        println!("{name:<32}{:>6.1} CPU s  {:<48}{description}", verdict.cpu.as_secs_f64(), result(&verdict));
-        tell.lock().unwrap_or_else(PoisonError::into_inner)(name, &verdict)
+        let mut verdict = of_rows.decide(name)?;
+        let result = if verdict.found.is_some() {
+            result(&verdict, |seed| format!("old-releases {seed}"))
+        } else {
+            verdict = search.decide_after(name, verdict.cpu)?;
+            result(&verdict, simulator::arguments)
+        };
+        println!("{name:<32}{:>6.1} CPU s  {result:<72} {description}", verdict.cpu.as_secs_f64());
+        tell.lock().unwrap_or_else(PoisonError::into_inner)(name, &result)
     })
 }
 
@@ -195,9 +209,9 @@ fn in_parallel<T>(
     })
 }
 
-fn result(Verdict { found, clean, changed, .. }: &Verdict) -> String {
+fn result(Verdict { found, clean, changed, .. }: &Verdict, arguments: fn(u64) -> String) -> String {
     match found {
-        Some((seed, invariant)) => format!("{}: seed {}, {invariant}", sample::FOUND, simulator::arguments(*seed)),
+        Some((seed, invariant)) => format!("{}: {invariant}, by {}", sample::FOUND, arguments(*seed)),
         None => format!("{}: {changed} of {clean} traces changed", sample::SURVIVED),
     }
 }

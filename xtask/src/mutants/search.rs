@@ -41,7 +41,12 @@ impl<'a> Search<'a> {
     }
 
     pub fn decide(&self, mutant: &str) -> Result<Verdict, Failure> {
-        let mut verdict = Verdict::default();
+        self.decide_after(mutant, Duration::ZERO)
+    }
+
+    /// The same, when another search has used a part of the budget.
+    pub fn decide_after(&self, mutant: &str, cpu: Duration) -> Result<Verdict, Failure> {
+        let mut verdict = Verdict { cpu, ..Verdict::default() };
         for seed in self.order(mutant) {
             if verdict.cpu >= self.budget {
                 break;

@@ -34,17 +34,33 @@ pub enum Ending {
     Killed,
 }
 
-/// The arguments of `replay` for a seed of the search. Every fifth one stands for a seed of `conformance`.
+/// The simulator's arguments for a seed of the search. Most are of `swarm`.
 pub fn arguments(seed: u64) -> String {
-    if seed.is_multiple_of(5) { format!("{} --scenario conformance", seed / 5) } else { seed.to_string() }
+    let (seed, scenario) = match seed % 500 {
+        1 => return "costs".into(),
+        2 => (seed, "invalid-fields"),
+        3 => (seed, "calm"),
+        _ if seed.is_multiple_of(5) => (seed / 5, "conformance"),
+        _ => (seed, "swarm"),
+    };
+    // Not `run`, whose child process would be neither measured nor ended.
+    format!("replay {seed} --scenario {scenario} --quiet")
 }
 
 /// Plays a seed with at most so much CPU time, and says how much it took.
 pub fn play(binary: &Path, mutant: Option<&str>, seed: u64, limit: Duration) -> Result<(Ending, Duration), Failure> {
-    let failed = |error| format!("{}: {error}", binary.display());
-    let mut command = Command::new(binary);
-    // Not `run`, whose child process would be neither measured nor ended.
-    command.args(["replay", "--quiet"]).args(arguments(seed).split(' '));
+    run(Command::new(binary).args(arguments(seed).split(' ')), mutant, limit, ending)
+}
+
+/// The same for any program with mutants. `ending` gets its exit code and its output.
+pub fn run(
+    command: &mut Command,
+    mutant: Option<&str>,
+    limit: Duration,
+    ending: impl FnOnce(Option<i32>, &str) -> Result<Ending, Failure>,
+) -> Result<(Ending, Duration), Failure> {
+    let program = command.get_program().to_owned();
+    let failed = |error| format!("{}: {error}", program.display());
     command.env(VARIABLE, mutant.unwrap_or_default()).stdout(Stdio::piped()).stderr(Stdio::null());
     let (began, mut child) = (Instant::now(), command.spawn().map_err(failed)?);
     let mut output = child.stdout.take().ok_or("the simulator has no output")?;
@@ -68,7 +84,7 @@ pub fn play(binary: &Path, mutant: Option<&str>, seed: u64, limit: Duration) -> 
 }
 
 /// The simulator prints `seed 7 FAILED at 1.500 s: [never-early] …`; a panic has no name in brackets.
-fn ending(code: Option<i32>, printed: &str) -> Result<Ending, Failure> {
+pub fn ending(code: Option<i32>, printed: &str) -> Result<Ending, Failure> {
     let reason = printed.lines().find_map(|line| line.split_once(" FAILED at ")?.1.split_once(" s: "));
     let invariant = reason.and_then(|(_, reason)| reason.strip_prefix('[')?.split_once(']')).map(|(name, _)| name);
     match code {

@@ -25,7 +25,7 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 
 use super::credentials::MayBeDenied;
-use super::{Bearer, errors};
+use super::{Bearer, errors, tally};
 use crate::usage::{self, Use};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -103,6 +103,7 @@ impl Channel {
             trace::now(),
             message.escape_ascii().to_string()
         );
+        tally::count(&path, refusal.as_ref().map_or(Code::Ok, Status::code));
         usage::record(method, message, if refusal.is_some() { Use::Refused } else { Use::Accepted });
         refusal.iter().for_each(|status| errors::check_retryable(method, status, began));
         if !may_be_denied {

@@ -4,6 +4,7 @@
 mod channel;
 pub(crate) mod credentials;
 mod errors;
+pub(crate) mod tally;
 
 use std::future::Future;
 use std::net::SocketAddr;

@@ -48,7 +48,8 @@ fn differences(audits: &Audits<'_>, had_faults: bool) -> BTreeSet<String> {
     own.chain(lost).chain(stale.map(|task| format!("task {task:?} is in a queue, and no leader offers it"))).collect()
 }
 
-async fn check(nodes: &[SimNode], invariant: Invariant, find: &dyn Fn(&Audits<'_>) -> BTreeSet<String>) {
+/// Audits the nodes until no finding has lasted.
+pub(super) async fn check(nodes: &[SimNode], invariant: Invariant, find: &dyn Fn(&Audits<'_>) -> BTreeSet<String>) {
     let (began, mut lasting) = (trace::now(), None::<BTreeSet<String>>);
     loop {
         let audit = async |node: &SimNode| node.audit_memory().await;

@@ -15,6 +15,7 @@ pub mod linearizable;
 pub mod lists_follow_histories;
 pub mod log_replay;
 pub mod memory;
+pub mod metrics;
 pub mod never_early;
 mod readers;
 mod remembered;

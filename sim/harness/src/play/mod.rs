@@ -152,8 +152,8 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
     let world = World::boot(&shape, &ledger);
     oracle::contracts::begin(world.nodes.iter().map(|node| node.handle.id()).collect());
     if let Some(part) = shape.conformance_part {
-        conformance::play(&world, &ledger, shape.seed, part).await;
-        return Report::default();
+        conformance::play(&world, &ledger, &shape, part).await;
+        return Report { logs: if kept.logs { recorded_log::of(&world) } else { Vec::new() }, ..Report::default() };
     }
     if shape.access {
         access::begin(&world).await;
@@ -268,6 +268,8 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
         let _gone = recent::begin("workers-die");
         world.kill_workers();
         oracle::memory::check_is_released(&world.nodes, !shape.faults.is_empty()).await;
+        oracle::metrics::check(&world.nodes, world.groups(), shape.has_chaos).await;
+        oracle::metrics::check_events(&end.runs, world.groups());
         divergence::check(&shape, &world).await;
         world.restart_workers();
     }

@@ -91,9 +91,31 @@ pub async fn check_recovery(shape: &Shape, world: &World) {
             membership::await_leaders(world, *survivor).await;
         }
         during(world, 2, async {}).await;
+        check_problems(world, &members, &victims).await;
         for victim in victims {
             world.restart(victim).await;
         }
+    }
+}
+
+/// `cluster check` names the nodes that are down, and gives the remedy for a cluster with a majority.
+async fn check_problems(world: &World, members: &[usize], victims: &[usize]) {
+    let Some(asked) = members.iter().find(|node| !victims.contains(node)) else { return };
+    let (probe, until) =
+        (Probe::new(*asked, world.nodes[*asked].address, &world.timeline), trace::now() + CONTENT_WITHIN);
+    loop {
+        let probe = probe.clone();
+        let problems = world.clients.spawn(async move { probe.problems().await }).await.expect("the probe lives");
+        let problems = problems.unwrap_or_default().join("\n");
+        let is_named =
+            |node: &usize| problems.contains(&format!("mainstay cluster remove {}", world.nodes[*node].name));
+        if members.iter().all(|node| is_named(node) == victims.contains(node)) && !problems.contains("no leader") {
+            return;
+        }
+        ensure(trace::now() < until, Invariant::HealthIsTrue, || {
+            format!("{victims:?} are down, and the problems are: {problems}")
+        });
+        SimRuntime::sleep(LOOK_EVERY).await;
     }
 }
 

@@ -2,6 +2,7 @@
 
 pub mod api_coverage;
 pub mod batch;
+pub mod costs;
 pub mod marks;
 pub mod minimize;
 pub mod mutation_test;

@@ -1,6 +1,7 @@
 //! What the nodes of a simulated cluster have sent, received and logged.
 
 use mainstay_sim_node::SimNode;
+use mainstay_sim_runtime::metrics::{self, Scrape};
 use mainstay_sim_runtime::net::{self, Traffic};
 
 /// An amount of work.
@@ -36,12 +37,14 @@ pub struct Counts {
     pub cluster: Work,
     /// For each node: what it sent and received, with clients too, and the entries of its replicas.
     pub nodes: Vec<Work>,
+    /// What happens inside the machines, by name.
+    pub inner: Vec<(&'static str, u64)>,
 }
 
 impl Counts {
     /// Since the start of the run.
     pub(super) fn read(nodes: &[SimNode], groups: u32) -> Self {
-        let mut counts = Self { cluster: Work::default(), nodes: vec![Work::default(); nodes.len()] };
+        let mut counts = Self { cluster: Work::default(), nodes: vec![Work::default(); nodes.len()], inner: inner() };
         for ((from, to), traffic) in net::traffic() {
             let ends = [from, to].map(|machine| nodes.iter().position(|node| node.handle.id() == machine));
             ends.into_iter().flatten().for_each(|node| counts.nodes[node].add(traffic));
@@ -59,7 +62,8 @@ impl Counts {
 
     pub(super) fn since(&self, earlier: &Self) -> Self {
         let nodes = self.nodes.iter().zip(&earlier.nodes).map(|(now, then)| now.since(*then)).collect();
-        Self { cluster: self.cluster.since(earlier.cluster), nodes }
+        let inner = self.inner.iter().zip(&earlier.inner).map(|((name, now), (_, then))| (*name, now - then)).collect();
+        Self { cluster: self.cluster.since(earlier.cluster), nodes, inner }
     }
 
     /// The busiest node's amount, divided by the mean of all nodes.
@@ -70,6 +74,22 @@ impl Counts {
     }
 }
 
+fn inner() -> Vec<(&'static str, u64)> {
+    let scrape = Scrape::of_run();
+    let sum = |selector: &str| scrape.sum(selector) as u64;
+    vec![
+        ("task_polls", metrics::task_polls()),
+        ("disk_operations", metrics::disk_operations()),
+        ("syncs", sum("mainstay_log_fsyncs_total")),
+        ("log_bytes", sum("mainstay_log_written_bytes_total")),
+        ("apply_batches", sum("#mainstay_apply_batch_entries")),
+        ("peer_calls", sum("client_requests")),
+        ("elections", sum("mainstay_raft_elections_total")),
+        ("errors", sum("service_errors + persistence_errors + client_errors + task_errors")),
+        ("workflow_ms", (1_000.0 * scrape.sum("workflow_schedule_to_close_latency")) as u64),
+    ]
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -77,7 +97,7 @@ mod tests {
     #[test]
     fn skew_is_the_busiest_node_against_the_mean() {
         let nodes = [1, 1, 4].map(|messages| Work { messages, bytes: 7, entries: 0 }).to_vec();
-        let counts = Counts { cluster: Work::default(), nodes };
+        let counts = Counts { nodes, ..Counts::default() };
         let skews = [counts.skew(|it| it.messages), counts.skew(|it| it.bytes), counts.skew(|it| it.entries)];
         assert_eq!(skews.map(|skew| format!("{skew:.1}")), ["2.0", "1.0", "0.0"]);
     }

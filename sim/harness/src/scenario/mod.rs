@@ -65,6 +65,8 @@ pub enum Scenario {
     OldLevel,
     /// Responses are compared with those recorded from Temporal. It needs a checkout and Python.
     Conformance,
+    /// One calm node gets each request field with an invalid value.
+    InvalidFields,
     /// As `faults`, on one or three nodes, with workers of three versions that are ramped up and made current one after
     /// the other.
     Versions,
@@ -100,6 +102,7 @@ impl Shape {
             Scenario::LostMajority => lost_majority::draw_shape,
             Scenario::OldLevel => old_level::draw_shape,
             Scenario::Conformance => conformance::draw_shape,
+            Scenario::InvalidFields => single_node::invalid_fields,
             Scenario::Versions => versions::draw_shape,
             Scenario::EngineBug => engine_bug::draw_shape,
             Scenario::WrongClock => wrong_clock::draw_shape,

@@ -7,6 +7,7 @@ use mainstay_base::Prng;
 use crate::fault::{Fault, Kind};
 use crate::shape::Shape;
 use crate::workload::operation::{Action, Manner, Operation};
+use crate::workload::tenants::Tenant;
 
 pub(super) fn smallest(prng: &mut Prng, seed: u64) -> Shape {
     let plan = "a300f0;t2000!c".parse();
@@ -72,4 +73,8 @@ pub(super) fn damage(prng: &mut Prng, seed: u64) -> Shape {
     shape.faults.sort_by_key(|fault| fault.at);
     shape.beyond = true;
     shape
+}
+
+pub(super) fn invalid_fields(_: &mut Prng, seed: u64) -> Shape {
+    Shape { seed, shards: 1, tenants: vec![Tenant::invalid_fields()], ..Shape::default() }
 }

@@ -23,6 +23,18 @@ fn directory(name: &str) -> PathBuf {
 }
 
 #[test]
+fn costs_are_as_recorded() {
+    let ran = sim(&["costs"]);
+    assert_eq!(code(&ran), 0, "{}", said(&ran));
+}
+
+#[test]
+fn invalid_fields_are_refused() {
+    let ran = sim(&["run", "--seeds", "3", "--scenario", "invalid-fields"]);
+    assert_eq!(code(&ran), 0, "{}", said(&ran));
+}
+
+#[test]
 fn a_clean_batch_says_its_sum() {
     let ran = sim(&["run", "--seeds", "2", "--scenario", "smallest", "--twice", "--coverage"]);
     assert_eq!(code(&ran), 0, "{}", said(&ran));

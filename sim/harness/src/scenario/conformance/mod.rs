@@ -13,7 +13,7 @@ use bytes::Bytes;
 use mainstay_api::admin::SplitShardRequest;
 use mainstay_api::grpc::Frame;
 use mainstay_api::temporal::workflowservice::v1::{CountWorkflowExecutionsRequest, RegisterNamespaceRequest};
-use mainstay_base::Prng;
+use mainstay_base::{Prng, features};
 use mainstay_deployments::Settings;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{Crash, SimRuntime, draw, trace};
@@ -26,7 +26,7 @@ use self::lockstep::{Call, Command, Driver};
 use crate::client::{Client, NAMESPACE};
 use crate::fault::recent;
 use crate::ledger::Ledger;
-use crate::oracle::{log_replay, memory, replicas_agree, slots};
+use crate::oracle::{log_replay, memory, metrics, replicas_agree, slots};
 use crate::shape::Shape;
 use crate::violation::{Invariant, ensure};
 use crate::workload::tenants::models::configuration;
@@ -56,7 +56,7 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
 }
 
 /// Plays a part of the recorded scenarios, and checks what they leave in memory and on disk.
-pub(crate) async fn play(world: &World, ledger: &Ledger, seed: u64, part: u64) {
+pub(crate) async fn play(world: &World, ledger: &Ledger, shape: &Shape, part: u64) {
     // The recordings say which errors are right.
     let _not_calm = recent::begin("conformance");
     world.kill_workers();
@@ -64,8 +64,13 @@ pub(crate) async fn play(world: &World, ledger: &Ledger, seed: u64, part: u64) {
     let (drainage_grace, drainage_interval) = (Duration::from_secs(15), Duration::from_secs(1));
     world.config.deployments.set(Settings { drainage_grace, drainage_interval, ..Settings::default() });
     SimRuntime::sleep(SETTLED_AFTER).await;
-    let differences = serve(world, seed, part).await;
+    metrics::check_balance(&world.nodes, world.groups()).await;
+    let differences = serve(world, shape.seed, part).await;
     let differences = differences.unwrap_or_else(|error| panic!("the conformance scenarios cannot be played: {error}"));
+    // A released level keeps its mistakes. Such a run is played for its logs.
+    if shape.level < features::NEWEST {
+        return;
+    }
     ensure(differences.is_empty(), Invariant::ResponsesAsRecorded, || differences.join("\n"));
     await_split(world).await;
     engine_bug::check_no_other(world);
@@ -75,6 +80,7 @@ pub(crate) async fn play(world: &World, ledger: &Ledger, seed: u64, part: u64) {
     log_replay::check(&Vec::from_iter(&world.nodes), world.groups());
     world.nodes.iter().for_each(|node| slots::check(ledger, node, world.shards));
     memory::check_is_released(&world.nodes, false).await;
+    metrics::check(&world.nodes, world.groups(), false).await;
 }
 
 async fn serve(world: &World, seed: u64, part: u64) -> io::Result<Vec<String>> {

@@ -219,6 +219,11 @@ impl Tenant {
         }
     }
 
+    /// The tenant that sends each request field with an invalid value.
+    pub(crate) fn invalid_fields() -> Self {
+        Self { at: Duration::ZERO, kind: Kind::Generated(Generated { sweeps: true, ..Generated::default() }) }
+    }
+
     /// The tenants of some reference models.
     pub fn draw_models(prng: &mut Prng, span: Duration) -> Vec<Self> {
         let drawn = Model::ALL.into_iter().filter_map(|model| {

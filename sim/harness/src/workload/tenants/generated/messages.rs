@@ -79,7 +79,7 @@ impl<'a> Generator<'a> {
         });
         let (chosen, mut encoded): (Vec<u32>, _) = (chosen.collect(), Vec::new());
         // Otherwise a field deep inside would hardly ever be set.
-        let percent = if depth == 0 || kind.fields().len() > 8 {
+        let percent = if depth == 0 || self.tenant.sweeps || kind.fields().len() > 8 {
             self.tenant.optional_percent
         } else {
             15 + self.tenant.optional_percent

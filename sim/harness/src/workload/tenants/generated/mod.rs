@@ -4,9 +4,11 @@
 //! must obey the grammar, replicas must agree, and the namespace can be deleted whatever is in it.
 
 mod extremes;
+mod invalid_fields;
 mod messages;
 mod vocabulary;
 
+use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -73,7 +75,7 @@ const WORKERS: [(&str, &[&str]); 3] = [
 const COMPLETION: &str = "RespondWorkflowTaskCompleted";
 
 /// The parameters of this tenant.
-#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Generated {
     /// For how long it calls.
     pub lasts: Duration,
@@ -90,6 +92,9 @@ pub struct Generated {
     /// Whether callers give up some calls long before their deadline.
     #[serde(default)]
     pub cancels: bool,
+    /// Whether it sends each field with an invalid value, in place of all other calls.
+    #[serde(default)]
+    pub sweeps: bool,
 }
 
 struct Caller<'a> {
@@ -103,7 +108,7 @@ impl Generated {
         let (lasts, topic) = (Duration::from_secs(8 + prng.below(12)), prng.below(TOPICS.len() as u64) as usize);
         let (optional_percent, has_callbacks) = (5 + prng.below(25), prng.below(3) == 0);
         let (extreme_percent, cancels) = ([0, 0, 3, 15][prng.below(4) as usize], prng.below(2) == 0);
-        Self { lasts, topic, optional_percent, has_callbacks, extreme_percent, cancels }
+        Self { lasts, topic, optional_percent, has_callbacks, extreme_percent, cancels, sweeps: false }
     }
 
     pub(super) async fn work(&self, namespace: &Namespace) {
@@ -111,6 +116,12 @@ impl Generated {
         let (memory, methods, until) = (&Mutex::default(), &self.methods(), trace::now() + self.lasts);
         let caller = || Caller { namespace: namespace.reconnected(), memory, tenant: self };
         caller().call("CreateNexusEndpoint", &[]).await;
+        if self.sweeps {
+            for method in BTreeSet::from_iter(methods) {
+                invalid_fields::sweep(self, namespace, method).await;
+            }
+            return;
+        }
         let callers = (0..CALLERS).map(|_| caller()).map(|caller| async move {
             while trace::now() < until {
                 let (call, cancels) = (caller.call(pick(methods), &[]), self.cancels && draw(0..8) == 0);

@@ -1,0 +1,243 @@
+//! Metrics agree with each other, with the rows, and with what clients and histories say. Selectors are those of [`Scrape::sum`].
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use mainstay_api::record::task_row::Kind;
+use mainstay_api::temporal::enums::v1::EventType;
+use mainstay_base::sometimes;
+use mainstay_consensus::offline;
+use mainstay_shard::{METADATA_GROUP, Shard};
+use mainstay_sim_node::SimNode;
+use mainstay_sim_runtime::metrics::Scrape;
+use mainstay_storage::StorageError;
+
+use super::{Run, memory, replicas_agree};
+use crate::client::{NAMESPACE, tally};
+use crate::violation::{Invariant, ensure};
+
+/// In each process, at any time.
+const EQUATIONS: &[&str] = &[
+    "service_requests,service_name=frontend + service_requests,service_name=history == #service_latency + service_pending_requests",
+    "persistence_requests == #persistence_latency",
+    "visibility_persistence_requests == #visibility_persistence_latency",
+    "workflow_success + workflow_failed + workflow_timeout + workflow_terminate + workflow_cancel + workflow_continued_as_new \
+     == #workflow_schedule_to_close_latency == #history_count == #history_size",
+    "poll_success == #task_dispatch_latency == #syncmatch_latency + #asyncmatch_latency",
+    "poll_success_sync == #syncmatch_latency",
+    "task_requests == task_errors + #task_latency == task_errors + #task_latency_processing == task_errors + task_attempt",
+    "nexus_outbound_requests == #nexus_outbound_latency",
+    "callback_outbound_requests == #callback_outbound_latency",
+    "schedule_action_success == #schedule_action_delay",
+    "sharditem_created_count == sharditem_removed_count + mainstay_raft_leader",
+    "mainstay_raft_leader == numshards_gauge + mainstay_raft_leader,group=0",
+    "mainstay_raft_proposals_total == #mainstay_raft_proposal_latency_seconds + mainstay_raft_proposal_errors_total",
+    "mainstay_log_fsyncs_total == #mainstay_log_batch_operations == #mainstay_log_batch_bytes == #mainstay_log_sync_latency_seconds",
+    "mainstay_log_operations_total == mainstay_log_batch_operations",
+    "mainstay_log_written_bytes_total == mainstay_log_batch_bytes",
+    "mainstay_apply_entries_total == mainstay_apply_batch_entries",
+    "#mainstay_apply_batch_entries == #mainstay_apply_latency_seconds",
+];
+
+/// In each process, at any time.
+const INEQUALITIES: &[&str] = &[
+    "client_errors <= #client_latency <= client_requests",
+    "poll_success <= service_requests,service_name=matching",
+    "#history_count <= state_transition_count",
+    "#service_latency,service_name=history <= persistence_requests",
+    "mainstay_raft_proposals_total <= mainstay_raft_proposed_bytes_total",
+    "mainstay_peer_writes_total <= mainstay_peer_sent_frames_total <= mainstay_peer_sent_bytes_total",
+];
+
+const ZERO_AT_REST: &str = "mainstay_admission_waiting mainstay_matching_pollers mainstay_raft_pending_proposals \
+    mainstay_outbound_connections mainstay_raft_divergences_total mainstay_memory_used_bytes,part=requests \
+    mainstay_memory_used_bytes,part=apply_batches";
+
+const ALWAYS_POSITIVE: &str =
+    "mainstay_admission_window mainstay_disk_used_bytes mainstay_disk_room_bytes mainstay_memory_share_bytes";
+
+/// Events of the main namespace, and the metric that counts each.
+const EVENTS: [(EventType, &str); 11] = [
+    (EventType::WorkflowExecutionCompleted, "workflow_success"),
+    (EventType::WorkflowExecutionFailed, "workflow_failed"),
+    (EventType::WorkflowExecutionTimedOut, "workflow_timeout"),
+    (EventType::WorkflowExecutionTerminated, "workflow_terminate"),
+    (EventType::WorkflowExecutionCanceled, "workflow_cancel"),
+    (EventType::WorkflowExecutionContinuedAsNew, "workflow_continued_as_new"),
+    (EventType::WorkflowTaskTimedOut, TIMEOUTS),
+    (EventType::ActivityTaskTimedOut, TIMEOUTS),
+    (EventType::TimerFired, "task_requests,operation=TimerActiveTaskUserTimer"),
+    (EventType::ChildWorkflowExecutionStarted, "task_requests,operation=TransferActiveTaskStartChildExecution"),
+    (EventType::ActivityTaskScheduled, "command,commandType=ScheduleActivityTask"),
+];
+const TIMEOUTS: &str =
+    "schedule_to_start_timeout + start_to_close_timeout + schedule_to_close_timeout + heartbeat_timeout";
+
+/// A latency of decades is the difference of a time and an unset one, or the sum of two.
+const SAMPLE_MAX: f64 = 1e9;
+/// Beyond so many, task queues share their labels.
+const LABELLED_QUEUES: usize = 200;
+
+/// When all clients and workers have gone.
+pub async fn check(nodes: &[SimNode], groups: u32, has_chaos: bool) {
+    let up: Vec<&SimNode> = nodes.iter().filter(|node| node.is_up()).collect();
+    memory::check(nodes, Invariant::MetricsAreTrue, &|audits| {
+        let mut found = BTreeSet::new();
+        for (name, audit) in audits {
+            let node = up.iter().find(|node| node.name == *name).expect("it was audited");
+            let is_held = |group: &u32| replicas_agree::holders(*group, &up).iter().any(|it| it.name == *name);
+            let scrape = Scrape::of(&[node.handle.id()]);
+            let gauges = gauges(node, (0..groups).filter(is_held)).unwrap_or_default();
+            let backlogs = backlogs(&up, groups, &audit.queued).unwrap_or_default();
+            found.extend(mistakes(&scrape, &gauges, &backlogs).into_iter().map(|it| format!("{name}: {it}")));
+        }
+        found
+    })
+    .await;
+    let of_run = Scrape::of_run();
+    check_ranges(&of_run);
+    // Injected faults answer calls that no handler has seen.
+    if !has_chaos {
+        check_answers(&of_run);
+    }
+}
+
+fn mistakes(scrape: &Scrape, gauges: &[(String, u64)], backlogs: &BTreeMap<String, u64>) -> Vec<String> {
+    let sides = |law: &str, sign: &str| Vec::from_iter(law.split(sign).map(|side| scrape.sum(side) as u64));
+    let unequal = EQUATIONS.iter().filter(|law| sides(law, " == ").windows(2).any(|pair| pair[0] != pair[1]));
+    let broken = unequal.chain(INEQUALITIES.iter().filter(|law| !sides(law, " <= ").is_sorted()));
+    let mut found = Vec::from_iter(broken.map(|law| format!("expected {law}")));
+    let mut expect = |selector: &str, expected: &str, holds: &dyn Fn(f64) -> bool| {
+        let got = scrape.get(selector);
+        found.extend((!got.is_some_and(holds)).then(|| format!("{selector}: expected {expected}, got {got:?}")));
+    };
+    ZERO_AT_REST.split(' ').for_each(|selector| expect(selector, "0", &|got| got == 0.0));
+    ALWAYS_POSITIVE.split(' ').for_each(|selector| expect(selector, "more than 0", &|got| got > 0.0));
+    gauges.iter().for_each(|(selector, value)| expect(selector, &value.to_string(), &|got| got as u64 == *value));
+    if scrape.0.iter().filter(|(key, _)| key.name() == "approximate_backlog_count").count() < LABELLED_QUEUES {
+        for (labels, count) in backlogs {
+            let counts = [&format!("approximate_backlog_count,{labels}"), "mainstay_matching_tasks"];
+            counts.iter().for_each(|it| expect(it, &format!("{count} or more"), &|got| got as u64 >= *count));
+        }
+    }
+    let pending = scrape.0.iter().filter(|(key, it)| key.name() == "service_pending_requests" && it.value > 0.0);
+    found.extend(pending.map(|(key, _)| format!("{key} stays above 0")));
+    found
+}
+
+/// What a node's disk says.
+fn gauges(node: &SimNode, groups: impl Iterator<Item = u32>) -> Result<Vec<(String, u64)>, StorageError> {
+    let (metadata, mut gauges) = (Shard::new(METADATA_GROUP, node.disk.state()), Vec::new());
+    let cluster = metadata.members()?;
+    let members = cluster.members.iter().filter(|member| !member.removed);
+    let of_cluster = [
+        ("cluster_members", members.clone().count().max(1) as u64),
+        ("cluster_members_alive", members.filter(|member| member.alive).count().max(1) as u64),
+        ("cluster_epoch", cluster.epoch),
+        ("namespaces", namespace_names(node)?.len() as u64),
+    ];
+    gauges.extend(of_cluster.map(|(name, value)| (format!("mainstay_{name}"), value)));
+    for group in groups {
+        let log = offline::stand(&*node.disk.log(), group)?;
+        let applied = offline::applied(Shard::new(group, node.disk.state()).applied()?)?.index;
+        let of_group = [
+            ("term", log.vote.map(|(term, _)| term)),
+            ("has_leader", Some(1)),
+            ("last_log_index", log.last.max(log.purged)),
+            ("purged_index", log.purged),
+            ("commit_index", applied),
+            ("applied_index", applied),
+            ("lag_entries", Some(0)),
+        ];
+        gauges
+            .extend(of_group.map(|(name, value)| (format!("mainstay_raft_{name},group={group}"), value.unwrap_or(0))));
+    }
+    Ok(gauges)
+}
+
+/// How many of the workflow tasks in a node's queues have each set of labels.
+fn backlogs(
+    up: &[&SimNode],
+    groups: u32,
+    queued: &BTreeSet<(u32, u64)>,
+) -> Result<BTreeMap<String, u64>, StorageError> {
+    let mut backlogs = BTreeMap::new();
+    for group in 1..groups {
+        let Some(holder) = replicas_agree::holders(group, up).pop() else { continue };
+        let names = namespace_names(holder)?;
+        Shard::new(group, holder.disk.state()).tasks(&mut |row| {
+            let is_counted = row.kind() == Kind::Workflow && !row.sticky && queued.contains(&(group, row.sequence));
+            if let Some(name) = names.get(&row.namespace_id).filter(|_| is_counted && !row.task_queue.contains(',')) {
+                *backlogs
+                    .entry(format!("task_type=Workflow,namespace={name},taskqueue={}", row.task_queue))
+                    .or_default() += 1;
+            }
+            true
+        })?;
+    }
+    Ok(backlogs)
+}
+
+fn namespace_names(node: &SimNode) -> Result<BTreeMap<String, String>, StorageError> {
+    let mut names = BTreeMap::new();
+    Shard::new(METADATA_GROUP, node.disk.state()).namespaces(&mut |it| names.insert(it.id, it.name).is_none())?;
+    Ok(names)
+}
+
+fn check_ranges(scrape: &Scrape) {
+    for (key, it) in &scrape.0 {
+        // A workflow that skips time may take centuries.
+        let is_bounded = it.count > 0.0 && key.name() != "workflow_schedule_to_close_latency";
+        let is_signed = key.name() == "mainstay_disk_room_bytes";
+        let is_possible = !it.value.is_nan() && (it.min >= 0.0 || is_signed) && (it.max < SAMPLE_MAX || !is_bounded);
+        ensure(is_possible, Invariant::MetricsAreTrue, || format!("{key} has {it:?}"));
+    }
+}
+
+fn check_answers(scrape: &Scrape) {
+    for (method, answers) in tally::all() {
+        let of = |name: &str| scrape.sum(&format!("{name},service_name=frontend,operation={method}")) as u64;
+        // The error of update-with-start has the code of one of its parts.
+        let not_found = if method == "ExecuteMultiOperation" {
+            "service_error_with_type"
+        } else {
+            "service_errors_entity_not_found"
+        };
+        let counted = [of("#service_latency") - of("service_error_with_type"), of(not_found)];
+        ensure(counted[0] >= answers.ok && counted[1] >= answers.not_found, Invariant::MetricsAreTrue, || {
+            format!("callers of {method} have got {answers:?}, and the nodes count {counted:?}")
+        });
+    }
+}
+
+/// In a cluster that has settled, no node has two replicas more than another, or leads two shards more.
+pub async fn check_balance(nodes: &[SimNode], groups: u32) {
+    memory::check(nodes, Invariant::LoadIsBalanced, &|_| {
+        let holders =
+            Vec::from_iter((1..groups).flat_map(|group| replicas_agree::holders(group, &Vec::from_iter(nodes))));
+        let replicas =
+            Vec::from_iter(nodes.iter().map(|node| holders.iter().filter(|it| it.name == node.name).count()));
+        let led =
+            Vec::from_iter(nodes.iter().map(|node| Scrape::of(&[node.handle.id()]).sum("numshards_gauge") as usize));
+        let is_uneven = |counts: &[usize]| counts.iter().any(|one| counts.iter().any(|other| *one > other + 1));
+        let uneven = [("replicas", replicas), ("leaders", led)].into_iter().filter(|(_, counts)| is_uneven(counts));
+        uneven.map(|(what, counts)| format!("the nodes have {counts:?} {what}")).collect()
+    })
+    .await;
+}
+
+/// Only a leader counts, so this holds if no group has changed its leader.
+pub fn check_events(runs: &[Run], groups: u32) {
+    let scrape = Scrape::of_run();
+    if scrape.sum("sharditem_created_count") > f64::from(groups) {
+        return;
+    }
+    sometimes!("metrics: compared with histories");
+    for (kind, selector) in EVENTS {
+        // A reset copies events, and one timer task fires all that are due.
+        let has = |run: &&Run| run.reset.is_none() && run.events.iter().any(|event| event.event_type() == kind);
+        let (expected, got) = (runs.iter().filter(has).count(), scrape.sum(selector));
+        ensure(got >= expected as f64, Invariant::MetricsAreTrue, || {
+            format!("{expected} runs of {NAMESPACE} have {kind:?}, and {selector} is {got}")
+        });
+    }
+}
