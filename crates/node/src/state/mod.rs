@@ -489,7 +489,13 @@ mod tests {
         let state = NodeState::new(4, 2, 1, true, Arc::default());
         let record = NamespaceRecord { id: "id".into(), name: "deleted".into(), ..NamespaceRecord::default() };
         state.registry.applied(METADATA_GROUP, record);
-        state.load(METADATA_GROUP, &Shard::new(METADATA_GROUP, Arc::new(MemoryState::default()))).expect("reads");
+        state
+            .load(
+                METADATA_GROUP,
+                &Shard::new(METADATA_GROUP, Arc::new(MemoryState::default())),
+                Timestamp::from_nanos(0),
+            )
+            .expect("reads");
         assert!(state.registry.by_name("deleted").is_none() && state.registry.by_id("id").is_none());
     }
 
