@@ -6,8 +6,9 @@ use mainstay_api::log::command::Op;
 use mainstay_api::log::{ActivityTaskStarted, Command, StartActivityTask, StartWorkflowTask, reply, started_task};
 use mainstay_api::peer::{BeginTask, TakeSpeculative, call};
 use mainstay_api::record::TaskRow;
+use mainstay_api::temporal::enums::v1::TaskQueueKind;
 use mainstay_api::temporal::workflowservice::v1 as api;
-use mainstay_base::{Knob, RunId, sometimes};
+use mainstay_base::{Knob, RunId, features, sometimes};
 use mainstay_engine::{EntityKey, Error, not_permitted};
 use mainstay_runtime::{Quota, Reservation, Runtime};
 
@@ -177,13 +178,18 @@ pub(super) async fn start_workflow_task<R: Runtime>(
         },
         MatchedTask::Row { group, mut row } => {
             let target = row.versioning.as_mut().and_then(|v| v.target.take());
+            let mut poll = request.clone();
+            // The engine would refuse it, and no timer would bring another task.
+            if sticky && !row.sticky && node.level().now() < features::STALE_STICKY_POLLS {
+                poll.task_queue.get_or_insert_default().set_kind(TaskQueueKind::Normal);
+            }
             let start = StartWorkflowTask {
                 run_id: row.run_id.clone(),
                 scheduled_event_id: row.scheduled_event_id,
                 attempt: row.attempt,
                 task_sequence: row.sequence,
                 poll_request_id: RunId::from_random(R::random()).to_string(),
-                poll: Some(request.clone()),
+                poll: Some(poll),
                 target,
             };
             start_row(node, group, row, Op::StartWorkflowTask(start), BeginWorkflowTask).await?.0
