@@ -218,9 +218,12 @@ impl<'a> Search<'a> {
 
     /// Whether another try of the same start came first and used this run, or may have: then this one is told the same, whatever became of it.
     fn used_before(&self, entry: &Entry, run_id: &str) -> bool {
+        // A reset copies the requests of its base.
+        let base = |run_id: &&str| Some(self.runs[*self.index.get(*run_id)?].reset.as_ref()?.0.as_str());
+        let origins: Vec<&str> = std::iter::successors(Some(run_id), base).collect();
         let tries = self.entries.iter().filter(|other| other.label == entry.label && other.invoked < entry.invoked);
         tries.into_iter().any(|other| match &other.outcome {
-            Outcome::Run { run_id: used, .. } => used == run_id,
+            Outcome::Run { run_id: used, .. } => origins.contains(&used.as_str()),
             outcome => *outcome == Outcome::Unknown,
         })
     }

@@ -111,6 +111,22 @@ pub(super) async fn drain(world: &World, node: usize, lasts: Duration) {
     change(world, node, MemberChange::Resume).await;
 }
 
+/// In a calm cluster a drained node soon leads nothing. A single node refuses.
+pub async fn check_drain(world: &World) {
+    let (node, until) = (draw(0..world.nodes.len() as u64) as usize, trace::now() + WHOLE_WITHIN);
+    let is_accepted = change(world, node, MemberChange::Drain).await;
+    ensure(is_accepted == (world.nodes.len() > 1), Invariant::DrainsLast, || {
+        format!("a drain is accepted: {is_accepted}")
+    });
+    let is_led_by_others = |status: GetClusterStatusResponse| {
+        voters::leaders(&status).is_ok_and(|groups| groups.iter().all(|group| group.leader != world.nodes[node].id()))
+    };
+    while is_accepted && !status(world).await.is_some_and(is_led_by_others) {
+        ensure(trace::now() < until, Invariant::DrainsLast, || format!("node {node} is drained and still leads"));
+        SimRuntime::sleep(LOOK_EVERY).await;
+    }
+}
+
 pub(super) async fn move_away(world: &World, node: usize, shard: u32) {
     for to in (1..world.nodes.len()).filter_map(|further| world.another(node, further)) {
         let (from, to) = (world.nodes[node].name.clone(), world.nodes[to].name.clone());

@@ -30,7 +30,7 @@ use crate::oracle::{log_replay, memory, metrics, replicas_agree, slots};
 use crate::shape::Shape;
 use crate::violation::{Invariant, ensure};
 use crate::workload::tenants::models::configuration;
-use crate::world::{World, engine_bug};
+use crate::world::{World, engine_bug, membership};
 
 /// So many consecutive seeds play each recorded scenario once.
 const PARTS: u64 = 100;
@@ -81,6 +81,7 @@ pub(crate) async fn play(world: &World, ledger: &Ledger, shape: &Shape, part: u6
     world.nodes.iter().for_each(|node| slots::check(ledger, node, world.shards));
     memory::check_is_released(&world.nodes, false).await;
     metrics::check(&world.nodes, world.groups(), false).await;
+    membership::check_drain(world).await;
 }
 
 async fn serve(world: &World, seed: u64, part: u64) -> io::Result<Vec<String>> {

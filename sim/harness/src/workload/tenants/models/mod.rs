@@ -12,6 +12,7 @@ mod fairness;
 mod nexus;
 mod schedule;
 mod settings;
+mod workers;
 mod workflow;
 
 use std::time::Duration;
@@ -46,10 +47,12 @@ pub enum Model {
     Fairness,
     /// The times of a schedule.
     Calendar,
+    /// Pollers, heartbeats and shutdowns.
+    Workers,
 }
 
 impl Model {
-    pub(super) const ALL: [Self; 10] = [
+    pub(super) const ALL: [Self; 11] = [
         Self::Activity,
         Self::StandaloneActivity,
         Self::Workflow,
@@ -60,6 +63,7 @@ impl Model {
         Self::Configuration,
         Self::Fairness,
         Self::Calendar,
+        Self::Workers,
     ];
 
     pub(super) fn name(self) -> &'static str {
@@ -74,6 +78,7 @@ impl Model {
             Self::Configuration => "configuration-model",
             Self::Fairness => "fairness-model",
             Self::Calendar => "calendar-model",
+            Self::Workers => "workers-model",
         }
     }
 
@@ -94,6 +99,7 @@ impl Model {
                 Self::Configuration => configuration::play(episode).await,
                 Self::Fairness => fairness::play(episode).await,
                 Self::Calendar => calendar::play(episode).await,
+                Self::Workers => workers::play(episode).await,
             };
             sometimes!(ended.is_some(), "model: episode completed");
             sometimes!(ended.is_none(), "excuse: a model gives up after a call of unknown outcome");

@@ -26,12 +26,15 @@ pub(super) async fn play(episode: &Episode<'_>) -> Option<()> {
 }
 
 async fn compare(episode: &Episode<'_>, kind: &str, running: &BTreeSet<String>) -> Option<()> {
-    let queue = json!({"task_queue": episode.named(), "task_queue_type": format!("TASK_QUEUE_TYPE_{}", kind.to_uppercase())});
+    let queue =
+        json!({"task_queue": episode.named(), "task_queue_type": format!("TASK_QUEUE_TYPE_{}", kind.to_uppercase())});
     let described = episode.read("DescribeTaskQueue", &queue).await;
     let listed = episode.read("ListWorkers", &json!({"query": format!("TaskQueue = '{}'", episode.id)})).await;
     // Both are only in the memory of a node.
     episode.is_calm().then_some(())?;
-    let names = |list: &Value, pointer: &str| json!(BTreeSet::from_iter(items(list).iter().filter_map(|it| it.pointer(pointer)?.as_str())));
+    let names = |list: &Value, pointer: &str| {
+        json!(BTreeSet::from_iter(items(list).iter().filter_map(|it| it.pointer(pointer)?.as_str())))
+    };
     expect(&names(&described["pollers"], "/identity"), &json!(running));
     expect(&names(&listed["workers_info"], "/worker_heartbeat/worker_instance_key"), &json!(running));
     Some(())

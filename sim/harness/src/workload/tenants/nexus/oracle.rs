@@ -164,6 +164,10 @@ async fn check_run(namespace: &Namespace, run: WorkflowExecutionInfo, first_runs
     });
 }
 
+fn starts(event: &HistoryEvent, scheduled_event_id: i64) -> bool {
+    matches!(&event.attributes, Some(Event::NexusOperationStartedEventAttributes(it)) if it.scheduled_event_id == scheduled_event_id)
+}
+
 /// `was_reset`: then its operations may have ended in the next run instead.
 fn check_caller(events: &[HistoryEvent], was_reset: bool) {
     let mut outcomes = BTreeMap::<i64, Vec<Outcome>>::new();
@@ -173,6 +177,13 @@ fn check_caller(events: &[HistoryEvent], was_reset: bool) {
             let own = outcomes.remove(&event.event_id).unwrap_or_default();
             if !(own.is_empty() && was_reset) {
                 check_outcome(&it.operation, &text(it.input.as_ref()), &own);
+                let is_async = matches!(
+                    Behaviour::named(&it.operation),
+                    Behaviour::Completes | Behaviour::ContinuesAsNew | Behaviour::FailsLater
+                );
+                must(!is_async || events.iter().any(|other| starts(other, event.event_id)), || {
+                    format!("{it:?} has ended without a start")
+                });
             }
         }
     }
