@@ -4,6 +4,7 @@
 pub mod access;
 pub mod acknowledged_effects;
 pub mod availability;
+pub mod balance;
 pub mod chains;
 pub mod children;
 pub mod contracts;

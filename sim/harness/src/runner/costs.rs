@@ -19,18 +19,14 @@ const WORKFLOWS: u64 = 60;
 /// Prints the amounts, in the format of that file.
 #[must_use]
 pub fn run(seed: u64) -> Code {
-    let excess = table(seed).and_then(|table| {
+    let checked = table(seed).and_then(|table| {
         say!("{}", table.trim_end());
-        compare(&table, RECORDED)
+        let remedy = "if that is meant, store these lines in sim/harness/costs.txt";
+        compare(&table, RECORDED).map_err(|excess| format!("[{}] {excess}; {remedy}", Invariant::CostsStayWithinBudget))
     });
-    excess.map_or_else(
-        |excess| {
-            eprintln!("if that is meant, store these lines in sim/harness/costs.txt");
-            say!("seed {seed} FAILED at 0 s: [{}] {excess}", Invariant::CostsStayWithinBudget);
-            Code::Violation
-        },
-        |()| Code::Clean,
-    )
+    let Err(reason) = checked else { return Code::Clean };
+    say!("seed {seed} FAILED at 0 s: {reason}");
+    Code::Violation
 }
 
 fn table(seed: u64) -> Result<String, String> {

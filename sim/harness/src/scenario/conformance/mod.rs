@@ -26,7 +26,7 @@ use self::lockstep::{Call, Command, Driver};
 use crate::client::{Client, NAMESPACE};
 use crate::fault::recent;
 use crate::ledger::Ledger;
-use crate::oracle::{log_replay, memory, metrics, replicas_agree, slots};
+use crate::oracle::{balance, log_replay, memory, metrics, replicas_agree, slots};
 use crate::shape::Shape;
 use crate::violation::{Invariant, ensure};
 use crate::workload::tenants::models::configuration;
@@ -64,7 +64,7 @@ pub(crate) async fn play(world: &World, ledger: &Ledger, shape: &Shape, part: u6
     let (drainage_grace, drainage_interval) = (Duration::from_secs(15), Duration::from_secs(1));
     world.config.deployments.set(Settings { drainage_grace, drainage_interval, ..Settings::default() });
     SimRuntime::sleep(SETTLED_AFTER).await;
-    metrics::check_balance(&world.nodes, world.groups()).await;
+    balance::check(&world.nodes, world.groups()).await;
     let differences = serve(world, shape.seed, part).await;
     let differences = differences.unwrap_or_else(|error| panic!("the conformance scenarios cannot be played: {error}"));
     // A released level keeps its mistakes. Such a run is played for its logs.
