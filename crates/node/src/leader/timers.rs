@@ -209,7 +209,7 @@ async fn fire<R: Runtime>(
         batch_size.took(took);
     }
     for (operation, due_ns) in due {
-        tasks.done(operation, took, metrics::span(now_ns.saturating_sub(due_ns)));
+        tasks.done(operation, took, metrics::latency(due_ns, now_ns));
     }
     Ok(())
 }

@@ -67,6 +67,13 @@ pub(crate) fn span(nanos: i64) -> Option<std::time::Duration> {
     u64::try_from(nanos).ok().map(std::time::Duration::from_nanos)
 }
 
+/// None if it begins at no real time, since one sample of decades would spoil every mean. A member's clock begins in 1970, and a worker's
+/// negative retry delay makes a timer due long ago.
+pub(crate) fn latency(from_ns: i64, to_ns: i64) -> Option<std::time::Duration> {
+    const YEAR_2001_NS: i64 = 1_000_000_000_000_000_000;
+    span(to_ns.saturating_sub(from_ns)).filter(|_| from_ns >= YEAR_2001_NS)
+}
+
 /// A command's name for a label: `ScheduleActivityTask`.
 #[must_use]
 pub fn command_name(kind: CommandType) -> String {

@@ -73,8 +73,8 @@ impl Queue {
     }
 
     /// A poll got a task of this age. `at_once`: the poll was there before the task.
-    pub(crate) fn matched(&self, age: Duration, at_once: bool) {
-        let seconds = age.as_nanos().max(0) as f64 / 1e9;
+    pub(crate) fn matched(&self, age: std::time::Duration, at_once: bool) {
+        let seconds = age.as_secs_f64();
         self.dispatch.record(seconds);
         self.polled.increment(1);
         if at_once {
@@ -88,7 +88,7 @@ impl Queue {
     /// One entry created a task and started it for a reserved poll. So the poller waited, and the task did not.
     pub(crate) fn started_with_its_creation(&self) {
         self.offered(true, true);
-        self.matched(Duration::ZERO, true);
+        self.matched(std::time::Duration::ZERO, true);
     }
 
     /// A poll ended without a task.

@@ -36,7 +36,7 @@ use mainstay_matching::{
 use tokio::sync::{Notify, oneshot};
 
 use crate::clock::Now;
-use crate::metrics::Queues;
+use crate::metrics::{Queues, latency};
 use crate::state::admission::Workers;
 use crate::state::deployments::KnownDeployments;
 use crate::state::matching::late_tasks::LateTasks;
@@ -645,7 +645,8 @@ impl Dispatch {
                         self.offer_locked(inner, offered.matched, offered.queue, now);
                     } else {
                         let at_once = inner.offering == Some(task);
-                        self.queues.of(&offered.queue, offered.sticky).matched(now - offered.created, at_once);
+                        let age = latency(offered.created.as_nanos(), now.as_nanos()).unwrap_or_default();
+                        self.queues.of(&offered.queue, offered.sticky).matched(age, at_once);
                         if inner.clustered {
                             inner.tasks.taken(offered, now);
                         }
