@@ -11,7 +11,7 @@ use super::simulator::{self, Ending};
 use crate::sim::old_releases::{self, Recording};
 use crate::{Failure, released};
 
-pub const SEEDS: Range<u64> = 1..old_releases::SEEDS + 1;
+pub const SEEDS: Range<u64> = 1..old_releases::ROUND + 1;
 const INVARIANT: &str = "rows-as-released";
 
 pub struct Recordings {

@@ -11,7 +11,8 @@ use crate::report::Missing;
 use crate::{Failure, released, run};
 
 /// So many play each conformance scenario once.
-pub const SEEDS: u64 = 200;
+pub const ROUND: u64 = 200;
+pub const SEEDS: u64 = 2 * ROUND;
 const LATEST_LEVEL: u32 = 3;
 
 /// The logs of one run, and what the latest release makes of them.
