@@ -312,7 +312,7 @@ impl<'a> Question<'a> {
     fn counted(&self) -> Answer {
         let count = match self.query.tally() {
             Some(tally) if tally.types.is_empty() => {
-                let all = self.lists.iter().flat_map(|lists| lists.counts(NAMESPACE).expect("counts"));
+                let all = self.lists.iter().flat_map(|lists| lists.counts(NAMESPACE, 0..0).expect("counts"));
                 all.filter(|(status, _)| tally.counts(*status)).map(|(_, count)| count as usize).sum()
             }
             Some(tally) => {

@@ -185,6 +185,12 @@ pub const ORDERED_TAKEOVER: u32 = 4;
 /// Entries carry the defaults that operators have set for timeouts and for time skipping.
 pub const CONFIGURED_DEFAULTS: u32 = 4;
 
+/// Shards are split automatically, also on a single node and beside backups, and are balanced by weight and load.
+pub const AUTO_SCALING: u32 = 4;
+
+/// The owner of a busy task queue lets other nodes match their own tasks and polls.
+pub const LOCAL_MATCHING: u32 = 4;
+
 /// Which release was the first to know each level.
 const RELEASES: [(u32, &str); 4] = [(1, "0.1.0"), (2, "0.1.1"), (3, "0.1.2"), (4, "0.1.3")];
 

@@ -65,7 +65,7 @@ impl Default for Config {
             election: (Duration::from_millis(400), Duration::from_millis(700)),
             quiesce_after: Some(Duration::from_secs(2)),
             snapshot_bytes_per_second: 64 << 20,
-            hold_entries: 100_000,
+            hold_entries: 500_000,
             ignores_disk_reserve: false,
             tell_commits_within: Knob::near("consensus config: tell commits within", Duration::from_millis(50)).get(),
             apply_interval: Duration::ZERO,

@@ -22,6 +22,8 @@ pub struct Leadership {
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
     applied_term: AtomicU64,
+    /// Counts the beginning and the end of each replacement of the state.
+    pub installs: AtomicU64,
     changed: Notify,
 }
 

@@ -62,6 +62,12 @@ impl Flows {
         }
     }
 
+    /// Tasks without a version came and were taken at once.
+    pub fn pass(&mut self, tasks: u32, now: Timestamp) {
+        self.all.added.count_many(tasks, now);
+        self.all.dispatched.count_many(tasks, now);
+    }
+
     fn own(&mut self, version: VersionKey, now: Timestamp) -> Option<&mut Flow> {
         if version == 0 {
             return None;

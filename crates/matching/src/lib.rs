@@ -141,9 +141,21 @@ impl Matching {
     pub fn fulfil(&mut self, reservation: &Reservation, now: Timestamp) {
         let number = self.open(reservation.queue.clone(), now);
         if let Some(slot) = self.slots.get_mut(&number) {
-            slot.queue.count_match(now);
+            slot.queue.count_matches(1, now);
         }
         self.settle(number, now, &mut Vec::new());
+    }
+
+    /// Counts tasks of a queue that met their pollers elsewhere.
+    pub fn count_matches(&mut self, queue: &QueueKey, tasks: u32, now: Timestamp) {
+        if let Some(slot) = self.numbers.get(queue).and_then(|number| self.slots.get_mut(number)) {
+            slot.queue.count_matches(tasks, now);
+        }
+    }
+
+    /// Tasks that left a queue in a second, lately.
+    pub fn dispatch_rate(&self, queue: &QueueKey, now: Timestamp) -> f64 {
+        self.find(queue).map_or(0.0, |slot| slot.queue.dispatch_rate(now))
     }
 
     /// There is no task for a reserved poller: it has its old place again, and the rate limit its token.

@@ -216,10 +216,13 @@ impl Queue {
     }
 
     /// Counts a task that went to a reserved poller and was never in the queue.
-    pub fn count_match(&mut self, now: Timestamp) {
-        self.flows.add(0, now);
-        self.flows.dispatch(0, now);
+    pub fn count_matches(&mut self, tasks: u32, now: Timestamp) {
+        self.flows.pass(tasks, now);
         self.last_used = now;
+    }
+
+    pub fn dispatch_rate(&self, now: Timestamp) -> f64 {
+        self.flows.rates(now).dispatched
     }
 
     /// Sets the rate that people want, or lets workers decide again.

@@ -20,13 +20,17 @@ impl Window {
     }
 
     pub fn count(&mut self, now: Timestamp) {
+        self.count_many(1, now);
+    }
+
+    pub fn count_many(&mut self, events: u32, now: Timestamp) {
         let number = number(now).max(self.newest);
         for old in (self.newest + 1)..=number.min(self.newest + BUCKETS) {
             self.counts[slot(old)] = 0;
         }
         // A jump past all buckets cleared all of them; which one is the newest only matters modulo their number.
         self.newest = number;
-        self.counts[slot(number)] += 1;
+        self.counts[slot(number)] += u64::from(events);
     }
 
     /// Events per second; a window younger than thirty seconds is measured over its life, but at least a second.

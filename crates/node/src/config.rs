@@ -47,6 +47,56 @@ pub struct NexusConfig {
     pub own_origin: Option<String>,
 }
 
+/// When shards are split, and moved for their load.
+#[derive(Clone, Copy, Debug)]
+pub struct Scaling {
+    /// One node without it turns automatic splits off for its cluster.
+    pub allows_splits: bool,
+    /// How long more nodes must stay before shards are split for them. A load must last for half of it.
+    pub delay: Duration,
+    /// A larger shard is split.
+    pub shard_bytes_max: u64,
+    /// No shard is split automatically beyond so many.
+    pub shards_max: u32,
+    /// The CPUs that the node may use.
+    pub cores: u32,
+    /// What applying an entry counts for, where CPUs are simulated.
+    pub entry_cost: Duration,
+}
+
+impl Default for Scaling {
+    fn default() -> Self {
+        Self {
+            allows_splits: true,
+            delay: Duration::from_secs(600),
+            shard_bytes_max: 4 << 30,
+            shards_max: mainstay_shard::SPLITS_MAX,
+            cores: 2,
+            entry_cost: Duration::ZERO,
+        }
+    }
+}
+
+impl Scaling {
+    /// The shards that so many nodes need, so that each leads one. Balancing replicas needs two.
+    #[must_use]
+    pub fn shards_for_nodes(nodes: u32, replicas: u32) -> u32 {
+        if nodes > replicas { 2 * nodes } else { nodes }
+    }
+
+    /// The shards of a new cluster of nodes like this one. A shard applies serially, so a node gets a replica for each two cores.
+    #[must_use]
+    pub fn initial_shards(&self, nodes: u32, replicas: u32) -> u32 {
+        let for_cores = (self.cores * nodes).div_ceil(2 * nodes.min(replicas));
+        for_cores.max(Self::shards_for_nodes(nodes, replicas)).next_multiple_of(nodes).min(self.shards_max)
+    }
+
+    /// The time between two samples of the load.
+    pub(crate) fn sample_every(&self) -> Duration {
+        (self.delay / 20).clamp(Duration::from_secs(1), Duration::from_secs(30))
+    }
+}
+
 /// The settings of a node.
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -57,6 +107,8 @@ pub struct Config {
     /// How many replicas each shard has, if the cluster has enough nodes. An odd number. This must stay the same for a
     /// cluster.
     pub replicas: u32,
+    /// How the cluster sizes itself.
+    pub scaling: Live<Scaling>,
     /// The feature level of the data directory, and how it rises.
     pub level: Arc<FeatureLevel>,
     /// Where the node keeps what it needs to detect a jump of its clock across a restart.
@@ -108,6 +160,7 @@ impl Default for Config {
             cluster_id: String::new(),
             shards: 4,
             replicas: REPLICAS,
+            scaling: Live::default(),
             level: Arc::default(),
             clock_history: Arc::new(Mutex::new(ClockHistory::default())),
             remarks: Arc::default(),

@@ -112,6 +112,10 @@ impl StateStore for GuardedStore<Arc<dyn StateStore>> {
         Ok(Box::new(GuardedStore { store: view, guard: self.guard.clone() }))
     }
 
+    fn estimate_bytes(&self, from: &[u8], to: &[u8]) -> u64 {
+        self.store.estimate_bytes(from, to)
+    }
+
     fn figures(&self) -> StoreFigures {
         self.store.figures()
     }

@@ -61,7 +61,7 @@ pub use cluster::joining::{JoinConfig, JoinError};
 pub use cluster::readiness::lost_majority;
 pub use cluster::upgrade::LEVEL_RISES_AFTER;
 pub use cluster::usable::without_usable_replica;
-pub use config::{ArchiveNote, ClusterContext, Config, NexusConfig, REPLICAS, Remarks, StartError, Stores};
+pub use config::{ArchiveNote, ClusterContext, Config, NexusConfig, REPLICAS, Remarks, Scaling, StartError, Stores};
 pub use discard_log::DiscardLog;
 pub use feature_level::{FeatureLevel, ReleaseRecord};
 pub use leader::test_clock::TestClock;

@@ -348,6 +348,8 @@ impl<R: Runtime> Node<R> {
         let working = mainstay_shard::working(&cluster).into_iter().map(|member| member.node_id);
         let able: Vec<u64> = working.filter(|id| nodes.contains(id)).collect();
         // The first attempt goes to the node that should lead the group.
-        able.get((group as usize + tries) % able.len().max(1)).copied()
+        let planned = self.state().planned_leader(group);
+        let first = able.iter().position(|id| Some(*id) == planned).unwrap_or(group as usize);
+        able.get((first + tries) % able.len().max(1)).copied()
     }
 }

@@ -22,7 +22,8 @@ use crate::clock::Clock;
 use crate::clock::retention::RetentionClock;
 use crate::cluster::splits::{self, IDLE_FOR};
 use crate::cluster::{
-    clock_check, local_replicas, members, replica_check, replica_planner, replica_reconciler, upgrade, usable, watchdog,
+    autoscaler, clock_check, local_replicas, members, replica_check, replica_planner, replica_reconciler, upgrade,
+    usable, watchdog,
 };
 use crate::config::{ClusterContext, Config, StartError, Stores};
 use crate::damage::Guard;
@@ -36,11 +37,13 @@ use crate::nexus::outbound;
 use crate::node::{AccessLease, Inner, NODE_ID, Node};
 use crate::peer_server::PeerServer;
 use crate::queues::{commands, lost_workers, permits, send_offers, task_windows};
+use crate::resources::CacheShares;
 use crate::routing::leader_calls;
 use crate::state::NodeState;
 use crate::state::disk_space::DiskSpace;
 use crate::state::full_disks::FullDisks;
-use crate::upkeep::{clock_history, disk_space, flush, scheduling_lag};
+use crate::state::leader_plan::leader_of_able;
+use crate::upkeep::{clock_history, disk_space, flush, load_samples, scheduling_lag};
 
 /// How long a starting node waits until it has heard of its cluster. After that it serves anyway.
 const MEET_WITHIN: Knob<Duration> = Knob::near("start: meet within", Duration::from_secs(20));
@@ -77,9 +80,6 @@ impl<R: Runtime> Node<R> {
             peers.register(WAIT_SERVICE, Arc::new(PeerServer(node.downgrade())));
         }
         begin(&node);
-        for group in 0..node.group_count() {
-            R::spawn_supervised("leadership", takeover::follow(node.clone(), group));
-        }
         R::spawn_supervised("clock check", clock_check::run(node.clone()));
         R::spawn_supervised("replica check", replica_check::run(node.clone()));
         R::spawn_supervised("usable replicas", usable::watch(node.clone()));
@@ -92,8 +92,6 @@ impl<R: Runtime> Node<R> {
         R::spawn_supervised("replica reconciler", replica_reconciler::run(node.clone()));
         R::spawn_supervised("replica planner", replica_planner::run(node.clone()));
         R::spawn_supervised("local replicas", local_replicas::run(node.clone()));
-        R::spawn_supervised("new groups", follow(node.clone()));
-        R::spawn_supervised("splits", splits::run(node.clone()));
         found(&node).await?;
         R::spawn_supervised("registration", members::register(node.clone()));
         let meeting = node.clone();
@@ -138,7 +136,7 @@ impl<R: Runtime> Node<R> {
 async fn found<R: Runtime>(node: &Node<R>) -> Result<(), StartError> {
     for (number, group) in (0..=node.config().shards).zip(node.groups()) {
         let voters = group.members().voters;
-        if members::leader_of_able(number, voters.iter()) == Some(&node.id()) {
+        if leader_of_able(number, voters.iter()) == Some(&node.id()) {
             group.stand_first().await.map_err(|source| StartError::Group { group: number, source })?;
         }
     }
@@ -174,8 +172,7 @@ async fn open<R: Runtime>(
 ) -> Result<Node<R>, StartError> {
     let guard = Guard::new::<R>();
     let caches = config.resources.caches();
-    let generation = (caches.rows / 2 / RowCache::parts_for(config.shards as usize + 1)).min(RECENT_BYTES.get());
-    let row_cache = Arc::new(RowCache::new(stores.state, mainstay_shard::is_looked_up, generation));
+    let row_cache = Arc::new(RowCache::new(stores.state, mainstay_shard::is_looked_up, 0));
     let write_back =
         Arc::new(write_back_cache(Arc::clone(&row_cache), if config.writes_back { DIRTY_BYTES.get() } else { 0 }));
     let stores = Stores { state: guard.watch(write_back.clone()), ..stores };
@@ -185,7 +182,8 @@ async fn open<R: Runtime>(
     let clustered = clustering.is_some();
     let id = clustering.as_ref().map_or(NODE_ID, |clustering| clustering.member.node_id);
     let mut state = NodeState::new(most, config.shards, id, clustered, Arc::clone(&config.level));
-    state.limit_caches(caches, count as usize);
+    state.limit_caches(caches);
+    row_cache.set_limit(generation_bytes(caches, count as usize));
     state.dispatch.limits = config.limits.clone();
     state.dispatch.order_takeovers(Arc::clone(&config.level));
     let state = Arc::new(state);
@@ -253,6 +251,7 @@ async fn open<R: Runtime>(
         stopping: Notify::new(),
     };
     let node = Node::new(Arc::new(inner));
+    share_caches(&node);
     load(&node)?;
     let weak = node.downgrade();
     guard.serves(Box::new(move |group, reason| {
@@ -263,10 +262,32 @@ async fn open<R: Runtime>(
     Ok(node)
 }
 
+fn generation_bytes(caches: CacheShares, groups: usize) -> usize {
+    (caches.rows / 2 / RowCache::parts_for(groups)).min(cache_factor(groups) * RECENT_BYTES.get())
+}
+
+/// Each of a few shards is busier than one of many, and gets larger caches.
+fn cache_factor(groups: usize) -> usize {
+    (8 / groups).clamp(1, 2)
+}
+
+/// Divides the caches among the groups that are open now.
+fn share_caches<R: Runtime>(node: &Node<R>) {
+    let (caches, count) = (node.resources().caches(), node.group_count() as usize);
+    node.0.row_cache.set_limit(generation_bytes(caches, count));
+    node.groups().for_each(|group| group.limit_log_cache(caches.log / count, cache_factor(count)));
+    node.state().task_windows.shard_bytes_max.set(Some(caches.tasks / count));
+}
+
 /// Begins the work in the background that every node does.
 fn begin<R: Runtime>(node: &Node<R>) {
     (1..node.group_count()).for_each(|group| begin_shard(node, group));
     R::spawn_supervised("discards", discards::run(node.clone(), METADATA_GROUP));
+    R::spawn_supervised("leadership", takeover::follow(node.clone(), METADATA_GROUP));
+    R::spawn_supervised("new groups", follow(node.clone()));
+    R::spawn_supervised("splits", splits::run(node.clone()));
+    R::spawn_supervised("load samples", load_samples::run(node.clone()));
+    R::spawn_supervised("autoscaler", autoscaler::run(node.clone()));
     R::spawn_supervised("matching timers", timers::run_matching(node.clone()));
     R::spawn_supervised("speculative tasks", speculative_tasks::run(node.clone()));
     R::spawn_supervised("disk space", disk_space::watch(node.clone()));
@@ -289,6 +310,7 @@ fn begin<R: Runtime>(node: &Node<R>) {
 }
 
 fn begin_shard<R: Runtime>(node: &Node<R>, group: u32) {
+    R::spawn_supervised("leadership", takeover::follow(node.clone(), group));
     R::spawn_supervised("timers", timers::run(node.clone(), group));
     R::spawn_supervised("outbox", outbox::run(node.clone(), group));
     R::spawn_supervised("discards", discards::run(node.clone(), group));
@@ -303,8 +325,8 @@ async fn open_group<R: Runtime>(node: &Node<R>, group: u32) -> Result<(), StartE
         let _first = place.set(started);
     }
     node.0.open.fetch_max(group + 1, Ordering::AcqRel);
+    share_caches(node);
     begin_shard(node, group);
-    R::spawn_supervised("leadership", takeover::follow(node.clone(), group));
     Ok(())
 }
 

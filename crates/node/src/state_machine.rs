@@ -120,6 +120,13 @@ impl Machine for ShardMachine {
         Ok(answers)
     }
 
+    fn was_busy(&self, entries: usize, took: std::time::Duration) {
+        if let Some(state) = self.state.group(self.group) {
+            let (count, time) = &mut *crate::lock(&state.applied);
+            (*count, *time) = (count.saturating_add(entries as u32), *time + took);
+        }
+    }
+
     fn flush(&self) -> Result<(), StorageError> {
         self.shard.flush()
     }

@@ -142,6 +142,10 @@ impl Runtime for TokioRuntime {
         Timestamp::from_nanos(nanos)
     }
 
+    fn cpu_time() -> Option<Duration> {
+        rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime).try_into().ok()
+    }
+
     fn random() -> u128 {
         UNUSED_RANDOM.with_borrow_mut(|unused| {
             loop {

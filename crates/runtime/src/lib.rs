@@ -53,6 +53,11 @@ pub trait Runtime: AsyncRuntime<JoinError: Send> + Send + Sync + Sized + 'static
     /// of API keys, tokens and certificates, audit events. Rate limits use it too. It may jump, so timeouts use
     /// [`AsyncRuntime::Instant`].
     fn wall_clock() -> Timestamp;
+    /// The CPU time that the process has used, if there are real CPUs.
+    fn cpu_time() -> Option<std::time::Duration> {
+        None
+    }
+
     /// 128 random bits, for seeds and ids. Never used inside apply.
     fn random() -> u128;
 

@@ -7,7 +7,7 @@
 //! nothing for the possibility of a rollback.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use mainstay_api::log::{Command, Entry, Reply, command::Op};
@@ -22,12 +22,14 @@ use mainstay_base::{Failpoint, RunId, Slot, Timestamp, features, measure, someti
 use mainstay_engine::{self as engine, Change, Context, EntityKey, Error, MessageId, Note, Table};
 use mainstay_storage::{StateStore, StateView, StorageError};
 
+use crate::changed_keys::ChangedKeys;
 use crate::control::{self, deployments, permits};
 use crate::index::ListSpace;
 use crate::isolation::{self, Discard};
 use crate::keys::Keys;
 use crate::overlay::Overlay;
 use crate::serving::{Admission, ServedSlots, leave_gaps};
+use crate::slot_usage::CommandCounts;
 use crate::{corrupt, index, level, outcomes};
 
 /// What a leader does after an entry was applied.
@@ -120,6 +122,8 @@ pub struct Shard {
     /// Entries that are discarded without being tried.
     pub(crate) known_discards: BTreeSet<u64>,
     pub(crate) failpoint: Failpoint,
+    pub(crate) changed: Mutex<Option<ChangedKeys>>,
+    pub(crate) commands: CommandCounts,
 }
 
 /// What one pass over a batch works on.
@@ -143,6 +147,8 @@ impl Shard {
             inherited_through: 0,
             known_discards: BTreeSet::new(),
             failpoint: Failpoint::default(),
+            changed: Mutex::default(),
+            commands: CommandCounts::new(),
         }
     }
 
@@ -254,7 +260,7 @@ impl Shard {
             debug_assert!(now_ns >= self.now()?, "the shard's time never goes back");
             overlay.put(self.keys.now(), Bytes::copy_from_slice(&now_ns.to_be_bytes()));
             overlay.put(self.keys.applied(), mark_after(applied.len()));
-            self.store.write(overlay.into_batch())?;
+            self.write_tracked(overlay.into_batch())?;
             return Ok(applied);
         }
     }
@@ -331,6 +337,7 @@ impl Shard {
             sometimes!("shard: command for a slot that has moved");
             return Ok(EntryOutcome { reply: Err(Error::Moved), effects: Vec::new() });
         };
+        self.commands.add(&command);
         let mut effects = Vec::new();
         // Not remembered either: a retry may come after the hold.
         let deferred = match isolation::admit(pass, &mut command, &mut effects)? {

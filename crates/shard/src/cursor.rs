@@ -62,12 +62,12 @@ impl Lists<'_> {
         decode_now(self.view.get(&self.keys.now())?)
     }
 
-    /// How many workflow executions of a namespace have each status; by counters.
+    /// How many workflow executions of a namespace have each status, by counters, without the slots that a split has moved.
     ///
     /// # Errors
     /// If the store fails or holds bytes that do not decode.
-    pub fn counts(&self, namespace_id: &str) -> Result<BTreeMap<i32, i64>, StorageError> {
-        listed::counts(self.keys, self.view.as_ref(), namespace_id)
+    pub fn counts(&self, namespace_id: &str, moved: std::ops::Range<u32>) -> Result<BTreeMap<i32, i64>, StorageError> {
+        listed::counts(self.keys, self.view.as_ref(), namespace_id, moved)
     }
 
     /// How many rows an access brings, counted up to a bound.

@@ -50,6 +50,13 @@ pub fn fit(level: u32, command: &mut Command) -> Result<(), Error> {
     {
         put.expected_epoch = 0;
     }
+    if level < features::AUTO_SCALING {
+        match &mut command.op {
+            Some(Op::PutSplit(put)) => put.split.iter_mut().for_each(|split| split.reason.clear()),
+            Some(Op::PutReplicas(put)) => put.replicas.iter_mut().for_each(|replicas| replicas.load_move = None),
+            _ => {}
+        }
+    }
     if level < features::NEXUS
         && let Some(Op::CompleteWorkflowTask(complete)) = &mut command.op
     {

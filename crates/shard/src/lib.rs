@@ -6,6 +6,7 @@
 
 mod apply;
 mod audit;
+mod changed_keys;
 mod control;
 mod cursor;
 mod index;
@@ -23,9 +24,11 @@ mod reader;
 mod reconcile;
 mod reindex;
 mod serving;
+mod slot_usage;
 
 pub use apply::{Effect, EntryOutcome, Shard};
 pub use audit::{About, Audit, DAMAGED_MAX};
+pub use changed_keys::ChangeTracker;
 pub use control::members::{live, working};
 pub use control::replicas::replicas_of;
 pub use control::restored::{restored_row, settled};

@@ -139,12 +139,20 @@ fn number(value: &[u8]) -> Result<i64, StorageError> {
     Ok(i64::from_be_bytes(bytes))
 }
 
-/// How many workflow executions of a namespace have each status.
-pub(crate) fn counts(keys: Keys, view: &dyn StateView, namespace_id: &str) -> Result<BTreeMap<i32, i64>, StorageError> {
+/// How many workflow executions of a namespace have each status, without those in slots that a split has moved.
+pub(crate) fn counts(
+    keys: Keys,
+    view: &dyn StateView,
+    namespace_id: &str,
+    moved: std::ops::Range<u32>,
+) -> Result<BTreeMap<i32, i64>, StorageError> {
     let from = keys.counters(namespace_id);
+    let [first, end] =
+        [moved.start, moved.end].map(|slot| keys.counter(namespace_id, (slot as u16).div_ceil(SLOTS_COUNTED), 0));
     let mut counts = BTreeMap::new();
     let mut failed = None;
     view.scan(&from, &after(&from), &mut |key, value| match number(value) {
+        Ok(_) if (first.as_slice()..end.as_slice()).contains(&key) => true,
         Ok(count) => {
             *counts.entry(key.last().copied().map_or(0, i32::from)).or_default() += count;
             true

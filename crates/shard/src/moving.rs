@@ -5,10 +5,9 @@
 //! whole and never removed: namespaces, outcomes and low-water marks of messages, outcomes of commands.
 //!
 //! The source's replica and the target's on one node are compared, and what differs is sent. So it does not matter how much was copied
-//! before, by whom, or where they stopped: comparing again goes on from there, and a comparison that finds nothing is the proof that
-//! all is there.
+//! before, by whom, or where they stopped. What is written after a comparison has begun is sent by its keys ([`crate::changed_keys`]).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use mainstay_api::log::{DropSlots, ImportRows, ImportedRow};
@@ -30,27 +29,33 @@ const DROP_LOOKED_AT_MAX: Knob<usize> = Knob::new("split: rows scanned by a drop
 
 /// The rows of some slots within the keys of a shard, which are without its number here.
 #[derive(Clone, Copy, Debug)]
-struct Slots {
+pub(crate) struct Slots {
     from: u16,
     to: u16,
 }
 
 /// Some keys, in order.
-struct Section {
+pub(crate) struct Section {
     from: Vec<u8>,
     to: Vec<u8>,
     /// Whether the target has exactly these rows in the end; else it has at least them.
     is_exact: bool,
 }
 
+impl Section {
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
+        (self.from.as_slice()..self.to.as_slice()).contains(&key)
+    }
+}
+
 impl Slots {
-    fn of(from: u32, to: u32) -> Result<Self, StorageError> {
+    pub(crate) fn of(from: u32, to: u32) -> Result<Self, StorageError> {
         let slot = |slot: u32| u16::try_from(slot).map_err(|error| corrupt("a slot", error));
         Ok(Self { from: slot(from)?, to: slot(to)? })
     }
 
     /// What is to be moved, in the order of keys.
-    fn sections(self) -> [Section; 10] {
+    pub(crate) fn sections(self) -> [Section; 10] {
         let by_slot = |space: u8| {
             let key = |slot: u16| [&[space][..], &slot.to_be_bytes()].concat();
             Section { from: key(self.from), to: key(self.to), is_exact: true }
@@ -155,6 +160,34 @@ impl Shard {
             }
         }
         Ok(found)
+    }
+
+    /// Takes the first of some changed keys, and returns what makes the target like the source in them.
+    ///
+    /// # Errors
+    /// If the store fails or holds bytes that do not decode.
+    pub fn changed_rows(
+        &self,
+        slots: (u32, u32),
+        keys: &mut BTreeSet<Vec<u8>>,
+    ) -> Result<Vec<ImportedRow>, StorageError> {
+        let slots = Slots::of(slots.0, slots.1)?;
+        let (sections, mut rows, mut bytes) = (slots.sections(), Vec::new(), 0);
+        while bytes < BYTES_MAX.get()
+            && let Some(key) = keys.pop_first()
+        {
+            let value = self.store().get(&[&self.keys().number()[..], &key].concat())?;
+            let is_wanted = match &value {
+                Some(value) => slots.has(&key, value)?,
+                // A key does not always tell its slot, and the target lacks the rows of other slots anyway.
+                None => sections.iter().any(|section| section.is_exact && section.contains(&key)),
+            };
+            if is_wanted {
+                bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
+                rows.push(ImportedRow { key: key.into(), value });
+            }
+        }
+        Ok(rows)
     }
 
     /// Visits rows by keys without the shard's number, until `visit` answers false.

@@ -13,6 +13,7 @@
 
 use bytes::Bytes;
 use mainstay_api::RawHistory;
+use mainstay_api::record::split_record::Phase;
 use mainstay_api::record::{ChildRecord, ExecutionRecord, RunDetails, RunRecord, ScheduleRecord};
 use mainstay_api::temporal::enums::v1::{ParentClosePolicy as Policy, WorkflowExecutionStatus as Status};
 use mainstay_api::temporal::history::v1::{HistoryEvent, history_event::Attributes};
@@ -69,18 +70,16 @@ pub fn reconcile(shards: &mut [RecoveredShard], placement: &Placement) -> Result
     Ok(found)
 }
 
-/// Whether a shard knows of other splits than the metadata group, or is in the middle of one: then some slots are with
-/// two shards, or with none.
+/// Whether a shard and the metadata group are on different sides of a split's freeze: then some slots are with two shards, or with none.
+/// Before and after it, the recovered cluster goes on with the split.
 ///
 /// # Errors
 /// If the store fails or holds bytes that do not decode.
 pub fn is_torn(group: u32, shard: &Shard, placement: &Placement) -> Result<bool, StorageError> {
-    let ServedSlots(slots) = shard.serving()?;
-    let splits = || placement.splits().iter();
-    let is_under_way = placement.under_way().is_some_and(|split| split.source == group || split.target == group);
-    let has_left = slots.left.len() == splits().filter(|split| split.source == group).count();
-    let has_arrived = slots.sequence_base != 0 || !splits().any(|split| split.target == group);
-    Ok(is_under_way || slots.arriving || !has_left || !has_arrived)
+    let serving = shard.serving()?;
+    let served = || placement.splits().iter().filter(|split| split.phase() != Phase::Copying);
+    Ok(serving.0.left.len() != served().filter(|split| split.source == group).count()
+        || serving.has_arrived() != served().any(|split| split.target == group))
 }
 
 struct Comparison<'a> {

@@ -82,6 +82,12 @@ impl ServedSlots {
         !self.0.arriving && self.0.left.is_empty()
     }
 
+    /// Whether it may have rows of slots that it does not serve.
+    #[must_use]
+    pub fn is_splitting(&self) -> bool {
+        self.0.arriving || self.0.left.iter().any(|left| !left.dropped)
+    }
+
     /// Whether it has handed slots off to this shard.
     #[must_use]
     pub fn has_left_to(&self, target: u32) -> bool {

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use mainstay_storage::{StateBatch, StateOp, StateStore, StateView, StorageError, StoreFigures, Usage, Visit};
 use rocksdb::checkpoint::Checkpoint;
-use rocksdb::{DB, DBRawIteratorWithThreadMode, FlushOptions, ReadOptions, ReadTier, WriteBatch, WriteOptions};
+use rocksdb::{DB, DBRawIteratorWithThreadMode, FlushOptions, Range, ReadOptions, ReadTier, WriteBatch, WriteOptions};
 
 use crate::{OPEN_FILES_OF_EXPORT, failed, figures, options, table, usage};
 
@@ -270,6 +270,13 @@ impl StateStore for RocksState {
         let mut export = Export { db: None, temporary: Some(directory.clone()) };
         export.db = Some(read_only(&directory)?);
         Ok(Box::new(export))
+    }
+
+    fn estimate_bytes(&self, from: &[u8], to: &[u8]) -> u64 {
+        let sizes = self.db.get_approximate_sizes(&[Range::new(from, to), Range::new(&[], &[u8::MAX; 8])]);
+        let [own, all] = sizes[..] else { return 0 };
+        // RocksDB does not know which keys its blob files belong to.
+        own + (figures::blob_bytes(&self.db) as f64 * own as f64 / all.max(1) as f64) as u64
     }
 
     fn figures(&self) -> StoreFigures {

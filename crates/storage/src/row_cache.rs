@@ -6,6 +6,7 @@
 
 use std::collections::HashMap;
 use std::mem::swap;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
@@ -99,7 +100,7 @@ pub struct RowCache {
     is_looked_up: fn(&[u8]) -> bool,
     parts: Vec<Mutex<Part>>,
     /// Of a part's generation.
-    limit: usize,
+    limit: AtomicUsize,
 }
 
 impl RowCache {
@@ -108,7 +109,16 @@ impl RowCache {
     #[must_use]
     pub fn new(store: Arc<dyn StateStore>, is_looked_up: fn(&[u8]) -> bool, limit: usize) -> Self {
         let parts = (0..PARTS).map(|_| Mutex::default()).collect();
-        Self { store, is_looked_up, parts, limit }
+        Self { store, is_looked_up, parts, limit: limit.into() }
+    }
+
+    /// Changes the limit. A part that holds more shrinks with its next generations.
+    pub fn set_limit(&self, limit: usize) {
+        self.limit.store(limit, Ordering::Relaxed);
+    }
+
+    fn limit(&self) -> usize {
+        self.limit.load(Ordering::Relaxed)
     }
 
     /// How many parts so many prefixes use.
@@ -171,7 +181,7 @@ impl RowCache {
             part.forget(key);
             // The store frees a large batch while it copies it.
             kept += value.map_or(0, Bytes::len);
-            if kept <= 8 * self.limit {
+            if kept <= 8 * self.limit() {
                 changed.push((key.clone(), value.cloned()));
             } else {
                 changed.clear();
@@ -190,7 +200,7 @@ impl RowCache {
             let is_last = part.writing == 0 && part.writes == writes;
             for (_, key, value) in changed.extract_if(.., |(part, ..)| *part == at) {
                 if is_last {
-                    part.put(key, value, self.limit);
+                    part.put(key, value, self.limit());
                 }
             }
         }
@@ -205,7 +215,7 @@ impl StateView for RowCache {
         let part = &self.parts[self.part(key)];
         let (is_quiet, writes) = {
             let mut part = lock(part);
-            if let Some(value) = part.get(key, self.limit) {
+            if let Some(value) = part.get(key, self.limit()) {
                 return Ok(value);
             }
             (part.writing == 0, part.writes)
@@ -215,7 +225,7 @@ impl StateView for RowCache {
             let mut part = lock(part);
             if part.writes == writes {
                 part.forget(key);
-                part.put(key.to_vec(), value.clone(), self.limit);
+                part.put(key.to_vec(), value.clone(), self.limit());
             }
         }
         Ok(value)
@@ -256,6 +266,10 @@ impl StateStore for RowCache {
 
     fn export(&self) -> Result<Box<dyn StateView>, StorageError> {
         self.store.export()
+    }
+
+    fn estimate_bytes(&self, from: &[u8], to: &[u8]) -> u64 {
+        self.store.estimate_bytes(from, to)
     }
 
     fn figures(&self) -> StoreFigures {

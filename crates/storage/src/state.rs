@@ -137,6 +137,17 @@ pub trait StateStore: StateView + 'static {
     /// If it cannot be made.
     fn export(&self) -> Result<Box<dyn StateView>, StorageError>;
 
+    /// About how many bytes the keys in `from..to` take on the medium. Blocks.
+    fn estimate_bytes(&self, from: &[u8], to: &[u8]) -> u64 {
+        let mut bytes = 0;
+        // Whoever needs the rows reports their damage.
+        let _read = self.scan(from, to, &mut |key, value| {
+            bytes += (key.len() + value.len()) as u64;
+            true
+        });
+        bytes
+    }
+
     /// Figures for metrics.
     fn figures(&self) -> StoreFigures {
         StoreFigures::default()

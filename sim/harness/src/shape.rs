@@ -84,6 +84,8 @@ pub struct Shape {
     pub access: bool,
     /// How nodes flush their state and purge their log, if not as usual.
     pub purges: Option<Purges>,
+    /// How the cluster sizes itself, if it does.
+    pub autoscaling: Option<Autoscaling>,
     /// The part of the recorded conformance scenarios that is played in place of all other work.
     pub conformance_part: Option<u64>,
     /// A deliberate bug.
@@ -122,10 +124,24 @@ impl Default for Shape {
             loses_majority: false,
             access: false,
             purges: None,
+            autoscaling: None,
             conformance_part: None,
             mutant: None,
         }
     }
+}
+
+/// Thresholds of the autoscaler that a short run reaches.
+#[derive(Clone, Copy, Debug, serde::Serialize, serde::Deserialize)]
+pub struct Autoscaling {
+    /// How long a trigger must hold.
+    pub delay: Duration,
+    /// A larger shard is split.
+    pub shard_bytes_max: u64,
+    /// No shard is split beyond so many.
+    pub shards_max: u32,
+    /// What applying an entry counts for.
+    pub entry_cost: Duration,
 }
 
 /// How a node flushes its state and purges its log.

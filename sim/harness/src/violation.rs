@@ -153,6 +153,8 @@ pub enum Invariant {
     MetricsAreTrue,
     /// A calm cluster spreads its replicas and leaders evenly.
     LoadIsBalanced,
+    /// No shard is split automatically without a trigger, or beyond the limit.
+    SplitsHaveCauses,
     /// A calm cluster does no more work than was recorded.
     CostsStayWithinBudget,
 }

@@ -386,6 +386,13 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         self.0.raft.is_leader()
     }
 
+    /// A number that changes when the state is replaced by another replica's. None meanwhile, and in quarantine.
+    #[must_use]
+    pub fn installs(&self) -> Option<u64> {
+        let count = self.0.changes.installs.load(Ordering::Acquire);
+        (count.is_multiple_of(2) && !self.0.quarantine.is_active()).then_some(count)
+    }
+
     /// The machine that entries are applied to.
     #[must_use]
     pub fn machine(&self) -> &Arc<M> {

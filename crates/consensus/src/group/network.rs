@@ -391,7 +391,7 @@ impl<R: Runtime, M: Machine> RaftNetworkV2<T<R, M>> for Peer<R, M> {
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        _: Snapshot,
+        snapshot: Snapshot,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<T<R, M>>, StreamingError<T<R, M>>> {
@@ -409,7 +409,7 @@ impl<R: Runtime, M: Machine> RaftNetworkV2<T<R, M>> for Peer<R, M> {
             bytes_per_second: self.snapshot_bytes_per_second,
             transfer: R::random() as u64,
         };
-        match select2(cancel, outgoing.send(vote)).await {
+        match select2(cancel, outgoing.send(vote, snapshot.meta.last_log_id.map(|id| id.index))).await {
             Select2::First(closed) => Err(StreamingError::Closed(closed)),
             Select2::Second(Ok(vote)) => Ok(SnapshotResponse::new(vote)),
             Select2::Second(Err(error)) => {

@@ -641,7 +641,7 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
             bytes_per_second,
             transfer,
         };
-        outgoing.send(vote).await.map_err(said)?;
+        outgoing.send(vote, None).await.map_err(said)?;
         Ok(Bytes::new())
     }
 

@@ -1,5 +1,6 @@
 //! Log compaction: how much of a log stays behind the durable state, in entries and in bytes.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 use mainstay_base::sometimes;
@@ -11,9 +12,6 @@ use crate::error::Error;
 use crate::group::{Group, Inner};
 use crate::state::machine::{Machine, read_position};
 use crate::wire::types::Types;
-
-/// Entries that stay for a [`LogPin`] at most.
-const PINNED_MAX: u64 = 1_000_000;
 
 /// Why a log is kept for longer than replication needs it.
 #[derive(Clone, Copy, Debug)]
@@ -31,13 +29,15 @@ pub struct LogLimits {
     pub always: u64,
     /// For a peer that is known to need them. One that is further behind gets the whole state.
     pub for_peers: u64,
+    /// For a peer that gets the whole state, until it has caught up. With too little it would get one state after the other.
+    pub for_recovery: u64,
     /// For a [`LogPin`].
     pub for_pins: u64,
 }
 
 impl LogLimits {
     /// Only the number of entries counts.
-    pub const NONE: Self = Self { always: u64::MAX, for_peers: u64::MAX, for_pins: u64::MAX };
+    pub const NONE: Self = Self { always: u64::MAX, for_peers: u64::MAX, for_recovery: u64::MAX, for_pins: u64::MAX };
 }
 
 impl<R: Runtime, M: Machine> Group<R, M> {
@@ -56,6 +56,13 @@ impl<R: Runtime, M: Machine> Group<R, M> {
     #[must_use]
     pub fn cached_log_bytes(&self) -> usize {
         self.0.log.tail().bytes()
+    }
+
+    /// Changes [`crate::Config::cache_bytes`]. Within them, `factor` times the usual number of entries stay in memory.
+    pub fn limit_log_cache(&self, bytes: usize, factor: usize) {
+        let mut tail = self.0.log.tail();
+        tail.limit_bytes(bytes);
+        tail.scale_entries(factor);
     }
 
     /// Makes a snapshot at the machine's durable position and purges the log before it. Returns when the snapshot is made and the purge is
@@ -95,13 +102,17 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         let by_bytes = |last: u64, bytes: u64| log.tail().sizes().cut_to(last, bytes);
         let kept = by_entries(0).max(by_bytes(snapshot, limits.always));
         let matched = metrics.replication.iter().flatten().filter(|(id, _)| *id != node);
-        let matched = matched.map(|(_, matched)| matched.map_or(0, |matched| matched.index));
-        let wanted = matched.chain(transfers.low_water_mark()).min().unwrap_or(u64::MAX);
+        let matched =
+            BTreeMap::from_iter(matched.map(|(id, matched)| (*id, matched.map_or(0, |matched| matched.index))));
+        let wanted = matched.values().copied().min().unwrap_or(u64::MAX);
         // However large the newest entries are, a peer has the time between two compactions to get them.
         let for_peers = wanted.max(by_entries(config.hold_entries)).max(by_bytes(previous, limits.for_peers));
         let pinned = pins.iter().map(|pin| pin.load(Ordering::Relaxed)).min().unwrap_or(u64::MAX);
-        let for_pins = pinned.max(by_entries(PINNED_MAX)).max(by_bytes(previous, limits.for_pins));
-        let upto = kept.min(for_peers).min(for_pins);
+        let for_pins = pinned.max(by_bytes(previous, limits.for_pins));
+        let recovering = transfers.low_water_mark(&matched, kept).unwrap_or(u64::MAX);
+        let for_recovery = recovering.max(by_bytes(previous, limits.for_recovery));
+        sometimes!(for_recovery < kept.min(for_peers), "log: purge held back for a snapshot's receiver");
+        let upto = kept.min(for_peers).min(for_pins).min(for_recovery);
         assert!(upto <= snapshot, "the log was to be purged up to {upto}, and the state has {snapshot} durably");
         sometimes!(wanted < kept && upto == wanted, "log: purge held back for a follower");
         sometimes!(upto > by_entries(0), "log: purged for its bytes");

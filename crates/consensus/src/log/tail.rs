@@ -81,6 +81,11 @@ impl Tail {
         self.keep_bytes = bytes.min(KEEP_BYTES);
     }
 
+    /// Keeps so many times the usual number of entries.
+    pub fn scale_entries(&mut self, factor: usize) {
+        self.keep_entries = factor * KEEP_ENTRIES.get();
+    }
+
     /// Of the entries in memory.
     pub fn bytes(&self) -> usize {
         self.bytes

@@ -9,6 +9,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use futures_util::{Stream, TryStreamExt};
 use mainstay_base::{Knob, sometimes};
@@ -164,7 +165,9 @@ impl<R: Runtime, M: Machine> Applier<R, M> {
         let replies = self.machine.apply(&commands, &|count| codec::position(&position_after(count)))?;
         let count = replies.len();
         assert!((1..=entries.len()).contains(&count), "the machine applied {count} of {} entries", entries.len());
-        self.meter.applied(count, R::Instant::now() - begun);
+        let took = begun.elapsed();
+        self.meter.applied(count, took);
+        self.machine.was_busy(count, took);
         self.position = position_after(count);
         self.changes.applied(commands[count - 1].term);
         sometimes!("apply: applied but not yet answered");
@@ -189,7 +192,9 @@ impl<R: Runtime, M: Machine> Applier<R, M> {
         // openraft may have cut off the end of the log just now. That must be durable before the state is ahead of the
         // log.
         self.node_log.barrier().await?;
+        self.changes.installs.fetch_add(1, Ordering::AcqRel);
         let position = install::run::<R>(&self.log, &self.node_log, self.machine.range(), staged).await?;
+        self.changes.installs.fetch_add(1, Ordering::AcqRel);
         self.machine.replaced()?;
         assert!(position.applied >= self.position.applied, "an install took back what was applied");
         if let Some(applied) = position.applied {
@@ -215,7 +220,9 @@ impl<R: Runtime, M: Machine> Applier<R, M> {
         self.log.durable(from).await;
         // An install that has begun must be finished from these very parts, which the next transfer would replace. So
         // a failure stops the node, and its start installs them again.
+        self.changes.installs.fetch_add(1, Ordering::AcqRel);
         let installed = install::rebuild::<R>(self.log.id(), self.machine.range(), staged).await;
+        self.changes.installs.fetch_add(1, Ordering::AcqRel);
         self.position = installed.unwrap_or_else(|error| self.log.health().fatal(&error.to_string()));
         self.machine.replaced()?;
         self.changes.applied(self.position.applied.map_or(0, |applied| applied.leader_id.term));

@@ -64,6 +64,9 @@ pub trait Machine: Send + Sync + 'static {
         position_after: &dyn Fn(usize) -> Bytes,
     ) -> Result<Vec<Option<Self::Reply>>, StorageError>;
 
+    /// Is told how long it took to apply so many entries.
+    fn was_busy(&self, _entries: usize, _took: std::time::Duration) {}
+
     /// Makes everything applied so far durable. Blocks.
     ///
     /// # Errors

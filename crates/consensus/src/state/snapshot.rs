@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use mainstay_base::Knob;
+use mainstay_base::sync::lock;
 use mainstay_runtime::{Instant, Quota, Runtime};
 use mainstay_storage::{StateView, StorageError};
 use xxhash_rust::xxh3::Xxh3;
@@ -30,6 +31,8 @@ const PART_BYTES_MAX: usize = 1 << 20;
 const _: () = assert!(PART_BYTES_MAX < BODY_BYTES_MAX / 2, "a call could not hold a part that ends with a large row");
 /// What a transfer is assumed to hold: a view with its cache, and copies of a part.
 const TRANSFER_BYTES: usize = 16 << 20;
+/// A receiver that takes no entry for so many compactions is treated as any follower that is down.
+const STALLS_MAX: u32 = 4;
 /// A part that is not answered in this time has failed, and the transfer with it.
 const PART_WITHIN: Knob<Duration> = Knob::near("consensus state snapshot: part within", Duration::from_secs(20));
 /// The receiver installs all parts before it answers the last call.
@@ -163,12 +166,21 @@ pub fn read_part(view: &dyn StateView, from: &[u8], to: &[u8]) -> Result<Option<
 #[derive(Debug)]
 pub(crate) struct Transfers {
     under_way: Mutex<BTreeMap<(u64, u64), u64>>,
+    /// Receivers that have installed a state and may not have caught up since.
+    recovering: Mutex<BTreeMap<u64, Progress>>,
     memory: Quota,
+}
+
+#[derive(Debug)]
+struct Progress {
+    index: u64,
+    /// Compactions since the index has risen.
+    stalls: u32,
 }
 
 impl Transfers {
     pub fn new(memory: Quota) -> Self {
-        Self { under_way: Mutex::default(), memory }
+        Self { under_way: Mutex::default(), recovering: Mutex::default(), memory }
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<(u64, u64), u64>> {
@@ -186,9 +198,18 @@ impl Transfers {
         self.lock().keys().any(|(receiver, _)| *receiver == node)
     }
 
-    /// The lowest index after which a receiver will need the log.
-    pub fn low_water_mark(&self) -> Option<u64> {
-        self.lock().values().min().copied()
+    /// The lowest index after which a receiver will need the log. To be called once for each compaction, with how far each follower
+    /// is. A receiver counts until it has reached `caught_up`, or stands still.
+    pub fn low_water_mark(&self, matched: &BTreeMap<u64, u64>, caught_up: u64) -> Option<u64> {
+        let under_way = self.lock().values().min().copied();
+        let mut recovering = lock(&self.recovering);
+        recovering.retain(|node, progress| {
+            let Some(index) = matched.get(node).copied() else { return false };
+            progress.stalls = if index > progress.index { 0 } else { progress.stalls + 1 };
+            progress.index = progress.index.max(index);
+            progress.index < caught_up && progress.stalls <= STALLS_MAX
+        });
+        recovering.values().map(|progress| progress.index).chain(under_way).min()
     }
 }
 
@@ -230,7 +251,12 @@ pub(crate) enum TransferError {
 
 impl<R: Runtime, M: Machine> OutgoingSnapshot<R, M> {
     /// Sends the state as it is now. Answers the vote that the receiver holds in the end.
-    pub async fn send(self, vote: Vote) -> Result<Vote, TransferError> {
+    ///
+    /// `resumes_after`: the index of openraft's snapshot. It goes on from there though the rows are newer, and would send the state
+    /// again if those entries were purged.
+    pub async fn send(self, vote: Vote, resumes_after: Option<u64>) -> Result<Vote, TransferError> {
+        let (transfer, index) = (self.transfer, resumes_after.unwrap_or(u64::MAX));
+        let _registered = self.transfers.register(self.node, transfer, index);
         // Few at a time also need less of the receiver's disk, and each ends before the log has passed it.
         let _memory = self.transfers.memory.reserve(&self.node.to_string(), TRANSFER_BYTES).await;
         let range = self.machine.range();
@@ -239,11 +265,9 @@ impl<R: Runtime, M: Machine> OutgoingSnapshot<R, M> {
         let decoded: AppliedPosition = read_position(Ok(position.clone()))?;
         // The last entry may be of a later leader. The receiver would not accept it from the leader of this vote.
         let applied = decoded.applied.filter(|applied| applied.leader_id <= vote.leader_id);
-        let (Some(applied), Some(position)) = (applied, position) else {
+        let (Some(_), Some(position)) = (applied, position) else {
             return Err(TransferError::Unfit);
         };
-        let transfer = self.transfer;
-        let _registered = self.transfers.register(self.node, transfer, applied.index);
         let held = self.call(Begin { vote, transfer, position }.encode(self.group), PART_WITHIN.get()).await?;
         if held > vote {
             return Ok(held);
@@ -251,7 +275,9 @@ impl<R: Runtime, M: Machine> OutgoingSnapshot<R, M> {
         let (parts, digest) = self.send_rows(transfer, view, range).await?;
         debug_assert!(parts > 0, "the applied position is a row of the state, so there is one");
         self.ensure_sound()?;
-        self.call(End { vote, transfer, parts, digest }.encode(self.group), INSTALL_WITHIN.get()).await
+        let held = self.call(End { vote, transfer, parts, digest }.encode(self.group), INSTALL_WITHIN.get()).await?;
+        lock(&self.transfers.recovering).extend(resumes_after.map(|index| (self.node, Progress { index, stalls: 0 })));
+        Ok(held)
     }
 
     /// A leader in quarantine only passes its log on. With its state, two replicas would be wrong and outvote the sound one.
@@ -320,8 +346,8 @@ mod tests {
         let sent = transfers.register(2, 10, 100);
         let asked = transfers.register(2, 11, 90);
         drop(asked);
-        assert_eq!((transfers.has(2), transfers.low_water_mark()), (true, Some(100)));
+        assert_eq!((transfers.has(2), transfers.low_water_mark(&BTreeMap::new(), 0)), (true, Some(100)));
         drop(sent);
-        assert_eq!((transfers.has(2), transfers.low_water_mark()), (false, None));
+        assert_eq!((transfers.has(2), transfers.low_water_mark(&BTreeMap::new(), 0)), (false, None));
     }
 }

@@ -6,7 +6,7 @@ use mainstay_api::admin::{DueWork, MissedActions, ReleaseClusterRequest, Release
 use mainstay_api::log::command::Op;
 use mainstay_api::log::{Command, Empty, FireTimers};
 use mainstay_api::peer::{self, call};
-use mainstay_api::record::{TimerRow, timer_row::Kind};
+use mainstay_api::record::{TimerRow, split_record::Phase, timer_row::Kind};
 use mainstay_base::Knob;
 use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime};
@@ -43,6 +43,17 @@ impl LeaderCall for CountDue {
     }
 
     async fn run<R: Runtime>(self, node: &Node<R>, attempt: Attempt) -> Result<DueWork, Error> {
+        // Frozen slots are in no shard's count, and their schedules could not skip.
+        let (placement, serving) = (node.state().slots.placement(), node.state().serving(attempt.group));
+        if placement
+            .under_way()
+            .is_some_and(|split| split.phase() == Phase::Copying && serving.has_left_to(split.target))
+        {
+            return Err(Error::Unavailable(format!(
+                "shard {} is handing slots over in a split; try again",
+                attempt.group
+            )));
+        }
         let (due, schedules) = due_now(node, attempt.group)?;
         if self.request.pass_over {
             for rows in schedules.chunks(SKIP_BATCH) {

@@ -17,8 +17,8 @@ use std::time::Duration;
 use mainstay_api::admin::{BackupGroup, BackupPoint};
 use mainstay_api::log::{Command, command::Op};
 use mainstay_api::peer::{self, StandsStill};
-use mainstay_api::record::BackupRecord;
-use mainstay_base::{Knob, features};
+use mainstay_api::record::{BackupRecord, split_record::Phase};
+use mainstay_base::{Knob, features, sometimes};
 use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::{METADATA_GROUP, Placement};
@@ -118,7 +118,10 @@ pub(crate) fn check_level<R: Runtime>(node: &Node<R>) -> Result<(), Error> {
 fn check<R: Runtime>(node: &Node<R>) -> Result<(), Error> {
     let refuse = |message: String| Err(Error::FailedPrecondition(message));
     check_level(node)?;
-    if let Some(split) = node.state().slots.placement().under_way() {
+    // An earlier release could not go on with the split on a single node.
+    if let Some(split) =
+        node.state().slots.placement().under_way().filter(|_| node.level().now() < features::AUTO_SCALING)
+    {
         return refuse(format!("shard {} is being split; create the backup when that is done", split.source));
     }
     Ok(())
@@ -150,11 +153,11 @@ pub(crate) async fn log_positions<R: Runtime>(node: &Node<R>) -> Result<BackupPo
     let paused = R::Instant::now() - begun;
     failure.map_or(Ok(()), Err)?;
     let barriers = held?;
-    check(node)?;
-    let placement = node.state().slots.placement();
-    if placement.shards() as usize + 1 != barriers.len() {
-        return Err(Error::Aborted("a shard was being split".into()));
+    let metadata = barriers.first().map_or(0, |(_, barrier)| barrier.applied);
+    if !catches_up(node, METADATA_GROUP, metadata, R::Instant::now() + CATCH_UP_WITHIN.get()).await? {
+        return Err(Error::Aborted("this node is behind".into()));
     }
+    ensure_all_groups(node, barriers.len())?;
     let group = |(group, barrier): &(u32, StandsStill)| BackupGroup { group: *group, applied: barrier.applied };
     let groups = barriers.iter().map(group).collect();
     let stood_still_ms = u64::try_from(paused.as_millis()).unwrap_or(u64::MAX);
@@ -198,12 +201,21 @@ async fn take_checkpoints<R: Runtime>(
     }
     groups.sort_by_key(|group| group.group);
     // The metadata group has a barrier too, so the checkpoint says the same.
-    let splits = node.shard(METADATA_GROUP)?.splits().map_err(unreadable)?;
-    let placement = Placement::of(node.config().shards, &splits);
-    if placement.under_way().is_some() || placement.shards() as usize + 1 != barriers.len() {
-        return Err(Error::Aborted("a shard is being split".into()));
-    }
+    ensure_all_groups(node, barriers.len())?;
     Ok((checkpoints, point(node, taken_ns, groups)))
+}
+
+/// Fails if a split has added a group since the barriers were raised.
+fn ensure_all_groups<R: Runtime>(node: &Node<R>, barriers: usize) -> Result<(), Error> {
+    check(node)?;
+    let placement = Placement::of(node.config().shards, &node.shard(METADATA_GROUP)?.splits().map_err(unreadable)?);
+    if placement.shards() as usize + 1 != barriers {
+        return Err(Error::Aborted("a split has just begun".into()));
+    }
+    let phase = placement.under_way().map(|split| split.phase());
+    sometimes!(phase == Some(Phase::Copying), "split: restore point while rows are copied");
+    sometimes!(phase == Some(Phase::Served), "split: restore point before rows are dropped");
+    Ok(())
 }
 
 fn point<R: Runtime>(node: &Node<R>, taken_ns: i64, groups: Vec<BackupGroup>) -> BackupPoint {

@@ -98,10 +98,7 @@ pub(crate) fn answer<R: Runtime>(node: Node<R>, attempt: Attempt, call: call::Ca
             node_calls::forget_poller(&node, forget);
             at_once(Ok(()))
         }
-        C::Offers(offers) => {
-            node_calls::receive_offers(&node, offers);
-            at_once(Ok(()))
-        }
+        C::Offers(offers) => at_once(Ok(node_calls::receive_offers(&node, offers))),
         C::TakeQuery(take) => at_once(node_calls::take_query(&node, &take)),
         C::TakeSpeculative(take) => at_once(node_calls::take_speculative(&node, &take)),
         C::TakeNexusTask(take) => at_once(Ok(nexus::tasks::take_here(&node, &take.id))),

@@ -1,11 +1,13 @@
 //! Calls to this node itself: as the owner of a task queue, for something in its memory, or for its status.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use mainstay_api::admin::NodeStatus;
 use mainstay_api::peer::offer::What;
 use mainstay_api::peer::{self, ChangeLevel, Flag, Given, Offers, Queue};
 use mainstay_api::temporal::workflowservice::v1::DescribeTaskQueueResponse;
+use mainstay_base::features;
 use mainstay_engine::Error;
 use mainstay_matching::Poller;
 use mainstay_runtime::{Instant, Runtime};
@@ -96,7 +98,7 @@ pub(super) fn forget_poller<R: Runtime>(node: &Node<R>, forget: peer::ForgetPoll
 }
 
 /// Takes tasks for queues that this node owns, and learns which queries of this node lost their sticky worker.
-pub(super) fn receive_offers<R: Runtime>(node: &Node<R>, offers: Offers) {
+pub(super) fn receive_offers<R: Runtime>(node: &Node<R>, offers: Offers) -> peer::Leases {
     for offer in &offers.offers {
         if let Some(What::StickyUnavailable(id)) = &offer.what
             && let Some(pending) = node.state().queries.find(id)
@@ -104,7 +106,12 @@ pub(super) fn receive_offers<R: Runtime>(node: &Node<R>, offers: Offers) {
             pending.sticky_unavailable();
         }
     }
-    node.state().dispatch.receive(offers, node.now());
+    let (dispatch, now) = (&node.state().dispatch, node.now());
+    let of_rows = offers.offers.iter().filter(|offer| matches!(&offer.what, Some(What::Row(row)) if !row.sticky));
+    let mut queues = BTreeSet::from_iter(of_rows.filter_map(|offer| offer.queue.clone()).map(peer_messages::own_queue));
+    dispatch.receive(offers, now);
+    queues.retain(|queue| node.level().now() >= features::LOCAL_MATCHING && dispatch.grants_lease(queue, now));
+    peer::Leases { queues: queues.iter().map(peer_messages::queue).collect() }
 }
 
 pub(super) fn take_query<R: Runtime>(node: &Node<R>, take: &peer::TakeQuery) -> Result<Maybe<WorkflowTask>, Error> {

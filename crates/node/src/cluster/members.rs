@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use mainstay_api::log::command::Op;
 use mainstay_api::log::{Command, PutMember};
-use mainstay_api::record::{ClusterRecord, MemberRecord};
+use mainstay_api::record::{ClusterRecord, MemberRecord, split_record::Phase};
 use mainstay_base::{Knob, Reason, sometimes};
 use mainstay_consensus::Peers;
 use mainstay_consensus::peer::Contact;
@@ -23,6 +23,7 @@ use crate::node::Node;
 use crate::queues::offers;
 use crate::routing::propose;
 use crate::service::Service;
+use crate::state::leader_plan::leader_of_able;
 use crate::state::matching::owners::Owners;
 
 /// A member that was silent for this long counts as dead. The shorter time applies if its address refuses connections.
@@ -246,9 +247,17 @@ pub(crate) async fn balance<R: Runtime>(node: Node<R>) {
             continue;
         }
         let archiver = archiver(&node, &cluster).await;
-        let wrong = (0..node.group_count()).filter(|group| node.state().leads(*group)).find_map(|group| {
-            let by_number = || leader_of_able(group, able(&node, &cluster, group).iter()).copied();
-            let to = archiver.filter(|_| group == METADATA_GROUP).or_else(by_number)?;
+        // Another leader would compare all rows of a split again, perhaps while they are frozen.
+        let copied =
+            node.state().slots.placement().under_way().filter(|it| it.phase() == Phase::Copying).map(|it| it.source);
+        let may_move = |group: &u32| node.state().leads(*group) && copied != Some(*group);
+        let wrong = (0..node.group_count()).filter(may_move).find_map(|group| {
+            let able = able(&node, &cluster, group);
+            let planned = node.state().planned_leader(group).filter(|id| able.contains(id));
+            let to = archiver
+                .filter(|_| group == METADATA_GROUP)
+                .or(planned)
+                .or(leader_of_able(group, able.iter()).copied())?;
             (to != node.id()).then_some((group, to))
         });
         if let Some((group, to)) = wrong
@@ -291,12 +300,6 @@ fn able<R: Runtime>(node: &Node<R>, cluster: &ClusterRecord, group: u32) -> Vec<
     let (full, with_room): (Vec<u64>, Vec<u64>) =
         working.filter(|id| voters.contains(id) && stays(id)).partition(|id| spared.contains(id));
     if with_room.is_empty() { full } else { with_room }
-}
-
-/// Chooses a group's leader from the nodes that can lead it. Groups with consecutive numbers get different leaders.
-pub(crate) fn leader_of_able<'a>(group: u32, able: impl ExactSizeIterator<Item = &'a u64>) -> Option<&'a u64> {
-    let place = group as usize % able.len().max(1);
-    able.into_iter().nth(place)
 }
 
 /// Before a planned stop: gives up this node's task queues, then hands over every group that it leads.

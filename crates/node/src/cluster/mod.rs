@@ -1,5 +1,6 @@
 //! The cluster: its members, where replicas are, who leads, and what operators see and change.
 
+pub(crate) mod autoscaler;
 pub(crate) mod check;
 pub(crate) mod clock_check;
 mod departures;

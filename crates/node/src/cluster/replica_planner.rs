@@ -3,8 +3,8 @@
 //!
 //! If a cluster has no more nodes than a shard has replicas, every member has everything and nothing is decided. In a
 //! larger cluster, each shard's leader first reports the current voters, since only the leader surely knows them. From
-//! then on each shard keeps the number of replicas that the cluster was founded with. They are spread so that no member
-//! has two more than another. A member that leaves or lost its disk is replaced in every shard, but one that is only
+//! then on each shard keeps the number of replicas that the cluster was founded with. They are spread by the slots of
+//! their shards. A member that leaves or lost its disk is replaced in every shard, but one that is only
 //! down keeps its replicas. What an operator decided stays while its nodes are members.
 //!
 //! The leaders of the shards carry the decisions out step by step ([`crate::cluster::replica_reconciler`]) and report.
@@ -24,10 +24,10 @@ use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::METADATA_GROUP;
 use mainstay_shard::{Placement, replicas_of};
 
-use crate::cluster::members::leader_of_able;
 use crate::node::Node;
 use crate::routing::{propose, reads};
 use crate::state::cluster::is_replaced;
+use crate::state::leader_plan::{evens_out, leader_of_able};
 
 const LOOK_EVERY: Knob<Duration> = Knob::near("cluster replica planner: look every", Duration::from_secs(1));
 
@@ -177,7 +177,7 @@ fn is_splitting(placement: &Placement, group: u32) -> bool {
     placement.under_way().is_some_and(|split| split.source == group || split.target == group)
 }
 
-fn decision(
+pub(super) fn decision(
     group: u32,
     known: Option<&ShardReplicas>,
     nodes: impl IntoIterator<Item = u64>,
@@ -216,15 +216,20 @@ impl PlannerInput<'_> {
         member.map_or("a forgotten node", |member| member.name.as_str())
     }
 
-    /// How many replicas a member has.
-    fn load(&self, id: u64) -> usize {
-        self.record.shards.iter().filter(|known| known.nodes.contains(&id)).count()
+    /// How many slots a member has replicas of. One that was moved for its load still counts where it was, or another would take
+    /// its place there.
+    fn weight(&self, id: u64) -> usize {
+        let counts = |known: &&ShardReplicas| match known.load_move.filter(|it| it.is_of_replica) {
+            Some(moved) if [moved.from, moved.to].contains(&id) => moved.from == id,
+            _ => known.nodes.contains(&id),
+        };
+        self.record.shards.iter().filter(counts).map(|known| self.placement.slots_of(known.group).len()).sum()
     }
 
-    /// The member with the fewest replicas, except for these.
+    /// The member with the fewest slots, except for these.
     fn least_loaded(&self, but: &[u64]) -> Option<&MemberRecord> {
         let able = able(self.cluster).filter(|member| !but.contains(&member.node_id));
-        able.min_by_key(|member| (self.load(member.node_id), member.node_id))
+        able.min_by_key(|member| (self.weight(member.node_id), member.node_id))
     }
 
     /// Replaces a member that is gone for good.
@@ -267,21 +272,29 @@ impl PlannerInput<'_> {
         Some(decision(known.group, Some(known), known.nodes.iter().copied().chain([new.node_id]), reason))
     }
 
-    /// Moves a replica from the member with the most to the one with the fewest. A shard's leader follows from its
-    /// number and its replicas, so the choice of the shard is also what spreads the leaders.
+    /// Moves a replica from a member with many slots to one with few.
     fn spread(&self) -> Option<ShardReplicas> {
-        let most = able(self.cluster).max_by_key(|member| (self.load(member.node_id), member.node_id))?;
-        let least = able(self.cluster).min_by_key(|member| (self.load(member.node_id), member.node_id))?;
-        let (high, low) = (self.load(most.node_id), self.load(least.node_id));
-        if high < low + 2 {
-            return None;
-        }
+        let mut members = Vec::from_iter(able(self.cluster).map(|member| (self.weight(member.node_id), member)));
+        members.sort_by_key(|(weight, member)| (*weight, member.node_id));
+        members.iter().rev().find_map(|most| members.iter().find_map(|least| self.even_out(*most, *least)))
+    }
+
+    /// A shard's leader mostly follows from its number and its replicas, so the choice of the shard also spreads the leaders.
+    fn even_out(
+        &self,
+        (high, most): (usize, &MemberRecord),
+        (low, least): (usize, &MemberRecord),
+    ) -> Option<ShardReplicas> {
+        let for_load = |known: &ShardReplicas| known.load_move.filter(|it| it.is_of_replica);
         let may_move = |known: &&ShardReplicas| {
             known.nodes.contains(&most.node_id)
                 && !known.nodes.contains(&least.node_id)
                 && !known.by_operator
                 && !is_splitting(self.placement, known.group)
+                && for_load(known).is_none_or(|moved| moved.to != most.node_id && moved.from != least.node_id)
+                && evens_out(high, low, self.placement.slots_of(known.group).len())
         };
+        self.record.shards.iter().find(may_move)?;
         let after = |known: &ShardReplicas| -> BTreeSet<u64> {
             known.nodes.iter().copied().filter(|id| *id != most.node_id).chain([least.node_id]).collect()
         };
@@ -299,8 +312,8 @@ impl PlannerInput<'_> {
         let known = self.record.shards.iter().filter(may_move).min_by_key(imbalance)?;
         let nodes = after(known);
         sometimes!("replica move: decided to even out the load");
-        let reason = format!("{} had {high} replicas and {} had {low}", most.name, least.name);
-        Some(decision(known.group, Some(known), nodes, reason))
+        let reason = format!("{} had replicas of {high} slots, and {} of {low}", most.name, least.name);
+        Some(ShardReplicas { load_move: for_load(known), ..decision(known.group, Some(known), nodes, reason) })
     }
 }
 

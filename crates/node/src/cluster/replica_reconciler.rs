@@ -19,12 +19,12 @@ use mainstay_shard::METADATA_GROUP;
 use mainstay_shard::replicas_of;
 
 use crate::cluster::departures::Departures;
-use crate::cluster::members::leader_of_able;
 use crate::cluster::{member_keys, replica_planner};
 use crate::groups;
 use crate::node::Node;
 use crate::routing::propose;
 use crate::state::cluster::is_replaced;
+use crate::state::leader_plan::leader_of_able;
 
 const LOOK_EVERY: Knob<Duration> = Knob::near("cluster replica reconciler: look every", Duration::from_secs(1));
 

@@ -11,7 +11,7 @@ use mainstay_consensus::Peers;
 use mainstay_runtime::{Instant, Runtime};
 
 use crate::backup::restore_point::last_backup;
-use crate::cluster::{check, clock_check, readiness, replica_planner, set_aside};
+use crate::cluster::{autoscaler, check, clock_check, readiness, replica_planner, set_aside};
 use crate::config::Remarks;
 use crate::lock;
 use crate::metrics::{Role, SHARED_NAME};
@@ -70,6 +70,7 @@ pub(crate) fn own_status<R: Runtime>(node: &Node<R>) -> NodeStatus {
             .chain(node.config().discards.remark())
             .chain(node.0.retention_clock.history().remark())
             .collect(),
+        load: lock(&node.state().sampled_load).clone(),
         knows_level: node.level().newest(),
         release_ran_s: node.level().record().ran().as_secs(),
         holds_level: node.level().record().is_upgrade_postponed(),
@@ -123,9 +124,9 @@ pub(crate) async fn status_of_all<R: Runtime>(node: &Node<R>) -> GetClusterStatu
         archive: node.archive_record(),
         next_move: replica_planner::next_decision(node).map(|next| next.reason).unwrap_or_default(),
     };
-    let remark = check::restore_remark(node, &status);
+    let remarks = [check::restore_remark(node, &status), autoscaler::remark(node, &status)];
     if let Some(answering) = status.nodes.iter_mut().find(|node| node.answers) {
-        answering.remarks.extend(remark);
+        answering.remarks.extend(remarks.into_iter().flatten());
     }
     status
 }

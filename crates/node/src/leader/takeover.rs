@@ -62,14 +62,15 @@ fn regain<R: Runtime>(node: &Node<R>, group: u32) -> Result<(), StorageError> {
     gain(node, group)
 }
 
-/// Acts on changes of a group's leader until the node stops. Only needed for groups with peers.
+/// Acts on changes of a group's leader and slots until the node stops.
 pub(crate) async fn follow<R: Runtime>(node: Node<R>, group: u32) {
     let Ok(followed) = node.group(group).cloned() else { return };
     let Some(state) = node.state().group(group) else { return };
     if let Select2::Second(()) = select2(node.0.clock.until_checked(), node.stopping()).await {
         return;
     }
-    let mut known = Leadership::default();
+    // A single node has taken up its first groups already.
+    let mut known = if state.leads() { followed.leadership() } else { Leadership::default() };
     while !node.is_stopped() {
         let either = select2(followed.leadership_after(known), state.serves_other_slots.notified());
         let Select2::First(either) = select2(either, node.stopping()).await else { return };

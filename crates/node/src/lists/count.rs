@@ -69,13 +69,14 @@ pub(crate) fn count(
 ) -> Result<CountWorkflowExecutionsResponse, Error> {
     let mut groups = Groups::default();
     match query.tally() {
-        // While a shard is split, two shards have counters and index entries for some rows.
-        Some(tally) if listed == ListKind::Workflows && lists.is_whole() => {
+        // Until a split has cleaned up, two shards have index entries for some rows, and those do not tell their slot.
+        Some(tally) if listed == ListKind::Workflows && (tally.types.is_empty() || lists.is_whole()) => {
             count_by_status(lists, query, &tally, &mut groups)?;
         }
-        _ => {
-            // A job needs the number of its targets once, whatever that costs.
-            let max = if listed == ListKind::Targets { usize::MAX } else { COUNTED_MAX };
+        tally => {
+            // A job needs the number of its targets once, whatever that costs. And a split must not make a count fail.
+            let is_needed = listed == ListKind::Targets || (listed == ListKind::Workflows && tally.is_some());
+            let max = if is_needed { usize::MAX } else { COUNTED_MAX };
             visit_matching(lists, query, spaces, cancellation, max, &mut |row| groups.add(query, row))?;
             groups.check()?;
         }

@@ -36,9 +36,9 @@ impl<'a> Moment<'a> {
         Self { groups, lists, shown, namespace_id: namespace_id.to_string() }
     }
 
-    /// Whether each row is in one shard only. Then the counts of the indexes are right.
+    /// Whether each row is in one of these shards only. Then the counts of the indexes are right.
     pub(crate) fn is_whole(&self) -> bool {
-        self.shown.is_whole()
+        self.groups.iter().all(|group| self.shown.moved_from(*group).is_empty())
     }
 
     /// The plan for a filter of workflow executions.
@@ -75,8 +75,10 @@ impl<'a> Moment<'a> {
     /// How many workflow executions have each status.
     pub(crate) fn counts(&self) -> Result<BTreeMap<i32, i64>, Error> {
         let mut all = BTreeMap::new();
-        for lists in &self.lists {
-            for (status, count) in lists.counts(&self.namespace_id).map_err(unreadable)? {
+        for (group, lists) in self.groups.iter().zip(&self.lists) {
+            for (status, count) in
+                lists.counts(&self.namespace_id, self.shown.moved_from(*group)).map_err(unreadable)?
+            {
                 *all.entry(status).or_default() += count;
             }
         }

@@ -1,5 +1,6 @@
 //! Metrics of admission control: time in the queue, and rejections.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use metrics::{Counter, Histogram, counter, histogram};
@@ -14,11 +15,17 @@ const NAMESPACES: usize = 100;
 pub(crate) struct Admission {
     waited: Histogram,
     rejected: HandleCache<(String, &'static str), Counter>,
+    /// Since the last sample of the load.
+    pub(crate) has_rejected: AtomicBool,
 }
 
 impl Default for Admission {
     fn default() -> Self {
-        Self { waited: histogram!("mainstay_admission_wait_seconds"), rejected: HandleCache::new(2 * NAMESPACES) }
+        Self {
+            waited: histogram!("mainstay_admission_wait_seconds"),
+            rejected: HandleCache::new(2 * NAMESPACES),
+            has_rejected: AtomicBool::new(false),
+        }
     }
 }
 
@@ -35,5 +42,6 @@ impl Admission {
             counter!("mainstay_admission_refused_total", "namespace" => namespace, "reason" => reason)
         });
         rejected.increment(1);
+        self.has_rejected.store(true, Ordering::Relaxed);
     }
 }

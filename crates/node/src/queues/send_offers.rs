@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use mainstay_api::peer::{Offers, call};
+use mainstay_api::peer::{Leases, Offers, call};
 use mainstay_base::{Knob, sometimes};
 use mainstay_runtime::Runtime;
 
 use crate::metrics::Role;
 use crate::node::Node;
+use crate::peer_messages;
 use crate::routing::leader_calls;
 
 const SEND_WITHIN: Knob<Duration> = Knob::near("queues send offers: send within", Duration::from_secs(3));
@@ -29,7 +30,8 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
 }
 
 async fn send<R: Runtime>(node: Node<R>, to: u64, offers: Offers) {
-    let sent = leader_calls::call_node::<_, ()>(
+    let begun = node.now();
+    let sent = leader_calls::call_node::<_, Leases>(
         &node,
         to,
         ("AddTasks", Role::Matching),
@@ -37,7 +39,10 @@ async fn send<R: Runtime>(node: Node<R>, to: u64, offers: Offers) {
         SEND_WITHIN.get(),
     )
     .await;
-    let unsent = if sent.is_ok() {
+    let unsent = if let Ok(answer) = sent {
+        for queue in answer.result().unwrap_or_default().queues {
+            node.state().dispatch.take_lease(&peer_messages::own_queue(queue), begun, node.now());
+        }
         None
     } else {
         sometimes!("matching: offers sent again");

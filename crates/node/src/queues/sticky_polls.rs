@@ -3,12 +3,10 @@
 //!
 //! This node repeats the command itself, with the same id and poll, and the recorded outcome has the started task. So a failover loses no task.
 
-use std::time::Duration;
-
 use mainstay_api::log::started_task::Task;
 use mainstay_api::log::{Command, Reply, ReservedPoll};
 use mainstay_api::peer::{self, call};
-use mainstay_base::{Knob, RunId, features, sometimes};
+use mainstay_base::{RunId, features, sometimes};
 use mainstay_engine::{EntityKey, Error};
 use mainstay_matching::{Poller, QueueKey, QueueKind};
 use mainstay_runtime::{Instant, Runtime, Select2, select2};
@@ -24,9 +22,6 @@ use crate::state::leaving_workers::PollOf;
 use crate::state::matching::matched_task::MatchedTask;
 use crate::state::slots::Place;
 use crate::state::spare_polls::Turn;
-
-/// A poll that its owner ends earlier than this before its deadline was ended because the worker has gone.
-const EARLY: Knob<Duration> = Knob::near("queues sticky polls: early", Duration::from_millis(100));
 
 /// What a poll for a workflow task has got.
 pub(crate) enum PollOutcome {
@@ -59,7 +54,7 @@ pub(crate) async fn next_task<R: Runtime>(
         let mut seat = may_be_spare.then(|| polls.join(queue, || named(node, queue, poller)));
         let Some(turn) = seat.as_mut().and_then(|seat| seat.turn.as_mut()) else {
             let matched = queue_calls::next_match(node, queue, poller, worker, deadline).await;
-            if may_be_spare && matched.is_none() && R::Instant::now() + EARLY.get() < deadline {
+            if may_be_spare && matched.is_none() && queue_calls::is_early::<R>(deadline) {
                 polls.end(queue);
             }
             return matched.map(|matched| PollOutcome::Given(Box::new(matched)));

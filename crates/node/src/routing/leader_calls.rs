@@ -101,8 +101,7 @@ pub(crate) async fn at_leader<R: Runtime, C: LeaderCall>(
 ) -> Result<C::Response, Error> {
     let place = call.place();
     if node.is_single_node() {
-        let attempt = Attempt { group: node.group_at(place), time_left: within, may_repeat: false };
-        return call.run(node, attempt).await;
+        return on_single_node(node, &call, within).await;
     }
     // In a box, or it would be most of the future of every call.
     match select2(Box::pin(seek(node, &call, within)), cut_off(node, place)).await {
@@ -115,6 +114,32 @@ pub(crate) async fn at_leader<R: Runtime, C: LeaderCall>(
             };
             Err(Error::Unavailable(format!("{reason}; call another node, or try again")))
         }
+    }
+}
+
+/// Only a split makes a single node try again. Its commands have no ids, so one is repeated only after its shard has refused it.
+async fn on_single_node<R: Runtime, C: LeaderCall>(
+    node: &Node<R>,
+    call: &C,
+    within: Duration,
+) -> Result<C::Response, Error> {
+    let (place, begun) = (call.place(), R::Instant::now());
+    let mut attempt = Attempt { group: node.group_at(place), time_left: within, may_repeat: false };
+    loop {
+        let group = attempt.group;
+        if node.state().leads(group) && !node.is_on_its_way(place, group) {
+            let work = Box::pin(call.clone().run(node, attempt));
+            match if C::READS { led(node, group, work).await } else { work.await } {
+                Err(Error::Moved) => attempt.may_repeat = C::READS,
+                result => return outcome::<C>(result, attempt.may_repeat),
+            }
+        }
+        sometimes!("routing: call of a single node waits for a split");
+        if begun.elapsed() >= within + SEEK_WITHIN.get() || node.is_stopped() {
+            return Err(Error::Unavailable(format!("shard {group} is handing slots over in a split; try again")));
+        }
+        R::sleep(PAUSE.get()).await;
+        (attempt.group, attempt.time_left) = (node.group_at(place), within.saturating_sub(begun.elapsed()));
     }
 }
 

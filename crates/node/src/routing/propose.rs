@@ -81,12 +81,7 @@ impl Execute {
     }
 
     pub(super) async fn submit_once<R: Runtime>(self, node: &Node<R>) -> Result<Reply, Error> {
-        let queue_timeout = admission::queue_timeout(node);
-        if node.is_single_node() {
-            return propose_as_leader(node, node.group_at(self.place), self.command, self.proposal, queue_timeout)
-                .await;
-        }
-        leader_calls::at_leader(node, self, queue_timeout).await
+        leader_calls::at_leader(node, self, admission::queue_timeout(node)).await
     }
 
     pub(crate) fn to_peer(&self) -> peer::Execute {

@@ -23,6 +23,11 @@ pub(crate) const ASK_WITHIN: Knob<Duration> = Knob::near("routing queue calls: a
 const LIMIT_WITHIN: Knob<Duration> = Knob::near("routing queue calls: limit within", Duration::from_millis(250));
 const PAUSE: Knob<Duration> = Knob::near("routing queue calls: pause", Duration::from_millis(25));
 
+/// A poll that its owner ends so long before its deadline was ended because the worker has gone.
+pub(crate) fn is_early<R: Runtime>(deadline: R::Instant) -> bool {
+    R::Instant::now() + Knob::near("routing queue calls: early", Duration::from_millis(100)).get() < deadline
+}
+
 /// Waits for the next task for a poll. None if the time is up, or if the worker shuts down.
 pub(crate) async fn next_match<R: Runtime>(
     node: &Node<R>,
@@ -38,9 +43,12 @@ pub(crate) async fn next_match<R: Runtime>(
     loop {
         let owners = node.state().dispatch.owners();
         let owner = owners.of(queue);
-        if owner == node.id() {
-            let principal = node.principal().cloned();
-            let mut poll = node.state().dispatch.poll_for(principal, queue.clone(), poller.clone(), node.time());
+        let dispatch = &node.state().dispatch;
+        let here = match owner == node.id() {
+            true => Some(dispatch.poll_for(node.principal().cloned(), queue.clone(), poller.clone(), node.time())),
+            false => dispatch.poll_locally(queue, poller, node.time()),
+        };
+        if let Some(mut poll) = here {
             let matched = match node.within(deadline, select2(poll.matched(), worker.ends())).await {
                 Some(Select2::First(matched)) => matched,
                 Some(Select2::Second(())) | None => return poll.ended().await.ok().flatten(),
@@ -49,11 +57,18 @@ pub(crate) async fn next_match<R: Runtime>(
                 return matched;
             }
         } else {
+            let mut sent = dispatch.poll_remotely(queue, poller, node.time());
             let asked = poll_at(node, owner, owners.epoch, queue, poller, deadline);
             let assigned_epoch = node.state().members.queues_assigned_after(owners.epoch);
             match node.within(deadline, select2(select2(asked, assigned_epoch), worker.ends())).await? {
-                Select2::First(Select2::First(Ok(matched))) => return matched,
-                Select2::First(Select2::First(Err(_))) => R::sleep(PAUSE.get()).await,
+                Select2::First(Select2::First(Ok(matched))) => {
+                    sent.ends_worker = matched.is_none() && is_early::<R>(deadline);
+                    return matched;
+                }
+                Select2::First(Select2::First(Err(_))) => {
+                    drop(sent);
+                    R::sleep(PAUSE.get()).await;
+                }
                 Select2::First(Select2::Second(())) => {}
                 Select2::Second(()) => return None,
             }

@@ -438,7 +438,7 @@ impl<R: Runtime> Service for Node<R> {
     }
 
     async fn split_shard(&self, request: SplitShardRequest) -> Result<SplitShardResponse, Error> {
-        splits::decide_split(self, request).await
+        splits::decide_split(self, request.shard, "an operator asked for it".into()).await
     }
 
     async fn move_shard(&self, request: MoveShardRequest) -> Result<MoveShardResponse, Error> {

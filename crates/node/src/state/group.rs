@@ -25,6 +25,8 @@ pub(crate) struct GroupState {
     pub(crate) next_timer: NextTimer,
     pub(crate) outbox: Outbox,
     pub(crate) discards: Discards,
+    /// The entries that were applied since the last sample of the load, and how long that took.
+    pub(crate) applied: Mutex<(u32, std::time::Duration)>,
 }
 
 impl GroupState {

@@ -18,6 +18,7 @@ pub(crate) mod full_disks;
 pub(crate) mod group;
 pub(crate) mod health;
 pub(crate) mod lagging_workers;
+pub(crate) mod leader_plan;
 pub(crate) mod leaving_workers;
 pub(crate) mod log_retention;
 pub(crate) mod matching;
@@ -41,6 +42,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex};
 
+use mainstay_api::admin::NodeLoad;
 use mainstay_api::record::split_record::Phase;
 use mainstay_api::record::task_row::Kind;
 use mainstay_api::record::{RestoredRecord, SetAsideRecord, SplitRecord, TaskRow, VisibilityRecord};
@@ -102,6 +104,9 @@ pub(crate) struct NodeState {
     pub(crate) batches: Jobs,
     pub(crate) slots: Slots,
     pub(crate) replica_assignments: ReplicaAssignments,
+    leader_plan: leader_plan::LeaderPlanCache,
+    /// The last sample.
+    pub(crate) sampled_load: Mutex<Option<NodeLoad>>,
     pub(crate) restored: RestoreState,
     pub(crate) log_retention: LogRetention,
     pub(crate) remote_checkpoints: RemoteCheckpoints,
@@ -157,6 +162,8 @@ impl NodeState {
             batches: Jobs::default(),
             slots: Slots::new(shards),
             replica_assignments: ReplicaAssignments::default(),
+            leader_plan: leader_plan::LeaderPlanCache::default(),
+            sampled_load: Mutex::default(),
             restored: RestoreState::default(),
             log_retention: LogRetention::default(),
             remote_checkpoints: RemoteCheckpoints::default(),
@@ -174,8 +181,7 @@ impl NodeState {
         }
     }
 
-    pub(crate) fn limit_caches(&mut self, shares: CacheShares, groups: usize) {
-        self.task_windows.shard_bytes_max = Some(shares.tasks / groups);
+    pub(crate) fn limit_caches(&mut self, shares: CacheShares) {
         self.completion_pages.bytes_max = Some(shares.completion_pages);
         self.workers.limit_bytes(shares.workers);
     }
@@ -193,6 +199,14 @@ impl NodeState {
     /// Which slots a group serves, as the replica here says.
     pub(crate) fn serving(&self, group: u32) -> Arc<ServedSlots> {
         self.group(group).map(GroupState::serving).unwrap_or_default()
+    }
+
+    /// The node that should lead a shard. None while earlier releases, which go by the shard's number, may disagree.
+    pub(crate) fn planned_leader(&self, group: u32) -> Option<u64> {
+        let planned = || {
+            self.leader_plan.get(group, (self.members.now(), self.replica_assignments.now(), self.slots.placement()))
+        };
+        (self.level.now() >= features::AUTO_SCALING).then(planned)?
     }
 
     /// The table of slots by which this node reads lists.
@@ -213,6 +227,7 @@ impl NodeState {
         state.outbox.clear();
         self.nexus.calls.remove_group(group);
         self.task_windows.remove_group(group);
+        self.dispatch.forget_local_matches(group);
         match (state.set_leads(leads), leads) {
             (false, true) => self.meter.shards.gained.increment(1),
             (true, false) => self.meter.shards.lost.increment(1),
@@ -384,7 +399,7 @@ impl NodeState {
             self.nexus.calls.add(group, row);
         } else if !is_claim(&row) && (row.sticky || self.task_windows.admit(group, &row, |queue| self.may_spill(queue)))
         {
-            self.dispatch.offer_row(group, row, now);
+            self.dispatch.offer_row_as(true, group, row, now);
         }
     }
 
@@ -503,6 +518,7 @@ mod tests {
     fn lists_show_a_new_shard_when_its_replica_here_has_everything() {
         let state = NodeState::new(4, 2, 1, false, Arc::default());
         let split = SplitRecord {
+            reason: String::new(),
             source: 1,
             target: 3,
             from: 4_096,

@@ -5,6 +5,7 @@
 use std::sync::{Arc, Mutex};
 
 use mainstay_api::log::TaskToken;
+use mainstay_api::record::split_record::Phase;
 use mainstay_api::record::{SplitsRecord, VisibilityRecord};
 use mainstay_api::temporal::common::v1::WorkflowExecution;
 use mainstay_base::Slot;
@@ -90,9 +91,10 @@ impl RowOwnership {
         Self { is_whole: placement.under_way().is_none(), placement }
     }
 
-    /// Whether no shard has rows that another one shows.
-    pub(crate) fn is_whole(&self) -> bool {
-        self.is_whole
+    /// The slots whose rows a shard may still have, though another one shows them.
+    pub(crate) fn moved_from(&self, group: u32) -> std::ops::Range<u32> {
+        let split = self.placement.under_way().filter(|split| split.source == group && split.phase() == Phase::Served);
+        split.map_or(0..0, |split| split.from..split.to)
     }
 
     /// The groups whose rows are shown.

@@ -190,7 +190,7 @@ pub(crate) struct TaskWindows {
     groups: Mutex<BTreeMap<u32, OfGroup>>,
     /// A class has room for spilled tasks, or a queue has begun to spill.
     pub(crate) changed: Notify,
-    pub(super) shard_bytes_max: Option<usize>,
+    pub(crate) shard_bytes_max: mainstay_base::Live<Option<usize>>,
 }
 
 impl TaskWindows {
@@ -203,7 +203,7 @@ impl TaskWindows {
     /// Whether a task is to be offered now. If not, it comes with [`Self::refills`]. Both may be asked again about a task.
     pub(crate) fn admit(&self, group: u32, row: &TaskRow, may_spill: impl FnOnce(&QueueKey) -> bool) -> bool {
         let mut groups = lock(&self.groups);
-        let tasks_max = || (self.shard_bytes_max.unwrap_or(usize::MAX) / TASK_BYTES).min(SHARD_TASKS.get());
+        let tasks_max = || (self.shard_bytes_max.get().unwrap_or(usize::MAX) / TASK_BYTES).min(SHARD_TASKS.get());
         let own = groups.entry(group).or_insert_with(|| OfGroup { tasks_max: tasks_max(), ..OfGroup::default() });
         if own.offered.contains_key(&row.sequence) {
             return true;

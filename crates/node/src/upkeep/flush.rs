@@ -91,10 +91,15 @@ async fn purge<R: Runtime>(node: &Node<R>, gives_back: bool) {
     keep_log(node);
     let ([usual, little], [least, most]) = (KEPT_BYTES.get(), PEER_BYTES.get());
     let space = node.0.disk.room().max(0).unsigned_abs() + node.0.disk.usage().log.used;
-    let for_peers = (space / 4 / u64::from(node.group_count())).clamp(least, most);
+    let for_recovery = (space / 4 / u64::from(node.group_count())).max(least);
+    let for_peers = for_recovery.min(most);
     let always = if gives_back { little } else { usual.min(for_peers) };
-    let limits =
-        LogLimits { always, for_peers, for_pins: if full_disks::is_full(node) { for_peers } else { u64::MAX } };
+    let limits = LogLimits {
+        always,
+        for_peers,
+        for_recovery,
+        for_pins: if full_disks::is_full(node) { for_peers } else { space / 2 },
+    };
     for group in node.groups().cloned().collect::<Vec<_>>() {
         // A refused compaction is tried again after the next flush.
         let _compacted = group.compact(limits).await;

@@ -12,10 +12,10 @@ use mainstay_api::temporal::common::v1::{ActivityType, WorkflowExecution, Workfl
 use mainstay_api::temporal::enums::v1::CommandType;
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflowservice::v1 as api;
-use mainstay_base::Failpoint;
+use mainstay_base::{Failpoint, Live};
 use mainstay_consensus::Peers;
 use mainstay_node::service::{HistoryQuery, Namespace, WorkflowTask};
-use mainstay_node::{ClusterContext, Config, FeatureLevel, Node, REPLICAS, Service, Stores};
+use mainstay_node::{ClusterContext, Config, FeatureLevel, Node, REPLICAS, Scaling, Service, Stores};
 use mainstay_runtime::{AsyncRuntime, Runtime};
 use mainstay_storage::{MemoryLog, MemoryState, StateStore};
 
@@ -43,6 +43,7 @@ impl Host {
 
 pub(crate) struct Cluster {
     pub(crate) hosts: Vec<Host>,
+    pub(crate) scaling: Live<Scaling>,
     founders: Vec<MemberRecord>,
     replicas: u32,
     row_takes: Duration,
@@ -76,7 +77,8 @@ impl Cluster {
             listeners.push(listener);
             hosts.push(Host::new(number, address));
         }
-        let mut cluster = Self { hosts, founders, replicas, row_takes, peers: BTreeMap::new() };
+        let mut cluster =
+            Self { hosts, scaling: Live::default(), founders, replicas, row_takes, peers: BTreeMap::new() };
         let mut starting = Vec::new();
         for (at, listener) in listeners.into_iter().enumerate() {
             starting.push(Rt::spawn(cluster.start_node(at, listener, at as u64 + 1)));
@@ -106,8 +108,8 @@ impl Cluster {
         let state = Faulty { disk: host.state.clone(), damage: host.damage.clone(), row_takes: self.row_takes };
         let stores = Stores { log: host.log.clone(), state: Arc::new(state) };
         let writes_back = self.row_takes.is_zero();
-        let (replicas, failpoint) = (self.replicas, host.failpoint.clone());
-        let config = Config { cluster_id: "c".into(), replicas, writes_back, failpoint, ..Config::default() };
+        let (replicas, failpoint, scaling) = (self.replicas, host.failpoint.clone(), self.scaling.clone());
+        let config = Config { cluster_id: "c".into(), replicas, writes_back, failpoint, scaling, ..Config::default() };
         async move {
             peers.serve(listener);
             host::start_in(config, stores, clustering).await.expect("starts")

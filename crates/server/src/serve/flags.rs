@@ -158,6 +158,12 @@ pub struct Start {
     pub bootstrap_expect: u32,
     #[command(flatten)]
     pub new: NewCluster,
+    /// Leaves splits to `mainstay cluster split-shard`. One node with this flag turns automatic splits off for its cluster.
+    #[arg(long)]
+    pub no_auto_split: bool,
+    /// How long new nodes must stay before shards are split for them. A large or busy shard, or a busy node, waits half as long.
+    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = crate::durations::some_seconds)]
+    pub scaling_delay: u64,
     /// Stops when stdin ends, as with whoever started it.
     #[arg(long, hide = true)]
     pub stop_with_stdin: bool,
@@ -197,9 +203,10 @@ pub struct Start {
 /// What a new data directory or cluster begins with. What is there already stays as it is.
 #[derive(Debug, Args)]
 pub struct NewCluster {
-    /// The initial number of shards. To add more later: mainstay cluster split-shard.
-    #[arg(long, value_name = "N", default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=256))]
-    pub shards: u32,
+    /// The initial number of shards; they are split as the cluster grows. Default: one for each two cores, and at least one for
+    /// each node.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=256))]
+    pub shards: Option<u32>,
     /// The replication factor: 3 or 5 replicas of each shard, once the cluster has that many nodes.
     #[arg(long, value_name = "N", default_value_t = 3)]
     pub replicas: u32,

@@ -311,6 +311,7 @@ fn config(settings: &Settings, data: &DataDirectory, sockets: &Sockets) -> Confi
         level: Arc::new(FeatureLevel::new(env!("CARGO_PKG_VERSION"), features::NEWEST, identity.level, data.record())),
         clock_history: Arc::new(ClockFile::new(data.path())),
         shards: identity.shards,
+        scaling: settings.scaling.into(),
         budget: settings.budget,
         namespaces: settings.namespaces.clone(),
         search_attributes: settings.search_attributes.clone(),

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use bytesize::ByteSize;
 use mainstay_api::temporal::enums::v1::IndexedValueType;
-use mainstay_node::REPLICAS;
+use mainstay_node::{REPLICAS, Scaling};
 use mainstay_storage::Budget;
 
 use super::addresses;
@@ -24,7 +24,7 @@ use crate::data_dir::resources::ResourceLimits;
 use crate::global_flags::Global;
 use crate::telemetry::{LogLevel, LogSettings};
 
-const DEV_SHARDS: u32 = 4;
+const DEV_SHARDS_MAX: u32 = 4;
 /// Free disk space at which new commands are refused. It is needed for work that was already accepted, and for
 /// compaction.
 const RESERVE_BYTES: u64 = 256 << 20;
@@ -41,6 +41,7 @@ pub struct Settings {
     pub shards: u32,
     /// Of each shard of a new cluster.
     pub replicas: u32,
+    pub scaling: Scaling,
     pub budget: Budget,
     /// In bytes, if a flag or the cgroup limits it.
     pub memory: Option<u64>,
@@ -96,6 +97,11 @@ pub struct ClusterSettings {
     pub expect: u32,
 }
 
+fn scaling() -> Scaling {
+    let cores = std::thread::available_parallelism().map_or(2, usize::from).min(64);
+    Scaling { cores: cores as u32, ..Scaling::default() }
+}
+
 impl Settings {
     /// From either start command.
     pub fn of(global: &Global, command: ServerCommand) -> Result<Self, Failure> {
@@ -128,7 +134,8 @@ impl Settings {
             nexus_client: flags.nexus.client()?,
             ops: flags.ops.dev(listen.ip()),
             data: flags.db_filename,
-            shards: DEV_SHARDS,
+            shards: scaling().initial_shards(1, REPLICAS).min(DEV_SHARDS_MAX),
+            scaling: scaling(),
             replicas: REPLICAS,
             budget: budget(&flags.budgets)?,
             memory: memory(&flags.budgets)?,
@@ -181,6 +188,8 @@ impl Settings {
         let warnings = addresses::unreachable_of(flags.join.iter().map(String::as_str));
         let advertised = cluster.as_ref().and_then(|cluster| Some(cluster.advertise.as_ref()?.0.clone()));
         let ui = ui.map(|ui| ui.advertised_as(advertised.clone()));
+        let (founders, replicas) =
+            (cluster.as_ref().map_or(1, |cluster| cluster.expect), replicas(flags.new.replicas)?);
         Ok(Self {
             listen,
             ui,
@@ -188,8 +197,13 @@ impl Settings {
             nexus_client: flags.nexus.client()?,
             ops: flags.ops.start(listen.ip()),
             data: Some(flags.data_dir),
-            shards: flags.new.shards,
-            replicas: replicas(flags.new.replicas)?,
+            shards: flags.new.shards.unwrap_or(scaling().initial_shards(founders, replicas)),
+            replicas,
+            scaling: Scaling {
+                allows_splits: !flags.no_auto_split,
+                delay: std::time::Duration::from_secs(flags.scaling_delay),
+                ..scaling()
+            },
             budget: budget(&flags.budgets)?,
             memory: memory(&flags.budgets)?,
             namespaces: namespaces(Vec::new()),

@@ -103,6 +103,7 @@ impl TestServer {
         let config = Config {
             cluster_id: new_cluster_id(),
             shards: 1,
+            scaling: mainstay_node::Scaling { allows_splits: false, ..Default::default() }.into(),
             search_attributes: BUILT_IN_ATTRIBUTES
                 .into_iter()
                 .map(|(name, kind)| (name.into(), kind))

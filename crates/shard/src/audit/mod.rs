@@ -108,7 +108,7 @@ impl Shard {
             Auditor { shard: self, found: Audit::default(), damaged_slots: BTreeSet::new(), closed_jobs: 0, progress };
         runs::check(&mut auditor);
         indexes::check(&mut auditor);
-        if !self.serving().is_ok_and(|serving| serving.serves_all()) {
+        if !self.serving().is_ok_and(|serving| !serving.is_splitting()) {
             auditor.found.forget(&[About::History, About::Work, About::Lists]);
         } else if auditor.found.counts[About::Rows as usize] > 0 {
             // What cannot be read is missing in the lists, too.

@@ -63,7 +63,14 @@ pub(crate) fn follow_split(overlay: &mut Overlay<'_>, split: &SplitRecord) -> Re
     let mut record: ReplicasRecord = decode_or_default(WHAT, overlay.value(&key)?)?;
     let Some(source) = replicas_of(&record, split.source) else { return Ok(None) };
     let reason = format!("where shard {} was when it was split", split.source);
-    let target = ShardReplicas { group: split.target, version: 1, reason, by_operator: false, ..source.clone() };
+    let target = ShardReplicas {
+        group: split.target,
+        version: 1,
+        reason,
+        by_operator: false,
+        load_move: None,
+        ..source.clone()
+    };
     if let Err(at) = record.shards.binary_search_by_key(&split.target, |known| known.group) {
         record.shards.insert(at, target);
     }

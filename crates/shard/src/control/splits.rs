@@ -93,6 +93,7 @@ pub struct Placement {
     /// Shards of the founded cluster.
     shards: u32,
     splits: Vec<SplitRecord>,
+    ranges: Vec<ShardSlots>,
 }
 
 impl Placement {
@@ -107,7 +108,14 @@ impl Placement {
                 *group = split.target;
             }
         }
-        Self { groups, shards, splits: record.splits.clone() }
+        let mut ranges: Vec<ShardSlots> = Vec::new();
+        for (slot, group) in (0u32..).zip(&groups) {
+            match ranges.last_mut() {
+                Some(last) if last.group == *group => last.to = slot + 1,
+                _ => ranges.push(ShardSlots { group: *group, from: slot, to: slot + 1 }),
+            }
+        }
+        Self { groups, shards, splits: record.splits.clone(), ranges }
     }
 
     /// The table as it was before a shard served what it was split off for.
@@ -160,15 +168,13 @@ impl Placement {
     /// The ranges of slots, in order.
     #[must_use]
     pub fn ranges(&self) -> Vec<ShardSlots> {
-        let mut ranges: Vec<ShardSlots> = Vec::new();
-        for (slot, group) in (0u32..).zip(&self.groups) {
-            match ranges.last_mut() {
-                Some(last) if last.group == *group => last.to = slot + 1,
-                _ => ranges.push(ShardSlots { group: *group, from: slot, to: slot + 1 }),
-            }
-        }
-        debug_assert_eq!(ranges.last().map(|last| last.to), Some(u32::from(SLOT_COUNT)), "every slot has a shard");
-        ranges
+        self.ranges.clone()
+    }
+
+    /// The slots that a shard serves.
+    #[must_use]
+    pub fn slots_of(&self, shard: u32) -> std::ops::Range<u32> {
+        self.ranges.iter().find(|range| range.group == shard).map_or(0..0, |range| range.from..range.to)
     }
 
     /// The slots that a new shard would take over from this one: the upper half, cut where counters are.
@@ -176,8 +182,7 @@ impl Placement {
     /// # Errors
     /// A sentence that says why it cannot be split.
     pub fn half_of(&self, shard: u32) -> Result<(u32, u32), String> {
-        let ranges = self.ranges();
-        let Some(range) = ranges.iter().find(|range| range.group == shard) else {
+        let Some(range) = self.ranges.iter().find(|range| range.group == shard) else {
             return Err(format!("there is no shard {shard}; the shards are 1 to {}", self.shards()));
         };
         let step = u32::from(SLOTS_COUNTED);
@@ -199,7 +204,15 @@ mod tests {
 
     fn split(source: u32, target: u32, slots: (u32, u32), phase: Phase) -> PutSplit {
         let (from, to) = slots;
-        let split = SplitRecord { source, target, from, to, phase: phase as i32, voters: vec![SplitVoter::default()] };
+        let split = SplitRecord {
+            reason: String::new(),
+            source,
+            target,
+            from,
+            to,
+            phase: phase as i32,
+            voters: vec![SplitVoter::default()],
+        };
         PutSplit { split: Some(split), shards: 4 }
     }
 
@@ -234,7 +247,15 @@ mod tests {
             let table = Placement::of(1, &record);
             let widest = table.ranges().into_iter().max_by_key(|range| range.to - range.from).expect("there is one");
             let Ok((from, to)) = table.half_of(widest.group) else { break };
-            let split = SplitRecord { source: widest.group, target, from, to, phase: 3, voters: Vec::new() };
+            let split = SplitRecord {
+                reason: String::new(),
+                source: widest.group,
+                target,
+                from,
+                to,
+                phase: 3,
+                voters: Vec::new(),
+            };
             record.splits.push(split);
         }
         assert_eq!(record.splits.len() as u32 + 1, SPLITS_MAX);

@@ -342,7 +342,15 @@ impl World {
 
     fn begin(&mut self) -> SplitRecord {
         let (from, to) = self.placement.half_of(SOURCE).expect("can be split");
-        SplitRecord { source: SOURCE, target: TARGET, from, to, phase: 1, voters: vec![SplitVoter::default()] }
+        SplitRecord {
+            reason: String::new(),
+            source: SOURCE,
+            target: TARGET,
+            from,
+            to,
+            phase: 1,
+            voters: vec![SplitVoter::default()],
+        }
     }
 
     fn hold(&mut self, split: &SplitRecord) {
@@ -435,7 +443,7 @@ impl World {
                 };
                 host.shard.list("n", space, None, visit).expect("lists");
             }
-            let counts = host.shard.lists().counts("n").expect("counts");
+            let counts = host.shard.lists().counts("n", 0..0).expect("counts");
             counted += counts.values().sum::<i64>();
             let visit = &mut |row: TimerRow| {
                 assert_eq!(self.group_of(slot_of_timer(&row)), *number);

@@ -260,7 +260,7 @@ impl Model {
     fn counters_agree(&self) {
         let mut counted: BTreeMap<i32, i64> = BTreeMap::new();
         SPACES.iter().flat_map(|space| self.every(*space)).for_each(|row| *counted.entry(row.status).or_default() += 1);
-        assert_eq!(self.shard.lists().counts(NAMESPACE).expect("counts"), counted);
+        assert_eq!(self.shard.lists().counts(NAMESPACE, 0..0).expect("counts"), counted);
     }
 
     fn answers_agree(&self, filter: &str) {

@@ -216,6 +216,10 @@ impl StateStore for WriteBackCache {
         self.store.export()
     }
 
+    fn estimate_bytes(&self, from: &[u8], to: &[u8]) -> u64 {
+        self.store.estimate_bytes(from, to)
+    }
+
     fn figures(&self) -> StoreFigures {
         self.store.figures()
     }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use axum::extract::{Query, State};
 use axum::response::Response;
 use mainstay_api::admin::{GetClusterStatusRequest, GetClusterStatusResponse, GroupStatus, NodeStatus};
+use mainstay_api::record::split_record::Phase;
 use maud::{Markup, html};
 use serde::Deserialize;
 
@@ -150,6 +151,28 @@ impl<'a> Map<'a> {
                 li { span.replica { "•" } "follows" }
                 li { span.replica.learner { "◦" } "learner (non-voting)" }
                 li { span.replica.late { "•" } "lags by the given number of log entries" }
+            }
+            (self.decisions())
+        }
+    }
+
+    /// Why shards were split, newest first, and why each was last moved.
+    fn decisions(&self) -> Markup {
+        let splits = self.status.splits.iter().rev().map(|split| {
+            let what = if split.phase() == Phase::Done { "Split" } else { "Splitting" };
+            (split.source, format!("{what} into shard {}", split.target), &split.reason)
+        });
+        let moves = self.status.replicas.iter().filter(|known| known.version > 1 || known.load_move.is_some());
+        let moves =
+            moves.map(|known| (known.group, if known.placed { "Moved" } else { "Moving" }.to_owned(), &known.reason));
+        let rows: Vec<_> = splits.chain(moves).collect();
+        html! {
+            @if !rows.is_empty() {
+                h2 { "Splits and moves" }
+                div.scroll { table.list {
+                    thead { tr { th scope="col" { "Shard" } th scope="col" { "Change" } th scope="col" { "Reason" } } }
+                    tbody { @for (shard, what, reason) in rows { tr { td { (shard) } td { (what) } td { (reason) } } } }
+                } }
             }
         }
     }

@@ -98,7 +98,7 @@ fn a_follower_that_is_always_slower_does_not_keep_the_log() {
             // The slow node takes its time for that, and the leader does not wait for it.
             let group = cluster.group(leader);
             group.machine().store.flush().expect("flushes");
-            group.compact(LogLimits::NONE).await.expect("compacts");
+            group.compact(LogLimits { for_recovery: 8 << 10, ..LogLimits::NONE }).await.expect("compacts");
             let metrics = group.metrics();
             most = most.max(metrics.last.unwrap_or_default() - metrics.purged.unwrap_or_default());
         }

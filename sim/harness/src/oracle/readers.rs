@@ -72,7 +72,7 @@ fn history(shard: &Shard, row: &VisibilityRecord) -> Read {
 fn list(shard: &Shard, namespace_id: &str, query: &str) -> Read {
     let query = &Query::parse_list(query, &BTreeMap::<String, i32>::new()).expect("it is valid");
     let (lists, plan) = ([shard.lists()], &query.plan(&mut |_, _| 1));
-    let (mut rows, mut counts) = (Vec::new(), vec![lists[0].counts(namespace_id)?.len()]);
+    let (mut rows, mut counts) = (Vec::new(), vec![lists[0].counts(namespace_id, 0..0)?.len()]);
     if let Some(order) = query.order() {
         let (has, is_cancelled) = (&|_, _: &VisibilityRecord| true, &|| false);
         let page = OrderedPage {

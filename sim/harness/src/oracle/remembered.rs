@@ -25,7 +25,9 @@ impl Remembered {
     pub(crate) fn by(remains: &SurvivingReplicas) -> Self {
         let mut known = Self::default();
         for group in &remains.groups[1..] {
+            let serving = group.shard.serving().expect("memory can be read");
             let read = group.shard.rows(&mut |entity, row, value| match row.table {
+                _ if !serving.serves(mainstay_base::Slot::of(&entity.namespace_id, &entity.workflow_id).get()) => {}
                 Table::Execution => _ = known.workflows.insert(entity.workflow_id),
                 Table::Child => {
                     let child = ChildRecord::decode(value).expect("it is a child");

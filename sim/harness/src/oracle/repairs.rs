@@ -127,7 +127,11 @@ fn check_damage(group: u32, sound: &Shard, key: &Bytes) -> Checked {
         expected.retain(|item| item.0 != entity);
     }
     let left = items(&repaired)?;
-    let changed = left.symmetric_difference(&expected).next().map(|it| (&it.0, &it.1, &it.2));
+    // Below level 4 the settings of task queues outlive their namespace, and nothing reads them.
+    let mut namespaces = BTreeSet::new();
+    sound.namespaces(&mut |namespace| namespaces.insert(namespace.id))?;
+    let is_leftover = |of: &EntityKey| of.workflow_id.is_empty() && !namespaces.contains(&of.namespace_id);
+    let changed = left.symmetric_difference(&expected).find(|it| !is_leftover(&it.0)).map(|it| (&it.0, &it.1, &it.2));
     ensure(changed.is_none() && named.len() <= 1, Invariant::RepairsAreExact, || {
         format!("{what} is damaged ({key:?}); the repair names {named:?} and changes {changed:?}")
     });

@@ -97,7 +97,7 @@ pub fn check_restore_point(state: &Arc<dyn StateStore>, table: &Placement) {
 
 /// One shard at any entry. None in the middle of a split.
 pub(super) fn check_shard(group: u32, shard: &Shard, when: &str) -> Option<MemStore> {
-    shard.serving().ok().filter(|serving| serving.serves_all())?;
+    shard.serving().ok().filter(|serving| !serving.is_splitting())?;
     let (store, mut problems) = load(shard);
     problems.extend(rebuild::check_all(&store).into_iter().filter(|it| !ELSEWHERE.iter().any(|end| it.ends_with(end))));
     ensure(problems.is_empty(), Invariant::StateFollowsHistory, || {

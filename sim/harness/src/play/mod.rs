@@ -33,7 +33,7 @@ use crate::worker::plan::Plan;
 use crate::worker::progress::Progress;
 use crate::workload::Performer;
 use crate::workload::operation::Operation;
-use crate::world::{World, engine_bug, partner};
+use crate::world::{World, autoscaling, engine_bug, partner};
 use crate::{coverage, usage};
 use settle::{End, go_on, listed, settle};
 
@@ -217,7 +217,7 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
     }
     if shape.loses_majority {
         let _loss = recent::begin("lost-disk");
-        let (copy, left) = lost_majority::lose(&world, &shape).await;
+        let Some((copy, left)) = lost_majority::lose(&world, &shape).await else { return Report::default() };
         let runs = go_on_in_another(&shape, &world, &ledger, &journal, &Source::Copy(&copy), Some(left)).await;
         return Report { runs, faults: shape.faults.len(), tries: journal.all().len(), ..Report::default() };
     }
@@ -255,6 +255,9 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
     let Some(mut end) = patiently(&shape, done).await else {
         return report.stopped();
     };
+    if let Some(drawn) = shape.autoscaling {
+        autoscaling::check(&world, drawn).await;
+    }
     if !shape.beyond && shape.disks.is_none() {
         probing::check_recovery(&shape, &world).await;
         oracle::timeliness::check_timers(&world.timeline, world.nodes.len(), &end.runs);

@@ -37,7 +37,7 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     let mut shape = Shape::of(prng, seed, span).on(prng, nodes);
     let count = prng.below(6);
     shape.faults = Fault::draw(prng, count, nodes, span);
-    if nodes > 1 && prng.below(4) == 0 {
+    if prng.below(2) == 0 {
         shape.split(prng, nodes, span);
     }
     if prng.below(2) == 0 {

@@ -9,9 +9,9 @@ use std::time::Duration;
 use mainstay_api::admin::{BackupGroup, BackupPoint};
 use mainstay_api::temporal::common::v1::WorkflowExecution;
 use mainstay_api::temporal::workflowservice::v1::TerminateWorkflowExecutionRequest;
-use mainstay_base::Prng;
+use mainstay_base::{Prng, sometimes};
 use mainstay_consensus::offline;
-use mainstay_node::{SurvivingReplicas, Survivor};
+use mainstay_node::{RecoveryError, SurvivingReplicas, Survivor};
 use mainstay_runtime::AsyncRuntime;
 use mainstay_shard::{Reconciliation, Shard};
 use mainstay_sim_node::SimNode;
@@ -48,6 +48,9 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
         shape.purge(prng);
     }
     shape.rest = Duration::from_millis(1_000 + prng.below(10_000));
+    if prng.below(4) == 0 {
+        shape.split(prng, 3, span / 3);
+    }
     shape.loses_majority = true;
     shape
 }
@@ -87,8 +90,8 @@ fn add_families(shape: &mut Shape, prng: &mut Prng, span: Duration) {
     shape.operations.sort_by_key(|operation| operation.at);
 }
 
-/// The majority dies, and then the survivor. Answers what was made of the rest.
-pub async fn lose(world: &World, shape: &Shape) -> (Copy, Remembered) {
+/// The majority dies, and then the survivor. Answers what was made of the rest, unless a split is torn.
+pub async fn lose(world: &World, shape: &Shape) -> Option<(Copy, Remembered)> {
     membership::await_full_voters(world, 0).await;
     let survivor = draw(0..world.nodes.len() as u64) as usize;
     for (_, lost) in world.nodes.iter().enumerate().filter(|(number, _)| *number != survivor) {
@@ -102,13 +105,19 @@ pub async fn lose(world: &World, shape: &Shape) -> (Copy, Remembered) {
     recover(survivor, shape)
 }
 
-fn recover(node: &SimNode, shape: &Shape) -> (Copy, Remembered) {
+fn recover(node: &SimNode, shape: &Shape) -> Option<(Copy, Remembered)> {
     let (log, stored) = node.disk.open();
     fall_behind(&*log, &stored);
     let view = stored.export().expect("the state can be read");
     let state: Arc<dyn StateStore> = Arc::new(Scratch::over(view));
     let survivor = Survivor { node: node.id(), log, state: Arc::clone(&state) };
-    let mut remains = SurvivingReplicas::of(&[survivor], shape.shards).expect("the survivor has every group");
+    let mut remains = match SurvivingReplicas::of(&[survivor], shape.shards) {
+        Err(RecoveryError::Splitting(_) | RecoveryError::NoReplica { .. }) if has_split(&state, shape.shards) => {
+            sometimes!("excuse: no recovery from groups on both sides of a split's freeze");
+            return None;
+        }
+        remains => remains.expect("the survivor has every group"),
+    };
     assert_eq!(remains.alive(&[node.id()]), 0, "no group has a majority");
     let kept = received(&remains, &*state);
     let mut remembered = Remembered::by(&remains);
@@ -132,7 +141,14 @@ fn recover(node: &SimNode, shape: &Shape) -> (Copy, Remembered) {
         ..BackupPoint::default()
     };
     remembered.orphans = reconciliation.orphans;
-    (Copy { point, state, promised: Arc::default() }, remembered)
+    Some((Copy { point, state, promised: Arc::default() }, remembered))
+}
+
+/// Whether the survivor's groups know of a split at all. The rows of some may not have followed their logs yet.
+fn has_split(state: &Arc<dyn StateStore>, shards: u32) -> bool {
+    let shard = |group| Shard::new(group, Arc::clone(state));
+    shard(0).splits().is_ok_and(|it| !it.splits.is_empty())
+        || (1..=shards).any(|group| shard(group).serving().is_ok_and(|it| !it.serves_all()))
 }
 
 /// What the survivor would have if it had been further behind: its logs lose their ends, as far as the state has not

@@ -10,8 +10,8 @@ use mainstay_sim_runtime::Crash;
 
 use super::{access, archive, engine_bug, lost_majority, members, upgrade, wrong_clock};
 use crate::fault::{Blow, Fault, Kind};
-use crate::shape::Shape;
-use crate::workload::operation::{Action, Mix, Operation};
+use crate::shape::{Autoscaling, Shape};
+use crate::workload::operation::{Mix, Operation};
 use crate::workload::tenants::Tenant;
 
 fn one_in(prng: &mut Prng, runs: u64) -> bool {
@@ -48,10 +48,6 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     shape.probes = has_lasting || one_in(prng, 3);
     if one_in(prng, 2) {
         shape.purge(prng);
-    }
-    if let Some(purges) = shape.purges.as_mut().filter(|_| shape.probes) {
-        // Probes never stop writing, and a replica catches up only if the log holds what is written during its snapshot.
-        purges.hold += 500;
     }
     shape.habits.versioned = one_in(prng, 6);
     shape.backups = one_in(prng, 6).then_some(span);
@@ -109,9 +105,7 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
                 | Kind::ClockJump(_)
         )
     };
-    // `cluster recover` refuses what was left in the middle of a split.
-    let splits = shape.operations.iter().any(|operation| matches!(operation.action, Action::Split { .. }));
-    let is_plain = shape.clocks.len() == 3 && !splits && !shape.faults.iter().any(changes_members);
+    let is_plain = shape.clocks.len() == 3 && !shape.faults.iter().any(changes_members);
     // Whoever recovers has no keys, no versions of workers and no other cluster to compare with.
     let has_operators = shape.access || shape.upgrades || shape.habits.versioned || shape.backups.is_some();
     if is_plain && !has_operators && one_in(prng, 6) {
@@ -120,6 +114,7 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     add_damaged_block(&mut shape, &mut Prng::new(u128::from(seed) << 64 | 3), span);
     add_full_laggard(&mut shape, &mut Prng::new(u128::from(seed) << 64 | 13), span);
     add_five_replicas(&mut shape, &mut Prng::new(u128::from(seed) << 64 | 14), span);
+    add_scaling(&mut shape, &mut Prng::new(u128::from(seed) << 64 | 15), span);
     if shape.faults.iter().any(|fault| fault.kind.fills_disk()) {
         // The simulated reserve is a megabyte, where a real one holds a second of the largest commands.
         shape.tenants.retain(|tenant| !tenant.writes_megabytes());
@@ -139,6 +134,20 @@ fn add_nexus(shape: &mut Shape, prng: &mut Prng, span: Duration) {
     let fault = Fault { at, kind: Kind::Aimed(Kind::AT_NEXUS_RESULT, blow), ..Fault::crash(prng, span) };
     shape.faults.extend(one_in(prng, 2).then_some(fault));
     shape.tenants.push(tenant);
+}
+
+fn add_scaling(shape: &mut Shape, prng: &mut Prng, span: Duration) {
+    if shape.clocks.len() == 1 && one_in(prng, 2) {
+        shape.split(prng, 1, span);
+    }
+    if one_in(prng, 4) {
+        shape.autoscaling = Some(Autoscaling {
+            delay: Duration::from_secs(pick(prng, &[2, 2, 6])),
+            shard_bytes_max: pick(prng, &[u64::MAX, u64::MAX, 20 << 10]),
+            shards_max: shape.shards + pick(prng, &[1, 1, 2]),
+            entry_cost: Duration::from_millis(pick(prng, &[0, 5, 20])),
+        });
+    }
 }
 
 fn add_damaged_block(shape: &mut Shape, prng: &mut Prng, span: Duration) {
@@ -279,7 +288,6 @@ fn add_cluster_features(shape: &mut Shape, prng: &mut Prng, span: Duration) {
             };
             // Probes write what the laggard misses.
             shape.probes = true;
-            shape.purges.iter_mut().for_each(|purges| purges.hold += 500);
         }
         shape.faults.push(Fault { lasts: copy.lasts + shape.healed_at().max(span).saturating_sub(copy.at), ..copy });
     }

@@ -27,7 +27,7 @@ fn operator(world: &World) -> Client {
     Client::new(&world.addresses(), draw(0..world.nodes.len() as u64) as usize, "operator")
 }
 
-async fn status(world: &World) -> Option<GetClusterStatusResponse> {
+pub(super) async fn status(world: &World) -> Option<GetClusterStatusResponse> {
     status_through(world, operator(world)).await
 }
 

@@ -1,5 +1,6 @@
 //! The simulated cluster of a run: nodes, the workers' machine, the clients' machine, and the links between them.
 
+pub mod autoscaling;
 pub mod bucket;
 mod chaos;
 pub mod engine_bug;
@@ -76,6 +77,7 @@ impl World {
             config.flush_every = purges.every;
             (config.keep_entries, config.hold_entries) = (purges.keep, purges.hold);
         }
+        config.scaling.set(autoscaling::settings(shape.autoscaling));
         if shape.habits.versioned {
             // Versions end within seconds.
             config.deployments.set(Settings {

@@ -3,7 +3,7 @@
 //! Nothing here is stored. After a restart the tasks' rows are offered again, and pollers poll again. If a poll gets a
 //! task and its call ends before the task's start is proposed, the task is offered again.
 //!
-//! In a cluster one node owns each queue (`owners`), and only there do tasks and polls meet. Tasks for other nodes'
+//! In a cluster one node owns each queue (`owners`), and there tasks and polls meet, but see `local`. Tasks for other nodes'
 //! queues go to the outbox (`offers`). An owner offers a task again if a poller took it and the task's leader does not
 //! report its start in time.
 
@@ -12,6 +12,7 @@ pub(crate) mod concurrency;
 mod configuration;
 mod late_tasks;
 pub(crate) mod ledger;
+mod local;
 pub(crate) mod matched_task;
 pub(crate) mod offers;
 pub(crate) mod owners;
@@ -116,6 +117,7 @@ struct Inner {
     ledgers: BTreeMap<QueueKey, Ledger>,
     spilled: spilled::SpilledTasks,
     takeover: takeover::Takeover,
+    local: local::LocalMatching,
 }
 
 /// The task queues of this node, and the tasks that it offers to other nodes.
@@ -149,6 +151,7 @@ impl Dispatch {
             ledgers: BTreeMap::new(),
             spilled: spilled::SpilledTasks::default(),
             takeover: takeover::Takeover::default(),
+            local: local::LocalMatching::default(),
         };
         Self {
             inner: Mutex::new(inner),
@@ -174,6 +177,7 @@ impl Dispatch {
     pub(crate) fn set_owners(&self, owners: Owners, now: Timestamp) {
         let mut inner = lock(&self.inner);
         inner.takeover.note_epoch(owners.epoch);
+        inner.local.end_leases();
         if owners.epoch < inner.heard_epoch {
             self.outbox.clear(owners.epoch);
             inner.owners = owners;
@@ -254,6 +258,7 @@ impl Dispatch {
                     self.note_permit(&mut inner, offer.group, &queue, &what, now);
                 }
                 (Some(What::Spilled(spilled)), Some(queue)) => inner.spilled.reported(queue, offer.group, spilled, now),
+                (Some(What::MatchedLocally(tasks)), Some(queue)) => inner.matching.count_matches(&queue, tasks, now),
                 (Some(What::StickyUnavailable(_)) | None, _) | (_, None) => {}
             }
         }
@@ -261,6 +266,11 @@ impl Dispatch {
 
     /// Offers a task row in its own queue. Does nothing if the row waits there already.
     pub(crate) fn offer_row(&self, group: u32, row: TaskRow, now: Timestamp) {
+        self.offer_row_as(false, group, row, now);
+    }
+
+    /// The same. Its group's leader, which hears when the row is gone, may also match it with a poll of its own node.
+    pub(crate) fn offer_row_as(&self, is_leader: bool, group: u32, row: TaskRow, now: Timestamp) {
         let row = TaskRow { permit: None, ..row };
         let queue = queue_of(&row, &row.task_queue);
         let mut inner = lock(&self.inner);
@@ -268,7 +278,10 @@ impl Dispatch {
         if !inner.ledgers.contains_key(&queue) {
             inner.late.came(group, row.sequence, now);
         }
-        self.offer_locked(&mut inner, MatchedTask::Row { group, row }, queue, now);
+        inner.local.matched.remove(&(group, row.sequence));
+        if !(is_leader && self.match_locally(&mut inner, &queue, group, &row, now)) {
+            self.offer_locked(&mut inner, MatchedTask::Row { group, row }, queue, now);
+        }
     }
 
     /// Offers a speculative task in its own queue. Does nothing if it waits there already.
@@ -380,7 +393,7 @@ impl Dispatch {
     pub(crate) fn retract_row(&self, group: u32, row: &TaskRow, now: Timestamp) {
         let mut inner = lock(&self.inner);
         self.retract_here(&mut inner, group, row.sequence, now);
-        if inner.clustered {
+        if inner.clustered && !inner.local.matched.remove(&(group, row.sequence)) {
             let normal = (row.sticky && !row.normal_queue.is_empty()).then_some(&row.normal_queue);
             let queues = [Some(&row.task_queue), normal].into_iter().flatten().map(|name| queue_of(row, name));
             self.tell_owners(&inner, queues, group, &What::Gone(row.sequence));
@@ -573,6 +586,7 @@ impl Dispatch {
             }
         }
         inner.spilled.expire(now);
+        inner.local.expire(now);
         if inner.takeover.until.is_some_and(|until| until <= now) {
             sometimes!("matching: takeover ends without a shard");
             self.release_held(&mut inner, now);

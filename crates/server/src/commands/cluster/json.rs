@@ -38,6 +38,7 @@ struct Split {
     from: u32,
     to: u32,
     phase: &'static str,
+    reason: String,
 }
 
 #[derive(Serialize)]
@@ -96,11 +97,11 @@ pub fn status(status: &GetClusterStatusResponse) -> String {
 
 fn split(split: &SplitRecord) -> Split {
     let SplitRecord { source, target, from, to, .. } = *split;
-    Split { source, target, from, to, phase: split.phase().as_str_name() }
+    Split { source, target, from, to, phase: split.phase().as_str_name(), reason: split.reason.clone() }
 }
 
 fn replicas(replicas: &ShardReplicas) -> Replicas<'_> {
-    let ShardReplicas { group, ref nodes, version, placed, ref reason, by_operator } = *replicas;
+    let ShardReplicas { group, ref nodes, version, placed, ref reason, by_operator, .. } = *replicas;
     Replicas { group, nodes, version, placed, by_operator, reason }
 }
 

@@ -16,6 +16,7 @@ use crate::client::{ClientFlags, Target};
 use crate::global_flags::Global;
 use crate::output::{self, print, printable, printable_lines, say, wants_json};
 
+const SPLITS_SHOWN: usize = 3;
 const WATCH_EVERY: Duration = Duration::from_secs(1);
 const FOLLOW_EVERY: Duration = Duration::from_millis(400);
 /// Clears a terminal.
@@ -141,7 +142,7 @@ pub fn shards(status: &GetClusterStatusResponse) -> String {
     for split in status.splits.iter().filter(|split| split.phase() != Phase::Done) {
         text += &format!("{}\n", split_shard::progress(split));
     }
-    text + &unusable(status)
+    text + &decisions(status, usize::MAX) + &unusable(status)
 }
 
 /// One line for each node.
@@ -171,7 +172,16 @@ pub fn nodes(status: &GetClusterStatusResponse) -> String {
             member.name, member.address, member.peer_address
         );
     }
-    text + &unusable(status)
+    text + &decisions(status, SPLITS_SHOWN) + &unusable(status)
+}
+
+/// Why the last shards were split, and which were moved for their load.
+fn decisions(status: &GetClusterStatusResponse, splits_max: usize) -> String {
+    let splits =
+        status.splits.iter().skip(status.splits.len().saturating_sub(splits_max)).filter(|it| !it.reason.is_empty());
+    let splits = splits.map(|it| format!("split of shard {} into shard {}: {}\n", it.source, it.target, it.reason));
+    let moves = status.replicas.iter().filter(|known| known.load_move.is_some());
+    splits.chain(moves.map(|known| format!("move of shard {}: {}\n", known.group, known.reason))).collect()
 }
 
 /// A line if there is no majority or the cluster is held, and one for each group that has no usable replica.

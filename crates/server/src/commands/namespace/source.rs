@@ -107,7 +107,10 @@ impl Source {
     fn list(&self, space: ListSpace, mut take: impl FnMut(VisibilityRecord)) -> Result<(), Failure> {
         let read = self.rows.groups().try_for_each(|group| {
             self.rows.shard(group).list(&self.record.id, space, None, &mut |row| {
-                take(row);
+                // During a split two shards may have it.
+                if self.rows.placement.group_of(mainstay_shard::slot_of_row(&row)) == group {
+                    take(row);
+                }
                 true
             })
         });

@@ -10,6 +10,7 @@ mod faulty;
 mod host;
 
 mod access;
+mod autoscaler;
 mod backups;
 mod departures;
 mod deployments;

@@ -3,23 +3,25 @@
 //! A split is a row of the metadata group. Every node opens the new group when it learns of the split, and the voters
 //! of the source vote there too. The source's leader does the rest. Each step can be repeated by the next leader:
 //!
-//! 1. Copy rows until few differ.
+//! 1. Copy all rows, and then those that changed meanwhile, until they are few.
 //! 2. Freeze the slots at the source. From here on calls for them wait.
-//! 3. Copy the rest, until nothing differs.
+//! 3. Copy the last changes.
 //! 4. Let the target serve the slots.
 //! 5. Change the table of slots, which sends the calls to the target.
 //! 6. Delete the source's rows, after a while, because lists may still read by the old table.
 //!
 //! Only one leader copies at a time: the target's log names the session that may copy, and refuses others.
 
+mod copy;
+
 use std::time::Duration;
 
-use mainstay_api::admin::{SplitShardRequest, SplitShardResponse};
+use mainstay_api::admin::SplitShardResponse;
 use mainstay_api::log::command::Op;
-use mainstay_api::log::{BeginArrival, Command, DropSlots, EndArrival, HoldSlots, ImportRows, PutSplit};
+use mainstay_api::log::{Command, DropSlots, PutSplit};
 use mainstay_api::record::split_record::Phase;
-use mainstay_api::record::{SlotsLeft, SplitRecord, SplitVoter};
-use mainstay_base::{Knob, sometimes};
+use mainstay_api::record::{SplitRecord, SplitVoter};
+use mainstay_base::{Knob, features, sometimes};
 use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::METADATA_GROUP;
@@ -37,10 +39,6 @@ pub(crate) const IDLE_FOR: Knob<Duration> =
     Knob::new("cluster splits: idle for", Duration::from_secs(60), &[Duration::from_secs(5)]);
 const RETRY_AFTER: Knob<Duration> = Knob::near("cluster splits: retry after", Duration::from_secs(1));
 
-/// The slots are frozen when no more rows than this differed at the last comparison, or after this many comparisons.
-const ROWS_LEFT: Knob<usize> = Knob::new("split: rows left when slots are frozen", 100, &[0, 100_000]);
-const COMPARISONS_MAX: usize = 8;
-
 /// How long lists may read by the old table. Not less: a list may wait ten seconds for a replica before it reads.
 const DROP_AFTER: Knob<Duration> =
     Knob::new("split: time before moved rows are dropped", Duration::from_secs(15), &[Duration::from_secs(30)]);
@@ -57,7 +55,10 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
             continue;
         };
         let mut rest = LOOK_EVERY.get();
+        // A release must find each schedule in one shard, so a held cluster only ends a freeze.
+        let is_held = node.state().restored.is_held() && !node.state().serving(split.source).has_left_to(split.target);
         if node.state().leads(split.source)
+            && !is_held
             && let Err(error) = go_on_with(&node, &split).await
         {
             let (shard, target) = (split.source, split.target);
@@ -73,43 +74,39 @@ fn command(op: Op) -> Command {
     Command { op: Some(op), ..Command::default() }
 }
 
-/// The right to copy, as the target's log knows it.
-struct Session {
-    id: u64,
-    /// The number of the last import.
-    number: u64,
-}
-
 /// Decides to split a shard.
 pub(crate) async fn decide_split<R: Runtime>(
     node: &Node<R>,
-    request: SplitShardRequest,
+    shard: u32,
+    reason: String,
 ) -> Result<SplitShardResponse, Error> {
     let refused = |reason: String| Err(Error::FailedPrecondition(reason));
-    if node.is_single_node() {
-        return refused("this server is not a cluster; its shards are not split".into());
+    if node.is_single_node() && node.level().now() < features::AUTO_SCALING {
+        return refused(format!(
+            "splits on a single node need feature level {}; `mainstay cluster upgrade` tells what keeps it from rising",
+            features::AUTO_SCALING
+        ));
     }
     reads::catch_up(node, METADATA_GROUP).await?;
     let placement = node.state().slots.placement();
     if let Some(split) = placement.under_way() {
         return refused(format!("shard {} is being split; one at a time", split.source));
     }
-    if replicas_of(&node.state().replica_assignments.now(), request.shard).is_some_and(|known| !known.placed) {
-        return refused(format!("a replica of shard {} is moving; when that is done it can be split", request.shard));
+    if replicas_of(&node.state().replica_assignments.now(), shard).is_some_and(|known| !known.placed) {
+        return refused(format!("a replica of shard {shard} is moving; when that is done it can be split"));
     }
-    let (from, to) = match placement.half_of(request.shard) {
+    let (from, to) = match placement.half_of(shard) {
         Ok(half) => half,
         Err(reason) => return refused(reason),
     };
-    if replica_planner::is_undecided(node, request.shard) {
+    if replica_planner::is_undecided(node, shard) {
         return refused(format!(
-            "which nodes have replicas of shard {} is about to be decided; try again in a moment",
-            request.shard
+            "which nodes have replicas of shard {shard} is about to be decided; try again in a moment"
         ));
     }
-    let voters = voters_of(node, request.shard)?;
-    let (source, target) = (request.shard, placement.shards() + 1);
-    let split = SplitRecord { source, target, from, to, phase: Phase::Copying as i32, voters };
+    let voters = voters_of(node, shard)?;
+    let (source, target) = (shard, placement.shards() + 1);
+    let split = SplitRecord { source, target, from, to, phase: Phase::Copying as i32, voters, reason };
     let shards = placement.first_shards();
     propose::propose(node, METADATA_GROUP, command(Op::PutSplit(PutSplit { split: Some(split.clone()), shards })))
         .await?;
@@ -157,7 +154,7 @@ pub(crate) fn reload_outboxes<R: Runtime>(node: &Node<R>) {
 async fn go_on_with<R: Runtime>(node: &Node<R>, split: &SplitRecord) -> Result<(), Error> {
     let begun = R::Instant::now();
     if split.phase() == Phase::Copying {
-        move_slots(node, split).await?;
+        copy::move_slots(node, split).await?;
         sometimes!("split: new shard ready but not yet published");
         put_phase(node, split, Phase::Served).await?;
         let took_ms = (R::Instant::now() - begun).as_millis() as u64;
@@ -182,88 +179,4 @@ async fn put_phase<R: Runtime>(node: &Node<R>, split: &SplitRecord, phase: Phase
     propose::propose(node, METADATA_GROUP, command(Op::PutSplit(PutSplit { split: Some(split), shards })))
         .await
         .map(drop)
-}
-
-/// Copies all rows to the target and lets it serve the slots.
-async fn move_slots<R: Runtime>(node: &Node<R>, split: &SplitRecord) -> Result<(), Error> {
-    let mut session = Session { id: (R::random() as u64).max(1), number: 0 };
-    let id = session.id;
-    propose::propose(node, split.target, command(Op::BeginArrival(BeginArrival { session: id }))).await?;
-    if has_imported_all(node, split).await? {
-        sometimes!("split: resumed after all rows were imported");
-        return Ok(());
-    }
-    for _ in 0..COMPARISONS_MAX {
-        if copy(node, split, &mut session).await? <= ROWS_LEFT.get() {
-            break;
-        }
-    }
-    // Also before the freeze, since a verdict may have to wait for a node that is down.
-    groups::ensure_confirmed(node, split.source, &*node.0.stores.state)?;
-    let frozen = R::Instant::now();
-    let slots = SlotsLeft { target: split.target, from: split.from, to: split.to, ..SlotsLeft::default() };
-    propose::propose(node, split.source, command(Op::HoldSlots(HoldSlots { slots: Some(slots) }))).await?;
-    // The frozen rows do not change any more, and this replica has all of them.
-    if !node.shard(split.source)?.serving().map_err(unreadable)?.has_left_to(split.target) {
-        return Err(Error::Moved);
-    }
-    sometimes!("split: slots frozen");
-    groups::ensure_confirmed(node, split.source, &*node.0.stores.state)?;
-    while copy(node, split, &mut session).await? > 0 {}
-    let source = node.shard(split.source)?;
-    let serving = source.serving().map_err(unreadable)?;
-    let end = EndArrival {
-        session: id,
-        now_ns: source.now().map_err(unreadable)?,
-        sequence_base: serving.sequence_base() + node.applied(split.source)?,
-    };
-    sometimes!("split: about to hand over");
-    propose::propose(node, split.target, command(Op::EndArrival(end))).await?;
-    if !has_imported_all(node, split).await? {
-        return Err(Error::Moved);
-    }
-    let frozen_ms = (R::Instant::now() - frozen).as_millis() as u64;
-    tracing::info!(component = "splits", "shard-id" = split.target, frozen_ms, "all rows are imported");
-    Ok(())
-}
-
-async fn has_imported_all<R: Runtime>(node: &Node<R>, split: &SplitRecord) -> Result<bool, Error> {
-    reads::catch_up(node, split.target).await?;
-    Ok(node.shard(split.target)?.serving().map_err(unreadable)?.has_arrived())
-}
-
-/// Compares all rows once and sends those that differ. Returns how many of them the target must have exactly.
-async fn copy<R: Runtime>(node: &Node<R>, split: &SplitRecord, session: &mut Session) -> Result<usize, Error> {
-    reads::catch_up(node, split.target).await?;
-    let importing = node.shard(split.target)?.serving().map_err(unreadable)?;
-    if !importing.has_taken(session.id, session.number) {
-        // Another leader copies, or began to. The target refuses the rows of this session.
-        return Err(Error::Moved);
-    }
-    let (mut position, mut differed) = (Vec::new(), 0);
-    loop {
-        let (reading, split_here) = (node.clone(), split.clone());
-        let found = R::disk(move || {
-            let SplitRecord { source, target, from, to, .. } = split_here;
-            let (source, target) = (reading.shard(source)?, reading.shard(target)?);
-            source.differences(target, (from, to), &position).map_err(unreadable)
-        })
-        .await?;
-        differed += found.exact;
-        if !found.rows.is_empty() {
-            session.number += 1;
-            let (session, number) = (session.id, session.number);
-            let import = ImportRows { session, number, rows: found.rows };
-            leader_calls::led(
-                node,
-                split.source,
-                propose::propose(node, split.target, command(Op::ImportRows(import))),
-            )
-            .await?;
-        }
-        match found.next {
-            Some(next) => position = next,
-            None => return Ok(differed),
-        }
-    }
 }

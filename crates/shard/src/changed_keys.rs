@@ -1,0 +1,84 @@
+//! The keys that a replica writes while a split copies its rows. So the freeze waits for those rows, and not for a comparison of all.
+
+use std::collections::BTreeSet;
+
+use mainstay_base::sync::lock;
+use mainstay_base::{Knob, sometimes};
+use mainstay_storage::{StateBatch, StateOp, StorageError};
+
+use crate::Shard;
+use crate::moving::{Section, Slots};
+
+const BYTES_MAX: Knob<usize> = Knob::new("split: bytes of changed keys", 16 << 20, &[64 << 10]);
+/// What a key takes beside its bytes.
+const KEY_OVERHEAD: usize = 48;
+
+/// Without the shard's number.
+pub(crate) struct ChangedKeys {
+    sections: Vec<Section>,
+    keys: BTreeSet<Vec<u8>>,
+    bytes: usize,
+}
+
+/// Tracks changes until it is dropped. A shard has one at a time. It does not see rows that a snapshot installs.
+pub struct ChangeTracker<'a>(&'a Shard);
+
+impl Shard {
+    /// Begins to track the writes that may concern these slots.
+    ///
+    /// # Errors
+    /// If they are no slots.
+    pub fn track_changes(&self, slots: (u32, u32)) -> Result<ChangeTracker<'_>, StorageError> {
+        let sections = Slots::of(slots.0, slots.1)?.sections().into();
+        let earlier = lock(&self.changed).replace(ChangedKeys { sections, keys: BTreeSet::new(), bytes: 0 });
+        debug_assert!(earlier.is_none(), "two trackers would take each other's keys");
+        Ok(ChangeTracker(self))
+    }
+
+    /// Writes under the tracker's lock, so that whoever takes a key reads its new value.
+    pub(crate) fn write_tracked(&self, batch: StateBatch) -> Result<(), StorageError> {
+        let mut changed = lock(&self.changed);
+        if changed.as_mut().is_some_and(|changed| !changed.add(&batch, self.keys.number().len())) {
+            sometimes!("split: too many changed keys");
+            *changed = None;
+        }
+        self.store.write(batch)
+    }
+}
+
+impl ChangedKeys {
+    /// False if the batch cannot be tracked.
+    fn add(&mut self, batch: &StateBatch, prefix: usize) -> bool {
+        batch.ops().iter().all(|op| {
+            let (StateOp::Put(key, _) | StateOp::Delete(key)) = op else { return false };
+            let key = key.get(prefix..).unwrap_or_default();
+            if self.sections.iter().any(|section| section.contains(key)) && self.keys.insert(key.to_vec()) {
+                self.bytes += key.len() + KEY_OVERHEAD;
+            }
+            self.bytes <= BYTES_MAX.get()
+        })
+    }
+}
+
+impl ChangeTracker<'_> {
+    /// Whether the keys should be taken now.
+    #[must_use]
+    pub fn is_filling(&self) -> bool {
+        lock(&self.0.changed).as_ref().is_none_or(|changed| changed.bytes > BYTES_MAX.get() / 16)
+    }
+
+    /// The keys that were written since the last call. None once there were too many.
+    #[must_use]
+    pub fn take(&self) -> Option<BTreeSet<Vec<u8>>> {
+        lock(&self.0.changed).as_mut().map(|changed| {
+            changed.bytes = 0;
+            std::mem::take(&mut changed.keys)
+        })
+    }
+}
+
+impl Drop for ChangeTracker<'_> {
+    fn drop(&mut self) {
+        *lock(&self.0.changed) = None;
+    }
+}
