@@ -81,9 +81,7 @@ def measure(
 ) -> Figures:
     """`observer` is entered for the measured time."""
     roots = [process.pid for process in subject.processes]
-    # Each address gets a worker, and one Go worker polls at most 1,000 times a second.
-    addresses = subject.addresses * (2 if len(subject.addresses) == 1 else 1)
-    command: list[str | Path] = [load, "-addresses", ",".join(addresses), "-clients", str(clients), "-activities", str(ACTIVITIES), "-duration", f"{seconds}s"]
+    command: list[str | Path] = [load, "-addresses", ",".join(subject.addresses), "-clients", str(clients), "-activities", str(ACTIVITIES), "-duration", f"{seconds}s"]
     command += ["-warmup", f"{warmup_s}s", *KINDS[kind], *subject.credentials]
     with python_worker(subject) if kind == "python" else nullcontext(), started(command) as printed:
         await_beginning(printed)

@@ -16,7 +16,7 @@ pub fn run_all() -> Result<(), Failure> {
     let binary = build_server(Profile::Optimised)?;
     let mut cluster = Command::new("tests/venv");
     cluster.args(["python", "-m", "pytest", "-q", "-s", "tests/python/cluster/test_cluster.py"]);
-    cluster.arg("tests/python/cluster/test_nexus.py");
+    cluster.args(["tests/python/cluster/test_nexus.py", "tests/python/cluster/test_growth.py"]);
     run(cluster.env("MAINSTAY_BIN", &binary).env("MAINSTAY_CLUSTER_LONG", "1"), WITHIN)?;
     with_apt_lock(setup::prepare_network_namespaces);
     let mut partial = in_venv(&PYTEST);

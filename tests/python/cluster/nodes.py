@@ -33,9 +33,10 @@ class Nodes:
                            "--bootstrap-expect", str(len(self.peer_ports))]
         return server
 
-    def add(self, name: str) -> Server:
+    def add(self, name: str, *flags: str) -> Server:
         """A further node, started."""
         self.servers.append(self.node(name))
+        self.servers[-1]._command += flags
         self.servers[-1].spawn()
         return self.servers[-1]
 

@@ -24,7 +24,7 @@ use crate::data_dir::resources::ResourceLimits;
 use crate::global_flags::Global;
 use crate::telemetry::{LogLevel, LogSettings};
 
-const DEV_SHARDS_MAX: u32 = 4;
+const DEV_SHARDS: u32 = 4;
 /// Free disk space at which new commands are refused. It is needed for work that was already accepted, and for
 /// compaction.
 const RESERVE_BYTES: u64 = 256 << 20;
@@ -134,7 +134,7 @@ impl Settings {
             nexus_client: flags.nexus.client()?,
             ops: flags.ops.dev(listen.ip()),
             data: flags.db_filename,
-            shards: scaling().initial_shards(1, REPLICAS).min(DEV_SHARDS_MAX),
+            shards: DEV_SHARDS,
             scaling: scaling(),
             replicas: REPLICAS,
             budget: budget(&flags.budgets)?,
@@ -188,8 +188,6 @@ impl Settings {
         let warnings = addresses::unreachable_of(flags.join.iter().map(String::as_str));
         let advertised = cluster.as_ref().and_then(|cluster| Some(cluster.advertise.as_ref()?.0.clone()));
         let ui = ui.map(|ui| ui.advertised_as(advertised.clone()));
-        let (founders, replicas) =
-            (cluster.as_ref().map_or(1, |cluster| cluster.expect), replicas(flags.new.replicas)?);
         Ok(Self {
             listen,
             ui,
@@ -197,8 +195,8 @@ impl Settings {
             nexus_client: flags.nexus.client()?,
             ops: flags.ops.start(listen.ip()),
             data: Some(flags.data_dir),
-            shards: flags.new.shards.unwrap_or(scaling().initial_shards(founders, replicas)),
-            replicas,
+            shards: flags.new.shards,
+            replicas: replicas(flags.new.replicas)?,
             scaling: Scaling {
                 allows_splits: !flags.no_auto_split,
                 delay: std::time::Duration::from_secs(flags.scaling_delay),

@@ -4,9 +4,7 @@ use mainstay_sim::scale_out::{Load, Setup, Work, measure};
 
 /// With three nodes two of three calls are forwarded, and with many nearly all.
 const GROWTH_MAX: f64 = 1.5;
-const SKEW_MAX: f64 = 2.0;
-/// Beyond this, the owner of a queue through which every task goes has more than its share.
-const NOT_EAGER_NODES_MAX: u8 = 9;
+const SKEW_MAX: f64 = 1.5;
 
 type Amount = fn(&Work) -> u64;
 const AMOUNTS: [(&str, Amount); 3] =
@@ -22,9 +20,7 @@ fn compare_with_three(nodes: u8, workflows_per_node: u64) {
             let before = amount(&few.cluster) as f64 / small.workflows() as f64;
             let after = amount(&counts.cluster) as f64 / large.workflows() as f64;
             assert!(after <= GROWTH_MAX * before && before > 0.0, "{load:?}: {before} {name}, then {after}");
-            if *load != Load::OneQueueNotEager || nodes <= NOT_EAGER_NODES_MAX {
-                assert!(counts.skew(amount) <= SKEW_MAX, "{load:?}: {name} of {:?}", counts.nodes);
-            }
+            assert!(counts.skew(amount) <= SKEW_MAX, "{load:?}: {name} of {:?}", counts.nodes);
         }
     }
     assert_eq!(many.idle.cluster.entries, 0, "an idle cluster writes nothing");
