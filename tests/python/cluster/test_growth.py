@@ -5,10 +5,9 @@ import os
 from collections import Counter
 from pathlib import Path
 
+from support import until
 from temporalio.client import Client
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
-
-from support import until
 
 from .nodes import Nodes
 from .test_members import done
