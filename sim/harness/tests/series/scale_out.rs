@@ -1,6 +1,6 @@
 //! More nodes do not make a workflow cost more, and no node does much more than its share.
 
-use mainstay_sim::scale_out::{Load, Setup, Work, measure};
+use mainstay_sim::scale_out::{Setup, Work, measure};
 
 /// With three nodes two of three calls are forwarded, and with many nearly all.
 const GROWTH_MAX: f64 = 1.5;
