@@ -5,13 +5,13 @@
 
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
-use std::mem::replace;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 
 use mainstay_base::Knob;
 use mainstay_base::sync::lock;
+use mainstay_runtime::YieldPolicy;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// A write that finds so many bytes in the buffer waits until the socket has taken them.
@@ -42,16 +42,17 @@ impl<S: AsyncWrite + Unpin> CorkedStream<S> {
 
     /// Runs the connection that writes to this stream, until it ends or the stream fails. Cancel-safe.
     pub(crate) async fn drive(&self, mut connection: Pin<&mut impl Future>) {
-        let mut has_yielded = false;
+        let (mut policy, mut bytes_at_yield) = (YieldPolicy::default(), None);
         poll_fn(|context| {
             let has_ended = connection.as_mut().poll(context).is_ready();
             let mut buffered = lock(&self.0);
             if !buffered.buffer.is_empty() {
-                if !has_ended && !replace(&mut has_yielded, true) {
+                if !has_ended && bytes_at_yield.is_none() && policy.should_yield() {
+                    bytes_at_yield = Some(buffered.buffer.len());
                     context.waker().wake_by_ref();
                     return Poll::Pending;
                 }
-                has_yielded = false;
+                policy.record(bytes_at_yield.take().is_some_and(|bytes| buffered.buffer.len() > bytes));
                 if let Poll::Ready(Err(_)) = buffered.poll_drain(context) {
                     return Poll::Ready(());
                 }

@@ -84,6 +84,13 @@ impl Scaling {
         if nodes > replicas { 2 * nodes } else { nodes }
     }
 
+    /// The shards of a new cluster of nodes like this one. A shard applies serially, so a node gets a replica for each two cores.
+    #[must_use]
+    pub fn initial_shards(&self, nodes: u32, replicas: u32) -> u32 {
+        let for_cores = (self.cores * nodes).div_ceil(2 * nodes.min(replicas));
+        for_cores.max(Self::shards_for_nodes(nodes, replicas)).next_multiple_of(nodes).min(self.shards_max)
+    }
+
     /// The time between two samples of the load.
     pub(crate) fn sample_every(&self) -> Duration {
         (self.delay / 20).clamp(Duration::from_secs(1), Duration::from_secs(30))

@@ -14,15 +14,19 @@ pub(crate) fn applied_position(stored: Result<Option<Bytes>, StorageError>) -> R
 }
 
 /// Returns when this node's current leadership of the group has ended.
-pub(crate) async fn lost<R: Runtime>(node: &Node<R>, group: u32) {
-    let Some(state) = node.state().group(group) else { return };
-    let epoch = state.leadership_epoch();
-    loop {
-        let changed = state.leadership_changed.notified();
-        if !state.leads() || state.leadership_epoch() != epoch {
-            return;
+///
+/// A change counts from this call on, and not from the first poll: work that is polled before may have missed it.
+pub(crate) fn lost<R: Runtime>(node: &Node<R>, group: u32) -> impl Future<Output = ()> + Send {
+    let began = node.state().group(group).map(|state| (state.leadership_epoch(), state));
+    async move {
+        let Some((epoch, state)) = began else { return };
+        loop {
+            let changed = state.leadership_changed.notified();
+            if !state.leads() || state.leadership_epoch() != epoch {
+                return;
+            }
+            changed.await;
         }
-        changed.await;
     }
 }
 

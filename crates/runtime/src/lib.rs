@@ -9,12 +9,14 @@ mod quota;
 mod replayed;
 mod select;
 mod supervision;
+mod yields;
 
 pub use openraft_rt::{AsyncRuntime, Instant, OptionalSend, Select2};
 pub use quota::{Quota, Reservation};
 pub use replayed::PrefixedStream;
 pub use select::{Selecting, select2};
 pub use supervision::panic_message;
+pub use yields::YieldPolicy;
 
 use std::future::Future;
 use std::io;

@@ -12,6 +12,7 @@ mod leader_transfer;
 pub(crate) mod members;
 mod network;
 mod peer_calls;
+mod proposal_batches;
 pub(crate) mod purge;
 mod reads;
 mod rebuild;
@@ -99,6 +100,7 @@ pub(crate) struct Inner<R: Runtime, M: Machine> {
     meter: GroupMeter,
     pending: AtomicUsize,
     pending_bytes: AtomicUsize,
+    next_batch: proposal_batches::NextBatch<R, M>,
     /// Held while a snapshot is made.
     compacting: Mutex<()>,
     /// Closed when nothing is applied any more.
@@ -230,6 +232,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             meter: GroupMeter::new(),
             pending: AtomicUsize::new(0),
             pending_bytes: AtomicUsize::new(0),
+            next_batch: proposal_batches::NextBatch::new(),
             compacting: Mutex::new(()),
             applier: alive,
         };
@@ -314,7 +317,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         self.0.log.health().first().map_or(Error::Stopped, Error::Storage)
     }
 
-    /// Replicates an entry and applies it; the reply of apply. If the caller goes away meanwhile, it happens all the
+    /// Replicates an entry and applies it; the reply of apply. If the caller goes away meanwhile, it may happen all the
     /// same.
     ///
     /// # Errors
@@ -333,10 +336,15 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             return Err(Error::TooLarge { bytes: data.len(), limit: PROPOSAL_BYTES_MAX });
         }
         let _pending = ProposalGuard::admit(inner, data.len())?;
-        let _in_flight = inner.barrier.begin_proposal().await;
-        self.wake().await?;
         let (trace, _traced) = Trace::current();
-        match inner.raft.client_write(Command(data, trace)).await {
+        let written = if self.should_batch() {
+            self.write_in_batch(Command(data, trace)).await.ok_or(Error::Unknown)?.map_err(RaftError::APIError)
+        } else {
+            let _in_flight = inner.barrier.begin_proposal().await;
+            self.wake().await?;
+            inner.raft.client_write(Command(data, trace)).await
+        };
+        match written {
             Ok(response) => match response.data {
                 Some(reply) => Ok(reply),
                 // It was committed and will be applied, but the replica here is in quarantine.

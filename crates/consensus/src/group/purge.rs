@@ -94,7 +94,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
 
     /// The last index that nobody needs any more, if something can be purged. `previous`: the snapshot of the last compaction.
     fn not_needed(&self, limits: LogLimits, previous: u64) -> Option<u64> {
-        let Inner { raft, transfers, node, pins, config, log, .. } = &*self.0;
+        let Inner { raft, transfers, node, peers, pins, config, log, .. } = &*self.0;
         let receiver = raft.metrics();
         let metrics = receiver.borrow_watched();
         let snapshot = metrics.snapshot?.index;
@@ -102,13 +102,15 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         let by_bytes = |last: u64, bytes: u64| log.tail().sizes().cut_to(last, bytes);
         let kept = by_entries(0).max(by_bytes(snapshot, limits.always));
         let matched = metrics.replication.iter().flatten().filter(|(id, _)| *id != node);
-        let matched =
+        let mut matched =
             BTreeMap::from_iter(matched.map(|(id, matched)| (*id, matched.map_or(0, |matched| matched.index))));
         let wanted = matched.values().copied().min().unwrap_or(u64::MAX);
         // However large the newest entries are, a peer has the time between two compactions to get them.
         let for_peers = wanted.max(by_entries(config.hold_entries)).max(by_bytes(previous, limits.for_peers));
         let pinned = pins.iter().map(|pin| pin.load(Ordering::Relaxed)).min().unwrap_or(u64::MAX);
         let for_pins = pinned.max(by_bytes(previous, limits.for_pins));
+        // A receiver that is down does not catch up.
+        matched.retain(|id, _| peers.as_ref().is_some_and(|peers| peers.has_route(*id)));
         let recovering = transfers.low_water_mark(&matched, kept).unwrap_or(u64::MAX);
         let for_recovery = recovering.max(by_bytes(previous, limits.for_recovery));
         sometimes!(for_recovery < kept.min(for_peers), "log: purge held back for a snapshot's receiver");

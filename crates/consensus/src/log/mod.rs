@@ -24,7 +24,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use mainstay_base::{Knob, sometimes};
-use mainstay_runtime::{Instant, Runtime};
+use mainstay_runtime::{Instant, Runtime, YieldPolicy};
 use mainstay_storage::{LogOp, LogStore, StorageError};
 use tokio::sync::{Semaphore, mpsc};
 
@@ -129,7 +129,11 @@ impl<R: Runtime> Log<R> {
         }
     }
 
-    /// Turns the commit delay on or off.
+    pub(crate) fn is_cpu_saturated(&self) -> bool {
+        self.shared.is_cpu_saturated.load(Ordering::Relaxed)
+    }
+
+    /// Turns the commit delay and the batching of proposals on or off.
     pub fn set_cpu_saturated(&self, is_saturated: bool) {
         self.shared.is_cpu_saturated.store(is_saturated, Ordering::Relaxed);
     }
@@ -223,14 +227,17 @@ impl<R: Runtime> Writer<R> {
     }
 
     async fn run(mut self) {
-        let mut batch = Vec::new();
+        let (mut batch, mut policy) = (Vec::new(), YieldPolicy::default());
         while let Some(first) = self.receiver.recv().await {
+            if !first.item.is_lazy() && policy.should_yield() {
+                let_others_run().await;
+            }
             batch.push(first);
-            let_others_run().await;
             self.gather(&mut batch);
             keep_last_commits(&mut batch);
             let awaited = batch.iter().filter(|queued| !queued.item.is_lazy()).count();
             if awaited > 0 {
+                policy.record(awaited > 1);
                 let begun = R::Instant::now();
                 self.write(std::mem::take(&mut batch)).await;
                 // A lone client would wait for nobody, and a full batch cannot grow.

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use mainstay_base::{Backoff, Certificate, sometimes};
-use mainstay_runtime::{Instant, Runtime, Select2, select2};
+use mainstay_runtime::{Instant, Runtime, Select2, YieldPolicy, select2};
 use tokio::io::{AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
@@ -77,8 +77,11 @@ pub(crate) async fn write_queued<W: AsyncWrite + Unpin>(
     mut is_wanted: impl FnMut(&Frame) -> bool,
 ) -> io::Result<()> {
     let (mut buffer, meter) = (BytesMut::new(), PeerMeter::new());
+    let mut policy = YieldPolicy::default();
     while let Some(first) = queue.recv().await {
-        let_others_run().await;
+        if policy.should_yield() {
+            let_others_run().await;
+        }
         let mut next = Some(first);
         let (mut rooms, mut frames) = (Vec::new(), 0);
         while let Some(QueuedFrame { frame, room }) = next {
@@ -91,6 +94,7 @@ pub(crate) async fn write_queued<W: AsyncWrite + Unpin>(
         }
         stream.write_all(&buffer).await?;
         stream.flush().await?;
+        policy.record(frames > 1);
         meter.written(frames, buffer.len());
         buffer.clear();
         if buffer.capacity() > 4 * WRITE_BYTES.get() {

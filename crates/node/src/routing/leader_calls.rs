@@ -128,7 +128,13 @@ async fn on_single_node<R: Runtime, C: LeaderCall>(
     loop {
         let group = attempt.group;
         if node.state().leads(group) && !node.is_on_its_way(place, group) {
-            let work = Box::pin(call.clone().run(node, attempt));
+            let work = Box::pin(async {
+                // Again, since `led` notices only a later freeze.
+                if C::READS {
+                    ensure_served(node, place, group)?;
+                }
+                call.clone().run(node, attempt).await
+            });
             match if C::READS { led(node, group, work).await } else { work.await } {
                 Err(Error::Moved) => attempt.may_repeat = C::READS,
                 result => return outcome::<C>(result, attempt.may_repeat),

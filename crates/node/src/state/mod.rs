@@ -399,7 +399,7 @@ impl NodeState {
             self.nexus.calls.add(group, row);
         } else if !is_claim(&row) && (row.sticky || self.task_windows.admit(group, &row, |queue| self.may_spill(queue)))
         {
-            self.dispatch.offer_row_as(true, group, row, now);
+            self.dispatch.offer_new_row(group, row, now);
         }
     }
 

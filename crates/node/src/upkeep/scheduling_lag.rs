@@ -16,8 +16,8 @@ use crate::state::admission::lag::Lag;
 const SLEEP: Knob<Duration> = Knob::near("upkeep scheduling lag: sleep", Duration::from_millis(10));
 /// How often the probe checks whether it is needed.
 const CHECK_EVERY: Knob<Duration> = Knob::near("upkeep scheduling lag: check every", Duration::from_millis(250));
-/// The log is busy with so many syncs between two checks.
-const BUSY_SYNCS: u64 = 20;
+/// The log is busy with so many syncs between two checks. Batches of proposals must not bring it below that.
+const BUSY_SYNCS: u64 = 8;
 
 /// Runs until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {

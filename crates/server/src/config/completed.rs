@@ -306,7 +306,7 @@ mod tests {
         assert_eq!(of("log.level"), ("warn".into(), Origin::Flag));
         assert_eq!(of("data-dir"), ("d".into(), Origin::File(1)));
         assert_eq!(of("http.port"), ("6".into(), Origin::Variable("MAINSTAY_HTTP_PORT".into())));
-        assert_eq!(of("shards"), ("16".into(), Origin::Default));
+        assert_eq!(of("replicas"), ("3".into(), Origin::Default));
     }
 
     #[test]

@@ -203,9 +203,10 @@ pub struct Start {
 /// What a new data directory or cluster begins with. What is there already stays as it is.
 #[derive(Debug, Args)]
 pub struct NewCluster {
-    /// The initial number of shards. They are split as the cluster grows.
-    #[arg(long, value_name = "N", default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=256))]
-    pub shards: u32,
+    /// The initial number of shards; they are split as the cluster grows. Default: one for each two cores, and at least one for
+    /// each node.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=256))]
+    pub shards: Option<u32>,
     /// The replication factor: 3 or 5 replicas of each shard, once the cluster has that many nodes.
     #[arg(long, value_name = "N", default_value_t = 3)]
     pub replicas: u32,

@@ -188,6 +188,8 @@ impl Settings {
         let warnings = addresses::unreachable_of(flags.join.iter().map(String::as_str));
         let advertised = cluster.as_ref().and_then(|cluster| Some(cluster.advertise.as_ref()?.0.clone()));
         let ui = ui.map(|ui| ui.advertised_as(advertised.clone()));
+        let (founders, replicas) =
+            (cluster.as_ref().map_or(1, |cluster| cluster.expect), replicas(flags.new.replicas)?);
         Ok(Self {
             listen,
             ui,
@@ -195,8 +197,8 @@ impl Settings {
             nexus_client: flags.nexus.client()?,
             ops: flags.ops.start(listen.ip()),
             data: Some(flags.data_dir),
-            shards: flags.new.shards,
-            replicas: replicas(flags.new.replicas)?,
+            shards: flags.new.shards.unwrap_or(scaling().initial_shards(founders, replicas)),
+            replicas,
             scaling: Scaling {
                 allows_splits: !flags.no_auto_split,
                 delay: std::time::Duration::from_secs(flags.scaling_delay),

@@ -115,6 +115,7 @@ impl Placement {
                 _ => ranges.push(ShardSlots { group: *group, from: slot, to: slot + 1 }),
             }
         }
+        debug_assert_eq!(ranges.last().map(|last| last.to), Some(u32::from(SLOT_COUNT)), "every slot has a shard");
         Self { groups, shards, splits: record.splits.clone(), ranges }
     }
 

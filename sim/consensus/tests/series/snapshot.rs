@@ -118,10 +118,6 @@ fn crashes_during_an_install_do_no_harm() {
             cluster.kill(behind).await;
             write(&cluster, &ledger, round, 60).await;
             let written = cluster.group(leader).metrics().last.expect("was written");
-            // The receiver of the last round's snapshot holds the log until it has stood still for five compactions.
-            for _ in 0..5 {
-                cluster.compact().await;
-            }
             compact(&cluster, leader, written - 30).await;
             cluster.start(behind).await;
             // At some moment of the install, or before, or after.

@@ -115,3 +115,12 @@ fn load_moves_take_leaderships_first_and_end_though_they_do_not_help() {
     }
     assert_eq!(moves, [(1, false), (5, false), (4, true), (7, true), (8, true)]);
 }
+
+#[test]
+fn initial_shards_follow_cores_and_nodes() {
+    let shards = |(nodes, cores)| Scaling { cores, ..Scaling::default() }.initial_shards(nodes, 3);
+    assert_eq!(
+        [(1, 1), (1, 2), (1, 8), (1, 32), (3, 2), (3, 32), (5, 2), (5, 32)].map(shards),
+        [1, 1, 4, 16, 3, 18, 10, 30]
+    );
+}

@@ -1,5 +1,7 @@
 //! Copies the rows of a split to its new shard, and hands their slots over.
 
+use std::collections::BTreeSet;
+
 use mainstay_api::log::command::Op;
 use mainstay_api::log::{BeginArrival, EndArrival, HoldSlots, ImportRows, ImportedRow};
 use mainstay_api::record::{SlotsLeft, SplitRecord};
@@ -41,19 +43,21 @@ pub(super) async fn move_slots<R: Runtime>(node: &Node<R>, split: &SplitRecord) 
     session.await_verdicts().await?;
     session.propose(Op::BeginArrival(BeginArrival { session: session.id })).await?;
     let source = node.shard(split.source)?;
-    let changes = source.track_changes(session.slots()).map_err(unreadable)?;
-    session.copy_all(&changes).await?;
-    // Also before the freeze, since a verdict may have to wait for a node that is down.
-    session.await_verdicts().await?;
-    for _ in 0..ROUNDS_MAX {
-        if session.copy_changes(&changes).await? <= ROWS_LEFT.get() {
-            break;
-        }
+    let is_frozen = source.serving().map_err(unreadable)?.has_left_to(split.target);
+    let changes = (!is_frozen).then(|| source.track_changes(session.slots())).transpose().map_err(unreadable)?;
+    if let Some(changes) = &changes {
+        session.copy_ahead(changes).await?;
     }
     let frozen = R::Instant::now();
     session.freeze().await?;
+    // Tracking ends here. The other slots go on writing, and must not make a frozen split begin again.
+    let last_keys = changes.and_then(|changes| changes.take());
     session.await_verdicts().await?;
-    let last_rows = session.copy_changes(&changes).await?;
+    sometimes!(last_keys.is_none(), "split: all rows compared during the freeze");
+    let last_rows = match last_keys {
+        Some(keys) => session.copy_keys(keys).await?,
+        None => session.copy_all(None).await?,
+    };
     sometimes!(last_rows > 0, "split: changed rows copied during the freeze");
     session.ensure_imported().await?;
     debug_assert_ne!(session.has_differences(), Some(true), "a row has changed whose key was not tracked");
@@ -131,10 +135,23 @@ impl<R: Runtime> Session<'_, R> {
         self.propose(Op::ImportRows(ImportRows { session: self.id, number: self.number, rows })).await
     }
 
-    /// Compares all rows once, and sends those that differ.
-    async fn copy_all(&mut self, changes: &ChangeTracker<'_>) -> Result<(), Error> {
+    /// Copies while the slots are served, until few rows are left.
+    async fn copy_ahead(&mut self, changes: &ChangeTracker<'_>) -> Result<(), Error> {
+        self.copy_all(Some(changes)).await?;
+        // Also before the freeze, since a verdict may have to wait for a node that is down.
+        self.await_verdicts().await?;
+        for _ in 0..ROUNDS_MAX {
+            if self.copy_changes(changes).await? <= ROWS_LEFT.get() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Compares all rows once, and sends those that differ. Returns their number.
+    async fn copy_all(&mut self, changes: Option<&ChangeTracker<'_>>) -> Result<usize, Error> {
         let (SplitRecord { source, target, .. }, slots) = (self.split.clone(), self.slots());
-        let mut next = Some(Vec::new());
+        let (mut next, mut count) = (Some(Vec::new()), 0);
         self.ensure_imported().await?;
         while let Some(position) = next {
             let (node, installs) = (self.node.clone(), self.node.group(target)?.installs());
@@ -145,20 +162,25 @@ impl<R: Runtime> Session<'_, R> {
             if installs.is_none() || self.node.group(target)?.installs() != installs {
                 return Err(Error::Aborted("the new shard's replica here was replaced during the comparison".into()));
             }
+            count += found.rows.len();
             self.import(found.rows).await?;
-            if changes.is_filling() {
+            if let Some(changes) = changes.filter(|changes| changes.is_filling()) {
                 sometimes!("split: changes copied during the comparison");
                 self.copy_changes(changes).await?;
             }
             next = found.next;
         }
-        Ok(())
+        Ok(count)
     }
 
     /// Sends the rows that were written since the last call. Returns their number.
     async fn copy_changes(&mut self, changes: &ChangeTracker<'_>) -> Result<usize, Error> {
         let too_many = || Error::Aborted("the shard's rows change faster than they are copied".into());
-        let (mut keys, mut count) = (changes.take().ok_or_else(too_many)?, 0);
+        self.copy_keys(changes.take().ok_or_else(too_many)?).await
+    }
+
+    async fn copy_keys(&mut self, mut keys: BTreeSet<Vec<u8>>) -> Result<usize, Error> {
+        let mut count = 0;
         while !keys.is_empty() {
             let (node, source, slots) = (self.node.clone(), self.split.source, self.slots());
             let read =

@@ -154,6 +154,8 @@ impl Dispatch {
                 self.queues.of(queue, false).started_with_its_creation();
                 local.matched.insert((group, row.sequence));
                 remote.unreported += 1;
+                tasks.await_start(group, row.clone(), queue.clone(), now);
+                self.arm(inner);
                 return true;
             }
         }
@@ -166,7 +168,10 @@ impl Dispatch {
 
     /// This node will not hear what becomes of a group's tasks.
     pub(crate) fn forget_local_matches(&self, group: u32) {
-        lock(&self.inner).local.matched.retain(|(of, _)| *of != group);
+        let Inner { local, tasks, .. } = &mut *lock(&self.inner);
+        for key in local.matched.extract_if(.., |(of, _)| *of == group) {
+            tasks.unstarted.remove(&key);
+        }
     }
 }
 

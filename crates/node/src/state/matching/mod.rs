@@ -266,11 +266,21 @@ impl Dispatch {
 
     /// Offers a task row in its own queue. Does nothing if the row waits there already.
     pub(crate) fn offer_row(&self, group: u32, row: TaskRow, now: Timestamp) {
-        self.offer_row_as(false, group, row, now);
+        self.offer_row_unless(group, row, now, |_, _, _| false);
     }
 
-    /// The same. Its group's leader, which hears when the row is gone, may also match it with a poll of its own node.
-    pub(crate) fn offer_row_as(&self, is_leader: bool, group: u32, row: TaskRow, now: Timestamp) {
+    /// The same for its group's leader. That hears when the row is gone, so it may also match it with a poll of its own node.
+    pub(crate) fn offer_new_row(&self, group: u32, row: TaskRow, now: Timestamp) {
+        self.offer_row_unless(group, row, now, |inner, queue, row| self.match_locally(inner, queue, group, row, now));
+    }
+
+    fn offer_row_unless(
+        &self,
+        group: u32,
+        row: TaskRow,
+        now: Timestamp,
+        is_matched: impl FnOnce(&mut Inner, &QueueKey, &TaskRow) -> bool,
+    ) {
         let row = TaskRow { permit: None, ..row };
         let queue = queue_of(&row, &row.task_queue);
         let mut inner = lock(&self.inner);
@@ -279,7 +289,7 @@ impl Dispatch {
             inner.late.came(group, row.sequence, now);
         }
         inner.local.matched.remove(&(group, row.sequence));
-        if !(is_leader && self.match_locally(&mut inner, &queue, group, &row, now)) {
+        if !is_matched(&mut inner, &queue, &row) {
             self.offer_locked(&mut inner, MatchedTask::Row { group, row }, queue, now);
         }
     }
@@ -582,6 +592,7 @@ impl Dispatch {
             inner.tasks.unstarted_until.pop_front();
             if let Some((row, queue)) = inner.tasks.unstarted.remove(&key) {
                 sometimes!("matching: task offered again after no start");
+                inner.local.matched.remove(&key);
                 self.offer_locked(&mut inner, MatchedTask::Row { group: key.0, row }, queue, now);
             }
         }
@@ -673,6 +684,10 @@ impl Dispatch {
                 }
             }
         }
+        self.arm(inner);
+    }
+
+    fn arm(&self, inner: &Inner) {
         let next = inner.next_deadline();
         // Only an earlier deadline notifies. If every tick did, its caller would never sleep.
         if next.is_some_and(|next| inner.armed.is_none_or(|armed| next < armed)) {
@@ -692,10 +707,15 @@ impl TaskIndex {
     /// A poller took this task.
     fn taken(&mut self, offered: OfferedTask, now: Timestamp) {
         if let MatchedTask::Row { group, row } = offered.matched {
-            let key = (group, row.sequence);
-            self.unstarted.insert(key, (row, offered.queue));
-            self.unstarted_until.push_back((now + START_WITHIN.get(), key));
+            self.await_start(group, row, offered.queue, now);
         }
+    }
+
+    /// The task is offered again unless it starts in time.
+    fn await_start(&mut self, group: u32, row: TaskRow, queue: QueueKey, now: Timestamp) {
+        let key = (group, row.sequence);
+        self.unstarted.insert(key, (row, queue));
+        self.unstarted_until.push_back((now + START_WITHIN.get(), key));
     }
 
     fn next_id(&mut self) -> u64 {

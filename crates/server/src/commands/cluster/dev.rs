@@ -139,7 +139,12 @@ async fn start_all(
         command.arg("--data-dir").arg(node_directory(path, &name));
         command.args(["--listen", &address(flags, number), "--peer-listen", &peer_address(flags, number)]);
         command.args(["--join", &join.join(","), "--bootstrap-expect", &flags.nodes.min(5).to_string()]);
-        command.args(["--shards", &flags.new.shards.to_string(), "--replicas", &flags.new.replicas.to_string()]);
+        // They share the machine's cores.
+        let shards = flags
+            .new
+            .shards
+            .unwrap_or(mainstay_node::Scaling::shards_for_nodes(flags.nodes.into(), flags.new.replicas));
+        command.args(["--shards", &shards.to_string(), "--replicas", &flags.new.replicas.to_string()]);
         if !flags.headless {
             command.args(["--ui-port", &ui_port(flags, number).to_string()]);
         }
