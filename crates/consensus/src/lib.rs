@@ -32,7 +32,7 @@ pub use group::purge::{LogLimits, LogPin};
 pub use group::write_barrier::WriteBarrier;
 pub use group::{Group, Metrics};
 pub use leadership::Leadership;
-pub use log::{DiskReserve, Log, LogFigures};
+pub use log::{CpuLoad, DiskReserve, Log, LogFigures};
 pub use peer::{Handler, PeerError, Peers};
 pub use salvage::Salvage;
 pub use scheduling::let_others_run;

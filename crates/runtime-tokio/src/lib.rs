@@ -4,6 +4,7 @@
 //! blocking threads. That costs about 18 µs for each (10 more than a thread of our own), which is little beside an
 //! fsync, and a slow flush never delays a sync.
 
+mod inline_io;
 mod net;
 mod peers;
 
@@ -172,6 +173,17 @@ impl Runtime for TokioRuntime {
                 // The runtime stops, and this task with it.
                 Err(_) => std::future::pending().await,
             },
+        }
+    }
+
+    async fn brief_disk<T, F>(operation: F) -> T
+    where
+        F: FnOnce() -> T + Send + 'static,
+        T: Send + 'static,
+    {
+        match inline_io::Permit::try_acquire() {
+            Some(_permit) => operation(),
+            None => Self::disk(operation).await,
         }
     }
 

@@ -69,6 +69,15 @@ pub trait Runtime: AsyncRuntime<JoinError: Send> + Send + Sync + Sized + 'static
         F: FnOnce() -> T + Send + 'static,
         T: Send + 'static;
 
+    /// The same for an operation that is expected to end within a millisecond, while the node has nothing else to do.
+    fn brief_disk<T, F>(operation: F) -> impl Future<Output = T> + Send
+    where
+        F: FnOnce() -> T + Send + 'static,
+        T: Send + 'static,
+    {
+        Self::disk(operation)
+    }
+
     /// Spawns background work. A panic in it ends the process, with a message that has this name.
     fn spawn_supervised(name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
         drop(Self::spawn_joinable(name, task));

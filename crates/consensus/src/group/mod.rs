@@ -8,6 +8,7 @@ pub(crate) mod compare;
 mod divergence;
 mod dormant;
 mod lazy_apply;
+mod lazy_followers;
 mod leader_transfer;
 pub(crate) mod members;
 mod network;
@@ -162,6 +163,9 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         peers: Option<Peers<R>>,
     ) -> Result<Self, Error> {
         let health = Arc::new(Health::new::<R>(id));
+        if peers.is_some() {
+            log.note_peers();
+        }
         let group_log = log.open(id, health.clone()).await?;
         group_log.tail().limit_bytes(config.cache_bytes);
         let position = recover(&group_log, &log, &machine).await?;
@@ -193,7 +197,9 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             Arc::<PendingPurge>::default(),
             Arc::<LastSendTimes<R>>::default(),
         );
+        let lazy = Arc::new(lazy_followers::LazyFollowers::new(log.clone()));
         let network = Network {
+            lazy: lazy.clone(),
             group: id,
             log: group_log.clone(),
             peers: peers.clone(),
@@ -210,6 +216,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         let settings = Arc::new(config.for_openraft(id)?);
         let raft = Raft::new(node_id, settings, network, Adapter::after_replay(group_log.clone()), applier).await;
         let raft = raft.map_err(|fatal| start_failure(&health, &fatal))?;
+        lazy.observe(raft.metrics());
         let inner = Inner {
             node: node_id,
             raft,

@@ -26,6 +26,7 @@ use openraft::raft::{
 use openraft::{AnyError, OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 
 use crate::Machine;
+use crate::group::lazy_followers::LazyFollowers;
 use crate::group::{commit_notices, divergence};
 use crate::log::SYNC_MAX;
 use crate::log::group_log::GroupLog;
@@ -55,7 +56,7 @@ fn append_within(bytes: usize) -> Duration {
 }
 
 /// Makes openraft's clients for the other members.
-pub(crate) struct Network<R: Runtime, M> {
+pub(crate) struct Network<R: Runtime, M: Machine> {
     pub group: u32,
     pub log: Arc<GroupLog>,
     /// None for the group of a single node.
@@ -70,6 +71,7 @@ pub(crate) struct Network<R: Runtime, M> {
     /// By node.
     pub acknowledged: BTreeMap<u64, Arc<LastAck>>,
     pub appends: Quota,
+    pub lazy: Arc<LazyFollowers<R, M>>,
 }
 
 /// Lets the log be purged though a slow peer still needs the entries.
@@ -162,7 +164,7 @@ impl LastAck {
 }
 
 /// The way to one peer.
-pub(crate) struct Peer<R: Runtime, M> {
+pub(crate) struct Peer<R: Runtime, M: Machine> {
     id: u64,
     group: u32,
     log: Arc<GroupLog>,
@@ -176,6 +178,7 @@ pub(crate) struct Peer<R: Runtime, M> {
     sent: Arc<LastSendTimes<R>>,
     acknowledged: Arc<LastAck>,
     appends: Quota,
+    lazy: Arc<LazyFollowers<R, M>>,
 }
 
 /// What came of an append.
@@ -206,6 +209,7 @@ impl<R: Runtime, M: Machine> RaftNetworkFactory<T<R, M>> for Network<R, M> {
             sent: self.sent.clone(),
             acknowledged: self.acknowledged.entry(id).or_default().clone(),
             appends: self.appends.clone(),
+            lazy: self.lazy.clone(),
         }
     }
 }
@@ -357,11 +361,16 @@ impl<R: Runtime, M: Machine> RaftNetworkV2<T<R, M>> for Peer<R, M> {
         let peer = &*self;
         // After a follower has lost entries and got a snapshot, openraft's old stream asks for purged entries without end.
         // Ending it makes openraft go on behind the snapshot. A heartbeat may look the same, and is the last of its stream.
-        let input = Box::pin(stream::unfold(Some(input), move |input| async move {
-            let mut input = input?;
+        let input = Box::pin(stream::unfold(Some((input, None)), move |state| async move {
+            let (mut input, pause) = state?;
+            // openraft reads the log only when it is asked, so the next append has all that came meanwhile.
+            if let Some(pause) = pause {
+                R::sleep(pause).await;
+            }
             let request = input.next().await?;
             let is_stale = request.entries.is_empty() && request.prev_log_id < peer.log.tail().purged();
-            Some((request, (!is_stale).then_some(input)))
+            let pause = request.entries.last().and_then(|last| peer.lazy.pause(peer.id, last.log_id.index));
+            Some((request, (!is_stale).then_some((input, pause))))
         }));
         let input =
             commit_notices::thinned::<R, _>(input, |request| request.entries.is_empty(), peer.tell_commits_within);

@@ -1,4 +1,4 @@
-//! While the CPUs are saturated, the proposals of a busy group wait for the batch before them, and go to openraft together. A batch
+//! While the CPUs are contended, the proposals of a busy group wait for the batch before them, and go to openraft together. A batch
 //! costs little more to append, replicate and apply than one entry. At other times nothing waits here.
 
 use std::sync::atomic::Ordering;
@@ -13,14 +13,14 @@ use openraft::raft::ClientWriteResult;
 use tokio::sync::oneshot;
 
 use crate::wire::types::{Command, Types};
-use crate::{Group, Machine};
+use crate::{CpuLoad, Group, Machine};
 
 /// A slow disk or link still has several batches in flight.
 const WAIT_MAX: Knob<Duration> =
     Knob::new("proposals: wait for the batch before", Duration::from_millis(20), &[Duration::from_millis(2)]);
 /// With fewer proposals under way, batches would be too small to pay for their task.
 const PENDING_MIN: usize = 4;
-/// Simulated CPUs are never saturated.
+/// Simulated CPUs are never contended.
 const ALWAYS: Knob<bool> = Knob::new("proposals: batched without load", false, &[true]);
 
 type Outcome<R, M> = ClientWriteResult<Types<R, <M as Machine>::Reply>>;
@@ -60,7 +60,9 @@ impl<R: Runtime, M: Machine> Batch<R, M> {
 
 impl<R: Runtime, M: Machine> Group<R, M> {
     fn is_busy(&self) -> bool {
-        ALWAYS.get() || (self.0.node_log.is_cpu_saturated() && self.0.pending.load(Ordering::Relaxed) >= PENDING_MIN)
+        ALWAYS.get()
+            || (self.0.pending.load(Ordering::Relaxed) >= PENDING_MIN
+                && self.0.node_log.cpu_load() == CpuLoad::Contended)
     }
 
     /// Also while earlier proposals may wait here, so that none is overtaken.

@@ -23,6 +23,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use mainstay_base::sync::lock;
 use mainstay_base::{Knob, sometimes};
 use mainstay_runtime::{Instant, Runtime, YieldPolicy};
 use mainstay_storage::{LogOp, LogStore, StorageError};
@@ -42,9 +43,12 @@ const BATCH_OPERATIONS: Knob<usize> = Knob::new("log: operations of a batch", 10
 const BATCH_BYTES: u64 = 16 << 20;
 /// Concurrent reads of entries that an earlier process has left. Their sizes are not known before.
 const OLD_READS_MAX: usize = 4;
-/// The least time from one sync to the next while the CPUs are saturated, and otherwise.
+/// The least time from one sync to the next while the CPUs are contended, and otherwise.
 const COMMIT_DELAY: Knob<Duration> = Knob::near("consensus log: commit delay", Duration::from_millis(4));
 const USUAL_COMMIT_DELAY: Knob<Duration> = Knob::new("log: commit delay", Duration::ZERO, &[COMMIT_DELAY.production()]);
+/// A lone client's write is brief if it is so small, and the last syncs took no longer.
+const BRIEF_BYTES: u64 = 64 << 10;
+const BRIEF_SYNC: Knob<Duration> = Knob::near("consensus log: brief sync", Duration::from_millis(1));
 /// A disk that needs longer than this counts as stopped, not as slow: elections do not wait longer for it.
 pub(crate) const SYNC_MAX: Knob<Duration> = Knob::near("consensus log: sync max", Duration::from_millis(1500));
 
@@ -85,7 +89,20 @@ struct WriterStats {
     syncs: AtomicU64,
     operations: AtomicU64,
     bytes: AtomicU64,
-    is_cpu_saturated: AtomicBool,
+    cpu_load: Mutex<CpuLoad>,
+    has_peers: AtomicBool,
+}
+
+/// How much a node's tasks wait for CPUs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum CpuLoad {
+    /// Hardly ever.
+    #[default]
+    Light,
+    /// Now and then. What no caller waits for is batched: appends to lazy followers.
+    Busy,
+    /// Often. Proposals and syncs are batched too.
+    Contended,
 }
 
 /// What the writer did so far.
@@ -129,13 +146,17 @@ impl<R: Runtime> Log<R> {
         }
     }
 
-    pub(crate) fn is_cpu_saturated(&self) -> bool {
-        self.shared.is_cpu_saturated.load(Ordering::Relaxed)
+    pub(crate) fn cpu_load(&self) -> CpuLoad {
+        *lock(&self.shared.cpu_load)
     }
 
-    /// Turns the commit delay and the batching of proposals on or off.
-    pub fn set_cpu_saturated(&self, is_saturated: bool) {
-        self.shared.is_cpu_saturated.store(is_saturated, Ordering::Relaxed);
+    /// Decides how much the log and its groups batch.
+    pub fn set_cpu_load(&self, load: CpuLoad) {
+        *lock(&self.shared.cpu_load) = load;
+    }
+
+    pub(crate) fn note_peers(&self) {
+        self.shared.has_peers.store(true, Ordering::Relaxed);
     }
 
     /// How much the node may still store of what its leaders send.
@@ -239,7 +260,9 @@ impl<R: Runtime> Writer<R> {
             if awaited > 0 {
                 policy.record(awaited > 1);
                 let begun = R::Instant::now();
-                self.write(std::mem::take(&mut batch)).await;
+                // In a cluster the appends to followers must leave during the sync.
+                let is_alone = !policy.should_yield() && !self.shared.has_peers.load(Ordering::Relaxed);
+                self.write(std::mem::take(&mut batch), is_alone).await;
                 // A lone client would wait for nobody, and a full batch cannot grow.
                 if (2..BATCH_OPERATIONS.get()).contains(&awaited) {
                     self.delay_next_commit(begun).await;
@@ -249,8 +272,8 @@ impl<R: Runtime> Writer<R> {
     }
 
     async fn delay_next_commit(&self, last: R::Instant) {
-        let is_saturated = self.shared.is_cpu_saturated.load(Ordering::Relaxed);
-        let delay = if is_saturated { COMMIT_DELAY.get() } else { USUAL_COMMIT_DELAY.get() };
+        let is_contended = *lock(&self.shared.cpu_load) == CpuLoad::Contended;
+        let delay = if is_contended { COMMIT_DELAY.get() } else { USUAL_COMMIT_DELAY.get() };
         if last.elapsed() < delay {
             sometimes!("log: commit delayed");
             R::sleep_until(last + delay).await;
@@ -270,7 +293,7 @@ impl<R: Runtime> Writer<R> {
         }
     }
 
-    async fn write(&self, mut batch: Vec<QueuedItem>) {
+    async fn write(&self, mut batch: Vec<QueuedItem>, is_alone: bool) {
         sometimes!(batch.len() >= BATCH_OPERATIONS.get(), "log: batch of writes is full");
         assert!(!batch.is_empty(), "an empty batch was to be written");
         let ops: Vec<LogOp> = batch.iter_mut().filter_map(|queued| queued.item.op.take()).collect();
@@ -281,14 +304,16 @@ impl<R: Runtime> Writer<R> {
         let begun = R::Instant::now();
         self.syncs.begin(begun);
         let store = self.store.clone();
-        let written = R::disk(move || {
+        let write = move || {
             if !ops.is_empty() {
                 store.write(&ops)?;
             }
             sometimes!("log: about to sync");
             store.sync()
-        });
-        if let Err(error) = written.await {
+        };
+        let is_brief = is_alone && bytes <= BRIEF_BYTES && self.syncs.take() <= BRIEF_SYNC.get();
+        let written = if is_brief { R::brief_disk(write).await } else { R::disk(write).await };
+        if let Err(error) = written {
             R::fatal(&format!("the log cannot be written: {error}"));
         }
         sometimes!("log: synced");

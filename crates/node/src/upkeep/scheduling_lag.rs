@@ -1,11 +1,12 @@
 //! Scheduling lag probe: sleeps briefly and measures how late it wakes up, which is how long tasks wait for a CPU.
 //!
-//! [Admission control](crate::state::admission) needs this while workers are behind, and the log's commit delay while it
+//! [Admission control](crate::state::admission) needs this while workers are behind, and the log's batching while it
 //! syncs often. Otherwise the probe is idle.
 
 use std::time::Duration;
 
 use mainstay_base::Knob;
+use mainstay_consensus::CpuLoad;
 use mainstay_runtime::{Instant, Runtime};
 
 use crate::node::Node;
@@ -27,7 +28,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
         let next_check = R::Instant::now() + CHECK_EVERY.get();
         let before = std::mem::replace(&mut syncs, log.figures().syncs);
         let is_log_busy = syncs - before >= BUSY_SYNCS;
-        log.set_cpu_saturated(is_log_busy && lag.is_cpu_saturated());
+        log.set_cpu_load(if is_log_busy { lag.cpu_load() } else { CpuLoad::Light });
         let are_workers_behind = node.state().dispatch.workers(node.now()) == Workers::AreBehind;
         if !are_workers_behind && !is_log_busy {
             lag = Lag::default();

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use mainstay_consensus::{Config, Group, Log};
+use mainstay_consensus::{Config, CpuLoad, Group, Log};
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_consensus::rows::Rows;
 use mainstay_sim_consensus::{now, play};
@@ -19,7 +19,7 @@ async fn cost(groups: u8, is_saturated: bool) -> (u64, Duration) {
         started
             .push(Group::start(number.into(), 1, log.clone(), machine, Config::default(), None).await.expect("starts"));
     }
-    log.set_cpu_saturated(is_saturated);
+    log.set_cpu_load(if is_saturated { CpuLoad::Contended } else { CpuLoad::Light });
     let (before, begun) = (log.figures().syncs, now());
     let propose = |group: Group<_, _>| async move {
         for _ in 0..100 {

@@ -5,6 +5,7 @@
 //! node's work as a follower: there even a lone command is slow, and the node would take that for its unloaded latency.
 
 use mainstay_base::{Duration, Knob};
+use mainstay_consensus::CpuLoad;
 
 /// Timers count in milliseconds, so on an idle machine a task is up to two of them late.
 const LATE_FROM: Knob<Duration> =
@@ -13,17 +14,34 @@ const LATE_FROM: Knob<Duration> =
 /// is not saturation.
 const SATURATED_FROM: f64 = 0.25;
 const LAST_WAKE_UPS: f64 = 32.0;
+/// Batching begins long before load is shed: by the fraction of wake-ups that have waited for a CPU at all, over a longer time. With a
+/// lone client it is below 0.02.
+const DELAYED_FROM: Knob<Duration> =
+    Knob::new("state admission lag: delayed from", Duration::from_millis(2), &[Duration::from_millis(3)]);
+const BUSY_FROM: f64 = 0.06;
+const CONTENDED_FROM: f64 = 0.18;
 
 /// The moving average of the fraction of late wake-ups.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Lag {
     late_fraction: f64,
+    delayed_fraction: f64,
 }
 
 impl Lag {
     /// Records that a task ran this long after it was due.
     pub(crate) fn record(&mut self, after: Duration) {
         self.late_fraction += (f64::from(after >= LATE_FROM.get()) - self.late_fraction) / LAST_WAKE_UPS;
+        self.delayed_fraction +=
+            (f64::from(after >= DELAYED_FROM.get()) - self.delayed_fraction) / (3.0 * LAST_WAKE_UPS);
+    }
+
+    pub(crate) fn cpu_load(self) -> CpuLoad {
+        match self.delayed_fraction {
+            CONTENDED_FROM.. => CpuLoad::Contended,
+            BUSY_FROM.. => CpuLoad::Busy,
+            _ => CpuLoad::Light,
+        }
     }
 
     pub(crate) fn is_cpu_saturated(self) -> bool {
@@ -34,6 +52,17 @@ impl Lag {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn cpu_load_rises_before_saturation() {
+        let mut lag = Lag::default();
+        let loads = [100, 10, 3, 100].map(|one_in| {
+            (0..600).for_each(|number| lag.record(Duration::from_millis(if number % one_in == 0 { 2 } else { 1 })));
+            assert!(!lag.is_cpu_saturated());
+            lag.cpu_load()
+        });
+        assert_eq!(loads, [CpuLoad::Light, CpuLoad::Busy, CpuLoad::Contended, CpuLoad::Light]);
+    }
 
     #[test]
     fn the_cpu_is_saturated_while_many_wake_ups_are_late() {

@@ -1,0 +1,82 @@
+//! While the leader's CPUs are busy, the followers that commits do not need get their entries in fewer, larger appends.
+//!
+//! A commit still needs a majority on disk. A follower is lazy only while enough others are not behind it, so if one of those fails or
+//! is slow, commits wait one interval at most.
+
+use std::collections::BTreeSet;
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use mainstay_base::{Knob, sometimes};
+use mainstay_runtime::Runtime;
+use openraft::RaftMetrics;
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::type_config::alias::WatchReceiverOf;
+
+use crate::wire::types::Types;
+use crate::{CpuLoad, Log, Machine};
+
+const INTERVAL: Knob<Duration> = Knob::near("replication: interval of a lazy follower", Duration::from_millis(30));
+/// Simulated CPUs are never busy.
+const ALWAYS: Knob<bool> = Knob::new("replication: lazy followers without load", false, &[true]);
+/// A follower whose append has left out more entries is catching up.
+const UNSENT_MAX: u64 = 16;
+
+type Metrics<R, P> = WatchReceiverOf<Types<R, P>, RaftMetrics<Types<R, P>>>;
+
+pub(crate) struct LazyFollowers<R: Runtime, M: Machine> {
+    log: Log<R>,
+    metrics: OnceLock<Metrics<R, M::Reply>>,
+}
+
+impl<R: Runtime, M: Machine> LazyFollowers<R, M> {
+    pub(super) fn new(log: Log<R>) -> Self {
+        Self { log, metrics: OnceLock::new() }
+    }
+
+    /// openraft has its metrics only once it has its network.
+    pub(super) fn observe(&self, metrics: Metrics<R, M::Reply>) {
+        self.metrics.get_or_init(|| metrics);
+    }
+
+    /// How long a follower's next append waits, after one that ended at this index.
+    pub(super) fn pause(&self, follower: u64, sent: u64) -> Option<Duration> {
+        let metrics =
+            self.metrics.get().filter(|_| self.log.cpu_load() >= CpuLoad::Busy || ALWAYS.get())?.borrow_watched();
+        let [voters] = metrics.membership_config.membership().get_joint_config().as_slice() else { return None };
+        let replication = metrics.replication.as_ref()?;
+        let matched = |id: u64| replication.get(&id).copied().flatten().map(|matched| matched.index);
+        let is_lazy = metrics.last_log_index? <= sent + UNSENT_MAX && is_spare(voters, metrics.id, follower, matched);
+        sometimes!(is_lazy, "replication: lazy follower");
+        is_lazy.then(|| INTERVAL.get())
+    }
+}
+
+/// Whether the leader has a majority with voters that are not behind a follower, and come before it. The order begins after the
+/// leader's id, so its groups choose alike and share socket writes, and each node is needed by some leader.
+fn is_spare(voters: &BTreeSet<u64>, leader: u64, follower: u64, matched: impl Fn(u64) -> Option<u64>) -> bool {
+    let in_order = voters.range(leader..).chain(voters.range(..leader)).copied();
+    let before = in_order.take_while(|id| *id != follower);
+    voters.contains(&follower)
+        && before.filter(|id| *id == leader || matched(*id) >= matched(follower)).count() > voters.len() / 2
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn spare_followers_leave_a_majority_that_is_not_behind() {
+        // Node 1 leads, and the one after the voters is a learner.
+        let spare = |matched: &[u64]| -> Vec<u64> {
+            let voters = (0..matched.len() as u64).collect();
+            (0..=matched.len() as u64)
+                .filter(|id| is_spare(&voters, 1, *id, |id| matched.get(id as usize).copied()))
+                .collect()
+        };
+        assert_eq!(spare(&[9, 9, 9]), [0]);
+        assert_eq!(spare(&[9, 9, 9, 9, 9]), [0, 4]);
+        assert_eq!(spare(&[9, 9, 8, 9, 9]), [0]);
+        assert!(spare(&[9, 9, 8]).is_empty() && spare(&[9, 9]).is_empty());
+    }
+}
