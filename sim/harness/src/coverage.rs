@@ -44,6 +44,7 @@ pub const CAPABILITIES: &[&str] = &[
     "chain-model-step",
     "check-dispatch-order",
     "check-dispatch-rate",
+    "check-hot-queue-order",
     "check-reused-namespace",
     "configure-task-queue",
     "count-groups",

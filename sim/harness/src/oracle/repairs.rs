@@ -130,7 +130,12 @@ fn check_damage(group: u32, sound: &Shard, key: &Bytes) -> Checked {
     // Below level 4 the settings of task queues outlive their namespace, and nothing reads them.
     let mut namespaces = BTreeSet::new();
     sound.namespaces(&mut |namespace| namespaces.insert(namespace.id))?;
-    let is_leftover = |of: &EntityKey| of.workflow_id.is_empty() && !namespaces.contains(&of.namespace_id);
+    let was_old = crate::fault::recent::any_since(std::time::Duration::ZERO, |fault| fault == "old-level");
+    let is_leftover = |of: &EntityKey| {
+        let is_leftover = was_old && of.workflow_id.is_empty() && !namespaces.contains(&of.namespace_id);
+        sometimes!(is_leftover, "excuse: a repair drops the queue settings of a deleted namespace");
+        is_leftover
+    };
     let changed = left.symmetric_difference(&expected).find(|it| !is_leftover(&it.0)).map(|it| (&it.0, &it.1, &it.2));
     ensure(changed.is_none() && named.len() <= 1, Invariant::RepairsAreExact, || {
         format!("{what} is damaged ({key:?}); the repair names {named:?} and changes {changed:?}")

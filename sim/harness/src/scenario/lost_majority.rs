@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mainstay_api::admin::{BackupGroup, BackupPoint};
+use mainstay_api::record::split_record::Phase;
 use mainstay_api::temporal::common::v1::WorkflowExecution;
 use mainstay_api::temporal::workflowservice::v1::TerminateWorkflowExecutionRequest;
 use mainstay_base::{Prng, sometimes};
@@ -112,7 +113,9 @@ fn recover(node: &SimNode, shape: &Shape) -> Option<(Copy, Remembered)> {
     let state: Arc<dyn StateStore> = Arc::new(Scratch::over(view));
     let survivor = Survivor { node: node.id(), log, state: Arc::clone(&state) };
     let mut remains = match SurvivingReplicas::of(&[survivor], shape.shards) {
-        Err(RecoveryError::Splitting(_) | RecoveryError::NoReplica { .. }) if has_split(&state, shape.shards) => {
+        Err(RecoveryError::Splitting(group) | RecoveryError::NoReplica { group, .. })
+            if disagrees_on_slots(&state, group) =>
+        {
             sometimes!("excuse: no recovery from groups on both sides of a split's freeze");
             return None;
         }
@@ -144,11 +147,14 @@ fn recover(node: &SimNode, shape: &Shape) -> Option<(Copy, Remembered)> {
     Some((Copy { point, state, promised: Arc::default() }, remembered))
 }
 
-/// Whether the survivor's groups know of a split at all. The rows of some may not have followed their logs yet.
-fn has_split(state: &Arc<dyn StateStore>, shards: u32) -> bool {
+/// Whether a shard and the metadata group, which have followed their logs, differ in whether slots were handed over.
+fn disagrees_on_slots(state: &Arc<dyn StateStore>, group: u32) -> bool {
     let shard = |group| Shard::new(group, Arc::clone(state));
-    shard(0).splits().is_ok_and(|it| !it.splits.is_empty())
-        || (1..=shards).any(|group| shard(group).serving().is_ok_and(|it| !it.serves_all()))
+    let (splits, serving) = (shard(0).splits().expect("is read").splits, shard(group).serving().expect("is read"));
+    let served = || splits.iter().filter(|split| split.phase() != Phase::Copying);
+    let differs = |target| serving.has_left_to(target) != served().any(|it| (it.source, it.target) == (group, target));
+    (1..=2 * mainstay_shard::SPLITS_MAX).any(differs)
+        || splits.iter().any(|it| it.target == group) && !serving.has_arrived()
 }
 
 /// What the survivor would have if it had been further behind: its logs lose their ends, as far as the state has not

@@ -145,8 +145,19 @@ fn add_scaling(shape: &mut Shape, prng: &mut Prng, span: Duration) {
             delay: Duration::from_secs(pick(prng, &[2, 2, 6])),
             shard_bytes_max: pick(prng, &[u64::MAX, u64::MAX, 20 << 10]),
             shards_max: shape.shards + pick(prng, &[1, 1, 2]),
-            entry_cost: Duration::from_millis(pick(prng, &[0, 5, 20])),
+            entry_cost: Duration::from_millis(pick(prng, &[0, 5, 15, 15]) * u64::from(shape.shards)),
         });
+    }
+    // With production's knobs no simulated queue is hot enough for local matching.
+    let has_load_triggers = shape.autoscaling.is_some_and(|it| !it.entry_cost.is_zero());
+    let may_match_locally = shape.knobs.1 >= 50 && shape.clocks.len() > 1;
+    let is_drawn = one_in(prng, if has_load_triggers { 2 } else { 4 }) && (has_load_triggers || may_match_locally);
+    // Chaos hands tasks out twice on purpose.
+    if is_drawn && shape.level > features::FIRST && !shape.has_chaos {
+        let tenant = Tenant::draw_hot_queue(prng, span);
+        // Its order is checked only in a calm cluster.
+        let calm = shape.healed_at().max(span) + Duration::from_secs(25);
+        shape.tenants.push(if one_in(prng, 3) { Tenant { at: calm, ..tenant } } else { tenant });
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use mainstay_api::admin::GetClusterStatusResponse;
 use mainstay_api::record::split_record::Phase;
-use mainstay_base::features;
+use mainstay_base::{features, sometimes};
 use mainstay_node::Scaling;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{SimRuntime, trace};
@@ -70,7 +70,11 @@ fn terms_at_rest(status: &GetClusterStatusResponse, drawn: Autoscaling) -> Resul
     if status.splits.iter().any(|it| it.phase() != Phase::Done) || status.replicas.iter().any(|it| !it.placed) {
         return Err(format!("{:?} or {:?} are under way", status.splits.last(), status.replicas));
     }
-    if status.level < features::AUTO_SCALING || status.nodes.iter().flat_map(|node| &node.member).any(|it| it.drained) {
+    if status.level < features::AUTO_SCALING {
+        return terms;
+    }
+    if status.nodes.iter().flat_map(|node| &node.member).any(|it| it.drained) {
+        sometimes!("excuse: a cluster with a drained node does not scale");
         return terms;
     }
     if (status.shards.len() as u32) < needed(status.nodes.len(), status).min(drawn.shards_max) {
@@ -80,6 +84,7 @@ fn terms_at_rest(status: &GetClusterStatusResponse, drawn: Autoscaling) -> Resul
     let mut led: BTreeMap<u64, u32> = BTreeMap::new();
     groups.iter().for_each(|group| *led.entry(group.leader).or_default() += slots(group.group));
     let by_weight = status.replicas.iter().all(|it| it.load_move.is_none());
+    sometimes!(!by_weight, "excuse: leaders are not even by slots after a move for load");
     for group in groups.iter().filter(|group| group.group > 0 && by_weight) {
         if group.voters.iter().any(|id| led.get(id).unwrap_or(&0) + slots(group.group) * 3 / 2 < led[&group.leader]) {
             return Err(format!("the nodes lead {led:?} slots, and another leader of {group:?} would even that out"));

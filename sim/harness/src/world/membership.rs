@@ -28,7 +28,10 @@ fn operator(world: &World) -> Client {
 }
 
 pub(super) async fn status(world: &World) -> Option<GetClusterStatusResponse> {
-    status_through(world, operator(world)).await
+    // A machine that was removed never answers.
+    let members = world.members();
+    let asked = members[draw(0..members.len() as u64) as usize];
+    status_through(world, Client::new(&world.addresses(), asked, "operator")).await
 }
 
 async fn status_through(world: &World, Client { mut admin, .. }: Client) -> Option<GetClusterStatusResponse> {

@@ -125,3 +125,24 @@ fn an_owner_offers_a_task_again_unless_its_start_is_reported() {
     dispatch.tick(at(7));
     assert_eq!(dispatch.sizes().1, 1, "its poller is gone");
 }
+
+#[test]
+fn local_match_that_does_not_start_is_offered_to_the_owner() {
+    let dispatch = Dispatch::new(4, true, Queues::new(Arc::default()), Arc::default());
+    let (now, all, poller) = (Timestamp::from_nanos(1), owners(1, &[1, 4]), Poller::default());
+    let key = |number| QueueKey { namespace_id: "n".into(), name: format!("q{number}"), kind: QueueKind::Activity };
+    let queue = (0..).map(key).find(|queue| !all.is_mine(queue)).expect("one of all queues");
+    dispatch.set_owners(all, now);
+    let _at_owner = dispatch.poll_remotely(&queue, &poller, Arc::new(move || now));
+    dispatch.take_lease(&queue, now, now);
+    for sequence in [7, 8] {
+        let mut poll = dispatch.poll_locally(&queue, &poller, Arc::new(move || now)).expect("it has a lease");
+        dispatch.offer_new_row(1, row(&queue, sequence), now);
+        assert!(matches!(poll.matched().now_or_never(), Some(Ok(Some(_)))));
+    }
+    dispatch.retract_row(1, &row(&queue, 7), now);
+    dispatch.tick(now + START_WITHIN.get());
+    let sent =
+        Vec::from_iter(dispatch.outbox.take().into_iter().flat_map(|(_, sent)| sent.offers).map(|offer| offer.what));
+    assert_eq!(sent, [Some(What::Row(row(&queue, 8)))]);
+}

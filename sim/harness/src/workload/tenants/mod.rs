@@ -11,6 +11,7 @@ mod closing;
 mod deletion;
 mod exactly_once;
 mod generated;
+mod hot_queue;
 mod invalid_operations;
 mod large_inputs;
 mod large_results;
@@ -107,6 +108,8 @@ pub enum Kind {
     LargeInputs(LargeInputs),
     /// Large results of activities that arrive together.
     LargeResults,
+    /// A steady stream of tasks, with a worker at every node.
+    HotQueue,
     /// Calls of all methods, generated from their descriptors.
     Generated(Generated),
     /// Random steps on one kind of entity, each compared with a reference model.
@@ -144,6 +147,7 @@ impl Kind {
             Self::TimeSkipping(_) => "time-skipping",
             Self::LargeInputs(_) => "large-inputs",
             Self::LargeResults => "large-results",
+            Self::HotQueue => "hot-queue",
             Self::Generated(_) => generated::NAMESPACE,
             Self::Model(model) => model.name(),
         }
@@ -209,6 +213,11 @@ impl Tenant {
     /// The tenant of large results.
     pub fn draw_large_results(prng: &mut Prng, span: Duration) -> Self {
         Self { at: Duration::from_micros(prng.below(span.as_micros() as u64)), kind: Kind::LargeResults }
+    }
+
+    /// The tenant of a hot task queue.
+    pub fn draw_hot_queue(prng: &mut Prng, span: Duration) -> Self {
+        Self { at: Duration::from_micros(prng.below(span.as_micros() as u64)), kind: Kind::HotQueue }
     }
 
     /// The tenant of generated calls.
@@ -312,6 +321,7 @@ impl Tenant {
 
             Kind::LargeInputs(it) => it.work(&namespace).await,
             Kind::LargeResults => large_results::work(&namespace).await,
+            Kind::HotQueue => hot_queue::work(&namespace).await,
             Kind::TimeSkipping(it) => it.work(&namespace).await,
             Kind::Generated(it) => return it.work(&namespace).await,
             Kind::Model(it) => return it.work(&namespace).await,

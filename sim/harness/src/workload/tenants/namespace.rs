@@ -97,6 +97,11 @@ impl Namespace {
         Self::of(self.bearer, name, self.addresses.clone())
     }
 
+    /// The same over a new connection, which tries this node first.
+    pub(super) fn at_node(&self, node: u8) -> Self {
+        Self { client: Client::of(self.bearer, &self.addresses, node.into(), self.name), ..self.clone() }
+    }
+
     /// How many machines its cluster has.
     pub(super) fn machines(&self) -> u8 {
         self.addresses.len() as u8

@@ -107,3 +107,21 @@ fn load_moves_end_also_under_another_metadata_leader() {
         cluster.stop().await;
     });
 }
+
+#[test]
+fn split_beyond_the_most_shards_is_reported_instead() {
+    simulate(async {
+        let mut cluster = cluster(3, 2).await;
+        cluster.scaling.set(Scaling { shards_max: 4, ..cluster.scaling.get() });
+        cluster.join(3, 4).await;
+        Rt::sleep(4 * DELAY).await;
+        let status = cluster.node(0).cluster_status().await;
+        let remarks = Vec::from_iter(status.nodes.into_iter().flat_map(|node| node.remarks));
+        assert_eq!(status.splits, []);
+        assert_eq!(
+            remarks,
+            ["shard 1 should be split (4 nodes need 8 shards, and had 4), but automatic splits stop at 4 shards"]
+        );
+        cluster.stop().await;
+    });
+}
