@@ -24,6 +24,7 @@ KINDS = {
     "payloads": ["-workflow", "payloads"],
     "children": ["-workflow", "children"],
     "python": ["-workers=false"],
+    "training": ["-workflow", "training"],
 }
 
 

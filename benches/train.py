@@ -1,6 +1,7 @@
 """The loads by which `cargo xtask guided` optimises the server of a release.
 
 What runs here becomes faster, and what never runs here is compiled to be small. So a new way that is taken often needs a load here.
+No workflow that `cargo xtask compare` measures may run here.
 """
 
 import argparse
@@ -28,14 +29,14 @@ def scratch() -> Iterator[Path]:
 
 
 def work(server: Path, subject: Subject, load: Path) -> None:
-    for clients in (1, 64):
-        measure(subject, load, clients, SECONDS, warmup_s=0)
+    for clients in (2, 48):
+        measure(subject, load, clients, SECONDS, warmup_s=0, kind="training")
     for flags in OTHER_WORKFLOWS:
         say(server, "bench", "--address", subject.addresses[0], "--warmup", "0", *flags)
 
 
 def flood(subject: Subject, load: Path) -> None:
-    command: list[str | Path] = [load, "-addresses", subject.addresses[0], "-warmup", "0s", "-duration", f"{2 * SECONDS}s"]
+    command: list[str | Path] = [load, "-addresses", subject.addresses[0], "-workflow", "training", "-warmup", "0s", "-duration", f"{2 * SECONDS}s"]
     with started([*command, "-clients", "0"]), started([*command, "-flood", "2000"]) as printed:
         await_beginning(printed)
         printed.readline()
@@ -53,7 +54,7 @@ def main() -> None:
     with scratch() as data, mainstay(server, 3, data) as subject:
         work(server, subject, load)
     with scratch() as data, secured(server, data, with_keys=True) as subject:
-        measure(subject, load, 16, SECONDS, warmup_s=0)
+        measure(subject, load, 16, SECONDS, warmup_s=0, kind="training")
 
 
 if __name__ == "__main__":

@@ -50,6 +50,10 @@ func (given credentials) apply(options *client.Options) error {
 
 // temporal calls servers that speak Temporal's API, each from its own share of the clients, and has a worker at each if it works.
 func temporal(addresses []string, namespace string, started shape, known credentials, works bool) (call, start, func(), error) {
+	// One worker polls at most 1,000 times a second, which is 250 workflows.
+	if len(addresses) == 1 {
+		addresses = slices.Repeat(addresses, 2)
+	}
 	logger := sdklog.NewStructuredLogger(slog.New(slog.DiscardHandler))
 	var clients []client.Client
 	var workers []worker.Worker
@@ -61,8 +65,8 @@ func temporal(addresses []string, namespace string, started shape, known credent
 			one.Close()
 		}
 	}
-	for _, address := range addresses {
-		options := client.Options{HostPort: address, Namespace: namespace, Logger: logger}
+	for number, address := range addresses {
+		options := client.Options{HostPort: address, Namespace: namespace, Logger: logger, Identity: fmt.Sprintf("load-%d-%d", os.Getpid(), number)}
 		err := known.apply(&options)
 		var one client.Client
 		if err == nil {
@@ -216,8 +220,9 @@ func main() {
 	authority := flag.String("authority", "", "a file with the authority of the server's certificate")
 	key := flag.String("key", "", "an API key")
 	rate := flag.Float64("flood", 0, "has no workers, and starts so many workflows a second, whatever becomes of them")
+	offered := flag.Float64("offer", 0, "runs so many workflows a second, in place of clients that wait for each other")
 	parts := flag.Int("parts", 1, "of the measured time, which workers without clients tell one by one")
-	kind := flag.String("workflow", "steps", "steps, payloads (50 KB through each activity) or children (instead of activities)")
+	kind := flag.String("workflow", "steps", "steps, payloads (50 KB through each activity), children (instead of activities) or training")
 	works := flag.Bool("workers", true, "false if they run in another process")
 	flag.Parse()
 	all := strings.Split(*addresses, ",")
@@ -236,6 +241,9 @@ func main() {
 	switch {
 	case *rate > 0 && begin != nil:
 		flood(begin, *rate, *warmup, *duration)
+		return
+	case *offered > 0:
+		offer(run, *offered, *warmup, *duration)
 		return
 	case *clients == 0:
 		work(*warmup, *duration, *parts)

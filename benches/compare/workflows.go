@@ -36,12 +36,14 @@ func shapeOf(kind string, activities int) (shape, error) {
 		return shape{Payloads, []any{activities, payload.String()}}, nil
 	case "children":
 		return shape{Parent, []any{activities}}, nil
+	case "training":
+		return shape{Order, []any{strings.Repeat("item ", 60)}}, nil
 	}
-	return shape{}, fmt.Errorf("-workflow is steps, payloads or children, not %q", kind)
+	return shape{}, fmt.Errorf("-workflow must be steps, payloads, children or training, got %q", kind)
 }
 
 func register(own worker.Worker) {
-	for _, one := range []any{Steps, Payloads, Parent, Child} {
+	for _, one := range []any{Steps, Payloads, Parent, Child, Order} {
 		own.RegisterWorkflow(one)
 	}
 	own.RegisterActivity(Nothing)
@@ -106,4 +108,25 @@ func Child(ctx workflow.Context) error {
 		return fmt.Errorf("no signal came")
 	}
 	return nil
+}
+
+// Order trains the packaged build, and is never measured: a marker, a deadline, activities side by side and in sequence, and a memo.
+func Order(ctx workflow.Context, items string) (string, error) {
+	ctx = withActivities(ctx)
+	workflow.GetVersion(ctx, "order", workflow.DefaultVersion, 1)
+	deadline, cancel := workflow.WithCancel(ctx)
+	defer cancel()
+	workflow.NewTimer(deadline, time.Hour)
+	for _, width := range []int{1, 2, 1, 1, 1} {
+		var all []workflow.Future
+		for range width {
+			all = append(all, workflow.ExecuteActivity(ctx, Echo, items))
+		}
+		for _, one := range all {
+			if err := one.Get(ctx, &items); err != nil {
+				return "", err
+			}
+		}
+	}
+	return items, workflow.UpsertMemo(ctx, map[string]any{"state": "shipped"})
 }
