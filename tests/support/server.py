@@ -51,6 +51,9 @@ class Server:
     the output of all lives of this server; None passes it through to stderr.
     """
 
+    # Variables for the process, beside those of the test.
+    variables: tuple[tuple[str, str], ...] = ()
+
     def __init__(self, *flags: str, data_dir: str | Path | None = None, port: int | None = None,
                  log: str | Path | None = None, level: str = "warn", headless: bool = True):
         self.port = port or free_port()
@@ -66,7 +69,7 @@ class Server:
         """Starts the process and does not wait for it."""
         out = open(self.log, "ab") if self.log else sys.stderr.fileno()
         try:
-            self.process = subprocess.Popen(self._command, stdin=subprocess.DEVNULL, stdout=out, stderr=out)
+            self.process = subprocess.Popen(self._command, stdin=subprocess.DEVNULL, stdout=out, stderr=out, env=os.environ | dict(self.variables))
         finally:
             if self.log:
                 out.close()

@@ -146,6 +146,9 @@ async def kill_one(nodes: Nodes, clients: list[Client], figures: Figures, quiesc
 async def measure(kills: int, scratch: Path, tell=print) -> tuple[Figures, Figures]:
     """Figures of kills that found the shards active, and quiesced."""
     nodes, active, idle = Nodes(3, scratch), Figures(), Figures()
+    for server in nodes.servers if __name__ == "__main__" else []:
+        # The published figures are of the default number of shards.
+        server.variables = ()
     try:
         nodes.start()
         clients = [await Client.connect(server.address) for server in nodes.servers]

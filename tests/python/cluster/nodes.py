@@ -16,6 +16,9 @@ class Nodes:
     """So many nodes, each with its own directory, log and ports. Others reach a node at the port that it advertises, so that a
     proxy may stand there; without one, it is where the node listens."""
 
+    # The default follows the machine's cores. With many, each node leads several, and most messages cross shards.
+    variables: tuple[tuple[str, str], ...] = (("MAINSTAY_SHARDS", "16"),)
+
     def __init__(self, count: int, scratch: Path, proxied: bool = False):
         self._scratch, listens = scratch, [free_port() for _ in range(count)]
         self.peer_ports = [(free_port() if proxied else listen, listen) for listen in listens]
@@ -25,7 +28,7 @@ class Nodes:
     def node(self, name: str, ports: tuple[int, int] | None = None, directory: str | None = None) -> Server:
         """A node that is not started yet; without ports of its own it is a new one."""
         server = Server(log=self._scratch / f"{directory or name}.log")
-        listen = free_port()
+        server.variables, listen = self.variables, free_port()
         advertised, listen = ports or (listen, listen)
         server._command = [binary(), "server", "start", "--data-dir", str(self.directory(directory or name)),
                            "--node-name", name, "--listen", server.address, "--peer-listen", f"127.0.0.1:{listen}",
