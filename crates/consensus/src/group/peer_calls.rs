@@ -437,6 +437,10 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
             return Ok(Bytes::from_static(&[rpc::TRANSFER_REFUSED]));
         }
         let me = self.raft.metrics().borrow_watched().id;
+        // A trial names no entry.
+        if request.last_log_id().is_some() {
+            self.timer.await_successor(self.syncs.take());
+        }
         if let Some(last) = request.last_log_id().filter(|_| *request.to_node_id() == me) {
             // openraft waits for this, too, but too short a time for a slow disk.
             let _late = R::timeout(DURABLE_WITHIN.get(), self.log.durable(last.index)).await;

@@ -216,7 +216,9 @@ impl<R: Runtime> Syncs<R> {
         self.with(|recent| {
             assert!(recent.begun.is_some(), "a sync ended that never began");
             recent.begun = None;
-            recent.longest = took.max(recent.longest - recent.longest / 8);
+            // A disk that has hung and recovered is not slow. Without a leader no syncs follow that would show it.
+            let has_hung = recent.longest > 2 * SYNC_MAX.get();
+            recent.longest = if has_hung { took } else { took.max(recent.longest - recent.longest / 8) };
         });
     }
 

@@ -66,12 +66,14 @@ struct Times<R: Runtime> {
     stood: Option<R::Instant>,
     /// The time drawn for the next election.
     wait: Option<Duration>,
+    /// Until then the target of a leader transfer may still be storing its log and its vote.
+    successor_due: R::Instant,
 }
 
 impl<R: Runtime> HeartbeatTimer<R> {
     pub fn new() -> Self {
         let now = R::Instant::now();
-        Self(Mutex::new(Times { heard: now, sent: now, stood: None, wait: None }))
+        Self(Mutex::new(Times { heard: now, sent: now, stood: None, wait: None, successor_due: now }))
     }
 
     fn with<T>(&self, with: impl FnOnce(&mut Times<R>) -> T) -> T {
@@ -81,6 +83,11 @@ impl<R: Runtime> HeartbeatTimer<R> {
     /// The leader was heard of, or this replica voted for a new one.
     pub fn hear(&self) {
         self.with(|times| times.heard = R::Instant::now());
+    }
+
+    /// The leader hands over, and sends no more heartbeats. `sync`: how long one takes.
+    pub fn await_successor(&self, sync: Duration) {
+        self.with(|times| times.successor_due = R::Instant::now() + ELECTION_SYNCS * sync);
     }
 
     /// Whether this leader has to send a heartbeat now; if so, it counts as sent. `appended` is when the last append
@@ -129,7 +136,7 @@ impl<R: Runtime> HeartbeatTimer<R> {
             let draw = || least + Duration::from_nanos((R::random() % spread) as u64);
             let wait = *times.wait.get_or_insert_with(draw);
             let now = R::Instant::now();
-            let over = now - times.heard > timeout.lease + wait + more;
+            let over = now - times.heard > timeout.lease + wait + more && now >= times.successor_due;
             if over {
                 times.stand(now, timeout);
             }

@@ -69,7 +69,7 @@ fn reads_are_answered_while_the_disks_are_busy() {
 
 #[test]
 fn leadership_is_handed_over_on_slow_disks() {
-    play(1..=8, || async {
+    play(1..=40, || async {
         let cluster = Cluster::of(3, 3, Config::default()).await;
         let leader = cluster.leader().await;
         slow_all(&cluster);
