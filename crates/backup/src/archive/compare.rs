@@ -137,6 +137,12 @@ impl Archive {
             })
             .await?;
         }
+        // A shard that was split off meanwhile has a row for its time from its first entry on, which is no command.
+        for group in pair.to.groups.keys().filter_map(|group| group.parse().ok()) {
+            if pair.from.upto(group).is_none() {
+                Shard::new(group, Arc::clone(&first.state)).apply(&[], Bytes::new())?;
+            }
+        }
         read_log(self, &pair.from, pair.last, async |group, commands| {
             let upto = pair.to.upto(group).unwrap_or_default();
             let commands = &commands[..commands.partition_point(|(index, _)| *index <= upto)];
