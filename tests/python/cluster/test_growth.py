@@ -58,3 +58,19 @@ async def test_cluster_grows_from_one_node(tmp_path: Path) -> None:
         assert done(nodes.command("check")) == "nothing is wrong\n"
     finally:
         nodes.kill()
+
+
+def test_node_joins_through_a_member_that_does_not_lead(tmp_path: Path) -> None:
+    """It knows only the founder's address."""
+    nodes = Nodes(1, tmp_path)
+    nodes.servers[0]._command += ["--shards", "1"]
+    try:
+        nodes.start()
+        for name in "node-2", "node-3":
+            nodes.add(name).await_ready(60.0)
+        until(lambda: nodes.command("check").stdout, lambda said: said == "nothing is wrong\n", within_s=60)
+        done(nodes.command("drain", "node-1"))
+        nodes.add("node-4")
+        until(nodes.status, lambda status: len(status["nodes"]) == 4, within_s=30)
+    finally:
+        nodes.kill()

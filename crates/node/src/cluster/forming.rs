@@ -52,6 +52,8 @@ pub struct Bootstrap<R: Runtime> {
     agreed: Mutex<Option<Founding>>,
     /// The incarnation and name of each node that greeted.
     met: Mutex<BTreeMap<u64, (u64, String)>>,
+    /// Peer addresses by node, which the answers to greetings have told.
+    told: Mutex<BTreeMap<u64, String>>,
 }
 
 impl<R: Runtime> Bootstrap<R> {
@@ -67,7 +69,7 @@ impl<R: Runtime> Bootstrap<R> {
         keep: Keep,
     ) -> Arc<Self> {
         let (agreed, met) = (Mutex::new(agreed), Mutex::default());
-        let forming = Arc::new(Self { peers, me, expect, new, keep, level, agreed, met });
+        let forming = Arc::new(Self { peers, me, expect, new, keep, level, agreed, met, told: Mutex::default() });
         forming.peers.register(GREETING_SERVICE, Arc::new(Reception(Arc::downgrade(&forming))));
         forming
     }
@@ -102,6 +104,16 @@ impl<R: Runtime> Bootstrap<R> {
     async fn greet_each(&self, addresses: &[String]) -> Vec<Result<Option<Greeting>, String>> {
         let greetings: Vec<_> = addresses.iter().map(|address| self.greet(address, None)).collect();
         join_all(greetings).await
+    }
+
+    /// Sets the addresses that others have told, where none is known. A new node must reach the metadata group's leader, which
+    /// may be neither a founder nor named in `--join`.
+    pub(super) fn introduce_others(&self) {
+        for (node, address) in std::mem::take(&mut *lock(&self.told)) {
+            if self.peers.address(node).is_none() {
+                self.peers.set_address(node, address);
+            }
+        }
     }
 
     fn agreed(&self) -> Option<Founding> {
@@ -197,6 +209,8 @@ impl<R: Runtime> Bootstrap<R> {
                 let greeting =
                     Greeting::decode(body).map_err(|error| format!("{address} sent an invalid handshake: {error}"))?;
                 self.meet(&greeting, certificate.as_deref())?;
+                let told = greeting.others.iter().chain(greeting.member.iter().filter(|_| !greeting.others.is_empty()));
+                lock(&self.told).extend(told.map(|other| (other.node_id, other.peer_address.clone())));
                 Ok(Some(greeting))
             }
             Err(PeerError::Refused(reason)) => Err(reason),
@@ -208,7 +222,7 @@ impl<R: Runtime> Bootstrap<R> {
         // Who joins begins with the level that is in force now.
         let level = if self.level.required() > features::FIRST { self.level.required() } else { 0 };
         let cluster = self.agreed().map(|cluster| Founding { level, ..cluster });
-        Greeting { member: Some(self.me.clone()), cluster, proposal: None, expect: self.expect }
+        Greeting { member: Some(self.me.clone()), cluster, proposal: None, expect: self.expect, others: Vec::new() }
     }
 
     /// Checks whether the greeting node may belong to the same cluster, and learns its address.
@@ -322,6 +336,17 @@ impl<R: Runtime> Bootstrap<R> {
         let caller = greeting.member.unwrap_or_default().node_id;
         if let Some(cluster) = answer.cluster.take_if(|it| it.members.iter().all(|founder| founder.node_id != caller)) {
             answer.cluster = Some(with_address_of(&self.me, cluster));
+            if self.level.now() >= features::AUTO_SCALING {
+                let reached = self.peers.nodes().into_iter().filter(|node| self.peers.answers_at_its_address(*node));
+                let record = |node_id| {
+                    Some(MemberRecord {
+                        node_id,
+                        peer_address: self.peers.address(node_id)?,
+                        ..MemberRecord::default()
+                    })
+                };
+                answer.others = reached.filter_map(record).collect();
+            }
         }
         Ok(answer.encode_to_vec().into())
     }

@@ -88,6 +88,7 @@ impl JoinConfig {
         };
         let founding = founding.inspect_err(|_| peers.stop()).map_err(JoinError)?;
         introduce(&peers, &with_address_of(&member, founding.clone()).members);
+        forming.introduce_others();
         let ids: Vec<u64> = founding.members.iter().map(|founder| founder.node_id).collect();
         sometimes!(!ids.contains(&node_id), "joining: a node that is no founder started");
         R::spawn_supervised("join greeting", keep_greeting(peers.clone(), forming, join, ids));
