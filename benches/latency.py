@@ -3,7 +3,7 @@
     tests/venv python benches/latency.py --server path/to/mainstay [--output docs/using/latency.svg]
 
 Workflows arrive at random times, whether or not earlier ones have ended. The servers take turns at each rate, on a new data directory.
-A server's curve ends where its median exceeds a second.
+A server's curve ends where its median exceeds a second in two tries.
 """
 
 import argparse
@@ -39,6 +39,8 @@ class Point(NamedTuple):
 def offer(subject: Subject, load: Path, rate: int, seconds: int) -> Point:
     command: list[str | Path] = [load, "-addresses", subject.addresses[0], "-offer", str(rate), "-warmup", "2s", "-duration", f"{seconds}s"]
     found = json.loads(subprocess.run(command, check=True, stdout=subprocess.PIPE, timeout=seconds + 60).stdout)
+    if found["failed"]:
+        print(f"{found['failed']} workflows failed: {found['failure']}")
     return Point(rate, found["median_ms"], found["p99_ms"])
 
 
@@ -84,8 +86,12 @@ def main() -> None:
     for rate in RATES:
         for name, points in curves.items():
             if not points or points[-1].median_ms < SATURATED_MS:
-                with tempfile.TemporaryDirectory(prefix="mainstay-latency-") as data, starts[name](Path(data)) as subject:
-                    points.append(offer(subject, load, rate, given.seconds))
+                for _ in range(2):
+                    with tempfile.TemporaryDirectory(prefix="mainstay-latency-") as data, starts[name](Path(data)) as subject:
+                        point = offer(subject, load, rate, given.seconds)
+                    if point.median_ms < SATURATED_MS:
+                        break
+                points.append(point)
                 print(f"{name}, {rate} a second: p50 {points[-1].median_ms:.1f} ms, p99 {points[-1].p99_ms:.1f} ms", flush=True)
     given.output.write_text("\n".join(plot(curves)) + "\n")
 
