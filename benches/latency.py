@@ -3,7 +3,7 @@
     tests/venv python benches/latency.py --server path/to/mainstay [--output docs/using/latency.svg]
 
 Workflows arrive at random times, whether or not earlier ones have ended. The servers take turns at each rate, on a new data directory.
-A server's curve ends where its median exceeds a second in two tries.
+A server's curve ends where its median exceeds a second.
 """
 
 import argparse
@@ -20,7 +20,7 @@ from typing import NamedTuple
 sys.path.insert(0, str(Path(__file__).resolve().parent / "compare"))
 
 from compare import install, restate, temporal
-from load import machine
+from load import machine, measure
 from servers import Subject, mainstay
 
 RATES = [10, 25, 50, 100, 200, 300, 400, 500, 600, 800, 1200, 1600, 2400, 3200]
@@ -37,7 +37,9 @@ class Point(NamedTuple):
 
 
 def offer(subject: Subject, load: Path, rate: int, seconds: int) -> Point:
-    command: list[str | Path] = [load, "-addresses", subject.addresses[0], "-offer", str(rate), "-warmup", "2s", "-duration", f"{seconds}s"]
+    # Restate takes calls before it serves them, and the backlog of its start would be measured.
+    measure(subject, load, 8, 1, warmup_s=2)
+    command: list[str | Path] = [load, "-addresses", subject.addresses[0], "-offer", str(rate), "-warmup", "1s", "-duration", f"{seconds}s"]
     found = json.loads(subprocess.run(command, check=True, stdout=subprocess.PIPE, timeout=seconds + 60).stdout)
     if found["failed"]:
         print(f"{found['failed']} workflows failed: {found['failure']}")
@@ -86,12 +88,8 @@ def main() -> None:
     for rate in RATES:
         for name, points in curves.items():
             if not points or points[-1].median_ms < SATURATED_MS:
-                for _ in range(2):
-                    with tempfile.TemporaryDirectory(prefix="mainstay-latency-") as data, starts[name](Path(data)) as subject:
-                        point = offer(subject, load, rate, given.seconds)
-                    if point.median_ms < SATURATED_MS:
-                        break
-                points.append(point)
+                with tempfile.TemporaryDirectory(prefix="mainstay-latency-") as data, starts[name](Path(data)) as subject:
+                    points.append(offer(subject, load, rate, given.seconds))
                 print(f"{name}, {rate} a second: p50 {points[-1].median_ms:.1f} ms, p99 {points[-1].p99_ms:.1f} ms", flush=True)
     given.output.write_text("\n".join(plot(curves)) + "\n")
 
