@@ -104,7 +104,9 @@ def test_large_tasks_wait_in_their_queue_until_there_is_memory(small: Server, po
     with stalled_calls(small, method, getattr(api, f"{method}Request")(namespace="default", task_queue=queue)):
         await_share(ports, "responses")
         assert not client.call(method, 5, task_queue=queue).task_token
-    assert all(client.call(method, task_queue=queue).task_token for _ in range(CALLS // 2))
+        unread = int(metric(ports["metrics"], "mainstay_memory_used_bytes", '"responses"')) // SIZE
+    assert unread <= CALLS // 2
+    assert all(client.call(method, task_queue=queue).task_token for _ in range(CALLS + 1 - unread)), "a poll of the closed connection took a task"
 
 
 def test_results_beyond_their_share_are_shed_and_can_be_sent_again(small: Server, ports: dict[str, int]) -> None:

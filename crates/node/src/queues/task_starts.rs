@@ -54,6 +54,8 @@ pub(super) async fn await_memory<R: Runtime>(
     sometimes!("memory: large task reserves its response");
     let mut waiting = ReofferGuard { node, matched: Some(matched) };
     let memory = node.within(deadline, Box::pin(node.resources().responses.reserve(namespace, bytes))).await?;
+    // A connection that closes frees the memory of its responses before its other polls are cancelled. They must not start tasks with it.
+    mainstay_consensus::let_others_run().await;
     Some((waiting.matched.take()?, Some(memory)))
 }
 
