@@ -77,6 +77,10 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             let mut next = lock(&self.0.next_batch.0);
             let is_first = next.is_none();
             let batch = next.get_or_insert_with(Batch::new);
+            // While the group is stalled, callers time out and others come.
+            if batch.proposals.len() >= 2 * Arc::strong_count(&batch.waiting) {
+                batch.proposals.retain(|(command, _)| command.strong_count() > 0);
+            }
             batch.proposals.push((Arc::downgrade(&command), responder));
             (is_first, Arc::clone(&batch.waiting))
         };
