@@ -18,9 +18,10 @@ use prost_types::field_descriptor_proto::Type;
 use protox::Compiler;
 
 const OWN_PROTOS: &str = "../../proto";
-const OWN_FILES: [&str; 16] = [
+const OWN_FILES: [&str; 18] = [
     "mainstay/log/v1/activity.proto",
     "mainstay/log/v1/command.proto",
+    "mainstay/log/v1/migration.proto",
     "mainstay/log/v1/nexus.proto",
     "mainstay/record/v1/access.proto",
     "mainstay/record/v1/activity.proto",
@@ -28,6 +29,7 @@ const OWN_FILES: [&str; 16] = [
     "mainstay/record/v1/deployment.proto",
     "mainstay/record/v1/isolation.proto",
     "mainstay/record/v1/message.proto",
+    "mainstay/record/v1/migration.proto",
     "mainstay/record/v1/nexus.proto",
     "mainstay/record/v1/permit.proto",
     "mainstay/record/v1/record.proto",
@@ -37,7 +39,8 @@ const OWN_FILES: [&str; 16] = [
     "mainstay/admin/v1/admin.proto",
 ];
 /// Fields that are seldom set and would make every reply large to move.
-const BOXED: [&str; 6] = [
+const BOXED: [&str; 7] = [
+    ".mainstay.record.v1.NamespaceRecord.migration",
     ".mainstay.record.v1.RunRecord.clock",
     ".mainstay.log.v1.Reply.eager_workflow_task",
     ".mainstay.log.v1.WorkflowTaskStarted.response",

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 from conftest import a_worker
+from plain_client import PlainClient
 from support import Server
 from temporalio import activity, workflow
 from temporalio.api.enums.v1 import EventType, TaskQueueKind
@@ -213,3 +214,13 @@ def test_a_cut_behind_a_nexus_command_is_repaired(bring: Import, workflow_id: st
 def test_redoing_the_last_task_does_not_reopen_a_closed_history(bring: Import, workflow_id: str) -> None:
     history = with_first_task("WorkflowExecutionCompleted")
     assert "had ended by then" in refused(bring(history, "-w", workflow_id, "--redo-last-task"))
+
+
+def test_imported_workflow_upgrades_whatever_revision_its_old_routing_had(bring: Import, server: Server, workflow_id: str) -> None:
+    history, client = old_history(), PlainClient(server)
+    inherited = {"sourceDeploymentVersion": {"deploymentName": "imported", "buildId": "old"}, "sourceDeploymentRevisionNumber": 40}
+    start_of(history).update(taskQueue={"name": workflow_id}, inheritedAutoUpgradeInfo=inherited)
+    client.call("SetWorkerDeploymentCurrentVersion", deployment_name="imported", build_id="new", allow_no_pollers=True, identity="test")
+    done(bring(history, "--workflow-id", workflow_id))
+    worker = {"deployment_name": "imported", "build_id": "new", "worker_versioning_mode": "WORKER_VERSIONING_MODE_VERSIONED"}
+    assert client.call("PollWorkflowTaskQueue", 20, task_queue={"name": workflow_id}, deployment_options=worker).task_token

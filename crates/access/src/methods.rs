@@ -203,7 +203,7 @@ pub const ADMIN_SERVICE: Table = &[
     (Needs::Namespace(Rights::READ), &["ExplainQuery", "GetTaskQueueLimits", "ListTaskQueueLimits"]),
     (Needs::Namespace(Rights::WRITE), &["SetTaskQueueLimits"]),
     // An imported history could forge principals and results.
-    (Needs::Namespace(Rights::ADMIN), &["ImportWorkflow"]),
+    (Needs::Namespace(Rights::ADMIN), &["GetMigration", "ImportCopy", "ImportWorkflow", "PutMigration"]),
     (Needs::Namespace(Rights::ADMIN), &["ResumeWorkflow"]),
     (Needs::Cluster(Rights::READ), &["CheckCluster", "GetClusterStatus", "GetNexusCallers"]),
     (

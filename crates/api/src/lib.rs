@@ -6,6 +6,7 @@
 mod addressed;
 pub mod grpc;
 mod limits;
+pub mod migration;
 mod names;
 pub mod operations;
 mod raw_history;

@@ -4,8 +4,9 @@
 //! `node` all read it.
 
 use mainstay_base::features::{
-    ACTIVITY_CONTROLS, BACKUPS, FAULT_ISOLATION, FIRST, NEXUS, OPERATION_CHANGE_DEPLOYMENT, OPERATION_IMPORT_WORKFLOW,
-    OPERATION_PUT_ACCESS, OPERATION_PUT_ARCHIVE, OPERATION_RAISE_LEVEL, STANDALONE_ACTIVITIES,
+    ACTIVITY_CONTROLS, BACKUPS, FAULT_ISOLATION, FIRST, MIGRATIONS, NEXUS, OPERATION_CHANGE_DEPLOYMENT,
+    OPERATION_IMPORT_WORKFLOW, OPERATION_PUT_ACCESS, OPERATION_PUT_ARCHIVE, OPERATION_RAISE_LEVEL,
+    STANDALONE_ACTIVITIES,
 };
 
 use crate::log::command::Op;
@@ -106,6 +107,7 @@ fn row(op: &Op) -> OpSpec {
         Op::Delete(_) => engine(FIRST, "DeleteWorkflowExecution", DELETE).stopping(),
         Op::Reset(_) => engine(FIRST, "ResetWorkflowExecution", "ConflictResolveWorkflowExecution").new_work().while_held(),
         Op::ImportWorkflow(_) => engine(OPERATION_IMPORT_WORKFLOW, "ImportWorkflow", CREATE).new_work(),
+        Op::ImportCopy(_) => engine(MIGRATIONS, "ImportCopy", CREATE).new_work(),
         Op::StartWorkflowTask(_) => engine(FIRST, "RecordWorkflowTaskStarted", UPDATE).idempotent(),
         Op::CompleteWorkflowTask(_) => engine(FIRST, "RespondWorkflowTaskCompleted", UPDATE).while_full(),
         Op::FailWorkflowTask(_) => engine(FIRST, "RespondWorkflowTaskFailed", UPDATE).while_full(),

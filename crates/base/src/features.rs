@@ -237,3 +237,6 @@ mod tests {
         assert_eq!(newest_of(""), FIRST);
     }
 }
+
+/// A namespace can be held, and takes exact copies of runs and schedules meanwhile.
+pub const MIGRATIONS: u32 = 4;

@@ -211,6 +211,8 @@ pub const HISTORY_SIZE_MAX: i64 = 50 << 20;
 pub const HISTORY_SIZE_CEILING: i64 = 256 << 20;
 /// Bytes of a history of the past that a workflow can go on from: it comes in one request, and is one entry of a log.
 pub const IMPORT_SIZE_MAX: usize = 24 << 20;
+/// The state of a migration, which is mostly names of task queues, in bytes.
+pub const MIGRATION_SIZE_MAX: usize = 96 << 10;
 /// Bytes of the JSON file of such a history.
 pub const IMPORT_FILE_SIZE_MAX: usize = 128 << 20;
 /// Bytes of events that one completion of a workflow task may write.

@@ -6,7 +6,7 @@
 //!
 //! The way of a command: [`apply`] opens a `state::transaction::Transaction`, a handler loads a `state::run::Run`, changes it and adds events,
 //! and saving the run writes its rows. Folders, each of which may use those before it: `state`, `tasks`, `relations` and `nexus`, `workflow` and
-//! `standalone_activity`, then `activity_commands`, `batch`, `outbound`, `schedule` and `commands`, then `messages`, `repairs`, `reserved_polls`
+//! `standalone_activity`, then `activity_commands`, `batch`, `outbound`, `schedule` and `commands`, then `messages`, `migration`, `repairs`, `reserved_polls`
 //! and `due_timers`.
 
 mod activity_commands;
@@ -17,6 +17,7 @@ mod error;
 mod error_codec;
 pub mod failures;
 mod messages;
+mod migration;
 mod nexus;
 mod note;
 pub mod outbound;
@@ -34,6 +35,7 @@ mod workflow;
 pub use due_timers::is_timer_of_running_task;
 pub use error::Error;
 pub use error_codec::{encoded_outcome, outcome_of, result_of};
+pub use migration::ensure_not_held;
 pub use nexus::standalone;
 pub use note::{Note, ScheduleNote};
 pub use relations::children::{request_id as request_id_of_child, row as child_row};
@@ -52,6 +54,7 @@ pub use tasks::activities::inputs::row as activity_input_row;
 pub use tasks::speculative;
 pub use tasks::workflow_task::{is_gone as is_task_gone, unwritten};
 pub use workflow::close_attempt::{Call, closing, remembers, subject};
+pub use workflow::copy::{STILL_OPEN, check as check_copy};
 pub use workflow::describe::describe;
 pub use workflow::describe::signal_request_ids;
 pub use workflow::past::check as check_past;
@@ -180,6 +183,7 @@ fn dispatch(tx: &mut Transaction<'_>, command: &log::Command) -> ApplyResult<Rep
         Op::Delete(c) => cancellation::delete(tx, c),
         Op::Reset(c) => reset::reset(tx, c),
         Op::ImportWorkflow(c) => import::import(tx, c),
+        Op::ImportCopy(c) => migration::import(tx, c),
         Op::StartWorkflowTask(c) => workflow_task::start_polled(tx, c),
         Op::CompleteWorkflowTask(c) => commands::complete(tx, c),
         Op::FailWorkflowTask(c) => commands::failed::fail_by_worker(tx, c),

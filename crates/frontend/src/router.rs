@@ -224,7 +224,7 @@ impl<R: Runtime, S: Service> Router<R, S> {
     fn size_max(&self, service: &str, method: &str, level: u32) -> usize {
         match (service, method) {
             // A whole history comes in one request. Its caller is authenticated before it is read.
-            (ADMIN_SERVICE, "ImportWorkflow") => IMPORT_SIZE_MAX + GRPC_MESSAGE_SIZE_MAX,
+            (ADMIN_SERVICE, "ImportCopy" | "ImportWorkflow") => IMPORT_SIZE_MAX + GRPC_MESSAGE_SIZE_MAX,
             _ if methods::needs_nothing(service, method) => ANONYMOUS_MESSAGE_SIZE_MAX,
             (WORKFLOW_SERVICE, _) => message_size::largest(self.config(), method, level),
             _ => GRPC_MESSAGE_SIZE_MAX,

@@ -1,11 +1,12 @@
 //! Task tokens as workers see them: the encoded [`TaskToken`] under the seal of the cluster.
 //!
-//! A token that Temporal or another cluster gave out is known by its first fields: what it stands for is not here, which is another answer
-//! than that to garbage. Activities that are completed from outside may hold one for days after their team changed servers.
+//! A token that Temporal or another cluster gave out is known by its first fields. Unless its namespace was migrated, what it stands for is not
+//! here, which is another answer than that to garbage. Activities that are completed from outside may hold one for days after their team changed servers.
 
 use bytes::Bytes;
 use mainstay_api::log::TaskToken;
 use mainstay_api::log::task_token::Kind;
+use mainstay_api::record::NamespaceRecord;
 use mainstay_base::RunId;
 use mainstay_base::seal::SealKey;
 use prost::Message;
@@ -56,8 +57,8 @@ impl Seal {
             return Err(invalid("Task token not set on request."));
         }
         let token = self.open::<TaskToken>(sealed).filter(|token| token.kind() == kind);
-        token.ok_or_else(|| match TemporalTaskToken::of(sealed, kind) {
-            Some(TemporalTaskToken { workflow_id, run_id, .. }) => not_found(format!(
+        token.ok_or_else(|| match of_other_server(sealed, kind) {
+            Some(TaskToken { workflow_id, run_id, .. }) => not_found(format!(
                 "workflow execution not found for workflow ID \"{workflow_id}\" and run ID \"{run_id}\""
             )),
             None => invalid("Error deserializing task token."),
@@ -74,21 +75,39 @@ struct TemporalTaskToken {
     workflow_id: String,
     #[prost(string, tag = "3")]
     run_id: String,
+    #[prost(int64, tag = "4")]
+    scheduled_event_id: i64,
+    #[prost(int32, tag = "5")]
+    attempt: i32,
 }
 
-impl TemporalTaskToken {
-    fn of(token: &[u8], kind: Kind) -> Option<Self> {
-        let is_id = |text: &str| text.parse::<RunId>().is_ok();
-        let whole = |read: &Self| is_id(&read.namespace_id) && is_id(&read.run_id) && !read.workflow_id.is_empty();
-        let of_mainstay =
-            SealKey::peek(token).and_then(|body| TaskToken::decode(body).ok()).filter(|it| it.kind() == kind);
-        let of_mainstay = of_mainstay.map(|TaskToken { namespace_id, workflow_id, run_id, .. }| Self {
+fn of_other_server(sealed: &[u8], kind: Kind) -> Option<TaskToken> {
+    let of_temporal = || {
+        let TemporalTaskToken { namespace_id, workflow_id, run_id, scheduled_event_id, attempt } =
+            Message::decode(sealed).ok()?;
+        Some(TaskToken {
+            kind: kind as i32,
             namespace_id,
             workflow_id,
             run_id,
-        });
-        of_mainstay.or_else(|| Self::decode(token).ok()).filter(whole)
-    }
+            scheduled_event_id,
+            attempt,
+            ..<_>::default()
+        })
+    };
+    let of_mainstay =
+        SealKey::peek(sealed).and_then(|body| TaskToken::decode(body).ok()).filter(|it| it.kind() == kind);
+    let is_id = |text: &str| text.parse::<RunId>().is_ok();
+    of_mainstay
+        .or_else(of_temporal)
+        .filter(|it| is_id(&it.namespace_id) && is_id(&it.run_id) && !it.workflow_id.is_empty())
+}
+
+/// An activity's token that the source of a namespace's migration gave out. It has no seal, and allows no more than a completion by id.
+pub(crate) fn of_source(sealed: &[u8], kind: Kind, namespace: &NamespaceRecord) -> Option<TaskToken> {
+    let migration = namespace.migration.as_ref().filter(|_| kind == Kind::ActivityTask)?;
+    let token = of_other_server(sealed, kind).filter(|token| token.namespace_id == migration.source_namespace_id)?;
+    Some(TaskToken { namespace_id: namespace.id.clone(), workflow_task_queue: String::new(), ..token })
 }
 
 #[cfg(test)]
@@ -111,7 +130,12 @@ mod tests {
     #[test]
     fn a_token_of_temporals_own_server_is_for_what_is_not_here() {
         let id = RunId::from_random(7).to_string();
-        let foreign = TemporalTaskToken { namespace_id: id.clone(), workflow_id: "wf".into(), run_id: id.clone() };
+        let foreign = TemporalTaskToken {
+            namespace_id: id.clone(),
+            workflow_id: "wf".into(),
+            run_id: id.clone(),
+            ..<_>::default()
+        };
         let mut bytes = foreign.encode_to_vec();
         bytes.extend([0x20, 5]); // further fields
         let refused = Seal::new("a").open_task(&bytes, Kind::ActivityTask).unwrap_err();

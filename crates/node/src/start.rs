@@ -30,7 +30,7 @@ use crate::damage::Guard;
 use crate::entities::speculative_tasks;
 use crate::group_opener::GroupOpener;
 use crate::groups;
-use crate::jobs::{batches, delete_namespace, drainage};
+use crate::jobs::{batches, delete_namespace, drainage, namespace_holds};
 use crate::leader::{discards, outbox, takeover, timers};
 use crate::metadata::{access, namespaces};
 use crate::nexus::outbound;
@@ -299,6 +299,7 @@ fn begin<R: Runtime>(node: &Node<R>) {
     R::spawn_supervised("inherited entries", upgrade::apply_inherited(node.clone()));
     R::spawn_supervised("batch jobs", batches::run(node.clone()));
     R::spawn_supervised("nexus calls", outbound::run(node.clone()));
+    R::spawn_supervised("namespace holds", namespace_holds::run(node.clone()));
     R::spawn_supervised("namespace deletion", delete_namespace::run(node.clone()));
     R::spawn_supervised("version drainage", drainage::run(node.clone()));
     R::spawn_supervised("permits", permits::run(node.clone()));

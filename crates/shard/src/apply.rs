@@ -96,7 +96,7 @@ pub enum Effect {
     Discarded(Box<Discard>),
     /// Discarded entries were confirmed: the entities that they name go on, but for these, which are set aside.
     DiscardsConfirmed(Vec<SetAsideRecord>),
-    /// An entity is no longer set aside.
+    /// An entity is no longer set aside, or a namespace no longer held.
     Resumed,
     /// Something to count or to pass on.
     Noted(Note),

@@ -107,6 +107,11 @@ fn ensure_known(level: u32, op: &Op) -> Result<(), Error> {
         Op::ImportWorkflow(import) if level < features::FORKS && import.fork.is_some() => {
             too_low("a fork needs", features::FORKS)
         }
+        Op::PutNamespace(put)
+            if level < features::MIGRATIONS && put.namespace.as_ref().is_some_and(|it| it.migration.is_some()) =>
+        {
+            lagging()
+        }
         Op::DeliverMessages(delivery) if level < features::TIME_SKIPPING && passes_clock_on(delivery) => lagging(),
         // Without its question the message would be answered as if there were no such child.
         Op::DeliverMessages(delivery) if level < features::OPERATION_IMPORT_WORKFLOW && asks(delivery) => lagging(),
@@ -114,7 +119,7 @@ fn ensure_known(level: u32, op: &Op) -> Result<(), Error> {
         Op::PutAccess(_) => too_low("API keys and other settings of access need", needed),
         Op::ChangeDeployment(_) => too_low("worker deployments need", needed),
         Op::ChangeNexusEndpoint(_) => too_low("Nexus needs", needed),
-        Op::CompleteNexusOperation(_) | Op::StartNexusOperation(_) => lagging(),
+        Op::CompleteNexusOperation(_) | Op::StartNexusOperation(_) | Op::ImportCopy(_) => lagging(),
         _ => Error::Unimplemented(
             "some nodes of the cluster have an older release, which does not know this operation".into(),
         ),

@@ -110,7 +110,14 @@ impl<'a> Comparison<'a> {
     }
 
     fn compare(&mut self, home: &Home<'a>, row: &Row, value: &Bytes) -> Result<(), StorageError> {
+        // What a held namespace lacks has not been copied yet, and must not be started again.
+        let is_held = || {
+            home.shard
+                .read(|rows| rows.namespace(&home.entity.namespace_id))
+                .is_ok_and(|it| it.is_some_and(|it| it.is_held()))
+        };
         match (row.table, row.run) {
+            (Table::Child | Table::Execution | Table::Schedule, _) if is_held() => Ok(()),
             (Table::Child, Some(run)) => self.compare_child(home, run, &decode("a child", value)?),
             (Table::Execution, None) => self.compare_parent(home, &decode("a workflow", value)?),
             (Table::Schedule, None) if row.is_schedule() => self.compare_actions(home, &decode("a schedule", value)?),
@@ -268,11 +275,12 @@ fn last_of_chain(home: &Home<'_>, first: RunId) -> Result<Option<(RunId, RunReco
     if let Some(id) = current.filter(is_same).and_then(|execution| execution.current_run_id.parse().ok()) {
         return read(id);
     }
-    let mut last = read(first)?;
+    // The runs of a migration could name each other.
+    let (mut last, mut seen) = (read(first)?, std::collections::BTreeSet::new());
     while let Some((id, _)) = last {
         let details: RunDetails = home.shard.record(&home.entity, &details_row(id))?.unwrap_or_default();
         let next = details.successor_run_id.parse().map_or(Ok(None), read)?;
-        if next.is_none() {
+        if next.is_none() || !seen.insert(id) {
             break;
         }
         last = next;

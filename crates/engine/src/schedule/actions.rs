@@ -20,7 +20,7 @@ use crate::{ApplyResult, ScheduleNote};
 
 use super::{SECOND, Schedule, overlap};
 
-const RECENT_MAX: usize = 10;
+pub(super) const RECENT_MAX: usize = 10;
 /// The window of starts that are sent and not answered. Each has a copy of the input. Frozen, since rows depend on it.
 const STARTING_MAX: usize = 32;
 const MILLI: i64 = 1_000_000;

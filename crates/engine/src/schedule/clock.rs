@@ -85,7 +85,7 @@ impl Schedule {
         Ok(())
     }
 
-    fn arm(&mut self, tx: &mut Transaction<'_>, due_ns: i64) {
+    pub(super) fn arm(&mut self, tx: &mut Transaction<'_>, due_ns: i64) {
         if self.record.timer_ns == due_ns {
             return;
         }
@@ -147,20 +147,30 @@ impl Schedule {
     /// The time after which to look for the first action that is due after `now`. That is `now`, unless an action whose
     /// nominal time has passed still waits for its jitter. Only the last one can, since jitter ends before the next.
     pub(super) fn before_next_due(&self, now: i64) -> i64 {
-        let jitter_ns = nanos(self.definition.spec.as_ref().and_then(|spec| spec.jitter.as_ref()));
-        let passed =
-            |second: i64| self.next_after(second.saturating_mul(SECOND)).filter(|next| next.nominal.as_nanos() <= now);
-        let earliest = self.record.processed_ns.max(now.saturating_sub(jitter_ns));
-        let (mut low, mut high) = (earliest.div_euclid(SECOND), now.div_euclid(SECOND));
+        let earliest = self.record.processed_ns.max(now.saturating_sub(self.jitter_ns()));
+        let last = self.last_between(earliest, now).filter(|(_, last)| last.actual.as_nanos() > now);
+        last.map_or(now, |(before_ns, _)| before_ns)
+    }
+
+    pub(super) fn jitter_ns(&self) -> i64 {
+        nanos(self.definition.spec.as_ref().and_then(|spec| spec.jitter.as_ref()))
+    }
+
+    /// The last action whose nominal time is in a span, and the second before that.
+    pub(super) fn last_between(&self, after_ns: i64, until_ns: i64) -> Option<(i64, Occurrence)> {
+        let passed = |second: i64| {
+            self.next_after(second.saturating_mul(SECOND)).filter(|next| next.nominal.as_nanos() <= until_ns)
+        };
+        let (mut low, mut high) = (after_ns.div_euclid(SECOND), until_ns.div_euclid(SECOND));
         if low >= high || passed(low).is_none() {
-            return now;
+            return None;
         }
         // A binary search: the jitter may be as long as millions of intervals.
         while high - low > 1 {
             let middle = low + (high - low) / 2;
             if passed(middle).is_some() { low = middle } else { high = middle }
         }
-        if passed(low).is_some_and(|last| last.actual.as_nanos() > now) { low * SECOND } else { now }
+        passed(low).map(|last| (low.saturating_mul(SECOND), last))
     }
 
     /// The nominal time of the action that is about to be taken: its time has come, and its jitter or its timer has not.

@@ -163,7 +163,7 @@ impl Schedule {
     }
 }
 
-fn definition(tx: &Transaction<'_>, asked: Definition) -> ApplyResult<ScheduleDefinition> {
+pub(super) fn definition(tx: &Transaction<'_>, asked: Definition) -> ApplyResult<ScheduleDefinition> {
     Ok(ScheduleDefinition {
         spec: Some(canonical_at(tx.context.version, &asked.spec.unwrap_or_default())?),
         action: asked.action,

@@ -163,7 +163,9 @@ impl Schedule {
         let state = self.state();
         let remaining = usize::try_from(state.remaining_actions).unwrap_or(0);
         let most = if state.limited_actions { most.min(remaining) } else { most };
-        self.times(self.before_next_due(now), i64::MAX, most)
+        // An action whose timer is late is still to come. A migration relies on that.
+        let from = if self.may_act() { self.record.processed_ns } else { self.before_next_due(now) };
+        self.times(from, i64::MAX, most)
     }
 
     fn times(&self, from: i64, to: i64, most: usize) -> Vec<ProtoTimestamp> {

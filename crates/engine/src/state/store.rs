@@ -201,6 +201,46 @@ pub trait Store {
     }
 }
 
+/// For checks that need no rows.
+pub(crate) struct EmptyStore;
+
+impl Store for EmptyStore {
+    fn get(&self, _: &EntityKey, _: &Row) -> Result<Option<Bytes>, Fault> {
+        Ok(None)
+    }
+
+    fn scan(
+        &self,
+        _: &EntityKey,
+        _: Table,
+        _: Option<RunId>,
+        _: &[u8],
+        _: &mut dyn FnMut(&[u8], Bytes) -> bool,
+    ) -> Result<(), Fault> {
+        Ok(())
+    }
+
+    fn namespace(&self, _: &str) -> Result<Option<Arc<NamespaceRecord>>, Fault> {
+        Ok(None)
+    }
+
+    fn has_timer(&self, _: &TimerRow) -> Result<bool, Fault> {
+        Ok(false)
+    }
+
+    fn message(&self, _: MessageId) -> Result<Option<EntityMessage>, Fault> {
+        Ok(None)
+    }
+
+    fn outcome(&self, _: MessageId) -> Result<Option<MessageOutcome>, Fault> {
+        Ok(None)
+    }
+
+    fn low_water_mark(&self, _: u16) -> Result<u64, Fault> {
+        Ok(0)
+    }
+}
+
 /// What apply writes. All changes of one entry become one atomic batch.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Change {

@@ -66,7 +66,7 @@ pub(crate) fn import(tx: &mut Transaction<'_>, command: &ImportWorkflow) -> Appl
 }
 
 /// The state at the end of that history, with what had arrived by then.
-fn replayed(tx: &Transaction<'_>, id: RunId, past: &Past) -> ApplyResult<ReplayState> {
+pub(super) fn replayed(tx: &Transaction<'_>, id: RunId, past: &Past) -> ApplyResult<ReplayState> {
     // This reads no rows, so whatever is wrong is so with what was given.
     let mut replayed = ReplayState::new(tx, id, &past.batches).map_err(|Fault(text)| Error::invalid(text))?;
     for event in &past.waiting {
@@ -91,6 +91,10 @@ fn check(tx: &Transaction<'_>, replayed: &ReplayState) -> ApplyResult<()> {
         let text = "the workflow would end at once: its execution timeout has passed since it was started";
         return Err(Error::FailedPrecondition(text.into()).into());
     }
+    check_ids(replayed)
+}
+
+pub(super) fn check_ids(replayed: &ReplayState) -> ApplyResult<()> {
     let activities: BTreeSet<&str> = replayed.activities.values().map(|a| a.activity_id.as_str()).collect();
     let timers: BTreeSet<&str> = replayed.timers.values().map(|timer| timer.timer_id.as_str()).collect();
     if activities.len() != replayed.activities.len() || timers.len() != replayed.timers.len() {

@@ -202,19 +202,7 @@ pub(crate) fn close(tx: &mut Transaction<'_>, run: &mut Run, closing: RunClosure
     run.record.close_ns = tx.now();
     run.mark_listed();
     run.drop_buffer(tx)?;
-    workflow_task::withdraw(tx, run);
-    debug_assert!(!has_offered_task(tx, run), "a worker would get a task of a run that is over");
-    end_backoff(tx, run);
-    if run.record.run_timer_ns != 0 {
-        let due = run.record.run_timer_ns;
-        tx.remove_timer(timer(tx, run, timer_row::Kind::RunTimeout, due));
-        run.record.run_timer_ns = 0;
-    }
-    if let Some(mut clock) = run.record.clock.take() {
-        time_skipping::arm_target(tx, run, &mut clock, 0);
-        run.record.clock = Some(clock);
-    }
-    drop_pending(tx, run)?;
+    remove_tasks_and_timers(tx, run)?;
     external::drop_pending(tx, run, closing.is_superseded)?;
     if closing.is_superseded {
         children::withdraw_starts(tx, run)?;
@@ -227,17 +215,39 @@ pub(crate) fn close(tx: &mut Transaction<'_>, run: &mut Run, closing: RunClosure
     } else if !closing.is_superseded {
         update_callbacks::abort(tx, run)?;
     }
-    let retention = tx.namespace()?.retention_ns;
-    if retention > 0 {
-        let due = tx.now().saturating_add(retention);
-        run.record.retention_timer_ns = due;
-        tx.add_timer(timer(tx, run, timer_row::Kind::Retention, due));
-    }
+    begin_retention(tx, run, tx.now())?;
     let current = tx.execution()?.is_some_and(|e| e.current_run_id == run.record.run_id);
     if current {
         run.make_current(tx);
     }
     Ok(())
+}
+
+pub(crate) fn begin_retention(tx: &mut Transaction<'_>, run: &mut Run, from_ns: i64) -> ApplyResult<()> {
+    let retention = tx.namespace()?.retention_ns;
+    if retention > 0 {
+        let due = from_ns.saturating_add(retention);
+        run.record.retention_timer_ns = due;
+        tx.add_timer(timer(tx, run, timer_row::Kind::Retention, due));
+    }
+    Ok(())
+}
+
+/// Removes all that would make the run go on.
+pub(crate) fn remove_tasks_and_timers(tx: &mut Transaction<'_>, run: &mut Run) -> Result<(), Fault> {
+    workflow_task::withdraw(tx, run);
+    debug_assert!(!has_offered_task(tx, run), "a worker would get a task of a run that is over");
+    end_backoff(tx, run);
+    if run.record.run_timer_ns != 0 {
+        let due = run.record.run_timer_ns;
+        tx.remove_timer(timer(tx, run, timer_row::Kind::RunTimeout, due));
+        run.record.run_timer_ns = 0;
+    }
+    if let Some(mut clock) = run.record.clock.take() {
+        time_skipping::arm_target(tx, run, &mut clock, 0);
+        run.record.clock = Some(clock);
+    }
+    drop_pending(tx, run)
 }
 
 /// Whether this entry offers a workflow task of a run.
@@ -530,6 +540,11 @@ fn run_timeout_failure() -> Failure {
 /// Removes every trace of a closed run.
 pub(crate) fn erase(tx: &mut Transaction<'_>, run: &Run) -> ApplyResult<()> {
     debug_assert!(!run.is_open(), "an open run has timers and tasks, which would be left");
+    erase_rows(tx, run)
+}
+
+/// The same for any run that has no tasks and no timer but that of its retention.
+pub(crate) fn erase_rows(tx: &mut Transaction<'_>, run: &Run) -> ApplyResult<()> {
     let listed = run.clone().into_visibility(tx);
     let details = run.details(tx);
     requests::forget(tx, Kind::Cancel, details.cancel_request_id.as_bytes());

@@ -2,6 +2,7 @@
 
 pub(crate) mod cancellation;
 pub(crate) mod close_attempt;
+pub(crate) mod copy;
 pub(crate) mod describe;
 pub(crate) mod early_limits;
 pub(crate) mod fork;

@@ -27,6 +27,10 @@ pub(crate) struct Past {
     /// The run that it is of, as its worker knew it.
     pub(crate) run_id: String,
     pub(crate) user_metadata: Option<UserMetadata>,
+    /// Whether a workflow task was ever scheduled.
+    pub(crate) has_worked: bool,
+    /// The event that closed the run.
+    pub(crate) close: Option<Attributes>,
     /// The children that were known to run, each with its first run, by Initiated event.
     children: BTreeMap<i64, WorkflowExecution>,
     /// The Started events of activities that no event ends, by Scheduled event.
@@ -52,8 +56,13 @@ impl Past {
 /// If it is not whole, not of this workflow, too large, or if the workflow had ended or not begun to work.
 pub fn check(workflow_id: &str, events: &[Bytes]) -> Result<Vec<WorkflowExecution>, Error> {
     let past = read(workflow_id, events, features::NEWEST)?;
-    // The activity would run again and be started twice in one history, which no SDK replays. This is not part of `read`: entries that
-    // earlier releases logged with such a history must be applied as they were.
+    // This is not part of `read`: entries that earlier releases logged with such a history must be applied as they were.
+    check_activities(&past)?;
+    Ok(past.children.into_values().collect())
+}
+
+/// An activity that has a Started event would get a second one, which no SDK replays.
+pub(crate) fn check_activities(past: &Past) -> Result<(), Error> {
     if let Some(&started) = past.started_activities.values().min_by_key(|id| (**id == 0, **id)) {
         let (start, rest) = match started {
             0 => ("a waiting event".to_owned(), "the waiting events".to_owned()),
@@ -64,13 +73,25 @@ pub fn check(workflow_id: &str, events: &[Bytes]) -> Result<Vec<WorkflowExecutio
              export the history again, or remove {rest} to have the activity run again"
         )));
     }
-    Ok(past.children.into_values().collect())
+    Ok(())
 }
 
+/// Reads the history of a run that is open and has begun to work.
 pub(crate) fn read(workflow_id: &str, events: &[Bytes], level: u32) -> Result<Past, Error> {
+    let past = read_any(workflow_id, events, level, false)?;
+    if !past.has_worked {
+        return Err(refused(
+            "the workflow had not begun to work by then: start it anew, and send it the signals that it had received",
+        ));
+    }
+    Ok(past)
+}
+
+/// A copy may be closed, and can be reset to every event at which a workflow task is pending, as its original.
+pub(crate) fn read_any(workflow_id: &str, events: &[Bytes], level: u32, is_copy: bool) -> Result<Past, Error> {
     check_size(events)?;
     let mut past = Past::default();
-    let (mut next, mut size, mut ends_batch, mut has_worked) = (1, 0, true, false);
+    let (mut next, mut size, mut ends_batch, mut has_task) = (1, 0, true, false);
     for encoded in events {
         let event = HistoryEvent::decode(encoded.clone());
         let event = event.map_err(|error| refused(format!("event {next} of the history cannot be read: {error}")))?;
@@ -106,6 +127,7 @@ pub(crate) fn read(workflow_id: &str, events: &[Bytes], level: u32) -> Result<Pa
             Some(Attributes::WorkflowTaskFailedEventAttributes(a)) if a.cause() == Cause::ResetWorkflow => {
                 past.run_id = a.new_run_id;
             }
+            Some(ended) if event::ends_run(&ended) && is_copy && id == events.len() as i64 => past.close = Some(ended),
             Some(ended) if event::ends_run(&ended) => {
                 let text = format!("the workflow had ended by then, with event {id}: only one that was open can go on");
                 return Err(refused(text));
@@ -121,16 +143,13 @@ pub(crate) fn read(workflow_id: &str, events: &[Bytes], level: u32) -> Result<Pa
         }
         size += encoded.len();
         ends_batch = [EventType::WorkflowTaskScheduled as i32, EventType::WorkflowTaskStarted as i32].contains(&kind);
-        has_worked |= ends_batch;
+        past.has_worked |= ends_batch;
+        has_task = (has_task || ends_batch) && kind != EventType::WorkflowTaskCompleted as i32;
+        ends_batch |= is_copy && has_task;
         next += 1;
     }
     if next == 1 {
         return Err(refused("the history has no events"));
-    }
-    if !has_worked {
-        return Err(refused(
-            "the workflow had not begun to work by then: start it anew, and send it the signals that it had received",
-        ));
     }
     Ok(past)
 }

@@ -38,11 +38,13 @@ pub(crate) fn end_again(tx: &mut Transaction<'_>, run: &Run) -> ApplyResult<()> 
 
 /// The last run of the chain that a run belongs to.
 pub(crate) fn last_of_chain(tx: &Transaction<'_>, mut run: Run) -> ApplyResult<Run> {
+    // The runs of a migration could name each other.
+    let mut seen = std::collections::BTreeSet::from([run.id]);
     loop {
         let details = run.details(tx);
         let next = if details.successor_run_id.is_empty() { &details.reset_run_id } else { &details.successor_run_id };
         let next = next.parse().map_or(Ok(None), |id| Run::find(tx, id))?;
-        let Some(next) = next else { return Ok(run) };
+        let Some(next) = next.filter(|next| seen.insert(next.id)) else { return Ok(run) };
         run = next;
     }
 }

@@ -324,7 +324,9 @@ fn reapply(
         ResetReapplyType::Unspecified | ResetReapplyType::AllEligible => {}
     }
     let (mut from, mut source) = (request.workflow_task_finish_event_id, Some(base));
-    while let Some(id) = source.take() {
+    // The runs of a migration could name each other.
+    let mut seen = std::collections::BTreeSet::new();
+    while let Some(id) = source.take().filter(|id| seen.insert(*id)) {
         for (first, batch) in histories(tx, id)? {
             for (encoded, event_id) in batch.events.into_iter().zip(first..) {
                 if event_id < from {

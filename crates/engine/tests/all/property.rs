@@ -1,6 +1,8 @@
 //! Random conversations: after each step, state rebuilt from history equals the stored state, histories obey their grammar, and
 //! every index row has an owner. The same steps give the same bytes.
 
+mod copies;
+
 use crate::orders::{Order, make, order, queue, span};
 use crate::support;
 
@@ -167,6 +169,8 @@ struct Talk {
     operations: Vec<log::NexusOperationReference>,
     /// Whether pollers wait for everything that commands make.
     reserves: bool,
+    /// Whether tasks are taken by their events, and not in the order of their queue.
+    sorts_tasks: bool,
 }
 
 impl Talk {
@@ -284,7 +288,8 @@ impl Talk {
     }
 
     fn offered(&self, kind: task_row::Kind, name: &str) -> Option<TaskRow> {
-        self.machine.store.tasks.values().find(|row| row.kind() == kind && row.task_queue == name).cloned()
+        let queued = self.machine.store.tasks.values().filter(|row| row.kind() == kind && row.task_queue == name);
+        queued.min_by_key(|row| self.sorts_tasks.then_some((&row.workflow_id, row.scheduled_event_id))).cloned()
     }
 
     fn poll(&mut self, name: &str) {
@@ -545,6 +550,7 @@ fn talk(steps: &[Step], reserves: bool, check: bool) -> Result<Talk, TestCaseErr
         call: None,
         operations: Vec::new(),
         reserves,
+        sorts_tasks: false,
     };
     for (at, step) in steps.iter().enumerate() {
         talk.take(step);

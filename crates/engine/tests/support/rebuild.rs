@@ -394,7 +394,9 @@ impl Owned<'_> {
             if made.as_ref() != Some(&kept) {
                 problems.push(format!("child {kept:?} is stored; by history {made:?}"));
             }
-            if rebuilt.status.is_none() && !child.run_id.is_empty() && !self.is_to_end(child) {
+            // A migration copies one run at a time, and they agree only when it opens the namespace.
+            let is_held = self.store.namespaces.get(&self.entity.namespace_id).is_some_and(|it| it.is_held());
+            if rebuilt.status.is_none() && !child.run_id.is_empty() && !self.is_to_end(child) && !is_held {
                 let id = &child.workflow_id;
                 problems.push(format!("child {id} has ended, and no message tells the run that waits for that"));
             }

@@ -32,7 +32,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         validate::request_id::<R>(&mut request_id)?;
         let mut events = request.history.unwrap_or_default().events;
         if let Some(first) = events.first_mut() {
-            move_parent(first, &namespace);
+            adapt_start(first, &namespace);
         }
         let children = mainstay_engine::check_past(&workflow_id, &events)?;
         if !request.accept_lost_children && fork.is_none() {
@@ -76,15 +76,21 @@ impl<R: Runtime, S: Service> Admin<R, S> {
     }
 }
 
-/// A parent is in the namespace of its child, which may be another one now. Else the child would tell its end to a
-/// namespace that is gone, or in which the caller may do nothing.
-fn move_parent(first: &mut Bytes, namespace: &Namespace) {
+/// Rewrites what a first event says of its old cluster. It is done in the event, since a reset reads that again.
+pub(super) fn adapt_start(first: &mut Bytes, namespace: &Namespace) {
     // What is no start is refused with the rest of the history.
     let Ok(mut event) = HistoryEvent::decode(first.clone()) else { return };
     let Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) = &mut event.attributes else { return };
+    let before = started.clone();
+    // Else the child would tell its end to a namespace that is gone, or in which the caller may do nothing.
     if started.parent_workflow_execution.is_some() && started.parent_workflow_namespace_id != namespace.id {
         started.parent_workflow_namespace.clone_from(&namespace.name);
         started.parent_workflow_namespace_id.clone_from(&namespace.id);
+    }
+    // Routing revisions count from 1 here, and a run ignores all below its own.
+    started.inherited_auto_upgrade_info.iter_mut().for_each(|it| it.source_deployment_revision_number = 0);
+    started.declined_target_version_upgrade.iter_mut().for_each(|it| it.revision_number = 0);
+    if *started != before {
         *first = event.encode_to_vec().into();
     }
 }

@@ -5,6 +5,7 @@ mod backups;
 mod import;
 mod keys;
 mod login_links;
+mod migration;
 mod task_queue_limits;
 
 use std::sync::Arc;
@@ -134,13 +135,16 @@ register! {
     enforce_access(EnforceAccessRequest) -> EnforceAccessResponse,
     explain_query(ExplainQueryRequest) -> ExplainQueryResponse,
     get_cluster_status(GetClusterStatusRequest) -> GetClusterStatusResponse,
+    get_migration(GetMigrationRequest) -> GetMigrationResponse,
     get_nexus_callers(GetNexusCallersRequest) -> GetNexusCallersResponse,
     get_task_queue_limits(GetTaskQueueLimitsRequest) -> TaskQueueLimits,
     list_task_queue_limits(ListTaskQueueLimitsRequest) -> ListTaskQueueLimitsResponse,
+    import_copy(ImportCopyRequest) -> ImportCopyResponse,
     import_workflow(ImportWorkflowRequest) -> ImportWorkflowResponse,
     list_keys(ListKeysRequest) -> ListKeysResponse,
     move_shard(MoveShardRequest) -> MoveShardResponse,
     put_archive(PutArchiveRequest) -> PutArchiveResponse,
+    put_migration(PutMigrationRequest) -> PutMigrationResponse,
     release_cluster(ReleaseClusterRequest) -> ReleaseClusterResponse,
     report_backup(ReportBackupRequest) -> ReportBackupResponse,
     resume_workflow(ResumeWorkflowRequest) -> ResumeWorkflowResponse,

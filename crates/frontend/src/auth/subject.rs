@@ -4,8 +4,8 @@ use std::any::Any;
 
 use mainstay_api::admin::{
     ChangeMemberRequest, CreateKeyRequest, EndSessionsRequest, EnforceAccessRequest, MemberChange, MoveShardRequest,
-    RevokeKeyRequest, RotateKeyRequest, SetNexusCallersRequest, SetTaskQueueLimitsRequest, SplitShardRequest,
-    UpgradeAction, UpgradeClusterRequest,
+    PutMigrationRequest, RevokeKeyRequest, RotateKeyRequest, SetNexusCallersRequest, SetTaskQueueLimitsRequest,
+    SplitShardRequest, UpgradeAction, UpgradeClusterRequest,
 };
 use mainstay_api::temporal::nexus::v1::endpoint_target::Variant;
 use mainstay_api::temporal::operatorservice::v1::{
@@ -59,6 +59,9 @@ fn of_access(request: &dyn Any) -> Option<Subject> {
 }
 
 fn of_cluster(request: &dyn Any) -> Option<Subject> {
+    if let Some(PutMigrationRequest { migration: Some(next), .. }) = request.downcast_ref() {
+        return Some(Subject::new(&next.source_namespace_id, format!("{:?}", next.phase()).to_lowercase()));
+    }
     if let Some(member) = request.downcast_ref::<ChangeMemberRequest>() {
         let change = match member.change() {
             MemberChange::Unspecified => String::new(),

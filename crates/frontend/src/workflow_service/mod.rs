@@ -183,6 +183,11 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         kind: Kind,
     ) -> CallResult<(Namespace, TaskToken)> {
         let named = if name.is_empty() { None } else { Some(self.namespace(name)?) };
+        if let Some(namespace) = &named
+            && let Some(token) = crate::token::of_source(sealed, kind, namespace)
+        {
+            return Ok((namespace.clone(), token));
+        }
         let token = match self.seal().open_task(sealed, kind) {
             // Only with the namespace's name, for which the caller's rights were checked.
             Err(refusal) if named.is_some() => match self.service.restored_from() {

@@ -263,10 +263,17 @@ fn system_namespace() -> Namespace {
     })
 }
 
-/// The encoded size of what users put into a namespace. Limits of task queues and rules have bounds of their own.
+/// The encoded size of what users put into a namespace. Limits of task queues, rules and a migration have bounds of their own.
 fn user_data_size(record: &NamespaceRecord) -> usize {
-    NamespaceRecord { retention_ns: 0, revision: 0, queue_limits: BTreeMap::new(), rules: Vec::new(), ..record.clone() }
-        .encoded_len()
+    NamespaceRecord {
+        retention_ns: 0,
+        revision: 0,
+        queue_limits: BTreeMap::new(),
+        rules: Vec::new(),
+        migration: None,
+        ..record.clone()
+    }
+    .encoded_len()
 }
 
 fn check_size(record: &NamespaceRecord) -> CallResult<()> {

@@ -4,3 +4,4 @@ pub(crate) mod batches;
 pub(crate) mod delete_namespace;
 pub(crate) mod describe_batch;
 pub(crate) mod drainage;
+pub(crate) mod namespace_holds;

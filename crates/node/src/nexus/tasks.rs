@@ -55,7 +55,7 @@ pub(crate) async fn dispatch_inbound<R: Runtime>(
     request: Request,
     timeout: Duration,
 ) -> Result<Option<Reply>, Error> {
-    propose::admit_work(node, None)?;
+    propose::admit_call(node, namespace)?;
     if node.level().now() < features::NEXUS {
         return Err(Error::Unavailable("Nexus is available once all nodes of the cluster are upgraded".into()));
     }

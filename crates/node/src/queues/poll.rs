@@ -88,6 +88,9 @@ pub(crate) async fn poll<R: Runtime, P: PollRequest>(
     if !works_in_time(node, deadline).await || !is_known_in_time(node, P::KIND, deadline).await {
         return Ok(None);
     }
+    if namespace.is_held() && node.within(deadline, Box::pin(await_opening(node, &namespace.id))).await.is_none() {
+        return Ok(None);
+    }
     let PollParameters { queue, identity, instance_key, capabilities, deployment, rate_per_second, worker } =
         request.polling();
     let is_workflow = P::KIND == QueueKind::Workflow;
@@ -189,6 +192,13 @@ fn scaling<R: Runtime>(node: &Node<R>, queue: &QueueKey, since: &mut Timestamp) 
 /// Whether the cluster works before a poll ends: one that was restored from a backup gives out no tasks at first.
 async fn works_in_time<R: Runtime>(node: &Node<R>, deadline: R::Instant) -> bool {
     !node.state().restored.is_held() || node.within(deadline, node.state().restored.released()).await.is_some()
+}
+
+/// Waits until a namespace is no longer held.
+async fn await_opening<R: Runtime>(node: &Node<R>, namespace_id: &str) {
+    while node.state().registry.by_id(namespace_id).is_none_or(|namespace| namespace.is_held()) {
+        R::sleep(Knob::near("queues poll: wait for a held namespace", Duration::from_millis(250)).get()).await;
+    }
 }
 
 /// Whether all nodes know a kind of queue before a poll ends. Older ones would take a Nexus queue for a workflow queue.

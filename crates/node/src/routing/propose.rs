@@ -167,7 +167,7 @@ pub(crate) fn drop_memory<R: Runtime>(node: &Node<R>, entity: &EntityKey, run: R
 
 /// Refuses what clients want of a cluster that was restored from a backup, until it is released. They try again. People can already say what
 /// is not to go on.
-pub(crate) fn admit_work<R: Runtime>(node: &Node<R>, op: Option<&Op>) -> Result<(), Error> {
+fn admit_work<R: Runtime>(node: &Node<R>, op: Option<&Op>) -> Result<(), Error> {
     if !node.state().restored.is_held() || OpSpec::of(op).allowed_while_held {
         return Ok(());
     }
@@ -175,6 +175,11 @@ pub(crate) fn admit_work<R: Runtime>(node: &Node<R>, op: Option<&Op>) -> Result<
     Err(Error::Unavailable(
         "this cluster was restored from a backup and is held: it can be read, and begins to work after `mainstay cluster release`".into(),
     ))
+}
+
+/// Refuses a call that needs a worker and is no command, while the cluster or the namespace is held.
+pub(crate) fn admit_call<R: Runtime>(node: &Node<R>, namespace: &NamespaceRecord) -> Result<(), Error> {
+    admit_work(node, None).and_then(|()| mainstay_engine::ensure_not_held(namespace))
 }
 
 /// Refuses a client's command that a held cluster or a full disk does not allow.
@@ -397,7 +402,7 @@ fn refusal(error: &mainstay_consensus::Error, is_single_node: bool) -> Error {
 
 /// Makes sure that the shard's log has the revision of a namespace that this node knows. A shard must not depend on
 /// another group's log, so each shard is told about a namespace before the first command that needs it.
-async fn ensure_namespace<R: Runtime>(node: &Node<R>, group: u32, namespace_id: &str) -> Result<(), Error> {
+pub(crate) async fn ensure_namespace<R: Runtime>(node: &Node<R>, group: u32, namespace_id: &str) -> Result<(), Error> {
     let mut missing = node.state().registry.missing(group, namespace_id);
     if let Err(Error::NamespaceNotFound(_)) = missing {
         sometimes!("namespaces: leader had not heard of a namespace");

@@ -224,7 +224,7 @@ impl<R: Runtime> Service for Node<R> {
         request: api::QueryWorkflowRequest,
         timeout: Duration,
     ) -> Result<api::QueryWorkflowResponse, Error> {
-        propose::admit_work(self, None)?;
+        propose::admit_call(self, &namespace)?;
         let call = peer::Query { namespace_id: namespace.id.clone(), request: Some(request) };
         leader_calls::at_leader(self, call, timeout).await
     }
@@ -235,7 +235,7 @@ impl<R: Runtime> Service for Node<R> {
         request: api::UpdateWorkflowExecutionRequest,
         wait_limit: WaitLimit,
     ) -> Result<api::UpdateWorkflowExecutionResponse, Error> {
-        propose::admit_work(self, None)?;
+        propose::admit_call(self, &namespace)?;
         let WaitLimit { timeout, is_callers } = wait_limit;
         let call = peer::Update { namespace_id: namespace.id.clone(), request: Some(request), is_callers };
         leader_calls::at_leader(self, call, timeout).await
@@ -259,7 +259,7 @@ impl<R: Runtime> Service for Node<R> {
         update: api::UpdateWorkflowExecutionRequest,
         wait_limit: WaitLimit,
     ) -> Result<UpdatedWithStart, MultiError> {
-        propose::admit_work(self, None).map_err(MultiError::Whole)?;
+        propose::admit_call(self, &namespace).map_err(MultiError::Whole)?;
         let WaitLimit { timeout, is_callers } = wait_limit;
         let (namespace_id, start, update) = (namespace.id.clone(), Some(start), Some(update));
         let call = peer::UpdateWithStart { namespace_id, start, update, is_callers };

@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | is named by an unconfirmed discard | are refused with UNAVAILABLE | wait |
 //! | is set aside | are tried | wait, until it is resumed, terminated or deleted |
+//! | is in a held namespace | are refused with UNAVAILABLE | wait |
 //!
 //! Whatever waits keeps its row, so nothing is lost.
 
@@ -15,7 +16,7 @@ use mainstay_engine::{EntityKey, Error};
 use mainstay_storage::StorageError;
 
 use super::discard::discards;
-use super::{entities, purge};
+use super::{entities, holds, purge};
 use crate::apply::{Effect, Pass};
 use crate::keys::after;
 use crate::overlay::Overlay;
@@ -89,7 +90,9 @@ fn is_set_aside(overlay: &Overlay<'_>, entity: &EntityKey) -> Result<bool, Stora
 }
 
 fn is_isolated(overlay: &Overlay<'_>, discards: &DiscardsRecord, entity: &EntityKey) -> Result<bool, StorageError> {
-    Ok(is_unconfirmed(discards, entity) || is_set_aside(overlay, entity)?)
+    Ok(is_unconfirmed(discards, entity)
+        || is_set_aside(overlay, entity)?
+        || holds::is_held(overlay, &entity.namespace_id)?)
 }
 
 /// Takes the parts of entities isolated out of a command, and returns the places that they had. Or refuses the whole command.
@@ -98,6 +101,11 @@ pub(crate) fn admit(
     command: &mut Command,
     effects: &mut Vec<Effect>,
 ) -> Result<Result<Vec<usize>, Error>, StorageError> {
+    if pass.level >= mainstay_base::features::MIGRATIONS
+        && let Err(refusal) = holds::admit(&pass.overlay, command, effects)?
+    {
+        return Ok(Err(refusal));
+    }
     let is_background = is_background(command);
     if !pass.isolates() || (!is_background && pass.discards.unconfirmed.is_empty()) {
         return Ok(Ok(Vec::new()));

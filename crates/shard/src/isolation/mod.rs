@@ -6,6 +6,7 @@
 
 mod discard;
 mod entities;
+mod holds;
 mod isolated;
 mod purge;
 

@@ -211,6 +211,7 @@ pub(crate) fn start(
     debug_assert!(activity.started_ns == 0, "two workers would have the attempt");
     withdraw(tx, home, activity);
     activity.started_ns = tx.now();
+    activity.is_imported = false;
     activity.identity = identity.to_string();
     activity.last_worker_identity = identity.to_string();
     activity.poll_request_id = request_id.to_string();
@@ -219,8 +220,9 @@ pub(crate) fn start(
 
 /// Whether a token is that of the running attempt.
 pub(crate) fn is_current(activity: &ActivityRecord, token: &TaskToken) -> bool {
-    let current =
-        activity.started_ns != 0 && activity.started_ns == token.started_ns && activity.attempt == token.attempt;
+    // Temporal's tokens have no start time.
+    let is_of_start = activity.started_ns == token.started_ns || (activity.is_imported && token.started_ns == 0);
+    let current = activity.started_ns != 0 && is_of_start && activity.attempt == token.attempt;
     sometimes!(!current, "activity: stale token refused");
     current
 }
