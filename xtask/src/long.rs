@@ -29,6 +29,9 @@ pub fn run_all() -> Result<(), Failure> {
     deployed.arg("tests/python/test_nexus.py::test_a_java_handler_serves_a_python_caller");
     deployed.args(["tests/python/test_archive_stores.py", "tests/python/cluster/test_large_payloads.py"]);
     run(deployed.env("MAINSTAY_BIN", &binary).env("MAINSTAY_CLUSTER_LONG", "1"), WITHIN)?;
+    let mut migration = in_venv(&PYTEST);
+    migration.args(["-s", "tests/migration"]);
+    run(migration.env("MAINSTAY_BIN", &binary).env("MAINSTAY_CLUSTER_LONG", "1"), 2 * WITHIN)?;
     let mut soak = in_venv(&PYTEST);
     soak.args(["-s", "tests/python/cluster/test_resource_soak.py", "tests/python/cluster/test_backlog.py"]);
     run(soak.env("MAINSTAY_BIN", &binary).env("MAINSTAY_CLUSTER_LONG", "1"), 2 * WITHIN)?;

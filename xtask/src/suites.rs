@@ -119,7 +119,7 @@ impl Suite {
 ///
 /// Those of the workspace follow each other. Cargo does one thing at a time in a build directory, and a compiler of low
 /// priority that held its lock would make a suite wait in the place of one that could run.
-pub const SUITES: [Suite; 26] = [
+pub const SUITES: [Suite; 27] = [
     Suite::of_workspace("simulator", simulator).low_priority(),
     Suite::of_workspace("compile rust", |_| Ok(compile(&rust_tests::BUILD)))
         .prepares(&["rust", "simulator sample"])
@@ -148,6 +148,7 @@ pub const SUITES: [Suite; 26] = [
     }),
     Suite::of_server("python", python),
     Suite::of_server("conformance", |server, counts| conformance(server, &[], &["--rest"], counts)),
+    Suite::of_server("migration", |server, counts| pytest(server, &["tests/migration"], counts)),
     Suite::of_server("testing", |server, counts| pytest(server, &["tests/testing"], counts)),
     Suite::of_server("browser", browser),
     Suite::of_server("typescript", typescript_sample),

@@ -11,6 +11,7 @@ use crate::commands::certs::CertsCommand;
 use crate::commands::cluster::flags::ClusterCommand;
 use crate::commands::data::DataCommand;
 use crate::commands::doctor::DoctorFlags;
+use crate::commands::migrate::MigrateFlags;
 use crate::commands::namespace::NamespaceCommand;
 use crate::commands::nexus::NexusCommand;
 use crate::commands::query::QueryFlags;
@@ -85,6 +86,9 @@ pub enum Command {
         #[command(subcommand)]
         command: NamespaceCommand,
     },
+    /// Moves a namespace here from a running Temporal or Mainstay, with its open workflows. Exits with 1 if something
+    /// blocks that.
+    Migrate(Box<MigrateFlags>),
     /// Restricts who may call a Nexus endpoint.
     Nexus {
         #[command(subcommand)]

@@ -114,6 +114,7 @@ fn run(cli: Cli, sources: Sources, typed: &[OsString]) -> Result<(), Failure> {
         Command::Config { command } => config::run(&Cli::command(), &command, typed),
         Command::Health(flags) => health::run(&flags),
         Command::Namespace { command } => namespace::run(&command),
+        Command::Migrate(flags) => commands::migrate::run(&cli.global, &flags),
         Command::Nexus { command } => commands::nexus::run(&command),
         Command::TaskQueue { command } => commands::task_queue::run(&cli.global, &command),
         Command::Workflow { command } => workflow::run(&command),

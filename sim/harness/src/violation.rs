@@ -23,6 +23,8 @@ pub enum Invariant {
     SkipsAreExact,
     /// A fork keeps the events of its original, waits while it is paused, ends alike, and leaves the original alone.
     ForksFollowOriginals,
+    /// A held namespace changes only by imports. After a migration, all that the source had accepted is done once.
+    CopiesFollowOriginals,
     /// Nothing fires before its time.
     NeverEarly,
     /// A token of the past is refused.

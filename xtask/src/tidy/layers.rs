@@ -19,7 +19,7 @@ pub const PURE: &[&str] = &[
     "shard",
 ];
 /// They reach time, network, disk and tasks through the trait of `runtime`, so the simulator can run them.
-pub const SIMULATED: &[&str] = &["runtime", "consensus", "node", "backup", "frontend", "chaos"];
+pub const SIMULATED: &[&str] = &["runtime", "consensus", "node", "backup", "frontend", "chaos", "migration"];
 /// They use the operating system, tokio or native libraries directly.
 const HOST: &[&str] = &[
     "toolchain",

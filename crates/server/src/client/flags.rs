@@ -65,6 +65,11 @@ pub struct FlagValue {
 }
 
 impl FlagValue {
+    /// The text of another flag that stands for this one.
+    pub fn of(text: &str) -> Self {
+        Self { text: text.into(), is_typed: true }
+    }
+
     /// The text, if it was typed.
     pub fn typed(&self) -> Option<&str> {
         self.is_typed.then_some(&self.text)

@@ -77,11 +77,17 @@ impl Target {
             config_file: flags.config_file.clone(),
             ..ConnectFlags::default()
         };
-        let kept = ["HOME", "XDG_CONFIG_HOME", "TEMPORAL_CONFIG_FILE"];
-        let environment =
-            kept.into_iter().filter_map(|name| Some((name.to_owned(), std::env::var(name).ok()?))).collect();
+        let environment = profile_variables();
         let namespace = Some(Profile::load(&flags, &environment)?.namespace).filter(|namespace| !namespace.is_empty());
         Ok((Self::of(&flags, None, &environment)?, namespace))
+    }
+
+    /// A second server of a command. It gets no credentials from the variables or the default profile, which are for the first.
+    ///
+    /// # Errors
+    /// A sentence about what cannot be used.
+    pub fn second(flags: &ConnectFlags) -> Result<Self, String> {
+        Self::of(flags, None, &if flags.profile.is_some() { profile_variables() } else { Environment::default() })
     }
 
     fn over(way: Way, namespace: String) -> Self {
@@ -150,6 +156,12 @@ impl Target {
             Way::Socket(_) => None,
         }
     }
+}
+
+/// Those that say where the file of profiles is.
+fn profile_variables() -> Environment {
+    let kept = ["HOME", "XDG_CONFIG_HOME", "TEMPORAL_CONFIG_FILE"];
+    kept.into_iter().filter_map(|name| Some((name.to_owned(), std::env::var(name).ok()?))).collect()
 }
 
 /// How TLS is spoken, if it is. What was typed counts more than the profile; a key turns TLS on.

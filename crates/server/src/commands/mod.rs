@@ -9,6 +9,7 @@ pub mod cluster;
 pub mod data;
 pub mod doctor;
 pub mod health;
+pub mod migrate;
 pub mod namespace;
 pub mod nexus;
 pub mod query;

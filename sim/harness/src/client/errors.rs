@@ -81,6 +81,9 @@ pub(super) fn check_retryable(method: &str, status: &Status, began: Duration) {
         _ if says_any(&["workflow is closing", "aborted by closing workflow"]) => {
             sometimes!("excuse: a call meets a closing workflow")
         }
+        Code::Unavailable if method == "SignalWorkflowExecution" && says(status, "namespace migrated is held") => {
+            sometimes!("excuse: a namespace is held for a migration");
+        }
         Code::Aborted if says(status, "earlier pages") => sometimes!("excuse: a worker has left out a page"),
         Code::Unavailable if says(status, "a fault injected by the server") => {
             sometimes!("excuse: chaos has refused a call")

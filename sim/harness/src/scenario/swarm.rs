@@ -84,6 +84,7 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     }
     add_workflow_testing(&mut shape, &mut Prng::new(u128::from(seed) << 64 | 2), span);
     add_large_payloads(&mut shape, &mut Prng::new(u128::from(seed) << 64 | 9), span);
+    add_migration(&mut shape, &mut Prng::new(u128::from(seed) << 64 | 16), span);
     add_generated_calls(&mut shape, &mut Prng::new(u128::from(seed) << 64 | 10), span);
     // Models know the newest behaviour, and count attempts.
     if shape.level == features::NEWEST && !shape.has_chaos {
@@ -215,6 +216,13 @@ fn add_large_payloads(shape: &mut Shape, prng: &mut Prng, span: Duration) {
     if shape.level >= features::STANDALONE_ACTIVITIES && !shape.has_chaos && !has_engine_bug(shape) {
         shape.tenants.extend(one_in(prng, 8).then(|| Tenant::draw_large_inputs(prng, span)));
         shape.tenants.extend(one_in(prng, 6).then(|| Tenant::draw_large_results(prng, span)));
+    }
+}
+
+fn add_migration(shape: &mut Shape, prng: &mut Prng, span: Duration) {
+    // Chaos hands tasks out twice on purpose.
+    if shape.level >= features::MIGRATIONS && !shape.has_chaos && !has_engine_bug(shape) && one_in(prng, 6) {
+        shape.tenants.push(Tenant::draw_migration(prng, span));
     }
 }
 

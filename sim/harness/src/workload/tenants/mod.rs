@@ -18,6 +18,7 @@ mod large_results;
 mod life_cycle;
 mod limits;
 mod list_filters;
+mod migration;
 pub(crate) mod models;
 pub(super) mod moving_slots;
 mod namespace;
@@ -110,6 +111,8 @@ pub enum Kind {
     LargeResults,
     /// A steady stream of tasks, with a worker at every node.
     HotQueue,
+    /// A namespace that moves to another one while it works.
+    Migration,
     /// Calls of all methods, generated from their descriptors.
     Generated(Generated),
     /// Random steps on one kind of entity, each compared with a reference model.
@@ -147,6 +150,7 @@ impl Kind {
             Self::TimeSkipping(_) => "time-skipping",
             Self::LargeInputs(_) => "large-inputs",
             Self::LargeResults => "large-results",
+            Self::Migration => "migration",
             Self::HotQueue => "hot-queue",
             Self::Generated(_) => generated::NAMESPACE,
             Self::Model(model) => model.name(),
@@ -220,6 +224,11 @@ impl Tenant {
         Self { at: Duration::from_micros(prng.below(span.as_micros() as u64)), kind: Kind::HotQueue }
     }
 
+    /// The tenant of `mainstay migrate`.
+    pub fn draw_migration(prng: &mut Prng, span: Duration) -> Self {
+        Self { at: Duration::from_micros(prng.below(span.as_micros() as u64 / 4)), kind: Kind::Migration }
+    }
+
     /// The tenant of generated calls.
     pub fn draw_generated(prng: &mut Prng, span: Duration) -> Self {
         Self {
@@ -245,7 +254,7 @@ impl Tenant {
     /// Whether its workflows stay open until [`Self::go_on`], so that their rows can be checked before.
     #[must_use]
     pub fn leaves_work(&self) -> bool {
-        matches!(self.kind, Kind::Generated(_) | Kind::Model(_))
+        matches!(self.kind, Kind::Generated(_) | Kind::Model(_) | Kind::Migration)
     }
 
     /// Whether it needs a second cluster.
@@ -260,6 +269,11 @@ impl Tenant {
             Kind::Nexus(it) => it.go_on(addresses).await,
             Kind::Generated(it) => {
                 deletion::delete_namespace(&Namespace::new(generated::NAMESPACE, addresses), it.has_callbacks).await
+            }
+            Kind::Migration => {
+                for name in [self.kind.name(), migration::TARGET] {
+                    deletion::delete_namespace(&Namespace::new(name, addresses.clone()), false).await;
+                }
             }
             Kind::Model(it) => deletion::delete_namespace(&Namespace::new(it.name(), addresses), false).await,
             _ => {}
@@ -321,6 +335,7 @@ impl Tenant {
 
             Kind::LargeInputs(it) => it.work(&namespace).await,
             Kind::LargeResults => large_results::work(&namespace).await,
+            Kind::Migration => migration::work(&namespace).await,
             Kind::HotQueue => hot_queue::work(&namespace).await,
             Kind::TimeSkipping(it) => it.work(&namespace).await,
             Kind::Generated(it) => return it.work(&namespace).await,

@@ -1,0 +1,161 @@
+//! Work outside workflows. A standalone activity that no worker has had is started again under its id. All else must end first.
+
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, StreamExt, TryStreamExt};
+use mainstay_api::migration::IDENTITY;
+use mainstay_api::temporal::activity::v1::ActivityExecutionInfo;
+use mainstay_api::temporal::enums::v1::{ActivityExecutionStatus, BatchOperationState, PendingActivityState};
+use mainstay_api::temporal::taskqueue::v1::TaskQueue;
+use mainstay_api::temporal::workflowservice::v1 as api;
+use mainstay_api::time::{duration, nanos, time_ns};
+use mainstay_base::sync::lock;
+use tonic::Code;
+
+use crate::finish::REASON;
+use crate::passes::RUNNING;
+use crate::server::{Server, call, for_each, found, request};
+use crate::{Migration, Result};
+
+const KIND: &str = "standalone activity";
+type Activity = (ActivityExecutionInfo, api::DescribeActivityExecutionResponse);
+
+impl Server {
+    async fn for_each_activity<'a>(
+        &'a self,
+        work: &(dyn Fn(String) -> BoxFuture<'a, Result<()>> + Sync),
+    ) -> Result<()> {
+        let listed =
+            self.list_if_supported(request!(self, api::ListActivityExecutionsRequest { query: RUNNING.into() }));
+        for_each(listed.map_ok(|info| info.activity_id).boxed(), work).await
+    }
+
+    async fn open_activity(&self, id: &str) -> Result<Option<Activity>> {
+        let described = found(
+            call!(self, api::DescribeActivityExecutionRequest { activity_id: id.into(), include_input: true }).await,
+        )?;
+        Ok(described.and_then(|mut it| {
+            Some((it.info.take().filter(|info| info.status() == ActivityExecutionStatus::Running)?, it))
+        }))
+    }
+}
+
+impl Migration {
+    pub(crate) async fn copy_activities(&self) -> Result<()> {
+        lock(&self.report).standalone_activities = 0;
+        let remove_if_gone = |id: String| async move {
+            if self.source.open_activity(&id).await?.is_none() { self.remove_activity(&id).await } else { Ok(()) }
+        };
+        if !self.options.is_dry_run {
+            self.target.for_each_activity(&|id| remove_if_gone(id).boxed()).await?;
+        }
+        self.source.for_each_activity(&|id| self.copy_activity(id).boxed()).await
+    }
+
+    async fn remove_activity(&self, id: &str) -> Result<()> {
+        let Some((copy, _)) = self.target.open_activity(id).await? else { return Ok(()) };
+        found(
+            call!(self.target, api::DeleteActivityExecutionRequest { activity_id: id.into(), run_id: copy.run_id })
+                .await,
+        )
+        .map(drop)
+    }
+
+    async fn copy_activity(&self, id: String) -> Result<()> {
+        let Some(activity) = self.source.open_activity(&id).await? else { return Ok(()) };
+        lock(&self.report).standalone_activities += 1;
+        self.note_queues([activity.0.task_queue.clone()].into()).await?;
+        let Some(start) = self.start_of(activity).filter(|_| !self.options.is_dry_run) else { return Ok(()) };
+        let mut started = self.target.call(&start).await;
+        if started.as_ref().is_err_and(|error| error.is(&[Code::AlreadyExists])) {
+            // The copy of an earlier run.
+            self.remove_activity(&id).await?;
+            started = self.target.call(&start).await;
+        }
+        self.block_if_refused(KIND, &id, started)
+    }
+
+    fn start_of(&self, (info, described): Activity) -> Option<api::StartActivityExecutionRequest> {
+        if info.run_state() != PendingActivityState::Scheduled || info.attempt > 1 || !described.callbacks.is_empty() {
+            self.block(
+                KIND,
+                &info.activity_id,
+                "a worker has had it at the source, or it is paused or has a callback",
+                "let it end, or terminate it",
+            );
+            return None;
+        }
+        let due_ns = time_ns(info.schedule_time.as_ref()).saturating_add(nanos(info.start_delay.as_ref()));
+        let delay_ns = due_ns.saturating_sub(self.now_ns()).min(nanos(info.start_delay.as_ref()));
+        Some(api::StartActivityExecutionRequest {
+            request_id: info.run_id,
+            activity_id: info.activity_id,
+            activity_type: info.activity_type,
+            task_queue: Some(TaskQueue { name: info.task_queue, ..TaskQueue::default() }),
+            schedule_to_close_timeout: info.schedule_to_close_timeout,
+            schedule_to_start_timeout: info.schedule_to_start_timeout,
+            start_to_close_timeout: info.start_to_close_timeout,
+            heartbeat_timeout: info.heartbeat_timeout,
+            start_delay: duration(delay_ns).filter(|_| delay_ns > 0),
+            retry_policy: info.retry_policy,
+            input: described.input,
+            search_attributes: info.search_attributes,
+            header: info.header,
+            user_metadata: info.user_metadata,
+            priority: info.priority,
+            links: info.links,
+            ..request!(self.target, api::StartActivityExecutionRequest { identity: IDENTITY.into() })
+        })
+    }
+
+    /// Those that forgotten clients have started are started at the target first.
+    pub(crate) async fn terminate_activities(&self) -> Result<()> {
+        let terminate = |activity_id: String| async move {
+            let Some(activity) = self.source.open_activity(&activity_id).await? else { return Ok(()) };
+            let is_late = time_ns(activity.0.schedule_time.as_ref()) > lock(&self.record).stopped_ns;
+            let Some(start) = self.start_of(activity) else { return Ok(()) };
+            if is_late {
+                if let refused @ Err(_) = self.target.call(&start).await {
+                    return self.block_if_refused(KIND, &activity_id, refused);
+                }
+                lock(&self.report).delivered_requests += 1;
+            }
+            let (run_id, identity, reason) = (start.request_id, IDENTITY.into(), REASON.into());
+            found(
+                call!(
+                    self.source,
+                    api::TerminateActivityExecutionRequest {
+                        activity_id,
+                        run_id,
+                        identity,
+                        reason,
+                        request_id: self.new_id()
+                    }
+                )
+                .await,
+            )
+            .map(drop)
+        };
+        self.source.for_each_activity(&|id| terminate(id).boxed()).await
+    }
+
+    pub(crate) async fn check_jobs(&self) -> Result<()> {
+        let source = &self.source;
+        let mut operations = source
+            .list_if_supported(request!(source, api::ListNexusOperationExecutionsRequest { query: RUNNING.into() }));
+        while let Some(operation) = operations.try_next().await? {
+            self.block(
+                "standalone Nexus operation",
+                &operation.operation_id,
+                "it is running",
+                "let it end, or terminate it",
+            );
+        }
+        let mut jobs = source.list_if_supported(request!(source, api::ListBatchOperationsRequest {}));
+        while let Some(job) = jobs.try_next().await? {
+            if job.state() == BatchOperationState::Running {
+                self.block("batch job", &job.job_id, "it is running", "let it end, or terminate it");
+            }
+        }
+        Ok(())
+    }
+}

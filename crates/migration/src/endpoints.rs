@@ -1,0 +1,129 @@
+//! Nexus endpoints. They belong to a cluster, so those move that lead into the namespace or to an external address.
+
+use futures_util::TryStreamExt;
+use mainstay_api::admin::{GetNexusCallersRequest, SetNexusCallersRequest};
+use mainstay_api::temporal::nexus::v1::{Endpoint, EndpointSpec, endpoint_target::Variant};
+use mainstay_api::temporal::operatorservice::v1::{
+    CreateNexusEndpointRequest, DeleteNexusEndpointRequest, ListNexusEndpointsRequest,
+};
+use tonic::Code;
+
+use crate::server::{Server, unless};
+use crate::settings::NOT_MAINSTAY;
+use crate::{Migration, Result};
+
+const KIND: &str = "Nexus endpoint";
+/// Temporal answers NOT_FOUND where Nexus is turned off.
+const UNREADABLE: [Code; 3] = [Code::PermissionDenied, Code::Unimplemented, Code::NotFound];
+
+/// None for an external one.
+fn namespace_of(spec: &mut EndpointSpec) -> Option<&mut String> {
+    match spec.target.as_mut()?.variant.as_mut()? {
+        Variant::Worker(worker) => Some(&mut worker.namespace),
+        Variant::External(_) => None,
+    }
+}
+
+impl Server {
+    async fn endpoint(&self, name: &str) -> Result<Option<Endpoint>> {
+        let first = self.list(ListNexusEndpointsRequest { name: name.into(), ..<_>::default() }).try_next().await;
+        unless(first, &UNREADABLE).map(Option::flatten)
+    }
+}
+
+impl Migration {
+    pub(crate) async fn copy_endpoints(&self) -> Result<()> {
+        let mut listed = self.source.list_if_supported(ListNexusEndpointsRequest::default());
+        loop {
+            match unless(listed.try_next().await, &UNREADABLE)? {
+                Some(Some(endpoint)) => self.copy_endpoint(endpoint.spec.unwrap_or_default()).await?,
+                Some(None) => return Ok(()),
+                None => self.warn(
+                    "namespace",
+                    &self.options.source,
+                    "the source does not list its Nexus endpoints",
+                    "create those that it uses at the target",
+                ),
+            }
+        }
+    }
+
+    async fn copy_endpoint(&self, mut spec: EndpointSpec) -> Result<()> {
+        let name = spec.name.clone();
+        match namespace_of(&mut spec) {
+            Some(namespace) if *namespace != self.options.source => return Ok(()),
+            Some(namespace) => {
+                namespace.clone_from(&self.options.target);
+                let remedy = format!(
+                    "if there are any, run there after the cutover: temporal operator nexus endpoint update --name {name} \
+                     --target-url http://TARGET:7243/nexus/endpoints/ID_AT_TARGET/services"
+                );
+                self.warn(KIND, &name, "callers in namespaces that stay will still reach the source", &remedy);
+            }
+            None => {}
+        }
+        match self.target.endpoint(&name).await?.and_then(|it| it.spec) {
+            Some(stored) if stored.target != spec.target => {
+                self.warn(
+                    KIND,
+                    &name,
+                    "it leads elsewhere at the target, and is left so",
+                    "update it there if that is wrong",
+                );
+                return Ok(());
+            }
+            _ if self.options.is_dry_run => return Ok(()),
+            Some(_) => {}
+            None => {
+                let created = self.target.call(&CreateNexusEndpointRequest { spec: Some(spec) }).await;
+                self.block_if_refused(KIND, &name, unless(created, &[Code::AlreadyExists]))?;
+            }
+        }
+        let asked = GetNexusCallersRequest { endpoint: name.clone() };
+        let callers = unless(self.source.call(&asked).await, &NOT_MAINSTAY)?.filter(|callers| !callers.all);
+        // A list that the target has already may serve other namespaces.
+        if let Some(mut callers) = callers
+            && self.target.call(&asked).await?.all
+        {
+            callers.namespaces.retain(|caller| self.options.namespaces.contains(caller));
+            let set = SetNexusCallersRequest { endpoint: name.clone(), all: false, namespaces: callers.namespaces };
+            self.block_if_refused(KIND, &name, self.target.call(&set).await)?;
+        }
+        Ok(())
+    }
+
+    /// Whether an endpoint that an open run has called will be there for it.
+    pub(crate) async fn check_endpoint(&self, name: &str) -> Result<bool> {
+        if self.target.endpoint(name).await?.is_some() {
+            return Ok(true);
+        }
+        let Some(Endpoint { id, spec: Some(mut spec), .. }) = self.source.endpoint(name).await? else {
+            return Ok(true);
+        };
+        let Some(staying) = namespace_of(&mut spec).filter(|it| !self.options.namespaces.contains(it)) else {
+            return Ok(true);
+        };
+        let remedy = format!(
+            "add -n {staying}, or run at the target: temporal operator nexus endpoint create --name {name} \
+             --target-url http://SOURCE:7243/nexus/endpoints/{id}/services"
+        );
+        self.block(
+            KIND,
+            name,
+            &format!("open workflows call it, and it leads to namespace {staying}, which stays"),
+            &remedy,
+        );
+        Ok(false)
+    }
+
+    /// A namespace cannot be deleted while one leads into it.
+    pub(crate) async fn delete_endpoints(&self) -> Result<()> {
+        let mut listed = self.target.list_if_supported(ListNexusEndpointsRequest::default());
+        while let Some(Endpoint { id, version, spec, .. }) = listed.try_next().await? {
+            if namespace_of(&mut spec.unwrap_or_default()).is_some_and(|it| *it == self.options.target) {
+                unless(self.target.call(&DeleteNexusEndpointRequest { id, version }).await, &[Code::NotFound])?;
+            }
+        }
+        Ok(())
+    }
+}

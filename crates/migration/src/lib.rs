@@ -1,0 +1,28 @@
+//! Moves a namespace from a Temporal or Mainstay cluster, the *source*, to a Mainstay cluster, the *target*. It is a client of both.
+//!
+//! Its state is in the target's namespace and in the reasons of the source's fences, so every step can be killed and repeated. Its memory does
+//! not grow with the number of runs. Read `steps` first. (Design: docs/internals/migration.md.)
+
+mod activities;
+mod endpoints;
+mod estimate;
+mod finish;
+mod host;
+mod methods;
+mod passes;
+mod queues;
+mod report;
+mod run_checks;
+mod runs;
+mod schedules;
+mod server;
+mod settings;
+mod state;
+mod steps;
+
+pub use host::{Error, Host, Progress, Side};
+pub use mainstay_api::record::migration_record::Phase;
+pub use report::{Finding, Findings, Report};
+pub use state::{Migration, Options};
+
+type Result<T> = std::result::Result<T, Error>;

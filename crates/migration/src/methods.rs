@@ -1,0 +1,114 @@
+//! The gRPC methods that a migration calls, by the types of their requests.
+
+use bytes::Bytes;
+use mainstay_api::admin;
+use mainstay_api::temporal::operatorservice::v1 as operator;
+use mainstay_api::temporal::workflowservice::v1 as api;
+use mainstay_api::temporal::{activity, batch, nexus, rules, schedule, workflow};
+use prost::Message;
+
+pub(crate) trait Method: Message {
+    type Response: Message + Default;
+    const SERVICE: &'static str;
+    const REQUEST: &'static str;
+}
+
+/// A method that returns a list in pages.
+pub(crate) trait PagedMethod: Method + Clone {
+    type Item: Send;
+
+    /// Takes a page, and returns the request for the next one.
+    fn advance(self, page: Self::Response) -> (Vec<Self::Item>, Option<Self>);
+}
+
+macro_rules! methods {
+    ($($service:literal: $module:ident { $($request:ident => $response:ident,)* })*) => {$($(
+        impl Method for $module::$request {
+            type Response = $module::$response;
+            const SERVICE: &'static str = $service;
+            const REQUEST: &'static str = stringify!($request);
+        }
+    )*)*};
+}
+
+macro_rules! paged_methods {
+    ($($request:ty => |$page:ident| $items:expr => $item:ty,)*) => {$(
+        impl PagedMethod for $request {
+            type Item = $item;
+
+            fn advance(self, $page: Self::Response) -> (Vec<$item>, Option<Self>) {
+                let next_page_token = $page.next_page_token;
+                ($items, (!next_page_token.is_empty()).then_some(Self { next_page_token, ..self }))
+            }
+        }
+    )*};
+}
+
+methods! {
+    "temporal.api.workflowservice.v1.WorkflowService": api {
+        CountWorkflowExecutionsRequest => CountWorkflowExecutionsResponse,
+        CreateWorkflowRuleRequest => CreateWorkflowRuleResponse,
+        DeleteActivityExecutionRequest => DeleteActivityExecutionResponse,
+        DeleteScheduleRequest => DeleteScheduleResponse,
+        DeleteWorkflowRuleRequest => DeleteWorkflowRuleResponse,
+        DeprecateNamespaceRequest => DeprecateNamespaceResponse,
+        DescribeActivityExecutionRequest => DescribeActivityExecutionResponse,
+        DescribeNamespaceRequest => DescribeNamespaceResponse,
+        DescribeScheduleRequest => DescribeScheduleResponse,
+        DescribeTaskQueueRequest => DescribeTaskQueueResponse,
+        DescribeWorkerDeploymentRequest => DescribeWorkerDeploymentResponse,
+        DescribeWorkflowExecutionRequest => DescribeWorkflowExecutionResponse,
+        GetWorkflowExecutionHistoryRequest => GetWorkflowExecutionHistoryResponse,
+        ListActivityExecutionsRequest => ListActivityExecutionsResponse,
+        ListBatchOperationsRequest => ListBatchOperationsResponse,
+        ListNexusOperationExecutionsRequest => ListNexusOperationExecutionsResponse,
+        ListScheduleMatchingTimesRequest => ListScheduleMatchingTimesResponse,
+        ListSchedulesRequest => ListSchedulesResponse,
+        ListWorkerDeploymentsRequest => ListWorkerDeploymentsResponse,
+        ListWorkflowExecutionsRequest => ListWorkflowExecutionsResponse,
+        ListWorkflowRulesRequest => ListWorkflowRulesResponse,
+        PatchScheduleRequest => PatchScheduleResponse,
+        RegisterNamespaceRequest => RegisterNamespaceResponse,
+        RequestCancelWorkflowExecutionRequest => RequestCancelWorkflowExecutionResponse,
+        SetWorkerDeploymentCurrentVersionRequest => SetWorkerDeploymentCurrentVersionResponse,
+        SetWorkerDeploymentManagerRequest => SetWorkerDeploymentManagerResponse,
+        SetWorkerDeploymentRampingVersionRequest => SetWorkerDeploymentRampingVersionResponse,
+        SignalWorkflowExecutionRequest => SignalWorkflowExecutionResponse,
+        StartActivityExecutionRequest => StartActivityExecutionResponse,
+        StartWorkflowExecutionRequest => StartWorkflowExecutionResponse,
+        TerminateActivityExecutionRequest => TerminateActivityExecutionResponse,
+        TerminateWorkflowExecutionRequest => TerminateWorkflowExecutionResponse,
+        UpdateNamespaceRequest => UpdateNamespaceResponse,
+        UpdateTaskQueueConfigRequest => UpdateTaskQueueConfigResponse,
+    }
+    "temporal.api.operatorservice.v1.OperatorService": operator {
+        AddSearchAttributesRequest => AddSearchAttributesResponse,
+        CreateNexusEndpointRequest => CreateNexusEndpointResponse,
+        DeleteNamespaceRequest => DeleteNamespaceResponse,
+        DeleteNexusEndpointRequest => DeleteNexusEndpointResponse,
+        ListNexusEndpointsRequest => ListNexusEndpointsResponse,
+        ListSearchAttributesRequest => ListSearchAttributesResponse,
+    }
+    "mainstay.admin.v1.AdminService": admin {
+        GetMigrationRequest => GetMigrationResponse,
+        GetNexusCallersRequest => GetNexusCallersResponse,
+        ImportCopyRequest => ImportCopyResponse,
+        ImportWorkflowRequest => ImportWorkflowResponse,
+        ListTaskQueueLimitsRequest => ListTaskQueueLimitsResponse,
+        PutMigrationRequest => PutMigrationResponse,
+        SetNexusCallersRequest => SetNexusCallersResponse,
+        SetTaskQueueLimitsRequest => TaskQueueLimits,
+    }
+}
+
+paged_methods! {
+    api::GetWorkflowExecutionHistoryRequest => |page| page.history.unwrap_or_default().events => Bytes,
+    api::ListActivityExecutionsRequest => |page| page.executions => activity::v1::ActivityExecutionListInfo,
+    api::ListBatchOperationsRequest => |page| page.operation_info => batch::v1::BatchOperationInfo,
+    api::ListNexusOperationExecutionsRequest => |page| page.operations => nexus::v1::NexusOperationExecutionListInfo,
+    api::ListSchedulesRequest => |page| page.schedules => schedule::v1::ScheduleListEntry,
+    api::ListWorkerDeploymentsRequest => |page| page.worker_deployments => api::list_worker_deployments_response::WorkerDeploymentSummary,
+    api::ListWorkflowExecutionsRequest => |page| page.executions => workflow::v1::WorkflowExecutionInfo,
+    api::ListWorkflowRulesRequest => |page| page.rules => rules::v1::WorkflowRule,
+    operator::ListNexusEndpointsRequest => |page| page.endpoints => nexus::v1::Endpoint,
+}

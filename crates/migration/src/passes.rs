@@ -1,0 +1,217 @@
+//! Passes over the lists of runs.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, StreamExt, TryStreamExt};
+use mainstay_api::temporal::common::v1::WorkflowExecution;
+use mainstay_api::temporal::workflow::v1::WorkflowExecutionInfo;
+use mainstay_api::temporal::workflowservice::v1 as api;
+use mainstay_api::time::{time, time_ns};
+use mainstay_base::sync::lock;
+use mainstay_base::{Knob, sometimes};
+use tonic::Code;
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::estimate::Sample;
+use crate::runs::{Pass, execution};
+use crate::server::{Items, Server, call, for_each, request, unless};
+use crate::{Migration, Progress, Result};
+
+/// How long a list of the source may take to show a change.
+pub(crate) const LIST_LAG: Knob<Duration> = Knob::near("migration: lag of lists", Duration::from_secs(3));
+/// Runs that closed so long before the last pass are listed again.
+const OVERLAP: Knob<Duration> = Knob::near("migration: overlap of closed runs", Duration::from_secs(300));
+/// Longer than the longest workflow task timeout.
+pub(crate) const SETTLE_WITHIN: Knob<Duration> = Knob::near("migration: settle within", Duration::from_secs(130));
+const PAGE_SIZE: Knob<i32> = Knob::new("migration: runs in a page", 200, &[1, 3]);
+const BUCKETS: Knob<usize> = Knob::new("migration: buckets of a digest", 1 << 14, &[1, 2]);
+const ROUNDS_MAX: usize = 10;
+pub(crate) const RUNNING: &str = "ExecutionStatus = 'Running'";
+
+/// Some runs of a namespace.
+#[derive(Clone, Copy)]
+pub(crate) enum RunList {
+    Open,
+    ClosedSince(i64),
+}
+
+impl RunList {
+    fn query(self) -> String {
+        match self {
+            Self::Open => RUNNING.into(),
+            // Temporal's SQL stores give open runs a close time in the year 9999.
+            Self::ClosedSince(ns) => {
+                format!("CloseTime >= '{}' AND ExecutionStatus != 'Running'", time(ns.max(1)).unwrap_or_default())
+            }
+        }
+    }
+}
+
+impl Server {
+    pub(crate) fn runs(&self, list: RunList) -> Items<'_, WorkflowExecutionInfo> {
+        let matching =
+            |query| self.list(request!(self, api::ListWorkflowExecutionsRequest { query, page_size: PAGE_SIZE.get() }));
+        let RunList::Open = list else { return matching(list.query()) };
+        // Older servers do not know this status.
+        let paused = matching("ExecutionStatus = 'Paused'".into())
+            .filter_map(|item| async { unless(item, &[Code::InvalidArgument]).transpose() });
+        matching(list.query()).chain(paused).boxed()
+    }
+
+    pub(crate) async fn count(&self, list: RunList) -> Result<u64> {
+        Ok(call!(self, api::CountWorkflowExecutionsRequest { query: list.query() }).await?.count.max(0).unsigned_abs())
+    }
+
+    /// For each bucket, the sum of the hashes of its open runs.
+    async fn digest(&self) -> Result<Vec<u64>> {
+        let (mut sums, mut listed) = (vec![0_u64; BUCKETS.get()], self.runs(RunList::Open));
+        while let Some(info) = listed.try_next().await? {
+            let (bucket, hash) = bucket_of(&info.execution.unwrap_or_default());
+            sums[bucket] = sums[bucket].wrapping_add(hash);
+        }
+        Ok(sums)
+    }
+}
+
+fn bucket_of(run: &WorkflowExecution) -> (usize, u64) {
+    let hash = xxh3_64(run.run_id.as_bytes());
+    (hash as usize % BUCKETS.get(), hash)
+}
+
+impl Migration {
+    /// Works on the source's runs, with progress. Returns how many there were.
+    pub(crate) async fn for_each_run<'a>(
+        &'a self,
+        list: RunList,
+        work: &(dyn Fn(WorkflowExecutionInfo) -> BoxFuture<'a, Result<()>> + Sync),
+    ) -> Result<u64> {
+        let subject = if matches!(list, RunList::Open) { "open runs" } else { "closed runs" };
+        let (total, began, count) = (self.source.count(list).await?, self.host.uptime(), AtomicU64::new(0));
+        for_each(self.source.runs(list), &|info| {
+            let done = count.fetch_add(1, Ordering::Relaxed);
+            let seconds =
+                (self.host.uptime() - began).as_secs_f64() * total.saturating_sub(done) as f64 / done.max(1) as f64;
+            let time_left = Duration::try_from_secs_f64(seconds).unwrap_or_default();
+            self.host.show(Progress { namespace: &self.options.source, subject, done, total, time_left });
+            work(info)
+        })
+        .await?;
+        Ok(count.into_inner())
+    }
+
+    /// A time before the last whole pass began.
+    pub(crate) fn last_pass_ns(&self) -> i64 {
+        lock(&self.record).closed_until_ns.saturating_sub(OVERLAP.get().as_nanos() as i64)
+    }
+
+    pub(crate) fn recently_closed(&self) -> RunList {
+        RunList::ClosedSince(self.last_pass_ns().max(lock(&self.record).closed_since_ns))
+    }
+
+    pub(crate) async fn copy_runs_ahead(&self) -> Result<Sample> {
+        let listed_until_ns = self.source_time().await?;
+        if !self.options.is_dry_run {
+            self.copy_closed(Pass::Ahead).await?;
+        }
+        // Last, so that as few as possible change until the final pass.
+        let (began, calls) = (self.host.uptime(), self.source.calls());
+        self.copy_open(Pass::Ahead).await?;
+        let sample = Sample { took: self.host.uptime() - began, calls: self.source.calls() - calls };
+        self.end_pass(listed_until_ns).await.map(|()| sample)
+    }
+
+    pub(crate) async fn copy_runs_finally(&self) -> Result<()> {
+        let (listed_until_ns, began) = (self.source_time().await?, self.host.uptime());
+        let pass = Pass::Final(began + SETTLE_WITHIN.get());
+        self.copy_open(pass).await?;
+        self.host.sleep((began + LIST_LAG.get()).saturating_sub(self.host.uptime())).await;
+        for _ in 0..ROUNDS_MAX {
+            let has_news = self.copy_differences(pass).await? | self.copy_closed(pass).await?;
+            if !has_news || self.is_blocked() {
+                return self.end_pass(listed_until_ns).await;
+            }
+            sometimes!("migration: lists are read once more");
+            self.host.sleep(LIST_LAG.get()).await;
+        }
+        self.block(
+            "namespace",
+            &self.options.source,
+            "its lists keep showing new workflows",
+            "wait for the source's visibility store, and repeat the command",
+        );
+        Ok(())
+    }
+
+    /// A time that the source's clock has reached, although it may be behind ours.
+    async fn source_time(&self) -> Result<i64> {
+        let (now_ns, mut latest_ns) = (self.now_ns(), 0);
+        for list in [RunList::Open, self.recently_closed()] {
+            let newest = self.source.runs(list).try_next().await?;
+            latest_ns = latest_ns.max(time_ns(newest.and_then(|info| info.close_time.or(info.start_time)).as_ref()));
+        }
+        Ok(latest_ns.min(now_ns))
+    }
+
+    async fn end_pass(&self, listed_until_ns: i64) -> Result<()> {
+        let all_closed = RunList::ClosedSince(lock(&self.record).closed_since_ns);
+        let closed = self.source.count(all_closed).await?;
+        lock(&self.report).closed_runs = closed;
+        if self.is_blocked() && !self.options.is_dry_run {
+            Ok(())
+        } else {
+            self.update(&|record| record.closed_until_ns = listed_until_ns).await
+        }
+    }
+
+    async fn copy_open(&self, pass: Pass) -> Result<()> {
+        let copy = |info: WorkflowExecutionInfo| {
+            self.copy_run(info.execution.unwrap_or_default(), pass).map(|it| it.map(drop)).boxed()
+        };
+        let count = self.for_each_run(RunList::Open, &copy).await?;
+        lock(&self.report).open_runs = count;
+        Ok(())
+    }
+
+    /// Returns whether a workflow was new to the target, as the next.
+    async fn copy_closed(&self, pass: Pass) -> Result<bool> {
+        let has_news = &AtomicBool::new(false);
+        let copy = |info: WorkflowExecutionInfo| async move {
+            let run = info.execution.unwrap_or_default();
+            let latest = execution(&run.workflow_id, "");
+            let current = self.target.describe(&latest).await?.filter(|it| !it.is_open());
+            if current.as_ref().is_some_and(|it| it.id == run) {
+                return Ok(());
+            }
+            if self.target.describe(&run).await?.is_none_or(|copy| copy.is_open()) {
+                has_news.fetch_or(self.copy_run(run, pass).await?, Ordering::Relaxed);
+            } else if current.is_some_and(|it| time_ns(it.info.start_time.as_ref()) < time_ns(info.start_time.as_ref()))
+            {
+                // It was copied while its predecessor's copy was still open.
+                self.copy_run(latest, pass).await?;
+            }
+            Ok(())
+        };
+        self.for_each_run(self.recently_closed(), &|info| copy(info).boxed()).await?;
+        Ok(has_news.load(Ordering::Relaxed))
+    }
+
+    /// Copies what is open on one side only. Digests find it without a set of all ids.
+    async fn copy_differences(&self, pass: Pass) -> Result<bool> {
+        let (source, target, has_news) =
+            (&self.source.digest().await?, &self.target.digest().await?, &AtomicBool::new(false));
+        let copy = |run: WorkflowExecution| async move {
+            let (bucket, _) = bucket_of(&run);
+            if source[bucket] != target[bucket] {
+                has_news.fetch_or(self.copy_run(run, pass).await?, Ordering::Relaxed);
+            }
+            Ok(())
+        };
+        if source != target {
+            let both = self.target.runs(RunList::Open).chain(self.source.runs(RunList::Open)).boxed();
+            for_each(both, &|info| copy(info.execution.unwrap_or_default()).boxed()).await?;
+        }
+        Ok(has_news.load(Ordering::Relaxed))
+    }
+}

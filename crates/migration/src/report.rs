@@ -1,0 +1,87 @@
+//! What a step has found and done. Its field names are the keys of `-o json`.
+
+use std::collections::BTreeSet;
+
+use serde::Serialize;
+
+const LISTED_MAX: usize = 100;
+/// A source's texts may have any length.
+const TEXT_BYTES_MAX: usize = 2_000;
+
+/// Something that a person should know.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+pub struct Finding {
+    /// What the id is of, such as "workflow".
+    pub kind: &'static str,
+    /// Its id or name.
+    pub id: String,
+    /// What is wrong.
+    pub problem: String,
+    /// What to do.
+    pub remedy: String,
+}
+
+impl Finding {
+    pub(crate) fn new(kind: &'static str, id: &str, problem: &str, remedy: &str) -> Self {
+        let [id, problem, remedy] =
+            [id, problem, remedy].map(|text| text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned());
+        Self { kind, id, problem, remedy }
+    }
+}
+
+/// A list of bounded size.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct Findings {
+    /// The first ones.
+    pub listed: BTreeSet<Finding>,
+    /// How many there were besides.
+    pub omitted: u64,
+}
+
+impl Findings {
+    /// Whether there are none.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.listed.is_empty()
+    }
+
+    pub(crate) fn add(&mut self, finding: Finding) {
+        if self.listed.len() < LISTED_MAX || self.listed.contains(&finding) {
+            self.listed.insert(finding);
+        } else {
+            self.omitted += 1;
+        }
+    }
+}
+
+/// Of one namespace.
+#[derive(Clone, Debug, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Report {
+    /// Its name at the source.
+    pub namespace: String,
+    /// "none", or the phase in lower case.
+    pub phase: String,
+    /// At the source, in the last pass, as the next three.
+    pub open_runs: u64,
+    /// Since `--closed-since`.
+    pub closed_runs: u64,
+    /// Paused or not.
+    pub schedules: u64,
+    /// Open ones.
+    pub standalone_activities: u64,
+    /// How often this invocation has copied a run.
+    pub copied_runs: u64,
+    /// By `--finish`.
+    pub terminated_runs: u64,
+    /// Starts, signals and cancel requests that `--finish` has passed on.
+    pub delivered_requests: u64,
+    /// Of the fence and the final pass.
+    pub estimated_pause_seconds: Option<f64>,
+    /// What they took.
+    pub pause_seconds: Option<f64>,
+    /// The next phase does not begin while there is one.
+    pub blockers: Findings,
+    /// They stop nothing.
+    pub warnings: Findings,
+}

@@ -1,0 +1,190 @@
+//! What keeps a run from moving, for a moment or for good.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use mainstay_api::migration::IDENTITY;
+use mainstay_api::temporal::enums::v1::{
+    CallbackState, ParentClosePolicy, PendingWorkflowTaskState, WorkflowTaskFailedCause,
+};
+use mainstay_api::temporal::history::v1::{HistoryEvent, history_event::Attributes as A};
+use mainstay_api::time::time_ns;
+use mainstay_base::Knob;
+use mainstay_base::limits::IMPORT_SIZE_MAX;
+use mainstay_base::sync::lock;
+
+use crate::runs::{Run, decoded, execution};
+use crate::{Migration, Result};
+
+pub(crate) const SKIP_OR_END: &str = "let it continue as new or end, or leave it behind with --skip";
+/// The identity of what a server does by itself.
+pub(crate) const SERVER: &str = "history-service";
+/// A parent close policy that is not carried out after so long never will be, as after a reset.
+const POLICY_WITHIN: Knob<Duration> = Knob::near("migration: parent close policy within", Duration::from_secs(60));
+
+pub(crate) enum Obstacle {
+    /// The source's state is not all visible just now.
+    Busy(&'static str),
+    Lasting(String),
+}
+
+#[allow(deprecated)]
+pub(crate) fn of_description(run: &Run, namespace_id: &str) -> Option<Obstacle> {
+    let Run { info, description, .. } = run;
+    let is_undelivered = |state| match state {
+        CallbackState::Succeeded | CallbackState::Failed => false,
+        // Those of a closed run have passed to its successor.
+        CallbackState::Standby => run.is_open(),
+        _ => true,
+    };
+    let uses_build_ids = !info.assigned_build_id.is_empty()
+        || info.most_recent_worker_version_stamp.as_ref().is_some_and(|it| it.use_versioning);
+    let problem = if description.callbacks.iter().any(|callback| is_undelivered(callback.state())) {
+        "it has a callback that is not delivered yet".into()
+    } else if !run.is_open() {
+        return None;
+    } else if let Some(operation) = description.pending_nexus_operations.first() {
+        format!("it waits for Nexus operation {:?} of endpoint {:?}", operation.operation, operation.endpoint)
+    } else if info.history_size_bytes > IMPORT_SIZE_MAX as i64 {
+        format!("its history must have at most {IMPORT_SIZE_MAX} bytes, and has {}", info.history_size_bytes)
+    } else if info.parent_execution.is_some() && info.parent_namespace_id != namespace_id {
+        "its parent is in another namespace".into()
+    } else if uses_build_ids && info.versioning_info.is_none() {
+        "it uses the legacy versioning by build ids".into()
+    } else {
+        return None;
+    };
+    Some(Obstacle::Lasting(problem))
+}
+
+/// Signals that arrive meanwhile are acknowledged, and not in the history.
+pub(crate) fn of_workflow_task(run: &Run) -> Option<Obstacle> {
+    let is_started =
+        run.description.pending_workflow_task.is_some_and(|it| it.state() == PendingWorkflowTaskState::Started);
+    (is_started && run.is_open()).then_some(Obstacle::Busy("a worker has its workflow task"))
+}
+
+/// The worker or client that has caused an event.
+pub(crate) fn author(event: &HistoryEvent) -> Option<&str> {
+    let identity = match event.attributes.as_ref()? {
+        A::WorkflowExecutionStartedEventAttributes(a)
+            if a.parent_workflow_execution.is_none() && a.continued_execution_run_id.is_empty() =>
+        {
+            &a.identity
+        }
+        A::WorkflowExecutionSignaledEventAttributes(a) if a.external_workflow_execution.is_none() => &a.identity,
+        A::WorkflowExecutionCancelRequestedEventAttributes(a) if a.external_workflow_execution.is_none() => &a.identity,
+        A::WorkflowExecutionTerminatedEventAttributes(a) => &a.identity,
+        A::WorkflowExecutionOptionsUpdatedEventAttributes(a) => &a.identity,
+        A::WorkflowExecutionPausedEventAttributes(a) => &a.identity,
+        A::WorkflowExecutionUnpausedEventAttributes(a) => &a.identity,
+        A::WorkflowTaskCompletedEventAttributes(a) => &a.identity,
+        A::WorkflowTaskFailedEventAttributes(a) if a.cause() == WorkflowTaskFailedCause::ResetWorkflow => {
+            mainstay_engine::RESETTER
+        }
+        A::ActivityTaskCompletedEventAttributes(a) => &a.identity,
+        A::ActivityTaskFailedEventAttributes(a) => &a.identity,
+        A::ActivityTaskCanceledEventAttributes(a) => &a.identity,
+        _ => return None,
+    };
+    // Temporal closes many children by a workflow of its own.
+    let is_own = [SERVER, IDENTITY, "temporal-sys-parent-close-policy-workflow"].contains(&identity);
+    (!is_own).then_some(identity)
+}
+
+impl Migration {
+    /// Also notes the task queues and endpoints that the open run has used.
+    pub(crate) async fn check_history(&self, run: &Run, events: &[Bytes]) -> Result<Option<Obstacle>> {
+        let (mut queues, mut endpoints, mut unanswered) =
+            (BTreeSet::from([run.info.task_queue.clone()]), BTreeSet::new(), 0);
+        let children = &run.description.pending_children;
+        for event in decoded(events) {
+            match event.attributes {
+                Some(A::ActivityTaskScheduledEventAttributes(a)) => queues.extend(a.task_queue.map(|queue| queue.name)),
+                Some(A::NexusOperationScheduledEventAttributes(a)) => drop(endpoints.insert(a.endpoint)),
+                Some(A::StartChildWorkflowExecutionInitiatedEventAttributes(a))
+                    if !["", &self.options.source].contains(&a.namespace.as_str())
+                        && children.iter().any(|it| it.initiated_id == event.event_id) =>
+                {
+                    return Ok(Some(Obstacle::Lasting(format!(
+                        "its child {:?} is in namespace {}",
+                        a.workflow_id, a.namespace
+                    ))));
+                }
+                Some(
+                    A::SignalExternalWorkflowExecutionInitiatedEventAttributes(_)
+                    | A::RequestCancelExternalWorkflowExecutionInitiatedEventAttributes(_),
+                ) => unanswered += 1,
+                Some(
+                    A::ExternalWorkflowExecutionSignaledEventAttributes(_)
+                    | A::SignalExternalWorkflowExecutionFailedEventAttributes(_)
+                    | A::ExternalWorkflowExecutionCancelRequestedEventAttributes(_)
+                    | A::RequestCancelExternalWorkflowExecutionFailedEventAttributes(_),
+                ) => unanswered -= 1,
+                _ => {}
+            }
+        }
+        for activity in &run.description.pending_activities {
+            queues.extend(activity.activity_options.clone().and_then(|it| it.task_queue).map(|queue| queue.name));
+        }
+        self.note_queues(queues).await?;
+        for name in endpoints {
+            if !self.check_endpoint(&name).await? {
+                return Ok(Some(Obstacle::Busy("it calls a Nexus endpoint that the target lacks")));
+            }
+        }
+        let is_asking = unanswered > 0 || children.iter().any(|child| child.run_id.is_empty());
+        Ok(of_workflow_task(run)
+            .or(is_asking.then_some(Obstacle::Busy("its request to another workflow is not answered"))))
+    }
+
+    /// What the source is about to tell a parent or a child would be lost.
+    pub(crate) async fn check_relations(&self, run: &Run) -> Result<Option<Obstacle>> {
+        if let Some(obstacle) = of_workflow_task(run) {
+            return Ok(Some(obstacle));
+        }
+        let closed_for_ns = self.now_ns().saturating_sub(time_ns(run.info.close_time.as_ref()));
+        if !run.is_open()
+            && (closed_for_ns > POLICY_WITHIN.get().as_nanos() as i64 || !run.extended.reset_run_id.is_empty())
+        {
+            return Ok(None);
+        }
+        for pending in &run.description.pending_children {
+            if !run.is_open() && pending.parent_close_policy() == ParentClosePolicy::Abandon {
+                continue;
+            }
+            let child = self.source.describe(&execution(&pending.workflow_id, "")).await?;
+            let child =
+                child.filter(|it| it.is_open() && [&it.info.first_run_id, &it.id.run_id].contains(&&pending.run_id));
+            let problem = match (child, pending.parent_close_policy()) {
+                (None, _) if run.is_open() => "it waits for a child that does not run",
+                (Some(child), policy) if !run.is_open() && child.info.parent_execution.as_ref() == Some(&run.id) => {
+                    match policy {
+                        ParentClosePolicy::RequestCancel if child.extended.cancel_requested => continue,
+                        _ => "its parent close policy is not carried out yet",
+                    }
+                }
+                _ => continue,
+            };
+            return Ok(Some(Obstacle::Busy(problem)));
+        }
+        Ok(None)
+    }
+
+    /// Whoever still uses this run may have changed others since they were read.
+    pub(crate) fn check_late_use(&self, run: &Run, copy: Option<&Run>, events: &[Bytes]) {
+        // Only news count, so that a clock that is ahead blocks once at most.
+        let news = events.get(copy.map_or(0, |copy| copy.info.history_length as usize)..).unwrap_or_default();
+        let stopped_ns = lock(&self.record).stopped_ns;
+        let late = decoded(news).filter(|event| time_ns(event.event_time.as_ref()) > stopped_ns);
+        // Schedules act until they are paused.
+        let mut authors = late
+            .filter_map(|event| author(&event).filter(|it| !it.starts_with("temporal-scheduler-")).map(str::to_owned));
+        let mut activities = run.description.pending_activities.iter();
+        let beating = activities.find(|it| time_ns(it.last_heartbeat_time.as_ref()) > stopped_ns);
+        if let Some(identity) = authors.next().or(beating.map(|it| it.last_worker_identity.clone())) {
+            self.block("client or worker", &identity, "it still uses the source", "stop it, and repeat the command");
+        }
+    }
+}

@@ -1,0 +1,347 @@
+//! Brings the copy of one run up to date, and those of the runs that must agree with it.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::TryStreamExt;
+use mainstay_api::log::{RunCopy, import_copy::Change};
+use mainstay_api::temporal::common::v1::WorkflowExecution;
+use mainstay_api::temporal::enums::v1::{ParentClosePolicy, WorkflowExecutionStatus as Status};
+use mainstay_api::temporal::history::v1::{HistoryEvent, history_event::Attributes};
+use mainstay_api::temporal::workflow::v1::{WorkflowExecutionExtendedInfo, WorkflowExecutionInfo};
+use mainstay_api::temporal::workflowservice::v1 as api;
+use mainstay_base::limits::IMPORT_SIZE_MAX;
+use mainstay_base::sync::lock;
+use mainstay_base::{Knob, sometimes};
+use prost::Message;
+use tonic::Code;
+
+use crate::run_checks::{self, Obstacle, SKIP_OR_END};
+use crate::server::{Server, call, found, request};
+use crate::{Migration, Result};
+
+const READ_AGAIN_AFTER: Knob<Duration> =
+    Knob::near("migration: read a busy run again after", Duration::from_millis(500));
+/// So often a busy run is read even after the pass's deadline.
+const READS_MIN: u32 = 4;
+/// Followed from one listed run. It bounds the stack, and a cycle in what the source says.
+const RELATIVES_MAX: usize = 10_000;
+
+pub(crate) fn execution(workflow_id: &str, run_id: &str) -> WorkflowExecution {
+    WorkflowExecution { workflow_id: workflow_id.into(), run_id: run_id.into() }
+}
+
+/// A description, with the parts that are always needed taken out of their options.
+pub(crate) struct Run {
+    pub(crate) id: WorkflowExecution,
+    pub(crate) info: WorkflowExecutionInfo,
+    pub(crate) extended: WorkflowExecutionExtendedInfo,
+    pub(crate) description: api::DescribeWorkflowExecutionResponse,
+}
+
+impl Run {
+    pub(crate) fn is_open(&self) -> bool {
+        matches!(self.info.status(), Status::Running | Status::Paused)
+    }
+
+    pub(crate) fn root_id(&self) -> &str {
+        let root = self.info.root_execution.as_ref().filter(|root| !root.workflow_id.is_empty());
+        &root.or(self.info.parent_execution.as_ref()).unwrap_or(&self.id).workflow_id
+    }
+
+    /// Differs between a run and its copy if the run has changed since. Mainstay does not count heartbeats as transitions.
+    fn fingerprint(&self) -> impl PartialEq {
+        let pending = self.description.pending_activities.iter().filter(|_| self.is_open());
+        let heartbeat_ns =
+            pending.map(|it| mainstay_api::time::time_ns(it.last_heartbeat_time.as_ref())).fold(0, i64::max);
+        (&self.id, self.info.status, self.info.history_length, self.info.state_transition_count, heartbeat_ns)
+    }
+}
+
+impl Server {
+    /// An empty run id means the current run.
+    pub(crate) async fn describe(&self, run: &WorkflowExecution) -> Result<Option<Box<Run>>> {
+        let description =
+            found(call!(self, api::DescribeWorkflowExecutionRequest { execution: Some(run.clone()) }).await)?;
+        Ok(description.map(|description| {
+            let info = description.workflow_execution_info.clone().unwrap_or_default();
+            let id = execution(&run.workflow_id, &info.execution.clone().unwrap_or_default().run_id);
+            Box::new(Run {
+                id,
+                info,
+                extended: description.workflow_extended_info.clone().unwrap_or_default(),
+                description,
+            })
+        }))
+    }
+
+    /// The events that a description counts, or fewer if they exceed `bytes_max`. A history may go on with events that are not stored.
+    pub(crate) async fn history(&self, run: &Run, bytes_max: usize) -> Result<Vec<Bytes>> {
+        let request = request!(
+            self,
+            api::GetWorkflowExecutionHistoryRequest { execution: Some(run.id.clone()), skip_archival: true }
+        );
+        let (mut listed, mut events, mut bytes) = (self.list(request), Vec::new(), 0);
+        while (events.len() as i64) < run.info.history_length
+            && bytes <= bytes_max
+            && let Some(event) = listed.try_next().await?
+        {
+            bytes += event.len().max(size_of::<Bytes>());
+            events.push(event);
+        }
+        Ok(events)
+    }
+}
+
+/// Those that cannot be read are refused by the engine's check.
+pub(crate) fn decoded(events: &[Bytes]) -> impl Iterator<Item = HistoryEvent> + Send {
+    events.iter().filter_map(|event| HistoryEvent::decode(event.clone()).ok())
+}
+
+/// How runs are copied.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Pass {
+    /// The source works. What is busy is left for later.
+    Ahead,
+    /// Only timers change the source. What is busy is awaited until this uptime.
+    Final(Duration),
+}
+
+enum Outcome {
+    /// With whether it is the first run of a workflow that the target lacked.
+    Done(bool),
+    /// The target still has this run of the same workflow as open.
+    Behind(WorkflowExecution),
+    Stopped(Obstacle),
+}
+
+impl Migration {
+    pub(crate) fn is_skipped(&self, run: &Run) -> bool {
+        lock(&self.record).skipped_roots.iter().any(|root| root == run.root_id())
+    }
+
+    pub(crate) async fn copy_of(&self, run: &WorkflowExecution) -> Result<Option<Box<Run>>> {
+        if self.options.is_dry_run { Ok(None) } else { self.target.describe(run).await }
+    }
+
+    /// Returns whether a workflow was new to the target.
+    pub(crate) async fn copy_run(&self, first: WorkflowExecution, pass: Pass) -> Result<bool> {
+        let (mut stack, mut is_new, mut followed) = (vec![(first, 1)], false, 0);
+        while let Some((run, reads)) = stack.pop() {
+            let mut relatives = Vec::new();
+            let may_wait = matches!(pass, Pass::Final(deadline) if self.host.uptime() < deadline || reads < READS_MIN);
+            match Box::pin(self.try_copy(&run, pass, &mut relatives)).await? {
+                Outcome::Done(was_missing) => is_new |= was_missing,
+                Outcome::Behind(stale) if reads < READS_MIN => {
+                    sometimes!("migration: predecessor copied first");
+                    stack.extend([(run.clone(), reads + 1), (stale, reads + 1)]);
+                }
+                Outcome::Behind(_) | Outcome::Stopped(Obstacle::Busy(_)) if pass == Pass::Ahead => {}
+                Outcome::Behind(stale) => {
+                    self.block(
+                        "workflow",
+                        &run.workflow_id,
+                        &format!("its run {} is still open at the target", stale.run_id),
+                        SKIP_OR_END,
+                    );
+                }
+                Outcome::Stopped(Obstacle::Busy(_)) if may_wait => {
+                    sometimes!("migration: busy run read again");
+                    self.host.sleep(READ_AGAIN_AFTER.get()).await;
+                    stack.push((run.clone(), reads + 1));
+                }
+                Outcome::Stopped(Obstacle::Busy(problem)) => {
+                    self.block(
+                        "workflow",
+                        &run.workflow_id,
+                        problem,
+                        "see that its workers are stopped, and repeat the command; or --skip it",
+                    );
+                }
+                Outcome::Stopped(Obstacle::Lasting(problem)) => {
+                    self.block("workflow", &run.workflow_id, &problem, SKIP_OR_END)
+                }
+            }
+            followed += relatives.len();
+            if followed > RELATIVES_MAX && !relatives.is_empty() {
+                self.block(
+                    "workflow",
+                    &run.workflow_id,
+                    &format!("over {RELATIVES_MAX} of its relatives were not copied yet"),
+                    "repeat the command",
+                );
+            } else {
+                stack.extend(relatives.into_iter().map(|relative| (relative, 1)));
+            }
+        }
+        Ok(is_new)
+    }
+
+    async fn try_copy(
+        &self,
+        asked: &WorkflowExecution,
+        pass: Pass,
+        relatives: &mut Vec<WorkflowExecution>,
+    ) -> Result<Outcome> {
+        let copy = self.copy_of(asked).await?;
+        let Some(run) = self.source.describe(asked).await?.filter(|run| !self.is_skipped(run)) else {
+            // The deletion of a run closes it for its relatives.
+            if let Some(copy) = copy.as_ref().filter(|copy| copy.is_open() && pass != Pass::Ahead) {
+                relatives.extend(copy.info.parent_execution.clone());
+                relatives
+                    .extend(copy.description.pending_children.iter().map(|child| execution(&child.workflow_id, "")));
+            }
+            return self.remove(copy.filter(|copy| copy.is_open()).as_deref()).await;
+        };
+        if let Some(obstacle) = run_checks::of_description(&run, &self.source_id) {
+            return Ok(Outcome::Stopped(obstacle));
+        }
+        let is_final = pass != Pass::Ahead;
+        if !is_final {
+            self.note_short_timeouts(&run);
+            self.note_failing_task(&run);
+        }
+        let has_changed = copy.as_ref().is_none_or(|copy| copy.fingerprint() != run.fingerprint());
+        if is_final
+            && (has_changed || run.is_open())
+            && let Some(obstacle) = self.check_relations(&run).await?
+        {
+            return Ok(Outcome::Stopped(obstacle));
+        }
+        if has_changed
+            && let Some(outcome) = self.transfer(&run, copy.as_deref(), asked.run_id.is_empty(), is_final).await?
+        {
+            return Ok(outcome);
+        }
+        let has_closed = has_changed && !run.is_open();
+        if has_closed && (is_final || copy.is_some()) && !asked.run_id.is_empty() {
+            relatives.push(execution(&run.id.workflow_id, ""));
+        }
+        if is_final {
+            self.add_relatives(&run, has_closed, asked.run_id.is_empty(), relatives).await?;
+        }
+        Ok(Outcome::Done(
+            is_final
+                && copy.is_none()
+                && run.info.first_run_id == run.id.run_id
+                && self.copy_of(&run.id).await?.is_some(),
+        ))
+    }
+
+    async fn remove(&self, copy: Option<&Run>) -> Result<Outcome> {
+        if let Some(copy) = copy {
+            sometimes!("migration: copy removed");
+            self.import(&copy.id.workflow_id, Change::RemovedRunId(copy.id.run_id.clone())).await?;
+        }
+        Ok(Outcome::Done(false))
+    }
+
+    /// Reads, checks and imports a history. None if that has succeeded, or a closed run was left out.
+    async fn transfer(
+        &self,
+        run: &Run,
+        copy: Option<&Run>,
+        is_current: bool,
+        is_final: bool,
+    ) -> Result<Option<Outcome>> {
+        let (id, copy) = (&run.id.workflow_id, copy.filter(|copy| copy.id == run.id));
+        let _memory =
+            self.histories.reserve("", run.info.history_size_bytes.clamp(0, IMPORT_SIZE_MAX as i64) as usize).await;
+        let Some(mut events) = found(self.source.history(run, IMPORT_SIZE_MAX).await)? else {
+            return Ok(Some(Outcome::Stopped(Obstacle::Busy("it is being deleted"))));
+        };
+        events.iter_mut().take(1).for_each(|first| add_workflow_id(first, id));
+        if is_final {
+            self.check_late_use(run, copy, &events);
+        }
+        if run.is_open()
+            && let Some(obstacle) = self.check_history(run, &events).await?
+        {
+            return Ok(Some(Outcome::Stopped(obstacle)));
+        }
+        let exact = RunCopy { description: run.description.encode_to_vec().into(), events, is_current };
+        let problem = match self.options.is_dry_run || exact.encoded_len() > IMPORT_SIZE_MAX {
+            true => mainstay_engine::check_copy(id, &exact).err().map(|error| error.to_string()),
+            false => match self.import(id, Change::Run(exact)).await {
+                Ok(()) => {
+                    lock(&self.report).copied_runs += 1;
+                    None
+                }
+                Err(error)
+                    if error.is(&[Code::FailedPrecondition])
+                        && error.to_string().contains(mainstay_engine::STILL_OPEN) =>
+                {
+                    let stale = self.target.describe(&execution(id, "")).await?;
+                    return Ok(Some(Outcome::Behind(stale.map_or(run.id.clone(), |stale| stale.id))));
+                }
+                Err(error) if error.is(&[Code::InvalidArgument]) => Some(error.refusal()?),
+                // Its entry was discarded.
+                Err(error) if error.is(&[Code::Internal]) => {
+                    return Ok(Some(Outcome::Stopped(Obstacle::Lasting(error.to_string()))));
+                }
+                Err(error) => return Err(error),
+            },
+        };
+        match problem {
+            Some(problem) if !run.is_open() => {
+                let problem = format!("its closed run {} is left out: {problem}", run.id.run_id);
+                self.warn(
+                    "workflow",
+                    id,
+                    &problem,
+                    "save it with `temporal workflow show`; no id reuse policy will see it",
+                );
+                self.remove(copy).await.map(|_| None)
+            }
+            problem => Ok(problem.map(|problem| Outcome::Stopped(Obstacle::Lasting(problem)))),
+        }
+    }
+
+    /// A close changes the parent and the children. Otherwise they only have to be there, since lists lag.
+    async fn add_relatives(
+        &self,
+        run: &Run,
+        has_closed: bool,
+        is_current: bool,
+        relatives: &mut Vec<WorkflowExecution>,
+    ) -> Result<()> {
+        let (id, parent) = (&run.id.workflow_id, run.info.parent_execution.as_ref());
+        // A child's result reaches the present run of its parent through all that were reset.
+        let mut needed =
+            Vec::from_iter((!run.extended.reset_run_id.is_empty()).then(|| execution(id, &run.extended.reset_run_id)));
+        needed.extend(parent.filter(|_| run.is_open()).cloned());
+        for child in &run.description.pending_children {
+            if run.is_open() {
+                needed.push(execution(&child.workflow_id, ""));
+            } else if has_closed && child.parent_close_policy() != ParentClosePolicy::Abandon {
+                relatives.push(execution(&child.workflow_id, ""));
+            }
+        }
+        for relative in needed {
+            // Also a closed copy may be stale: no list shows that a run was reset.
+            if self.target.describe(&relative).await?.is_none_or(|copy| !copy.is_open()) {
+                relatives.push(relative);
+            }
+        }
+        if let Some(parent) = parent.filter(|_| is_current && !run.is_open())
+            && let Some(copy) = self.target.describe(&execution(&parent.workflow_id, "")).await?
+            && copy.is_open()
+            && copy.description.pending_children.iter().any(|child| child.workflow_id == *id)
+        {
+            sometimes!("migration: child closed after its parent was copied");
+            relatives.push(copy.id);
+        }
+        Ok(())
+    }
+}
+
+/// Older servers did not record it.
+fn add_workflow_id(first: &mut Bytes, id: &str) {
+    if let Ok(mut event) = HistoryEvent::decode(first.clone())
+        && let Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) = &mut event.attributes
+        && started.workflow_id.is_empty()
+    {
+        started.workflow_id = id.into();
+        *first = event.encode_to_vec().into();
+    }
+}

@@ -1,0 +1,184 @@
+//! Schedules. The note of their pause says which action was next, so whoever resumes them misses and repeats none.
+
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, StreamExt, TryStreamExt};
+use mainstay_api::log::{ScheduleCopy, import_copy::Change};
+use mainstay_api::migration::IDENTITY;
+use mainstay_api::temporal::enums::v1::ScheduleOverlapPolicy as Overlap;
+use mainstay_api::temporal::schedule::v1::schedule_action::Action;
+use mainstay_api::temporal::schedule::v1::{BackfillRequest, SchedulePatch, ScheduleState};
+use mainstay_api::temporal::workflowservice::v1 as api;
+use mainstay_api::time::{nanos, time, time_ns};
+use mainstay_base::limits::ID_LENGTH_MAX;
+use mainstay_base::sync::lock;
+use mainstay_base::time::NANOS_PER_SECOND as SECOND;
+use prost::Message;
+
+use crate::server::{Server, call, for_each, found, request};
+use crate::{Migration, Result};
+
+type Description = api::DescribeScheduleResponse;
+
+/// The note of a fence is this, the time of the next action or "none", a semicolon, and the note before.
+const FENCE: &str = "paused by mainstay migrate; the next action was at ";
+
+fn state(shown: &mut Description) -> &mut ScheduleState {
+    shown.schedule.get_or_insert_default().state.get_or_insert_default()
+}
+
+/// Takes the fence out of a description, if it has one, and returns the time of the next action.
+fn take_fence(shown: &mut Description) -> Option<i64> {
+    let state = state(shown);
+    let (next, before) = state.notes.strip_prefix(FENCE).filter(|_| state.paused)?.split_once(';')?;
+    let next_ns = time_ns(next.parse().ok().as_ref());
+    (state.notes, state.paused) = (before.into(), false);
+    Some(next_ns)
+}
+
+fn last_action_ns(shown: &Description) -> i64 {
+    let recent = shown.info.iter().flat_map(|info| &info.recent_actions);
+    recent.map(|it| time_ns(it.schedule_time.as_ref()).min(time_ns(it.actual_time.as_ref()))).max().unwrap_or(0)
+}
+
+impl Server {
+    async fn describe_schedule(&self, id: &str) -> Result<Option<Description>> {
+        found(call!(self, api::DescribeScheduleRequest { schedule_id: id.into() }).await)
+    }
+
+    async fn for_each_schedule<'a>(
+        &'a self,
+        work: &(dyn Fn(String) -> BoxFuture<'a, Result<()>> + Sync),
+    ) -> Result<()> {
+        let listed = self.list(request!(self, api::ListSchedulesRequest { maximum_page_size: 100 }));
+        for_each(listed.map_ok(|entry| entry.schedule_id).boxed(), work).await
+    }
+}
+
+impl Migration {
+    async fn patch(&self, id: &str, patch: SchedulePatch) -> Result<()> {
+        let (schedule_id, identity, request_id) = (id.into(), IDENTITY.into(), self.new_id());
+        found(
+            call!(self.source, api::PatchScheduleRequest { schedule_id, identity, request_id, patch: Some(patch) })
+                .await,
+        )
+        .map(drop)
+    }
+
+    pub(crate) async fn fence_schedules(&self) -> Result<()> {
+        self.source.for_each_schedule(&|id| self.fence_schedule(id).boxed()).await
+    }
+
+    async fn fence_schedule(&self, id: String) -> Result<()> {
+        let Some(mut shown) = self.source.describe_schedule(&id).await? else { return Ok(()) };
+        if state(&mut shown).paused {
+            return Ok(());
+        }
+        if self.phase() == crate::Phase::Finishing {
+            self.warn(
+                "schedule",
+                &id,
+                "it was created or resumed at the source after the cutover, and is paused now",
+                "make that change at the target",
+            );
+        }
+        let next = time(self.next_action_ns(&id, &shown).await?).map_or("none".into(), |at| at.to_string());
+        let mut pause = format!("{FENCE}{next};{}", state(&mut shown).notes);
+        pause.truncate(pause.floor_char_boundary(ID_LENGTH_MAX));
+        self.patch(&id, SchedulePatch { pause, ..SchedulePatch::default() }).await?;
+        // Temporal takes a patch as a signal. This returns when it has been applied.
+        self.source.describe_schedule(&id).await.map(drop)
+    }
+
+    /// A pause drops the actions that wait for a running workflow, so the first of those counts.
+    async fn next_action_ns(&self, id: &str, shown: &Description) -> Result<i64> {
+        let info = shown.info.clone().unwrap_or_default();
+        let next_ns = time_ns(info.future_action_times.first());
+        let policy = shown.schedule.as_ref().and_then(|it| it.policies).unwrap_or_default().overlap_policy();
+        if info.buffer_size <= 0
+            || matches!(policy, Overlap::Unspecified | Overlap::Skip)
+            || info.recent_actions.is_empty()
+        {
+            return Ok(next_ns);
+        }
+        let (start_time, end_time) = (
+            time(last_action_ns(shown).saturating_add(1)),
+            time(if next_ns > 0 { next_ns - 1 } else { self.now_ns() }),
+        );
+        let due =
+            call!(self.source, api::ListScheduleMatchingTimesRequest { schedule_id: id.into(), start_time, end_time })
+                .await?
+                .start_time;
+        if (due.len() as i64) < info.buffer_size {
+            self.warn("schedule", id, "its buffered triggers and backfills do not move", "repeat them at the target");
+        }
+        Ok(due.get(due.len().saturating_sub(info.buffer_size as usize)).map_or(next_ns, |first| time_ns(Some(first))))
+    }
+
+    pub(crate) async fn unfence_schedules(&self) -> Result<()> {
+        self.source.for_each_schedule(&|id| self.unfence_schedule(id).boxed()).await
+    }
+
+    /// One patch resumes it and backfills what it has missed.
+    async fn unfence_schedule(&self, id: String) -> Result<()> {
+        let Some(mut shown) = self.source.describe_schedule(&id).await? else { return Ok(()) };
+        let Some(next_ns) = take_fence(&mut shown) else { return Ok(()) };
+        // Actions are due at whole seconds. None must fall between the backfill's end and the patch.
+        let fraction_ns = self.now_ns().rem_euclid(SECOND);
+        if !(SECOND / 10..SECOND / 3).contains(&fraction_ns) {
+            self.host.sleep(Duration::from_nanos((SECOND / 10 - fraction_ns).rem_euclid(SECOND).unsigned_abs())).await;
+        }
+        let (now_ns, schedule) = (self.now_ns(), shown.schedule.clone().unwrap_or_default());
+        let window_ns = schedule.policies.and_then(|it| it.catchup_window).map_or(i64::MAX, |it| nanos(Some(&it)));
+        let from_ns =
+            next_ns.max(last_action_ns(&shown).saturating_add(SECOND / 100)).max(now_ns.saturating_sub(window_ns));
+        let ScheduleState { notes, limited_actions, .. } = schedule.state.unwrap_or_default();
+        let has_missed = next_ns > 0 && from_ns <= now_ns;
+        // A backfill would not count against the limit, and finds actions by their times without jitter.
+        let is_exact = !limited_actions && nanos(schedule.spec.and_then(|it| it.jitter).as_ref()) == 0;
+        if has_missed && !is_exact {
+            let problem = format!("it has missed its actions from {} on", time(from_ns).unwrap_or_default());
+            self.warn("schedule", &id, &problem, "use `temporal schedule backfill`");
+        }
+        let missed =
+            BackfillRequest { start_time: time(from_ns.saturating_sub(1)), end_time: time(now_ns), ..<_>::default() };
+        let unpause = if notes.is_empty() { "resumed by mainstay migrate".into() } else { notes };
+        let backfill_request = (has_missed && is_exact).then_some(missed).into_iter().collect();
+        self.patch(&id, SchedulePatch { unpause, backfill_request, ..SchedulePatch::default() }).await
+    }
+
+    /// After the runs, since a schedule is linked to those that are open at the target.
+    pub(crate) async fn copy_schedules(&self, is_final: bool) -> Result<()> {
+        lock(&self.report).schedules = 0;
+        self.source.for_each_schedule(&|id| self.copy_schedule(id, is_final).boxed()).await?;
+        let remove_if_gone = |schedule_id: String| async move {
+            if self.source.describe_schedule(&schedule_id).await?.is_none() {
+                found(call!(self.target, api::DeleteScheduleRequest { schedule_id, identity: IDENTITY.into() }).await)?;
+            }
+            Ok(())
+        };
+        if is_final { self.target.for_each_schedule(&|id| remove_if_gone(id).boxed()).await } else { Ok(()) }
+    }
+
+    async fn copy_schedule(&self, id: String, is_final: bool) -> Result<()> {
+        let Some(mut shown) = self.source.describe_schedule(&id).await? else { return Ok(()) };
+        lock(&self.report).schedules += 1;
+        if is_final && !state(&mut shown).paused {
+            self.block("schedule", &id, "it was created or resumed after the fence", "repeat the command");
+        }
+        let next_action_ns = take_fence(&mut shown).unwrap_or(0);
+        if let Some(Action::StartWorkflow(workflow)) =
+            shown.schedule.as_ref().and_then(|it| it.action.as_ref()?.action.as_ref())
+        {
+            self.note_queues(workflow.task_queue.iter().map(|queue| queue.name.clone()).collect()).await?;
+        }
+        let copy = ScheduleCopy {
+            schedule_id: id.clone(),
+            description: shown.encode_to_vec().into(),
+            next_action_ns,
+            run_id: self.new_id(),
+        };
+        self.block_if_refused("schedule", &id, self.import("", Change::Schedule(copy)).await)
+    }
+}

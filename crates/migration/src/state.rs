@@ -1,0 +1,180 @@
+//! The migration of one namespace, and its record at the target.
+
+use std::collections::BTreeSet;
+use std::num::NonZeroU32;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use mainstay_api::admin::{GetMigrationRequest, ImportCopyRequest, PutMigrationRequest};
+use mainstay_api::log::{ImportCopy, import_copy::Change};
+use mainstay_api::record::MigrationRecord;
+use mainstay_api::temporal::workflowservice::v1 as api;
+use mainstay_base::sync::lock;
+use mainstay_base::time::NANOS_PER_SECOND;
+use mainstay_base::{RunId, Timestamp};
+use mainstay_runtime::Quota;
+use tonic::Code;
+
+use crate::server::{Server, call, unless};
+use crate::{Error, Finding, Host, Phase, Report, Result, Side};
+
+/// Half of it is for the encoded histories that are copied at a time.
+const HISTORY_QUOTA_BYTES: usize = 32 << 20;
+
+/// What the user has asked for.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// The namespace at the source.
+    pub source: String,
+    /// The namespace at the target.
+    pub target: String,
+    /// All that move together, by their names at the source.
+    pub namespaces: Vec<String>,
+    /// Calls to the source in a second.
+    pub rate: NonZeroU32,
+    /// Runs that closed earlier are left out. None: as in the last invocation, at first none are.
+    pub closed_since: Option<Timestamp>,
+    /// Nothing is written.
+    pub is_dry_run: bool,
+}
+
+/// The migration of one namespace.
+pub struct Migration {
+    pub(crate) host: Arc<dyn Host>,
+    pub(crate) options: Options,
+    pub(crate) source: Server,
+    pub(crate) target: Server,
+    pub(crate) source_id: String,
+    /// Empty while there is no such namespace.
+    pub(crate) target_id: String,
+    pub(crate) is_target_occupied: bool,
+    pub(crate) newly_skipped: Vec<String>,
+    pub(crate) record: Mutex<MigrationRecord>,
+    pub(crate) report: Mutex<Report>,
+    pub(crate) histories: Quota,
+    /// The shortest timeouts of activities that have no attempt left, in nanoseconds, with their workflows.
+    pub(crate) short_timeouts: Mutex<BTreeSet<(i64, String)>>,
+    /// Held while the record is written.
+    writing: tokio::sync::Mutex<()>,
+}
+
+impl Migration {
+    /// Reads how far it is.
+    ///
+    /// # Errors
+    /// If a call fails, or the target's namespace is not for this source.
+    pub async fn load(host: Arc<dyn Host>, options: Options) -> Result<Self> {
+        let interval = Duration::from_nanos(NANOS_PER_SECOND.unsigned_abs()) / options.rate.get();
+        let source = Server::new(Arc::clone(&host), Side::Source, options.source.clone(), interval);
+        let target = Server::new(Arc::clone(&host), Side::Target, options.target.clone(), Duration::ZERO);
+        let source_id = call!(source, api::DescribeNamespaceRequest {}).await?.namespace_info.unwrap_or_default().id;
+        let stored = unless(call!(target, GetMigrationRequest {}).await, &[Code::NotFound])?.unwrap_or_default();
+        if stored.namespace_id == source_id {
+            return Err(Error::Refused("the source and the target must be different clusters".into()));
+        }
+        let record =
+            stored.migration.unwrap_or(MigrationRecord { source_namespace_id: source_id.clone(), ..<_>::default() });
+        if record.source_namespace_id != source_id {
+            return Err(Error::Refused(format!(
+                "namespace {} at the target is a copy of another source: expected namespace id {}, got {source_id}",
+                options.target, record.source_namespace_id
+            )));
+        }
+        Ok(Self {
+            report: Mutex::new(Report { namespace: options.source.clone(), ..Report::default() }),
+            host,
+            options,
+            source,
+            target,
+            source_id,
+            target_id: stored.namespace_id,
+            is_target_occupied: stored.is_occupied,
+            newly_skipped: Vec::new(),
+            record: Mutex::new(record),
+            histories: Quota::new(HISTORY_QUOTA_BYTES, 1),
+            short_timeouts: Mutex::default(),
+            writing: tokio::sync::Mutex::default(),
+        })
+    }
+
+    /// Unspecified if it has not begun.
+    #[must_use]
+    pub fn phase(&self) -> Phase {
+        lock(&self.record).phase()
+    }
+
+    /// What the steps have found and done so far.
+    #[must_use]
+    pub fn report(&self) -> Report {
+        let phase = match self.phase() {
+            Phase::Unspecified => "none".into(),
+            phase => format!("{phase:?}").to_lowercase(),
+        };
+        Report { phase, ..lock(&self.report).clone() }
+    }
+
+    /// Whether the next phase must wait.
+    #[must_use]
+    pub fn is_blocked(&self) -> bool {
+        !lock(&self.report).blockers.is_empty()
+    }
+
+    pub(crate) fn block(&self, kind: &'static str, id: &str, problem: &str, remedy: &str) {
+        lock(&self.report).blockers.add(Finding::new(kind, id, problem, remedy));
+    }
+
+    pub(crate) fn warn(&self, kind: &'static str, id: &str, problem: &str, remedy: &str) {
+        lock(&self.report).warnings.add(Finding::new(kind, id, problem, remedy));
+    }
+
+    /// Makes a blocker of the target's refusal of a copy.
+    pub(crate) fn block_if_refused<T>(&self, kind: &'static str, id: &str, result: Result<T>) -> Result<()> {
+        if let Err(error) = result {
+            let is_off = error.is(&[Code::Unimplemented]);
+            let remedy = if is_off {
+                "give the target the source's dynamic configuration"
+            } else {
+                "change or remove it at the source"
+            };
+            self.block(kind, id, &format!("the target refuses it: {}", error.refusal()?), remedy);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn now_ns(&self) -> i64 {
+        self.host.now().as_nanos()
+    }
+
+    pub(crate) fn new_id(&self) -> String {
+        RunId::from_random(self.host.random()).to_string()
+    }
+
+    /// Changes the record, and stores it if that made a difference.
+    pub(crate) async fn update(&self, change: &(dyn Fn(&mut MigrationRecord) + Sync)) -> Result<()> {
+        let _writing = self.writing.lock().await;
+        let mut next = lock(&self.record).clone();
+        change(&mut next);
+        if next != *lock(&self.record) && !self.options.is_dry_run {
+            next.version += 1;
+            call!(
+                self.target,
+                PutMigrationRequest { namespace_id: self.target_id.clone(), migration: Some(next.clone()) }
+            )
+            .await?;
+        }
+        *lock(&self.record) = next;
+        Ok(())
+    }
+
+    pub(crate) async fn import(&self, workflow_id: &str, change: Change) -> Result<()> {
+        if !self.options.is_dry_run {
+            let copy = Some(ImportCopy { pass: lock(&self.record).pass, change: Some(change) });
+            let sent = call!(
+                self.target,
+                ImportCopyRequest { namespace_id: self.target_id.clone(), workflow_id: workflow_id.into(), copy }
+            );
+            sent.await?;
+        }
+        Ok(())
+    }
+}

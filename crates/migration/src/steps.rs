@@ -1,0 +1,197 @@
+//! The steps of a migration. Each stores its phase before it changes the source, and the next phase only when it is done.
+//!
+//! ```text
+//! prepare ─► COPYING ─ copy_rest ─► FENCED ─ open ─► OPEN ─ finish ─► FINISHING ─► FINISHED
+//!               └─────────────────────┴───────────────┴─ abort ─► ABORTED
+//! ```
+
+use mainstay_api::admin::GetMigrationRequest;
+use mainstay_api::temporal::operatorservice::v1::DeleteNamespaceRequest;
+use mainstay_base::sync::lock;
+use tonic::Code;
+
+use crate::runs::execution;
+use crate::server::{call, unless};
+use crate::{Error, Migration, Phase, Result};
+
+impl Migration {
+    /// Creates the held namespace at the target, and stores the options. Namespaces that move together all begin before one is prepared.
+    ///
+    /// # Errors
+    /// If a call fails, or the phase is past copying.
+    pub async fn begin(&mut self) -> Result<()> {
+        self.expect(&[Phase::Unspecified, Phase::Copying, Phase::Fenced], "copied")?;
+        if self.is_target_occupied {
+            let name = &self.options.target;
+            return Err(Error::Refused(format!(
+                "namespace {name} at the target must be empty, and has workflows, schedules or activities"
+            )));
+        }
+        if self.target_id.is_empty() && !self.options.is_dry_run {
+            self.register_target().await?;
+            self.target_id = call!(self.target, GetMigrationRequest {}).await?.namespace_id;
+        }
+        self.update(&|record| {
+            if record.phase() == Phase::Unspecified && !self.options.is_dry_run {
+                record.set_phase(Phase::Copying);
+            }
+            record.pass += 1;
+            record.skipped_roots.extend_from_slice(&self.newly_skipped);
+            record.skipped_roots.sort();
+            record.skipped_roots.dedup();
+            let since_ns = self.options.closed_since.map_or(record.closed_since_ns, |since| since.as_nanos());
+            if since_ns < std::mem::replace(&mut record.closed_since_ns, since_ns) {
+                record.closed_until_ns = 0;
+            }
+        })
+        .await
+    }
+
+    /// Has [`Self::begin`] leave a workflow at the source, with its whole family. Returns whether there is such a workflow.
+    ///
+    /// # Errors
+    /// If the call fails.
+    pub async fn skip(&mut self, id: &str) -> Result<bool> {
+        let described = self.source.describe(&execution(id, "")).await?;
+        self.newly_skipped.extend(described.as_ref().map(|run| run.root_id().to_owned()));
+        Ok(described.is_some())
+    }
+
+    /// Copies ahead while the source works, and looks for blockers.
+    ///
+    /// # Errors
+    /// If a call fails.
+    pub async fn prepare(&self) -> Result<()> {
+        self.copy_settings().await?;
+        let sample = self.copy_runs_ahead().await?;
+        self.copy_others(false).await?;
+        self.estimate_pause(sample).await
+    }
+
+    /// Fences the source, whose workers and clients have been stopped, and makes the final pass.
+    ///
+    /// # Errors
+    /// If a call fails.
+    pub async fn copy_rest(&self) -> Result<()> {
+        let (began, stopped_ns) = (self.host.uptime(), self.now_ns());
+        self.update(&|record| {
+            record.set_phase(Phase::Fenced);
+            (record.pass, record.stopped_ns) = (record.pass + 1, stopped_ns);
+        })
+        .await?;
+        self.fence_queues().await?;
+        self.fence_schedules().await?;
+        self.copy_settings().await?;
+        self.copy_runs_finally().await?;
+        self.copy_others(true).await?;
+        // The pass may have found more.
+        self.fence_queues().await?;
+        lock(&self.report).pause_seconds = Some((self.host.uptime() - began).as_secs_f64());
+        Ok(())
+    }
+
+    async fn copy_others(&self, is_final: bool) -> Result<()> {
+        self.copy_schedules(is_final).await?;
+        self.copy_activities().await?;
+        self.check_jobs().await?;
+        self.copy_queue_configs().await
+    }
+
+    /// Lifts the target's hold.
+    ///
+    /// # Errors
+    /// If a call fails, or this invocation has not made a final pass without blockers.
+    pub async fn open(&self) -> Result<()> {
+        if self.is_blocked() || lock(&self.report).pause_seconds.is_none() {
+            return Err(Error::Refused("the final pass must have ended without blockers".into()));
+        }
+        self.update(&|record| {
+            record.set_phase(Phase::Open);
+            record.opened_ns = self.now_ns();
+        })
+        .await
+    }
+
+    /// Whether [`Self::abort`] would begin.
+    ///
+    /// # Errors
+    /// Why it would not.
+    pub fn check_abort(&self, accepts_repeats: bool) -> Result<()> {
+        self.expect(&[Phase::Unspecified, Phase::Copying, Phase::Fenced, Phase::Open, Phase::Aborted], "aborted")?;
+        if self.phase() == Phase::Open && !accepts_repeats {
+            return Err(Error::Refused(format!(
+                "namespace {} is open at the target: the source would repeat what was done there, and lack what was accepted there. \
+                 Add --accept-repeats to go back all the same",
+                self.options.target
+            )));
+        }
+        Ok(())
+    }
+
+    /// Lifts the source's fence. The target's namespace is deleted if it was never open, and held otherwise.
+    ///
+    /// # Errors
+    /// If a call fails, or as [`Self::check_abort`].
+    pub async fn abort(&self, accepts_repeats: bool) -> Result<()> {
+        self.check_abort(accepts_repeats)?;
+        if self.phase() == Phase::Unspecified {
+            return Ok(());
+        }
+        // A new pass also if it was aborted before, so that all shards are known to be held.
+        self.update(&|record| {
+            record.set_phase(Phase::Aborted);
+            record.pass += 1;
+        })
+        .await?;
+        self.unfence_queues().await?;
+        self.unfence_schedules().await?;
+        if lock(&self.record).opened_ns == 0 {
+            self.delete_endpoints().await?;
+            let delete = DeleteNamespaceRequest { namespace_id: self.target_id.clone(), ..<_>::default() };
+            unless(self.target.call(&delete).await, &[Code::NotFound])?;
+        }
+        Ok(())
+    }
+
+    /// Whether [`Self::finish`] would begin.
+    ///
+    /// # Errors
+    /// Why it would not.
+    pub fn check_finish(&self) -> Result<()> {
+        self.expect(&[Phase::Open, Phase::Finishing, Phase::Finished], "finished")
+    }
+
+    /// Terminates the source's runs, and passes on what forgotten clients have sent there.
+    ///
+    /// # Errors
+    /// If a call fails, or the target was not opened.
+    pub async fn finish(&self) -> Result<()> {
+        self.check_finish()?;
+        if self.phase() == Phase::Finished {
+            return Ok(());
+        }
+        self.update(&|record| record.set_phase(Phase::Finishing)).await?;
+        self.drain_source().await?;
+        if self.is_blocked() {
+            return Ok(());
+        }
+        self.update(&|record| {
+            record.set_phase(Phase::Finished);
+            record.task_queues.clear();
+        })
+        .await
+    }
+
+    fn expect(&self, allowed: &[Phase], action: &str) -> Result<()> {
+        let state = match self.phase() {
+            phase if allowed.contains(&phase) => return Ok(()),
+            Phase::Unspecified | Phase::Copying | Phase::Fenced => "the target has not been opened",
+            Phase::Open => "the target is open already",
+            Phase::Aborted => {
+                "its migration was aborted. Repeat --abort, and delete the target's namespace if it is still there"
+            }
+            Phase::Finishing | Phase::Finished => "--finish has terminated runs of the source",
+        };
+        Err(Error::Refused(format!("namespace {} cannot be {action}: {state}", self.options.source)))
+    }
+}
