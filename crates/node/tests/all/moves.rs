@@ -25,6 +25,8 @@ async fn settled(node: &Node<TokioRuntime>, shards: usize) -> GetClusterStatusRe
         let held = |node: &mainstay_api::admin::NodeStatus| node.groups.iter().all(|one| one.voter || one.group == 0);
         // No move to a member is planned while it counts as dead, as it may for a moment on a busy machine.
         let are_alive = status.nodes.iter().flat_map(|node| &node.member).all(|member| member.alive);
+        // A status has its members from before it asks them, and its next move from afterwards.
+        let are_alive = are_alive && node.cluster_status().await.epoch == status.epoch;
         if is_placed && are_alive && status.next_move.is_empty() && status.nodes.iter().all(held) {
             Ok(status)
         } else {
