@@ -4,15 +4,17 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use mainstay_api::log::Entry;
 use mainstay_api::operations::OpSpec;
 use mainstay_base::{Prng, sometimes};
 use mainstay_consensus::{StateRange, offline};
+use mainstay_runtime::AsyncRuntime;
 use mainstay_shard::{Shard, confirmed_by};
 use mainstay_sim_node::SimNode;
-use mainstay_sim_runtime::{Disk, marks};
+use mainstay_sim_runtime::{Disk, SimRuntime, marks, trace};
 use mainstay_storage::{MemoryState, StateStore, StorageError};
 use prost::Message;
 
@@ -21,12 +23,20 @@ use crate::violation::{Invariant, ensure};
 
 /// Each look reads all rows of the shard.
 const LOOKS_AT_ROWS: u64 = 3;
+const INSTALL_WITHIN: Duration = Duration::from_secs(5);
 
 /// An operation, and how many effects it had.
 type Case = (&'static str, usize);
 
 /// Replays each group of which some node still has the whole log.
-pub fn check(nodes: &[&SimNode], groups: u32) {
+pub async fn check(nodes: &[&SimNode], groups: u32) {
+    // A node that has just restarted may have the rows of a snapshot, and not yet have removed its mark.
+    let installs =
+        |node: &&SimNode| (0..groups).any(|group| state_follows_history::is_being_replaced(&node.disk.state(), group));
+    let deadline = trace::now() + INSTALL_WITHIN;
+    while nodes.iter().any(installs) && trace::now() < deadline {
+        SimRuntime::sleep(Duration::from_millis(50)).await;
+    }
     let mut tried = BTreeSet::new();
     for group in 0..groups {
         let has_all = |node: &&SimNode| node.disk.log().entries(group, 0..1).is_ok_and(|first| !first.is_empty());

@@ -138,7 +138,7 @@ fn check_shards(state: &Arc<dyn StateStore>, table: &Placement) -> BTreeMap<u32,
 
 /// Whether the node died while it put another replica's rows in the place of its own: its start does that again, as the
 /// mark says that `consensus` writes.
-fn is_being_replaced(state: &Arc<dyn StateStore>, group: u32) -> bool {
+pub(super) fn is_being_replaced(state: &Arc<dyn StateStore>, group: u32) -> bool {
     let mark = [&[0xff; 4][..], &group.to_be_bytes(), &[0; 9]].concat();
     !state.get(&mark).is_ok_and(|mark| mark.is_none())
 }

@@ -267,7 +267,8 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
     }
     if !shape.beyond {
         report.bytes = byte_bounds::check(&shape, &world).await;
-        oracle::log_replay::check(&Vec::from_iter(world.nodes.iter().filter(|node| node.is_up())), world.groups());
+        oracle::log_replay::check(&Vec::from_iter(world.nodes.iter().filter(|node| node.is_up())), world.groups())
+            .await;
         let _gone = recent::begin("workers-die");
         world.kill_workers();
         oracle::memory::check_is_released(&world.nodes, !shape.faults.is_empty()).await;

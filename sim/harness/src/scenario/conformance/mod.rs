@@ -77,7 +77,7 @@ pub(crate) async fn play(world: &World, ledger: &Ledger, shape: &Shape, part: u6
     memory::check_follows_rows(&world.nodes, false).await;
     world.nodes.iter().for_each(|node| world.check_rows(node));
     replicas_agree::check(&Vec::from_iter(&world.nodes), world.groups()).await;
-    log_replay::check(&Vec::from_iter(&world.nodes), world.groups());
+    log_replay::check(&Vec::from_iter(&world.nodes), world.groups()).await;
     world.nodes.iter().for_each(|node| slots::check(ledger, node, world.shards));
     memory::check_is_released(&world.nodes, false).await;
     metrics::check(&world.nodes, world.groups(), false).await;
