@@ -93,7 +93,7 @@ async def test_changes_between_the_passes_arrive(old: PlainClient, new: PlainCli
     for rule in "ab":
         old.call("CreateWorkflowRule", spec={"id": rule, "activity_start": {"predicate": "ActivityType = 'x'"}, "actions": [{"activity_pause": {}}]})
     for name in ["kept", "dropped"]:
-        old.call("CreateSchedule", schedule_id=name, memo={"fields": {"m": {}}}, schedule={
+        old.call("CreateSchedule", schedule_id=name, memo={"fields": {"m": {"data": b"1"}}}, schedule={
             "state": {"paused": True, "notes": "mine"}, "action": {"start_workflow": {"workflow_id": "w", "workflow_type": {"name": "T"}, "task_queue": {"name": "q"}}}})
     await_listed(old, 3)
     until(lambda: len(old.call("ListSchedules").schedules) == 2)
