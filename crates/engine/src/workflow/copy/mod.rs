@@ -107,7 +107,9 @@ fn store(tx: &mut Transaction<'_>, checked: CheckedCopy) -> ApplyResult<Run> {
 
 /// Adds the rows of the run's next workflow task and of its clock.
 fn resume(tx: &mut Transaction<'_>, run: &mut Run, task: Option<WorkflowTaskRecord>, has_worked: bool) {
-    if !has_worked {
+    // A cancel request ends the backoff, and in a paused run no task shows that.
+    let has_ended_backoff = has_worked || (run.is_paused() && run.record.cancel_requested);
+    if !has_ended_backoff {
         // Also if it is due already, since scheduling it now would write an event.
         (run.record.first_task_backoff, run.record.backoff_timer_ns) = (true, run.record.execution_ns);
         tx.add_timer(timer(tx, run, TimerKind::FirstTaskBackoff, run.record.execution_ns));

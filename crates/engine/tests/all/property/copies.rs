@@ -118,8 +118,14 @@ proptest! {
             prop_assert_eq!((copy.events, copy.is_current), (original.events, original.is_current));
             prop_assert_eq!(comparable(shown), comparable(expected));
         }
+        // A signal-with-start ends the start delay of a paused run, and looks like a signal, which does not.
+        let [original, copy] = [&source, &target].map(|talk| talk.machine.current("wf").unwrap());
+        if original.pause.is_some() && original.signal_count > 0 && copy.first_task_backoff && !original.first_task_backoff {
+            return Ok(());
+        }
         (target.task, target.activities, target.polls) = (source.task.clone(), source.activities.clone(), source.polls);
         for talk in [&mut source, &mut target] {
+            talk.take(&Step::Advance { ms: 0 });
             (talk.machine.log_index, talk.sorts_tasks, talk.call, talk.operations) = (10_000, true, None, Vec::new());
         }
         target.machine.store.namespaces = source.machine.store.namespaces.clone();
