@@ -191,6 +191,9 @@ pub const AUTO_SCALING: u32 = 4;
 /// The owner of a busy task queue lets other nodes match their own tasks and polls.
 pub const LOCAL_MATCHING: u32 = 4;
 
+/// A namespace can be held, and takes exact copies of runs and schedules meanwhile.
+pub const MIGRATIONS: u32 = 4;
+
 /// Which release was the first to know each level.
 const RELEASES: [(u32, &str); 4] = [(1, "0.1.0"), (2, "0.1.1"), (3, "0.1.2"), (4, "0.1.3")];
 
@@ -237,6 +240,3 @@ mod tests {
         assert_eq!(newest_of(""), FIRST);
     }
 }
-
-/// A namespace can be held, and takes exact copies of runs and schedules meanwhile.
-pub const MIGRATIONS: u32 = 4;
