@@ -11,6 +11,12 @@ SCRIPTS = ("postinst", "prerm", "postrm")
 SETTINGS = f"etc/{NAME}/{NAME}.toml"
 
 
+def standby_unit(release: Release) -> bytes:
+    """With the limits and the sandbox of the server's unit."""
+    server = release.file(f"{OURS}/{NAME}.service")
+    return release.file(f"{OURS}/{NAME}-standby.service") + server[server.index(b"LimitNOFILE="):]
+
+
 def debian_version(version: str) -> str:
     """With a hyphen, dpkg would take `0.3.0-rc.1` for newer than `0.3.0`."""
     return version.replace("-", "~")
@@ -39,6 +45,7 @@ def make(release: Release) -> Path:
     files = [
         program(f"usr/bin/{NAME}", release.stripped),
         Entry(f"usr/lib/systemd/system/{NAME}.service", release.file(f"{OURS}/{NAME}.service")),
+        Entry(f"usr/lib/systemd/system/{NAME}-standby.service", standby_unit(release)),
         Entry(SETTINGS, release.file(f"{OURS}/{NAME}.toml")),
         Entry(f"{doc}/copyright", release.file(f"{OURS}/copyright")),
         Entry(f"{doc}/THIRD-PARTY-NOTICES.gz", zipped(release.notices, 9)),

@@ -41,7 +41,7 @@ EVERYTHING: Object = {
     "archive": {"credentialsSecret": "bucket", "keySecret": "archive-key"},
     "backup": {"enabled": True, "schedule": "0 4 * * *", "keep": 7, "secretName": "nightly", "storage": {"size": "1Ti", "className": "slow"}},
 }
-"""Every value, each different from its default."""
+"""Every value but those of a standby, each different from its default."""
 
 
 def helm(*words: str | Path, values: Object) -> subprocess.CompletedProcess[str]:

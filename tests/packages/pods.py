@@ -22,8 +22,9 @@ class Pod:
         mounts = tuple(mount["mountPath"] for mount in container["volumeMounts"])
         for mount in container["volumeMounts"]:
             folder = root / mount["mountPath"].lstrip("/")
-            folder.mkdir(parents=True)
+            folder.mkdir(parents=True, exist_ok=True)
             for path, data in _files(volumes.get(mount["name"], {}), sources).items():
+                (folder / path).unlink(missing_ok=True)
                 (folder / path).write_bytes(data)
                 (folder / path).chmod(0o440)
 

@@ -54,8 +54,10 @@ def test_the_chart_has_the_version_of_the_server() -> None:
 
 
 def test_every_value_is_used(everything: dict[str, Object]) -> None:
-    output = "\n".join(texts(everything))
-    for name, value, default in leaves(EVERYTHING, yaml.safe_load((CHART / "values.yaml").read_text())):
+    following = {"archive": "s3://dr/prod", "cluster": "5c1e"}
+    promoted = EVERYTHING | {"standby": following | {"promote": "accept-loss"}}
+    output = "\n".join(texts([everything, render(EVERYTHING | {"standby": following}), render(promoted)]))
+    for name, value, default in leaves(promoted, yaml.safe_load((CHART / "values.yaml").read_text())):
         assert value != default, name
         assert all(text in output for text in texts(value)), name
     nodes = everything["StatefulSet/flows"]["spec"]

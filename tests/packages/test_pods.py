@@ -80,3 +80,22 @@ def test_the_pods_form_a_cluster_that_is_browsed_scraped_and_backed_up(cert_mana
         done = job.run(server.binary(), *words)
         assert done.returncode == 0, done.stderr
         assert len(list((tmp_path / "job/backups").glob("*/manifest.toml"))) == 1
+
+
+def test_standby_pod_follows_and_its_job_promotes_the_first_node(tmp_path: Path) -> None:
+    (archive := tmp_path / "bucket").mkdir()
+    values, sources = {"archive": {"keySecret": "key"}}, {"key": {"backup.key": b"k" * 32}}
+    objects = render(values | {"standby": {"archive": str(archive)}})
+    assert objects["StatefulSet/mainstay"]["spec"]["replicas"] == 0 and "PersistentVolumeClaim/data-mainstay-0" in objects
+    pod, binary = Pod(objects["Deployment/mainstay-standby"]["spec"]["template"]["spec"], "standby", sources, tmp_path), server.binary()
+    with server.Server(data_dir=tmp_path / "primary") as primary:
+        subprocess.run([binary, "backup", "start", archive, "--key-file", tmp_path / "archive/backup.key", "--address", primary.address], check=True)
+        with subprocess.Popen([binary, *(word.replace("0.0.0.0:9233", "127.0.0.1:0") for word in pod.words)], env=pod.variables) as follower:
+            try:
+                until(lambda: "has everything" in pod.run(binary, "standby", "status", f"--data-dir={tmp_path}/data").stdout)
+            finally:
+                follower.terminate()
+    job = render(values | {"standby": {"archive": str(archive), "promote": "accept-loss"}})["Job/mainstay-accept-loss"]
+    pod = Pod(job["spec"]["template"]["spec"], "promotion", sources, tmp_path)
+    ended = pod.run(binary, *pod.words)
+    assert ended.returncode == 0 and "name = mainstay-0" in (tmp_path / "data/identity").read_text(), ended.stderr

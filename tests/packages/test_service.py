@@ -110,3 +110,20 @@ def test_only_failures_that_may_pass_are_retried(machine: Machine, the: Callable
     until(lambda: show(machine, "NRestarts"), lambda seen: seen != "0", what="a retry while the port is in use", within_s=WITHIN_S)
     machine.run("systemctl", "stop", "other")
     until(lambda: show(machine, "ActiveState"), lambda seen: seen == "active", what="the service runs", within_s=WITHIN_S)
+
+
+def test_standby_service_follows_and_becomes_the_server(machine: Machine, the: Callable[[str], Path]) -> None:
+    machine.run("dpkg", "--install", machine.copy_in(the("*.deb")))
+    archive, standby = "/var/backups/mainstay", f"{DATA}/b1"
+    machine.run("install", "-d", "-o", "mainstay", "-g", "mainstay", "-m", "700", archive)
+    machine.run("systemctl", "restart", "mainstay")
+    machine.run("mainstay", "backup", "start", archive, "--data-dir", DATA)
+    (machine.root.path / "etc/mainstay/environment").write_text(f'STANDBY_ARGS="{archive} --data-dir {standby}"\n')
+    machine.run("systemctl", "enable", "--now", "mainstay-standby")
+    until(lambda: "has everything" in machine.run("mainstay", "standby", "status", "--data-dir", standby, check=False), within_s=WITHIN_S)
+    machine.run("mainstay", "cluster", "fence", "--drain=0s", "--data-dir", DATA)
+    machine.run("systemctl", "disable", "--now", "mainstay-standby")
+    assert "nothing is lost" in machine.run("runuser", "-u", "mainstay", "--", "mainstay", "standby", "promote", "--data-dir", standby)
+    (machine.root.path / "etc/mainstay/mainstay.toml").write_text(f'data-dir = "{standby}"\n')
+    machine.run("systemctl", "restart", "mainstay")
+    assert "works now" in machine.run("mainstay", "cluster", "release", "--data-dir", standby)

@@ -35,7 +35,7 @@ ALL_FEATURES = ["--dynamic-config-value", "frontend.WorkflowPauseEnabled=true", 
 AS_IN_PRODUCTION = ["--dynamic-config-value", "frontend.WorkflowTimeSkippingEnabled=false"]
 """Turns off what only `start-dev` has by default."""
 
-ALWAYS_REFUSED = re.compile("is disabled on this namespace|not configured for visibility archival|cannot be found in clusters cache")
+ALWAYS_REFUSED = re.compile("is disabled on this namespace|cannot be found in clusters cache")
 """Temporal's texts for a feature that it has not been configured for. Here they are the answer to every request."""
 
 SUPPORTED, OFF, REFUSED, UNIMPLEMENTED = STATES = ("supported", "off by default", "refused as on Temporal", "unimplemented")

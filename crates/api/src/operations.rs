@@ -4,9 +4,9 @@
 //! `node` all read it.
 
 use mainstay_base::features::{
-    ACTIVITY_CONTROLS, BACKUPS, FAULT_ISOLATION, FIRST, MIGRATIONS, NEXUS, OPERATION_CHANGE_DEPLOYMENT,
-    OPERATION_IMPORT_WORKFLOW, OPERATION_PUT_ACCESS, OPERATION_PUT_ARCHIVE, OPERATION_RAISE_LEVEL,
-    STANDALONE_ACTIVITIES,
+    ACTIVITY_CONTROLS, ARCHIVAL, BACKUPS, FAULT_ISOLATION, FENCING, FIRST, MIGRATIONS, NEXUS,
+    OPERATION_CHANGE_DEPLOYMENT, OPERATION_IMPORT_WORKFLOW, OPERATION_PUT_ACCESS, OPERATION_PUT_ARCHIVE,
+    OPERATION_RAISE_LEVEL, STANDALONE_ACTIVITIES,
 };
 
 use crate::log::command::Op;
@@ -42,6 +42,8 @@ pub struct OpSpec {
     pub allowed_while_held: bool,
     /// Clients may send it while the disk is full: it frees space, stops what would use more, or reports on work that was handed out.
     pub allowed_while_full: bool,
+    /// It only keeps this cluster running, so a standby loses nothing without it.
+    pub allowed_while_fenced: bool,
 }
 
 impl OpSpec {
@@ -67,6 +69,10 @@ impl OpSpec {
         Self { allowed_while_full: true, ..self }
     }
 
+    fn while_fenced(self) -> Self {
+        Self { allowed_while_fenced: true, ..self }
+    }
+
     fn stopping(self) -> Self {
         self.while_held().while_full()
     }
@@ -82,6 +88,7 @@ fn engine(level: u32, metric: &'static str, store_metric: &'static str) -> OpSpe
         is_idempotent: false,
         allowed_while_held: false,
         allowed_while_full: false,
+        allowed_while_fenced: false,
     }
 }
 
@@ -155,23 +162,25 @@ fn row(op: &Op) -> OpSpec {
         Op::EraseRuns(_) => engine(FIRST, "Other", "Other"),
         Op::ChangeNexusEndpoint(_) => shard(NEXUS, "ChangeNexusEndpoint", "CreateOrUpdateNexusEndpoint"),
         Op::FencePermits(_) => shard(ACTIVITY_CONTROLS, "FencePermits", "UpdateTaskQueue").idempotent(),
-        Op::PutMember(_) => shard(FIRST, "UpdateClusterMember", "UpsertClusterMembership").idempotent(),
+        Op::PutMember(_) => shard(FIRST, "UpdateClusterMember", "UpsertClusterMembership").idempotent().while_fenced(),
         Op::PutAccess(_) => shard(OPERATION_PUT_ACCESS, "UpdateAccess", CLUSTER),
         Op::ChangeDeployment(_) => shard(OPERATION_CHANGE_DEPLOYMENT, "ChangeWorkerDeployment", "UpdateTaskQueueUserData"),
-        Op::RaiseLevel(_) => shard(OPERATION_RAISE_LEVEL, "RaiseFeatureLevel", CLUSTER),
+        Op::RaiseLevel(_) => shard(OPERATION_RAISE_LEVEL, "RaiseFeatureLevel", CLUSTER).while_fenced(),
         Op::ReleaseCluster(_) => shard(BACKUPS, "ReleaseCluster", CLUSTER),
-        Op::ReportBackup(_) => shard(BACKUPS, "ReportBackup", CLUSTER),
+        Op::ReportBackup(_) => shard(BACKUPS, "ReportBackup", CLUSTER).while_fenced(),
         Op::PutArchive(_) => shard(OPERATION_PUT_ARCHIVE, "PutArchive", CLUSTER),
-        Op::ConfirmDiscards(_) => shard(FAULT_ISOLATION, "ConfirmDiscards", SHARD),
+        Op::PutArchival(_) => shard(ARCHIVAL, "PutArchival", CLUSTER),
+        Op::PutFence(_) => shard(FENCING, "PutFence", CLUSTER).idempotent().while_fenced(),
+        Op::ConfirmDiscards(_) => shard(FAULT_ISOLATION, "ConfirmDiscards", SHARD).while_fenced(),
         // It stops nothing, and a held cluster cannot show whether the workflow runs again.
         Op::ResumeWorkflow(_) => shard(FAULT_ISOLATION, "ResumeWorkflow", UPDATE),
-        Op::PutReplicas(_) => shard(FIRST, "MoveShard", SHARD).idempotent(),
-        Op::PutSplit(_) => shard(FIRST, "SplitShard", SHARD).idempotent(),
-        Op::HoldSlots(_) => shard(FIRST, "SplitShard", SHARD).idempotent(),
-        Op::DropSlots(_) => shard(FIRST, "SplitShard", SHARD).idempotent(),
-        Op::BeginArrival(_) => shard(FIRST, "SplitShard", SHARD).idempotent(),
-        Op::ImportRows(_) => shard(FIRST, "SplitShard", SHARD).idempotent(),
-        Op::EndArrival(_) => shard(FIRST, "SplitShard", SHARD).idempotent(),
+        Op::PutReplicas(_) => shard(FIRST, "MoveShard", SHARD).idempotent().while_fenced(),
+        Op::PutSplit(_) => shard(FIRST, "SplitShard", SHARD).idempotent().while_fenced(),
+        Op::HoldSlots(_) => shard(FIRST, "SplitShard", SHARD).idempotent().while_fenced(),
+        Op::DropSlots(_) => shard(FIRST, "SplitShard", SHARD).idempotent().while_fenced(),
+        Op::BeginArrival(_) => shard(FIRST, "SplitShard", SHARD).idempotent().while_fenced(),
+        Op::ImportRows(_) => shard(FIRST, "SplitShard", SHARD).idempotent().while_fenced(),
+        Op::EndArrival(_) => shard(FIRST, "SplitShard", SHARD).idempotent().while_fenced(),
     }
 }
 

@@ -46,6 +46,13 @@ pub fn open_with_retries(address: &str, variable: Variable<'_>, notify: fn(&str)
     Ok(Arc::new(Adapter::new(locate(address, variable)?, address, Some(RetryPolicy::new(notify)))))
 }
 
+/// Stands in for a store that must not be contacted, and so needs no credentials.
+#[must_use]
+pub fn empty(address: &str) -> Arc<dyn Store> {
+    let store = Arc::new(object_store::memory::InMemory::new());
+    Arc::new(Adapter::new(Location { store, encoded: None }, address, None))
+}
+
 fn locate(address: &str, variable: Variable<'_>) -> Result<Location, Problem> {
     match address.split_once("://") {
         None => Ok(Location { store: directory(Path::new(address))?, encoded: None }),

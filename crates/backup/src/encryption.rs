@@ -21,6 +21,7 @@ const SALT: usize = 16;
 const NAME: usize = 4;
 
 /// What a key file holds.
+#[derive(Clone)]
 pub struct Key(Vec<u8>);
 
 /// What the manifest says of the key that a backup needs.

@@ -8,9 +8,10 @@
 //!
 //! It is written part by part as a server sends it ([`Writer`]), checked without a server ([`verify`]), and becomes the
 //! stores of a new cluster ([`restore()`]). Many of them can be kept in a folder ([`series`]). [`archive`] is the
-//! continuous backup for point-in-time recovery, and [`archiver`] the task that writes it. How a restore point is taken
-//! is not known here.
+//! continuous backup for point-in-time recovery, and [`archiver`] the task that writes it. [`standby`] follows an
+//! archive. [`archival`] keeps histories beyond their retention. How a restore point is taken is not known here.
 
+pub mod archival;
 pub mod archive;
 pub mod archiver;
 mod encryption;
@@ -20,6 +21,7 @@ mod problem;
 mod read;
 mod restore;
 pub mod series;
+pub mod standby;
 mod system_entries;
 mod write;
 

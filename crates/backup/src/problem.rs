@@ -105,6 +105,14 @@ pub enum Problem {
     /// There is no archive.
     #[error("there is no archive at {0}: the file mainstay-archive is missing")]
     NoArchive(PathBuf),
+    /// The cluster has no location for histories.
+    #[error("this cluster has no location for archived histories; set one: mainstay archival start")]
+    ArchivalOff,
+    /// A directory is not mounted, or is the wrong one.
+    #[error(
+        "{0} has no archived histories: the file mainstay-archival is missing; check the path, and that it is mounted"
+    )]
+    NoArchival(PathBuf),
     /// A new archive would be mixed with something else.
     #[error("{0} has other files; choose a new or empty location for the archive")]
     OtherFiles(PathBuf),

@@ -194,6 +194,12 @@ pub const LOCAL_MATCHING: u32 = 4;
 /// A namespace can be held, and takes exact copies of runs and schedules meanwhile.
 pub const MIGRATIONS: u32 = 4;
 
+/// A cluster can be fenced and its archive closed. A restored cluster knows all that it descends from.
+pub const FENCING: u32 = 4;
+
+/// Histories can move to an object store at the end of their retention.
+pub const ARCHIVAL: u32 = 4;
+
 /// Which release was the first to know each level.
 const RELEASES: [(u32, &str); 4] = [(1, "0.1.0"), (2, "0.1.1"), (3, "0.1.2"), (4, "0.1.3")];
 

@@ -39,7 +39,7 @@ pub use scheduling::let_others_run;
 pub use state::given::begin_with_rows;
 pub use state::install::is_being_replaced;
 pub use state::machine::{Entry, Machine, StateRange};
-pub use state::snapshot::{read_part, rows};
+pub use state::snapshot::{put_row, read_part, rows};
 
 use bytes::Bytes;
 use mainstay_storage::StorageError;

@@ -73,6 +73,8 @@ pub struct Config {
     pub shutdown_timeout: Duration,
     /// The age at which a connection is asked to end, if not the default. Zero: never.
     pub connection_age: Live<Option<Duration>>,
+    /// The shortest retention of a namespace, if not the default.
+    pub retention_min: Live<Option<Duration>>,
     /// Streams that one connection may have open.
     pub streams_max: u32,
     /// The node's shares of memory.
@@ -111,6 +113,8 @@ pub struct Config {
     pub auth: auth::AuthConfig,
     /// What sees the calls of Temporal's services first, in this order.
     pub interceptors: Vec<Arc<dyn interceptor::Interceptor>>,
+    /// Archived histories. None on a server that reaches no object store.
+    pub archival: Option<Arc<dyn mainstay_node::service::ArchivalService>>,
 }
 
 impl Config {
@@ -138,6 +142,7 @@ impl Default for Config {
             update_timeout: Duration::from_secs(20),
             shutdown_timeout: Duration::from_secs(3),
             connection_age: Live::default(),
+            retention_min: Live::default(),
             streams_max: 10_000,
             resources: mainstay_node::Resources::default(),
             compress_responses: false,
@@ -157,6 +162,7 @@ impl Default for Config {
             overrides: NamespaceOverrides::default(),
             auth: auth::AuthConfig::default(),
             interceptors: Vec::new(),
+            archival: None,
         }
     }
 }

@@ -25,6 +25,12 @@ pub struct Endpoints {
 }
 
 impl Endpoints {
+    /// Whether one of them is at another server.
+    #[must_use]
+    pub fn has_external(&self) -> bool {
+        !self.origins.is_empty()
+    }
+
     /// Adds or replaces one.
     pub fn put(&mut self, record: NexusEndpointRecord) {
         self.remove(&record.id);

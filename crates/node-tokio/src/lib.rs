@@ -8,12 +8,13 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 
+use mainstay_backup::archival::Archival;
 use mainstay_backup::archiver::{Archiver, OpenStore, Schedule};
 use mainstay_engine::Error;
 use mainstay_frontend as frontend;
 use mainstay_node::service::BackupParts;
 use mainstay_node::{ClusterContext, Config, JoinConfig, JoinError, Service, StartError, Stores};
-use mainstay_runtime::Runtime;
+use mainstay_runtime::{Runtime, select2};
 use mainstay_runtime_tokio::TokioRuntime;
 
 pub type Node = mainstay_node::Node<TokioRuntime>;
@@ -65,8 +66,16 @@ pub fn back_up(node: Node) -> BoxFuture<Result<BackupParts, Error>> {
     of(node)
 }
 
-/// [`Archiver::run`], with the server's schedule: until the future is dropped.
+/// After [`Archiver::check_at_start`]: the node's archival, and the future that runs it and the archiver until it is dropped.
 #[must_use]
-pub fn archive(node: Node, open_store: OpenStore) -> BoxFuture<()> {
-    Box::pin(Archiver { node: Arc::new(node), open_store, schedule: Schedule::default() }.run::<TokioRuntime>())
+pub fn archive(node: Node, open_store: OpenStore) -> BoxFuture<(Arc<Archival>, BoxFuture<()>)> {
+    let node = Arc::new(node);
+    let archival = Arc::new(Archival::new(node.clone(), Arc::clone(&open_store)));
+    let archiver = Archiver { node, open_store, schedule: Schedule::default() };
+    Box::pin(async move {
+        archiver.check_at_start::<TokioRuntime>().await;
+        let uploading: BoxFuture<()> = Box::pin(Arc::clone(&archival).run::<TokioRuntime>());
+        let archiving: BoxFuture<()> = Box::pin(archiver.run::<TokioRuntime>());
+        (archival, Box::pin(async { _ = select2(archiving, uploading).await }) as _)
+    })
 }

@@ -117,6 +117,8 @@ pub struct Config {
     pub remarks: Arc<Mutex<Remarks>>,
     /// The status that the archiver on this node reports.
     pub archive: ArchiveNote,
+    /// The node is held until its archiver has looked whether a standby was promoted.
+    pub awaits_promotion_check: bool,
     /// How large the stores may become.
     pub budget: Budget,
     /// Namespaces that are created at the start if they do not exist.
@@ -165,6 +167,7 @@ impl Default for Config {
             clock_history: Arc::new(Mutex::new(ClockHistory::default())),
             remarks: Arc::default(),
             archive: Arc::default(),
+            awaits_promotion_check: false,
             budget: Budget::default(),
             namespaces: vec!["default".into()],
             search_attributes: BTreeMap::new(),

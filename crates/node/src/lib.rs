@@ -53,7 +53,9 @@ mod state;
 mod state_machine;
 mod upkeep;
 
+pub use backup::expired_runs::{ExpiredRun, ExpiredRuns};
 pub use backup::first_node::FirstNode;
+pub use backup::replay::Replay;
 pub use backup::surviving_replicas::{RecoveryError, Replica, SurvivingReplicas, Survivor, follow_log, range_of};
 pub use clock::jumps::{ClockHistory, ClockHistoryStore, ClockJump, RETENTION_GRACE};
 pub use cluster::forming::Bootstrap;
@@ -65,6 +67,7 @@ pub use config::{ArchiveNote, ClusterContext, Config, NexusConfig, REPLICAS, Rem
 pub use discard_log::DiscardLog;
 pub use feature_level::{FeatureLevel, ReleaseRecord};
 pub use leader::test_clock::TestClock;
+pub use lists::info as execution_info;
 pub use nexus::completions::refusal_of;
 pub use node::Node;
 pub use queues::fencing::fenced;
@@ -73,6 +76,7 @@ pub use salvage::salvage_state;
 pub use service::Service;
 pub use shed_results::ShedResults;
 pub use shutdown::DRAIN_WITHIN;
+pub use state::archival::ArchivalBacklog;
 pub use state::audit::MemoryAudit;
 
 use mainstay_base::sync::lock;

@@ -33,6 +33,8 @@ pub struct Resources {
     pub shed_results: ShedResults,
     /// Large responses until they are sent, by namespace or peer.
     pub responses: Quota,
+    /// Objects of archived histories that are being read, by namespace, or written.
+    pub archival: Quota,
     /// Large commands from their proposal to their outcome, by group.
     pub(crate) proposals: Quota,
     /// Large appends until their follower has answered, by follower.
@@ -82,6 +84,7 @@ impl Resources {
             results: Quota::new(part(8), 1),
             shed_results: ShedResults::default(),
             responses: Quota::new(part(8), 1),
+            archival: Quota::new(part(16).max(64 << 20), 1),
             proposals: Quota::new(part(32), 1),
             replication: Quota::new(part(16), 2),
             snapshots: Quota::new(part(16).max(64 << 20), 1),
@@ -115,7 +118,7 @@ impl Resources {
     }
 
     /// With the label that each has in metrics.
-    pub(crate) fn memory_shares(&self) -> [(&'static str, &Quota); 10] {
+    pub(crate) fn memory_shares(&self) -> [(&'static str, &Quota); 11] {
         [
             ("requests", &self.requests),
             ("results", &self.results),
@@ -127,6 +130,7 @@ impl Resources {
             ("outbound_calls", &self.outbound_calls),
             ("nexus_requests", &self.nexus_requests),
             ("updates", &self.updates),
+            ("archival", &self.archival),
         ]
     }
 }

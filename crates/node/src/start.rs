@@ -183,6 +183,7 @@ async fn open<R: Runtime>(
     let id = clustering.as_ref().map_or(NODE_ID, |clustering| clustering.member.node_id);
     let mut state = NodeState::new(most, config.shards, id, clustered, Arc::clone(&config.level));
     state.limit_caches(caches);
+    state.restored.set_unchecked(config.awaits_promotion_check);
     row_cache.set_limit(generation_bytes(caches, count as usize));
     state.dispatch.limits = config.limits.clone();
     state.dispatch.order_takeovers(Arc::clone(&config.level));
@@ -285,6 +286,7 @@ fn begin<R: Runtime>(node: &Node<R>) {
     R::spawn_supervised("discards", discards::run(node.clone(), METADATA_GROUP));
     R::spawn_supervised("leadership", takeover::follow(node.clone(), METADATA_GROUP));
     R::spawn_supervised("new groups", follow(node.clone()));
+    R::spawn_supervised("fence", crate::backup::fence::run(node.clone()));
     R::spawn_supervised("splits", splits::run(node.clone()));
     R::spawn_supervised("load samples", load_samples::run(node.clone()));
     R::spawn_supervised("autoscaler", autoscaler::run(node.clone()));
@@ -359,6 +361,13 @@ async fn ensure_configured_namespaces<R: Runtime>(node: &Node<R>) -> Result<(), 
             }
             Some(_) => continue,
         };
+        if node.state().restored.active_fence().is_some() {
+            tracing::warn!(
+                namespace = name,
+                "the cluster is fenced, so a configured namespace is not created or changed"
+            );
+            continue;
+        }
         let stored = namespaces::change_namespace(node, record).await;
         stored.map_err(|source| StartError::Namespace { name, source })?;
     }

@@ -43,6 +43,8 @@ pub enum When {
     Fault,
     /// If the server has certificates.
     Certificates,
+    /// On a standby.
+    Standby,
 }
 
 /// Whose name it is.
@@ -105,6 +107,7 @@ impl When {
             Self::Cluster => "in a cluster",
             Self::Fault => "when something fails",
             Self::Certificates => "with TLS",
+            Self::Standby => "on a standby",
         }
     }
 }

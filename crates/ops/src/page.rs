@@ -68,6 +68,7 @@ Later values are reported as `__other__`, sticky task queues as `__sticky__`, an
 | when something fails | after the first such failure |
 | in a cluster | if there are other nodes |
 | with TLS | if the server has certificates |
+| on a standby | at the `--metrics-address` of `mainstay standby follow` |
 ";
 
 /// The page.

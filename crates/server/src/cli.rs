@@ -3,6 +3,7 @@
 use clap::{Parser, Subcommand};
 
 use crate::client::ClientFlags;
+use crate::commands::archival::ArchivalCommand;
 use crate::commands::auth::AuthCommand;
 use crate::commands::auth::link::UiCommand;
 use crate::commands::backup::BackupCommand;
@@ -16,6 +17,7 @@ use crate::commands::namespace::NamespaceCommand;
 use crate::commands::nexus::NexusCommand;
 use crate::commands::query::QueryFlags;
 use crate::commands::replay::ReplayFlags;
+use crate::commands::standby::StandbyCommand;
 use crate::commands::task_queue::TaskQueueCommand;
 use crate::commands::test::TestFlags;
 use crate::commands::workflow::WorkflowCommand;
@@ -50,6 +52,16 @@ pub enum Command {
     Backup {
         #[command(subcommand)]
         command: BackupCommand,
+    },
+    /// Runs a warm standby at another site, and promotes it for a failover or a switchover.
+    Standby {
+        #[command(subcommand)]
+        command: StandbyCommand,
+    },
+    /// Keeps the histories of closed workflows in an object store beyond their retention, and reads them.
+    Archival {
+        #[command(subcommand)]
+        command: ArchivalCommand,
     },
     /// Manages authentication and authorization: API keys, roles (RBAC) and web sessions.
     Auth {

@@ -108,6 +108,8 @@ fn run(cli: Cli, sources: Sources, typed: &[OsString]) -> Result<(), Failure> {
         }
         Command::Cluster { command } => cluster::run(&cli.global, command),
         Command::Backup { command } => backup::run(&cli.global, &command),
+        Command::Standby { command } => commands::standby::run(&cli.global, &command),
+        Command::Archival { command } => commands::archival::run(&cli.global, &command),
         Command::Auth { command } => auth::run(&cli.global, &command),
         Command::Ui { command } => auth::link::run(&cli.global, &command),
         Command::Certs { command } => certs::run(&cli.global, &command),

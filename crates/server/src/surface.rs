@@ -145,6 +145,7 @@ fn keys_of_json_stay() {
         ("query --group-by --export jsonl", counts(vec![group])),
         ("bench", mainstay_load_generator::Report::default().json()),
         ("backup status -o json", backup::archive::json_example()),
+        ("standby status -o json", crate::commands::standby::status::Report::default().json(0)),
         ("doctor -o json", doctor::json_example()),
         ("data check -o json", data::check_example()),
         ("data show -o json", data::show_example()),

@@ -13,8 +13,9 @@ use bytes::Bytes;
 use mainstay_api::log::{Command, Entry, Reply, command::Op};
 use mainstay_api::operations::{Executor, OpSpec};
 use mainstay_api::record::{
-    AccessRecord, ClusterRecord, DeploymentRecord, DiscardsRecord, KeyRecord, MessageOutcome, NamespaceRecord,
-    NexusEndpointRecord, ReplicasRecord, RestoredRecord, SetAsideRecord, SplitsRecord, TaskRow, VisibilityRecord,
+    AccessRecord, ClusterRecord, DeploymentRecord, DiscardsRecord, FenceRecord, KeyRecord, MessageOutcome,
+    NamespaceRecord, NexusEndpointRecord, ReplicasRecord, RestoredRecord, SetAsideRecord, SplitsRecord, TaskRow,
+    VisibilityRecord,
 };
 use mainstay_api::wire::decode_stored;
 use mainstay_base::limits::ROW_SIZE_MAX;
@@ -23,7 +24,7 @@ use mainstay_engine::{self as engine, Change, Context, EntityKey, Error, Message
 use mainstay_storage::{StateStore, StateView, StorageError};
 
 use crate::changed_keys::ChangedKeys;
-use crate::control::{self, deployments, permits};
+use crate::control::{self, deployments, fence, permits};
 use crate::index::ListSpace;
 use crate::isolation::{self, Discard};
 use crate::keys::Keys;
@@ -65,6 +66,8 @@ pub enum Effect {
     AccessPut(Box<AccessRecord>),
     /// A restored cluster begins to work.
     ClusterReleased(Box<RestoredRecord>),
+    /// The cluster is fenced, or no longer. The record of the metadata group is the cluster's.
+    FenceChanged(Box<FenceRecord>),
     /// A worker deployment was made or changed.
     DeploymentPut(Box<DeploymentRecord>),
     /// A worker deployment is gone: its namespace's id, and its name.
@@ -119,6 +122,8 @@ pub struct Shard {
     pub(crate) newest: u32,
     /// Entries up to this one are never discarded for a failure here.
     pub(crate) inherited_through: u64,
+    /// No entry is discarded for a failure here.
+    pub(crate) is_strict: bool,
     /// Entries that are discarded without being tried.
     pub(crate) known_discards: BTreeSet<u64>,
     pub(crate) failpoint: Failpoint,
@@ -132,6 +137,7 @@ pub(crate) struct Pass<'a> {
     pub(crate) overlay: Overlay<'a>,
     pub(crate) serving: ServedSlots,
     pub(crate) discards: DiscardsRecord,
+    pub(crate) fence: FenceRecord,
     pub(crate) level: u32,
     pub(crate) now_ns: i64,
 }
@@ -145,6 +151,7 @@ impl Shard {
             store,
             newest: features::NEWEST,
             inherited_through: 0,
+            is_strict: false,
             known_discards: BTreeSet::new(),
             failpoint: Failpoint::default(),
             changed: Mutex::default(),
@@ -269,7 +276,14 @@ impl Shard {
         let mut overlay = Overlay::new(self.keys, self.store.as_ref());
         overlay.failpoint = self.failpoint.get();
         let (now_ns, serving, level) = (self.now()?, ServedSlots::read(&overlay)?, self.level()?);
-        Ok(Pass { discards: isolation::discards(&overlay)?, overlay, serving, level, now_ns })
+        Ok(Pass {
+            discards: isolation::discards(&overlay)?,
+            fence: fence::read(&overlay)?,
+            overlay,
+            serving,
+            level,
+            now_ns,
+        })
     }
 
     /// `failure`: why the entry failed in an earlier pass. The inner error says why it failed in this one, which is spoilt then.
@@ -332,6 +346,10 @@ impl Shard {
         }
         outcomes::forget(&mut pass.overlay, log_index, now_ns)?;
         let mut command = entry.command.unwrap_or_default();
+        // Not remembered: a retry may come after the fence is lifted.
+        if let Err(refusal) = fence::ensure_not_fenced(&pass.fence, command.op.as_ref()) {
+            return Ok(EntryOutcome { reply: Err(refusal), effects: Vec::new() });
+        }
         // Not remembered: the shard that serves the entity answers.
         let Admission::But(left_out) = pass.serving.admit(&mut command) else {
             sometimes!("shard: command for a slot that has moved");
@@ -356,6 +374,9 @@ impl Shard {
         } else {
             apply_in_engine(&context, overlay, serving, &mut command, &mut effects)?
         };
+        if let Some(Effect::FenceChanged(changed)) = effects.last() {
+            pass.fence.clone_from(changed);
+        }
         if isolates
             && reply.is_ok()
             && let Err(refusal) = isolation::finish(overlay, &command, entry.version, &mut effects)?

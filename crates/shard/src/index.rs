@@ -195,6 +195,15 @@ impl Shard {
         self.records("a list row", &from, &after(&prefix), visit)
     }
 
+    /// The list row of a run.
+    ///
+    /// # Errors
+    /// If the store fails or holds bytes that do not decode.
+    pub fn list_row(&self, namespace_id: &str, run_id: &str) -> Result<Option<VisibilityRecord>, StorageError> {
+        let Some(key) = self.store().get(&self.keys().listed(namespace_id, run_id))? else { return Ok(None) };
+        self.store().get(&key)?.map(|row| crate::decode("a list row", &row)).transpose()
+    }
+
     /// Visits the namespaces that this shard's log knows.
     ///
     /// # Errors

@@ -259,6 +259,16 @@ impl Keys {
         self.meta(b"archive")
     }
 
+    /// Where histories are archived; in the metadata group alone.
+    pub(crate) fn archival(self) -> Vec<u8> {
+        self.meta(b"archival")
+    }
+
+    /// Whether the cluster has stopped for a standby.
+    pub(crate) fn fence(self) -> Vec<u8> {
+        self.meta(b"fence")
+    }
+
     /// All API keys.
     pub(crate) fn access_keys(self) -> Vec<u8> {
         self.space(ACCESS_KEY)

@@ -112,11 +112,21 @@ fn ensure_known(level: u32, op: &Op) -> Result<(), Error> {
         {
             lagging()
         }
+        Op::PutNamespace(put)
+            if level < features::ARCHIVAL && put.namespace.as_ref().is_some_and(|it| it.archival != 0) =>
+        {
+            lagging()
+        }
+        Op::PutArchive(archive) if level < features::FENCING && archive.every_s != 0 => {
+            too_low("an interval of restore points needs", features::FENCING)
+        }
         Op::DeliverMessages(delivery) if level < features::TIME_SKIPPING && passes_clock_on(delivery) => lagging(),
         // Without its question the message would be answered as if there were no such child.
         Op::DeliverMessages(delivery) if level < features::OPERATION_IMPORT_WORKFLOW && asks(delivery) => lagging(),
         _ if level >= needed => return Ok(()),
         Op::PutAccess(_) => too_low("API keys and other settings of access need", needed),
+        Op::PutFence(_) => too_low("a fence needs", needed),
+        Op::PutArchival(_) => too_low("archival needs", needed),
         Op::ChangeDeployment(_) => too_low("worker deployments need", needed),
         Op::ChangeNexusEndpoint(_) => too_low("Nexus needs", needed),
         Op::CompleteNexusOperation(_) | Op::StartNexusOperation(_) | Op::ImportCopy(_) => lagging(),

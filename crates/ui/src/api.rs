@@ -47,6 +47,11 @@ pub trait Server: Send + Sync + 'static {
     fn is_held(&self) -> bool {
         false
     }
+
+    /// Why the cluster is fenced, if it is. Every page says that, too.
+    fn fence(&self) -> Option<String> {
+        None
+    }
 }
 
 /// Clients of a server's services.
@@ -72,6 +77,10 @@ impl Api {
     /// Whether the cluster is held after a restore.
     pub fn is_held(&self) -> bool {
         self.channel.0.is_held()
+    }
+
+    pub fn fence(&self) -> Option<String> {
+        self.channel.0.fence()
     }
 
     pub fn workflows(&self) -> WorkflowServiceClient<Channel> {

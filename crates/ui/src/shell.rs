@@ -86,7 +86,10 @@ impl Shell<'_> {
                     @if ui.api.is_exposed() {
                         p.open role="note" { "Other machines can reach this server and authentication is off: anyone who connects has full access." }
                     }
-                    div #held data-region { @if !context.needs_login && ui.api.is_held() { (held()) } }
+                    div #held data-region {
+                        @if !context.needs_login && ui.api.is_held() { (held()) }
+                        @if let Some(fence) = ui.api.fence().filter(|_| !context.needs_login) { p.held role="note" { "Note: " (fence) "." } }
+                    }
                     main #main tabindex="-1" data-events=[self.events.as_deref()] { (body) }
                     (footer(ui))
                     (help())

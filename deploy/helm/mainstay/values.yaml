@@ -81,6 +81,16 @@ archive:
   # A Secret with the entry backup.key, for --key-file /archive/backup.key.
   keySecret: ""
 
+# A standby of another cluster, in place of the nodes and on the first one's volume. It uses the Secrets of `archive`.
+standby:
+  # The primary's archive, such as s3://dr/prod.
+  archive: ""
+  # The cluster id, if several clusters write there.
+  cluster: ""
+  # planned, accept-loss or without-archive: replaces the standby by a Job that promotes it. When that has completed,
+  # empty `archive` and `promote`, and the nodes start.
+  promote: ""
+
 # Nightly backups to a volume of their own, which `helm uninstall` keeps.
 backup:
   enabled: false

@@ -75,6 +75,8 @@ pub struct Shape {
     pub backups: Option<Duration>,
     /// Whether the cluster archives itself.
     pub archives: bool,
+    /// Whether a standby takes over after the faults, while clients work.
+    pub promotes: bool,
 
     /// Whether the nodes inject the faults of `mainstay test` into workflows.
     pub has_chaos: bool,
@@ -119,6 +121,7 @@ impl Default for Shape {
             upgrades: false,
             backups: None,
             archives: false,
+            promotes: false,
 
             has_chaos: false,
             loses_majority: false,

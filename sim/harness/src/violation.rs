@@ -65,6 +65,12 @@ pub enum Invariant {
     RestorePointsAreWhole,
     /// Soon after the last fault an archive has a restore point.
     ArchiveCanBeRestored,
+    /// A standby can be promoted at any time without its archive, and has then the rows of a fresh restore.
+    StandbyFollows,
+    /// A fenced cluster changes no workflow, and of a primary and its standbys only one goes on.
+    OnePrimary,
+    /// A run whose retention has ended is in the cluster or in the object store.
+    HistoriesAreArchived,
     /// A restore has nothing that happened after its time.
     RestoreEndsInTime,
     /// What was shown is shown again after a power loss.

@@ -1,7 +1,7 @@
 //! The product's archiver as a simulated process runs it: with short intervals, observed, and perhaps with a deliberate
 //! bug.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use mainstay_api::admin::BackupPoint;
-use mainstay_api::record::{ArchiveRecord, BackupRecord};
+use mainstay_api::record::{ArchiveRecord, BackupRecord, FenceRecord};
 use mainstay_backup::archive::Store;
 use mainstay_backup::archiver::{ArchiveSource, Archiver, Schedule};
 use mainstay_base::Timestamp;
@@ -38,6 +38,8 @@ pub struct Archivers {
     points: Mutex<Vec<BackupPoint>>,
     /// The group and index of each command that was read.
     commands: Mutex<BTreeSet<(u32, u64)>>,
+    /// For the group and index of each discarded entry, the index of its first verdict.
+    verdicts: Mutex<BTreeMap<(u32, u64), u64>>,
     stalled_until: Mutex<Duration>,
 }
 
@@ -55,6 +57,12 @@ impl Archivers {
         next.filter(|(of, index)| *of == group && indexes.contains(index)).map(|(_, index)| index)
     }
 
+    /// Whether a group has discarded an entry up to this index, and logged its verdict behind it.
+    #[must_use]
+    pub fn lacks_verdict(&self, group: u32, index: u64) -> bool {
+        lock(&self.verdicts).range((group, 0)..=(group, index)).any(|(_, verdict)| *verdict > index)
+    }
+
     /// For so long, a task that begins a restore point is not polled again, while its node runs on.
     pub fn stall(&self, lasts: Duration) {
         let mut until = lock(&self.stalled_until);
@@ -62,12 +70,15 @@ impl Archivers {
     }
 }
 
-/// Archives to this store, whatever address the operator gave, until the future is dropped.
-pub(crate) fn run(node: Node<SimRuntime>, store: Arc<dyn Store>, cluster: &Cluster) -> BoxFuture<'static, ()> {
+/// Looks whether a standby was promoted. The future that it returns archives to this store, whatever address the operator
+/// gave, until it is dropped.
+pub(crate) async fn start(node: Node<SimRuntime>, store: Arc<dyn Store>, cluster: &Cluster) -> BoxFuture<'static, ()> {
     let archivers = Arc::clone(&cluster.archivers);
     let node = Arc::new(ObservedSource { node: Arc::new(node), archivers, bug: cluster.archivist_bug });
     let open_store = Arc::new(move |_: &str| Ok(Arc::clone(&store)));
-    Box::pin(Archiver { node, open_store, schedule: draw_schedule() }.run::<SimRuntime>())
+    let archiver = Archiver { node, open_store, schedule: draw_schedule() };
+    archiver.check_at_start::<SimRuntime>().await;
+    Box::pin(archiver.run::<SimRuntime>())
 }
 
 /// An upload takes about 100 ms, so at the shortest intervals restore points queue up.
@@ -97,6 +108,11 @@ impl ArchiveSource for ObservedSource {
             let Some(part) = self.node.log_part(group, after, upto).await? else { return Ok(None) };
             let commands = rows(part.commands.clone()).expect("a log part can be read");
             let index = |key: Vec<u8>| u64::from_be_bytes(key.try_into().expect("an index has eight bytes"));
+            for (key, command) in &commands {
+                for discarded in mainstay_shard::confirmed_by(command) {
+                    lock(&self.archivers.verdicts).entry((group, discarded)).or_insert(index(key.clone()));
+                }
+            }
             lock(&self.archivers.commands).extend(commands.into_iter().map(|(key, _)| (group, index(key))));
             Ok(Some(part))
         })
@@ -151,6 +167,26 @@ impl ArchiveSource for ObservedSource {
             lock(&self.archivers.points).push(point.clone());
             Ok(point)
         })
+    }
+
+    fn await_leaders(&self) -> BoxFuture<'_, Result<(), Error>> {
+        self.node.await_leaders()
+    }
+
+    fn fence(&self) -> FenceRecord {
+        self.node.fence()
+    }
+
+    fn replace_fence(&self, epoch: u64, new: FenceRecord) -> BoxFuture<'_, Result<(), Error>> {
+        self.node.replace_fence(epoch, new)
+    }
+
+    fn awaits_promotion_check(&self) -> bool {
+        self.node.awaits_promotion_check()
+    }
+
+    fn note_promotion_checked(&self) {
+        self.node.note_promotion_checked();
     }
 
     fn log_ends(&self) -> Vec<u64> {

@@ -50,6 +50,8 @@ pub struct Cluster {
     pub archivist_bug: Option<ArchivistBug>,
     /// What the archivers of all nodes share.
     pub archivers: Arc<Archivers>,
+    /// Where it can archive histories. Then its namespaces may have a retention of seconds.
+    pub archival: Option<Arc<dyn Store>>,
 }
 
 impl Cluster {
@@ -70,6 +72,7 @@ impl Cluster {
             chaos: None,
             around: None,
             archive: None,
+            archival: None,
             archivist_bug: None,
             archivers: Arc::default(),
         }

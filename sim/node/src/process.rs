@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use mainstay_backup::archival::Archival;
 use mainstay_base::features;
 use mainstay_base::sync::lock;
 use mainstay_chaos::{Chaos, Kind, Plan};
@@ -66,13 +67,13 @@ pub(crate) async fn run(machine: Arc<Machine>, termination: Arc<Termination>) {
         }
     };
     machine.disk.show_state(|stored| node.state_over(stored));
+    let archiving: BoxFuture<'_, ()> = match &machine.cluster.archive {
+        Some(store) => archiver::start(node.clone(), Arc::clone(store), &machine.cluster).await,
+        None => Box::pin(pending()),
+    };
     let listener = machine.listen(address(machine.number, PORT)).await;
     let http_listener = machine.listen(address(machine.number, HTTP_PORT)).await;
     trace::event(format!("node{}: serves", machine.number));
-    let archiving: BoxFuture<'_, ()> = match &machine.cluster.archive {
-        Some(store) => archiver::run(node.clone(), Arc::clone(store), &machine.cluster),
-        None => Box::pin(pending()),
-    };
     let mut settings = mainstay_frontend::Config {
         resources: node.resources().clone(),
         shutdown_timeout: DRAIN_WITHIN.get(),
@@ -81,6 +82,15 @@ pub(crate) async fn run(machine: Arc<Machine>, termination: Arc<Termination>) {
         ..mainstay_frontend::Config::default()
     };
     settings.overrides = machine.cluster.overrides.clone();
+    let moving: BoxFuture<'_, ()> = match machine.cluster.archival.clone() {
+        Some(store) => {
+            let archival = Arc::new(Archival::new(Arc::new(node.clone()), Arc::new(move |_| Ok(Arc::clone(&store)))));
+            (settings.archival, settings.retention_min) =
+                (Some(archival.clone() as _), Some(std::time::Duration::ZERO).into());
+            Box::pin(archival.run::<SimRuntime>())
+        }
+        None => Box::pin(pending()),
+    };
 
     if let Some((seed, observer)) = machine.cluster.chaos.clone() {
         let mut plan = Plan::of_seed(seed);
@@ -91,8 +101,10 @@ pub(crate) async fn run(machine: Arc<Machine>, termination: Arc<Termination>) {
     }
     let stop = termination.asked.notified();
     let router = mainstay_frontend::Router::new(node.clone(), settings);
-    let beside =
-        select2(select2(archiving, machine.answer_audits(&node)), Box::pin(http::serve(http_listener, router.clone())));
+    let beside = select2(
+        select2(select2(archiving, moving), machine.answer_audits(&node)),
+        Box::pin(http::serve(http_listener, router.clone())),
+    );
     select2(mainstay_frontend::serve_router::<SimRuntime, _>(listener, router, stop), beside).await;
     node.shut_down().await;
     termination.done.notify_one();
@@ -177,6 +189,7 @@ impl Machine {
             level: Arc::new(FeatureLevel::new("0.1.0", release.newest(), level, release.clone())),
             clock_history: self.directory.clock_history.clone(),
             archive: Arc::default(),
+            awaits_promotion_check: self.cluster.archive.is_some(),
             nexus: self.nexus(),
             // Not those of the template, which all processes would share.
             resources: mainstay_node::Resources::default(),

@@ -26,8 +26,9 @@ pub use runtime::{Rng, SimRuntime};
 pub use time::{Elapsed, SimInstant, Sleep, Timeout};
 pub use world::{FATAL, Fatal, Outcome, Settings, draw, draw_span, fatals, hang_disk, run, set_clock, set_disk_delay};
 
-/// Machines: madsim's own handles.
 pub use madsim::runtime::{Handle, NodeHandle};
+/// Machines: madsim's own handles.
+pub use madsim::task::spawn_local;
 pub use madsim::task::{NodeId, yield_now};
 
 /// Here, because the harness is built without optimisation.

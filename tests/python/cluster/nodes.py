@@ -87,8 +87,10 @@ class Balancer:
         self.address = ""
 
     def lead_to(self, nodes: Nodes) -> None:
-        """The next connections go to another cluster."""
+        """Closes all connections. The next ones go to another cluster."""
         self._nodes = nodes
+        for task in self._open:
+            task.cancel()
 
     async def __aenter__(self) -> "Balancer":
         self._server = await asyncio.start_server(self._serve, "127.0.0.1", 0)

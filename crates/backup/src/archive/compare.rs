@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mainstay_node::FirstNode;
+use mainstay_node::Replay;
 use mainstay_shard::{METADATA_GROUP, Shard, kind_of_row};
-use mainstay_storage::{MemoryLog, StateStore, StorageError};
+use mainstay_storage::{StateStore, StorageError};
 
 use super::restore::{Verdicts, read_log, read_rows};
 use super::{Archive, Copy};
@@ -99,20 +99,19 @@ impl Archive {
         state: Arc<dyn StateStore>,
         mut report: impl AsyncFnMut(ReplayStats),
     ) -> Result<ReplayStats, Problem> {
-        let log = MemoryLog::default();
-        let first = FirstNode { node: 0, log: &log, state };
+        let replay = Replay::new(state);
         let (mut done, mut there) = (ReplayStats::default(), None);
         for pair in pairs {
             // Where the log has led to the copy, its rows are there already.
             let (is_there, before) = (there == Some(&pair.from.name), done);
             if let Err(problem) =
-                self.follow(pair, &first, is_there, &Verdicts::default(), &mut done, &mut report).await
+                self.follow(pair, &replay, is_there, &Verdicts::default(), &mut done, &mut report).await
             {
                 let verdicts = Verdicts::read(self, &pair.from, pair.last).await.ok_or(problem)?;
                 done = before;
-                self.follow(pair, &first, false, &verdicts, &mut done, &mut report).await?;
+                self.follow(pair, &replay, false, &verdicts, &mut done, &mut report).await?;
             }
-            self.compare_rows(pair, &first.state, &mut done, &mut report).await?;
+            self.compare_rows(pair, &replay.state, &mut done, &mut report).await?;
             done.copies += 1;
             there = Some(&pair.to.name);
         }
@@ -123,24 +122,24 @@ impl Archive {
     async fn follow(
         &self,
         pair: &CopyPair,
-        first: &FirstNode<'_>,
+        replay: &Replay,
         is_there: bool,
         verdicts: &Verdicts,
         done: &mut ReplayStats,
         report: &mut impl AsyncFnMut(ReplayStats),
     ) -> Result<(), Problem> {
         if !is_there {
-            first.clear()?;
+            replay.clear()?;
             read_rows(self, &pair.from, async |_, rows| {
                 report(*done).await;
-                Ok(first.take_unsettled(rows)?)
+                Ok(replay.take(rows)?)
             })
             .await?;
         }
         // A shard that was split off meanwhile has a row for its time from its first entry on, which is no command.
         for group in pair.to.groups.keys().filter_map(|group| group.parse().ok()) {
             if pair.from.upto(group).is_none() {
-                Shard::new(group, Arc::clone(&first.state)).apply(&[], Bytes::new())?;
+                replay.shard(group).apply(&[], Bytes::new())?;
             }
         }
         read_log(self, &pair.from, pair.last, async |group, commands| {
@@ -149,7 +148,7 @@ impl Archive {
             if commands.is_empty() {
                 return Ok(());
             }
-            first.apply(group, commands, verdicts.of(group)).map_err(|error| match error {
+            replay.apply(group, commands, verdicts.of(group)).map_err(|error| match error {
                 StorageError::Corrupt(reason) => {
                     self.differs(pair, group, &format!("a command cannot be applied ({reason})"))
                 }

@@ -136,7 +136,7 @@ impl CopyWriter {
 impl Copy {
     /// Whether the log up to there has all that this copy has. Parts behind a copy may be of earlier restore points,
     /// which had waited for the store.
-    pub(super) fn is_reached_by(&self, end: &End) -> bool {
+    pub(crate) fn is_reached_by(&self, end: &End) -> bool {
         self.groups.iter().all(|(group, upto)| group.parse().ok().and_then(|group| end.upto(group)) >= Some(*upto))
     }
 

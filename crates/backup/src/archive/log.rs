@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use mainstay_base::Knob;
+use mainstay_base::{Knob, features};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -48,6 +48,12 @@ pub struct End {
     pub taken_ns: i64,
     /// Whether everything up to that restore point is there, and not only a beginning.
     pub is_complete: bool,
+    /// Whether all groups were fenced at that restore point, so that nothing was acknowledged after it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_fenced: bool,
+    /// The cluster whose promotion has closed the log with this part.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub successor: Option<String>,
     /// All groups, in the order of their numbers.
     pub groups: Vec<Group>,
     /// The part's own checksum.
@@ -61,7 +67,7 @@ pub struct End {
 /// The next part of a log, while it is filled.
 #[derive(Clone, Debug)]
 pub struct Next {
-    end: End,
+    pub(crate) end: End,
     blocks: Vec<Block>,
     bytes: usize,
 }
@@ -91,7 +97,13 @@ impl End {
     /// Begins the next part.
     #[must_use]
     pub fn next(&self) -> Next {
-        let end = Self { number: self.number + 1, previous: self.sum.clone(), is_complete: false, ..self.clone() };
+        let end = Self {
+            number: self.number + 1,
+            previous: self.sum.clone(),
+            is_complete: false,
+            is_fenced: false,
+            ..self.clone()
+        };
         Next { end, blocks: Vec::new(), bytes: 0 }
     }
 }
@@ -157,12 +169,17 @@ impl Archive {
     /// # Errors
     /// If it cannot be read.
     pub async fn end(&self) -> Result<Option<End>, Problem> {
+        let Some(last) = self.last_number().await? else { return Ok(None) };
+        Ok(Some(self.part(last).await?.end()))
+    }
+
+    pub(crate) async fn last_number(&self) -> Result<Option<u64>, Problem> {
         let folders = self.list("log").await?;
         // The last folder may be empty in a directory.
         for folder in folders.iter().rev().filter_map(number) {
             let parts = self.list(&format!("log/{folder:06}")).await?;
             if let Some(last) = parts.iter().filter_map(number).max() {
-                return self.part(last).await.map(|part| Some(part.end()));
+                return Ok(Some(last));
             }
         }
         Ok(None)
@@ -186,18 +203,29 @@ impl Archive {
     }
 
     /// A part of the log.
-    pub(super) async fn part(&self, number: u64) -> Result<Object<End>, Problem> {
-        let name = name(number);
-        let path = self.path(&self.name(&name));
-        let part = self.read::<End>(&name).await?.ok_or_else(|| Problem::damaged(&path, "it is missing"))?;
-        if part.content.number != number || part.content.cluster != self.cluster {
-            return Err(Problem::damaged(&path, "it is another part of the archive"));
+    pub(crate) async fn part(&self, number: u64) -> Result<Object<End>, Problem> {
+        let path = self.path_of_part(number);
+        let (part, _) =
+            self.part_of_any_level(number).await?.ok_or_else(|| Problem::damaged(&path, "it is missing"))?;
+        if part.level > features::NEWEST {
+            return Err(Problem::TooNew { path, release: part.release });
         }
         Ok(part)
     }
 
+    /// A part that this release may not be able to apply, and its bytes. None: it does not exist.
+    pub(crate) async fn part_of_any_level(&self, number: u64) -> Result<Option<(Object<End>, Upload)>, Problem> {
+        let (name, path) = (name(number), self.path_of_part(number));
+        let Some(content) = self.download(&name).await? else { return Ok(None) };
+        let part = object::read_up_to_level::<End>(&path, &content, self.key(), u32::MAX)?;
+        if part.content.number != number || part.content.cluster != self.cluster {
+            return Err(Problem::damaged(&path, "it is another part of the archive"));
+        }
+        Ok(Some((part, Upload { name, content })))
+    }
+
     /// The path of a part, for messages.
-    pub(super) fn path_of_part(&self, number: u64) -> PathBuf {
+    pub(crate) fn path_of_part(&self, number: u64) -> PathBuf {
         self.path(&self.name(&name(number)))
     }
 
@@ -216,7 +244,7 @@ impl Archive {
     }
 
     /// Removes the parts before a number.
-    pub(super) async fn remove_parts_before(&self, first: u64) -> Result<u64, Problem> {
+    pub(crate) async fn remove_parts_before(&self, first: u64) -> Result<u64, Problem> {
         let mut removed = 0;
         for part in self.parts_from(0).await?.into_keys().filter(|part| *part < first) {
             self.delete(&self.name(&name(part))).await?;
@@ -228,7 +256,7 @@ impl Archive {
 
 impl Object<End> {
     /// Where the log ends with this part.
-    pub(super) fn end(&self) -> End {
+    pub(crate) fn end(&self) -> End {
         let key_name = self.sealed.as_ref().map(|sealed| sealed.key.clone());
         End { sum: self.sum.clone(), key_name, ..self.content.clone() }
     }

@@ -8,6 +8,7 @@
 //! CLUSTER/copies/2026-12-18T02-30-07Z-5c1e…/ a full copy
 //!     000000001 …                            its rows
 //!     complete                               written last; without it the copy does not count
+//! CLUSTER/closed                             a copy of the last part of the log, if a promoted standby has written that
 //! CLUSTER/released/000001                    the id of a cluster that was restored from this archive, and released
 //! ```
 //!
@@ -15,14 +16,15 @@
 //! two concurrent writers create the next part, and the other re-reads the archive. How restore points are taken, which
 //! node writes, and how the object store is reached is not known here.
 
+mod closing;
 mod compare;
 mod copies;
 mod expire;
 mod log;
 mod marker;
-mod object;
+pub(crate) mod object;
 mod progress;
-mod restore;
+pub(crate) mod restore;
 mod split_brain;
 mod store;
 mod times;
@@ -61,8 +63,8 @@ const READ_AHEAD: Knob<usize> = Knob::new("archive: objects that are read ahead"
 /// An encoded object, ready to be uploaded.
 #[derive(Clone, Debug)]
 pub struct Upload {
-    name: String,
-    content: Bytes,
+    pub(crate) name: String,
+    pub(crate) content: Bytes,
 }
 
 impl Upload {
@@ -76,12 +78,18 @@ impl Upload {
 /// The archive of one cluster.
 #[derive(Clone)]
 pub struct Archive {
-    store: Arc<dyn Store>,
+    pub(crate) store: Arc<dyn Store>,
     cluster: String,
     key: Option<Arc<Key>>,
 }
 
 impl Archive {
+    /// The archive of a cluster, without a request to the store.
+    #[must_use]
+    pub fn of(store: Arc<dyn Store>, cluster: &str, key: Option<Key>) -> Self {
+        Self { store, cluster: cluster.to_owned(), key: key.map(Arc::new) }
+    }
+
     /// Opens the archive of a cluster to write to it. Makes it if it `is_new`. Returns also the copies that it has, and
     /// where its log ends.
     ///
@@ -94,7 +102,7 @@ impl Archive {
         key: Option<Key>,
         is_new: bool,
     ) -> Result<(Self, Vec<Copy>, Option<End>), Problem> {
-        let archive = Self { store, cluster: cluster.to_owned(), key: key.map(Arc::new) };
+        let archive = Self::of(store, cluster, key);
         let failed = |error: StoreError| archive.failed("", &error);
         let exists = archive.store.read(MARK).await.map_err(failed)?.is_some();
         if !exists {
@@ -132,7 +140,7 @@ impl Archive {
     /// # Errors
     /// If there is none, or if it must be said whose.
     pub async fn find(store: Arc<dyn Store>, cluster: Option<&str>, key: Option<Key>) -> Result<Self, Problem> {
-        let archive = Self { store, cluster: String::new(), key: key.map(Arc::new) };
+        let archive = Self::of(store, "", key);
         let clusters = archive.clusters().await?;
         let cluster = match (cluster, clusters.as_slice()) {
             (Some(wanted), all) => all.iter().find(|known| *known == wanted),
@@ -152,28 +160,24 @@ impl Archive {
         &self.cluster
     }
 
-    fn key(&self) -> Option<&Key> {
+    pub(crate) fn key(&self) -> Option<&Key> {
         self.key.as_deref()
     }
 
     /// The address of an object, for messages.
-    fn path(&self, name: &str) -> PathBuf {
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
         PathBuf::from(self.store.address()).join(name)
     }
 
     /// The name of something of this cluster.
-    fn name(&self, rest: &str) -> String {
+    pub(crate) fn name(&self, rest: &str) -> String {
         let mut name = self.cluster.clone();
         let _infallible = write!(name, "/{rest}");
         name
     }
 
     fn failed(&self, name: &str, error: &StoreError) -> Problem {
-        let (path, reason) = (self.path(name), error.to_string());
-        match error {
-            StoreError::Denied(_) => Problem::Denied { path, reason },
-            StoreError::Exists | StoreError::Failed(_) => Problem::Unreachable { path, reason },
-        }
+        error.at(self.path(name))
     }
 
     /// What there is of this cluster in a folder.
@@ -183,10 +187,14 @@ impl Archive {
     }
 
     /// Reads an object of this cluster. None: it does not exist.
-    async fn read<T: DeserializeOwned>(&self, name: &str) -> Result<Option<Object<T>>, Problem> {
+    pub(crate) async fn read<T: DeserializeOwned>(&self, name: &str) -> Result<Option<Object<T>>, Problem> {
+        let content = self.download(name).await?;
+        content.map(|content| object::read(&self.path(&self.name(name)), &content, self.key())).transpose()
+    }
+
+    async fn download(&self, name: &str) -> Result<Option<Bytes>, Problem> {
         let name = self.name(name);
-        let content = self.store.read(&name).await.map_err(|error| self.failed(&name, &error))?;
-        content.map(|content| object::read(&self.path(&name), &content, self.key())).transpose()
+        self.store.read(&name).await.map_err(|error| self.failed(&name, &error))
     }
 
     /// Creates an object. Returns false if there is another one of that name. If it fails, it may be there anyway; the
@@ -201,7 +209,7 @@ impl Archive {
         Ok(is_ours)
     }
 
-    async fn put(&self, Upload { name, content }: &Upload) -> Result<bool, Problem> {
+    pub(crate) async fn put(&self, Upload { name, content }: &Upload) -> Result<bool, Problem> {
         let name = self.name(name);
         let failed = |error: StoreError| self.failed(&name, &error);
         match self.store.create(&name, content.clone()).await {

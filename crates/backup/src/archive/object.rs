@@ -67,6 +67,8 @@ pub struct Object<T> {
     pub content: T,
     /// The feature level of what it holds.
     pub level: u32,
+    /// The release that wrote it.
+    pub release: String,
     /// Its checksum.
     pub sum: String,
     /// The key that it needs.
@@ -113,6 +115,16 @@ pub fn write(
 
 /// Reads what an object is. `path` names it in messages.
 pub fn read<T: DeserializeOwned>(path: &Path, object: &Bytes, key: Option<&Key>) -> Result<Object<T>, Problem> {
+    read_up_to_level(path, object, key, features::NEWEST)
+}
+
+/// The same for a reader that accepts content up to this feature level.
+pub fn read_up_to_level<T: DeserializeOwned>(
+    path: &Path,
+    object: &Bytes,
+    key: Option<&Key>,
+    newest: u32,
+) -> Result<Object<T>, Problem> {
     let damaged = |reason: &str| Problem::damaged(path, reason);
     let end = object.iter().position(|byte| *byte == b'\n').ok_or_else(|| damaged("its checksum is wrong"))?;
     let body = object.slice(end + 1..);
@@ -124,7 +136,7 @@ pub fn read<T: DeserializeOwned>(path: &Path, object: &Bytes, key: Option<&Key>)
     let text = std::str::from_utf8(&body[..end]).map_err(|_| damaged("it is not valid UTF-8"))?;
     let unreadable = |error: toml::de::Error| Problem::damaged(path, error.message().to_owned());
     let Version { format, release, level } = toml::from_str(text).map_err(unreadable)?;
-    if format > FORMAT || level > features::NEWEST {
+    if format > FORMAT || level > newest {
         return Err(Problem::TooNew { path: path.to_owned(), release });
     }
     let Head { blocks: count, sealed, content, .. } = toml::from_str(text).map_err(unreadable)?;
@@ -134,7 +146,7 @@ pub fn read<T: DeserializeOwned>(path: &Path, object: &Bytes, key: Option<&Key>)
             return Err(damaged("its signature is invalid, so it was modified without the key"));
         }
     }
-    Ok(Object { content, level, sum, sealed, count, blocks: body.slice(end + 1..) })
+    Ok(Object { content, level, release, sum, sealed, count, blocks: body.slice(end + 1..) })
 }
 
 /// The keys of an object, if it has some and its key was given.

@@ -1,8 +1,8 @@
 //! How far a restore from an archive has come, so that the next one can resume it.
 //!
 //! The record is a row of the state that is being filled. A state keeps its batches in order, so the record never
-//! claims rows that a crash has lost, and it disappears with them. It is absent while a part of the log is half
-//! applied, since commands cannot be applied twice, and from the moment that rows are converted for the new cluster.
+//! claims rows that a crash has lost, and it disappears with them. It is absent from the moment that rows are converted
+//! for the new cluster.
 
 use mainstay_storage::{StateBatch, StateStore, StateView, StorageError};
 use serde::{Deserialize, Serialize};
@@ -22,6 +22,9 @@ pub struct Progress {
     pub(super) copy_parts: u64,
     /// The number and checksum of the last part of the log that was applied.
     pub(super) log_part: Option<(u64, String)>,
+    /// Whether some of the next part was applied, too. The position of each group says how much.
+    #[serde(default)]
+    pub(super) is_inside_part: bool,
     /// How many commands were applied.
     pub(super) commands: u64,
 }
@@ -36,7 +39,8 @@ impl Progress {
     pub fn toward(point: &RestorePoint, state: &dyn StateView) -> Option<Self> {
         let row = state.get(KEY).ok()??;
         let found: Self = toml::from_str(str::from_utf8(&row).ok()?).ok()?;
-        let is_past = found.log_part.as_ref().is_some_and(|(number, _)| *number > point.last);
+        let applied = found.log_part.as_ref().map_or(point.copy.after, |(number, _)| *number);
+        let is_past = applied + u64::from(found.is_inside_part) > point.last;
         (found.copy == point.copy.name && !is_past).then_some(found)
     }
 

@@ -2,19 +2,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use mainstay_api::record::RestoredRecord;
+use mainstay_base::sync::lock;
 use mainstay_base::{Knob, sometimes};
-use mainstay_node::FirstNode;
-use mainstay_shard::confirmed_by;
+use mainstay_node::{FirstNode, Replay};
+use mainstay_shard::{Shard, confirmed_by};
 
 use super::{Archive, Copy, End, Group, Progress, READ_AHEAD};
 use crate::Problem;
 
 /// Commands that are applied together, as in a server.
-const BATCH: Knob<usize> = Knob::new("archive: commands that a restore applies together", 256, &[1, 3]);
+pub(crate) const BATCH: Knob<usize> = Knob::new("archive: commands that a restore applies together", 256, &[1, 3]);
 
 /// A consistent state of the whole cluster that an archive can restore.
 #[derive(Clone, Debug)]
@@ -95,8 +97,8 @@ impl Archive {
 /// If the archive cannot be read, or the stores cannot be written. Unless [`Problem::is_interruption`], they are then
 /// of no use.
 pub async fn replay(archive: &Archive, point: &RestorePoint, first: FirstNode<'_>) -> Result<u64, Problem> {
-    let copy = &point.copy;
-    let (end, applied) = match replay_log(archive, point, &first, &Verdicts::default()).await {
+    let (copy, rows) = (&point.copy, Replay::new(Arc::clone(&first.state)));
+    let (end, applied) = match replay_log(archive, point, &rows, &Verdicts::default()).await {
         Ok(replayed) => replayed,
         Err(problem) if problem.is_interruption() => {
             first.state.flush()?;
@@ -104,26 +106,31 @@ pub async fn replay(archive: &Archive, point: &RestorePoint, first: FirstNode<'_
         }
         Err(problem) => {
             let verdicts = Verdicts::read(archive, copy, point.newest).await.ok_or(problem)?;
-            first.clear()?;
-            replay_log(archive, point, &first, &verdicts).await?
+            rows.clear()?;
+            replay_log(archive, point, &rows, &verdicts).await?
         }
     };
     Progress::remove(&*first.state)?;
-    let mut taken_ns = point.taken_ns;
-    for group in &end.groups {
-        // A leader's clock may have been ahead of that which dated the restore point.
-        taken_ns = taken_ns.max(first.settle(group.group)?);
-    }
+    end.groups.iter().try_for_each(|group| rows.shard(group.group).settle(false))?;
     let of = RestoredRecord {
         cluster_id: copy.cluster.clone(),
-        taken_ns,
-        released_ns: 0,
+        taken_ns: point.taken_ns,
         archive: archive.store.address().to_owned(),
         archive_end: point.newest,
+        ..RestoredRecord::default()
     };
-    end.groups.iter().try_for_each(|group| first.begin(group.group, group.upto, &of))?;
-    first.finish()?;
+    begin_groups(first, &end.groups, of)?;
     Ok(applied)
+}
+
+/// Begins the groups of the new cluster behind their settled rows, and makes all of it durable.
+pub(crate) fn begin_groups(first: FirstNode<'_>, groups: &[Group], mut of: RestoredRecord) -> Result<(), Problem> {
+    for group in groups {
+        // A leader's clock may have been ahead of that which dated the restore point.
+        of.taken_ns = of.taken_ns.max(Shard::new(group.group, Arc::clone(&first.state)).now()?);
+    }
+    groups.iter().try_for_each(|group| first.begin(group.group, group.upto, &of))?;
+    Ok(first.finish()?)
 }
 
 /// Takes the rows of a restore point's full copy and applies the log. Returns where it ends, and how many commands it
@@ -131,16 +138,16 @@ pub async fn replay(archive: &Archive, point: &RestorePoint, first: FirstNode<'_
 async fn replay_log(
     archive: &Archive,
     point: &RestorePoint,
-    first: &FirstNode<'_>,
+    replay: &Replay,
     verdicts: &Verdicts,
 ) -> Result<(End, u64), Problem> {
-    let (copy, state) = (&point.copy, &*first.state);
+    let (copy, state) = (&point.copy, &*replay.state);
     let mut progress = Progress::toward(point, state).unwrap_or_else(|| Progress::new(point));
     // The next restore begins without verdicts, so it must not resume a replay that had some.
     let record = |progress: &Progress| if verdicts.0.is_empty() { progress.write(state) } else { Ok(()) };
 
     // Rows can be written twice, so the record stays while the next object is taken.
-    let take = async |_: u32, rows: Vec<(Vec<u8>, Bytes)>| Ok::<_, Problem>(first.take_unsettled(rows)?);
+    let take = async |_: u32, rows: Vec<(Vec<u8>, Bytes)>| Ok::<_, Problem>(replay.take(rows)?);
     read_rows_after(archive, copy, progress.copy_parts, take, |number| {
         progress.copy_parts = number;
         Ok(record(&progress)?)
@@ -155,13 +162,18 @@ async fn replay_log(
             })?
         }
     };
-    let applied = AtomicU64::new(progress.commands);
+    let (applied, progress) = (AtomicU64::new(progress.commands), Mutex::new(progress));
     let apply = async |group: u32, commands: &[(u64, Bytes)]| {
-        Progress::remove(state)?;
+        let mut progress = lock(&progress);
+        if !std::mem::replace(&mut progress.is_inside_part, true) {
+            record(&progress)?;
+        }
         applied.fetch_add(commands.len() as u64, Ordering::Relaxed);
-        Ok::<_, Problem>(first.apply(group, commands, verdicts.of(group))?)
+        Ok::<_, Problem>(replay.apply(group, commands, verdicts.of(group))?)
     };
     let end = read_log_after(archive, copy, begin, point.last, apply, |end| {
+        let mut progress = lock(&progress);
+        progress.is_inside_part = false;
         progress.log_part = Some((end.number, end.sum.clone()));
         progress.commands = applied.load(Ordering::Relaxed);
         Ok(record(&progress)?)
@@ -173,7 +185,7 @@ async fn replay_log(
 /// The entries that each group discarded. A binary with a fix would apply them, and then fail at the group's verdict.
 /// They are rare, so the log is searched for them only after a replay has failed.
 #[derive(Default)]
-pub(super) struct Verdicts(BTreeMap<u32, BTreeSet<u64>>);
+pub(crate) struct Verdicts(BTreeMap<u32, BTreeSet<u64>>);
 
 impl Verdicts {
     /// Those up to the first gap or damage in the log, which may lie behind the restore point. None if there are none, or
@@ -181,16 +193,20 @@ impl Verdicts {
     pub(super) async fn read(archive: &Archive, copy: &Copy, last: u64) -> Option<Self> {
         let mut found = Self::default();
         let read = read_log(archive, copy, last, async |group, commands| {
-            for index in commands.iter().flat_map(|(_, entry)| confirmed_by(entry)) {
-                found.0.entry(group).or_default().insert(index);
-            }
+            found.add(group, commands);
             Ok(())
         });
         let is_interrupted = read.await.is_err_and(|problem| problem.is_interruption());
         (!is_interrupted && !found.0.is_empty()).then_some(found)
     }
 
-    pub(super) fn of(&self, group: u32) -> BTreeSet<u64> {
+    pub(crate) fn add(&mut self, group: u32, commands: &[(u64, Bytes)]) {
+        for index in commands.iter().flat_map(|(_, entry)| confirmed_by(entry)) {
+            self.0.entry(group).or_default().insert(index);
+        }
+    }
+
+    pub(crate) fn of(&self, group: u32) -> BTreeSet<u64> {
         self.0.get(&group).cloned().unwrap_or_default()
     }
 }
@@ -205,7 +221,7 @@ pub(super) async fn read_rows(
 }
 
 /// The same without the first objects. `reached` gets the number of each object whose rows were all taken.
-async fn read_rows_after(
+pub(crate) async fn read_rows_after(
     archive: &Archive,
     copy: &Copy,
     skipped: u64,
@@ -238,7 +254,7 @@ pub(super) async fn read_log(
 }
 
 /// How far all groups are in a full copy.
-async fn end_of_copy(archive: &Archive, copy: &Copy) -> Result<End, Problem> {
+pub(crate) async fn end_of_copy(archive: &Archive, copy: &Copy) -> Result<End, Problem> {
     let of_copy =
         |(group, upto): (&String, &u64)| Some(Group { group: group.parse().ok()?, upto: *upto, ..Group::default() });
     let groups = copy.groups.iter().filter_map(of_copy).collect();

@@ -1,7 +1,7 @@
 //! Split-brain check before a restored cluster is released. Two clusters that serve the same workflows run everything
 //! twice, and the archive is the one place that all of them know.
 
-use super::{Archive, Upload};
+use super::{Archive, End, Upload};
 use crate::Problem;
 
 /// Another cluster that has the same workflows.
@@ -39,8 +39,14 @@ impl Archive {
     /// If the archive cannot be read.
     pub async fn check_split_brain(&self, own: &str, last_part: u64) -> Result<SplitBrainCheck, Problem> {
         let mut check = SplitBrainCheck::default();
-        if let Some(end) = self.end().await?.filter(|end| end.number > last_part) {
-            check.known.push(ConflictingCluster { cluster: end.cluster, worked_ns: Some(end.taken_ns) });
+        match self.end().await? {
+            Some(End { successor: Some(cluster), .. }) => {
+                check.known.extend((cluster != own).then_some(ConflictingCluster { cluster, worked_ns: None }));
+            }
+            Some(end) if end.number > last_part => {
+                check.known.push(ConflictingCluster { cluster: end.cluster, worked_ns: Some(end.taken_ns) });
+            }
+            _ => {}
         }
         loop {
             let name = self.name(&note(check.noted + 1));
@@ -49,6 +55,7 @@ impl Archive {
             check.noted += 1;
             match String::from_utf8_lossy(&content).trim() {
                 cluster if cluster == own => check.has_own = true,
+                cluster if check.known.iter().any(|known| known.cluster == cluster) => {}
                 cluster => check.known.push(ConflictingCluster { cluster: cluster.to_owned(), worked_ns: None }),
             }
         }

@@ -1,7 +1,11 @@
 //! The object store of an archive: named objects that are created once and never changed.
 
+use std::path::PathBuf;
+
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+
+use crate::Problem;
 
 /// Why a request to the object store failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -15,6 +19,16 @@ pub enum StoreError {
     /// The store's response as a message for users, without secrets.
     #[error("{0}")]
     Failed(String),
+}
+
+impl StoreError {
+    pub(crate) fn at(&self, path: PathBuf) -> Problem {
+        let reason = self.to_string();
+        match self {
+            Self::Denied(_) => Problem::Denied { path, reason },
+            Self::Exists | Self::Failed(_) => Problem::Unreachable { path, reason },
+        }
+    }
 }
 
 /// An object or folder in a listing.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mainstay_api::admin::BackupPoint;
+use mainstay_api::record::{FenceRecord, fence_record::Phase};
 use mainstay_base::{Backoff, Knob, sometimes};
 use mainstay_runtime::{Instant, Runtime};
 
@@ -204,8 +205,10 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
     }
 
     /// Uploads the next part of the log, retrying for as long as it takes. Returns the new end of the archive.
-    async fn put(&mut self, next: Next, point: &BackupPoint, is_complete: bool) -> Result<End, ArchiverError> {
+    async fn put(&mut self, mut next: Next, point: &BackupPoint, is_complete: bool) -> Result<End, ArchiverError> {
         let BackupPoint { taken_ns, level, .. } = *point;
+        let fence = point.fence.clone().filter(|_| is_complete).unwrap_or_default();
+        next.end.is_fenced = fence.phase() == Phase::Fenced;
         let archive = self.archive.clone();
         let (packed, end) = R::disk(move || archive.pack(next, taken_ns, is_complete, level)).await?;
         let mut backoff = Backoff::new(self.archiver.schedule.backoff, self.archiver.schedule.backoff_max());
@@ -224,6 +227,13 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
         self.log_bytes += packed.bytes();
         self.reporter.upload_succeeded();
         self.reached(end.clone());
+        if end.is_fenced {
+            self.reporter.fenced(fence.epoch);
+        } else if fence.phase() == Phase::Lifting && self.archiver.node.fence().epoch <= fence.epoch {
+            // The archive no longer ends at a fenced restore point, so no standby takes itself for complete.
+            sometimes!("fence: about to be lifted");
+            self.archiver.node.replace_fence(fence.epoch, FenceRecord::default()).await?;
+        }
         Ok(end)
     }
 

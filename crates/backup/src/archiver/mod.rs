@@ -10,6 +10,7 @@ mod error;
 mod full_copy;
 mod log_upload;
 mod preflight;
+mod promotion_check;
 mod restore_points;
 mod schedule;
 mod source;
@@ -20,7 +21,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join;
+use futures_util::future::join3;
 use mainstay_api::record::ArchiveRecord;
 use mainstay_base::{Knob, sometimes};
 use mainstay_runtime::{Instant, Runtime, Select2, select2};
@@ -55,7 +56,7 @@ pub struct Archiver {
 impl Archiver {
     /// Archives the cluster whenever this node is to do it, until the future is dropped.
     pub async fn run<R: Runtime>(self) {
-        join(self.archive_while_leader::<R>(), preflight::watch::<R>(&self)).await;
+        join3(self.archive_while_leader::<R>(), self.watch_for_promotion::<R>(), preflight::watch::<R>(&self)).await;
     }
 
     async fn archive_while_leader<R: Runtime>(&self) {
@@ -104,10 +105,17 @@ impl Archiver {
         begun: &ArchiveRecord,
         reporter: &Arc<StatusReporter>,
     ) -> Result<(), ArchiverError> {
+        let epoch = self.node.fence().epoch;
         // An earlier attempt may have opened it.
         let Some(record) = self.still_to_write(begun) else { return Ok(()) };
         let (store, key) = self.store_and_key(&record)?;
         let (archive, copies, end) = Archive::open(store, &self.node.cluster_id(), key, !record.is_open).await?;
+        if let Some(successor) = end.as_ref().and_then(|end| end.successor.clone()) {
+            if record.is_open {
+                self.supersede(epoch, successor.clone()).await?;
+            }
+            return Err(ArchiverError::Closed(successor));
+        }
         if let Some(end) = &end {
             sometimes!(!end.is_complete, "archive: continued in the middle of a restore point");
             self.check_not_diverged::<R>(end).await?;
@@ -117,8 +125,10 @@ impl Archiver {
         }
         let points = Arc::new(RestorePoints::default());
         let keep = (record.keep_s > 0).then(|| Duration::from_secs(record.keep_s));
+        let every =
+            if record.every_s == 0 { self.schedule.restore_point_every } else { Duration::from_secs(record.every_s) };
         let uploader = LogUploader::<R>::new(self, archive, copies, end, keep, reporter.clone(), points.clone());
-        match select2(uploader.run(), points.run::<R>(self, reporter)).await {
+        match select2(uploader.run(), points.run::<R>(self, every, reporter)).await {
             Select2::First(ended) => ended,
             Select2::Second(()) => Ok(()),
         }

@@ -5,9 +5,11 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use mainstay_api::admin::BackupPoint;
+use mainstay_api::record::fence_record::Phase;
 use mainstay_base::sync::lock;
 use mainstay_base::{Knob, sometimes};
-use mainstay_runtime::Runtime;
+use mainstay_engine::Error;
+use mainstay_runtime::{Instant, Runtime};
 use tokio::sync::Notify;
 
 use super::error::ArchiverError;
@@ -35,11 +37,28 @@ fn ends(point: &BackupPoint) -> Vec<u64> {
     point.groups.iter().map(|group| group.applied).collect()
 }
 
+async fn take(node: &dyn ArchiveSource) -> Result<BackupPoint, Error> {
+    node.await_leaders().await?;
+    node.archive_restore_point().await
+}
+
+/// Waits for the time of the next restore point, or less while the cluster stands still for one. `epoch`: of the fence
+/// that the last one has.
+async fn pause<R: Runtime>(archiver: &Archiver, until: R::Instant, epoch: u64) {
+    while R::Instant::now() < until {
+        R::sleep_until(until.min(R::Instant::now() + archiver.schedule.poll_every)).await;
+        let fence = archiver.node.fence();
+        if fence.epoch != epoch && matches!(fence.phase(), Phase::Fenced | Phase::Lifting) {
+            return;
+        }
+    }
+}
+
 /// The first restore point of a new log.
 pub async fn first<R: Runtime>(node: &dyn ArchiveSource) -> Result<BackupPoint, ArchiverError> {
     let mut tries = 1;
     loop {
-        match node.archive_restore_point().await {
+        match take(node).await {
             Err(error) if tries == TRIES => return Err(ArchiverError::NoRestorePoint(error)),
             // Another write barrier may have been in place.
             Err(_) => R::sleep(FIRST_AGAIN_AFTER.get() * tries).await,
@@ -51,10 +70,11 @@ pub async fn first<R: Runtime>(node: &dyn ArchiveSource) -> Result<BackupPoint, 
 
 impl RestorePoints {
     /// Creates restore points forever.
-    pub async fn run<R: Runtime>(&self, archiver: &Archiver, reporter: &StatusReporter) {
+    pub async fn run<R: Runtime>(&self, archiver: &Archiver, every: Duration, reporter: &StatusReporter) {
         let Archiver { node, schedule, .. } = archiver;
-        let mut failures = 0;
+        let (mut failures, mut epoch) = (0, 0);
         loop {
+            let next = R::Instant::now() + every;
             // In this order: what happens between the two is not said to be in the archive.
             let now_ns = R::wall_clock().as_nanos();
             let before = node.log_ends();
@@ -62,19 +82,20 @@ impl RestorePoints {
                 if lock(&self.waiting).is_empty() {
                     reporter.complete(now_ns);
                 }
-                R::sleep(schedule.restore_point_every).await;
+                pause::<R>(archiver, next, epoch).await;
                 continue;
             }
-            match node.archive_restore_point().await {
+            match take(&**node).await {
                 Ok(point) => {
                     tracing::debug!(
                         component = "archive",
                         stood_still_ms = point.stood_still_ms,
                         "created a restore point"
                     );
+                    (failures, epoch) = (0, point.fence.as_ref().map_or(0, |fence| fence.epoch));
                     self.add(point);
-                    failures = 0;
-                    R::sleep(schedule.restore_point_every).await;
+                    // Slow barriers must not follow each other without a break.
+                    pause::<R>(archiver, next.max(R::Instant::now() + every * 3 / 4), epoch).await;
                 }
                 Err(error) => {
                     sometimes!("archive: a restore point failed");

@@ -2,7 +2,7 @@
 
 use futures_util::future::BoxFuture;
 use mainstay_api::admin::BackupPoint;
-use mainstay_api::record::{ArchiveRecord, BackupRecord};
+use mainstay_api::record::{ArchiveRecord, BackupRecord, FenceRecord};
 use mainstay_base::Timestamp;
 use mainstay_consensus::LogPart;
 use mainstay_engine::Error;
@@ -28,6 +28,16 @@ pub trait ArchiveSource: Send + Sync {
     fn note_archived(&self, upto: Option<Vec<u64>>);
     /// The time by which retention is counted.
     fn retention_time(&self) -> Timestamp;
+    /// Returns when every group has a leader.
+    fn await_leaders(&self) -> BoxFuture<'_, Result<(), Error>>;
+    /// The cluster's fence.
+    fn fence(&self) -> FenceRecord;
+    /// Replaces the fence that has this epoch.
+    fn replace_fence(&self, epoch: u64, new: FenceRecord) -> BoxFuture<'_, Result<(), Error>>;
+    /// Whether the node is held until it knows that no standby was promoted.
+    fn awaits_promotion_check(&self) -> bool;
+    /// Ends that hold.
+    fn note_promotion_checked(&self);
     /// Creates a restore point.
     fn archive_restore_point(&self) -> BoxFuture<'_, Result<BackupPoint, Error>>;
     /// The last entry of each group.
@@ -75,6 +85,26 @@ impl<R: Runtime> ArchiveSource for Node<R> {
 
     fn archive_restore_point(&self) -> BoxFuture<'_, Result<BackupPoint, Error>> {
         Box::pin(Node::archive_restore_point(self))
+    }
+
+    fn await_leaders(&self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(Node::await_leaders(self))
+    }
+
+    fn fence(&self) -> FenceRecord {
+        Node::fence(self)
+    }
+
+    fn replace_fence(&self, epoch: u64, new: FenceRecord) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(Node::replace_fence(self, epoch, new))
+    }
+
+    fn awaits_promotion_check(&self) -> bool {
+        Node::awaits_promotion_check(self)
+    }
+
+    fn note_promotion_checked(&self) {
+        Node::note_promotion_checked(self);
     }
 
     fn log_ends(&self) -> Vec<u64> {

@@ -90,6 +90,11 @@ impl StatusReporter {
         }
     }
 
+    /// The archive has everything up to the fence with this epoch.
+    pub fn fenced(&self, epoch: u64) {
+        self.change(|status| status.fenced_epoch = epoch);
+    }
+
     /// The time ranges that can be restored.
     pub fn spans(&self, spans: &[Span]) {
         let spans = spans.iter().map(|span| ArchivedSpan { from_ns: span.from_ns, to_ns: span.to_ns }).collect();

@@ -3,8 +3,9 @@
 use futures_util::TryStreamExt;
 use mainstay_access::{Caller, methods};
 use mainstay_api::admin::{
-    CreateBackupRequest, PutArchiveRequest, PutArchiveResponse, ReleaseClusterRequest, ReleaseClusterResponse,
-    ReportBackupRequest, ReportBackupResponse,
+    CreateBackupRequest, FenceClusterRequest, FenceClusterResponse, PutArchivalRequest, PutArchivalResponse,
+    PutArchiveRequest, PutArchiveResponse, ReleaseClusterRequest, ReleaseClusterResponse, ReportBackupRequest,
+    ReportBackupResponse,
 };
 use mainstay_api::grpc::{Frame, RpcMessage};
 use mainstay_node::Service;
@@ -15,7 +16,7 @@ use tonic::codegen::BoxStream;
 use super::Admin;
 use crate::auth::{CallOrigin, Policy};
 use crate::exchange::EncodedRequest;
-use crate::status::{CallResult, Refusal, status_of};
+use crate::status::{CallResult, Refusal, precondition, status_of};
 
 impl<R: Runtime, S: Service> Admin<R, S> {
     /// Answers as soon as there is a moment to back up. Its rows follow for as long as the caller takes them.
@@ -43,6 +44,25 @@ impl<R: Runtime, S: Service> Admin<R, S> {
 
     pub(super) async fn put_archive(&self, _: &Caller, request: PutArchiveRequest) -> CallResult<PutArchiveResponse> {
         Ok(PutArchiveResponse { archive: self.0.service.put_archive(request.archive.unwrap_or_default()).await? })
+    }
+
+    pub(super) async fn put_archival(
+        &self,
+        _: &Caller,
+        request: PutArchivalRequest,
+    ) -> CallResult<PutArchivalResponse> {
+        let archival = self.0.config.archival.as_ref().ok_or_else(|| precondition("a test server has no archival"))?;
+        archival.configure(request.archival.unwrap_or_default()).await?;
+        Ok(PutArchivalResponse {})
+    }
+
+    pub(super) async fn fence_cluster(
+        &self,
+        _: &Caller,
+        request: FenceClusterRequest,
+    ) -> CallResult<FenceClusterResponse> {
+        self.0.service.fence_cluster(request.drain_ms).await?;
+        Ok(FenceClusterResponse {})
     }
 
     pub(super) async fn release_cluster(

@@ -2,27 +2,15 @@
 //!
 //! `tests/python/api_fields.toml` has the decision for every field of the API.
 
-use mainstay_api::temporal::enums::v1::ArchivalState;
 use mainstay_api::temporal::workflowservice::v1::RespondWorkflowTaskCompletedRequest;
 
-use crate::status::{CallResult, invalid, precondition};
+use crate::status::{CallResult, precondition};
 
 /// One page of a completion has only some of the task's commands, so it must not complete the task.
 pub(crate) fn completion_pages(request: &RespondWorkflowTaskCompletedRequest, namespace: &str) -> CallResult<()> {
     if request.intermediate_page || request.page_number > 0 {
         let text = format!("workflow task completion pagination is disabled for this namespace {namespace}");
         return Err(precondition(text));
-    }
-    Ok(())
-}
-
-/// Whoever enables Archival counts on histories outliving the retention period.
-pub(crate) fn archival(history: ArchivalState, visibility: ArchivalState) -> CallResult<()> {
-    if history == ArchivalState::Enabled || visibility == ArchivalState::Enabled {
-        return Err(invalid(
-            "Archival is not supported by this server: closed workflows are deleted after the retention period. \
-             Set a longer retention period instead.",
-        ));
     }
     Ok(())
 }

@@ -6,6 +6,7 @@ use mainstay_api::temporal::workflowservice::v1::{
     GetWorkflowExecutionHistoryReverseResponse,
 };
 use mainstay_base::limits::HISTORY_PAGE_MAX;
+use mainstay_engine::Error;
 use mainstay_node::service::{HistoryPage, HistoryPosition, HistoryQuery, Service};
 use mainstay_runtime::Runtime;
 
@@ -40,16 +41,23 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             skip_unwritten: call.skip_unwritten,
             timeout: call.budget.within(self.config.history_timeout.min(call.valid_for)),
         };
+        // Only by its run id, as on Temporal, so that a missing workflow costs no request to the object store.
+        let archival = self.archival_of(&namespace).filter(|_| !request.skip_archival && !run_id.is_empty());
+        let fallback = archival.map(|archival| archival.history(namespace.clone(), query.clone()));
         let read = self.service.history(namespace, query);
-        let mut page = if request.wait_new_event {
+        let read = if request.wait_new_event {
             // Always with a token: an empty page without one would say that the history is over.
             let beginning = || HistoryPosition { run_id, event_id: 1, wait: true, ..HistoryPosition::default() };
             let empty = || HistoryPage { history: Default::default(), next: Some(position.unwrap_or_else(beginning)) };
-            self.closing.long_poll(read, empty).await?
+            self.closing.long_poll(read, empty).await
         } else if close_event_only {
-            self.closing.unless(read).await.unwrap_or_else(|| Err(stopping()))?
+            self.closing.unless(read).await.unwrap_or_else(|| Err(stopping()))
         } else {
-            read.await?
+            read.await
+        };
+        let (mut page, archived) = match (read, fallback) {
+            (Err(missing @ Error::NotFound(_)), Some(fallback)) => (fallback.await?.ok_or(missing)?, true),
+            (read, _) => (read?, false),
         };
         if close_event_only && !call.follows_next_run {
             follow::as_continued(&mut page.history);
@@ -58,6 +66,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         Ok(GetWorkflowExecutionHistoryResponse {
             history: Some(page.history),
             next_page_token: page_token::write(seal, next, false),
+            archived,
             ..Default::default()
         })
     }

@@ -5,6 +5,7 @@
 
 mod activities;
 mod activity_operations;
+mod archival;
 mod batches;
 mod call;
 mod deployments;
@@ -190,10 +191,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         }
         let token = match self.seal().open_task(sealed, kind) {
             // Only with the namespace's name, for which the caller's rights were checked.
-            Err(refusal) if named.is_some() => match self.service.restored_from() {
-                Some(before) => Seal::new(&before).open_task(sealed, kind)?,
-                None => return Err(refusal),
-            },
+            Err(refusal) if named.is_some() => {
+                let earlier = self.service.restored_from();
+                earlier.iter().find_map(|cluster| Seal::new(cluster).open_task(sealed, kind).ok()).ok_or(refusal)?
+            }
             opened => opened?,
         };
         let namespace = match named {

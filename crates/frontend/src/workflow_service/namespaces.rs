@@ -24,10 +24,10 @@ use mainstay_visibility::parse_duration;
 use prost::Message;
 use prost_types::Duration;
 
-use super::{Call, Frontend};
+use super::{Call, Frontend, archival};
 use crate::operator::{aliases, update_aliases};
 use crate::status::{CallResult, invalid};
-use crate::validate::{self, unsupported};
+use crate::validate::{self};
 
 /// The one cluster's name.
 pub(crate) const CLUSTER: &str = "active";
@@ -58,12 +58,19 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let r = call.request;
         name_is_set(&r.namespace)?;
         validate::length("Namespace", &r.namespace)?;
-        let retention_ns = retention(r.workflow_execution_retention_period.as_ref())?;
+        let retention_ns = retention(r.workflow_execution_retention_period.as_ref(), self.retention_min_ns())?;
         if r.is_global_namespace {
             return Err(invalid("Cannot register global namespace when not enabled"));
         }
         check_clusters(&r.active_cluster_name, &r.clusters)?;
-        unsupported::archival(r.history_archival_state(), r.visibility_archival_state())?;
+        let (mut base, states) =
+            (NamespaceRecord::default(), [r.history_archival_state(), r.visibility_archival_state()]);
+        archival::update(
+            &mut base,
+            self.archival_address(),
+            states,
+            [&r.history_archival_uri, &r.visibility_archival_uri],
+        )?;
         if self.namespace_by_name(&r.namespace).is_some() {
             return Err(Error::NamespaceAlreadyExists(format!("Namespace \"{}\" already exists", r.namespace)).into());
         }
@@ -77,7 +84,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             data: r.data,
             retention_ns,
             created_ns: R::wall_clock().as_nanos(),
-            ..NamespaceRecord::default()
+            ..base
         };
         check_size(&record)?;
         self.service.put_namespace(record).await?;
@@ -143,9 +150,21 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let timeout_ns = r.update_info.as_ref().map_or(Ok(None), |info| self.lost_worker_timeout(&info.data))?;
         let change = |record: &mut NamespaceRecord| {
             record.lost_worker_timeout_ns = timeout_ns.unwrap_or(record.lost_worker_timeout_ns);
-            update(record, &r, R::wall_clock())
+            update(record, &r, R::wall_clock(), self.retention_min_ns())?;
+            let Some(config) = &r.config else { return Ok(()) };
+            let states = [config.history_archival_state(), config.visibility_archival_state()];
+            archival::update(
+                record,
+                self.archival_address(),
+                states,
+                [&config.history_archival_uri, &config.visibility_archival_uri],
+            )
         };
         let stored = self.change_namespace(&r.namespace, change).await?;
+        if stored.archival() == ArchivalState::Enabled {
+            // From the response on, no leader may delete a run that is not archived.
+            self.service.put_namespace_into_shards(stored.clone()).await?;
+        }
         let DescribeNamespaceResponse { namespace_info, config, replication_config, failover_version, .. } =
             self.describe(&stored);
         Ok(UpdateNamespaceResponse {
@@ -169,6 +188,12 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         };
         self.change_namespace(&name, deprecate).await?;
         Ok(DeprecateNamespaceResponse::default())
+    }
+
+    fn retention_min_ns(&self) -> i64 {
+        let configured =
+            self.config.retention_min.get().map(|least| i64::try_from(least.as_nanos()).unwrap_or(i64::MAX));
+        configured.map_or(RETENTION_MIN.get(), |least| least.max(SECOND))
     }
 
     /// The timeout in a namespace's data, if it is there; 0 for off.
@@ -285,9 +310,9 @@ fn name_is_set(name: &str) -> CallResult<()> {
     if name.is_empty() { Err(invalid("Namespace not set on request.")) } else { Ok(()) }
 }
 
-fn retention(period: Option<&Duration>) -> CallResult<i64> {
+fn retention(period: Option<&Duration>, min_ns: i64) -> CallResult<i64> {
     let nanos = |d: &Duration| d.seconds.saturating_mul(SECOND).saturating_add(i64::from(d.nanos));
-    let period = period.map(nanos).filter(|period| *period >= RETENTION_MIN.get());
+    let period = period.map(nanos).filter(|period| *period >= min_ns);
     let period = period.ok_or_else(|| invalid("A valid retention period is not set on request."))?;
     Ok(period.min(RETENTION_MAX))
 }
@@ -300,10 +325,15 @@ fn check_clusters(active: &str, clusters: &[ClusterReplicationConfig]) -> CallRe
     }
 }
 
-fn update(record: &mut NamespaceRecord, r: &UpdateNamespaceRequest, now: Timestamp) -> CallResult<()> {
+fn update(
+    record: &mut NamespaceRecord,
+    r: &UpdateNamespaceRequest,
+    now: Timestamp,
+    retention_min_ns: i64,
+) -> CallResult<()> {
     let period = r.config.as_ref().and_then(|config| config.workflow_execution_retention_ttl);
     if period.is_some() {
-        record.retention_ns = retention(period.as_ref())?;
+        record.retention_ns = retention(period.as_ref(), retention_min_ns)?;
     }
     if r.replication_config.as_ref().is_some_and(|replication| replication.state() == ReplicationState::Handover) {
         return Err(invalid("Handover can only be set for global namespace"));
@@ -320,7 +350,6 @@ fn update(record: &mut NamespaceRecord, r: &UpdateNamespaceRequest, now: Timesta
         update_info(record, info)?;
     }
     let Some(config) = &r.config else { return Ok(()) };
-    unsupported::archival(config.history_archival_state(), config.visibility_archival_state())?;
     update_aliases(record, &config.custom_search_attribute_aliases)
 }
 
@@ -368,6 +397,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let limits = self.config.limits_of(&namespace.name);
         let retention = Duration { seconds: nanos / SECOND, nanos: (nanos % SECOND) as i32 };
         let clusters = vec![ClusterReplicationConfig { cluster_name: CLUSTER.into(), ..Default::default() }];
+        let (archival, archival_uri) = match namespace.archival() {
+            ArchivalState::Enabled => (ArchivalState::Enabled, self.archival_address().unwrap_or_default()),
+            _ => (ArchivalState::Disabled, String::new()),
+        };
         DescribeNamespaceResponse {
             namespace_info: Some(NamespaceInfo {
                 name: namespace.name.clone(),
@@ -408,8 +441,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             }),
             config: Some(NamespaceConfig {
                 workflow_execution_retention_ttl: Some(retention),
-                history_archival_state: ArchivalState::Disabled as i32,
-                visibility_archival_state: ArchivalState::Disabled as i32,
+                history_archival_state: archival as i32,
+                visibility_archival_state: archival as i32,
+                history_archival_uri: archival_uri.clone(),
+                visibility_archival_uri: archival_uri,
                 custom_search_attribute_aliases: aliases(namespace),
                 // Temporal shows the list even when it is empty.
                 bad_binaries: Some(namespace.bad_binaries.clone().unwrap_or_default()),
@@ -431,9 +466,11 @@ mod tests {
 
     #[test]
     fn retention_has_a_least_and_is_cut_to_a_most() {
-        let of = |hours: i64| retention(Some(&Duration { seconds: hours.saturating_mul(3600), nanos: 0 }));
+        let of = |hours: i64| {
+            retention(Some(&Duration { seconds: hours.saturating_mul(3600), nanos: 0 }), RETENTION_MIN.get())
+        };
         let refused = Err(invalid("A valid retention period is not set on request."));
-        assert_eq!((retention(None), of(0), of(-1)), (refused.clone(), refused.clone(), refused));
+        assert_eq!((retention(None, SECOND), of(0), of(-1)), (refused.clone(), refused.clone(), refused));
         assert_eq!(of(1), Ok(3600 * SECOND));
         assert_eq!((of(876_000), of(876_001), of(i64::MAX)), (Ok(RETENTION_MAX), Ok(RETENTION_MAX), Ok(RETENTION_MAX)));
     }

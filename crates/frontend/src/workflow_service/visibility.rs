@@ -86,14 +86,6 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         Ok(ListClosedWorkflowExecutionsResponse { executions, next_page_token })
     }
 
-    pub(super) async fn list_archived_workflow_executions(
-        &self,
-        call: Call<ListArchivedWorkflowExecutionsRequest>,
-    ) -> CallResult<ListArchivedWorkflowExecutionsResponse> {
-        self.namespace(&call.request.namespace)?;
-        Err(invalid("Cluster is not configured for visibility archival."))
-    }
-
     pub(super) async fn count_workflow_executions(
         &self,
         call: Call<CountWorkflowExecutionsRequest>,

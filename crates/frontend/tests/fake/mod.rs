@@ -567,6 +567,10 @@ impl Service for Fake {
         Err(Error::Unimplemented("not faked".into()))
     }
 
+    async fn fence_cluster(&self, _: u64) -> Result<(), Error> {
+        Err(Error::Unimplemented("not faked".into()))
+    }
+
     async fn release_cluster(&self, _: ReleaseClusterRequest) -> Result<ReleaseClusterResponse, Error> {
         Err(Error::Unimplemented("not faked".into()))
     }
@@ -583,8 +587,8 @@ impl Service for Fake {
         Ok(Default::default())
     }
 
-    fn restored_from(&self) -> Option<String> {
-        None
+    fn restored_from(&self) -> Vec<String> {
+        Vec::new()
     }
 
     fn is_ready(&self) -> bool {

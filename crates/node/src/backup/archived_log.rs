@@ -7,13 +7,13 @@ use std::time::Duration;
 use mainstay_api::admin::{ArchiveStatus, BackupPoint};
 use mainstay_api::log::{Command, command::Op};
 use mainstay_api::peer::{self, call};
-use mainstay_api::record::ArchiveRecord;
+use mainstay_api::record::{ArchiveRecord, fence_record::Phase};
 use mainstay_consensus::{Group, LogPart};
 use mainstay_engine::Error;
 use mainstay_runtime::Runtime;
 use mainstay_shard::METADATA_GROUP;
 
-use crate::backup::restore_point;
+use crate::backup::{restore_point, write_barrier};
 use crate::config::ArchiveNote;
 use crate::node::Node;
 use crate::routing::leader_calls::{self, Attempt, LeaderCall};
@@ -22,12 +22,15 @@ use crate::state::slots::Place;
 use crate::{lock, unreadable};
 
 const ADDRESS_MAX: usize = 2_000;
+/// Well within the log that a node keeps for a failover of the archiver.
+const EVERY_MAX_S: u64 = 120;
 
 impl<R: Runtime> Node<R> {
     /// The archive's settings, if this node is the one to write it now.
     #[must_use]
     pub fn archive_to_write(&self) -> Option<ArchiveRecord> {
-        let works = self.state().leads(METADATA_GROUP) && !self.state().restored.is_held() && !self.is_stopped();
+        let works =
+            self.state().leads(METADATA_GROUP) && self.fence().phase() != Phase::Superseded && !self.is_stopped();
         self.archive_record().filter(|_| works)
     }
 
@@ -41,6 +44,14 @@ impl<R: Runtime> Node<R> {
     #[must_use]
     pub fn archive_note(&self) -> ArchiveNote {
         Arc::clone(&self.config().archive)
+    }
+
+    /// Returns when a restore point would not have to wait for a group.
+    ///
+    /// # Errors
+    /// If one has no leader.
+    pub async fn await_leaders(&self) -> Result<(), Error> {
+        write_barrier::await_leaders(self).await
     }
 
     /// A restore point: log positions at which the states of all groups are consistent.
@@ -136,13 +147,19 @@ pub(crate) async fn decide<R: Runtime>(node: &Node<R>, wanted: ArchiveRecord) ->
     if wanted.address.len() > ADDRESS_MAX || wanted.key_file.len() > ADDRESS_MAX {
         return Err(Error::invalid("the address of an archive and the path of its key have at most 2000 bytes each"));
     }
+    if wanted.every_s > EVERY_MAX_S {
+        let got = wanted.every_s;
+        return Err(Error::invalid(format!(
+            "the interval of restore points must be at most {EVERY_MAX_S} s, got {got} s"
+        )));
+    }
     if let Some(now) = now.filter(|now| wanted.begun_ns == 0 && !wanted.address.is_empty() && !now.address.is_empty()) {
         return Err(Error::FailedPrecondition(format!(
             "this cluster archives itself to {}; end that first: mainstay backup stop",
             now.address
         )));
     }
-    if node.state().restored.is_held() && !wanted.address.is_empty() {
+    if node.awaits_release() && !wanted.address.is_empty() {
         return Err(Error::FailedPrecondition(
             "this cluster was restored and is held, so nothing changes in it; release it first: mainstay cluster release".into(),
         ));

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mainstay_api::record::RestoredRecord;
 use mainstay_consensus::begin_with_rows;
-use mainstay_shard::{METADATA_GROUP, Shard, restored_row, settled};
+use mainstay_shard::{METADATA_GROUP, Shard, settled};
 use mainstay_storage::{LogStore, StateBatch, StateStore, StorageError};
 
 /// The first node of a new cluster, while its empty stores are filled.
@@ -43,11 +43,12 @@ impl FirstNode<'_> {
     /// If the group has begun already, or a store fails.
     pub fn begin(&self, group: u32, applied: u64, of: &RestoredRecord) -> Result<(), StorageError> {
         let position = begin_with_rows(self.log, group, applied, self.node)?;
-        let (.., mark) = Shard::new(group, Arc::clone(&self.state)).range();
+        let shard = Shard::new(group, Arc::clone(&self.state));
+        let (.., mark) = shard.range();
         let mut batch = StateBatch::new();
         batch.put(mark, position);
         if group == METADATA_GROUP {
-            let (key, value) = restored_row(of);
+            let (key, value) = shard.restored_row(of.clone())?;
             batch.put(key, value);
         }
         self.state.write(batch)

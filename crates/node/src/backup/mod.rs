@@ -2,10 +2,12 @@
 
 pub(crate) mod archived_log;
 pub(crate) mod backup_rows;
+pub(crate) mod expired_runs;
+pub(crate) mod fence;
 pub(crate) mod first_node;
 pub(crate) mod release;
 pub(crate) mod remote_checkpoints;
-mod replay;
+pub(crate) mod replay;
 pub(crate) mod restore_point;
 pub(crate) mod surviving_replicas;
 pub(crate) mod write_barrier;

@@ -12,9 +12,11 @@ use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::{METADATA_GROUP, slot_of_timer};
 
+use crate::backup::fence;
 use crate::node::Node;
 use crate::routing::leader_calls::{self, Attempt, LeaderCall};
 use crate::routing::propose::{self, Proposal};
+use crate::routing::reads;
 use crate::state::slots::Place;
 use crate::unreadable;
 
@@ -113,6 +115,14 @@ pub(crate) async fn release<R: Runtime>(
 ) -> Result<ReleaseClusterResponse, Error> {
     node.state().restored.ensure_known()?;
     let restored = || node.state().restored.record().map(|record| (*record).clone());
+    reads::catch_up(node, METADATA_GROUP).await?;
+    let known = node.fence();
+    if known.epoch != 0 {
+        if !request.dry_run {
+            fence::lift(node, known, request.force).await?;
+        }
+        return Ok(ReleaseClusterResponse { restored: restored(), due: None });
+    }
     let Some(record) = restored() else {
         let message = "this cluster was not restored from a backup: there is nothing to release";
         return Err(Error::FailedPrecondition(message.into()));

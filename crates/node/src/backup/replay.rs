@@ -1,33 +1,63 @@
-//! Point-in-time recovery: replays the archived log on the rows of a backup, in a new cluster's first node.
+//! Replays an archived log on the rows of a full copy, for a restore or a standby.
 //!
 //! The log can be replayed only on the rows as they were. So they are written unchanged, the commands are applied, and
 //! only then are the rows converted for a new cluster.
 
-use crate::resources::APPLY_BATCH_BYTES;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mainstay_shard::{Effect, Shard, settled};
-use mainstay_storage::{StateBatch, StorageError};
+use mainstay_base::{Failpoint, sometimes};
+use mainstay_shard::{Shard, confirmed_by};
+use mainstay_storage::{RowCache, StateBatch, StateStore, StorageError, WriteBackCache};
 
-use super::first_node::FirstNode;
+use crate::resources::APPLY_BATCH_BYTES;
 
-/// Rows that are looked at for one batch.
-const CHUNK: usize = 10_000;
+/// How the position of a replay begins. That of a full copy's rows is Raft's.
+const POSITION: &[u8] = b"replayed:";
+const RECENT_BYTES: usize = 2 << 20;
+const DIRTY_BYTES: usize = 32 << 20;
 
-impl FirstNode<'_> {
-    /// Takes rows of a backup as they are.
+/// The rows of another cluster, while its log is applied to them.
+#[derive(Clone)]
+pub struct Replay {
+    /// The rows.
+    pub state: Arc<dyn StateStore>,
+    /// Fault injection for tests.
+    pub failpoint: Failpoint,
+}
+
+impl Replay {
+    /// On these rows.
+    #[must_use]
+    pub fn new(state: Arc<dyn StateStore>) -> Self {
+        Self { state, failpoint: Failpoint::default() }
+    }
+
+    /// Adds the caches of a server to a store.
+    #[must_use]
+    pub fn cached(state: Arc<dyn StateStore>) -> Arc<dyn StateStore> {
+        let rows = Arc::new(RowCache::new(state, mainstay_shard::is_looked_up, RECENT_BYTES));
+        Arc::new(WriteBackCache::new(rows, DIRTY_BYTES, Box::new(drop)))
+    }
+
+    /// The state machine of a group.
+    #[must_use]
+    pub fn shard(&self, group: u32) -> Shard {
+        Shard::new(group, Arc::clone(&self.state)).with_failpoint(self.failpoint.clone())
+    }
+
+    /// Takes rows of a full copy as they are.
     ///
     /// # Errors
     /// If the store fails.
-    pub fn take_unsettled(&self, rows: Vec<(Vec<u8>, Bytes)>) -> Result<(), StorageError> {
+    pub fn take(&self, rows: Vec<(Vec<u8>, Bytes)>) -> Result<(), StorageError> {
         let mut batch = StateBatch::new();
         rows.into_iter().for_each(|(key, value)| batch.put(key, value));
         self.state.write(batch)
     }
 
-    /// Removes all rows that were taken.
+    /// Removes all rows.
     ///
     /// # Errors
     /// If the store fails.
@@ -37,61 +67,35 @@ impl FirstNode<'_> {
         self.state.write(all)
     }
 
-    /// Applies commands of a group's log, each with its index, to rows that are not settled yet. `discarded`: entries that the group
-    /// discarded, as far as is known ([`mainstay_shard::confirmed_by`]).
+    /// Applies commands of a group's log, each with its index, and skips those that were applied before. `discarded`:
+    /// entries that the group discarded, as far as is known ([`confirmed_by`]).
     ///
     /// # Errors
-    /// If one of them or a row does not decode, or the store fails.
-    pub fn apply(
-        &self,
-        group: u32,
-        mut commands: &[(u64, Bytes)],
-        discarded: BTreeSet<u64>,
-    ) -> Result<(), StorageError> {
-        let shard = Shard::new(group, Arc::clone(&self.state)).discarding(discarded);
-        while !commands.is_empty() {
-            // The position is written when the group begins.
-            let applied = shard.apply_first(commands, APPLY_BATCH_BYTES.get(), &|_| Bytes::new())?;
-            commands = &commands[applied.len()..];
-            // The cluster may have applied and acknowledged what fails here.
-            let failure = applied.into_iter().flat_map(|applied| applied.effects).find_map(|effect| match effect {
-                Effect::Discarded(discard) => discard.reason,
-                _ => None,
-            });
-            failure.map_or(Ok(()), |reason| Err(StorageError::Corrupt(reason)))?;
-        }
-        Ok(())
+    /// If another entry fails, or the store does. Nothing of that entry is written.
+    pub fn apply(&self, group: u32, commands: &[(u64, Bytes)], discarded: BTreeSet<u64>) -> Result<(), StorageError> {
+        apply(&self.shard(group).discarding(discarded).strict(), commands)
     }
 
-    /// Converts the rows of a group for a new cluster, after which the group can begin. Returns the group's time.
+    /// As [`Self::apply`], but discards what fails, and skips verdicts that do not fit.
     ///
     /// # Errors
-    /// If a row does not decode, or the store fails.
-    pub fn settle(&self, group: u32) -> Result<i64, StorageError> {
-        let shard = Shard::new(group, Arc::clone(&self.state));
-        let now = shard.now()?;
-        let (_, mut from, to, _) = shard.range();
-        loop {
-            let (mut batch, mut last, mut seen, mut failed) = (StateBatch::new(), Vec::new(), 0, None);
-            self.state.scan(&from, &to, &mut |key, value| {
-                match settled(key, Bytes::copy_from_slice(value)) {
-                    Ok(None) => batch.delete(key),
-                    Ok(Some(new)) if new != value => batch.put(key, new),
-                    Ok(Some(_)) => {}
-                    Err(error) => failed = Some(error),
-                }
-                last = key.to_vec();
-                seen += 1;
-                seen < CHUNK && failed.is_none()
-            })?;
-            failed.map_or(Ok(()), Err)?;
-            self.state.write(batch)?;
-            if seen < CHUNK {
-                return Ok(now);
-            }
-            // The first key after the last.
-            last.push(0);
-            from = last;
-        }
+    /// If the store fails.
+    pub fn force(&self, group: u32, commands: &[(u64, Bytes)], discarded: BTreeSet<u64>) -> Result<(), StorageError> {
+        let shard = self.shard(group).discarding(discarded);
+        commands.iter().try_for_each(|command| match apply(&shard, std::slice::from_ref(command)) {
+            Err(StorageError::Corrupt(_)) if !confirmed_by(&command.1).is_empty() => Ok(()),
+            applied => applied,
+        })
     }
+}
+
+fn apply(shard: &Shard, all: &[(u64, Bytes)]) -> Result<(), StorageError> {
+    let position = shard.applied()?.and_then(|it| it.strip_prefix(POSITION)?.try_into().ok()).map(u64::from_be_bytes);
+    let mut commands = &all[all.partition_point(|(index, _)| Some(*index) <= position)..];
+    sometimes!(commands.len() < all.len(), "replay: resumed inside a log part");
+    while !commands.is_empty() {
+        let position_after = |count: usize| [POSITION, &commands[count - 1].0.to_be_bytes()].concat().into();
+        commands = &commands[shard.apply_first(commands, APPLY_BATCH_BYTES.get(), &position_after)?.len()..];
+    }
+    Ok(())
 }

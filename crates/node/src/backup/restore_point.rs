@@ -128,6 +128,7 @@ fn check<R: Runtime>(node: &Node<R>) -> Result<(), Error> {
 }
 
 async fn try_checkpoints<R: Runtime>(node: &Node<R>) -> Result<(Checkpoints<R>, BackupPoint), Error> {
+    write_barrier::await_leaders(node).await?;
     let begun = R::Instant::now();
     let (barriers, failure) = write_barrier::raise(node).await;
     let taken = match failure {
@@ -161,7 +162,9 @@ pub(crate) async fn log_positions<R: Runtime>(node: &Node<R>) -> Result<BackupPo
     let group = |(group, barrier): &(u32, StandsStill)| BackupGroup { group: *group, applied: barrier.applied };
     let groups = barriers.iter().map(group).collect();
     let stood_still_ms = u64::try_from(paused.as_millis()).unwrap_or(u64::MAX);
-    Ok(BackupPoint { stood_still_ms, ..point(node, taken_ns, groups) })
+    let fence = barriers.first().and_then(|(_, barrier)| barrier.fence.clone());
+    let fence = fence.filter(|fence| barriers.iter().all(|(_, barrier)| barrier.fence.as_ref() == Some(fence)));
+    Ok(BackupPoint { stood_still_ms, fence, ..point(node, taken_ns, groups) })
 }
 
 /// Checkpoints of the whole cluster: a local one for the replicas that catch up with their barriers by `until`, and
@@ -228,5 +231,6 @@ fn point<R: Runtime>(node: &Node<R>, taken_ns: i64, groups: Vec<BackupGroup>) ->
         shards: config.shards,
         replicas: config.replicas,
         groups,
+        fence: None,
     }
 }

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use mainstay_api::peer::{self, StandsStill, call};
 use mainstay_base::{Knob, sometimes};
 use mainstay_consensus::{Error as GroupError, WriteBarrier};
@@ -13,10 +14,15 @@ use tokio::sync::oneshot;
 
 use crate::node::Node;
 use crate::routing::leader_calls::{self, Attempt, LeaderCall};
+use crate::routing::reads;
 use crate::state::slots::Place;
+use crate::{groups, unreadable};
 
 /// A barrier expires after this time, even if the node that asked for it has died.
 const EXPIRES_AFTER: Knob<Duration> = Knob::near("backup write barrier: expires after", Duration::from_secs(3));
+/// A verdict usually follows its discard within a round trip.
+const VERDICT_AFTER: Knob<Duration> = Knob::near("backup write barrier: verdict after", Duration::from_millis(5));
+const VERDICT_TRIES: u32 = 5;
 
 /// Raises the write barrier of a group or, with a token, confirms that it held and lifts it.
 #[derive(Clone)]
@@ -42,20 +48,41 @@ impl LeaderCall for BarrierCall {
         let (group, token) = (node.group(self.group)?, self.request.token);
         if token != 0 {
             return match group.lift_barrier(token).await {
-                Ok(true) => Ok(StandsStill { token, applied: 0 }),
+                Ok(true) => Ok(StandsStill { token, ..StandsStill::default() }),
                 Ok(false) | Err(_) => {
                     sometimes!("barrier: did not hold until it was lifted");
                     Err(Error::Aborted(format!("shard {} changed its leader meanwhile", self.group)))
                 }
             };
         }
-        match group.raise_barrier(Duration::from_millis(self.request.for_ms)).await {
-            Ok(WriteBarrier { token, applied }) => Ok(StandsStill { token, applied }),
-            Err(GroupError::NotLeader { .. }) => Err(Error::Moved),
-            Err(GroupError::Busy { .. }) => Err(Error::Aborted("another backup is in progress".into())),
-            Err(error) => Err(Error::Aborted(format!("shard {}: {error}", self.group))),
+        let mut tries = 1;
+        loop {
+            let WriteBarrier { token, applied } =
+                match group.raise_barrier(Duration::from_millis(self.request.for_ms)).await {
+                    Ok(barrier) => barrier,
+                    Err(GroupError::NotLeader { .. }) => return Err(Error::Moved),
+                    Err(GroupError::Busy { .. }) => return Err(Error::Aborted("another backup is in progress".into())),
+                    Err(error) => return Err(Error::Aborted(format!("shard {}: {error}", self.group))),
+                };
+            // A replay that ends between a discard and its verdict could not tell whether to apply the entry.
+            let Err(error) = groups::ensure_confirmed(node, self.group, &*node.0.stores.state) else {
+                let fence = node.shard(self.group)?.fence().map_err(unreadable)?;
+                return Ok(StandsStill { token, applied, fence: (fence.epoch != 0).then_some(fence) });
+            };
+            let _lifted = group.lift_barrier(token).await;
+            if tries == VERDICT_TRIES {
+                return Err(error);
+            }
+            tries += 1;
+            R::sleep(VERDICT_AFTER.get()).await;
         }
     }
+}
+
+/// Returns when every group has a leader with a majority. Behind their barriers the others would wait for one that has none.
+pub(crate) async fn await_leaders<R: Runtime>(node: &Node<R>) -> Result<(), Error> {
+    let asked: Vec<_> = (0..node.group_count()).map(|group| reads::committed_at_leader(node, group)).collect();
+    try_join_all(asked).await.map(drop)
 }
 
 /// Barriers that are up. They are also lifted when this is dropped, or writes would wait for a backup that was given up.

@@ -35,7 +35,9 @@ const BEHIND: u64 = 10_000;
 pub(crate) async fn check<R: Runtime>(node: &Node<R>) -> Vec<String> {
     let restored = node.state().restored.record().filter(|record| record.released_ns == 0);
     let mut found: Vec<String> = restored.map(|_| HELD.to_owned()).into_iter().collect();
+    found.extend(node.fence_notice());
     if node.is_single_node() {
+        found.extend(lock(&node.state().archival).notice());
         found.extend(lock(&node.config().remarks).problems.iter().cloned());
         found.extend(archived_log::problem(lock(&node.config().archive).as_ref()));
         found.extend(readiness::notices(node));

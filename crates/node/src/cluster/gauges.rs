@@ -32,6 +32,10 @@ impl<R: Runtime> Node<R> {
         let last_backup = last_backup(self).map_or(0, |backup| backup.taken_ns / 1_000_000_000);
         gauge!("mainstay_last_backup_timestamp_seconds").set(last_backup as f64);
         gauge!("mainstay_archive_timestamp_seconds").set((archived_until(self) / 1_000_000_000) as f64);
+        gauge!("mainstay_cluster_fenced").set(u8::from(self.state().restored.active_fence().is_some()));
+        let oldest_ns = crate::lock(&self.state().archival).oldest_due_ns.unwrap_or(i64::MAX);
+        gauge!("mainstay_archival_lag_seconds")
+            .set(self.now().as_nanos().saturating_sub(oldest_ns).max(0) as f64 / 1e9);
         gauge!("mainstay_retention_delay_seconds").set(retention_delay_s(self) as f64);
         gauge!("mainstay_namespaces").set(self.state().registry.all().len() as f64);
     }

@@ -52,6 +52,7 @@ pub(crate) fn own_status<R: Runtime>(node: &Node<R>) -> NodeStatus {
     });
     let Remarks { problems, remarks } = lock(&node.config().remarks).clone();
     let notices = node.peers().map(Peers::notices).unwrap_or_default();
+    let archival = lock(&node.state().archival).clone();
     NodeStatus {
         member: Some(known.unwrap_or_else(single_node)),
         answers: true,
@@ -64,6 +65,7 @@ pub(crate) fn own_status<R: Runtime>(node: &Node<R>) -> NodeStatus {
             .chain(readiness::notices(node))
             .chain(full_disks::problem(node))
             .chain(clock_check::problem(node))
+            .chain(archival.notice())
             .collect(),
         remarks: remarks
             .into_iter()
@@ -75,6 +77,9 @@ pub(crate) fn own_status<R: Runtime>(node: &Node<R>) -> NodeStatus {
         release_ran_s: node.level().record().ran().as_secs(),
         holds_level: node.level().record().is_upgrade_postponed(),
         archive: lock(&node.config().archive).clone(),
+        archival_problem: archival.problem.unwrap_or_default(),
+        has_own_callback_url: node.state().nexus.endpoints().has_external()
+            && node.config().nexus.settings.get().callback_template.is_empty(),
         archive_hindrance: node.state().log_retention.preflight_error().unwrap_or_default(),
     }
 }
@@ -122,6 +127,8 @@ pub(crate) async fn status_of_all<R: Runtime>(node: &Node<R>) -> GetClusterStatu
         level: node.level().now(),
         last_backup: last_backup(node),
         archive: node.archive_record(),
+        fence: Some(node.fence()).filter(|fence| fence.epoch != 0),
+        archival: node.archival_record(),
         next_move: replica_planner::next_decision(node).map(|next| next.reason).unwrap_or_default(),
     };
     let remarks = [check::restore_remark(node, &status), autoscaler::remark(node, &status)];

@@ -70,7 +70,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>, source: u32) {
 /// Delivers to one group until nothing is left.
 async fn drain<R: Runtime>(node: Node<R>, source: u32, destination: u32, tell_low_water_marks: bool) {
     let mut backoff = BACKOFF.get();
-    while !node.is_stopped() {
+    while node.until_released().await {
         let Some(state) = node.state().group(source) else { return };
         let Some(batch) = state.outbox.next(destination, tell_low_water_marks) else { return };
         match exchange(&node, source, destination, batch).await {

@@ -20,6 +20,7 @@ use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::slot_of_timer;
 
+use crate::backup::expired_runs::archiving_namespace;
 use crate::clock::AHEAD_MAX_NS;
 use crate::leader::batch_size::BatchSize;
 use crate::metrics::{self, timer_operation};
@@ -151,7 +152,7 @@ fn read<R: Runtime>(
     let (shard, serving) = (node.shard(group)?, node.state().serving(group));
     let isolated = shard.isolated_entities().map_err(crate::unreadable)?;
     let mut due = DueTimers { rows: Vec::new(), runs: 0, next_ns: i64::MAX, deferred_ns: i64::MAX };
-    let mut deferred = 0;
+    let (mut deferred, mut first_ns, mut failure) = (0, i64::MAX, None);
     let visit = &mut |row: TimerRow| {
         if !serving.serves_all() && !serving.serves(slot_of_timer(&row)) {
             return true;
@@ -161,11 +162,17 @@ fn read<R: Runtime>(
             return true;
         }
         // The next read must begin further on than this one.
-        let has_read_enough = deferred >= DEFERRED_MAX && row.due_ns > due.deferred_ns;
+        first_ns = first_ns.min(row.due_ns);
+        let has_read_enough = deferred >= DEFERRED_MAX && row.due_ns > first_ns;
         if row.due_ns > now_ns || due.rows.len() >= ROWS_MAX.get() || has_read_enough {
             sometimes!(row.due_ns <= now_ns && !has_read_enough, "timers: batch cut at its row limit");
             due.next_ns = row.due_ns;
             return false;
+        }
+        // The whole index is read again when archival is disabled.
+        if let Some(archiving) = archiving_namespace(node.state(), shard, &row).transpose() {
+            (deferred, failure) = (deferred + 1, archiving.err());
+            return failure.is_none();
         }
         if waits(&row) {
             due.deferred_ns = due.deferred_ns.min(row.due_ns);
@@ -182,6 +189,7 @@ fn read<R: Runtime>(
         fits
     };
     shard.timers_from(from_ns, visit).map_err(crate::unreadable)?;
+    failure.map_or(Ok(()), Err)?;
     // The proposal may fail.
     due.next_ns = due.rows.first().map_or(due.next_ns, |row| row.due_ns);
     Ok(due)

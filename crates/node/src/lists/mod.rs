@@ -30,7 +30,9 @@ use crate::node::Node;
 use crate::routing::admission;
 use crate::service::Namespace;
 
-pub(crate) fn info(row: VisibilityRecord) -> WorkflowExecutionInfo {
+/// What clients see of a list row.
+#[must_use]
+pub fn info(row: VisibilityRecord) -> WorkflowExecutionInfo {
     let execution = |workflow_id: &str, run_id: &str| {
         let both = WorkflowExecution { workflow_id: workflow_id.to_string(), run_id: run_id.to_string() };
         (!workflow_id.is_empty()).then_some(both)

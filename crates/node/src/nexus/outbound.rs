@@ -64,6 +64,9 @@ async fn attempt<R: Runtime>(node: &Node<R>, call: &QueuedCall) -> Result<(), Er
         Err(Error::NamespaceNotFound(_)) => return Ok(()),
         found => found?,
     };
+    if node.state().restored.is_held() {
+        return Err(Error::Unavailable("the cluster was fenced while the call waited".into()));
+    }
     let begun = R::Instant::now();
     let result = match due {
         Call::Start(record, link) => operations::start(node, &namespace, &call.row, record, link).await?,

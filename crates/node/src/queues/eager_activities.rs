@@ -17,14 +17,14 @@ fn are_results_waiting<R: Runtime>(node: &Node<R>, namespace_id: &str) -> bool {
 pub(super) async fn decline_where_limited<R: Runtime>(
     node: &Node<R>,
     namespace_id: &str,
-    has_room: bool,
+    dispatches: bool,
     commands: &mut [Command],
 ) {
     for command in commands {
         let Some(Attributes::ScheduleActivityTaskCommandAttributes(activity)) = &mut command.attributes else {
             continue;
         };
-        activity.request_eager_execution &= has_room;
+        activity.request_eager_execution &= dispatches;
         let Some(queue) = activity.task_queue.as_ref().filter(|_| activity.request_eager_execution) else { continue };
         let queue = QueueKey { namespace_id: namespace_id.into(), name: queue.name.clone(), kind: QueueKind::Activity };
         if are_results_waiting(node, namespace_id) {

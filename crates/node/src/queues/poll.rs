@@ -191,6 +191,9 @@ fn scaling<R: Runtime>(node: &Node<R>, queue: &QueueKey, since: &mut Timestamp) 
 
 /// Whether the cluster works before a poll ends: one that was restored from a backup gives out no tasks at first.
 async fn works_in_time<R: Runtime>(node: &Node<R>, deadline: R::Instant) -> bool {
+    // The next poll may reach the cluster that takes over.
+    let limit = Knob::near("queues poll: wait in a fenced cluster", Duration::from_secs(2)).get();
+    let deadline = node.state().restored.active_fence().map_or(deadline, |_| deadline.min(R::Instant::now() + limit));
     !node.state().restored.is_held() || node.within(deadline, node.state().restored.released()).await.is_some()
 }
 

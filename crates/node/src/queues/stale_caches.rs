@@ -31,7 +31,7 @@ pub(crate) async fn reject_first_response<R: Runtime>(
     let (entity, run) = entity_of(token)?;
     let worker = if request.worker_instance_key.is_empty() { &request.identity } else { &request.worker_instance_key };
     let record = history::read_record(node, group, &entity, run)?;
-    let is_newer = record.start_ns > restored.taken_ns;
+    let is_newer = record.start_ns > mainstay_shard::last_loss_ns(&restored);
     if is_newer || restored.released_ns == 0 || !node.state().restored.is_first_response(run, worker) {
         return Ok(());
     }

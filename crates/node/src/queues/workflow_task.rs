@@ -201,10 +201,10 @@ pub(crate) async fn complete_workflow<R: Runtime>(
     if node.state().restored.record().is_some() {
         Box::pin(stale_caches::reject_first_response(node, group, &token, &request)).await?;
     }
-    let has_room = full_disks::has_room(node, || group);
+    let dispatches = full_disks::has_room(node, || group) && node.state().restored.active_fence().is_none();
     // A forced task keeps a local activity alive, which would run again without it.
-    request.return_new_workflow_task &= has_room || request.force_create_new_workflow_task;
-    super::eager_activities::decline_where_limited(node, &entity.namespace_id, has_room, &mut request.commands).await;
+    request.return_new_workflow_task &= dispatches || request.force_create_new_workflow_task;
+    super::eager_activities::decline_where_limited(node, &entity.namespace_id, dispatches, &mut request.commands).await;
     let nexus = endpoints::facts(node, &entity.namespace_id, &request.commands, invalid_inputs).await?;
     let results = std::mem::take(&mut request.query_results);
     let held = node.state().queries.claim(&entity, run);

@@ -168,13 +168,36 @@ pub(crate) fn drop_memory<R: Runtime>(node: &Node<R>, entity: &EntityKey, run: R
 /// Refuses what clients want of a cluster that was restored from a backup, until it is released. They try again. People can already say what
 /// is not to go on.
 fn admit_work<R: Runtime>(node: &Node<R>, op: Option<&Op>) -> Result<(), Error> {
-    if !node.state().restored.is_held() || OpSpec::of(op).allowed_while_held {
+    let restored = &node.state().restored;
+    if !restored.is_held() {
         return Ok(());
     }
-    node.state().restored.ensure_known()?;
+    if let Some(fence) = restored.active_fence() {
+        // As on a full disk, what was handed out may report. The leader refuses that too once the drain has ended.
+        let refusal = || Error::Unavailable(mainstay_shard::describe_fence(&fence));
+        return OpSpec::of(op).allowed_while_full.then_some(()).ok_or_else(refusal);
+    }
+    if restored.is_unchecked() {
+        return Err(Error::Unavailable("this node has found that a standby may have been promoted; try again".into()));
+    }
+    if OpSpec::of(op).allowed_while_held {
+        return Ok(());
+    }
+    restored.ensure_known()?;
     Err(Error::Unavailable(
         "this cluster was restored from a backup and is held: it can be read, and begins to work after `mainstay cluster release`".into(),
     ))
+}
+
+/// Keeps out of the log what apply would refuse, and starts no task during a drain.
+fn admit_behind_fence<R: Runtime>(node: &Node<R>, op: Option<&Op>) -> Result<(), Error> {
+    let Some(fence) = node.state().restored.active_fence() else { return Ok(()) };
+    match op {
+        Some(Op::StartWorkflowTask(_) | Op::StartActivityTask(_) | Op::PutArchive(_)) => {
+            Err(Error::Unavailable(mainstay_shard::describe_fence(&fence)))
+        }
+        _ => mainstay_shard::ensure_not_fenced(&fence, op),
+    }
 }
 
 /// Refuses a call that needs a worker and is no command, while the cluster or the namespace is held.
@@ -221,6 +244,7 @@ async fn propose_as_leader<R: Runtime>(
     if full_disks::is_exhausted(node) {
         return Err(full_disks::refusal());
     }
+    admit_behind_fence(node, command.op.as_ref())?;
     let mut _registration = None;
     if group == METADATA_GROUP {
         match command.op {

@@ -62,7 +62,7 @@ impl<R: Runtime> Drop for PollReservations<R> {
 
 /// Reserves polls for a command and names them in it.
 pub(crate) fn reserve<R: Runtime>(node: &Node<R>, command: &mut Command) -> Option<PollReservations<R>> {
-    if !node.is_single_node() || full_disks::is_full(node) {
+    if !node.is_single_node() || full_disks::is_full(node) || node.state().restored.is_held() {
         return None;
     }
     // The first task of a run that begins with an update must carry it, so it is offered as usual: that is when the update is admitted.

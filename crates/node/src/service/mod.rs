@@ -2,6 +2,7 @@
 //! tokens and statuses; the node works with the state.
 
 mod activities;
+mod archival;
 mod nexus;
 
 use std::collections::BTreeMap;
@@ -11,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use activities::{ActivityService, Sdk};
+pub use archival::ArchivalService;
 use futures_util::Stream;
 use mainstay_api::admin::{BackupPart, ReleaseClusterRequest, ReleaseClusterResponse};
 use mainstay_api::log::{
@@ -516,14 +518,17 @@ pub trait Service: ActivityService + NexusService + Clone + Send + Sync + 'stati
     /// Starts or stops continuous archiving. Returns the stored setting.
     fn put_archive(&self, archive: ArchiveRecord) -> impl Future<Output = Result<Option<ArchiveRecord>, Error>> + Send;
 
-    /// Releases a restored cluster, or reports what a release would do.
+    /// Begins a planned fence.
+    fn fence_cluster(&self, drain_ms: u64) -> impl Future<Output = Result<(), Error>> + Send;
+
+    /// Releases a restored or fenced cluster, or reports what a release would do.
     fn release_cluster(
         &self,
         request: ReleaseClusterRequest,
     ) -> impl Future<Output = Result<ReleaseClusterResponse, Error>> + Send;
 
-    /// The id of the cluster whose backup this one was made of, if it was. Its tokens still count.
-    fn restored_from(&self) -> Option<String>;
+    /// The ids of the clusters that this one descends from by restores, newest first. Their tokens still count.
+    fn restored_from(&self) -> Vec<String>;
 
     /// When this cluster began to work after a restore, in nanoseconds; 0 if it was never restored.
     fn released_ns(&self) -> i64;

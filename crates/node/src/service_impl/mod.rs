@@ -461,6 +461,10 @@ impl<R: Runtime> Service for Node<R> {
         archived_log::decide(self, archive).await
     }
 
+    async fn fence_cluster(&self, drain_ms: u64) -> Result<(), Error> {
+        crate::backup::fence::begin(self, drain_ms).await
+    }
+
     async fn release_cluster(&self, request: ReleaseClusterRequest) -> Result<ReleaseClusterResponse, Error> {
         release::release(self, &request).await
     }
@@ -469,8 +473,9 @@ impl<R: Runtime> Service for Node<R> {
         self.state().restored.released_ns()
     }
 
-    fn restored_from(&self) -> Option<String> {
-        self.state().restored.record().map(|record| record.cluster_id.clone())
+    fn restored_from(&self) -> Vec<String> {
+        let record = self.state().restored.record();
+        record.iter().flat_map(|it| [&it.cluster_id].into_iter().chain(&it.earlier_cluster_ids)).cloned().collect()
     }
 
     async fn check_cluster(&self) -> Vec<String> {

@@ -8,6 +8,7 @@
 
 pub(crate) mod access;
 pub(crate) mod admission;
+pub(crate) mod archival;
 pub(crate) mod audit;
 pub(crate) mod cluster;
 pub(crate) mod completion_pages;
@@ -46,6 +47,7 @@ use mainstay_api::admin::NodeLoad;
 use mainstay_api::record::split_record::Phase;
 use mainstay_api::record::task_row::Kind;
 use mainstay_api::record::{RestoredRecord, SetAsideRecord, SplitRecord, TaskRow, VisibilityRecord};
+use mainstay_api::temporal::enums::v1::ArchivalState;
 use mainstay_base::{RunId, Timestamp, features};
 use mainstay_engine::{EntityKey, MessageId, Note, is_claim, outbound};
 use mainstay_matching::QueueKey;
@@ -108,6 +110,7 @@ pub(crate) struct NodeState {
     /// The last sample.
     pub(crate) sampled_load: Mutex<Option<NodeLoad>>,
     pub(crate) restored: RestoreState,
+    pub(crate) archival: Mutex<archival::ArchivalBacklog>,
     pub(crate) log_retention: LogRetention,
     pub(crate) remote_checkpoints: RemoteCheckpoints,
     /// The groups that had no usable replica when `cluster::usable` last asked.
@@ -164,6 +167,7 @@ impl NodeState {
             replica_assignments: ReplicaAssignments::default(),
             leader_plan: leader_plan::LeaderPlanCache::default(),
             sampled_load: Mutex::default(),
+            archival: Mutex::default(),
             restored: RestoreState::default(),
             log_retention: LogRetention::default(),
             remote_checkpoints: RemoteCheckpoints::default(),
@@ -290,6 +294,7 @@ impl NodeState {
             // A new group has applied who its members are, and no entry yet.
             if shard.now()? > 0 {
                 self.level.learn(shard.level()?);
+                self.restored.learn_fence(shard.fence()?);
                 self.learn_restored(shard.restored()?);
             }
         }
@@ -309,7 +314,11 @@ impl NodeState {
                     if group == METADATA_GROUP {
                         self.limit_queues(&record, now);
                     }
+                    let had_archival = record.archival() == ArchivalState::Disabled;
                     self.registry.applied(group, *record);
+                    if had_archival {
+                        self.read_timers_again();
+                    }
                 }
                 Effect::TaskQueueConfigured(namespace_id, row_id, value) => {
                     self.configure_queue(&namespace_id, &row_id, value, now);
@@ -325,6 +334,10 @@ impl NodeState {
                 Effect::KeysDropped(ids) => self.access.keys_dropped(&ids),
                 Effect::AccessPut(settings) => self.access.settings_put(*settings),
                 Effect::ClusterReleased(record) => self.learn_restored(Some(*record)),
+                Effect::FenceChanged(fence) if group == METADATA_GROUP => {
+                    self.restored.learn_fence(*fence);
+                    self.read_timers_again();
+                }
                 Effect::DeploymentPut(record) => {
                     self.dispatch.reroute(&self.deployments.put(*record), now);
                 }
@@ -386,7 +399,7 @@ impl NodeState {
                 }
                 Effect::BatchChanged => self.batches.wake(),
                 Effect::RunClosed(row) => self.run_closed(*row),
-                Effect::LevelRaised(_) => {}
+                Effect::LevelRaised(_) | Effect::FenceChanged(_) => {}
                 Effect::Noted(note) => self.noted(note),
             }
         }
@@ -439,7 +452,11 @@ impl NodeState {
     /// The metadata group says whether the cluster was restored, and whether it works yet.
     pub(crate) fn learn_restored(&self, record: Option<RestoredRecord>) {
         self.restored.learn(record);
-        // Timers were not looked at before.
+        self.read_timers_again();
+    }
+
+    /// For timers that were passed over.
+    pub(crate) fn read_timers_again(&self) {
         self.groups.iter().for_each(|group| group.next_timer.read_all_again());
     }
 

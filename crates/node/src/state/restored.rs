@@ -1,5 +1,5 @@
 //! Whether the cluster was restored from a backup, and whether it was released. A restored cluster is held at first: it
-//! has no effect on the outside world until an operator releases it.
+//! has no effect on the outside world until an operator releases it. A fenced cluster is held too.
 //!
 //! A node that has not heard from the metadata group yet cannot tell, and does nothing either.
 
@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-use mainstay_api::record::RestoredRecord;
+use mainstay_api::record::{FenceRecord, RestoredRecord, fence_record::Phase};
 use mainstay_base::RunId;
 use mainstay_engine::Error;
 use tokio::sync::Notify;
@@ -25,6 +25,11 @@ pub(crate) struct RestoreState {
     is_known: AtomicBool,
     is_released: AtomicBool,
     was_restored: AtomicBool,
+    fence: Mutex<FenceRecord>,
+    is_fenced: AtomicBool,
+    /// The node has not looked yet whether a standby was promoted.
+    is_unchecked: AtomicBool,
+    pub(crate) fence_changed: Notify,
     on_release: Notify,
     /// Which workers have responded about which runs.
     responses: Mutex<BTreeSet<(RunId, String)>>,
@@ -43,6 +48,32 @@ impl RestoreState {
         }
     }
 
+    pub(super) fn learn_fence(&self, fence: FenceRecord) {
+        let is_fenced = fence.phase() != Phase::Open;
+        *lock(&self.fence) = fence;
+        self.is_fenced.store(is_fenced, Ordering::Release);
+        self.fence_changed.notify_waiters();
+        self.on_release.notify_waiters();
+    }
+
+    pub(crate) fn fence(&self) -> FenceRecord {
+        lock(&self.fence).clone()
+    }
+
+    /// The fence, unless it is open. Takes no lock then.
+    pub(crate) fn active_fence(&self) -> Option<FenceRecord> {
+        self.is_fenced.load(Ordering::Acquire).then(|| self.fence()).filter(|fence| fence.phase() != Phase::Open)
+    }
+
+    pub(crate) fn set_unchecked(&self, is_unchecked: bool) {
+        self.is_unchecked.store(is_unchecked, Ordering::Release);
+        self.on_release.notify_waiters();
+    }
+
+    pub(crate) fn is_unchecked(&self) -> bool {
+        self.is_unchecked.load(Ordering::Acquire)
+    }
+
     /// Whether the metadata group was heard.
     pub(crate) fn is_known(&self) -> bool {
         self.is_known.load(Ordering::Acquire)
@@ -56,7 +87,7 @@ impl RestoreState {
 
     /// Whether nothing may be done to the outside world.
     pub(crate) fn is_held(&self) -> bool {
-        !self.is_released.load(Ordering::Acquire)
+        !self.is_released.load(Ordering::Acquire) || self.is_fenced.load(Ordering::Acquire) || self.is_unchecked()
     }
 
     /// Which backup the cluster was restored from, if it was.

@@ -1,6 +1,7 @@
 //! One module for each top-level command, with its flags. `server` and `config` stand below, since `doctor` and
 //! `cluster dev` use them.
 
+pub mod archival;
 pub mod auth;
 pub mod backup;
 pub mod bench;
@@ -14,6 +15,7 @@ pub mod namespace;
 pub mod nexus;
 pub mod query;
 pub mod replay;
+pub mod standby;
 mod supervised;
 pub mod task_queue;
 pub mod test;

@@ -98,7 +98,8 @@ fn clear(path: &Path) {
     }
 }
 
-fn identity(beginning: ClusterShape, node_id: u64) -> Identity {
+/// Of a new cluster's first node.
+pub fn identity(beginning: ClusterShape, node_id: u64) -> Identity {
     let ClusterShape { name, level, shards, replicas } = beginning;
     // Where it is reached is known when it starts.
     let founder = || Founder { node_id, name: name.clone(), peer_address: "-".into() };

@@ -52,6 +52,8 @@ const NEW: &str = ".new";
 pub const LOCK: &str = "lock";
 /// Beside stores that a restore has not completed yet: see [`crate::data_dir::create`].
 pub const MARK: &str = "restoring";
+/// The folder of a standby that is not promoted yet.
+pub const STANDBY: &str = "standby";
 /// Says that the node is not to run in its cluster any more: see [`give_up`].
 const GIVEN_UP: &str = "given-up";
 const TEMPORARY_PREFIX: &str = "mainstay-dev-";
@@ -232,6 +234,12 @@ pub fn examine(path: &Path) -> Result<(), Failure> {
     }
     if path.join(IDENTITY).exists() {
         return Ok(());
+    }
+    if path.join(STANDBY).exists() {
+        let path = path.display();
+        return Err(format!(
+            "{path} holds a standby; to make it a cluster: mainstay standby promote --data-dir {path}"
+        ));
     }
     if path.join(MARK).exists() {
         return Err(format!("a restore into {} did not end; run `mainstay backup restore` again", path.display()));
@@ -472,7 +480,7 @@ pub fn write_whole(directory: &Path, name: &str, text: &str) -> io::Result<()> {
 }
 
 /// Syncs a directory, so that files created in it survive a crash. Not every file system can.
-fn sync_directory(path: &Path) {
+pub fn sync_directory(path: &Path) {
     let _ = File::open(path).and_then(|directory| directory.sync_all());
 }
 

@@ -36,6 +36,7 @@ pub struct DynamicConfig {
     pub namespace_rps: u32,
     pub global_namespace_rps: u32,
     pub connection_age: Option<Duration>,
+    pub retention_min: Option<Duration>,
     pub limits: Limits,
     pub deployments: Deployments,
     pub nexus: Nexus,
@@ -71,6 +72,7 @@ pub struct Tuning {
     pub switches: Live<Switches>,
     pub namespace_rps: Live<u32>,
     pub connection_age: Live<Option<Duration>>,
+    pub retention_min: Live<Option<Duration>>,
     pub limits: Live<Limits>,
     pub deployments: Live<Deployments>,
     pub nexus: Live<Arc<Nexus>>,
@@ -84,6 +86,7 @@ impl Tuning {
         self.switches.set(config.switches);
         self.namespace_rps.set(config.of_namespace().rps);
         self.connection_age.set(config.connection_age);
+        self.retention_min.set(config.retention_min);
         self.limits.set(config.limits);
         self.protected_namespaces.set(config.protected_namespaces.clone());
         self.overrides.limits.set(config.namespace_limits.clone());
@@ -103,6 +106,7 @@ impl Tuning {
             deployments,
             overrides,
             connection_age: self.connection_age.clone(),
+            retention_min: self.retention_min.clone(),
             protected_namespaces: self.protected_namespaces.clone(),
             ..Default::default()
         }

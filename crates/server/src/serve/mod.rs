@@ -39,6 +39,7 @@ use std::time::Duration;
 
 use mainstay_base::{Failpoint, features};
 use mainstay_frontend as frontend;
+use mainstay_node::service::ArchivalService;
 use mainstay_node::{Config, DRAIN_WITHIN, FeatureLevel, NexusConfig, Service, StartError};
 use mainstay_node_tokio::{Node, Router};
 use mainstay_runtime::{AsyncRuntime, Runtime};
@@ -98,8 +99,11 @@ async fn serve(settings: Settings) -> Result<DataDirectory, Failure> {
     let (sockets, listener) = Sockets::bind(&settings, &stop).await?;
     let data = open_data(&settings)?;
     let (node, listener) = open_node(&settings, &data, &sockets, listener, &supervisor, &stop).await?;
+    let open_store = |address: &str| mainstay_backup_store::open(address, &|name| std::env::var(name).ok());
+    let (archival, archiving) = mainstay_node_tokio::archive(node.clone(), Arc::new(open_store)).await;
+    let archiving = TokioRuntime::spawn_joinable("archiver", archiving);
     report_ready(&settings, &sockets, &node, &supervisor);
-    let services = Services::start(&settings, sockets, &data, node, &stop)?;
+    let services = Services::start(&settings, sockets, &data, node, archival, archiving, &stop)?;
 
     let stops = async move {
         stop_requested(stop).await;
@@ -192,14 +196,16 @@ impl Services {
         sockets: Sockets,
         data: &DataDirectory,
         node: Node,
+        archival: Arc<dyn ArchivalService>,
+        archiving: JoinHandle<()>,
         stop: &watch::Receiver<bool>,
     ) -> Result<Self, Failure> {
-        let open_store = |address: &str| mainstay_backup_store::open(address, &|name| std::env::var(name).ok());
-        let archiving =
-            TokioRuntime::spawn_joinable("archiver", mainstay_node_tokio::archive(node.clone(), Arc::new(open_store)));
         let chaos = test_server::chaos(settings.chaos, settings.test_run.as_deref(), settings.data.is_some())?;
-        let config =
-            frontend::Config { interceptors: chaos.into_iter().collect(), ..frontend_config(settings, &sockets) };
+        let config = frontend::Config {
+            interceptors: chaos.into_iter().collect(),
+            archival: Some(archival),
+            ..frontend_config(settings, &sockets)
+        };
         let router = Router::new(node.clone(), config);
         let Sockets { callers, limits, http, ui, ops, .. } = sockets;
         let admin_socket = AdminSocket::serve(data.path(), router.clone(), stop.clone());
@@ -324,13 +330,14 @@ fn config(settings: &Settings, data: &DataDirectory, sockets: &Sockets) -> Confi
             own_origin: http_origin(settings, sockets),
         },
         resources: sockets.resources.clone(),
+        awaits_promotion_check: true,
         failpoint: failpoint(),
         ..Config::default()
     }
 }
 
 /// Tests make the engine panic for the workflow id in `TEST_ENGINE_FAILPOINT`. A release build does not read it.
-fn failpoint() -> Failpoint {
+pub fn failpoint() -> Failpoint {
     let failpoint = Failpoint::default();
     #[cfg(debug_assertions)]
     failpoint.set(std::env::var("TEST_ENGINE_FAILPOINT").ok());

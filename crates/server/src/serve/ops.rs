@@ -85,8 +85,7 @@ impl Ops {
         let recorder = mainstay_ops::install(is_unprintable)?;
         let probes = Arc::new(Probes { requires_auth, node: OnceLock::new(), router: OnceLock::new(), stop });
         let _first = INSTALLED.set((recorder.clone(), Arc::downgrade(&probes)));
-        let served =
-            TokioRuntime::spawn_joinable("ops listener", run(socket, connections, recorder, Arc::clone(&probes)));
+        let served = TokioRuntime::spawn_joinable("ops listener", run(socket, connections, recorder, probes.clone()));
         Ok(Self { address, probes, served })
     }
 
@@ -111,7 +110,8 @@ impl Ops {
     }
 }
 
-async fn run(socket: Socket, connections: usize, recorder: Recorder, probes: Arc<Probes>) {
+/// Serves metrics and probes until the future is dropped.
+pub async fn run(socket: Socket, connections: usize, recorder: Recorder, probes: Arc<dyn Host>) {
     let answers = mainstay_ops::answers(recorder.clone(), probes);
     let bounds = Bounds { connections, shutdown_timeout: Duration::ZERO };
     tokio::join!(serve_with(socket, answers, bounds, std::future::pending()), mainstay_ops::keep_up(recorder));

@@ -143,6 +143,10 @@ impl ui::Server for InProcess {
         Some(&self.1)
     }
 
+    fn fence(&self) -> Option<String> {
+        self.1.node().fence_notice()
+    }
+
     fn is_held(&self) -> bool {
         self.1.node().awaits_release()
     }

@@ -1,8 +1,10 @@
 //! Records of the cluster and of the shard itself, and the operations that change them. None of them passes through the engine.
 
 pub(crate) mod access;
+pub(crate) mod archival;
 pub(crate) mod archive;
 pub(crate) mod deployments;
+pub(crate) mod fence;
 pub(crate) mod last_backup;
 pub(crate) mod members;
 pub(crate) mod nexus_endpoints;
@@ -42,6 +44,8 @@ pub(crate) fn apply(
         Some(Op::ReleaseCluster(_)) => effects.extend(restored::release(overlay, now_ns)?),
         Some(Op::ReportBackup(backup)) => last_backup::put(overlay, backup)?,
         Some(Op::PutArchive(record)) => archive::put(overlay, record, now_ns)?,
+        Some(Op::PutArchival(record)) => archival::put(overlay, record),
+        Some(Op::PutFence(record)) => outcome = fence::put(overlay, record)?.map(|changed| (empty(), changed)),
         Some(Op::PutAccess(put)) => outcome = access::put(overlay, put, now_ns)?.map(|changed| (empty(), changed)),
         Some(Op::ChangeDeployment(change)) => outcome = deployments::change(overlay, namespace_id, change, now_ns)?,
         Some(Op::ChangeNexusEndpoint(change)) => outcome = nexus_endpoints::change(overlay, change, now_ns)?,

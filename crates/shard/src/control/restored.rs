@@ -4,12 +4,15 @@
 
 use bytes::Bytes;
 use mainstay_api::record::{DeploymentRecord, RestoredRecord, RunRecord, ScheduleRecord};
+use mainstay_base::{Knob, features};
 use mainstay_engine::Table;
-use mainstay_storage::StorageError;
+use mainstay_storage::{StateBatch, StorageError};
 use prost::Message;
 
 use crate::apply::Effect;
+use crate::index::{ListPosition, ListSpace};
 use crate::keys::Keys;
+use crate::listed::entity_of;
 use crate::overlay::Overlay;
 use crate::{METADATA_GROUP, Shard, decode};
 
@@ -18,6 +21,10 @@ const WHAT: &str = "what the cluster was restored from";
 
 /// Numbers that clients hand back jump by so much. They count from 1, so one that was given out after the backup would fit another state.
 const JUMP: i64 = 1 << 32;
+
+/// The tokens of so many earlier clusters stay valid.
+const EARLIER_CLUSTERS_MAX: usize = 64;
+const SETTLED_BYTES: Knob<usize> = Knob::new("restore: bytes of keys that are converted together", 32 << 20, &[256]);
 
 /// What a row of a backup is in the cluster that is made of it. None: it is left out, since it tells of the old cluster's nodes, logs or backups.
 ///
@@ -32,11 +39,7 @@ pub fn settled(key: &[u8], value: Bytes) -> Result<Option<Bytes>, StorageError> 
             record.token = record.token.saturating_add(JUMP.unsigned_abs());
             return Ok(Some(record.encode_to_vec().into()));
         }
-        let is_of_old = number == METADATA_GROUP
-            && [keys.members(), keys.replicas(), keys.restored(), keys.last_backup(), keys.archive()]
-                .iter()
-                .any(|old| key == old);
-        return Ok(Some(value).filter(|_| !is_of_old && key != keys.applied()));
+        return Ok(Some(value).filter(|_| !of_old_cluster(keys).any(|old| key == old)));
     };
     match row.table {
         Table::Schedule if row.is_schedule() => {
@@ -58,10 +61,17 @@ pub fn settled(key: &[u8], value: Bytes) -> Result<Option<Bytes>, StorageError> 
     }
 }
 
-/// The row of the metadata group by which a cluster knows that it was restored.
+/// The location of archived histories is among them, or a drill would write to that of production.
+fn of_old_cluster(keys: Keys) -> impl Iterator<Item = Vec<u8>> {
+    let of_metadata = [Keys::members, Keys::replicas, Keys::last_backup, Keys::archive, Keys::archival];
+    let of_metadata = of_metadata.into_iter().filter(move |_| keys.0 == METADATA_GROUP);
+    of_metadata.chain([Keys::applied, Keys::fence]).map(move |key| key(keys))
+}
+
+/// The last restore point after which work was lost, so that workers may remember what never happened; 0 if there is none.
 #[must_use]
-pub fn restored_row(record: &RestoredRecord) -> (Vec<u8>, Bytes) {
-    (Keys(METADATA_GROUP).restored(), record.encode_to_vec().into())
+pub fn last_loss_ns(record: &RestoredRecord) -> i64 {
+    if record.is_lossless { record.earlier_loss_ns } else { record.taken_ns }
 }
 
 /// Lets the cluster work, if it is held.
@@ -79,6 +89,88 @@ pub(crate) fn release(overlay: &mut Overlay<'_>, now_ns: i64) -> Result<Option<E
 }
 
 impl Shard {
+    /// The row of the metadata group by which a cluster knows that it was restored. It keeps what the row before says of
+    /// earlier clusters.
+    ///
+    /// # Errors
+    /// If the store fails or holds bytes that do not decode.
+    pub fn restored_row(&self, mut record: RestoredRecord) -> Result<(Vec<u8>, Bytes), StorageError> {
+        match self.restored()? {
+            // An interrupted promotion has written it.
+            Some(old) if old.cluster_id == record.cluster_id => record = old,
+            Some(old) if self.level()? >= features::FENCING => {
+                record.earlier_loss_ns = last_loss_ns(&old);
+                let earlier = [old.cluster_id].into_iter().chain(old.earlier_cluster_ids);
+                record.earlier_cluster_ids = earlier.take(EARLIER_CLUSTERS_MAX).collect();
+            }
+            _ => {}
+        }
+        Ok((self.keys().restored(), record.encode_to_vec().into()))
+    }
+
+    /// Converts the rows of a group in place, as [`settled`] does, without reading closed runs. Can be repeated. After a
+    /// lossless restore, all that clients and workers remember is still true.
+    ///
+    /// # Errors
+    /// If the store fails or holds bytes that do not decode.
+    pub fn settle(&self, is_lossless: bool) -> Result<(), StorageError> {
+        let keys = self.keys();
+        self.settle_rows(of_old_cluster(keys).collect())?;
+        if is_lossless {
+            return Ok(());
+        }
+        self.settle_rows(self.deployments()?.iter().map(|it| keys.deployment(&it.namespace_id, &it.name)).collect())?;
+        let mut namespace_ids = Vec::new();
+        self.namespaces(&mut |namespace| {
+            namespace_ids.push(namespace.id);
+            true
+        })?;
+        for id in &namespace_ids {
+            self.settle_listed(id, ListSpace::Schedules, Table::Schedule)?;
+            self.settle_listed(id, ListSpace::Open, Table::Run)?;
+        }
+        Ok(())
+    }
+
+    fn settle_listed(&self, namespace_id: &str, space: ListSpace, table: Table) -> Result<(), StorageError> {
+        let mut position = None;
+        loop {
+            let (mut found, mut bytes) = (Vec::new(), 0);
+            self.list(namespace_id, space, position.take().as_ref(), &mut |row| {
+                let run = row.run_id.parse().ok().filter(|_| table == Table::Run);
+                let key = self.keys().rows(&entity_of(&row), table, run);
+                bytes += key.capacity();
+                found.push(key);
+                position = (bytes >= SETTLED_BYTES.get()).then(|| ListPosition::of(&row));
+                position.is_none()
+            })?;
+            self.settle_rows(found)?;
+            if position.is_none() {
+                return Ok(());
+            }
+        }
+    }
+
+    fn settle_rows(&self, mut keys: Vec<Vec<u8>>) -> Result<(), StorageError> {
+        // Neighbours share a block of the store.
+        keys.sort_unstable();
+        let (view, mut batch, mut bytes) = (self.store().view(), StateBatch::new(), 0);
+        for key in keys {
+            let Some(old) = view.get(&key)? else { continue };
+            bytes += key.len() + old.len();
+            match settled(&key, old.clone())? {
+                None => batch.delete(key),
+                Some(new) if new != old => batch.put(key, new),
+                Some(_) => {}
+            }
+            if bytes >= SETTLED_BYTES.get() / 4 {
+                self.store().write(std::mem::take(&mut batch))?;
+                bytes = 0;
+            }
+        }
+        self.store().write(batch)
+    }
+
     /// Which backup the cluster was restored from, as this group's log says; none for most clusters.
     ///
     /// # Errors
@@ -115,7 +207,9 @@ mod tests {
             (metadata.applied(), false),
             (metadata.last_backup(), false),
             (metadata.archive(), false),
+            (metadata.archival(), false),
             (shard.applied(), false),
+            (shard.fence(), false),
             (metadata.splits(), true),
             (metadata.access_key("k"), true),
             (shard.now(), true),

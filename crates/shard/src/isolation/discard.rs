@@ -64,6 +64,12 @@ impl Shard {
         Self { known_discards, ..self }
     }
 
+    /// The same for the log of another cluster, which may have acknowledged an entry that fails here: it fails its batch.
+    #[must_use]
+    pub fn strict(self) -> Self {
+        Self { is_strict: true, ..self }
+    }
+
     /// The same with fault injection.
     #[must_use]
     pub fn with_failpoint(self, failpoint: Failpoint) -> Self {
@@ -100,7 +106,7 @@ impl Shard {
                  it; nothing is lost: start that release, stop it in order, and report this as a bug"
             )));
         }
-        if !pass.isolates() {
+        if !pass.isolates() || (self.is_strict && reason.is_some()) {
             return Err(corrupt("an entry of the log", reason.map_or("it was discarded", String::as_str)));
         }
         let command = entry.command.clone().unwrap_or_default();

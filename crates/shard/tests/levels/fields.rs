@@ -58,6 +58,8 @@ pub fn message_of(key: &[u8]) -> Option<&'static str> {
             b"restored" => "mainstay.record.v1.RestoredRecord",
             b"backup" => "mainstay.record.v1.BackupRecord",
             b"archive" => "mainstay.record.v1.ArchiveRecord",
+            b"archival" => "mainstay.record.v1.ArchivalRecord",
+            b"fence" => "mainstay.record.v1.FenceRecord",
             b"discards" => "mainstay.record.v1.DiscardsRecord",
             _ => return None,
         },

@@ -15,10 +15,11 @@ use crate::fields::{ENTRY, pool};
 use crate::released::RELEASED;
 
 /// Messages that rows hold, besides what those contain.
-const ROWS: [&str; 41] = [
+const ROWS: [&str; 43] = [
     "mainstay.log.v1.Outcome",
     "mainstay.record.v1.AccessRecord",
     "mainstay.record.v1.ActivityRecord",
+    "mainstay.record.v1.ArchivalRecord",
     "mainstay.record.v1.ArchiveRecord",
     "mainstay.record.v1.BackupRecord",
     "mainstay.record.v1.BatchRecord",
@@ -30,6 +31,7 @@ const ROWS: [&str; 41] = [
     "mainstay.record.v1.EntityMessage",
     "mainstay.record.v1.ExecutionRecord",
     "mainstay.record.v1.ExternalRecord",
+    "mainstay.record.v1.FenceRecord",
     "mainstay.record.v1.MessageOutcome",
     "mainstay.record.v1.KeyRecord",
     "mainstay.record.v1.NamespaceRecord",

@@ -2,6 +2,7 @@
 
 mod actions;
 mod activities;
+mod archived;
 mod batches;
 mod cluster;
 mod columns;
@@ -73,6 +74,7 @@ pub fn routes() -> Vec<Route> {
         ("/namespaces/{namespace}/activities/{activity}/{run}/events", get(standalone_activities::events)),
         ("/namespaces/{namespace}/activities/{activity}/{run}/stop", post(standalone_activities::stop)),
         ("/namespaces/{namespace}/workflows", get(workflows::page)),
+        ("/namespaces/{namespace}/archived", get(archived::list)),
         ("/namespaces/{namespace}/new-workflow", get(start::form).post(start::start)),
         ("/namespaces/{namespace}/columns", get(columns::choose)),
         ("/namespaces/{namespace}/counts", get(workflows::counts)),

@@ -84,6 +84,9 @@ pub async fn page(
             dl.facts {
                 (fact("Running workflows", html! { a href=(links.workflows("ExecutionStatus = 'Running'")) { (count(running)) } }))
                 (fact("Retention", html! { (retention(&found)) }))
+                @if let Some(config) = found.config.as_ref().filter(|config| !config.history_archival_uri.is_empty()) {
+                    (fact("Archival", html! { a href=(links.page("archived")) { (config.history_archival_uri) } }))
+                }
                 (fact("Id", html! { span.mono { (info.id) } }))
                 @if !info.description.is_empty() { (fact("Description", html! { (info.description) })) }
                 @if !info.owner_email.is_empty() { (fact("Owner", html! { (info.owner_email) })) }

@@ -31,7 +31,7 @@ use crate::shell::{Section, Shell};
 use crate::{Ui, live, query};
 
 /// Rows on a page.
-const PAGE: i32 = 100;
+pub const PAGE: i32 = 100;
 /// If the counts take longer than this, the page is sent without them, and asks for them afterwards.
 const COUNTS_WITHIN: Duration = Duration::from_millis(80);
 const STATUS_FIELD: &str = "ExecutionStatus";
@@ -55,7 +55,7 @@ pub struct PageQuery {
     #[serde(default)]
     pub sort: String,
     #[serde(default)]
-    token: String,
+    pub token: String,
     /// Terms to add to the filter, from buttons in the list.
     status: Option<String>,
     r#type: Option<String>,
@@ -268,6 +268,7 @@ impl View<'_> {
                     summary { "Views" }
                     ul {
                         @for (name, filter) in VIEWS { li { a href=(self.links.workflows(filter)) { (name) } } }
+                        li { a href=(self.links.page("archived")) { "Archived" } }
                     }
                 }
                 details.menu {

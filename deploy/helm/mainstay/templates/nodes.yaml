@@ -7,7 +7,7 @@ metadata:
     app.kubernetes.io/name: {{ $name }}
 spec:
   serviceName: {{ $name }}-nodes
-  replicas: {{ .Values.replicas }}
+  replicas: {{ if (.Values.standby).archive }}0{{ else }}{{ .Values.replicas }}{{ end }}
   # A new cluster bootstraps only once all nodes are up, so no pod may wait for another to become ready.
   podManagementPolicy: Parallel
   # With that policy, a RollingUpdate deletes a pod even while another is down, and ignores the PodDisruptionBudget.

@@ -84,6 +84,9 @@ pub(super) fn check_retryable(method: &str, status: &Status, began: Duration) {
         Code::Unavailable if method == "SignalWorkflowExecution" && says(status, "namespace migrated is held") => {
             sometimes!("excuse: a namespace is held for a migration");
         }
+        Code::Unavailable if says(status, "archival: sim://") => {
+            sometimes!("excuse: the store of archived histories fails")
+        }
         Code::Aborted if says(status, "earlier pages") => sometimes!("excuse: a worker has left out a page"),
         Code::Unavailable if says(status, "a fault injected by the server") => {
             sometimes!("excuse: chaos has refused a call")

@@ -109,6 +109,8 @@ pub enum Kind {
     StoreOutage,
     /// The archiver's task stands still in the middle of a restore point, while its node runs on.
     StalledArchiver,
+    /// An operator fences the cluster for a switchover, and cancels that.
+    Fence,
 }
 
 /// What happens to a node at a coverage mark.
@@ -180,6 +182,7 @@ pub const NAMES: &[&str] = &[
     "remove",
     "store-outage",
     "stalled-archiver",
+    "fence",
 ];
 
 /// A fault: from a moment on, for some time.
@@ -255,6 +258,7 @@ impl Kind {
             Self::Remove => "remove",
             Self::StoreOutage => "store-outage",
             Self::StalledArchiver => "stalled-archiver",
+            Self::Fence => "fence",
         }
     }
 }

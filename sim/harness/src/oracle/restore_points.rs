@@ -47,6 +47,10 @@ impl Committed {
     pub fn check(&self, archivers: &Archivers, apart_ns: i64) {
         let samples = lock(&self.0);
         for point in archivers.points() {
+            let undecided = point.groups.iter().find(|group| archivers.lacks_verdict(group.group, group.applied));
+            ensure(undecided.is_none(), Invariant::RestorePointsAreWhole, || {
+                format!("a restore point is between a discard and its verdict: {undecided:?}")
+            });
             let Some(sample) = samples.iter().rfind(|it| it.at_ns < point.taken_ns - apart_ns) else { continue };
             for (group, applied) in point.groups.iter().zip(&sample.applied) {
                 // Elections and changes of members add entries behind a write barrier, too.

@@ -26,7 +26,7 @@ use crate::ledger::Ledger;
 use crate::oracle::{self, Remembered, Run};
 use crate::scenario::backup::{self, Source};
 use crate::scenario::versions::{self, retirement};
-use crate::scenario::{access, archive, conformance, lost_majority, upgrade};
+use crate::scenario::{access, archive, conformance, lost_majority, standby, upgrade};
 use crate::shape::Shape;
 use crate::violation::{Invariant, ensure, violated};
 use crate::worker::plan::Plan;
@@ -178,9 +178,10 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
     let operator = || Client::new(&addresses, 0, "operator");
     let observed = archive::Observed::default();
     if shape.archives {
-        drop(world.clients.spawn(archive::begin(operator())));
+        drop(world.clients.spawn(archive::begin(operator(), shape.level)));
         observed.begin(&world, &shape, &ledger);
     }
+    let mut follower = standby::Follower::begin(&world);
     let mut old_level = (shape.level < features::NEWEST).then(|| recent::begin("old-level"));
     let upgraded = shape.upgrades.then(|| {
         let old_level = old_level.take();
@@ -219,6 +220,18 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
         let _loss = recent::begin("lost-disk");
         let Some((copy, left)) = lost_majority::lose(&world, &shape).await else { return Report::default() };
         let runs = go_on_in_another(&shape, &world, &ledger, &journal, &Source::Copy(&copy), Some(left)).await;
+        return Report { runs, faults: shape.faults.len(), tries: journal.all().len(), ..Report::default() };
+    }
+    if let Some(follower) = follower.take_if(|_| shape.promotes) {
+        let _fence = recent::begin("fence");
+        let taking_over = async { standby::take_over(&world, follower.end().await).await };
+        let Some((site, promotion)) = patiently(&shape, taking_over).await else { return Report::default() };
+        // After a planned switchover: all that the old cluster has acknowledged until now, long after its fence.
+        let promised = match promotion.is_lossless {
+            true => Arc::new(ledger.lasting()),
+            false => observed.acknowledged.by(promotion.point.taken_ns, &shape),
+        };
+        let runs = go_on_in_another(&shape, &world, &ledger, &journal, &Source::Standby(&site, promised), None).await;
         return Report { runs, faults: shape.faults.len(), tries: journal.all().len(), ..Report::default() };
     }
     trace::event("no more faults");
@@ -296,6 +309,10 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
         let changed = changed.map(|run| (&run.execution, run.events.len()));
         format!("histories changed over a power loss: {} runs, then {}; {changed:?}", before.len(), again.len())
     });
+    if let Some(follower) = follower {
+        world.bucket.iter().for_each(|bucket| bucket.stop_failing());
+        patiently(&shape, async { standby::catch_up(follower.end().await).await }).await;
+    }
     let archived = archive::examine(&world, &shape, &observed).await;
     // One new cluster takes the place of the old one.
     if let Some(copying) = copying
@@ -329,7 +346,7 @@ async fn go_on_in_another(
 ) -> usize {
     let ledger = match source {
         Source::Copy(copy) => Arc::clone(&copy.promised),
-        Source::Archive(_, _, promised) => Arc::clone(promised),
+        Source::Archive(_, _, promised) | Source::Standby(_, promised) => Arc::clone(promised),
     };
     // How early timers fire is seen in the old cluster; here, clocks change with the machines.
     ledger.promises().tolerance = PATIENCE;

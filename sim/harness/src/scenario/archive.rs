@@ -12,14 +12,14 @@ use mainstay_api::record::ArchiveRecord;
 use mainstay_backup::Problem;
 use mainstay_backup::archive::{Archive, ReplayStats, RestorePoint, replay};
 use mainstay_base::sync::lock;
-use mainstay_base::{Prng, Timestamp, sometimes};
+use mainstay_base::{Prng, Timestamp, features, sometimes};
 use mainstay_node::FirstNode;
 use mainstay_runtime::{AsyncRuntime, Runtime};
 use mainstay_shard::{METADATA_GROUP, Placement, Shard};
 use mainstay_sim_runtime::{Disk, SimRuntime, draw, marks, trace};
 use mainstay_storage::{MemoryLog, MemoryState, StateStore};
 
-use super::backup;
+use super::{backup, lost_majority};
 use crate::client::{CALL_TIMEOUT, Client, insist};
 use crate::fault::{Fault, Kind};
 use crate::ledger::Ledger;
@@ -28,6 +28,7 @@ use crate::oracle::restore_points::{self, Committed};
 use crate::oracle::state_follows_history;
 use crate::shape::Shape;
 use crate::violation::{Invariant, ensure, violated};
+use crate::workload::tenants::Tenant;
 use crate::world::World;
 use crate::world::bucket::{ADDRESS, Bucket};
 
@@ -40,7 +41,22 @@ const LOG_KEPT_FOR: Duration = Duration::from_secs(600);
 
 pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     let shape = backup::draw_shape(prng, seed);
-    Shape { backups: None, archives: true, ..shape }
+    let (mut shape, span) = (Shape { backups: None, archives: true, ..shape }, Duration::from_secs(15));
+    add_switchovers(&mut shape, prng, span);
+    shape.tenants.extend((prng.below(3) == 0).then(|| Tenant::draw_archival(prng, span)));
+    shape
+}
+
+/// One that is cancelled amid the other faults, and one after them.
+pub(super) fn add_switchovers(shape: &mut Shape, prng: &mut Prng, span: Duration) {
+    if prng.below(3) == 0 {
+        shape.faults.push(Fault { kind: Kind::Fence, ..Fault::crash(prng, span) });
+    }
+    // As after quorum loss, these operators would wait for the old cluster for ever.
+    if !(shape.access || shape.habits.versioned || shape.loses_majority) && prng.below(3) == 0 {
+        lost_majority::add_late_work(shape, prng);
+        shape.promotes = true;
+    }
 }
 
 /// Adds the faults that only a cluster with an archive can have.
@@ -120,9 +136,10 @@ fn knows_archive(disk: &Disk) -> bool {
 }
 
 /// An operator has the cluster archive itself.
-pub async fn begin(operator: Client) {
+pub async fn begin(operator: Client, level: u32) {
     let keep_s = if draw(0..3) == 0 { draw(10..60) } else { 0 };
-    let archive = Some(ArchiveRecord { address: ADDRESS.into(), keep_s, ..ArchiveRecord::default() });
+    let every_s = u64::from(level >= features::FENCING && draw(0..4) == 0);
+    let archive = Some(ArchiveRecord { address: ADDRESS.into(), keep_s, every_s, ..ArchiveRecord::default() });
     let begun = insist!(operator.admin, CALL_TIMEOUT, put_archive, PutArchiveRequest { archive: archive.clone() });
     // If the first answer was lost, the next one says that it does so already.
     let refusal = begun.err().filter(|status| !status.message().contains("archives itself to"));

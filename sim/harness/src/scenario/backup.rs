@@ -8,6 +8,7 @@ use std::time::Duration;
 use mainstay_api::admin::{BackupPoint, CreateBackupRequest, MissedActions, ReleaseClusterRequest};
 use mainstay_api::record::RestoredRecord;
 use mainstay_backup::archive::{Archive, RestorePoint, replay};
+use mainstay_backup::standby::PromotionMode;
 use mainstay_base::Prng;
 use mainstay_consensus::rows;
 use mainstay_node::FirstNode;
@@ -15,6 +16,7 @@ use mainstay_runtime::{AsyncRuntime, Instant};
 use mainstay_shard::{Placement, Shard};
 use mainstay_sim_node::{Cluster, Config, SimNode};
 use mainstay_sim_runtime::{Attach, Crash, Disk, Handle, SimInstant, SimRuntime, draw, trace};
+use mainstay_storage::StateView;
 use mainstay_storage::{MemoryState, StateBatch, StateStore};
 
 use crate::client::{CALL_TIMEOUT, Client, insist, passing};
@@ -24,6 +26,7 @@ use crate::oracle::{restore_points, state_follows_history};
 use crate::shape::Shape;
 use crate::worker;
 use crate::world::World;
+use crate::world::standby::Site;
 
 /// The number of the new cluster's node, which also gives its address.
 const NUMBER: u8 = 99;
@@ -60,6 +63,8 @@ pub enum Source<'a> {
     Copy(&'a Copy),
     /// With what had been acknowledged by the restore point.
     Archive(&'a Archive, &'a RestorePoint, Arc<Ledger>),
+    /// A promoted standby, with the same.
+    Standby(&'a Site, Arc<Ledger>),
 }
 
 /// Makes backups for so long, and until one has succeeded; answers the last one.
@@ -121,12 +126,25 @@ pub async fn restore(old: &World, shape: &Shape, source: &Source<'_>, ledger: &A
     match source {
         Source::Copy(copy) => fill(first, copy),
         Source::Archive(archive, point, _) => _ = replay(archive, point, first).await.expect("the archive is whole"),
+        Source::Standby(site, _) => {
+            // Once more, on this node's log.
+            site.promote_once(PromotionMode::WithoutArchive, first.log).await.expect("a promotion can be repeated");
+            let mut batch = StateBatch::new();
+            let scanned = site.state.scan(&[], &[u8::MAX; 4], &mut |key, value| {
+                batch.put(key, value.to_vec());
+                true
+            });
+            scanned
+                .and_then(|()| first.state.write(batch))
+                .and_then(|()| first.finish())
+                .expect("memory can be written");
+        }
     }
     node.restart().await;
     let operator = Client::new(&[node.address], 0, "operator");
     let clients = Handle::current().create_node().name("clients again").build_at([10, 0, 1, 4].into());
     let released = clients.spawn(async move {
-        let request = ReleaseClusterRequest { dry_run: false, missed: MissedActions::Run as i32 };
+        let request = ReleaseClusterRequest { missed: MissedActions::Run as i32, ..Default::default() };
         insist!(operator.admin, CALL_TIMEOUT, release_cluster, ReleaseClusterRequest { dry_run: true, ..request })?;
         insist!(operator.admin, CALL_TIMEOUT, release_cluster, request)
     });

@@ -58,6 +58,12 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
 
 /// The majority is lost soon after the last fault, amid work that begins then.
 pub(super) fn add(shape: &mut Shape, prng: &mut Prng) {
+    add_late_work(shape, prng);
+    shape.loses_majority = true;
+}
+
+/// Work that is in progress when the cluster is given up, after all other faults.
+pub(super) fn add_late_work(shape: &mut Shape, prng: &mut Prng) {
     let span = Duration::from_secs(10);
     let mut families = Shape { operations: Vec::new(), ..shape.clone() };
     add_families(&mut families, prng, span);
@@ -65,7 +71,7 @@ pub(super) fn add(shape: &mut Shape, prng: &mut Prng) {
     let later = families.operations.into_iter().map(|family| Operation { at: healed_at + family.at, ..family });
     shape.operations.extend(later);
     shape.operations.sort_by_key(|operation| operation.at);
-    (shape.rest, shape.loses_majority) = (Duration::from_millis(1_000 + prng.below(10_000)), true);
+    shape.rest = Duration::from_millis(1_000 + prng.below(10_000));
 }
 
 /// More workflows, each of which has many children.

@@ -10,6 +10,7 @@ pub mod lost_majority;
 mod members;
 mod old_level;
 mod single_node;
+pub(crate) mod standby;
 mod swarm;
 pub mod upgrade;
 pub mod versions;

@@ -116,6 +116,7 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     add_full_laggard(&mut shape, &mut Prng::new(u128::from(seed) << 64 | 13), span);
     add_five_replicas(&mut shape, &mut Prng::new(u128::from(seed) << 64 | 14), span);
     add_scaling(&mut shape, &mut Prng::new(u128::from(seed) << 64 | 15), span);
+    add_disaster_recovery(&mut shape, &mut Prng::new(u128::from(seed) << 64 | 17), span);
     if shape.faults.iter().any(|fault| fault.kind.fills_disk()) {
         // The simulated reserve is a megabyte, where a real one holds a second of the largest commands.
         shape.tenants.retain(|tenant| !tenant.writes_megabytes());
@@ -216,6 +217,17 @@ fn add_large_payloads(shape: &mut Shape, prng: &mut Prng, span: Duration) {
     if shape.level >= features::STANDALONE_ACTIVITIES && !shape.has_chaos && !has_engine_bug(shape) {
         shape.tenants.extend(one_in(prng, 8).then(|| Tenant::draw_large_inputs(prng, span)));
         shape.tenants.extend(one_in(prng, 6).then(|| Tenant::draw_large_results(prng, span)));
+    }
+}
+
+fn add_disaster_recovery(shape: &mut Shape, prng: &mut Prng, span: Duration) {
+    if shape.archives && shape.level >= features::FENCING {
+        archive::add_switchovers(shape, prng, span);
+    }
+    // After a large jump of a clock, retention waits for longer than a run lasts.
+    let has_jump = shape.faults.iter().any(|fault| matches!(fault.kind, Kind::ClockJump(by) if by.abs() > 60_000));
+    if shape.level >= features::ARCHIVAL && !shape.has_chaos && !has_jump && one_in(prng, 7) {
+        shape.tenants.push(Tenant::draw_archival(prng, span));
     }
 }
 

@@ -21,8 +21,10 @@ pub const ADDRESS: &str = "sim://archive";
 #[derive(Default)]
 pub struct Bucket {
     objects: Mutex<BTreeMap<String, Bytes>>,
-    /// Every part of a log that was ever created, also if it was deleted since.
-    log_parts: Mutex<Vec<(String, Bytes)>>,
+    /// Every object that was ever created, also if it was deleted since.
+    created: Mutex<BTreeMap<String, Bytes>>,
+    /// Whether it fails a third as often, for callers that retry many requests as a whole.
+    is_steady: bool,
     /// The last write of each name that may still arrive: its caller waits, has died, or was told of a failure.
     in_flight: Mutex<BTreeMap<String, Bytes>>,
     /// The end of the last outage.
@@ -49,8 +51,32 @@ impl Bucket {
         Self { phantom_sizes: (mutant == Some(Mutant::CompleteBeforeObjects)).then(Mutex::default), ..Self::default() }
     }
 
+    /// For archived histories.
+    pub fn steady() -> Self {
+        Self { is_steady: true, ..Self::default() }
+    }
+
+    /// A store without faults that has these objects.
+    pub fn calm(objects: BTreeMap<String, Bytes>) -> Self {
+        Self { objects: Mutex::new(objects), is_calm: AtomicBool::new(true), ..Self::default() }
+    }
+
+    /// A copy without faults.
+    pub fn copy(&self) -> Self {
+        Self::calm(self.objects().clone())
+    }
+
+    /// The same, as if nothing had expired.
+    pub fn unexpired(&self) -> Self {
+        Self::calm(lock(&self.created).clone())
+    }
+
     pub fn stop_failing(&self) {
         self.is_calm.store(true, Ordering::Relaxed);
+    }
+
+    pub fn resume_failing(&self) {
+        self.is_calm.store(false, Ordering::Relaxed);
     }
 
     /// An outage: every request fails for so long.
@@ -61,20 +87,14 @@ impl Bucket {
 
     /// For each part of a log that was ever created, a store without faults in which the log ends with that part.
     pub fn log_parts(&self) -> Vec<Self> {
-        let alone = |part: &(String, Bytes)| Self {
-            objects: Mutex::new([(MARK.to_owned(), Bytes::new()), part.clone()].into()),
-            is_calm: AtomicBool::new(true),
-            ..Self::default()
-        };
-        lock(&self.log_parts).iter().map(alone).collect()
+        let parts = lock(&self.created).clone().into_iter().filter(|(name, _)| name.contains("/log/"));
+        parts.map(|part| Self::calm([(MARK.to_owned(), Bytes::new()), part].into())).collect()
     }
 
     /// Creates an object, unless there is one of that name.
     fn insert(&self, name: &str, content: Bytes) {
         self.objects().entry(name.into()).or_insert_with(|| {
-            if name.contains("/log/") {
-                lock(&self.log_parts).push((name.into(), content.clone()));
-            }
+            lock(&self.created).entry(name.into()).or_insert_with(|| content.clone());
             content
         });
     }
@@ -95,7 +115,7 @@ impl Bucket {
         if trace::now() < *lock(&self.fails_until) {
             return Outcome::Fails;
         }
-        match draw(0..30) {
+        match draw(0..if self.is_steady { 90 } else { 30 }) {
             0 | 1 => Outcome::Fails,
             2 => Outcome::Lies,
             3 => Outcome::AnswerIsLost,

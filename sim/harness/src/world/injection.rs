@@ -102,6 +102,7 @@ impl Fault {
             Kind::WorkerLink | Kind::WorkersDie | Kind::EngineBug(_) | Kind::Drain | Kind::Move(_) => None,
             // The write barrier holds all proposals back until it expires.
             Kind::StalledArchiver => Some(Scope::Cluster),
+            Kind::Fence => Some(Scope::Cluster),
             Kind::StoreOutage => None,
             // These find their victim, or their moment, later.
             Kind::Aimed(..)
@@ -259,6 +260,7 @@ impl Fault {
                 world.bucket.iter().for_each(|bucket| bucket.fail_for(self.lasts));
                 lasting().await;
             }
+            Kind::Fence => super::fence::inject(world, self.lasts).await,
             Kind::StalledArchiver => {
                 world.archivers.stall(self.lasts);
                 lasting().await;

@@ -4,9 +4,11 @@ pub mod autoscaling;
 pub mod bucket;
 mod chaos;
 pub mod engine_bug;
+pub(crate) mod fence;
 mod injection;
 pub mod membership;
 pub mod partner;
+pub(crate) mod standby;
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -109,6 +111,7 @@ impl World {
             chaos: shape.has_chaos.then(|| (shape.seed, Arc::new(chaos::Observer(Arc::clone(ledger))) as _)),
             around,
             archive,
+            archival: shape.tenants.iter().any(|tenant| tenant.has_archival()).then(|| Arc::new(Bucket::steady()) as _),
             archivist_bug,
             ..Cluster::new(founders as u8, config)
         };

@@ -72,7 +72,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
 async fn work<R: Runtime>(node: &Node<R>, namespace: &Namespace, job_id: &str) {
     let entity = job_entity(namespace, job_id);
     let mut tries = 0;
-    while !node.is_stopped() && node.state().leads(node.route(&entity)) {
+    while node.until_released().await && node.state().leads(node.route(&entity)) {
         let Some(job) = shown::read_job(node, &entity).ok().filter(Job::is_running) else { return };
         match step(node, namespace, &job, tries >= TRIES_MAX).await {
             Ok(report) => {

@@ -1,6 +1,7 @@
 //! `backup start|status|stop|expire`: controls continuous backup, and shows its status.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytesize::ByteSize;
@@ -8,7 +9,7 @@ use clap::Args;
 use mainstay_api::admin::{ArchiveStatus, GetClusterStatusResponse, PutArchiveRequest};
 use mainstay_api::record::ArchiveRecord;
 use mainstay_backup::Key;
-use mainstay_backup::archive::Archive;
+use mainstay_backup::archive::{Archive, Store};
 use mainstay_base::Timestamp;
 use mainstay_calendar::{rfc3339, rfc3339_nanos};
 use mainstay_runtime::{AsyncRuntime, Runtime};
@@ -38,6 +39,9 @@ pub struct Start {
     /// The retention: how far back you can restore, such as 14d. Older data is deleted. Default: forever.
     #[arg(long, value_name = "SPAN", value_parser = durations::some_seconds)]
     pub keep: Option<u64>,
+    /// The interval of restore points, from 1s to 2m: about as much is lost with the cluster. Default: 10s.
+    #[arg(long, value_name = "SPAN", value_parser = durations::some_seconds)]
+    pub every: Option<u64>,
     /// Encrypts the archive with the key in this file: 32 or more random characters. Every node needs it at the same
     /// path.
     #[arg(long, value_name = "FILE")]
@@ -63,12 +67,15 @@ pub struct Expire {
     pub key_file: Option<PathBuf>,
 }
 
+/// The object store at an address, for a command: it retries.
+pub fn open_store(address: &str) -> Result<Arc<dyn Store>, Failure> {
+    mainstay_backup_store::open_with_retries(address, &|name| std::env::var(name).ok(), |notice| tell(notice))
+        .map_err(|problem| problem.to_string())
+}
+
 /// The archive at an address.
 pub async fn find(address: &str, cluster: Option<&str>, key: Option<Key>) -> Result<Archive, Failure> {
-    let store =
-        mainstay_backup_store::open_with_retries(address, &|name| std::env::var(name).ok(), |notice| tell(notice));
-    let found = Archive::find(store.map_err(|problem| problem.to_string())?, cluster, key).await;
-    found.map_err(|problem| problem.to_string())
+    Archive::find(open_store(address)?, cluster, key).await.map_err(|problem| problem.to_string())
 }
 
 /// Whether there is an archive, and not a single backup.
@@ -77,11 +84,11 @@ pub fn is_archive(address: &Path) -> bool {
 }
 
 /// An address that means the same wherever a command is typed.
-pub(super) fn whole_address(place: &str) -> Result<String, Failure> {
+pub fn whole_address(place: &str) -> Result<String, Failure> {
     if mainstay_backup_store::is_remote(place) { Ok(place.to_owned()) } else { absolute(Path::new(place)) }
 }
 
-fn absolute(path: &Path) -> Result<String, Failure> {
+pub fn absolute(path: &Path) -> Result<String, Failure> {
     let whole = std::path::absolute(path).map_err(|error| format!("{}: {error}", path.display()))?;
     whole.into_os_string().into_string().map_err(|_| format!("{} is no text", path.display()))
 }
@@ -92,7 +99,7 @@ async fn put(target: &Target, archive: ArchiveRecord) -> Result<(), Failure> {
 }
 
 /// The cluster's current archive and its status, once the archiver has reported.
-fn written(status: &GetClusterStatusResponse) -> Option<(&ArchiveRecord, &ArchiveStatus)> {
+pub fn written(status: &GetClusterStatusResponse) -> Option<(&ArchiveRecord, &ArchiveStatus)> {
     let record = status.archive.as_ref()?;
     let mut notes = status.nodes.iter().filter_map(|node| node.archive.as_ref());
     Some((record, notes.find(|note| note.begun_ns == record.begun_ns)?))
@@ -102,8 +109,13 @@ fn written(status: &GetClusterStatusResponse) -> Option<(&ArchiveRecord, &Archiv
 pub fn start(flags: &Start) -> Result<(), Failure> {
     let address = whole_address(&flags.place)?;
     let key_file = flags.key_file.as_deref().map(absolute).transpose()?.unwrap_or_default();
-    let record =
-        ArchiveRecord { address, keep_s: flags.keep.unwrap_or_default(), key_file, ..ArchiveRecord::default() };
+    let record = ArchiveRecord {
+        address,
+        keep_s: flags.keep.unwrap_or_default(),
+        key_file,
+        every_s: flags.every.unwrap_or_default(),
+        ..ArchiveRecord::default()
+    };
     let target = Target::new(&flags.client.connect, None)?;
     TokioRuntime::new(1).block_on(async {
         put(&target, record.clone()).await?;
@@ -128,7 +140,11 @@ pub fn start(flags: &Start) -> Result<(), Failure> {
             };
         }
     })?;
-    say(format_args!("continuous backup to {} has started, with a restore point every 10 seconds", record.address));
+    let every = flags.every.unwrap_or(10);
+    say(format_args!(
+        "continuous backup to {} has started, with a restore point every {every} seconds",
+        record.address
+    ));
     say("The first full copy has begun; you can restore as soon as it is complete: mainstay backup status");
     if !record.key_file.is_empty() {
         say("Keep a copy of the key away from the archive and from the servers: without it nobody can restore.");
@@ -176,6 +192,9 @@ fn describe(status: &GetClusterStatusResponse, now_ns: i64) -> String {
     let Some(record) = &status.archive else {
         return "continuous backup is off; to start it: mainstay backup start DIRECTORY|URL\n".into();
     };
+    if let Some(fence) = status.fence.as_ref().filter(|fence| !fence.successor.is_empty()) {
+        return format!("{}: it was closed by the promotion of cluster {}\n", record.address, fence.successor);
+    }
     let Some((_, note)) = written(status) else {
         return format!("{}: the node that writes it has not reported yet\n", record.address);
     };

@@ -13,10 +13,10 @@ use mainstay_backup::archive::{Archive, Progress, replay};
 use mainstay_backup::{Key, Problem};
 use mainstay_base::Timestamp;
 use mainstay_calendar::{rfc3339, rfc3339_nanos};
-use mainstay_node::FirstNode;
+use mainstay_node::{FirstNode, Replay};
 use mainstay_runtime::{AsyncRuntime, Runtime};
 use mainstay_runtime_tokio::TokioRuntime;
-use mainstay_storage::{RowCache, StateStore, StorageError};
+use mainstay_storage::{StateStore, StorageError};
 use mainstay_storage_rocksdb::{RocksLog, RocksState, open_for_reading};
 
 use super::{describe, key_of, pace};
@@ -25,9 +25,6 @@ use crate::data_dir::MARK;
 use crate::data_dir::create::{self, ClusterShape, FillError};
 use crate::output::{print, say};
 use crate::times;
-
-/// The size of the row cache during replay, as in a server.
-const RECENT_BYTES: usize = 2 << 20;
 
 /// Flags of `backup restore`.
 #[derive(Debug, Args)]
@@ -116,7 +113,7 @@ fn of_archive(flags: &Restore, key: Option<Key>) -> Result<(), Failure> {
     let begun = Instant::now();
     let mut commands = 0;
     make(flags, point.level, copy.shards, copy.replicas, can_resume, |first| {
-        let state = with_recent_rows(first.state);
+        let state = Replay::cached(first.state);
         commands = runtime.block_on(replay(&archive, &point, FirstNode { state, ..first }))?;
         Ok(())
     })?;
@@ -151,11 +148,6 @@ async fn check_not_future(archive: &Archive, at: Timestamp, now: Timestamp) -> R
         rfc3339(at),
         rfc3339(now)
     ))
-}
-
-/// Adds a row cache, since replayed commands read what earlier ones wrote.
-pub(super) fn with_recent_rows(state: Arc<dyn StateStore>) -> Arc<dyn StateStore> {
-    Arc::new(RowCache::new(state, mainstay_shard::is_looked_up, RECENT_BYTES))
 }
 
 /// Makes the data directory, with stores that `fill` fills.

@@ -14,7 +14,7 @@ use mainstay_runtime::{AsyncRuntime, Runtime};
 use mainstay_runtime_tokio::TokioRuntime;
 use mainstay_storage_rocksdb::RocksState;
 
-use super::restore::{check_room, explain, with_recent_rows};
+use super::restore::{check_room, explain};
 use super::{archive, create, describe, key_of};
 use crate::Failure;
 use crate::data_dir::{DataDirectory, Identity};
@@ -130,7 +130,7 @@ fn replay(runtime: &mut TokioRuntime, archive: &Archive, stretches: &[CopyPair])
 }
 
 async fn compare(archive: &Archive, stretches: &[CopyPair], state: &Path) -> Result<ReplayStats, Failure> {
-    let store = with_recent_rows(Arc::new(RocksState::open(state).map_err(|error| error.to_string())?));
+    let store = mainstay_node::Replay::cached(Arc::new(RocksState::open(state).map_err(|error| error.to_string())?));
     let mut progress = Progress::new();
     let compared = archive.compare(stretches, store, async |done: ReplayStats| {
         let ReplayStats { copies, commands, rows } = done;

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
+use super::fence::Fence;
 use super::recover::Recover;
 use super::release::Release;
 use crate::client::ClientFlags;
@@ -39,7 +40,9 @@ pub enum ClusterCommand {
     MoveShard(MoveShard),
     /// Shows and controls a rolling upgrade: the release of each node, and when the new feature level takes effect.
     Upgrade(Upgrade),
-    /// Releases the hold on a restored cluster, so that its workflows, timers and schedules run.
+    /// Stops all changes and completes the archive, for a planned switchover to a standby.
+    Fence(Fence),
+    /// Releases a restored, promoted or fenced cluster, so that its workflows, timers and schedules run.
     Release(Release),
     /// Recovers from permanent quorum loss: writes the surviving replicas as a backup. Without --accept-loss it only
     /// reports what is left.

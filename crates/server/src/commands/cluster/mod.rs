@@ -5,6 +5,7 @@
 
 pub mod check;
 mod dev;
+mod fence;
 pub mod flags;
 pub mod json;
 mod members;
@@ -40,6 +41,7 @@ pub fn run(global: &Global, command: ClusterCommand) -> Result<(), Failure> {
         ClusterCommand::Drain(flags) => members::run(MemberChange::Drain, &flags, None, None),
         ClusterCommand::Resume(flags) => members::run(MemberChange::Resume, &flags, None, None),
         ClusterCommand::Upgrade(flags) => upgrade::run(global, &flags),
+        ClusterCommand::Fence(flags) => fence::run(&flags),
         ClusterCommand::Release(flags) => release::run(&flags),
         ClusterCommand::Recover(flags) => recover::run(&flags),
         ClusterCommand::SplitShard(flags) => split_shard::run(&flags),

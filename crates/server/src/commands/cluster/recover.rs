@@ -260,6 +260,7 @@ fn write(
     let identity = held.first().map(|held| held.identity.clone()).unwrap_or_default();
     let group = |(group, ended): (u32, &mainstay_shard::RecoveredShard)| BackupGroup { group, applied: ended.applied };
     let point = BackupPoint {
+        fence: None,
         cluster_id: identity.cluster_id,
         level: remains.level,
         taken_ns,

@@ -1,14 +1,16 @@
 //! `cluster release`: ends the hold on a restored cluster, and shows what will happen then.
 
 use clap::{Args, ValueEnum};
-use mainstay_api::admin::{DueWork, MissedActions, ReleaseClusterRequest, ReleaseClusterResponse};
+use mainstay_api::admin::{
+    DueWork, GetClusterStatusResponse, MissedActions, ReleaseClusterRequest, ReleaseClusterResponse,
+};
 use mainstay_base::Timestamp;
 use mainstay_calendar::rfc3339;
 use mainstay_runtime::{AsyncRuntime, Runtime};
 use mainstay_runtime_tokio::TokioRuntime;
 
 use super::split_brain::SplitBrainFlags;
-use super::status;
+use super::{fence, status};
 use crate::Failure;
 use crate::client::{ClientFlags, Target};
 use crate::output::{print, say};
@@ -49,18 +51,28 @@ pub fn run(flags: &Release) -> Result<(), Failure> {
     };
     let target = Target::new(&flags.client.connect, None)?;
     let ask = async |dry_run| {
-        let answer =
-            target.admin().await?.release_cluster(ReleaseClusterRequest { dry_run, missed: missed as i32 }).await;
+        let answer = target
+            .admin()
+            .await?
+            .release_cluster(ReleaseClusterRequest { dry_run, missed: missed as i32, force: false })
+            .await;
         Ok::<_, Failure>(answer.map_err(|refusal| target.explain(&refusal))?.into_inner())
     };
     let tell = |answer| print(describe(&answer, flags.dry_run, TokioRuntime::wall_clock().as_nanos()));
     TokioRuntime::new(1).block_on(async {
         let foreseen = ask(true).await?;
+        let status = status::of(&target).await?;
+        if let Some(active) = fence::active(&status) {
+            return fence::lift(&target, active, &flags.split_brain, flags.dry_run).await;
+        }
+        if foreseen.due.is_some() && has_single_replica(&status) {
+            say("some data has only one replica, until other nodes have joined and copied it: mainstay cluster shards");
+        }
         let mut is_alone = Ok(());
         if let (Some(restored), Some(due)) = (&foreseen.restored, foreseen.due) {
             // The archive is not told of a release that the server will refuse.
             let is_meant = !flags.dry_run && (due.schedules == 0 || flags.missed.is_some());
-            is_alone = flags.split_brain.check(&status::of(&target).await?.cluster_id, restored, is_meant).await;
+            is_alone = flags.split_brain.check(&status.cluster_id, restored, is_meant).await;
         }
         if flags.dry_run {
             tell(foreseen);
@@ -74,8 +86,13 @@ pub fn run(flags: &Release) -> Result<(), Failure> {
     })
 }
 
+fn has_single_replica(status: &GetClusterStatusResponse) -> bool {
+    let members = status.nodes.iter().filter(|node| node.member.as_ref().is_some_and(|it| !it.name.is_empty()));
+    members.flat_map(|node| &node.groups).any(|group| group.voters.len() == 1)
+}
+
 fn describe(answer: &ReleaseClusterResponse, dry_run: bool, now_ns: i64) -> String {
-    let restored = answer.restored.clone().unwrap_or_default();
+    let Some(restored) = &answer.restored else { return "this cluster works, and is not fenced\n".into() };
     let time = |nanos| rfc3339(Timestamp::from_nanos(nanos));
     let Some(DueWork { timers, schedules, closed }) = answer.due else {
         return format!("this cluster works since {}\n", time(restored.released_ns));
@@ -90,7 +107,9 @@ fn describe(answer: &ReleaseClusterResponse, dry_run: bool, now_ns: i64) -> Stri
     text += &format!(
         "  {schedules} schedules have missed actions\n  {closed} closed runs are past their retention, and are deleted\n"
     );
-    text += &format!("  {REVOKED_KEYS}\n");
+    if !restored.is_lossless {
+        text += &format!("  {REVOKED_KEYS}\n");
+    }
     if !restored.archive.is_empty() {
         text += "  archiving is off; to turn it on after the release: mainstay backup start\n";
     }

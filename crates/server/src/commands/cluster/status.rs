@@ -192,7 +192,9 @@ fn unusable(status: &GetClusterStatusResponse) -> String {
     };
     let majority = lost_majority(status).map(|problem| format!("{problem}: mainstay cluster check\n"));
     let held = hold(status).map(|remark| format!("{remark}\n"));
-    majority.into_iter().chain(held).chain(without_usable_replica(status).into_iter().map(line)).collect()
+    let fence = status.fence.as_ref().filter(|fence| fence.phase() != mainstay_api::record::fence_record::Phase::Open);
+    let fence = fence.map(|fence| mainstay_shard::describe_fence(fence) + "\n");
+    majority.into_iter().chain(held).chain(fence).chain(without_usable_replica(status).into_iter().map(line)).collect()
 }
 
 fn hold(status: &GetClusterStatusResponse) -> Option<&String> {

@@ -11,6 +11,8 @@ use crate::commands::cluster::release::REVOKED_KEYS;
 use crate::commands::cluster::status::is_held;
 
 const ABOUT: &str = "backups";
+const OWN_CALLBACKS: &str = "warning: other clusters send Nexus results to the nodes' own addresses, which a standby does not \
+    have; set component.nexusoperations.callback.endpoint.template to an address that fails over";
 const HOUR_NS: i64 = 3_600_000_000_000;
 /// Who makes backups at all makes them more often.
 const OLD_HOURS: i64 = 7 * 24;
@@ -21,7 +23,17 @@ pub fn check(status: &GetClusterStatusResponse, now: Timestamp, found: &mut Find
     if is_held(status) {
         found.remark(ABOUT, REVOKED_KEYS);
     }
+    if let Some(archival) = &status.archival {
+        found.fact("archival", format!("expired histories go to {}", archival.address));
+    }
+    // `cluster check` names a fence. Its archive is closed, and not behind.
+    if status.fence.as_ref().is_some_and(|fence| !fence.successor.is_empty()) {
+        return;
+    }
     if let Some(record) = &status.archive {
+        if status.nodes.iter().any(|node| node.has_own_callback_url) {
+            found.fact(ABOUT, OWN_CALLBACKS);
+        }
         return of_archive(status, record, now, found);
     }
     let Some(last) = &status.last_backup else {

@@ -52,6 +52,15 @@ pub const KEYS: &[Key] = &[
     key("frontend.keepAliveMaxConnectionAge", Server, 4, |config, key, value| {
         duration(key, value).map(|age| config.connection_age = Some(age))
     }),
+    key("system.namespaceMinRetentionLocal", Server, 4, |config, key, value| {
+        let least = duration(key, value)?;
+        // Earlier releases ignored the key, and what they accepted stays accepted.
+        if least.as_secs() > 3_600 {
+            return Err(format!("{key} must be at most 1h, got {value}"));
+        }
+        config.retention_min = Some(least);
+        Ok(())
+    }),
     // Events and bytes of a history from which its worker is told to continue as new.
     key("limit.historyCount.suggestContinueAsNew", Namespace, 2, |config, key, value| {
         let count: i64 = parsed(key, value, "a number")?;

@@ -5,6 +5,7 @@
 //! and leaves no workflow running.
 
 mod activities;
+mod archival;
 mod backlog;
 mod chain_model;
 mod closing;
@@ -113,6 +114,8 @@ pub enum Kind {
     HotQueue,
     /// A namespace that moves to another one while it works.
     Migration,
+    /// Runs that move to an object store after a retention of seconds.
+    Archival,
     /// Calls of all methods, generated from their descriptors.
     Generated(Generated),
     /// Random steps on one kind of entity, each compared with a reference model.
@@ -151,6 +154,7 @@ impl Kind {
             Self::LargeInputs(_) => "large-inputs",
             Self::LargeResults => "large-results",
             Self::Migration => "migration",
+            Self::Archival => "archival",
             Self::HotQueue => "hot-queue",
             Self::Generated(_) => generated::NAMESPACE,
             Self::Model(model) => model.name(),
@@ -229,6 +233,17 @@ impl Tenant {
         Self { at: Duration::from_micros(prng.below(span.as_micros() as u64 / 4)), kind: Kind::Migration }
     }
 
+    /// The tenant of archival.
+    pub fn draw_archival(prng: &mut Prng, span: Duration) -> Self {
+        Self { at: Duration::from_micros(prng.below(span.as_micros() as u64 / 4)), kind: Kind::Archival }
+    }
+
+    /// Whether it needs an object store for histories.
+    #[must_use]
+    pub fn has_archival(&self) -> bool {
+        self.kind == Kind::Archival
+    }
+
     /// The tenant of generated calls.
     pub fn draw_generated(prng: &mut Prng, span: Duration) -> Self {
         Self {
@@ -254,7 +269,7 @@ impl Tenant {
     /// Whether its workflows stay open until [`Self::go_on`], so that their rows can be checked before.
     #[must_use]
     pub fn leaves_work(&self) -> bool {
-        matches!(self.kind, Kind::Generated(_) | Kind::Model(_) | Kind::Migration)
+        matches!(self.kind, Kind::Generated(_) | Kind::Model(_) | Kind::Migration | Kind::Archival)
     }
 
     /// Whether it needs a second cluster.
@@ -275,7 +290,9 @@ impl Tenant {
                     deletion::delete_namespace(&Namespace::new(name, addresses.clone()), false).await;
                 }
             }
-            Kind::Model(it) => deletion::delete_namespace(&Namespace::new(it.name(), addresses), false).await,
+            Kind::Model(_) | Kind::Archival => {
+                deletion::delete_namespace(&Namespace::new(self.kind.name(), addresses), false).await
+            }
             _ => {}
         }
     }
@@ -338,6 +355,7 @@ impl Tenant {
             Kind::Migration => migration::work(&namespace).await,
             Kind::HotQueue => hot_queue::work(&namespace).await,
             Kind::TimeSkipping(it) => it.work(&namespace).await,
+            Kind::Archival => return archival::work(&namespace).await,
             Kind::Generated(it) => return it.work(&namespace).await,
             Kind::Model(it) => return it.work(&namespace).await,
         }

@@ -52,7 +52,7 @@ const TOPICS: &[&[&str]] = &[
 
 /// These change the whole cluster or end the namespace. Scenarios with oracles for them call them.
 const LEFT_OUT: &str = "ChangeMember CreateBackup CreateKey DeleteNamespace DeprecateNamespace EnforceAccess MoveShard PutArchive \
-    PutMigration ReleaseCluster RevokeKey RotateKey SplitShard UpgradeCluster";
+    FenceCluster PutArchival PutMigration ReleaseCluster RevokeKey RotateKey SplitShard UpgradeCluster";
 
 /// Each poll, and the answers to its task by their frequency.
 const WORKERS: [(&str, &[&str]); 3] = [

@@ -1,0 +1,53 @@
+//! Archival: histories move to an object store when their retention ends. This is unrelated to [`crate::archive`],
+//! whose object format it shares.
+//!
+//! ```text
+//! mainstay-archival                                 says what this is, and which key it needs
+//! NAME-HASH/NAMESPACE_ID/DAY.HASH.attributes        the types of the namespace's search attributes
+//! NAME-HASH/NAMESPACE_ID/DAY/BATCH.histories        the events of runs that closed on that day
+//! NAME-HASH/NAMESPACE_ID/DAY/BATCH.rows             their list rows; written last, so without it the batch does not count
+//! NAME-HASH/NAMESPACE_ID/DAY/HASH.index             which batches have which runs; readers write it, and can do without
+//! ```
+//!
+//! A batch is named by its last and first close time and a random number. A run may be in several.
+
+mod list;
+mod location;
+mod lookup;
+mod service;
+mod source;
+mod uploader;
+
+use std::sync::Arc;
+
+use mainstay_api::record::ArchivalRecord;
+
+pub use list::ListPosition;
+pub use location::{Location, NamespaceFolder};
+pub use source::ArchivalSource;
+
+use crate::archiver::OpenStore;
+use crate::{Key, Problem};
+
+/// The archival of one node: it writes the expired runs of the shards that the node leads, and reads all.
+pub struct Archival {
+    node: Arc<dyn ArchivalSource>,
+    open_store: OpenStore,
+}
+
+impl Archival {
+    /// For this node, which reaches object stores in this way.
+    #[must_use]
+    pub fn new(node: Arc<dyn ArchivalSource>, open_store: OpenStore) -> Self {
+        Self { node, open_store }
+    }
+
+    fn open(&self, record: &ArchivalRecord) -> Result<Location, Problem> {
+        let key = (!record.key_file.is_empty()).then(|| Key::read(record.key_file.as_ref())).transpose()?;
+        Ok(Location::new((self.open_store)(&record.address)?, key, self.node.memory()))
+    }
+
+    fn location(&self) -> Result<Location, Problem> {
+        self.open(&self.node.archival_record().ok_or(Problem::ArchivalOff)?)
+    }
+}

@@ -1,0 +1,128 @@
+//! Serves the frontend's calls about archived histories.
+
+use std::fmt;
+
+use futures_util::future::BoxFuture;
+use mainstay_api::RawHistory;
+use mainstay_api::record::ArchivalRecord;
+use mainstay_api::wire::readable_event;
+use mainstay_base::{Knob, RunId};
+use mainstay_engine::Error;
+use mainstay_node::execution_info;
+use mainstay_node::service::{ArchivalService, HistoryPage, HistoryPosition, HistoryQuery, ListPage, Namespace};
+use mainstay_visibility::Query;
+
+use super::{Archival, ListPosition, NamespaceFolder};
+use crate::Problem;
+
+/// Each page downloads its batch, so pages go by bytes alone, as on Temporal.
+const PAGE_BYTES: Knob<usize> = Knob::new("archival: bytes of a history page", 2 << 20, &[256]);
+const ADDRESS_MAX: usize = 2_000;
+const EVERY_MAX_S: u64 = 86_400;
+
+impl fmt::Debug for Archival {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Archival")
+    }
+}
+
+fn refusal(problem: Problem) -> Error {
+    let message = format!("archival: {problem}");
+    match problem {
+        Problem::Unreachable { .. } | Problem::Lost(_) => Error::Unavailable(message),
+        _ => Error::FailedPrecondition(message),
+    }
+}
+
+impl ArchivalService for Archival {
+    fn address(&self) -> Option<String> {
+        Some(self.node.archival_record()?.address)
+    }
+
+    fn configure(&self, record: ArchivalRecord) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            if record.address.is_empty() {
+                return self.node.put_archival(ArchivalRecord::default()).await;
+            }
+            if record.address.len().max(record.key_file.len()) > ADDRESS_MAX {
+                return Err(Error::invalid(format!("address and key_file must be at most {ADDRESS_MAX} bytes each")));
+            }
+            if !(1..=EVERY_MAX_S).contains(&record.every_s) {
+                return Err(Error::invalid(format!(
+                    "the interval must be 1 to {EVERY_MAX_S} s, got {} s",
+                    record.every_s
+                )));
+            }
+            if let Some(other) = self.node.current_archival_record().await?.filter(|it| it.address != record.address) {
+                return Err(Error::FailedPrecondition(format!(
+                    "histories are archived to {}; end that first: mainstay archival stop",
+                    other.address
+                )));
+            }
+            let prepared = async { self.open(&record)?.prepare().await };
+            prepared.await.map_err(|problem| Error::FailedPrecondition(problem.to_string()))?;
+            self.node.put_archival(record).await
+        })
+    }
+
+    fn list(
+        &self,
+        namespace: Namespace,
+        filter: String,
+        size: usize,
+        token: Vec<u8>,
+    ) -> BoxFuture<'_, Result<ListPage, Error>> {
+        Box::pin(async move {
+            let after = ListPosition::of_token(&token);
+            if after.is_none() && !token.is_empty() {
+                return Err(Error::invalid("Invalid NextPageToken."));
+            }
+            let (location, folder) = (self.checked_location().await?, NamespaceFolder::of(&namespace));
+            // An attribute may have been removed since.
+            let mut types = location.attributes(&folder).await.map_err(refusal)?;
+            types.extend(namespace.search_attributes.clone());
+            let query = Query::parse_filter(&filter, &types).map_err(Error::InvalidArgument)?;
+            let (rows, next) = location.list(&folder, &query, size, after).await.map_err(refusal)?;
+            Ok(ListPage {
+                executions: rows.into_iter().map(execution_info).collect(),
+                next_page_token: next.map(|next| next.token()).unwrap_or_default().into(),
+            })
+        })
+    }
+
+    fn history(&self, namespace: Namespace, query: HistoryQuery) -> BoxFuture<'_, Result<Option<HistoryPage>, Error>> {
+        Box::pin(async move {
+            let Ok(run) = query.execution.run_id.parse::<RunId>() else { return Ok(None) };
+            if self.node.current_archival_record().await?.is_none() {
+                return Ok(None);
+            }
+            let (location, folder) = (self.checked_location().await?, NamespaceFolder::of(&namespace));
+            let found = location.history(&folder, &query.execution.workflow_id, &run.to_string()).await;
+            let Some(all) = found.map_err(refusal)? else { return Ok(None) };
+            let first = query.position.map_or(0, |position| usize::try_from(position.event_id - 1).unwrap_or_default());
+            let (first, count) = (if query.close_event_only { all.len() - 1 } else { first }, all.len());
+            let (mut events, mut bytes) = (Vec::new(), 0);
+            for event in all.into_iter().skip(first) {
+                bytes += event.len();
+                if bytes > PAGE_BYTES.get() && !events.is_empty() {
+                    break;
+                }
+                events.push(readable_event(event));
+            }
+            let end = first + events.len();
+            let next = (end < count).then(|| HistoryPosition::page(run, end as i64 + 1, 0));
+            Ok(Some(HistoryPage { history: RawHistory { events }, next }))
+        })
+    }
+}
+
+impl Archival {
+    async fn checked_location(&self) -> Result<super::Location, Error> {
+        if self.node.archival_record().is_none() {
+            self.node.current_archival_record().await?;
+        }
+        let location = self.location().map_err(refusal)?;
+        location.check().await.map_err(refusal)?;
+        Ok(location)
+    }
+}

@@ -1,0 +1,54 @@
+//! A promoted standby closes the archive: it creates the next part of the log itself, and names its cluster there.
+//!
+//! That conditional write decides between the primary and all standbys. A copy of the part under a fixed name lets the
+//! primary check with one small request.
+
+use std::sync::Arc;
+
+use mainstay_base::features;
+
+use super::{Archive, End, Store, Upload};
+use crate::Problem;
+
+const CLOSED: &str = "closed";
+
+impl Archive {
+    /// The cluster whose promotion has closed this archive, if there is one.
+    ///
+    /// # Errors
+    /// If the store is unreachable, or the object was not written with the archive's key.
+    pub async fn successor(&self) -> Result<Option<String>, Problem> {
+        let closed = self.read::<End>(CLOSED).await?.filter(|part| part.content.cluster == self.cluster);
+        Ok(closed.and_then(|part| part.content.successor))
+    }
+
+    /// The clusters at a location whose archives are not closed.
+    ///
+    /// # Errors
+    /// If there is no archive, or the store is unreachable.
+    pub async fn open_clusters(store: Arc<dyn Store>) -> Result<Vec<String>, Problem> {
+        let mut open = Vec::new();
+        for cluster in Self::of(Arc::clone(&store), "", None).clusters().await? {
+            if Self::of(Arc::clone(&store), &cluster, None).successor().await?.is_none() {
+                open.push(cluster);
+            }
+        }
+        Ok(open)
+    }
+
+    /// Tries to create the closing part. The end of the log says afterwards who was first.
+    pub(crate) async fn close_after(&self, end: &End, successor: &str) -> Result<(), Problem> {
+        let mut next = end.next();
+        next.end.successor = Some(successor.to_owned());
+        let (upload, _) = self.pack(next, end.taken_ns, false, features::FENCING)?;
+        self.create(&upload).await.map(drop)
+    }
+
+    /// Copies the closing part to where the primary looks.
+    pub(crate) async fn publish_closing(&self, part: Upload) -> Result<(), Problem> {
+        if self.create(&Upload { name: CLOSED.into(), ..part }).await? {
+            return Ok(());
+        }
+        Err(Problem::damaged(&self.path(&self.name(CLOSED)), "it is not the last part of the log"))
+    }
+}

@@ -1,0 +1,72 @@
+//! Fences the cluster when a standby was promoted. The archiver's node looks all the time, and every node at its start.
+
+use std::time::Duration;
+
+use mainstay_api::record::{FenceRecord, fence_record::Phase};
+use mainstay_base::{Knob, sometimes};
+use mainstay_engine::Error;
+use mainstay_runtime::Runtime;
+
+use super::Archiver;
+use crate::Problem;
+use crate::archive::Archive;
+
+const LOOK_EVERY: Knob<Duration> = Knob::near("backup promotion check: look every", Duration::from_secs(2));
+/// After that a node works anyway, or an outage of the object store would be one of the cluster.
+const ANSWER_WITHIN: Knob<Duration> = Knob::near("backup promotion check: answer within", Duration::from_secs(5));
+
+impl Archiver {
+    /// Ends the hold of a starting node, unless a standby was promoted. Then [`Archiver::run`] does, behind the fence.
+    pub async fn check_at_start<R: Runtime>(&self) {
+        let answer = R::timeout(ANSWER_WITHIN.get(), async {
+            loop {
+                match self.successor().await {
+                    Err(Problem::Unreachable { .. }) => R::sleep(self.schedule.poll_every).await,
+                    answer => return answer.ok(),
+                }
+            }
+        });
+        match answer.await {
+            Ok(Some(Some(_))) => {
+                sometimes!("fence: a starting node finds the archive closed");
+                return;
+            }
+            Ok(Some(None)) => {}
+            Ok(None) | Err(_) => tracing::warn!(
+                component = "archive",
+                "the archive cannot be read, so this node starts without knowing whether a standby was promoted"
+            ),
+        }
+        self.node.note_promotion_checked();
+    }
+
+    pub(super) async fn watch_for_promotion<R: Runtime>(&self) {
+        loop {
+            let (is_held, epoch) = (self.node.awaits_promotion_check(), self.node.fence().epoch);
+            if is_held || self.node.archive_to_write().is_some() {
+                // The log upload reports a store that fails.
+                match R::timeout(ANSWER_WITHIN.get(), self.successor()).await {
+                    Ok(Ok(Some(successor))) => drop(self.supersede(epoch, successor).await),
+                    Ok(Ok(None)) if is_held => self.node.note_promotion_checked(),
+                    _ => {}
+                }
+            }
+            R::sleep(LOOK_EVERY.get()).await;
+        }
+    }
+
+    /// The promoted cluster, unless the fence names it already.
+    async fn successor(&self) -> Result<Option<String>, Problem> {
+        let is_known = self.node.fence().phase() == Phase::Superseded;
+        let Some(record) = self.node.archive_record().filter(|it| it.is_open && !is_known) else { return Ok(None) };
+        let (store, key) = self.store_and_key(&record)?;
+        Archive::of(store, &self.node.cluster_id(), key).successor().await
+    }
+
+    /// `epoch`: of the fence before the archive was read. An operator may have released the cluster since.
+    pub(super) async fn supersede(&self, epoch: u64, successor: String) -> Result<(), Error> {
+        tracing::warn!(component = "archive", successor, "a standby was promoted, so this cluster fences itself");
+        let fence = FenceRecord { phase: Phase::Superseded as i32, successor, ..FenceRecord::default() };
+        self.node.replace_fence(epoch, fence).await
+    }
+}

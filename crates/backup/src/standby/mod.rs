@@ -1,0 +1,155 @@
+//! A warm standby: a restore that keeps running. It is no cluster, and serves nothing until it is promoted.
+//!
+//! It downloads parts of the log into a local spool, and applies a restore point only when all its parts are there. So
+//! it reaches a consistent state without the object store. A part leaves the spool when the rows with it are durable.
+
+mod apply;
+mod download;
+mod error;
+mod position;
+mod promotion;
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use mainstay_base::Knob;
+use mainstay_base::sync::lock;
+use mainstay_node::Replay;
+use mainstay_runtime::{Instant, Runtime};
+use serde::{Deserialize, Serialize};
+
+pub use error::StandbyError;
+pub use promotion::{Promotion, PromotionMode};
+
+use crate::archive::{Archive, Store};
+use download::Backlog;
+use position::Position;
+
+const POLL_EVERY: Knob<Duration> = Knob::near("standby: poll every", Duration::from_millis(500));
+/// How often an idle standby lists the log. Only that tells an expired part from one that is not written yet.
+const LIST_EVERY: Knob<Duration> = Knob::new("standby: list every", Duration::from_secs(30), &[Duration::from_secs(2)]);
+/// What was applied since the last flush is applied again after a crash.
+const FLUSH_EVERY: Knob<Duration> =
+    Knob::new("standby: flush every", Duration::from_secs(15), &[Duration::from_millis(500), Duration::from_secs(3)]);
+
+/// How far a standby is. Times are in nanoseconds since 1970.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StandbyStatus {
+    /// The last restore point that was applied. None while the full copy is loaded.
+    pub restore_point_ns: Option<i64>,
+    /// Whether the primary was fenced at that point.
+    pub is_fenced: bool,
+    /// When the archive was last seen to have nothing newer.
+    pub caught_up_ns: Option<i64>,
+    /// Of the parts that are downloaded and not applied.
+    pub backlog_bytes: u64,
+    /// Why it does not go on.
+    pub problem: Option<String>,
+}
+
+/// The standby of one archive.
+pub struct Standby {
+    archive: Archive,
+    spool: Archive,
+    rows: Replay,
+    position: Position,
+    backlog: Backlog,
+    status: Arc<Mutex<StandbyStatus>>,
+}
+
+impl Standby {
+    /// Continues with what the rows and the spool have. Sends no request to the archive.
+    ///
+    /// # Errors
+    /// If they cannot be read.
+    pub async fn open(archive: Archive, spool: Arc<dyn Store>, rows: Replay) -> Result<Self, StandbyError> {
+        let spool = Archive::of(spool, archive.cluster(), archive.key().cloned());
+        let position = Position::read(&*rows.state)?;
+        if position.point.is_some() && position.copy.cluster != archive.cluster() {
+            return Err(StandbyError::OtherCluster(position.copy.cluster));
+        }
+        let mut standby = Self { archive, spool, rows, position, backlog: Backlog::default(), status: Arc::default() };
+        standby.read_spool().await?;
+        standby.report();
+        Ok(standby)
+    }
+
+    /// Its status, which stays current while it follows.
+    #[must_use]
+    pub fn status(&self) -> Arc<Mutex<StandbyStatus>> {
+        Arc::clone(&self.status)
+    }
+
+    /// Follows the archive until the future is dropped. Returns only with an error that no retry fixes.
+    pub async fn follow<R: Runtime>(&mut self) -> StandbyError {
+        match self.promotion().await {
+            Ok(None) if self.position.forced.is_none() => {}
+            Ok(_) => return StandbyError::PromotionBegun,
+            Err(problem) => return problem.into(),
+        }
+        let (mut list_at, mut flush_at) = (R::Instant::now(), R::Instant::now() + FLUSH_EVERY.get());
+        let mut flushed = 0;
+        loop {
+            let begun = R::Instant::now();
+            let mut stepped = self.step::<R>(begun >= list_at).await;
+            if stepped.is_err() {
+                list_at = begun;
+            } else if begun >= list_at && matches!(stepped, Ok(true)) {
+                list_at = begun + LIST_EVERY.get();
+            }
+            if R::Instant::now() >= flush_at && flushed != self.position.part.0 {
+                stepped = self.flush::<R>().await.and(stepped);
+                (flushed, flush_at) = (self.position.part.0, R::Instant::now() + FLUSH_EVERY.get());
+            }
+            let problem = stepped.as_ref().err().map(ToString::to_string);
+            if let (None, Some(problem)) =
+                (std::mem::replace(&mut lock(&self.status).problem, problem.clone()), problem)
+            {
+                tracing::warn!(component = "standby", "{problem}");
+            }
+            match stepped {
+                Err(error) if error.is_fatal() => return error,
+                Err(_) => R::sleep(POLL_EVERY.get() * 4).await,
+                Ok(true) => R::sleep_until(begun + POLL_EVERY.get()).await,
+                Ok(false) => {}
+            }
+        }
+    }
+
+    /// Downloads and applies some of the log. Returns whether it has reached the end.
+    async fn step<R: Runtime>(&mut self, lists: bool) -> Result<bool, StandbyError> {
+        if self.position.point.is_none() {
+            self.load_copy::<R>().await?;
+        }
+        let asked_ns = R::wall_clock().as_nanos();
+        let downloaded = self.download(lists).await;
+        self.apply::<R>().await?;
+        if let Some(successor) = self.backlog.successor() {
+            return Err(StandbyError::Closed(successor.to_owned()));
+        }
+        let is_at_end = downloaded?;
+        if is_at_end {
+            lock(&self.status).caught_up_ns = Some(asked_ns);
+        }
+        Ok(is_at_end)
+    }
+
+    /// Makes the rows durable, and removes their parts from the spool.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub async fn flush<R: Runtime>(&self) -> Result<(), StandbyError> {
+        let state = Arc::clone(&self.rows.state);
+        R::disk(move || state.flush()).await?;
+        self.spool.remove_parts_before(self.position.part.0 + 1).await?;
+        Ok(())
+    }
+
+    fn report(&self) {
+        let (mut status, point) = (lock(&self.status), self.position.point.as_ref());
+        status.restore_point_ns = point.map(|point| point.taken_ns);
+        status.is_fenced = point.is_some_and(|point| point.is_fenced);
+        status.backlog_bytes = self.backlog.bytes;
+    }
+}

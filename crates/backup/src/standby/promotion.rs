@@ -1,0 +1,194 @@
+//! Makes a standby the first node of a new cluster. It may be the only copy, so every step can be repeated after a crash.
+//!
+//! The new cluster's id is in the spool before the archive is closed, and the outcome before any row is converted.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use mainstay_api::record::RestoredRecord;
+use mainstay_base::{RunId, features, sometimes};
+use mainstay_node::FirstNode;
+use mainstay_runtime::Runtime;
+use mainstay_storage::LogStore;
+use serde::{Deserialize, Serialize};
+
+use super::apply::in_parallel;
+use super::position::Position;
+use super::{Standby, StandbyError};
+use crate::Problem;
+use crate::archive::restore::begin_groups;
+use crate::archive::{End, Upload, object};
+
+const BEGUN: &str = "promotion-begun";
+const DECIDED: &str = "promotion";
+
+/// What the operator accepts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PromotionMode {
+    /// No loss: the primary must be fenced.
+    Planned,
+    /// The loss of what the primary has not archived.
+    AcceptLoss,
+    /// Also the loss of what was not downloaded, and a primary that does not learn of the promotion.
+    WithoutArchive,
+}
+
+/// The cluster that a standby becomes.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Promotion {
+    /// Its id.
+    pub cluster_id: String,
+    /// Its feature level.
+    pub level: u32,
+    /// The shards of the first cluster when it was founded.
+    pub shards: u32,
+    /// Replicas of each shard.
+    pub replicas: u32,
+    /// Its restore point.
+    pub point: End,
+    /// Whether it has everything that the primary acknowledged.
+    pub is_lossless: bool,
+    /// Whether the archive is closed, so that the primary fences itself.
+    pub is_closed: bool,
+    /// Why it lacks something that the archive has.
+    pub warnings: Vec<String>,
+    /// The workflows whose entries were discarded here.
+    pub incomplete_workflows: BTreeSet<String>,
+    archive_end: u64,
+}
+
+impl Standby {
+    /// Promotes it. The log must be empty. Afterwards the node with this id can start on the log and the rows.
+    ///
+    /// # Errors
+    /// If the mode does not allow it, another standby was promoted, or a store fails. It can be opened and promoted again.
+    pub async fn promote<R: Runtime>(
+        mut self,
+        mode: PromotionMode,
+        node: u64,
+        log: &dyn LogStore,
+    ) -> Result<Promotion, StandbyError> {
+        let earlier = self.promotion().await?;
+        sometimes!(earlier.is_some(), "standby: promotion resumed");
+        let promotion = match earlier {
+            Some(decided) => decided,
+            None => self.decide::<R>(mode).await?,
+        };
+        let (groups, is_lossless) = (&promotion.point.groups, promotion.is_lossless);
+        let shards = groups.iter().map(|group| self.rows.shard(group.group));
+        in_parallel::<R>(shards.map(|shard| Box::new(move || Ok(shard.settle(is_lossless)?)) as _).collect()).await?;
+        Position::remove(&*self.rows.state)?;
+        let of = RestoredRecord {
+            cluster_id: self.archive.cluster().to_owned(),
+            taken_ns: promotion.point.taken_ns,
+            archive: self.archive.store.address().to_owned(),
+            archive_end: promotion.archive_end,
+            is_lossless,
+            ..RestoredRecord::default()
+        };
+        begin_groups(FirstNode { node, log, state: Arc::clone(&self.rows.state) }, groups, of)?;
+        Ok(promotion)
+    }
+
+    pub(super) async fn promotion(&self) -> Result<Option<Promotion>, Problem> {
+        Ok(self.spool.read(DECIDED).await?.map(|stored| stored.content))
+    }
+
+    /// Returns the record that the spool has under this name then: the first one that was stored.
+    async fn store(&self, name: &str, promotion: &Promotion) -> Result<Promotion, Problem> {
+        let (content, _) = object::write(promotion, features::FENCING, &[], self.spool.key())?;
+        self.spool.put(&Upload { name: name.into(), content }).await?;
+        Ok(self.spool.read(name).await?.ok_or_else(|| Problem::Lost(self.spool.path(name)))?.content)
+    }
+
+    async fn decide<R: Runtime>(&mut self, mode: PromotionMode) -> Result<Promotion, StandbyError> {
+        self.point()?;
+        let cluster_id = RunId::from_random(R::random()).to_string();
+        let mut promotion = self.store(BEGUN, &Promotion { cluster_id, ..Promotion::default() }).await?;
+        if mode != PromotionMode::WithoutArchive {
+            promotion.is_closed = self.close::<R>(mode, &promotion.cluster_id).await?;
+        }
+        promotion.warnings.extend(self.catch_up::<R>(mode).await?);
+        promotion.point = self.point()?.clone();
+        let Position { copy, level, forced, .. } = &self.position;
+        promotion.warnings.extend(forced.clone());
+        (promotion.level, promotion.shards, promotion.replicas) = (*level, copy.shards, copy.replicas);
+        promotion.is_lossless = promotion.point.is_fenced && promotion.is_closed && promotion.warnings.is_empty();
+        promotion.archive_end = self.last_part().0;
+        for group in &promotion.point.groups {
+            let discarded = self.rows.shard(group.group).discards()?.unconfirmed;
+            promotion
+                .incomplete_workflows
+                .extend(discarded.into_iter().flat_map(|it| it.entities).map(|it| it.workflow_id));
+        }
+        self.flush::<R>().await?;
+        Ok(self.store(DECIDED, &promotion).await?)
+    }
+
+    fn point(&self) -> Result<&End, StandbyError> {
+        self.position.point.as_ref().ok_or(StandbyError::NotLoaded)
+    }
+
+    /// Closes the archive. False if the primary's feature level has no fence.
+    async fn close<R: Runtime>(&mut self, mode: PromotionMode, cluster_id: &str) -> Result<bool, StandbyError> {
+        loop {
+            let number = self.archive.last_number().await?.unwrap_or_default();
+            let found = self.archive.part_of_any_level(number).await?;
+            let (last, stored) = found.ok_or_else(|| Problem::NoArchive(self.archive.path("")))?;
+            if let Some(successor) = last.content.successor.clone().filter(|successor| successor != cluster_id) {
+                sometimes!("standby: another one was promoted first");
+                return Err(StandbyError::Closed(successor));
+            }
+            // If this finds later parts than `last`, the closing part does not get its number.
+            if mode == PromotionMode::Planned {
+                self.catch_up::<R>(mode).await?;
+                if !self.point()?.is_fenced || self.position.forced.is_some() {
+                    return Err(StandbyError::NotFenced(self.point()?.taken_ns));
+                }
+            }
+            if last.content.successor.is_some() {
+                self.archive.publish_closing(stored).await?;
+                return Ok(true);
+            }
+            if last.level < features::FENCING {
+                return Ok(false);
+            }
+            self.archive.close_after(&last.end(), cluster_id).await?;
+        }
+    }
+
+    /// Applies all restore points that it can get. Returns why it lacks some, if the mode allows that.
+    async fn catch_up<R: Runtime>(&mut self, mode: PromotionMode) -> Result<Option<String>, StandbyError> {
+        let accepts_loss = mode != PromotionMode::Planned;
+        loop {
+            let downloaded = if mode == PromotionMode::WithoutArchive { Ok(true) } else { self.download(true).await };
+            let mut applied = self.apply::<R>().await;
+            if let (Err(StandbyError::Stalled(group, reason)), true) = (&applied, accepts_loss) {
+                sometimes!("standby: promoted past an entry that fails");
+                self.position.forced =
+                    Some(format!("shard {group} was not replayed as the primary applied it: {reason}"));
+                self.position.write(&*self.rows.state)?;
+                applied = self.apply::<R>().await;
+            }
+            // A part of a later release begins no restore point here. Any other failure may have left half of one.
+            if !matches!(applied, Ok(()) | Err(StandbyError::Archive(Problem::TooNew { .. }))) {
+                return applied.map(|()| None);
+            }
+            let reason = match applied.and(downloaded) {
+                Ok(true) => return Ok(None),
+                Ok(false) => {
+                    self.flush::<R>().await?;
+                    continue;
+                }
+                Err(StandbyError::Gap(last)) if accepts_loss => format!("its log has a gap after part {last}"),
+                Err(StandbyError::Archive(problem @ (Problem::TooNew { .. } | Problem::Damaged { .. })))
+                    if accepts_loss =>
+                {
+                    problem.to_string()
+                }
+                Err(error) => return Err(error),
+            };
+            return Ok(Some(format!("the archive has later restore points, but {reason}")));
+        }
+    }
+}

@@ -1,0 +1,71 @@
+//! Temporal's Archival. Its two states switch the same thing, and all namespaces share the cluster's location.
+
+use mainstay_api::record::NamespaceRecord;
+use mainstay_api::temporal::enums::v1::ArchivalState::{self, Disabled, Enabled, Unspecified};
+use mainstay_api::temporal::workflowservice::v1::{
+    ListArchivedWorkflowExecutionsRequest, ListArchivedWorkflowExecutionsResponse,
+};
+use mainstay_node::service::{ArchivalService, ListPage, Service};
+use mainstay_runtime::Runtime;
+
+use super::visibility::page_size;
+use super::{Call, Frontend};
+use crate::status::{CallResult, invalid};
+
+impl<R: Runtime, S: Service> Frontend<R, S> {
+    pub(super) fn archival_address(&self) -> Option<String> {
+        self.config.archival.as_ref()?.address()
+    }
+
+    /// Where the runs of a namespace are, if it has ever archived some.
+    pub(super) fn archival_of(&self, namespace: &NamespaceRecord) -> Option<&dyn ArchivalService> {
+        self.config.archival.as_deref().filter(|_| namespace.archival() != Unspecified)
+    }
+
+    pub(super) async fn list_archived_workflow_executions(
+        &self,
+        call: Call<ListArchivedWorkflowExecutionsRequest>,
+    ) -> CallResult<ListArchivedWorkflowExecutionsResponse> {
+        let r = call.request;
+        let namespace = self.namespace(&r.namespace)?;
+        let Some(archival) = self.archival_of(&namespace) else {
+            let subject = if self.archival_address().is_some() { "Namespace" } else { "Cluster" };
+            return Err(invalid(format!("{subject} is not configured for visibility archival.")));
+        };
+        let ListPage { executions, next_page_token } =
+            archival.list(namespace, r.query, page_size(r.page_size), r.next_page_token.to_vec()).await?;
+        Ok(ListArchivedWorkflowExecutionsResponse { executions, next_page_token })
+    }
+}
+
+/// Changes a namespace as a request's states and URIs say: those of histories, then those of visibility.
+pub(super) fn update(
+    record: &mut NamespaceRecord,
+    address: Option<String>,
+    states: [ArchivalState; 2],
+    uris: [&str; 2],
+) -> CallResult<()> {
+    match (record.archival(), states) {
+        (Unspecified | Disabled, [Enabled, _] | [_, Enabled]) if address.is_none() => {
+            return Err(invalid(
+                "Archival is not configured for this cluster. Give it a location first: mainstay archival start",
+            ));
+        }
+        (Enabled, [Unspecified, Disabled]) => {
+            return Err(invalid(
+                "Histories and visibility are archived together: history_archival_state must be disabled too.",
+            ));
+        }
+        (_, [Enabled, _] | [_, Enabled]) => record.set_archival(Enabled),
+        (Enabled, [Disabled, _]) => record.set_archival(Disabled),
+        _ => {}
+    }
+    let is_other = |uri: &str| !uri.is_empty() && Some(uri) != address.as_deref();
+    if record.archival() == Enabled && uris.into_iter().any(is_other) {
+        return Err(invalid(
+            "history_archival_uri and visibility_archival_uri must be empty: all namespaces use the location of \
+             mainstay archival start.",
+        ));
+    }
+    Ok(())
+}

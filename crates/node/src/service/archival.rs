@@ -1,0 +1,30 @@
+//! What the frontend needs of archival. A crate above this one implements it, since a node knows no object store.
+
+use std::fmt::Debug;
+
+use futures_util::future::BoxFuture;
+use mainstay_api::record::ArchivalRecord;
+use mainstay_engine::Error;
+
+use super::{HistoryPage, HistoryQuery, ListPage, Namespace};
+
+/// The histories that have moved to an object store.
+pub trait ArchivalService: Debug + Send + Sync {
+    /// Their location, as far as this node knows.
+    fn address(&self) -> Option<String>;
+
+    /// Tests a location and stores it. Without an address, removes it.
+    fn configure(&self, record: ArchivalRecord) -> BoxFuture<'_, Result<(), Error>>;
+
+    /// A page of the runs that match a filter, the last closed first.
+    fn list(
+        &self,
+        namespace: Namespace,
+        filter: String,
+        size: usize,
+        token: Vec<u8>,
+    ) -> BoxFuture<'_, Result<ListPage, Error>>;
+
+    /// A page of a run's history. None if the run is not there.
+    fn history(&self, namespace: Namespace, query: HistoryQuery) -> BoxFuture<'_, Result<Option<HistoryPage>, Error>>;
+}

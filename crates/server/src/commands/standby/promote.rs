@@ -1,0 +1,115 @@
+//! `standby promote`: makes a standby's directory that of a new cluster's first node. It can be repeated after any failure.
+
+use std::fs;
+use std::path::PathBuf;
+
+use clap::Args;
+use mainstay_backup::standby::{Promotion, PromotionMode, StandbyError};
+use mainstay_base::Timestamp;
+use mainstay_calendar::rfc3339_nanos;
+use mainstay_runtime::AsyncRuntime;
+use mainstay_runtime_tokio::TokioRuntime;
+use mainstay_storage_rocksdb::RocksLog;
+
+use super::directory::{self, SOURCE, Source, StandbyDirectory};
+use crate::Failure;
+use crate::commands::backup::archive::{absolute, open_store};
+use crate::data_dir::create::{self, ClusterShape};
+use crate::data_dir::{self, Identity, STANDBY};
+use crate::output::{printable, say};
+
+const OFFLINE: &str = "if the archive is lost or out of reach, add --accept-loss --without-archive";
+
+/// Flags of `standby promote`.
+#[derive(Debug, Args)]
+pub struct Promote {
+    /// The standby's directory.
+    #[arg(long, value_name = "DIRECTORY")]
+    pub data_dir: PathBuf,
+    /// The name of the first node, if the new cluster is to have more than one.
+    #[arg(long, value_name = "NAME")]
+    pub node_name: Option<String>,
+    /// Promotes although the primary is not fenced. What it acknowledged after its last restore point is lost.
+    #[arg(long)]
+    pub accept_loss: bool,
+    /// Neither reads nor closes the archive. The primary and other standbys do not learn of the promotion.
+    #[arg(long, requires = "accept_loss")]
+    pub without_archive: bool,
+    /// The file with the encryption key. Default: the one that `standby follow` used.
+    #[arg(long, value_name = "FILE")]
+    pub key_file: Option<PathBuf>,
+}
+
+pub fn run(flags: &Promote) -> Result<(), Failure> {
+    let path = &flags.data_dir;
+    let directory = StandbyDirectory::lock(path)?;
+    let mut source: Source = directory::read(path, SOURCE)?.ok_or_else(|| StandbyError::NotLoaded.to_string())?;
+    source.key_file = flags.key_file.as_deref().map(absolute).transpose()?.or(source.key_file);
+    let name = flags.node_name.clone().unwrap_or_default();
+    let node = if name.is_empty() { 1 } else { data_dir::new_node_id() };
+    let mode = match (flags.accept_loss, flags.without_archive) {
+        (_, true) => PromotionMode::WithoutArchive,
+        (true, _) => PromotionMode::AcceptLoss,
+        _ => PromotionMode::Planned,
+    };
+    let promotion = TokioRuntime::new(2).block_on(async {
+        let store = match mode {
+            PromotionMode::WithoutArchive => mainstay_backup_store::empty(&source.address),
+            _ => open_store(&source.address).map_err(|failure| format!("{failure}; {OFFLINE}"))?,
+        };
+        let standby = directory.open(&source, store).await?;
+        // Only an interrupted promotion has left one.
+        let _absent = fs::remove_dir_all(path.join("log"));
+        let log = RocksLog::open(&path.join("log")).map_err(|error| error.to_string())?;
+        standby.promote::<TokioRuntime>(mode, node, &log).await.map_err(explain)
+    })?;
+    let Promotion { level, shards, replicas, .. } = promotion;
+    let identity = create::identity(ClusterShape { name, level, shards, replicas }, node);
+    data_dir::write_identity(path, &Identity { cluster_id: promotion.cluster_id.clone(), ..identity })
+        .map_err(|error| data_dir::cannot("write to", path, &error))?;
+    // It means nothing beside an identity, so it may stay.
+    let _removed = fs::remove_dir_all(path.join(STANDBY));
+    report(flags, &source, &promotion);
+    Ok(())
+}
+
+fn explain(error: StandbyError) -> Failure {
+    use mainstay_backup::Problem::{Damaged, Denied, NoArchive, Unreachable};
+    match error {
+        StandbyError::Closed(cluster) => format!(
+            "another standby was promoted first, to cluster {cluster}; if that one is gone for good, add --accept-loss --without-archive"
+        ),
+        StandbyError::Archive(Unreachable { .. } | Denied { .. } | NoArchive(_) | Damaged { .. }) => {
+            format!("{error}; {OFFLINE}")
+        }
+        StandbyError::Gap(_) | StandbyError::Stalled(..) => {
+            format!("{error}. To promote it as it is, add --accept-loss")
+        }
+        error => error.to_string(),
+    }
+}
+
+fn report(flags: &Promote, source: &Source, promotion: &Promotion) {
+    let (path, time) = (flags.data_dir.display(), rfc3339_nanos(Timestamp::from_nanos(promotion.point.taken_ns)));
+    say(format_args!("{path} is now cluster {}, with cluster {} as of {time}", promotion.cluster_id, source.cluster));
+    say(match (promotion.is_lossless, promotion.is_closed) {
+        (true, _) => "nothing is lost, and the old primary stays fenced",
+        (_, true) => {
+            "what the old primary acknowledged after that is lost. It fences itself when it reads the archive; if it \
+                      cannot, cut it off from its workers, or work runs twice"
+        }
+        _ => {
+            "what the old primary acknowledged after that is lost. It is NOT fenced: stop it or cut it off from its workers, \
+              or work runs twice"
+        }
+    });
+    promotion.warnings.iter().for_each(|warning| say(format_args!("warning: {}", printable(warning))));
+    for workflow in &promotion.incomplete_workflows {
+        say(format_args!("warning: workflow {workflow:?} may lack work that the primary acknowledged"));
+    }
+    let name = flags.node_name.as_ref().map(|name| format!(" --node-name {name} …")).unwrap_or_default();
+    let offline = if flags.without_archive { " --without-archive" } else { "" };
+    say(format_args!(
+        "Next:\n  mainstay server start --data-dir {path}{name}\n  mainstay cluster release --missed run{offline}\n  mainstay backup start …"
+    ));
+}

@@ -1,0 +1,80 @@
+//! `standby status`: shows what the follower last wrote into its directory.
+
+use std::path::Path;
+
+use bytesize::ByteSize;
+use mainstay_backup::standby::StandbyStatus;
+use mainstay_base::Timestamp;
+use mainstay_calendar::{rfc3339, rfc3339_nanos};
+use mainstay_runtime::Runtime;
+use mainstay_runtime_tokio::TokioRuntime;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::directory;
+use crate::Failure;
+use crate::commands::backup::archive::age;
+use crate::global_flags::Global;
+use crate::output::{printable, say, wants_json};
+
+pub const STATUS: &str = "status.json";
+/// A follower that has not reported for so long was killed, or hangs.
+const STALE_NS: i64 = 10_000_000_000;
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Report {
+    pub status: StandbyStatus,
+    pub begun_ns: i64,
+    pub written_ns: i64,
+    pub is_running: bool,
+}
+
+impl Report {
+    /// How far it may be behind the archive. An idle primary writes nothing, so this is not the age of the restore point.
+    pub fn lag_seconds(&self, now_ns: i64) -> f64 {
+        let since_ns = self.status.caught_up_ns.max(self.status.restore_point_ns).unwrap_or(self.begun_ns);
+        now_ns.saturating_sub(since_ns).max(0) as f64 / 1e9
+    }
+
+    fn problem(&self, now_ns: i64) -> Option<String> {
+        if self.is_running && now_ns.saturating_sub(self.written_ns) < STALE_NS {
+            return self.status.problem.clone();
+        }
+        let last = self.status.problem.as_ref().map(|problem| format!("; its last problem: {problem}"));
+        Some(format!("mainstay standby follow is not running{}", last.unwrap_or_default()))
+    }
+
+    pub fn json(&self, now_ns: i64) -> String {
+        json!({
+            "restore_point": self.status.restore_point_ns.map(|nanos| rfc3339_nanos(Timestamp::from_nanos(nanos))),
+            "lag_seconds": self.lag_seconds(now_ns),
+            "backlog_bytes": self.status.backlog_bytes,
+            "primary_fenced": self.status.is_fenced,
+            "problem": self.problem(now_ns).unwrap_or_default(),
+        })
+        .to_string()
+    }
+
+    fn text(&self, now_ns: i64) -> String {
+        let StandbyStatus { restore_point_ns, is_fenced, caught_up_ns, backlog_bytes, .. } = self.status;
+        let Some(point_ns) = restore_point_ns else {
+            return "has no restore point yet: the full copy is not loaded".into();
+        };
+        let (time, ago) = (rfc3339(Timestamp::from_nanos(point_ns)), |nanos: i64| age(now_ns.saturating_sub(nanos)));
+        let mut lines = vec![format!("has everything up to {time} ({} ago)", ago(point_ns))];
+        lines.extend(caught_up_ns.map(|nanos| format!("was at the end of the archive {} ago", ago(nanos))));
+        lines
+            .extend((backlog_bytes > 0).then(|| format!("{} are downloaded and not applied", ByteSize(backlog_bytes))));
+        lines.extend(is_fenced.then(|| "the primary is fenced, so a promotion loses nothing".into()));
+        lines.join("\n")
+    }
+}
+
+pub fn run(global: &Global, path: &Path) -> Result<(), Failure> {
+    directory::examine(path)?;
+    let (report, now_ns): (Report, _) =
+        (directory::read(path, STATUS)?.unwrap_or_default(), TokioRuntime::wall_clock().as_nanos());
+    say(if wants_json(global)? { report.json(now_ns) } else { report.text(now_ns) });
+    report.problem(now_ns).map_or(Ok(()), |problem| Err(printable(&problem).into_owned()))
+}

@@ -1,0 +1,69 @@
+//! The fence of a cluster whose work goes on at a standby. It is a row of every group, so no change is acknowledged
+//! behind a restore point at which all groups have it.
+
+use mainstay_api::log::command::Op;
+use mainstay_api::operations::OpSpec;
+use mainstay_api::record::{FenceRecord, fence_record::Phase};
+use mainstay_engine::Error;
+use mainstay_storage::StorageError;
+use prost::Message;
+
+use crate::apply::Effect;
+use crate::overlay::Overlay;
+use crate::{Shard, decode_or_default};
+
+const WHAT: &str = "the cluster's fence";
+
+/// Refuses an operation that a fence does not allow. `None` stands for a call that needs a worker.
+///
+/// # Errors
+/// UNAVAILABLE, so that clients retry until they reach the new cluster.
+pub fn ensure_not_fenced(fence: &FenceRecord, op: Option<&Op>) -> Result<(), Error> {
+    match (fence.phase(), op) {
+        // The keys of a cluster that stays readable must be revocable.
+        (Phase::Open | Phase::Draining, _) | (Phase::Superseded, Some(Op::PutAccess(_))) => Ok(()),
+        _ if OpSpec::of(op).allowed_while_fenced => Ok(()),
+        _ => Err(Error::Unavailable(describe_fence(fence))),
+    }
+}
+
+/// What callers and operators are told of a fence.
+#[must_use]
+pub fn describe_fence(fence: &FenceRecord) -> String {
+    let reason = match fence.phase() {
+        Phase::Superseded => format!("its standby was promoted to cluster {}; connect to that one", fence.successor),
+        Phase::Lifting => "it resumes when it has written to its archive; see mainstay backup status".into(),
+        _ => "a switchover is in progress; promote the standby, or cancel with mainstay cluster release".into(),
+    };
+    format!("this cluster is fenced and read-only: {reason}")
+}
+
+pub(crate) fn read(overlay: &Overlay<'_>) -> Result<FenceRecord, StorageError> {
+    decode_or_default(WHAT, overlay.value(&overlay.keys.fence())?)
+}
+
+/// Of two changes that began with the same record, the second is refused.
+pub(crate) fn put(overlay: &mut Overlay<'_>, new: &FenceRecord) -> Result<Result<Vec<Effect>, Error>, StorageError> {
+    let old = read(overlay)?;
+    if new.epoch <= old.epoch {
+        let conflict = || Error::Unavailable("the fence was changed meanwhile; try again".into());
+        return Ok((*new == old).then(Vec::new).ok_or_else(conflict));
+    }
+    // A closed archive would fence the cluster again, and the successor archives runs with the same ids.
+    if (old.phase(), new.phase()) == (Phase::Superseded, Phase::Open) {
+        overlay.delete(overlay.keys.archive());
+        overlay.delete(overlay.keys.archival());
+    }
+    overlay.put(overlay.keys.fence(), new.encode_to_vec().into());
+    Ok(Ok(vec![Effect::FenceChanged(Box::new(new.clone()))]))
+}
+
+impl Shard {
+    /// The fence as this group's log has it; open if there never was one.
+    ///
+    /// # Errors
+    /// If the store fails or holds bytes that do not decode.
+    pub fn fence(&self) -> Result<FenceRecord, StorageError> {
+        read(&Overlay::new(self.keys(), self.store()))
+    }
+}
