@@ -31,7 +31,7 @@ from typing import Any
 import grpc
 from calls import Server, repeat
 from load import ACTIVITIES, Figures, build, machine, measure, spread
-from servers import Subject, mainstay, say, until
+from servers import Subject, mainstay, running, say, until
 from support import binary
 
 ARCHIVED_WITHIN_S = 600.0
@@ -49,6 +49,8 @@ class Loaded:
     figures: Figures
     behind_s: float
     """How far the archive was behind at the end, if there is one."""
+    standby_speed: float
+    """The time of the load, divided by the time in which a standby then applied it."""
 
 
 def status(server: Path, subject: Subject) -> dict[str, Any]:
@@ -58,26 +60,45 @@ def status(server: Path, subject: Subject) -> dict[str, Any]:
     return told
 
 
-def begin_archive(server: Path, subject: Subject, data: Path) -> str:
+def begin_archive(server: Path, subject: Subject, data: Path, every: str = "10s") -> str:
     """Answers the moment of the first full copy, once that is complete."""
     archive = data / "archive"
     archive.mkdir()
-    say(server, "backup", "start", archive, "--address", subject.addresses[0])
+    say(server, "backup", "start", archive, "--every", every, "--address", subject.addresses[0])
     until("the first full copy", lambda: bool(status(server, subject)["spans"]), data / "mainstay.log", ARCHIVED_WITHIN_S)
     return str(status(server, subject)["spans"][0]["from"])
+
+
+def follow(server: Path, data: Path, moment: str) -> float:
+    """Runs a standby until it is past a moment, and answers the seconds."""
+    directory, log, began = data / "standby", data / "standby.log", time.monotonic()
+
+    def is_past() -> bool:
+        told = subprocess.run([server, "standby", "status", "-o", "json", "--data-dir", directory], capture_output=True, check=False)
+        return str(json.loads(told.stdout or "{}").get("restore_point") or "") > moment
+
+    with running([server, "standby", "follow", data / "archive", "--data-dir", directory], log):
+        until("the standby", is_past, log, ARCHIVED_WITHIN_S)
+        return time.monotonic() - began
 
 
 def under_load(server: Path, load: Path, data: Path, given: argparse.Namespace, *, archived: bool) -> Loaded:
     with mainstay(server, 1, data) as subject:
         # Both servers are as old and have done the same: a new one takes more time for a workflow.
-        begin_archive(server, subject, data)
+        begin_archive(server, subject, data, given.every)
         if not archived:
             say(server, "backup", "stop", "--address", subject.addresses[0])
+        else:
+            follow(server, data, "")
+        began = time.monotonic()
         figures = measure(subject, load, given.clients, given.seconds)
+        loaded_s, ended = time.monotonic() - began, time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(time.time() + 1))
         if not archived:
-            return Loaded(figures, 0)
+            return Loaded(figures, 0, 0)
         complete = status(server, subject)["complete_until"]
-        return Loaded(figures, time.time() - calendar.timegm(time.strptime(complete[:19], "%Y-%m-%dT%H:%M:%S")))
+        behind_s = time.time() - calendar.timegm(time.strptime(complete[:19], "%Y-%m-%dT%H:%M:%S"))
+        until("the archive", lambda: status(server, subject)["complete_until"] > ended, data / "mainstay.log", ARCHIVED_WITHIN_S)
+    return Loaded(figures, behind_s, loaded_s / follow(server, data, ended))
 
 
 MEASURES: dict[str, tuple[Callable[[Figures], float], int]] = {
@@ -112,6 +133,7 @@ def archiving(server: Path, load: Path, scratch: Path, given: argparse.Namespace
         said.append(f"{name} {median(changes):+.1f} %" + ("" if is_clear else " (more in some rounds, less in others)"))
     behind = max(run.behind_s for run in runs[True])
     yield f"\nArchiving at full load: {', '.join(said)}. The archive was {behind:.0f} s behind at most."
+    yield f"A standby applies the log {spread([run.standby_speed for run in runs[True]], 1)} times as fast as it was written."
 
 
 # --- restores ---
@@ -260,6 +282,7 @@ def main() -> None:
     parser.add_argument("--only", choices=["archiving", "restores"])
     parser.add_argument("--rounds", type=positive, default=3)
     parser.add_argument("--seconds", type=positive, default=10, help="of load in each round: 10 or more, since an archive gets something every 10 seconds")
+    parser.add_argument("--every", default="10s", help="the time between restore points")
     parser.add_argument("--clients", type=positive, default=64)
     parser.add_argument("--mib", type=positive, default=300, help="how much data the backup has; it takes some five times as much room on the disk")
     parser.add_argument("--payload", type=positive, default=65_536, help="bytes of input of each workflow in it")

@@ -46,7 +46,7 @@ class BillingHandler:
 class Order:
     @workflow.run
     async def run(self, item: str) -> list[str]:
-        billing = workflow.create_nexus_client(service=Billing, endpoint="billing")
+        billing = workflow.create_nexus_client(service=Billing, endpoint="billing-example")
         price = await billing.execute_operation(Billing.price, item, schedule_to_close_timeout=timedelta(minutes=1))
         receipt = await billing.execute_operation(Billing.charge, price, schedule_to_close_timeout=timedelta(hours=1))
         return [f"the price is {price}", receipt]
@@ -56,7 +56,7 @@ async def create_endpoint(client: Client) -> None:
     """As `temporal operator nexus endpoint create` does."""
     target = EndpointTarget(worker=EndpointTarget.Worker(namespace=client.namespace, task_queue="billing"))
     try:
-        await client.operator_service.create_nexus_endpoint(CreateNexusEndpointRequest(spec=EndpointSpec(name="billing", target=target)))
+        await client.operator_service.create_nexus_endpoint(CreateNexusEndpointRequest(spec=EndpointSpec(name="billing-example", target=target)))
     except RPCError as error:
         if error.status != RPCStatusCode.ALREADY_EXISTS:
             raise

@@ -18,11 +18,11 @@ PRELUDE = 'set -e; sudo() { "$@"; }; cd /root; '
 class Page:
     """Hands out each block once, in the order in which it stands under its heading. Blocks that name a language are not commands."""
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, *names: str) -> None:
         self.left: dict[str, list[list[str]]] = {}
         self.listings: dict[str, str] = {}
-        heading = ""
-        for found in re.finditer(r"^#+ ([^\n]+)$|^ *```(\w*)\n(.*?)^ *```$", (PAGES / name).read_text(), re.MULTILINE | re.DOTALL):
+        heading, pages = "", "".join((PAGES / name).read_text() for name in names)
+        for found in re.finditer(r"^#+ ([^\n]+)$|^ *```(\w*)\n(.*?)^ *```$", pages, re.MULTILINE | re.DOTALL):
             title, language, text = found.groups()
             heading = title or heading
             if language:

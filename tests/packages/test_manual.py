@@ -98,7 +98,7 @@ def test_security(site: dict[str, Terminal]) -> None:
 
 @long
 def test_cluster(site: dict[str, Terminal]) -> None:
-    page, desk, survivor = Page("cluster.md"), site["desk"], site["a"]
+    page, desk, survivor = Page("cluster.md", "failures.md"), site["desk"], site["a"]
     for terminal in site.values():
         terminal.install_programs()
     trial, status = page.block("Try a cluster locally")
@@ -130,7 +130,7 @@ def archive(terminal: Terminal, start: str) -> dict[str, str]:
 
 
 def test_backups(site: dict[str, Terminal]) -> None:
-    page, node = Page("backups.md"), site["desk"]
+    page, node = Page("backups.md", "restoring.md"), site["desk"]
     for terminal in site.values():
         terminal.install_programs()
     # The machines reach no bucket, so the archive is in a directory.

@@ -200,7 +200,8 @@ def test_entry_that_fails_only_at_the_standby_stalls_it(tmp_path: Path, archive:
     fixed = Standby(archive, shutil.copytree(standby.directory, tmp_path / "fixed"))
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv(FAILPOINT, "poison")
-        assert "--accept-loss" in refused(standby.promote())
+        refusal = standby.promote()
+        assert refusal.returncode == 1 and "--accept-loss" in refusal.stderr.splitlines()[-1]
         assert 'workflow "poison" may lack' in done(standby.promote("--accept-loss", "--without-archive"))
     assert "nothing is lost" in done(fixed.promote())
     for promoted, count in (standby, 1), (fixed, 2):

@@ -184,3 +184,8 @@ def test_a_terminal_shows_progress(recorded: Recorded) -> None:
     finally:
         os.close(screen)
         os.close(terminal)
+
+
+def test_activities_of_unchanged_code_are_all_found(recorded: Recorded) -> None:
+    ran = recorded.replay("-w", "nothing-closed", "--probe-activities")
+    assert ran.returncode == 0 and "activit" not in ran.stdout, ran.stdout + ran.stderr

@@ -31,7 +31,7 @@ pub(crate) struct Attempt {
 }
 
 /// None and zero mean no limit.
-fn limit(timeout: Option<prost_types::Duration>) -> Duration {
+pub(crate) fn limit(timeout: Option<prost_types::Duration>) -> Duration {
     timeout.and_then(|it| it.try_into().ok()).filter(|it: &Duration| !it.is_zero()).unwrap_or(Duration::MAX)
 }
 
@@ -58,11 +58,15 @@ impl<R: Runtime> Chaos<R> {
     ) -> Result<PollActivityTaskQueueResponse, Status> {
         let task: PollActivityTaskQueueResponse = next.call("PollActivityTaskQueue", &request).await?;
         let Some(attempt) = self.attempt_of(&task) else { return Ok(task) };
-        if self.may_retry(&attempt, Duration::ZERO)
+        // One that fails by itself may need every attempt that its policy allows.
+        let needs_attempts = task.retry_policy.as_ref().is_some_and(|policy| policy.maximum_attempts > 0)
+            && task.activity_type.as_ref().is_some_and(|kind| self.plan.profile.retried.contains(&kind.name));
+        if !needs_attempts
+            && self.may_retry(&attempt, Duration::ZERO)
             && let Some(delay) = self.strike(Kind::Overlap, &attempt.run_id, &attempt.place)
         {
             // The worker gets the attempt in any case. If it is not given up, it is an ordinary one.
-            let _refused = give_up(&request.namespace, task.task_token.clone(), next).await;
+            let _refused = give_up(&request.namespace, task.task_token.clone(), false, next).await;
             R::sleep(delay).await;
         } else {
             self.state().attempts.insert(task.task_token.clone(), attempt);
@@ -73,7 +77,7 @@ impl<R: Runtime> Chaos<R> {
     fn attempt_of(&self, task: &PollActivityTaskQueueResponse) -> Option<Attempt> {
         task.activity_type.as_ref().filter(|kind| !self.plan.spared.contains(&kind.name))?;
         let run_id = task.workflow_execution.as_ref()?.run_id.clone();
-        let place = self.state().workflows.get(&run_id)?.1.activities.get(&task.activity_id)?.clone();
+        let place = self.state().workflows.get(&run_id)?.1.activities.get(&task.activity_id)?.0.clone();
         Some(Attempt::of(task, run_id, place, R::wall_clock()))
     }
 
@@ -92,8 +96,11 @@ impl<R: Runtime> Chaos<R> {
         let attempt = self.state().attempts.remove(&request.task_token);
         if let Some(attempt) = attempt {
             let strike = |kind| self.strike(kind, &attempt.run_id, &attempt.place);
+            if strike(Kind::Fail).is_some() {
+                return give_up(&request.namespace, request.task_token, true, next).await.and(Err(gone()));
+            }
             if self.may_retry(&attempt, Duration::ZERO) && strike(Kind::Again).is_some() {
-                return give_up(&request.namespace, request.task_token, next).await.and(Err(gone()));
+                return give_up(&request.namespace, request.task_token, false, next).await.and(Err(gone()));
             }
             if attempt.timeout <= DROPPED_UP_TO
                 && self.may_retry(&attempt, 2 * DROPPED_UP_TO)
@@ -116,10 +123,15 @@ fn gone() -> Status {
     Status::not_found("the attempt has timed out (a fault injected by the server)")
 }
 
-/// Fails an attempt so that the next one follows at once.
-async fn give_up(namespace: &str, task_token: Bytes, next: &Next) -> Result<(), Status> {
+/// Fails an attempt so that the next one follows at once, or none.
+async fn give_up(namespace: &str, task_token: Bytes, non_retryable: bool, next: &Next) -> Result<(), Status> {
     let next_retry_delay = Some(prost_types::Duration { seconds: 0, nanos: 1_000_000 });
-    let info = ApplicationFailureInfo { r#type: "InjectedFault".into(), next_retry_delay, ..Default::default() };
+    let info = ApplicationFailureInfo {
+        r#type: "InjectedFault".into(),
+        next_retry_delay,
+        non_retryable,
+        ..Default::default()
+    };
     let failure = Failure {
         message: "the attempt was lost (a fault injected by the server)".into(),
         failure_info: Some(FailureInfo::ApplicationFailureInfo(info)),

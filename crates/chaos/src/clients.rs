@@ -16,17 +16,20 @@ use crate::workflows::Start;
 impl<R: Runtime> Chaos<R> {
     pub(crate) async fn start(
         self: &Arc<Self>,
-        mut request: StartWorkflowExecutionRequest,
+        request: StartWorkflowExecutionRequest,
         next: &Next,
     ) -> Result<StartWorkflowExecutionResponse, Status> {
-        // A workflow task gets its faults at its poll.
-        request.request_eager_execution = false;
-        let response: StartWorkflowExecutionResponse = next.call("StartWorkflowExecution", &request).await?;
+        let mut response: StartWorkflowExecutionResponse = next.call("StartWorkflowExecution", &request).await?;
         if response.started {
             let workflow_type = request.workflow_type.as_ref().map_or("", |kind| &kind.name);
             let (workflow_id, run_id) = (&request.workflow_id, &response.run_id);
             let start = Start { workflow_type, workflow_id, run_id, input: request.input.as_ref(), event: None };
             self.begin_run(&request.namespace, &start, next);
+        }
+        if let Some(task) = &mut response.eager_workflow_task {
+            // With the answer the task would be lost, and time out in real time.
+            self.hand_out(&request.namespace, task, next);
+            return Ok(response);
         }
         self.fail_over(&response.run_id, "start", &request.request_id).map(|()| response)
     }
@@ -54,6 +57,7 @@ impl<R: Runtime> Chaos<R> {
         next: &Next,
     ) -> Result<SignalWorkflowExecutionResponse, Status> {
         let response = next.call("SignalWorkflowExecution", &request).await?;
+        self.note_call(&request.namespace, request.workflow_execution.as_ref());
         let run_id = self.run_of(&request.namespace, request.workflow_execution.as_ref());
         self.fail_over(&run_id, &format!("signal {}", part(&request.signal_name)), &request.request_id)
             .map(|()| response)
@@ -64,6 +68,7 @@ impl<R: Runtime> Chaos<R> {
         request: UpdateWorkflowExecutionRequest,
         next: &Next,
     ) -> Result<UpdateWorkflowExecutionResponse, Status> {
+        self.note_call(&request.namespace, request.workflow_execution.as_ref());
         let response: UpdateWorkflowExecutionResponse = next.call("UpdateWorkflowExecution", &request).await?;
         let run_id =
             self.run_of(&request.namespace, response.update_ref.as_ref().and_then(|it| it.workflow_execution.as_ref()));

@@ -30,12 +30,34 @@ pub enum Kind {
     Suggest,
     /// Drops a worker's answer, so that its task times out.
     Timeout,
+    /// Withholds a workflow's first task until a signal has arrived.
+    Early,
+    /// Has the worker replay the history that the same workflow had in another process.
+    Restart,
+    /// Turns an activity's result into a failure that is not retried.
+    Fail,
 }
 
 impl Kind {
     /// Those after which correct code ends as it does without faults.
-    pub const GENTLE: [Self; 8] =
-        [Self::Forget, Self::Redo, Self::Again, Self::Overlap, Self::Leader, Self::Late, Self::Race, Self::Suggest];
+    pub const GENTLE: [Self; 10] = [
+        Self::Forget,
+        Self::Redo,
+        Self::Again,
+        Self::Overlap,
+        Self::Leader,
+        Self::Late,
+        Self::Race,
+        Self::Suggest,
+        Self::Early,
+        Self::Restart,
+    ];
+
+    /// Whether it runs an activity once more, if it strikes one.
+    #[must_use]
+    pub fn repeats(self) -> bool {
+        matches!(self, Self::Again | Self::Overlap | Self::Timeout)
+    }
 
     /// As in flags and files.
     #[must_use]
@@ -50,6 +72,9 @@ impl Kind {
             Self::Race => "race",
             Self::Suggest => "suggest",
             Self::Timeout => "timeout",
+            Self::Early => "early",
+            Self::Restart => "restart",
+            Self::Fail => "fail",
         }
     }
 }
@@ -58,7 +83,9 @@ impl Kind {
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ParseError {
     /// The first field.
-    #[error("{0:?} is no fault; there are forget, redo, again, overlap, leader, late, race, suggest and timeout")]
+    #[error(
+        "{0:?} is no fault; there are forget, redo, again, overlap, leader, late, race, suggest, early, restart, timeout and fail"
+    )]
     Kind(String),
     /// The last field.
     #[error("the delay {0:?} is not 0ms to {DELAY_MAX_MS}ms")]
@@ -72,7 +99,7 @@ impl FromStr for Kind {
     type Err = ParseError;
 
     fn from_str(text: &str) -> Result<Self, ParseError> {
-        let mut all = Self::GENTLE.into_iter().chain([Self::Timeout]);
+        let mut all = Self::GENTLE.into_iter().chain([Self::Timeout, Self::Fail]);
         all.find(|kind| kind.name() == text).ok_or_else(|| ParseError::Kind(text.into()))
     }
 }
@@ -107,6 +134,9 @@ impl Fault {
             Kind::Race => format!("the {place} ended its run {delay_ms} ms late, and other calls went first"),
             Kind::Suggest => format!("continue-as-new was suggested from the {place} on"),
             Kind::Timeout => format!("the answer to {place} was lost, and it timed out"),
+            Kind::Early => "no worker took the first task before the first signal".into(),
+            Kind::Restart => "a new process replayed the history of the run without faults".into(),
+            Kind::Fail => format!("{place} took effect, and then failed without a retry"),
         };
         format!("{}: {what}", self.kind.name())
     }

@@ -20,9 +20,11 @@ pub enum Note {
         workflow_id: String,
         /// Its run id.
         run_id: String,
+        /// Those of its arguments that are JSON.
+        input: Vec<String>,
     },
     /// A fault struck.
-    Fault(Fault),
+    Fault(Fault, Site),
     /// A worker failed a workflow task by itself.
     TaskFailed {
         /// The name of its chain.
@@ -32,6 +34,17 @@ pub enum Note {
         /// Whether the code did not fit the history.
         is_nondeterminism: bool,
     },
+}
+
+/// Where in a history a fault struck.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Site {
+    /// The run.
+    pub run_id: String,
+    /// The Started event of its latest workflow task, or 0.
+    pub task: i64,
+    /// The id and the type of the activity, if it struck one.
+    pub activity: Option<(String, String)>,
 }
 
 /// Keeps notes at once: SDKs end their test servers with SIGKILL.
@@ -46,4 +59,10 @@ pub trait Journal: Debug + Send + Sync {
 #[must_use]
 pub fn is_nondeterminism(message: &str) -> bool {
     message.contains("TMPRL1100")
+}
+
+/// Whether an SDK has failed a task because its code did not yield within a second or two.
+#[must_use]
+pub fn is_deadlock(message: &str) -> bool {
+    message.contains("TMPRL1101")
 }

@@ -1,6 +1,9 @@
 //! Names of workflows that are the same in each run of a test, although their ids and inputs have UUIDs, times and ports in them.
 
+use std::collections::BTreeSet;
+
 use mainstay_api::temporal::common::v1::Payloads;
+use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Between the name of a parent and the place of its child.
@@ -46,12 +49,61 @@ pub(crate) fn part(text: &str) -> String {
     masked(text).chars().map(plain).take(PART_CHARS_MAX).collect()
 }
 
-/// What workflows share that a test starts alike. Only JSON counts as input: encrypted payloads differ each time.
-pub(crate) fn of_start(workflow_type: &str, workflow_id: &str, input: Option<&Payloads>) -> String {
+/// Only JSON counts as input: encrypted payloads differ each time.
+pub(crate) fn json_of(input: Option<&Payloads>) -> Vec<String> {
     let payloads = input.into_iter().flat_map(|input| &input.payloads);
     let json = payloads.filter(|payload| payload.metadata.get("encoding").is_some_and(|it| it.starts_with(b"json/")));
-    let text: String = json.map(|payload| masked(&String::from_utf8_lossy(&payload.data))).collect();
-    format!("{} {} {:04x}", part(workflow_type), part(workflow_id), xxh3_64(text.as_bytes()) & 0xffff)
+    json.map(|payload| String::from_utf8_lossy(&payload.data).into_owned()).collect()
+}
+
+/// Splits an id or JSON into words and single separators. A generated id or a time is one word.
+pub fn words(mut text: &str) -> impl Iterator<Item = &str> {
+    std::iter::from_fn(move || {
+        let first = text.chars().next()?;
+        let end = text.find(|c: char| c.is_whitespace() || "\"{}[],".contains(c)).unwrap_or(text.len());
+        let (word, rest) = text.split_at(if first == ':' || end == 0 { first.len_utf8() } else { end });
+        text = rest;
+        Some(word)
+    })
+}
+
+/// Hides what differs between the runs of a test. A short random id looks like any word, so only two runs can tell.
+/// The default goes by looks alone.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Mask(Option<BTreeSet<u64>>);
+
+impl Mask {
+    /// Keeps the words that the texts of both runs have.
+    pub fn of<'a>(first: impl IntoIterator<Item = &'a str>, second: impl IntoIterator<Item = &'a str>) -> Self {
+        let first: BTreeSet<u64> = first.into_iter().flat_map(words).map(hash_without_uuids).collect();
+        let second = second.into_iter().flat_map(words).map(hash_without_uuids);
+        Self(Some(second.filter(|word| first.contains(word)).collect()))
+    }
+
+    /// The text with `*` for what is generated.
+    #[must_use]
+    pub fn apply(&self, text: &str) -> String {
+        let is_stable = |word| self.0.as_ref().is_none_or(|stable| stable.contains(&hash_without_uuids(word)));
+        words(text).map(|word| if is_stable(word) { masked(word) } else { "*".into() }).collect()
+    }
+
+    /// What workflows share that a test starts alike.
+    #[must_use]
+    pub fn name(&self, workflow_type: &str, workflow_id: &str, input: &[String]) -> String {
+        let input: String = input.iter().map(|json| self.apply(json)).collect();
+        let hash = xxh3_64(input.as_bytes()) & 0xffff;
+        format!("{} {} {hash:04x}", part(workflow_type), part(&self.apply(workflow_id)))
+    }
+}
+
+fn hash_without_uuids(mut word: &str) -> u64 {
+    let mut kept = String::new();
+    while let Some(first) = word.chars().next() {
+        let (shown, taken) = uuid_length(word).map_or((first, first.len_utf8()), |length| ('*', length));
+        kept.push(shown);
+        word = &word[taken..];
+    }
+    xxh3_64(kept.as_bytes())
 }
 
 /// The name of the workflow that a client started, of which this one is a descendant or which it is.
@@ -72,6 +124,19 @@ mod tests {
             r#"{"at":*.25,"port":*,"n":42,"dir":"/tmp/*"}"#
         );
         assert_eq!(masked("Größe deadbeefcafe charge_card"), "Größe * charge_card");
+    }
+
+    #[test]
+    fn mask_hides_words_that_differ_between_runs() {
+        let mask = Mask::of(["order-kqzv_-", r#"{"n":42,"by":"xa"}"#], ["order-Ab-cde", r#"{"n":42,"by":"qq"}"#]);
+        assert_eq!(mask.apply("order-zzzzzz"), "*");
+        assert_eq!(mask.apply(r#"{"n":42,"by":"mm"}"#), r#"{"n":42,"by":"*"}"#);
+    }
+
+    #[test]
+    fn mask_keeps_the_text_around_a_uuid() {
+        let id = |digit: char| format!("größe-{digit}f1cabcd-abcd-4bcd-abcd-274a9d250475");
+        assert_eq!(Mask::of([&*id('1')], [&*id('2')]).apply(&id('3')), "größe-*");
     }
 
     #[test]

@@ -1,12 +1,14 @@
 //! Which faults strike. A decision is a hash of seed, kind, workflow and place: one stream of random numbers would give other faults
 //! whenever two workflows change their order.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::fault::{Fault, Kind};
+use crate::names::Mask;
 
 /// This seed is `forget` at every task, which finds most non-determinism.
 const FIRST_SEED: u64 = 1;
@@ -31,6 +33,23 @@ pub struct Plan {
     pub spared: BTreeSet<String>,
     /// Types of workflows whose tasks fail on purpose.
     pub may_fail: BTreeSet<String>,
+    /// Empty before the runs without faults.
+    pub profile: Profile,
+}
+
+/// What earlier runs of the tests have shown.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Profile {
+    /// Makes the names of workflows.
+    pub mask: Mask,
+    /// Names of workflows that got no signal, so that `early` would only cost time.
+    pub unsignalled: BTreeSet<String>,
+    /// Types of activities that needed more than one attempt.
+    pub retried: BTreeSet<String>,
+    /// Types of activities that are not run twice, since the tests replace them with mocks.
+    pub mocks: BTreeSet<String>,
+    /// The files that `restart` replays, by the name of their workflow.
+    pub histories: BTreeMap<String, PathBuf>,
 }
 
 impl Plan {
@@ -42,7 +61,12 @@ impl Plan {
             kinds: Kind::GENTLE.into(),
             spared: BTreeSet::new(),
             may_fail: BTreeSet::new(),
+            profile: Profile::default(),
         }
+    }
+
+    pub(crate) fn has_faults(&self) -> bool {
+        !matches!(&self.faults, Faults::List(all) if all.is_empty())
     }
 
     /// The fault of a kind at a place, if there is one.
@@ -70,6 +94,8 @@ impl Plan {
             }
             _ if self.kinds.len() == 1 => &[20, 50, 100],
             Kind::Late => &[0, 0, 15, 30, 50],
+            // A family gets one, which at 100 % would always be its first activity.
+            Kind::Fail => &[0, 15, 30, 50],
             Kind::Timeout => &[0, 2, 5, 10],
             _ => &[0, 0, 15, 50, 100],
         };

@@ -15,6 +15,7 @@ use prost::Message;
 use tonic::Status;
 
 use crate::journal::{Journal, Note};
+use crate::names::json_of;
 use crate::server::Chaos;
 use crate::workflows::Start;
 
@@ -29,12 +30,13 @@ const RECORDED_WITHIN_MS: usize = 500;
 impl<R: Runtime> Chaos<R> {
     /// Notes a run. One that is new is recorded from now on.
     pub(crate) fn begin_run(self: &Arc<Self>, namespace: &str, start: &Start<'_>, next: &Next) {
-        let workflow = self.state().workflows.begin(namespace, start);
+        let workflow = self.state().workflows.begin(namespace, start, &self.plan.profile.mask);
         let (Some(workflow), Some(journal)) = (workflow, self.journal.clone()) else { return };
         let (workflow_id, run_id) = (start.workflow_id.to_owned(), start.run_id.to_owned());
         let execution = WorkflowExecution { workflow_id: workflow_id.clone(), run_id: run_id.clone() };
         self.state().workflows.recording.insert(run_id.clone());
-        journal.note(&Note::Run { workflow, workflow_type: start.workflow_type.into(), workflow_id, run_id });
+        let (workflow_type, input) = (start.workflow_type.into(), json_of(start.input));
+        journal.note(&Note::Run { workflow, workflow_type, workflow_id, run_id, input });
         R::spawn_supervised(
             "history recorder",
             Arc::clone(self).record(journal, namespace.into(), execution, next.with_timeout(POLL_WITHIN)),

@@ -3,11 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::marker::PhantomData;
+use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
+use mainstay_api::temporal::workflowservice::v1::QueryWorkflowRequest;
 use mainstay_base::sync::lock;
 use mainstay_frontend::interceptor::{Interceptor, Next, RawCall, ReplyFuture};
 use mainstay_runtime::Runtime;
@@ -16,7 +18,8 @@ use tonic::Status;
 
 use crate::activities::Attempt;
 use crate::fault::{Fault, Kind};
-use crate::journal::{Journal, Note};
+use crate::journal::{Journal, Note, Site};
+use crate::names::family;
 use crate::plan::Plan;
 use crate::workflow_tasks::Task;
 use crate::workflows::Workflows;
@@ -54,20 +57,37 @@ impl<R: Runtime> Chaos<R> {
     /// Whether a fault strikes a run now, and for how long it holds the call. Each strikes once.
     pub(crate) fn strike(&self, kind: Kind, run_id: &str, place: &str) -> Option<Duration> {
         let mut state = self.state();
-        let (chain, _) =
+        let (chain, run) =
             state.workflows.get(run_id).filter(|(chain, _)| !self.plan.spared.contains(&chain.workflow_type))?;
         let fault = self.plan.fault(kind, &chain.name, place)?;
-        if !state.struck.insert(fault.clone()) {
+        let activity = run.activities.iter().find(|(_, (known, _))| known == place);
+        let activity = activity.map(|(id, (_, kind))| (id.clone(), kind.clone()));
+        if kind.repeats() && activity.as_ref().is_some_and(|(_, name)| self.plan.profile.mocks.contains(name)) {
+            return None;
+        }
+        let site = Site { run_id: run_id.into(), task: run.task, activity };
+        // A second one would fail the compensation, after which no code can be right.
+        let has_failed = |other: &Fault| other.kind == kind && family(&other.workflow) == family(&fault.workflow);
+        if kind == Kind::Fail && state.struck.iter().any(has_failed) || !state.struck.insert(fault.clone()) {
             return None;
         }
         drop(state);
         tracing::info!(component = "chaos", workflow = ?fault.workflow, "wf-run-id" = run_id, fault = ?fault.explanation(), "injected");
         let delay = Duration::from_millis(fault.delay_ms);
-        self.note(&Note::Fault(fault));
+        self.note(&Note::Fault(fault, site));
         Some(delay)
     }
 
-    pub(crate) fn note(&self, note: &Note) {
+    /// The name of a run's workflow and the history to replay, if `restart` strikes it now.
+    #[must_use]
+    pub fn restart(&self, run_id: &str) -> Option<(String, &Path)> {
+        let name = self.state().workflows.get(run_id)?.0.name.clone();
+        let history = self.plan.profile.histories.get(&name)?;
+        self.strike(Kind::Restart, run_id, "start").map(|_| (name, history.as_path()))
+    }
+
+    /// Adds a note to the journal, if there is one.
+    pub fn note(&self, note: &Note) {
         self.journal.iter().for_each(|journal| journal.note(note));
     }
 
@@ -84,6 +104,11 @@ impl<R: Runtime> Chaos<R> {
             "SignalWorkflowExecution" => self.signal(call.request()?, &next).await.map(encoded),
             "UpdateWorkflowExecution" => self.update(call.request()?, &next).await.map(encoded),
             "RequestCancelWorkflowExecution" => self.cancel(call.request()?, &next).await.map(encoded),
+            "QueryWorkflow" => {
+                let request: QueryWorkflowRequest = call.request()?;
+                self.note_call(&request.namespace, request.execution.as_ref());
+                next.forward(call).await
+            }
             _ => next.forward(call).await,
         }
     }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use mainstay_api::RawHistory;
 use mainstay_api::temporal::command::v1::command::Attributes as Commanded;
 use mainstay_api::temporal::common::v1::WorkflowExecution;
@@ -16,12 +17,9 @@ use tonic::Status;
 
 use crate::activities::{DROPPED_UP_TO, HELD_FROM};
 use crate::fault::Kind;
-use crate::journal::{Note, is_nondeterminism};
+use crate::journal::{Note, is_deadlock, is_nondeterminism};
 use crate::server::Chaos;
 use crate::workflows::Start;
-
-/// The code of a task that an SDK has failed because its code did not yield within a second or two.
-const DEADLOCK_DETECTED: &str = "TMPRL1101";
 
 /// A workflow that continues as new before it does anything else would never end otherwise.
 const SUGGESTIONS_MAX: u32 = 3;
@@ -43,6 +41,18 @@ fn gone() -> Status {
     Status::not_found("Workflow task not found.")
 }
 
+/// Fails a task so that another follows at once.
+pub(crate) async fn reschedule(namespace: &str, task_token: Bytes, next: &Next) -> Result<(), Status> {
+    let failure = RespondWorkflowTaskFailedRequest {
+        task_token,
+        namespace: namespace.into(),
+        cause: Cause::ResetStickyTaskQueue as i32,
+        identity: IDENTITY.into(),
+        ..Default::default()
+    };
+    next.call("RespondWorkflowTaskFailed", &failure).await
+}
+
 fn key_of(event: &HistoryEvent) -> (i64, i64, i32) {
     let time = event.event_time.unwrap_or_default();
     (event.event_id, time.seconds, time.nanos)
@@ -56,10 +66,10 @@ impl<R: Runtime> Chaos<R> {
     ) -> Result<PollWorkflowTaskQueueResponse, Status> {
         let mut task = next.call("PollWorkflowTaskQueue", &request).await?;
         self.hand_out(&request.namespace, &mut task, next);
-        Ok(task)
+        Ok(if self.withholds(&request.namespace, &task, next) { Default::default() } else { task })
     }
 
-    fn hand_out(self: &Arc<Self>, namespace: &str, task: &mut PollWorkflowTaskQueueResponse, next: &Next) {
+    pub(crate) fn hand_out(self: &Arc<Self>, namespace: &str, task: &mut PollWorkflowTaskQueueResponse, next: &Next) {
         let Some(execution) = task.workflow_execution.clone() else { return };
         let encoded = task.history.iter().flat_map(|history| &history.events);
         let events: Vec<_> = encoded.filter_map(|event| HistoryEvent::decode(event.clone()).ok()).collect();
@@ -76,7 +86,11 @@ impl<R: Runtime> Chaos<R> {
             && let Some(place) = self.note_task(task, execution.clone(), &events)
         {
             // SDKs report only the failure of a first attempt, and `redo` may have used that up.
-            task.attempt = 1;
+            if self.plan.has_faults()
+                || task.workflow_type.as_ref().is_none_or(|it| !self.plan.may_fail.contains(&it.name))
+            {
+                task.attempt = 1;
+            }
             let started = events
                 .last()
                 .filter(|last| last.event_id == task.started_event_id && task.previous_started_event_id > 0);
@@ -94,6 +108,7 @@ impl<R: Runtime> Chaos<R> {
     ) -> Option<String> {
         let mut state = self.state();
         let (chain, run) = state.workflows.get(&execution.run_id)?;
+        run.task = task.started_event_id;
         let cause =
             run.cause(&events[events.partition_point(|event| event.event_id <= task.previous_started_event_id)..]);
         let cause = cause.unwrap_or_else(|| if task.messages.is_empty() { "event" } else { "update" }.into());
@@ -141,7 +156,7 @@ impl<R: Runtime> Chaos<R> {
         mut request: RespondWorkflowTaskCompletedRequest,
         next: &Next,
     ) -> Result<RespondWorkflowTaskCompletedResponse, Status> {
-        for command in &mut request.commands {
+        for command in request.commands.iter_mut().filter(|_| self.plan.has_faults()) {
             // An activity gets its faults at its poll.
             if let Some(Commanded::ScheduleActivityTaskCommandAttributes(a)) = &mut command.attributes {
                 a.request_eager_execution = false;
@@ -177,14 +192,7 @@ impl<R: Runtime> Chaos<R> {
         // A local activity that outlasts a task would begin anew at each of them.
         let may_evict = !request.force_create_new_workflow_task;
         if may_evict && strike(Kind::Redo).is_some() {
-            let failure = RespondWorkflowTaskFailedRequest {
-                task_token: request.task_token.clone(),
-                namespace: request.namespace.clone(),
-                cause: Cause::ResetStickyTaskQueue as i32,
-                identity: IDENTITY.into(),
-                ..Default::default()
-            };
-            next.call::<()>("RespondWorkflowTaskFailed", &failure).await?;
+            reschedule(&request.namespace, request.task_token.clone(), next).await?;
             return Err(gone());
         }
         if may_evict && task.timeout <= DROPPED_UP_TO && strike(Kind::Timeout).is_some() {
@@ -259,7 +267,7 @@ impl<R: Runtime> Chaos<R> {
         let is_stuck = self.journal.is_some() && (is_nondeterminism || run.failures > 1);
         tracing::warn!(component = "chaos", "wf-id" = ?task.execution.workflow_id, error = ?message, "a worker failed a workflow task");
         // A busy machine sets the detector off too. A real deadlock fails the next attempt as well.
-        if run.failures == 1 && message.contains(DEADLOCK_DETECTED) {
+        if run.failures == 1 && is_deadlock(&message) {
             return None;
         }
         self.note(&Note::TaskFailed { workflow: chain.name.clone(), message: message.clone(), is_nondeterminism });

@@ -9,7 +9,7 @@ use mainstay_api::temporal::history::v1::{
     HistoryEvent, WorkflowExecutionStartedEventAttributes as Started, history_event::Attributes as A,
 };
 
-use crate::names::{self, CHILD, part};
+use crate::names::{self, CHILD, Mask, part};
 
 /// How often each text was counted.
 #[derive(Clone, Default)]
@@ -44,8 +44,12 @@ pub(crate) struct Run {
     /// The first run of its chain.
     pub(crate) chain: String,
     pub(crate) task_timeout: std::time::Duration,
-    /// Places by activity id, and names of children by workflow id.
-    pub(crate) activities: BTreeMap<String, String>,
+    /// The Started event of its latest workflow task.
+    pub(crate) task: i64,
+    /// Whether it has got a signal, an update or a query.
+    pub(crate) is_called: bool,
+    /// Places and types by activity id, and names of children by workflow id.
+    pub(crate) activities: BTreeMap<String, (String, String)>,
     children: BTreeMap<String, String>,
     /// Activity ids by Scheduled event.
     scheduled: BTreeMap<i64, String>,
@@ -78,7 +82,7 @@ pub(crate) struct Workflows {
 
 impl Workflows {
     /// Notes a run. Answers the name of its chain if the run is new.
-    pub(crate) fn begin(&mut self, namespace: &str, start: &Start<'_>) -> Option<String> {
+    pub(crate) fn begin(&mut self, namespace: &str, start: &Start<'_>, mask: &Mask) -> Option<String> {
         if self.runs.contains_key(start.run_id) {
             return None;
         }
@@ -88,7 +92,7 @@ impl Workflows {
             let parent = start.event.and_then(|event| self.runs.get(&event.parent_workflow_execution.as_ref()?.run_id));
             let of_child = parent.and_then(|parent| parent.children.get(start.workflow_id)).cloned();
             let name = of_child.unwrap_or_else(|| {
-                self.names.count(&names::of_start(start.workflow_type, start.workflow_id, start.input))
+                self.names.count(&mask.name(start.workflow_type, start.workflow_id, &names::json_of(start.input)))
             });
             self.chains
                 .insert(chain.clone(), Chain { name, workflow_type: start.workflow_type.into(), ..Chain::default() });
@@ -121,8 +125,8 @@ impl Run {
             match &command.attributes {
                 Some(Commanded::ScheduleActivityTaskCommandAttributes(a)) => {
                     let kind = a.activity_type.as_ref().map_or("", |kind| &kind.name);
-                    self.activities
-                        .insert(a.activity_id.clone(), chain.counts.count(&format!("activity {}", part(kind))));
+                    let place = chain.counts.count(&format!("activity {}", part(kind)));
+                    self.activities.insert(a.activity_id.clone(), (place, kind.into()));
                 }
                 Some(Commanded::StartChildWorkflowExecutionCommandAttributes(a)) => {
                     let kind = a.workflow_type.as_ref().map_or("", |kind| &kind.name);
@@ -148,7 +152,7 @@ impl Run {
                 _ => {}
             }
         }
-        let activity = |scheduled: i64| Some(self.activities.get(self.scheduled.get(&scheduled)?)?.clone());
+        let activity = |scheduled: i64| Some(self.activities.get(self.scheduled.get(&scheduled)?)?.0.clone());
         events.iter().find_map(|event| match event.attributes.as_ref()? {
             A::WorkflowExecutionStartedEventAttributes(_) => Some("start".into()),
             A::ActivityTaskCompletedEventAttributes(a) => activity(a.scheduled_event_id),

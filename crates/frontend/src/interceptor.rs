@@ -99,6 +99,12 @@ impl Next {
         Self { head: Arc::new(head), ..self.clone() }
     }
 
+    /// The caller's SDK, such as `temporal-python`.
+    #[must_use]
+    pub fn client_name(&self) -> &str {
+        self.head.headers.get("client-name").and_then(|name| name.to_str().ok()).unwrap_or_default()
+    }
+
     /// For how long a long poll may be held, if not for `longest`.
     #[must_use]
     pub fn poll_timeout(&self, longest: Duration) -> Duration {

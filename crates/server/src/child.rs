@@ -78,12 +78,17 @@ impl Child {
         }
     }
 
+    /// The end of its output, without colors.
+    pub fn output(&self, bytes_max: u64) -> String {
+        let length = self.output.metadata().map_or(0, |it| it.len());
+        let mut bytes = vec![0; length.min(bytes_max) as usize];
+        let _unreadable = self.output.read_exact_at(&mut bytes, length.saturating_sub(bytes_max));
+        without_colors(&String::from_utf8_lossy(&bytes))
+    }
+
     /// The end of its output, for a message.
     pub fn tail(&self) -> String {
-        let length = self.output.metadata().map_or(0, |it| it.len());
-        let mut bytes = vec![0; length.min(TAIL_BYTES) as usize];
-        let _unreadable = self.output.read_exact_at(&mut bytes, length.saturating_sub(TAIL_BYTES));
-        let text = without_colors(&String::from_utf8_lossy(&bytes));
+        let text = self.output(TAIL_BYTES);
         let lines: Vec<&str> = text.lines().collect();
         let last: String =
             lines[lines.len().saturating_sub(TAIL_LINES)..].iter().map(|line| format!("\n    {line}")).collect();

@@ -20,6 +20,7 @@ use crate::commands::replay::ReplayFlags;
 use crate::commands::standby::StandbyCommand;
 use crate::commands::task_queue::TaskQueueCommand;
 use crate::commands::test::TestFlags;
+use crate::commands::view::ViewFlags;
 use crate::commands::workflow::WorkflowCommand;
 use crate::config::ConfigCommand;
 use crate::global_flags::Global;
@@ -122,6 +123,8 @@ pub enum Command {
     /// Checks a worker's code against the histories of a server or of files, before it is deployed. Exits with 1 if one
     /// does not replay, 2 if nothing could be checked, 4 if the worker hangs, and 130 if it is interrupted.
     Replay(ReplayFlags),
+    /// Opens a report of `mainstay test`, or a history file, in the web UI. It needs no server.
+    View(ViewFlags),
     /// Generates load on a running server and reports throughput, latency and CPU cost.
     Bench(BenchArguments),
     /// Diagnoses this machine and its server, and says what to do. Exits with 1 if there is something to do.

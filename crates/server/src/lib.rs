@@ -125,6 +125,7 @@ fn run(cli: Cli, sources: Sources, typed: &[OsString]) -> Result<(), Failure> {
             shell::completion(Cli::command(), &flags);
             Ok(())
         }
+        Command::View(flags) => commands::view::run(&flags),
         Command::Man(flags) => shell::man(Cli::command(), &flags),
         // They say themselves how they end, see `main`.
         Command::Query(_) | Command::Test(_) | Command::Replay(_) | Command::Doctor(_) | Command::Data { .. } => Ok(()),

@@ -49,6 +49,16 @@ function readable(payload) {
   }
 }
 
+/** A summary without its quotes, or the current details of a workflow's metadata. */
+function written(plain) {
+  try {
+    const value = JSON.parse(plain);
+    return typeof value === "string" ? value : value.currentDetails ?? "none";
+  } catch {
+    return plain;
+  }
+}
+
 /** Decodes what is on the page and was not yet. */
 export async function decode() {
   const encoded = [...document.querySelectorAll("[data-payload]:not(.asked)")];
@@ -59,7 +69,7 @@ export async function decode() {
     encoded.forEach((element, at) => {
       const plain = payloads[at] && readable(payloads[at]);
       if (plain === null || plain === undefined) return;
-      element.textContent = plain;
+      element.textContent = element.matches(".written") ? written(plain) : plain;
       element.classList.add("decoded");
     });
   } catch (error) {

@@ -6,6 +6,7 @@ import "./dialogs.js";
 import { views, late } from "./list.js";
 import { complete } from "./complete.js";
 import { decode } from "./codec.js";
+import { details } from "./details.js";
 import { live } from "./live.js";
 
 /** What has to be done again whenever a part of the page is new. */
@@ -13,6 +14,7 @@ function dress() {
   times();
   late();
   decode();
+  details();
 }
 
 views();

@@ -21,6 +21,7 @@ embedded!(
     "main.js",
     "codec.js",
     "complete.js",
+    "details.js",
     "dialogs.js",
     "keys.js",
     "list.js",

@@ -16,8 +16,10 @@ use prost::Message;
 use serde_json::Value;
 
 use crate::api::{Api, ask};
-use crate::format::{nanos, words};
+use crate::format::{duration, nanos, words};
 use crate::json::{self, integer, text};
+use crate::link::LinkedRun;
+use crate::payload::PayloadView;
 use crate::problem::Problem;
 
 /// Events on one page: enough for most histories, and drawn in no time.
@@ -37,13 +39,13 @@ pub struct Event {
 }
 
 impl Event {
-    fn read(encoded: &[u8]) -> Option<Self> {
+    pub fn read(encoded: &[u8]) -> Option<Self> {
         let event = HistoryEvent::decode(encoded).ok()?;
         let json = json::of("temporal.api.history.v1.HistoryEvent", encoded);
         let attributes = json.as_object()?.iter().find(|(name, _)| name.ends_with("EventAttributes"));
         Some(Self {
             id: event.event_id,
-            at: event.event_time.as_ref().map_or(0, nanos),
+            at: event.event_time.as_ref().map_or(0, nanos).max(0),
             kind: event.event_type(),
             attributes: attributes.map(|(_, value)| value.clone()).unwrap_or_default(),
             json,
@@ -79,10 +81,30 @@ impl Event {
         match found {
             Some(found) => found.to_owned(),
             None if self.kind == EventType::TimerStarted => {
-                format!("timer {}, {}", text(a, &["timerId"]), text(a, &["startToFireTimeout"]))
+                format!("timer {}, {}", text(a, &["timerId"]), duration(text(a, &["startToFireTimeout"])))
             }
             None => String::new(),
         }
+    }
+
+    pub fn summary(&self) -> Option<PayloadView> {
+        let summary = json::payload_of(json::at(&self.json, &["userMetadata", "summary"]).as_object()?)?;
+        (!summary.line().trim().is_empty()).then_some(summary)
+    }
+
+    /// The child whose start this is.
+    pub fn child(&self) -> Option<LinkedRun> {
+        let run = linked_run(&self.attributes, &self.attributes["workflowExecution"]);
+        run.filter(|_| self.kind == EventType::ChildWorkflowExecutionStarted)
+    }
+
+    /// The callers or handlers of Nexus operations. A caller's link may come with its callback.
+    pub fn links(&self) -> impl Iterator<Item = LinkedRun> {
+        let callbacks =
+            ["completionCallbacks", "attachedCompletionCallbacks"].map(|name| self.attributes[name].as_array());
+        let owners = std::iter::once(&self.json).chain(callbacks.into_iter().flatten().flatten());
+        let links = owners.filter_map(|owner| owner["links"].as_array()).flatten();
+        links.filter_map(|link| linked_run(&link["workflowEvent"], &link["workflowEvent"]))
     }
 
     pub fn is_workflow_task(&self) -> bool {
@@ -112,6 +134,14 @@ impl Event {
                 | EventType::WorkflowTaskStarted
         )
     }
+}
+
+fn linked_run(with_namespace: &Value, with_ids: &Value) -> Option<LinkedRun> {
+    Some(LinkedRun {
+        namespace: with_namespace["namespace"].as_str()?.into(),
+        workflow_id: with_ids["workflowId"].as_str()?.into(),
+        run_id: text(with_ids, &["runId"]).into(),
+    })
 }
 
 /// A page of events in the order that was asked for.

@@ -71,6 +71,15 @@ pub fn span(nanos: i64) -> String {
     }
 }
 
+/// A duration of proto JSON, such as `2592000s`, in the largest unit that it is a multiple of. Other text stays.
+pub fn duration(text: &str) -> String {
+    let Some(seconds) = text.strip_suffix('s').and_then(|it| it.parse::<i64>().ok()) else { return text.into() };
+    let unit =
+        [(DAY, "d"), (HOUR, "h"), (MINUTE, "min")].into_iter().find(|(size, _)| seconds > 0 && seconds % size == 0);
+    let (size, name) = unit.unwrap_or((1, "s"));
+    format!("{} {name}", seconds / size)
+}
+
 pub fn span_of(duration: Option<&prost_types::Duration>) -> Option<String> {
     let duration = duration.filter(|duration| duration.seconds != 0 || duration.nanos != 0)?;
     Some(span(duration.seconds.saturating_mul(1_000_000_000).saturating_add(i64::from(duration.nanos))))

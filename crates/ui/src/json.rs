@@ -11,11 +11,13 @@ use maud::{Markup, html};
 use prost_reflect::{DescriptorPool, DynamicMessage, SerializeOptions};
 use serde_json::{Map, Value};
 
-use crate::format::words;
+use crate::format::{duration, words};
 use crate::payload::{self, PayloadView};
 
 /// Levels of a message that are drawn; a chain of causes may be long.
 const DEPTH_MAX: usize = 24;
+/// How the names of durations end.
+const DURATIONS: [&str; 4] = ["Timeout", "Interval", "Backoff", "Delay"];
 
 static POOL: LazyLock<DescriptorPool> =
     LazyLock::new(|| DescriptorPool::decode(mainstay_api::DESCRIPTOR_SET).unwrap_or_default());
@@ -52,7 +54,10 @@ fn definitions(object: &Map<String, Value>, depth: usize) -> Markup {
         dl.fields {
             @for (name, value) in object.iter().filter(|(_, value)| !is_empty(value)) {
                 dt { (words(name)) }
-                dd { (drawn(value, depth)) }
+                @match value.as_str().filter(|_| DURATIONS.iter().any(|ending| name.ends_with(ending))) {
+                    Some(text) => dd { span.value { (duration(text)) } },
+                    None => dd { (drawn(value, depth)) },
+                }
             }
         }
     }
@@ -87,7 +92,7 @@ fn drawn(value: &Value, depth: usize) -> Markup {
 }
 
 /// A payload, if that is what an object is.
-fn payload_of(object: &Map<String, Value>) -> Option<PayloadView> {
+pub fn payload_of(object: &Map<String, Value>) -> Option<PayloadView> {
     let metadata = object.get("metadata")?.as_object()?;
     let bytes = |value: &Value| value.as_str().and_then(|text| STANDARD.decode(text).ok());
     let encoding = bytes(metadata.get("encoding")?)?;

@@ -45,6 +45,7 @@ use tower_service::Service;
 
 pub use api::{Call, ResponseFuture, Server};
 pub use auth::{AuthBackend, StoreFuture};
+pub use pages::workflow::document::{Document, DocumentRun};
 
 use api::Api;
 
@@ -61,6 +62,8 @@ pub struct Config {
     pub codec_includes_credentials: bool,
     /// The product's version, as shown.
     pub version: String,
+    /// What is shown instead of the server's pages.
+    pub document: Option<Arc<Document>>,
 }
 
 /// What every handler shares.
@@ -95,7 +98,8 @@ pub fn paths() -> Vec<&'static str> {
 pub fn router(server: Arc<dyn Server>, config: Config) -> Router {
     let base = link::public_path(&config.public_path);
     let ui = Arc::new(Ui { api: Api::new(server), config: Config { public_path: base.clone(), ..config } });
-    let routes = pages::routes().into_iter().fold(Router::new(), |router, (path, page)| router.route(path, page));
+    let routes = if ui.config.document.is_some() { pages::document_routes() } else { pages::routes() };
+    let routes = routes.into_iter().fold(Router::new(), |router, (path, page)| router.route(path, page));
     let routes = routes.fallback(problem::no_such_page);
     let routes =
         if base.is_empty() { routes } else { Router::new().nest(&base, routes).fallback(problem::no_such_page) };

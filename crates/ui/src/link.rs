@@ -51,6 +51,20 @@ pub fn public_path(given: &str) -> String {
     words.iter().map(|word| format!("/{word}")).collect()
 }
 
+/// A run that an event names.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LinkedRun {
+    pub namespace: String,
+    pub workflow_id: String,
+    pub run_id: String,
+}
+
+impl LinkedRun {
+    pub fn address(&self, base: &str) -> String {
+        Links { base, namespace: &self.namespace }.run(&self.workflow_id, &self.run_id)
+    }
+}
+
 /// The pages of one namespace.
 #[derive(Clone, Debug)]
 pub struct Links<'a> {

@@ -7,6 +7,7 @@ use maud::{Markup, html};
 
 /// More of one payload is cut off; the JSON view has it whole.
 const SHOWN_MAX: usize = 16 << 10;
+const LABEL_CHARS_MAX: usize = 400;
 
 /// A payload by what can be said about it.
 #[derive(Clone, Debug, PartialEq)]
@@ -68,6 +69,16 @@ impl PayloadView {
             Self::Bytes(text, _) => text.clone(),
             Self::Encoded(encoding, _) => format!("({encoding})"),
         }
+    }
+
+    pub fn short_line(&self) -> String {
+        self.line().chars().take(LABEL_CHARS_MAX).collect()
+    }
+
+    /// A text that a developer wrote for people. It is never read as Markdown.
+    pub fn label(&self) -> Markup {
+        let encoded = if let Self::Encoded(_, json) = self { Some(json) } else { None };
+        html! { span.written data-payload=[encoded.filter(|json| json.len() <= SHOWN_MAX)] { (cut(&self.line())) } }
     }
 
     pub fn markup(&self) -> Markup {

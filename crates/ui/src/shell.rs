@@ -124,7 +124,7 @@ impl Shell<'_> {
                         }
                     }
                 }
-                @if !context.needs_login {
+                @if !context.needs_login && ui.config.document.is_none() {
                     nav aria-label="Main" {
                         @for (section, path, words) in IN_NAMESPACE {
                             a href=(links.page(path)) aria-current=[current(section)] { (words) }

@@ -3,23 +3,24 @@
 //! It tells apart who is waited for: the queue (nobody has taken the task), the worker, and the pause before a retry. What history
 //! does not say is not drawn: of an activity that was retried it has only the last attempt, so all before that is one span.
 
-use std::collections::BTreeMap;
+mod drawing;
+mod scale;
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
 use mainstay_api::temporal::enums::v1::EventType as Kind;
 use mainstay_api::temporal::workflow::v1::PendingActivityInfo;
-use maud::{Markup, html};
 
-use crate::events::Event;
-use crate::format::{nanos, rfc3339, span};
+use crate::api::Api;
+use crate::events::{Event, Page};
+use crate::format::{duration, nanos};
 use crate::json::{integer, text};
-
-/// How many rows are drawn; of the others only the number is shown.
-const ROWS_MAX: usize = 200;
-/// How many marks are drawn on one row.
-const MARKS_MAX: usize = 400;
-/// Lines that divide the time.
-const TICKS: u32 = 4;
-const ROW_HEIGHT: f64 = 22.0;
+use crate::link::LinkedRun;
+use crate::pages::execution;
+use crate::pages::workflow::PageQuery;
+use crate::payload::PayloadView;
+pub use drawing::{Place, filter};
 
 /// What a span waits for; it decides the colour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,7 +79,15 @@ pub struct Row {
     pub event: i64,
     pub kind: &'static str,
     pub label: String,
+    /// What the developer wrote. It takes the place of the label.
+    pub summary: Option<PayloadView>,
     pub note: String,
+    pub activity_id: String,
+    /// The child, or the workflow that handles the Nexus operation.
+    pub linked: Option<LinkedRun>,
+    /// In how many unfolded children it lies.
+    pub depth: usize,
+    pub faults: Vec<Mark>,
     pub spans: Vec<Span>,
     pub marks: Vec<Mark>,
 }
@@ -110,138 +119,38 @@ impl Timeline {
         }
         pending.iter().for_each(|activity| apply_pending(&mut rows, activity));
         let from = events.first().map_or(until, |event| event.at);
-        let to = events.last().map_or(until, |event| event.at).max(until).max(from + 1);
+        let to = events.last().map_or(until, |event| event.at).max(until).max(from.saturating_add(1));
         let fixed = [tasks, signals, markers].into_iter().filter(|row| !row.spans.is_empty() || !row.marks.is_empty());
         Self { rows: fixed.chain(rows.into_values()).collect(), from, to }
     }
 
-    /// The picture.
-    pub fn markup(&self) -> Markup {
-        let hidden = self.rows.len().saturating_sub(ROWS_MAX);
-        html! {
-            table.timeline {
-                caption.sr { "What ran when. Each row also has a text description." }
-                thead { tr { th scope="col" { span.sr { "What" } } td { (self.axis()) } } }
-                tbody {
-                    @for row in self.rows.iter().take(ROWS_MAX) { (self.row(row)) }
-                }
-            }
-            @if hidden > 0 { p.muted { "and " (hidden) " more, see the events" } }
-            (legend())
+    /// Marks a fault on the row that its event began, or else among the workflow tasks.
+    pub fn mark_fault(&mut self, event: &Event, title: &str) {
+        let own = self.rows.iter().position(|row| row.event == event.id);
+        if let Some(row) = self.rows.get_mut(own.unwrap_or(0)) {
+            let at = row.spans.last().filter(|_| own.is_some()).map_or(event.at, |last| last.from);
+            row.faults.push(Mark { at, title: title.into(), bad: true });
         }
     }
 
-    fn axis(&self) -> Markup {
-        html! {
-            svg.axis width="100%" height="18" aria-hidden="true" {
-                @for tick in 0..=TICKS {
-                    @let share = f64::from(tick) / f64::from(TICKS);
-                    @let anchor = match tick { 0 => "start", TICKS => "end", _ => "middle" };
-                    text x=(percent(share * 100.0)) y="13" text-anchor=(anchor) {
-                        (if tick == 0 { "0".into() } else { span(((self.to - self.from) as f64 * share) as i64) })
+    /// Puts the rows of the children that the reader has unfolded below their own.
+    pub async fn unfold(&mut self, api: &Api, asked: &PageQuery) {
+        let mut wanted: BTreeSet<&str> = asked.unfolded().collect();
+        let mut next = 0;
+        while let Some(row) = self.rows.get_mut(next) {
+            next += 1;
+            let Some(child) = row.linked.as_ref().filter(|it| wanted.remove(it.run_id.as_str())) else { continue };
+            let run = execution(&child.workflow_id, &child.run_id);
+            match Page::read(api, &child.namespace, run, Bytes::new(), false).await {
+                Ok(page) => {
+                    let (depth, inner) = (row.depth + 1, Self::of(&page.events, &[], self.to));
+                    if !page.next.is_empty() {
+                        row.note = format!("first {} events", page.events.len());
                     }
+                    self.to = inner.to;
+                    self.rows.splice(next..next, inner.rows.into_iter().map(|row| Row { depth, ..row }));
                 }
-            }
-        }
-    }
-
-    fn row(&self, row: &Row) -> Markup {
-        let words = self.words(row);
-        html! {
-            tr {
-                th scope="row" class=(row.kind) title=(row.label) {
-                    @if row.event > 0 { a href={ "#e" (row.event) } { (row.label) } } @else { (row.label) }
-                    @if !row.note.is_empty() { " " small { (row.note) } }
-                }
-                td {
-                    svg width="100%" height=(ROW_HEIGHT) role="img" aria-label=(words) {
-                        @for tick in 0..=TICKS {
-                            @let x = percent(f64::from(tick) * 100.0 / f64::from(TICKS));
-                            line.grid x1=(x) x2=(x) y1="0" y2=(ROW_HEIGHT) {}
-                        }
-                        @for part in &row.spans { (self.span(part)) }
-                        @for mark in row.marks.iter().take(MARKS_MAX) {
-                            circle class={ "mark" @if mark.bad { " bad" } } cx=(self.x(mark.at)) cy=(ROW_HEIGHT / 2.0) r="4" {
-                                title { (mark.title) " at " (rfc3339(mark.at)) }
-                            }
-                        }
-                    }
-                }
-            }
-        }
-    }
-
-    fn span(&self, part: &Span) -> Markup {
-        let end = part.to.unwrap_or(self.to);
-        let class = format!(
-            "bar {}{}{}",
-            part.phase.class(),
-            if part.bad { " bad" } else { "" },
-            if part.to.is_none() { " open" } else { "" }
-        );
-        html! {
-            rect class=(class) x=(self.x(part.from)) width=(percent(self.share(end) - self.share(part.from)))
-                y="5" height=(ROW_HEIGHT - 10.0) rx="2" {
-                title { (part.phase.words()) ", " (span(end - part.from)) @if part.to.is_none() { " so far" } }
-            }
-            // A span without a length is still drawn.
-            line class=(class) x1=(self.x(part.from)) x2=(self.x(part.from)) y1="5" y2=(ROW_HEIGHT - 5.0) {}
-        }
-    }
-
-    /// A row as text, for screen readers.
-    fn words(&self, row: &Row) -> String {
-        let parts: Vec<String> = row
-            .spans
-            .iter()
-            .take(MARKS_MAX / 40)
-            .map(|part| {
-                let end = part.to.unwrap_or(self.to);
-                let state = if part.bad {
-                    ", unsuccessful"
-                } else if part.to.is_none() {
-                    ", still running"
-                } else {
-                    ""
-                };
-                format!(
-                    "{} for {} from {}{state}",
-                    part.phase.words(),
-                    span(end - part.from),
-                    span(part.from - self.from)
-                )
-            })
-            .collect();
-        if parts.is_empty() { format!("{} times", row.marks.len()) } else { parts.join("; ") }
-    }
-
-    fn share(&self, at: i64) -> f64 {
-        let whole = (self.to - self.from).max(1) as f64;
-        ((at - self.from) as f64 * 100.0 / whole).clamp(0.0, 100.0)
-    }
-
-    fn x(&self, at: i64) -> String {
-        percent(self.share(at))
-    }
-}
-
-fn percent(share: f64) -> String {
-    format!("{share:.2}%")
-}
-
-fn legend() -> Markup {
-    let phases = [
-        (Phase::Queue, "waiting in a task queue"),
-        (Phase::Worker, "running on a worker"),
-        (Phase::Backoff, "earlier attempts and backoff"),
-        (Phase::Timer, "timer"),
-        (Phase::Child, "child workflow"),
-    ];
-    html! {
-        ul.legend aria-label="Colours" {
-            @for (phase, words) in phases {
-                li { svg width="14" height="10" aria-hidden="true" {
-                    rect class={ "bar " (phase.class()) } width="14" height="10" rx="2" {} } (words) }
+                Err(problem) => row.note = problem.message,
             }
         }
     }
@@ -265,7 +174,7 @@ fn workflow_task(row: &mut Row, event: &Event) {
 }
 
 fn mark(row: &mut Row, event: &Event) {
-    let title = format!("{} {}", event.name(), event.subject());
+    let title = format!("{} {}", event.name(), event.summary().map_or_else(|| event.subject(), |it| it.short_line()));
     row.marks.push(Mark { at: event.at, title, bad: event.is_bad() });
 }
 
@@ -273,8 +182,12 @@ fn mark(row: &mut Row, event: &Event) {
 fn item(rows: &mut BTreeMap<i64, Row>, event: &Event) {
     let begins = |kind, label, phase| {
         let spans = vec![Span { phase, from: event.at, to: None, bad: false }];
-        Row { event: event.id, kind, label, spans, ..Row::default() }
+        let activity_id = text(&event.attributes, &["activityId"]).to_owned();
+        Row { event: event.id, kind, label, summary: event.summary(), activity_id, spans, ..Row::default() }
     };
+    if let Some(row) = rows.get_mut(&event.group()).filter(|row| row.linked.is_none()) {
+        row.linked = event.child().or_else(|| event.links().next());
+    }
     let a = &event.attributes;
     match event.kind {
         Kind::ActivityTaskScheduled => {
@@ -293,7 +206,7 @@ fn item(rows: &mut BTreeMap<i64, Row>, event: &Event) {
         Kind::TimerStarted => {
             let label = format!("Timer {}", text(a, &["timerId"]));
             let mut row = begins("timer", label, Phase::Timer);
-            row.note = text(a, &["startToFireTimeout"]).to_owned();
+            row.note = duration(text(a, &["startToFireTimeout"]));
             rows.insert(event.id, row);
         }
         Kind::StartChildWorkflowExecutionInitiated => {
@@ -330,9 +243,11 @@ fn item(rows: &mut BTreeMap<i64, Row>, event: &Event) {
 
 /// What the server knows of an activity's present attempt, which has no events yet.
 fn apply_pending(rows: &mut BTreeMap<i64, Row>, activity: &PendingActivityInfo) {
-    let kind = activity.activity_type.as_ref().map(|kind| kind.name.as_str()).unwrap_or_default();
     let open = |row: &&mut Row| {
-        row.kind == "activity" && row.label == kind && row.spans.len() == 1 && row.spans[0].to.is_none()
+        row.kind == "activity"
+            && row.activity_id == activity.activity_id
+            && row.spans.len() == 1
+            && row.spans[0].to.is_none()
     };
     let Some(row) = rows.values_mut().find(open) else { return };
     let time = |time: &Option<prost_types::Timestamp>| time.as_ref().map(nanos);
@@ -382,7 +297,7 @@ mod tests {
         let timeline = Timeline::of(&activity(1), &[], 5 * SECOND);
         let part = |phase, from: i64, to: i64, bad| Span { phase, from: from * SECOND, to: Some(to * SECOND), bad };
         assert_eq!(timeline.rows[0].spans, [part(Phase::Queue, 1, 2, false), part(Phase::Worker, 2, 4, true)]);
-        let page = timeline.markup().into_string();
+        let page = timeline.markup(&PageQuery::default(), Place::default()).into_string();
         assert!(page.contains("&lt;ship&gt;") && page.contains("href=\"#e5\""), "{page}");
         assert!(page.contains("x=\"25.00%\""), "{page}");
         assert!(!page.contains("style="), "no inline styles");
@@ -430,6 +345,6 @@ mod tests {
     fn events_whose_beginning_is_on_another_page_draw_nothing() {
         let timeline = Timeline::of(&activity(1)[1..], &[], 5 * SECOND);
         assert!(timeline.rows.is_empty());
-        assert!(!timeline.markup().into_string().is_empty());
+        assert!(!timeline.markup(&PageQuery::default(), Place::default()).into_string().is_empty());
     }
 }

@@ -9,7 +9,8 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use mainstay_api::RawHistory;
-use mainstay_chaos::{Fault, Journal, Note, Plan};
+use mainstay_api::temporal::history::v1::history_event::Attributes;
+use mainstay_chaos::{Fault, Journal, Mask, Note, Plan, Site, family};
 use mainstay_histories::History;
 use prost::Message;
 
@@ -57,6 +58,10 @@ fn history_file(directory: &Path, run_id: &str) -> PathBuf {
     directory.join(format!("{run_id}.history"))
 }
 
+pub(crate) fn read_history(file: &Path) -> Option<History> {
+    History::new(RawHistory::decode(Bytes::from(fs::read(file).ok()?)).ok()?.events).ok()
+}
+
 impl Journal for FileJournal {
     fn note(&self, note: &Note) {
         append(&self.notes, (serde_json::to_string(note).unwrap_or_default() + "\n").as_bytes());
@@ -75,10 +80,43 @@ pub struct Workflow {
     pub workflow_type: String,
     /// Its id in this run of the tests.
     pub workflow_id: String,
+    /// Those of its arguments that are JSON.
+    pub input: Vec<String>,
     /// In their order.
     pub runs: Vec<History>,
+    /// The file with the last of them.
+    pub file: PathBuf,
+    /// The faults that struck it.
+    pub faults: Vec<(Fault, Site)>,
     /// The first message of a worker that failed a task, and whether that is non-determinism, which comes first.
     pub failure: Option<(String, bool)>,
+}
+
+impl Workflow {
+    pub(crate) fn events(&self) -> impl DoubleEndedIterator<Item = &Attributes> {
+        self.runs.iter().flat_map(History::events).filter_map(|event| event.attributes.as_ref())
+    }
+}
+
+/// Gives the workflows of one server the names that it would have given them with a mask.
+#[derive(Default)]
+struct Renamer {
+    families: BTreeMap<String, String>,
+    counts: BTreeMap<String, usize>,
+}
+
+impl Renamer {
+    fn add(&mut self, name: &str, new: String) {
+        self.families.entry(family(name).into()).or_insert_with(|| {
+            let count = self.counts.entry(new.clone()).or_default();
+            *count += 1;
+            format!("{new} #{count}")
+        });
+    }
+
+    fn apply(&self, name: &str) -> String {
+        self.families.get(family(name)).map_or_else(|| name.into(), |new| name.replacen(family(name), new, 1))
+    }
 }
 
 /// What all servers of a run have noted.
@@ -92,29 +130,34 @@ pub struct Observation {
 
 impl Observation {
     /// Reads a directory. A server may have been killed within a write, so an end that cannot be read is left out.
+    /// `mask` renames the workflows of a run without faults.
     ///
     /// # Errors
     /// If its files cannot be read.
-    pub fn read(directory: &Path) -> io::Result<Self> {
+    pub fn read(directory: &Path, mask: Option<&Mask>) -> io::Result<Self> {
         let files = fs::read_dir(directory)?.map(|entry| Ok(entry?.path())).collect::<io::Result<BTreeSet<_>>>()?;
         let mut all = Self::default();
         for file in files.iter().filter(|file| file.extension().is_some_and(|it| it == NOTES)) {
             let mut workflows: BTreeMap<String, Workflow> = BTreeMap::new();
+            let mut renamer = Renamer::default();
             for note in
                 fs::read(file)?.split(|byte| *byte == b'\n').filter_map(|line| serde_json::from_slice(line).ok())
             {
                 match note {
-                    Note::Fault(fault) => all.faults.push(fault),
-                    Note::Run { workflow, workflow_type, workflow_id, run_id } => {
-                        let known = workflows.entry(workflow).or_insert(Workflow {
-                            workflow_type,
-                            workflow_id,
-                            ..Workflow::default()
-                        });
-                        let encoded = Bytes::from(fs::read(history_file(directory, &run_id)).unwrap_or_default());
-                        known
-                            .runs
-                            .extend(RawHistory::decode(encoded).ok().and_then(|raw| History::new(raw.events).ok()));
+                    Note::Fault(fault, site) => {
+                        all.faults.push(fault.clone());
+                        workflows.entry(fault.workflow.clone()).or_default().faults.push((fault, site));
+                    }
+                    Note::Run { workflow, workflow_type, workflow_id, run_id, input } => {
+                        if let Some(mask) = mask {
+                            renamer.add(&workflow, mask.name(&workflow_type, &workflow_id, &input));
+                        }
+                        let known = workflows.entry(workflow).or_default();
+                        if known.workflow_id.is_empty() {
+                            (known.workflow_type, known.workflow_id, known.input) = (workflow_type, workflow_id, input);
+                        }
+                        known.file = history_file(directory, &run_id);
+                        known.runs.extend(read_history(&known.file));
                     }
                     Note::TaskFailed { workflow, message, is_nondeterminism } => {
                         let failure = &mut workflows.entry(workflow).or_default().failure;
@@ -125,6 +168,7 @@ impl Observation {
                 }
             }
             for (name, workflow) in workflows {
+                let name = renamer.apply(&name);
                 let earlier = all.workflows.range((name.clone(), 0)..=(name.clone(), usize::MAX)).count();
                 all.workflows.insert((name, earlier), workflow);
             }

@@ -4,9 +4,12 @@
 
 mod any_namespace;
 mod default_timeout;
+pub mod difference;
+pub mod failed_test;
 pub mod journal;
 pub mod junit;
 mod payloads;
+pub mod profile;
 pub mod replay;
 pub mod shrink;
 mod test_service;
@@ -14,5 +17,5 @@ pub mod verdict;
 
 pub use any_namespace::{AnyNamespace, BUILT_IN_ATTRIBUTES};
 pub use default_timeout::DefaultTimeout;
-pub use payloads::shown;
+pub use payloads::{is_plain, shown};
 pub use test_service::TestService;

@@ -7,7 +7,8 @@ fn encoding(payload: &Payload) -> &[u8] {
 }
 
 /// Whether equal values have equal bytes, which encrypted ones need not.
-pub(crate) fn is_plain(payloads: Option<&Payloads>) -> bool {
+#[must_use]
+pub fn is_plain(payloads: Option<&Payloads>) -> bool {
     let is_plain = |payload: &Payload| encoding(payload).starts_with(b"json/") || encoding(payload) == b"binary/null";
     payloads.iter().flat_map(|all| &all.payloads).all(is_plain)
 }

@@ -1,6 +1,8 @@
 //! Shrinks the faults of a failed run to few that still make it fail (delta debugging).
 
-use mainstay_chaos::{Fault, family};
+use std::collections::BTreeSet;
+
+use mainstay_chaos::{Fault, Kind, family};
 
 /// Runs the tests with some faults.
 pub trait Trial {
@@ -20,6 +22,14 @@ async fn search(faults: &mut Vec<Fault>, workflow: Option<&str>, trial: &mut imp
     if let Some(workflow) = workflow {
         let own = faults.iter().filter(|fault| family(&fault.workflow) == family(workflow)).cloned().collect();
         adopt(faults, own, trial).await?;
+    }
+    // Most bugs need one kind, and the kind alone says much about a bug, should the time run out.
+    loop {
+        let kinds = Vec::from_iter(faults.iter().map(|fault| fault.kind).collect::<BTreeSet<Kind>>());
+        let (one, other) = faults.iter().cloned().partition(|fault| kinds[..kinds.len() / 2].contains(&fault.kind));
+        if !adopt(faults, one, trial).await? && !adopt(faults, other, trial).await? {
+            break;
+        }
     }
     let mut parts = 2;
     'smaller: while faults.len() > 1 {
@@ -92,6 +102,14 @@ mod tests {
             Some(vec![fault(3), fault(177)]),
             "another family's fault is needed"
         );
+    }
+
+    #[test]
+    fn shrinking_finds_the_kind_first() {
+        let all: Vec<Fault> =
+            (0..200).map(|number| Fault { kind: Kind::GENTLE[number % 4], ..fault(number) }).collect();
+        let left = shrink(all.clone(), None, &mut Needs(vec![all[78].clone()], 5)).now_or_never().unwrap_or_default();
+        assert!(left.len() == 50 && left.iter().all(|fault| fault.kind == Kind::Again));
     }
 
     #[test]

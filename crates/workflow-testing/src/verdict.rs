@@ -3,8 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mainstay_api::temporal::history::v1::history_event::Attributes as A;
-use mainstay_chaos::{family, masked};
+use mainstay_api::temporal::update::v1::outcome::Value;
+use mainstay_chaos::{Kind, Mask, family};
 
+use crate::difference::Expected;
 use crate::journal::{Observation, Workflow};
 use crate::payloads::{is_plain, shown};
 
@@ -19,6 +21,8 @@ pub enum Symptom {
     Status,
     /// It ended with another result.
     Result,
+    /// An update had another result.
+    Update,
     /// It waits, and did not without faults.
     LeftOpen,
 }
@@ -42,12 +46,13 @@ struct Outcome {
     result: String,
     /// A fault may let a signal reach another run, or change the order of two. Then another end is no mistake.
     inputs: Vec<String>,
+    /// The name and the result of each completed update, by its number among the accepted ones.
+    updates: BTreeMap<usize, (String, String)>,
 }
 
 impl Outcome {
-    fn of(workflow: &Workflow) -> Self {
-        let events = workflow.runs.iter().flat_map(|run| run.events()).filter_map(|event| event.attributes.as_ref());
-        let (status, result) = match events.clone().next_back() {
+    fn of(workflow: &Workflow, mask: &Mask) -> Self {
+        let (status, result) = match workflow.events().next_back() {
             Some(A::WorkflowExecutionCompletedEventAttributes(a)) => (Some("completed"), shown(a.result.as_ref())),
             Some(A::WorkflowExecutionFailedEventAttributes(a)) => {
                 (Some("failed"), a.failure.clone().unwrap_or_default().message)
@@ -57,70 +62,69 @@ impl Outcome {
             Some(A::WorkflowExecutionTerminatedEventAttributes(_)) => (Some("terminated"), String::new()),
             _ => (None, String::new()),
         };
-        let call = |name: &str, input| {
-            format!("{name} {}", if is_plain(input) { masked(&shown(input)) } else { String::new() })
-        };
-        let inputs = events.filter_map(|event| match event {
-            A::WorkflowExecutionSignaledEventAttributes(a) => Some(call(&a.signal_name, a.input.as_ref())),
-            A::WorkflowExecutionUpdateAcceptedEventAttributes(a) => {
-                a.accepted_request.as_ref()?.input.as_ref().map(|input| call(&input.name, input.args.as_ref()))
-            }
-            A::WorkflowExecutionCancelRequestedEventAttributes(_) => Some("cancellation".into()),
-            A::WorkflowExecutionTerminatedEventAttributes(_) => Some("termination".into()),
-            _ => None,
-        });
-        Self { status, result, inputs: inputs.collect() }
+        let inputs = calls(workflow).iter().map(|call| mask.apply(call)).collect();
+        Self { status, result, inputs, updates: updates(workflow) }
     }
 }
 
-/// What workflows do without faults, as far as two runs agree on it.
-#[derive(Debug, Default)]
-pub struct Baseline(BTreeMap<(String, usize), (Outcome, bool)>);
-
-impl Baseline {
-    /// `may_differ`: the types whose outcomes are not compared.
-    #[must_use]
-    pub fn of(first: &Observation, second: &Observation, may_differ: &BTreeSet<String>) -> Self {
-        let agreed = first.workflows.iter().filter(|(_, it)| !may_differ.contains(&it.workflow_type)).filter_map(
-            |(key, workflow)| {
-                let (one, other) = (Outcome::of(workflow), Outcome::of(second.workflows.get(key)?));
-                let has_one_result = one.result == other.result;
-                (one.status.is_some() && (one.status, &one.inputs) == (other.status, &other.inputs))
-                    .then(|| (key.clone(), (one, has_one_result)))
-            },
-        );
-        Self(agreed.collect())
-    }
-
-    /// How many workflows have a result to compare with.
-    #[must_use]
-    pub fn compared(&self) -> usize {
-        self.0.values().filter(|(_, has_one_result)| *has_one_result).count()
-    }
-
-    /// At most one for each family of workflows, the gravest first.
-    #[must_use]
-    pub fn findings(&self, run: &Observation) -> Vec<Finding> {
-        let found = run.workflows.iter().filter_map(|(key, workflow)| {
-            self.symptom(key, workflow).map(|(symptom, text)| Finding { symptom, workflow: key.clone(), text })
-        });
-        let mut found: Vec<Finding> = found.collect();
-        // A child has the longer name, and its result explains its parent's.
-        found.sort_by_key(|finding| (finding.symptom, std::cmp::Reverse(finding.workflow.0.len())));
-        let mut families = BTreeSet::new();
-        found.retain(|finding| families.insert(family(&finding.workflow.0).to_owned()));
-        found
-    }
-
-    fn symptom(&self, key: &(String, usize), workflow: &Workflow) -> Option<(Symptom, String)> {
-        match &workflow.failure {
-            Some((message, true)) => return Some((Symptom::Nondeterminism, format!("non-determinism: {message}"))),
-            Some((message, false)) => return Some((Symptom::FailedTask, format!("failed workflow task: {message}"))),
-            None => {}
+/// What a workflow was told from outside, in order.
+pub(crate) fn calls(workflow: &Workflow) -> Vec<String> {
+    let call = |name: &str, input| format!("{name} {}", if is_plain(input) { shown(input) } else { String::new() });
+    let calls = workflow.events().filter_map(|event| match event {
+        A::WorkflowExecutionSignaledEventAttributes(a) => Some(call(&a.signal_name, a.input.as_ref())),
+        A::WorkflowExecutionUpdateAcceptedEventAttributes(a) => {
+            a.accepted_request.as_ref()?.input.as_ref().map(|input| call(&input.name, input.args.as_ref()))
         }
-        let now = Outcome::of(workflow);
-        let (calm, has_one_result) = self.0.get(key).filter(|(calm, _)| calm.inputs == now.inputs)?;
-        let (result, calm_status) = (&now.result, calm.status?);
+        A::WorkflowExecutionCancelRequestedEventAttributes(_) => Some("cancellation".into()),
+        A::WorkflowExecutionTerminatedEventAttributes(_) => Some("termination".into()),
+        _ => None,
+    });
+    calls.collect()
+}
+
+fn updates(workflow: &Workflow) -> BTreeMap<usize, (String, String)> {
+    let (mut accepted, mut count) = (BTreeMap::new(), 0);
+    let completed = workflow.events().filter_map(|event| match event {
+        A::WorkflowExecutionUpdateAcceptedEventAttributes(a) => {
+            count += 1;
+            accepted.insert(&a.protocol_instance_id, (count, &a.accepted_request.as_ref()?.input.as_ref()?.name));
+            None
+        }
+        A::WorkflowExecutionUpdateCompletedEventAttributes(a) => {
+            let (number, name) = accepted.remove(&a.meta.as_ref()?.update_id)?;
+            let result = match a.outcome.as_ref()?.value.as_ref()? {
+                Value::Success(result) => shown(Some(result)),
+                Value::Failure(failure) => format!("failed ({})", failure.message),
+            };
+            Some((number, (name.clone(), result)))
+        }
+        _ => None,
+    });
+    completed.collect()
+}
+
+/// The part of an [`Outcome`] on which two runs agree.
+#[derive(Debug)]
+struct Agreement {
+    inputs: Vec<String>,
+    status: Option<&'static str>,
+    result: Option<Expected>,
+    updates: BTreeMap<usize, Expected>,
+}
+
+impl Agreement {
+    fn of(one: Outcome, other: &Outcome) -> Option<Self> {
+        let status = one.status.filter(|_| one.status == other.status);
+        let updates = one
+            .updates
+            .iter()
+            .filter_map(|(number, (_, result))| Some((*number, Expected::of(result, &other.updates.get(number)?.1)?)));
+        let (updates, result) = (updates.collect(), status.and_then(|_| Expected::of(&one.result, &other.result)));
+        (one.inputs == other.inputs).then_some(Self { inputs: one.inputs, status, result, updates })
+    }
+
+    fn symptom_of_end(&self, now: &Outcome, workflow: &Workflow) -> Option<(Symptom, String)> {
+        let (result, calm_status) = (&now.result, self.status?);
         match now.status {
             None => workflow
                 .runs
@@ -131,11 +135,81 @@ impl Baseline {
                 let how = if result.is_empty() { String::new() } else { format!(" ({result})") };
                 Some((Symptom::Status, format!("differing status: {status}{how}, without faults {calm_status}")))
             }
-            Some(_) if *has_one_result && *result != calm.result => {
-                Some((Symptom::Result, format!("differing result: {result}, without faults {}", calm.result)))
+            Some(_) => {
+                let (now, calm) = self.result.as_ref()?.difference(result)?;
+                Some((Symptom::Result, format!("differing result: {now}, without faults {calm}")))
             }
-            Some(_) => None,
         }
+    }
+
+    fn symptom_of_updates(&self, now: &Outcome) -> Option<(Symptom, String)> {
+        now.updates.iter().find_map(|(number, (name, result))| {
+            let (now, calm) = self.updates.get(number)?.difference(result)?;
+            Some((
+                Symptom::Update,
+                format!("differing result of update {name} #{number}: {now}, without faults {calm}"),
+            ))
+        })
+    }
+}
+
+/// What workflows do without faults, as far as two runs agree on it.
+#[derive(Debug, Default)]
+pub struct Baseline {
+    mask: Mask,
+    workflows: BTreeMap<(String, usize), Agreement>,
+}
+
+impl Baseline {
+    /// `may_differ`: the types whose outcomes are not compared.
+    #[must_use]
+    pub fn of(first: &Observation, second: &Observation, may_differ: &BTreeSet<String>, mask: Mask) -> Self {
+        let compared = first.workflows.iter().filter(|(_, it)| !may_differ.contains(&it.workflow_type));
+        let agreed = compared.filter_map(|(key, workflow)| {
+            let other = Outcome::of(second.workflows.get(key)?, &mask);
+            Some((key.clone(), Agreement::of(Outcome::of(workflow, &mask), &other)?))
+        });
+        Self { workflows: agreed.collect(), mask }
+    }
+
+    /// How many results of a run are compared: of workflows, and of updates.
+    #[must_use]
+    pub fn compared(&self, run: &Observation) -> (usize, usize) {
+        let pairs = run.workflows.iter().filter_map(|(key, workflow)| self.pair(run, key, workflow));
+        pairs.fold((0, 0), |(workflows, updates), (calm, now)| {
+            let own = now.updates.keys().filter(|number| calm.updates.contains_key(number)).count();
+            (workflows + usize::from(calm.result.is_some() && now.status.is_some()), updates + own)
+        })
+    }
+
+    /// None if the workflow may end otherwise than without faults. After `fail` any may, since they can share data.
+    fn pair(&self, run: &Observation, key: &(String, usize), workflow: &Workflow) -> Option<(&Agreement, Outcome)> {
+        let (calm, now) = (self.workflows.get(key)?, Outcome::of(workflow, &self.mask));
+        (calm.inputs == now.inputs && run.faults.iter().all(|fault| fault.kind != Kind::Fail)).then_some((calm, now))
+    }
+
+    /// At most one for each family of workflows, the gravest first.
+    #[must_use]
+    pub fn findings(&self, run: &Observation) -> Vec<Finding> {
+        let found = run.workflows.iter().filter_map(|(key, workflow)| {
+            self.symptom(run, key, workflow).map(|(symptom, text)| Finding { symptom, workflow: key.clone(), text })
+        });
+        let mut found: Vec<Finding> = found.collect();
+        // A child has the longer name, and its result explains its parent's.
+        found.sort_by_key(|finding| (finding.symptom, std::cmp::Reverse(finding.workflow.0.len())));
+        let mut families = BTreeSet::new();
+        found.retain(|finding| families.insert(family(&finding.workflow.0).to_owned()));
+        found
+    }
+
+    fn symptom(&self, run: &Observation, key: &(String, usize), workflow: &Workflow) -> Option<(Symptom, String)> {
+        match &workflow.failure {
+            Some((message, true)) => return Some((Symptom::Nondeterminism, format!("non-determinism: {message}"))),
+            Some((message, false)) => return Some((Symptom::FailedTask, format!("failed workflow task: {message}"))),
+            None => {}
+        }
+        let (calm, now) = self.pair(run, key, workflow)?;
+        calm.symptom_of_end(&now, workflow).or_else(|| calm.symptom_of_updates(&now))
     }
 }
 
@@ -176,8 +250,8 @@ mod tests {
 
     #[test]
     fn findings_name_another_outcome_unless_the_inputs_differ() {
-        let baseline = Baseline::of(&run(&[failed("a")]), &run(&[failed("a")]), &BTreeSet::new());
-        assert_eq!(baseline.compared(), 1);
+        let baseline = Baseline::of(&run(&[failed("a")]), &run(&[failed("a")]), &BTreeSet::new(), Mask::default());
+        assert_eq!(baseline.compared(&run(&[failed("a")])).0, 1);
         assert_eq!(symptoms(&baseline, &run(&[failed("a")])), []);
         assert_eq!(symptoms(&baseline, &run(&[failed("b")])), [Symptom::Result]);
         assert_eq!(symptoms(&baseline, &run(&[completed()])), [Symptom::Status]);
@@ -187,14 +261,14 @@ mod tests {
 
     #[test]
     fn baseline_compares_only_the_status_if_results_vary_without_faults() {
-        let baseline = Baseline::of(&run(&[failed("a")]), &run(&[failed("b")]), &BTreeSet::new());
-        assert_eq!((baseline.compared(), symptoms(&baseline, &run(&[failed("c")]))), (0, vec![]));
+        let baseline = Baseline::of(&run(&[failed("a")]), &run(&[failed("b")]), &BTreeSet::new(), Mask::default());
+        assert_eq!((baseline.compared(&run(&[failed("a")])).0, symptoms(&baseline, &run(&[failed("c")]))), (0, vec![]));
         assert_eq!(symptoms(&baseline, &run(&[completed()])), [Symptom::Status]);
     }
 
     #[test]
     fn may_differ_excuses_an_outcome_but_not_nondeterminism() {
-        let baseline = Baseline::of(&run(&[failed("a")]), &run(&[failed("a")]), &["t".into()].into());
+        let baseline = Baseline::of(&run(&[failed("a")]), &run(&[failed("a")]), &["t".into()].into(), Mask::default());
         let mut other = run(&[completed()]);
         assert_eq!(symptoms(&baseline, &other), []);
         other.workflows.values_mut().for_each(|workflow| workflow.failure = Some(("mismatch".into(), true)));

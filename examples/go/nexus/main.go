@@ -34,7 +34,7 @@ func Charge(ctx workflow.Context, amount int) (string, error) {
 }
 
 func Order(ctx workflow.Context, item string) (string, error) {
-	billing := workflow.NewNexusClient("billing", "Billing")
+	billing := workflow.NewNexusClient("billing-example", "Billing")
 	options := workflow.NexusOperationOptions{ScheduleToCloseTimeout: time.Hour}
 	var amount int
 	if err := billing.ExecuteOperation(ctx, "price", item, options).Get(ctx, &amount); err != nil {
@@ -49,7 +49,7 @@ func Order(ctx workflow.Context, item string) (string, error) {
 func createEndpoint(c client.Client) error {
 	queue := &nexuspb.EndpointTarget_Worker{Namespace: "default", TaskQueue: "billing"}
 	target := &nexuspb.EndpointTarget{Variant: &nexuspb.EndpointTarget_Worker_{Worker: queue}}
-	request := &operatorservice.CreateNexusEndpointRequest{Spec: &nexuspb.EndpointSpec{Name: "billing", Target: target}}
+	request := &operatorservice.CreateNexusEndpointRequest{Spec: &nexuspb.EndpointSpec{Name: "billing-example", Target: target}}
 	_, err := c.OperatorService().CreateNexusEndpoint(context.Background(), request)
 	if _, exists := errors.AsType[*serviceerror.AlreadyExists](err); exists {
 		return nil

@@ -1,6 +1,6 @@
 """Three nodes under load switch over, switch back, and fail over. The same workers go on throughout.
 
-It prints the pauses, the RPO and the RTO. STANDBY_OPEN and STANDBY_CLOSED add so many workflows first.
+It prints the pauses, the RPO and the RTO. STANDBY_BACKUP names a backup to begin with.
 """
 
 import asyncio
@@ -29,8 +29,8 @@ from .nodes import Balancer, Nodes
 from .test_archive import archived, leader, status
 from .test_disaster import of_payments, of_promises
 
-OPEN, CLOSED = (int(os.environ.get(f"STANDBY_{name}", "10")) for name in ("OPEN", "CLOSED"))
-WITHIN_S = 120 + (OPEN + CLOSED) / 300
+BACKUP = os.environ.get("STANDBY_BACKUP")
+WITHIN_S = 1200 if BACKUP else 120
 
 
 class Site(Nodes):
@@ -74,8 +74,13 @@ async def test_switchovers_lose_nothing_and_a_failover_only_its_last_seconds(tmp
             monkeypatch.setenv(name, value)
         place = f"s3://{Bucket(port).name}/prod"
         a, b, back, last = (Site(tmp_path / name, place, stack) for name in ("a", "b", "back", "last"))
-        a.start()
-        a.ask("bench", "--open", OPEN, "--open-delay", 864_000, "--count", CLOSED, "--activities", 0, "--clients", 256 if LONG else 4, "--warmup", 0)
+        if BACKUP:
+            done(mainstay("backup", "restore", BACKUP, "--data-dir", a.directory("node-1"), "--node-name", "node-1", within_s=WITHIN_S))
+        a.start(WITHIN_S)
+        if BACKUP:
+            a.release()
+        count = PlainClient(a.servers[0]).call("CountWorkflowExecutions", 60).count
+        print(f"workflows: {count}")
         async with Balancer(a) as balancer, workers(balancer.address, ledger, None, seed=1) as (client, loads):
             clients = loads["python"]
             load = asyncio.create_task(clients.run(20))
@@ -115,7 +120,7 @@ async def test_switchovers_lose_nothing_and_a_failover_only_its_last_seconds(tmp
                     restored |= {attempt for _, attempt in judge.completed(workflow_id, events)}
             ran = ledger.read()
             assert restored and not of_payments(ran, restored) + await of_promises(client, told, clients.book, ran, replays=True)
-        assert PlainClient(last.servers[0]).call("CountWorkflowExecutions").count > OPEN + CLOSED
+        assert PlainClient(last.servers[0]).call("CountWorkflowExecutions", 60).count >= count + len(told.started)
         last.kill()
         back.start(WITHIN_S)
         old, queue = PlainClient(back.servers[0]), next(iter(told.started)).rsplit("-", 2)[0]

@@ -19,4 +19,5 @@ pub mod standby;
 mod supervised;
 pub mod task_queue;
 pub mod test;
+pub mod view;
 pub mod workflow;

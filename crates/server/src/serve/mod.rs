@@ -26,7 +26,7 @@ mod sockets;
 mod supervisor;
 pub mod test_server;
 pub mod tls;
-mod ui;
+pub mod ui;
 pub mod web_login;
 
 use std::fmt::Display;

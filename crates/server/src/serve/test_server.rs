@@ -14,6 +14,7 @@ use mainstay_runtime::{AsyncRuntime, Runtime};
 use mainstay_runtime_tokio::TokioRuntime;
 use mainstay_storage::{MemoryLog, MemoryState};
 use mainstay_workflow_testing::journal::FileJournal;
+use mainstay_workflow_testing::replay::Restart;
 use mainstay_workflow_testing::{AnyNamespace, BUILT_IN_ATTRIBUTES, DefaultTimeout, TestService};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -58,9 +59,9 @@ pub struct TestServerFlags {
     pub dynamic_config_value: Vec<String>,
 }
 
-/// The interceptor for a seed, or for the run of `mainstay test` in a directory, which comes first. `is_stored`: histories outlive the
+/// The interceptors for a seed, or for the run of `mainstay test` in a directory, which comes first. `is_stored`: histories outlive the
 /// process, which would forget where it has suggested continue-as-new.
-pub fn chaos(seed: Option<u64>, run: Option<&Path>, is_stored: bool) -> Result<Option<Arc<dyn Interceptor>>, Failure> {
+pub fn chaos(seed: Option<u64>, run: Option<&Path>, is_stored: bool) -> Result<Vec<Arc<dyn Interceptor>>, Failure> {
     let (mut plan, journal) = match (run, seed) {
         (Some(run), _) => {
             let (plan, journal) =
@@ -68,13 +69,14 @@ pub fn chaos(seed: Option<u64>, run: Option<&Path>, is_stored: bool) -> Result<O
             (plan, Some(Arc::new(journal) as _))
         }
         (None, Some(seed)) => (Plan::of_seed(seed), None),
-        (None, None) => return Ok(None),
+        (None, None) => return Ok(Vec::new()),
     };
     plan.kinds.retain(|kind| !is_stored || *kind != mainstay_chaos::Kind::Suggest);
     if let (Faults::Seed(seed), None) = (&plan.faults, run) {
         announce("Chaos:           ", format_args!("faults of seed {seed}; --log-level info shows each"));
     }
-    Ok(Some(Arc::new(Chaos::<TokioRuntime>::new(plan, journal))))
+    let chaos = Arc::new(Chaos::<TokioRuntime>::new(plan, journal));
+    Ok(vec![Arc::new(Restart::new(Arc::clone(&chaos))), chaos])
 }
 
 /// A running test server.

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use mainstay_frontend::auth::AuthConfig;
 use mainstay_http::{Bounds, Socket, serve_with};
 use mainstay_login::open_id::OpenId;
@@ -25,6 +26,7 @@ type Router = mainstay_frontend::Router<TokioRuntime, Node<TokioRuntime>>;
 
 /// Default port of the web interface: so far above the port of the gRPC API.
 const PORT_ABOVE: u16 = 1_000;
+const DOCUMENT_CONNECTIONS: usize = 64;
 
 /// The address and the configuration of the web interface.
 #[derive(Clone, Debug)]
@@ -69,6 +71,7 @@ impl UiSettings {
             codec_endpoint: flags.ui_codec_endpoint.clone(),
             codec_includes_credentials: flags.ui_codec_include_credentials,
             version: env!("CARGO_PKG_VERSION").into(),
+            document: None,
         };
         Ok(Self { listen, config, open_id: flags.login.open_id()? })
     }
@@ -100,6 +103,24 @@ pub struct UiSocket {
 }
 
 impl UiSocket {
+    /// One that shows a document instead of a node.
+    pub async fn of_document(listen: SocketAddr, document: ui::Document) -> Result<Self, Failure> {
+        let socket = Socket::bind(listen, Port::Plain).await.map_err(|error| not_bound(listen, &error))?;
+        let address = socket.local_address().map_err(|error| not_bound(listen, &error))?;
+        let (version, document) = (env!("CARGO_PKG_VERSION").into(), Some(Arc::new(document)));
+        Ok(Self {
+            socket,
+            scheme: "http",
+            address,
+            config: ui::Config { version, document, ..Default::default() },
+            open_id: None,
+        })
+    }
+
+    pub fn serve_document(self, stop: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
+        self.listen(Arc::new(NoServer), DOCUMENT_CONNECTIONS, Box::pin(stop))
+    }
+
     /// The address for a browser.
     pub fn address(&self) -> String {
         let path = self.config.public_path.trim_matches('/');
@@ -124,10 +145,22 @@ impl UiSocket {
         connections: usize,
         stop: impl Future<Output = ()> + Send + 'static,
     ) -> JoinHandle<()> {
-        let pages = ui::answers(Arc::new(InProcess(router, login)), self.config);
+        self.listen(Arc::new(InProcess(router, login)), connections, Box::pin(stop))
+    }
+
+    fn listen(self, server: Arc<dyn ui::Server>, connections: usize, stop: BoxFuture<'static, ()>) -> JoinHandle<()> {
+        let pages = ui::answers(server, self.config);
         // When the server stops, open pages are dropped at once.
         let bounds = Bounds { connections, shutdown_timeout: Duration::ZERO };
         TokioRuntime::spawn_joinable("UI listener", serve_with(self.socket, pages, bounds, stop))
+    }
+}
+
+struct NoServer;
+
+impl ui::Server for NoServer {
+    fn call(&self, _: ui::Call) -> ui::ResponseFuture {
+        Box::pin(async { tonic::Status::unimplemented("a file is shown, without a server").into_http() })
     }
 }
 

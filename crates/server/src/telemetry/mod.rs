@@ -43,27 +43,29 @@ pub enum LogFormat {
     Pretty,
 }
 
+const HEADING: &str = "Logging and tracing";
+
 /// Flags that every command takes.
 #[derive(Clone, Debug, Default, Args)]
 pub struct LogFlags {
     /// The level of the log on stderr. Default: warn for start-dev, info for start.
-    #[arg(long, global = true, value_enum, ignore_case = true)]
+    #[arg(long, global = true, help_heading = HEADING, value_enum, ignore_case = true)]
     pub log_level: Option<LogLevel>,
     /// The format of log lines.
-    #[arg(long, global = true, value_enum, ignore_case = true, default_value = "text")]
+    #[arg(long, global = true, help_heading = HEADING, value_enum, ignore_case = true, default_value = "text")]
     pub log_format: LogFormat,
     /// Log levels for single modules, such as mainstay_node=debug,openraft=info. Also MAINSTAY_LOG_FILTER.
-    #[arg(long, global = true, value_name = "MODULE=LEVEL,...")]
+    #[arg(long, global = true, help_heading = HEADING, value_name = "MODULE=LEVEL,...")]
     pub log_filter: Option<String>,
     /// Logs calls with a higher latency than this, except long polls: milliseconds, or a duration such as 5s. 0 disables it.
-    #[arg(long, global = true, value_name = "MILLISECONDS", default_value_t = 2_000, value_parser = millis_or_number)]
+    #[arg(long, global = true, help_heading = HEADING, value_name = "MILLISECONDS", default_value_t = 2_000, value_parser = millis_or_number)]
     pub log_slow_ms: u64,
     /// Exports traces to this OpenTelemetry collector over OTLP/HTTP, such as `http://127.0.0.1:4318`. Also
     /// OTEL_EXPORTER_OTLP_ENDPOINT.
-    #[arg(long, global = true, value_name = "URL")]
+    #[arg(long, global = true, help_heading = HEADING, value_name = "URL")]
     pub otlp_endpoint: Option<String>,
     /// How many calls per second are sampled for tracing. Calls that the client traces are always traced.
-    #[arg(long, global = true, value_name = "CALLS", default_value_t = 100)]
+    #[arg(long, global = true, help_heading = HEADING, value_name = "CALLS", default_value_t = 100)]
     pub otlp_calls_per_second: u32,
 }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use axum::extract::{Path, Query, State};
 use axum::response::Response;
+use mainstay_api::temporal::common::v1::{Payload, Payloads};
 use mainstay_api::temporal::query::v1::WorkflowQuery;
 use mainstay_api::temporal::workflow::v1::WorkflowExecutionInfo;
 use mainstay_api::temporal::workflowservice::v1::{ListWorkflowExecutionsRequest, QueryWorkflowRequest};
@@ -56,12 +57,15 @@ pub async fn relations(
         ..Default::default()
     };
     let listed = ask(ui.api.workflows().list_workflow_executions(request)).await?;
+    let run = execution(&shown.workflow_id, &shown.run_id);
+    let history = Page::read(&ui.api, &shown.namespace, run, Default::default(), false).await?;
     let tree = Tree { ui: &ui, shown: &shown, runs: &listed.executions };
     let body = html! {
         h2 { "Relations" }
         p.muted { "The workflows that " span.mono { (root.workflow_id) } " started, directly and through others." }
         ul.tree { (tree.node(&root.run_id, 0)) }
         @if !listed.next_page_token.is_empty() { p.muted { "There are more than " (TREE_MAX) "." } }
+        (super::nexus::linked(&ui, &history))
     };
     answer(&ui, &shown, &context, "relations", "Relations", body).await
 }
@@ -151,15 +155,24 @@ fn failed(problem: &Problem) -> Markup {
     }
 }
 
-async fn ask_worker(ui: &Ui, shown: &RunAddress, name: &str, input: Input<'_>) -> Result<Markup, Problem> {
+pub async fn query(
+    ui: &Ui,
+    shown: &RunAddress,
+    name: &str,
+    query_args: Option<Payloads>,
+) -> Result<Vec<Payload>, Problem> {
     let request = QueryWorkflowRequest {
         namespace: shown.namespace.clone(),
         execution: Some(execution(&shown.workflow_id, &shown.run_id)),
-        query: Some(WorkflowQuery { query_type: name.to_owned(), query_args: input.payloads()?, ..Default::default() }),
+        query: Some(WorkflowQuery { query_type: name.to_owned(), query_args, ..Default::default() }),
         ..Default::default()
     };
     let answer = ask(ui.api.workflows().query_workflow(request)).await?;
-    let results = answer.query_result.unwrap_or_default().payloads;
+    Ok(answer.query_result.unwrap_or_default().payloads)
+}
+
+async fn ask_worker(ui: &Ui, shown: &RunAddress, name: &str, input: Input<'_>) -> Result<Markup, Problem> {
+    let results = query(ui, shown, name, input.payloads()?).await?;
     Ok(html! {
         @if results.is_empty() { span.muted { "nothing" } }
         @for result in &results { (text(&payload::of(result))) }

@@ -21,13 +21,13 @@ mod schedules;
 mod standalone_activities;
 mod start;
 mod task_queues;
-mod workflow;
+pub mod workflow;
 mod workflows;
 
 use std::sync::Arc;
 
 use axum::routing::{MethodRouter, get, post};
-use mainstay_api::temporal::common::v1::WorkflowExecution;
+use mainstay_api::temporal::common::v1::{SearchAttributes, WorkflowExecution};
 use mainstay_api::temporal::enums::v1::WorkflowExecutionStatus as Status;
 use maud::{Markup, html};
 
@@ -84,6 +84,7 @@ pub fn routes() -> Vec<Route> {
         ("/namespaces/{namespace}/workflows/{workflow}/{run}", get(workflow::page)),
         ("/namespaces/{namespace}/workflows/{workflow}/{run}/events", get(workflow::events)),
         ("/namespaces/{namespace}/workflows/{workflow}/{run}/history.json", get(workflow::download)),
+        ("/namespaces/{namespace}/workflows/{workflow}/{run}/details", get(workflow::metadata::current_details)),
         ("/namespaces/{namespace}/workflows/{workflow}/{run}/relations", get(inspect::relations)),
         ("/namespaces/{namespace}/workflows/{workflow}/{run}/queries", get(inspect::queries)),
         ("/namespaces/{namespace}/workflows/{workflow}/{run}/stack", get(inspect::stack)),
@@ -103,6 +104,11 @@ pub fn routes() -> Vec<Route> {
         ("/logout", post(login::log_out)),
         ("/assets/{version}/{name}", get(assets::asset)),
     ]
+}
+
+/// Those of a web interface that shows a [`crate::Document`].
+pub fn document_routes() -> Vec<Route> {
+    vec![("/", get(workflow::document::page)), ("/assets/{version}/{name}", get(assets::asset))]
 }
 
 /// The identity that histories show for actions of the web interface.
@@ -128,6 +134,14 @@ pub fn status(status: Status) -> Markup {
     let found = STATUSES.iter().find(|(known, ..)| *known == status);
     let (words, class) = found.map_or(("Unknown", "unknown"), |(_, _, words, class)| (words, class));
     html! { span class={ "st " (class) } { i.dot {} (words) } }
+}
+
+/// What a list shows instead of "Running" while an activity keeps failing.
+pub fn failing(attributes: Option<&SearchAttributes>) -> Option<Markup> {
+    let failures = crate::payload::of(attributes?.indexed_fields.get("MainstayActivityFailures")?).line();
+    failures.parse::<u32>().ok().filter(|count| *count > 1).map(|count| html! {
+        span.st.timedout title={ "Running; an activity has failed " (count) " times in a row" } { i.dot {} "Failing ×" (count) }
+    })
 }
 
 /// An id that no other request has.

@@ -1,11 +1,14 @@
 //! Nexus: the cluster's endpoints, and the operations and callbacks that a run waits for.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::extract::{Query, State};
 use axum::response::Response;
+use futures_util::future::join_all;
+use mainstay_api::admin::GetNexusCallersRequest;
 use mainstay_api::temporal::common::v1::callback::Variant as Callback;
-use mainstay_api::temporal::enums::v1::CallbackState;
+use mainstay_api::temporal::enums::v1::{CallbackState, TaskQueueType};
 use mainstay_api::temporal::failure::v1::Failure;
 use mainstay_api::temporal::nexus::v1::Endpoint;
 use mainstay_api::temporal::nexus::v1::endpoint_target::Variant as Target;
@@ -17,6 +20,7 @@ use serde::Deserialize;
 
 use crate::api::ask;
 use crate::context::RequestContext;
+use crate::events::Page;
 use crate::format::{enum_words, time_of};
 use crate::link::{Links, parameters};
 use crate::problem::Problem;
@@ -25,6 +29,8 @@ use crate::{Ui, json, payload};
 
 /// Rows of a table.
 const ROWS: usize = 100;
+/// The list does not wait longer for a task queue, whose node may be down.
+const QUEUE_WITHIN: Duration = Duration::from_secs(2);
 
 /// Where a page of endpoints begins.
 #[derive(Debug, Default, Deserialize)]
@@ -42,16 +48,17 @@ pub async fn endpoints(
     let request =
         ListNexusEndpointsRequest { page_size: ROWS as i32, next_page_token: asked.from.into(), name: String::new() };
     let listed = ask(ui.api.operator().list_nexus_endpoints(request)).await?;
+    let rows = join_all(listed.endpoints.iter().map(|endpoint| endpoint_row(&ui, endpoint))).await;
     let body = html! {
         h1 { "Nexus endpoints" }
         @if listed.endpoints.is_empty() {
             p.muted { "There are none. Through an endpoint, workflows call services in other namespaces or clusters. Create one with:" }
             p { code { "temporal operator nexus endpoint create --name NAME --target-namespace NAMESPACE --target-task-queue QUEUE" } }
         } @else {
-            table.list {
+            table.list.pending {
                 caption.sr { "Nexus endpoints" }
-                thead { tr { th scope="col" { "Endpoint" } th scope="col" { "Target" } th scope="col" { "Description" } th scope="col" { "Changed" } } }
-                tbody { @for endpoint in &listed.endpoints { (endpoint_row(&ui, endpoint)) } }
+                thead { tr { @for name in ["Endpoint", "Target", "Pollers", "Callers", "Description", "Changed"] { th scope="col" { (name) } } } }
+                tbody { @for row in rows { (row) } }
             }
         }
         @if !listed.next_page_token.is_empty() {
@@ -62,8 +69,30 @@ pub async fn endpoints(
     Ok(shell.answer(&ui, &context, body).await)
 }
 
-fn endpoint_row(ui: &Ui, endpoint: &Endpoint) -> Markup {
+/// What the user may not read is unknown.
+async fn pollers(ui: &Ui, target: Option<&Target>) -> Markup {
+    let Some(Target::Worker(worker)) = target else { return html! { span.muted { "external" } } };
+    let queue = super::task_queues::describe(ui, &worker.namespace, &worker.task_queue, TaskQueueType::Nexus);
+    match tokio::time::timeout(QUEUE_WITHIN, queue).await {
+        Ok(Ok(queue)) if queue.pollers.is_empty() => html! { span.bad { "no worker polls" } },
+        Ok(Ok(queue)) => html! { (queue.pollers.len()) " polling" },
+        _ => html! { span.muted { "unknown" } },
+    }
+}
+
+async fn callers(ui: &Ui, endpoint: String) -> Markup {
+    match ask(ui.api.admin().get_nexus_callers(GetNexusCallersRequest { endpoint })).await {
+        Ok(callers) if callers.all => html! { "all namespaces" },
+        Ok(callers) if callers.namespaces.is_empty() => html! { span.bad { "no namespace" } },
+        Ok(callers) => html! { (callers.namespaces.join(", ")) },
+        Err(problem) => html! { span.muted title=(problem.message) { "unknown" } },
+    }
+}
+
+async fn endpoint_row(ui: &Ui, endpoint: &Endpoint) -> Markup {
     let spec = endpoint.spec.clone().unwrap_or_default();
+    let pollers = pollers(ui, spec.target.as_ref().and_then(|target| target.variant.as_ref())).await;
+    let callers = callers(ui, spec.name.clone()).await;
     html! {
         tr {
             td { b { (spec.name) } br; span.muted.mono { (endpoint.id) } }
@@ -77,8 +106,30 @@ fn endpoint_row(ui: &Ui, endpoint: &Endpoint) -> Markup {
                     None => {}
                 }
             }
+            td data-label="Pollers" { (pollers) }
+            td data-label="Callers" { (callers) }
             td { @if let Some(description) = &spec.description { (payload::of(description).line()) } }
             td data-label="Changed" { (time_of(endpoint.last_modified_time.as_ref().or(endpoint.created_time.as_ref()))) }
+        }
+    }
+}
+
+/// The workflows that have called a run, and those that handle its operations, as far as a page of events names them.
+pub fn linked(ui: &Ui, history: &Page) -> Markup {
+    let all = history.events.iter().flat_map(|event| event.links().map(move |run| (event.group() == event.id, run)));
+    let mut all: Vec<_> = all.take(ROWS).collect();
+    all.dedup();
+    html! {
+        section #linked data-region {
+            @if !all.is_empty() {
+                h2 { "Linked workflows" }
+                ul { @for (is_caller, run) in &all {
+                    li {
+                        @if *is_caller { "Called by " } @else { "Calls " }
+                        a.mono href=(run.address(&ui.config.public_path)) { (run.workflow_id) } " in " (run.namespace)
+                    }
+                } }
+            }
         }
     }
 }

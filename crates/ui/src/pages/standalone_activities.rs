@@ -102,14 +102,15 @@ pub async fn list(
 
 fn table(links: &Links<'_>, rows: &[ActivityExecutionListInfo]) -> Markup {
     html! {
-        table.list {
+        table.list.pending {
             caption.sr { "Standalone activities" }
             thead { tr { @for name in ["Activity", "Status", "Type", "Task queue", "Started", "Closed"] { th scope="col" { (name) } } } }
             tbody {
                 @for row in rows {
                     tr {
                         td { a.mono href=(links.activity(&row.activity_id, &row.run_id)) { (row.activity_id) } }
-                        td { (status(row.status())) }
+                        @let failing = super::failing(row.search_attributes.as_ref()).filter(|_| row.status() == Status::Running);
+                        td { (failing.unwrap_or_else(|| status(row.status()))) }
                         td { (row.activity_type.as_ref().map_or("", |kind| &kind.name)) }
                         td { a href=(links.task_queue(&row.task_queue)) { (row.task_queue) } }
                         td data-label="Started" { (time_of(row.schedule_time.as_ref())) }

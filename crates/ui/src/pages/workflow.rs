@@ -28,32 +28,69 @@ use crate::format::{self, nanos, time, time_of};
 use crate::link::{Links, unsegment};
 use crate::problem::Problem;
 use crate::shell::{Section, Shell};
-use crate::timeline::Timeline;
+use crate::timeline::{self, Place, Timeline};
 use crate::{Ui, json, live, payload};
 
 mod archived;
+pub mod document;
 mod event_list;
 mod head;
+pub mod metadata;
 mod unpolled;
 
 use event_list::EventList;
 pub use head::Head;
 use unpolled::UnpolledQueues;
 
+/// Each costs a page of events.
+const UNFOLDED_MAX: usize = 10;
+
 /// The query parameters of the page's address.
 #[derive(Clone, Debug, Default, Deserialize)]
 pub struct PageQuery {
     /// `compact`, `full` or `json`.
     #[serde(default)]
-    view: String,
+    pub view: String,
     #[serde(default)]
-    token: String,
+    pub token: String,
     /// `new`: newest events first.
     #[serde(default)]
-    order: String,
+    pub order: String,
     /// What was just done, by name.
     #[serde(default)]
-    done: String,
+    pub done: String,
+    /// The filter of the timeline.
+    #[serde(default)]
+    pub rows: String,
+    /// `show`: idle time is not folded.
+    #[serde(default)]
+    pub idle: String,
+    /// The run ids of unfolded children, separated by dots, the latest first.
+    #[serde(default)]
+    pub unfold: String,
+    /// The number of a run of a document.
+    #[serde(default)]
+    pub run: String,
+}
+
+impl PageQuery {
+    /// What links and forms carry on.
+    pub fn pairs(&self) -> [(&str, &str); 7] {
+        let Self { view, token, order, rows, idle, unfold, run, .. } = self;
+        [
+            ("view", view),
+            ("order", order),
+            ("token", token),
+            ("rows", rows),
+            ("idle", idle),
+            ("unfold", unfold),
+            ("run", run),
+        ]
+    }
+
+    pub fn unfolded(&self) -> impl Iterator<Item = &str> {
+        self.unfold.split_terminator('.').take(UNFOLDED_MAX)
+    }
 }
 
 /// The parts of a run's address.
@@ -122,15 +159,15 @@ pub async fn page(
     let history = Page::read(&ui.api, &shown.namespace, run, token.into(), newest).await?;
     let head = Head { ui: &ui, shown: &shown, described: &described, context: &context };
     let unpolled = UnpolledQueues::of(&ui, &shown.namespace, &described).await;
+    let picture = drawn(&ui, timeline(&history, &described, newest), &asked).await;
     let body = html! {
         (unpolled.markup(&shown.links(&ui)))
         (head.markup("history", actions::done(&asked.done)))
+        (metadata::section(&head))
         (head.outcome(&history))
+        (super::nexus::linked(&ui, &history))
         (pending(&head))
-        section data-region #timeline {
-            h2 { "Timeline" }
-            (timeline(&history, &described, newest))
-        }
+        (picture)
         section data-region #history { (EventList { address: &shown.address(&ui), asked: &asked, history: &history, reset: Some(context.lacks("ResetWorkflowExecution", &shown.namespace)) }.markup()) }
         (head.dialogs(&history))
     };
@@ -179,7 +216,7 @@ pub async fn download(State(ui): State<Arc<Ui>>, Path(shown): Path<RunAddress>) 
     Ok((headers, Body::from(text)).into_response())
 }
 
-fn timeline(history: &Page, described: &DescribeWorkflowExecutionResponse, newest: bool) -> Markup {
+fn timeline(history: &Page, described: &DescribeWorkflowExecutionResponse, newest: bool) -> Timeline {
     let info = described.workflow_execution_info.clone().unwrap_or_default();
     // A page in the middle ends with its last event; the last one with the run, or now.
     let last = if newest { history.events.first() } else { history.events.last() };
@@ -188,7 +225,13 @@ fn timeline(history: &Page, described: &DescribeWorkflowExecutionResponse, newes
     let until = if is_whole { closed } else { last.map_or(closed, |event| event.at) };
     let mut events = history.events.clone();
     events.sort_by_key(|event| event.id);
-    Timeline::of(&events, &described.pending_activities, until).markup()
+    Timeline::of(&events, &described.pending_activities, until)
+}
+
+async fn drawn(ui: &Ui, mut picture: Timeline, asked: &PageQuery) -> Markup {
+    picture.unfold(&ui.api, asked).await;
+    let place = Place { base: Some(&ui.config.public_path), events: "" };
+    html! { section #timeline { (timeline::filter(asked)) div data-region #picture { (picture.markup(asked, place)) } } }
 }
 
 /// The pending activities and Nexus operations, which are what people look for when a run is stuck.

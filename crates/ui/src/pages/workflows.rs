@@ -368,7 +368,8 @@ impl View<'_> {
         let shows = |name: &str| self.columns.shows(name);
         html! {
             tr {
-                @if shows(STATUS_FIELD) { td.c-status { (status(row.status())) } }
+                @let failing = super::failing(row.search_attributes.as_ref()).filter(|_| row.status() == super::Status::Running);
+                @if shows(STATUS_FIELD) { td.c-status { (failing.unwrap_or_else(|| status(row.status()))) } }
                 td.c-id { a.mono href=(self.links.run(&execution.workflow_id, &execution.run_id)) { (execution.workflow_id) } }
                 @if shows("WorkflowType") { td.c-type { button.word form="filter" name="type" value=(kind) { (kind) } } }
                 @if shows("TaskQueue") { td.c-queue { button.word form="filter" name="queue" value=(row.task_queue) { (row.task_queue) } } }

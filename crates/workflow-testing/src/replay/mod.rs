@@ -4,7 +4,10 @@
 //!
 //! (Rules: docs/internals/testing-workflows.md, "Replay check".)
 
+mod activities;
+mod location;
 mod probes;
+mod restart;
 mod stand_in;
 
 use std::collections::BTreeSet;
@@ -19,6 +22,8 @@ use mainstay_chaos::is_nondeterminism;
 use mainstay_histories::{CompletedTask, History};
 
 use crate::payloads::{is_plain, shown};
+pub use activities::Registration;
+pub use restart::Restart;
 use stand_in::ProbeResponse;
 pub use stand_in::{NoAnswer, StandIn};
 
@@ -32,6 +37,8 @@ pub struct Run {
     pub execution: WorkflowExecution,
     /// Files need not say it.
     pub namespace: Option<String>,
+    /// The task queue of the worker to ask, if that is not the one of the history.
+    pub task_queue: Option<String>,
     /// Its events.
     pub history: History,
 }
@@ -41,8 +48,8 @@ pub struct Run {
 pub enum Verdict {
     /// The code fits.
     Replays,
-    /// It fits, and would have completed the run with another result.
-    OtherResult,
+    /// It fits, and would have completed the run with the first result instead of the second.
+    OtherResult(String, String),
     /// It does not, and why.
     Fails(String),
     /// No worker has completed a task of the run, so any code fits.
@@ -55,7 +62,8 @@ impl Run {
     /// The task queue whose workers get it.
     #[must_use]
     pub fn task_queue(&self) -> &str {
-        self.history.started().task_queue.as_ref().map_or("", |queue| &queue.name)
+        let recorded = self.history.started().task_queue.as_ref().map_or("", |queue| &queue.name);
+        self.task_queue.as_deref().unwrap_or(recorded)
     }
 
     /// What runs have in common that took the same way through the code: their type and commands.
@@ -244,7 +252,7 @@ fn compare(history: &History, task: CompletedTask, commands: &[Command]) -> Verd
             Some(Attributes::WorkflowExecutionCompletedEventAttributes(then)),
             Some(Commanded::CompleteWorkflowExecutionCommandAttributes(now)),
         ) if is_plain(then.result.as_ref()) && shown(then.result.as_ref()) != shown(now.result.as_ref()) => {
-            Verdict::OtherResult
+            Verdict::OtherResult(shown(now.result.as_ref()), shown(then.result.as_ref()))
         }
         _ => Verdict::Replays,
     }

@@ -1,4 +1,4 @@
-//! Stands in for a server towards a worker: its polls for workflow tasks get probes, and no other poll gets anything.
+//! Stands in for a server towards a worker: its polls for workflow tasks get probes, and no poll gets real work.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -10,7 +10,7 @@ use mainstay_api::RawHistory;
 use mainstay_api::temporal::command::v1::Command;
 use mainstay_api::temporal::common::v1::Payloads;
 use mainstay_api::temporal::enums::v1::{QueryResultType, TaskQueueKind, WorkerVersioningMode};
-use mainstay_api::temporal::failure::v1::Failure;
+use mainstay_api::temporal::failure::v1::{Failure, failure::FailureInfo};
 use mainstay_api::temporal::sdk::v1::WorkflowTaskCompletedMetadata;
 use mainstay_api::temporal::workflowservice::v1::*;
 use mainstay_base::Backoff;
@@ -21,8 +21,10 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 
+use super::activities::Registry;
 use super::{Run, probes};
 
+const TOKEN_PREFIX: &str = "replay check ";
 const POLL_MAX: Duration = Duration::from_secs(60);
 
 /// A worker may give up a poll just as it is answered, and counts on a server to send the task again. The wait doubles.
@@ -46,6 +48,7 @@ pub struct NoAnswer;
 pub struct StandIn {
     answer_within: Duration,
     state: Mutex<State>,
+    pub(super) activities: Registry,
 }
 
 #[derive(Debug, Default)]
@@ -93,7 +96,7 @@ impl StandIn {
     /// A probe is given up after this time.
     #[must_use]
     pub fn new(answer_within: Duration) -> Self {
-        Self { answer_within, state: Mutex::default() }
+        Self { answer_within, state: Mutex::default(), activities: Registry::default() }
     }
 
     /// The task queues that a worker has polled for workflow tasks.
@@ -117,7 +120,8 @@ impl StandIn {
         run: &Run,
         mut task: PollWorkflowTaskQueueResponse,
     ) -> Result<ProbeResponse, NoAnswer> {
-        let namespace = lock(&self.state).queue(run.task_queue()).namespace.clone();
+        let queue = run.task_queue();
+        let namespace = lock(&self.state).queue(queue).namespace.clone();
         if let Some(namespace) = namespace {
             probes::move_to_namespace(&mut task, run, &namespace);
         }
@@ -125,7 +129,7 @@ impl StandIn {
         let token = {
             let mut state = lock(&self.state);
             state.last_token += 1;
-            let token = Bytes::from(format!("replay check {}", state.last_token));
+            let token = Bytes::from(format!("{TOKEN_PREFIX}{}", state.last_token));
             task.task_token = token.clone();
             state.probes.insert(token.clone(), Probe { task, answer });
             token
@@ -133,7 +137,7 @@ impl StandIn {
         let delivering = async {
             let mut backoff = Backoff::new(REDELIVER_AFTER, Duration::MAX);
             loop {
-                lock(&self.state).queue(run.task_queue()).offer(&token);
+                lock(&self.state).queue(queue).offer(&token);
                 if let Ok(answer) = timeout(backoff.advance(), &mut answered).await {
                     return answer;
                 }
@@ -145,7 +149,20 @@ impl StandIn {
     async fn answer(self: Arc<Self>, call: RawCall, next: Next) -> Result<Bytes, Status> {
         let (token, answer) = match call.workflow_method().unwrap_or_default() {
             "PollWorkflowTaskQueue" => return Ok(self.poll(call.request()?, &next).await.encode_to_vec().into()),
-            "PollActivityTaskQueue" | "PollNexusTaskQueue" => {
+            "PollActivityTaskQueue" => {
+                let task = self.activities.poll(call.request()?, next.client_name());
+                return Ok(timeout(next.poll_timeout(POLL_MAX), task).await.unwrap_or_default().encode_to_vec().into());
+            }
+            "RespondActivityTaskFailed" => {
+                let request: RespondActivityTaskFailedRequest = call.request()?;
+                self.activities.answered(&request.task_token, &request.failure.unwrap_or_default().message);
+                return Ok(Bytes::new());
+            }
+            "RespondActivityTaskCompleted" => {
+                self.activities.answered(&call.request::<RespondActivityTaskCompletedRequest>()?.task_token, "");
+                return Ok(Bytes::new());
+            }
+            "PollNexusTaskQueue" => {
                 sleep(next.poll_timeout(POLL_MAX)).await;
                 return Ok(Bytes::new());
             }
@@ -157,36 +174,14 @@ impl StandIn {
                 }
                 None => return next.forward(call).await,
             },
-            "RespondQueryTaskCompleted" => {
-                let request: RespondQueryTaskCompletedRequest = call.request()?;
-                let is_answered = request.completed_type() == QueryResultType::Answered;
-                (
-                    request.task_token,
-                    if is_answered {
-                        ProbeResponse::Result(request.query_result)
-                    } else {
-                        ProbeResponse::Failed(request.error_message)
-                    },
-                )
-            }
-            "RespondWorkflowTaskCompleted" => {
-                let request: RespondWorkflowTaskCompletedRequest = call.request()?;
-                (
-                    request.task_token,
-                    ProbeResponse::Commands(request.commands, request.sdk_metadata.unwrap_or_default()),
-                )
-            }
-            "RespondWorkflowTaskFailed" => {
-                let request: RespondWorkflowTaskFailedRequest = call.request()?;
-                let causes =
-                    std::iter::successors(request.failure.as_ref(), |failure: &&Failure| failure.cause.as_deref());
-                (
-                    request.task_token.clone(),
-                    ProbeResponse::Failed(causes.map(|it| it.message.as_str()).collect::<Vec<_>>().join(": ")),
-                )
-            }
-            _ => return next.forward(call).await,
+            _ => match response_of(&call)? {
+                Some(response) => response,
+                None => return next.forward(call).await,
+            },
         };
+        if !token.starts_with(TOKEN_PREFIX.as_bytes()) {
+            return next.forward(call).await;
+        }
         if let Some(probe) = lock(&self.state).probes.remove(&token) {
             let _given_up = probe.answer.send(answer);
         }
@@ -194,7 +189,11 @@ impl StandIn {
         Err(Status::not_found("Workflow task not found."))
     }
 
-    async fn poll(&self, request: PollWorkflowTaskQueueRequest, next: &Next) -> PollWorkflowTaskQueueResponse {
+    pub(super) async fn poll(
+        &self,
+        request: PollWorkflowTaskQueueRequest,
+        next: &Next,
+    ) -> PollWorkflowTaskQueueResponse {
         let (queue, wait) = (request.task_queue.unwrap_or_default(), next.poll_timeout(POLL_MAX));
         if queue.kind() == TaskQueueKind::Sticky {
             sleep(wait).await;
@@ -223,6 +222,42 @@ impl StandIn {
         let state = lock(&self.state);
         state.probes.values().find(|probe| probe.task.workflow_execution == request.execution)?.task.history.clone()
     }
+}
+
+/// The token and the content of an answer to a workflow task or a query.
+fn response_of(call: &RawCall) -> Result<Option<(Bytes, ProbeResponse)>, Status> {
+    Ok(Some(match call.workflow_method().unwrap_or_default() {
+        "RespondQueryTaskCompleted" => {
+            let request: RespondQueryTaskCompletedRequest = call.request()?;
+            let response = match (request.completed_type(), &request.failure) {
+                (QueryResultType::Answered, _) => ProbeResponse::Result(request.query_result),
+                (_, Some(failure)) if failure.message == request.error_message => {
+                    ProbeResponse::Failed(with_causes(failure))
+                }
+                _ => ProbeResponse::Failed(request.error_message),
+            };
+            (request.task_token, response)
+        }
+        "RespondWorkflowTaskCompleted" => {
+            let request: RespondWorkflowTaskCompletedRequest = call.request()?;
+            (request.task_token, ProbeResponse::Commands(request.commands, request.sdk_metadata.unwrap_or_default()))
+        }
+        "RespondWorkflowTaskFailed" => {
+            let request: RespondWorkflowTaskFailedRequest = call.request()?;
+            (request.task_token, ProbeResponse::Failed(with_causes(&request.failure.unwrap_or_default())))
+        }
+        _ => return Ok(None),
+    }))
+}
+
+fn with_causes(failure: &Failure) -> String {
+    let causes = std::iter::successors(failure.cause.as_deref(), |failure| failure.cause.as_deref());
+    causes.fold(failure.message.clone(), |text, cause| match &cause.failure_info {
+        Some(FailureInfo::ApplicationFailureInfo(info)) if !info.r#type.is_empty() => {
+            format!("{text}: {}: {}", info.r#type, cause.message)
+        }
+        _ => format!("{text}: {}", cause.message),
+    })
 }
 
 impl Interceptor for StandIn {

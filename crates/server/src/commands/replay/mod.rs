@@ -1,18 +1,17 @@
 //! `mainstay replay -- WORKER`: checks a worker's code against recorded histories, or asks it about a workflow at an earlier event.
 
-mod sources;
+mod flags;
+pub mod sources;
 mod tally;
+mod verdict;
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
-use std::ffi::OsString;
 use std::fs::{self, File};
-use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use clap::Args;
 use futures_util::stream::{self, LocalBoxStream, StreamExt, TryStreamExt};
 use mainstay_api::temporal::common::v1::{Payload, Payloads};
 use mainstay_api::temporal::query::v1::WorkflowQuery;
@@ -23,69 +22,23 @@ use mainstay_workflow_testing::{junit, shown};
 use tokio::time::{Instant, sleep};
 
 use super::supervised::{self, Stop};
+use crate::Failure;
 use crate::child::{self, Child};
-use crate::client::ClientFlags;
 use crate::output::{printable, printable_json, say, tell};
 use crate::serve::test_server::{TestServer, TestServerFlags};
-use crate::{Failure, durations};
+use flags::Closed;
+pub use flags::ReplayFlags;
 use sources::{RunSource, Source};
 use tally::Tally;
 
+const OPEN: &str = "ExecutionStatus = 'Running'";
+const CLOSED_WITHIN: Duration = Duration::from_hours(7 * 24);
+const CLOSED_MAX: usize = 1_000;
 /// Runs that are read or with the worker at one time.
 const AT_ONCE: usize = 16;
 /// A process with several workers starts them one after the other. So long after the last new queue, no other is expected.
 const QUEUES_WITHIN: Duration = Duration::from_secs(5);
 const LOOK_EVERY: Duration = Duration::from_millis(10);
-
-/// Flags of `replay`.
-#[derive(Debug, Args)]
-pub struct ReplayFlags {
-    /// The namespace to read from. Also TEMPORAL_NAMESPACE.
-    #[arg(long, short = 'n', value_name = "NAMESPACE")]
-    pub namespace: Option<String>,
-    /// A list filter that chooses the workflows. Default: those that are running.
-    #[arg(long, short = 'q', value_name = "FILTER", conflicts_with_all = ["workflow_id", "files"])]
-    pub query: Option<String>,
-    /// Checks only this workflow.
-    #[arg(long, short = 'w', value_name = "ID", conflicts_with = "files")]
-    pub workflow_id: Option<String>,
-    /// Its run. Default: the current one.
-    #[arg(long, short = 'r', value_name = "ID", requires = "workflow_id")]
-    pub run_id: Option<String>,
-    /// Reads histories from JSON files, or from directories of them, instead of a server.
-    #[arg(long, value_name = "PATH", num_args = 1..)]
-    pub files: Vec<PathBuf>,
-    /// Checks at most so many runs: first one of each type and sequence of commands.
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
-    pub limit: Option<u32>,
-    /// Sends only queries. Otherwise a local activity does run that the new code adds at the very end of a history. Queries
-    /// miss commands that are added there, and with Go's SDK also changed activity types.
-    #[arg(long)]
-    pub queries_only: bool,
-    /// Prints the answer to this query of one workflow, instead of checking it.
-    #[arg(long, value_name = "QUERY", conflicts_with_all = ["query", "limit", "junit", "queries_only"])]
-    pub ask: Option<String>,
-    /// An argument of that query, as JSON. Repeatable.
-    #[arg(long, value_name = "JSON", requires = "ask")]
-    pub input: Vec<String>,
-    /// Asks the workflow as it was at this event. Default: at its last.
-    #[arg(long, value_name = "EVENT", requires = "ask", value_parser = clap::value_parser!(u32).range(1..))]
-    pub at: Option<u32>,
-    /// How long the worker may take for its first poll, and for each answer.
-    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = durations::some_seconds)]
-    pub timeout: u64,
-    /// The port of the server that the worker talks to, for workers that do not read TEMPORAL_ADDRESS. Default: a free one.
-    #[arg(long)]
-    pub port: Option<u16>,
-    /// Writes the results as JUnit XML.
-    #[arg(long, value_name = "FILE")]
-    pub junit: Option<PathBuf>,
-    /// The command that starts your worker. It gets the address of an empty server in TEMPORAL_ADDRESS, and no activity.
-    #[arg(last = true, required = true, value_name = "WORKER")]
-    pub command: Vec<OsString>,
-    #[command(flatten)]
-    pub client: ClientFlags,
-}
 
 pub fn run(flags: &ReplayFlags) -> ExitCode {
     supervised::run(async {
@@ -94,6 +47,7 @@ pub fn run(flags: &ReplayFlags) -> ExitCode {
             Some(name) => Some((query_of(name, &flags.input)?, only_run(flags, &source).await?)),
             None => None,
         };
+        let compared = flags.compare.as_ref().map(|name| query_of(name, &flags.input)).transpose()?;
         let stand_in = Arc::new(StandIn::new(Duration::from_secs(flags.timeout)));
         let server =
             TestServer::start(flags.port.unwrap_or(0), &TestServerFlags::default(), 1, [stand_in.clone() as _]).await?;
@@ -103,6 +57,7 @@ pub fn run(flags: &ReplayFlags) -> ExitCode {
         let check = Check {
             flags,
             source,
+            compared,
             stand_in,
             last_new_queue: RefCell::new((0, Instant::now())),
             running: RefCell::default(),
@@ -159,7 +114,8 @@ fn query_of(name: &str, input: &[String]) -> Result<WorkflowQuery, Failure> {
 async fn only_run(flags: &ReplayFlags, source: &Source) -> Result<Run, Failure> {
     const NOT_ONE: &str = "--ask is about one workflow: name it with --workflow-id, or give one file";
     let is_chosen = flags.workflow_id.is_some() || !flags.files.is_empty();
-    let listed: Vec<RunSource> = source.list(flags).take(if is_chosen { 2 } else { 0 }).try_collect().await?;
+    let listed: Vec<RunSource> =
+        source.list(flags, String::new()).take(if is_chosen { 2 } else { 0 }).try_collect().await?;
     let [listed] = &listed[..] else { return Err(NOT_ONE.into()) };
     Ok(source.read(listed, true).await?.ok_or(NOT_ONE)?.1)
 }
@@ -167,6 +123,7 @@ async fn only_run(flags: &ReplayFlags, source: &Source) -> Result<Run, Failure> 
 struct Check<'a> {
     flags: &'a ReplayFlags,
     source: Source,
+    compared: Option<WorkflowQuery>,
     stand_in: Arc<StandIn>,
     /// How many queues are polled, and since when.
     last_new_queue: RefCell<(usize, Instant)>,
@@ -237,7 +194,47 @@ impl Check<'_> {
     }
 
     async fn all(&self) -> Result<bool, Stop> {
-        let tally = RefCell::new(Tally::new());
+        let flags = self.flags;
+        let listed = self.source.list(flags, flags.query.clone().unwrap_or_else(|| OPEN.into()));
+        let mut tallies = vec![self.tally(listed, Tally::new("run", true)).await?];
+        tallies[0].print();
+        if flags.closed != Closed::Skip
+            && flags.query.is_none()
+            && flags.workflow_id.is_none()
+            && flags.files.is_empty()
+        {
+            let query =
+                format!("ExecutionStatus != 'Running' AND CloseTime > '{}'", jiff::Timestamp::now() - CLOSED_WITHIN);
+            let listed = self.source.list(flags, query).take(CLOSED_MAX).boxed_local();
+            match self.tally(listed, Tally::new("recently closed run", flags.closed == Closed::Fail)).await {
+                Ok(closed) if closed.is_empty() => {}
+                Ok(closed) => {
+                    closed.print();
+                    tallies.push(closed);
+                }
+                Err(stop) if flags.closed == Closed::Fail => return Err(stop),
+                Err(Stop::Usage(why) | Stop::TooSlow(why)) => {
+                    say(format_args!("warning: not all closed runs were checked: {}", printable(&why)));
+                }
+            }
+        }
+        if let Some(file) = &flags.junit {
+            let cases: Vec<_> = tallies.iter().flat_map(Tally::cases).collect();
+            fs::write(file, junit::document("mainstay replay", &cases))
+                .map_err(|error| format!("--junit {}: {error}", file.display()))?;
+        }
+        if tallies.iter().all(|tally| tally.checked() == 0) {
+            return Err(Stop::Usage("no run was checked".into()));
+        }
+        let has_passed = tallies.iter().all(Tally::has_passed);
+        if has_passed && self.compared.is_some() && tallies.iter().all(|tally| tally.answers == 0) {
+            return Err(Stop::Usage("no answer was compared".into()));
+        }
+        Ok(has_passed)
+    }
+
+    async fn tally(&self, listed: LocalBoxStream<'_, Result<RunSource, Failure>>, tally: Tally) -> Result<Tally, Stop> {
+        let tally = RefCell::new(tally);
         let limit = self.flags.limit.map_or(usize::MAX, |limit| limit as usize);
         let (mut shapes, mut alike) = (BTreeSet::new(), Vec::new());
         let mut is_first = |listed: &RunSource, run: &Run| {
@@ -246,25 +243,17 @@ impl Check<'_> {
             alike.extend((!is_first && alike.len() < limit).then(|| listed.clone()));
             is_first
         };
-        let mut checked = self.check(self.source.list(self.flags), &mut is_first, limit, &tally).await;
+        let mut checked = self.check(listed, &mut is_first, limit, &tally).await;
         if checked.is_ok() {
             let left = limit - tally.borrow().checked();
             checked = self.check(stream::iter(alike).map(Ok).boxed_local(), &mut |_, _| true, left, &tally).await;
         }
         let mut tally = tally.into_inner();
         tally.clear_progress();
-        if checked.is_ok() || tally.checked() > 0 {
+        if checked.is_err() && tally.checked() > 0 {
             tally.print();
         }
-        checked?;
-        if let Some(file) = &self.flags.junit {
-            fs::write(file, junit::document("mainstay replay", &tally.cases()))
-                .map_err(|error| format!("--junit {}: {error}", file.display()))?;
-        }
-        if tally.checked() == 0 {
-            return Err(Stop::Usage("no run was checked".into()));
-        }
-        Ok(tally.failures() == 0)
+        checked.map(|()| tally)
     }
 
     /// Checks up to `limit` of the runs that are wanted.
@@ -290,9 +279,8 @@ impl Check<'_> {
             while !self.running.borrow_mut().insert(run.execution.run_id.clone()) {
                 sleep(Duration::from_millis(1)).await;
             }
-            let verdict = self.stand_in.check(&run, self.flags.queries_only).await.map_err(|_| self.too_slow(&run))?;
+            self.judge(name, &run, tally).await?;
             self.running.borrow_mut().remove(&run.execution.run_id);
-            tally.borrow_mut().add(name, &run, verdict);
             Ok(())
         };
         runs.take(limit).map_err(Stop::from).try_for_each_concurrent(AT_ONCE, one).await

@@ -5,8 +5,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures_util::stream::{self, LocalBoxStream, StreamExt, TryStreamExt};
-use mainstay_api::temporal::common::v1::WorkflowExecution;
-use mainstay_api::temporal::workflowservice::v1::ListWorkflowExecutionsRequest;
+use mainstay_api::temporal::common::v1::{Payloads, WorkflowExecution};
+use mainstay_api::temporal::query::v1::WorkflowQuery;
+use mainstay_api::temporal::workflowservice::v1::{ListWorkflowExecutionsRequest, QueryWorkflowRequest};
 use mainstay_base::RunId;
 use mainstay_histories::{Channel, History};
 use mainstay_http::Events;
@@ -21,7 +22,6 @@ use crate::client::Target;
 use crate::commands::workflow::import;
 
 const READ_WITHIN: Duration = Duration::from_secs(60);
-const OPEN: &str = "ExecutionStatus = 'Running'";
 
 /// A run before it is read.
 #[derive(Clone)]
@@ -53,7 +53,7 @@ impl Source {
         }
     }
 
-    pub fn list<'a>(&'a self, flags: &'a ReplayFlags) -> LocalBoxStream<'a, Result<RunSource, Failure>> {
+    pub fn list<'a>(&'a self, flags: &'a ReplayFlags, query: String) -> LocalBoxStream<'a, Result<RunSource, Failure>> {
         let Self::Server(target, channel) = self else {
             let files = stream::iter(&flags.files)
                 .map(|path| files_of(path).map(|files| stream::iter(files).map(|it| Ok(RunSource::File(it)))));
@@ -63,7 +63,6 @@ impl Source {
             let run_id = flags.run_id.clone().unwrap_or_default();
             return stream::iter([Ok(RunSource::OfServer(WorkflowExecution { workflow_id, run_id }))]).boxed_local();
         }
-        let query = flags.query.clone().unwrap_or_else(|| OPEN.into());
         let first = ListWorkflowExecutionsRequest { namespace: target.namespace().into(), query, ..Default::default() };
         let pages = stream::try_unfold(Some(first), move |request| async move {
             let Some(request) = request else { return Ok::<_, Failure>(None) };
@@ -79,6 +78,21 @@ impl Source {
         pages.try_flatten().boxed_local()
     }
 
+    /// What the source's workers answer about a run as it was read.
+    pub async fn query(&self, run: &Run, query: WorkflowQuery) -> Result<Option<Payloads>, Failure> {
+        let Self::Server(target, channel) = self else { return Err("files have no workers".into()) };
+        let request = QueryWorkflowRequest {
+            namespace: target.namespace().into(),
+            execution: Some(run.execution.clone()),
+            query: Some(query),
+            ..Default::default()
+        };
+        let answer = channel.workflows().query_workflow(request).await.map_err(|status| target.explain(&status))?;
+        let now = History::read(channel, target.namespace(), &run.execution).await.map_err(|it| target.explain(&it))?;
+        let has_moved = now.completed_tasks().len() != run.history.completed_tasks().len();
+        if has_moved { Err("the run went on meanwhile".into()) } else { Ok(answer.into_inner().query_result) }
+    }
+
     /// Answers how the run is called in a report, too. None if it was deleted after it was listed.
     pub async fn read(&self, listed: &RunSource, is_named: bool) -> Result<Option<(String, Run)>, Failure> {
         match (self, listed) {
@@ -91,7 +105,10 @@ impl Source {
                 let run_id = if execution.run_id.is_empty() { history.run_id() } else { &execution.run_id }.to_owned();
                 let name = format!("{} (run {run_id})", execution.workflow_id);
                 let execution = WorkflowExecution { run_id, ..execution.clone() };
-                Ok(Some((name, Run { execution, namespace: Some(target.namespace().into()), history })))
+                Ok(Some((
+                    name,
+                    Run { execution, namespace: Some(target.namespace().into()), task_queue: None, history },
+                )))
             }
             (Self::Files(events, namespace), RunSource::File(path)) => {
                 let name = path.display().to_string();
@@ -117,12 +134,17 @@ fn files_of(path: &Path) -> Result<Vec<PathBuf>, Failure> {
     Ok(all)
 }
 
-fn read_file(events: &Events, path: &Path, namespace: Option<String>) -> Result<Run, String> {
+pub fn read_file(events: &Events, path: &Path, namespace: Option<String>) -> Result<Run, String> {
     let file = events.read_history(&import::read(path).map_err(|error| error.to_string())?)?;
     let history = History::new(file.events).map_err(|status| status.message().to_owned())?;
     let or = |own: &str, other: String| if own.is_empty() { other } else { own.to_owned() };
     let workflow_id =
         or(&history.started().workflow_id, path.file_stem().unwrap_or_default().to_string_lossy().into_owned());
     let run_id = or(history.run_id(), RunId::from_random(TokioRuntime::random()).to_string());
-    Ok(Run { execution: WorkflowExecution { workflow_id, run_id }, namespace: file.namespace.or(namespace), history })
+    Ok(Run {
+        execution: WorkflowExecution { workflow_id, run_id },
+        namespace: file.namespace.or(namespace),
+        task_queue: None,
+        history,
+    })
 }

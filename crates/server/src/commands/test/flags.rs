@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, value_parser};
-use mainstay_chaos::{Fault, Faults, Kind, Plan};
+use mainstay_chaos::{Fault, Faults, Kind, Plan, Profile};
 
 use crate::serve::test_server::TestServerFlags;
 use crate::{Failure, child, durations};
@@ -15,7 +15,7 @@ use crate::{Failure, child, durations};
 const FAULTS_FILE_MAX: u64 = 16 << 20;
 
 /// Flags of `test`.
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub struct TestFlags {
     /// How many seeds to run.
     #[arg(long, value_name = "N", default_value_t = 20, value_parser = value_parser!(u32).range(1..))]
@@ -24,10 +24,10 @@ pub struct TestFlags {
     #[arg(long, value_name = "SEED", default_value_t = 1)]
     pub first_seed: u32,
     /// Injects the faults of this file instead of those of seeds. A report writes one.
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["seeds", "first_seed", "only", "except", "rough"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["seeds", "first_seed", "only", "except", "rough", "fail_activities"])]
     pub faults: Option<PathBuf>,
-    /// Injects only these faults: forget, redo, again, overlap, leader, late, race, suggest, timeout.
-    #[arg(long, value_name = "FAULT", value_delimiter = ',', conflicts_with_all = ["except", "rough"])]
+    /// Injects only these faults: forget, redo, again, overlap, leader, late, race, suggest, early, restart, timeout, fail.
+    #[arg(long, value_name = "FAULT", value_delimiter = ',', conflicts_with_all = ["except", "rough", "fail_activities"])]
     pub only: Vec<Kind>,
     /// Injects all faults but these.
     #[arg(long, value_name = "FAULT", value_delimiter = ',')]
@@ -35,6 +35,10 @@ pub struct TestFlags {
     /// Also drops workers' answers, so that tasks time out. Each such fault takes up to 10 seconds.
     #[arg(long)]
     pub rough: bool,
+    /// Also lets activities take effect and then fail without a retry. That changes results, so the tests must assert
+    /// what holds either way.
+    #[arg(long)]
+    pub fail_activities: bool,
     /// A type of workflow or activity that gets no faults. Repeatable.
     #[arg(long, value_name = "TYPE")]
     pub spare: Vec<String>,
@@ -78,7 +82,10 @@ pub struct TestFlags {
 
 impl TestFlags {
     pub fn kinds(&self) -> BTreeSet<Kind> {
-        let all = Kind::GENTLE.into_iter().chain(self.rough.then_some(Kind::Timeout));
+        let all = Kind::GENTLE
+            .into_iter()
+            .chain(self.rough.then_some(Kind::Timeout))
+            .chain(self.fail_activities.then_some(Kind::Fail));
         if self.only.is_empty() {
             all.filter(|kind| !self.except.contains(kind)).collect()
         } else {
@@ -86,9 +93,10 @@ impl TestFlags {
         }
     }
 
-    pub fn plan(&self, faults: Faults) -> Plan {
+    pub fn plan(&self, faults: Faults, profile: Profile) -> Plan {
         Plan {
             faults,
+            profile,
             kinds: self.kinds(),
             spared: self.spare.iter().cloned().collect(),
             may_fail: self.may_fail.iter().cloned().collect(),

@@ -1,18 +1,35 @@
 //! One run of the test command, with a server and a directory of its own.
 
 use std::fs::{self, File};
+use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
 use std::process::ExitStatus;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-use mainstay_chaos::Faults;
+use mainstay_chaos::{Faults, Mask, Profile};
+use mainstay_workflow_testing::failed_test::FailedTest;
 use mainstay_workflow_testing::journal::{self, Observation};
 
 use super::flags::TestFlags;
+use super::sdk_cache::SdkCache;
 use crate::Failure;
 use crate::child::{self, Child};
+use crate::commands::supervised::first_line;
+use crate::output::printable;
 use crate::serve::test_server::{RUN_VARIABLE, TestServer, chaos};
+
+/// So much of the output's end is searched for a failed test.
+const SEARCHED_BYTES: u64 = 8 << 20;
+/// SIGABRT and SIGSEGV.
+const CRASHES: [i32; 2] = [6, 11];
+
+/// What all runs share.
+pub struct Suite {
+    pub flags: TestFlags,
+    pub cache: SdkCache,
+    pub profile: Profile,
+}
 
 /// What has happened. Its directory is removed with it.
 pub struct Run {
@@ -21,6 +38,7 @@ pub struct Run {
     pub took: Duration,
     pub seen: Observation,
     pub tail: String,
+    pub failed_test: Option<FailedTest>,
     directory: Scratch,
 }
 
@@ -35,32 +53,56 @@ impl Drop for Scratch {
 }
 
 impl Run {
-    pub async fn of(flags: &TestFlags, faults: Faults, timeout: Duration) -> Result<Self, Failure> {
+    pub async fn of(
+        Suite { flags, cache, profile }: &Suite,
+        faults: Faults,
+        timeout: Duration,
+    ) -> Result<Self, Failure> {
         static RUNS: AtomicU32 = AtomicU32::new(0);
         let unusable = |error: std::io::Error| format!("--report-dir {}: {error}", flags.report_dir.display());
         let name = format!("run-{}-{}", std::process::id(), RUNS.fetch_add(1, Ordering::Relaxed));
         let directory = Scratch(std::path::absolute(flags.report_dir.join(name)).map_err(unusable)?);
-        journal::create(&directory.0, &flags.plan(faults)).map_err(unusable)?;
+        journal::create(&directory.0, &flags.plan(faults, profile.clone())).map_err(unusable)?;
         let output =
             File::options().read(true).append(true).create(true).open(directory.0.join("output")).map_err(unusable)?;
         let server =
             TestServer::start(flags.port.unwrap_or(0), &flags.server, 1, chaos(None, Some(&directory.0), false)?)
                 .await?;
         let began = Instant::now();
-        let mut child =
-            Child::spawn(child::command(&flags.command, server.address).env(RUN_VARIABLE, &directory.0), output)?;
+        let mut command = child::command(&flags.command, server.address);
+        cache.apply(&mut command);
+        let mut child = Child::spawn(command.env(RUN_VARIABLE, &directory.0), output)?;
         let status = tokio::time::timeout(timeout, child.ended()).await.ok();
         let (took, tail) = (began.elapsed(), child.tail());
+        let failed_test =
+            status.is_none_or(|it| !it.success()).then(|| FailedTest::find(&child.output(SEARCHED_BYTES))).flatten();
         drop(child);
         server.stop().await;
-        Ok(Self { status, took, seen: Observation::read(&directory.0).map_err(unusable)?, tail, directory })
+        let seen = Observation::read(&directory.0, None).map_err(unusable)?;
+        Ok(Self { status, took, seen, tail, failed_test, directory })
+    }
+
+    /// What it would have seen if its servers had had a mask.
+    pub fn renamed(&self, mask: &Mask) -> Result<Observation, Failure> {
+        Observation::read(&self.directory.0, Some(mask))
+            .map_err(|error| format!("{}: {error}", self.directory.0.display()))
+    }
+
+    /// Whether the command crashed without a failed test, as Python does now and then when its SDK's threads outlive it.
+    pub fn has_crashed(&self) -> bool {
+        // A shell in between reports a signal as 128 and its number.
+        let signal = self.status.and_then(|it| it.signal().or(it.code().map(|code| code - 128)));
+        self.failed_test.is_none() && signal.is_some_and(|signal| CRASHES.contains(&signal))
     }
 
     /// How the command has failed, if it has.
     pub fn failure(&self) -> Option<String> {
         match self.status {
             Some(status) if status.success() => None,
-            Some(status) => Some(format!("the command failed ({status})")),
+            Some(status) => Some(match &self.failed_test {
+                Some(test) => format!("{} failed", printable(&first_line(&test.name))),
+                None => format!("the command failed ({status})"),
+            }),
             None => Some(format!("the command did not end within {} s", self.took.as_secs())),
         }
     }

@@ -24,6 +24,7 @@ pub async fn page(
     let history =
         Page::read(&ui.api, &shown.namespace, execution(&shown.workflow_id, &shown.run_id), token, false).await?;
     let until = history.events.last().map_or(0, |event| event.at);
+    let picture = super::drawn(ui, Timeline::of(&history.events, &[], until), asked).await;
     let body = html! {
         div.title {
             nav.crumbs aria-label="Breadcrumb" { a href=(shown.links(ui).page("archived")) { "Archived workflows" } }
@@ -32,7 +33,7 @@ pub async fn page(
         }
         p.muted { "Run " span.mono { (shown.run_id) } " is past its retention, and can only be read." }
         (Head { ui, shown, described: &Default::default(), context }.outcome(&history))
-        section #timeline { h2 { "Timeline" } (Timeline::of(&history.events, &[], until).markup()) }
+        (picture)
         section #history { (EventList { address: &shown.address(ui), asked, history: &history, reset: None }.markup()) }
     };
     let shell = Shell {

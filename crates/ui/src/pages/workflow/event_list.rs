@@ -13,6 +13,9 @@ use crate::json;
 use crate::link::parameters;
 use crate::rights::Lack;
 
+/// The address of a run that is shown from a file.
+pub const DOCUMENT: &str = "/";
+
 /// The events of a page.
 pub struct EventList<'a> {
     /// Of the run's page.
@@ -25,7 +28,8 @@ pub struct EventList<'a> {
 
 impl EventList<'_> {
     fn address(&self, view: &str, order: &str, token: &str) -> String {
-        self.address.to_owned() + &parameters(&[("view", view), ("order", order), ("token", token)]) + "#history"
+        let asked = PageQuery { view: view.into(), order: order.into(), token: token.into(), ..self.asked.clone() };
+        self.address.to_owned() + &parameters(&asked.pairs()) + "#history"
     }
 
     pub fn markup(&self) -> Markup {
@@ -48,7 +52,7 @@ impl EventList<'_> {
                         @if order.is_empty() { "Newest first" } @else { "Oldest first" }
                     }
                 }
-                a.right[self.reset.is_none()] href={ (self.address) "/history.json" } download { "Download" }
+                @if self.address != DOCUMENT { a.right[self.reset.is_none()] href={ (self.address) "/history.json" } download { "Download" } }
             }
             @match view {
                 "json" => (self.json()),
@@ -89,7 +93,7 @@ impl EventList<'_> {
                             @if group.len() > 1 && !first.is_workflow_task() { (beginning(&what)) } @else { (what) }
                             @if last.id != first.id { " " span.end { (ending(last)) } }
                         }
-                        span.subject { (first.subject()) }
+                        span.subject { (first.subject()) @if let Some(summary) = first.summary() { " · " (summary.label()) } }
                         span.took { @if last.id != first.id { (span(last.at - first.at)) } }
                         (time(Some(first.at)))
                     }

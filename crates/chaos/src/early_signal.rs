@@ -1,0 +1,75 @@
+//! The fault `early`: a signal reaches a workflow before its code has begun, as when no worker was free.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use mainstay_api::temporal::common::v1::WorkflowExecution;
+use mainstay_api::temporal::history::v1::{HistoryEvent, history_event::Attributes};
+use mainstay_api::temporal::workflowservice::v1::PollWorkflowTaskQueueResponse;
+use mainstay_frontend::interceptor::Next;
+use mainstay_runtime::{Instant, Runtime};
+use prost::Message;
+
+use crate::activities::{HELD_FROM, limit};
+use crate::fault::Kind;
+use crate::server::Chaos;
+use crate::workflow_tasks::reschedule;
+
+/// A test may wait for an effect of the first task before it signals.
+const WITHHELD_MAX: Duration = Duration::from_millis(1_500);
+/// A run with a shorter time-out might miss it.
+const RUN_TIMEOUT_MIN: Duration = Duration::from_secs(10);
+const LOOK_EVERY: Duration = Duration::from_millis(20);
+
+impl<R: Runtime> Chaos<R> {
+    /// Whether a task is kept from its worker. It has started, so only the one that replaces it can have the signal.
+    pub(crate) fn withholds(
+        self: &Arc<Self>,
+        namespace: &str,
+        task: &PollWorkflowTaskQueueResponse,
+        next: &Next,
+    ) -> bool {
+        let run_id = task.workflow_execution.clone().unwrap_or_default().run_id;
+        let is_signalled = self
+            .state()
+            .workflows
+            .get(&run_id)
+            .is_some_and(|(it, _)| !self.plan.profile.unsignalled.contains(&it.name));
+        if !is_signalled || !can_wait(task) || self.strike(Kind::Early, &run_id, "start").is_none() {
+            return false;
+        }
+        let (chaos, namespace, token) = (Arc::clone(self), namespace.to_owned(), task.task_token.clone());
+        let next = next.with_timeout(HELD_FROM);
+        self.state().tasks.remove(&token);
+        R::spawn_supervised("withheld task", async move {
+            let began = R::Instant::now();
+            let is_called = || chaos.state().workflows.get(&run_id).is_none_or(|(_, run)| run.is_called);
+            while began.elapsed() < WITHHELD_MAX && !is_called() {
+                R::sleep(LOOK_EVERY).await;
+            }
+            let _times_out_otherwise = reschedule(&namespace, token, &next).await;
+        });
+        true
+    }
+
+    /// Ends the wait for a signal. So do an update and a query, whose callers wait for the task.
+    pub(crate) fn note_call(&self, namespace: &str, execution: Option<&WorkflowExecution>) {
+        let run_id = self.run_of(namespace, execution);
+        if let Some((_, run)) = self.state().workflows.get(&run_id) {
+            run.is_called = true;
+        }
+    }
+}
+
+/// Whether it is the first task of a run, has nothing but the start, and has time.
+fn can_wait(task: &PollWorkflowTaskQueueResponse) -> bool {
+    let Some([first, _scheduled, _started]) = task.history.as_ref().map(|history| &history.events[..]) else {
+        return false;
+    };
+    let first = HistoryEvent::decode(first.clone()).unwrap_or_default();
+    let Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) = first.attributes else { return false };
+    task.query.is_none()
+        && task.messages.is_empty()
+        && limit(started.workflow_task_timeout) >= HELD_FROM
+        && limit(started.workflow_run_timeout) >= RUN_TIMEOUT_MIN
+}
