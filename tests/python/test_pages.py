@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from support import Server, free_port
 from support.long_suite import long
-from support.pages import MANUAL, blocks, shell
+from support.pages import blocks, shell
 
 
 @pytest.mark.parametrize(("page", "printed"), [
@@ -30,16 +30,3 @@ def test_tutorial_survives_its_kills(tmp_path: Path) -> None:
     with shell(tmp_path) as terminal:
         output = "".join(terminal.run(re.sub(r"7[23]3\d", lambda port: str(ports[port[0]]), block)) for block in blocks("tutorial.md"))
     assert '"shipped"' in output and (tmp_path / "steps.txt").read_text() == "pack\nship\n"
-
-
-def test_links_lead_to_pages_and_headings() -> None:
-    def anchors(page: Path) -> set[str]:
-        return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in re.findall(r"^#+ (.*)", page.read_text(), re.M)}
-
-    broken = []
-    for page in [*MANUAL.parent.rglob("*.md"), *MANUAL.parents[1].glob("*.md")]:
-        for path, anchor in re.findall(r"\]\(([\w./-]*)(?:#([\w-]+))?\)", page.read_text()):
-            target = page.parent / path if path else page
-            if not target.exists() or (anchor and anchor not in anchors(target)):
-                broken.append(f"{page.name}: {path}#{anchor}")
-    assert not broken

@@ -181,6 +181,8 @@ async def compensation_registered_late(client: Client) -> None:
 async def early_signal_overwritten(client: Client) -> None:
     approval = await start(client, Approval)
     await asyncio.sleep(0.25 if IS_FIXED else 1)
+    if IS_FIXED:
+        await approval.query("__stack_trace")
     await approval.signal("approve")
     await approval.result()
 

@@ -41,6 +41,9 @@ impl<R: Runtime> Chaos<R> {
         let (chaos, namespace, token) = (Arc::clone(self), namespace.to_owned(), task.task_token.clone());
         let next = next.with_timeout(HELD_FROM);
         self.state().tasks.remove(&token);
+        if let Some((_, run)) = self.state().workflows.get(&run_id) {
+            run.is_withheld = true;
+        }
         R::spawn_supervised("withheld task", async move {
             let began = R::Instant::now();
             let is_called = || chaos.state().workflows.get(&run_id).is_none_or(|(_, run)| run.is_called);

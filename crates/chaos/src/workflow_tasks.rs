@@ -191,11 +191,14 @@ impl<R: Runtime> Chaos<R> {
         });
         // A local activity that outlasts a task would begin anew at each of them.
         let may_evict = !request.force_create_new_workflow_task;
-        if may_evict && strike(Kind::Redo).is_some() {
+        // After two failed tasks in a row the server refuses queries.
+        let may_fail =
+            may_evict && self.state().workflows.get(&task.execution.run_id).is_none_or(|(_, run)| !run.is_withheld);
+        if may_fail && strike(Kind::Redo).is_some() {
             reschedule(&request.namespace, request.task_token.clone(), next).await?;
             return Err(gone());
         }
-        if may_evict && task.timeout <= DROPPED_UP_TO && strike(Kind::Timeout).is_some() {
+        if may_fail && task.timeout <= DROPPED_UP_TO && strike(Kind::Timeout).is_some() {
             return Err(gone());
         }
         if task.timeout >= HELD_FROM
@@ -221,7 +224,7 @@ impl<R: Runtime> Chaos<R> {
             let before = chain.counts.clone();
             chain.counts.count(&task.label);
             run.name_items(chain, &request.commands);
-            run.failures = 0;
+            (run.failures, run.is_withheld) = (0, false);
             before
         });
         let answer = next.call("RespondWorkflowTaskCompleted", request).await;

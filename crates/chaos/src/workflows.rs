@@ -48,6 +48,8 @@ pub(crate) struct Run {
     pub(crate) task: i64,
     /// Whether it has got a signal, an update or a query.
     pub(crate) is_called: bool,
+    /// Whether `early` has failed a task since one completed.
+    pub(crate) is_withheld: bool,
     /// Places and types by activity id, and names of children by workflow id.
     pub(crate) activities: BTreeMap<String, (String, String)>,
     children: BTreeMap<String, String>,

@@ -13,6 +13,7 @@ mod commands;
 mod config;
 mod data_dir;
 mod durations;
+mod examples;
 mod first_words;
 mod global_flags;
 mod output;
@@ -93,7 +94,7 @@ pub fn main() -> ExitCode {
 
 /// Parses a command line, completed by the configuration file and the environment.
 fn parse(typed: Vec<OsString>, variables: Variables) -> Result<(Cli, Sources), CommandLineError> {
-    let (matches, sources) = Sources::read(&Cli::command(), typed, variables)?;
+    let (matches, sources) = Sources::read(&examples::documented_cli(), typed, variables)?;
     let cli = Cli::from_arg_matches(&matches);
     Ok((cli.map_err(|error| CommandLineError::Usage(error.format(&mut Cli::command()), String::new()))?, sources))
 }
@@ -126,7 +127,7 @@ fn run(cli: Cli, sources: Sources, typed: &[OsString]) -> Result<(), Failure> {
             Ok(())
         }
         Command::View(flags) => commands::view::run(&flags),
-        Command::Man(flags) => shell::man(Cli::command(), &flags),
+        Command::Man(flags) => shell::man(examples::documented_cli(), &flags),
         // They say themselves how they end, see `main`.
         Command::Query(_) | Command::Test(_) | Command::Replay(_) | Command::Doctor(_) | Command::Data { .. } => Ok(()),
     }

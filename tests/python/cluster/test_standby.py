@@ -8,7 +8,7 @@ import copy
 import os
 import re
 import time
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, nullcontext, suppress
 from datetime import datetime
 from pathlib import Path
 
@@ -85,8 +85,16 @@ async def test_switchovers_lose_nothing_and_a_failover_only_its_last_seconds(tmp
             clients = loads["python"]
             load = asyncio.create_task(clients.run(20))
             stack.callback(load.cancel)
+
+            async def follow(standby: Site, primary: Site) -> None:
+                # Large copies get the CPU to themselves.
+                async with clients.pause if BACKUP else nullcontext():
+                    await thread(standby.follow, primary)
+                results = len(clients.book.results) + (40 if BACKUP else 1)
+                await eventually(lambda: len(clients.book.results) >= results, within_s=WITHIN_S)
+
             for old, new in (a, b), (b, back):
-                await thread(new.follow, old)
+                await follow(new, old)
                 begun = time.monotonic()
                 await thread(old.ask, "cluster", "fence")
                 assert "nothing is lost" in await thread(new.promote)
@@ -96,7 +104,7 @@ async def test_switchovers_lose_nothing_and_a_failover_only_its_last_seconds(tmp
                 old.kill()
                 results = len(clients.book.results)
                 await eventually(lambda results=results: len(clients.book.results) > results, within_s=WITHIN_S)
-            await thread(last.follow, back)
+            await follow(last, back)
             assert not judge.of_ledger(ledger.read()) and not clients.book.broken
             print(f"attempts: {ledger.read().total()}, of which retries: {sum(attempt.attempt > 1 for attempt in ledger.read())}")
             told = copy.deepcopy(clients.book)

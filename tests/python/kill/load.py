@@ -129,6 +129,8 @@ class Clients:
         self._client, self._task_queue, self._pauses_s, self._rng = client, task_queue, pauses_s, rng
         self._updates = updates
         self._stopping = asyncio.Event()
+        self.pause = asyncio.Lock()
+        """No workflow starts while it is held."""
         self.book = Book()
 
     def stop(self) -> None:
@@ -142,7 +144,8 @@ class Clients:
     async def _chain(self, slot: int) -> None:
         number = 0
         while not self._stopping.is_set():
-            workflow_id = f"{self._task_queue}-{slot}-{number}"
+            async with self.pause:
+                workflow_id = f"{self._task_queue}-{slot}-{number}"
             try:
                 handle = await self._start(workflow_id)
                 others = [asyncio.create_task(self._signals(handle))]
