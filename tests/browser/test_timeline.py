@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+from collections.abc import AsyncIterator
 from datetime import timedelta
 
 import nexusrpc
@@ -59,7 +60,7 @@ class Sale:
 
 
 @pytest.fixture(scope="module")
-async def sale(ui: str, client: Client):
+async def sale(ui: str, client: Client) -> AsyncIterator[str]:
     for name in "post", "unserved":
         target = EndpointTarget(worker=EndpointTarget.Worker(namespace="default", task_queue=name))
         await client.operator_service.create_nexus_endpoint(CreateNexusEndpointRequest(spec=EndpointSpec(name=name, target=target)))

@@ -9,6 +9,7 @@ import random
 import string
 import sys
 import uuid
+from collections.abc import Callable
 from contextlib import nullcontext, suppress
 from datetime import timedelta
 
@@ -26,7 +27,7 @@ QUEUE, IS_FIXED = str(uuid.uuid4()), sys.argv[1] == "fixed"
 booked, cancelled, charges = set(), set(), {}
 
 
-async def call(function, *arguments):
+async def call(function: Callable, *arguments: str) -> int:
     return await workflow.execute_activity(function, args=arguments, start_to_close_timeout=timedelta(seconds=10))
 
 

@@ -4,6 +4,7 @@ import json
 import re
 import shutil
 import sys
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
@@ -71,7 +72,7 @@ PYTEST = ["--", sys.executable, "-m", "pytest", "-k"]
 
 
 @pytest.fixture
-def project(tmp_path: Path):
+def project(tmp_path: Path) -> Iterator[Callable]:
     (tmp_path / "test_mail.py").write_text(PYTHON)
     (temporary := tmp_path / "tmp").mkdir()
     # An SDK that finds no server fails at this proxy, and downloads none.
@@ -80,7 +81,7 @@ def project(tmp_path: Path):
     assert not list(temporary.iterdir())
 
 
-def test_report_names_the_test_and_the_line_that_cures_it(project, tmp_path: Path) -> None:
+def test_report_names_the_test_and_the_line_that_cures_it(project: Callable, tmp_path: Path) -> None:
     ran = project("--only", "again", "--repeats", 0, *PYTEST, "sent_once")
     assert ran.returncode == 1 and "test_mail.py::test_sent_once: assert 2 == 1" in ran.stdout, ran.stdout + ran.stderr
     assert "either `send_email` is not idempotent, or your test counts its calls" in ran.stdout
@@ -90,25 +91,25 @@ def test_report_names_the_test_and_the_line_that_cures_it(project, tmp_path: Pat
 
 
 @long
-def test_mock_that_counts_its_calls_is_a_warning(project, tmp_path: Path) -> None:
+def test_mock_that_counts_its_calls_is_a_warning(project: Callable, tmp_path: Path) -> None:
     (tmp_path / "test_mail.py").write_text(PYTHON.replace("@activity.defn", "@activity.defn(name='send_email')"))
     ran = project("--seeds", 6, *PYTEST, "sent_once")
     assert ran.returncode == 0 and "`send_email` is not checked for idempotency" in ran.stdout, ran.stdout + ran.stderr
 
 
-def test_eager_start_works_on_a_server_of_a_pinned_version(project) -> None:
+def test_eager_start_works_on_a_server_of_a_pinned_version(project: Callable) -> None:
     ran = project("--seeds", 1, *PYTEST, "eager")
     assert ran.returncode == 0, ran.stdout + ran.stderr
 
 
 @long
-def test_task_that_fails_without_faults_is_a_warning(project) -> None:
+def test_task_that_fails_without_faults_is_a_warning(project: Callable) -> None:
     ran = project("--seeds", 1, *PYTEST, "failed_task")
     assert ran.returncode == 0 and "warning: tasks of Welcome fail without faults (not yet" in ran.stdout, ran.stdout + ran.stderr
 
 
 @long
-def test_npm_test_needs_no_edit(project, tmp_path: Path) -> None:
+def test_npm_test_needs_no_edit(project: Callable, tmp_path: Path) -> None:
     (tmp_path / "node_modules").symlink_to(TESTS / "typescript/node_modules")
     (tmp_path / "package.json").write_text(json.dumps({"scripts": {"test": "node --test order.test.js"}}))
     (tmp_path / "order.test.js").write_text(TYPESCRIPT)
@@ -117,7 +118,7 @@ def test_npm_test_needs_no_edit(project, tmp_path: Path) -> None:
 
 
 @long
-def test_go_test_needs_no_edit_and_its_in_process_tests_are_named(project, tmp_path: Path) -> None:
+def test_go_test_needs_no_edit_and_its_in_process_tests_are_named(project: Callable, tmp_path: Path) -> None:
     for name in "go.mod", "go.sum":
         shutil.copy(TESTS / "go" / name, tmp_path)
     (tmp_path / "order_test.go").write_text(GO)
@@ -126,19 +127,19 @@ def test_go_test_needs_no_edit_and_its_in_process_tests_are_named(project, tmp_p
 
 
 @pytest.mark.parametrize(("runs", "code"), [("1|4", 0), ("[3-9]|1?", 1)])
-def test_crash_counts_only_if_it_repeats(project, programs: Programs, runs: str, code: int) -> None:
+def test_crash_counts_only_if_it_repeats(project: Callable, programs: Programs, runs: str, code: int) -> None:
     script = f'ulimit -c 0; echo >> runs; "$@"; case $(wc -l < runs) in {runs}) kill -SEGV $$; esac'
     ran = project("--seeds", 1, "--shrink-for", "0s", "--repeats", 0, "--", "sh", "-c", script, "sh", *programs.command("go", "planted"), "fixed")
     assert ran.returncode == code and "although no test failed" in ran.stdout, ran.stdout + ran.stderr
 
 
-def test_downloaded_server_is_replaced(project) -> None:
+def test_downloaded_server_is_replaced(project: Callable) -> None:
     ran = project("--", "sh", "-c", 'server=$TMPDIR/temporal-odd; test -e $server || cp /bin/true $server; $server --version; exit 1')
     assert "mainstay" in ran.stdout.split("its last output:")[1].splitlines()[1] and "an SDK downloaded" in ran.stdout, ran.stdout
 
 
 @pytest.mark.parametrize("line", ['spar.a = "b"', 'spare = ["a"]', 'except.crash = "b"', "spare a"])
-def test_project_file_with_a_mistake_is_refused(project, tmp_path: Path, line: str) -> None:
+def test_project_file_with_a_mistake_is_refused(project: Callable, tmp_path: Path, line: str) -> None:
     (tmp_path / "mainstay-test.toml").write_text(f"# ours\n{line}\n")
     ran = project("--", "true")
     assert ran.returncode == 2 and "mainstay-test.toml, line 2" in ran.stderr, ran.stderr
