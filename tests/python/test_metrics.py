@@ -153,7 +153,7 @@ async def test_what_is_documented_is_there_and_nothing_else(own, port):
     extra = sorted(set(shown) - set(known))
     assert not extra, "not in docs/using/metrics.md"
     # These need what no small load does.
-    rare = {"when something fails", "in a cluster", "with TLS"}
+    rare = {"when something fails", "in a cluster", "with TLS", "on a standby"}
     excused = {name for name, (_, when) in known.items() if when in rare}
     excused |= {"service_errors_unauthorized"}
     missing = sorted(set(known) - set(shown) - excused)

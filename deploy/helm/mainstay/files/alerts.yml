@@ -154,6 +154,30 @@ groups:
           summary: "Continuous backup is behind by {{ $value | humanizeDuration }}"
           description: "Run `mainstay backup status` to see why the archive is not being written."
 
+      - alert: MainstayStandbyBehind
+        expr: mainstay_standby_lag_seconds{job=~".*"} > 60
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The standby is behind by {{ $value | humanizeDuration }}"
+          description: "Run `mainstay standby status` to see why."
+
+      - alert: MainstayClusterFenced
+        expr: max by (job) (mainstay_cluster_fenced{job=~".*"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: The cluster is fenced, and runs no workflow
+          description: "`mainstay cluster check` says whether a standby was promoted."
+
+      - alert: MainstayArchivalBehind
+        expr: max by (job) (mainstay_archival_lag_seconds{job=~".*"}) > 3600
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: Expired workflows are not archived, so the disk grows
+          description: "Run `mainstay archival status` to see why."
+
       - alert: MainstayClockInDoubt
         expr: mainstay_retention_delay_seconds{job=~".*"} > 0
         for: 1m

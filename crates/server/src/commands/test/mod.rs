@@ -196,7 +196,7 @@ impl Runner {
         mocks.retain(|activity| self.sources.is_mocked(test, activity));
         for mock in mocks.iter().filter(|mock| self.suite.profile.mocks.insert((**mock).clone())) {
             self.warnings.push(format!(
-                "`{mock}` is not checked for idempotency: {test} mocks it, and failed when it ran twice"
+                "`{mock}` is not checked for idempotency: {test} failed when it ran twice, and its file mocks it"
             ));
         }
         !mocks.is_empty()
