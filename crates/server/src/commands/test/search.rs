@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use mainstay_chaos::{Fault, Faults, masked};
+use mainstay_chaos::{Fault, Faults, Kind, masked};
 use mainstay_workflow_testing::shrink::{Trial, shrink};
 use mainstay_workflow_testing::verdict::Finding;
 
@@ -38,6 +38,15 @@ impl<'a> Search<'a> {
     /// other faults are shrunk too.
     pub async fn most_reliable(&mut self, mut rest: Vec<Fault>) -> Result<(Vec<Fault>, (u16, u16)), Failure> {
         let (repeats, mut best) = (self.runner.suite.flags.repeats, (Vec::new(), 0, None));
+        // `again` repeats an activity as `overlap` does, but without a race, so it shrinks reliably.
+        let as_again = |it: &Fault| Fault { kind: Kind::Again, delay_ms: 0, ..it.clone() };
+        let steadier = rest.iter().filter(|it| it.kind != Kind::Overlap || !rest.contains(&as_again(it)));
+        let steadier: Vec<Fault> =
+            steadier.map(|it| if it.kind == Kind::Overlap { as_again(it) } else { it.clone() }).collect();
+        let may_replace = steadier != rest && self.runner.suite.flags.kinds().contains(&Kind::Again);
+        if may_replace && self.shows(&steadier).await == Some(true) && self.shows(&steadier).await == Some(true) {
+            rest = steadier;
+        }
         loop {
             print(format_args!("shrinking: {}", rest.len()));
             let fewest = shrink(rest.clone(), self.wanted.map(|it| it.workflow.0.as_str()), self).await;
