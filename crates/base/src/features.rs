@@ -201,7 +201,7 @@ pub const FENCING: u32 = 4;
 pub const ARCHIVAL: u32 = 4;
 
 /// Which release was the first to know each level.
-const RELEASES: [(u32, &str); 4] = [(1, "0.1.0"), (2, "0.1.1"), (3, "0.1.2"), (4, "0.1.3")];
+const RELEASES: [(u32, &str); 4] = [(1, "0.1.0"), (2, "0.1.1"), (3, "0.1.2"), (4, "0.2.0")];
 
 /// The oldest release that knows a level, if this binary has heard of it.
 #[must_use]
