@@ -13,7 +13,7 @@ from bucket_relay import Relay
 from plain_client import PlainClient, metric, payloads
 from s3_servers import Bucket
 from support import Server, free_port, until
-from support.pages import blocks, shell
+from support.pages import Page, shell
 from temporalio.client import Client
 from test_archive import unmounted
 from test_archive_buckets import without_credentials  # noqa: F401
@@ -74,7 +74,7 @@ def folder(tmp_path: Path) -> Path:
 
 
 def test_manual_archives_encrypted_and_reads_without_a_server(tmp_path: Path, bucket: Bucket, relay: Relay, shop: Shop) -> None:  # noqa: F811
-    enable, offline, online = (block.replace("s3://audit", f"s3://{bucket.name}") for block in blocks("archival.md"))
+    enable, offline, online = (block.replace("s3://audit", f"s3://{bucket.name}") for block in Page("archival.md"))
     with shell(tmp_path, TEMPORAL_ADDRESS=shop.server.address) as user:
         user.run(enable.replace("archival start", "archival start --every 1s"))
         shop.configure()

@@ -16,7 +16,7 @@ from plain_client import PlainClient, metric
 from s3_servers import Bucket
 from standby import Standby, now
 from support import Server, binary, until
-from support.pages import blocks, shell
+from support.pages import Page, shell
 from test_archive import archived_now, status, unmounted
 from test_archive_buckets import without_credentials  # noqa: F401
 from test_archive_stores import bucket, relay, store_port  # noqa: F401
@@ -63,7 +63,7 @@ def test_runbook_keeps_workflows_and_tokens_through_all_promotions(tmp_path: Pat
             block = block.replace("server start", "server start --listen $TEMPORAL_ADDRESS")
             return "".join(shells[line[0]].run(line[3:]) for line in block.splitlines())
 
-        set_up, switchover, failback, drill, failover = blocks("disaster-recovery.md")
+        set_up, switchover, failback, drill, failover = Page("disaster-recovery.md")
         run(set_up)
         a.schedule_activity("long", {})
         token = a.poll_activity("long").task_token
