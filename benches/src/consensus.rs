@@ -10,6 +10,7 @@ use mainstay_consensus::{Config, Entry, Error, Group, Log, Machine, Peers, State
 use mainstay_runtime::Runtime;
 use mainstay_runtime_tokio::TokioRuntime;
 use mainstay_storage::{MemoryLog, MemoryState, StorageError};
+use rustix::time::{ClockId, clock_gettime};
 
 struct Nothing;
 
@@ -183,9 +184,7 @@ async fn measure(proposers: usize, groups: &Groups, log: &Log<TokioRuntime>) {
 
 /// Processor time of this process so far.
 fn cpu() -> Duration {
-    let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    let ticks = stat.rsplit(") ").next().unwrap_or_default().split(' ').skip(11).take(2);
-    Duration::from_millis(ticks.filter_map(|ticks| ticks.parse::<u64>().ok()).sum::<u64>() * 10)
+    clock_gettime(ClockId::ProcessCPUTime).try_into().unwrap_or_default()
 }
 
 #[tokio::main(worker_threads = 2)]

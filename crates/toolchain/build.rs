@@ -13,11 +13,25 @@ fn main() {
             missing.join(" and ")
         );
     }
+    if env::var("CARGO_CFG_TARGET_OS").is_ok_and(|system| system == "macos") && !has_full_sync() {
+        println!(
+            "cargo::error=CXXFLAGS must have -DHAVE_FULLFSYNC on macOS, or RocksDB loses acknowledged writes in a power failure"
+        );
+    }
+}
+
+/// `.cargo/config.toml` sets the flag, but cargo reads that file only in a checkout.
+fn has_full_sync() -> bool {
+    let has_flag = |compiler: cc::Tool| compiler.args().iter().any(|flag| flag == "-DHAVE_FULLFSYNC");
+    env::var_os("ROCKSDB_LIB_DIR").is_some() || compiler().is_some_and(has_flag)
+}
+
+fn compiler() -> Option<cc::Tool> {
+    cc::Build::new().cpp(true).cargo_metadata(false).cargo_warnings(false).try_get_compiler().ok()
 }
 
 /// Whether there is a C++ compiler, or RocksDB is compiled already.
 fn has_compiler() -> bool {
-    let compiler = || cc::Build::new().cpp(true).cargo_metadata(false).cargo_warnings(false).try_get_compiler().ok();
     env::var_os("ROCKSDB_LIB_DIR").is_some()
         || compiler().is_some_and(|compiler| compiler.to_command().arg("--version").output().is_ok())
 }

@@ -1,20 +1,33 @@
 //! `cargo xtask dist`: the packages of a release. `packages/build` makes them out of one built server.
 
+use std::path::PathBuf;
 use std::process::Command;
 
 use crate::cargo::build_directory;
-use crate::{Failure, guided, run, setup, sim};
+use crate::target::{self, Target};
+use crate::{Failure, guided, host_paths, run, setup};
 
 /// Builds a server and the simulator, unless a server is given, and packs them.
 pub fn dist(arguments: &[String]) -> Result<(), Failure> {
-    let cache = build_directory();
     let mut packer = Command::new("python3");
-    packer.arg("packages/build").arg("--output").arg(cache.join("dist"));
+    packer.arg("packages/build").arg("--output").arg(build_directory().join("dist"));
     let is_given = |word: &String| word == "--help" || word.starts_with("--binary");
     if !arguments.iter().any(is_given) {
         setup::prepare()?;
-        packer.arg("--binary").arg(guided::build()?).arg("--simulator").arg(sim::build_release()?);
+        let target = Target::of(arguments)?;
+        // The training runs the server, and measures it as on Linux.
+        let is_guided = target == Target::host()? && !target.is_macos;
+        let server = if is_guided { guided::build() } else { build(target, "mainstay", "release") }?;
+        packer.arg("--binary").arg(server).arg("--simulator").arg(build(target, "mainstay-sim", "series")?);
     }
     // The last of two equal flags counts.
     run(packer.args(arguments))
+}
+
+fn build(target: Target, program: &str, profile: &str) -> Result<PathBuf, Failure> {
+    let directory = target::directory("packaged");
+    let words = ["build", &format!("--profile={profile}"), "--package", program, "--bin", program];
+    run(&mut target.cargo(&words, &directory, &[])?)?;
+    let built = directory.join(target.to_string()).join(profile).join(program);
+    host_paths::check(&built, &directory).map(|()| built)
 }

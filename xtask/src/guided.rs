@@ -8,15 +8,14 @@ use std::process::Command;
 use std::time::Duration;
 use std::{env, fs};
 
-use crate::{Failure, bounded, cargo, run};
+use crate::target::{self, Target, rustc_says};
+use crate::{Failure, bounded, host_paths, run};
 
 const TRAINS_WITHIN: Duration = Duration::from_secs(1800);
 
 /// Builds the server, and answers where it is. What has not changed since the last time is not done again.
 pub fn build() -> Result<PathBuf, Failure> {
-    let directory = cargo::build_directory().join("guided");
-    // The compiler runs in other directories.
-    let directory = std::path::absolute(&directory).map_err(|error| format!("{}: {error}", directory.display()))?;
+    let directory = target::directory("guided");
     let (merger, profile) = (llvm_tool("llvm-profdata")?, directory.join("server.profdata"));
     eprintln!("xtask: building a server that counts");
     let counting = compile(&directory, "-Cprofile-generate")?;
@@ -25,17 +24,15 @@ pub fn build() -> Result<PathBuf, Failure> {
         train(&counting, &merger, &profile)?;
     }
     eprintln!("xtask: building the server by those counts");
-    compile(&directory, &format!("-Cprofile-use={}", profile.display()))
+    let server = compile(&directory, &format!("-Cprofile-use={}", profile.display()))?;
+    host_paths::check(&server, &directory).map(|()| server)
 }
 
-/// Both servers are put in the same place. With the target named, the flag does not reach build scripts and macros.
+/// Both servers are put in the same place.
 fn compile(directory: &Path, flag: &str) -> Result<PathBuf, Failure> {
-    let host = rustc_says("host-tuple")?;
-    let given = env::var("RUSTFLAGS").unwrap_or_default();
-    let flags: Vec<&str> = given.split_whitespace().chain([flag]).collect();
-    let words = ["build", "--release", "--package", "mainstay", "--bin", "mainstay", "--target", &host];
-    run(cargo::command(&words)?.env("CARGO_TARGET_DIR", directory).env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f")))?;
-    Ok(directory.join(host).join("release/mainstay"))
+    let host = Target::host()?;
+    run(&mut host.cargo(&["build", "--release", "--package", "mainstay", "--bin", "mainstay"], directory, &[flag])?)?;
+    Ok(directory.join(host.to_string()).join("release/mainstay"))
 }
 
 fn train(counting: &Path, merger: &Path, profile: &Path) -> Result<(), Failure> {
@@ -56,18 +53,11 @@ pub fn llvm_tool(name: &str) -> Result<PathBuf, Failure> {
     if let Some(named) = env::var_os(&variable) {
         return Ok(named.into());
     }
-    let own = Path::new(&rustc_says("target-libdir")?).with_file_name("bin").join(name);
+    let own = Path::new(&rustc_says(&["target-libdir"])?).with_file_name("bin").join(name);
     if !own.exists() {
         run(Command::new("rustup").args(["component", "add", "llvm-tools"])).map_err(|why| {
             format!("{name} is missing, and {why}; name one of the LLVM that `rustc -vV` shows in {variable}")
         })?;
     }
     Ok(own)
-}
-
-fn rustc_says(what: &str) -> Result<String, Failure> {
-    let said = Command::new("rustc").args(["--print", what]).output();
-    let said = said.map_err(|error| format!("rustc did not start: {error}"))?;
-    let text = String::from_utf8_lossy(&said.stdout).trim().to_owned();
-    if said.status.success() { Ok(text) } else { Err(format!("rustc does not tell its {what}")) }
 }

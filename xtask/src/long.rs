@@ -7,7 +7,7 @@ use crate::bounded::run;
 use crate::cargo::{Profile, build_server, command, without_rocksdb};
 use crate::report::Missing;
 use crate::suites::{PYTEST, WITH_RELEASED_SERVER, in_venv, with_apt_lock};
-use crate::{Failure, libfuzzer, released, setup, sim};
+use crate::{Failure, libfuzzer, platforms, released, setup, sim};
 
 /// For each step.
 const WITHIN: Duration = Duration::from_secs(3_600);
@@ -28,7 +28,7 @@ pub fn run_all() -> Result<(), Failure> {
     deployed.arg("tests/counterparts");
     deployed.arg("tests/python/test_nexus.py::test_a_java_handler_serves_a_python_caller");
     deployed.args(["tests/python/test_standby.py", "tests/python/cluster/test_standby.py"]);
-    deployed.arg("tests/python/test_archival.py");
+    deployed.args(["tests/python/test_archival.py", "tests/python/test_pages.py"]);
     deployed.args(["tests/python/test_archive_stores.py", "tests/python/cluster/test_large_payloads.py"]);
     run(deployed.env("MAINSTAY_BIN", &binary).env("MAINSTAY_CLUSTER_LONG", "1"), WITHIN)?;
     let mut migration = in_venv(&PYTEST);
@@ -38,7 +38,9 @@ pub fn run_all() -> Result<(), Failure> {
     soak.args(["-s", "tests/python/cluster/test_resource_soak.py", "tests/python/cluster/test_backlog.py"]);
     run(soak.env("MAINSTAY_BIN", &binary).env("MAINSTAY_CLUSTER_LONG", "1"), 2 * WITHIN)?;
     let examples = ["python", "go", "typescript", "java", "rust"].map(|language| format!("an_example and {language}"));
-    for part in ["planted_bug", "twins", "test_replay"].into_iter().chain(examples.iter().map(String::as_str)) {
+    for part in
+        ["planted_bug", "twins", "test_mistakes", "test_replay"].into_iter().chain(examples.iter().map(String::as_str))
+    {
         let mut testing = in_venv(&PYTEST);
         testing.args(["-s", "tests/testing", "-k", part]);
         run(testing.env("MAINSTAY_BIN", &binary).env("MAINSTAY_CLUSTER_LONG", "1"), WITHIN)?;
@@ -60,5 +62,6 @@ pub fn run_all() -> Result<(), Failure> {
     let mut series = without_rocksdb(&sim::SERIES_TESTS);
     run(series.args(["--", "--include-ignored"]).env("MAINSTAY_CLUSTER_LONG", "1"), WITHIN)?;
     sim::old_releases::compare(sim::old_releases::SEEDS)?;
+    platforms::command(&[])?;
     libfuzzer::command(&[])
 }

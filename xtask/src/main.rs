@@ -1,4 +1,4 @@
-//! Automation: `cargo xtask demo | build | test | lint | ci | fix | tidy | bench | compare | guided | dist | released | sim | fuzz | cargo`. Without dependencies, so
+//! Automation: `cargo xtask demo | build | test | lint | ci | fix | tidy | bench | compare | guided | dist | platforms | released | sim | fuzz | cargo`. Without dependencies, so
 //! that it starts within seconds.
 
 mod artifacts;
@@ -12,10 +12,12 @@ mod demo;
 mod dist;
 mod gate;
 mod guided;
+mod host_paths;
 mod libfuzzer;
 mod lint;
 mod long;
 mod mutants;
+mod platforms;
 mod processes;
 mod progress;
 mod released;
@@ -28,6 +30,7 @@ mod server;
 mod setup;
 mod sim;
 mod suites;
+mod target;
 mod tidy;
 
 use std::process::{Command, ExitCode};
@@ -39,7 +42,7 @@ use report::{Missing, Report};
 /// Anything that stops a task, as the sentence to print.
 type Failure = String;
 
-const USAGE: &str = "usage: cargo xtask demo | build | test | lint | ci | fix | tidy | bench | compare | guided | dist | released | sim | fuzz | cargo
+const USAGE: &str = "usage: cargo xtask demo | build | test | lint | ci | fix | tidy | bench | compare | guided | dist | platforms | released | sim | fuzz | cargo
   demo   build a server, run one workflow on it, show its history
   build  build the development server, and print where it is
   test   the quick tier: Rust tests, simulated clusters, a sample of conformance, SDK workers against a server that is killed.
@@ -54,7 +57,9 @@ const USAGE: &str = "usage: cargo xtask demo | build | test | lint | ci | fix | 
   bench  the layers alone, then load on a fresh server; --smoke is short, --restart measures a start on much data; the rest goes to `mainstay bench`
   compare  the same load on this server, Temporal's development server and Restate, in turn: cargo xtask compare --clients 1 64 --rounds 5
   guided  build the server of a release, optimised by what it does under load, and print where it is
-  dist   make the packages of a release: tarball, deb, wheel, npm package, image; --binary FILE packs a built server
+  dist   make the packages of a release: tarball, deb, wheel, npm package, image; --binary FILE packs a built server,
+         --target aarch64-unknown-linux-gnu cross-builds one
+  platforms  cross-build the server for ARM Linux and test it in an emulator, and type-check it for macOS; or name `arm` or `macos`
   released  build the server of the latest release, which some tests play against today's
   sim    build and run the simulator: cargo xtask sim run --seeds 20
          production-mutants [NAME…] [--cpu-seconds 120] [--jobs N] [--first-seed N] plays seeds until each
@@ -81,6 +86,7 @@ fn main() -> ExitCode {
         "fix" => fix(),
         "guided" => setup::prepare().and_then(|()| guided::build()).map(|server| println!("{}", server.display())),
         "dist" => dist::dist(rest),
+        "platforms" => setup::prepare().and_then(|()| platforms::command(rest)),
         "released" => setup::prepare()
             .and_then(|()| released::server(&released::LATEST).unwrap_or_else(|Missing(reason)| Err(reason)).map(drop)),
         "sim" => sim::command(),

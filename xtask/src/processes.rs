@@ -1,4 +1,4 @@
-//! Process trees: ending a child with all that it started, and CPU time.
+//! Process trees: ending a child with all that it started, CPU time and memory. Only this module of `xtask` reads `/proc`.
 
 use std::os::unix::process::parent_id;
 use std::process::{Child, Command, Stdio};
@@ -46,6 +46,26 @@ pub fn cpu_time_of(pid: u32) -> Option<Duration> {
     Some(Duration::from_millis(ticks * 1_000 / TICKS_PER_SECOND))
 }
 
+/// Where the system tells.
+pub fn resident_bytes(pid: u32) -> Option<u64> {
+    bytes_in(&format!("/proc/{pid}/status"), "VmRSS:")
+}
+
+/// The memory that new processes can have, where the system tells.
+pub fn available_bytes() -> Option<u64> {
+    let of_macos = || {
+        let all = Command::new("sysctl").args(["-n", "hw.memsize"]).output().ok()?.stdout;
+        Some(String::from_utf8_lossy(&all).trim().parse::<u64>().ok()? / 4 * 3)
+    };
+    bytes_in("/proc/meminfo", "MemAvailable:").or_else(of_macos)
+}
+
+fn bytes_in(file: &str, name: &str) -> Option<u64> {
+    let text = fs::read_to_string(file).ok()?;
+    let kibibytes = text.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?;
+    Some(kibibytes.parse::<u64>().ok()? << 10)
+}
+
 fn interrupt_all(mut tree: Vec<u32>) {
     signal("INT", &tree);
     let began = Instant::now();
@@ -67,10 +87,10 @@ fn signal(name: &str, pids: &[u32]) {
     }
 }
 
-/// Each process that has not ended, and its parent. Nothing on a system without `/proc`.
+/// Each process that has not ended, and its parent.
 fn living() -> Vec<(u32, u32)> {
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let processes = entries.filter_map(|entry| {
+    let Ok(entries) = fs::read_dir("/proc") else { return listed_by_ps() };
+    let processes = entries.flatten().filter_map(|entry| {
         let pid = entry.file_name().to_str()?.parse().ok()?;
         let stat = fs::read_to_string(entry.path().join("stat")).ok()?;
         let mut fields = stat.rsplit_once(')')?.1.split_whitespace();
@@ -78,6 +98,17 @@ fn living() -> Vec<(u32, u32)> {
         (state != "Z").then_some((pid, parent))
     });
     processes.collect()
+}
+
+/// For macOS. Small Linux systems have no `ps`.
+fn listed_by_ps() -> Vec<(u32, u32)> {
+    let listed = Command::new("ps").args(["-A", "-o", "pid=", "-o", "ppid=", "-o", "stat="]).output();
+    let listed = listed.map(|it| it.stdout).unwrap_or_default();
+    let process = |line: &str| match line.split_whitespace().collect::<Vec<_>>()[..] {
+        [pid, parent, state] if !state.starts_with('Z') => Some((pid.parse().ok()?, parent.parse().ok()?)),
+        _ => None,
+    };
+    String::from_utf8_lossy(&listed).lines().filter_map(process).collect()
 }
 
 fn descendants(root: u32, processes: &[(u32, u32)]) -> Vec<u32> {
@@ -94,6 +125,12 @@ mod tests {
     #[test]
     fn only_descendants_are_in_a_tree() {
         assert_eq!(descendants(2, &[(2, 1), (3, 1), (4, 2), (5, 4), (6, 3), (7, 2)]), [5, 4, 7]);
+    }
+
+    #[test]
+    fn ps_lists_this_process_with_its_parent() {
+        let has_ps = Command::new("ps").output().is_ok();
+        assert_eq!(listed_by_ps().contains(&(std::process::id(), parent_id())), has_ps);
     }
 
     #[test]

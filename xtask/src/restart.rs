@@ -1,24 +1,21 @@
 //! `cargo xtask bench --restart [CLOSED OPEN]`: how long a server takes to serve again after a crash, with many workflows on disk,
 //! and what it costs when nothing happens.
 
-use std::fs;
 use std::path::Path;
 use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::Failure;
 use crate::bounded::run;
 use crate::cargo::{Profile, build_server};
 use crate::server::Server;
+use crate::{Failure, processes};
 
 const CLOSED: &str = "100000";
 const OPEN: &str = "10000";
 const FILL_WITHIN: Duration = Duration::from_secs(1800);
 const RESTARTS: usize = 3;
 const IDLE: Duration = Duration::from_secs(10);
-/// Of the clock in which /proc counts processor time.
-const TICKS_PER_SECOND: f64 = 100.0;
 
 /// Fills a server, then kills and restarts it.
 pub fn bench(sizes: &[String]) -> Result<(), Failure> {
@@ -55,16 +52,11 @@ fn idle(pid: u32) -> Result<(), Failure> {
     let before = processor_seconds(pid)?;
     thread::sleep(IDLE);
     let spent = processor_seconds(pid)? - before;
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).map_err(|error| format!("no /proc: {error}"))?;
-    let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap_or(" unknown").trim();
-    println!("idle: {:.2} % of a core, {resident} resident", 100.0 * spent / IDLE.as_secs_f64());
+    let resident = processes::resident_bytes(pid).ok_or("the memory of the server is unknown here")? >> 20;
+    println!("idle: {:.2} % of a core, {resident} MiB resident", 100.0 * spent / IDLE.as_secs_f64());
     Ok(())
 }
 
 fn processor_seconds(pid: u32) -> Result<f64, Failure> {
-    let text = fs::read_to_string(format!("/proc/{pid}/stat")).map_err(|error| format!("no /proc: {error}"))?;
-    // Behind the name, which is in parentheses and may hold anything: user and system time are words 12 and 13.
-    let words: Vec<&str> = text.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
-    let ticks = |at: usize| words.get(at).and_then(|word| word.parse::<f64>().ok()).unwrap_or_default();
-    Ok((ticks(11) + ticks(12)) / TICKS_PER_SECOND)
+    Ok(processes::cpu_time_of(pid).ok_or("the CPU time of the server is unknown here")?.as_secs_f64())
 }

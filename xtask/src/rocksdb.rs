@@ -15,7 +15,8 @@ use std::{env, fs, thread};
 
 use crate::progress::{self, Progress};
 use crate::scheduler::WARNING;
-use crate::{Failure, setup};
+use crate::target::Target;
+use crate::{Failure, processes, setup};
 
 /// What `librocksdb-sys` reads: where the library is, and that it is to be linked into the binary.
 const VARIABLES: [&str; 2] = ["ROCKSDB_LIB_DIR", "ROCKSDB_STATIC"];
@@ -27,34 +28,34 @@ const BYTES_FOR_ONE: u64 = 2_500_000_000;
 const LOOK_AGAIN: Duration = Duration::from_millis(500);
 
 const WITH_ZSTD: &str = "-DZSTD=1";
-/// The flags of the crate's own build for x86-64 Linux, and the processor's instructions for checksums, which that leaves out.
-const FLAGS: [&str; 25] = [
-    "-std=c++20",
-    "-include",
-    "cstdint",
-    "-fPIC",
-    "-ffunction-sections",
-    "-fdata-sections",
-    "-w",
-    "-msse4.2",
-    "-mpclmul",
-    "-DNDEBUG=1",
-    "-DLZ4=1",
-    WITH_ZSTD,
-    "-DHAVE_ALIGNED_NEW",
-    "-DHAVE_UINT128_EXTENSION",
-    "-DOS_LINUX",
-    "-DROCKSDB_PLATFORM_POSIX",
-    "-DROCKSDB_LIB_IO_POSIX",
-    "-DROCKSDB_SCHED_GETCPU_PRESENT",
-    "-DROCKSDB_AUXV_GETAUXVAL_PRESENT",
-    "-DROCKSDB_FALLOCATE_PRESENT",
-    "-DROCKSDB_RANGESYNC_PRESENT",
-    "-I.",
-    "-Irocksdb",
-    "-Irocksdb/include",
-    "-Irocksdb/third-party/gtest-1.8.1/fused-src",
-];
+/// The flags of the crate's own build, and the processor's instructions for checksums, which that leaves out.
+fn flags(target: Target) -> Vec<&'static str> {
+    const POSIX: &str = "-DROCKSDB_PLATFORM_POSIX -DROCKSDB_LIB_IO_POSIX";
+    // On ARM, RocksDB uses them only if the processor has them.
+    let processor = match (target.is_arm, target.is_macos) {
+        (false, _) => "-msse4.2 -mpclmul",
+        (true, false) => "-march=armv8-a+crc+crypto",
+        (true, true) => "",
+    };
+    // A plain fsync on macOS leaves the data in the drive's cache. `.cargo/config.toml` has the flag for cargo's own build.
+    let system = if target.is_macos {
+        ["-DOS_MACOSX", POSIX, "-DHAVE_FULLFSYNC"]
+    } else {
+        [
+            "-DOS_LINUX",
+            POSIX,
+            "-DROCKSDB_SCHED_GETCPU_PRESENT -DROCKSDB_AUXV_GETAUXVAL_PRESENT -DROCKSDB_FALLOCATE_PRESENT -DROCKSDB_RANGESYNC_PRESENT",
+        ]
+    };
+    let language = "-std=c++20 -include cstdint -fPIC -ffunction-sections -fdata-sections -w";
+    let features = ["-DNDEBUG=1 -DLZ4=1", WITH_ZSTD, "-DHAVE_ALIGNED_NEW -DHAVE_UINT128_EXTENSION"];
+    let folders = "-I. -Irocksdb -Irocksdb/include -Irocksdb/third-party/gtest-1.8.1/fused-src";
+    [&[language, processor][..], &features, &system, &[folders]]
+        .concat()
+        .into_iter()
+        .flat_map(str::split_whitespace)
+        .collect()
+}
 
 /// Prefixes of the files that the server never reaches: transactions, the backup engine, BlobDB, tools. The C API
 /// refers to them, but only from functions that the linker discards. If the linker misses a `rocksdb::` symbol, take
@@ -128,11 +129,9 @@ impl Profile {
         }
     }
 
-    fn omitted(self) -> &'static [&'static str] {
-        match self {
-            Self::Dev => &UNUSED,
-            Self::Release => &[],
-        }
+    /// Only GNU's linker is known to ignore what discarded functions refer to.
+    fn omitted(self, target: Target) -> &'static [&'static str] {
+        if self == Self::Dev && !target.is_macos { &UNUSED } else { &[] }
     }
 
     /// The name under which the duration of its build is remembered.
@@ -150,7 +149,9 @@ pub fn link_into(cargo: &mut Command) -> Result<(), Failure> {
     if is_chosen(VARIABLES[0]) || is_chosen("ROCKSDB_COMPILE") {
         return Ok(());
     }
-    match library(cargo.get_current_dir().unwrap_or(Path::new(".")), Profile::of(cargo)) {
+    let arguments: Vec<_> = cargo.get_args().map(|argument| argument.to_string_lossy()).collect();
+    let workspace = cargo.get_current_dir().unwrap_or(Path::new("."));
+    match Target::of(&arguments).and_then(|target| library(workspace, Profile::of(cargo), target)) {
         Ok(directory) => {
             cargo.env(VARIABLES[0], directory).env(VARIABLES[1], "1");
             Ok(())
@@ -170,13 +171,10 @@ fn fall_back(reason: &str, is_ci: bool) -> Result<(), Failure> {
 }
 
 /// The directory with `librocksdb.a` for what a workspace has in its lock file.
-fn library(workspace: &Path, profile: Profile) -> Result<PathBuf, Failure> {
-    if !cfg!(all(target_arch = "x86_64", target_os = "linux", target_env = "gnu")) {
-        return Err("joined files are known to compile on x86-64 Linux alone".into());
-    }
+fn library(workspace: &Path, profile: Profile, target: Target) -> Result<PathBuf, Failure> {
     let cache = setup::cache().ok_or("there is no cache directory: neither XDG_CACHE_HOME nor HOME is set")?;
-    let sources = Sources::find(workspace, profile)?;
-    let compiler = env::var("CXX").unwrap_or_else(|_| "c++".into());
+    let sources = Sources::find(workspace, profile, target)?;
+    let compiler = target.tool("g++", &env::var("CXX").unwrap_or_else(|_| "c++".into()))?;
     let directory = cache.join("rocksdb").join(sources.key(&compiler)?);
     if !directory.join("librocksdb.a").exists() {
         fs::create_dir_all(&directory).map_err(|error| format!("{}: {error}", directory.display()))?;
@@ -191,6 +189,12 @@ fn library(workspace: &Path, profile: Profile) -> Result<PathBuf, Failure> {
     Ok(directory)
 }
 
+/// Type-checks the joined files for a system that cannot be linked here. `compiler`: a command with its first arguments.
+pub fn check(target: Target, compiler: &[String], directory: &Path) -> Result<(), Failure> {
+    let sources = Sources::find(Path::new("."), Profile::Dev, target)?;
+    compile_all(&sources, compiler, sources.write_joined(directory)?, "type-checking RocksDB").map(drop)
+}
+
 /// Where cargo keeps the sources that the lock file names, and how they are compiled.
 struct Sources {
     rocksdb: PathBuf,
@@ -198,23 +202,24 @@ struct Sources {
     /// The first two releases have none.
     zstd: Option<PathBuf>,
     profile: Profile,
+    target: Target,
 }
 
 impl Sources {
-    fn find(workspace: &Path, profile: Profile) -> Result<Self, Failure> {
-        let asked = ["metadata", "--format-version", "1", "--locked", "--filter-platform", "x86_64-unknown-linux-gnu"];
+    fn find(workspace: &Path, profile: Profile, target: Target) -> Result<Self, Failure> {
+        let asked = ["metadata", "--format-version", "1", "--locked", "--filter-platform", "host-tuple"];
         let answer = Command::new("cargo").args(asked).current_dir(workspace).stderr(Stdio::inherit()).output();
         let answer = answer.map_err(|error| format!("cargo did not start: {error}"))?;
-        Self::of_metadata(&String::from_utf8_lossy(&answer.stdout), profile)
+        Self::of_metadata(&String::from_utf8_lossy(&answer.stdout), profile, target)
     }
 
-    fn of_metadata(text: &str, profile: Profile) -> Result<Self, Failure> {
+    fn of_metadata(text: &str, profile: Profile, target: Target) -> Result<Self, Failure> {
         let of = |package: &str| directory_of(text, package).ok_or(format!("cargo does not know {package}"));
-        Ok(Self { rocksdb: of("librocksdb-sys")?, lz4: of("lz4-sys")?, zstd: of("zstd-sys").ok(), profile })
+        Ok(Self { rocksdb: of("librocksdb-sys")?, lz4: of("lz4-sys")?, zstd: of("zstd-sys").ok(), profile, target })
     }
 
     fn flags(&self) -> Vec<&'static str> {
-        FLAGS.into_iter().filter(|flag| self.zstd.is_some() || *flag != WITH_ZSTD).collect()
+        flags(self.target).into_iter().filter(|flag| self.zstd.is_some() || *flag != WITH_ZSTD).collect()
     }
 
     /// Another version, compiler or flag is another library.
@@ -222,7 +227,13 @@ impl Sources {
         let version = Command::new(compiler).arg("--version").output();
         let version = version.map_err(|error| format!("there is no C++ compiler `{compiler}`: {error}"))?.stdout;
         let mut hasher = DefaultHasher::new();
-        (&version, self.flags(), self.profile.files_in_one(), self.profile.optimisation(), self.profile.omitted())
+        (
+            &version,
+            self.flags(),
+            self.profile.files_in_one(),
+            self.profile.optimisation(),
+            self.profile.omitted(self.target),
+        )
             .hash(&mut hasher);
         let name = self.rocksdb.file_name().unwrap_or_default().to_string_lossy().into_owned();
         Ok(format!("{name}-{:016x}", hasher.finish()))
@@ -234,12 +245,20 @@ impl Sources {
         let list = fs::read_to_string(&list).map_err(|error| format!("{}: {error}", list.display()))?;
         let mut files: Vec<&str> =
             list.split_whitespace().filter(|file| file.ends_with(".cc") && *file != "util/build_version.cc").collect();
-        files.retain(|file| !self.profile.omitted().iter().any(|prefix| file.starts_with(prefix)));
+        files.retain(|file| !self.profile.omitted(self.target).iter().any(|prefix| file.starts_with(prefix)));
         let include = |file: &&str| format!("#include \"rocksdb/{file}\"\n");
         let mut texts: Vec<String> =
             files.chunks(self.profile.files_in_one()).map(|part| part.iter().map(include).collect()).collect();
         texts.push("#include \"build_version.cc\"\n".into());
         Ok(texts)
+    }
+
+    fn write_joined(&self, directory: &Path) -> Result<VecDeque<PathBuf>, Failure> {
+        let write = |(number, text): (usize, String)| {
+            let file = directory.join(format!("joined-{number:02}.cc"));
+            fs::write(&file, text).map_err(|error| format!("{}: {error}", file.display())).map(|()| file)
+        };
+        self.joined()?.into_iter().enumerate().map(write).collect()
     }
 }
 
@@ -257,18 +276,13 @@ fn directory_of(metadata: &str, package: &str) -> Option<PathBuf> {
 /// Compiles the joined files side by side, and puts the library where it belongs once it is whole.
 fn build(sources: &Sources, compiler: &str, directory: &Path) -> Result<(), Failure> {
     let failed = |error: std::io::Error| format!("{}: {error}", directory.display());
-    let texts = sources.joined()?;
-    let mut files = VecDeque::new();
-    for (number, text) in texts.iter().enumerate() {
-        let file = directory.join(format!("joined-{number:02}.cc"));
-        fs::write(&file, text).map_err(failed)?;
-        files.push_back(file);
-    }
+    let files = sources.write_joined(directory)?;
     let objects: Vec<PathBuf> = files.iter().map(|file| file.with_extension("o")).collect();
-    compile_all(sources, compiler, files)?;
+    let took = compile_all(sources, &[compiler.into()], files, "compiling RocksDB, once for this machine")?;
+    progress::remember(sources.profile.step(), took);
     let unfinished = directory.join("unfinished.a");
     let _ = fs::remove_file(&unfinished);
-    let packed = Command::new("ar").arg("rcs").arg(&unfinished).args(&objects).status();
+    let packed = Command::new(sources.target.tool("ar", "ar")?).arg("rcs").arg(&unfinished).args(&objects).status();
     if !packed.is_ok_and(|status| status.success()) {
         return Err("`ar` did not make a library of the objects".into());
     }
@@ -276,10 +290,15 @@ fn build(sources: &Sources, compiler: &str, directory: &Path) -> Result<(), Fail
     fs::rename(&unfinished, directory.join("librocksdb.a")).map_err(failed)
 }
 
-fn compile_all(sources: &Sources, compiler: &str, files: VecDeque<PathBuf>) -> Result<(), Failure> {
+/// Returns how long it took.
+fn compile_all(
+    sources: &Sources,
+    compiler: &[String],
+    files: VecDeque<PathBuf>,
+    what: &'static str,
+) -> Result<Duration, Failure> {
     let all = u32::try_from(files.len()).unwrap_or(u32::MAX);
-    let step = sources.profile.step();
-    let mut progress = Progress::begin("compiling RocksDB, once for this machine", progress::remembered(step));
+    let mut progress = Progress::begin(what, progress::remembered(sources.profile.step()));
     let files = Mutex::new(files);
     let left = || files.lock().unwrap_or_else(PoisonError::into_inner);
     let (tell, told) = mpsc::channel();
@@ -308,14 +327,15 @@ fn compile_all(sources: &Sources, compiler: &str, files: VecDeque<PathBuf>) -> R
                 Err(_) => progress.tell(&format!("{done} of {all} parts")),
             }
         }
-        progress::remember(step, progress.end());
-        Ok(())
+        Ok(progress.end())
     })
 }
 
-fn compile(sources: &Sources, compiler: &str, file: &Path) -> Result<(), Failure> {
+fn compile(sources: &Sources, compiler: &[String], file: &Path) -> Result<(), Failure> {
+    let (compiler, first) = compiler.split_first().ok_or("there is no C++ compiler")?;
     let mut command = Command::new(compiler);
     command
+        .args(first)
         .arg(sources.profile.optimisation())
         .args(sources.flags())
         .arg(format!("-I{}", sources.lz4.join("liblz4/lib").display()))
@@ -333,10 +353,7 @@ fn compile(sources: &Sources, compiler: &str, file: &Path) -> Result<(), Failure
 /// As many compilers as there are cores, and as have room.
 fn side_by_side() -> usize {
     let cores = thread::available_parallelism().map_or(1, usize::from);
-    let memory = fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    let free = memory.lines().find_map(|line| line.strip_prefix("MemAvailable:"));
-    let kilobytes = free.and_then(|words| words.split_whitespace().next()?.parse::<u64>().ok());
-    let room = kilobytes.map_or(cores as u64, |kilobytes| kilobytes * 1024 / BYTES_FOR_ONE);
+    let room = processes::available_bytes().map_or(cores as u64, |bytes| bytes / BYTES_FOR_ONE);
     cores.min(usize::try_from(room).unwrap_or(cores)).max(1)
 }
 
@@ -357,9 +374,17 @@ mod tests {
         let metadata =
             r#""manifest_path":"/c/librocksdb-sys-0.19.0/Cargo.toml","manifest_path":"/c/lz4-sys-1.1/Cargo.toml""#;
         let with_zstd = format!(r#"{metadata},"manifest_path":"/c/zstd-sys-2.0/Cargo.toml""#);
-        let [old, new] = [metadata, &with_zstd].map(|text| Sources::of_metadata(text, Profile::Dev).expect("found"));
+        let [old, new] = [metadata, &with_zstd]
+            .map(|text| Sources::of_metadata(text, Profile::Dev, Target::X86_LINUX).expect("found"));
         assert!(!old.flags().contains(&WITH_ZSTD) && new.flags().contains(&WITH_ZSTD));
         assert_ne!(old.key("c++"), new.key("c++"));
+    }
+
+    #[test]
+    fn syncs_on_macos_are_full_syncs_in_both_builds() {
+        assert!(flags(Target::ARM_MACOS).contains(&"-DHAVE_FULLFSYNC"));
+        let config = include_str!("../../.cargo/config.toml");
+        assert!(config.contains(r#"CXXFLAGS_aarch64_apple_darwin = "-DHAVE_FULLFSYNC""#));
     }
 
     #[test]
@@ -382,13 +407,19 @@ mod tests {
 
     #[test]
     fn what_does_not_compile_is_named() {
-        let sources = Sources { rocksdb: env::temp_dir(), lz4: env::temp_dir(), zstd: None, profile: Profile::Dev };
+        let sources = Sources {
+            rocksdb: env::temp_dir(),
+            lz4: env::temp_dir(),
+            zstd: None,
+            profile: Profile::Dev,
+            target: Target::host().expect("known"),
+        };
         let file = env::temp_dir().join(format!("mainstay-joined-{}.cc", std::process::id()));
         fs::write(&file, "int broken(").expect("a file");
-        let sentence = compile(&sources, "c++", &file).expect_err("broken");
+        let sentence = compile(&sources, &["c++".into()], &file).expect_err("broken");
         fs::remove_file(&file).expect("the file");
         assert!(sentence.contains("could not compile") && sentence.contains("error"), "{sentence}");
-        let sentence = compile(&sources, "no-such-compiler", &file).expect_err("none");
+        let sentence = compile(&sources, &["no-such-compiler".into()], &file).expect_err("none");
         assert!(sentence.contains("did not start"), "{sentence}");
     }
 }

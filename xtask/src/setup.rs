@@ -49,6 +49,12 @@ pub fn prepare_shellcheck() -> Result<(), Failure> {
     prepare_program(&["shellcheck"], "shellcheck")
 }
 
+/// Installs the compiler and the emulator for ARM Linux.
+pub fn prepare_cross_compiler() -> Result<(), Failure> {
+    prepare_program(&["aarch64-linux-gnu-g++"], "g++-aarch64-linux-gnu")?;
+    prepare_program(&["qemu-aarch64"], "qemu-user")
+}
+
 /// Installs what starts another Debian on this machine. Where that cannot be, the tests that need it say so.
 pub fn prepare_other_systems() {
     for (program, package) in [("mmdebstrap", "mmdebstrap"), ("systemd-nspawn", "systemd-container")] {
@@ -87,7 +93,8 @@ fn install_packages(names: &[&str]) -> Result<(), Failure> {
 }
 
 fn has_libclang() -> bool {
-    if std::env::var_os("LIBCLANG_PATH").is_some() {
+    // On macOS it comes with the linker, which has built this program.
+    if std::env::var_os("LIBCLANG_PATH").is_some() || cfg!(target_os = "macos") {
         return true;
     }
     let Ok(found) = Command::new("sh")

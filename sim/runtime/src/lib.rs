@@ -12,6 +12,7 @@ pub mod http;
 pub mod marks;
 pub mod metrics;
 pub mod net;
+pub mod platform;
 mod runtime;
 mod tasks;
 mod time;

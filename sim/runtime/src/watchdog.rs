@@ -2,14 +2,9 @@
 //!
 //! The gate plays seeds at the lowest priority, where a sound run may get a hundredth of a core for minutes.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
-
-/// The file with the scheduler's statistics of the calling thread, where the system has one.
-pub(crate) fn own_statistics() -> Option<PathBuf> {
-    Some(std::fs::canonicalize("/proc/thread-self").ok()?.join("schedstat"))
-}
 
 /// Waits for a thread's result until it has run or slept for `timeout`.
 pub(crate) fn receive<T>(

@@ -232,7 +232,7 @@ where
     let own = settings.clone();
     let (tell, statistics) = channel();
     let thread = std::thread::spawn(move || {
-        let _ = tell.send(watchdog::own_statistics());
+        let _ = tell.send(crate::platform::own_statistics());
         let _ = sender.send(run_here(&own, scenario));
     });
     let failed = |reason: String| Outcome {

@@ -23,6 +23,7 @@ pub const SIMULATED: &[&str] = &["runtime", "consensus", "node", "backup", "fron
 /// They use the operating system, tokio or native libraries directly.
 const HOST: &[&str] = &[
     "toolchain",
+    "platform",
     "storage-rocksdb",
     "tls",
     "http-client",

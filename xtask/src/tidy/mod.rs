@@ -8,6 +8,7 @@ pub mod layers;
 mod limits;
 mod markdown;
 mod modules;
+mod platform;
 mod rust;
 mod spawns;
 mod tree;
@@ -24,6 +25,7 @@ pub fn check() -> Result<(), Failure> {
     let mut offences = Vec::new();
     words::check(&tree, &mut offences);
     spawns::check(&tree, &mut offences);
+    platform::check(&tree, &mut offences);
     durations::check(&tree, &mut offences);
     layers::check(&tree, &mut offences);
     modules::CRATES.iter().for_each(|rules| imports::check(rules, &tree, &mut offences));

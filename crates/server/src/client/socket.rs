@@ -1,9 +1,7 @@
 //! Where the admin socket of a data directory is, and the client's side of it.
 
-use std::fs::File;
 use std::io;
-use std::os::fd::AsRawFd;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use tokio::net::UnixStream;
 
@@ -21,20 +19,11 @@ pub async fn connect(directory: &Path) -> io::Result<UnixStream> {
     UnixStream::from_std(stream)
 }
 
-/// Uses the socket's path. If it is too long for the kernel, the way goes through the open directory.
+/// Uses the socket's path. If it is too long for the kernel, a shorter one leads to the same file.
 pub fn with_short_path<T>(directory: &Path, use_path: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
     let path = directory.join(NAME);
     if path.as_os_str().len() <= PATH_MAX_BYTES {
         return use_path(&path);
     }
-    let open = File::open(directory)?;
-    let short = PathBuf::from(format!("/proc/self/fd/{}", open.as_raw_fd()));
-    if !short.exists() {
-        let text = format!(
-            "the path {} is too long for a socket on this system; keep it below {PATH_MAX_BYTES} bytes",
-            path.display()
-        );
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
-    }
-    use_path(&short.join(NAME))
+    mainstay_platform::with_short_path(directory, |short| use_path(&short.join(NAME)))
 }

@@ -7,11 +7,11 @@ use std::ffi::OsString;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, TcpListener};
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use clap::Command;
-use rustix::fs::{Access, access, major, minor};
+use mainstay_platform::is_on_writable_device;
+use rustix::fs::{Access, access};
 
 use super::{look, named_files, of_process};
 use crate::Failure;
@@ -79,33 +79,5 @@ fn check_writable(path: &Path) -> io::Result<()> {
         Err(error) if error.kind() == ErrorKind::PermissionDenied => Err(error),
         Err(error) if error.kind() == ErrorKind::ReadOnlyFilesystem && is_on_writable_device(place) => Err(error),
         _ => Ok(()),
-    }
-}
-
-/// A sandbox makes a mount read-only. After a disk error the kernel makes the whole file system read-only.
-fn is_on_writable_device(path: &Path) -> bool {
-    let (Ok(found), Ok(mounts)) = (fs::metadata(path), fs::read_to_string("/proc/self/mountinfo")) else {
-        return false;
-    };
-    let device = found.dev() as rustix::fs::Dev;
-    !is_read_only(&mounts, &format!("{}:{}", major(device), minor(device)))
-}
-
-/// A line of `mountinfo` has the device in its third field, and the options of the file system in its last.
-fn is_read_only(mounts: &str, device: &str) -> bool {
-    let of_device = mounts.lines().filter(|line| line.split(' ').nth(2) == Some(device));
-    let mut options = of_device.filter_map(|line| line.rsplit(' ').next()).flat_map(|options| options.split(','));
-    options.any(|option| matches!(option, "ro" | "emergency_ro"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_sandbox_is_not_taken_for_a_disk_error() {
-        let mounts = "30 1 8:1 / / ro,relatime shared:1 - ext4 /dev/sda1 rw,errors=remount-ro\n\
-                      31 30 8:17 / /data rw,relatime - ext4 /dev/sdb1 ro,errors=remount-ro\n";
-        assert_eq!(["8:1", "8:17"].map(|device| is_read_only(mounts, device)), [false, true]);
     }
 }

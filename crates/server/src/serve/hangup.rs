@@ -17,8 +17,7 @@ pub struct Hangups {
 impl Hangups {
     /// Takes the signal from now on. Whoever ignores it, as `nohup` does, wants it ignored here, too.
     pub fn listen() -> Self {
-        let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-        let signal = if is_ignored(&status) { None } else { signal(SignalKind::hangup()).ok() };
+        let signal = if mainstay_platform::is_hangup_ignored() { None } else { signal(SignalKind::hangup()).ok() };
         Self { signal, began_in_terminal: has_terminal() }
     }
 
@@ -37,22 +36,4 @@ impl Hangups {
 /// Once a terminal has closed, its processes have none any more.
 fn has_terminal() -> bool {
     File::open("/dev/tty").is_ok()
-}
-
-/// Whether the process was started with SIGHUP ignored, as Linux tells it: a mask in which the lowest bit is signal 1.
-fn is_ignored(status: &str) -> bool {
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).is_some_and(|mask| mask & 1 == 1)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_ignored_hangup_is_seen() {
-        assert!(is_ignored("Name:\tmainstay\nSigIgn:\t0000000000001001\nSigCgt:\t0\n"));
-        assert!(!is_ignored("SigIgn:\t0000000000001000\n"));
-        assert!(!is_ignored(""));
-    }
 }

@@ -10,6 +10,8 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 const RESERVE: u64 = 2_048;
 /// Enough for any server; some systems would allow a thousand million.
 const ENOUGH: u64 = 1 << 20;
+/// macOS refuses more than its kernel allows a process, also where the hard limit is unlimited. It accepts this much.
+const OPEN_MAX: u64 = 10_240;
 /// The most connections of each port; the gRPC API gets what is left.
 const HTTP_MAX: u64 = 1_024;
 const UI_MAX: u64 = 512;
@@ -32,8 +34,10 @@ pub struct ConnectionLimits {
 pub fn share(has_http: bool, has_ui: bool) -> ConnectionLimits {
     let limit = getrlimit(Resource::Nofile);
     let (current, wanted) = (limit.current.unwrap_or(ENOUGH), limit.maximum.unwrap_or(ENOUGH).min(ENOUGH));
-    let raised = Rlimit { current: Some(wanted), ..limit };
-    let files = if current < wanted && setrlimit(Resource::Nofile, raised).is_ok() { wanted } else { current };
+    let raises = |files: &u64| {
+        current < *files && setrlimit(Resource::Nofile, Rlimit { current: Some(*files), ..limit }).is_ok()
+    };
+    let files = [wanted, OPEN_MAX].into_iter().find(raises).unwrap_or(current);
     let limits = ConnectionLimits::of(files, has_http, has_ui);
     tracing::info!(component = "network", files, connections = limits.grpc, "files that may be open");
     limits

@@ -3,9 +3,9 @@
 
 use std::ffi::OsStr;
 use std::io;
-use std::os::linux::net::SocketAddrExt;
-use std::os::unix::ffi::OsStrExt;
-use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::os::unix::net::UnixDatagram;
+
+use mainstay_platform::socket_address;
 
 const SOCKET: &str = "NOTIFY_SOCKET";
 
@@ -42,11 +42,7 @@ impl Supervisor {
 }
 
 fn connect(name: &OsStr) -> io::Result<UnixDatagram> {
-    let address = match name.as_bytes() {
-        // A name of Linux's own, which is no path.
-        [b'@', name @ ..] => SocketAddr::from_abstract_name(name)?,
-        _ => SocketAddr::from_pathname(name)?,
-    };
+    let address = socket_address(name)?;
     let socket = UnixDatagram::unbound()?;
     socket.connect_addr(&address)?;
     Ok(socket)
@@ -59,14 +55,9 @@ mod tests {
     #[test]
     fn it_hears_each_step_at_a_path_or_a_name() {
         let directory = tempfile::tempdir().expect("a directory");
-        let path = directory.path().join("notify");
-        let name = format!("mainstay-test-{}", std::process::id());
-        let abstract_name = SocketAddr::from_abstract_name(&name).expect("a name");
-        let sockets = [
-            (path.clone().into_os_string(), UnixDatagram::bind(&path).expect("binds")),
-            (format!("@{name}").into(), UnixDatagram::bind_addr(&abstract_name).expect("binds")),
-        ];
-        for (name, socket) in sockets {
+        let abstract_name = cfg!(target_os = "linux").then(|| format!("@mainstay-test-{}", std::process::id()).into());
+        for name in [directory.path().join("notify").into_os_string()].into_iter().chain(abstract_name) {
+            let socket = UnixDatagram::bind_addr(&socket_address(&name).expect("a name")).expect("binds");
             let supervisor = Supervisor(Some(connect(&name).expect("connects")));
             supervisor.ready("serves");
             supervisor.stopping();

@@ -5,6 +5,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use mainstay_base::sync::lock;
+use mainstay_sim_runtime::platform::cpu_seconds;
 
 use super::report::{self, Line};
 use super::subprocess::{NOT_DETERMINISTIC, Player};
@@ -184,12 +185,4 @@ pub fn show_result(line: &Line) {
         }
         Some((_, reason)) => say!("seed {seed} FAILED at {seconds:.3} s: {reason}"),
     }
-}
-
-/// CPU time that this process and its ended children have taken.
-fn cpu_seconds() -> f64 {
-    let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
-    // Behind the name: state is the first field, and the 12th to 15th are these times, in hundredths.
-    fields.skip(11).take(4).filter_map(|ticks| ticks.parse::<f64>().ok()).sum::<f64>() / 100.0
 }

@@ -6,9 +6,10 @@
 //! The parent writes a [`Shape`] and the child answers with a [`Line`], each as one line of JSON.
 
 use std::io::{self, BufRead, BufReader, Write};
-use std::path::PathBuf;
 use std::process::{Child, ChildStderr, ChildStdout, Command, Stdio};
 use std::time::Instant;
+
+use mainstay_sim_runtime::platform::own_program;
 
 use super::report::Line;
 use crate::play::play;
@@ -104,11 +105,6 @@ impl Drop for Process {
     fn drop(&mut self) {
         let _ended = self.child.wait();
     }
-}
-
-/// On Linux the running program itself, which a build may have replaced on disk during a series.
-fn own_program() -> io::Result<PathBuf> {
-    Some(PathBuf::from("/proc/self/exe")).filter(|path| path.exists()).map_or_else(std::env::current_exe, Ok)
 }
 
 fn forward(errors: ChildStderr) {

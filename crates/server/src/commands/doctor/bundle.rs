@@ -80,18 +80,14 @@ fn archive(path: &Path, files: &[(&'static str, String)]) -> io::Result<()> {
 }
 
 fn versions() -> String {
-    let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
-    let system = read("/etc/os-release").lines().find_map(|line| line.strip_prefix("PRETTY_NAME=").map(str::to_owned));
-    let memory = read("/proc/meminfo").lines().next().unwrap_or_default().to_owned();
     let cpus = std::thread::available_parallelism().map_or(0, usize::from);
     format!(
-        "mainstay {}, which knows feature level {}\nsystem {} {} {}\nkernel {}CPUs {cpus}\n{memory}\n",
+        "mainstay {}, which knows feature level {}\nsystem {} {} {}\nCPUs {cpus}\n",
         env!("CARGO_PKG_VERSION"),
         features::NEWEST,
         std::env::consts::OS,
         std::env::consts::ARCH,
-        system.unwrap_or_default(),
-        read("/proc/version"),
+        mainstay_platform::description(),
     )
 }
 

@@ -24,7 +24,7 @@ const ROOM_LEAST: u64 = 1 << 30;
 /// Looks at the disk of a directory, which may not exist yet.
 pub fn check(data: &Path, found: &mut Findings) {
     let Some(place) = data.ancestors().find(|path| path.is_dir()) else { return };
-    let kind = fs::read_to_string("/proc/mounts").ok().and_then(|mounts| kind(&mounts, &fs::canonicalize(place).ok()?));
+    let kind = mainstay_platform::file_system(place);
     found.fact(ABOUT, format!("{} is on {}", data.display(), kind.as_deref().unwrap_or("a disk of unknown kind")));
     if let Some(risk) = kind.as_deref().and_then(risk) {
         found.remark(ABOUT, format!("{} is on {risk}", data.display()));
@@ -40,14 +40,6 @@ pub fn check(data: &Path, found: &mut Findings) {
     }
 }
 
-/// The file system of a path, by the longest mount above it.
-fn kind(mounts: &str, path: &Path) -> Option<String> {
-    let fields = mounts.lines().map(|line| line.split(' ').collect::<Vec<_>>());
-    let above = fields.filter(|fields| fields.len() > 2 && path.starts_with(fields[1].replace("\\040", " ")));
-    // Of several at one place the last one is seen.
-    above.max_by_key(|fields| fields[1].len()).map(|fields| fields[2].to_owned())
-}
-
 /// Why data are not safe on a file system, and what to do.
 fn risk(kind: &str) -> Option<&'static str> {
     match kind {
@@ -57,7 +49,7 @@ fn risk(kind: &str) -> Option<&'static str> {
         "overlay" | "aufs" => Some(
             "overlay, the layer of a container: all data go with the container. Mount a volume, and keep the data there",
         ),
-        "nfs" | "nfs4" | "cifs" | "smb3" => Some(
+        "nfs" | "nfs4" | "cifs" | "smb3" | "smbfs" => Some(
             "a network file system, which is slow and may lose what it said was safe. Choose a directory on a disk of this machine",
         ),
         _ => None,
@@ -125,14 +117,8 @@ fn judge(times: &[Duration], place: &Path, found: &mut Findings) {
 mod tests {
     use super::*;
 
-    const MOUNTS: &str = "overlay / overlay rw 0 0\ntmpfs /dev/shm tmpfs rw 0 0\n/dev/sda1 /my\\040data ext4 rw 0 0\n";
-
     #[test]
-    fn the_nearest_mount_counts() {
-        let kind = |path: &str| kind(MOUNTS, Path::new(path));
-        assert_eq!(kind("/my data/a").as_deref(), Some("ext4"));
-        assert_eq!(kind("/dev/shm").as_deref(), Some("tmpfs"));
-        assert_eq!(kind("/dev/shmother").as_deref(), Some("overlay"));
+    fn risks_are_those_of_memory_and_containers() {
         assert!(risk("tmpfs").is_some() && risk("overlay").is_some() && risk("ext4").is_none());
     }
 

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use super::findings::Findings;
-use crate::processes::Listener;
+use crate::processes::{self, Listener};
 use crate::serve::settings::Settings;
 
 const ABOUT: &str = "ports";
@@ -33,7 +33,7 @@ pub fn check(ports: &[(SocketAddr, &'static str)], listeners: &[Listener], is_se
         let holder = listeners.iter().find(|known| known.is_in_the_way(*address));
         told.push(match holder.map(|holder| &holder.process) {
             None => format!("{port} is free"),
-            Some(Some(process)) if process.is_server() => format!("{port} mainstay (process {})", process.id),
+            Some(Some(process)) if processes::is_server(process) => format!("{port} mainstay (process {})", process.id),
             Some(None) if is_served => format!("{port} in use"),
             Some(other) => {
                 let by = match other {

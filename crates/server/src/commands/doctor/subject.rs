@@ -14,7 +14,7 @@ use crate::client::{ConnectFlags, LOCAL, Target, profile, socket};
 use crate::config::variables;
 use crate::config::{self, Inspection};
 use crate::data_dir;
-use crate::processes::{Listener, Process, Variables};
+use crate::processes::{self, Listener, Process, Variables};
 use crate::serve::settings::Settings;
 
 /// A server on this machine, as far as it is known.
@@ -46,12 +46,12 @@ impl Subject {
         };
         found.data = data.or(found.data);
         found.process = match &found.data {
-            Some(data) => data_dir::holder(data).and_then(Process::of).filter(Process::is_server),
+            Some(data) => data_dir::holder(data).and_then(Process::of).filter(processes::is_server),
             None if found.start.is_some() => None,
             None => listeners
                 .iter()
                 .find(|known| is_asked(known, asked))
-                .and_then(|known| known.process.clone().filter(Process::is_server)),
+                .and_then(|known| known.process.clone().filter(processes::is_server)),
         };
         if let Some(process) = found.process.clone().filter(|_| found.start.is_none()) {
             found.read(cli, &process);
@@ -73,7 +73,7 @@ impl Subject {
         }
         // Its paths begin where it was started. If this user may not go there, whole paths are found all the same.
         let _ = process.directory().map(std::env::set_current_dir);
-        let found = Self::look(cli, &arguments, &process.variables());
+        let found = Self::look(cli, &arguments, &processes::variables(process));
         (self.start, self.data) = (found.start, self.data.take().or(found.data));
     }
 
