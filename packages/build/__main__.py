@@ -1,7 +1,7 @@
 """Makes everything that people install out of one built server: `cargo xtask dist`.
 
-It needs Python 3.10 or newer and nothing from a registry, but `objdump`, `strip`, `dpkg-deb` and `apt-get`: packages are made on Debian or
-Ubuntu. The same binary gives the same bytes, whoever packs it.
+It needs Python 3.10 or newer and nothing from a registry, but `objdump`, `strip`, `dpkg-deb` and `apt-get`: packages for Linux are made on
+Debian or Ubuntu, and those for macOS there. The same binary gives the same bytes, whoever packs it.
 """
 
 import argparse
@@ -21,8 +21,16 @@ import tarball
 import wheel
 from binary import Binary, stripped_simulator
 from dependencies import Dependencies
-from release import Release, Trouble
+from release import NAME, Release, Trouble
 from shell import documents
+
+
+def sbom(release: Release) -> Path:
+    """For scanners, which then need not unpack a package."""
+    path = release.output / f"{NAME}-{release.version}-{release.platform}.cdx.json"
+    path.write_bytes(release.parts_list)
+    return path
+
 
 PARTS: dict[str, Callable[[Release], Path]] = {
     "tarball": tarball.make,
@@ -30,7 +38,9 @@ PARTS: dict[str, Callable[[Release], Path]] = {
     "wheel": wheel.make,
     "npm": npm.make,
     "image": image.make,
+    "sbom": sbom,
 }
+OF_LINUX = ("deb", "image")
 TOP = Path(__file__).resolve().parents[2]
 
 
@@ -40,6 +50,7 @@ def arguments() -> argparse.Namespace:
                         help="the built server; without it, one is built")
     parser.add_argument("--simulator", type=Path, metavar="FILE",
                         help="the built mainstay-sim, for the tarball; it is built whenever the server is")
+    parser.add_argument("--target", metavar="TRIPLE", help="what the server is built for, such as aarch64-unknown-linux-gnu (default: this machine)")
     parser.add_argument("--output", type=Path, default=Path("target/dist"), metavar="DIRECTORY",
                         help="where the packages go; what is there is replaced (default: %(default)s)")
     parser.add_argument("--only", choices=PARTS, action="append", metavar="PART",
@@ -63,7 +74,12 @@ def commit_time() -> int:
 def make(flags: argparse.Namespace, scratch: Path) -> None:
     binary = Binary.read(flags.binary)
     binary.check()
-    dependencies = Dependencies.read(TOP)
+    if flags.target not in (None, binary.target):
+        raise Trouble(f"{binary.path} must be built for {flags.target}, got one for {binary.target}")
+    possible = [part for part in PARTS if not (binary.needs.macos and part in OF_LINUX)]
+    if impossible := set(flags.only or []) - set(possible):
+        raise Trouble(f"--only must be one of {', '.join(possible)} for macOS, got {', '.join(sorted(impossible))}")
+    dependencies = Dependencies.read(TOP, binary.target)
     output: Path = flags.output
     output.mkdir(parents=True, exist_ok=True)
     release = Release(
@@ -74,14 +90,14 @@ def make(flags: argparse.Namespace, scratch: Path) -> None:
         machine=binary.machine,
         needs=binary.needs,
         stripped=binary.stripped(scratch),
-        simulator=flags.simulator and stripped_simulator(flags.simulator, binary.version, scratch),
+        simulator=flags.simulator and stripped_simulator(flags.simulator, binary, scratch),
         time=commit_time(),
         quick=flags.quick,
-        documents=documents(binary.path, scratch),
+        documents=documents(binary, scratch),
         notices=dependencies.notices(),
         parts_list=dependencies.parts_list(binary),
     )
-    made = [PARTS[part](release) for part in flags.only or PARTS]
+    made = [PARTS[part](release) for part in flags.only or possible]
     sums = "".join(f"{hashlib.sha256(path.read_bytes()).hexdigest()}  {path.name}\n" for path in made)
     (output / "SHA256SUMS").write_text(sums)
     for path in [*made, output / "SHA256SUMS"]:

@@ -58,13 +58,14 @@ class Dependencies:
     parts: dict[str, Part]
 
     @classmethod
-    def read(cls, top: Path) -> "Dependencies":
-        answer = json.loads(run("cargo", "metadata", "--locked", "--features", PROTO_FEATURE, "--format-version", "1", cwd=top))
+    def read(cls, top: Path, target: str) -> "Dependencies":
+        asked = ["--locked", "--features", PROTO_FEATURE, "--filter-platform", target, "--format-version", "1"]
+        answer = json.loads(run("cargo", "metadata", *asked, cwd=top))
         packages = {package["id"]: package for package in answer["packages"]}
         nodes = {node["id"]: node for node in answer["resolve"]["nodes"]}
         checksums = read_checksums((top / "Cargo.lock").read_text())
         (server,) = [package["id"] for package in packages.values() if package["name"] == NAME]
-        linked = read_linked(top)
+        linked = read_linked(top, target)
         parts: dict[str, Part] = {}
         todo = [server]
         while todo:
@@ -160,10 +161,10 @@ def part_of(package: dict[str, Any], uses: list[str], checksums: dict[tuple[str,
     )
 
 
-def read_linked(top: Path) -> set[tuple[str, str]]:
+def read_linked(top: Path, target: str) -> set[tuple[str, str]]:
     """Names and versions of what is in the binary: not what only builds or tests it, or writes code for the compiler. The other answer of
     cargo's, which has licences and folders, also tells of what features could switch on."""
-    listing = run("cargo", "tree", "--locked", "-p", NAME, "-e", "normal,no-proc-macro", "--prefix", "none", cwd=top)
+    listing = run("cargo", "tree", "--locked", "-p", NAME, "--target", target, "-e", "normal,no-proc-macro", "--prefix", "none", cwd=top)
     lines = [line.split() for line in listing.splitlines() if line]
     return {(words[0], words[1].removeprefix("v")) for words in lines}
 

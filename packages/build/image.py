@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from archive import Entry, folder, program, read_folder, tar, zipped
+from binary import is_cross
 from release import DESCRIPTION, NAME, Release, Trouble, run
 
 BASE = ("libc6", "libgcc-s1", "libstdc++6", "ca-certificates")
@@ -88,8 +89,17 @@ def base(release: Release) -> list[Entry]:
 
 
 def download(release: Release, names: Iterable[str], to: Path) -> None:
+    options = []
     try:
-        run("apt-get", "download", *(f"{name}:{release.machine.debian}" for name in names), cwd=to)
+        if is_cross(release.machine):
+            # Lists of its own, so that the system's stay as they are.
+            state = release.scratch / "apt"
+            settings = [f"APT::Architectures::={release.machine.debian}", f"Dir::State::Lists={state}", f"Dir::Cache={state}"]
+            options = [f"--option={setting}" for setting in settings]
+            if not state.exists():
+                (state / "partial").mkdir(parents=True)
+                run("apt-get", *options, "update")
+        run("apt-get", *options, "download", *(f"{name}:{release.machine.debian}" for name in names), cwd=to)
     except Trouble as trouble:
         raise Trouble(f"{trouble} (the image begins with Debian's packages; `apt-get update` may help)") from None
 

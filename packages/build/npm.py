@@ -20,10 +20,8 @@ def make(release: Release) -> Path:
         "bin": {NAME: f"bin/{NAME}"},
         "main": "index.js",
         "types": "index.d.ts",
-        "os": ["linux"],
         "cpu": [release.machine.node],
-        "libc": ["glibc"],
-        "glibc": dotted(release.needs.glibc),
+        **({"os": ["darwin"]} if release.needs.macos else {"os": ["linux"], "libc": ["glibc"], "glibc": dotted(release.needs.glibc)}),
     }
     files = [
         Entry("package.json", json.dumps(about, indent=2).encode()),
@@ -33,6 +31,8 @@ def make(release: Release) -> Path:
         Entry("THIRD-PARTY-NOTICES", release.notices),
     ]
     inside = [Entry(f"package/{file.path}", file.data, file.mode) for file in files]
-    path = release.output / f"{PACKAGE}-{release.version}.tgz"
+    # Scripts know the name that the package had while x86-64 Linux was its only platform.
+    suffix = "" if release.platform == "x86_64-linux" else f"-{release.platform}"
+    path = release.output / f"{PACKAGE}-{release.version}{suffix}.tgz"
     path.write_bytes(zipped(tar(inside, release.time), release.level))
     return path

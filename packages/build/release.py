@@ -26,8 +26,10 @@ class Machine:
 class Needs:
     """The oldest system libraries that the binary runs with."""
 
-    glibc: tuple[int, ...]
-    libstdcxx: tuple[int, ...]
+    glibc: tuple[int, ...] = ()
+    libstdcxx: tuple[int, ...] = ()
+    macos: tuple[int, ...] = ()
+    """Empty for Linux."""
 
 
 @dataclass(frozen=True)
@@ -53,6 +55,11 @@ class Release:
     def file(self, path: str) -> bytes:
         """A file of the repository."""
         return (self.top / path).read_bytes()
+
+    @property
+    def platform(self) -> str:
+        """As in the names of files."""
+        return f"{self.machine.linux}-{'macos' if self.needs.macos else 'linux'}"
 
     @property
     def level(self) -> int:

@@ -3,7 +3,8 @@
 from pathlib import Path
 
 from archive import zipped
-from release import NAME, run
+from binary import Binary
+from release import NAME
 
 COMPLETIONS = {
     "bash": f"bash-completion/completions/{NAME}",
@@ -13,12 +14,12 @@ COMPLETIONS = {
 """Where each shell looks below `share/`, on Debian and most others."""
 
 
-def documents(binary: Path, scratch: Path) -> dict[str, bytes]:
+def documents(binary: Binary, scratch: Path) -> dict[str, bytes]:
     """By their path below `share/`."""
-    found = {path: run(binary, "completion", shell).encode() for shell, path in COMPLETIONS.items()}
+    found = {path: binary.run("completion", shell).encode() for shell, path in COMPLETIONS.items()}
     pages = scratch / "man"
     pages.mkdir()
-    run(binary, "man", pages)
+    binary.run("man", pages)
     for page in sorted(pages.iterdir()):
         found[f"man/man{page.suffix[1:]}/{page.name}.gz"] = zipped(page.read_bytes(), 9)
     return found

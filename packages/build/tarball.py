@@ -1,4 +1,4 @@
-"""For any Linux: unpacked below `/usr/local` or `~/.local`, everything is where the system looks for it."""
+"""For any Linux, or macOS: unpacked below `/usr/local` or `~/.local`, everything is where the system looks for it."""
 
 from pathlib import Path
 
@@ -9,7 +9,7 @@ DOC = f"share/doc/{NAME}"
 
 
 def make(release: Release) -> Path:
-    top = f"{NAME}-{release.version}-{release.machine.linux}-linux"
+    top = f"{NAME}-{release.version}-{release.platform}"
     files = [
         program(f"bin/{NAME}", release.stripped),
         *([program(f"bin/{NAME}-sim", release.simulator)] if release.simulator else []),

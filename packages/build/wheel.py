@@ -24,9 +24,17 @@ def python_version(version: str) -> str:
     return parts[1] + (f"{PRE_RELEASES[parts[2]]}{int(parts[3] or 0)}" if parts[2] else "")
 
 
+def platform_tag(release: Release) -> str:
+    if release.needs.macos:
+        # pip knows only major versions of macOS.
+        major, minor = release.needs.macos
+        return f"macosx_{major + (minor > 0)}_0_arm64"
+    return f"manylinux_{GLIBC_NEWEST[0]}_{GLIBC_NEWEST[1]}_{release.machine.linux}"
+
+
 def make(release: Release) -> Path:
     version = python_version(release.version)
-    tag = f"py3-none-manylinux_{GLIBC_NEWEST[0]}_{GLIBC_NEWEST[1]}_{release.machine.linux}"
+    tag = f"py3-none-{platform_tag(release)}"
     about = f"{DISTRIBUTION}-{version}.dist-info"
     files = [
         Entry(f"{DISTRIBUTION}/__init__.py", release.file("packages/python/__init__.py")),

@@ -3,7 +3,8 @@ const { join } = require('node:path');
 const { glibc } = require('./package.json');
 
 const there = process.report.getReport().header.glibcVersionRuntime ?? 'none';
-if (there.localeCompare(glibc, 'en', { numeric: true }) < 0 || there === 'none') {
+// The package for macOS names no glibc.
+if (glibc && (there.localeCompare(glibc, 'en', { numeric: true }) < 0 || there === 'none')) {
   throw new Error(`mainstay needs glibc ${glibc} or newer, and this system has ${there}: use Debian 12, Ubuntu 22.04 or newer`);
 }
 

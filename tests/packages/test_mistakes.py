@@ -19,7 +19,7 @@ def dist(*flags: str | Path) -> str:
 def test_what_is_no_server_is_not_packed(tmp_path: Path) -> None:
     text = tmp_path / "text"
     text.write_text("#!/bin/sh\n")
-    assert dist("--output", tmp_path, "--binary", text) == f"dist: {text} is no program for 64-bit Linux; give a built server"
+    assert dist("--output", tmp_path, "--binary", text) == f"dist: {text} is no program for 64-bit Linux or for macOS on ARM; give a built server"
     assert "cannot be read" in dist("--output", tmp_path, "--binary", tmp_path / "none")
     assert "is no server of ours" in dist("--output", tmp_path, "--binary", "/bin/true")
 
