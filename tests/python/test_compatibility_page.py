@@ -1,7 +1,6 @@
 """docs/using/compatibility.md gives the state of every method, and has a row for every scenario that the conformance suite excuses.
 
 The methods come from the server's own reflection service, so one that is added to the API is called without a change here.
-`MAINSTAY_WRITE=1` rewrites the table of methods.
 """
 
 import os
@@ -38,7 +37,7 @@ AS_IN_PRODUCTION = ["--dynamic-config-value", "frontend.WorkflowTimeSkippingEnab
 ALWAYS_REFUSED = re.compile("is disabled on this namespace|cannot be found in clusters cache")
 """Temporal's texts for a feature that it has not been configured for. Here they are the answer to every request."""
 
-SUPPORTED, OFF, REFUSED, UNIMPLEMENTED = STATES = ("supported", "off by default", "refused as on Temporal", "unimplemented")
+SUPPORTED, OFF, REFUSED, UNIMPLEMENTED = "supported", "off by default", "refused as on Temporal", "unimplemented"
 
 
 def section(page: str, heading: str) -> str:
@@ -49,11 +48,6 @@ def rows(text: str) -> list[list[str]]:
     """The cells of the tables in a text, without their heads."""
     tables = re.findall(r"^\|---.*\n((?:\|.*\n)+)", text, re.MULTILINE)
     return [[cell.strip() for cell in row.split("|")[1:-1]] for table in tables for row in table.splitlines()]
-
-
-def listed(page: str) -> list[str]:
-    """The methods in the last column of the table of unimplemented methods."""
-    return [name for row in rows(section(page, "Unimplemented methods")) for name in re.findall(r"`(\w+)`", row[-1])]
 
 
 def assert_current(page: Path, text: str) -> None:
@@ -102,29 +96,9 @@ def states() -> dict[str, str]:
     return {name: state if state == enabled[name] else OFF for name, state in default.items()}
 
 
-def unimplemented() -> set[str]:
-    """With the default settings."""
-    return {name for name, state in states().items() if state in (UNIMPLEMENTED, OFF)}
-
-
-def test_every_unimplemented_method_is_listed() -> None:
-    missing = sorted(unimplemented() - set(listed(PAGE.read_text())))
-    assert not missing, f"these return UNIMPLEMENTED; add them to {PAGE.name}: {missing}"
-
-
-def test_every_listed_method_is_unimplemented() -> None:
-    outdated = sorted(set(listed(PAGE.read_text())) - unimplemented())
-    assert not outdated, f"these are implemented or do not exist; remove them from {PAGE.name}: {outdated}"
-
-
-def test_every_method_is_listed_with_its_state() -> None:
-    table = "| state | count | methods |\n|---|---|---|\n"
-    for state in STATES:
-        names = [f"`{name}`" for name, its in sorted(states().items()) if its == state]
-        table += f"| {state} | {len(names)} | {', '.join(names)} |\n"
-    text, found = re.subn(r"^\| state \| count \| methods \|\n(\|.*\n)+", table, PAGE.read_text(), flags=re.MULTILINE)
-    assert found == 1
-    assert_current(PAGE, text)
+def test_every_method_is_listed_once_with_its_state() -> None:
+    listed = [(name, state) for _, state, names in rows(section(PAGE.read_text(), "Methods")) for name in re.findall(r"`(\w+)`", names)]
+    assert sorted(listed) == sorted(states().items())
 
 
 def test_every_excused_scenario_names_one_row() -> None:
