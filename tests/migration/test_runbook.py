@@ -9,8 +9,7 @@ from by_hand import await_listed, decide, describe, is_open, start
 from clusters import WITHIN_S
 from plain_client import PlainClient
 from support import Server, binary
-
-PAGE = Path(__file__).parents[2] / "docs/using/migrating.md"
+from support.pages import Page
 
 
 def test_runbook_goes_back_and_then_moves_a_namespace(tmp_path: Path, source: Server, target: Server) -> None:
@@ -18,7 +17,9 @@ def test_runbook_goes_back_and_then_moves_a_namespace(tmp_path: Path, source: Se
     customer = {"indexed_fields": {"Customer": {"metadata": {"encoding": b"json/plain"}, "data": b'"Ada"'}}}
     run_id = start(old, "order 17/ü", search_attributes=customer)
     await_listed(old, 1)
-    *steps, abort = re.findall(r"^```sh\n(.*?)^```$", PAGE.read_text(), re.DOTALL | re.MULTILINE)
+    with Page("migrating.md") as page:
+        *steps, abort = page
+    # Going back is the page's last block, but possible only before the last step.
     script = "".join([*steps[:-2], abort, *steps]).replace("--watch 70s", "--watch 1s")
     script = script.replace("temporal.example.com:7233", source.address).replace("mainstay.example.com:7233", target.address)
     assert "example.com" not in script

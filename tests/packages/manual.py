@@ -1,43 +1,22 @@
 """The command blocks of the manual's pages, and a terminal on a test machine to type them into."""
 
 import os
-import re
 import shlex
 import shutil
 import sys
 from pathlib import Path
 
 from machine import WITHIN_S, Machine
-from support import server, until
+from support import pages, server, until
 
-PAGES = Path(__file__).resolve().parents[2] / "docs" / "using"
 # The test machines have no sudo, and commands run as root.
 PRELUDE = 'set -e; sudo() { "$@"; }; cd /root; '
 
 
-class Page:
-    """Hands out each block once, in the order in which it stands under its heading. Blocks that name a language are not commands."""
-
-    def __init__(self, *names: str) -> None:
-        self.left: dict[str, list[list[str]]] = {}
-        self.listings: dict[str, str] = {}
-        heading, pages = "", "".join((PAGES / name).read_text() for name in names)
-        for found in re.finditer(r"^#+ ([^\n]+)$|^ *```(\w*)\n(.*?)^ *```$", pages, re.MULTILINE | re.DOTALL):
-            title, language, text = found.groups()
-            heading = title or heading
-            if language:
-                self.listings[heading] = text
-            elif text:
-                self.left.setdefault(heading, []).append([line.strip() for line in text.replace("\\\n", " ").splitlines()])
-
+class Page(pages.Page):
     def block(self, heading: str, instead: dict[str, str] | None = None) -> list[str]:
-        """`instead`: what a reader would replace by a value of their own."""
-        commands = self.left[heading].pop(0)
-        if not self.left[heading]:
-            del self.left[heading]
-        for example, own in (instead or {}).items():
-            commands = [command.replace(example, own) for command in commands]
-        return commands
+        """The commands of the next block under a heading, each on one line."""
+        return [line.strip() for line in self.take(heading, instead).replace("\\\n", " ").splitlines()]
 
 
 class Terminal:

@@ -54,25 +54,25 @@ def start_secure_cluster(site: dict[str, Terminal], security: Page, start: str |
 
 
 def test_install(site: dict[str, Terminal], the: Callable[[str], Path]) -> None:
-    page, desk, node = Page("install.md"), site["desk"], site["a"]
-    desk.install_programs()
-    node.type(f"dpkg --install {node.machine.copy_in(the('*.deb'))}")
-    node.repeat("mainstay health --data-dir /var/lib/mainstay")
-    node.type(*page.block("Run as a systemd service"))
+    desk, node = site["desk"], site["a"]
+    with Page("install.md") as page:
+        desk.install_programs()
+        node.type(f"dpkg --install {node.machine.copy_in(the('*.deb'))}")
+        node.repeat("mainstay health --data-dir /var/lib/mainstay")
+        node.type(*page.block("Run as a systemd service"))
 
-    desk.type(*Page("security.md").block("Secure a three-node cluster"))
-    desk.send("a-certs", node, "/root/a-certs")
-    printed = node.type(*page.block("Accept remote connections"))
-    key = re.search(r"mainstay_\w{20,}", printed)
-    assert key, printed
-    desk.type(f"export TEMPORAL_ADDRESS=a.example:7233 TEMPORAL_TLS_SERVER_CA_CERT_PATH=certs/ca.crt TEMPORAL_API_KEY={key[0]}", START_ORDER)
+        desk.type(*Page("security.md").block("Secure a three-node cluster"))
+        desk.send("a-certs", node, "/root/a-certs")
+        printed = node.type(*page.block("Accept remote connections"))
+        key = re.search(r"mainstay_\w{20,}", printed)
+        assert key, printed
+        desk.type(f"export TEMPORAL_ADDRESS=a.example:7233 TEMPORAL_TLS_SERVER_CA_CERT_PATH=certs/ca.crt TEMPORAL_API_KEY={key[0]}", START_ORDER)
 
-    node.type(*page.block("Back up the service"))
-    until(lambda: node.type("ls -R /var/backups/mainstay"), lambda seen: "mainstay-archive" in seen, what="a restore point",
-          within_s=WITHIN_S)
-    node.repeat("mainstay backup restore /var/backups/mainstay/archive --data-dir /root/restored")
-    assert "orders" in node.type("mainstay data history /root/restored order-17")
-    assert page.left == {}
+        node.type(*page.block("Back up the service"))
+        until(lambda: node.type("ls -R /var/backups/mainstay"), lambda seen: "mainstay-archive" in seen, what="a restore point",
+              within_s=WITHIN_S)
+        node.repeat("mainstay backup restore /var/backups/mainstay/archive --data-dir /root/restored")
+        assert "orders" in node.type("mainstay data history /root/restored order-17")
 
 
 def test_security(site: dict[str, Terminal]) -> None:
@@ -84,7 +84,7 @@ def test_security(site: dict[str, Terminal]) -> None:
     desk.type("systemctl stop trial")
 
     for name in NODES:
-        (site[name].machine.root.path / "root/rules.toml").write_text(page.listings["Authenticate clients with mTLS"])
+        (site[name].machine.root.path / "root/rules.toml").write_text(page.listing("Authenticate clients with mTLS", "toml"))
     start_secure_cluster(site, page, flags=" --access-rules rules.toml")
     printed = desk.type(*page.block("Secure a three-node cluster"))
     key = re.search(r"mainstay_\w{20,}", printed)
@@ -93,7 +93,7 @@ def test_security(site: dict[str, Terminal]) -> None:
 
     without_key = Terminal(desk.machine)
     assert "billing:worker" in without_key.type("export TEMPORAL_ADDRESS=a.example:7233", *page.block("Authenticate clients with mTLS"))
-    assert page.left == {}
+    assert page.left == []
 
 
 @long
@@ -119,7 +119,7 @@ def test_cluster(site: dict[str, Terminal]) -> None:
     survivor.repeat(recover[0])
     survivor.type(*recover[1:])
     assert "orders" in survivor.type("mainstay data history /var/lib/mainstay-new order-17")
-    assert page.left == {}
+    assert page.left == []
 
 
 def archive(terminal: Terminal, start: str) -> dict[str, str]:
@@ -138,29 +138,29 @@ def test_backups(site: dict[str, Terminal]) -> None:
     node.start("mainstay", "mainstay server start --data-dir /var/lib/mainstay")
     node.repeat("mainstay health")
     node.type(START_ORDER, "temporal operator namespace create --namespace shop", f"{START_ORDER} --namespace shop")
-    node.type("mkdir -p /backups/prod /etc/mainstay", *page.block("Encrypt backups"), "cp backup.key /etc/mainstay")
-    node.type("rm -r /backups/monday /var/lib/mainstay-new")
 
-    start, status, restore = page.block("Continuous backup and point-in-time recovery", store)
+    *create_key, start, status = page.block("Continuous backup and point-in-time recovery", store)
+    (restore,) = page.block("Continuous backup and point-in-time recovery", store)
+    node.type("mkdir -p /backups/prod /etc/mainstay", *create_key)
     ((example, time),) = archive(node, start).items()
     node.type(status, restore.replace(example, time))
     assert "orders" in node.type("mainstay data history /var/lib/mainstay-new order-17")
     node.type(*page.block("Verify an archive", store))
-    node.type(*page.block("Create a backup"), *page.block("Schedule nightly backups"))
+    node.type(*page.block("Create a backup"), *page.block("Schedule nightly backups"), *page.block("Encrypt backups"))
 
     node.type("mainstay backup stop", "rm -r /backups/prod /var/lib/mainstay-new", "mkdir /backups/prod")
     unencrypted = store | archive(node, "mainstay backup start /backups/prod --keep 14d")
     for heading, flag in [("Restore one workflow", ""), ("Restore a namespace", " --namespace shop")]:
-        node.type(f"echo y | temporal workflow delete --workflow-id order-17{flag}", "rm -rf /tmp/then")
+        node.type(f"echo y | temporal workflow delete --workflow-id order-17{flag}")
         node.repeat(f"! {DESCRIBE_ORDER}{flag}")
         node.type(*page.block(heading, unencrypted), DESCRIBE_ORDER + flag)
 
     node.type("systemctl stop mainstay")
-    restore, start, *release = page.block("Restore a cluster")
+    restore, start = page.block("Restore a cluster")
     node.type(restore)
     node.start("restored", start)
     node.repeat(DESCRIBE_ORDER)
-    node.type(*release, "temporal workflow signal --workflow-id order-17 --name pay")
+    node.type(*page.block("Restore a cluster"), "temporal workflow signal --workflow-id order-17 --name pay")
 
     node.send("../backups/monday", site["a"], "/backups/monday")
     flags = "--insecure --listen 0.0.0.0:7233 --peer-listen 0.0.0.0:7333"
@@ -169,4 +169,4 @@ def test_backups(site: dict[str, Terminal]) -> None:
     for name, command in starts:
         site[name].start("mainstay", command.replace("…", f"{flags} --advertise {name}"))
     site["b"].repeat(DESCRIBE_ORDER)
-    assert page.left == {}
+    assert page.left == []

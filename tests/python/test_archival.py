@@ -74,16 +74,15 @@ def folder(tmp_path: Path) -> Path:
 
 
 def test_manual_archives_encrypted_and_reads_without_a_server(tmp_path: Path, bucket: Bucket, relay: Relay, shop: Shop) -> None:  # noqa: F811
-    enable, offline, online = (block.replace("s3://audit", f"s3://{bucket.name}") for block in Page("archival.md"))
-    with shell(tmp_path, TEMPORAL_ADDRESS=shop.server.address) as user:
-        user.run(enable.replace("archival start", "archival start --every 1s"))
+    with Page("archival.md", instead={"s3://audit": f"s3://{bucket.name}"}) as page, shell(tmp_path, TEMPORAL_ADDRESS=shop.server.address) as user:
+        user.run(page.take(instead={"archival start": "archival start --every 1s"}))
         shop.configure()
         show = f"temporal workflow show -n shop -w order-17 -r {shop.close('order-17')['run_id']} -o json"
         before = json.loads(user.run(show))
-        assert shop.archived() == ["order-17"] and "order-17" in user.run(online)
+        assert shop.archived() == ["order-17"] and "order-17" in user.run(page.take())
         assert json.loads(user.run(show)) == before
         shop.server.stop()
-        listed, shown = map(user.run, offline.splitlines())
+        listed, shown = map(user.run, page.take().splitlines())
     assert "order-17" in listed and json.loads(shown) == before
     assert not any(b"order-17" in bucket.get(name) for name in bucket.names())
     assert "--key-file" in refused(mainstay("archival", "list", f"s3://{bucket.name}/prod", "-n", "shop"))

@@ -54,7 +54,7 @@ def test_runbook_keeps_workflows_and_tokens_through_all_promotions(tmp_path: Pat
     (tmp_path / "backup.key").write_text("k" * 32)
     sites = {name: Server(data_dir=tmp_path / f"{name}1", log=tmp_path / "log") for name in "abc"}
     a, b = PlainClient(sites["a"]), PlainClient(sites["b"])
-    with ExitStack() as stack:
+    with Page("disaster-recovery.md") as page, ExitStack() as stack:
         stack.enter_context(sites["a"])
         shells = {name: stack.enter_context(shell(tmp_path, name, TEMPORAL_ADDRESS=site.address)) for name, site in sites.items()}
 
@@ -63,7 +63,7 @@ def test_runbook_keeps_workflows_and_tokens_through_all_promotions(tmp_path: Pat
             block = block.replace("server start", "server start --listen $TEMPORAL_ADDRESS")
             return "".join(shells[line[0]].run(line[3:]) for line in block.splitlines())
 
-        set_up, switchover, failback, drill, failover = Page("disaster-recovery.md")
+        set_up, switchover, failback, drill, failover = page
         run(set_up)
         a.schedule_activity("long", {})
         token = a.poll_activity("long").task_token

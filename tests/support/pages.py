@@ -115,6 +115,14 @@ class Shell:
         assert f"{end}0" in printed(), f"{commands}\n{printed()}"
         return printed().split(end)[0]
 
+    def start(self, command: str) -> None:
+        """For a command that keeps running, which a reader gives a terminal of its own."""
+        self.run(re.sub(r"\s+#.*", "", command).strip() + " &")
+
+    def repeat(self, command: str) -> str:
+        """For a command that succeeds only after a while."""
+        return self.run(f"until {{ {command}\n}}; do sleep 0.3; done")
+
     def follow(self, console: str) -> None:
         """Types the commands of a `console` block, and expects the lines below each, in their order."""
         for command, shown in re.findall(r"^\$ (.*)\n((?:(?!\$ ).*\n)*)", console, re.MULTILINE):
@@ -128,6 +136,11 @@ def shell(folder: Path, name: str = "shell", **variables: str) -> Iterator[Shell
     """With `mainstay` and `temporal` on its path. Its jobs end with it."""
     (programs := folder / f".{name}").mkdir()
     (programs / "mainstay").symlink_to(Path(binary()).resolve())
+    # Tests own the files that the pages need root for.
+    (programs / "sudo").write_text('#!/bin/sh\nexec "$@"\n')
+    (programs / "sudo").chmod(0o755)
+    (programs / ".curlrc").write_text("silent\nshow-error\nfail-with-body\n")
+    variables = {"CURL_HOME": str(programs), "TMPDIR": str(programs)} | variables
     variables = os.environ | {"PATH": f"{programs}:{Path(sys.executable).parent}:{os.environ['PATH']}", "HOME": str(folder)} | variables
     with (programs / "log").open("ab") as log, subprocess.Popen(["bash", "-eu"], cwd=folder, env=variables, stdin=subprocess.PIPE, stdout=log,
                                                                 stderr=log, text=True, start_new_session=True) as process:
