@@ -37,6 +37,10 @@ const TWIN_PATIENCE: Knob<Duration> = Knob::near("cluster forming: twin patience
 /// How long a node waits for silent addresses before it founds a cluster alone. They may have a cluster, and be starting.
 const ALONE_AFTER: Knob<Duration> = Knob::near("cluster forming: alone after", Duration::from_secs(10));
 
+/// Releases 0.1.0 to 0.1.2 refuse a greeting whose version does not begin with `0.1.`, so later versions have this before
+/// them there. Feature levels alone decide which releases work together.
+const VERSION_PREFIX: &str = "0.1.compatible-";
+
 /// Stores durably what a node agreed to. Blocks.
 pub type Keep = Box<dyn Fn(&Founding) -> Result<(), String> + Send + Sync>;
 
@@ -206,8 +210,7 @@ impl<R: Runtime> Bootstrap<R> {
         let body = own.encode_to_vec().into();
         match self.peers.call_address(address, GREETING_SERVICE, body, GREET_WITHIN.get()).await {
             Ok(PeerResponse { certificate, body, .. }) => {
-                let greeting =
-                    Greeting::decode(body).map_err(|error| format!("{address} sent an invalid handshake: {error}"))?;
+                let greeting = decode(body).map_err(|error| format!("{address} sent an invalid handshake: {error}"))?;
                 self.meet(&greeting, certificate.as_deref())?;
                 let told = greeting.others.iter().chain(greeting.member.iter().filter(|_| !greeting.others.is_empty()));
                 lock(&self.told).extend(told.map(|other| (other.node_id, other.peer_address.clone())));
@@ -222,7 +225,8 @@ impl<R: Runtime> Bootstrap<R> {
         // Who joins begins with the level that is in force now.
         let level = if self.level.required() > features::FIRST { self.level.required() } else { 0 };
         let cluster = self.agreed().map(|cluster| Founding { level, ..cluster });
-        Greeting { member: Some(self.me.clone()), cluster, proposal: None, expect: self.expect, others: Vec::new() }
+        let member = Some(MemberRecord { version: with_prefix(&self.me.version), ..self.me.clone() });
+        Greeting { member, cluster, proposal: None, expect: self.expect, others: Vec::new() }
     }
 
     /// Checks whether the greeting node may belong to the same cluster, and learns its address.
@@ -236,12 +240,6 @@ impl<R: Runtime> Bootstrap<R> {
             && own.cluster_id != other.cluster_id
         {
             return Err(foreign(&own.cluster_id, &other.cluster_id));
-        }
-        if !fits(&self.me.version, &member.version) {
-            return Err(format!(
-                "node {} is of version {}, and node {} of {}; nodes of one cluster may differ in the last number only",
-                member.name, member.version, self.me.name, self.me.version
-            ));
         }
         self.check_level(member, agreed.is_some(), greeting.cluster.as_ref())?;
         if member.node_id == self.me.node_id {
@@ -320,7 +318,7 @@ impl<R: Runtime> Bootstrap<R> {
     }
 
     fn receive(&self, certificate: Option<&Certificate>, body: Bytes) -> Result<Bytes, String> {
-        let greeting = Greeting::decode(body).map_err(|error| error.to_string())?;
+        let greeting = decode(body).map_err(|error| error.to_string())?;
         if let Err(reason) = self.meet(&greeting, certificate) {
             let member = greeting.member.unwrap_or_default();
             self.peers.note(format!("node {} at {} was refused: {reason}", member.name, member.peer_address));
@@ -352,11 +350,22 @@ impl<R: Runtime> Bootstrap<R> {
     }
 }
 
-/// Whether nodes of these versions can work together: the first two numbers are equal. A node without a version is
-/// accepted.
-fn fits(own: &str, other: &str) -> bool {
-    let first_two = |version: &str| version.splitn(3, '.').take(2).map(str::to_owned).collect::<Vec<_>>();
-    own.is_empty() || other.is_empty() || first_two(own) == first_two(other)
+fn with_prefix(version: &str) -> String {
+    if version.is_empty() || version.starts_with("0.1.") {
+        version.into()
+    } else {
+        format!("{VERSION_PREFIX}{version}")
+    }
+}
+
+fn decode(body: Bytes) -> Result<Greeting, prost::DecodeError> {
+    let mut greeting = Greeting::decode(body)?;
+    if let Some(member) = &mut greeting.member
+        && let Some(version) = member.version.strip_prefix(VERSION_PREFIX)
+    {
+        member.version = version.into();
+    }
+    Ok(greeting)
 }
 
 /// This node is where it listens now, whatever was noted when the cluster was founded.
@@ -396,12 +405,17 @@ impl<R: Runtime> Handler for Reception<R> {
 
 #[cfg(test)]
 mod tests {
-    use super::fits;
+    use super::*;
 
     #[test]
-    fn versions_may_differ_in_the_last_number() {
-        assert!(fits("0.1.2", env!("CARGO_PKG_VERSION")), "released nodes would refuse this one in a rolling upgrade");
-        assert!(fits("0.1.0", "0.1.7") && fits("", "0.1.0") && fits("1.2.3-rc1", "1.2.3"));
-        assert!(!fits("0.1.0", "0.2.0") && !fits("1.0.0", "2.0.0") && !fits("1.2", "1.3"));
+    fn greeting_has_a_version_that_released_nodes_accept() {
+        for version in ["0.1.2+3", "0.2.0+4", "1.0.0-rc.1+9"] {
+            let sent = with_prefix(version);
+            assert!(sent.starts_with("0.1."), "released nodes would refuse {sent} in a rolling upgrade");
+            assert_eq!(features::newest_of(&sent), features::newest_of(version));
+            let member = Some(MemberRecord { version: sent, ..MemberRecord::default() });
+            let received = decode(Greeting { member, ..Greeting::default() }.encode_to_vec().into()).expect("decodes");
+            assert_eq!(received.member.expect("is there").version, version);
+        }
     }
 }
