@@ -28,7 +28,11 @@ pub fn run_all() -> Result<(), Failure> {
     deployed.arg("tests/counterparts");
     deployed.arg("tests/python/test_nexus.py::test_a_java_handler_serves_a_python_caller");
     deployed.args(["tests/python/test_standby.py", "tests/python/cluster/test_standby.py"]);
-    deployed.args(["tests/python/test_archival.py", "tests/python/test_pages.py"]);
+    deployed.args([
+        "tests/python/test_archival.py",
+        "tests/python/test_pages.py",
+        "tests/python/test_pages_operations.py",
+    ]);
     deployed.args(["tests/python/test_archive_stores.py", "tests/python/cluster/test_large_payloads.py"]);
     run(deployed.env("MAINSTAY_BIN", &binary).env("MAINSTAY_CLUSTER_LONG", "1"), WITHIN)?;
     let mut migration = in_venv(&PYTEST);
