@@ -81,6 +81,18 @@ def project(tmp_path: Path) -> Iterator[Callable]:
     assert not list(temporary.iterdir())
 
 
+def test_failed_test_is_named_without_the_summary_of_pytest(project: Callable, tmp_path: Path) -> None:
+    (tmp_path / "test_sum.py").write_text("def test_sum():\n    assert 1 + 2 == 2\n")
+    ran = project("--", sys.executable, "-m", "pytest", "-rN", "test_sum.py")
+    assert ran.returncode == 1 and "test     test_sum.py::test_sum: assert (1 + 2) == 2" in ran.stdout, ran.stdout + ran.stderr
+
+
+def test_failed_test_is_named_from_the_default_reporter_of_node(project: Callable, tmp_path: Path) -> None:
+    (tmp_path / "sum.test.js").write_text("require('node:test')('adds (twice)', () => require('assert').equal(3, 2))")
+    ran = project("--", "node", "--test", "--test-reporter=spec", "sum.test.js")
+    assert ran.returncode == 1 and re.search(r"test     adds \(twice\): AssertionError.* 3 == 2", ran.stdout), ran.stdout + ran.stderr
+
+
 def test_report_names_the_test_and_the_line_that_cures_it(project: Callable, tmp_path: Path) -> None:
     ran = project("--only", "again", "--repeats", 0, *PYTEST, "sent_once")
     assert ran.returncode == 1 and "test_mail.py::test_sent_once: assert 2 == 1" in ran.stdout, ran.stdout + ran.stderr

@@ -17,8 +17,8 @@ impl FailedTest {
     #[must_use]
     pub fn find(output: &str) -> Option<Self> {
         let lines: Vec<&str> = output.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
-        let (name, assertion) =
-            (0..lines.len()).find_map(|at| of_heading(&lines[..at], lines[at], &lines[at + 1..]))?;
+        let headed = (0..lines.len()).find_map(|at| of_heading(&lines[..at], lines[at], &lines[at + 1..]));
+        let (name, assertion) = headed.or_else(|| of_pytest_traceback(&lines))?;
         Some(Self { name, assertion })
     }
 }
@@ -46,6 +46,11 @@ fn of_heading(before: &[&str], line: &str, after: &[&str]) -> Option<(String, St
         let (title, rest) = after.split_at(after.iter().position(|line| line.ends_with(':'))? + 1);
         return Some((title.join(" ").trim_start_matches("1) ").trim_end_matches(':').into(), message(rest)));
     }
+    if line == "✖ failing tests:" {
+        let at = after.iter().position(|line| line.starts_with("✖ "))?;
+        let title = after[at].trim_start_matches("✖ ");
+        return Some((title.rsplit_once(" (").map_or(title, |(name, _took)| name).into(), message(&after[at + 1..])));
+    }
     if let Some(rest) = line.strip_prefix("not ok ") {
         let error = message(&after[after.iter().position(|line| line.starts_with("error:")).unwrap_or(after.len())..]);
         return Some((
@@ -68,6 +73,20 @@ fn of_heading(before: &[&str], line: &str, after: &[&str]) -> Option<(String, St
     None
 }
 
+/// Plugins such as pytest-pretty, and `-rN`, remove the summary with its `FAILED` lines.
+fn of_pytest_traceback(lines: &[&str]) -> Option<(String, String)> {
+    let is_section =
+        |line: &&str| line.starts_with('=') && matches!(line.trim_matches(['=', ' ']), "FAILURES" | "ERRORS");
+    let (heading, rest) = lines[lines.iter().position(is_section)? + 1..].split_first()?;
+    let title = heading.strip_prefix('_')?.trim_matches('_').trim();
+    let title =
+        ["ERROR at setup of ", "ERROR at teardown of "].iter().find_map(|it| title.strip_prefix(it)).unwrap_or(title);
+    // The first frame is the test's own.
+    let file = rest.iter().filter_map(|line| line.split_once(".py:")).find(|(path, _)| !path.contains(' '));
+    let name = file.map_or_else(|| title.into(), |(path, _)| format!("{path}.py::{title}"));
+    Some((name, rest.iter().find_map(|line| line.strip_prefix("E  ")).unwrap_or_default().trim().into()))
+}
+
 /// The first lines, up to a stack trace, a listing of source or the next heading.
 fn message(lines: &[&str]) -> String {
     let ends = ["at ", "--- ", "FAIL", "code:", "+ expected", "Test:", "❯"];
@@ -84,6 +103,9 @@ mod tests {
     fn find_knows_each_runner() {
         let outputs = [
             ("E       assert 3 == 2\nFAILED a.py::pays - asse...", "a.py::pays", "assert 3 == 2"),
+            ("== FAILURES ==\n__ pays __\nE   assert 3 == 2\na.py:7: AssertionError", "a.py::pays", "assert 3 == 2"),
+            ("== ERRORS ==\n__ ERROR at setup of pays __\na.py:9: in f\nE   OSError", "a.py::pays", "OSError"),
+            ("✖ failing tests:\ntest at a.js:1\n✖ pays (3.6ms)\n Error: 3 == 2\n at x", "pays", "Error: 3 == 2"),
             ("=======\nFAIL: pays (a.B)\nTraceback\nAssertionError: 3 != 2", "pays (a.B)", "AssertionError: 3 != 2"),
             ("--- FAIL: T (1s)\n --- FAIL: T/pays (1s)\n  a_test.go:9: got 3\nFAIL", "T/pays", "a_test.go:9: got 3"),
             ("  a_test.go:9: got 3\n--- FAIL: Pays (1s)\nFAIL", "Pays", "a_test.go:9: got 3"),
