@@ -7,7 +7,7 @@ import subprocess
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, nullcontext, suppress
 from pathlib import Path
 
 import grpc
@@ -91,6 +91,38 @@ def test_activity_token_survives_two_restores(tmp_path: Path) -> None:
             client.call("RecordActivityTaskHeartbeat", task_token=token)
             done(mainstay("backup", "create", tmp_path / f"copy-{number}", "--address", server.address))
         done(mainstay("backup", "restore", tmp_path / f"copy-{number}", "--data-dir", tmp_path / f"data-{number + 1}"))
+
+
+@pytest.mark.parametrize("is_planned", [True, False])
+def test_waits_for_results_survive_a_promotion_and_pages_a_switchover(primary: Server, standby: Standby, is_planned: bool) -> None:
+    client, run = PlainClient(primary), {"execution": {"workflow_id": "awaited"}}
+    wait = {**run, "wait_new_event": True, "history_event_filter_type": "HISTORY_EVENT_FILTER_TYPE_CLOSE_EVENT"}
+    client.schedule_activity("awaited", {})
+    client.schedule_activity("alone", {}, standalone=True)
+    waiting = client.call("GetWorkflowExecutionHistory", 3, **wait).next_page_token
+    pages = {method: client.call(method, **run, maximum_page_size=1).next_page_token
+             for method in ("GetWorkflowExecutionHistory", "GetWorkflowExecutionHistoryReverse")}
+    described = client.call("DescribeActivityExecution", activity_id="alone")
+    assert waiting and all(pages.values()) and described.long_poll_token
+    written = now()
+    client.start()
+    standby.await_point_after(written)
+    if is_planned:
+        done(cluster(primary, "fence", "--drain", "0s"))
+    done(standby.promote(*[] if is_planned else ["--accept-loss"]))
+    with Server(data_dir=standby.directory, log=standby.log) as promoted:
+        client = PlainClient(promoted)
+        done(cluster(promoted, "release"))
+        client.call("TerminateWorkflowExecution", workflow_execution=run["execution"], reason="enough")
+        (closed,) = client.call("GetWorkflowExecutionHistory", **wait, next_page_token=waiting).history.events
+        assert closed.workflow_execution_terminated_event_attributes.reason == "enough"
+        for method, token in pages.items():
+            with nullcontext() if is_planned else pytest.raises(grpc.RpcError, match="Invalid NextPageToken"):
+                assert client.call(method, **run, next_page_token=token).history.events
+        client.poll_activity("alone")
+        with nullcontext() if is_planned else pytest.raises(grpc.RpcError, match="invalid long poll token"):
+            later = client.call("DescribeActivityExecution", activity_id="alone", run_id=described.run_id, long_poll_token=described.long_poll_token)
+            assert later.info.HasField("last_started_time")
 
 
 def test_fence_drains_then_refuses_changes_until_it_is_lifted(primary: Server, standby: Standby) -> None:

@@ -14,6 +14,7 @@ use super::{Call, Frontend, follow};
 use crate::closing::stopping;
 use crate::page_token;
 use crate::status::CallResult;
+use crate::token::Seal;
 use crate::validate;
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
@@ -24,12 +25,15 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         let mut execution = validate::execution(request.execution.as_ref())?;
-        let seal = self.seal();
-        let position = page_token::read(seal, &request.next_page_token, &execution.run_id, false)?;
+        let close_event_only = request.history_event_filter_type() == HistoryEventFilterType::CloseEvent;
+        let (seal, token) = (self.seal(), &request.next_page_token);
+        let position = match page_token::read(self.seal_of(token), token, &execution.run_id, false) {
+            Err(refusal) if close_event_only => Some(self.wait_again(token, &execution.run_id).ok_or(refusal)?),
+            read => read?,
+        };
         if let Some(position) = &position {
             execution.run_id = position.run_id.clone();
         }
-        let close_event_only = request.history_event_filter_type() == HistoryEventFilterType::CloseEvent;
         let run_id = execution.run_id.clone();
         let query = HistoryQuery {
             execution,
@@ -71,6 +75,13 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         })
     }
 
+    /// A wait for a result that began before a restore begins again. Pages cannot go on, since the history may differ now.
+    fn wait_again(&self, token: &[u8], run_id: &str) -> Option<HistoryPosition> {
+        let read = |cluster: &String| page_token::read(Seal::new(cluster), token, run_id, false).ok()?;
+        let HistoryPosition { run_id, .. } = self.service.restored_from().iter().find_map(read)?;
+        Some(HistoryPosition { run_id, event_id: 1, wait: true, ..HistoryPosition::default() })
+    }
+
     pub(super) async fn get_workflow_execution_history_reverse(
         &self,
         call: Call<GetWorkflowExecutionHistoryReverseRequest>,
@@ -78,8 +89,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         let mut execution = validate::execution(request.execution.as_ref())?;
-        let seal = self.seal();
-        let position = page_token::read(seal, &request.next_page_token, &execution.run_id, true)?;
+        let (seal, token) = (self.seal(), &request.next_page_token);
+        let position = page_token::read(self.seal_of(token), token, &execution.run_id, true)?;
         if let Some(position) = &position {
             execution.run_id = position.run_id.clone();
         }

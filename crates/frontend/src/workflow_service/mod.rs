@@ -136,6 +136,12 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         Seal::new(&self.service.cluster_id())
     }
 
+    /// The seal to open a page or long poll token with. Clients keep those through a planned switchover.
+    pub(crate) fn seal_of(&self, sealed: &[u8]) -> Seal {
+        let earlier = if sealed.is_empty() { None } else { self.service.switched_over_from() };
+        earlier.map(|cluster| Seal::new(&cluster)).filter(|seal| seal.opens(sealed)).unwrap_or_else(|| self.seal())
+    }
+
     /// The response for a namespace that this node does not know. SDKs do not retry NOT_FOUND, and workers stop on it, so
     /// a node that lags must not say it. In a box, since it is part of every call's future.
     pub(crate) fn confirm_unknown(&self, named: String) -> Pin<Box<dyn Future<Output = Refusal> + Send + '_>> {

@@ -591,6 +591,10 @@ impl Service for Fake {
         Vec::new()
     }
 
+    fn switched_over_from(&self) -> Option<String> {
+        None
+    }
+
     fn is_ready(&self) -> bool {
         true
     }

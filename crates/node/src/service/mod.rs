@@ -530,6 +530,9 @@ pub trait Service: ActivityService + NexusService + Clone + Send + Sync + 'stati
     /// The ids of the clusters that this one descends from by restores, newest first. Their tokens still count.
     fn restored_from(&self) -> Vec<String>;
 
+    /// The id of the cluster that this one took over from without a loss, so that all which it showed is still true.
+    fn switched_over_from(&self) -> Option<String>;
+
     /// When this cluster began to work after a restore, in nanoseconds; 0 if it was never restored.
     fn released_ns(&self) -> i64;
 

@@ -478,6 +478,10 @@ impl<R: Runtime> Service for Node<R> {
         record.iter().flat_map(|it| [&it.cluster_id].into_iter().chain(&it.earlier_cluster_ids)).cloned().collect()
     }
 
+    fn switched_over_from(&self) -> Option<String> {
+        self.state().restored.record().filter(|record| record.is_lossless).map(|record| record.cluster_id.clone())
+    }
+
     async fn check_cluster(&self) -> Vec<String> {
         check::check(self).await
     }
