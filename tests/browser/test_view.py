@@ -55,3 +55,11 @@ def test_history_file_is_paged_and_its_idle_time_folded(report: Path, page: Page
 def test_other_files_are_refused(report: Path, name: str, message: str) -> None:
     ran = subprocess.run([binary(), "view", report / name], capture_output=True, text=True, check=False, timeout=60)
     assert ran.returncode == 1 and message in ran.stderr, ran.stderr
+
+
+def test_history_file_with_an_unnumbered_event_is_refused(report: Path, tmp_path: Path) -> None:
+    history = json.loads((report / "history.json").read_text())
+    del history["events"][4]["eventId"]
+    (tmp_path / "gap.json").write_text(json.dumps(history))
+    ran = subprocess.run([binary(), "view", tmp_path / "gap.json"], capture_output=True, text=True, check=False, timeout=20)
+    assert ran.returncode == 1 and "event 5 must have an eventId" in ran.stderr, ran.stderr

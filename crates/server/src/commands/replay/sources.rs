@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::stream::{self, LocalBoxStream, StreamExt, TryStreamExt};
 use mainstay_api::temporal::common::v1::{Payloads, WorkflowExecution};
+use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_api::temporal::query::v1::WorkflowQuery;
 use mainstay_api::temporal::workflowservice::v1::{ListWorkflowExecutionsRequest, QueryWorkflowRequest};
 use mainstay_base::RunId;
@@ -14,6 +15,7 @@ use mainstay_http::Events;
 use mainstay_runtime::Runtime;
 use mainstay_runtime_tokio::TokioRuntime;
 use mainstay_workflow_testing::replay::Run;
+use prost::Message;
 use tonic::Code;
 
 use super::ReplayFlags;
@@ -136,7 +138,12 @@ fn files_of(path: &Path) -> Result<Vec<PathBuf>, Failure> {
 
 pub fn read_file(events: &Events, path: &Path, namespace: Option<String>) -> Result<Run, String> {
     let file = events.read_history(&import::read(path).map_err(|error| error.to_string())?)?;
+    let (count, last) = (file.events.len(), file.events.last().cloned().unwrap_or_default());
     let history = History::new(file.events).map_err(|status| status.message().to_owned())?;
+    // Only events at the end may be unwritten. Otherwise the rest of the file would be left out.
+    if history.events().len() < count && HistoryEvent::decode(last).is_ok_and(|event| event.event_id != 0) {
+        return Err(format!("event {} must have an eventId, since a later one has", history.events().len() + 1));
+    }
     let or = |own: &str, other: String| if own.is_empty() { other } else { own.to_owned() };
     let workflow_id =
         or(&history.started().workflow_id, path.file_stem().unwrap_or_default().to_string_lossy().into_owned());
