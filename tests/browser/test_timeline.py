@@ -65,7 +65,7 @@ async def sale(ui: str, client: Client) -> AsyncIterator[str]:
         target = EndpointTarget(worker=EndpointTarget.Worker(namespace="default", task_queue=name))
         await client.operator_service.create_nexus_endpoint(CreateNexusEndpointRequest(spec=EndpointSpec(name=name, target=target)))
     async with Worker(client, task_queue="post", workflows=[Sale, Parcel], activities=[step], nexus_service_handlers=[PostOffice()]):
-        run = await client.start_workflow(Sale.run, id="sale", task_queue="post", static_summary="<b>Tea</b> for Ada", static_details="Two boxes\nBy post")
+        run = await client.start_workflow(Sale.run, id="sale", task_queue="post", static_summary="<b>Tea</b> for the office", static_details="Two boxes\nBy post")
         job = await client.start_activity(step, True, id="invoice", task_queue="post", start_to_close_timeout=TIMEOUT, retry_policy=THRICE)
         await eventually(run.describe, lambda seen: any(it.attempt > 3 for it in seen.raw_description.pending_activities))
         yield f"{ui}/namespaces/default/workflows/sale/{run.result_run_id}"
@@ -91,7 +91,7 @@ def assert_readable(browser: Chromium, address: str, name: str) -> None:
 async def test_summaries_and_details_are_shown_as_text(sale: str, page: Page) -> None:
     await asyncio.to_thread(page.go(sale).until, "document.querySelector('#current').innerText.includes('<i>Waiting</i> for a return')")
     assert all(label in rows(page) for label in (LABEL, "Pack", "Ship", "Return window 30 d")), rows(page)
-    assert "<b>Tea</b> for Ada" in page.text("#metadata") and "Two boxes\nBy post" in page.text("#metadata")
+    assert "<b>Tea</b> for the office" in page.text("#metadata") and "Two boxes\nBy post" in page.text("#metadata")
     assert "failed, timed out or canceled" in page.text(".legend") and not page.count("main img")
 
 

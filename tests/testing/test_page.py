@@ -7,11 +7,13 @@ import shlex
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 from programs import TESTS, environment, mainstay
 from support import Server, binary
+from support.pages import Page
 from temporalio.client import Client
 
 PAGE = (TESTS.parent / "docs/using/testing.md").read_text()
@@ -27,11 +29,9 @@ def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path
 
 
-def follow(beginning: str, project: Path, addresses: dict[str, str]) -> int:
-    """Types a command of the page, and looks for the lines that stand below it."""
-    command, shown = re.search(rf"^\$ mainstay ({re.escape(beginning)}.*)\n((?:[^`].*\n)*)", PAGE, re.M).groups()
-    for written, real in addresses.items():
-        command, shown = command.replace(written, real), shown.replace(written, real)
+def follow(block: str, project: Path) -> int:
+    """Types the command of a block, and looks for the lines that stand below it. Some are meant to fail."""
+    command, shown = block.removeprefix("$ mainstay ").split("\n", 1)
     ran = mainstay(*shlex.split(command), cwd=project)
 
     def stable(text: str):
@@ -48,21 +48,13 @@ def edit(project: Path, old: str, new: str) -> None:
     (project / "order.py").write_text(code.replace(old, new))
 
 
-def test_the_bug_is_found_and_fixed(project: Path) -> None:
-    assert follow("test --", project, {}) == 1
-    edit(project, "charges = []", "charges = {}")
-    edit(project, "charges.append(amount)", "charges[activity.info().workflow_run_id, activity.info().activity_id] = amount")
-    edit(project, "sum(charges)", "sum(charges.values())")
-    assert mainstay("test", "--seeds", 2, "--", "pytest", "test_order.py", cwd=project).returncode == 0
-
-
 def test_a_server_that_the_tests_start_gets_the_faults(project: Path) -> None:
     ran = mainstay("test", "--only", "again", "--repeats", 0, "--", "pytest", "test_trial.py", cwd=project)
     assert ran.returncode == 1 and 'Order order-2: differing result: {"charged":40}' in ran.stdout, ran.stdout + ran.stderr
 
 
-@pytest.fixture
-def production(project: Path) -> Iterator[dict[str, str]]:
+@contextmanager
+def running_order(project: Path) -> Iterator[dict[str, str]]:
     async def order(address: str):
         run = await (await Client.connect(address)).start_workflow("Order", 30, id="order-17", task_queue="orders")
         async for event in run.fetch_history_events(wait_new_event=True):
@@ -78,8 +70,17 @@ def production(project: Path) -> Iterator[dict[str, str]]:
         yield {"prod:7233": server.address}
 
 
-def test_a_running_order_is_asked_forked_and_replayed(project: Path, production: dict[str, str], source: Server) -> None:
-    assert follow("replay --address prod:7233 -w", project, production) == 0
-    assert follow("workflow fork", project, production | {"127.0.0.1:7233": source.address}) == 0
-    edit(project, "        charged =", '        await workflow.execute_activity("reserve", start_to_close_timeout=timedelta(seconds=10))\n        charged =')
-    assert follow("replay --address prod:7233 --", project, production) == 1
+def test_commands_work_in_the_order_of_the_page(project: Path, source: Server) -> None:
+    with Page("testing.md") as page:
+        assert follow(page.take("Test under faults"), project) == 1
+        edit(project, "charges = []", "charges = {}")
+        edit(project, "charges.append(amount)", "charges[activity.info().workflow_run_id, activity.info().activity_id] = amount")
+        edit(project, "sum(charges)", "sum(charges.values())")
+        assert mainstay("test", "--seeds", 2, "--", "pytest", "test_order.py", cwd=project).returncode == 0
+        with running_order(project) as production:
+            reserve = '        await workflow.execute_activity("reserve", start_to_close_timeout=timedelta(seconds=10))\n'
+            edit(project, "        charged =", f"{reserve}        charged =")
+            assert follow(page.take("Check new code before a deploy", production), project) == 1
+            edit(project, reserve, "")
+            assert follow(page.take("Ask a workflow about its past", production), project) == 0
+            assert follow(page.take("Fork a workflow", production | {"127.0.0.1:7233": source.address}), project) == 0
