@@ -181,9 +181,16 @@ async def compensation_registered_late(client: Client) -> None:
 
 async def early_signal_overwritten(client: Client) -> None:
     approval = await start(client, Approval)
-    await asyncio.sleep(0.25 if IS_FIXED else 1)
-    if IS_FIXED:
-        await approval.query("__stack_trace")
+    await asyncio.sleep(1)
+    await approval.signal("approve")
+    await approval.result()
+
+
+async def query_before_signal(client: Client) -> None:
+    """No mistake: a first task that is kept from the workers must not make a query fail."""
+    approval = await start(client, Approval)
+    await asyncio.sleep(0.25)
+    await approval.query("__stack_trace")
     await approval.signal("approve")
     await approval.result()
 
@@ -194,7 +201,8 @@ async def set_order(client: Client) -> None:
 
 async def main(mistake: str, _ids: str, *only: str) -> None:
     client, runner = await Client.connect(os.environ["TEMPORAL_ADDRESS"]), UnsandboxedWorkflowRunner()
-    tests = [query_changes_state, heartbeat_loses_sum, updates_without_lock, update_charges_twice, compensation_registered_late, early_signal_overwritten, set_order]
+    tests = [query_changes_state, heartbeat_loses_sum, updates_without_lock, update_charges_twice, compensation_registered_late]
+    tests += [early_signal_overwritten, query_before_signal, set_order]
     workflows, activities = [Account, Sum, Trip, Approval, Basket], [price, add_up, book, cancel, charge]
     async with Worker(client, task_queue=QUEUE, workflows=workflows, activities=activities, workflow_runner=runner):
         for test in tests:

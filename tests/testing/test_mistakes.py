@@ -9,7 +9,7 @@ from support.long_suite import LONG, long
 from test_chaos import passes
 
 MISTAKES = {
-    "query_changes_state": ("forget|redo", "differing result"),
+    "query_changes_state": ("forget|redo|restart", '"total":3'),
     "heartbeat_loses_sum": ("again", "either `add_up` is not idempotent"),
     "updates_without_lock": ("late|overlap", "differing result"),
     "update_charges_twice": ("again|overlap", "differing result of update pay #1: 40, without faults 20"),
@@ -29,6 +29,13 @@ def test_mistake_is_found_within_twenty_seeds(tmp_path: Path, mistake: str, ids:
 @pytest.mark.parametrize(("mistake", "ids"), [("update_charges_twice", "short"), ("compensation_registered_late", "uuid"), ("set_order", "nanoid")])
 def test_mistake_is_found_by_its_fault(tmp_path: Path, mistake: str, ids: str) -> None:
     is_found(tmp_path, mistake, ids, "--only", MISTAKES[mistake][0].split("|")[0])
+
+
+@long
+@pytest.mark.parametrize(("kind", "text"), [("redo", "differing result"), ("restart", "a query that writes")])
+def test_query_that_changes_state_is_explained_for_either_fault(tmp_path: Path, kind: str, text: str) -> None:
+    ran = mainstay("test", "--repeats", 0, "--only", kind, "--", *python("mistakes"), "query_changes_state", "short", cwd=tmp_path)
+    assert ran.returncode == 1 and text in ran.stdout, ran.stdout + ran.stderr
 
 
 def is_found(directory: Path, mistake: str, ids: str, *flags: str) -> None:

@@ -16,7 +16,7 @@ pub fn lines(workflow_type: &str, faults: &[&(Fault, Site)]) -> Vec<(&'static st
         Kind::Fail => ("is not compensated when it fails", "expects it to succeed"),
         Kind::Forget => ("has state that a replay does not rebuild", "counts how often its code runs"),
         Kind::Redo | Kind::Timeout => ("has effects or state outside its history", "counts how often its code runs"),
-        Kind::Restart => ("depends on its process, as the order of a set does", "changes it in each run"),
+        Kind::Restart => ("depends on its process (the order of a set, a query that writes)", "changes it in each run"),
         Kind::Suggest => ("loses state at continue-as-new", "expects a single run"),
         Kind::Early => ("loses a signal that comes with its first task", "sleeps instead of waiting for it"),
         _ => ("takes part in a race", "depends on timing"),
