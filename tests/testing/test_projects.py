@@ -30,7 +30,8 @@ class Welcome:
     @workflow.run
     async def run(self, failures: int) -> None:
         tasks.append(1)
-        assert len(tasks) > failures, "not yet"
+        if len(tasks) <= failures:  # The SDK's test environment turns a failed assertion into a failed workflow.
+            raise RuntimeError("not yet")
         await workflow.execute_activity(send_email, start_to_close_timeout=timedelta(seconds=10))
 
 async def welcome(starting, failures=0, **options):
