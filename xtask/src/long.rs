@@ -42,8 +42,9 @@ pub fn run_all() -> Result<(), Failure> {
     soak.args(["-s", "tests/python/cluster/test_resource_soak.py", "tests/python/cluster/test_backlog.py"]);
     run(soak.env("MAINSTAY_BIN", &binary).env("MAINSTAY_CLUSTER_LONG", "1"), 2 * WITHIN)?;
     let examples = ["python", "go", "typescript", "java", "rust"].map(|language| format!("an_example and {language}"));
-    for part in
-        ["planted_bug", "twins", "test_mistakes", "test_replay"].into_iter().chain(examples.iter().map(String::as_str))
+    for part in ["planted_bug", "twins", "test_mistakes", "test_projects", "test_fencing_page", "test_replay"]
+        .into_iter()
+        .chain(examples.iter().map(String::as_str))
     {
         let mut testing = in_venv(&PYTEST);
         testing.args(["-s", "tests/testing", "-k", part]);

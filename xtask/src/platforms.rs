@@ -57,7 +57,7 @@ fn emulate(server: &Path) -> Result<PathBuf, Failure> {
     Ok(script)
 }
 
-/// Type-checks the server, `xtask` and RocksDB. Linking needs the frameworks of Apple's SDK.
+/// Type-checks the server and `xtask`, and compiles RocksDB. Linking needs the frameworks of Apple's SDK.
 fn macos() -> Result<(), Failure> {
     let (target, programs) = (Target::ARM_MACOS, install_zig()?);
     target.prepare_standard_library()?;
@@ -71,8 +71,17 @@ fn macos() -> Result<(), Failure> {
     // Nothing is linked, so the library need not be there.
     check.env("PATH", &path).env("CARGO_TARGET_DIR", &directory).env("ROCKSDB_LIB_DIR", &directory);
     run(check.args(["--", "-D", "warnings"]))?;
-    let zig = [&programs.join("python").to_string_lossy(), "-m", "ziglang", "c++", "-target", "aarch64-macos"]
-        .map(String::from);
+    let zig = [
+        &programs.join("python").to_string_lossy(),
+        "-m",
+        "ziglang",
+        "c++",
+        "-target",
+        "aarch64-macos.13.0",
+        "-g0",
+        "-fno-sanitize=undefined",
+    ]
+    .map(String::from);
     rocksdb::check(target, &zig, &directory)?;
     bounded::run(in_venv(&PYTEST).arg("tests/platforms/test_macos.py").env("MAINSTAY_ZIG_PYTHON", &zig[0]), WITHIN)
 }

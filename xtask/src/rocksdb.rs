@@ -93,13 +93,15 @@ const UNUSED: [&str; 30] = [
     "utilities/transactions/write_",
 ];
 
-/// Which of the two libraries a command of cargo's gets.
+/// How it is compiled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Profile {
     /// `-O1`, and without [`UNUSED`]. RocksDB's xxHash does not compile with `-Og`.
     Dev,
     /// `-O2` and complete.
     Release,
+    /// `-O0`, only to see that it compiles.
+    Check,
 }
 
 impl Profile {
@@ -118,13 +120,14 @@ impl Profile {
         match self {
             Self::Dev => "-O1",
             Self::Release => "-O2",
+            Self::Check => "-O0",
         }
     }
 
     /// The less is optimised, the more of the time goes into reading headers.
     fn files_in_one(self) -> usize {
         match self {
-            Self::Dev => 50,
+            Self::Dev | Self::Check => 50,
             Self::Release => 30,
         }
     }
@@ -139,6 +142,7 @@ impl Profile {
         match self {
             Self::Dev => "rocksdb",
             Self::Release => "rocksdb-release",
+            Self::Check => "rocksdb-check",
         }
     }
 }
@@ -189,10 +193,10 @@ fn library(workspace: &Path, profile: Profile, target: Target) -> Result<PathBuf
     Ok(directory)
 }
 
-/// Type-checks the joined files for a system that cannot be linked here. `compiler`: a command with its first arguments.
+/// Compiles the joined files for a system that cannot be linked here. `compiler`: a command with its first arguments.
 pub fn check(target: Target, compiler: &[String], directory: &Path) -> Result<(), Failure> {
-    let sources = Sources::find(Path::new("."), Profile::Dev, target)?;
-    compile_all(&sources, compiler, sources.write_joined(directory)?, "type-checking RocksDB").map(drop)
+    let sources = Sources::find(Path::new("."), Profile::Check, target)?;
+    compile_all(&sources, compiler, sources.write_joined(directory)?, "compiling RocksDB for another system").map(drop)
 }
 
 /// Where cargo keeps the sources that the lock file names, and how they are compiled.
