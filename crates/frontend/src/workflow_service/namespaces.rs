@@ -448,7 +448,6 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 custom_search_attribute_aliases: aliases(namespace),
                 // Temporal shows the list even when it is empty.
                 bad_binaries: Some(namespace.bad_binaries.clone().unwrap_or_default()),
-                ..NamespaceConfig::default()
             }),
             replication_config: Some(NamespaceReplicationConfig {
                 active_cluster_name: CLUSTER.into(),
