@@ -94,7 +94,7 @@ def download(release: Release, names: Iterable[str], to: Path) -> None:
         if is_cross(release.machine):
             # Lists of its own, so that the system's stay as they are.
             state = release.scratch / "apt"
-            settings = [f"APT::Architectures::={release.machine.debian}", f"Dir::State::Lists={state}", f"Dir::Cache={state}"]
+            settings = [f"APT::Architecture={release.machine.debian}", "Dir::State::status=/dev/null", f"Dir::State::Lists={state}", f"Dir::Cache={state}"]
             options = [f"--option={setting}" for setting in settings]
             if not state.exists():
                 (state / "partial").mkdir(parents=True)
