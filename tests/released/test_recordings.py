@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import os
 import time
 import urllib.parse
 import urllib.request
@@ -36,6 +37,8 @@ class Opened:
         self.data = data
         recording.unpack(data)
         self.nodes = recording.servers(data, "--http-port", ports[0], "--ui-port", ports[1])
+        # The node that the tests call may be a build for another processor.
+        self.nodes[0]._command[0] = os.environ.get("MAINSTAY_FIRST_NODE_BIN") or self.nodes[0]._command[0]
         self.now: Answers = {}
 
     async def connect(self) -> Client:

@@ -42,9 +42,15 @@ fn arm() -> Result<(), Failure> {
 
     let (native, emulated) = (build_server(Profile::Dev)?, emulate(&server)?);
     let mut packages = in_venv(&PYTEST);
-    packages.arg("tests/platforms/test_arm.py").env("MAINSTAY_BIN", native).env("MAINSTAY_ARM_BIN", &server);
+    packages.arg("tests/platforms/test_arm.py").env("MAINSTAY_BIN", &native).env("MAINSTAY_ARM_BIN", &server);
     bounded::run(&mut packages, WITHIN)?;
-    bounded::run(in_venv(&PYTEST).arg("tests/released/test_recordings.py").env("MAINSTAY_BIN", &emulated), WITHIN)?;
+    // Three emulated nodes without optimisation overload two cores, so each cluster has one beside two native ones.
+    let mut stored = in_venv(&PYTEST);
+    stored
+        .arg("tests/released/test_recordings.py")
+        .env("MAINSTAY_BIN", &native)
+        .env("MAINSTAY_FIRST_NODE_BIN", &emulated);
+    bounded::run(&mut stored, WITHIN)?;
     bounded::run(in_venv(&["python", "tests/conformance/run.py", "--sample"]).env("MAINSTAY_BIN", &emulated), WITHIN)
 }
 
@@ -67,6 +73,8 @@ fn macos() -> Result<(), Failure> {
     let directory = target::directory("cross");
     let mut check = Command::new(programs.join("cargo-zigbuild"));
     check.args(["clippy", "--package", "mainstay", "--package", "xtask", "--target", &target.to_string()]);
+    // mimalloc's C code includes a header of Apple's SDK. This replaces its build script.
+    check.arg("--config").arg(format!("target.{target}.mimalloc.rustc-link-lib=['mimalloc']"));
     check.envs(without_rocksdb(&[]).get_envs().filter_map(|(name, value)| Some((name, value?))));
     // Nothing is linked, so the library need not be there.
     check.env("PATH", &path).env("CARGO_TARGET_DIR", &directory).env("ROCKSDB_LIB_DIR", &directory);

@@ -17,7 +17,7 @@ use crate::{Limits, Listener, Memory, Process};
 
 /// Reads these facts of one process.
 fn ask<T>(id: u32, facts: ProcessRefreshKind, read: impl FnOnce(&sysinfo::Process) -> T) -> Option<T> {
-    let (mut system, id) = (System::new(), Pid::from_u32(id));
+    let (mut system, id) = (System::new().ok()?, Pid::from_u32(id));
     system.refresh_processes_specifics(ProcessesToUpdate::Some(&[id]), false, facts);
     system.process(id).map(read)
 }
@@ -99,10 +99,13 @@ pub fn listeners() -> Vec<Listener> {
 /// The version of the system, the kernel and the memory of this machine, a line each.
 #[must_use]
 pub fn description() -> String {
-    let mut system = System::new();
-    system.refresh_memory();
-    let (name, kernel) = (System::long_os_version().unwrap_or_default(), System::kernel_long_version());
-    format!("{name}\nkernel {kernel}\nMemTotal: {} kB", system.total_memory() >> 10)
+    let memory = System::new().map_or(0, |mut system| {
+        system.refresh_memory();
+        system.total_memory()
+    });
+    let (name, kernel) =
+        (System::long_os_version().unwrap_or_default(), System::kernel_long_version().unwrap_or_default());
+    format!("{name}\nkernel {kernel}\nMemTotal: {} kB", memory >> 10)
 }
 
 /// The type of the file system that holds a path.
