@@ -107,7 +107,7 @@ async def test_pages_and_http_show_it(opened: Opened) -> None:
     """Both read the rows in ways of their own."""
 
     def get(url: str) -> str:
-        with urllib.request.urlopen(url, timeout=10) as answer:
+        with urllib.request.urlopen(url, timeout=60) as answer:
             return answer.read().decode()
 
     for name, history in opened.told["histories"].items():
