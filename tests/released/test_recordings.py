@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import os
 import time
 import urllib.parse
 import urllib.request
@@ -37,8 +36,6 @@ class Opened:
         self.data = data
         recording.unpack(data)
         self.nodes = recording.servers(data, "--http-port", ports[0], "--ui-port", ports[1])
-        # The node that the tests call may be a build for another processor.
-        self.nodes[0]._command[0] = os.environ.get("MAINSTAY_FIRST_NODE_BIN") or self.nodes[0]._command[0]
         self.now: Answers = {}
 
     async def connect(self) -> Client:
@@ -107,7 +104,7 @@ async def test_pages_and_http_show_it(opened: Opened) -> None:
     """Both read the rows in ways of their own."""
 
     def get(url: str) -> str:
-        with urllib.request.urlopen(url, timeout=60) as answer:
+        with urllib.request.urlopen(url, timeout=10) as answer:
             return answer.read().decode()
 
     for name, history in opened.told["histories"].items():
