@@ -7,7 +7,7 @@ use crate::status::{CallResult, invalid};
 use crate::token::Seal;
 
 #[derive(Clone, PartialEq, prost::Message)]
-struct Page {
+pub(crate) struct Page {
     /// With the mark of a position inside of a batch.
     #[prost(string, tag = "1")]
     run_id: String,
@@ -33,11 +33,16 @@ pub(crate) fn write(seal: Seal, next: Option<HistoryPosition>, reverse: bool) ->
 ///
 /// # Errors
 /// If the token is not ours, or of another run.
-pub(crate) fn read(seal: Seal, token: &[u8], run_id: &str, reverse: bool) -> CallResult<Option<HistoryPosition>> {
+pub(crate) fn read(
+    open: impl FnOnce(&[u8]) -> Option<Page>,
+    token: &[u8],
+    run_id: &str,
+    reverse: bool,
+) -> CallResult<Option<HistoryPosition>> {
     if token.is_empty() {
         return Ok(None);
     }
-    let page: Option<Page> = seal.open(token).filter(|page: &Page| page.reverse == reverse);
+    let page = open(token).filter(|page| page.reverse == reverse);
     let Page { run_id: of, event_id, until_event_id, wait, .. } =
         page.ok_or_else(|| invalid("Invalid NextPageToken."))?;
     let at = HistoryPosition { event_id, until_event_id, wait, ..HistoryPosition::default() }.with_marked_run_id(of);
@@ -54,18 +59,19 @@ mod tests {
     #[test]
     fn a_position_survives_and_is_bound_to_run_and_direction() {
         let seal = Seal::new("c");
+        let open = |token: &[u8]| seal.open(token);
         for inside_batch in [false, true] {
             let at = HistoryPosition { run_id: "r1".into(), event_id: 7, until_event_id: 12, wait: true, inside_batch };
             let token = write(seal, Some(at.clone()), false);
-            assert_eq!(read(seal, &token, "r1", false).unwrap(), Some(at.clone()));
-            assert_eq!(read(seal, &token, "", false).unwrap(), Some(at));
+            assert_eq!(read(open, &token, "r1", false).unwrap(), Some(at.clone()));
+            assert_eq!(read(open, &token, "", false).unwrap(), Some(at));
         }
         let at = HistoryPosition { run_id: "r1".into(), ..HistoryPosition::default() };
         let token = write(seal, Some(at), false);
-        assert!(read(seal, &token, "r2", false).is_err());
-        assert!(read(seal, &token, "r1", true).is_err());
-        assert!(read(seal, b"garbage", "r1", false).is_err());
-        assert_eq!(read(seal, b"", "r1", false).unwrap(), None);
+        assert!(read(open, &token, "r2", false).is_err());
+        assert!(read(open, &token, "r1", true).is_err());
+        assert!(read(open, b"garbage", "r1", false).is_err());
+        assert_eq!(read(open, b"", "r1", false).unwrap(), None);
         assert!(write(seal, None, false).is_empty());
     }
 }

@@ -33,10 +33,6 @@ impl Seal {
         M::decode(self.0.open(sealed)?).ok()
     }
 
-    pub(crate) fn opens(self, sealed: &[u8]) -> bool {
-        self.0.open(sealed).is_some()
-    }
-
     /// A task's token for its worker.
     pub(crate) fn task(self, token: &TaskToken) -> Bytes {
         self.close(token).into()

@@ -134,7 +134,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let mut all = self.service.deployments(&namespace);
         all.sort_by(|one, other| place(one).cmp(&place(other)));
         if !request.next_page_token.is_empty() {
-            let after: Option<After> = self.seal_of(&request.next_page_token).open(&request.next_page_token);
+            let after: Option<After> = self.open_token(&request.next_page_token);
             let after = after.ok_or_else(|| invalid("Invalid NextPageToken."))?;
             all.retain(|deployment| place(deployment) > (-after.created_ns, after.name.as_str()));
         }

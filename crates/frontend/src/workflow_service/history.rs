@@ -27,7 +27,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let mut execution = validate::execution(request.execution.as_ref())?;
         let close_event_only = request.history_event_filter_type() == HistoryEventFilterType::CloseEvent;
         let (seal, token) = (self.seal(), &request.next_page_token);
-        let position = match page_token::read(self.seal_of(token), token, &execution.run_id, false) {
+        let position = match page_token::read(|it| self.open_token(it), token, &execution.run_id, false) {
             Err(refusal) if close_event_only => Some(self.wait_again(token, &execution.run_id).ok_or(refusal)?),
             read => read?,
         };
@@ -77,7 +77,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
 
     /// A wait for a result that began before a restore begins again. Pages cannot go on, since the history may differ now.
     fn wait_again(&self, token: &[u8], run_id: &str) -> Option<HistoryPosition> {
-        let read = |cluster: &String| page_token::read(Seal::new(cluster), token, run_id, false).ok()?;
+        let read = |cluster: &String| page_token::read(|it| Seal::new(cluster).open(it), token, run_id, false).ok()?;
         let HistoryPosition { run_id, .. } = self.service.restored_from().iter().find_map(read)?;
         Some(HistoryPosition { run_id, event_id: 1, wait: true, ..HistoryPosition::default() })
     }
@@ -90,7 +90,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let namespace = self.namespace(&request.namespace)?;
         let mut execution = validate::execution(request.execution.as_ref())?;
         let (seal, token) = (self.seal(), &request.next_page_token);
-        let position = page_token::read(self.seal_of(token), token, &execution.run_id, true)?;
+        let position = page_token::read(|it| self.open_token(it), token, &execution.run_id, true)?;
         if let Some(position) = &position {
             execution.run_id = position.run_id.clone();
         }

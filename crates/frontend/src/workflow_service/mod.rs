@@ -136,10 +136,9 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         Seal::new(&self.service.cluster_id())
     }
 
-    /// The seal to open a page or long poll token with. Clients keep those through a planned switchover.
-    pub(crate) fn seal_of(&self, sealed: &[u8]) -> Seal {
-        let earlier = if sealed.is_empty() { None } else { self.service.switched_over_from() };
-        earlier.map(|cluster| Seal::new(&cluster)).filter(|seal| seal.opens(sealed)).unwrap_or_else(|| self.seal())
+    /// Opens a page or long poll token. Clients keep those through a planned switchover.
+    pub(crate) fn open_token<M: prost::Message + Default>(&self, sealed: &[u8]) -> Option<M> {
+        self.seal().open(sealed).or_else(|| Seal::new(&self.service.switched_over_from()?).open(sealed))
     }
 
     /// The response for a namespace that this node does not know. SDKs do not retry NOT_FOUND, and workers stop on it, so

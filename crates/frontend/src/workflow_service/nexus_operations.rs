@@ -97,7 +97,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             if read.run_id.is_empty() {
                 return Err(invalid("run_id is required when long_poll_token is provided"));
             }
-            let token = self.seal_of(&request.long_poll_token).open::<ReadNexusOperation>(&request.long_poll_token);
+            let token = self.open_token::<ReadNexusOperation>(&request.long_poll_token);
             let token = token.filter(|token| token.run_id.eq_ignore_ascii_case(&read.run_id));
             read.after_transitions = token.ok_or_else(|| invalid("invalid long poll token"))?.after_transitions;
         }

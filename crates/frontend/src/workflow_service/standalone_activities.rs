@@ -88,8 +88,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 return Err(invalid("run id is required when long poll token is provided"));
             }
             let token = self
-                .seal_of(&r.long_poll_token)
-                .open::<ReadActivity>(&r.long_poll_token)
+                .open_token::<ReadActivity>(&r.long_poll_token)
                 .ok_or_else(|| invalid("invalid long poll token"))?;
             if !token.run_id.eq_ignore_ascii_case(&read.run_id) {
                 return Err(invalid("long poll token does not match execution"));
