@@ -91,7 +91,7 @@ def seaweedfs(scratch: Path) -> Iterator[int]:
     others = ("master.port", "master.port.grpc", "volume.port", "volume.port.grpc", "filer.port", "filer.port.grpc", "s3.port.grpc")
     ports = {name: free_port() for name in others}
     command = [tool("weed"), "server", "-dir=.", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.telemetry=false", "-master.volumeSizeLimitMB=16",
-               "-volume.max=200", "-s3", f"-s3.port={port}", "-s3.port.iceberg=0", "-s3.config=users.json",
+               "-volume.max=1000", "-s3", f"-s3.port={port}", "-s3.port.iceberg=0", "-s3.config=users.json",
                *(f"-{name}={number}" for name, number in ports.items())]
     try:
         with running(command, {}, port, scratch):

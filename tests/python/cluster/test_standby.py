@@ -50,7 +50,6 @@ class Site(Nodes):
         until(lambda: primary.command("check"), lambda checked: checked.returncode == 0, within_s=WITHIN_S)
         primary.ask("backup", "start", self.place, "--every", "2s")
         self.standby.start(WITHIN_S)
-        self.standby.await_point_after(now())
 
     def promote(self, *flags: str) -> str:
         begun = time.monotonic()
@@ -90,6 +89,8 @@ async def test_switchovers_lose_nothing_and_a_failover_only_its_last_seconds(tmp
                 # Large copies get the CPU to themselves.
                 async with clients.pause if BACKUP else nullcontext():
                     await thread(standby.follow, primary)
+                # Only under load: an idle primary makes no restore point.
+                await thread(standby.standby.await_point_after, now())
                 results = len(clients.book.results) + (40 if BACKUP else 1)
                 await eventually(lambda: len(clients.book.results) >= results, within_s=WITHIN_S)
 
