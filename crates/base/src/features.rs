@@ -185,6 +185,9 @@ pub const ORDERED_TAKEOVER: u32 = 4;
 /// Entries carry the defaults that operators have set for timeouts and for time skipping.
 pub const CONFIGURED_DEFAULTS: u32 = 4;
 
+/// A command is refused if no worker could poll its task queue, whose name has too many bytes.
+pub const POLLABLE_QUEUES: u32 = 4;
+
 /// Shards are split automatically, also on a single node and beside backups, and are balanced by weight and load.
 pub const AUTO_SCALING: u32 = 4;
 

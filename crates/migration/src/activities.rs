@@ -17,6 +17,7 @@ use crate::server::{Server, call, for_each, found, request};
 use crate::{Migration, Result};
 
 const KIND: &str = "standalone activity";
+const END_IT: &str = "let it end, or terminate it";
 type Activity = (ActivityExecutionInfo, api::DescribeActivityExecutionResponse);
 
 impl Server {
@@ -27,6 +28,10 @@ impl Server {
         let listed =
             self.list_if_supported(request!(self, api::ListActivityExecutionsRequest { query: RUNNING.into() }));
         for_each(listed.map_ok(|info| info.activity_id).boxed(), work).await
+    }
+
+    async fn has_activity(&self, id: &str) -> Result<bool> {
+        Ok(found(call!(self, api::DescribeActivityExecutionRequest { activity_id: id.into() }).await)?.is_some())
     }
 
     async fn open_activity(&self, id: &str) -> Result<Option<Activity>> {
@@ -80,7 +85,7 @@ impl Migration {
                 KIND,
                 &info.activity_id,
                 "a worker has had it at the source, or it is paused or has a callback",
-                "let it end, or terminate it",
+                END_IT,
             );
             return None;
         }
@@ -118,6 +123,12 @@ impl Migration {
                     return self.block_if_refused(KIND, &activity_id, refused);
                 }
                 lock(&self.report).delivered_requests += 1;
+            } else if !self.target.has_activity(&activity_id).await? {
+                // By a source's clock that is behind, a late one looks like a copy that the target has deleted.
+                let remedy =
+                    "start it there unless it has closed and been deleted there; then terminate it at the source";
+                self.block(KIND, &activity_id, "it waits at the source, and the target does not have it", remedy);
+                return Ok(());
             }
             let (run_id, identity, reason) = (start.request_id, IDENTITY.into(), REASON.into());
             found(
@@ -143,17 +154,12 @@ impl Migration {
         let mut operations = source
             .list_if_supported(request!(source, api::ListNexusOperationExecutionsRequest { query: RUNNING.into() }));
         while let Some(operation) = operations.try_next().await? {
-            self.block(
-                "standalone Nexus operation",
-                &operation.operation_id,
-                "it is running",
-                "let it end, or terminate it",
-            );
+            self.block("standalone Nexus operation", &operation.operation_id, "it is running", END_IT);
         }
         let mut jobs = source.list_if_supported(request!(source, api::ListBatchOperationsRequest {}));
         while let Some(job) = jobs.try_next().await? {
             if job.state() == BatchOperationState::Running {
-                self.block("batch job", &job.job_id, "it is running", "let it end, or terminate it");
+                self.block("batch job", &job.job_id, "it is running", END_IT);
             }
         }
         Ok(())

@@ -41,6 +41,9 @@ pub fn arguments(seed: u64) -> String {
         2 => (seed, "invalid-fields"),
         3 => (seed, "calm"),
         _ if seed.is_multiple_of(5) => (seed / 5, "conformance"),
+        // Few runs of `swarm` have these, and much code depends on them.
+        _ if seed % 25 == 4 => (seed, "archive"),
+        _ if seed % 25 == 7 => (seed, ["engine-bug", "lost-majority", "access", "backup"][(seed / 25 % 4) as usize]),
         _ => (seed, "swarm"),
     };
     // Not `run`, whose child process would be neither measured nor ended.

@@ -93,6 +93,9 @@ pub(crate) fn check_priority(tx: &Transaction<'_>, priority: Option<&Priority>) 
 
 /// Checks the name of a task queue in a command, from the level on at which it is checked.
 pub(crate) fn check_queue(tx: &Transaction<'_>, name: &str) -> Result<(), &'static str> {
+    if name.len() > mainstay_base::limits::ID_LENGTH_MAX && tx.has(features::POLLABLE_QUEUES) {
+        return Err("taskQueue length exceeds limit");
+    }
     if tx.has(features::CHECKED_COMMANDS) { rules::check_queue(name) } else { Ok(()) }
 }
 
