@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mainstay_api::log::{Command, Entry, command::Op};
-use mainstay_api::record::VisibilityRecord;
+use mainstay_api::record::{VisibilityRecord, fence_record::Phase};
 use mainstay_api::temporal::common::v1::WorkflowExecution;
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_base::{EntityKind, Prng, features, sometimes};
@@ -237,6 +237,11 @@ fn check_removal(shard: &Shard, space: ListSpace, row: &VisibilityRecord, prng: 
         refusal = shard.apply(&[(index, entry)], Bytes::new())?.pop().and_then(|outcome| outcome.reply.err());
     } else {
         shard.drop_entity(&entity)?;
+    }
+    if refusal.as_ref().is_some_and(|refusal| refusal.to_string().contains("this cluster is fenced")) {
+        let is_right = shard.fence()?.phase() != Phase::Open && items(shard)? == before;
+        ensure(is_right, Invariant::RepairsAreExact, || format!("{op:?} on {entity:?} is refused: {refusal:?}"));
+        return Ok(());
     }
     let is_whole = op.is_none() || matches!(space, ListSpace::Schedules | ListSpace::Batches);
     let is_meant = |(of, run_id, ..): &Item| *of == entity && (is_whole || *run_id == row.run_id);

@@ -25,6 +25,7 @@ use crate::journal::Journal;
 use crate::ledger::Ledger;
 use crate::oracle::{self, Remembered, Run};
 use crate::scenario::backup::{self, Source};
+use crate::scenario::kept_tokens::KeptTokens;
 use crate::scenario::versions::{self, retirement};
 use crate::scenario::{access, archive, conformance, lost_majority, standby, upgrade};
 use crate::shape::Shape;
@@ -219,20 +220,36 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
     if shape.loses_majority {
         let _loss = recent::begin("lost-disk");
         let Some((copy, left)) = lost_majority::lose(&world, &shape).await else { return Report::default() };
-        let runs = go_on_in_another(&shape, &world, &ledger, &journal, &Source::Copy(&copy), Some(left)).await;
-        return Report { runs, faults: shape.faults.len(), tries: journal.all().len(), ..Report::default() };
+        let (_, runs) = go_on_in_another(&shape, &world, &ledger, &journal, &Source::Copy(&copy), Some(left)).await;
+        return Report {
+            runs: runs.len(),
+            faults: shape.faults.len(),
+            tries: journal.all().len(),
+            ..Report::default()
+        };
     }
     if let Some(follower) = follower.take_if(|_| shape.promotes) {
         let _fence = recent::begin("fence");
-        let taking_over = async { standby::take_over(&world, follower.end().await).await };
-        let Some((site, promotion)) = patiently(&shape, taking_over).await else { return Report::default() };
+        let taking_over = async {
+            let tokens = world.clients.spawn(KeptTokens::take(operator())).await.expect("the client lives");
+            (tokens, standby::take_over(&world, follower.end().await).await)
+        };
+        let Some((tokens, (site, promotion))) = patiently(&shape, taking_over).await else { return Report::default() };
         // After a planned switchover: all that the old cluster has acknowledged until now, long after its fence.
         let promised = match promotion.is_lossless {
             true => Arc::new(ledger.lasting()),
             false => observed.acknowledged.by(promotion.point.taken_ns, &shape),
         };
-        let runs = go_on_in_another(&shape, &world, &ledger, &journal, &Source::Standby(&site, promised), None).await;
-        return Report { runs, faults: shape.faults.len(), tries: journal.all().len(), ..Report::default() };
+        let source = Source::Standby(&site, promised);
+        let (new, runs) = go_on_in_another(&shape, &world, &ledger, &journal, &source, None).await;
+        let checking = tokens.check(Client::new(&new.addresses(), 0, "reader"), runs.clone(), promotion.is_lossless);
+        patiently(&shape, new.clients.spawn(checking)).await;
+        return Report {
+            runs: runs.len(),
+            faults: shape.faults.len(),
+            tries: journal.all().len(),
+            ..Report::default()
+        };
     }
     trace::event("no more faults");
     ledger.promises().quiet_since = trace::now();
@@ -335,7 +352,7 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
 }
 
 /// A new cluster is made of a backup or an archive, and everything in it completes. `left`: if it is what was left after a loss.
-/// Answers how many runs there are.
+/// Answers that cluster and its runs.
 async fn go_on_in_another(
     shape: &Shape,
     old: &World,
@@ -343,7 +360,7 @@ async fn go_on_in_another(
     journal: &Journal,
     source: &Source<'_>,
     left: Option<Remembered>,
-) -> usize {
+) -> (World, Vec<Run>) {
     let ledger = match source {
         Source::Copy(copy) => Arc::clone(&copy.promised),
         Source::Archive(_, _, promised) | Source::Standby(_, promised) => Arc::clone(promised),
@@ -359,7 +376,7 @@ async fn go_on_in_another(
     for tenant in shape.tenants.iter().filter(|tenant| left.is_none() || tenant.leaves_work()) {
         patiently(shape, world.clients.spawn(tenant.clone().go_on(world.addresses()))).await;
     }
-    let Some(End { runs, jobs }) = patiently(shape, settle(&world, &ledger)).await else { return 0 };
+    let Some(End { runs, jobs }) = patiently(shape, settle(&world, &ledger)).await else { return (world, Vec::new()) };
     trace::event("the restored cluster is looked at");
     verify_histories(&ledger, journal, &runs);
     let apart = told.promises().tolerance;
@@ -373,7 +390,7 @@ async fn go_on_in_another(
     }
     oracle::jobs::check(&jobs, &runs, false);
     verify_stored(shape, &world, &ledger, &runs).await;
-    runs.len()
+    (world, runs)
 }
 
 /// Waits, but not for ever. None if a node refuses to go on and may.

@@ -44,6 +44,8 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     let (mut shape, span) = (Shape { backups: None, archives: true, ..shape }, Duration::from_secs(15));
     add_switchovers(&mut shape, prng, span);
     shape.tenants.extend((prng.below(3) == 0).then(|| Tenant::draw_archival(prng, span)));
+    // With production's sizes a restore point is one object.
+    shape.knobs = (prng.next_u64(), [0, 50, 90][prng.below(3) as usize]);
     shape
 }
 

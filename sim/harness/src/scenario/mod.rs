@@ -6,6 +6,7 @@ pub mod backup;
 mod cluster;
 pub(crate) mod conformance;
 mod engine_bug;
+pub(crate) mod kept_tokens;
 pub mod lost_majority;
 mod members;
 mod old_level;

@@ -76,5 +76,5 @@ pub(super) fn damage(prng: &mut Prng, seed: u64) -> Shape {
 }
 
 pub(super) fn invalid_fields(_: &mut Prng, seed: u64) -> Shape {
-    Shape { seed, shards: 1, tenants: vec![Tenant::invalid_fields()], ..Shape::default() }
+    Shape { seed, shards: 1, tenants: Tenant::invalid_fields(), ..Shape::default() }
 }

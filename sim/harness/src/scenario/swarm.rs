@@ -117,6 +117,7 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     add_five_replicas(&mut shape, &mut Prng::new(u128::from(seed) << 64 | 14), span);
     add_scaling(&mut shape, &mut Prng::new(u128::from(seed) << 64 | 15), span);
     add_disaster_recovery(&mut shape, &mut Prng::new(u128::from(seed) << 64 | 17), span);
+    postpone_models(&mut shape, &mut Prng::new(u128::from(seed) << 64 | 18), span);
     if shape.faults.iter().any(|fault| fault.kind.fills_disk()) {
         // The simulated reserve is a megabyte, where a real one holds a second of the largest commands.
         shape.tenants.retain(|tenant| !tenant.writes_megabytes());
@@ -228,6 +229,15 @@ fn add_disaster_recovery(shape: &mut Shape, prng: &mut Prng, span: Duration) {
     let has_jump = shape.faults.iter().any(|fault| matches!(fault.kind, Kind::ClockJump(by) if by.abs() > 60_000));
     if shape.level >= features::ARCHIVAL && !shape.has_chaos && !has_jump && one_in(prng, 7) {
         shape.tenants.push(Tenant::draw_archival(prng, span));
+    }
+}
+
+/// Until ten seconds after a fault or the boot, a model excuses what does not happen. So in some runs they work only after that.
+fn postpone_models(shape: &mut Shape, prng: &mut Prng, span: Duration) {
+    let calm = shape.healed_at().max(span) + Duration::from_secs(15);
+    // By then another cluster would have taken its place.
+    if !shape.loses_majority && !shape.promotes && one_in(prng, 3) {
+        shape.tenants.iter_mut().filter(|tenant| tenant.is_model()).for_each(|tenant| tenant.at = calm);
     }
 }
 

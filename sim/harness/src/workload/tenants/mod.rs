@@ -252,9 +252,10 @@ impl Tenant {
         }
     }
 
-    /// The tenant that sends each request field with an invalid value.
-    pub(crate) fn invalid_fields() -> Self {
-        Self { at: Duration::ZERO, kind: Kind::Generated(Generated { sweeps: true, ..Generated::default() }) }
+    /// The tenants that send each request field and each command with an invalid value.
+    pub(crate) fn invalid_fields() -> Vec<Self> {
+        let sweep = Kind::Generated(Generated { sweeps: true, ..Generated::default() });
+        [sweep, Kind::Model(Model::Commands)].map(|kind| Self { at: Duration::ZERO, kind }).into()
     }
 
     /// The tenants of some reference models.
@@ -270,6 +271,12 @@ impl Tenant {
     #[must_use]
     pub fn leaves_work(&self) -> bool {
         matches!(self.kind, Kind::Generated(_) | Kind::Model(_) | Kind::Migration | Kind::Archival)
+    }
+
+    /// Whether it is a reference model.
+    #[must_use]
+    pub fn is_model(&self) -> bool {
+        matches!(self.kind, Kind::Model(_))
     }
 
     /// Whether it needs a second cluster.

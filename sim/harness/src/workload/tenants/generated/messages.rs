@@ -67,15 +67,22 @@ impl<'a> Generator<'a> {
         Self { memory, method, tenant }
     }
 
+    /// A sweep takes the first, so that its answers do not depend on the seed.
+    fn pick<T: Copy>(&self, values: &[T]) -> T {
+        if self.tenant.sweeps { values[0] } else { pick(values) }
+    }
+
+    fn is_usual(&self, but_one_in: u64) -> bool {
+        self.tenant.sweeps || draw(0..but_one_in) > 0
+    }
+
     pub(super) fn message(&self, kind: &MessageDescriptor, depth: u32) -> Vec<u8> {
         let oneofs = kind.oneofs().filter(|oneof| !oneof.is_synthetic());
         let chosen = oneofs.map(|oneof| {
-            pick(
-                &oneof
-                    .fields()
-                    .flat_map(|it| vec![it.number(); vocabulary::weight(self.method, &it)])
-                    .collect::<Vec<_>>(),
-            )
+            let mut weighted =
+                Vec::from_iter(oneof.fields().map(|it| vec![it.number(); vocabulary::weight(self.method, &it)]));
+            weighted.sort_by_key(|numbers| std::cmp::Reverse(numbers.len()));
+            self.pick(&weighted.concat())
         });
         let (chosen, mut encoded): (Vec<u32>, _) = (chosen.collect(), Vec::new());
         // Otherwise a field deep inside would hardly ever be set.
@@ -100,7 +107,7 @@ impl<'a> Generator<'a> {
                     prost::encoding::bytes::encode(field.number(), &content, &mut encoded);
                 }
             } else if is_set {
-                let count = if field.is_list() || field.is_map() { pick(&[1, 1, 2]) } else { 1 };
+                let count = if field.is_list() || field.is_map() { self.pick(&[1, 1, 2]) } else { 1 };
                 (0..count).for_each(|_| self.field(&field, depth, &mut encoded));
                 name_command(&field, &mut encoded);
             }
@@ -116,19 +123,23 @@ impl<'a> Generator<'a> {
         let (number, remembered) = (field.number(), self.memory.0.get(&Memory::key(self.method, field.name())));
         let content = match (field.kind(), remembered) {
             (Kind::Message(kind), _) => self.nested(field, &kind, depth + 1),
-            (Kind::String, Some(Value::String(text))) if draw(0..5) > 0 => text.clone().into_bytes(),
+            (Kind::String, Some(Value::String(text))) if self.is_usual(5) => text.clone().into_bytes(),
             (Kind::Bytes, Some(Value::Bytes(bytes))) => bytes.to_vec(),
-            (Kind::String | Kind::Bytes, _) if REMEMBERED.contains(&field.name()) && draw(0..5) > 0 => return,
-            (Kind::String | Kind::Bytes, _) => vocabulary::text(self.method, field).into_bytes(),
+            (Kind::String | Kind::Bytes, _) if REMEMBERED.contains(&field.name()) && self.is_usual(5) => return,
+            (Kind::String | Kind::Bytes, _) => {
+                vocabulary::text(self.method, field, |choices| self.pick(choices)).into_bytes()
+            }
             (Kind::Double, _) => return double::encode(number, &pick(&[1.0, 2.0, 50.0]), encoded),
             (Kind::Float, _) => return float::encode(number, &pick(&[1.0, 2.0, 50.0]), encoded),
             (Kind::Enum(kind), _) => {
                 let values: Vec<u64> = kind
                     .values()
                     .filter(|value| !value.name().ends_with("STAGE_ADMITTED"))
+                    // Queues of workflows have no rate limits.
+                    .filter(|value| !self.tenant.sweeps || value.name() != "TASK_QUEUE_TYPE_WORKFLOW")
                     .map(|value| value.number() as u64)
                     .collect();
-                return uint64::encode(number, &pick(&values[1.min(values.len() - 1)..]), encoded);
+                return uint64::encode(number, &self.pick(&values[1.min(values.len() - 1)..]), encoded);
             }
             (Kind::Sfixed64 | Kind::Fixed64, _) => return sfixed64::encode(number, &1, encoded),
             (Kind::Bool, _) => return uint64::encode(number, &1, encoded),
@@ -142,7 +153,7 @@ impl<'a> Generator<'a> {
         let seconds = match kind.name() {
             "Duration" => vocabulary::seconds(field),
             "Timestamp" => SimRuntime::wall_clock().as_nanos() / 1_000_000_000 + vocabulary::seconds_from_now(field),
-            "Payload" if draw(0..10) > 0 => return json(pick(&["\"a\"", "\"b\""]).into()).encode_to_vec(),
+            "Payload" if self.is_usual(10) => return json(pick(&["\"a\"", "\"b\""]).into()).encode_to_vec(),
             _ => return self.message(kind, depth),
         };
         prost_types::Duration { seconds, nanos: 0 }.encode_to_vec()

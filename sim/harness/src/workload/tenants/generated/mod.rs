@@ -27,7 +27,7 @@ use super::namespace::{Namespace, pick, retry, succeed};
 use crate::client::{decode, passing};
 use crate::descriptors::METHODS;
 use crate::oracle::event_grammar;
-use crate::violation::{Invariant, violated};
+use crate::violation::{Invariant, ensure, violated};
 use crate::worker::progress::Progress;
 use crate::worker::updates::Answers;
 use messages::{Generator, Memory};
@@ -117,10 +117,13 @@ impl Generated {
         let caller = || Caller { namespace: namespace.reconnected(), memory, tenant: self };
         caller().call("CreateNexusEndpoint", &[]).await;
         if self.sweeps {
+            let mut differences = Vec::new();
             for method in BTreeSet::from_iter(methods) {
-                invalid_fields::sweep(self, namespace, method).await;
+                differences.extend(invalid_fields::sweep(self, namespace, method).await);
             }
-            return;
+            return ensure(differences.is_empty(), Invariant::InvalidOperationsAreRefused, || {
+                format!("against refused-fields.txt, these are {}", differences.join(", "))
+            });
         }
         let callers = (0..CALLERS).map(|_| caller()).map(|caller| async move {
             while trace::now() < until {

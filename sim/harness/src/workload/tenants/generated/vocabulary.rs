@@ -64,7 +64,7 @@ pub(super) fn weight(method: &str, field: &FieldDescriptor) -> usize {
     }
 }
 
-pub(super) fn text(method: &str, field: &FieldDescriptor) -> String {
+pub(super) fn text(method: &str, field: &FieldDescriptor, pick: impl Fn(&[&'static str]) -> &'static str) -> String {
     let choices: &[&str] = match (field.parent_message().name(), field.name()) {
         (_, "request_id") => return format!("request-{}", draw(0..200)),
         (_, "job_id") => return draw(0..20).to_string(),
@@ -83,7 +83,8 @@ pub(super) fn text(method: &str, field: &FieldDescriptor) -> String {
         ("CalendarSpec", _) => &["*"],
         (_, "timezone_name") => &["UTC", "Europe/Berlin"],
         (_, "version" | "pinned_version") => &["a.a", "a.b"],
-        // No simulated machine has this address.
+        // No simulated machine has the address 10.0.9.9.
+        (_, "url") if field.parent_message().name() == "Nexus" => &["temporal://system", "http://10.0.9.9:1/a"],
         (_, "url") => &["http://10.0.9.9:1/a", "temporal://system"],
         (_, "paths") if method.contains("Workflow") => {
             &["versioning_override", "priority", "priority.priority_key", "time_skipping_config"]

@@ -1,6 +1,7 @@
 //! A namespace with workflows and a schedule moves to another namespace, or the move is aborted. Either way all its work is done once.
 
 mod command;
+mod settings;
 mod workers;
 
 use std::sync::atomic::Ordering::Relaxed;
@@ -21,6 +22,7 @@ use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{SimRuntime, draw};
 use tonic::Code;
 
+use super::models::episode::Episode;
 use super::namespace::{Namespace, named_queue, once, pick, retry, sorted_ids, succeed};
 use crate::client::task_queue;
 use crate::conventions::payloads;
@@ -58,7 +60,13 @@ pub(super) async fn work(source: &Namespace) {
     old.keeps_tokens.store(true, Relaxed);
     new.is_held.store(true, Relaxed);
     let staying = if draw(0..3) == 0 { Some(start(source, "staying", "s").await) } else { None };
+    let [at_source, at_target] = [source, target].map(|namespace| Episode::new(std::slice::from_ref(namespace), 0));
+    let mut expected = if draw(0..2) == 0 { settings::change(&at_source, &Vec::new()).await } else { None };
+    let mut activities = vec![settings::start_activity(&at_source, "waiting").await];
     let started = old.during(fill(source, target)).await;
+    if let Some(earlier) = expected.take_if(|_| draw(0..2) == 0) {
+        expected = settings::change(&at_source, &earlier).await;
+    }
     let aborts = draw(0..5) == 0;
     new.during(async {
         if draw(0..2) == 0 {
@@ -69,7 +77,7 @@ pub(super) async fn work(source: &Namespace) {
     .await;
     old.keeps_tokens.store(false, Relaxed);
     new.is_held.store(false, Relaxed);
-    let (namespace, workers) = if aborts { (source, &old) } else { (target, &new) };
+    let (namespace, workers, episode) = if aborts { (source, &old, &at_source) } else { (target, &new, &at_target) };
     workers
         .during(async {
             migrate(source, target, if aborts { Step::Abort } else { Step::CutOver }).await;
@@ -77,7 +85,12 @@ pub(super) async fn work(source: &Namespace) {
             // A client that was forgotten.
             signal(source, "late").await;
             start(source, "late", "t").await;
+            activities.push(settings::start_activity(&at_source, "late activity").await);
             let blockers = if aborts { String::new() } else { migrate(source, target, Step::Finish).await };
+            settings::compare(episode, &expected.unwrap_or_default()).await;
+            for activity in &activities {
+                settings::check_activity(episode, activity, &blockers).await;
+            }
             if let Some(run) = &staying {
                 // It is refused if the run has closed.
                 succeed!(source, stub.signal_workflow_execution, source.signal_request(run, "still open"));

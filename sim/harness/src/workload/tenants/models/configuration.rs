@@ -36,10 +36,16 @@ pub(crate) fn switch_optional_features(namespaces: &[String], is_on: bool) {
     FILE.with_borrow(|(overrides, _)| overrides.set(namespaces.iter().map(|name| (name.clone(), settings)).collect()));
 }
 
-fn configure(namespace: &str, limits: Limits, switches: Switches) {
+pub(super) fn set_limits(namespace: &str, limits: Limits) {
     FILE.with_borrow_mut(|(overrides, all)| {
         all.insert(namespace.into(), limits);
         overrides.limits.set(all.clone());
+    });
+}
+
+fn configure(namespace: &str, limits: Limits, switches: Switches) {
+    set_limits(namespace, limits);
+    FILE.with_borrow(|(overrides, _)| {
         overrides.set(
             [(namespace.into(), NamespaceSettings { rps: 0, deployment_reads: 0, workflow_pause: true, switches })]
                 .into(),

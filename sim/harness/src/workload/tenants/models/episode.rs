@@ -16,46 +16,47 @@ use crate::violation::{Invariant, ensure, violated};
 use crate::workload::tenants::namespace::{Namespace, back_off};
 
 /// Longer than a clock is ever wrong.
-pub(super) const NEVER: &str = "1000000s";
+pub const NEVER: &str = "1000000s";
 const POLL_DEADLINE: Duration = Duration::from_millis(2_500);
 /// In a calm cluster, what must happen does so within this time.
 const EFFECT_WITHIN: Duration = Duration::from_secs(8);
 
-pub(super) struct Episode<'a> {
+pub struct Episode<'a> {
     connections: &'a [Namespace],
     /// Of its entity, its task queue and its types.
-    pub(super) id: String,
+    pub id: String,
+    number: u32,
     began: Duration,
 }
 
 /// A text that no other step has. It is also valid base64.
-pub(super) fn unique() -> String {
+pub fn unique() -> String {
     draw(10_000_000..100_000_000).to_string()
 }
 
-pub(super) fn one_in(steps: u64) -> bool {
+pub fn one_in(steps: u64) -> bool {
     draw(0..steps) == 0
 }
 
-pub(super) fn payloads() -> Value {
+pub fn payloads() -> Value {
     json!({"payloads": [{"data": unique()}]})
 }
 
-pub(super) fn items(list: &Value) -> &[Value] {
+pub fn items(list: &Value) -> &[Value] {
     list.as_array().map_or(&[], Vec::as_slice)
 }
 
-pub(super) fn merged(mut object: Value, more: Value) -> Value {
+pub fn merged(mut object: Value, more: Value) -> Value {
     more.as_object().into_iter().flatten().for_each(|(key, value)| object[key] = value.clone());
     object
 }
 
-pub(super) fn command(kind: &str, attributes: Value) -> Value {
+pub fn command(kind: &str, attributes: Value) -> Value {
     json!({"command_type": format!("COMMAND_TYPE_{}", kind.to_uppercase()), format!("{kind}_command_attributes"): attributes})
 }
 
 /// The attributes of the events of one kind.
-pub(super) fn events(history: &Value, kind: &str) -> Value {
+pub fn events(history: &Value, kind: &str) -> Value {
     items(history).iter().filter_map(|event| event.get(format!("{kind}_event_attributes"))).cloned().collect()
 }
 
@@ -71,31 +72,41 @@ fn matches(shown: &Value, pattern: &Value) -> bool {
 }
 
 #[track_caller]
-pub(super) fn expect(shown: &Value, pattern: &Value) {
+pub fn expect(shown: &Value, pattern: &Value) {
     let place = std::panic::Location::caller();
     ensure(matches(shown, pattern), Invariant::ModelsHold, || format!("{place}: expected {pattern}, got {shown}"));
 }
 
 impl<'a> Episode<'a> {
-    pub(super) fn new(connections: &'a [Namespace], number: u32) -> Self {
-        Self { connections, id: format!("episode{number}"), began: trace::now() }
+    pub fn new(connections: &'a [Namespace], number: u32) -> Self {
+        Self { connections, id: format!("episode{number}"), number, began: trace::now() }
     }
 
-    pub(super) fn namespace(&self) -> &'static str {
+    /// One with other entities and queues.
+    pub fn part(&self, number: usize) -> Self {
+        Self { id: format!("{}-{number}", self.id), ..*self }
+    }
+
+    /// Its share of a list that the episodes of a run divide.
+    pub fn share_of<T>(&self, all: impl Iterator<Item = T>) -> Vec<T> {
+        all.skip(self.number as usize).step_by(super::EPISODES_MAX as usize).collect()
+    }
+
+    pub fn namespace(&self) -> &'static str {
         self.connections[0].name
     }
 
     /// As a task queue or a type.
-    pub(super) fn named(&self) -> Value {
+    pub fn named(&self) -> Value {
         json!({"name": self.id})
     }
 
-    pub(super) fn is_calm(&self) -> bool {
+    pub fn is_calm(&self) -> bool {
         is_calm_since(self.began)
     }
 
     /// Whether there was more than one fault, or one that can delay the offers of a shard for seconds.
-    pub(super) fn may_have_lost_a_shard(&self) -> bool {
+    pub fn may_have_lost_a_shard(&self) -> bool {
         let since = self.began.saturating_sub(EFFECT_WITHIN);
         recent::count_since(since, |fault| fault != "boot") > 1
             || recent::any_since(since, |fault| {
@@ -104,14 +115,14 @@ impl<'a> Episode<'a> {
     }
 
     /// Ends the episode for a reason that only a fault explains.
-    pub(super) fn give_up<T>(&self, reason: &str) -> Option<T> {
+    pub fn give_up<T>(&self, reason: &str) -> Option<T> {
         ensure(!self.is_calm(), Invariant::ModelsHold, || format!("{} {}: {reason}", self.namespace(), self.id));
         None
     }
 
     /// One try. It adds the namespace, an identity and a request id.
-    pub(super) async fn attempt(&self, name: &str, mut request: Value) -> Option<Result<Value, Status>> {
-        let (method, shown) = (&METHODS[name], request.to_string());
+    pub async fn attempt(&self, name: &str, mut request: Value) -> Option<Result<Value, Status>> {
+        let (method, shown) = (&METHODS[name], format!("{:.2000}", request.to_string()));
         for (field, value) in [("namespace", self.namespace()), ("identity", "model"), ("request_id", &unique())] {
             if method.input().get_field_by_name(field).is_some() && request.get(field).is_none() {
                 request[field] = value.into();
@@ -136,11 +147,11 @@ impl<'a> Episode<'a> {
         }
     }
 
-    pub(super) async fn call(&self, name: &str, request: Value) -> Option<Value> {
+    pub async fn call(&self, name: &str, request: Value) -> Option<Value> {
         Some(self.attempt(name, request).await?.unwrap_or_else(|status| self.connections[0].refused(name, &status)))
     }
 
-    pub(super) async fn expect_refusal(&self, name: &str, request: Value, code: Code) -> Option<()> {
+    pub async fn expect_refusal(&self, name: &str, request: Value, code: Code) -> Option<()> {
         match self.attempt(name, request).await? {
             Err(status) if status.code() == code => Some(()),
             other => violated(Invariant::ModelsHold, format!("{name}: expected {code:?}, got {other:?}")),
@@ -148,7 +159,7 @@ impl<'a> Episode<'a> {
     }
 
     /// Tries until there is an answer. A refusal is `{"refused": CODE}`.
-    pub(super) async fn read(&self, name: &str, request: &Value) -> Value {
+    pub async fn read(&self, name: &str, request: &Value) -> Value {
         let mut failures = 0;
         loop {
             match self.attempt(name, request.clone()).await {
@@ -161,7 +172,7 @@ impl<'a> Episode<'a> {
     }
 
     /// Reads until the response matches, for what the server does in the background.
-    pub(super) async fn eventually(&self, name: &str, request: &Value, pattern: &Value) -> Value {
+    pub async fn eventually(&self, name: &str, request: &Value, pattern: &Value) -> Value {
         let (began, mut failures) = (trace::now(), 0);
         loop {
             let shown = self.read(name, request).await;
@@ -176,12 +187,12 @@ impl<'a> Episode<'a> {
     }
 
     /// One short poll of the episode's queue of this kind.
-    pub(super) async fn poll(&self, kind: &str) -> Option<Value> {
+    pub async fn poll(&self, kind: &str) -> Option<Value> {
         self.call(&format!("Poll{kind}TaskQueue"), json!({"task_queue": self.named()})).await
     }
 
     /// A task that must come, unless a fault has lost it on its way between nodes.
-    pub(super) async fn take(&self, kind: &str) -> Option<Value> {
+    pub async fn take(&self, kind: &str) -> Option<Value> {
         let until = trace::now() + EFFECT_WITHIN;
         while trace::now() < until {
             let task = self.poll(kind).await?;
@@ -193,12 +204,12 @@ impl<'a> Episode<'a> {
         self.give_up(&format!("no {kind} task comes"))
     }
 
-    pub(super) async fn start(&self, workflow_id: &str) -> Option<Value> {
+    pub async fn start(&self, workflow_id: &str) -> Option<Value> {
         let request = json!({"workflow_id": workflow_id, "workflow_type": self.named(), "task_queue": self.named(), "workflow_task_timeout": "120s"});
         self.call("StartWorkflowExecution", request).await
     }
 
-    pub(super) async fn signal(&self, name: &str) -> Option<Value> {
+    pub async fn signal(&self, name: &str) -> Option<Value> {
         self.call(
             "SignalWorkflowExecution",
             json!({"workflow_execution": {"workflow_id": self.id}, "signal_name": name}),
@@ -207,7 +218,7 @@ impl<'a> Episode<'a> {
     }
 
     /// Answers a task. Only under faults may it have timed out.
-    pub(super) async fn respond(&self, name: &str, task: &Value, answer: Value) -> Option<Value> {
+    pub async fn respond(&self, name: &str, task: &Value, answer: Value) -> Option<Value> {
         match self.attempt(name, merged(json!({"task_token": task["task_token"]}), answer)).await? {
             Err(status) if status.code() == Code::NotFound => self.give_up(status.message()),
             answer => Some(answer.unwrap_or_else(|status| self.connections[0].refused(name, &status))),
@@ -215,12 +226,12 @@ impl<'a> Episode<'a> {
     }
 
     /// Completes the next workflow task.
-    pub(super) async fn decide(&self, commands: &[Value]) -> Option<Value> {
+    pub async fn decide(&self, commands: &[Value]) -> Option<Value> {
         self.respond("RespondWorkflowTaskCompleted", &self.take("Workflow").await?, json!({"commands": commands})).await
     }
 
     /// The items at a JSON pointer in all pages.
-    pub(super) async fn pages(&self, name: &str, mut request: Value, pointer: &str) -> Value {
+    pub async fn pages(&self, name: &str, mut request: Value, pointer: &str) -> Value {
         let mut all = Vec::new();
         loop {
             let page = self.read(name, &request).await;
@@ -231,7 +242,7 @@ impl<'a> Episode<'a> {
         }
     }
 
-    pub(super) async fn history(&self, workflow_id: &str) -> Value {
+    pub async fn history(&self, workflow_id: &str) -> Value {
         self.pages("GetWorkflowExecutionHistory", json!({"execution": {"workflow_id": workflow_id}}), "/history/events")
             .await
     }

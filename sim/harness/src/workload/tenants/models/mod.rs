@@ -6,12 +6,16 @@
 mod activity;
 mod batch;
 mod calendar;
+mod commands;
 pub mod configuration;
-mod episode;
+pub(super) mod episode;
 mod fairness;
+mod import;
 mod nexus;
+mod rules;
 mod schedule;
 mod settings;
+mod successors;
 mod workers;
 mod workflow;
 
@@ -49,10 +53,18 @@ pub enum Model {
     Calendar,
     /// Pollers, heartbeats and shutdowns.
     Workers,
+    /// Commands that must fail their task.
+    Commands,
+    /// A workflow that goes on from its history.
+    Import,
+    /// Workflow rules with random conditions.
+    Rules,
+    /// Runs that follow by cron or a retry.
+    Successors,
 }
 
 impl Model {
-    pub(super) const ALL: [Self; 11] = [
+    pub(super) const ALL: [Self; 15] = [
         Self::Activity,
         Self::StandaloneActivity,
         Self::Workflow,
@@ -64,6 +76,10 @@ impl Model {
         Self::Fairness,
         Self::Calendar,
         Self::Workers,
+        Self::Commands,
+        Self::Import,
+        Self::Rules,
+        Self::Successors,
     ];
 
     pub(super) fn name(self) -> &'static str {
@@ -79,6 +95,10 @@ impl Model {
             Self::Fairness => "fairness-model",
             Self::Calendar => "calendar-model",
             Self::Workers => "workers-model",
+            Self::Commands => "commands-model",
+            Self::Import => "import-model",
+            Self::Rules => "rules-model",
+            Self::Successors => "successors-model",
         }
     }
 
@@ -100,6 +120,10 @@ impl Model {
                 Self::Fairness => fairness::play(episode).await,
                 Self::Calendar => calendar::play(episode).await,
                 Self::Workers => workers::play(episode).await,
+                Self::Commands => commands::play(episode).await,
+                Self::Import => import::play(episode).await,
+                Self::Rules => rules::play(episode).await,
+                Self::Successors => successors::play(episode).await,
             };
             sometimes!(ended.is_some(), "model: episode completed");
             sometimes!(ended.is_none(), "excuse: a model gives up after a call of unknown outcome");

@@ -1,11 +1,15 @@
 //! Model of standalone Nexus operations: what each answer of a handler must lead to.
 
-use mainstay_sim_runtime::draw;
+use std::time::Duration;
+
+use mainstay_sim_runtime::{draw, trace};
 use serde_json::{Value, json};
 
 use super::episode::{Episode, expect, unique};
 use crate::workload::tenants::namespace::pick;
 
+/// The first backoff is a second.
+const RETRY_WITHIN: Duration = Duration::from_secs(3);
 const RETRYABLE: [&str; 4] = ["INTERNAL", "UNAVAILABLE", "RESOURCE_EXHAUSTED", "UPSTREAM_TIMEOUT"];
 const FINAL: [&str; 5] = ["BAD_REQUEST", "UNAUTHENTICATED", "UNAUTHORIZED", "NOT_FOUND", "NOT_IMPLEMENTED"];
 
@@ -39,7 +43,11 @@ async fn operation(episode: &Episode<'_>) -> Option<()> {
     let mut task = take(episode, "start_operation", &id).await?;
     if draw(0..3) == 0 {
         episode.respond("RespondNexusTaskFailed", &task, error(&RETRYABLE)).await?;
+        let failed = trace::now();
         let first = std::mem::replace(&mut task, take(episode, "start_operation", &id).await?);
+        if trace::now() > failed + RETRY_WITHIN {
+            return episode.give_up("one failure has opened the circuit breaker");
+        }
         expect(&task["request"]["start_operation"]["request_id"], &first["request"]["start_operation"]["request_id"]);
     }
     expect(&task["request"]["start_operation"], &json!({"service": "service", "payload": payload}));
