@@ -232,9 +232,9 @@ impl<R: Runtime> Node<R> {
         &self.0.namespace_changes
     }
 
+    /// Other nodes may ask for the new shard of a split before it is open here. They try again.
     pub(crate) fn group(&self, group: u32) -> Result<&Group<R, ShardMachine>, Error> {
-        let missing = || Error::Internal(format!("there is no group {group}"));
-        self.0.groups.get(group as usize).and_then(OnceLock::get).ok_or_else(missing)
+        self.0.groups.get(group as usize).and_then(OnceLock::get).ok_or(Error::Moved)
     }
 
     /// The open groups, in the order of their numbers.

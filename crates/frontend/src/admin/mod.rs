@@ -15,6 +15,7 @@ use mainstay_api::admin::*;
 use mainstay_api::grpc::Frame;
 use mainstay_api::log::{self, command::Op};
 use mainstay_base::features;
+use mainstay_engine::Error;
 use mainstay_node::Service;
 use mainstay_runtime::Runtime;
 use tonic::Status;
@@ -22,7 +23,7 @@ use tonic::Status;
 use crate::auth::{CallOrigin, caller_of};
 use crate::exchange::EncodedRequest;
 use crate::method::{self, Method};
-use crate::status::{CallResult, status_of};
+use crate::status::{CallResult, Refusal, status_of};
 use crate::validate;
 use crate::workflow_service::Frontend;
 
@@ -41,6 +42,10 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         let answer = match self.0.authorize(&method.policy, &origin, &*request) {
             Ok(()) => (method.handle)(self, caller, request).await,
             Err(refusal) => Err(refusal),
+        };
+        let answer = match answer {
+            Err(Refusal::Error(Error::NamespaceNotFound(named))) => Err(self.0.confirm_unknown(named).await),
+            answer => answer,
         };
         self.0.audit(&method.policy, &origin, &about, answer.as_ref().err());
         answer.map_err(|refusal| status_of(&refusal))
