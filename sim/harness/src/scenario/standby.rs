@@ -51,11 +51,12 @@ impl Follower {
         Some(Self { bucket, stops, stopped })
     }
 
-    /// Stops it, and checks its drills and one more.
+    /// Stops it, and checks its drills and some more.
     pub async fn end(self) -> Site {
         self.stops.store(true, Ordering::Relaxed);
         let (site, mut drills) = self.stopped.await.expect("the standby lives");
         drills.extend(drill(&site).await);
+        drills.extend(drill_inside_a_restore_point(&self.bucket, &site).await);
         let archive = Archive::of(Arc::new(self.bucket.unexpired()), site.archive.cluster(), None);
         for drill in drills {
             compare(&archive, drill).await;
@@ -92,6 +93,21 @@ async fn drill(site: &Site) -> Option<Drill> {
         Err(StandbyError::NotLoaded) => None,
         Err(error) => violated(Invariant::StandbyFollows, format!("it is not promoted: {error}")),
     }
+}
+
+/// As if the primary had died between two parts of a restore point, which faults seldom bring about.
+async fn drill_inside_a_restore_point(bucket: &Bucket, site: &Site) -> Option<Drill> {
+    let mut torn = None;
+    for past in bucket.past_states() {
+        let archive = Archive::of(Arc::new(past), site.archive.cluster(), None);
+        if archive.end().await.ok()?.is_some_and(|end| !end.is_complete) && (torn.is_none() || draw(0..2) == 0) {
+            torn = Some(archive);
+        }
+    }
+    let site = site.of_same_release(torn?);
+    site.follow(Duration::from_secs(2)).await;
+    sometimes!("standby: promoted with a part of the next restore point");
+    drill(&site).await
 }
 
 async fn compare(archive: &Archive, Drill { site, promotion, kills }: Drill) {

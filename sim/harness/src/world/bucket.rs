@@ -23,6 +23,8 @@ pub struct Bucket {
     objects: Mutex<BTreeMap<String, Bytes>>,
     /// Every object that was ever created, also if it was deleted since.
     created: Mutex<BTreeMap<String, Bytes>>,
+    /// Their names, the oldest first.
+    order: Mutex<Vec<String>>,
     /// Whether it fails a third as often, for callers that retry many requests as a whole.
     is_steady: bool,
     /// The last write of each name that may still arrive: its caller waits, has died, or was told of a failure.
@@ -91,10 +93,20 @@ impl Bucket {
         parts.map(|part| Self::calm([(MARK.to_owned(), Bytes::new()), part].into())).collect()
     }
 
+    /// For each part of a log, a store without faults that has what was created up to that part.
+    pub fn past_states(&self) -> impl Iterator<Item = Self> + use<> {
+        let (order, created) = (lock(&self.order).clone(), lock(&self.created).clone());
+        let ends = Vec::from_iter((0..order.len()).filter(|at| order[*at].contains("/log/")));
+        ends.into_iter().map(move |end| {
+            Self::calm(order[..=end].iter().map(|name| (name.clone(), created[name].clone())).collect())
+        })
+    }
+
     /// Creates an object, unless there is one of that name.
     fn insert(&self, name: &str, content: Bytes) {
         self.objects().entry(name.into()).or_insert_with(|| {
             lock(&self.created).entry(name.into()).or_insert_with(|| content.clone());
+            lock(&self.order).push(name.into());
             content
         });
     }

@@ -38,6 +38,11 @@ impl Site {
         Self { archive, state: Arc::default(), spool: Arc::new(Bucket::calm([].into())), failpoint }
     }
 
+    /// A new standby with the same release.
+    pub fn of_same_release(&self, archive: Archive) -> Self {
+        Self::new(archive, self.failpoint.clone())
+    }
+
     /// Another machine with a copy of its disk.
     pub fn copy(&self) -> Self {
         let (state, spool) = (Arc::new(self.state.after_crash(self.state.unflushed())), Arc::new(self.spool.copy()));
