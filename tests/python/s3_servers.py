@@ -95,6 +95,8 @@ def seaweedfs(scratch: Path) -> Iterator[int]:
                *(f"-{name}={number}" for name, number in ports.items())]
     try:
         with running(command, {}, port, scratch):
+            # For 15 s after its start, it lets writes to any further bucket wait.
+            until(lambda: Bucket(port).put("ready", b"?" * 10_000), succeeds, within_s=READY_WITHIN_S, ignoring=(BotoCoreError, ClientError))
             yield port
     finally:
         # It has no flag for the place of some of its sockets.
