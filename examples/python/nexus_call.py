@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import time
 from datetime import timedelta
 
 import nexusrpc
@@ -74,3 +75,5 @@ async def main() -> None:
 
 if __name__ == "__main__":
     asyncio.run(main())
+    # The SDK's native threads may still call into Python, and crash a process that exits at once.
+    time.sleep(0.2)
