@@ -62,7 +62,7 @@ fn condition(columns: &[Column<'_>], depth: u32) -> Condition {
     if one_in(2) { (format!("({a} AND {b})"), one && other) } else { (format!("({a} OR {b})"), one || other) }
 }
 
-/// Most variants cannot be read, and so never hold.
+/// Sometimes one that cannot be read and so never holds, or one at the limit of nesting.
 fn vary((text, holds): Condition) -> Condition {
     let nested = |depth: usize| {
         let (all, none) = ("Attempts > 0 AND", "Attempts < 0 OR");
