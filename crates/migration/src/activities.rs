@@ -4,10 +4,12 @@ use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt, TryStreamExt};
 use mainstay_api::migration::IDENTITY;
 use mainstay_api::temporal::activity::v1::ActivityExecutionInfo;
+use mainstay_api::temporal::common::v1::{Link, link};
 use mainstay_api::temporal::enums::v1::{ActivityExecutionStatus, BatchOperationState, PendingActivityState};
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_api::time::{duration, nanos, time_ns};
+use mainstay_base::limits::LINKS_MAX;
 use mainstay_base::sync::lock;
 use tonic::Code;
 
@@ -30,8 +32,10 @@ impl Server {
         for_each(listed.map_ok(|info| info.activity_id).boxed(), work).await
     }
 
-    async fn has_activity(&self, id: &str) -> Result<bool> {
-        Ok(found(call!(self, api::DescribeActivityExecutionRequest { activity_id: id.into() }).await)?.is_some())
+    /// Whether the latest run of an activity is a copy of this one.
+    async fn has_copy(&self, activity_id: &str, original: &Link) -> Result<bool> {
+        let described = call!(self, api::DescribeActivityExecutionRequest { activity_id: activity_id.into() }).await;
+        Ok(found(described)?.and_then(|it| it.info).is_some_and(|info| info.links.contains(original)))
     }
 
     async fn open_activity(&self, id: &str) -> Result<Option<Activity>> {
@@ -91,6 +95,7 @@ impl Migration {
         }
         let due_ns = time_ns(info.schedule_time.as_ref()).saturating_add(nanos(info.start_delay.as_ref()));
         let delay_ns = due_ns.saturating_sub(self.now_ns()).min(nanos(info.start_delay.as_ref()));
+        let original = (info.links.len() < LINKS_MAX).then(|| self.link_to(&info));
         Some(api::StartActivityExecutionRequest {
             request_id: info.run_id,
             activity_id: info.activity_id,
@@ -107,9 +112,16 @@ impl Migration {
             header: info.header,
             user_metadata: info.user_metadata,
             priority: info.priority,
-            links: info.links,
+            links: info.links.into_iter().chain(original).collect(),
             ..request!(self.target, api::StartActivityExecutionRequest { identity: IDENTITY.into() })
         })
+    }
+
+    /// A copy has a run id of its own, so only this link tells it from another run with the same activity id.
+    fn link_to(&self, original: &ActivityExecutionInfo) -> Link {
+        let (activity_id, run_id) = (original.activity_id.clone(), original.run_id.clone());
+        let activity = link::Activity { namespace: self.options.source.clone(), activity_id, run_id };
+        Link { variant: Some(link::Variant::Activity(activity)) }
     }
 
     /// Those that forgotten clients have started are started at the target first.
@@ -117,16 +129,16 @@ impl Migration {
         let terminate = |activity_id: String| async move {
             let Some(activity) = self.source.open_activity(&activity_id).await? else { return Ok(()) };
             let is_late = time_ns(activity.0.schedule_time.as_ref()) > lock(&self.record).stopped_ns;
+            let original = self.link_to(&activity.0);
             let Some(start) = self.start_of(activity) else { return Ok(()) };
             if is_late {
                 if let refused @ Err(_) = self.target.call(&start).await {
                     return self.block_if_refused(KIND, &activity_id, refused);
                 }
                 lock(&self.report).delivered_requests += 1;
-            } else if !self.target.has_activity(&activity_id).await? {
-                // By a source's clock that is behind, a late one looks like a copy that the target has deleted.
-                let remedy =
-                    "start it there unless it has closed and been deleted there; then terminate it at the source";
+            } else if !self.target.has_copy(&activity_id, &original).await? {
+                // By a source's clock that is behind, a late one looks like a copy that the target has deleted or followed by another run.
+                let remedy = "start it there unless it has already run there; then terminate it at the source";
                 self.block(KIND, &activity_id, "it waits at the source, and the target does not have it", remedy);
                 return Ok(());
             }

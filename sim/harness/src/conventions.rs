@@ -1,7 +1,10 @@
 //! Names and payloads that clients, workers and oracles agree on.
 
+use std::cell::Cell;
+
 use bytes::Bytes;
 use mainstay_api::temporal::common::v1::{Payload, Payloads};
+use mainstay_backup::Key;
 
 /// How often a failing workflow is tried.
 pub const TRIES_OF_A_RUN: i32 = 3;
@@ -27,6 +30,27 @@ pub fn payloads(text: &str) -> Option<Payloads> {
 pub fn text(payloads: Option<&Payloads>) -> String {
     let data = payloads.and_then(|all| all.payloads.first()).map(|first| first.data.clone()).unwrap_or_default();
     String::from_utf8_lossy(&data).trim_matches('"').to_string()
+}
+
+thread_local! {
+    static IS_ENCRYPTED: Cell<bool> = const { Cell::new(false) };
+}
+
+/// This run encrypts what it archives. That needs a checkout, and real random numbers.
+pub fn encrypt() {
+    IS_ENCRYPTED.set(true);
+}
+
+/// The path of the key of archives; empty without one. Any file can be a key.
+#[must_use]
+pub fn key_file() -> String {
+    if IS_ENCRYPTED.get() { concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml") } else { "" }.into()
+}
+
+/// The key in that file.
+#[must_use]
+pub fn key() -> Option<Key> {
+    IS_ENCRYPTED.get().then(|| Key::read(key_file().as_ref()).expect("the checkout has the file"))
 }
 
 /// The id of a workflow of the pool.

@@ -13,6 +13,7 @@ pub mod fault;
 mod journal;
 mod ledger;
 mod mutants;
+mod observations;
 mod oracle;
 mod play;
 pub mod runner;

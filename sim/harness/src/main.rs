@@ -9,8 +9,8 @@ use clap::{Parser, Subcommand};
 use mainstay_sim::runner::batch::{self, Batch, Code};
 use mainstay_sim::runner::report::{self, Line};
 use mainstay_sim::runner::{
-    Seeds, What, api_coverage, costs, marks, minimize, mutation_test, name, output, page, scale_out, search, shape,
-    stored, subprocess,
+    Seeds, What, api_coverage, baseline, costs, marks, minimize, mutation_test, name, output, page, scale_out, search,
+    shape, stored, subprocess,
 };
 use mainstay_sim::{Kept, Mutant, Shape, coverage, fault, play, play_with, say};
 use tracing_subscriber::EnvFilter;
@@ -79,6 +79,8 @@ enum Task {
         #[arg(default_value_t = 1)]
         seed: u64,
     },
+    /// Play fixed cases, and compare their responses, metrics, log messages and work with the recorded ones.
+    Baseline(baseline::Options),
     /// Make a failing seed smaller: fewer faults and operations, the same violation.
     Minimize {
         #[command(flatten)]
@@ -165,6 +167,7 @@ fn main() -> ExitCode {
         Task::Report { what, seeds, to } => written(what, seeds, &to),
         Task::Mutants { seeds, only } => mutation_test::hunt(seeds, only),
         Task::Costs { seed } => costs::run(seed),
+        Task::Baseline(options) => baseline::run(&options).unwrap_or_else(refuse),
         Task::ScaleOut(sizes) => scale_out::run(&sizes),
         Task::Subprocess { twice } => subprocess::serve(twice).map_or_else(refuse, |()| Code::Clean),
     };

@@ -90,6 +90,8 @@ pub struct Shape {
     pub autoscaling: Option<Autoscaling>,
     /// The part of the recorded conformance scenarios that is played in place of all other work.
     pub conformance_part: Option<u64>,
+    /// Set for a case of the baseline.
+    pub script: Option<Script>,
     /// A deliberate bug.
     pub mutant: Option<Mutant>,
 }
@@ -129,9 +131,30 @@ impl Default for Shape {
             purges: None,
             autoscaling: None,
             conformance_part: None,
+            script: None,
             mutant: None,
         }
     }
+}
+
+/// Clients make the same requests with any seed, and the run is observed.
+#[derive(Clone, Copy, Debug, serde::Serialize, serde::Deserialize)]
+pub struct Script {
+    /// Of all that clients draw.
+    pub seed: u64,
+    /// How the run is played.
+    pub extent: Extent,
+}
+
+/// How much of a scripted run is played.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub enum Extent {
+    /// Until the clients are done. They act at fixed times and disks are fast, so that nothing races.
+    Lockstep,
+    /// Until the clients are done, while an operator watches.
+    Work,
+    /// Also the oracles and restores that follow.
+    Whole,
 }
 
 /// Thresholds of the autoscaler that a short run reaches.

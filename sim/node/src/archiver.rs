@@ -19,7 +19,7 @@ use mainstay_engine::Error;
 use mainstay_node::service::BackupParts;
 use mainstay_node::{ArchiveNote, Node};
 use mainstay_runtime::AsyncRuntime;
-use mainstay_sim_runtime::{SimRuntime, draw, trace};
+use mainstay_sim_runtime::{SimRuntime, draw, script, trace};
 
 use crate::cluster::Cluster;
 
@@ -84,12 +84,12 @@ pub(crate) async fn start(node: Node<SimRuntime>, store: Arc<dyn Store>, cluster
 /// An upload takes about 100 ms, so at the shortest intervals restore points queue up.
 fn draw_schedule() -> Schedule {
     Schedule {
-        restore_point_every: Duration::from_millis(draw(50..2_000)),
-        copy_every: Duration::from_millis(draw(2_000..8_000)),
+        restore_point_every: Duration::from_millis(script::setting(50..2_000)),
+        copy_every: Duration::from_millis(script::setting(2_000..8_000)),
         unchanged_bytes: 4 << 10,
         preflight_every: Duration::from_secs(10),
         poll_every: Duration::from_millis(200),
-        backoff: Duration::from_millis(draw(10..50)),
+        backoff: Duration::from_millis(script::setting(10..50)),
     }
 }
 

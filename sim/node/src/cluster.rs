@@ -6,7 +6,8 @@ use std::sync::Arc;
 use mainstay_backup::archive::Store;
 use mainstay_base::features;
 use mainstay_frontend::interceptor::Interceptor;
-use mainstay_node::Config;
+use mainstay_node::{Config, Node};
+use mainstay_sim_runtime::SimRuntime;
 use mainstay_storage::{LogStore, StateStore};
 
 use crate::archiver::{Archivers, ArchivistBug};
@@ -24,6 +25,9 @@ pub trait Around: Send + Sync {
     fn state(&self, state: Arc<dyn StateStore>, newest: u32) -> Arc<dyn StateStore>;
 }
 
+/// Is given each process that has started, and may change the settings of its frontend.
+pub type Preparation = Arc<dyn Fn(&Node<SimRuntime>, &mut mainstay_frontend::Config) + Send + Sync>;
+
 /// What all nodes of a cluster have in common.
 #[derive(Clone)]
 pub struct Cluster {
@@ -39,7 +43,8 @@ pub struct Cluster {
     pub forgets_locks: bool,
     /// The dynamic configuration of single namespaces.
     pub overrides: mainstay_frontend::NamespaceOverrides,
-
+    /// What a run needs beyond the usual settings.
+    pub preparation: Option<Preparation>,
     /// The seed of the faults that the nodes inject into workflows, as under `mainstay test`, and who sees its calls.
     pub chaos: Option<(u64, Arc<dyn Interceptor>)>,
     /// What stands between them and their stores, if anything does.
@@ -68,7 +73,7 @@ impl Cluster {
             config,
             level,
             forgets_locks: false,
-
+            preparation: None,
             chaos: None,
             around: None,
             archive: None,

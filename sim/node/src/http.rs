@@ -17,7 +17,7 @@ use mainstay_nexus::server::Route;
 use mainstay_node::Node;
 use mainstay_runtime::http_client::{HttpClient, HttpError, ResponseFuture};
 use mainstay_runtime::{AsyncRuntime, Runtime};
-use mainstay_sim_runtime::{HyperExecutor, Listener, SimRuntime, draw};
+use mainstay_sim_runtime::{HyperExecutor, Listener, SimRuntime, jitter};
 
 use crate::cluster::address;
 
@@ -42,13 +42,13 @@ fn failed(error: impl ToString) -> HttpError {
 
 /// Opens a connection for each request.
 #[derive(Debug)]
-pub(crate) struct Client;
+pub struct Client;
 
 impl HttpClient for Client {
     fn send(&self, request: Request<Bytes>, body_size_max: usize) -> ResponseFuture<'_> {
         Box::pin(async move {
             let mut addresses = request.uri().host().and_then(resolve).ok_or_else(|| failed("no such host"))?;
-            let first = draw(0..addresses.len() as u64) as usize;
+            let first = jitter(0..addresses.len() as u64) as usize;
             addresses.rotate_left(first);
             for address in addresses {
                 if let Ok(Ok(stream)) = SimRuntime::timeout(CONNECT_TIMEOUT, SimRuntime::connect(address)).await {

@@ -99,6 +99,7 @@ pub(crate) async fn run(machine: Arc<Machine>, termination: Arc<Termination>) {
         settings.interceptors.push(Arc::new(Chaos::<SimRuntime>::new(plan, None)));
         settings.interceptors.push(observer);
     }
+    machine.cluster.preparation.iter().for_each(|prepare| prepare(&node, &mut settings));
     let stop = termination.asked.notified();
     let router = mainstay_frontend::Router::new(node.clone(), settings);
     let beside = select2(

@@ -14,6 +14,7 @@ pub mod metrics;
 pub mod net;
 pub mod platform;
 mod runtime;
+pub mod script;
 mod tasks;
 mod time;
 pub mod trace;
@@ -25,7 +26,9 @@ pub use http::{HyperExecutor, HyperTimer};
 pub use net::{Attach, Listener, Stream, close_sockets};
 pub use runtime::{Rng, SimRuntime};
 pub use time::{Elapsed, SimInstant, Sleep, Timeout};
-pub use world::{FATAL, Fatal, Outcome, Settings, draw, draw_span, fatals, hang_disk, run, set_clock, set_disk_delay};
+pub use world::{
+    FATAL, Fatal, Outcome, Settings, draw, draw_span, fatals, hang_disk, jitter, run, set_clock, set_disk_delay,
+};
 
 pub use madsim::runtime::{Handle, NodeHandle};
 /// Machines: madsim's own handles.

@@ -19,7 +19,7 @@ use mainstay_base::{Timestamp, knob};
 use crate::net::{self, Conditions};
 use crate::trace::{self, Trace};
 use crate::watchdog;
-use crate::{marks, tasks};
+use crate::{marks, script, tasks};
 
 /// The beginning of the panic message when a node stops itself. A node built with `restart_on_panic_matching(FATAL)`
 /// then dies and starts again after some seconds, as under a supervisor. Any other panic is a failure of the run.
@@ -106,20 +106,26 @@ thread_local! {
     static WORLD: RefCell<World> = RefCell::default();
 }
 
-/// A number out of the run's seed, in `range`.
+/// A number in `range`, out of the run's seed or its [script].
 ///
 /// # Panics
 /// If the range is empty.
 #[must_use]
 pub fn draw(range: Range<u64>) -> u64 {
     assert!(!range.is_empty(), "nothing to draw from");
+    range.start + script::next().unwrap_or_else(madsim::rand::random) % (range.end - range.start)
+}
+
+/// A number in `range` that is never out of a script: for what is drawn more or less often as tasks interleave, such as a backoff.
+#[must_use]
+pub fn jitter(range: Range<u64>) -> u64 {
     range.start + madsim::rand::random::<u64>() % (range.end - range.start)
 }
 
 /// A span of time out of the run's seed, in `range`.
 #[must_use]
 pub fn draw_span(range: &Range<Duration>) -> Duration {
-    Duration::from_nanos(draw(range.start.as_nanos() as u64..range.end.as_nanos() as u64))
+    Duration::from_nanos(jitter(range.start.as_nanos() as u64..range.end.as_nanos() as u64))
 }
 
 /// Sets a node's clocks: the wall clock's distance from true time, and the rate of both against it. The rate must not
@@ -178,7 +184,8 @@ pub(crate) fn wall_clock() -> Timestamp {
     let clock = clock();
     let time = madsim::time::TimeHandle::current();
     let drift = time.elapsed().as_nanos() as i128 * i128::from(clock.drift_ppm) / 1_000_000;
-    let since_epoch = time.now_time().duration_since(std::time::SystemTime::UNIX_EPOCH).unwrap_or_default();
+    let drawn = || time.now_time().duration_since(std::time::SystemTime::UNIX_EPOCH).unwrap_or_default();
+    let since_epoch = script::epoch().map_or_else(drawn, |epoch| epoch + time.elapsed());
     Timestamp::from_nanos((since_epoch.as_nanos() as i128 + i128::from(clock.offset_nanos) + drift) as i64)
 }
 

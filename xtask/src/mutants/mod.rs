@@ -31,6 +31,9 @@ const USAGE: &str = "usage: cargo xtask sim production-mutants [NAME…] [--cpu-
 const MANY: usize = 20;
 const FOUND_PERCENT_MIN: usize = 90;
 
+/// How a seed of a search is played by hand.
+type Arguments<'a> = dyn Fn(u64) -> String + Sync + 'a;
+
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Options {
     /// Empty for all.
@@ -175,22 +178,34 @@ fn play_all(
     let (recordings, budget) = (Recordings::new(binary), Duration::from_secs(options.cpu_seconds));
     let apply = |mutant: Option<&str>, seed, limit| recordings.play(mutant, seed, limit);
     // The regression list is for the oracles.
-    let logs = if options.sample.is_some() { released_rows::SEEDS } else { 0..0 };
-    let (of_rows, search) = (Search::new(&apply, logs.clone(), budget / 4), Search::new(&play, seeds.clone(), budget));
+    let (logs, cases) =
+        if options.sample.is_some() { (released_rows::SEEDS, simulator::cases(binary)?) } else { (0..0, Vec::new()) };
+    let check = |mutant: Option<&str>, case: u64, limit| simulator::check(binary, mutant, &cases[case as usize], limit);
+    let searches = [Search::new(&apply, logs), Search::new(&play, seeds), Search::new(&check, 0..cases.len() as u64)];
+    // Each with the twelfths of the budget at which it ends. The oracles come before the baseline, so that its share can be told.
+    let stages: [(&Search, u32, &Arguments); 4] = [
+        (&searches[0], 1, &|seed| format!("old-releases {seed}")),
+        (&searches[1], 4, &simulator::arguments),
+        (&searches[2], 10, &|case| format!("baseline {}", cases[case as usize])),
+        (&searches[1], 12, &simulator::arguments),
+    ];
     if mutants.len() >= MANY {
-        println!("playing {} seeds without a mutant, to see which reach each", options.seeds);
-        in_parallel(options.jobs, seeds, |seed| search.control(seed).map(drop))?;
-        in_parallel(options.jobs, logs, |seed| of_rows.control(seed).map(drop))?;
+        println!("playing {} seeds and {} cases without a mutant, to see which reach each", options.seeds, cases.len());
+        for search in &searches {
+            in_parallel(options.jobs, search.seeds(), |seed| search.control(seed).map(drop))?;
+        }
     }
     println!("to see a failure: {}=NAME {} ARGUMENTS", schemata::VARIABLE, binary.display());
     in_parallel(options.jobs, mutants.iter(), |Mutant { name, description, .. }| {
-        let mut verdict = of_rows.decide(name)?;
-        let result = if verdict.found.is_some() {
-            result(&verdict, |seed| format!("old-releases {seed}"))
-        } else {
-            verdict = search.decide_after(name, verdict.cpu)?;
-            result(&verdict, simulator::arguments)
-        };
+        let (mut verdict, mut found) = (Verdict::default(), None);
+        for (search, twelfths, arguments) in &stages {
+            if found.is_none() {
+                verdict = search.decide(name, verdict, budget * *twelfths / 12)?;
+                found = verdict.found.as_ref().map(|(seed, invariant)| format!("{invariant}, by {}", arguments(*seed)));
+            }
+        }
+        let survived = || format!("{}: {} of {} traces changed", sample::SURVIVED, verdict.changed, verdict.clean);
+        let result = found.map_or_else(survived, |how| format!("{}: {how}", sample::FOUND));
         println!("{name:<32}{:>6.1} CPU s  {result:<72} {description}", verdict.cpu.as_secs_f64());
         tell.lock().unwrap_or_else(PoisonError::into_inner)(name, &result)
     })
@@ -207,13 +222,6 @@ fn in_parallel<T>(
         let jobs: Vec<_> = (0..jobs).map(|_| scope.spawn(|| std::iter::from_fn(next).try_for_each(&work))).collect();
         jobs.into_iter().try_for_each(|job| job.join().unwrap_or_else(|_| Err("a search panicked".to_owned())))
     })
-}
-
-fn result(Verdict { found, clean, changed, .. }: &Verdict, arguments: fn(u64) -> String) -> String {
-    match found {
-        Some((seed, invariant)) => format!("{}: {invariant}, by {}", sample::FOUND, arguments(*seed)),
-        None => format!("{}: {changed} of {clean} traces changed", sample::SURVIVED),
-    }
 }
 
 fn score(found: usize, all: usize) -> Result<(), Failure> {

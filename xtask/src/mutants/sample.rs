@@ -14,6 +14,7 @@ pub const FOUND: &str = "found";
 pub const SURVIVED: &str = "survived";
 /// Whoever has looked at a survivor replaces its result by one of the last three.
 const CLASSES: [&str; 5] = [FOUND, SURVIVED, "no effect", "only cost", "gap"];
+const BY_BASELINE: &str = ", by baseline ";
 const FOUND_PERCENT_MIN: usize = 80;
 
 /// So many that compile. `errors` has the compiler's messages for the sources with some mutants, if it refuses them.
@@ -79,8 +80,9 @@ pub fn score(mutants: &[Mutant]) -> Result<String, Failure> {
     }
     let [found, survived, no_effect, only_cost, gaps] = counts;
     let percent = 100 * found / (mutants.len() - no_effect).max(1);
+    let by_baseline = mutants.iter().filter(|mutant| mutant.result.contains(BY_BASELINE)).count();
     let line = format!(
-        "{found} found, {gaps} gaps, {only_cost} only cost, {survived} not classified: {percent} %; {no_effect} without effect are left out"
+        "{found} found ({by_baseline} by the baseline), {gaps} gaps, {only_cost} only cost, {survived} not classified: {percent} %; {no_effect} without effect are left out"
     );
     if survived == 0 && percent < FOUND_PERCENT_MIN {
         Err(format!("{line}; it must be {FOUND_PERCENT_MIN} %"))

@@ -9,10 +9,10 @@ use crate::Failure;
 
 /// Names the mutant that is on.
 pub const VARIABLE: &str = "MAINSTAY_MUTANT";
-/// Begins the line that a process prints when it first reaches a mutant, whether that is on or not.
+/// Begins the line that a process prints when it reaches a mutant, whether that is on or not: the first time, the fourth, the 16th and so on.
 pub const REACHED: &str = "reached mutant ";
 
-/// Follows the name in a second such line, when a condition first differs from the constant that would replace it.
+/// Follows the name in more such lines, for the times when a condition differs from the constant that would replace it.
 pub const DIFFERS: &str = " differs";
 
 /// The text of each file that has mutants, with all of them in it. The failure lists those that no longer fit the code.
@@ -56,16 +56,18 @@ pub fn site(source: &str, Mutant { name, original, occurrence, .. }: &Mutant) ->
 /// It adds no line, so that a panic names the line that it has in the checkout.
 fn switch(Mutant { name, original, replacement, .. }: &Mutant) -> String {
     let is_named = format!("::std::env::var_os({VARIABLE:?}).is_some_and(|name| name == {name:?})");
-    let tell = format!("::std::println!(\"{REACHED}{name}\")");
+    let tell = |what: &str| {
+        let times = "static TIMES: ::std::sync::atomic::AtomicU64 = ::std::sync::atomic::AtomicU64::new(1)";
+        let count = "let time = TIMES.fetch_add(1, ::std::sync::atomic::Ordering::Relaxed)";
+        let is_told = "time.is_power_of_two() && time.trailing_zeros() % 2 == 0";
+        format!("{{ {times}; {count}; if {is_told} {{ ::std::println!(\"{REACHED}{name}{what}\") }} }}")
+    };
     let is_on = format!(
-        "{{ static ON: ::std::sync::LazyLock<bool> = ::std::sync::LazyLock::new(|| {{ {tell}; {is_named} }}); *ON }}"
+        "{{ {} static ON: ::std::sync::LazyLock<bool> = ::std::sync::LazyLock::new(|| {is_named}); *ON }}",
+        tell("")
     );
     let observed = if ["true", "false"].contains(&replacement.as_str()) {
-        let once = "static TOLD: ::std::sync::Once = ::std::sync::Once::new()";
-        let tell = format!("TOLD.call_once(|| ::std::println!(\"{REACHED}{name}{DIFFERS}\"))");
-        format!(
-            "let value = ::std::convert::identity({original}); if value != {replacement} {{ {once}; {tell} }} value"
-        )
+        format!("let value = ::std::convert::identity({original}); if value != {replacement} {} value", tell(DIFFERS))
     } else {
         original.clone()
     };

@@ -1,8 +1,9 @@
 //! Plays the seeds that reach a mutant until one fails that is clean without it, or the budget is used.
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::sync::OnceLock;
+use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use super::schemata::DIFFERS;
@@ -31,35 +32,38 @@ pub struct Verdict {
 /// The searches of one binary, which share what is known of seeds without a mutant.
 pub struct Search<'a> {
     play: &'a Play<'a>,
-    budget: Duration,
-    controls: BTreeMap<u64, OnceLock<Result<Ending, Failure>>>,
+    /// With the CPU time of each.
+    controls: BTreeMap<u64, OnceLock<Result<(Ending, Duration), Failure>>>,
+    /// The mutants and seeds that were clean.
+    played: Mutex<BTreeSet<(String, u64)>>,
 }
 
 impl<'a> Search<'a> {
-    pub fn new(play: &'a Play<'a>, seeds: Range<u64>, budget: Duration) -> Self {
-        Self { play, budget, controls: seeds.map(|seed| (seed, OnceLock::new())).collect() }
+    pub fn new(play: &'a Play<'a>, seeds: Range<u64>) -> Self {
+        Self { play, controls: seeds.map(|seed| (seed, OnceLock::new())).collect(), played: Mutex::default() }
     }
 
-    pub fn decide(&self, mutant: &str) -> Result<Verdict, Failure> {
-        self.decide_after(mutant, Duration::ZERO)
+    pub fn seeds(&self) -> impl Iterator<Item = u64> + Send {
+        self.controls.keys().copied()
     }
 
-    /// The same, when another search has used a part of the budget.
-    pub fn decide_after(&self, mutant: &str, cpu: Duration) -> Result<Verdict, Failure> {
-        let mut verdict = Verdict { cpu, ..Verdict::default() };
+    /// Goes on from an earlier verdict, until all its searches have used so much CPU time.
+    pub fn decide(&self, mutant: &str, mut verdict: Verdict, budget: Duration) -> Result<Verdict, Failure> {
+        let played = || self.played.lock().unwrap_or_else(PoisonError::into_inner);
         for seed in self.order(mutant) {
-            if verdict.cpu >= self.budget {
+            if verdict.cpu >= budget {
                 break;
             }
             let Ending::Clean(control) = self.control(seed)? else { continue };
-            if !control.reached.iter().any(|reached| reached == mutant) {
+            if !control.reached.iter().any(|reached| reached == mutant) || played().contains(&(mutant.into(), seed)) {
                 continue;
             }
-            let limit = RUN_MAX.min(self.budget - verdict.cpu);
+            let limit = RUN_MAX.min(budget - verdict.cpu);
             let (ending, took) = (self.play)(Some(mutant), seed, limit)?;
             verdict.cpu += took;
             let invariant = match ending {
                 Ending::Clean(trace) => {
+                    played().insert((mutant.into(), seed));
                     verdict.clean += 1;
                     verdict.changed += usize::from(trace.hash != control.hash);
                     continue;
@@ -77,33 +81,46 @@ impl<'a> Search<'a> {
         Ok(verdict)
     }
 
-    /// Most seeds reach a guard, and few need it. Those that are known to come first.
+    /// Most seeds reach a guard, and few need it. Those that are known to come first. Among equals, every other seed is the one that
+    /// executes the mutant most often for its cost; the others keep their order, which mixes the scenarios.
     fn order(&self, mutant: &str) -> Vec<u64> {
-        let (line, mut seeds) = (format!("{mutant}{DIFFERS}"), Vec::from_iter(self.controls.keys().copied()));
-        seeds.sort_by_key(
-            |seed| !matches!(self.controls[seed].get(), Some(Ok(Ending::Clean(it))) if it.reached.contains(&line)),
-        );
-        seeds
+        let rate = |seed: &u64, line: &str| match self.controls[seed].get() {
+            Some(Ok((Ending::Clean(trace), cpu))) => match trace.reached.iter().filter(|it| *it == line).count() {
+                0 => 0,
+                times => 1 + (1_000_000 << (2 * times)) / (1 + cpu.as_millis()),
+            },
+            _ => 0,
+        };
+        let differs = format!("{mutant}{DIFFERS}");
+        let (first, rest): (Vec<u64>, Vec<u64>) = self.seeds().partition(|seed| rate(seed, &differs) > 0);
+        let (second, third): (Vec<u64>, Vec<u64>) = rest.into_iter().partition(|seed| rate(seed, mutant) > 0);
+        let mut order = Vec::new();
+        for (seeds, line) in [(first, differs.as_str()), (second, mutant), (third, mutant)] {
+            let mut by_rate = seeds.clone();
+            by_rate.sort_by_cached_key(|seed| Reverse(rate(seed, line)));
+            for seed in by_rate.into_iter().zip(seeds).flat_map(<[u64; 2]>::from) {
+                order.extend((!order.contains(&seed)).then_some(seed));
+            }
+        }
+        order
     }
 
     /// How one of the seeds ends without a mutant.
     pub fn control(&self, seed: u64) -> Result<&Ending, Failure> {
         let play = || {
             // With half the limit, a seed that is merely slow cannot pass for one that the mutant keeps from ending.
-            let (ending, _) = (self.play)(None, seed, RUN_MAX / 2)?;
+            let (ending, cpu) = (self.play)(None, seed, RUN_MAX / 2)?;
             if let Ending::Failed(invariant) = &ending {
                 println!("seed {seed} fails without a mutant: {invariant}");
             }
-            Ok(ending)
+            Ok((ending, cpu))
         };
-        self.controls[&seed].get_or_init(play).as_ref().map_err(Clone::clone)
+        self.controls[&seed].get_or_init(play).as_ref().map(|(ending, _)| ending).map_err(Clone::clone)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Mutex;
-
     use super::super::simulator::Trace;
     use super::*;
 
@@ -126,24 +143,24 @@ mod tests {
             };
             Ok((ending, RUN))
         };
-        let search = Search::new(&play, 1..20, 10 * RUN);
-        assert_eq!(
-            search.decide("bug"),
-            Ok(Verdict { found: Some((4, "lost".into())), cpu: 2 * RUN, clean: 1, changed: 0 })
-        );
-        assert_eq!(search.decide("harmless"), Ok(Verdict { found: None, cpu: 10 * RUN, clean: 10, changed: 1 }));
-        assert_eq!(search.decide("unreached"), Ok(Verdict::default()));
+        let search = Search::new(&play, 1..20);
+        let decide = |mutant| search.decide(mutant, Verdict::default(), 10 * RUN);
+        assert_eq!(decide("bug"), Ok(Verdict { found: Some((4, "lost".into())), cpu: 2 * RUN, clean: 1, changed: 0 }));
+        assert_eq!(decide("harmless"), Ok(Verdict { found: None, cpu: 10 * RUN, clean: 10, changed: 1 }));
+        assert_eq!(decide("harmless").map(|verdict| verdict.clean), Ok(8), "the others");
+        assert_eq!(decide("unreached"), Ok(Verdict::default()));
         assert_eq!(*controls.lock().expect("locked"), Vec::from_iter(1..20), "each once");
     }
 
     #[test]
-    fn order_of_seeds_begins_where_a_condition_differs() {
+    fn order_of_seeds_begins_where_a_condition_differs_or_is_frequent() {
         let play = |_: Option<&str>, seed: u64, _: Duration| {
-            Ok((reaching(if seed == 3 { &["bug", "bug differs"] } else { &["bug"] }), RUN))
+            let lines: [&[&str]; 4] = [&["bug"], &["bug"], &["bug", "bug differs"], &["bug", "bug"]];
+            Ok((reaching(lines[seed as usize - 1]), RUN))
         };
-        let search = Search::new(&play, 1..5, RUN);
+        let search = Search::new(&play, 1..5);
         (1..5).for_each(|seed| _ = search.control(seed));
-        assert_eq!([search.order("bug"), search.order("other")], [[3, 1, 2, 4], [1, 2, 3, 4]]);
+        assert_eq!([search.order("bug"), search.order("other")], [[3, 4, 1, 2], [1, 2, 3, 4]]);
     }
 
     #[test]
@@ -151,7 +168,8 @@ mod tests {
         let play = |mutant: Option<&str>, _: u64, limit: Duration| {
             Ok(if mutant.is_some() { (Ending::Killed, limit) } else { (reaching(&["spins"]), RUN) })
         };
-        let found = |budget| Search::new(&play, 1..20, budget).decide("spins").expect("decided").found;
+        let found =
+            |budget| Search::new(&play, 1..20).decide("spins", Verdict::default(), budget).expect("decided").found;
         assert_eq!(found(2 * RUN_MAX), Some((1, NEVER_ENDS.into())));
         assert_eq!(found(RUN_MAX / 2), None);
     }

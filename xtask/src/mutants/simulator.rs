@@ -20,7 +20,7 @@ pub const OVER_TIME: &str = "over-time";
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Trace {
     pub hash: String,
-    /// Names of mutants.
+    /// Names of mutants, each once more for four times as many executions.
     pub reached: Vec<String>,
 }
 
@@ -53,6 +53,18 @@ pub fn arguments(seed: u64) -> String {
 /// Plays a seed with at most so much CPU time, and says how much it took.
 pub fn play(binary: &Path, mutant: Option<&str>, seed: u64, limit: Duration) -> Result<(Ending, Duration), Failure> {
     run(Command::new(binary).args(arguments(seed).split(' ')), mutant, limit, ending)
+}
+
+/// The names of the baseline's cases.
+pub fn cases(binary: &Path) -> Result<Vec<String>, Failure> {
+    let listed = Command::new(binary).args(["baseline", "--list"]).stderr(Stdio::inherit()).output();
+    let listed = listed.ok().filter(|it| it.status.success()).ok_or("the simulator does not list its baseline")?;
+    Ok(String::from_utf8_lossy(&listed.stdout).lines().map(str::to_owned).collect())
+}
+
+/// Compares one of them with its recording.
+pub fn check(binary: &Path, mutant: Option<&str>, case: &str, limit: Duration) -> Result<(Ending, Duration), Failure> {
+    run(Command::new(binary).args(["baseline", case]), mutant, limit, ending)
 }
 
 /// The same for any program with mutants. `ending` gets its exit code and its output.

@@ -50,7 +50,7 @@ pub const CRATES: &[Crate] = &[
     Crate {
         name: "sim/harness",
         order: "runner → play scale_out → scenario → world → shape → workload → worker → oracle → client
-            → mutants engine_panic → fault journal ledger usage → conventions coverage descriptors violation",
+            → mutants engine_panic → fault journal ledger observations usage → conventions coverage descriptors violation",
         more: &[],
         circles: &[],
     },

@@ -12,6 +12,8 @@ use crate::violation::{Invariant, violated};
 
 /// So long after a fault, leaders are elected and nodes have caught up.
 const RECOVERY: Duration = Duration::from_secs(10);
+/// Only the calls of a burst have such deadlines.
+const SHORT_DEADLINE: Duration = Duration::from_millis(500);
 
 /// Whether a call may be repeated after this answer.
 ///
@@ -65,6 +67,9 @@ pub(super) fn check_retryable(method: &str, status: &Status, began: Duration) {
     let says_any = |texts: &[&str]| texts.iter().any(|text| says(status, text));
     match status.code() {
         Code::DeadlineExceeded if awaits_worker => sometimes!("excuse: no worker answers a query or an update in time"),
+        Code::DeadlineExceeded if trace::now() < began + SHORT_DEADLINE => {
+            sometimes!("excuse: a caller gives its call less than half a second");
+        }
         Code::ResourceExhausted
             if says_any(&[
                 "query buffer is full",

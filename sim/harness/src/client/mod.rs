@@ -27,6 +27,7 @@ use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{SimRuntime, draw};
 use prost::Message;
 use prost_reflect::{DynamicMessage, MethodDescriptor};
+use tonic::body::Body;
 use tonic::client::Grpc;
 use tonic::codec::CompressionEncoding::Gzip;
 use tonic::{Request, Response, Status};
@@ -64,6 +65,7 @@ pub struct Client {
     /// For search attributes and the deletion of namespaces, over the same connection.
     pub operator: OperatorServiceClient<Channel>,
     raw: Grpc<Channel>,
+    channel: Channel,
     /// Its name in the server's eyes.
     pub identity: String,
 }
@@ -117,7 +119,7 @@ macro_rules! insist {
                         let method = stringify!($method);
                         ::mainstay_sim_runtime::trace::event(format!("{method} was refused {tries} times: {status:?}"));
                     }
-                    let pause = ::mainstay_sim_runtime::draw(20..400);
+                    let pause = ::mainstay_sim_runtime::jitter(20..400);
                     <::mainstay_sim_runtime::SimRuntime as ::mainstay_runtime::AsyncRuntime>::sleep(
                         ::std::time::Duration::from_millis(pause),
                     )
@@ -152,7 +154,15 @@ impl Client {
         let health = HealthClient::with_origin(channel.clone(), origin.clone());
         let operator = OperatorServiceClient::with_origin(channel.clone(), origin.clone());
         let raw = Grpc::with_origin(channel.clone(), origin.clone());
-        Self { raw, stub: Stub::with_origin(channel, origin), admin, health, operator, identity: identity.into() }
+        Self {
+            raw,
+            stub: Stub::with_origin(channel.clone(), origin),
+            channel,
+            admin,
+            health,
+            operator,
+            identity: identity.into(),
+        }
     }
 
     /// The same connection, on which [`Self::send`] compresses.
@@ -165,6 +175,12 @@ impl Client {
         request.extensions_mut().insert(credentials::MayBeDenied);
         let mut grpc = self.raw.clone().max_decoding_message_size(usize::MAX);
         grpc.unary(request, path.parse().expect("a valid path"), BytesCodec).await
+    }
+
+    /// Sends any request, which may be denied.
+    pub(crate) async fn send_http(&self, mut request: http::Request<Body>) -> Result<http::Response<Body>, Status> {
+        request.extensions_mut().insert(credentials::MayBeDenied);
+        self.channel.clone().send(request).await
     }
 
     /// One call of any method.

@@ -5,6 +5,7 @@ mod divergence;
 mod probing;
 mod recorded_log;
 mod settle;
+mod watching;
 
 use std::ops::Range;
 use std::pin::pin;
@@ -16,7 +17,7 @@ use futures_util::future::{Either, join, join_all, select};
 use mainstay_base::{failpoint, features, sometimes};
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_node::SimNode;
-use mainstay_sim_runtime::{Crash, Outcome, Settings, SimRuntime, draw, fatals, run, trace};
+use mainstay_sim_runtime::{Crash, Outcome, Settings, SimRuntime, draw, fatals, run, script, trace};
 
 use crate::client::Client;
 use crate::conventions::BUILDS;
@@ -28,14 +29,14 @@ use crate::scenario::backup::{self, Source};
 use crate::scenario::kept_tokens::KeptTokens;
 use crate::scenario::versions::{self, retirement};
 use crate::scenario::{access, archive, conformance, lost_majority, standby, upgrade};
-use crate::shape::Shape;
+use crate::shape::{Extent, Shape};
 use crate::violation::{Invariant, ensure, violated};
 use crate::worker::plan::Plan;
 use crate::worker::progress::Progress;
 use crate::workload::Performer;
 use crate::workload::operation::Operation;
 use crate::world::{World, autoscaling, engine_bug, partner};
-use crate::{coverage, usage};
+use crate::{conventions, coverage, observations, usage};
 use settle::{End, go_on, listed, settle};
 
 /// After the last fault, everything completes within this time; later by as much as a clock was ahead, since what was
@@ -68,6 +69,8 @@ pub struct Report {
     pub coverage: coverage::Table,
     /// Which methods and request fields were used.
     pub usage: usage::Usage,
+    /// Empty unless the run is scripted.
+    pub observations: observations::Observations,
     /// The sizes of its entries, batches and logs.
     pub bytes: byte_bounds::Measurements,
     /// The log of each group, if it was asked for.
@@ -84,6 +87,11 @@ pub struct Kept {
 }
 
 impl Report {
+    /// Of a run that ends in another cluster, with these runs.
+    fn of_successor(shape: &Shape, journal: &Journal, runs: &[Run]) -> Self {
+        Self { runs: runs.len(), faults: shape.faults.len(), tries: journal.all().len(), ..Self::default() }
+    }
+
     /// Of a run that ends here, as a node refuses to go on.
     fn stopped(self) -> Self {
         Self { stopped: true, coverage: coverage::take(), ..self }
@@ -129,17 +137,26 @@ fn needless(shape: &Shape, reason: &str) -> Option<String> {
 /// Plays the run, and looks whether each node that stopped itself had a reason.
 async fn judge(shape: Shape, kept: Kept) -> Report {
     usage::begin();
-    let report = cluster(shape.clone(), kept).await;
+    let _logs = shape.script.map(|it| {
+        script::begin(it.seed);
+        conventions::encrypt();
+        observations::begin(it.extent == Extent::Lockstep)
+    });
+    let report = cluster(&shape, kept).await;
     oracle::contracts::check();
     if let Some(needless) = fatals().iter().find_map(|fatal| needless(&shape, &fatal.reason)) {
         panic!("{needless}");
     }
-    Report { usage: usage::take(), ..report }
+    Report { usage: usage::take(), observations: observations::take(), ..report }
 }
 
-async fn cluster(shape: Shape, kept: Kept) -> Report {
-    let Shape { shards, clients, .. } = &shape;
-    trace::event(format!("{} operations, {} faults, {shards} shards", shape.operations.len(), shape.faults.len()));
+async fn cluster(shape: &Shape, kept: Kept) -> Report {
+    trace::event(format!(
+        "{} operations, {} faults, {} shards",
+        shape.operations.len(),
+        shape.faults.len(),
+        shape.shards
+    ));
     access::forget();
     byte_bounds::begin();
     let ledger = Arc::new(Ledger::default());
@@ -149,15 +166,25 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
     let _slow_disks = shape.disks.is_some().then(|| recent::begin("slow-disk"));
     let _loss = (shape.loss > 0).then(|| recent::begin("loss"));
 
-    let journal = Arc::new(Journal::default());
-    let world = World::boot(&shape, &ledger);
+    let world = World::boot(shape, &ledger);
     oracle::contracts::begin(world.nodes.iter().map(|node| node.handle.id()).collect());
     if let Some(part) = shape.conformance_part {
-        conformance::play(&world, &ledger, &shape, part).await;
+        conformance::play(&world, &ledger, shape, part).await;
         return Report { logs: if kept.logs { recorded_log::of(&world) } else { Vec::new() }, ..Report::default() };
     }
+    if shape.script.is_none_or(|script| script.extent == Extent::Lockstep) {
+        return work_and_verify(shape, &world, ledger, kept).await;
+    }
+    match select(Box::pin(work_and_verify(shape, &world, ledger, kept)), pin!(watching::watch(&world))).await {
+        Either::Left((report, _)) => report,
+        Either::Right(_) => unreachable!("the operator watches for ever"),
+    }
+}
+
+async fn work_and_verify(shape: &Shape, world: &World, ledger: Arc<Ledger>, kept: Kept) -> Report {
+    let (Shape { shards, clients, .. }, journal) = (shape, Arc::new(Journal::default()));
     if shape.access {
-        access::begin(&world).await;
+        access::begin(world).await;
     }
     let addresses = world.addresses();
     if shape.habits.versioned {
@@ -180,9 +207,9 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
     let observed = archive::Observed::default();
     if shape.archives {
         drop(world.clients.spawn(archive::begin(operator(), shape.level)));
-        observed.begin(&world, &shape, &ledger);
+        observed.begin(world, shape, &ledger);
     }
-    let mut follower = standby::Follower::begin(&world);
+    let mut follower = standby::Follower::begin(world);
     let mut old_level = (shape.level < features::NEWEST).then(|| recent::begin("old-level"));
     let upgraded = shape.upgrades.then(|| {
         let old_level = old_level.take();
@@ -194,16 +221,16 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
     });
     let until = shape.healed_at() + PROBED_AFTER;
     let partners = shape.tenants.iter().filter(|tenant| tenant.has_partner()).map(|tenant| partner::run(tenant.at));
-    let breaking = join(join_all(shape.faults.iter().map(|fault| fault.strike(&world))), join_all(partners));
+    let breaking = join(join_all(shape.faults.iter().map(|fault| fault.strike(world))), join_all(partners));
     let breaking = async {
         if shape.access {
-            join(breaking, access::probe(&world, until)).await;
+            join(breaking, access::probe(world, until)).await;
         } else {
             breaking.await;
         }
     };
     if shape.probes {
-        probing::during(&world, 0, async {
+        probing::during(world, 0, async {
             breaking.await;
             SimRuntime::sleep(PROBED_CALM).await;
         })
@@ -219,48 +246,43 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
     }
     if shape.loses_majority {
         let _loss = recent::begin("lost-disk");
-        let Some((copy, left)) = lost_majority::lose(&world, &shape).await else { return Report::default() };
-        let (_, runs) = go_on_in_another(&shape, &world, &ledger, &journal, &Source::Copy(&copy), Some(left)).await;
-        return Report {
-            runs: runs.len(),
-            faults: shape.faults.len(),
-            tries: journal.all().len(),
-            ..Report::default()
-        };
+        let Some((copy, left)) = lost_majority::lose(world, shape).await else { return Report::default() };
+        let (_, runs) = go_on_in_another(shape, world, &ledger, &journal, &Source::Copy(&copy), Some(left)).await;
+        return Report::of_successor(shape, &journal, &runs);
     }
     if let Some(follower) = follower.take_if(|_| shape.promotes) {
         let _fence = recent::begin("fence");
         let taking_over = async {
             let tokens = world.clients.spawn(KeptTokens::take(operator())).await.expect("the client lives");
-            (tokens, standby::take_over(&world, follower.end().await).await)
+            (tokens, standby::take_over(world, follower.end().await).await)
         };
-        let Some((tokens, (site, promotion))) = patiently(&shape, taking_over).await else { return Report::default() };
+        let Some((tokens, (site, promotion))) = patiently(shape, taking_over).await else { return Report::default() };
         // After a planned switchover: all that the old cluster has acknowledged until now, long after its fence.
         let promised = match promotion.is_lossless {
             true => Arc::new(ledger.lasting()),
-            false => observed.acknowledged.by(promotion.point.taken_ns, &shape),
+            false => observed.acknowledged.by(promotion.point.taken_ns, shape),
         };
         let source = Source::Standby(&site, promised);
-        let (new, runs) = go_on_in_another(&shape, &world, &ledger, &journal, &source, None).await;
+        let (new, runs) = go_on_in_another(shape, world, &ledger, &journal, &source, None).await;
         let checking = tokens.check(Client::new(&new.addresses(), 0, "reader"), runs.clone(), promotion.is_lossless);
-        patiently(&shape, new.clients.spawn(checking)).await;
-        return Report {
-            runs: runs.len(),
-            faults: shape.faults.len(),
-            tries: journal.all().len(),
-            ..Report::default()
-        };
+        patiently(shape, new.clients.spawn(checking)).await;
+        return Report::of_successor(shape, &journal, &runs);
     }
     trace::event("no more faults");
     ledger.promises().quiet_since = trace::now();
     let mut report = Report { faults: shape.faults.len(), ..Report::default() };
+    if shape.script.is_some_and(|script| script.extent != Extent::Whole) {
+        patiently(shape, join_all(working)).await;
+        watching::set_gauges(world).await;
+        return report;
+    }
     let done = async {
         let mut clients = pin!(join_all(working));
         // An update of a workflow that is paused waits, and its client with it.
         let ended = match SimRuntime::timeout(GOES_ON_AFTER, &mut clients).await {
             Ok(ended) => ended,
             Err(_) => {
-                go_on(&world, &ledger).await;
+                go_on(world, &ledger).await;
                 clients.await
             }
         };
@@ -278,25 +300,25 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
         }
         join_all(untidy.map(|tenant| world.clients.spawn(tenant.clone().go_on(world.addresses())))).await;
         if shape.access {
-            access::check_polls_cancelled(&world).await;
+            access::check_polls_cancelled(world).await;
         }
-        settle(&world, &ledger).await
+        settle(world, &ledger).await
     };
-    let Some(mut end) = patiently(&shape, done).await else {
+    let Some(mut end) = patiently(shape, done).await else {
         return report.stopped();
     };
     if let Some(drawn) = shape.autoscaling {
-        autoscaling::check(&world, drawn).await;
+        autoscaling::check(world, drawn).await;
     }
     if !shape.beyond && shape.disks.is_none() {
-        probing::check_recovery(&shape, &world).await;
+        probing::check_recovery(shape, world).await;
         oracle::timeliness::check_timers(&world.timeline, world.nodes.len(), &end.runs);
     }
-    if verify(&shape, &world, &ledger, &journal, &end).await.is_none() {
+    if verify(shape, world, &ledger, &journal, &end).await.is_none() {
         return report.stopped();
     }
     if !shape.beyond {
-        report.bytes = byte_bounds::check(&shape, &world).await;
+        report.bytes = byte_bounds::check(shape, world).await;
         oracle::log_replay::check(&Vec::from_iter(world.nodes.iter().filter(|node| node.is_up())), world.groups())
             .await;
         let _gone = recent::begin("workers-die");
@@ -304,7 +326,7 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
         oracle::memory::check_is_released(&world.nodes, !shape.faults.is_empty()).await;
         oracle::metrics::check(&world.nodes, world.groups(), shape.has_chaos).await;
         oracle::metrics::check_events(&end.runs, world.groups());
-        divergence::check(&shape, &world).await;
+        divergence::check(shape, world).await;
         world.restart_workers();
     }
     // What was shown is still there after another power loss.
@@ -313,7 +335,7 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
         node.crash(Crash::Power);
         node.restart().await;
     }
-    let Some(again) = patiently(&shape, settle(&world, &ledger)).await else {
+    let Some(again) = patiently(shape, settle(world, &ledger)).await else {
         return report.stopped();
     };
     let (runs, mut again) = (std::mem::take(&mut end.runs), again.runs);
@@ -328,25 +350,25 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
     });
     if let Some(follower) = follower {
         world.bucket.iter().for_each(|bucket| bucket.stop_failing());
-        patiently(&shape, async { standby::catch_up(follower.end().await).await }).await;
+        patiently(shape, async { standby::catch_up(follower.end().await).await }).await;
     }
-    let archived = archive::examine(&world, &shape, &observed).await;
+    let archived = archive::examine(world, shape, &observed).await;
     // One new cluster takes the place of the old one.
     if let Some(copying) = copying
-        && let Some(copy) = patiently(&shape, copying).await.map(|copy| copy.expect("the keeper lives"))
+        && let Some(copy) = patiently(shape, copying).await.map(|copy| copy.expect("the keeper lives"))
         && (archived.is_none() || draw(0..2) == 0)
     {
-        go_on_in_another(&shape, &world, &ledger, &journal, &Source::Copy(&copy), None).await;
+        go_on_in_another(shape, world, &ledger, &journal, &Source::Copy(&copy), None).await;
     } else if let Some((archive, point)) = archived {
-        let source = Source::Archive(&archive, &point, observed.acknowledged.by(point.taken_ns, &shape));
-        go_on_in_another(&shape, &world, &ledger, &journal, &source, None).await;
+        let source = Source::Archive(&archive, &point, observed.acknowledged.by(point.taken_ns, shape));
+        go_on_in_another(shape, world, &ledger, &journal, &source, None).await;
     }
     report.runs = runs.len();
     report.events = runs.iter().map(|run| run.events.len()).sum();
     report.tries = journal.all().len();
     report.coverage = coverage::take();
     if kept.logs {
-        report.logs = recorded_log::of(&world);
+        report.logs = recorded_log::of(world);
     }
     report
 }

@@ -1,6 +1,7 @@
 //! What the command line does with runs: batches of seeds, minimization, mutation testing and reports.
 
 pub mod api_coverage;
+pub mod baseline;
 pub mod batch;
 pub mod costs;
 pub mod marks;

@@ -21,6 +21,7 @@ use mainstay_storage::{MemoryLog, MemoryState, StateStore};
 
 use super::{backup, lost_majority};
 use crate::client::{CALL_TIMEOUT, Client, insist};
+use crate::conventions::{key, key_file};
 use crate::fault::{Fault, Kind};
 use crate::ledger::Ledger;
 use crate::oracle::never_early::TOLERANCE;
@@ -141,7 +142,13 @@ fn knows_archive(disk: &Disk) -> bool {
 pub async fn begin(operator: Client, level: u32) {
     let keep_s = if draw(0..3) == 0 { draw(10..60) } else { 0 };
     let every_s = u64::from(level >= features::FENCING && draw(0..4) == 0);
-    let archive = Some(ArchiveRecord { address: ADDRESS.into(), keep_s, every_s, ..ArchiveRecord::default() });
+    let archive = Some(ArchiveRecord {
+        address: ADDRESS.into(),
+        key_file: key_file(),
+        keep_s,
+        every_s,
+        ..ArchiveRecord::default()
+    });
     let begun = insist!(operator.admin, CALL_TIMEOUT, put_archive, PutArchiveRequest { archive: archive.clone() });
     // If the first answer was lost, the next one says that it does so already.
     let refusal = begun.err().filter(|status| !status.message().contains("archives itself to"));
@@ -184,7 +191,7 @@ fn right<T>(found: Result<T, Problem>) -> T {
 async fn await_copy(bucket: &Arc<Bucket>) -> Archive {
     let until = trace::now() + COPY_WITHIN;
     loop {
-        if let Ok(archive) = Archive::find(Arc::<Bucket>::clone(bucket), None, None).await
+        if let Ok(archive) = Archive::find(Arc::<Bucket>::clone(bucket), None, key()).await
             && !right(archive.copies().await).is_empty()
         {
             return archive;
@@ -205,7 +212,7 @@ pub async fn examine(world: &World, shape: &Shape, observed: &Observed) -> Optio
     observed.committed.check(&world.archivers, clocks_apart_ns(shape));
     let points = world.archivers.points();
     for part in bucket.log_parts() {
-        let alone = right(Archive::find(Arc::new(part), None, None).await);
+        let alone = right(Archive::find(Arc::new(part), None, key()).await);
         restore_points::check_part(&right(alone.end().await).expect("it has a part"), &points);
     }
     let unbroken_since = right(archive.end().await).map_or(1, |end| end.unbroken_since);

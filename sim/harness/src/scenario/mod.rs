@@ -3,6 +3,7 @@
 pub mod access;
 pub mod archive;
 pub mod backup;
+pub mod baseline;
 mod cluster;
 pub(crate) mod conformance;
 mod engine_bug;

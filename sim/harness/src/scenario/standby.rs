@@ -18,6 +18,7 @@ use mainstay_sim_runtime::{Crash, SimRuntime, draw, trace};
 use mainstay_storage::{MemoryLog, MemoryState, StateView};
 use tokio::sync::oneshot;
 
+use crate::conventions::key;
 use crate::violation::{Invariant, ensure, violated};
 use crate::world::World;
 use crate::world::bucket::Bucket;
@@ -57,7 +58,7 @@ impl Follower {
         let (site, mut drills) = self.stopped.await.expect("the standby lives");
         drills.extend(drill(&site).await);
         drills.extend(drill_inside_a_restore_point(&self.bucket, &site).await);
-        let archive = Archive::of(Arc::new(self.bucket.unexpired()), site.archive.cluster(), None);
+        let archive = Archive::of(Arc::new(self.bucket.unexpired()), site.archive.cluster(), key());
         for drill in drills {
             compare(&archive, drill).await;
         }
@@ -68,7 +69,7 @@ impl Follower {
 async fn follow(bucket: Arc<Bucket>, failpoint: Failpoint, stops: Arc<AtomicBool>) -> (Site, Vec<Drill>) {
     let site = loop {
         SimRuntime::sleep(Duration::from_secs(1)).await;
-        if let Ok(archive) = Archive::find(bucket.clone(), None, None).await {
+        if let Ok(archive) = Archive::find(bucket.clone(), None, key()).await {
             break Site::new(archive, failpoint);
         }
     };
@@ -87,7 +88,7 @@ async fn follow(bucket: Arc<Bucket>, failpoint: Failpoint, stops: Arc<AtomicBool
 /// None if it has no full copy yet.
 async fn drill(site: &Site) -> Option<Drill> {
     let (mut site, kills) = (site.copy(), draw(0..3));
-    site.archive = Archive::of(Arc::new(Bucket::calm([].into())), site.archive.cluster(), None);
+    site.archive = Archive::of(Arc::new(Bucket::calm([].into())), site.archive.cluster(), key());
     match site.promote(PromotionMode::WithoutArchive, kills).await {
         Ok(promotion) => Some(Drill { site, promotion, kills }),
         Err(StandbyError::NotLoaded) => None,
@@ -99,7 +100,7 @@ async fn drill(site: &Site) -> Option<Drill> {
 async fn drill_inside_a_restore_point(bucket: &Bucket, site: &Site) -> Option<Drill> {
     let mut torn = None;
     for past in bucket.past_states() {
-        let archive = Archive::of(Arc::new(past), site.archive.cluster(), None);
+        let archive = Archive::of(Arc::new(past), site.archive.cluster(), key());
         if archive.end().await.ok()?.is_some_and(|end| !end.is_complete) && (torn.is_none() || draw(0..2) == 0) {
             torn = Some(archive);
         }

@@ -13,6 +13,7 @@ pub(crate) mod standby;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,19 +22,23 @@ use mainstay_deployments::Settings;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_shard::Placement;
 use mainstay_sim_node::{Archivers, ArchivistBug, Cluster, Config, SimNode};
-use mainstay_sim_runtime::{Attach, Crash, Disk, Handle, NodeHandle, SimRuntime, trace};
+use mainstay_sim_runtime::{Attach, Crash, Disk, Handle, NodeHandle, SimRuntime, script, trace};
 
 use crate::fault::timeline::Timeline;
 use crate::ledger::Ledger;
 use crate::mutants::Mutant;
 use crate::oracle::{slots, state_follows_history};
-use crate::shape::Shape;
+use crate::shape::{Extent, Shape};
 use crate::workload::tenants::models::configuration;
+use crate::workload::tenants::{Tenant, calls};
 use crate::{mutants, worker};
 use bucket::Bucket;
 
 /// A supervisor starts a process that has stopped itself within this time.
 const SUPERVISOR_WITHIN: Duration = Duration::from_secs(10);
+
+/// With it, a call ends long before the next step of a run in lockstep.
+const FAST_DISK: Range<Duration> = Duration::from_micros(10)..Duration::from_micros(20);
 
 /// All machines of a run.
 pub struct World {
@@ -107,7 +112,12 @@ impl World {
             machines: shape.clocks.len() as u8,
             level,
             forgets_locks,
-
+            preparation: shape.script.map(|_| {
+                calls::preparation(
+                    shape.tenants.iter().find_map(Tenant::script).unwrap_or_default(),
+                    &config.deployments,
+                )
+            }),
             chaos: shape.has_chaos.then(|| (shape.seed, Arc::new(chaos::Observer(Arc::clone(ledger))) as _)),
             around,
             archive,
@@ -126,6 +136,9 @@ impl World {
             if let Some(delay) = &shape.disks {
                 node.slow(delay.clone());
             }
+            if shape.script.is_some_and(|script| script.extent == Extent::Lockstep) {
+                node.slow(FAST_DISK);
+            }
             if shape.mutant == Some(Mutant::SkipLogSync) {
                 node.disk.lie();
             }
@@ -137,6 +150,7 @@ impl World {
         let addresses: Vec<SocketAddr> = nodes.iter().map(|node| node.address).collect();
         let workers = worker::boot([10, 0, 1, 1].into(), &addresses, shape.habits, ledger);
         let clients = Handle::current().create_node().name("clients").build_at([10, 0, 1, 2].into());
+        script::assign(clients.id());
         let unborn = RefCell::new((founders..nodes.len()).collect());
         let archivers = cluster.archivers;
         Self {

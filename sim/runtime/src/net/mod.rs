@@ -17,7 +17,7 @@ use std::task::Waker;
 use madsim::runtime::{NodeBuilder, NodeHandle};
 use madsim::task::NodeId;
 
-use crate::draw;
+use crate::jitter;
 use pipe::{Pipe, Signal};
 use routes::Routes;
 pub use routes::{Conditions, Effect, Rule, RuleId};
@@ -173,7 +173,7 @@ pub fn remove_rule(rule: RuleId) {
 
 /// Resets a share of the connections that end on a machine, in percent.
 pub fn reset_connections(machine: NodeId, percent: u64) {
-    reset_where(machine, |_| draw(0..100) < percent);
+    reset_where(machine, |_| jitter(0..100) < percent);
 }
 
 /// Resets the connections that a machine has accepted at a port.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use madsim::task::NodeId;
 
-use crate::{draw, draw_span};
+use crate::{draw_span, jitter};
 
 /// What a lost packet waits for its retransmission: from a fast retransmit to TCP's shortest time-out.
 const RETRANSMISSION: Range<Duration> = Duration::from_millis(2)..Duration::from_millis(200);
@@ -115,7 +115,7 @@ impl Routes {
                 Effect::Delay(delay) => takes += draw_span(delay),
             }
         }
-        while loss > 0 && draw(0..1000) < loss {
+        while loss > 0 && jitter(0..1000) < loss {
             takes += draw_span(&RETRANSMISSION);
         }
         Some(takes)
@@ -123,7 +123,7 @@ impl Routes {
 
     /// How many of so many bytes a read or write takes.
     pub fn portion(&self, bytes: usize) -> usize {
-        let is_short = bytes > 1 && self.conditions.short_io > 0 && draw(0..100) < self.conditions.short_io;
-        if is_short { draw(1..bytes as u64) as usize } else { bytes }
+        let is_short = bytes > 1 && self.conditions.short_io > 0 && jitter(0..100) < self.conditions.short_io;
+        if is_short { jitter(1..bytes as u64) as usize } else { bytes }
     }
 }

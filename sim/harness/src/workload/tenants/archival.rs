@@ -14,6 +14,7 @@ use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{SimRuntime, draw};
 
 use super::namespace::{Namespace, json, nanos, retry, succeed};
+use crate::conventions::key_file;
 use crate::violation::{Invariant, ensure};
 
 const RETENTION: Duration = Duration::from_secs(2);
@@ -46,7 +47,12 @@ pub(super) async fn work(namespace: &Namespace) {
 }
 
 async fn set_location(namespace: &Namespace, address: &str) {
-    let archival = Some(ArchivalRecord { address: address.into(), every_s: draw(1..4), ..ArchivalRecord::default() });
+    let archival = Some(ArchivalRecord {
+        address: address.into(),
+        key_file: key_file(),
+        every_s: draw(1..4),
+        ..ArchivalRecord::default()
+    });
     while let Err(status) = retry!(namespace, admin.put_archival, PutArchivalRequest { archival: archival.clone() }) {
         if !status.message().starts_with("sim://") {
             namespace.refused("put_archival", &status);

@@ -7,6 +7,7 @@
 mod activities;
 mod archival;
 mod backlog;
+pub(crate) mod calls;
 mod chain_model;
 mod closing;
 mod deletion;
@@ -37,7 +38,7 @@ mod waiters;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use mainstay_base::Prng;
+use mainstay_base::{Prng, features};
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{SimRuntime, trace};
 
@@ -62,6 +63,9 @@ use search_attributes::SearchAttributes;
 
 use time_skipping::TimeSkipping;
 use waiters::Waiters;
+
+/// By then a cluster has formed and has its leaders.
+const LOCKSTEP_FROM: Duration = Duration::from_secs(3);
 
 /// One such workload.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -120,6 +124,8 @@ pub enum Kind {
     Generated(Generated),
     /// Random steps on one kind of entity, each compared with a reference model.
     Model(Model),
+    /// A script of the baseline.
+    Calls(String),
 }
 
 impl Kind {
@@ -158,14 +164,13 @@ impl Kind {
             Self::HotQueue => "hot-queue",
             Self::Generated(_) => generated::NAMESPACE,
             Self::Model(model) => model.name(),
+            Self::Calls(_) => "script",
         }
     }
-}
 
-impl Tenant {
-    /// The tenants of a run whose work begins within `span`.
-    pub fn draw(prng: &mut Prng, span: Duration) -> Vec<Self> {
-        let kinds = [
+    /// Those that go with any other feature of a run.
+    fn draw_general(prng: &mut Prng) -> [Self; 12] {
+        [
             Kind::SearchAttributes(SearchAttributes::draw(prng)),
             Kind::Priorities(Priorities::draw(prng)),
             Kind::RateLimits(RateLimits::draw(prng)),
@@ -178,12 +183,66 @@ impl Tenant {
             Kind::ScheduleChanges(ScheduleChanges::draw(prng)),
             Kind::ExactlyOnce(ExactlyOnce::draw(prng)),
             Kind::Closing(Closing::draw(prng)),
-        ];
-        let chosen = kinds.into_iter().filter_map(|kind| {
+        ]
+    }
+}
+
+impl Tenant {
+    /// The tenants of a run whose work begins within `span`.
+    pub fn draw(prng: &mut Prng, span: Duration) -> Vec<Self> {
+        let chosen = Kind::draw_general(prng).into_iter().filter_map(|kind| {
             let at = Duration::from_micros(prng.below(span.as_micros() as u64));
             (prng.below(kind.one_in()) == 0).then_some(Self { at, kind })
         });
         chosen.collect()
+    }
+
+    /// All but generated calls and scripts.
+    pub(crate) fn of_each_kind(prng: &mut Prng, at: Duration) -> Vec<Self> {
+        let special = [
+            Kind::Nexus(Nexus::draw(prng, true)),
+            Kind::Activities(Activities::draw(prng, features::NEWEST)),
+            Kind::TimeSkipping(TimeSkipping::draw(prng)),
+            Kind::LargeInputs(LargeInputs::draw(prng)),
+            Kind::LargeResults,
+            Kind::HotQueue,
+            Kind::Migration,
+            Kind::Archival,
+        ];
+        let kinds = Kind::draw_general(prng).into_iter().chain(special).chain(Model::ALL.map(Kind::Model));
+        kinds.map(|kind| Self { at, kind }).collect()
+    }
+
+    /// That of its namespace.
+    pub(crate) fn name(&self) -> &'static str {
+        self.kind.name()
+    }
+
+    /// The tenant of a script.
+    pub(crate) fn calls(script: String) -> Self {
+        Self { at: LOCKSTEP_FROM, kind: Kind::Calls(script) }
+    }
+
+    pub(crate) fn script(&self) -> Option<&str> {
+        if let Kind::Calls(script) = &self.kind { Some(script) } else { None }
+    }
+
+    /// The names of the topics of generated calls.
+    pub(crate) fn topics() -> impl Iterator<Item = &'static str> {
+        generated::TOPICS.iter().map(|(name, _)| *name)
+    }
+
+    /// Generated calls for the baseline.
+    pub(crate) fn generated_in_lockstep(
+        topic: usize,
+        lasts: Duration,
+        is_varied: bool,
+        has_small_limits: bool,
+    ) -> Self {
+        Self {
+            at: LOCKSTEP_FROM,
+            kind: Kind::Generated(Generated::in_lockstep(topic, lasts, is_varied, has_small_limits)),
+        }
     }
 
     /// The tenant of Nexus. `has_keys`: whether the cluster requires API keys.
@@ -313,6 +372,9 @@ impl Tenant {
     /// Its namespace with the limits that the nodes must have for it, if those are not the defaults.
     #[must_use]
     pub fn own_limits(&self) -> Option<(String, mainstay_base::Limits)> {
+        if matches!(&self.kind, Kind::Generated(it) if it.has_small_limits) {
+            return Some((self.kind.name().into(), generated::small_limits()));
+        }
         let Kind::Limits(limits) = &self.kind else { return None };
         Some((self.kind.name().into(), mainstay_base::Limits { blob_size: limits.blob_size()?, ..Default::default() }))
     }
@@ -338,7 +400,7 @@ impl Tenant {
     pub async fn work(self, addresses: Vec<SocketAddr>) {
         SimRuntime::sleep(self.at).await;
         let name = self.kind.name();
-        trace::event(format!("tenant {name} begins: {:?}", self.kind));
+        trace::event(format!("tenant {name} begins: {:.500}", format!("{:?}", self.kind)));
         let namespace = Namespace::new(name, addresses);
         namespace.register().await;
         match self.kind {
@@ -365,6 +427,7 @@ impl Tenant {
             Kind::Archival => return archival::work(&namespace).await,
             Kind::Generated(it) => return it.work(&namespace).await,
             Kind::Model(it) => return it.work(&namespace).await,
+            Kind::Calls(script) => return calls::work(&namespace, &script).await,
         }
         let running = namespace.list("ExecutionStatus = 'Running'", 100).await;
         ensure(running.is_empty(), Invariant::AcknowledgedEffects, || {

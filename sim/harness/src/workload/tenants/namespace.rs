@@ -15,7 +15,7 @@ use mainstay_api::temporal::workflow::v1::WorkflowExecutionInfo;
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_base::sometimes;
 use mainstay_runtime::AsyncRuntime;
-use mainstay_sim_runtime::{SimRuntime, draw, trace};
+use mainstay_sim_runtime::{SimRuntime, draw, jitter, trace};
 use tonic::{Code, Status};
 
 use crate::client::{Bearer, CALL_TIMEOUT, Client, WORKFLOW_TYPE, decode, insist, is_calm_since, passing, task_queue};
@@ -321,7 +321,7 @@ impl Namespace {
 pub(super) async fn back_off(failures: &mut u32) {
     let most = (BACKOFF[0] << (*failures).min(10)).min(BACKOFF[1]);
     *failures += 1;
-    SimRuntime::sleep(Duration::from_millis(draw(most / 4..most))).await;
+    SimRuntime::sleep(Duration::from_millis(jitter(most / 4..most))).await;
 }
 
 pub(super) fn pick<T: Copy>(values: &[T]) -> T {

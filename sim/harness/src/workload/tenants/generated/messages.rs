@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use mainstay_api::temporal::schedule::v1::Range;
 use mainstay_api::temporal::workflowservice::v1::PollActivityTaskQueueResponse;
 use mainstay_runtime::Runtime;
 use mainstay_sim_runtime::{SimRuntime, draw};
@@ -11,8 +12,8 @@ use prost::Message;
 use prost::encoding::{double, float, sfixed64, uint64};
 use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, ReflectMessage, Value};
 
-use super::vocabulary::{self, NEVER, REQUIRED, has};
-use super::{Generated, extremes};
+use super::vocabulary::{self, NEVER, REQUIRED, VARIED, has};
+use super::{Generated, extremes, texts};
 use crate::workload::tenants::namespace::{json, pick};
 
 const DEPTH_MAX: u32 = 7;
@@ -95,6 +96,7 @@ impl<'a> Generator<'a> {
             let is_set = match field.containing_oneof().filter(|oneof| !oneof.is_synthetic()) {
                 Some(_) => chosen.contains(&field.number()),
                 None if field.name() == "completion_callbacks" => self.tenant.has_callbacks && draw(0..3) == 0,
+                None if self.tenant.is_varied && has(&VARIED, &field) && draw(0..3) > 0 => true,
                 None => {
                     kind.is_map_entry() || has(&REQUIRED, &field) || draw(0..100) < percent / vocabulary::rarity(&field)
                 }
@@ -121,6 +123,9 @@ impl<'a> Generator<'a> {
             return;
         }
         let (number, remembered) = (field.number(), self.memory.0.get(&Memory::key(self.method, field.name())));
+        if let Some(content) = self.tenant.is_varied.then(|| self.varied(field)).flatten() {
+            return prost::encoding::bytes::encode(number, &content, encoded);
+        }
         let content = match (field.kind(), remembered) {
             (Kind::Message(kind), _) => self.nested(field, &kind, depth + 1),
             (Kind::String, Some(Value::String(text))) if self.is_usual(5) => text.clone().into_bytes(),
@@ -147,6 +152,35 @@ impl<'a> Generator<'a> {
             _ => return uint64::encode(number, &vocabulary::number(field), encoded),
         };
         prost::encoding::bytes::encode(number, &content, encoded);
+    }
+
+    /// The content of a field whose values are random beyond the vocabulary.
+    fn varied(&self, field: &FieldDescriptor) -> Option<Vec<u8>> {
+        let (kind, large) = (field.kind(), || format!("{:?}", "x".repeat(pick(&[120, 250, 400]))));
+        Some(match (field.parent_message().name(), field.name(), kind.as_message().map(MessageDescriptor::name)) {
+            (_, "indexed_fields", _) => {
+                let ((name, value), mut entry) = (texts::attribute(), Vec::new());
+                prost::encoding::string::encode(1, &name.to_owned(), &mut entry);
+                prost::encoding::message::encode(2, &json(value.into()), &mut entry);
+                entry
+            }
+            (.., Some("Payload")) if draw(0..10) == 0 => json(large()).encode_to_vec(),
+            (.., Some("Range")) => {
+                let [start, end, step] = [(); 3].map(|()| pick(&[0, 0, 1, 1, 2, 3, 6, 12, 28, 59, 60]));
+                Range { start, end, step }.encode_to_vec()
+            }
+            ("ListScheduleMatchingTimesRequest", "end_time", _) => {
+                let seconds = SimRuntime::wall_clock().as_nanos() / 1_000_000_000 + pick(&[60, 300, 90_000]);
+                prost_types::Timestamp { seconds, nanos: 0 }.encode_to_vec()
+            }
+            (.., Some(_)) => return None,
+            ("Failure", "message" | "stack_trace", _) if draw(0..6) == 0 => large().into(),
+            (_, "query" | "visibility_query" | "predicate", _) => texts::filter(self.method).into(),
+            (_, "cron_schedule" | "cron_string", _) => texts::cron().into(),
+            ("CalendarSpec", name, _) => texts::calendar_field(name).into(),
+            (_, "timezone_name", _) => texts::zone().into(),
+            _ => return None,
+        })
     }
 
     fn nested(&self, field: &FieldDescriptor, kind: &MessageDescriptor, depth: u32) -> Vec<u8> {

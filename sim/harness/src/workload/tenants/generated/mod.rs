@@ -6,26 +6,28 @@
 mod extremes;
 mod invalid_fields;
 mod messages;
+mod texts;
 mod vocabulary;
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Mutex;
 use std::time::Duration;
 
 use futures_util::future::{join_all, select};
-use mainstay_api::temporal::enums::v1::IndexedValueType;
 use mainstay_api::temporal::workflowservice::v1 as api;
-use mainstay_base::Prng;
 use mainstay_base::sync::lock;
+use mainstay_base::{Limits, Prng};
 use mainstay_runtime::AsyncRuntime;
-use mainstay_sim_runtime::{SimRuntime, draw, trace};
+use mainstay_sim_runtime::{SimRuntime, draw, script, trace};
 use prost::Message;
-use prost_reflect::DynamicMessage;
+use prost_reflect::{DynamicMessage, MethodDescriptor};
 use tonic::Code;
 
 use super::namespace::{Namespace, pick, retry, succeed};
 use crate::client::{decode, passing};
 use crate::descriptors::METHODS;
+use crate::observations;
 use crate::oracle::event_grammar;
 use crate::violation::{Invariant, ensure, violated};
 use crate::worker::progress::Progress;
@@ -38,17 +40,57 @@ const CALLERS: usize = 4;
 /// Short, since many calls wait for what never happens.
 const DEADLINE: Duration = Duration::from_millis(2_500);
 
-/// Parts of the names of methods. A run prefers those of one line, so that its calls meet each other's entities.
-const TOPICS: &[&[&str]] = &[
-    &["WorkflowExecution", "QueryWorkflow", "MultiOperation", "Sticky"],
-    &["Activity", "StartWorkflow", "WorkflowRule"],
-    &["Schedule"],
-    &["Namespace", "SearchAttributes", "StartWorkflow"],
-    &["Nexus", "StartWorkflow"],
-    &["WorkerDeployment", "StartWorkflow", "WorkflowExecutionOptions"],
-    &["Batch", "StartWorkflow", "StartActivity"],
-    &["TaskQueue", "Workers", "WorkerHeartbeat", "DescribeWorker", "Shutdown", "StartWorkflow"],
+/// In lockstep the steps go round among callers, by their numbers, and workers, whose numbers follow.
+const TURNS: [usize; 10] = [0, 4, 1, 5, 2, 4, 3, 5, 6, 4];
+const PAGES_MAX: usize = 4;
+
+/// Parts of the names of methods, or whole names after `=`, which are called most. A run prefers those of one topic, so that its calls meet
+/// each other's entities.
+pub(super) const TOPICS: &[(&str, &[&str])] = &[
+    ("workflows", &["WorkflowExecution", "QueryWorkflow", "MultiOperation", "Sticky"]),
+    ("activities", &["Activity", "StartWorkflow", "WorkflowRule"]),
+    ("schedules", &["Schedule"]),
+    ("namespaces", &["Namespace", "SearchAttributes", "StartWorkflow"]),
+    ("nexus", &["Nexus", "StartWorkflow"]),
+    ("deployments", &["WorkerDeployment", "StartWorkflow", "WorkflowExecutionOptions"]),
+    ("batches", &["Batch", "StartWorkflow", "StartActivity"]),
+    ("workers", &["TaskQueue", "Workers", "WorkerHeartbeat", "DescribeWorker", "Shutdown", "StartWorkflow"]),
+    (
+        "lists",
+        &[
+            "=StartWorkflowExecution",
+            "=ListWorkflowExecutions",
+            "=CountWorkflowExecutions",
+            "=ExplainQuery",
+            "=CreateWorkflowRule",
+            "=DeleteWorkflowRule",
+            "=ListWorkers",
+            "TerminateWorkflow",
+            "WorkerHeartbeat",
+        ],
+    ),
+    (
+        "calendars",
+        &["=UpdateSchedule", "=ListScheduleMatchingTimes", "=DescribeSchedule", "=CreateSchedule", "StartWorkflow"],
+    ),
 ];
+
+/// Limits that generated requests exceed now and then.
+pub(super) fn small_limits() -> Limits {
+    Limits {
+        blob_size: 300,
+        history_size: 20_000,
+        history_count_suggest: 10,
+        attribute_count: 2,
+        attribute_size: 100,
+        attributes_size: 150,
+        summary_size: 100,
+        details_size: 200,
+        batch_jobs: 2,
+        signal_backlinks_size: 30,
+        ..Limits::default()
+    }
+}
 
 /// These change the whole cluster or end the namespace. Scenarios with oracles for them call them.
 const LEFT_OUT: &str = "ChangeMember CreateBackup CreateKey DeleteNamespace DeprecateNamespace EnforceAccess MoveShard PutArchive \
@@ -95,12 +137,23 @@ pub struct Generated {
     /// Whether it sends each field with an invalid value, in place of all other calls.
     #[serde(default)]
     pub sweeps: bool,
+    /// Whether filters, calendars and search attributes are random, and some payloads large.
+    #[serde(default)]
+    pub is_varied: bool,
+    /// Whether its namespace has [`small_limits`].
+    #[serde(default)]
+    pub has_small_limits: bool,
+    /// Whether callers and workers take turns at fixed times.
+    #[serde(default)]
+    pub is_lockstep: bool,
 }
 
 struct Caller<'a> {
     namespace: Namespace,
     memory: &'a Mutex<Memory>,
     tenant: &'a Generated,
+    /// Its place in [`TURNS`].
+    number: usize,
 }
 
 impl Generated {
@@ -108,14 +161,22 @@ impl Generated {
         let (lasts, topic) = (Duration::from_secs(8 + prng.below(12)), prng.below(TOPICS.len() as u64) as usize);
         let (optional_percent, has_callbacks) = (5 + prng.below(25), prng.below(3) == 0);
         let (extreme_percent, cancels) = ([0, 0, 3, 15][prng.below(4) as usize], prng.below(2) == 0);
-        Self { lasts, topic, optional_percent, has_callbacks, extreme_percent, cancels, sweeps: false }
+        let is_varied = prng.below(2) == 0;
+        Self { lasts, topic, optional_percent, has_callbacks, extreme_percent, cancels, is_varied, ..Self::default() }
+    }
+
+    pub(super) fn in_lockstep(topic: usize, lasts: Duration, is_varied: bool, has_small_limits: bool) -> Self {
+        let optional_percent = if is_varied { 12 } else { 22 };
+        let (extreme_percent, has_callbacks) = (if has_small_limits { 2 } else { 0 }, !is_varied);
+        let usual = Self { lasts, topic, optional_percent, has_callbacks, extreme_percent, ..Self::default() };
+        Self { is_varied, has_small_limits, is_lockstep: true, ..usual }
     }
 
     pub(super) async fn work(&self, namespace: &Namespace) {
-        namespace.add_search_attributes(&[("a", IndexedValueType::Keyword), ("b", IndexedValueType::Text)]).await;
+        namespace.add_search_attributes(&texts::ATTRIBUTES.map(|(name, kind, ..)| (name, kind))).await;
         let (memory, methods, until) = (&Mutex::default(), &self.methods(), trace::now() + self.lasts);
-        let caller = || Caller { namespace: namespace.reconnected(), memory, tenant: self };
-        caller().call("CreateNexusEndpoint", &[]).await;
+        let caller = |number| Caller { namespace: namespace.reconnected(), memory, tenant: self, number };
+        caller(0).call("CreateNexusEndpoint", &[]).await;
         if self.sweeps {
             let mut differences = Vec::new();
             for method in BTreeSet::from_iter(methods) {
@@ -125,22 +186,30 @@ impl Generated {
                 format!("against refused-fields.txt, these are {}", differences.join(", "))
             });
         }
-        let callers = (0..CALLERS).map(|_| caller()).map(|caller| async move {
+        let callers = (0..CALLERS).map(caller).map(|caller| async move {
             while trace::now() < until {
-                let (call, cancels) = (caller.call(pick(methods), &[]), self.cancels && draw(0..8) == 0);
+                caller.pause(1..150).await;
+                let method = pick(methods);
+                // A turn has time for more of what changes nothing.
+                if self.is_lockstep && ["List", "Count", "Explain"].iter().any(|it| method.starts_with(it)) {
+                    join_all([(); 3].map(|()| caller.call(method, &[]))).await;
+                }
+                let (call, cancels) = (caller.call(method, &[]), self.cancels && draw(0..8) == 0);
                 let patience = if cancels { Duration::from_millis(draw(1..200)) } else { 2 * DEADLINE };
                 let _cancelled = SimRuntime::timeout(patience, call).await;
-                SimRuntime::sleep(Duration::from_millis(draw(1..150))).await;
             }
         });
-        select(join_all(callers), join_all(WORKERS.map(|(poll, answers)| caller().serve(poll, answers)))).await;
+        let workers = (CALLERS..).zip(WORKERS).map(|(number, (poll, answers))| caller(number).serve(poll, answers));
+        select(join_all(callers), join_all(workers)).await;
         check_histories(namespace).await;
     }
 
     /// Each as often as its weight.
     fn methods(&self) -> Vec<&'static str> {
         let has = |name: &str, parts: &[&str]| parts.iter().any(|part| name.contains(part));
-        let weight = |name: &str| match has(name, TOPICS[self.topic % TOPICS.len()]) {
+        let (_, topic) = TOPICS[self.topic % TOPICS.len()];
+        let weight = |name: &str| match has(name, topic) {
+            _ if topic.iter().any(|part| part.strip_prefix('=') == Some(name)) => 150,
             _ if has(name, &["Compute", "Trigger", "Archived", "NexusCallers", "DeleteNexusEndpoint"]) => 1,
             true if has(name, &["Start", "CreateSchedule"]) => 40,
             true if has(name, &["Delete", "Terminate", "List", "Count", "Poll", "Create"]) => 5,
@@ -153,6 +222,31 @@ impl Generated {
 }
 
 impl Caller<'_> {
+    /// For a drawn number of milliseconds, or until its turn.
+    async fn pause(&self, millis: Range<u64>) {
+        if !self.tenant.is_lockstep {
+            return SimRuntime::sleep(Duration::from_millis(draw(millis))).await;
+        }
+        let (step, wait) = observations::until_step(|step| TURNS[step as usize % TURNS.len()] == self.number);
+        SimRuntime::sleep(wait).await;
+        script::seek(step);
+    }
+
+    async fn read_pages(&self, method: &MethodDescriptor, request: &[u8], mut page: DynamicMessage) -> Option<()> {
+        for _ in 0..PAGES_MAX {
+            let token = page.get_field_by_name("next_page_token")?.as_bytes().filter(|it| !it.is_empty())?.to_vec();
+            let mut next = request.to_vec();
+            prost::encoding::bytes::encode(
+                method.input().get_field_by_name("next_page_token")?.number(),
+                &token,
+                &mut next,
+            );
+            let answer = self.namespace.client.call_encoded(method, &next, DEADLINE).await;
+            page = answer.inspect_err(|status| _ = passing(method.name(), status)).ok()?;
+        }
+        Some(())
+    }
+
     /// `given`: encoded fields that are merged into the generated ones.
     async fn call(&self, name: &str, given: &[u8]) -> Option<DynamicMessage> {
         let method = &METHODS[name];
@@ -163,6 +257,9 @@ impl Caller<'_> {
             Ok(response) => {
                 trace::event(format!("generated {name}: ok"));
                 lock(self.memory).learn(name, &response);
+                if self.tenant.is_varied && !name.starts_with("Poll") {
+                    self.read_pages(method, &request, response.clone()).await;
+                }
                 Some(response)
             }
             Err(status) => {
@@ -175,11 +272,11 @@ impl Caller<'_> {
 
     async fn serve(self, poll: &str, answers: &[&str]) {
         loop {
-            SimRuntime::sleep(Duration::from_millis(draw(10..100))).await;
+            self.pause(10..100).await;
             let Some(task) = self.call(poll, &[]).await.filter(|task| task.has_field_by_name("task_token")) else {
                 continue;
             };
-            SimRuntime::sleep(Duration::from_millis(pick(&[1, 1, 30, 500]))).await;
+            self.pause(1..if self.tenant.is_lockstep { 2 } else { pick(&[2, 2, 60, 1_000]) }).await;
             let answer = if task.has_field_by_name("query") { "RespondQueryTaskCompleted" } else { pick(answers) };
             let mut given = DynamicMessage::new(METHODS[answer].input());
             given.set_field_by_name(

@@ -32,6 +32,11 @@ pub(super) static REQUIRED: Fields = LazyLock::new(|| {
 /// With the first the namespace would end. The second follows from the attributes.
 pub(super) static NEVER: Fields = LazyLock::new(|| ["UpdateNamespaceInfo.state", "command_type"].into());
 
+/// Mostly set where values are varied.
+pub(super) static VARIED: Fields = LazyLock::new(|| {
+    "query predicate StartWorkflowExecutionRequest.search_attributes cron_string page_size".split(' ').collect()
+});
+
 /// They mostly make a request invalid.
 static RARE: Fields = LazyLock::new(|| {
     "first_execution_run_id links versioning_override on_conflict_options eager_worker_deployment_options \

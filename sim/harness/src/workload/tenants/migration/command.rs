@@ -7,9 +7,10 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use mainstay_api::grpc::Frame;
 use mainstay_base::Timestamp;
-use mainstay_migration::{Error, Host, Migration, Options, Phase, Progress, Side};
+use mainstay_migration::{Error, Host, Migration, Options, Phase, Progress, Report, Side};
 use mainstay_runtime::{AsyncRuntime, Runtime};
 use mainstay_sim_runtime::{SimRuntime, draw, trace};
+use serde_json::{Value, json};
 use tonic::{Request, Status};
 
 use crate::client::{CALL_TIMEOUT, Client, call, is_calm_since, passing};
@@ -86,17 +87,47 @@ pub(super) async fn migrate(source: &Namespace, target: &Namespace, step: Step) 
     }
 }
 
-async fn run(source: &Namespace, target: &Namespace, step: Step) -> Result<String, Error> {
+async fn load(source: &Namespace, target: &Namespace, is_dry_run: bool) -> Result<Migration, Error> {
     let options = Options {
         source: source.name.into(),
         target: target.name.into(),
         namespaces: vec![source.name.into()],
         rate: 200.try_into().expect("not 0"),
         closed_since: Some(Timestamp::from_nanos(1)),
-        is_dry_run: false,
+        is_dry_run,
     };
-    let mut migration =
-        Migration::load(Arc::new(Connections([source, target].map(|it| it.reconnected().client))), options).await?;
+    Migration::load(Arc::new(Connections([source, target].map(|it| it.reconnected().client))), options).await
+}
+
+/// One process that takes the steps which a script names. Answers its report.
+pub(crate) async fn try_steps(source: &Namespace, steps: &str) -> Value {
+    let played = async {
+        let mut migration = load(source, &source.sibling(super::TARGET), steps.starts_with("dry-run")).await?;
+        for step in steps.split(' ') {
+            match step {
+                "dry-run" | "status" => {}
+                "begin" => migration.begin().await?,
+                "prepare" => migration.prepare().await?,
+                "pollers" => migration.name_pollers().await?,
+                "copy-rest" => migration.copy_rest().await?,
+                "open" => migration.open().await?,
+                "check-abort" => migration.check_abort(false)?,
+                "abort" | "abort-anyway" => migration.abort(step != "abort").await?,
+                "check-finish" => migration.check_finish()?,
+                "finish" => migration.finish().await?,
+                skipped => drop(migration.skip(skipped.trim_start_matches("skip:")).await?),
+            }
+        }
+        let Report { estimated_pause_seconds, pause_seconds, .. } = migration.report();
+        let [estimated_pause_seconds, pause_seconds] =
+            [estimated_pause_seconds, pause_seconds].map(|it| it.map(f64::ceil));
+        Ok(json!(Report { estimated_pause_seconds, pause_seconds, ..migration.report() }))
+    };
+    played.await.unwrap_or_else(|error: Error| json!({"refused": "FailedPrecondition", "message": error.to_string()}))
+}
+
+async fn run(source: &Namespace, target: &Namespace, step: Step) -> Result<String, Error> {
+    let mut migration = load(source, target, false).await?;
     match step {
         Step::Abort => migration.abort(false).await?,
         Step::Finish => migration.finish().await?,

@@ -1,6 +1,6 @@
 //! A namespace with workflows and a schedule moves to another namespace, or the move is aborted. Either way all its work is done once.
 
-mod command;
+pub(super) mod command;
 mod settings;
 mod workers;
 
@@ -85,6 +85,9 @@ pub(super) async fn work(source: &Namespace) {
             // A client that was forgotten.
             signal(source, "late").await;
             start(source, "late", "t").await;
+            if !aborts && draw(0..2) == 0 {
+                settings::use_activity_id(&at_target, "late activity").await;
+            }
             activities.push(settings::start_activity(&at_source, "late activity").await);
             let blockers = if aborts { String::new() } else { migrate(source, target, Step::Finish).await };
             settings::compare(episode, &expected.unwrap_or_default()).await;

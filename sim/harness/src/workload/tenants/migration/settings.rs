@@ -75,11 +75,19 @@ pub(super) async fn start_activity(episode: &Episode<'_>, id: &str) -> Value {
     json!({"input": input, "info": merged(info, json!({"status": "ACTIVITY_EXECUTION_STATUS_RUNNING"}))})
 }
 
+/// Leaves a closed run with this id.
+pub(super) async fn use_activity_id(episode: &Episode<'_>, id: &str) {
+    let request = json!({"activity_id": id, "request_id": "earlier"});
+    let start = json!({"activity_type": {"name": "earlier"}, "task_queue": {"name": "nobody"}, "start_to_close_timeout": NEVER, "id_reuse_policy": "ACTIVITY_ID_REUSE_POLICY_REJECT_DUPLICATE"});
+    let started = episode.read("StartActivityExecution", &merged(request.clone(), start)).await;
+    episode.read("TerminateActivityExecution", &merged(request, json!({"run_id": started["run_id"]}))).await;
+}
+
 /// It waits in this namespace, unless `--finish` has named it.
 pub(super) async fn check_activity(episode: &Episode<'_>, expected: &Value, blockers: &str) {
     let id = &expected["info"]["activity_id"];
     let shown = episode.read("DescribeActivityExecution", &json!({"activity_id": id, "include_input": true})).await;
-    if shown["refused"].is_null() {
+    if shown["refused"].is_null() && shown["info"]["activity_type"]["name"] != "earlier" {
         expect(&shown, expected);
     } else {
         check(blockers.contains(&id.to_string()), || format!("the standalone activity {id} is lost"));

@@ -36,7 +36,7 @@ pub(crate) fn switch_optional_features(namespaces: &[String], is_on: bool) {
     FILE.with_borrow(|(overrides, _)| overrides.set(namespaces.iter().map(|name| (name.clone(), settings)).collect()));
 }
 
-pub(super) fn set_limits(namespace: &str, limits: Limits) {
+pub(crate) fn set_limits(namespace: &str, limits: Limits) {
     FILE.with_borrow_mut(|(overrides, all)| {
         all.insert(namespace.into(), limits);
         overrides.limits.set(all.clone());

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use mainstay_runtime::AsyncRuntime;
-use mainstay_sim_runtime::{SimRuntime, draw, trace};
+use mainstay_sim_runtime::{SimRuntime, draw, jitter, trace};
 use prost::Message;
 use prost_reflect::{DynamicMessage, SerializeOptions};
 use serde_json::{Value, json};
@@ -60,8 +60,13 @@ pub fn events(history: &Value, kind: &str) -> Value {
     items(history).iter().filter_map(|event| event.get(format!("{kind}_event_attributes"))).cloned().collect()
 }
 
+pub fn json_of(response: &DynamicMessage) -> Value {
+    let options = SerializeOptions::new().use_proto_field_name(true).stringify_64_bit_integers(false);
+    response.serialize_with_options(serde_json::value::Serializer, &options).expect("it has a JSON form")
+}
+
 /// An object may have more keys than its pattern, and default values are left out.
-fn matches(shown: &Value, pattern: &Value) -> bool {
+pub fn matches(shown: &Value, pattern: &Value) -> bool {
     match pattern {
         Value::Object(fields) => fields.iter().all(|(key, value)| matches(&shown[key], value)),
         Value::Array(list) => {
@@ -123,26 +128,24 @@ impl<'a> Episode<'a> {
     /// One try. It adds the namespace, an identity and a request id.
     pub async fn attempt(&self, name: &str, mut request: Value) -> Option<Result<Value, Status>> {
         let (method, shown) = (&METHODS[name], format!("{:.2000}", request.to_string()));
-        for (field, value) in [("namespace", self.namespace()), ("identity", "model"), ("request_id", &unique())] {
+        for (field, value) in [("namespace", Some(self.namespace())), ("identity", Some("model")), ("request_id", None)]
+        {
             if method.input().get_field_by_name(field).is_some() && request.get(field).is_none() {
-                request[field] = value.into();
+                request[field] = value.map_or_else(unique, str::to_owned).into();
             }
         }
         let request =
             DynamicMessage::deserialize(method.input(), request).unwrap_or_else(|error| panic!("{name}: {error}"));
         let deadline = if name.starts_with("Poll") { POLL_DEADLINE } else { CALL_TIMEOUT };
-        let client = &self.connections[draw(0..self.connections.len() as u64) as usize].client;
+        let client = &self.connections[jitter(0..self.connections.len() as u64) as usize].client;
         let answer = client.call_encoded(method, &request.encode_to_vec(), deadline).await;
         trace::event(format!(
             "{}: {name} {shown}: {}",
             self.namespace(),
             answer.as_ref().map_or_else(Status::message, |_| "ok")
         ));
-        let options = SerializeOptions::new().use_proto_field_name(true).stringify_64_bit_integers(false);
         match answer {
-            Ok(response) => Some(Ok(response
-                .serialize_with_options(serde_json::value::Serializer, &options)
-                .expect("it has a JSON form"))),
+            Ok(response) => Some(Ok(json_of(&response))),
             Err(status) => (!passing(name, &status)).then_some(Err(status)),
         }
     }

@@ -22,7 +22,7 @@ mod workflow;
 use std::time::Duration;
 
 use mainstay_base::sometimes;
-use mainstay_sim_runtime::trace;
+use mainstay_sim_runtime::{script, trace};
 
 use super::namespace::Namespace;
 use episode::Episode;
@@ -107,6 +107,7 @@ impl Model {
         // These have one namespace, or one endpoint.
         let episodes = if matches!(self, Self::Settings | Self::Nexus) { 1 } else { EPISODES_MAX };
         for number in (0..episodes).take_while(|_| trace::now() < until) {
+            script::seek(number.into());
             let episode = &Episode::new(&connections, number);
             let ended = match self {
                 Self::Activity => activity::play(episode, false).await,

@@ -1,0 +1,177 @@
+//! Plays a script of calls in lockstep, one line in each step. `sim/harness/baseline/README.md` has its language.
+
+mod backup_files;
+mod identity_provider;
+mod raw;
+mod server;
+mod variables;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use mainstay_api::grpc::Frame;
+use mainstay_base::sync::lock;
+use mainstay_runtime::AsyncRuntime;
+use mainstay_sim_runtime::{SimRuntime, trace};
+use prost::Message;
+use prost_reflect::{DynamicMessage, MethodDescriptor};
+use serde_json::{Value, json};
+use tonic::metadata::MetadataKey;
+use tonic::{Request, Status};
+
+use super::migration::command;
+use super::models::episode::{json_of, matches};
+use super::namespace::Namespace;
+use crate::descriptors::METHODS;
+use crate::fault::recent;
+use crate::observations;
+use crate::violation::{Invariant, ensure};
+pub(crate) use server::preparation;
+use variables::{Variables, parse};
+
+/// Short, since polls wait for nearly all of it.
+const DEADLINE: Duration = Duration::from_millis(3_300);
+const GIVE_UP_AFTER: Duration = Duration::from_secs(70);
+
+/// Why a line cannot be played.
+type Mistake = String;
+
+/// A line in the background has a copy.
+#[derive(Clone)]
+struct Session {
+    namespace: Namespace,
+    headers: BTreeMap<String, String>,
+    variables: Arc<Mutex<Variables>>,
+    differences: Arc<Mutex<Vec<String>>>,
+}
+
+pub(super) async fn work(namespace: &Namespace, script: &str) {
+    // The script says which errors are right.
+    let _not_calm = recent::begin("script");
+    let (variables, differences) = (Arc::default(), Arc::default());
+    let mut session = Session { namespace: namespace.at_node(0), headers: BTreeMap::new(), variables, differences };
+    let mut background = Vec::new();
+    for line in script.replace("\n ", " ").lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
+        match line.split_once(' ').unwrap_or((line, "")) {
+            ("shape", _) => {}
+            ("let", definition) => lock(&session.variables).define(definition),
+            ("join", _) => drop(join_all(background.drain(..)).await),
+            (word, rest) => {
+                SimRuntime::sleep(observations::until_step(|_| true).1).await;
+                let (mut own, text) = (session.clone(), rest.to_owned());
+                match word {
+                    "&" => background.push(SimRuntime::spawn(async move { own.play(&text).await })),
+                    _ => session.play(line).await,
+                }
+            }
+        }
+    }
+    join_all(background).await;
+    server::forget_clock();
+    let differences = lock(&session.differences);
+    ensure(differences.is_empty(), Invariant::ModelsHold, || format!("\n{}", differences.join("\n")));
+}
+
+fn refusal(status: &Status) -> Value {
+    json!({"refused": format!("{:?}", status.code()), "message": status.message()})
+}
+
+fn number<T: std::str::FromStr>(text: &str) -> Result<T, Mistake> {
+    text.trim().parse().map_err(|_| format!("expected a number, got {text:?}"))
+}
+
+impl Session {
+    async fn play(&mut self, line: &str) {
+        let (times, line) = match line.strip_prefix("repeat ").and_then(|rest| rest.split_once(' ')) {
+            Some((times, line)) => (number(times).unwrap_or(1), line),
+            None => (1, line),
+        };
+        for time in 0..times {
+            lock(&self.variables).learn(&json!({"n": time}));
+            if let Err(difference) = self.check(line).await {
+                return lock(&self.differences)
+                    .push(format!("{:.1?} {line:.150}\n    {difference:.500}", trace::now()));
+            }
+        }
+    }
+
+    async fn check(&mut self, line: &str) -> Result<(), Mistake> {
+        let expanded = lock(&self.variables).expand(line)?;
+        let (action, expected) = expanded.rsplit_once(" => ").unwrap_or((&expanded, "{}"));
+        let answer = Box::pin(self.act(action)).await?;
+        let pattern = match parse(expected)? {
+            Value::String(any) if any == "any" => return Ok(()),
+            Value::String(code) => json!({"refused": code}),
+            pattern => super::models::episode::merged(json!({"refused": null}), pattern),
+        };
+        if matches(&answer, &pattern) { Ok(()) } else { Err(format!("expected {expected}, got {answer}")) }
+    }
+
+    async fn act(&mut self, action: &str) -> Result<Value, Mistake> {
+        let (word, rest) = action.split_once(' ').unwrap_or((action, ""));
+        let (first, second) = rest.split_once(' ').unwrap_or((rest, ""));
+        let answer = match word {
+            "grpc" => raw::grpc(&self.namespace.client, first, &self.headers, second).await?,
+            "http" => raw::nexus(first, &self.headers, second).await?,
+            "migrate" => command::try_steps(&self.namespace, rest).await,
+            "clock" => server::use_clock(first, second).await?,
+            "rules" => identity_provider::set_rules(rest),
+            _ => return self.act_unobserved(word, rest).await,
+        };
+        observations::note(&format!("{word} {first:.30} => {answer}"));
+        lock(&self.variables).learn(&answer);
+        Ok(answer)
+    }
+
+    /// The client's channel observes a method's response.
+    async fn act_unobserved(&mut self, word: &str, rest: &str) -> Result<Value, Mistake> {
+        let (first, second) = rest.split_once(' ').unwrap_or((rest, ""));
+        match word {
+            "keep" => lock(&self.variables).define(rest),
+            "wait" => SimRuntime::sleep(Duration::from_secs_f64(number(rest)?)).await,
+            "until" => SimRuntime::sleep(Duration::from_secs(number(rest)?).saturating_sub(trace::now())).await,
+            "header" if rest.is_empty() => self.headers.clear(),
+            "header" => drop(self.headers.insert(first.into(), second.into())),
+            "node" => self.namespace = self.namespace.at_node(number::<u8>(rest)?.saturating_sub(1)),
+            "namespace" => self.namespace.name = rest.to_owned().leak(),
+            "set" => server::set(self.namespace.name, first, second)?,
+            "backup-files" => backup_files::check(&self.namespace.client).await,
+            _ => return self.call(METHODS.get(word).ok_or_else(|| format!("there is no method {word}"))?, rest).await,
+        }
+        Ok(json!({}))
+    }
+
+    async fn call(&self, method: &MethodDescriptor, fields: &str) -> Result<Value, Mistake> {
+        let mut fields = parse(&format!("{{{fields}}}"))?;
+        let request_id = format!("request-{}", lock(&self.variables).next_request());
+        for (field, value) in [("namespace", self.namespace.name), ("identity", "script"), ("request_id", &request_id)]
+        {
+            if method.input().get_field_by_name(field).is_some() && fields.get(field).is_none() {
+                fields[field] = value.into();
+            }
+        }
+        let message = DynamicMessage::deserialize(method.input(), fields).map_err(|error| error.to_string())?;
+        let mut request = Request::new(Frame::of_encoded(&message.encode_to_vec()));
+        request.set_timeout(DEADLINE);
+        for (name, value) in &self.headers {
+            let name = MetadataKey::from_bytes(name.as_bytes()).map_err(|error| error.to_string())?;
+            match value.parse().ok().filter(|_| !value.is_empty()) {
+                Some(value) => request.metadata_mut().insert(name, value),
+                None => request.metadata_mut().remove(name),
+            };
+        }
+        let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
+        let sent = SimRuntime::timeout(GIVE_UP_AFTER, self.namespace.client.send(&path, request)).await;
+        Ok(match sent.map_err(|_| "there is no answer")? {
+            Ok(response) => {
+                let response = DynamicMessage::decode(method.output(), response.into_inner());
+                let response = json_of(&response.map_err(|error| error.to_string())?);
+                lock(&self.variables).learn(&response);
+                response
+            }
+            Err(status) => refusal(&status),
+        })
+    }
+}
