@@ -35,6 +35,7 @@ use crate::worker::plan::Plan;
 use crate::worker::progress::Progress;
 use crate::workload::Performer;
 use crate::workload::operation::Operation;
+use crate::workload::tenants::Tenant;
 use crate::world::{World, autoscaling, engine_bug, partner};
 use crate::{conventions, coverage, observations, usage};
 use settle::{End, go_on, listed, settle};
@@ -122,7 +123,8 @@ fn needless(shape: &Shape, reason: &str) -> Option<String> {
     }
     let is_damaged = shape.beyond
         || shape.faults.iter().any(|fault| matches!(fault.kind, Kind::FailingDisk(_) | Kind::DamagedBlock));
-    let is_removed = shape.faults.iter().any(|fault| fault.kind == Kind::Remove);
+    let is_removed = shape.faults.iter().any(|fault| fault.kind == Kind::Remove)
+        || shape.tenants.iter().filter_map(Tenant::script).any(|script| script.contains("MEMBER_CHANGE_REMOVE"));
     if reason.contains(failpoint::PANIC) && reason.contains("may have acknowledged") {
         sometimes!("excuse: a node stops rather than discard what it may have acknowledged");
     } else if !(failing && reason.contains("the medium does not answer")

@@ -19,7 +19,7 @@ use mainstay_shard::{METADATA_GROUP, Placement, Shard};
 use mainstay_sim_runtime::{Disk, SimRuntime, draw, marks, trace};
 use mainstay_storage::{MemoryLog, MemoryState, StateStore};
 
-use super::{backup, lost_majority};
+use super::{archive_drills, backup, lost_majority};
 use crate::client::{CALL_TIMEOUT, Client, insist};
 use crate::conventions::{key, key_file};
 use crate::fault::{Fault, Kind};
@@ -227,6 +227,9 @@ pub async fn examine(world: &World, shape: &Shape, observed: &Observed) -> Optio
         "the archive has {} copies and {} parts; Compared {{ copies: {copies}, commands: {commands}, rows: {rows} }}",
         whole.copies, whole.parts
     ));
+    if shape.script.is_some() || draw(0..3) == 0 {
+        right(archive_drills::check(bucket.content()).await);
+    }
     let mut drawn = None;
     for look in 0..=LOOKED_AT {
         let at_ns = if look == 0 {

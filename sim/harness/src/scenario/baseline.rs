@@ -50,19 +50,20 @@ pub fn cases() -> Vec<Case> {
     [sweep].into_iter().chain(generated()).chain(tenants()).chain(faults()).chain(features()).collect()
 }
 
-/// A line of the script may be `shape JSON`, with the fields that differ from one node in lockstep.
+/// One for each line `shape NAME JSON` of the script, which has the fields that differ from one node in lockstep.
 ///
 /// # Errors
 /// If that is no shape.
-pub fn of_script(name: &str, text: String) -> Result<Case, serde_json::Error> {
-    let given = text.lines().find_map(|line| line.strip_prefix("shape ")).unwrap_or("{}");
-    let given: serde_json::Map<String, serde_json::Value> = serde_json::from_str(given)?;
-    let Case { name, shape } = case(format!("script-{name}"), 1, Extent::Lockstep, |_, _| ());
-    let mut merged = serde_json::to_value(shape)?;
-    given.into_iter().for_each(|(field, value)| merged[field] = value);
-    let mut shape: Shape = serde_json::from_value(merged)?;
-    shape.tenants.push(Tenant::calls(text));
-    Ok(Case { name, shape })
+pub fn of_script(name: &str, text: &str) -> Result<Vec<Case>, serde_json::Error> {
+    let of_line = |(variant, given): (&str, &str)| {
+        let given: serde_json::Map<String, serde_json::Value> = serde_json::from_str(given)?;
+        let Case { name, shape } = case(format!("script-{name}-{variant}"), 1, Extent::Lockstep, |_, _| ());
+        let mut merged = serde_json::to_value(shape)?;
+        given.into_iter().for_each(|(field, value)| merged[field] = value);
+        Ok(Case { name, shape: Shape { tenants: vec![Tenant::calls(text.into())], ..serde_json::from_value(merged)? } })
+    };
+    let shapes = Vec::from_iter(text.lines().filter_map(|line| line.strip_prefix("shape ")?.split_once(' ')));
+    if shapes.is_empty() { vec![("single", "{}")] } else { shapes }.into_iter().map(of_line).collect()
 }
 
 fn generated() -> Vec<Case> {

@@ -2,6 +2,7 @@
 
 pub mod access;
 pub mod archive;
+mod archive_drills;
 pub mod backup;
 pub mod baseline;
 mod cluster;

@@ -63,9 +63,14 @@ impl Bucket {
         Self { objects: Mutex::new(objects), is_calm: AtomicBool::new(true), ..Self::default() }
     }
 
+    /// Its objects now.
+    pub fn content(&self) -> BTreeMap<String, Bytes> {
+        self.objects().clone()
+    }
+
     /// A copy without faults.
     pub fn copy(&self) -> Self {
-        Self::calm(self.objects().clone())
+        Self::calm(self.content())
     }
 
     /// The same, as if nothing had expired.

@@ -29,6 +29,36 @@ fn costs_are_as_recorded() {
 }
 
 #[test]
+fn baseline_is_as_recorded() {
+    let ran = sim(&["baseline", "--in", "baseline", "--jobs", "2"]);
+    let text = said(&ran);
+    assert_eq!(code(&ran), 0, "{}", Vec::from_iter(text.lines().filter(|it| !it.contains("as recorded"))).join("\n"));
+}
+
+#[test]
+fn baseline_names_a_changed_response_until_it_is_recorded() {
+    let folder = directory("baseline");
+    let write = |name: &str, text: &str| std::fs::write(folder.join(name), text).expect("written");
+    std::fs::create_dir_all(folder.join("scripts")).expect("a directory");
+    ["recordings.txt", "names.txt"].into_iter().for_each(|name| write(name, ""));
+    let run = |more: &[&str]| {
+        let ran = sim(&[&["baseline", "script-own", "--in", folder.to_str().expect("text")], more].concat());
+        (code(&ran), said(&ran))
+    };
+    write("scripts/own.txt", "UpdateNamespace update_info: {description: a}\n");
+    let (new, recorded, other_seeds) = (run(&[]), run(&["--record"]), run(&["--seed", "50"]));
+    write("scripts/own.txt", "UpdateNamespace update_info: {description: b}\n");
+    let changed = run(&[]);
+    write("scripts/own.txt", "DescribeNamespace => NotFound\n");
+    let wrong = run(&["--record"]);
+    std::fs::remove_dir_all(&folder).expect("removed");
+    assert!(new.0 == 1 && new.1.contains("it is not recorded"), "{new:?}");
+    assert!(recorded.0 == 0 && other_seeds.0 == 0, "{recorded:?} {other_seeds:?}");
+    assert!(changed.0 == 1 && changed.1.contains("is missing"), "{changed:?}");
+    assert!(wrong.0 == 1 && wrong.1.contains("expected NotFound"), "{wrong:?}");
+}
+
+#[test]
 fn invalid_fields_are_refused() {
     let ran = sim(&["run", "--seeds", "3", "--scenario", "invalid-fields"]);
     assert_eq!(code(&ran), 0, "{}", said(&ran));

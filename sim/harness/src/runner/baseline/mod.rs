@@ -71,7 +71,7 @@ pub fn run(options: &Options) -> Result<Code, Error> {
     let files = Files::read(&options.directory)?;
     let mut all = baseline::cases();
     for (name, script) in files.scripts()? {
-        all.push(baseline::of_script(&name, script).map_err(|error| Error::Shape(name, error))?);
+        all.extend(baseline::of_script(&name, &script).map_err(|error| Error::Shape(name, error))?);
     }
     let (chosen, names) = (choose(&all, &options.cases)?, Vec::from_iter(all.iter().map(|case| case.name.as_str())));
     if options.list || options.show {

@@ -52,7 +52,8 @@ pub(super) async fn work(namespace: &Namespace, script: &str) {
     let _not_calm = recent::begin("script");
     let (variables, differences) = (Arc::default(), Arc::default());
     let mut session = Session { namespace: namespace.at_node(0), headers: BTreeMap::new(), variables, differences };
-    let mut background = Vec::new();
+    let mut nodes = Vec::from_iter((0..namespace.machines()).map(|node| namespace.at_node(node).client));
+    let (takes_turns, mut background) = (!script.contains("\nnode "), Vec::new());
     for line in script.replace("\n ", " ").lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
         match line.split_once(' ').unwrap_or((line, "")) {
             ("shape", _) => {}
@@ -60,6 +61,10 @@ pub(super) async fn work(namespace: &Namespace, script: &str) {
             ("join", _) => drop(join_all(background.drain(..)).await),
             (word, rest) => {
                 SimRuntime::sleep(observations::until_step(|_| true).1).await;
+                if takes_turns {
+                    nodes.rotate_left(1);
+                    session.namespace.client = nodes[0].clone();
+                }
                 let (mut own, text) = (session.clone(), rest.to_owned());
                 match word {
                     "&" => background.push(SimRuntime::spawn(async move { own.play(&text).await })),
