@@ -41,16 +41,16 @@ pub fn encrypt() {
     IS_ENCRYPTED.set(true);
 }
 
-/// The path of the key of archives; empty without one. Any file can be a key.
+/// The path of the key of archives; empty without one. Any file can be a key, and the path must be the same in every checkout.
 #[must_use]
 pub fn key_file() -> String {
-    if IS_ENCRYPTED.get() { concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml") } else { "" }.into()
+    if IS_ENCRYPTED.get() { "Cargo.toml" } else { "" }.into()
 }
 
 /// The key in that file.
 #[must_use]
 pub fn key() -> Option<Key> {
-    IS_ENCRYPTED.get().then(|| Key::read(key_file().as_ref()).expect("the checkout has the file"))
+    IS_ENCRYPTED.get().then(|| Key::read(key_file().as_ref()).expect("the working directory is in a checkout"))
 }
 
 /// The id of a workflow of the pool.

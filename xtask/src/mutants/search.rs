@@ -14,8 +14,11 @@ use crate::Failure;
 const RUN_MAX: Duration = Duration::from_secs(60);
 const NEVER_ENDS: &str = "never-ends";
 
+/// How a run ended, and its CPU time.
+type Played = Result<(Ending, Duration), Failure>;
+
 /// Plays a seed, with a mutant or without, for at most so much CPU time.
-pub type Play<'a> = dyn Fn(Option<&str>, u64, Duration) -> Result<(Ending, Duration), Failure> + Sync + 'a;
+pub type Play<'a> = dyn Fn(Option<&str>, u64, Duration) -> Played + Sync + 'a;
 
 /// What came of the search for one mutant.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -32,8 +35,7 @@ pub struct Verdict {
 /// The searches of one binary, which share what is known of seeds without a mutant.
 pub struct Search<'a> {
     play: &'a Play<'a>,
-    /// With the CPU time of each.
-    controls: BTreeMap<u64, OnceLock<Result<(Ending, Duration), Failure>>>,
+    controls: BTreeMap<u64, OnceLock<Played>>,
     /// The mutants and seeds that were clean.
     played: Mutex<BTreeSet<(String, u64)>>,
 }

@@ -65,21 +65,12 @@ pub(super) fn check_retryable(method: &str, status: &Status, began: Duration) {
         ["QueryWorkflow", "UpdateWorkflowExecution", "PollWorkflowExecutionUpdate", "ExecuteMultiOperation"]
             .contains(&method);
     let says_any = |texts: &[&str]| texts.iter().any(|text| says(status, text));
+    let is_of_burst = status.code() == Code::DeadlineExceeded && trace::now() < began + SHORT_DEADLINE;
+    let exceeds_limit = status.code() == Code::ResourceExhausted
+        && says_any(&["query buffer is full", "Max concurrent batch", "admission queue is full", "updates that wait"]);
     match status.code() {
         Code::DeadlineExceeded if awaits_worker => sometimes!("excuse: no worker answers a query or an update in time"),
-        Code::DeadlineExceeded if trace::now() < began + SHORT_DEADLINE => {
-            sometimes!("excuse: a caller gives its call less than half a second");
-        }
-        Code::ResourceExhausted
-            if says_any(&[
-                "query buffer is full",
-                "Max concurrent batch",
-                "admission queue is full",
-                "updates that wait",
-            ]) =>
-        {
-            sometimes!("excuse: callers exceed a limit of concurrent work");
-        }
+        _ if is_of_burst || exceeds_limit => sometimes!("excuse: callers exceed a limit of concurrent work"),
         Code::ResourceExhausted if method == "RespondActivityTaskCompleted" && says(status, "large results") => {
             sometimes!("excuse: large results exceed their share of memory");
         }

@@ -16,7 +16,8 @@ pub(super) fn observe() -> DefaultGuard {
 
 impl<S: Subscriber> Layer<S> for Counter {
     fn enabled(&self, metadata: &Metadata<'_>, _: Context<'_, S>) -> bool {
-        *metadata.level() <= Level::INFO && metadata.target().starts_with("mainstay")
+        let target = metadata.target();
+        *metadata.level() <= Level::DEBUG && target.starts_with("mainstay") && !target.starts_with("mainstay_sim")
     }
 
     fn on_new_span(&self, span: &Attributes<'_>, _: &Id, _: Context<'_, S>) {

@@ -1,5 +1,6 @@
 //! Requests and responses as text, without what differs between two runs of the same script.
 
+use mainstay_base::time::NANOS_PER_SECOND;
 use prost::Message;
 use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, ReflectMessage, Value};
 use tonic::Status;
@@ -14,7 +15,6 @@ const UNSTEADY: [&str; 10] =
     ["token", "secret", "hash", "size_bytes", "task_id", "_rate", "stood_still", "_age", "checksum", "incarnation"];
 /// Of a longer text only the length counts.
 const TEXT_LENGTH_MAX: usize = 400;
-const NANOS_PER_SECOND: i64 = 1_000_000_000;
 
 /// Both are encoded.
 pub(crate) fn note_response(method: &str, request: &[u8], response: Result<&[u8], &Status>) {
@@ -72,9 +72,17 @@ fn show(message: &DynamicMessage) -> String {
             format!("{url}{}", inner.as_ref().map(show).unwrap_or_default())
         }
         _ => {
-            // It depends on the rates of the last milliseconds.
-            let fields = message.fields().filter(|(field, _)| field.name() != "poller_scaling_decision");
-            let fields = fields.map(|(field, value)| format!("{}:{}", field.name(), show_value(&field, value)));
+            // Which poll gets it depends on milliseconds, so it is only counted.
+            let (advice, fields): (Vec<_>, Vec<_>) =
+                message.fields().partition(|(it, _)| it.name() == "poller_scaling_decision");
+            for (field, value) in advice {
+                count(
+                    if show_value(&field, value).contains('-') { "advice: fewer polls" } else { "advice: more polls" },
+                    1,
+                );
+            }
+            let fields =
+                fields.into_iter().map(|(field, value)| format!("{}:{}", field.name(), show_value(&field, value)));
             format!("{{{}}}", Vec::from_iter(fields).join(" "))
         }
     }

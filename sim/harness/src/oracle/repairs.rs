@@ -241,6 +241,7 @@ fn check_removal(shard: &Shard, space: ListSpace, row: &VisibilityRecord, prng: 
     if refusal.as_ref().is_some_and(|refusal| refusal.to_string().contains("this cluster is fenced")) {
         let is_right = shard.fence()?.phase() != Phase::Open && items(shard)? == before;
         ensure(is_right, Invariant::RepairsAreExact, || format!("{op:?} on {entity:?} is refused: {refusal:?}"));
+        sometimes!("excuse: a fenced shard refuses a forced removal");
         return Ok(());
     }
     let is_whole = op.is_none() || matches!(space, ListSpace::Schedules | ListSpace::Batches);

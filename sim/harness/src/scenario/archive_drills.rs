@@ -1,16 +1,26 @@
-//! What an operator may meet in a copy of the archive: damaged objects, a lost marker, a missing key, an expiry, and two restored clusters.
+//! What an operator may meet in a copy of the archive: damaged objects, an interrupted restore, a lost marker, a missing key, an expiry,
+//! and two restored clusters.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use mainstay_backup::Problem;
-use mainstay_backup::archive::{Archive, MARK};
+use mainstay_backup::archive::{Archive, MARK, Progress, RestorePoint, replay};
+use mainstay_base::sometimes;
+use mainstay_node::FirstNode;
+use mainstay_shard::Shard;
 use mainstay_sim_runtime::draw;
+use mainstay_storage::{MemoryLog, MemoryState};
 
 use crate::conventions::key;
 use crate::violation::{Invariant, ensure};
 use crate::world::bucket::Bucket;
+
+/// Most restores need so few requests that none fails.
+const INTERRUPTED_TRIES: usize = 6;
+/// More than any run has.
+const GROUPS_COMPARED: u32 = 16;
 
 type Objects = BTreeMap<String, Bytes>;
 
@@ -31,6 +41,9 @@ pub(super) async fn check(objects: Objects) -> Result<(), Problem> {
     let early = archive.restore_point(Some(copies[0].taken_ns - 1)).await;
     demand(matches!(early, Err(Problem::TooEarly { .. })), "nothing before the first copy is restored");
     check_damage(&objects, &last.copy.name).await;
+    // The point before the last copy has the most log behind its own.
+    let point = archive.restore_point(Some(last.copy.taken_ns - 1)).await.unwrap_or_else(|_| last.clone());
+    check_interruptions(&objects, &archive, &point).await?;
 
     let unmarked = open(&Objects::from_iter(objects.clone().into_iter().filter(|(name, _)| name != MARK))).await?;
     demand(!unmarked.is_marked().await? && archive.is_marked().await?, "an archive is found without its marker");
@@ -70,6 +83,43 @@ async fn check_damage(objects: &Objects, copy: &str) {
     if let [.., before, last] = of_log[..] {
         demand(is_refused(vec![(last, objects[before].clone())]).await, "a part under another's name is noticed");
     }
+}
+
+/// How many commands were applied, and the digest of each group.
+async fn restore(
+    archive: &Archive,
+    point: &RestorePoint,
+    state: &Arc<MemoryState>,
+) -> Result<(u64, Vec<u64>), Problem> {
+    let commands =
+        replay(archive, point, FirstNode { node: 1, log: &MemoryLog::default(), state: state.clone() }).await?;
+    let digests = (0..GROUPS_COMPARED).map(|group| Shard::new(group, state.clone()).digest());
+    Ok((commands, digests.collect::<Result<_, _>>()?))
+}
+
+/// A restore that the store interrupts goes on from its progress, also to an earlier point if it has not passed that.
+async fn check_interruptions(objects: &Objects, sound: &Archive, point: &RestorePoint) -> Result<(), Problem> {
+    let bucket = Arc::new(Bucket::calm(objects.clone()));
+    let (failing, mut state) = (Archive::of(bucket.clone(), sound.cluster(), key()), Arc::<MemoryState>::default());
+    bucket.resume_failing();
+    for _ in 0..INTERRUPTED_TRIES {
+        state = Arc::default();
+        // A replay that needs the verdicts on discarded entries fails in another way, and cannot be resumed.
+        let is_interrupted = restore(&failing, point, &state).await.is_err_and(|problem| problem.is_interruption());
+        if is_interrupted && Progress::toward(point, &*state).is_some() {
+            break;
+        }
+    }
+    let earlier = sound.restore_point(Some(point.copy.taken_ns.midpoint(point.taken_ns))).await?;
+    for point in [&earlier, point].into_iter().filter(|point| Progress::toward(point, &*state).is_some()) {
+        sometimes!("archive: an interrupted restore was resumed");
+        let resumed = restore(sound, point, &Arc::new(state.after_crash(0))).await?;
+        demand(
+            resumed == restore(sound, point, &Arc::default()).await?,
+            "a resumed restore has the rows of a fresh one",
+        );
+    }
+    Ok(())
 }
 
 async fn check_split_brain(archive: &Archive, last_part: u64) -> Result<(), Problem> {

@@ -11,6 +11,7 @@ use crate::fault::{Blow, Fault, Kind};
 use crate::shape::{Autoscaling, Extent, Purges, Script, Shape};
 use crate::workload::operation::{Action, Follow, Manner, Mix, Operation};
 use crate::workload::tenants::Tenant;
+use crate::workload::tenants::calls::UNCHECKED;
 
 /// By then a new cluster is calm, so that nothing is excused.
 const CALM: Duration = Duration::from_secs(11);
@@ -60,7 +61,8 @@ pub fn of_script(name: &str, text: &str) -> Result<Vec<Case>, serde_json::Error>
         let Case { name, shape } = case(format!("script-{name}-{variant}"), 1, Extent::Lockstep, |_, _| ());
         let mut merged = serde_json::to_value(shape)?;
         given.into_iter().for_each(|(field, value)| merged[field] = value);
-        Ok(Case { name, shape: Shape { tenants: vec![Tenant::calls(text.into())], ..serde_json::from_value(merged)? } })
+        let text = if variant.ends_with("unchecked") { format!("{UNCHECKED}{text}") } else { text.into() };
+        Ok(Case { name, shape: Shape { tenants: vec![Tenant::calls(text)], ..serde_json::from_value(merged)? } })
     };
     let shapes = Vec::from_iter(text.lines().filter_map(|line| line.strip_prefix("shape ")?.split_once(' ')));
     if shapes.is_empty() { vec![("single", "{}")] } else { shapes }.into_iter().map(of_line).collect()
@@ -73,7 +75,9 @@ fn generated() -> Vec<Case> {
         ("varied", 1, features::NEWEST, true, false),
         ("small", 1, features::NEWEST, true, true),
         ("cluster", 3, features::NEWEST, true, false),
+        ("small-cluster", 3, features::NEWEST, true, true),
         ("level-2", 1, 2, true, false),
+        ("level-3", 3, 3, false, false),
     ];
     let of_topic = |(topic, name): (usize, &'static str)| {
         variants.map(|(variant, nodes, level, is_varied, is_small)| {
@@ -121,76 +125,79 @@ fn fault(kind: Kind, node: usize, seconds: u64) -> Fault {
     Fault { at: FAULT_AT, lasts: Duration::from_secs(seconds), node, kind }
 }
 
+/// Each also with logs that are purged early, and other knobs.
 fn faults() -> Vec<Case> {
     let (day, both) = (86_400_000, Kind::Partition { from: true, to: true });
-    // Name, nodes, kind, seconds, and whether logs are purged early and knobs changed.
+    // Name, nodes, kind and seconds.
     let all = [
-        ("none", 3, Kind::SlowDisk, 0, false),
-        ("none-of-five", 5, Kind::SlowDisk, 0, true),
-        ("crash-alone", 1, Kind::Crash(Crash::Power), 2, true),
-        ("crash", 3, Kind::Crash(Crash::Process), 12, false),
-        ("power-loss", 3, Kind::Crash(Crash::Power), 12, true),
-        ("short-crash", 3, Kind::Crash(Crash::Process), 0, false),
-        ("long-absence", 4, Kind::Crash(Crash::Power), 70, true),
-        ("planned-stop", 3, Kind::PlannedStop, 3, false),
-        ("planned-stop-alone", 1, Kind::PlannedStop, 1, false),
-        ("stalled-disk", 3, Kind::StalledDisk, 15, false),
-        ("hung-disk", 3, Kind::HungDisk, 25, false),
-        ("disk-error", 3, Kind::DiskError(20), 5, false),
-        ("full-disk", 3, Kind::FullDisk, 12, false),
-        ("full-disk-alone", 1, Kind::FullDisk, 12, true),
-        ("full-laggard", 3, Kind::FullLaggard, 6, true),
-        ("partition", 3, both, 15, true),
-        ("mute", 3, Kind::Partition { from: true, to: false }, 15, false),
-        ("deaf", 3, Kind::Partition { from: false, to: true }, 15, false),
-        ("cut-off", 3, Kind::cutting_off(0), 20, false),
-        ("link", 3, Kind::NodeLink(1), 25, false),
-        ("closed-port", 3, Kind::ClosedPort { inbound: true }, 25, false),
-        ("blocked-calls", 3, Kind::ClosedPort { inbound: false }, 25, false),
-        ("distant-node", 3, Kind::DistantNode(250), 30, false),
-        ("resets", 3, Kind::Resets(80), 20, false),
-        ("lost-answers", 3, Kind::LostAnswers(50), 15, false),
-        ("pause", 3, Kind::Pause, 8, false),
-        ("workers-die", 3, Kind::WorkersDie, 12, true),
-        ("clock-ahead", 3, Kind::ClockJump(day), 0, false),
-        ("clock-behind", 3, Kind::ClockJump(-5_000), 0, false),
-        ("clock-ahead-alone", 1, Kind::ClockJump(3_600_000), 0, true),
-        ("clock-behind-alone", 1, Kind::ClockJump(-20_000), 0, false),
-        ("lost-disk", 3, Kind::LostDisk, 2, true),
-        ("failing-disk", 3, Kind::FailingDisk(40), 2, false),
-        ("damaged-block", 3, Kind::DamagedBlock, 2, false),
-        ("engine-bug", 3, Kind::EngineBug(1), 12, false),
-        ("engine-bug-alone", 1, Kind::EngineBug(1), 12, false),
-        ("old-copy", 3, Kind::OldCopy, 8, false),
-        ("old-copy-beside-laggard", 3, Kind::OldCopyBesideLaggard, 5, false),
-        ("old-copy-during-restarts", 3, Kind::OldCopyDuringRestarts, 5, true),
-        ("new-address", 3, Kind::NewAddress, 2, false),
-        ("drain", 3, Kind::Drain, 10, false),
-        ("drain-of-four", 4, Kind::Drain, 15, true),
-        ("move", 4, Kind::Move(1), 0, false),
-        ("remove", 4, Kind::Remove, 0, true),
-        ("join", 4, Kind::Join, 0, true),
-        ("stalled-leader", 3, Kind::Aimed(Kind::AT_ANSWER, Blow::Stall), 6, false),
+        ("none", 3, Kind::SlowDisk, 0),
+        ("none-of-five", 5, Kind::SlowDisk, 0),
+        ("crash-alone", 1, Kind::Crash(Crash::Power), 2),
+        ("crash", 3, Kind::Crash(Crash::Process), 12),
+        ("power-loss", 3, Kind::Crash(Crash::Power), 12),
+        ("short-crash", 3, Kind::Crash(Crash::Process), 0),
+        ("long-absence", 4, Kind::Crash(Crash::Power), 70),
+        ("planned-stop", 3, Kind::PlannedStop, 3),
+        ("planned-stop-alone", 1, Kind::PlannedStop, 1),
+        ("stalled-disk", 3, Kind::StalledDisk, 15),
+        ("hung-disk", 3, Kind::HungDisk, 25),
+        ("disk-error", 3, Kind::DiskError(20), 5),
+        ("full-disk", 3, Kind::FullDisk, 12),
+        ("full-disk-alone", 1, Kind::FullDisk, 12),
+        ("full-laggard", 3, Kind::FullLaggard, 6),
+        ("partition", 3, both, 15),
+        ("mute", 3, Kind::Partition { from: true, to: false }, 15),
+        ("deaf", 3, Kind::Partition { from: false, to: true }, 15),
+        ("cut-off", 3, Kind::cutting_off(0), 20),
+        ("link", 3, Kind::NodeLink(1), 25),
+        ("closed-port", 3, Kind::ClosedPort { inbound: true }, 25),
+        ("blocked-calls", 3, Kind::ClosedPort { inbound: false }, 25),
+        ("distant-node", 3, Kind::DistantNode(250), 30),
+        ("resets", 3, Kind::Resets(80), 20),
+        ("lost-answers", 3, Kind::LostAnswers(50), 15),
+        ("pause", 3, Kind::Pause, 8),
+        ("workers-die", 3, Kind::WorkersDie, 12),
+        ("clock-ahead", 3, Kind::ClockJump(day), 0),
+        ("clock-behind", 3, Kind::ClockJump(-5_000), 0),
+        ("clock-ahead-alone", 1, Kind::ClockJump(3_600_000), 0),
+        ("clock-behind-alone", 1, Kind::ClockJump(-20_000), 0),
+        ("lost-disk", 3, Kind::LostDisk, 2),
+        ("failing-disk", 3, Kind::FailingDisk(40), 2),
+        ("damaged-block", 3, Kind::DamagedBlock, 2),
+        ("engine-bug", 3, Kind::EngineBug(1), 12),
+        ("engine-bug-alone", 1, Kind::EngineBug(1), 12),
+        ("old-copy", 3, Kind::OldCopy, 8),
+        ("old-copy-beside-laggard", 3, Kind::OldCopyBesideLaggard, 5),
+        ("old-copy-during-restarts", 3, Kind::OldCopyDuringRestarts, 5),
+        ("new-address", 3, Kind::NewAddress, 2),
+        ("drain", 3, Kind::Drain, 10),
+        ("drain-of-four", 4, Kind::Drain, 15),
+        ("move", 4, Kind::Move(1), 0),
+        ("remove", 4, Kind::Remove, 0),
+        ("join", 4, Kind::Join, 0),
+        ("stalled-leader", 3, Kind::Aimed(Kind::AT_ANSWER, Blow::Stall), 6),
     ];
-    let of = |(name, nodes, kind, seconds, is_small): (&str, usize, Kind, u64, bool)| {
-        case(format!("fault-{name}"), nodes, Extent::Work, |shape, prng| {
-            add_work(shape, prng);
-            shape.joiners = usize::from(kind == Kind::Join);
-            shape.faults = vec![fault(kind, shape.joiners * (nodes - 1), seconds)];
-            shape.rest = SPAN;
-            if is_small {
-                shape.purges = Some(PURGES);
-                change_knobs(shape, prng);
-            }
+    let of = |(name, nodes, kind, seconds): (&str, usize, Kind, u64)| {
+        ["", "-small"].map(|variant| {
+            case(format!("fault-{name}{variant}"), nodes, Extent::Work, |shape, prng| {
+                add_work(shape, prng);
+                shape.joiners = usize::from(kind == Kind::Join);
+                shape.faults = vec![fault(kind, shape.joiners * (nodes - 1), seconds)];
+                shape.rest = SPAN;
+                if !variant.is_empty() || kind == Kind::FullLaggard {
+                    shape.purges = Some(PURGES);
+                    change_knobs(shape, prng);
+                }
+            })
         })
     };
-    all.map(of).into()
+    all.into_iter().flat_map(of).collect()
 }
 
 type Feature = fn(&mut Shape, &mut Prng);
 
 fn features() -> Vec<Case> {
-    let all: [(&str, usize, Extent, Feature); 20] = [
+    let all: [(&str, usize, Extent, Feature); 25] = [
         ("split", 3, Extent::Work, split),
         ("split-alone", 1, Extent::Work, split),
         ("autoscaling-by-size", 3, Extent::Work, |shape, _| autoscale(shape, 10 << 10, 0)),
@@ -207,6 +214,34 @@ fn features() -> Vec<Case> {
         ("wrong-clock", 3, Extent::Work, |shape, _| {
             shape.faults =
                 [Kind::ClockJump(86_400_000), Kind::Crash(Crash::Process)].map(|kind| fault(kind, 0, 1)).into();
+        }),
+        ("slow-joiner", 4, Extent::Work, |shape, prng| {
+            (shape.joiners, shape.knobs) = (1, (prng.next_u64(), 100));
+            shape.faults =
+                vec![fault(Kind::Join, 3, 0), fault(Kind::DistantNode(300), 3, 30), fault(Kind::SlowDisk, 3, 30)];
+            shape.tenants.push(Tenant::draw_hot_queue(prng, FAULT_AT));
+        }),
+        ("large-results-far-away", 3, Extent::Work, |shape, prng| {
+            (shape.buffer_bytes, shape.faults) = (16 << 10, vec![fault(Kind::DistantNode(100), 0, 30)]);
+            shape.tenants.push(Tenant { at: CALM, ..Tenant::draw_large_results(prng, SPAN) });
+        }),
+        ("hot-queue-at-level-3", 3, Extent::Work, |shape, prng| {
+            (shape.level, shape.knobs) = (3, (prng.next_u64(), 100));
+            shape.tenants.push(Tenant::draw_hot_queue(prng, FAULT_AT));
+        }),
+        ("limits-in-a-split", 3, Extent::Work, |shape, prng| {
+            shape.tenants.push(Tenant::draw_activities(prng, FAULT_AT, features::NEWEST));
+            split(shape, prng);
+        }),
+        ("chaos-with-updates", 1, Extent::Work, |shape, prng| {
+            let operations = Operation::draw(prng, Mix::EVEN, 150, 2, 6, SPAN).into_iter();
+            shape.operations.extend(
+                operations
+                    .filter(|it| matches!(it.action, Action::Update { .. } | Action::UpdateWithStart { .. }))
+                    .map(|it| Operation { label: format!("other-{}", it.label), ..it }),
+            );
+            shape.operations.sort_by_key(|it| it.at);
+            shape.has_chaos = true;
         }),
         ("founding", 3, Extent::Work, members::disturb_founding),
         ("probes", 3, Extent::Work, |shape, _| {

@@ -16,14 +16,21 @@ use crate::violation::{Invariant, violated};
 const LOOK_EVERY: Duration = Duration::from_millis(300);
 /// Other faults may be active meanwhile.
 const WITHIN: Duration = Duration::from_secs(240);
+/// An archiver begins by reading every full copy's record. With many copies that hardly ever succeeds while a tenth of the requests fail,
+/// which the client of a real store would retry.
+const STORE_FAILS_FOR: Duration = Duration::from_secs(90);
 
 /// Runs something as the operator.
 pub async fn operate<T: Send + 'static, F>(world: &World, what: &str, work: impl FnOnce(Client) -> F) -> T
 where
     F: Future<Output = T> + Send + 'static,
 {
-    let working = world.clients.spawn(work(Client::new(&world.addresses(), 0, "operator")));
-    let ended = SimRuntime::timeout(WITHIN, working).await;
+    let mut working = world.clients.spawn(work(Client::new(&world.addresses(), 0, "operator")));
+    let mut ended = SimRuntime::timeout(STORE_FAILS_FOR, &mut working).await;
+    if ended.is_err() {
+        world.bucket.iter().for_each(|bucket| bucket.stop_failing());
+        ended = SimRuntime::timeout(WITHIN - STORE_FAILS_FOR, working).await;
+    }
     trace::event(format!("the operator has ended: {what}"));
     ended
         .unwrap_or_else(|_| violated(Invariant::OnePrimary, format!("{what} did not end")))

@@ -47,12 +47,7 @@ pub(super) async fn work(namespace: &Namespace) {
 }
 
 async fn set_location(namespace: &Namespace, address: &str) {
-    let archival = Some(ArchivalRecord {
-        address: address.into(),
-        key_file: key_file(),
-        every_s: draw(1..4),
-        ..ArchivalRecord::default()
-    });
+    let archival = Some(ArchivalRecord { address: address.into(), key_file: key_file(), every_s: draw(1..4) });
     while let Err(status) = retry!(namespace, admin.put_archival, PutArchivalRequest { archival: archival.clone() }) {
         if !status.message().starts_with("sim://") {
             namespace.refused("put_archival", &status);

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use mainstay_api::admin::{BackupPart, BackupPoint, CreateBackupRequest};
 use mainstay_backup::{Key, MANIFEST, Problem, Writer, restore, series, verify};
+use mainstay_base::time::NANOS_PER_SECOND;
 use mainstay_consensus::rows;
 use mainstay_node::FirstNode;
 use mainstay_storage::{MemoryLog, MemoryState, StateView};
@@ -15,7 +16,6 @@ use crate::observations;
 use crate::violation::{Invariant, ensure, violated};
 
 const SECRET: &str = "0123456789abcdef0123456789ABCDEF\n0123456789abcdef";
-const SECOND_NS: i64 = 1_000_000_000;
 
 struct Drill {
     /// Removed when this is dropped.
@@ -166,10 +166,11 @@ impl Drill {
 
     fn check_series(&self) {
         let (folder, cluster) = (self.folder.join("series"), &self.point.cluster_id);
-        let paths = Vec::from_iter((0..8).map(|it| folder.join(series::name(self.point.taken_ns + it * SECOND_NS))));
+        let paths =
+            Vec::from_iter((0..8).map(|it| folder.join(series::name(self.point.taken_ns + it * NANOS_PER_SECOND))));
         right(fs::create_dir(&folder));
-        (0..7).for_each(|it| right(self.write(&paths[it], it as i64 * SECOND_NS, None)));
-        right(self.write(&folder.join("2027-01-01T00-00-0xZ"), -SECOND_NS, None));
+        (0..7).for_each(|it| right(self.write(&paths[it], it as i64 * NANOS_PER_SECOND, None)));
+        right(self.write(&folder.join("2027-01-01T00-00-0xZ"), -NANOS_PER_SECOND, None));
         // One has a stranger's file, one is damaged, one was left by a killed process, and one is being written.
         right(fs::write(paths[0].join("notes"), "").and(fs::write(paths[5].join("group-1"), "")));
         let _writer = right(self.begin(&paths[7], 0, None));
@@ -177,8 +178,9 @@ impl Drill {
         right(fs::rename(paths[6].join(MANIFEST), paths[6].join(claim)));
         demand(right(series::keep_newest(&folder, "another", 1)).is_empty(), "other clusters' backups stay");
         demand(right(series::keep_newest(&folder, cluster, 4)) == paths[..1], "the oldest goes");
-        let since =
-            |seconds: i64| right(series::keep_since(&folder, cluster, self.point.taken_ns + seconds * SECOND_NS));
+        let since = |seconds: i64| {
+            right(series::keep_since(&folder, cluster, self.point.taken_ns + seconds * NANOS_PER_SECOND))
+        };
         demand(since(2) == paths[1..2] && since(99) == paths[2..4], "the newest whole one stays");
         let left = Vec::from_iter(paths.iter().map(|path| path.exists()));
         demand(left == [true, false, false, false, true, true, false, true], "only whole and abandoned backups go");

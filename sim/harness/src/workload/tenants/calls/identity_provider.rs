@@ -4,6 +4,7 @@ use std::cell::RefCell;
 
 use mainstay_access::rules::{Claims, Rules, Verdict, sum};
 use mainstay_access::{AuthError, AuthFuture, Authenticator, Caller, CallerKind, ChangeFuture};
+use mainstay_base::time::NANOS_PER_SECOND;
 use mainstay_base::{Certificate, Timestamp};
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::SimRuntime;
@@ -49,7 +50,7 @@ impl IdentityProvider {
             let certificate = Certificate { common_name, organisations, uris, dns_names, ..Certificate::default() };
             return self.certificate(&certificate).ok_or_else(|| AuthError::Rejected("no rule applies".into()));
         }
-        let lasts_ns = claims.get("seconds").and_then(Value::as_i64).map(|seconds| seconds * 1_000_000_000);
+        let lasts_ns = claims.get("seconds").and_then(Value::as_i64).map(|seconds| seconds * NANOS_PER_SECOND);
         let until = lasts_ns.map(|ns| Timestamp::from_nanos(now.as_nanos() + ns));
         self.caller_from_claims(&claims).map(|caller| Caller { until, ..caller })
     }

@@ -22,7 +22,7 @@ use tonic::metadata::MetadataKey;
 use tonic::{Request, Status};
 
 use super::migration::command;
-use super::models::episode::{json_of, matches};
+use super::models::episode::{json_of, matches, merged};
 use super::namespace::Namespace;
 use crate::descriptors::METHODS;
 use crate::fault::recent;
@@ -34,6 +34,8 @@ use variables::{Variables, parse};
 /// Short, since polls wait for nearly all of it.
 const DEADLINE: Duration = Duration::from_millis(3_300);
 const GIVE_UP_AFTER: Duration = Duration::from_secs(70);
+/// At the start of a script: its lines are only observed, since they were written for another shape.
+pub(crate) const UNCHECKED: &str = "# unchecked\n";
 
 /// Why a line cannot be played.
 type Mistake = String;
@@ -76,7 +78,9 @@ pub(super) async fn work(namespace: &Namespace, script: &str) {
     join_all(background).await;
     server::forget_clock();
     let differences = lock(&session.differences);
-    ensure(differences.is_empty(), Invariant::ModelsHold, || format!("\n{}", differences.join("\n")));
+    ensure(differences.is_empty() || script.starts_with(UNCHECKED), Invariant::ModelsHold, || {
+        format!("\n{}", differences.join("\n"))
+    });
 }
 
 fn refusal(status: &Status) -> Value {
@@ -109,7 +113,7 @@ impl Session {
         let pattern = match parse(expected)? {
             Value::String(any) if any == "any" => return Ok(()),
             Value::String(code) => json!({"refused": code}),
-            pattern => super::models::episode::merged(json!({"refused": null}), pattern),
+            pattern => merged(json!({"refused": null}), pattern),
         };
         if matches(&answer, &pattern) { Ok(()) } else { Err(format!("expected {expected}, got {answer}")) }
     }

@@ -21,7 +21,7 @@ use crate::conventions::seed_of;
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 const BODY_SHOWN_MAX: usize = 2_000;
 
-/// Later headers replace earlier ones, and an empty value removes one.
+/// A header without a value is left out.
 fn request(method: &str, url: &str, headers: &BTreeMap<String, String>) -> http::request::Builder {
     let headers = headers.iter().filter(|(_, value)| !value.is_empty());
     headers.fold(http::Request::builder().method(method).uri(url), |request, (name, value)| request.header(name, value))

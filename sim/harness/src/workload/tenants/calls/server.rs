@@ -4,12 +4,14 @@ use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mainstay_base::time::NANOS_PER_SECOND;
 use mainstay_base::{Limits, Live, Timestamp};
 use mainstay_deployments::Settings;
 use mainstay_frontend::auth::{AuditEvent, AuditSink, MethodKind};
 use mainstay_node::TestClock;
+use mainstay_runtime::Runtime;
 use mainstay_sim_node::Preparation;
-use mainstay_sim_runtime::trace;
+use mainstay_sim_runtime::{SimRuntime, trace};
 use serde_json::{Value, json};
 
 use super::identity_provider::IdentityProvider;
@@ -17,8 +19,6 @@ use super::{Mistake, number};
 use crate::observations;
 use crate::workload::tenants::generated::small_limits;
 use crate::workload::tenants::models::configuration;
-
-const NANOS_PER_SECOND: i64 = 1_000_000_000;
 
 thread_local! {
     static CLOCK: RefCell<Option<Arc<TestClock>>> = const { RefCell::new(None) };
@@ -102,7 +102,6 @@ pub(super) async fn use_clock(action: &str, seconds: &str) -> Result<Value, Mist
         }
         _ => return Err(format!("the clock cannot {action}")),
     }
-    let skipped_ns = clock.now().as_nanos()
-        - <mainstay_sim_runtime::SimRuntime as mainstay_runtime::Runtime>::wall_clock().as_nanos();
+    let skipped_ns = clock.now().as_nanos() - SimRuntime::wall_clock().as_nanos();
     Ok(json!({"minutes": (skipped_ns / NANOS_PER_SECOND + 30) / 60, "took": (trace::now() - began).as_secs()}))
 }

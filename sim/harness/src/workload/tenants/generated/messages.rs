@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use mainstay_api::temporal::common::v1::Payload;
 use mainstay_api::temporal::schedule::v1::Range;
 use mainstay_api::temporal::workflowservice::v1::PollActivityTaskQueueResponse;
 use mainstay_runtime::Runtime;
@@ -13,7 +14,7 @@ use prost::encoding::{double, float, sfixed64, uint64};
 use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, ReflectMessage, Value};
 
 use super::vocabulary::{self, NEVER, REQUIRED, VARIED, has};
-use super::{Generated, extremes, texts};
+use super::{Generated, extremes, small_limits, texts};
 use crate::workload::tenants::namespace::{json, pick};
 
 const DEPTH_MAX: u32 = 7;
@@ -164,6 +165,7 @@ impl<'a> Generator<'a> {
                 prost::encoding::message::encode(2, &json(value.into()), &mut entry);
                 entry
             }
+            (.., Some("Payload")) if self.tenant.has_small_limits && draw(0..5) == 0 => at_a_limit().encode_to_vec(),
             (.., Some("Payload")) if draw(0..10) == 0 => json(large()).encode_to_vec(),
             (.., Some("Range")) => {
                 let [start, end, step] = [(); 3].map(|()| pick(&[0, 0, 1, 1, 2, 3, 6, 12, 28, 59, 60]));
@@ -192,6 +194,25 @@ impl<'a> Generator<'a> {
         };
         prost_types::Duration { seconds, nanos: 0 }.encode_to_vec()
     }
+}
+
+/// Its data, itself or a list of it alone has as many bytes as a small limit allows, or one more.
+fn at_a_limit() -> Payload {
+    let limits = small_limits();
+    let limit = pick(&[
+        limits.blob_size as usize,
+        limits.blob_size as usize,
+        limits.summary_size as usize,
+        limits.details_size as usize,
+    ]);
+    let (wanted, measure) = (limit + draw(0..2) as usize, draw(0..5));
+    let size = |it: &Payload| match measure {
+        0 => it.data.len(),
+        1 | 2 => it.encoded_len(),
+        _ => prost::encoding::message::encoded_len(1, it),
+    };
+    let mut payloads = (wanted - 40..wanted).map(|length| json(format!("{:?}", "x".repeat(length))));
+    payloads.find(|it| size(it) >= wanted).unwrap_or_default()
 }
 
 /// A command says twice what it is.
