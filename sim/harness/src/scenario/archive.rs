@@ -60,6 +60,9 @@ pub(super) fn add_switchovers(shape: &mut Shape, prng: &mut Prng, span: Duration
         lost_majority::add_late_work(shape, prng);
         shape.promotes = true;
     }
+    if shape.promotes || shape.faults.iter().any(|fault| fault.kind == Kind::Fence) {
+        shape.tenants.iter_mut().for_each(Tenant::allow_for_fence);
+    }
 }
 
 /// Adds the faults that only a cluster with an archive can have.

@@ -70,6 +70,11 @@ pub enum Operation {
 }
 
 impl InvalidOperations {
+    /// A fenced cluster may be released.
+    pub(super) fn allow_for_fence(&mut self) {
+        self.operations.retain(|operation| *operation != Operation::ReleaseUnheldCluster);
+    }
+
     pub(super) fn draw(prng: &mut Prng) -> Self {
         let count = 4 + prng.below(12);
         let operations = (0..count).map(|_| Operation::ALL[prng.below(Operation::ALL.len() as u64) as usize]).collect();

@@ -332,6 +332,13 @@ impl Tenant {
         matches!(self.kind, Kind::Generated(_) | Kind::Model(_) | Kind::Migration | Kind::Archival)
     }
 
+    /// Leaves out what is invalid only while the cluster has no fence.
+    pub(crate) fn allow_for_fence(&mut self) {
+        if let Kind::InvalidOperations(it) = &mut self.kind {
+            it.allow_for_fence();
+        }
+    }
+
     /// Whether it is a reference model.
     #[must_use]
     pub fn is_model(&self) -> bool {
