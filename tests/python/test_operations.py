@@ -178,6 +178,8 @@ async def test_workers_report_about_themselves(client: Client, task_queue):
         query = ListWorkersRequest(namespace="default", query=f"TaskQueue = '{task_queue}'")
         found = await eventually(lambda: client.workflow_service.list_workers(query), lambda listed: listed.workers, within_s=20)
         assert [worker.task_queue for worker in found.workers] == [task_queue]
+        # A worker may report before its first poll.
+        await polled(client, task_queue)
         polls = await client.workflow_service.describe_task_queue(DescribeTaskQueueRequest(
             namespace="default", task_queue=TaskQueue(name=task_queue), task_queue_type=TaskQueueType.TASK_QUEUE_TYPE_WORKFLOW))
         assert len(polls.pollers) == 1
