@@ -66,7 +66,7 @@ const fn drawn<T>(_name: &'static str, _alternatives: &[T]) -> Option<T> {
 #[cfg(feature = "simulation")]
 use simulated::drawn;
 #[cfg(feature = "simulation")]
-pub use simulated::{Draw, changed, set};
+pub use simulated::{Draw, changed, choose, set};
 
 #[cfg(feature = "simulation")]
 mod simulated {
@@ -87,12 +87,19 @@ mod simulated {
     thread_local! {
         static DRAW: Cell<Draw> = const { Cell::new(Draw { seed: 0, percent: 0 }) };
         static CHANGED: RefCell<BTreeMap<&'static str, String>> = const { RefCell::new(BTreeMap::new()) };
+        static CHOSEN: RefCell<BTreeMap<String, usize>> = const { RefCell::new(BTreeMap::new()) };
     }
 
     /// Sets the knobs of this thread.
     pub fn set(draw: Draw) {
         DRAW.set(draw);
         CHANGED.take();
+        CHOSEN.take();
+    }
+
+    /// The knobs of these names have the alternative of this index, whatever is drawn.
+    pub fn choose(alternatives: BTreeMap<String, usize>) {
+        CHOSEN.set(alternatives);
     }
 
     /// The knobs that were read and did not have production's value.
@@ -103,15 +110,12 @@ mod simulated {
 
     pub(super) fn drawn<T: Copy + std::fmt::Debug>(name: &'static str, alternatives: &[T]) -> Option<T> {
         let Draw { seed, percent } = DRAW.get();
-        // A development server shares this crate with the simulator, and draws nothing.
-        if percent == 0 {
-            return None;
-        }
-        let hash = xxh3_64_with_seed(name.as_bytes(), seed);
-        if hash % 100 >= percent {
-            return None;
-        }
-        let value = alternatives[(hash / 100 % alternatives.len() as u64) as usize];
+        let index = CHOSEN.with_borrow(|chosen| chosen.get(name).copied()).or_else(|| {
+            // A development server shares this crate with the simulator, and draws nothing.
+            let hash = (percent > 0).then(|| xxh3_64_with_seed(name.as_bytes(), seed))?;
+            (hash % 100 < percent).then(|| (hash / 100 % alternatives.len() as u64) as usize)
+        })?;
+        let value = *alternatives.get(index)?;
         CHANGED.with_borrow_mut(|changed| {
             changed.entry(name).or_insert_with(|| format!("{value:?}"));
         });

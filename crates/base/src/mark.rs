@@ -50,7 +50,7 @@ macro_rules! measure {
 /// What production code tells the simulator at an inner boundary.
 #[derive(Clone, Copy, Debug)]
 #[allow(missing_docs, reason = "each variant explains its fields")]
-pub enum Fact {
+pub enum Fact<'a> {
     /// A node has read its clock.
     Clock { ns: i64 },
     /// A replica has applied a command.
@@ -61,11 +61,13 @@ pub enum Fact {
     Delivered { slot: u16, sequence: u64 },
     /// Its sender takes it as delivered.
     Acknowledged { slot: u16, sequence: u64 },
+    /// A node calls a service of another one.
+    Called { service: u16, body: &'a [u8] },
 }
 
 /// Tells a fact to the simulator's oracles. Elsewhere it is not evaluated.
 #[inline]
-pub fn tell(fact: impl FnOnce() -> Fact) {
+pub fn tell<'a>(fact: impl FnOnce() -> Fact<'a>) {
     #[cfg(feature = "simulation")]
     if let Some(observer) = simulated::FACT_OBSERVER.get() {
         observer(fact());
@@ -99,7 +101,7 @@ mod simulated {
 
     thread_local! {
         static OBSERVER: Cell<fn(&'static str)> = const { Cell::new(|_| ()) };
-        pub(super) static FACT_OBSERVER: Cell<Option<fn(super::Fact)>> = const { Cell::new(None) };
+        pub(super) static FACT_OBSERVER: Cell<Option<fn(super::Fact<'_>)>> = const { Cell::new(None) };
         static BYTES_OBSERVER: Cell<fn(&'static str, usize)> = const { Cell::new(|_, _| ()) };
     }
 
@@ -122,7 +124,7 @@ mod simulated {
     }
 
     /// Sets who is [told](super::tell) the facts of this thread.
-    pub fn observe_facts(observer: Option<fn(super::Fact)>) {
+    pub fn observe_facts(observer: Option<fn(super::Fact<'_>)>) {
         FACT_OBSERVER.set(observer);
     }
 

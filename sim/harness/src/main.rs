@@ -1,6 +1,7 @@
 //! `mainstay-sim`: plays scenarios for many seeds, one seed again, a failing one smaller, and deliberate bugs until
 //! they are found.
 
+use std::fmt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Instant;
@@ -13,7 +14,9 @@ use mainstay_sim::runner::{
     shape, stored, subprocess,
 };
 use mainstay_sim::{Kept, Mutant, Shape, coverage, fault, play, play_with, say};
+use mainstay_sim_runtime::{Handle, trace};
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::fmt::format::Writer;
 
 /// A Mainstay cluster in a simulated world, where one seed decides everything.
 ///
@@ -147,6 +150,10 @@ fn refuse(error: impl std::fmt::Display) -> Code {
     Code::Usage
 }
 
+fn simulated_time(out: &mut Writer<'_>) -> fmt::Result {
+    if Handle::try_current().is_ok() { write!(out, "{:>14.6}", trace::now().as_secs_f64()) } else { Ok(()) }
+}
+
 fn main() -> ExitCode {
     let code = match Arguments::parse().task {
         Task::Run { what, seeds, coverage, marks, api, junit } => {
@@ -156,7 +163,7 @@ fn main() -> ExitCode {
             if let Some(filter) = log {
                 tracing_subscriber::fmt()
                     .with_env_filter(EnvFilter::new(filter))
-                    .without_time()
+                    .with_timer(simulated_time as fn(&mut Writer<'_>) -> fmt::Result)
                     .with_ansi(false)
                     .init();
             }

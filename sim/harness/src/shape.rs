@@ -4,7 +4,7 @@
 //! shape does not depend on how tasks interleave; everything else is drawn by the world as it goes. A shape can be made
 //! smaller and played again with the same seed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -47,6 +47,8 @@ pub struct Shape {
     pub short_io: u64,
     /// Buggify: a seed, and the percentage of production's knobs that it gives other values.
     pub knobs: (u64, u64),
+    /// Knobs that have the alternative of this index, by name.
+    pub chosen_knobs: BTreeMap<String, usize>,
     /// Whether a probe at each node measures availability.
     pub probes: bool,
     /// Most latency of a packet.
@@ -65,6 +67,8 @@ pub struct Shape {
     pub tenants: Vec<Tenant>,
     /// Whether more is damaged than the server promises to bear.
     pub beyond: bool,
+    /// A node may also stop itself for a reason that has one of these texts.
+    pub stops_for: Vec<String>,
     /// How long each operation of every disk takes, if not as usual.
     pub disks: Option<Range<Duration>>,
     /// The newest feature level that the nodes know at first.
@@ -109,6 +113,7 @@ impl Default for Shape {
             buffer_bytes: Conditions::default().buffer_bytes,
             short_io: 0,
             knobs: (0, 0),
+            chosen_knobs: BTreeMap::new(),
             probes: false,
             latency: Duration::from_millis(3),
             habits: Habits { pollers: 1, ..Habits::default() },
@@ -118,6 +123,7 @@ impl Default for Shape {
             operations: Vec::new(),
             tenants: Vec::new(),
             beyond: false,
+            stops_for: Vec::new(),
             disks: None,
             level: features::NEWEST,
             upgrades: false,

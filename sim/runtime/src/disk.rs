@@ -20,7 +20,7 @@ use mainstay_storage::{
     LogBounds, LogOp, LogStore, MemoryLog, MemoryState, StateBatch, StateStore, StateView, StorageError, Usage, Visit,
 };
 
-use crate::metrics::DISK_OPERATIONS;
+use crate::metrics::DiskOperation;
 use crate::{FATAL, draw, trace};
 
 /// Behind every key of a state.
@@ -149,7 +149,11 @@ impl Disk {
         if keys.is_empty() {
             return false;
         }
-        let key = keys.swap_remove(draw(0..keys.len() as u64) as usize);
+        self.damage_row(keys.swap_remove(draw(0..keys.len() as u64) as usize))
+    }
+
+    /// A bit of this row turns. False if it was damaged before.
+    pub fn damage_row(&self, key: Vec<u8>) -> bool {
         trace::event(format!("disk: row {key:02x?} is damaged"));
         HAS_FAILED.set(true);
         self.inner().media.damaged_rows.insert(key)
@@ -285,8 +289,8 @@ struct Fence {
 
 impl Fence {
     /// Before any operation.
-    fn check(&self) -> Result<(), StorageError> {
-        DISK_OPERATIONS.set(DISK_OPERATIONS.get() + 1);
+    fn check(&self, operation: DiskOperation) -> Result<(), StorageError> {
+        operation.note();
         let mut inner = self.disk.inner();
         if inner.owner != self.me {
             return Err(StorageError::Io("the process that opened this store is dead".into()));
@@ -303,8 +307,12 @@ impl Fence {
     }
 
     /// Does a write or a sync, unless the process dies in its middle: before it was done, or after and nobody is told.
-    fn change<T>(&self, operation: impl FnOnce() -> Result<T, StorageError>) -> Result<T, StorageError> {
-        self.check()?;
+    fn change<T>(
+        &self,
+        kind: DiskOperation,
+        operation: impl FnOnce() -> Result<T, StorageError>,
+    ) -> Result<T, StorageError> {
+        self.check(kind)?;
         let sprung = {
             let mut inner = self.disk.inner();
             match inner.trap.as_mut() {
@@ -368,19 +376,19 @@ impl Fence {
 
 impl StateView for Viewed<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        self.fence.check()?;
+        self.fence.check(DiskOperation::Get)?;
         self.fence.damaged(key)?;
         self.view.get(key)
     }
 
     fn scan(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
-        self.fence.check()?;
+        self.fence.check(DiskOperation::Scan)?;
         self.fence.whole(from, to)?;
         self.view.scan(from, to, visit)
     }
 
     fn scan_reverse(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
-        self.fence.check()?;
+        self.fence.check(DiskOperation::Scan)?;
         self.fence.whole(from, to)?;
         self.view.scan_reverse(from, to, visit)
     }
@@ -401,12 +409,12 @@ struct Viewed<'a> {
 impl LogStore for Owned<MemoryLog> {
     fn write(&self, ops: &[LogOp]) -> Result<(), StorageError> {
         self.fence.admit(ops.iter().map(LogOp::size).sum())?;
-        self.fence.change(|| self.store.write(ops))
+        self.fence.change(DiskOperation::LogWrite, || self.store.write(ops))
     }
 
     fn sync(&self) -> Result<(), StorageError> {
         let lies = self.fence.disk.inner().lies;
-        self.fence.change(|| if lies { Ok(()) } else { self.store.sync() })
+        self.fence.change(DiskOperation::LogSync, || if lies { Ok(()) } else { self.store.sync() })
     }
 
     fn scan(
@@ -415,7 +423,7 @@ impl LogStore for Owned<MemoryLog> {
         range: Range<u64>,
         visit: &mut dyn FnMut(u64, Bytes) -> bool,
     ) -> Result<(), StorageError> {
-        self.fence.check()?;
+        self.fence.check(DiskOperation::LogRead)?;
         let damaged = self.fence.disk.inner().media.damaged_entries.clone();
         let mut met = false;
         self.store.scan(group, range, &mut |index, entry| {
@@ -426,41 +434,41 @@ impl LogStore for Owned<MemoryLog> {
     }
 
     fn bounds(&self, group: u32) -> Result<LogBounds, StorageError> {
-        self.fence.check()?;
+        self.fence.check(DiskOperation::LogRead)?;
         self.store.bounds(group)
     }
 
     fn vote(&self, group: u32) -> Result<Option<Bytes>, StorageError> {
-        self.fence.check()?;
+        self.fence.check(DiskOperation::LogRead)?;
         self.store.vote(group)
     }
 
     fn committed(&self, group: u32) -> Result<Option<Bytes>, StorageError> {
-        self.fence.check()?;
+        self.fence.check(DiskOperation::LogRead)?;
         self.store.committed(group)
     }
 
     fn usage(&self) -> Result<Usage, StorageError> {
-        self.fence.check()?;
+        self.fence.check(DiskOperation::Usage)?;
         Ok(self.fence.usage(self.store.usage()?))
     }
 }
 
 impl StateView for Owned<MemoryState> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        self.fence.check()?;
+        self.fence.check(DiskOperation::Get)?;
         self.fence.damaged(key)?;
         self.store.get(key)
     }
 
     fn scan(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
-        self.fence.check()?;
+        self.fence.check(DiskOperation::Scan)?;
         self.fence.whole(from, to)?;
         self.store.scan(from, to, visit)
     }
 
     fn scan_reverse(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
-        self.fence.check()?;
+        self.fence.check(DiskOperation::Scan)?;
         self.fence.whole(from, to)?;
         self.store.scan_reverse(from, to, visit)
     }
@@ -469,15 +477,15 @@ impl StateView for Owned<MemoryState> {
 impl StateStore for Owned<MemoryState> {
     fn write(&self, batch: StateBatch) -> Result<(), StorageError> {
         self.fence.admit(batch.size())?;
-        self.fence.change(|| self.store.write(batch))
+        self.fence.change(DiskOperation::StateWrite, || self.store.write(batch))
     }
 
     fn flush(&self) -> Result<(), StorageError> {
-        self.fence.change(|| self.store.flush())
+        self.fence.change(DiskOperation::Flush, || self.store.flush())
     }
 
     fn get_persisted(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        self.fence.check()?;
+        self.fence.check(DiskOperation::Get)?;
         self.store.get_persisted(key)
     }
 
@@ -485,13 +493,17 @@ impl StateStore for Owned<MemoryState> {
         Box::new(Viewed { view: self.store.view(), fence: self.fence.clone() })
     }
 
+    fn reclaim(&self) -> Result<(), StorageError> {
+        self.fence.check(DiskOperation::Reclaim)
+    }
+
     fn export(&self) -> Result<Box<dyn StateView>, StorageError> {
-        self.fence.check()?;
+        self.fence.check(DiskOperation::Export)?;
         Ok(Box::new(Viewed { view: self.store.export()?, fence: self.fence.clone() }))
     }
 
     fn usage(&self) -> Result<Usage, StorageError> {
-        self.fence.check()?;
+        self.fence.check(DiskOperation::Usage)?;
         Ok(self.fence.usage(self.store.usage()?))
     }
 }

@@ -32,6 +32,12 @@ pub fn was_reached(mark: &str) -> bool {
     COUNTS.with_borrow(|counts| counts.contains_key(mark))
 }
 
+/// Those that this run has reached so far.
+#[must_use]
+pub fn counts() -> Counts {
+    COUNTS.with_borrow(Clone::clone)
+}
+
 /// Runs production code for an oracle: its marks neither count nor trigger a breakpoint.
 pub fn unobserved<T>(work: impl FnOnce() -> T) -> T {
     mainstay_base::mark::observe(|_| ());

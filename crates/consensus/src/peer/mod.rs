@@ -26,6 +26,7 @@ use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use mainstay_base::mark::{self, Fact};
 use mainstay_base::sync::lock;
 use mainstay_base::{Certificate, Knob};
 use mainstay_runtime::{AsyncRuntime, Instant, Runtime};
@@ -424,6 +425,7 @@ impl<R: Runtime> Peers<R> {
     /// # Errors
     /// See [`PeerError`].
     pub async fn call(&self, node: u64, service: u16, body: Bytes, within: Duration) -> Result<Bytes, PeerError> {
+        mark::tell(|| Fact::Called { service, body: &body });
         match self.route(node) {
             // In a box, or it would be part of the future of every call.
             Some((relay, true)) => Box::pin(relay::call(&self.0, &relay, node, service, &body, within)).await,

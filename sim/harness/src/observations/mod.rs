@@ -1,18 +1,21 @@
 //! What a scripted run lets users and operators observe, for the comparison with the baseline: responses, metrics, log messages and work.
 
 mod logs;
+mod metrics;
 mod responses;
+mod work;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use mainstay_sim_runtime::metrics::{self, Scrape};
-use mainstay_sim_runtime::{net, trace};
+use mainstay_sim_runtime::trace;
 use tracing::subscriber::DefaultGuard;
 
 use crate::conventions::seed_of;
 pub(crate) use responses::note_response;
+pub(crate) use work::{count_peer_call, count_rows};
 
 /// In lockstep, clients act only at multiples of this. A second is 16 of them and the golden ratio, so no timer of a few whole seconds
 /// fires close to a call.
@@ -21,13 +24,10 @@ pub const STEP: Duration = Duration::from_micros(60_175);
 pub const DIGEST_DIGITS: usize = 5;
 /// How often the same text counts. More are mostly the repetitions of a client that waits.
 const REPETITIONS_MAX: u32 = 3;
-/// Metrics that are also counted by one of their labels.
-const COUNTED_APART: [(&str, &str); 4] = [
-    ("client_requests", "operation"),
-    ("task_requests", "operation"),
-    ("mainstay_memory_used_bytes", "part"),
-    ("mainstay_raft_proposal_errors_total", "reason"),
-];
+/// In lockstep these counts are compared exactly. The bands of smaller ones are exact anyway, and larger ones follow the clock.
+const EXACT: RangeInclusive<u64> = 5..=300;
+/// A word of so many letters and digits is an id or a hash.
+const ID_LENGTH_MIN: usize = 12;
 const UUID_LENGTH: usize = 36;
 const NAME_LENGTH_MAX: usize = 120;
 
@@ -103,6 +103,14 @@ pub(crate) fn count(name: &str, amount: u64) {
     });
 }
 
+/// The sum of the amounts so far whose names have this text.
+pub(crate) fn sum_of(text: &str) -> u64 {
+    OBSERVER.with_borrow(|observer| {
+        let all = observer.iter().flat_map(|it| &it.seen.amounts);
+        all.filter(|(name, _)| name.contains(text) && !name.starts_with("first ")).map(|(_, amount)| amount).sum()
+    })
+}
+
 /// Also notes when it first happened.
 pub(crate) fn count_event(name: &str) {
     let first = format!("first millisecond: {name}");
@@ -115,45 +123,32 @@ pub(crate) fn count_event(name: &str) {
 }
 
 fn masked(name: &str) -> String {
-    without_numbers(&without_uuids(name, |_| 0))
+    let name = without_uuids(name, |_| 0);
+    let is_id = |word: &str| word.len() >= ID_LENGTH_MIN && word.bytes().all(|it| it.is_ascii_hexdigit());
+    let words = name.split_inclusive(|it: char| !it.is_ascii_alphanumeric()).map(|part| {
+        let word = part.trim_end_matches(|it: char| !it.is_ascii_alphanumeric());
+        if is_id(word) { part.replacen(word, "0", 1) } else { part.into() }
+    });
+    without_numbers(&String::from_iter(words))
 }
 
 /// Adds the metrics and the work of the whole run.
 pub(crate) fn take() -> Observations {
     if is_on() {
-        count_metrics();
-        let traffic = net::traffic();
-        count("work: messages", traffic.values().map(|it| it.writes).sum());
-        count("work: bytes on wires", traffic.values().map(|it| it.bytes).sum());
-        count("work: task polls", metrics::task_polls());
-        count("work: disk operations", metrics::disk_operations());
-        count("work: simulated seconds", trace::now().as_secs());
+        metrics::count_all();
+        work::count_all();
+    }
+    if is_lockstep() {
+        let amounts = OBSERVER.with_borrow(|observer| observer.as_ref().map(|it| it.seen.amounts.clone()));
+        let is_count = |name: &str| {
+            ["metric: ", "peer calls: ", "rows: ", "WARN", "INFO", "DEBUG"].iter().any(|it| name.starts_with(it))
+        };
+        for (name, amount) in amounts.iter().flatten().filter(|(name, amount)| is_count(name) && EXACT.contains(amount))
+        {
+            note(&format!("exactly {amount} of {name}"));
+        }
     }
     OBSERVER.take().unwrap_or_default().seen
-}
-
-fn count_metrics() {
-    let mut labels: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    for (key, reading) in Scrape::of_run().0 {
-        let name = key.name();
-        if reading.count > 0.0 {
-            count(&format!("samples: {name}"), reading.count as u64);
-            count(&format!("thousandths: {name}"), (1_000.0 * reading.value) as u64);
-        } else {
-            count(&format!("metric: {name}"), reading.value.ceil() as u64);
-            count(&format!("below its peak: {name}"), (reading.max - reading.value).ceil() as u64);
-        }
-        for label in key.labels().filter(|label| COUNTED_APART.contains(&(name, label.key()))) {
-            count(&format!("metric: {name} {}", label.value()), reading.value.ceil() as u64);
-        }
-        labels.entry(name.into()).or_default().extend(key.labels().map(|it| format!("{}={}", it.key(), it.value())));
-    }
-    // One text for each first word of the names, which keeps the recordings small.
-    let mut families: BTreeMap<&str, String> = BTreeMap::new();
-    for (name, labels) in &labels {
-        *families.entry(name.split('_').next().unwrap_or(name)).or_default() += &format!(" {name} {labels:?}");
-    }
-    families.values().for_each(|labels| note(&format!("labels of{labels}")));
 }
 
 fn without_uuids(text: &str, mut name: impl FnMut(&str) -> u128) -> String {

@@ -4,6 +4,7 @@ pub mod byte_bounds;
 mod divergence;
 mod probing;
 mod recorded_log;
+mod scripted;
 mod settle;
 mod watching;
 
@@ -13,8 +14,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use futures_util::future::{Either, join, join_all, select};
-use mainstay_base::{failpoint, features, sometimes};
+use futures_util::future::{Either, OptionFuture, join, join_all, select};
+use mainstay_base::{failpoint, features, knob, sometimes};
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_node::SimNode;
 use mainstay_sim_runtime::{Crash, Outcome, Settings, SimRuntime, draw, fatals, run, script, trace};
@@ -35,7 +36,6 @@ use crate::worker::plan::Plan;
 use crate::worker::progress::Progress;
 use crate::workload::Performer;
 use crate::workload::operation::Operation;
-use crate::workload::tenants::Tenant;
 use crate::world::{World, autoscaling, engine_bug, partner};
 use crate::{conventions, coverage, observations, usage};
 use settle::{End, go_on, listed, settle};
@@ -117,14 +117,17 @@ pub fn play_with(shape: &Shape, print: bool, kept: Kept) -> Outcome<Report> {
 
 /// A node may stop itself when its disk fails, or rather than lose an entry, and only then.
 fn needless(shape: &Shape, reason: &str) -> Option<String> {
-    let failing = shape.faults.iter().any(|fault| matches!(fault.kind, Kind::DiskError(_)));
+    let faults = Vec::from_iter(shape.faults.iter().map(|fault| fault.kind).chain(scripted::faults()));
+    let failing = faults.iter().any(|kind| matches!(kind, Kind::DiskError(_)));
     if reason.contains("the store is full") {
         return Some(format!("[{}] {reason}", Invariant::FullDiskRefuses));
     }
-    let is_damaged = shape.beyond
-        || shape.faults.iter().any(|fault| matches!(fault.kind, Kind::FailingDisk(_) | Kind::DamagedBlock));
-    let is_removed = shape.faults.iter().any(|fault| fault.kind == Kind::Remove)
-        || shape.tenants.iter().filter_map(Tenant::script).any(|script| script.contains("MEMBER_CHANGE_REMOVE"));
+    let is_damaged =
+        shape.beyond || faults.iter().any(|kind| matches!(kind, Kind::FailingDisk(_) | Kind::DamagedBlock));
+    let is_removed = faults.contains(&Kind::Remove);
+    if shape.stops_for.iter().any(|expected| reason.contains(expected)) {
+        return None;
+    }
     if reason.contains(failpoint::PANIC) && reason.contains("may have acknowledged") {
         sometimes!("excuse: a node stops rather than discard what it may have acknowledged");
     } else if !(failing && reason.contains("the medium does not answer")
@@ -139,6 +142,7 @@ fn needless(shape: &Shape, reason: &str) -> Option<String> {
 /// Plays the run, and looks whether each node that stopped itself had a reason.
 async fn judge(shape: Shape, kept: Kept) -> Report {
     usage::begin();
+    knob::choose(shape.chosen_knobs.clone());
     let _logs = shape.script.map(|it| {
         script::begin(it.seed);
         conventions::encrypt();
@@ -146,6 +150,12 @@ async fn judge(shape: Shape, kept: Kept) -> Report {
     });
     let report = cluster(&shape, kept).await;
     oracle::contracts::check();
+    for name in shape.chosen_knobs.keys() {
+        assert!(
+            knob::changed().contains_key(name.as_str()),
+            "the knob `{name}` was never read, or lacks that alternative"
+        );
+    }
     if let Some(needless) = fatals().iter().find_map(|fatal| needless(&shape, &fatal.reason)) {
         panic!("{needless}");
     }
@@ -174,12 +184,12 @@ async fn cluster(shape: &Shape, kept: Kept) -> Report {
         conformance::play(&world, &ledger, shape, part).await;
         return Report { logs: if kept.logs { recorded_log::of(&world) } else { Vec::new() }, ..Report::default() };
     }
-    if shape.script.is_none_or(|script| script.extent == Extent::Lockstep) {
-        return work_and_verify(shape, &world, ledger, kept).await;
-    }
-    match select(Box::pin(work_and_verify(shape, &world, ledger, kept)), pin!(watching::watch(&world))).await {
-        Either::Left((report, _)) => report,
-        Either::Right(_) => unreachable!("the operator watches for ever"),
+    let Some(script) = shape.script else { return work_and_verify(shape, &world, ledger, kept).await };
+    let watching = OptionFuture::from((script.extent != Extent::Lockstep).then(|| watching::watch(&world)));
+    let beside = pin!(join(scripted::serve(&world), watching));
+    match select(beside, Box::pin(work_and_verify(shape, &world, ledger, kept))).await {
+        Either::Left(_) => unreachable!("scripts are served for ever"),
+        Either::Right((report, _)) => report,
     }
 }
 
@@ -276,6 +286,7 @@ async fn work_and_verify(shape: &Shape, world: &World, ledger: Arc<Ledger>, kept
     if shape.script.is_some_and(|script| script.extent != Extent::Whole) {
         patiently(shape, join_all(working)).await;
         watching::set_gauges(world).await;
+        world.nodes.iter().find(|node| node.is_up()).inspect(|node| observations::count_rows(&*node.disk.state()));
         return report;
     }
     let done = async {

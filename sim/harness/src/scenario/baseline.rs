@@ -28,6 +28,16 @@ pub struct Case {
     pub shape: Shape,
 }
 
+/// The JSON of a script's line `shape`.
+#[derive(serde::Deserialize)]
+struct Variant {
+    nodes: Option<usize>,
+    extent: Option<Extent>,
+    /// Of [`Shape`].
+    #[serde(flatten)]
+    fields: serde_json::Map<String, serde_json::Value>,
+}
+
 /// `fill` gets a cluster of so many nodes without work, and a generator that follows from the name.
 fn case(name: String, nodes: usize, extent: Extent, fill: impl FnOnce(&mut Shape, &mut Prng)) -> Case {
     let seed = seed_of(&name);
@@ -57,10 +67,11 @@ pub fn cases() -> Vec<Case> {
 /// If that is no shape.
 pub fn of_script(name: &str, text: &str) -> Result<Vec<Case>, serde_json::Error> {
     let of_line = |(variant, given): (&str, &str)| {
-        let given: serde_json::Map<String, serde_json::Value> = serde_json::from_str(given)?;
-        let Case { name, shape } = case(format!("script-{name}-{variant}"), 1, Extent::Lockstep, |_, _| ());
+        let Variant { nodes, extent, fields } = serde_json::from_str(given)?;
+        let (nodes, extent) = (nodes.unwrap_or(1), extent.unwrap_or(Extent::Lockstep));
+        let Case { name, shape } = case(format!("script-{name}-{variant}"), nodes, extent, |_, _| ());
         let mut merged = serde_json::to_value(shape)?;
-        given.into_iter().for_each(|(field, value)| merged[field] = value);
+        fields.into_iter().for_each(|(field, value)| merged[field] = value);
         let text = if variant.ends_with("unchecked") { format!("{UNCHECKED}{text}") } else { text.into() };
         Ok(Case { name, shape: Shape { tenants: vec![Tenant::calls(text)], ..serde_json::from_value(merged)? } })
     };

@@ -9,7 +9,7 @@ use crate::observations::{DIGEST_DIGITS, Observations};
 const KEY_DIGITS: usize = 6;
 /// Amounts are kept as so many steps for each doubling, which makes a step 9 %.
 const STEPS_PER_DOUBLING: f64 = 8.0;
-/// Any change of the code draws other latencies, and so makes other batches.
+/// Any change of the code draws other latencies, and so makes other batches. An amount that was the same in all runs gets one step.
 const MARGIN_STEPS: u8 = 2;
 
 /// The lowest and the highest step of an amount.
@@ -58,7 +58,7 @@ impl Recording {
         let steps = steps(seen);
         let outside = self.keys().chain(steps.keys().copied()).filter_map(|key| {
             let ((low, high), step) = (self.band(key), steps.get(&key).copied().unwrap_or(0));
-            let margin = MARGIN_STEPS.max((high - low) / 2);
+            let margin = if low == high { 1 } else { MARGIN_STEPS.max((high - low) / 2) };
             let less = (step < low.saturating_sub(margin)).then_some(Deviation::Less(key));
             less.or((step > high.saturating_add(margin)).then_some(Deviation::More(key)))
         });

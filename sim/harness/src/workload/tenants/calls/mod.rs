@@ -2,6 +2,7 @@
 
 mod backup_files;
 mod identity_provider;
+pub(crate) mod machines;
 mod raw;
 mod server;
 mod variables;
@@ -11,10 +12,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use mainstay_api::admin::GetClusterStatusRequest;
 use mainstay_api::grpc::Frame;
 use mainstay_base::sync::lock;
 use mainstay_runtime::AsyncRuntime;
-use mainstay_sim_runtime::{SimRuntime, trace};
+use mainstay_sim_runtime::{SimRuntime, marks, trace};
 use prost::Message;
 use prost_reflect::{DynamicMessage, MethodDescriptor};
 use serde_json::{Value, json};
@@ -77,6 +79,7 @@ pub(super) async fn work(namespace: &Namespace, script: &str) {
     }
     join_all(background).await;
     server::forget_clock();
+    machines::forget();
     let differences = lock(&session.differences);
     ensure(differences.is_empty() || script.starts_with(UNCHECKED), Invariant::ModelsHold, || {
         format!("\n{}", differences.join("\n"))
@@ -89,6 +92,16 @@ fn refusal(status: &Status) -> Value {
 
 fn number<T: std::str::FromStr>(text: &str) -> Result<T, Mistake> {
     text.trim().parse().map_err(|_| format!("expected a number, got {text:?}"))
+}
+
+/// From 0. `text` is its number from 1, or its name.
+fn node_of(text: &str) -> Result<u8, Mistake> {
+    let place = number::<u8>(text.trim_matches('"').trim_start_matches("node"))?;
+    place.checked_sub(1).ok_or_else(|| "nodes count from 1".into())
+}
+
+fn marks_with(text: &str) -> u64 {
+    marks::counts().into_iter().filter(|(name, _)| name.contains(text)).map(|(_, times)| times).sum()
 }
 
 impl Session {
@@ -110,7 +123,15 @@ impl Session {
         let expanded = lock(&self.variables).expand(line)?;
         let (action, expected) = expanded.rsplit_once(" => ").unwrap_or((&expanded, "{}"));
         let answer = Box::pin(self.act(action)).await?;
+        if let Some((low, high)) =
+            expected.split_once("..").filter(|_| expected.starts_with(|it: char| it.is_ascii_digit()))
+        {
+            let range = number(low)?..=if high.is_empty() { u64::MAX } else { number(high)? };
+            let is_within = answer["value"].as_u64().is_some_and(|value| range.contains(&value));
+            return if is_within { Ok(()) } else { Err(format!("expected {expected}, got {answer}")) };
+        }
         let pattern = match parse(expected)? {
+            Value::Number(value) => json!({"value": value}),
             Value::String(any) if any == "any" => return Ok(()),
             Value::String(code) => json!({"refused": code}),
             pattern => merged(json!({"refused": null}), pattern),
@@ -126,6 +147,13 @@ impl Session {
             "http" => raw::nexus(first, &self.headers, second).await?,
             "migrate" => command::try_steps(&self.namespace, rest).await,
             "clock" => server::use_clock(first, second).await?,
+            "metric" | "rows" => machines::act(word, rest).await?,
+            "count" => json!({"value": observations::sum_of(rest) + marks_with(rest)}),
+            "took" => {
+                let began = trace::now();
+                let answer = Box::pin(self.act(rest)).await?;
+                return Ok(merged(answer, json!({"value": trace::now().saturating_sub(began).as_millis() as u64})));
+            }
             "rules" => identity_provider::set_rules(rest),
             _ => return self.act_unobserved(word, rest).await,
         };
@@ -138,18 +166,36 @@ impl Session {
     async fn act_unobserved(&mut self, word: &str, rest: &str) -> Result<Value, Mistake> {
         let (first, second) = rest.split_once(' ').unwrap_or((rest, ""));
         match word {
+            "fault" => return machines::act(word, rest).await,
+            "leader" => return self.find_leader(number(rest)?).await,
             "keep" => lock(&self.variables).define(rest),
             "wait" => SimRuntime::sleep(Duration::from_secs_f64(number(rest)?)).await,
             "until" => SimRuntime::sleep(Duration::from_secs(number(rest)?).saturating_sub(trace::now())).await,
             "header" if rest.is_empty() => self.headers.clear(),
             "header" => drop(self.headers.insert(first.into(), second.into())),
-            "node" => self.namespace = self.namespace.at_node(number::<u8>(rest)?.saturating_sub(1)),
+            "node" => self.namespace = self.namespace.at_node(node_of(rest)?),
             "namespace" => self.namespace.name = rest.to_owned().leak(),
             "set" => server::set(self.namespace.name, first, second)?,
             "backup-files" => backup_files::check(&self.namespace.client).await,
             _ => return self.call(METHODS.get(word).ok_or_else(|| format!("there is no method {word}"))?, rest).await,
         }
         Ok(json!({}))
+    }
+
+    /// `$leader`, and `$follower1` and so on, become the names of the group's voters.
+    async fn find_leader(&self, group: u32) -> Result<Value, Mistake> {
+        let status = self.namespace.client.clone().admin.get_cluster_status(GetClusterStatusRequest {}).await;
+        let nodes = status.map_err(|status| status.to_string())?.into_inner().nodes;
+        let voters = nodes.iter().filter_map(|node| {
+            let replica = node.groups.iter().find(|it| it.group == group && it.voter)?;
+            Some((replica.leads, &node.member.as_ref()?.name))
+        });
+        let (leaders, mut followers): (Vec<_>, Vec<_>) = voters.partition(|(leads, _)| *leads);
+        followers.sort();
+        let mut answer = json!({"leader": leaders.first().map(|(_, name)| name)});
+        (1..).zip(followers).for_each(|(place, (_, name))| answer[format!("follower{place}")] = json!(name));
+        lock(&self.variables).learn(&answer);
+        Ok(answer)
     }
 
     async fn call(&self, method: &MethodDescriptor, fields: &str) -> Result<Value, Mistake> {
