@@ -12,7 +12,7 @@ pub const VARIABLE: &str = "MAINSTAY_MUTANT";
 /// Begins the line that a process prints when it reaches a mutant, whether that is on or not: the first time, the fourth, the 16th and so on.
 pub const REACHED: &str = "reached mutant ";
 
-/// Follows the name in more such lines, for the times when a condition differs from the constant that would replace it.
+/// Follows the name in more such lines, for the times when a condition differs from the constant or the comparison that would replace it.
 pub const DIFFERS: &str = " differs";
 
 /// The text of each file that has mutants, with all of them in it. The failure lists those that no longer fit the code.
@@ -68,12 +68,24 @@ fn switch(Mutant { name, original, replacement, .. }: &Mutant) -> String {
     );
     let observed = if ["true", "false"].contains(&replacement.as_str()) {
         format!("let value = ::std::convert::identity({original}); if value != {replacement} {} value", tell(DIFFERS))
+    } else if let Some((left, operator, right)) = boundary(original, replacement).filter(|_| name.starts_with("swap-"))
+    {
+        let compared = format!("if left == right {} left {operator} right", tell(DIFFERS));
+        format!("let (left, right) = (&({left}), &({right})); {compared}")
     } else {
         original.clone()
     };
     let choice = format!("if {is_on} {{ {replacement} }} else {{ {observed} }}");
     // A call binds as tightly as parentheses, and is not warned of where they would be needless.
     if original.ends_with(';') { choice } else { format!("::std::convert::identity({choice})") }
+}
+
+/// The parts of a comparison whose replacement differs only for equal operands. `sim/mutator` swaps the outermost operator.
+fn boundary<'a>(original: &'a str, replacement: &str) -> Option<(&'a str, &'static str, &'a str)> {
+    [(" < ", " <= "), (" <= ", " < "), (" > ", " >= "), (" >= ", " > ")].into_iter().find_map(|(own, other)| {
+        let mut parts = original.match_indices(own).map(|(at, _)| (&original[..at], own, &original[at + own.len()..]));
+        parts.find(|(left, _, right)| [left, other, right].concat() == replacement)
+    })
 }
 
 #[cfg(test)]
@@ -89,12 +101,13 @@ mod tests {
 
     #[test]
     fn the_variable_switches_one_mutant_on() {
-        let source = "fn main() {\n    let mut n = 1;\n    if n > 0 && n < 9 { n += 10; }\n    print!(\"{}\", 2 * n.min(100));\n}\n";
+        let source = "fn main() {\n    let mut n = 1;\n    if n > 0 && n < 9 { n += 10; }\n    assert!(n + 1 <= 12);\n    print!(\"{}\", 2 * n.min(100));\n}\n";
         let mutants = [
             &mutant("wrong", "n.min(100)", "n + 1"),
             &mutant("forgotten", "n += 10;", ""),
             &mutant("never", "n > 0", "false"),
             &mutant("always", "n < 9", "true"),
+            &mutant("swap-equal", "n + 1 <= 12", "n + 1 < 12"),
         ];
         let text = rewrite(source, &mutants).expect("rewritten");
         assert_eq!(text.lines().count(), source.lines().count());
@@ -108,9 +121,10 @@ mod tests {
         });
         fs::remove_dir_all(scratch).expect("removed");
         assert!(compiled.expect("rustc starts").success());
-        let reached =
-            ["never", "never differs", "always", "forgotten", "wrong"].map(|name| format!("{REACHED}{name}\n"));
-        assert_eq!(printed, ["22", "24", "2"].map(|sum| reached.concat() + sum));
+        let reached = ["never", "never differs", "always", "forgotten", "swap-equal", "swap-equal differs", "wrong"];
+        let reached = reached.map(|name| format!("{REACHED}{name}\n"));
+        let without_sum = reached.concat().replace(&reached[5], "");
+        assert_eq!(printed, [reached.concat() + "22", reached.concat() + "24", without_sum + "2"]);
     }
 
     #[test]
