@@ -22,9 +22,9 @@ use crate::deadline::Budget;
 use crate::exchange::EncodedRequest;
 use crate::measure::Calls;
 use crate::method::{self, Method};
-use crate::status::{CallResult, Refusal, invalid, not_found, precondition, status_of};
+use crate::status::{CallResult, Refusal, invalid, not_found, status_of};
 use crate::validate;
-use crate::workflow_service::{CLUSTER, Frontend, SYSTEM_NAMESPACE};
+use crate::workflow_service::{CLUSTER, Frontend};
 use mainstay_engine::search_attributes::{PREDEFINED, SYSTEM, type_name};
 
 /// Custom attributes of each type in a namespace.
@@ -142,16 +142,6 @@ impl<R: Runtime, S: Service> Operator<R, S> {
             _ => return Err(invalid("Only one of namespace name or Id should be set on request.")),
         };
         let found = found.ok_or_else(|| self.frontend.service.no_namespace(asked))?;
-        if found.name == SYSTEM_NAMESPACE {
-            return Err(precondition("unable to delete system namespace"));
-        }
-        if let Some(endpoint) = self.frontend.service.nexus_endpoints().from("").find(|it| it.namespace_id == found.id)
-        {
-            return Err(precondition(format!(
-                "cannot delete a namespace that is a target of a Nexus endpoint {}",
-                endpoint.name
-            )));
-        }
         // A retry must not lengthen the name again.
         if found.state() == NamespaceState::Deleted && found.name.contains("-deleted-") {
             return Ok(DeleteNamespaceResponse { deleted_namespace: found.name.clone() });

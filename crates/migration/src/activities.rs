@@ -14,8 +14,8 @@ use mainstay_base::sync::lock;
 use tonic::Code;
 
 use crate::finish::REASON;
-use crate::passes::RUNNING;
-use crate::server::{Server, call, for_each, found, request};
+use crate::passes::{PAUSED, RUNNING};
+use crate::server::{Server, call, for_each, found, request, unless};
 use crate::{Migration, Result};
 
 const KIND: &str = "standalone activity";
@@ -27,8 +27,12 @@ impl Server {
         &'a self,
         work: &(dyn Fn(String) -> BoxFuture<'a, Result<()>> + Sync),
     ) -> Result<()> {
-        let listed =
-            self.list_if_supported(request!(self, api::ListActivityExecutionsRequest { query: RUNNING.into() }));
+        let matching = |query: &str| {
+            self.list_if_supported(request!(self, api::ListActivityExecutionsRequest { query: query.into() }))
+        };
+        // Older servers do not know this status.
+        let paused = matching(PAUSED).filter_map(|item| async { unless(item, &[Code::InvalidArgument]).transpose() });
+        let listed = matching(RUNNING).chain(paused);
         for_each(listed.map_ok(|info| info.activity_id).boxed(), work).await
     }
 
@@ -42,9 +46,10 @@ impl Server {
         let described = found(
             call!(self, api::DescribeActivityExecutionRequest { activity_id: id.into(), include_input: true }).await,
         )?;
-        Ok(described.and_then(|mut it| {
-            Some((it.info.take().filter(|info| info.status() == ActivityExecutionStatus::Running)?, it))
-        }))
+        let is_open = |info: &ActivityExecutionInfo| {
+            matches!(info.status(), ActivityExecutionStatus::Running | ActivityExecutionStatus::Paused)
+        };
+        Ok(described.and_then(|mut it| Some((it.info.take().filter(is_open)?, it))))
     }
 }
 

@@ -27,6 +27,12 @@ pub(crate) const REASON: &str = "moved to Mainstay";
 const COMPARE: &str = "compare its histories at the source and the target";
 /// More than Temporal lets a history have.
 const HISTORY_BYTES_MAX: usize = 3 * IMPORT_SIZE_MAX;
+const ASKS_OTHERS: [EventType; 4] = [
+    EventType::StartChildWorkflowExecutionInitiated,
+    EventType::SignalExternalWorkflowExecutionInitiated,
+    EventType::RequestCancelExternalWorkflowExecutionInitiated,
+    EventType::NexusOperationScheduled,
+];
 
 impl Migration {
     pub(crate) async fn drain_source(&self) -> Result<()> {
@@ -161,6 +167,20 @@ impl Migration {
         sometimes!("migration: late start passed on");
         let has_worked = decoded(events).any(|event| event.event_type() == EventType::WorkflowTaskCompleted);
         let adopted = match has_worked {
+            // Its children were terminated with it, and its requests have reached only the source.
+            true if decoded(events).any(|event| ASKS_OTHERS.contains(&event.event_type())) => {
+                let problem = format!(
+                    "a worker has run it at the source as run {}, where it has started a child or sent a request to another workflow or service",
+                    run.id.run_id
+                );
+                self.block(
+                    "workflow",
+                    id,
+                    &problem,
+                    "read its history at the source, and repeat at the target what is still needed",
+                );
+                return Ok(events.len());
+            }
             true if self
                 .target
                 .describe(&execution(id, ""))

@@ -29,6 +29,7 @@ const PAGE_SIZE: Knob<i32> = Knob::new("migration: runs in a page", 200, &[1, 3]
 const BUCKETS: Knob<usize> = Knob::new("migration: buckets of a digest", 1 << 14, &[1, 2]);
 const ROUNDS_MAX: usize = 10;
 pub(crate) const RUNNING: &str = "ExecutionStatus = 'Running'";
+pub(crate) const PAUSED: &str = "ExecutionStatus = 'Paused'";
 
 /// Some runs of a namespace.
 #[derive(Clone, Copy)]
@@ -41,9 +42,12 @@ impl RunList {
     fn query(self) -> String {
         match self {
             Self::Open => RUNNING.into(),
-            // Temporal's SQL stores give open runs a close time in the year 9999.
+            // Temporal's SQL stores give open runs a close time in the year 9999, and older servers do not know the status of paused ones.
             Self::ClosedSince(ns) => {
-                format!("CloseTime >= '{}' AND ExecutionStatus != 'Running'", time(ns.max(1)).unwrap_or_default())
+                let since = time(ns.max(1)).unwrap_or_default();
+                format!(
+                    "CloseTime >= '{since}' AND CloseTime < '2200-01-01T00:00:00Z' AND ExecutionStatus != 'Running'"
+                )
             }
         }
     }
@@ -55,8 +59,8 @@ impl Server {
             |query| self.list(request!(self, api::ListWorkflowExecutionsRequest { query, page_size: PAGE_SIZE.get() }));
         let RunList::Open = list else { return matching(list.query()) };
         // Older servers do not know this status.
-        let paused = matching("ExecutionStatus = 'Paused'".into())
-            .filter_map(|item| async { unless(item, &[Code::InvalidArgument]).transpose() });
+        let paused =
+            matching(PAUSED.into()).filter_map(|item| async { unless(item, &[Code::InvalidArgument]).transpose() });
         matching(list.query()).chain(paused).boxed()
     }
 

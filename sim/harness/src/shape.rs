@@ -79,11 +79,15 @@ pub struct Shape {
     pub backups: Option<Duration>,
     /// Whether the cluster archives itself.
     pub archives: bool,
+    /// Whether there is a store for closed histories, although no tenant needs one.
+    pub has_archival: bool,
     /// Whether a standby takes over after the faults, while clients work.
     pub promotes: bool,
 
     /// Whether the nodes inject the faults of `mainstay test` into workflows.
     pub has_chaos: bool,
+    /// In a script: those faults by this plan, with a journal that is observed.
+    pub chaos_plan: Option<mainstay_chaos::Plan>,
     /// Whether the majority is lost in the end.
     pub loses_majority: bool,
     /// Whether callers must authenticate.
@@ -129,9 +133,11 @@ impl Default for Shape {
             upgrades: false,
             backups: None,
             archives: false,
+            has_archival: false,
             promotes: false,
 
             has_chaos: false,
+            chaos_plan: None,
             loses_majority: false,
             access: false,
             purges: None,

@@ -63,6 +63,8 @@ impl Cluster {
     /// A cluster of so many founders, at the newest feature level.
     #[must_use]
     pub fn new(size: u8, config: Config) -> Self {
+        let nexus = mainstay_nexus::Settings { has_standalone: true, has_system_endpoint: true, ..Default::default() };
+        config.nexus.settings.set(Arc::new(nexus));
         let (machines, level) = (size, features::NEWEST);
         let mut overrides = mainstay_frontend::NamespaceOverrides::default();
         overrides.limits = config.namespace_limits.clone();

@@ -3,7 +3,7 @@
 //! A host name such as `machines-1-3` stands for these machines, as a DNS name with several addresses does.
 
 use std::convert::Infallible;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
@@ -22,6 +22,8 @@ use mainstay_sim_runtime::{HyperExecutor, Listener, SimRuntime, jitter};
 use crate::cluster::address;
 
 pub(crate) const HTTP_PORT: u16 = 7243;
+/// Where the host `receiver` is: on the clients' machine.
+pub const RECEIVER: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, 0, 1, 2)), HTTP_PORT);
 /// Then the next address is tried.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -32,6 +34,9 @@ pub fn http_origin(machines: &RangeInclusive<u8>) -> String {
 }
 
 fn resolve(host: &str) -> Option<Vec<SocketAddr>> {
+    if host == "receiver" {
+        return Some(vec![RECEIVER]);
+    }
     let (first, last) = host.strip_prefix("machines-")?.split_once('-')?;
     Some((first.parse().ok()?..=last.parse().ok()?).map(|number| address(number, HTTP_PORT)).collect())
 }

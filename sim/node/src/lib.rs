@@ -15,7 +15,7 @@ mod release;
 pub use archiver::{Archivers, ArchivistBug};
 pub use cluster::{Around, Cluster, Preparation};
 pub use directory::SavedDirectory;
-pub use http::{Client as NexusClient, http_origin};
+pub use http::{Client as NexusClient, RECEIVER, http_origin};
 /// How a node is set up.
 pub use mainstay_node::Config;
 /// What a node finds when it compares its memory with its rows.

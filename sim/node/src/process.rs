@@ -200,11 +200,9 @@ impl Machine {
     }
 
     fn nexus(&self) -> NexusConfig {
-        let settings =
-            mainstay_nexus::Settings { has_standalone: true, has_system_endpoint: true, ..Default::default() };
         let machines = if self.cluster.size == 1 { self.number..=self.number } else { 1..=self.cluster.machines };
         NexusConfig {
-            settings: Arc::new(settings).into(),
+            settings: self.cluster.config.nexus.settings.clone(),
             http_client: Some(Arc::new(http::Client)),
             own_origin: Some(http_origin(&machines)),
         }

@@ -6,7 +6,7 @@
 use mainstay_api::record::{ActivityRecord, CallbackRecord, ChildRecord, NexusOperationRecord, RunDetails};
 use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_api::wire::NamedMessage;
-use mainstay_base::RunId;
+use mainstay_base::{RunId, features};
 
 use crate::state::run::Run;
 use crate::state::store::{Fault, Row, Table};
@@ -21,6 +21,9 @@ pub(crate) fn strip(tx: &mut Transaction<'_>, run: &mut Run) -> Result<i64, Faul
         }
     }
     let (activities, _) = keep_readable::<ActivityRecord>(tx, Table::Activity, run.id)?;
+    if tx.has(features::NARROW_FORCE) {
+        drop_unused_activity_ids(tx, run.id)?;
+    }
     let record = &mut run.record;
     (record.activity_count, record.timer_count) = (0, 0);
     (record.external_signal_count, record.external_cancel_count) = (0, 0);
@@ -36,6 +39,16 @@ pub(crate) fn strip(tx: &mut Transaction<'_>, run: &mut Run) -> Result<i64, Faul
         (record.is_child, record.awaits_parent) = (false, false);
     }
     Ok(activities)
+}
+
+/// The row of an activity's id names the activity's own row, which may have been dropped.
+fn drop_unused_activity_ids(tx: &mut Transaction<'_>, run: RunId) -> Result<(), Fault> {
+    for (id, activity) in tx.scan(Table::ActivityId, run)? {
+        if tx.get_bytes(&Row { table: Table::Activity, run: Some(run), id: activity.to_vec() })?.is_none() {
+            tx.delete(Row { table: Table::ActivityId, run: Some(run), id });
+        }
+    }
+    Ok(())
 }
 
 /// Drops the rows of a table that do not decode. Returns the number and the bytes of the others.

@@ -58,7 +58,8 @@ fn sentence(address: Option<IpAddr>, namespace: &str, calls: u64, ago: Duration)
     let minutes = ago.as_nanos().max(0) / Duration::from_secs(60).as_nanos();
     let last = match minutes {
         0 => "just now".to_owned(),
-        1..=119 => format!("{minutes} minutes ago"),
+        1 => "a minute ago".to_owned(),
+        2..=119 => format!("{minutes} minutes ago"),
         _ => format!("{} hours ago", minutes / 60),
     };
     format!("{who} made {calls}{target} without credentials, the last {last}.")

@@ -63,7 +63,7 @@ use crate::{Config, Switches};
 use crate::{nexus_http, trace, validate};
 
 pub(crate) use call::Call;
-pub(crate) use namespaces::{CLUSTER, SYSTEM_NAMESPACE};
+pub(crate) use namespaces::CLUSTER;
 
 pub(crate) const SERVICE: &str = "temporal.api.workflowservice.v1.WorkflowService";
 

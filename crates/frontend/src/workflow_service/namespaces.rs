@@ -244,11 +244,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             if found.name != read.name {
                 return Err(gone().into());
             }
-            if record.state() == NamespaceState::Deleted && self.config.protected_namespaces.get().contains(&found.name)
-            {
-                return Err(
-                    Error::FailedPrecondition(format!("namespace {} is protected from deletion", found.name)).into()
-                );
+            if record.state() == NamespaceState::Deleted {
+                self.check_deletion(&found)?;
             }
             // One that an earlier release let grow can still be changed and deleted.
             if record.state() != NamespaceState::Deleted && user_data_size(&record) > user_data_size(&found) {
@@ -261,6 +258,20 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 answer => return Ok(answer?),
             }
         }
+    }
+
+    /// `UpdateNamespace` deletes, too, by the state.
+    fn check_deletion(&self, namespace: &NamespaceRecord) -> CallResult<()> {
+        let refusal = if namespace.name == SYSTEM_NAMESPACE {
+            "unable to delete system namespace".into()
+        } else if let Some(it) = self.service.nexus_endpoints().from("").find(|it| it.namespace_id == namespace.id) {
+            format!("cannot delete a namespace that is a target of a Nexus endpoint {}", it.name)
+        } else if self.config.protected_namespaces.get().contains(&namespace.name) {
+            format!("namespace {} is protected from deletion", namespace.name)
+        } else {
+            return Ok(());
+        };
+        Err(Error::FailedPrecondition(refusal).into())
     }
 
     /// A namespace of any state.

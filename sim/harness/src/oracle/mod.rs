@@ -20,7 +20,7 @@ pub mod metrics;
 pub mod never_early;
 mod readers;
 mod remembered;
-mod repairs;
+pub(crate) mod repairs;
 pub mod replicas_agree;
 pub mod restore_points;
 mod runs;

@@ -47,8 +47,7 @@ pub(super) fn check(group: u32, shard: &Shard) -> Checked {
     let copy = Shard::new(group, state);
     ensure_same(Invariant::RepairsAreExact, "a salvage", shard, &copy)?;
     let rows = raw_rows(shard)?;
-    let mut kinds: BTreeMap<_, Vec<&Bytes>> = BTreeMap::new();
-    rows.keys().for_each(|key| kinds.entry((kind_of_row(key), key[4])).or_default().push(key));
+    let kinds = by_kind(&rows);
     // A rare kind of row is drawn as often as a common one.
     let mut draw_row = |among: &dyn Fn(&str) -> bool| {
         let keys = pick(&mut prng, kinds.iter().filter(|((kind, _), _)| among(kind)).collect())?.1;
@@ -68,6 +67,43 @@ pub(super) fn check(group: u32, shard: &Shard) -> Checked {
     let alarms = copy.audit(&mut |_| {}).problems;
     ensure(alarms.is_empty(), Invariant::RepairsAreExact, || format!("after removals: {alarms:?}"));
     Ok(())
+}
+
+/// Loses, garbles and damages the first row of each kind, each time in a copy, and tells what the tools find. Returns the number of kinds.
+pub(crate) fn check_each_kind_of_row(group: u32, shard: &Shard, tell: &mut dyn FnMut(&str)) -> Checked<u64> {
+    let (rows, store) = (raw_rows(shard)?, shard.range().0);
+    let kinds = by_kind(&rows);
+    tell(&format!("audit: {:?}", shard.audit(&mut |_| {})));
+    for ((kind, space), key) in kinds.iter().map(|(kind, keys)| (kind, keys[0])) {
+        check_damage(group, shard, key)?;
+        let (mut loss, mut garbage) = (StateBatch::new(), StateBatch::new());
+        loss.delete(&key[..]);
+        garbage.put(&key[..], vec![u8::MAX; 3]);
+        let damage = (Defect::Row(key.clone()), StateBatch::new());
+        for (what, (defect, change)) in
+            [("lost", (Defect::None, loss)), ("garbled", (Defect::None, garbage)), ("damaged", damage)]
+        {
+            let state = DefectiveState::over(&*store, defect);
+            state.write(change)?;
+            let copy = Shard::new(group, state);
+            let found = copy.audit(&mut |_| {});
+            let rebuilt = copy.rebuild_lists().map(|rows| (rows, copy.audit(&mut |_| {}).counts));
+            let (kinds, named) = (Vec::from_iter(found.problems.iter().map(|(about, _)| about)), found.damaged.len());
+            tell(&format!(
+                "{kind} in space {space} is {what}: {:?} {kinds:?} {named}; rebuilt lists: {rebuilt:?}",
+                found.counts
+            ));
+            // Apart, since a text may have a key with random bytes.
+            tell(&format!("{kind} in space {space} is {what}: {:?}", found.problems.first()));
+        }
+    }
+    Ok(kinds.len() as u64)
+}
+
+fn by_kind(rows: &BTreeMap<Bytes, Bytes>) -> BTreeMap<(&'static str, u8), Vec<&Bytes>> {
+    let mut kinds: BTreeMap<_, Vec<&Bytes>> = BTreeMap::new();
+    rows.keys().for_each(|key| kinds.entry((kind_of_row(key), key[4])).or_default().push(key));
+    kinds
 }
 
 fn pick<T>(prng: &mut Prng, mut all: Vec<T>) -> Option<T> {

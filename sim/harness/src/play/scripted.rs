@@ -4,12 +4,15 @@ use std::cell::RefCell;
 
 use futures_util::StreamExt;
 use futures_util::stream::poll_fn;
+use mainstay_shard::Shard;
 use mainstay_sim_node::SimNode;
 use mainstay_sim_runtime::metrics::Scrape;
 use mainstay_sim_runtime::trace;
 use mainstay_storage::StateBatch;
 
 use crate::fault::{Fault, Kind};
+use crate::observations;
+use crate::oracle::repairs;
 use crate::workload::tenants::calls::machines::{self, Order, RowChange};
 use crate::world::World;
 
@@ -48,6 +51,10 @@ async fn carry_out(world: &World, order: Order) -> Result<u64, String> {
             }
             let ids = Vec::from_iter(machines.iter().map(|node| node.handle.id()));
             Ok(Scrape::of(&ids).sum(&selector).ceil() as u64)
+        }
+        Order::Audit { node, group } => {
+            let shard = Shard::new(group, machine(node)?.disk.state());
+            repairs::check_each_kind_of_row(group, &shard, &mut observations::note).map_err(|error| error.to_string())
         }
         Order::Rows { node, group, space, change } => rows(machine(node)?, group, space, change),
     }

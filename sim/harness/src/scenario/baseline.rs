@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use mainstay_base::{Prng, features};
+use mainstay_chaos::Plan;
 use mainstay_sim_runtime::Crash;
 
 use super::{access, lost_majority, members, upgrade};
@@ -33,6 +34,8 @@ pub struct Case {
 struct Variant {
     nodes: Option<usize>,
     extent: Option<Extent>,
+    /// The fields that differ from the usual plan.
+    chaos_plan: Option<serde_json::Map<String, serde_json::Value>>,
     /// Of [`Shape`].
     #[serde(flatten)]
     fields: serde_json::Map<String, serde_json::Value>,
@@ -67,11 +70,15 @@ pub fn cases() -> Vec<Case> {
 /// If that is no shape.
 pub fn of_script(name: &str, text: &str) -> Result<Vec<Case>, serde_json::Error> {
     let of_line = |(variant, given): (&str, &str)| {
-        let Variant { nodes, extent, fields } = serde_json::from_str(given)?;
+        let Variant { nodes, extent, chaos_plan, fields } = serde_json::from_str(given)?;
         let (nodes, extent) = (nodes.unwrap_or(1), extent.unwrap_or(Extent::Lockstep));
         let Case { name, shape } = case(format!("script-{name}-{variant}"), nodes, extent, |_, _| ());
         let mut merged = serde_json::to_value(shape)?;
         fields.into_iter().for_each(|(field, value)| merged[field] = value);
+        if let Some(fields) = chaos_plan {
+            merged["chaos_plan"] = serde_json::to_value(Plan::of_seed(1))?;
+            fields.into_iter().for_each(|(field, value)| merged["chaos_plan"][field] = value);
+        }
         let text = if variant.ends_with("unchecked") { format!("{UNCHECKED}{text}") } else { text.into() };
         Ok(Case { name, shape: Shape { tenants: vec![Tenant::calls(text)], ..serde_json::from_value(merged)? } })
     };

@@ -108,6 +108,7 @@ impl World {
             _ => None,
         };
         let archive = bucket.clone().map(|bucket| bucket as Arc<dyn Store>);
+        let chaos_seed = shape.script.map_or(shape.seed, |script| script.seed);
         let cluster = Cluster {
             machines: shape.clocks.len() as u8,
             level,
@@ -115,13 +116,15 @@ impl World {
             preparation: shape.script.map(|_| {
                 calls::preparation(
                     shape.tenants.iter().find_map(Tenant::script).unwrap_or_default(),
-                    &config.deployments,
+                    &config,
+                    shape.chaos_plan.clone(),
                 )
             }),
-            chaos: shape.has_chaos.then(|| (shape.seed, Arc::new(chaos::Observer(Arc::clone(ledger))) as _)),
+            chaos: shape.has_chaos.then(|| (chaos_seed, Arc::new(chaos::Observer(Arc::clone(ledger))) as _)),
             around,
             archive,
-            archival: shape.tenants.iter().any(|tenant| tenant.has_archival()).then(|| Arc::new(Bucket::steady()) as _),
+            archival: (shape.has_archival || shape.tenants.iter().any(|tenant| tenant.has_archival()))
+                .then(|| Arc::new(Bucket::steady()) as _),
             archivist_bug,
             ..Cluster::new(founders as u8, config)
         };

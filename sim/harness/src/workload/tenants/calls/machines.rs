@@ -16,6 +16,8 @@ pub(crate) enum Order {
     Fault { node: usize, lasts: Duration, kind: Kind },
     /// A metric of one node's running process, or of all.
     Metric { node: Option<usize>, selector: String },
+    /// What the tools for damaged data find in copies of a node's replica.
+    Audit { node: usize, group: u32 },
     /// The rows of a group's key space on a node: how many there are, and what is done to them.
     Rows { node: usize, group: u32, space: u8, change: Option<RowChange> },
 }
@@ -65,6 +67,7 @@ fn read(word: &str, line: &str) -> Result<Order, Mistake> {
             let lasts = Duration::try_from_secs_f64(number(seconds)?).map_err(|error| error.to_string())?;
             Order::Fault { node: node(at)?, lasts, kind: serde_json::from_value(parse(kind)?).map_err(json)? }
         }
+        ("audit", [at, group]) => Order::Audit { node: node(at)?, group: number(group)? },
         ("metric", [selector]) => Order::Metric { node: None, selector: (*selector).into() },
         ("metric", [at, selector]) => Order::Metric { node: Some(node(at)?), selector: (*selector).into() },
         ("rows", [at, group, space, change @ ..]) => {

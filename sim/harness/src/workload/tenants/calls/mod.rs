@@ -4,7 +4,9 @@ mod backup_files;
 mod identity_provider;
 pub(crate) mod machines;
 mod raw;
+mod receiver;
 mod server;
+mod settings;
 mod variables;
 
 use std::collections::BTreeMap;
@@ -147,7 +149,8 @@ impl Session {
             "http" => raw::nexus(first, &self.headers, second).await?,
             "migrate" => command::try_steps(&self.namespace, rest).await,
             "clock" => server::use_clock(first, second).await?,
-            "metric" | "rows" => machines::act(word, rest).await?,
+            "received" => receiver::received(),
+            "audit" | "metric" | "rows" => machines::act(word, rest).await?,
             "count" => json!({"value": observations::sum_of(rest) + marks_with(rest)}),
             "took" => {
                 let began = trace::now();
@@ -166,6 +169,7 @@ impl Session {
     async fn act_unobserved(&mut self, word: &str, rest: &str) -> Result<Value, Mistake> {
         let (first, second) = rest.split_once(' ').unwrap_or((rest, ""));
         match word {
+            "receiver" => receiver::respond_with(rest, &self.headers).await?,
             "fault" => return machines::act(word, rest).await,
             "leader" => return self.find_leader(number(rest)?).await,
             "keep" => lock(&self.variables).define(rest),
@@ -175,7 +179,7 @@ impl Session {
             "header" => drop(self.headers.insert(first.into(), second.into())),
             "node" => self.namespace = self.namespace.at_node(node_of(rest)?),
             "namespace" => self.namespace.name = rest.to_owned().leak(),
-            "set" => server::set(self.namespace.name, first, second)?,
+            "set" => settings::set(self.namespace.name, first, second)?,
             "backup-files" => backup_files::check(&self.namespace.client).await,
             _ => return self.call(METHODS.get(word).ok_or_else(|| format!("there is no method {word}"))?, rest).await,
         }
@@ -187,7 +191,7 @@ impl Session {
         let status = self.namespace.client.clone().admin.get_cluster_status(GetClusterStatusRequest {}).await;
         let nodes = status.map_err(|status| status.to_string())?.into_inner().nodes;
         let voters = nodes.iter().filter_map(|node| {
-            let replica = node.groups.iter().find(|it| it.group == group && it.voter)?;
+            let replica = node.groups.iter().find(|it| it.group == group && (it.voter || it.leads))?;
             Some((replica.leads, &node.member.as_ref()?.name))
         });
         let (leaders, mut followers): (Vec<_>, Vec<_>) = voters.partition(|(leads, _)| *leads);

@@ -28,7 +28,7 @@ fn request(method: &str, url: &str, headers: &BTreeMap<String, String>) -> http:
 }
 
 /// `%` and two hexadecimal digits are a byte.
-fn bytes(text: &str) -> Bytes {
+pub(super) fn bytes(text: &str) -> Bytes {
     let mut parts = text.split('%');
     let first = parts.next().unwrap_or_default().bytes();
     let escaped = parts.flat_map(|part| {
@@ -38,7 +38,7 @@ fn bytes(text: &str) -> Bytes {
     first.chain(escaped).collect()
 }
 
-fn shown(body: &[u8]) -> String {
+pub(super) fn shown(body: &[u8]) -> String {
     let text = body.escape_ascii().to_string();
     if body.len() > BODY_SHOWN_MAX { format!("{} bytes with the digest {}", body.len(), seed_of(&text)) } else { text }
 }

@@ -1,14 +1,15 @@
-//! What the servers of a scripted run have beyond the usual, and what a script changes there: settings, and the clock of a test server.
+//! What the servers of a scripted run have beyond the usual: an audit log, an identity provider, and the clock of a test server.
 
 use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use mainstay_base::Timestamp;
 use mainstay_base::time::NANOS_PER_SECOND;
-use mainstay_base::{Limits, Live, Timestamp};
-use mainstay_deployments::Settings;
+use mainstay_chaos::{Chaos, Journal, Note, Plan};
 use mainstay_frontend::auth::{AuditEvent, AuditSink, MethodKind};
-use mainstay_node::TestClock;
+use mainstay_node::{Config, TestClock};
 use mainstay_runtime::Runtime;
 use mainstay_sim_node::Preparation;
 use mainstay_sim_runtime::{SimRuntime, trace};
@@ -17,13 +18,9 @@ use serde_json::{Value, json};
 use super::identity_provider::IdentityProvider;
 use super::{Mistake, number};
 use crate::observations;
-use crate::workload::tenants::generated::small_limits;
-use crate::workload::tenants::models::configuration;
 
 thread_local! {
     static CLOCK: RefCell<Option<Arc<TestClock>>> = const { RefCell::new(None) };
-    static DEPLOYMENTS: RefCell<Live<Settings>> = RefCell::default();
-    static CALLS_PER_SECOND: Live<u32> = Live::default();
 }
 
 struct AuditLog;
@@ -40,18 +37,36 @@ impl AuditSink for AuditLog {
     }
 }
 
+#[derive(Debug)]
+struct ChaosJournal;
+
+impl Journal for ChaosJournal {
+    fn note(&self, note: &Note) {
+        let text = format!("{note:?}");
+        observations::count(&format!("journal: {}", text.split([' ', '(']).next().unwrap_or_default()), 1);
+        observations::note(&format!("journal: {text}"));
+    }
+
+    fn events(&self, _run_id: &str, events: Vec<Bytes>) {
+        observations::count("journal: events", events.len() as u64);
+    }
+}
+
 /// `script`: that of the run's calls, if it has one.
-pub(crate) fn preparation(script: &str, deployments: &Live<Settings>) -> Preparation {
+pub(crate) fn preparation(script: &str, config: &Config, chaos: Option<Plan>) -> Preparation {
     let has_test_clock = script.contains("\nclock ");
-    DEPLOYMENTS.set(deployments.clone());
+    let (deployments, calls_per_second) = (config.deployments.clone(), super::settings::begin(config));
     Arc::new(move |node, settings| {
         settings.auth.authenticator = Some(Arc::new(IdentityProvider));
         settings.auth.audit = Some(Arc::new(AuditLog));
         settings.protected_namespaces = vec!["protected".to_owned()].into();
-        settings.namespace_rps = CALLS_PER_SECOND.with(Live::clone);
-        settings.deployments = DEPLOYMENTS.with_borrow(Live::clone);
+        settings.namespace_rps = calls_per_second.clone();
+        settings.deployments = deployments.clone();
         settings.slow_call = Some(Duration::from_secs(1)).into();
         (settings.ui_address, settings.compress_responses) = ("http://mainstay/".into(), true);
+        if let Some(plan) = chaos.clone() {
+            settings.interceptors.push(Arc::new(Chaos::<SimRuntime>::new(plan, Some(Arc::new(ChaosJournal)))));
+        }
         CLOCK.set(has_test_clock.then(|| TestClock::start(node, 1)));
     })
 }
@@ -59,30 +74,6 @@ pub(crate) fn preparation(script: &str, deployments: &Live<Settings>) -> Prepara
 /// It must not outlive the run.
 pub(super) fn forget_clock() {
     CLOCK.take();
-}
-
-pub(super) fn set(namespace: &str, name: &str, value: &str) -> Result<(), Mistake> {
-    let deployments = |settings| DEPLOYMENTS.with_borrow(|live| live.set(settings));
-    let usual = Settings::default();
-    match (name, value) {
-        ("limits", "small") => configuration::set_limits(namespace, small_limits()),
-        ("limits", "usual") => configuration::set_limits(namespace, Limits::default()),
-        ("features", "on" | "off") => configuration::switch_optional_features(&[namespace.into()], value == "on"),
-        ("deployments", "small") => {
-            deployments(Settings {
-                deployments_max: 2,
-                versions_max: 2,
-                queues_max: 2,
-                versions_of_queue_max: 2,
-                ..usual
-            });
-        }
-        ("deployments", "off") => deployments(Settings { enabled: false, ..usual }),
-        ("deployment-reads", reads) => deployments(Settings { reads_per_second: number(reads)?, ..usual }),
-        ("calls-per-second", calls) => CALLS_PER_SECOND.with(|live| number(calls).map(|calls| live.set(calls)))?,
-        _ => return Err(format!("there is no setting {name} {value}")),
-    }
-    Ok(())
 }
 
 /// Answers how many whole minutes the clock has skipped, and how many whole seconds the action took.

@@ -33,6 +33,9 @@ impl Variables {
         response.as_array().into_iter().flatten().for_each(|item| self.learn(item));
         let fields = || response.as_object().into_iter().flatten();
         fields().for_each(|(_, value)| self.learn(value));
+        let keys =
+            fields().filter_map(|(name, value)| Some((format!("{name}_key"), value.as_object()?.keys().next()?)));
+        self.fields.extend(keys.map(|(name, key)| (name, key.as_str().into())));
         self.fields.extend(fields().map(|(name, value)| (name.clone(), value.clone())));
     }
 

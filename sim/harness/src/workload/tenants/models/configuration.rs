@@ -45,6 +45,10 @@ pub(crate) fn set_limits(namespace: &str, limits: Limits) {
 
 fn configure(namespace: &str, limits: Limits, switches: Switches) {
     set_limits(namespace, limits);
+    set_switches(namespace, switches);
+}
+
+pub(crate) fn set_switches(namespace: &str, switches: Switches) {
     FILE.with_borrow(|(overrides, _)| {
         overrides.set(
             [(namespace.into(), NamespaceSettings { rps: 0, deployment_reads: 0, workflow_pause: true, switches })]
