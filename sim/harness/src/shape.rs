@@ -79,7 +79,7 @@ pub struct Shape {
     pub backups: Option<Duration>,
     /// Whether the cluster archives itself.
     pub archives: bool,
-    /// Whether there is a store for closed histories, although no tenant needs one.
+    /// Whether there is a store for closed histories that never fails.
     pub has_archival: bool,
     /// Whether a standby takes over after the faults, while clients work.
     pub promotes: bool,

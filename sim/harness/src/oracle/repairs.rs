@@ -69,12 +69,18 @@ pub(super) fn check(group: u32, shard: &Shard) -> Checked {
     Ok(())
 }
 
-/// Loses, garbles and damages the first row of each kind, each time in a copy, and tells what the tools find. Returns the number of kinds.
+/// Loses, garbles and damages the first and the last row of each kind, each time in a copy, and tells what the tools find. Returns the number of kinds.
 pub(crate) fn check_each_kind_of_row(group: u32, shard: &Shard, tell: &mut dyn FnMut(&str)) -> Checked<u64> {
-    let (rows, store) = (raw_rows(shard)?, shard.range().0);
+    // An export of a running node's state would write its dirty rows past its cache.
+    let (rows, store, mut all) = (raw_rows(shard)?, Arc::new(MemoryState::default()), StateBatch::new());
+    for (key, value) in &rows {
+        all.put(&key[..], value.clone());
+    }
+    store.write(all)?;
+    let shard = &Shard::new(group, Arc::clone(&store) as _);
     let kinds = by_kind(&rows);
     tell(&format!("audit: {:?}", shard.audit(&mut |_| {})));
-    for ((kind, space), key) in kinds.iter().map(|(kind, keys)| (kind, keys[0])) {
+    for ((kind, space), key) in kinds.iter().flat_map(|(kind, keys)| ends(keys).map(move |key| (kind, key))) {
         check_damage(group, shard, key)?;
         let (mut loss, mut garbage) = (StateBatch::new(), StateBatch::new());
         loss.delete(&key[..]);
@@ -98,6 +104,10 @@ pub(crate) fn check_each_kind_of_row(group: u32, shard: &Shard, tell: &mut dyn F
         }
     }
     Ok(kinds.len() as u64)
+}
+
+fn ends<T: Copy>(all: &[T]) -> impl Iterator<Item = T> {
+    all.first().into_iter().chain(all.last().filter(|_| all.len() > 1)).copied()
 }
 
 fn by_kind(rows: &BTreeMap<Bytes, Bytes>) -> BTreeMap<(&'static str, u8), Vec<&Bytes>> {

@@ -82,7 +82,8 @@ pub fn of_script(name: &str, text: &str) -> Result<Vec<Case>, serde_json::Error>
         let text = if variant.ends_with("unchecked") { format!("{UNCHECKED}{text}") } else { text.into() };
         Ok(Case { name, shape: Shape { tenants: vec![Tenant::calls(text)], ..serde_json::from_value(merged)? } })
     };
-    let shapes = Vec::from_iter(text.lines().filter_map(|line| line.strip_prefix("shape ")?.split_once(' ')));
+    let joined = text.replace("\n ", " ");
+    let shapes = Vec::from_iter(joined.lines().filter_map(|line| line.strip_prefix("shape ")?.split_once(' ')));
     if shapes.is_empty() { vec![("single", "{}")] } else { shapes }.into_iter().map(of_line).collect()
 }
 

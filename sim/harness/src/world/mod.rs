@@ -11,7 +11,7 @@ pub mod partner;
 pub(crate) mod standby;
 
 use std::cell::RefCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::Arc;
@@ -108,6 +108,8 @@ impl World {
             _ => None,
         };
         let archive = bucket.clone().map(|bucket| bucket as Arc<dyn Store>);
+        let for_tenants = || shape.tenants.iter().any(Tenant::has_archival).then(Bucket::steady);
+        let archival = shape.has_archival.then(|| Bucket::calm(BTreeMap::new())).or_else(for_tenants);
         let chaos_seed = shape.script.map_or(shape.seed, |script| script.seed);
         let cluster = Cluster {
             machines: shape.clocks.len() as u8,
@@ -123,8 +125,7 @@ impl World {
             chaos: shape.has_chaos.then(|| (chaos_seed, Arc::new(chaos::Observer(Arc::clone(ledger))) as _)),
             around,
             archive,
-            archival: (shape.has_archival || shape.tenants.iter().any(|tenant| tenant.has_archival()))
-                .then(|| Arc::new(Bucket::steady()) as _),
+            archival: archival.map(|bucket| Arc::new(bucket) as _),
             archivist_bug,
             ..Cluster::new(founders as u8, config)
         };
