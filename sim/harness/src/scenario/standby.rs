@@ -145,9 +145,17 @@ async fn compare(archive: &Archive, Drill { site, promotion, kills }: Drill) {
             && settled(key, row.to_vec().into()).is_ok_and(|new| new.as_deref() != Some(row))
             && is_open(row)
     };
-    ensure(!own.iter().any(|row| is_sticky(&row)), Invariant::StandbyFollows, || {
-        "an open run has a sticky worker".into()
+    let sticky = own.iter().filter(is_sticky).map(|(key, _)| key).find(|key| is_served(&site.state, key));
+    ensure(sticky.is_none(), Invariant::StandbyFollows, || {
+        format!("an open run has a sticky worker: {:?}", sticky.map(|key| key.escape_ascii().to_string()))
     });
+}
+
+/// Of an entity's row. During a split the other shard has a copy, which nobody reads: it is compared again, or dropped.
+fn is_served(state: &Arc<MemoryState>, key: &[u8]) -> bool {
+    let [a, b, c, d, _space, high, low, ..] = *key else { return true };
+    let serving = Shard::new(u32::from_be_bytes([a, b, c, d]), state.clone()).serving().expect("memory can be read");
+    serving.serves(u16::from_be_bytes([high, low]))
 }
 
 fn is_open(run: &[u8]) -> bool {
