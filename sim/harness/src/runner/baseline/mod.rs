@@ -26,9 +26,9 @@ pub use files::Error;
 use files::Files;
 use recording::{Deviation, Recording, key_of};
 
-/// With these two, an observation that has two outcomes by chance raises a false alarm once in 40,000 checks at worst.
+/// With these two, an observation that has two outcomes by chance raises a false alarm once in 200,000 checks at worst.
 const RECORDED_SEEDS: u64 = 6;
-const CONFIRMING_SEEDS: u64 = 10;
+const CONFIRMING_SEEDS: u64 = 14;
 const DEVIATIONS_SHOWN: usize = 12;
 
 /// Which cases, and what is done with them.
