@@ -11,7 +11,7 @@ use mainstay_api::record::split_record::Phase;
 use mainstay_api::temporal::enums::v1::NamespaceState;
 use mainstay_base::{Knob, features};
 use mainstay_consensus::Log;
-use mainstay_consensus::peer::WAIT_SERVICE;
+use mainstay_consensus::peer::{CALL_SERVICE, WAIT_SERVICE};
 use mainstay_runtime::Runtime;
 use mainstay_shard::METADATA_GROUP;
 use mainstay_shard::{Placement, SPLITS_MAX, Shard};
@@ -38,7 +38,6 @@ use crate::node::{AccessLease, Inner, NODE_ID, Node};
 use crate::peer_server::PeerServer;
 use crate::queues::{commands, lost_workers, permits, send_offers, task_windows};
 use crate::resources::CacheShares;
-use crate::routing::leader_calls;
 use crate::state::NodeState;
 use crate::state::disk_space::DiskSpace;
 use crate::state::full_disks::FullDisks;
@@ -76,7 +75,7 @@ impl<R: Runtime> Node<R> {
     pub async fn start_in(config: Config, stores: Stores, clustering: ClusterContext<R>) -> Result<Self, StartError> {
         let node = open(config, stores, Some(clustering)).await?;
         if let Some(peers) = node.peers() {
-            peers.register(leader_calls::SERVICE, Arc::new(PeerServer(node.downgrade())));
+            peers.register(CALL_SERVICE, Arc::new(PeerServer(node.downgrade())));
             peers.register(WAIT_SERVICE, Arc::new(PeerServer(node.downgrade())));
         }
         begin(&node);

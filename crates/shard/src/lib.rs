@@ -36,7 +36,7 @@ pub use control::restored::{last_loss_ns, settled};
 pub use control::splits::{Placement, SPLITS_MAX};
 pub use cursor::{Cursor, ListPlace, Lists, Section};
 pub use index::{ListPosition, ListSpace};
-pub use isolation::{Discard, IsolatedEntities, confirmed_by, is_deferred, takes_force};
+pub use isolation::{Discard, IsolatedEntities, confirmed_by, is_background, is_deferred, takes_force};
 pub use keys::is_looked_up;
 pub use kinds::kind_of_row;
 pub use level::fit;

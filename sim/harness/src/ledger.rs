@@ -36,6 +36,8 @@ pub struct Promises {
     pub workflow_tasks: BTreeSet<(String, i64)>,
     /// Workflow and name of signals that were acknowledged.
     pub signals: BTreeSet<(String, String)>,
+    /// By the name of a signal: how many of its tries were told that they were discarded.
+    pub discarded_signals: BTreeMap<String, usize>,
     /// Run and timer, with the true time before which it must not fire.
     pub timers: BTreeMap<(String, String), Duration>,
     /// Tokens of workflow tasks and activities whose completion was acknowledged.

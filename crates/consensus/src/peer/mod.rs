@@ -42,10 +42,12 @@ pub use names::wrong_holder;
 pub const BODY_BYTES_MAX: usize = FRAME_BYTES_MAX - 64;
 /// The same for releases before [`mainstay_base::features::LARGE_PAYLOADS`], which end the connection at a larger one.
 pub const EARLIER_BODY_BYTES_MAX: usize = (64 << 20) - 64;
-/// The service number of Raft. Numbers from 3 to 32,767 are for whoever uses this crate.
+/// The service number of Raft. Numbers from 5 to 32,767 are for whoever uses this crate.
 pub const RAFT_SERVICE: u16 = 1;
 /// The service number of greetings, the only one that a node without a cluster may call ([`Peers::call_address`]).
 pub const GREETING_SERVICE: u16 = 2;
+/// The service number of calls that nodes route to each other.
+pub const CALL_SERVICE: u16 = 3;
 /// The service number of long polls. They have a limit of their own, so that no number of them displaces other calls.
 pub const WAIT_SERVICE: u16 = 4;
 

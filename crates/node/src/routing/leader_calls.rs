@@ -13,7 +13,7 @@ use mainstay_api::peer::{self, Answer, Call, answer, call};
 use mainstay_api::temporal::enums::v1::ResourceExhaustedCause;
 use mainstay_base::{Knob, features, sometimes};
 use mainstay_consensus::PeerError;
-use mainstay_consensus::peer::WAIT_SERVICE;
+use mainstay_consensus::peer::{CALL_SERVICE, WAIT_SERVICE};
 use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime, Select2, select2};
 use mainstay_shard::METADATA_GROUP;
@@ -25,9 +25,6 @@ use crate::node::Node;
 use crate::peer_messages::Wire;
 use crate::state::health::Impairment;
 use crate::state::slots::Place;
-
-/// The service number of calls between nodes.
-pub(crate) const SERVICE: u16 = 3;
 
 /// How much longer than its own wait limit a call looks for a leader.
 const SEEK_WITHIN: Knob<Duration> = Knob::near("routing leader calls: seek within", Duration::from_secs(10));
@@ -415,7 +412,7 @@ fn call_group<R: Runtime, T: Wire>(
     };
     let principal = node.principal().cloned();
     let service =
-        if is_long_poll && node.level().now() >= features::LONG_POLL_SERVICE { WAIT_SERVICE } else { SERVICE };
+        if is_long_poll && node.level().now() >= features::LONG_POLL_SERVICE { WAIT_SERVICE } else { CALL_SERVICE };
     let call: Bytes = Call { group, within_ms, slot_and_one, principal, call: Some(call) }.encode_to_vec().into();
     async move {
         let Some(peers) = node.peers() else { return Err(PeerError::Unreachable("this node has no cluster".into())) };

@@ -2,7 +2,7 @@
 
 pub(crate) mod admission;
 mod deleted_activities;
-pub(crate) mod force;
+mod discarded;
 pub(crate) mod full_disks;
 pub(crate) mod leader_calls;
 pub(crate) mod limits;

@@ -25,7 +25,7 @@ use tracing::{Instrument, Span};
 use crate::node::Node;
 use crate::routing::admission::{self, InFlight};
 use crate::routing::leader_calls::{self, Attempt, LeaderCall};
-use crate::routing::{deleted_activities, force, full_disks, limits, reads, reserved_polls, version_facts};
+use crate::routing::{deleted_activities, discarded, full_disks, limits, reads, reserved_polls, version_facts};
 use crate::state::slots::Place;
 
 /// The target of spans that belong to traces.
@@ -75,7 +75,7 @@ impl Execute {
     /// Proposes the command wherever its leader is: again by force, if it ends an entity and is discarded.
     pub(crate) async fn submit<R: Runtime>(self, node: &Node<R>) -> Result<Reply, Error> {
         if mainstay_shard::takes_force(&self.command) && node.level().now() >= features::FAULT_ISOLATION {
-            return Box::pin(force::end_entity(node, self)).await;
+            return Box::pin(discarded::end_entity(node, self)).await;
         }
         self.submit_once(node).await
     }
@@ -276,13 +276,18 @@ async fn propose_as_leader<R: Runtime>(
     }
     let bytes = command.encoded_len();
     // Before the permit, so that small calls do not queue behind large ones that wait here.
-    let _memory = node.resources().proposals.reserve_if_large(group, bytes).await;
-    let _permit = admission::acquire_for_command(node, group, &command, bytes, queue_timeout).await?;
+    let memory = node.resources().proposals.reserve_if_large(group, bytes).await;
+    let permit = admission::acquire_for_command(node, group, &command, bytes, queue_timeout).await?;
     full_disks::ensure_room_for(node, &command)?;
     let pinned = version_facts::complete(node, group, &mut command)?;
+    let (has_caller, epoch) = (!mainstay_shard::is_background(&command), discarded::epoch_as_leader(node, group));
     let reply = stamp_and_propose(node, group, *command, proposal).await;
+    drop((memory, permit));
     if let (Some(pinned), Ok(_)) = (pinned, &reply) {
         pinned.tell(node);
+    }
+    if has_caller && matches!(reply, Err(Error::Discarded)) {
+        return Err(Box::pin(discarded::await_verdict(node, group, epoch)).await);
     }
     reply
 }

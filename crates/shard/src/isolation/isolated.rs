@@ -34,7 +34,8 @@ pub fn is_deferred(outcome: &MessageOutcome) -> bool {
 }
 
 /// Whether the server proposes a command by itself, again and again until it is applied.
-pub(super) fn is_background(command: &Command) -> bool {
+#[must_use]
+pub fn is_background(command: &Command) -> bool {
     matches!(
         command.op,
         Some(Op::FireTimers(_) | Op::DeliverMessages(_) | Op::AcknowledgeMessages(_) | Op::EraseRuns(_))

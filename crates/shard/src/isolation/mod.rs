@@ -11,7 +11,7 @@ mod isolated;
 mod purge;
 
 pub use discard::{Discard, confirmed_by};
-pub use isolated::{IsolatedEntities, is_deferred};
+pub use isolated::{IsolatedEntities, is_background, is_deferred};
 pub use purge::takes_force;
 
 pub(crate) use discard::{confirm, discards, guard};

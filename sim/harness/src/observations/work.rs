@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use mainstay_api::peer::Call;
-use mainstay_consensus::peer::{RAFT_SERVICE, WAIT_SERVICE};
+use mainstay_consensus::peer::{CALL_SERVICE, RAFT_SERVICE, WAIT_SERVICE};
 use mainstay_sim_runtime::metrics::{self, DiskOperation};
 use mainstay_sim_runtime::{net, trace};
 use mainstay_storage::StateStore;
@@ -11,8 +11,6 @@ use prost::Message;
 
 use super::{count, is_lockstep, is_on, note};
 
-/// The service whose calls are a [`Call`], as are those of [`WAIT_SERVICE`].
-const NODE_SERVICE: u16 = 3;
 /// Where the byte of a key is that says which kind of row it has: behind the group.
 const SPACE_AT: usize = 4;
 
@@ -22,7 +20,7 @@ pub(crate) fn count_peer_call(service: u16, body: &[u8]) {
     }
     let kind = match service {
         RAFT_SERVICE => format!("method{}", body.get(1).copied().unwrap_or_default()),
-        NODE_SERVICE | WAIT_SERVICE => Call::decode(body).ok().and_then(|it| it.call).map(variant).unwrap_or_default(),
+        CALL_SERVICE | WAIT_SERVICE => Call::decode(body).ok().and_then(|it| it.call).map(variant).unwrap_or_default(),
         _ => String::new(),
     };
     count(&format!("peer calls: service{service} {kind}"), 1);

@@ -10,7 +10,7 @@ use mainstay_base::sometimes;
 
 use super::Run;
 use crate::journal::{Call, Entry};
-use crate::ledger::{Ledger, as_shown, difference};
+use crate::ledger::{Ledger, Promises, as_shown, difference};
 use crate::violation::{Invariant, ensure, violated};
 
 /// Holds every promise against the final histories.
@@ -50,12 +50,12 @@ pub fn check(ledger: &Ledger, entries: &[Entry], runs: &[Run]) {
             });
         }
     }
-    signals(&promises.signals, entries, runs);
+    signals(&promises, entries, runs);
 }
 
 /// An acknowledged signal is in some run, and in none twice. It is in no more runs than it was sent times: without a
-/// request id a later try may find a later run. A reset takes signals along.
-fn signals(acknowledged: &BTreeSet<(String, String)>, entries: &[Entry], runs: &[Run]) {
+/// request id a later try may find a later run. A reset takes signals along. A try that was discarded does not count.
+fn signals(promises: &Promises, entries: &[Entry], runs: &[Run]) {
     let mut tries: BTreeMap<&str, usize> = BTreeMap::new();
     for entry in entries {
         if let Call::Signal { name } | Call::Start { signal: Some(name), .. } = &entry.call {
@@ -73,14 +73,15 @@ fn signals(acknowledged: &BTreeSet<(String, String)>, entries: &[Entry], runs: &
             }
         }
     }
-    for (workflow, signal) in acknowledged {
+    for (workflow, signal) in &promises.signals {
         if !places.contains_key(&(workflow.as_str(), signal.as_str())) {
             violated(Invariant::AcknowledgedEffects, format!("{signal} to {workflow} was acknowledged and is lost"));
         }
     }
     for ((workflow, signal), runs) in places {
         let own = runs.iter().filter(|run| run.reset.is_none()).count();
-        let sent = tries.get(signal).copied().unwrap_or_default();
+        let discarded = promises.discarded_signals.get(signal).copied().unwrap_or_default();
+        let sent = tries.get(signal).copied().unwrap_or_default().saturating_sub(discarded);
         let mut times: BTreeMap<&str, usize> = BTreeMap::new();
         let fits = runs.iter().all(|run| {
             let times = times.entry(&run.execution.run_id).or_default();
@@ -94,7 +95,10 @@ fn signals(acknowledged: &BTreeSet<(String, String)>, entries: &[Entry], runs: &
         sometimes!(own > 1, "excuse: a retried signal has found another workflow of its id");
         ensure(own <= sent && fits && !is_repeated, Invariant::AcknowledgedEffects, || {
             let places: Vec<_> = runs.iter().map(|run| (&run.execution.run_id, &run.starter, &run.reset)).collect();
-            format!("{signal} to {workflow} is there {} times: {places:?}", runs.len())
+            format!(
+                "{signal} to {workflow} is there {} times, and {discarded} tries were discarded: {places:?}",
+                runs.len()
+            )
         });
     }
 }

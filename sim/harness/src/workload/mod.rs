@@ -249,8 +249,12 @@ impl Performer {
         let place = self.journal.invoke(label, workflow_id, Call::Signal { name: name.clone() });
         let mut stub = self.client.stub.clone();
         let answer = call(CALL_TIMEOUT, request, |it| async move { stub.signal_workflow_execution(it).await }).await;
-        if answer.is_ok() {
-            self.ledger.signaled(workflow_id, &name);
+        match &answer {
+            Ok(_) => self.ledger.signaled(workflow_id, &name),
+            Err(status) if crate::engine_panic::explains(status) => {
+                *self.ledger.promises().discarded_signals.entry(name).or_default() += 1;
+            }
+            Err(_) => {}
         }
         self.write(place, "SignalWorkflowExecution", answer, |_| Outcome::Done)
     }

@@ -1,0 +1,95 @@
+//! What follows when a command is discarded. Its caller is told so only after the verdict. If it terminates or deletes, it is
+//! proposed again with `force`.
+
+use std::time::Duration;
+
+use mainstay_api::log::command::Op;
+use mainstay_api::log::{Command, Reply};
+use mainstay_api::temporal::workflowservice::v1::TerminateWorkflowExecutionRequest;
+use mainstay_base::{Backoff, Knob, sometimes};
+use mainstay_engine::Error;
+use mainstay_runtime::{Instant, Runtime};
+
+use crate::leader::discards;
+use crate::node::Node;
+use crate::routing::propose::Execute;
+
+/// How long a command waits for the replicas to confirm a discard.
+const VERDICT_WAIT_MAX: Knob<Duration> = Knob::near("routing discarded: verdict wait max", Duration::from_secs(10));
+const BACKOFF: Knob<Backoff> = Knob::new(
+    "routing discarded: backoff",
+    Backoff::new(Duration::from_millis(10), Duration::from_secs(1)),
+    &[Backoff::new(Duration::from_millis(5), Duration::from_millis(100))],
+);
+
+/// The error for a command that this node has discarded as the leader in this epoch. Until the verdict another replica may have applied it,
+/// and a caller who is told that it was discarded would send it again under a new id.
+pub(super) async fn await_verdict<R: Runtime>(node: &Node<R>, group: u32, epoch: Option<u64>) -> Error {
+    let (begun, mut backoff, mut awaited) = (R::Instant::now(), BACKOFF.get(), None);
+    loop {
+        let own = match discards::of_replica(node, group) {
+            Ok(replica) => replica.discards,
+            Err(error) => return error,
+        };
+        // After the read, since the rows of another epoch may be those of another replica.
+        let Some(own) = own.filter(|_| epoch.is_some() && epoch_as_leader(node, group) == epoch) else {
+            sometimes!("isolation: leadership lost before the verdict");
+            return if node.is_single_node() { without_verdict() } else { Error::Moved };
+        };
+        // The command's entry is this one or an earlier one. Later discards must not delay the response.
+        let index = *awaited.get_or_insert_with(|| own.unconfirmed.last().map_or(0, |entry| entry.index));
+        if own.confirmed_through >= index {
+            return Error::Discarded;
+        }
+        if begun.elapsed() >= VERDICT_WAIT_MAX.get() || node.is_stopped() {
+            return without_verdict();
+        }
+        R::sleep(backoff.advance()).await;
+    }
+}
+
+pub(super) fn epoch_as_leader<R: Runtime>(node: &Node<R>, group: u32) -> Option<u64> {
+    node.state().group(group).filter(|state| state.leads()).map(|state| state.leadership_epoch())
+}
+
+fn without_verdict() -> Error {
+    let text = "the leader failed to apply this command, and the replicas have not confirmed that yet, so it may still take effect";
+    Error::Unavailable(format!("{text}; try again"))
+}
+
+/// Proposes a command that ends its entity, by force if the usual way fails.
+pub(super) async fn end_entity<R: Runtime>(node: &Node<R>, mut call: Execute) -> Result<Reply, Error> {
+    // All attempts have one id. A leader of an earlier release responds before the verdict, and a replica that applied that attempt must
+    // not end the next run, too.
+    match after_verdict(node, &mut call).await {
+        Err(Error::Discarded) => {}
+        answer => return answer,
+    }
+    call.command.force = true;
+    if let Some(Op::Delete(delete)) = &call.command.op {
+        // So that its parent and its children are told. The run may be closed already, or too damaged for it.
+        let op = Some(Op::Terminate(TerminateWorkflowExecutionRequest {
+            namespace: delete.namespace.clone(),
+            workflow_execution: delete.workflow_execution.clone(),
+            reason: "Delete workflow execution".into(),
+            ..TerminateWorkflowExecutionRequest::default()
+        }));
+        let mut own = Execute::new(node, call.place, Box::new(Command { op, ..*call.command.clone() }));
+        let _terminated = after_verdict(node, &mut own).await;
+    }
+    after_verdict(node, &mut call).await
+}
+
+async fn after_verdict<R: Runtime>(node: &Node<R>, call: &mut Execute) -> Result<Reply, Error> {
+    let (begun, mut backoff) = (R::Instant::now(), BACKOFF.get());
+    loop {
+        let answer = call.clone().submit_once(node).await;
+        call.proposal.may_repeat = true;
+        match answer {
+            Err(Error::DiscardPending) if R::Instant::now() - begun < VERDICT_WAIT_MAX.get() => {
+                R::sleep(backoff.advance()).await
+            }
+            answer => return answer,
+        }
+    }
+}
