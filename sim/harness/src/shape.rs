@@ -47,7 +47,7 @@ pub struct Shape {
     pub short_io: u64,
     /// Buggify: a seed, and the percentage of production's knobs that it gives other values.
     pub knobs: (u64, u64),
-    /// Knobs that have the alternative of this index, by name.
+    /// Knobs that have the alternative of this index, by name. One beyond the last is production's value.
     pub chosen_knobs: BTreeMap<String, usize>,
     /// Whether a probe at each node measures availability.
     pub probes: bool,

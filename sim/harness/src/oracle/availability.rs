@@ -1,12 +1,10 @@
 //! Liveness with a bound: while a healthy majority is connected, it serves, however long the fault lasts. And what a
 //! node says of its health agrees with what its clients experience.
 
-use std::cell::RefCell;
 use std::ops::Range;
 use std::time::Duration;
 
-use mainstay_base::{knob, sometimes};
-use mainstay_consensus::peer::RAFT_SERVICE;
+use mainstay_base::sometimes;
 use mainstay_sim_runtime::trace;
 
 use crate::fault::recent;
@@ -25,33 +23,6 @@ const BOUNDS: [(Duration, &[&str]); 2] = [
 ];
 /// Without faults, a task reaches a waiting poll within this time.
 const DISPATCH_WITHIN: Duration = Duration::from_millis(1_500);
-
-/// With it a snapshot that would be one call is hundreds.
-const SMALL_PARTS: &str = "snapshot: bytes of a part";
-/// The second byte of such a call.
-const SNAPSHOT_PART: u8 = 5;
-/// Parts that follow each other so soon go to a node that is not impaired.
-const PART_EVERY: Duration = Duration::from_millis(150);
-
-thread_local! {
-    /// When each part of a snapshot was sent.
-    static PARTS: RefCell<Vec<Duration>> = const { RefCell::new(Vec::new()) };
-}
-
-pub(super) fn note_peer_call(service: u16, body: &[u8]) {
-    if service == RAFT_SERVICE && body.get(1) == Some(&SNAPSHOT_PART) {
-        PARTS.with_borrow_mut(|parts| parts.push(trace::now()));
-    }
-}
-
-/// The time since then that only the knob has added: a group cannot commit while its second sound replica receives a snapshot.
-fn spent_on_small_parts(since: Duration) -> Duration {
-    let gaps = |parts: &Vec<Duration>| {
-        let gaps = parts.windows(2).filter(|pair| pair[0] >= since).map(|pair| pair[1].saturating_sub(pair[0]));
-        gaps.filter(|gap| *gap < PART_EVERY).sum()
-    };
-    if knob::changed().contains_key(SMALL_PARTS) { PARTS.with_borrow(gaps) } else { Duration::ZERO }
-}
 
 /// What the probe of a node has seen.
 #[derive(Clone, Debug, Default)]
@@ -79,12 +50,7 @@ fn bound_since(began: Duration) -> Duration {
 /// Judges the probes of the cluster's members, each with its node's number. `pairs`: those on which the faults can be blamed, where two may fail.
 pub fn check(period: &Period, pairs: &[[usize; 2]], probes: &[(usize, Observation)]) {
     let lasted = |since: Duration| trace::now().saturating_sub(since.max(period.since));
-    let is_late = |since: Duration| {
-        let Some(beyond) = lasted(since).checked_sub(bound_since(since)) else { return false };
-        let is_excused = !period.faults.is_empty() && beyond < spent_on_small_parts(since.max(period.since));
-        sometimes!(is_excused, "excuse: a probe waits for a snapshot in small parts");
-        !is_excused
-    };
+    let is_late = |since: Duration| lasted(since) > bound_since(since);
     let stalled = Vec::from_iter(probes.iter().filter(|(_, seen)| seen.waits.is_some_and(|(_, since)| is_late(since))));
     if stalled.is_empty() {
         return;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use mainstay_base::mark::{self, Fact};
 use mainstay_sim_runtime::{NodeId, marks, trace};
 
-use super::{availability, server_time};
+use super::server_time;
 use crate::observations;
 use crate::violation::{Invariant, violated};
 
@@ -46,10 +46,7 @@ impl Facts {
             Fact::Clock { ns } => server_time::note(node, ns),
             Fact::Applied { group, index } => _ = self.applied.entry((group, index)).or_insert_with(trace::now),
             Fact::Delivered { slot, sequence } => _ = self.delivered.insert((slot, sequence)),
-            Fact::Called { service, body } => {
-                observations::count_peer_call(service, body);
-                availability::note_peer_call(service, body);
-            }
+            Fact::Called { service, body } => observations::count_peer_call(service, body),
             Fact::Acknowledged { slot, sequence } => return self.delivered.contains(&(slot, sequence)),
             Fact::Read { group, index, waited } => {
                 // The node's clock drifts.

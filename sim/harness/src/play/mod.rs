@@ -150,7 +150,7 @@ async fn judge(shape: Shape, kept: Kept) -> Report {
     });
     let report = cluster(&shape, kept).await;
     oracle::contracts::check();
-    for name in shape.chosen_knobs.keys() {
+    for name in shape.chosen_knobs.keys().filter(|_| shape.script.is_some()) {
         assert!(
             knob::changed().contains_key(name.as_str()),
             "the knob `{name}` was never read, or lacks that alternative"

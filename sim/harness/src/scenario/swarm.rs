@@ -22,6 +22,9 @@ fn pick<T: Copy>(prng: &mut Prng, values: &[T]) -> T {
     values[prng.below(values.len() as u64) as usize]
 }
 
+/// An index that is beyond the alternatives of any knob.
+const PRODUCTION_VALUE: usize = 100;
+
 fn has_engine_bug(shape: &Shape) -> bool {
     shape.faults.iter().any(|fault| matches!(fault.kind, Kind::EngineBug(_)))
 }
@@ -34,7 +37,15 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     shape.tenants = Tenant::draw(prng, span);
     shape.knobs = (prng.next_u64(), pick(prng, &[0, 20, 50, 50, 90]));
     // A window of a few packets needs a short round trip, or no large message arrives in time.
-    let smallest = if shape.latency < Duration::from_millis(5) { 16 << 10 } else { 256 << 10 };
+    let is_near = shape.latency < Duration::from_millis(5);
+    let smallest = if is_near { 16 << 10 } else { 256 << 10 };
+    if !is_near && shape.knobs.1 > 0 {
+        // So do calls of a kilobyte, the first alternative of these, or a replica needs longer to catch up than any bound allows.
+        let own = &mut Prng::new(u128::from(seed) << 64 | 19);
+        for knob in ["snapshot: bytes of a part", "replication: bytes of an append"] {
+            shape.chosen_knobs.insert(knob.into(), pick(own, &[1, PRODUCTION_VALUE]));
+        }
+    }
     (shape.buffer_bytes, shape.short_io) = (pick(prng, &[smallest, 1 << 20]), pick(prng, &[0, 0, 5, 30]));
 
     let count = prng.below(7);
