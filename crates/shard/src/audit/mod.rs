@@ -3,6 +3,7 @@
 //!
 //! It goes through the rows in the order of their keys and looks up what they belong to, so its memory does not grow with the shard.
 
+mod decoding;
 mod indexes;
 mod repair;
 mod runs;
@@ -29,7 +30,7 @@ pub enum About {
     Rows,
     /// A history that is not that of its run.
     History,
-    /// A task or timer that is missing, or that nobody waits for.
+    /// A task, timer, message or other row that open work needs is missing, or nobody waits for it.
     Work,
     /// What lists, counts and filters are made from; it can be made again.
     Lists,
@@ -108,6 +109,7 @@ impl Shard {
             Auditor { shard: self, found: Audit::default(), damaged_slots: BTreeSet::new(), closed_jobs: 0, progress };
         runs::check(&mut auditor);
         indexes::check(&mut auditor);
+        decoding::check(&mut auditor);
         if !self.serving().is_ok_and(|serving| !serving.is_splitting()) {
             auditor.found.forget(&[About::History, About::Work, About::Lists]);
         } else if auditor.found.counts[About::Rows as usize] > 0 {

@@ -1,17 +1,20 @@
-//! Each run against its history, and against the tasks and timers that it waits for.
+//! Each run against its history, and against the tasks, timers and messages that it waits for.
+
+use std::collections::BTreeMap;
 
 use mainstay_api::RawHistory;
 use mainstay_api::record::{
-    ActivityRecord, BatchRecord, CallbackRecord, NexusOperationRecord, RunRecord, ScheduleRecord,
-    StandaloneActivityRecord, StandaloneOperationRecord, TaskRow, TimerRow, UserTimerRecord, task_row, timer_row,
+    ActivityRecord, BatchRecord, CallbackRecord, ChildRecord, ExternalRecord, NamespaceRecord, NexusOperationRecord,
+    RunRecord, ScheduleRecord, StandaloneActivityRecord, StandaloneOperationRecord, TaskRow, TimerRow, UserTimerRecord,
+    task_row, timer_row,
 };
 use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_api::wire::NamedMessage;
-use mainstay_base::RunId;
-use mainstay_engine::{EntityKey, Row, Table, activity_input_row, ends_run, outbound};
+use mainstay_base::{RunId, Slot};
+use mainstay_engine::{EntityKey, MessageId, Row, Table, activity_input_row, ends_run, outbound};
 use mainstay_storage::StorageError;
 
-use super::{About, Auditor};
+use super::{About, Auditor, decoding};
 use crate::{Shard, corrupt, decode};
 
 /// The run whose rows are being read.
@@ -24,9 +27,8 @@ struct Run {
     history_bytes: i64,
     /// Whether the last event ends the run.
     has_ended: bool,
-    activities: i64,
-    timers: i64,
-    buffered: i64,
+    /// How many rows of each table it has.
+    rows: BTreeMap<Table, i64>,
     problems: Vec<(About, String)>,
 }
 
@@ -39,8 +41,11 @@ pub(super) fn check(auditor: &mut Auditor<'_>) {
             if row.is_schedule() {
                 check_schedule(auditor, &entity, &value);
             } else {
-                let checked = check_other_entity(auditor, entity, row.table, &value);
-                auditor.read(checked);
+                let checked = decoding::check_row(row.table, &value)
+                    .and_then(|()| check_other_entity(auditor, entity.clone(), row.table, &value));
+                if let Err(error) = checked {
+                    auditor.found.add(About::Rows, format!("{:?}: {error}", entity.workflow_id));
+                }
             }
             return;
         };
@@ -67,12 +72,17 @@ fn check_other_entity(
 ) -> Result<(), StorageError> {
     let shard = auditor.shard;
     let run_of = |id: &str| {
-        id.parse().map(|id| Run::new(entity, id)).map_err(|_| corrupt("a standalone run", "its run id is invalid"))
+        id.parse()
+            .map(|id| Run::new(entity.clone(), id))
+            .map_err(|_| corrupt("a standalone run", "its run id is invalid"))
     };
     let (mut run, retention, due_ns) = match table {
         Table::StandaloneActivity => {
             let record: StandaloneActivityRecord = decode("an activity", value)?;
             let mut run = run_of(&record.run_id)?;
+            if record.close_ns == 0 {
+                run.expect_pointer(shard, Table::StandaloneActivityRun)?;
+            }
             run.check_activity(shard, &record.activity.unwrap_or_default())?;
             record.callbacks.iter().try_for_each(|callback| run.check_callback(shard, callback))?;
             (run, timer_row::Kind::Retention, record.retention_timer_ns)
@@ -80,11 +90,17 @@ fn check_other_entity(
         Table::StandaloneOperation => {
             let record: StandaloneOperationRecord = decode("an operation", value)?;
             let mut run = run_of(&record.run_id)?;
+            if record.close_ns == 0 {
+                run.expect_pointer(shard, Table::StandaloneOperationRun)?;
+            }
             run.check_operation(shard, &record.operation.unwrap_or_default())?;
             (run, timer_row::Kind::StandaloneRetention, record.retention_timer_ns)
         }
         Table::Batch => {
             auditor.closed_jobs += u64::from(decode::<BatchRecord>("a batch job", value)?.close_ns != 0);
+            if !has_row(shard, &entity, Table::BatchRequest)? {
+                auditor.found.add(About::Work, format!("the request of batch job {:?} is missing", entity.workflow_id));
+            }
             return Ok(());
         }
         _ => return Ok(()),
@@ -98,10 +114,18 @@ fn check_other_entity(
     Ok(())
 }
 
-/// A schedule without its timer would never act again.
+/// Whether an entity has the row of this table that belongs to no run and has no id.
+fn has_row(shard: &Shard, entity: &EntityKey, table: Table) -> Result<bool, StorageError> {
+    Ok(shard.store().get(&shard.keys().rows(entity, table, None))?.is_some())
+}
+
+/// A schedule without its definition or its timer would never act again.
 fn check_schedule(auditor: &mut Auditor<'_>, entity: &EntityKey, value: &[u8]) {
     let shard = auditor.shard;
     let found = decode::<ScheduleRecord>("a schedule", value).and_then(|schedule| {
+        if !has_row(shard, entity, Table::ScheduleDefinition)? {
+            return Ok(Some(format!("the definition of schedule {} is missing", schedule.schedule_id)));
+        }
         let row = TimerRow {
             due_ns: schedule.timer_ns,
             namespace_id: entity.namespace_id.clone(),
@@ -142,9 +166,7 @@ impl Run {
             next_event_id: 1,
             history_bytes: 0,
             has_ended: false,
-            activities: 0,
-            timers: 0,
-            buffered: 0,
+            rows: BTreeMap::new(),
             problems: Vec::new(),
         }
     }
@@ -154,31 +176,54 @@ impl Run {
     }
 
     fn take(&mut self, shard: &Shard, row: &Row, value: &[u8]) -> Result<(), StorageError> {
+        *self.rows.entry(row.table).or_default() += 1;
         match row.table {
             Table::Run => {
                 let record: RunRecord = decode("a run", value)?;
                 // First, since the run's clock says when its timers are due.
                 self.record = Some(record.clone());
                 self.check_run(shard, &record)?;
+                if self.is_open() {
+                    self.check_reachable(shard)?;
+                }
             }
             Table::History => self.take_batch(&row.id, &decode("a batch of history", value)?)?,
-            Table::Buffered => self.buffered += 1,
             Table::Activity => {
-                self.activities += 1;
                 let activity: ActivityRecord = decode("an activity", value)?;
                 if self.is_open() {
                     self.check_activity(shard, &activity)?;
                 }
             }
             Table::UserTimer => {
-                self.timers += 1;
                 let timer: UserTimerRecord = decode("a timer", value)?;
                 let (kind, id) = (timer_row::Kind::UserTimer, timer.started_event_id);
                 self.expect_timer(shard, kind, id, timer.due_ns, &format!("timer {}", timer.timer_id))?;
             }
-            Table::NexusOperation if self.is_open() => self.check_operation(shard, &decode("an operation", value)?)?,
+            Table::UserTimerEvent => {
+                let timer = Row { table: Table::UserTimer, run: Some(self.id), id: value.to_vec() };
+                if self.is_open() && shard.store().get(&shard.keys().row(&self.entity, &timer))?.is_none() {
+                    self.problems.push((About::Work, "the event of a timer leads to no timer".into()));
+                }
+            }
+            Table::Child => {
+                let child: ChildRecord = decode("a child", value)?;
+                if child.run_id.is_empty() {
+                    self.expect_message(shard, child.sequence, &format!("the start of child {}", child.workflow_id))?;
+                }
+            }
+            Table::External => {
+                let request: ExternalRecord = decode("a request to another workflow", value)?;
+                let what = format!("the request of event {}", request.initiated_event_id);
+                self.expect_message(shard, request.sequence, &what)?;
+            }
+            Table::NexusOperation => {
+                let operation: NexusOperationRecord = decode("an operation", value)?;
+                if self.is_open() {
+                    self.check_operation(shard, &operation)?;
+                }
+            }
             Table::Callback => self.check_callback(shard, &decode("a callback", value)?)?,
-            _ => {}
+            table => decoding::check_row(table, value)?,
         }
         Ok(())
     }
@@ -212,6 +257,7 @@ impl Run {
             self.problems.push((About::Rows, "it has rows, and its record is missing".into()));
             return;
         };
+        let rows = |table| self.rows.get(&table).copied().unwrap_or_default();
         let mut must = |holds: bool, text: &str| {
             if !holds {
                 self.problems.push((About::History, text.to_owned()));
@@ -220,9 +266,59 @@ impl Run {
         must(record.next_event_id == self.next_event_id, "its history has another length than its record says");
         must(record.history_size_bytes == self.history_bytes, "its history has another size than its record says");
         must((record.close_ns != 0) == self.has_ended, "its record and its history disagree on whether it has ended");
-        must(record.activity_count == self.activities, "it has not as many activities as its record says");
-        must(record.timer_count == self.timers, "it has not as many timers as its record says");
-        must(record.buffered_count == self.buffered, "it has not as many buffered events as its record says");
+        must(record.activity_count == rows(Table::Activity), "it has not as many activities as its record says");
+        must(record.timer_count == rows(Table::UserTimer), "it has not as many timers as its record says");
+        must(record.buffered_count == rows(Table::Buffered), "it has not as many buffered events as its record says");
+        let needed = [
+            (Table::RunDetails, 1, "its details"),
+            (Table::ActivityId, record.activity_count, "the pointer to an activity"),
+            (Table::UserTimerEvent, record.timer_count, "the pointer to a timer"),
+            (Table::Child, record.child_count, "a child"),
+            (
+                Table::External,
+                record.external_signal_count + record.external_cancel_count,
+                "a request to another workflow",
+            ),
+            (Table::Update, record.update_count, "an update"),
+            (Table::NexusOperation, record.nexus_operation_count, "a Nexus operation"),
+            (Table::Callback, record.callback_count, "a callback"),
+        ];
+        // A forced termination leaves out what it cannot read, so a closed run may lack these.
+        for (table, count, what) in needed.into_iter().filter(|_| record.close_ns == 0) {
+            must(rows(table) >= count, &format!("it lacks the row of {what}"));
+        }
+    }
+
+    /// Calls and timers find an open run through its namespace and its workflow id.
+    fn check_reachable(&mut self, shard: &Shard) -> Result<(), StorageError> {
+        let Some(namespace) = shard.store().get(&shard.keys().namespace(&self.entity.namespace_id))? else {
+            self.problems.push((About::Work, "its namespace is missing".into()));
+            return Ok(());
+        };
+        // A migration copies one run at a time, and they agree only when it opens the namespace.
+        let is_held = decode::<NamespaceRecord>("a namespace", &namespace)?.is_held();
+        let current = shard.execution(&self.entity)?.map(|execution| execution.current_run_id);
+        if !is_held && current != Some(self.id.to_string()) {
+            self.problems.push((About::Work, "it is open, and its workflow id does not lead to it".into()));
+        }
+        Ok(())
+    }
+
+    /// Without it a second start of the same id would succeed.
+    fn expect_pointer(&mut self, shard: &Shard, table: Table) -> Result<(), StorageError> {
+        let pointer = shard.store().get(&shard.keys().rows(&self.entity, table, None))?;
+        if pointer.as_deref() != Some(&self.id.to_bytes()[..]) {
+            self.problems.push((About::Work, "it is open, and its id does not lead to it".into()));
+        }
+        Ok(())
+    }
+
+    fn expect_message(&mut self, shard: &Shard, sequence: u64, what: &str) -> Result<(), StorageError> {
+        let source_slot = Slot::of(&self.entity.namespace_id, &self.entity.workflow_id).get();
+        if self.is_open() && shard.message(MessageId { source_slot, sequence })?.is_none() {
+            self.problems.push((About::Work, format!("{what} has no message, and would wait for ever")));
+        }
+        Ok(())
     }
 
     /// The tasks and timers of the run itself.

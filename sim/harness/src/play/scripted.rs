@@ -9,6 +9,7 @@ use mainstay_sim_node::SimNode;
 use mainstay_sim_runtime::metrics::Scrape;
 use mainstay_sim_runtime::trace;
 use mainstay_storage::StateBatch;
+use serde_json::{Value, json};
 
 use crate::fault::{Fault, Kind};
 use crate::observations;
@@ -33,14 +34,14 @@ pub async fn serve(world: &World) {
     std::future::pending().await
 }
 
-async fn carry_out(world: &World, order: Order) -> Result<u64, String> {
+async fn carry_out(world: &World, order: Order) -> Result<Value, String> {
     let machine = |node: usize| world.nodes.get(node).ok_or_else(|| format!("there is no node {}", node + 1));
     match order {
         Order::Fault { node, lasts, kind } => {
             machine(node)?;
             FAULTS.with_borrow_mut(|faults| faults.push(kind));
             Fault { at: trace::now(), lasts, node, kind }.strike(world).await;
-            Ok(0)
+            Ok(json!({"value": 0}))
         }
         Order::Metric { node, selector } => {
             let machines =
@@ -50,13 +51,14 @@ async fn carry_out(world: &World, order: Order) -> Result<u64, String> {
                 node.audit_memory().await;
             }
             let ids = Vec::from_iter(machines.iter().map(|node| node.handle.id()));
-            Ok(Scrape::of(&ids).sum(&selector).ceil() as u64)
+            Ok(json!({"value": Scrape::of(&ids).sum(&selector).ceil() as u64}))
         }
         Order::Audit { node, group } => {
             let shard = Shard::new(group, machine(node)?.disk.state());
-            repairs::check_each_kind_of_row(group, &shard, &mut observations::note).map_err(|error| error.to_string())
+            let unnoticed = repairs::check_each_kind_of_row(group, &shard, &mut observations::note);
+            Ok(json!(unnoticed.map_err(|error| error.to_string())?))
         }
-        Order::Rows { node, group, space, change } => rows(machine(node)?, group, space, change),
+        Order::Rows { node, group, space, change } => Ok(json!({"value": rows(machine(node)?, group, space, change)?})),
     }
 }
 

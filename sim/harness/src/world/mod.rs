@@ -139,8 +139,7 @@ impl World {
             let node = SimNode::boot(number, &cluster, clock);
             if let Some(delay) = &shape.disks {
                 node.slow(delay.clone());
-            }
-            if shape.script.is_some_and(|script| script.extent == Extent::Lockstep) {
+            } else if shape.script.is_some_and(|script| script.extent == Extent::Lockstep) {
                 node.slow(FAST_DISK);
             }
             if shape.mutant == Some(Mutant::SkipLogSync) {

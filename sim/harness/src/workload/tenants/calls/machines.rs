@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use serde_json::Value;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{Mistake, node_of, number, parse};
@@ -35,7 +35,7 @@ pub(crate) enum RowChange {
 }
 
 /// An order, and who waits for its result.
-pub(crate) type Pending = (Order, oneshot::Sender<Result<u64, Mistake>>);
+pub(crate) type Pending = (Order, oneshot::Sender<Result<Value, Mistake>>);
 
 thread_local! {
     static ORDERS: RefCell<Option<mpsc::UnboundedSender<Pending>>> = const { RefCell::new(None) };
@@ -56,7 +56,7 @@ pub(super) async fn act(word: &str, line: &str) -> Result<Value, Mistake> {
     let (sender, result) = oneshot::channel();
     let order = read(word, line)?;
     ORDERS.with_borrow(|orders| orders.as_ref()?.send((order, sender)).ok()).ok_or("the machines are gone")?;
-    Ok(json!({"value": result.await.map_err(|_| "the machines are gone")??}))
+    result.await.map_err(|_| "the machines are gone")?
 }
 
 fn read(word: &str, line: &str) -> Result<Order, Mistake> {

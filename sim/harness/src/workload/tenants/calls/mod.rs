@@ -151,6 +151,7 @@ impl Session {
             "clock" => server::use_clock(first, second).await?,
             "received" => receiver::received(),
             "audit" | "metric" | "rows" => machines::act(word, rest).await?,
+            "count" if rest.starts_with("work:") => return Err("work is counted only when the run has ended".into()),
             "count" => json!({"value": observations::sum_of(rest) + marks_with(rest)}),
             "took" => {
                 let began = trace::now();
