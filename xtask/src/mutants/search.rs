@@ -12,6 +12,10 @@ use crate::Failure;
 
 /// A run that takes this much CPU time counts as one that never ends: most take a few seconds.
 const RUN_MAX: Duration = Duration::from_secs(60);
+/// So does one that takes this many times as long as without the mutant. A case of the baseline is played 14 times if it deviates.
+const SLOWDOWN_MAX: u32 = 30;
+/// Unless it was given less than this.
+const HANG_MIN: Duration = Duration::from_secs(10);
 const NEVER_ENDS: &str = "never-ends";
 
 /// How a run ended, and its CPU time.
@@ -71,7 +75,7 @@ impl<'a> Search<'a> {
                     continue;
                 }
                 // The end of the budget says nothing of the run.
-                Ending::Killed if limit < RUN_MAX => break,
+                Ending::Killed if limit < self.time_of_hang(seed) => break,
                 Ending::Killed => NEVER_ENDS.to_owned(),
                 Ending::Failed(invariant) => invariant,
             };
@@ -81,6 +85,12 @@ impl<'a> Search<'a> {
             }
         }
         Ok(verdict)
+    }
+
+    /// The CPU time after which a run of this seed counts as one that never ends.
+    fn time_of_hang(&self, seed: u64) -> Duration {
+        let control = self.controls[&seed].get().and_then(|played| played.as_ref().ok());
+        control.map_or(RUN_MAX, |(_, cpu)| (*cpu * SLOWDOWN_MAX).clamp(HANG_MIN, RUN_MAX))
     }
 
     /// Most seeds reach a guard, and few need it. Those that are known to come first. Among equals, every other seed is the one that
@@ -174,5 +184,16 @@ mod tests {
             |budget| Search::new(&play, 1..20).decide("spins", Verdict::default(), budget).expect("decided").found;
         assert_eq!(found(2 * RUN_MAX), Some((1, NEVER_ENDS.into())));
         assert_eq!(found(RUN_MAX / 2), None);
+    }
+
+    #[test]
+    fn a_short_run_that_never_ends_counts_in_a_small_budget() {
+        let play = |mutant: Option<&str>, _: u64, limit: Duration| {
+            Ok(if mutant.is_some() { (Ending::Killed, limit) } else { (reaching(&["spins"]), RUN / 100) })
+        };
+        let found =
+            |budget| Search::new(&play, 1..20).decide("spins", Verdict::default(), budget).expect("decided").found;
+        assert_eq!(found(HANG_MIN), Some((1, NEVER_ENDS.into())));
+        assert_eq!(found(HANG_MIN / 2), None);
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use mainstay_api::log::command::Op;
 use mainstay_api::log::{Command, Reply};
 use mainstay_api::temporal::workflowservice::v1::TerminateWorkflowExecutionRequest;
-use mainstay_base::{Backoff, Knob, sometimes};
+use mainstay_base::{Backoff, Knob};
 use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime};
 
@@ -14,8 +14,8 @@ use crate::leader::discards;
 use crate::node::Node;
 use crate::routing::propose::Execute;
 
-/// How long a command waits for the replicas to confirm a discard.
-const VERDICT_WAIT_MAX: Knob<Duration> = Knob::near("routing discarded: verdict wait max", Duration::from_secs(10));
+/// How long a command waits for the replicas to confirm a discard. A node that has forwarded it waits for 10 s, and must hear the reason.
+const VERDICT_WAIT_MAX: Knob<Duration> = Knob::near("routing discarded: verdict wait max", Duration::from_secs(8));
 const BACKOFF: Knob<Backoff> = Knob::new(
     "routing discarded: backoff",
     Backoff::new(Duration::from_millis(10), Duration::from_secs(1)),
@@ -27,13 +27,9 @@ const BACKOFF: Knob<Backoff> = Knob::new(
 pub(super) async fn await_verdict<R: Runtime>(node: &Node<R>, group: u32, epoch: Option<u64>) -> Error {
     let (begun, mut backoff, mut awaited) = (R::Instant::now(), BACKOFF.get(), None);
     loop {
-        let own = match discards::of_replica(node, group) {
-            Ok(replica) => replica.discards,
-            Err(error) => return error,
-        };
+        let own = discards::of_replica(node, group).ok().and_then(|replica| replica.discards);
         // After the read, since the rows of another epoch may be those of another replica.
         let Some(own) = own.filter(|_| epoch.is_some() && epoch_as_leader(node, group) == epoch) else {
-            sometimes!("isolation: leadership lost before the verdict");
             return if node.is_single_node() { without_verdict() } else { Error::Moved };
         };
         // The command's entry is this one or an earlier one. Later discards must not delay the response.

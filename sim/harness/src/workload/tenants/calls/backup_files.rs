@@ -9,13 +9,16 @@ use mainstay_backup::{Key, MANIFEST, Problem, Writer, restore, series, verify};
 use mainstay_base::time::NANOS_PER_SECOND;
 use mainstay_consensus::rows;
 use mainstay_node::FirstNode;
-use mainstay_storage::{MemoryLog, MemoryState, StateView};
+use mainstay_shard::{METADATA_GROUP, Shard};
+use mainstay_storage::{MemoryLog, MemoryState, StateBatch, StateStore, StateView};
 
 use crate::client::Client;
 use crate::observations;
 use crate::violation::{Invariant, ensure, violated};
 
 const SECRET: &str = "0123456789abcdef0123456789ABCDEF\n0123456789abcdef";
+/// How often a cluster may change a deployment after its last backup.
+const CHANGES_MAX: u64 = 100_000;
 
 struct Drill {
     /// Removed when this is dropped.
@@ -105,6 +108,20 @@ impl Drill {
             shards.partition(|(key, value)| right(state.get(key)).as_ref() == Some(value));
         demand(other.len() < self.point.groups.len() && same.len() > 10, "the shards have their rows");
         demand(state.unflushed() == 0, "the rows are durable");
+        self.check_tokens(state);
+    }
+
+    /// The old cluster has gone on after the backup, and no conflict token that it gave out may be valid in the new one.
+    fn check_tokens(&self, restored: Arc<MemoryState>) {
+        let (original, mut batch) = (Arc::<MemoryState>::default(), StateBatch::new());
+        for (key, value) in self.parts.iter().flat_map(|part| right(rows(part.rows.clone()))) {
+            batch.put(key, value);
+        }
+        right(original.write(batch));
+        let [old, new] = [original, restored].map(|state| right(Shard::new(METADATA_GROUP, state).deployments()));
+        let are_ahead =
+            old.len() == new.len() && old.iter().zip(&new).all(|(old, new)| new.token > old.token + CHANGES_MAX);
+        demand(are_ahead, "the conflict tokens of deployments are far ahead");
     }
 
     fn check_damage(&self, directory: &Path, key: Option<&Key>) {
