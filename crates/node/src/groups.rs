@@ -1,7 +1,9 @@
 //! What this node knows about a group from its replica here: who leads, and whether the replica can be trusted.
 
 use bytes::Bytes;
+use mainstay_api::peer::ReplicaDiscards;
 use mainstay_consensus::applied_index;
+use mainstay_consensus::is_being_replaced;
 use mainstay_engine::Error;
 use mainstay_runtime::Runtime;
 use mainstay_storage::{StateView, StorageError};
@@ -70,6 +72,22 @@ pub(crate) fn has_usable_replica<R: Runtime>(node: &Node<R>, group: u32) -> bool
 /// The leader of a group, as a usable replica here knows.
 pub(crate) fn known_leader<R: Runtime>(node: &Node<R>, group: u32) -> Option<u64> {
     node.group(group).ok().filter(|_| has_usable_replica(node, group))?.leader()
+}
+
+/// What the replica here has applied and discarded, as of one moment. Empty if it is not usable.
+pub(crate) fn discards<R: Runtime>(node: &Node<R>, group: u32) -> Result<ReplicaDiscards, Error> {
+    let shard = node.shard(group)?;
+    let (store, .., mark) = shard.range();
+    let read = || -> Result<ReplicaDiscards, StorageError> {
+        let view = store.view();
+        // Looked at after the view was taken: a quarantined replica counts entries as applied that it has skipped.
+        if is_quarantined(node, group) || is_being_replaced(&*view, group)? {
+            return Ok(ReplicaDiscards::default());
+        }
+        let applied = applied_position(view.get(&mark))?;
+        Ok(ReplicaDiscards { applied, discards: Some(shard.discards_in(&*view)?) })
+    };
+    read().map_err(crate::unreadable)
 }
 
 /// Fails while the replica here has discarded an entry without a verdict. Another replica may have applied and acknowledged

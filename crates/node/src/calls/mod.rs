@@ -19,7 +19,6 @@ use crate::entities::calls::queries::AnswerQuery;
 use crate::entities::calls::schedules::DescribeSchedule;
 use crate::jobs::batches::operations::FindResetPoint;
 use crate::jobs::describe_batch::DescribeBatch;
-use crate::leader::discards;
 use crate::lists::gather::{CountRows, ReadRows};
 use crate::metadata::access::{self, StoreAccess};
 use crate::metadata::namespaces::{self, StoreNamespace};
@@ -91,7 +90,7 @@ pub(crate) fn answer<R: Runtime>(node: Node<R>, attempt: Attempt, call: call::Ca
             node_calls::note_full_disk(&node, said.node_id);
             at_once(Ok(()))
         }
-        C::ReadDiscards(asked) => at_once(discards::of_replica(&node, asked.group)),
+        C::ReadDiscards(asked) => at_once(groups::discards(&node, asked.group)),
         C::HasPoller(queue) => at_once(Ok(node_calls::has_poller(&node, queue))),
         C::IsRateLimited(queue) => at_once(Ok(node_calls::is_rate_limited(&node, queue))),
         C::ForgetPoller(forget) => {

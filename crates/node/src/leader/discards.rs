@@ -10,17 +10,16 @@ use mainstay_api::log::{Command, ConfirmDiscards};
 use mainstay_api::peer::{ReadDiscards, ReplicaDiscards, call};
 use mainstay_api::record::DiscardsRecord;
 use mainstay_base::{Backoff, Knob};
-use mainstay_consensus::{LogPin, is_being_replaced};
+use mainstay_consensus::LogPin;
 use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime, select2};
-use mainstay_storage::StorageError;
 
+use crate::groups;
 use crate::metrics::{Role, SHARED_NAME};
 use crate::node::Node;
 use crate::queues::offers;
 use crate::routing::leader_calls;
 use crate::routing::propose::{self, Proposal};
-use crate::{groups, unreadable};
 
 const BACKOFF: Knob<Backoff> = Knob::new(
     "leader discards: backoff",
@@ -61,7 +60,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>, group: u32) {
 
 /// Takes one step. Returns whether nothing is left to do.
 async fn settle<R: Runtime>(node: &Node<R>, group: u32) -> Result<bool, Error> {
-    let own = of_replica(node, group)?.discards.unwrap_or_default();
+    let own = groups::discards(node, group)?.discards.unwrap_or_default();
     let mut indexes: Vec<u64> = own.unconfirmed.iter().map(|entry| entry.index).collect();
     // A replica that has applied such an entry may be the only sound one. It must catch up from the log then, since a
     // quarantined replica sends no snapshots.
@@ -105,7 +104,7 @@ async fn settle<R: Runtime>(node: &Node<R>, group: u32) -> Result<bool, Error> {
 
 /// Whether a voter may have applied an entry that has failed here and has no verdict yet. None if that matters, and it does not answer.
 pub(crate) async fn may_have_applied<R: Runtime>(node: &Node<R>, group: u32, voter: u64) -> Option<bool> {
-    let own = of_replica(node, group).ok()?.discards?;
+    let own = groups::discards(node, group).ok()?.discards?;
     if own.unconfirmed.is_empty() {
         return Some(false);
     }
@@ -133,22 +132,6 @@ fn opinion(own: &DiscardsRecord, theirs: &ReplicaDiscards) -> Opinion {
         Some(next) if next.index <= theirs.applied && next.index < their_next => Opinion::Applied(next.index),
         _ => Opinion::Agrees(same),
     }
-}
-
-/// What the replica here has applied and discarded, as of one moment. Empty if it is not usable.
-pub(crate) fn of_replica<R: Runtime>(node: &Node<R>, group: u32) -> Result<ReplicaDiscards, Error> {
-    let shard = node.shard(group)?;
-    let (store, .., mark) = shard.range();
-    let read = || -> Result<ReplicaDiscards, StorageError> {
-        let view = store.view();
-        // Looked at after the view was taken: a quarantined replica counts entries as applied that it has skipped.
-        if groups::is_quarantined(node, group) || is_being_replaced(&*view, group)? {
-            return Ok(ReplicaDiscards::default());
-        }
-        let applied = groups::applied_position(view.get(&mark))?;
-        Ok(ReplicaDiscards { applied, discards: Some(shard.discards_in(&*view)?) })
-    };
-    read().map_err(unreadable)
 }
 
 #[cfg(test)]

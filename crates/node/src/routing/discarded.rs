@@ -10,7 +10,7 @@ use mainstay_base::{Backoff, Knob};
 use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime};
 
-use crate::leader::discards;
+use crate::groups;
 use crate::node::Node;
 use crate::routing::propose::Execute;
 
@@ -27,7 +27,7 @@ const BACKOFF: Knob<Backoff> = Knob::new(
 pub(super) async fn await_verdict<R: Runtime>(node: &Node<R>, group: u32, epoch: Option<u64>) -> Error {
     let (begun, mut backoff, mut awaited) = (R::Instant::now(), BACKOFF.get(), None);
     loop {
-        let own = discards::of_replica(node, group).ok().and_then(|replica| replica.discards);
+        let own = groups::discards(node, group).ok().and_then(|replica| replica.discards);
         // After the read, since the rows of another epoch may be those of another replica.
         let Some(own) = own.filter(|_| epoch.is_some() && epoch_as_leader(node, group) == epoch) else {
             return if node.is_single_node() { without_verdict() } else { Error::Moved };
