@@ -22,6 +22,7 @@ use mainstay_engine::{
     self as engine, Context, EntityKey, MessageId, Repair, Row, Table, child_row, details_row, request_id_of_child,
 };
 use mainstay_storage::{StateBatch, StorageError};
+use prost::Message;
 
 use crate::overlay::Overlay;
 use crate::serving::ServedSlots;
@@ -67,7 +68,27 @@ pub fn reconcile(shards: &mut [RecoveredShard], placement: &Placement) -> Result
         recovered.shard.repair(recovered.applied, &entity, repair)?;
     }
     shards.iter().try_for_each(|recovered| recovered.shard.forget_received())?;
+    reopen_splits(shards)?;
     Ok(found)
+}
+
+/// A split is done for the metadata group, but its source may have lost the entries that delete the moved rows. Then the recovered
+/// cluster must repeat that step, or lists would show the old copies for ever.
+fn reopen_splits(shards: &[RecoveredShard]) -> Result<(), StorageError> {
+    let Some(RecoveredShard { shard: metadata, .. }) = shards.first() else { return Ok(()) };
+    let (mut record, mut batch) = (metadata.splits()?, StateBatch::new());
+    let before = record.clone();
+    for split in record.splits.iter_mut().filter(|split| split.phase() == Phase::Done) {
+        if let Some(source) = shards.get(split.source as usize)
+            && !source.shard.serving()?.has_dropped(split.target)
+        {
+            split.set_phase(Phase::Served);
+        }
+    }
+    if record != before {
+        batch.put(metadata.keys().splits(), record.encode_to_vec());
+    }
+    metadata.store().write(batch)
 }
 
 /// Whether a shard and the metadata group are on different sides of a split's freeze: then some slots are with two shards, or with none.
@@ -335,5 +356,36 @@ impl Shard {
         let (from, to) = self.keys().received();
         batch.delete_range(from, to);
         self.store().write(batch)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use mainstay_api::record::{SlotsLeft, SlotsRecord, SplitRecord, SplitsRecord};
+    use mainstay_storage::{MemoryState, StateStore};
+
+    use super::*;
+    use crate::keys::Keys;
+
+    #[test]
+    fn a_finished_split_is_reopened_if_its_source_still_has_the_moved_rows() {
+        for (dropped, expected) in [(true, Phase::Done), (false, Phase::Served)] {
+            let (target, from, to) = (2, 8_192, 16_384);
+            let split = SplitRecord { source: 1, target, from, to, phase: Phase::Done as i32, ..Default::default() };
+            let splits = SplitsRecord { shards: 1, splits: vec![split] };
+            let left = vec![SlotsLeft { target, from, to, dropped, ..Default::default() }];
+            let (state, mut batch) = (Arc::new(MemoryState::default()), StateBatch::new());
+            batch.put(Keys(0).splits(), splits.encode_to_vec());
+            batch.put(Keys(1).slots(), SlotsRecord { left, ..Default::default() }.encode_to_vec());
+            state.write(batch).expect("writes");
+            let mut shards =
+                [0, 1, 2].map(|group| RecoveredShard { shard: Shard::new(group, state.clone()), applied: 9 });
+
+            reconcile(&mut shards, &Placement::of(1, &splits)).expect("reconciles");
+
+            assert_eq!(shards[0].shard.splits().expect("reads").splits[0].phase(), expected);
+        }
     }
 }
