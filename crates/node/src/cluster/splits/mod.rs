@@ -48,18 +48,25 @@ const DROPPED_TOGETHER: Knob<u32> = Knob::new("split: rows dropped by an entry",
 
 /// Carries splits out until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
+    // The target of the last split that this node saw served, and since when. Followers note it too, or each change of leaders would
+    // delay the end of the split, and with it moves and removals.
+    let mut served: Option<(u32, R::Instant)> = None;
     while !node.is_stopped() {
         let changed = node.state().slots.changed.notified();
         let Some(split) = node.state().slots.placement().under_way().cloned() else {
             node.sleep_or_wake(IDLE_FOR.get(), changed).await;
             continue;
         };
+        served = served.filter(|(target, _)| *target == split.target);
+        if split.phase() == Phase::Served {
+            served.get_or_insert_with(|| (split.target, R::Instant::now()));
+        }
         let mut rest = LOOK_EVERY.get();
         // A release must find each schedule in one shard, so a held cluster only ends a freeze.
         let is_held = node.state().restored.is_held() && !node.state().serving(split.source).has_left_to(split.target);
         if node.state().leads(split.source)
             && !is_held
-            && let Err(error) = go_on_with(&node, &split).await
+            && let Err(error) = go_on_with(&node, &split, served.map(|(_, since)| since)).await
         {
             let (shard, target) = (split.source, split.target);
             tracing::warn!(component = "splits", "shard-id" = shard, target, %error, "the split failed and will be retried");
@@ -151,7 +158,11 @@ pub(crate) fn reload_outboxes<R: Runtime>(node: &Node<R>) {
 }
 
 /// Goes on with a split, as the leader of its source.
-async fn go_on_with<R: Runtime>(node: &Node<R>, split: &SplitRecord) -> Result<(), Error> {
+async fn go_on_with<R: Runtime>(
+    node: &Node<R>,
+    split: &SplitRecord,
+    served_since: Option<R::Instant>,
+) -> Result<(), Error> {
     let begun = R::Instant::now();
     if split.phase() == Phase::Copying {
         copy::move_slots(node, split).await?;
@@ -161,7 +172,7 @@ async fn go_on_with<R: Runtime>(node: &Node<R>, split: &SplitRecord) -> Result<(
         let (shard, target) = (split.source, split.target);
         tracing::info!(component = "splits", "shard-id" = shard, target, took_ms, "the new shard serves its slots");
     }
-    node.sleep(DROP_AFTER.get()).await;
+    node.sleep(DROP_AFTER.get().saturating_sub(served_since.map_or(Duration::ZERO, |since| since.elapsed()))).await;
     while !node.shard(split.source)?.serving().map_err(unreadable)?.has_dropped(split.target) {
         let began = R::Instant::now();
         let some = DropSlots { target: split.target, rows_max: DROPPED_TOGETHER.get() };
