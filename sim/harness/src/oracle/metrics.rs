@@ -216,11 +216,15 @@ pub fn check_events(runs: &[Run], groups: u32) {
         return;
     }
     sometimes!("metrics: compared with histories");
+    // The call counts the commands of a workflow task, and they may be applied after it has ended.
+    let ended_by = |name| scrape.sum(&format!("{name},service_name=frontend,operation=RespondWorkflowTaskCompleted"));
+    let abandoned = ended_by("service_errors_context_timeout") + ended_by("service_errors_context_canceled");
     for (kind, selector) in EVENTS {
         // A reset copies events, and one timer task fires all that are due.
         let has = |run: &&Run| run.reset.is_none() && run.events.iter().any(|event| event.event_type() == kind);
         let (expected, got) = (runs.iter().filter(has).count(), scrape.sum(selector));
-        ensure(got >= expected as f64, Invariant::MetricsAreTrue, || {
+        let uncounted = if selector.starts_with("command,") { abandoned } else { 0.0 };
+        ensure(got + uncounted >= expected as f64, Invariant::MetricsAreTrue, || {
             format!("{expected} runs of {NAMESPACE} have {kind:?}, and {selector} is {got}")
         });
     }

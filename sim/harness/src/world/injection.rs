@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join;
 use mainstay_base::{features, mark};
+use mainstay_consensus::offline;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_shard::Shard;
 use mainstay_sim_node::{RESERVE_BYTES, SimNode, USUAL_DISK};
@@ -389,6 +390,10 @@ impl Fault {
         let fault = |node, kind| Self { node, kind, lasts: OLD_COPY_DOWN, ..*self };
         let cut_off = fault(laggard, Kind::Partition { from: true, to: true });
         cut_off.apply(cut_off.rules(world)).await;
+        if !is_lag_known(world, laggard, self.node) {
+            // The manual says that the last writes before a crash may be lost then.
+            return trace::event("the old copy is not used: no other node has stored that the laggard lacks commits");
+        }
         world.kill(node, Crash::Process);
         let muted = others.filter(|other| *other != laggard);
         let rules =
@@ -405,6 +410,16 @@ impl Fault {
         };
         join(Self { lasts: 2 * OLD_COPY_DOWN, ..*self }.apply(rules), restarts).await;
     }
+}
+
+/// Whether in each group in which the laggard lacks entries, a third node has stored that one of them is committed.
+fn is_lag_known(world: &World, laggard: usize, copy: usize) -> bool {
+    (0..world.groups()).all(|group| {
+        let stand = |node: usize| offline::stand(&*world.nodes[node].disk.log(), group).unwrap_or_default();
+        let thirds = Vec::from_iter((0..world.nodes.len()).filter(|node| ![laggard, copy].contains(node)).map(stand));
+        let last = stand(laggard).last;
+        thirds.iter().all(|third| third.last <= last) || thirds.iter().any(|third| third.committed > last)
+    })
 }
 
 /// The directed links that a [`Kind::Graph`] drops.
