@@ -354,9 +354,13 @@ impl Symptoms {
         if self.is_one_way {
             return Some(Impairment::Unreachable);
         }
+        // A node whose disk hangs cannot withdraw while this one has, so it must not be the reason for this one to stay away.
+        let has_hung_disk = |other: &Vitals| {
+            Duration::from_micros(other.slowest_sync_us) > SYNC_OVERDUE.get().max(FASTER * self.slowest_sync)
+        };
         let is_spare = |is_better: &dyn Fn(&Vitals) -> bool| {
-            let voters = voters();
-            !voters.is_empty() && voters.iter().all(|voters| has_majority(voters, is_better))
+            let (voters, is_better) = (voters(), |other: &Vitals| is_better(other) && !has_hung_disk(other));
+            !voters.is_empty() && voters.iter().all(|voters| has_majority(voters, &is_better))
         };
         let flaps = self.fewest_resets >= if before == Some(Impairment::Flapping) { 1 } else { RESETS_MAX };
         if flaps && is_spare(&|other| 2 * other.fewest_resets < self.fewest_resets) {
@@ -399,6 +403,18 @@ mod tests {
             recovered.impairment(Some(Impairment::HungDisk), &others, || vec![[1, 2, 3].into()]).is_some()
         };
         assert_eq!([stays_withdrawn(0), stays_withdrawn(6)], [true, false]);
+    }
+
+    #[test]
+    fn a_distant_or_flapping_node_comes_back_for_one_whose_disk_hangs() {
+        let distant = Symptoms { nearest: Some(Duration::from_millis(400)), ..Symptoms::default() };
+        let flapping = Symptoms { fewest_resets: RESETS_MAX, ..Symptoms::default() };
+        let others = [FIT, Vitals { slowest_sync_us: 2_000_000, ..FIT }];
+        for symptoms in [distant, flapping] {
+            assert_eq!(decide(symptoms, &others), None);
+            let as_slow = Symptoms { slowest_sync: Duration::from_secs(1), ..symptoms };
+            assert!(decide(as_slow, &others).is_some(), "its own disk is no better");
+        }
     }
 
     #[test]
