@@ -68,6 +68,8 @@ pub struct Promises {
     pub ended: Retirements,
     /// What timers may be early.
     pub tolerance: Duration,
+    /// How much earlier they may be if they were set by the earlier of two clocks.
+    pub clock_behind: Duration,
     /// When the last fault was over.
     pub quiet_since: Duration,
 }

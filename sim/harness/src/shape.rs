@@ -23,6 +23,8 @@ const PATIENCE: Duration = Duration::from_secs(600);
 
 /// A node trusts its own clock while that is so near those of the others.
 const CLOCKS_AGREE_WITHIN: Duration = Duration::from_secs(2);
+/// A clock that is further behind the time in the logs is known to be wrong.
+const LOGS_CONTRADICT_FROM: Duration = Duration::from_secs(60);
 
 /// What is drawn before a run begins.
 #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
@@ -304,6 +306,16 @@ impl Shape {
     #[must_use]
     pub fn ahead(&self) -> Duration {
         self.trusted(|millis| u64::try_from(millis).unwrap_or_default())
+    }
+
+    /// How far the time may be behind while the earlier of two clocks decides: the jumps back, up to what the logs contradict.
+    #[must_use]
+    pub fn behind(&self) -> Duration {
+        let back = self.faults.iter().filter_map(|fault| match fault.kind {
+            Kind::ClockJump(millis) => u64::try_from(-millis).ok().map(Duration::from_millis),
+            _ => None,
+        });
+        back.sum::<Duration>().min(LOGS_CONTRADICT_FROM + self.healed_at())
     }
 
     /// How far a wall clock may be ahead of true time at a start, beyond its usual distance: a node that starts after a

@@ -75,6 +75,7 @@ impl SimNode {
             disk: disk.clone(),
             directory: Directory::new(number.into(), Release::new(cluster.level, cluster.forgets_locks)),
             has_moved: AtomicBool::new(false),
+            has_started: false.into(),
             auditor: Mutex::default(),
             audit_asked: Notify::new(),
         });
@@ -177,6 +178,12 @@ impl SimNode {
     #[must_use]
     pub fn is_up(&self) -> bool {
         self.up.get()
+    }
+
+    /// Whether a process runs that does not serve yet.
+    #[must_use]
+    pub fn is_starting(&self) -> bool {
+        self.is_up() && !self.machine.has_started.load(Ordering::Relaxed)
     }
 
     /// Has the process compare its memory with its rows, and set its gauges. None if it does not serve, or cannot read them.

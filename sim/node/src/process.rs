@@ -49,6 +49,8 @@ pub(crate) struct Machine {
     pub(crate) directory: Directory,
     /// Whether the next process listens on the second of the peer ports.
     pub(crate) has_moved: AtomicBool,
+    /// Whether the latest process has come as far as to serve.
+    pub(crate) has_started: AtomicBool,
     /// Who waits for an audit of the running process's memory.
     pub(crate) auditor: Mutex<Option<oneshot::Sender<MemoryAudit>>>,
     pub(crate) audit_asked: Notify,
@@ -58,6 +60,7 @@ pub(crate) struct Machine {
 pub(crate) async fn run(machine: Arc<Machine>, termination: Arc<Termination>) {
     close_sockets();
     metrics::begin_process();
+    machine.has_started.store(false, Ordering::Relaxed);
     let node = if machine.cluster.size == 1 {
         machine.start_alone().await
     } else {
@@ -73,6 +76,7 @@ pub(crate) async fn run(machine: Arc<Machine>, termination: Arc<Termination>) {
     };
     let listener = machine.listen(address(machine.number, PORT)).await;
     let http_listener = machine.listen(address(machine.number, HTTP_PORT)).await;
+    machine.has_started.store(true, Ordering::Relaxed);
     trace::event(format!("node{}: serves", machine.number));
     let mut settings = mainstay_frontend::Config {
         resources: node.resources().clone(),

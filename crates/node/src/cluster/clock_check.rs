@@ -132,6 +132,7 @@ async fn compare<R: Runtime>(node: &Node<R>, agreed: &AgreedTime<R>) -> Option<(
                 if non_voters.is_empty() {
                     let log_ns = catch_up_with_logs(node)?;
                     clocks.retain(|clock| log_ns.saturating_sub(*clock) <= AHEAD_MAX_NS);
+                    sometimes!(clocks.len() > 1, "clock: the earlier of two clocks decides");
                     return if clocks.is_empty() { found } else { Some((Reading { at, ns: median(clocks).0 }, false)) };
                 }
                 asked.extend(non_voters.drain(..).map(ask));

@@ -8,7 +8,7 @@ use std::time::Duration;
 use mainstay_api::temporal::common::v1::WorkflowExecution;
 use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_api::temporal::history::v1::history_event::Attributes as Event;
-use mainstay_sim_runtime::trace;
+use mainstay_sim_runtime::{marks, trace};
 
 use crate::ledger::Ledger;
 use crate::violation::{Invariant, ensure};
@@ -27,7 +27,10 @@ pub fn timers(ledger: &Ledger, execution: &WorkflowExecution, events: &[HistoryE
         let key = (execution.run_id.clone(), fired.timer_id.clone());
         let Some(due) = promises.timers.get(&key) else { continue };
         let early = due.saturating_sub(trace::now() + promises.tolerance);
-        ensure(early.is_zero(), Invariant::NeverEarly, || {
+        // Two nodes cannot tell which clock is right, and the time jumps ahead when the third returns.
+        let is_excused =
+            early <= promises.clock_behind && marks::was_reached("clock: the earlier of two clocks decides");
+        ensure(early.is_zero() || is_excused, Invariant::NeverEarly, || {
             format!("timer {} of {execution:?} fired {early:?} before {due:?}, tolerance included", fired.timer_id)
         });
     }

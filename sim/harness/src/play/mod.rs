@@ -173,6 +173,7 @@ async fn cluster(shape: &Shape, kept: Kept) -> Report {
     byte_bounds::begin();
     let ledger = Arc::new(Ledger::default());
     ledger.promises().tolerance = oracle::never_early::TOLERANCE + shape.trusted_jump();
+    ledger.promises().clock_behind = shape.behind();
     recent::watch();
     let _damage = shape.beyond.then(|| recent::begin("damage"));
     let _slow_disks = shape.disks.is_some().then(|| recent::begin("slow-disk"));

@@ -30,6 +30,13 @@ const REBUILT_WITHIN: Duration = Duration::from_secs(40);
 /// A node does not start on a log whose entries fail now and may have been acknowledged. It is down until the fix.
 pub(crate) async fn inject(world: &World, workflow: u64, lasts: Duration) {
     let (over, earlier) = (trace::now() + lasts, fatals().len());
+    // A process decides at its start whether another binary has written its log, and no real binary changes between that and the replay.
+    while world.nodes.iter().any(SimNode::is_starting) {
+        if trace::now() >= over {
+            return;
+        }
+        SimRuntime::sleep(LOOK_EVERY / 20).await;
+    }
     let mut down = BTreeMap::new();
     engine_panic::record(workflow);
     world.nodes.iter().for_each(SimNode::change_engine);

@@ -390,8 +390,8 @@ impl Fault {
         let fault = |node, kind| Self { node, kind, lasts: OLD_COPY_DOWN, ..*self };
         let cut_off = fault(laggard, Kind::Partition { from: true, to: true });
         cut_off.apply(cut_off.rules(world)).await;
-        if !is_lag_known(world, laggard, self.node) {
-            // The manual says that the last writes before a crash may be lost then.
+        if self.kind == Kind::OldCopyDuringRestarts && !is_lag_known(world, laggard, self.node) {
+            // The restarts would erase the only knowledge of those commits. The manual says that they may be lost then.
             return trace::event("the old copy is not used: no other node has stored that the laggard lacks commits");
         }
         world.kill(node, Crash::Process);
