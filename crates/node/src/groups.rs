@@ -15,6 +15,11 @@ pub(crate) fn applied_position(stored: Result<Option<Bytes>, StorageError>) -> R
     Ok(stored?.map_or(Ok(None), applied_index)?.unwrap_or_default())
 }
 
+/// The epoch of this node's leadership of the group, or None if it does not lead.
+pub(crate) fn epoch_as_leader<R: Runtime>(node: &Node<R>, group: u32) -> Option<u64> {
+    node.state().group(group).filter(|state| state.leads()).map(|state| state.leadership_epoch())
+}
+
 /// Returns when this node's current leadership of the group has ended.
 ///
 /// A change counts from this call on, and not from the first poll: work that is polled before may have missed it.

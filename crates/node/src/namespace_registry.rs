@@ -18,6 +18,17 @@ struct NamespaceIndex {
     revisions: BTreeMap<String, BTreeMap<u32, u64>>,
 }
 
+impl NamespaceIndex {
+    /// The name may be another namespace's by now: a snapshot brings a renamed one and its successor in any order.
+    fn remove(&mut self, id: &str) {
+        if let Some(record) = self.by_id.remove(id)
+            && self.id_by_name.get(&record.name).is_some_and(|found| found == id)
+        {
+            self.id_by_name.remove(&record.name);
+        }
+    }
+}
+
 /// Namespaces in memory.
 #[derive(Default)]
 pub(crate) struct Registry {
@@ -32,9 +43,7 @@ impl Registry {
             known.revisions.entry(record.id).or_default().insert(group, record.revision);
             return;
         }
-        if let Some(old) = known.by_id.get(&record.id).map(|old| old.name.clone()) {
-            known.id_by_name.remove(&old);
-        }
+        known.remove(&record.id);
         known.id_by_name.insert(record.name.clone(), record.id.clone());
         known.by_id.insert(record.id.clone(), Arc::new(record));
     }
@@ -68,11 +77,7 @@ impl Registry {
             return;
         }
         known.revisions.remove(id);
-        if let Some(record) = known.by_id.remove(id)
-            && known.id_by_name.get(&record.name).is_some_and(|found| found == id)
-        {
-            known.id_by_name.remove(&record.name);
-        }
+        known.remove(id);
     }
 
     pub(crate) fn by_name(&self, name: &str) -> Option<Namespace> {
@@ -101,5 +106,22 @@ impl Registry {
         let namespace = known.by_id.get(id).ok_or_else(|| Error::NamespaceNotFound(id.to_string()))?;
         let has = known.revisions.get(id).and_then(|groups| groups.get(&group));
         Ok((has != Some(&namespace.revision)).then(|| Arc::clone(namespace)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn loaded_keeps_a_name_that_has_passed_to_another_namespace() {
+        let record = |id: &str, name: &str| NamespaceRecord { id: id.into(), name: name.into(), ..Default::default() };
+        let registry = Registry::default();
+        registry.applied(METADATA_GROUP, record("b", "orders"));
+
+        registry.loaded(METADATA_GROUP, vec![record("a", "orders"), record("b", "orders-deleted-b")]);
+
+        assert_eq!(registry.by_name("orders").map(|it| it.id.clone()), Some("a".into()));
+        assert_eq!(registry.all().len(), 2);
     }
 }

@@ -311,10 +311,7 @@ impl Shape {
     /// How far the time may be behind while the earlier of two clocks decides: the jumps back, up to what the logs contradict.
     #[must_use]
     pub fn behind(&self) -> Duration {
-        let back = self.faults.iter().filter_map(|fault| match fault.kind {
-            Kind::ClockJump(millis) => u64::try_from(-millis).ok().map(Duration::from_millis),
-            _ => None,
-        });
+        let back = self.jumps().filter_map(|(_, millis)| u64::try_from(-millis).ok().map(Duration::from_millis));
         back.sum::<Duration>().min(LOGS_CONTRADICT_FROM + self.healed_at())
     }
 
@@ -327,12 +324,16 @@ impl Shape {
 
     /// The sum of the clocks' jumps, each as large as `size` says, as far as the servers cannot tell that it is wrong.
     fn trusted(&self, size: impl Fn(i64) -> u64) -> Duration {
-        let jumps = self.faults.iter().filter_map(|fault| match fault.kind {
-            Kind::ClockJump(millis) => Some((fault.node, size(millis))),
-            _ => None,
-        });
-        let (nodes, sizes): (BTreeSet<usize>, Vec<u64>) = jumps.unzip();
+        let (nodes, sizes): (BTreeSet<usize>, Vec<u64>) = self.jumps().map(|(node, by)| (node, size(by))).unzip();
         let sum = Duration::from_millis(sizes.iter().sum());
         if self.clocks.len() - self.joiners >= 3 && nodes.len() == 1 { sum.min(CLOCKS_AGREE_WITHIN) } else { sum }
+    }
+
+    /// The node and the milliseconds of each jump of a clock.
+    fn jumps(&self) -> impl Iterator<Item = (usize, i64)> {
+        self.faults.iter().filter_map(|fault| match fault.kind {
+            Kind::ClockJump(millis) => Some((fault.node, millis)),
+            _ => None,
+        })
     }
 }

@@ -30,6 +30,7 @@ use mainstay_runtime::{Instant, Runtime, Select2, select2};
 use mainstay_storage::StorageError;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, Fatal, InitializeError, RaftError};
+use openraft::impls::ProgressResponder;
 use openraft::{Membership, Raft, RaftMetrics};
 use tokio::sync::{Mutex, Semaphore};
 
@@ -48,7 +49,7 @@ use crate::timing::quiescence::Quiescence;
 use crate::timing::router::Router;
 use crate::wire::codec::AppliedPosition;
 use crate::wire::trace::Trace;
-use crate::wire::types::{Address, Command, Types};
+use crate::wire::types::{Address, Command, LeaderId, Types};
 use crate::{Config, Error, Log, Machine, timing};
 use commit_floor::CommitFloor;
 use members::is_only_member;
@@ -330,26 +331,43 @@ impl<R: Runtime, M: Machine> Group<R, M> {
     /// # Errors
     /// [`Error::NotLeader`] and [`Error::Busy`]: it was not proposed. [`Error::Unknown`], [`Error::Stopped`]: it may or may not
     /// happen.
-    pub async fn propose(&self, data: Bytes) -> Result<M::Reply, Error> {
+    pub fn propose(&self, data: Bytes) -> impl Future<Output = Result<M::Reply, Error>> + Send {
+        self.propose_in(None, data)
+    }
+
+    /// The same, but with a term the entry is appended only while this node leads in that term. So no other leader's entry comes between
+    /// it and what the caller has read as the leader.
+    ///
+    /// # Errors
+    /// As [`Self::propose`].
+    pub async fn propose_in(&self, term: Option<u64>, data: Bytes) -> Result<M::Reply, Error> {
         let (bytes, begun) = (data.len(), R::Instant::now());
-        let outcome = self.replicate(data).await;
+        let outcome = self.replicate(term, data).await;
         self.0.meter.proposed(bytes, R::Instant::now() - begun, &outcome);
         outcome
     }
 
-    async fn replicate(&self, data: Bytes) -> Result<M::Reply, Error> {
+    async fn replicate(&self, term: Option<u64>, data: Bytes) -> Result<M::Reply, Error> {
         let inner = &*self.0;
         if data.len() > PROPOSAL_BYTES_MAX {
             return Err(Error::TooLarge { bytes: data.len(), limit: PROPOSAL_BYTES_MAX });
         }
         let _pending = ProposalGuard::admit(inner, data.len())?;
         let (trace, _traced) = Trace::current();
-        let written = if self.should_batch() {
+        let written = if term.is_none() && self.should_batch() {
             self.write_in_batch(Command(data, trace)).await.ok_or(Error::Unknown)?.map_err(RaftError::APIError)
         } else {
             let _in_flight = inner.barrier.begin_proposal().await;
             self.wake().await?;
-            inner.raft.client_write(Command(data, trace)).await
+            if let Some(term) = term {
+                let (responder, outcome) = ProgressResponder::complete_only();
+                let write = inner.raft.write(Command(data, trace)).responder(responder);
+                // If the group has stopped, the responder is dropped.
+                let _sent = write.with_leader(LeaderId { term, node_id: inner.node }).await;
+                outcome.await.map_err(|_| Error::Unknown)?.map_err(RaftError::APIError)
+            } else {
+                inner.raft.client_write(Command(data, trace)).await
+            }
         };
         match written {
             Ok(response) => match response.data {

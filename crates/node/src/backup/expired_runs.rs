@@ -141,7 +141,7 @@ impl<R: Runtime> Node<R> {
         bytes_max: usize,
     ) -> Result<ExpiredRuns, Error> {
         let (shard, serving) = (self.shard(group)?, self.state().serving(group));
-        let leadership = || self.state().group(group).filter(|it| it.leads()).map(|it| it.leadership_epoch());
+        let leadership = || groups::epoch_as_leader(self, group);
         let (isolated, before) = (shard.isolated_entities().map_err(unreadable)?, leadership());
         let (mut found, mut bytes) = (ExpiredRuns::default(), 0);
         let visit = &mut |timer: TimerRow| {

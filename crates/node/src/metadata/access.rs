@@ -116,7 +116,7 @@ impl LeaderCall for StoreAccess {
     }
 
     async fn run<R: Runtime>(self, node: &Node<R>, attempt: Attempt) -> Result<Empty, Error> {
-        let proposal = Proposal { command_id: self.command_id, may_repeat: attempt.may_repeat };
+        let proposal = Proposal { command_id: self.command_id, may_repeat: attempt.may_repeat, term: None };
         propose::propose_here(node, METADATA_GROUP, command(self.put.clone()), proposal).await?;
         metadata::await_live_nodes(node).await;
         Ok(Empty {})

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use mainstay_api::peer::call;
 use mainstay_api::record::NamespaceRecord;
-use mainstay_base::{Knob, RunId, features};
+use mainstay_base::{Knob, RunId, features, sometimes};
 use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::METADATA_GROUP;
@@ -91,6 +91,13 @@ async fn store_namespace<R: Runtime>(node: &Node<R>, record: NamespaceRecord) ->
 }
 
 async fn store_now<R: Runtime>(node: &Node<R>, mut record: NamespaceRecord) -> Result<Namespace, Error> {
+    // The state machine stores any record, so the checks below must see every earlier entry. By its turn, a call may find that this node
+    // is deposed or its replica quarantined, and the node may lead again before the entry is appended.
+    let leadership = node.group(METADATA_GROUP)?.leadership();
+    if !leadership.leading && !node.is_single_node() {
+        sometimes!("namespaces: leadership ended while a change waited for its turn");
+        return Err(Error::Moved);
+    }
     let registry = &node.state().registry;
     let current = registry.by_id(&record.id);
     if record.revision == 0 {
@@ -109,7 +116,8 @@ async fn store_now<R: Runtime>(node: &Node<R>, mut record: NamespaceRecord) -> R
         }
     }
     record.revision += 1;
-    propose::stamp_and_propose(node, METADATA_GROUP, put(&record), Proposal::default()).await?;
+    let proposal = Proposal { term: leadership.leading.then_some(leadership.term), ..Proposal::default() };
+    propose::stamp_and_propose(node, METADATA_GROUP, put(&record), proposal).await?;
     registry.by_id(&record.id).ok_or_else(|| Error::Internal("a namespace was stored and is not there".into()))
 }
 

@@ -45,7 +45,7 @@ impl LeaderCall for peer::CompleteWorkflowTask {
 
     async fn run<R: Runtime>(self, node: &Node<R>, attempt: Attempt) -> Result<Self::Response, Error> {
         let (token, request) = (self.token.unwrap_or_default(), self.request.unwrap_or_default());
-        let proposal = Proposal { command_id: self.command_id, may_repeat: attempt.may_repeat };
+        let proposal = Proposal { command_id: self.command_id, may_repeat: attempt.may_repeat, term: None };
         workflow_task::complete_workflow(node, token, request, self.invalid_inputs, proposal).await
     }
 }

@@ -29,7 +29,7 @@ pub(super) async fn await_verdict<R: Runtime>(node: &Node<R>, group: u32, epoch:
     loop {
         let own = groups::discards(node, group).ok().and_then(|replica| replica.discards);
         // After the read, since the rows of another epoch may be those of another replica.
-        let Some(own) = own.filter(|_| epoch.is_some() && epoch_as_leader(node, group) == epoch) else {
+        let Some(own) = own.filter(|_| epoch.is_some() && groups::epoch_as_leader(node, group) == epoch) else {
             return if node.is_single_node() { without_verdict() } else { Error::Moved };
         };
         // The command's entry is this one or an earlier one. Later discards must not delay the response.
@@ -42,10 +42,6 @@ pub(super) async fn await_verdict<R: Runtime>(node: &Node<R>, group: u32, epoch:
         }
         R::sleep(backoff.advance()).await;
     }
-}
-
-pub(super) fn epoch_as_leader<R: Runtime>(node: &Node<R>, group: u32) -> Option<u64> {
-    node.state().group(group).filter(|state| state.leads()).map(|state| state.leadership_epoch())
 }
 
 fn without_verdict() -> Error {

@@ -22,6 +22,7 @@ use mainstay_shard::METADATA_GROUP;
 use prost::Message;
 use tracing::{Instrument, Span};
 
+use crate::groups;
 use crate::node::Node;
 use crate::routing::admission::{self, InFlight};
 use crate::routing::leader_calls::{self, Attempt, LeaderCall};
@@ -52,6 +53,8 @@ pub(crate) struct Proposal {
     pub(crate) command_id: Bytes,
     /// Whether an earlier proposal of it may be in the log.
     pub(crate) may_repeat: bool,
+    /// The term in which the leader has checked the command against its state. It is not proposed in another.
+    pub(crate) term: Option<u64>,
 }
 
 /// A command on its way to the leader who proposes it.
@@ -95,7 +98,7 @@ impl Execute {
         Self {
             place: Place::Group(group),
             command,
-            proposal: Proposal { command_id: asked.command_id, may_repeat: false },
+            proposal: Proposal { command_id: asked.command_id, ..Proposal::default() },
         }
     }
 }
@@ -139,7 +142,7 @@ pub(crate) fn first_proposal<R: Runtime>(node: &Node<R>, op: Option<&Op>) -> Pro
     }
     // Its outcome is forgotten by this time, so it must not be too early, as that of a node that has just started may be.
     let command_id = mainstay_shard::command_id(node.now().max(R::wall_clock()).as_nanos(), R::random() as u64);
-    Proposal { command_id, may_repeat: false }
+    Proposal { command_id, ..Proposal::default() }
 }
 
 /// Tells those who wait for a run that a call about it was refused.
@@ -280,7 +283,7 @@ async fn propose_as_leader<R: Runtime>(
     let permit = admission::acquire_for_command(node, group, &command, bytes, queue_timeout).await?;
     full_disks::ensure_room_for(node, &command)?;
     let pinned = version_facts::complete(node, group, &mut command)?;
-    let (has_caller, epoch) = (!mainstay_shard::is_background(&command), discarded::epoch_as_leader(node, group));
+    let (has_caller, epoch) = (!mainstay_shard::is_background(&command), groups::epoch_as_leader(node, group));
     let reply = stamp_and_propose(node, group, *command, proposal).await;
     drop((memory, permit));
     if let (Some(pinned), Ok(_)) = (pinned, &reply) {
@@ -337,7 +340,7 @@ pub(crate) fn stamp_and_propose<R: Runtime>(
     let subject = if node.state().watchers.is_empty() { None } else { subject(&command) };
     let measured = node.state().meter.commands.begin::<R>(command.op.as_ref());
     let is_new_work = OpSpec::of(command.op.as_ref()).is_new_work;
-    let entry = stamped(node, command, proposal);
+    let (term, entry) = (proposal.term, stamped(node, command, proposal));
     node.0.disk.proposed(entry.len());
     // Only calls that are traced get this span.
     let is_traced = Span::current().metadata().is_some_and(|metadata| metadata.target() == TRACE);
@@ -349,12 +352,12 @@ pub(crate) fn stamp_and_propose<R: Runtime>(
         let in_flight = InFlight::begin(node, is_new_work);
         let consensus = node.group(group)?;
         let outcome = match reserved {
-            None => answered(node, group, consensus.propose(entry).instrument(span).await, subject),
+            None => answered(node, group, consensus.propose_in(term, entry).instrument(span).await, subject),
             Some(reserved) => {
                 // Pollers wait for the result too, so the proposal must go on if its caller goes away.
                 let (cloned, consensus) = (node.clone(), consensus.clone());
                 let proposed = async move {
-                    let mut answer = answered(&cloned, group, consensus.propose(entry).await, subject);
+                    let mut answer = answered(&cloned, group, consensus.propose_in(term, entry).await, subject);
                     reserved.settle(answer.as_mut().ok());
                     answer
                 };

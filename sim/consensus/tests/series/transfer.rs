@@ -1,10 +1,10 @@
-//! Leadership transfers that fail.
+//! Leadership transfers that fail, and proposals that outlast one.
 
 use std::time::Duration;
 
-use mainstay_consensus::Config;
+use mainstay_consensus::{Config, Error};
 use mainstay_runtime::AsyncRuntime;
-use mainstay_sim_consensus::{Cluster, play, sleep};
+use mainstay_sim_consensus::{Cluster, play, sleep, until};
 use mainstay_sim_runtime::SimRuntime;
 
 #[test]
@@ -40,5 +40,27 @@ fn transfer_to_a_replica_without_its_state_does_not_stop_the_group() {
         group.transfer_leader(successor).await.expect_err("it cannot lead");
         assert_eq!(group.leadership(), before);
         group.propose("after".into()).await.expect("it still leads");
+    });
+}
+
+#[test]
+fn proposal_for_a_term_is_refused_after_the_leadership_went_away_and_came_back() {
+    play(1..=3, || async {
+        let cluster = Cluster::of(3, 3, Config::default()).await;
+        let first = cluster.leader().await;
+        let (group, second) = (cluster.group(first), first % 3 + 1);
+        let term = Some(group.leadership().term);
+        group.propose_in(term, "in time".into()).await.expect("it leads in that term");
+        for (from, to) in [(first, second), (second, first)] {
+            cluster.agree().await;
+            cluster.group(from).transfer_leader(to).await.expect("hands over");
+            until("the successor leads", || cluster.group(to).leadership().leading).await;
+        }
+        let before = cluster.agree().await;
+
+        let refused = group.propose_in(term, "late".into()).await;
+
+        assert!(matches!(refused, Err(Error::NotLeader { .. })), "{refused:?}");
+        assert_eq!(cluster.agree().await, before);
     });
 }

@@ -224,7 +224,9 @@ pub fn check_events(runs: &[Run], groups: u32) {
         let has = |run: &&Run| run.reset.is_none() && run.events.iter().any(|event| event.event_type() == kind);
         let (expected, got) = (runs.iter().filter(has).count(), scrape.sum(selector));
         let uncounted = if selector.starts_with("command,") { abandoned } else { 0.0 };
-        ensure(got + uncounted >= expected as f64, Invariant::MetricsAreTrue, || {
+        let is_enough = got + uncounted >= expected as f64;
+        sometimes!(is_enough && got < expected as f64, "rare excuse: a metric lacks the commands of an abandoned call");
+        ensure(is_enough, Invariant::MetricsAreTrue, || {
             format!("{expected} runs of {NAMESPACE} have {kind:?}, and {selector} is {got}")
         });
     }

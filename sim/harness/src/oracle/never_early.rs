@@ -8,6 +8,7 @@ use std::time::Duration;
 use mainstay_api::temporal::common::v1::WorkflowExecution;
 use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_api::temporal::history::v1::history_event::Attributes as Event;
+use mainstay_base::sometimes;
 use mainstay_sim_runtime::{marks, trace};
 
 use crate::ledger::Ledger;
@@ -30,6 +31,7 @@ pub fn timers(ledger: &Ledger, execution: &WorkflowExecution, events: &[HistoryE
         // Two nodes cannot tell which clock is right, and the time jumps ahead when the third returns.
         let is_excused =
             early <= promises.clock_behind && marks::was_reached("clock: the earlier of two clocks decides");
+        sometimes!(!early.is_zero() && is_excused, "rare excuse: a timer was set by the earlier of two clocks");
         ensure(early.is_zero() || is_excused, Invariant::NeverEarly, || {
             format!("timer {} of {execution:?} fired {early:?} before {due:?}, tolerance included", fired.timer_id)
         });

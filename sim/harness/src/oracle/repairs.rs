@@ -75,11 +75,8 @@ pub(crate) type Unnoticed = BTreeMap<&'static str, BTreeSet<&'static str>>;
 /// Loses, garbles, damages and mixes up the first and the last row of each kind, each time in a copy, and tells what the tools find.
 pub(crate) fn check_each_kind_of_row(group: u32, shard: &Shard, tell: &mut dyn FnMut(&str)) -> Checked<Unnoticed> {
     // An export of a running node's state would write its dirty rows past its cache.
-    let (rows, store, mut all) = (raw_rows(shard)?, Arc::new(MemoryState::default()), StateBatch::new());
-    for (key, value) in &rows {
-        all.put(&key[..], value.clone());
-    }
-    store.write(all)?;
+    let rows = raw_rows(shard)?;
+    let store = state_with(rows.clone())?;
     let shard = &Shard::new(group, Arc::clone(&store) as _);
     let kinds = by_kind(&rows);
     tell(&format!("audit: {:?}", shard.audit(&mut |_| {})));
@@ -132,6 +129,12 @@ fn by_kind(rows: &BTreeMap<Bytes, Bytes>) -> BTreeMap<(&'static str, u8), Vec<&B
 
 fn pick<T>(prng: &mut Prng, mut all: Vec<T>) -> Option<T> {
     (!all.is_empty()).then(|| all.swap_remove(prng.below(all.len() as u64) as usize))
+}
+
+pub(crate) fn state_with(rows: impl IntoIterator<Item = (impl Into<Vec<u8>>, Bytes)>) -> Checked<Arc<MemoryState>> {
+    let (state, mut batch) = (Arc::<MemoryState>::default(), StateBatch::new());
+    rows.into_iter().for_each(|(key, value)| batch.put(key, value));
+    state.write(batch).map(|()| state)
 }
 
 fn raw_rows(shard: &Shard) -> Checked<BTreeMap<Bytes, Bytes>> {

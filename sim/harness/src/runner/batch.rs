@@ -98,14 +98,17 @@ impl Batch {
         say!("{}", api_coverage::summary(&used));
         if self.has_gaps() {
             let unused = api_coverage::table(used.iter().filter(|row| row.is_gap()));
-            say!("a series this long must reach all:\n{}{unused}", marks::table(unreached));
+            say!(
+                "a series this long must reach all:\n{}{unused}",
+                marks::table(unreached.into_iter().filter(|reach| reach.is_gap()))
+            );
         }
     }
 
     fn has_gaps(&self) -> bool {
         let is_long = self.what.scenario == Scenario::Swarm && self.lines.len() >= marks::LONG_SERIES;
         is_long
-            && (marks::of(&self.lines).iter().any(|reach| reach.runs == 0)
+            && (marks::of(&self.lines).iter().any(marks::Reach::is_gap)
                 || api_coverage::of(&self.lines).iter().any(api_coverage::Row::is_gap))
     }
 

@@ -19,6 +19,14 @@ pub struct Reach {
     pub times: u64,
 }
 
+impl Reach {
+    /// Whether a long series should have reached the mark, and has not. One seed in thousands needs a rare excuse.
+    #[must_use]
+    pub fn is_gap(&self) -> bool {
+        self.runs == 0 && !self.mark.name.starts_with("rare excuse:")
+    }
+}
+
 /// Every mark of this program, the rarest first.
 #[must_use]
 pub fn of(lines: &[Line]) -> Vec<Reach> {

@@ -10,10 +10,11 @@ use mainstay_base::time::NANOS_PER_SECOND;
 use mainstay_consensus::rows;
 use mainstay_node::FirstNode;
 use mainstay_shard::{METADATA_GROUP, Shard};
-use mainstay_storage::{MemoryLog, MemoryState, StateBatch, StateStore, StateView};
+use mainstay_storage::{MemoryLog, MemoryState, StateView};
 
 use crate::client::Client;
 use crate::observations;
+use crate::oracle::repairs::state_with;
 use crate::violation::{Invariant, ensure, violated};
 
 const SECRET: &str = "0123456789abcdef0123456789ABCDEF\n0123456789abcdef";
@@ -113,11 +114,7 @@ impl Drill {
 
     /// The old cluster has gone on after the backup, and no conflict token that it gave out may be valid in the new one.
     fn check_tokens(&self, restored: Arc<MemoryState>) {
-        let (original, mut batch) = (Arc::<MemoryState>::default(), StateBatch::new());
-        for (key, value) in self.parts.iter().flat_map(|part| right(rows(part.rows.clone()))) {
-            batch.put(key, value);
-        }
-        right(original.write(batch));
+        let original = right(state_with(self.parts.iter().flat_map(|part| right(rows(part.rows.clone())))));
         let [old, new] = [original, restored].map(|state| right(Shard::new(METADATA_GROUP, state).deployments()));
         let are_ahead =
             old.len() == new.len() && old.iter().zip(&new).all(|(old, new)| new.token > old.token + CHANGES_MAX);
