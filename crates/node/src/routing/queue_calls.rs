@@ -59,8 +59,8 @@ pub(crate) async fn next_match<R: Runtime>(
         } else {
             let mut sent = dispatch.poll_remotely(queue, poller, node.time());
             let asked = poll_at(node, owner, owners.epoch, queue, poller, deadline);
-            let assigned_epoch = node.state().members.queues_assigned_after(owners.epoch);
-            match node.within(deadline, select2(select2(asked, assigned_epoch), worker.ends())).await? {
+            let moved = another_owner(node, queue, owner);
+            match node.within(deadline, select2(select2(asked, moved), worker.ends())).await? {
                 Select2::First(Select2::First(Ok(matched))) => {
                     sent.ends_worker = matched.is_none() && is_early::<R>(deadline);
                     return matched;
@@ -76,6 +76,18 @@ pub(crate) async fn next_match<R: Runtime>(
         if node.is_stopped() || R::Instant::now() >= deadline {
             return None;
         }
+    }
+}
+
+/// Returns when the queue has another owner than this one. Other changes of the members must not end a poll: its task may be on its way
+/// here, and would be offered again only when it is overdue.
+async fn another_owner<R: Runtime>(node: &Node<R>, queue: &QueueKey, than: u64) {
+    loop {
+        let owners = node.state().dispatch.owners();
+        if owners.of(queue) != than {
+            return;
+        }
+        node.state().members.queues_assigned_after(owners.epoch).await;
     }
 }
 
