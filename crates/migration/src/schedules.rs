@@ -23,6 +23,7 @@ type Description = api::DescribeScheduleResponse;
 
 /// The note of a fence is this, the time of the next action or "none", a semicolon, and the note before.
 const FENCE: &str = "paused by mainstay migrate; the next action was at ";
+const MATCHING_TIMES_MAX: usize = 100_000;
 
 fn state(shown: &mut Description) -> &mut ScheduleState {
     shown.schedule.get_or_insert_default().state.get_or_insert_default()
@@ -45,6 +46,19 @@ fn last_action_ns(shown: &Description) -> i64 {
 impl Server {
     async fn describe_schedule(&self, id: &str) -> Result<Option<Description>> {
         found(call!(self, api::DescribeScheduleRequest { schedule_id: id.into() }).await)
+    }
+
+    /// The times of a schedule's actions, or the first [`MATCHING_TIMES_MAX`]. One call lists only a thousand.
+    async fn matching_times(&self, id: &str, mut after_ns: i64, until_ns: i64) -> Result<Vec<i64>> {
+        let mut times = Vec::new();
+        while times.len() < MATCHING_TIMES_MAX && after_ns < until_ns {
+            let (schedule_id, start_time, end_time) = (id.into(), time(after_ns + 1), time(until_ns));
+            let page = call!(self, api::ListScheduleMatchingTimesRequest { schedule_id, start_time, end_time }).await?;
+            times.extend(page.start_time.iter().map(|at| time_ns(Some(at))));
+            let Some(last_ns) = times.last().copied().filter(|last_ns| *last_ns > after_ns) else { break };
+            after_ns = last_ns;
+        }
+        Ok(times)
     }
 
     async fn for_each_schedule<'a>(
@@ -102,18 +116,18 @@ impl Migration {
         {
             return Ok(next_ns);
         }
-        let (start_time, end_time) = (
-            time(last_action_ns(shown).saturating_add(1)),
-            time(if next_ns > 0 { next_ns - 1 } else { self.now_ns() }),
-        );
-        let due =
-            call!(self.source, api::ListScheduleMatchingTimesRequest { schedule_id: id.into(), start_time, end_time })
-                .await?
-                .start_time;
+        let until_ns = if next_ns > 0 { next_ns - 1 } else { self.now_ns() };
+        let due = self.source.matching_times(id, last_action_ns(shown), until_ns).await?;
         if (due.len() as i64) < info.buffer_size {
             self.warn("schedule", id, "its buffered triggers and backfills do not move", "repeat them at the target");
         }
-        Ok(due.get(due.len().saturating_sub(info.buffer_size as usize)).map_or(next_ns, |first| time_ns(Some(first))))
+        // Times that are not in the buffer came before those in it, during a pause, or after them, when it was full.
+        let earlier = due.len().saturating_sub(info.buffer_size.saturating_add(info.buffer_dropped.max(0)) as usize);
+        if earlier > 0 && due.len() >= MATCHING_TIMES_MAX {
+            self.warn("schedule", id, "its buffered actions do not move", "use `temporal schedule backfill`");
+            return Ok(next_ns);
+        }
+        Ok(due.get(earlier).copied().unwrap_or(next_ns))
     }
 
     pub(crate) async fn unfence_schedules(&self) -> Result<()> {
