@@ -252,7 +252,9 @@ impl Caller<'_> {
         let method = &METHODS[name];
         let request = Generator::new(&lock(self.memory), name, self.tenant).message(&method.input(), 0);
         let request = [&request, given].concat();
-        tracing::debug!("{name}: {}", DynamicMessage::decode(method.input(), &request[..]).expect("it was generated"));
+        // Also if it is not logged: each new hash map changes the order in later ones, and so the run.
+        let text = DynamicMessage::decode(method.input(), &request[..]).expect("it was generated").to_string();
+        tracing::debug!("{name}: {text}");
         match self.namespace.client.call_encoded(method, &request, DEADLINE).await {
             Ok(response) => {
                 trace::event(format!("generated {name}: ok"));
