@@ -87,6 +87,10 @@ pub(crate) async fn run<R: Runtime, M: Machine>(group: Weak<Inner<R, M>>) {
         }
         if !kept {
             kept = keep(&group, &reason).await;
+            if group.quarantined().is_none() {
+                // A snapshot was installed meanwhile.
+                return;
+            }
         }
         let leader = group.leader().filter(|leader| *leader != group.0.node);
         if group.is_leader() {
