@@ -178,9 +178,11 @@ fn rows(state: &MemoryState, was_repeated: bool) -> BTreeMap<Vec<u8>, Vec<u8>> {
 
 /// Follows without faults until the archive has nothing newer. After a gap in the log, a new standby does.
 pub async fn catch_up(mut site: Site) -> Site {
-    let until = trace::now() + CAUGHT_UP_WITHIN;
+    let (until, mut lasts) = (trace::now() + CAUGHT_UP_WITHIN, Duration::ZERO);
     loop {
-        let status = site.follow(Duration::from_secs(1)).await;
+        // Each look at the status kills the process, and one that lives for a second may never get through a long archive.
+        lasts += Duration::from_secs(1);
+        let status = site.follow(lasts).await;
         if status.caught_up_ns.is_some() {
             return site;
         }

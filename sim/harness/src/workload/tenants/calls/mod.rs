@@ -175,7 +175,7 @@ impl Session {
             "leader" => return self.find_leader(number(rest)?).await,
             "keep" => lock(&self.variables).define(rest),
             "wait" => SimRuntime::sleep(Duration::from_secs_f64(number(rest)?)).await,
-            "until" => SimRuntime::sleep(Duration::from_secs(number(rest)?).saturating_sub(trace::now())).await,
+            "until" => SimRuntime::sleep(Duration::from_secs_f64(number(rest)?).saturating_sub(trace::now())).await,
             "header" if rest.is_empty() => self.headers.clear(),
             "header" => drop(self.headers.insert(first.into(), second.into())),
             "node" => self.namespace = self.namespace.at_node(node_of(rest)?),
