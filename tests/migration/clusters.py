@@ -6,13 +6,12 @@ import os
 import subprocess
 import sys
 from collections.abc import Awaitable, Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
 import grpc
-from plain_client import OPTIONS, PlainClient
+from plain_client import PlainClient
 from support import Server, binary, succeeds, until
 
 WITHIN_S = 600
@@ -97,32 +96,3 @@ class Command:
 
 
 CUTOVER = ("--yes", "--watch=0s")
-
-
-class Relay(grpc.GenericRpcHandler):
-    """Stands before the source, and shows each response to a hook before the command gets what that returns."""
-
-    def __init__(self, source: Server) -> None:
-        self.hook: Callable[[str, bytes], bytes] = lambda _, response: response
-        self._channel = grpc.insecure_channel(source.address, OPTIONS)
-        self._server = grpc.server(ThreadPoolExecutor(40), [self])
-        self.address = f"127.0.0.1:{self._server.add_insecure_port('127.0.0.1:0')}"
-
-    def service(self, details: grpc.HandlerCallDetails) -> grpc.RpcMethodHandler:
-        def forward(request: bytes, context: grpc.ServicerContext) -> bytes:
-            try:
-                response = self._channel.unary_unary(details.method)(request, timeout=20)
-            except grpc.RpcError as error:
-                context.set_trailing_metadata(error.trailing_metadata())
-                context.abort(error.code(), error.details())
-            return self.hook(details.method.rsplit("/", 1)[1], response)
-
-        return grpc.unary_unary_rpc_method_handler(forward)
-
-    def __enter__(self) -> "Relay":
-        self._server.start()
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._server.stop(0).wait()
-        self._channel.close()

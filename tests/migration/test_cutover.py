@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 from cluster.nodes import Nodes
-from clusters import CUTOVER, Command, Relay, source_of
+from clusters import CUTOVER, Command, source_of
+from grpc_relay import Relay
 from load import RUNNING, Load, connect
 from plain_client import PlainClient
 from support import Server

@@ -8,7 +8,8 @@ from pathlib import Path
 
 from billing import create_endpoint
 from by_hand import ACTIVITIES, await_listed, decide, describe, events, is_open, queue_config, refused, signal, start, start_child
-from clusters import CUTOVER, Command, Relay
+from clusters import CUTOVER, Command
+from grpc_relay import Relay
 from load import connect
 from plain_client import PlainClient, api, payloads
 from support import Server, binary, free_port, until

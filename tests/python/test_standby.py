@@ -12,6 +12,7 @@ from pathlib import Path
 
 import grpc
 import pytest
+from grpc_relay import Relay
 from plain_client import PlainClient, metric
 from s3_servers import Bucket
 from standby import Standby, now
@@ -217,6 +218,19 @@ def test_standby_behind_expired_log_keeps_its_data_and_still_fences(archive: Pat
     assert "--accept-loss" in refused(standby.promote())
     assert "has a gap" in done(standby.promote("--accept-loss"))
     assert "--beside" in refused(cluster(primary, "release"))
+
+
+def test_release_names_the_flag_if_the_promotion_becomes_known_meanwhile(primary: Server, standby: Standby) -> None:
+    done(cluster(primary, "fence", "--drain", "0s"))
+    with Relay(primary) as proxy:
+        before: dict[str, bytes] = {}
+        proxy.hook = before.setdefault
+        done(mainstay("cluster", "release", "--dry-run", "--address", proxy.address))
+        done(standby.promote())
+        until(lambda: "--beside" in cluster(primary, "release", "--dry-run").stderr)
+        # The first response of each method is the one from before the promotion.
+        proxy.hook = before.pop
+        assert "--beside" in refused(mainstay("cluster", "release", "--address", proxy.address))
 
 
 @needs_failpoint

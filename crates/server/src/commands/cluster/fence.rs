@@ -109,6 +109,18 @@ async fn settled(target: &Target, drain: Duration, advice: &str) -> Result<Fence
 
 /// Lifts a fence, unless a standby was promoted and the flags do not name it.
 pub async fn lift(target: &Target, fence: &FenceRecord, flags: &SplitBrainFlags, dry_run: bool) -> Result<(), Failure> {
+    let lifted = try_lift(target, fence, flags, dry_run).await;
+    if lifted.is_ok() || fence.phase() == Phase::Superseded {
+        return lifted;
+    }
+    // The cluster learns of a promotion from its archive, and may have done so since `fence` was read.
+    match status::of(target).await.ok().and_then(|status| status.fence) {
+        Some(fence) if fence.phase() == Phase::Superseded => try_lift(target, &fence, flags, dry_run).await,
+        _ => lifted,
+    }
+}
+
+async fn try_lift(target: &Target, fence: &FenceRecord, flags: &SplitBrainFlags, dry_run: bool) -> Result<(), Failure> {
     let superseded = |FenceRecord { successor, .. }: &FenceRecord| {
         format!(
             "the standby was promoted to cluster {successor}, and two clusters do everything twice; if that one is gone for \
