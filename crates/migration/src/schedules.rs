@@ -24,6 +24,8 @@ type Description = api::DescribeScheduleResponse;
 /// The note of a fence is this, the time of the next action or "none", a semicolon, and the note before.
 const FENCE: &str = "paused by mainstay migrate; the next action was at ";
 const MATCHING_TIMES_MAX: usize = 100_000;
+/// A buffer holds 1,000 actions. One that is smaller than this has not dropped any lately.
+const BUFFER_NEARLY_FULL: i64 = 900;
 
 fn state(shown: &mut Description) -> &mut ScheduleState {
     shown.schedule.get_or_insert_default().state.get_or_insert_default()
@@ -122,10 +124,18 @@ impl Migration {
             self.warn("schedule", id, "its buffered triggers and backfills do not move", "repeat them at the target");
         }
         // Times that are not in the buffer came before those in it, during a pause, or after them, when it was full.
-        let earlier = due.len().saturating_sub(info.buffer_size.saturating_add(info.buffer_dropped.max(0)) as usize);
+        // `buffer_dropped` counts over the schedule's whole life, so it does not say which.
+        let unbuffered = due.len().saturating_sub(info.buffer_size as usize);
+        let dropped = if info.buffer_size >= BUFFER_NEARLY_FULL { info.buffer_dropped.max(0) } else { 0 };
+        let earlier = unbuffered.saturating_sub(dropped as usize);
         if earlier > 0 && due.len() >= MATCHING_TIMES_MAX {
             self.warn("schedule", id, "its buffered actions do not move", "use `temporal schedule backfill`");
             return Ok(next_ns);
+        }
+        if unbuffered > 0 && info.buffer_dropped > 0 {
+            let problem =
+                "it has dropped actions from a full buffer, so the times of its buffered actions are estimated";
+            self.warn("schedule", id, problem, "check the next actions of `temporal schedule describe` at the target");
         }
         Ok(due.get(earlier).copied().unwrap_or(next_ns))
     }
