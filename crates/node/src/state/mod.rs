@@ -307,7 +307,10 @@ impl NodeState {
 
     /// Does what the effects of an applied entry ask for. Most effects concern only the leader.
     pub(crate) fn carry_out(&self, group: u32, effects: Vec<Effect>, now: Timestamp) {
+        // In this order, since another thread may take the group up again between the two.
+        let is_regaining = self.group(group).is_some_and(|state| state.is_regaining());
         let mut leads = self.leads(group);
+        let has_offered = leads || is_regaining;
         for effect in effects {
             match effect {
                 Effect::NamespacePut(record) => {
@@ -368,6 +371,10 @@ impl NodeState {
                     }
                 }
                 Effect::DiscardsConfirmed(set_aside) => self.confirmed(group, set_aside),
+                // Taking a group up again finds only the rows that are left, so it would leave this one in its queue.
+                Effect::TaskRemoved(row) if has_offered && row.kind() != Kind::Permit => {
+                    self.task_removed(group, &row, now)
+                }
                 _ if !leads => {}
                 Effect::Resumed => {
                     if let Some(state) = self.group(group) {
@@ -376,11 +383,8 @@ impl NodeState {
                     }
                 }
                 Effect::TaskAdded(row) if row.kind() == Kind::Permit => self.dispatch.permit_taken(group, &row, now),
-                Effect::TaskRemoved(row) if row.kind() == Kind::Permit => {
-                    self.dispatch.permit_returned(group, &row, now)
-                }
                 Effect::TaskAdded(row) => self.task_added(group, row, now),
-                Effect::TaskRemoved(row) => self.task_removed(group, &row, now),
+                Effect::TaskRemoved(permit) => self.dispatch.permit_returned(group, &permit, now),
                 Effect::TimerAdded(due_ns) => {
                     if let Some(state) = self.group(group) {
                         state.next_timer.added(due_ns);
@@ -465,7 +469,7 @@ impl NodeState {
     fn take_up_again(&self, group: u32, now: Timestamp) {
         self.set_leads(group, false, now);
         if let Some(state) = self.group(group) {
-            state.serves_other_slots.notify_one();
+            state.begin_regaining();
         }
     }
 
