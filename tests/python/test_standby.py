@@ -220,7 +220,8 @@ def test_standby_behind_expired_log_keeps_its_data_and_still_fences(archive: Pat
     assert "--beside" in refused(cluster(primary, "release"))
 
 
-def test_release_names_the_flag_if_the_promotion_becomes_known_meanwhile(primary: Server, standby: Standby) -> None:
+@pytest.mark.parametrize("flags", [(), ("--without-archive",)])
+def test_release_is_refused_if_the_promotion_becomes_known_meanwhile(primary: Server, standby: Standby, flags: tuple[str, ...]) -> None:
     done(cluster(primary, "fence", "--drain", "0s"))
     with Relay(primary) as proxy:
         before: dict[str, bytes] = {}
@@ -230,7 +231,9 @@ def test_release_names_the_flag_if_the_promotion_becomes_known_meanwhile(primary
         until(lambda: "--beside" in cluster(primary, "release", "--dry-run").stderr)
         # The first response of each method is the one from before the promotion.
         proxy.hook = before.pop
-        assert "--beside" in refused(mainstay("cluster", "release", "--address", proxy.address))
+        assert "--beside" in refused(mainstay("cluster", "release", *flags, "--address", proxy.address))
+    with pytest.raises(grpc.RpcError, match="fenced"):
+        PlainClient(primary).start()
 
 
 @needs_failpoint

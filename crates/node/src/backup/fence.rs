@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use mainstay_api::admin::ReleaseClusterRequest;
 use mainstay_api::log::{Command, command::Op};
 use mainstay_api::record::{FenceRecord, fence_record::Phase};
 use mainstay_base::{Knob, sometimes};
@@ -83,9 +84,14 @@ pub(crate) async fn begin<R: Runtime>(node: &Node<R>, drain_ms: u64) -> Result<(
     }
 }
 
-/// Begins to lift the fence. Without `force` the archiver ends it, unless a standby is promoted first.
-pub(crate) async fn lift<R: Runtime>(node: &Node<R>, fence: FenceRecord, force: bool) -> Result<(), Error> {
-    let next = match (fence.phase(), force) {
+/// Begins to lift the fence. Without a flag the archiver ends it, unless a standby is promoted first.
+pub(crate) async fn lift<R: Runtime>(
+    node: &Node<R>,
+    fence: FenceRecord,
+    request: &ReleaseClusterRequest,
+) -> Result<(), Error> {
+    let is_at_once = request.force || (request.without_archive && fence.phase() != Phase::Superseded);
+    let next = match (fence.phase(), is_at_once) {
         (Phase::Open, _) | (Phase::Lifting, false) => return Ok(()),
         (Phase::Draining, _) | (_, true) => Phase::Open,
         (Phase::Fenced, false) => Phase::Lifting,

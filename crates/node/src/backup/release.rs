@@ -119,7 +119,7 @@ pub(crate) async fn release<R: Runtime>(
     let known = node.fence();
     if known.epoch != 0 {
         if !request.dry_run {
-            fence::lift(node, known, request.force).await?;
+            fence::lift(node, known, request).await?;
         }
         return Ok(ReleaseClusterResponse { restored: restored(), due: None });
     }

@@ -220,7 +220,7 @@ pub async fn take_over(world: &World, mut site: Site) -> (Site, Promotion) {
         let lifts = std::mem::take(&mut cancels);
         let lift = async {
             soon().await;
-            lifts && operate(world, "the release", |operator| fence::lift(operator, false)).await
+            lifts && operate(world, "the release", |operator| fence::lift(operator, Default::default())).await
         };
         let (one, other, is_lifted) = join3(promote(), promote(), lift).await;
         let winners = [one.is_some(), other.is_some(), is_lifted];

@@ -60,9 +60,8 @@ pub async fn raise(operator: Client) {
 }
 
 /// Returns whether the cluster works again. Otherwise a standby was promoted.
-pub async fn lift(operator: Client, force: bool) -> bool {
+pub async fn lift(operator: Client, request: ReleaseClusterRequest) -> bool {
     loop {
-        let request = ReleaseClusterRequest { force, ..ReleaseClusterRequest::default() };
         if insist!(operator.admin, CALL_TIMEOUT, release_cluster, request).is_err() {
             return false;
         }
@@ -77,7 +76,9 @@ pub async fn lift(operator: Client, force: bool) -> bool {
 pub(super) async fn inject(world: &World, lasts: Duration) {
     operate(world, "the fence", raise).await;
     SimRuntime::sleep(lasts).await;
-    operate(world, "the release", |operator| lift(operator, draw(0..4) == 0)).await;
+    let flag = draw(0..8);
+    let request = ReleaseClusterRequest { force: flag == 0, without_archive: flag == 1, ..Default::default() };
+    operate(world, "the release", |operator| lift(operator, request)).await;
 }
 
 /// The batches of history on all disks, by their keys without the shard, which a split may change.

@@ -135,7 +135,8 @@ async fn try_lift(target: &Target, fence: &FenceRecord, flags: &SplitBrainFlags,
         say("the fence would be lifted; nothing was changed");
         return Ok(());
     }
-    let request = ReleaseClusterRequest { force: is_superseded || flags.without_archive, ..Default::default() };
+    let request =
+        ReleaseClusterRequest { force: is_superseded, without_archive: flags.without_archive, ..Default::default() };
     target.admin().await?.release_cluster(request).await.map_err(|refusal| target.explain(&refusal))?;
     let advice = "it resumes as soon as it can. If you are sure that no standby is promoted, add --without-archive";
     let fence = settled(target, Duration::ZERO, advice).await?;

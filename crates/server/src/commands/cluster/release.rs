@@ -54,7 +54,7 @@ pub fn run(flags: &Release) -> Result<(), Failure> {
         let answer = target
             .admin()
             .await?
-            .release_cluster(ReleaseClusterRequest { dry_run, missed: missed as i32, force: false })
+            .release_cluster(ReleaseClusterRequest { dry_run, missed: missed as i32, ..Default::default() })
             .await;
         Ok::<_, Failure>(answer.map_err(|refusal| target.explain(&refusal))?.into_inner())
     };
