@@ -123,7 +123,7 @@ impl Migration {
         if (due.len() as i64) < info.buffer_size {
             self.warn("schedule", id, "its buffered triggers and backfills do not move", "repeat them at the target");
         }
-        // Times that are not in the buffer came before those in it, during a pause, or after them, when it was full.
+        // Times that are not in the buffer are taken to have come before those in it, during a pause, or after them, when it was full.
         // `buffer_dropped` counts over the schedule's whole life, so it does not say which.
         let unbuffered = due.len().saturating_sub(info.buffer_size as usize);
         let dropped = if info.buffer_size >= BUFFER_NEARLY_FULL { info.buffer_dropped.max(0) } else { 0 };
@@ -132,9 +132,9 @@ impl Migration {
             self.warn("schedule", id, "its buffered actions do not move", "use `temporal schedule backfill`");
             return Ok(next_ns);
         }
-        if unbuffered > 0 && info.buffer_dropped > 0 {
-            let problem =
-                "it has dropped actions from a full buffer, so the times of its buffered actions are estimated";
+        // The other policies skip times all along.
+        if unbuffered > 0 && policy == Overlap::BufferAll {
+            let problem = "it was paused or has dropped actions, so the times of its buffered actions are estimated";
             self.warn("schedule", id, problem, "check the next actions of `temporal schedule describe` at the target");
         }
         Ok(due.get(earlier).copied().unwrap_or(next_ns))
