@@ -232,10 +232,16 @@ pub(crate) fn worker_of_queue(queue: &peer::Queue) -> Option<WorkerKey> {
 pub(crate) fn answer<T: Wire>(result: Result<T, Error>, leader: Option<u64>) -> peer::Answer {
     let answer = match result {
         Ok(value) => peer::answer::Answer::Done(value.to_wire()),
-        Err(Error::Moved) => peer::answer::Answer::Moved(peer::Moved { leader: leader.unwrap_or_default() }),
+        Err(Error::Moved) => return moved(leader, false),
         Err(error) => peer::answer::Answer::Refused(error.into()),
     };
     peer::Answer { answer: Some(answer) }
+}
+
+/// The answer of a node that does not lead a call's group, or has ceased to.
+pub(crate) fn moved(leader: Option<u64>, is_not_attempted: bool) -> peer::Answer {
+    let moved = peer::Moved { leader: leader.unwrap_or_default(), is_not_attempted };
+    peer::Answer { answer: Some(peer::answer::Answer::Moved(moved)) }
 }
 
 /// What a worker tells of its deployment. Before the cluster knows deployments, every worker counts as one without a version.

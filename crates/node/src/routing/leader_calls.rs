@@ -239,10 +239,10 @@ async fn seek<R: Runtime, C: LeaderCall>(node: &Node<R>, call: &C, within: Durat
                 Select2::First(Ok(PeerReply::Done(result))) => return outcome::<C>(result, may_repeat),
                 // The asked node may say that it leads itself: it does so in a moment, when it has applied the entries
                 // before its term. A node that lost its leadership may have put the command into the log before.
-                Select2::First(Ok(PeerReply::Moved(next))) => {
+                Select2::First(Ok(PeerReply::Moved { leader: next, is_not_attempted })) => {
                     sometimes!("routing: call redirected to another leader");
                     hint = next.filter(|next| *next != leader);
-                    may_repeat = true;
+                    may_repeat |= !is_not_attempted;
                 }
                 Select2::First(Err(PeerError::Unreachable(_))) => {}
                 Select2::First(Err(_)) | Select2::Second(()) => {
@@ -430,7 +430,10 @@ fn call_group<R: Runtime, T: Wire>(
 pub(crate) enum PeerReply<T> {
     Done(Result<T, Error>),
     /// The asked node does not lead the group, or does not own the queue. Perhaps it knows who does.
-    Moved(Option<u64>),
+    Moved {
+        leader: Option<u64>,
+        is_not_attempted: bool,
+    },
 }
 
 impl<T> PeerReply<T> {
@@ -438,7 +441,7 @@ impl<T> PeerReply<T> {
     pub(crate) fn result(self) -> Result<T, Error> {
         match self {
             Self::Done(result) => result,
-            Self::Moved(_) => Err(Error::Moved),
+            Self::Moved { .. } => Err(Error::Moved),
         }
     }
 }
@@ -449,7 +452,9 @@ fn read_answer<T: Wire>(bytes: Bytes) -> PeerReply<T> {
     match Answer::decode(bytes).map(|answer| answer.answer) {
         Ok(Some(answer::Answer::Done(done))) => PeerReply::Done(T::of_wire(done).map_err(unreadable)),
         Ok(Some(answer::Answer::Refused(refusal))) => PeerReply::Done(Err(refusal.into())),
-        Ok(Some(answer::Answer::Moved(moved))) => PeerReply::Moved(Some(moved.leader).filter(|leader| *leader != 0)),
+        Ok(Some(answer::Answer::Moved(peer::Moved { leader, is_not_attempted }))) => {
+            PeerReply::Moved { leader: (leader != 0).then_some(leader), is_not_attempted }
+        }
         Ok(None) => PeerReply::Done(Err(Error::Internal("a node's response is of a newer version".into()))),
         Err(error) => PeerReply::Done(Err(unreadable(error))),
     }
