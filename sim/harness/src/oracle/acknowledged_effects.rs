@@ -6,18 +6,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use mainstay_api::temporal::enums::v1::WorkflowExecutionStatus;
 use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_api::temporal::history::v1::history_event::Attributes as Event;
-use mainstay_base::sometimes;
+use mainstay_base::{features, sometimes};
 
 use super::Run;
+use crate::fault::recent;
 use crate::journal::{Call, Entry};
 use crate::ledger::{Ledger, Promises, as_shown, difference};
 use crate::violation::{Invariant, ensure, violated};
 
-/// Holds every promise against the final histories.
+/// Holds every promise against the final histories of a cluster that began at this feature level.
 ///
 /// # Panics
 /// At the first promise that was not kept.
-pub fn check(ledger: &Ledger, entries: &[Entry], runs: &[Run]) {
+pub fn check(ledger: &Ledger, entries: &[Entry], runs: &[Run], level: u32) {
     let promises = ledger.promises();
     let by_id: BTreeMap<&str, &Run> = runs.iter().map(|run| (run.execution.run_id.as_str(), run)).collect();
     let named = promises.seen.keys().chain(&promises.closed).chain(promises.workflow_tasks.iter().map(|(run, _)| run));
@@ -50,16 +51,20 @@ pub fn check(ledger: &Ledger, entries: &[Entry], runs: &[Run]) {
             });
         }
     }
-    signals(&promises, entries, runs);
+    signals(&promises, entries, runs, level);
 }
 
 /// An acknowledged signal is in some run, and in none twice. It is in no more runs than it was sent times: without a
 /// request id a later try may find a later run. A reset takes signals along. A try that was discarded does not count.
-fn signals(promises: &Promises, entries: &[Entry], runs: &[Run]) {
+fn signals(promises: &Promises, entries: &[Entry], runs: &[Run], level: u32) {
     let mut tries: BTreeMap<&str, usize> = BTreeMap::new();
+    let mut of_first_level = BTreeSet::new();
     for entry in entries {
         if let Call::Signal { name } | Call::Start { signal: Some(name), .. } = &entry.call {
             *tries.entry(name).or_default() += 1;
+            if level < features::REQUESTS_PER_WORKFLOW && recent::any_since(entry.invoked, |it| it == "old-level") {
+                of_first_level.insert(name.as_str());
+            }
         }
     }
     let mut places: BTreeMap<(&str, &str), Vec<&Run>> = BTreeMap::new();
@@ -88,12 +93,14 @@ fn signals(promises: &Promises, entries: &[Entry], runs: &[Run]) {
             *times += 1;
             *times <= 1
         });
-        // A run remembers the request ids of the one that continued as it.
+        // A run knows the request ids of the one that continued as it, unless that one took them at feature level 1.
         let continued = runs.iter().filter(|run| run.fate.status == WorkflowExecutionStatus::ContinuedAsNew);
         let is_repeated =
             continued.filter_map(|run| run.fate.successor.as_deref()).any(|next| times.contains_key(next));
+        let is_excused = is_repeated && of_first_level.contains(signal);
+        sometimes!(is_excused, "rare excuse: at level 1 a retried signal reaches the continued run too");
         sometimes!(own > 1, "excuse: a retried signal has found another workflow of its id");
-        ensure(own <= sent && fits && !is_repeated, Invariant::AcknowledgedEffects, || {
+        ensure(own <= sent && fits && (!is_repeated || is_excused), Invariant::AcknowledgedEffects, || {
             let places: Vec<_> = runs.iter().map(|run| (&run.execution.run_id, &run.starter, &run.reset)).collect();
             format!(
                 "{signal} to {workflow} is there {} times, and {discarded} tries were discarded: {places:?}",

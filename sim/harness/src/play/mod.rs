@@ -414,7 +414,7 @@ async fn go_on_in_another(
     }
     let Some(End { runs, jobs }) = patiently(shape, settle(&world, &ledger)).await else { return (world, Vec::new()) };
     trace::event("the restored cluster is looked at");
-    verify_histories(&ledger, journal, &runs);
+    verify_histories(shape, &ledger, journal, &runs);
     let apart = told.promises().tolerance;
     if let Some(left) = left {
         oracle::children::check_recovered(&runs, &left);
@@ -446,7 +446,7 @@ async fn patiently<T>(shape: &Shape, work: impl Future<Output = T>) -> Option<T>
 /// Asks every oracle. None if a node refuses to go on when lists are read from it, and may.
 async fn verify(shape: &Shape, world: &World, ledger: &Arc<Ledger>, journal: &Arc<Journal>, end: &End) -> Option<()> {
     let runs = &end.runs[..];
-    verify_histories(ledger, journal, runs);
+    verify_histories(shape, ledger, journal, runs);
     oracle::linearizable::check(&journal.all(), runs);
     oracle::children::check(runs, Some(ledger.promises().quiet_since));
     oracle::external::check(runs);
@@ -465,7 +465,7 @@ async fn verify(shape: &Shape, world: &World, ledger: &Arc<Ledger>, journal: &Ar
 }
 
 /// What holds of histories in every cluster, also in one that has lost a part of its past.
-fn verify_histories(ledger: &Ledger, journal: &Journal, runs: &[Run]) {
+fn verify_histories(shape: &Shape, ledger: &Ledger, journal: &Journal, runs: &[Run]) {
     for run in runs {
         if let Err(offence) = oracle::event_grammar::check(&run.events) {
             show(run);
@@ -474,7 +474,7 @@ fn verify_histories(ledger: &Ledger, journal: &Journal, runs: &[Run]) {
         result_follows_history(run);
         oracle::timeliness::check_timeouts(run);
     }
-    oracle::acknowledged_effects::check(ledger, &journal.all(), runs);
+    oracle::acknowledged_effects::check(ledger, &journal.all(), runs, shape.level);
     oracle::chains::check(ledger, runs);
     oracle::updates::check(ledger, runs);
 }
