@@ -331,12 +331,12 @@ impl Fault {
         let disks: Vec<_> = world.nodes.iter().map(|node| (node.handle.id(), node.disk.clone())).collect();
         let (tell, told) = oneshot::channel();
         let tell = Rc::new(Cell::new(Some(tell)));
-        let own = Rc::clone(&tell);
+        let (own, old_copies) = (Rc::clone(&tell), Rc::clone(&world.old_copies));
         let (awaits_second, mut first) = (matches!(self.kind, Kind::AimedAtFirst(..)), None);
         marks::break_at(mark, move |machine| {
             let Some(here) = disks.iter().position(|(id, _)| *id == machine) else { return false };
             let victim = *first.get_or_insert(here);
-            if awaits_second && victim == here {
+            if (awaits_second && victim == here) || old_copies.get() > 0 {
                 return false;
             }
             let Some(tell) = own.take() else { return true };
@@ -379,6 +379,13 @@ impl Fault {
             node.restore_directory(&directory);
             world.restart(self.node).await;
         };
+        world.old_copies.update(|count| count + 1);
+        self.start_old_copy(world, restart).await;
+        world.old_copies.update(|count| count - 1);
+    }
+
+    async fn start_old_copy(&self, world: &World, restart: impl AsyncFn()) {
+        let node = &world.nodes[self.node];
         let laggard = world.another(self.node, 1).filter(|_| self.kind != Kind::OldCopy);
         let Some(laggard) = laggard else {
             world.kill(node, Crash::Process);

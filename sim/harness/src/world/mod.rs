@@ -10,10 +10,11 @@ pub mod membership;
 pub mod partner;
 pub(crate) mod standby;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::ops::Range;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -68,6 +69,8 @@ pub struct World {
     removed: RefCell<BTreeSet<usize>>,
     /// Nodes that an operator has asked to resume or remove. A try that seemed lost may take effect at any later time.
     undrained: RefCell<BTreeSet<usize>>,
+    /// How many nodes are going back to an old copy. Aimed faults wait meanwhile.
+    old_copies: Rc<Cell<u32>>,
     /// So many of the nodes, the first ones, found the cluster.
     founders: usize,
     /// Nodes that will join later.
@@ -185,6 +188,7 @@ impl World {
             maintenance: tokio::sync::Mutex::default(),
             removed: RefCell::default(),
             undrained: RefCell::default(),
+            old_copies: Rc::default(),
             unborn: RefCell::default(),
         }
     }
