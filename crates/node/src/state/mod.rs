@@ -243,6 +243,9 @@ impl NodeState {
             self.watchers.wake(entity, run);
         }
         state.next_timer.read_all_again();
+        if leads {
+            self.batches.wake();
+        }
     }
 
     fn run_changed(&self, entity: EntityKey, run: RunId) {
