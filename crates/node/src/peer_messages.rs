@@ -232,16 +232,20 @@ pub(crate) fn worker_of_queue(queue: &peer::Queue) -> Option<WorkerKey> {
 pub(crate) fn answer<T: Wire>(result: Result<T, Error>, leader: Option<u64>) -> peer::Answer {
     let answer = match result {
         Ok(value) => peer::answer::Answer::Done(value.to_wire()),
-        Err(Error::Moved) => return moved(leader, false),
+        Err(Error::Moved) => peer::answer::Answer::Moved(moved(leader)),
         Err(error) => peer::answer::Answer::Refused(error.into()),
     };
     peer::Answer { answer: Some(answer) }
 }
 
-/// The answer of a node that does not lead a call's group, or has ceased to.
-pub(crate) fn moved(leader: Option<u64>, is_not_attempted: bool) -> peer::Answer {
-    let moved = peer::Moved { leader: leader.unwrap_or_default(), is_not_attempted };
+/// The answer of a node that did not lead a call's group when the call arrived.
+pub(crate) fn not_leader(leader: Option<u64>) -> peer::Answer {
+    let moved = peer::Moved { is_not_attempted: true, ..moved(leader) };
     peer::Answer { answer: Some(peer::answer::Answer::Moved(moved)) }
+}
+
+fn moved(leader: Option<u64>) -> peer::Moved {
+    peer::Moved { leader: leader.unwrap_or_default(), is_not_attempted: false }
 }
 
 /// What a worker tells of its deployment. Before the cluster knows deployments, every worker counts as one without a version.

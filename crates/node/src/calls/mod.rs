@@ -133,7 +133,7 @@ fn lead<R: Runtime, C: LeaderCall>(node: Node<R>, attempt: Attempt, call: C) -> 
         // The task that reads the connection polls each call once. These need no order, so their work is left to their own tasks.
         mainstay_consensus::let_others_run().await;
         if !node.state().leads(attempt.group) {
-            return peer_messages::moved(groups::known_leader(&node, attempt.group), true);
+            return peer_messages::not_leader(groups::known_leader(&node, attempt.group));
         }
         // Whatever waits at a node that stops would end with nothing, as if its time were up. The next leader goes on with it.
         let result = match select2(node.stopping(), leader_calls::carry_out(&node, call, attempt)).await {

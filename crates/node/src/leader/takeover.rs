@@ -83,13 +83,13 @@ pub(crate) async fn follow<R: Runtime>(node: Node<R>, group: u32) {
             }
             continue;
         };
-        if (node.state().leads(group) || state.is_regaining()) && (!next.leading || next.term != known.term) {
+        if (node.state().leads(group) || state.is_reloading()) && (!next.leading || next.term != known.term) {
             node.state().set_leads(group, false, node.now());
             tracing::info!(component = "shard", "shard-id" = group, term = next.term, "lost leadership");
         }
         if next.leading
             && !node.state().leads(group)
-            && let Err(error) = if state.is_regaining() { regain(&node, group) } else { gain(&node, group) }
+            && let Err(error) = if state.is_reloading() { regain(&node, group) } else { gain(&node, group) }
         {
             groups::cannot_read(&node, group, &error);
         }

@@ -16,7 +16,7 @@ pub(crate) struct GroupState {
     /// Whether this node leads the group, and has taken up all that the group's rows ask for.
     leads: AtomicBool,
     /// Whether it has led the group up to a change of its slots, and is about to take it up again.
-    is_regaining: AtomicBool,
+    is_reloading: AtomicBool,
     leadership_epoch: AtomicU64,
     /// Notified whenever the leadership epoch changes.
     pub(crate) leadership_changed: Notify,
@@ -44,19 +44,19 @@ impl GroupState {
     /// Begins another leadership epoch, as the leader or not. Returns whether this node led before.
     pub(super) fn set_leads(&self, leads: bool) -> bool {
         let led = self.leads.swap(leads, Ordering::AcqRel);
-        self.is_regaining.store(false, Ordering::Release);
+        self.is_reloading.store(false, Ordering::Release);
         self.leadership_epoch.fetch_add(1, Ordering::AcqRel);
         self.leadership_changed.notify_waiters();
         led
     }
 
-    pub(crate) fn is_regaining(&self) -> bool {
-        self.is_regaining.load(Ordering::Acquire)
+    pub(crate) fn is_reloading(&self) -> bool {
+        self.is_reloading.load(Ordering::Acquire)
     }
 
     /// Has the group taken up again. This lasts until the next [`Self::set_leads`].
-    pub(super) fn begin_regaining(&self) {
-        self.is_regaining.store(true, Ordering::Release);
+    pub(super) fn begin_reloading(&self) {
+        self.is_reloading.store(true, Ordering::Release);
         self.serves_other_slots.notify_one();
     }
 

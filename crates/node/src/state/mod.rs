@@ -58,6 +58,7 @@ use mainstay_storage::StorageError;
 use tokio::sync::Notify;
 
 use crate::feature_level::FeatureLevel;
+use crate::lock;
 use crate::metrics::{Meter, Queues};
 use crate::namespace_registry::Registry;
 use crate::resources::CacheShares;
@@ -244,7 +245,7 @@ impl NodeState {
         }
         state.next_timer.read_all_again();
         if leads {
-            self.batches.wake();
+            self.batches.wake(group);
         }
     }
 
@@ -311,9 +312,9 @@ impl NodeState {
     /// Does what the effects of an applied entry ask for. Most effects concern only the leader.
     pub(crate) fn carry_out(&self, group: u32, effects: Vec<Effect>, now: Timestamp) {
         // In this order, since another thread may take the group up again between the two.
-        let is_regaining = self.group(group).is_some_and(|state| state.is_regaining());
+        let is_reloading = self.group(group).is_some_and(|state| state.is_reloading());
         let mut leads = self.leads(group);
-        let has_offered = leads || is_regaining;
+        let has_queued_tasks = leads || is_reloading;
         for effect in effects {
             match effect {
                 Effect::NamespacePut(record) => {
@@ -375,7 +376,7 @@ impl NodeState {
                 }
                 Effect::DiscardsConfirmed(set_aside) => self.confirmed(group, set_aside),
                 // Taking a group up again finds only the rows that are left, so it would leave this one in its queue.
-                Effect::TaskRemoved(row) if has_offered && row.kind() != Kind::Permit => {
+                Effect::TaskRemoved(row) if has_queued_tasks && row.kind() != Kind::Permit => {
                     self.task_removed(group, &row, now)
                 }
                 _ if !leads => {}
@@ -404,7 +405,7 @@ impl NodeState {
                         state.outbox.removed(id);
                     }
                 }
-                Effect::BatchChanged => self.batches.wake(),
+                Effect::BatchChanged => self.batches.wake(group),
                 Effect::RunClosed(row) => self.run_closed(*row),
                 Effect::LevelRaised(_) | Effect::FenceChanged(_) => {}
                 Effect::Noted(note) => self.noted(note),
@@ -472,7 +473,7 @@ impl NodeState {
     fn take_up_again(&self, group: u32, now: Timestamp) {
         self.set_leads(group, false, now);
         if let Some(state) = self.group(group) {
-            state.begin_regaining();
+            state.begin_reloading();
         }
     }
 
@@ -490,12 +491,19 @@ impl NodeState {
 pub(crate) struct Jobs {
     pub(crate) working: Mutex<BTreeSet<(String, String)>>,
     pub(crate) changed: Notify,
+    changed_groups: Mutex<BTreeSet<u32>>,
 }
 
 impl Jobs {
-    /// A job may have started.
-    pub(crate) fn wake(&self) {
+    /// The group may have a job without a task.
+    fn wake(&self, group: u32) {
+        lock(&self.changed_groups).insert(group);
         self.changed.notify_one();
+    }
+
+    /// The groups that [`Self::wake`] has named since the last call.
+    pub(crate) fn take_changed(&self) -> BTreeSet<u32> {
+        std::mem::take(&mut lock(&self.changed_groups))
     }
 }
 

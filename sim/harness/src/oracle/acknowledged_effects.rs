@@ -58,12 +58,12 @@ pub fn check(ledger: &Ledger, entries: &[Entry], runs: &[Run], level: u32) {
 /// request id a later try may find a later run. A reset takes signals along. A try that was discarded does not count.
 fn signals(promises: &Promises, entries: &[Entry], runs: &[Run], level: u32) {
     let mut tries: BTreeMap<&str, usize> = BTreeMap::new();
-    let mut of_first_level = BTreeSet::new();
+    let mut sent_at_level_1 = BTreeSet::new();
     for entry in entries {
         if let Call::Signal { name } | Call::Start { signal: Some(name), .. } = &entry.call {
             *tries.entry(name).or_default() += 1;
             if level < features::REQUESTS_PER_WORKFLOW && recent::any_since(entry.invoked, |it| it == "old-level") {
-                of_first_level.insert(name.as_str());
+                sent_at_level_1.insert(name.as_str());
             }
         }
     }
@@ -97,7 +97,7 @@ fn signals(promises: &Promises, entries: &[Entry], runs: &[Run], level: u32) {
         let continued = runs.iter().filter(|run| run.fate.status == WorkflowExecutionStatus::ContinuedAsNew);
         let is_repeated =
             continued.filter_map(|run| run.fate.successor.as_deref()).any(|next| times.contains_key(next));
-        let is_excused = is_repeated && of_first_level.contains(signal);
+        let is_excused = is_repeated && sent_at_level_1.contains(signal);
         sometimes!(is_excused, "rare excuse: at level 1 a retried signal reaches the continued run too");
         sometimes!(own > 1, "excuse: a retried signal has found another workflow of its id");
         ensure(own <= sent && fits && (!is_repeated || is_excused), Invariant::AcknowledgedEffects, || {

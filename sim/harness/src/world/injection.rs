@@ -374,18 +374,21 @@ impl Fault {
         // Beside another fault the copy could be part of a majority that lacks acknowledged entries.
         membership::await_quiet(world).await;
         let _impairment = world.timeline.begin(Scope::Node(self.node));
-        let restart = async || {
+        let restore = || {
             node.disk.restore(&image);
             node.restore_directory(&directory);
-            world.restart(self.node).await;
         };
         world.old_copies.update(|count| count + 1);
-        self.start_old_copy(world, restart).await;
+        self.start_old_copy(world, restore).await;
         world.old_copies.update(|count| count - 1);
     }
 
-    async fn start_old_copy(&self, world: &World, restart: impl AsyncFn()) {
+    async fn start_old_copy(&self, world: &World, restore: impl Fn()) {
         let node = &world.nodes[self.node];
+        let restart = async || {
+            restore();
+            world.restart(self.node).await;
+        };
         let laggard = world.another(self.node, 1).filter(|_| self.kind != Kind::OldCopy);
         let Some(laggard) = laggard else {
             world.kill(node, Crash::Process);

@@ -43,7 +43,7 @@ const RATE_MIN: f32 = 1e-9;
 const REPORTS_PER_SECOND: f32 = 5.0;
 const TARGETS_MAX: Knob<f32> = Knob::new("batch job: targets of a step", 100.0, &[1.0, 3.0]);
 
-/// How often the node looks for jobs, besides when one starts.
+/// How often the node looks for jobs, besides in a shard where one starts or that it takes over.
 const LOOK_EVERY: Knob<Duration> = Knob::near("jobs batches: look every", Duration::from_secs(10));
 const RETRY_AFTER: Knob<Duration> = Knob::near("jobs batches: retry after", Duration::from_millis(200));
 
@@ -52,9 +52,15 @@ const TRIES_MAX: u32 = 50;
 
 /// Makes sure that every running job has a task, until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
+    let mut next_look = R::Instant::now();
     while node.until_released().await {
+        let (changed, now) = (node.state().batches.take_changed(), R::Instant::now());
+        let is_due = now >= next_look;
+        if is_due {
+            next_look = now + LOOK_EVERY.get();
+        }
         // If a shard cannot be read now, the next look reads it.
-        for (namespace, job_id) in running_jobs(&node).unwrap_or_default() {
+        for (namespace, job_id) in running_jobs(&node, |group| is_due || changed.contains(&group)).unwrap_or_default() {
             let key = (namespace.id.clone(), job_id.clone());
             if lock(&node.state().batches.working).insert(key.clone()) {
                 let node = node.clone();
@@ -64,7 +70,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
                 });
             }
         }
-        node.sleep_or_wake(LOOK_EVERY.get(), node.state().batches.changed.notified()).await;
+        node.within(next_look, node.state().batches.changed.notified()).await;
     }
 }
 
@@ -168,11 +174,14 @@ fn cannot_be_done_now(error: &Error) -> bool {
     ) || is_busy(error)
 }
 
-/// Running jobs whose shards this node leads.
-fn running_jobs<R: Runtime>(node: &Node<R>) -> Result<Vec<(Namespace, String)>, Error> {
+/// Running jobs in those of the chosen shards that this node leads.
+fn running_jobs<R: Runtime>(
+    node: &Node<R>,
+    is_chosen: impl Fn(u32) -> bool,
+) -> Result<Vec<(Namespace, String)>, Error> {
     let (mut found, shown) = (Vec::new(), node.shown());
     for namespace in node.state().registry.all() {
-        for group in shown.groups().into_iter().filter(|group| node.state().leads(*group)) {
+        for group in shown.groups().into_iter().filter(|group| is_chosen(*group) && node.state().leads(*group)) {
             let visit = &mut |row: VisibilityRecord| {
                 if row.close_ns == 0 && shown.has(group, &row) {
                     found.push((namespace.clone(), row.workflow_id));
