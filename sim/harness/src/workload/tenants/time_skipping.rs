@@ -16,7 +16,7 @@ use mainstay_api::temporal::enums::v1::{CommandType, EventType};
 use mainstay_api::temporal::failure::v1::{ApplicationFailureInfo, Failure, failure::FailureInfo};
 use mainstay_api::temporal::history::v1::{HistoryEvent, history_event::Attributes as Event};
 use mainstay_api::temporal::workflowservice::v1 as api;
-use mainstay_base::Prng;
+use mainstay_base::{Prng, sometimes};
 use mainstay_histories::History;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{SimRuntime, draw};
@@ -34,6 +34,8 @@ use crate::worker::plan::{Habit, Step as PlannedStep};
 
 /// Every wait is a multiple of it. No wrong clock is off by that much, so none fires a timer.
 const UNIT: Duration = Duration::from_hours(72);
+/// Between the clocks of two shards, if each is wrong by a day. A skip that is lost costs more.
+const SKEW_MAX_NS: i64 = Duration::from_hours(48).as_nanos() as i64;
 const FORK: &str = "fork";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -74,7 +76,7 @@ impl TimeSkipping {
             time_skipping_config: Some(config),
             ..namespace.start_request("original")
         };
-        let chain = self.await_chain(namespace, namespace.start(request).await).await;
+        let chain = self.await_chain(namespace, namespace.start(request).await, 0).await;
         let (run, events) = &chain[draw(0..chain.len() as u64) as usize];
         let (fork, kept) = fork(namespace, events).await;
         SimRuntime::sleep(Duration::from_millis(draw(0..3_000))).await;
@@ -88,17 +90,18 @@ impl TimeSkipping {
             format!("a paused fork of {:?} at event {kept} has {:?}", kinds(events), kinds(&paused))
         });
         unpause(namespace, &fork).await;
-        self.await_chain(namespace, fork).await;
+        self.await_chain(namespace, fork, kept).await;
         ensure(namespace.history(run).await == *events, Invariant::ForksFollowOriginals, || {
             format!("the fork has changed {run:?}")
         });
     }
 
-    /// Answers the runs, once the last has completed all steps.
+    /// Answers the runs, once the last has completed all steps. The first has `kept` events of another workflow.
     async fn await_chain(
         &self,
         namespace: &Namespace,
         mut run: WorkflowExecution,
+        kept: usize,
     ) -> Vec<(WorkflowExecution, Vec<HistoryEvent>)> {
         let mut chain = Vec::new();
         loop {
@@ -110,7 +113,7 @@ impl TimeSkipping {
                 }
                 Some(Event::WorkflowExecutionCompletedEventAttributes(_)) => {
                     chain.push((run, events));
-                    self.check(&chain);
+                    self.check(&chain, kept);
                     return chain;
                 }
                 _ => SimRuntime::sleep(Duration::from_secs(1)).await,
@@ -118,9 +121,9 @@ impl TimeSkipping {
         }
     }
 
-    fn check(&self, chain: &[(WorkflowExecution, Vec<HistoryEvent>)]) {
-        let mut now_ns = 0;
-        for (run, events) in chain {
+    fn check(&self, chain: &[(WorkflowExecution, Vec<HistoryEvent>)], kept: usize) {
+        let (mut now_ns, mut skew_ns) = (0, 0);
+        for (number, (run, events)) in chain.iter().enumerate() {
             let time_of = |id: i64| nanos(events[id as usize - 1].event_time);
             for event in events {
                 let at_ns = nanos(event.event_time);
@@ -128,10 +131,16 @@ impl TimeSkipping {
                     Some(
                         Event::WorkflowExecutionStartedEventAttributes(_)
                         | Event::WorkflowTaskStartedEventAttributes(_),
-                    ) => at_ns >= now_ns,
+                    ) => {
+                        sometimes!(
+                            at_ns < now_ns,
+                            "rare excuse: a fork's shard has an earlier time than its original's"
+                        );
+                        at_ns + skew_ns >= now_ns
+                    }
                     Some(Event::WorkflowExecutionTimeSkippingTransitionedEventAttributes(it)) => {
                         coverage::met("skip-time");
-                        now_ns = nanos(it.target_time);
+                        (now_ns, skew_ns) = (nanos(it.target_time), 0);
                         now_ns > at_ns
                     }
                     Some(Event::TimerFiredEventAttributes(it)) => {
@@ -146,6 +155,9 @@ impl TimeSkipping {
                 ensure(is_right, Invariant::SkipsAreExact, || {
                     format!("{run:?}, whose clock was at {now_ns}: {event:?}")
                 });
+                if number == 0 && event.event_id == kept as i64 {
+                    skew_ns = SKEW_MAX_NS;
+                }
             }
         }
         let done = chain.last().map(|(_, events)| steps_done(events));
