@@ -5,11 +5,13 @@ pub(crate) mod archive;
 mod commit_floor;
 mod commit_notices;
 pub(crate) mod compare;
+mod confirmations;
 mod divergence;
 mod dormant;
 mod lazy_apply;
 mod lazy_followers;
 mod leader_transfer;
+mod lost_quorum;
 pub(crate) mod members;
 mod network;
 mod peer_calls;
@@ -52,6 +54,8 @@ use crate::wire::trace::Trace;
 use crate::wire::types::{Address, Command, LeaderId, Types};
 use crate::{Config, Error, Log, Machine, timing};
 use commit_floor::CommitFloor;
+use confirmations::Confirmations;
+use lost_quorum::LastRefusal;
 use members::is_only_member;
 use network::{LastSendTimes, Network, PendingPurge};
 use peer_calls::PeerCalls;
@@ -95,6 +99,8 @@ pub(crate) struct Inner<R: Runtime, M: Machine> {
     pub digests: Arc<Digests>,
     pub changes: Arc<Changes>,
     pub readers: Readers,
+    confirmations: Arc<Confirmations>,
+    last_refusal: LastRefusal<R>,
     pub quiescence: Arc<Quiescence<R>>,
     pub barrier: BarrierState<R>,
     /// By [`purge::LogPin`], the entry after which the log is kept.
@@ -193,6 +199,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             .replay_committed()
             .await
             .map_err(|error| health.first().unwrap_or_else(|| StorageError::Corrupt(error.to_string())))?;
+        let confirmations = Arc::<Confirmations>::default();
         let (transfers, cut, sent) = (
             Arc::new(Transfers::new(config.snapshots.clone())),
             Arc::<PendingPurge>::default(),
@@ -211,6 +218,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             tell_commits_within: config.tell_commits_within,
             cut: cut.clone(),
             sent: sent.clone(),
+            confirmations: confirmations.clone(),
             acknowledged: BTreeMap::new(),
             appends: config.appends.clone(),
         };
@@ -230,6 +238,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             cut,
             floor: Arc::default(),
             sent,
+            confirmations,
             quarantine,
             digests,
             changes,
@@ -238,6 +247,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             barrier: BarrierState::new(),
             pins: [const { AtomicU64::new(u64::MAX) }; 2],
             meter: GroupMeter::new(),
+            last_refusal: LastRefusal::new(),
             pending: AtomicUsize::new(0),
             pending_bytes: AtomicUsize::new(0),
             next_batch: proposal_batches::NextBatch::new(),
@@ -377,6 +387,10 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             },
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to))) => {
                 sometimes!("proposal: refused by a former leader");
+                // Its lease has run out.
+                if to.leader_id.is_none() && self.is_leader() {
+                    inner.last_refusal.note();
+                }
                 Err(Error::NotLeader { leader: to.leader_id })
             }
             Err(RaftError::APIError(_)) => {

@@ -26,6 +26,7 @@ use openraft::raft::{
 use openraft::{AnyError, OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 
 use crate::Machine;
+use crate::group::confirmations::Confirmations;
 use crate::group::lazy_followers::LazyFollowers;
 use crate::group::{commit_notices, divergence};
 use crate::log::SYNC_MAX;
@@ -68,6 +69,7 @@ pub(crate) struct Network<R: Runtime, M: Machine> {
     pub tell_commits_within: Duration,
     pub cut: Arc<PendingPurge>,
     pub sent: Arc<LastSendTimes<R>>,
+    pub confirmations: Arc<Confirmations>,
     /// By node.
     pub acknowledged: BTreeMap<u64, Arc<LastAck>>,
     pub appends: Quota,
@@ -176,6 +178,7 @@ pub(crate) struct Peer<R: Runtime, M: Machine> {
     tell_commits_within: Duration,
     cut: Arc<PendingPurge>,
     sent: Arc<LastSendTimes<R>>,
+    confirmations: Arc<Confirmations>,
     acknowledged: Arc<LastAck>,
     appends: Quota,
     lazy: Arc<LazyFollowers<R, M>>,
@@ -207,6 +210,7 @@ impl<R: Runtime, M: Machine> RaftNetworkFactory<T<R, M>> for Network<R, M> {
             tell_commits_within: self.tell_commits_within,
             cut: self.cut.clone(),
             sent: self.sent.clone(),
+            confirmations: self.confirmations.clone(),
             acknowledged: self.acknowledged.entry(id).or_default().clone(),
             appends: self.appends.clone(),
             lazy: self.lazy.clone(),
@@ -277,6 +281,7 @@ impl<R: Runtime, M: Machine> Peer<R, M> {
     ) -> impl Future<Output = AppendOutcome<T<R, M>>> + Send + use<R, M> {
         let (peers, node, group) = (self.peers.clone(), self.id, self.group);
         let (acknowledged, cut, sent) = (self.acknowledged.clone(), self.cut.clone(), self.sent.clone());
+        let confirmations = self.confirmations.clone();
         async move {
             let mut append = Append::from(request);
             if append.entries.first().is_some_and(|first| cut.is_due(first.log_id.index)) {
@@ -295,13 +300,17 @@ impl<R: Runtime, M: Machine> Peer<R, M> {
             let message = append.encode(group);
             measure!("append", message.len());
             drop(std::mem::take(&mut append.entries));
-            let within = append_within(message.len());
+            let (within, sequence) = (append_within(message.len()), confirmations.next_sequence());
             let answer = call(peers.clone(), node, message, within).await;
             let answer = answer.map_err(|error| {
                 peers.iter().for_each(|peers| divergence::report(peers, group, node, &error));
                 failed(&error)
             })?;
-            Ok(match AppendReply::decode(answer).map_err(garbled)? {
+            let reply = AppendReply::decode(answer).map_err(garbled)?;
+            if !matches!(reply, AppendReply::HigherVote(_)) {
+                confirmations.add(node, append.vote.leader_id.term, sequence);
+            }
+            Ok(match reply {
                 AppendReply::Done => {
                     acknowledged.add(append.vote.leader_id, last);
                     Ok(last)

@@ -6,6 +6,7 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
+use mainstay_base::sometimes;
 use mainstay_runtime::Runtime;
 use openraft::errors::{Fatal, LinearizableReadError, RaftError};
 use openraft::raft::ReadPolicy;
@@ -63,20 +64,36 @@ async fn rounds<R: Runtime, M: Machine>(group: Arc<Inner<R, M>>) {
         if readers.is_empty() {
             return;
         }
-        let result = round(&group).await;
+        let result = round(&Group(group.clone())).await;
         for reader in readers {
             let _gone = reader.send(result.clone());
         }
     }
 }
 
-async fn round<R: Runtime, M: Machine>(group: &Inner<R, M>) -> Result<(), Error> {
+async fn round<R: Runtime, M: Machine>(group: &Group<R, M>) -> Result<(), Error> {
+    let Inner { confirmations, node, .. } = &*group.0;
+    let began = confirmations.next_sequence();
+    loop {
+        let term = ensure_linearizable(&group.0).await?;
+        if confirmations.has_quorum(&group.voter_sets(), *node, term, began) {
+            return Ok(());
+        }
+        sometimes!("read index: repeated, since an earlier append's answer had confirmed it");
+    }
+}
+
+/// Returns the term in which this node leads, according to openraft.
+async fn ensure_linearizable<R: Runtime, M: Machine>(group: &Inner<R, M>) -> Result<u64, Error> {
     match group.raft.ensure_linearizable(ReadPolicy::ReadIndex).await {
-        Ok(_) => Ok(()),
+        Ok(read) => Ok(read.committed_leader_id().term),
         Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(to))) => {
             Err(Error::NotLeader { leader: to.leader_id })
         }
-        Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => Err(Error::NoQuorum),
+        Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => {
+            group.last_refusal.note();
+            Err(Error::NoQuorum)
+        }
         Err(RaftError::Fatal(Fatal::Stopped)) => Err(Error::Stopped),
         Err(RaftError::Fatal(fatal)) => group.log.health().fatal(&fatal.to_string()),
     }

@@ -54,7 +54,7 @@ const ROUND_TRIPS: usize = 3;
 /// of the other causes two.
 const RESETS_MAX: u64 = 5;
 const RESETS_REMEMBERED: Knob<Duration> = Knob::near("cluster watchdog: resets remembered", Duration::from_secs(10));
-/// A replica with entries that it has not applied for so long is stalled.
+/// A replica is stalled if it applies nothing for so long, although it has entries, or refuses them for lack of a quorum.
 const STALLED_AFTER: Knob<Duration> = Knob::near("cluster watchdog: stalled after", Duration::from_secs(5));
 
 /// What a node tells the others of itself.
@@ -183,7 +183,7 @@ struct Watchdog<R: Runtime> {
     resets: VecDeque<(R::Instant, BTreeMap<u64, u64>)>,
     /// Since when other nodes answer this one, and none of them calls it.
     one_way_since: Option<R::Instant>,
-    /// For each group with entries to apply: what it had applied, and since when.
+    /// For each group with work that waits: what it had applied, and since when.
     waiting: BTreeMap<u32, (Option<u64>, R::Instant)>,
     /// Since when each group has been one of [`Findings::leaderless`], or about to become one.
     unled: BTreeMap<u32, R::Instant>,
@@ -229,7 +229,7 @@ impl<R: Runtime> Watchdog<R> {
             findings.withdrawn = vitals.iter().filter(|(_, other)| other.is_withdrawn).map(|(id, _)| *id).collect();
             let (is_withdrawn, slowest_sync_us) = (findings.impairment.is_some(), slowest_sync.as_micros() as u64);
             let nearest_us = nearest.map_or(0, |nearest| nearest.as_micros().max(1) as u64);
-            // A leader without a majority refuses commands, so nothing waits to be applied.
+            // A leader that is cut off need not wait for the stall, and gets no commands that would show one.
             let is_stuck = |group: &u32| findings.stalled.contains(group) || leader_calls::is_cut_off(node, *group);
             let is_led = |group: &u32| !is_withdrawn && node.state().leads(*group) && !is_stuck(group);
             let leads = (0..node.group_count()).filter(is_led).collect();
@@ -289,7 +289,8 @@ impl<R: Runtime> Watchdog<R> {
     fn stalled(&mut self, node: &Node<R>) -> BTreeSet<u32> {
         for (number, group) in (0..).zip(node.groups()) {
             let metrics = group.metrics();
-            if metrics.last <= metrics.applied || !node.has_replica(number) {
+            let has_work = metrics.last > metrics.applied || group.has_lost_quorum();
+            if !has_work || !node.has_replica(number) {
                 self.waiting.remove(&number);
             } else if self.waiting.get(&number).is_none_or(|(applied, _)| *applied != metrics.applied) {
                 self.waiting.insert(number, (metrics.applied, R::Instant::now()));

@@ -88,6 +88,10 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     if shape.level < features::JITTER_SURVIVES_CHANGES {
         shape.tenants.retain(|tenant| !tenant.needs_level_3());
     }
+    if shape.level < features::SHARD_TIME_IN_READ_INDEX && shape.clocks.len() > shape.replicas as usize {
+        // A node without a replica goes by its own clock there, which may be behind the close.
+        shape.tenants.iter_mut().for_each(Tenant::order_only_open_runs);
+    }
     if shape.level > features::FIRST && !has_engine_bug(&shape) {
         add_nexus(&mut shape, &mut Prng::new(u128::from(seed) << 64), span);
         let own = &mut Prng::new(u128::from(seed) << 64 | 1);

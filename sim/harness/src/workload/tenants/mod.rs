@@ -403,6 +403,13 @@ impl Tenant {
         }
     }
 
+    /// Has it demand no order of runs that have just closed.
+    pub fn order_only_open_runs(&mut self) {
+        if let Kind::SearchAttributes(lists) = &mut self.kind {
+            lists.orders_only_open_runs = true;
+        }
+    }
+
     /// Does its work and checks the results.
     pub async fn work(self, addresses: Vec<SocketAddr>) {
         SimRuntime::sleep(self.at).await;

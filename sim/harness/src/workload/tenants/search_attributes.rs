@@ -50,6 +50,9 @@ pub struct SearchAttributes {
     pub workflows: usize,
     /// Filters that are tried before the changes, and again after them.
     pub filters: usize,
+    /// Whether `ORDER BY` is left out once runs have closed.
+    #[serde(default)]
+    pub orders_only_open_runs: bool,
 }
 
 /// The model of a workflow's row in lists.
@@ -195,7 +198,11 @@ impl Column {
 
 impl SearchAttributes {
     pub(super) fn draw(prng: &mut Prng) -> Self {
-        Self { workflows: 5 + prng.below(10) as usize, filters: 1 + prng.below(3) as usize }
+        Self {
+            workflows: 5 + prng.below(10) as usize,
+            filters: 1 + prng.below(3) as usize,
+            orders_only_open_runs: false,
+        }
     }
 
     pub(super) async fn work(&self, namespace: &Namespace) {
@@ -244,11 +251,14 @@ impl SearchAttributes {
             let Filter { text, matches } = Filter::draw(&cells, 2);
             filters.push((text, rows.iter().zip(matches).filter_map(|(row, is_in)| is_in?.then_some(row)).collect()));
         }
+        let has_orders = !self.orders_only_open_runs || rows.iter().all(|row| row.status == "Running");
         for (number, (filter, matching)) in filters.iter().enumerate() {
             let usual = check_list(namespace, filter, matching).await;
-            if number <= self.filters {
+            if number <= self.filters && has_orders {
                 check_order(namespace, filter, usual).await;
                 check_time_order(namespace, filter, matching).await;
+            }
+            if number <= self.filters {
                 check_counts(namespace, filter, matching).await;
             }
         }

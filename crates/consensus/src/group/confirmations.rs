@@ -1,0 +1,59 @@
+//! Which appends the followers have answered, in the order of sending. A read needs answers to some that were sent after it began.
+//!
+//! openraft's own record does not suffice. It credits an answer to every append in flight with the same last entry, so also to an
+//! empty one that was sent later, perhaps after the follower had voted for another leader.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use mainstay_base::sync::lock;
+
+#[derive(Default)]
+pub(crate) struct Confirmations {
+    next: AtomicU64,
+    /// By node, the term and the sequence number of the latest append in which it accepted this leader.
+    latest: Mutex<BTreeMap<u64, (u64, u64)>>,
+}
+
+impl Confirmations {
+    /// A number above all earlier ones, for an append that is about to be sent or a read that begins.
+    pub(crate) fn next_sequence(&self) -> u64 {
+        self.next.fetch_add(1, Ordering::SeqCst)
+    }
+
+    pub(crate) fn add(&self, node: u64, term: u64, sequence: u64) {
+        let mut latest = lock(&self.latest);
+        let known = latest.entry(node).or_default();
+        *known = (term, sequence).max(*known);
+    }
+
+    /// Whether a majority of each set of voters has accepted `leader` in this term, in appends after `sequence`.
+    pub(crate) fn has_quorum(&self, voter_sets: &[BTreeSet<u64>], leader: u64, term: u64, sequence: u64) -> bool {
+        let latest = lock(&self.latest);
+        let confirms =
+            |id: &&u64| **id == leader || latest.get(*id).is_some_and(|(of, last)| *of == term && *last > sequence);
+        voter_sets.iter().all(|voters| 2 * voters.iter().filter(confirms).count() > voters.len())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quorum_needs_later_appends_of_the_same_term_in_each_set() {
+        let (confirmations, joint) = (Confirmations::default(), [BTreeSet::from([1, 2, 3]), BTreeSet::from([1, 4, 5])]);
+        let [before, read, after] = [(); 3].map(|()| confirmations.next_sequence());
+        confirmations.add(2, 7, before);
+        assert!(!confirmations.has_quorum(&joint[..1], 1, 7, read));
+        confirmations.add(2, 7, after);
+        confirmations.add(2, 7, before);
+        assert!(confirmations.has_quorum(&joint[..1], 1, 7, read));
+        assert!(!confirmations.has_quorum(&joint[..1], 1, 6, read), "the read index is of an earlier term");
+        assert!(!confirmations.has_quorum(&joint[..1], 9, 7, read), "a leader without a vote does not count");
+        assert!(!confirmations.has_quorum(&joint, 1, 7, read));
+        confirmations.add(5, 7, after);
+        assert!(confirmations.has_quorum(&joint, 1, 7, read));
+    }
+}
