@@ -229,7 +229,7 @@ impl<R: Runtime> Watchdog<R> {
             findings.withdrawn = vitals.iter().filter(|(_, other)| other.is_withdrawn).map(|(id, _)| *id).collect();
             let (is_withdrawn, slowest_sync_us) = (findings.impairment.is_some(), slowest_sync.as_micros() as u64);
             let nearest_us = nearest.map_or(0, |nearest| nearest.as_micros().max(1) as u64);
-            // A leader that is cut off need not wait for the stall, and gets no commands that would show one.
+            // A leader that is cut off refuses commands, so nothing waits to be applied.
             let is_stuck = |group: &u32| findings.stalled.contains(group) || leader_calls::is_cut_off(node, *group);
             let is_led = |group: &u32| !is_withdrawn && node.state().leads(*group) && !is_stuck(group);
             let leads = (0..node.group_count()).filter(is_led).collect();
@@ -289,7 +289,9 @@ impl<R: Runtime> Watchdog<R> {
     fn stalled(&mut self, node: &Node<R>) -> BTreeSet<u32> {
         for (number, group) in (0..).zip(node.groups()) {
             let metrics = group.metrics();
-            let has_work = metrics.last > metrics.applied || group.has_lost_quorum();
+            // Voters that do not even answer pings are reported as such.
+            let is_refusing = group.has_lost_quorum() && !leader_calls::is_cut_off(node, number);
+            let has_work = metrics.last > metrics.applied || is_refusing;
             if !has_work || !node.has_replica(number) {
                 self.waiting.remove(&number);
             } else if self.waiting.get(&number).is_none_or(|(applied, _)| *applied != metrics.applied) {
