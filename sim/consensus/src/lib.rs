@@ -260,6 +260,18 @@ impl Cluster {
         }
     }
 
+    /// From now on the packets from one node to another take so much longer.
+    pub fn delay(&self, from: u64, to: u64, by: Duration) {
+        let (from, to) = (Some(self.machine(from).id()), Some(self.machine(to).id()));
+        let _lasting = net::add_rule(Rule { from, to, ..Rule::all(Effect::Delay(by..by + Duration::from_millis(1))) });
+    }
+
+    /// Freezes the process of a node, or resumes it.
+    pub fn pause(&self, id: u64, is_paused: bool) {
+        let (handle, machine) = (Handle::current(), self.machine(id).id());
+        if is_paused { handle.pause(machine) } else { handle.resume(machine) }
+    }
+
     /// From now on each operation of a node's disk takes so long.
     pub fn slow(&self, id: u64, takes: Range<Duration>) {
         set_disk_delay(self.machine(id).id(), takes);

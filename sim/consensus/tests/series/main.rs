@@ -3,6 +3,7 @@
 mod commit_delay;
 mod old_copy;
 mod quiescence;
+mod reads;
 mod rebuild;
 mod slow_disks;
 mod snapshot;
