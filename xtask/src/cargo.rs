@@ -9,7 +9,7 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use crate::progress::{self, Progress};
-use crate::{Failure, checkout, rocksdb, run, setup};
+use crate::{Failure, checkout, dependencies, rocksdb, run, setup};
 
 /// How much longer the first build of the server takes than that of RocksDB, measured on two cores: for machines that have
 /// done the one and not yet the other.
@@ -61,7 +61,10 @@ pub fn command(arguments: &[&str]) -> Result<Command, Failure> {
 /// The same for what does not link RocksDB.
 pub fn without_rocksdb(arguments: &[&str]) -> Command {
     checkout::take_cache();
-    let mut command = Command::new("cargo");
+    if arguments.contains(&OPTIMISED) {
+        dependencies::reuse_in(&Profile::Optimised.directory());
+    }
+    let mut command = plain();
     command.args(arguments);
     if let Some(directory) = setup::target_directory() {
         command.env("CARGO_TARGET_DIR", directory);
@@ -69,6 +72,16 @@ pub fn without_rocksdb(arguments: &[&str]) -> Command {
     // The variable replaces the flags of .cargo/config.toml.
     if let Ok(flags) = std::env::var("RUSTFLAGS") {
         command.env("RUSTFLAGS", format!("{flags} --cfg madsim"));
+    }
+    command
+}
+
+/// `cargo` for any workspace.
+pub fn plain() -> Command {
+    let mut command = Command::new("cargo");
+    // For the allocator of rustc: with huge pages it has fewer page faults, which are slow in a virtual machine.
+    if cfg!(target_os = "linux") && std::env::var_os("MALLOC_CONF").is_none() {
+        command.env("MALLOC_CONF", "thp:always,metadata_thp:always");
     }
     command
 }

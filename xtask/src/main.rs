@@ -9,6 +9,7 @@ mod code_size;
 mod compare;
 mod counts;
 mod demo;
+mod dependencies;
 mod dist;
 mod gate;
 mod guided;
