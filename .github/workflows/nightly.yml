@@ -26,6 +26,15 @@ jobs:
           name: swarm-junit
           path: ${{ runner.temp }}/junit.xml
 
+  fixed-cases:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: MAINSTAY_CLUSTER_LONG=1 cargo xtask test simulator
+
   mutants:
     runs-on: ubuntu-24.04
     timeout-minutes: 180

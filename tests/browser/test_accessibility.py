@@ -8,6 +8,7 @@ from temporalio.api.workflowservice.v1 import SetWorkerDeploymentRampingVersionR
 
 from shop import QUEUE, Order, Stocktaking
 from support import eventually
+from support.long_suite import long
 
 NAMED = {"button", "link", "textbox", "searchbox", "combobox", "checkbox", "radio", "spinbutton", "img", "image", "progressbar", "dialog", "table"}
 """Roles that are of no use without a name."""
@@ -86,6 +87,7 @@ async def test_everything_has_a_name_and_a_place(page, pages):
     await asyncio.to_thread(looks)
 
 
+@long
 async def test_every_control_is_reached_with_the_tab_key_in_order(page, pages):
     def tabs():
         for address in pages:
@@ -126,6 +128,7 @@ async def test_a_dialog_takes_the_focus_and_gives_it_back(ui, page, pages):
     await asyncio.to_thread(opens)
 
 
+@long
 async def test_text_stands_out_in_light_and_dark(browser, pages):
     def looks():
         for dark in (False, True):

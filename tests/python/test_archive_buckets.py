@@ -16,6 +16,7 @@ from gcs import Gcs
 from moto.server import ThreadedMotoServer
 from s3 import S3, S3WithRole
 from support import Server, free_port, until
+from support.long_suite import long
 from test_archive import archived_now, exists, status
 from test_backups import done, mainstay, refused, start
 
@@ -98,6 +99,7 @@ def goes_on_though_it_fails(bucket: Bucket, scratch: Path) -> None:
     assert "is intact" in done(mainstay("backup", "verify", place))
 
 
+@long
 def test_a_bucket_that_fails_is_waited_for(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """All of them at a time, since each waits most of its time."""
     with ExitStack() as stack, ThreadPoolExecutor() as threads:

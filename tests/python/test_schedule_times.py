@@ -9,6 +9,7 @@ from datetime import datetime, timedelta, timezone
 from zoneinfo import ZoneInfo
 
 import pytest
+from support.long_suite import long
 from google.protobuf.timestamp_pb2 import Timestamp
 from temporalio.api.common.v1 import WorkflowType
 from temporalio.api.schedule.v1 import CalendarSpec, Schedule, ScheduleAction, ScheduleSpec
@@ -18,7 +19,7 @@ from temporalio.api.workflowservice.v1 import (CreateScheduleRequest, DeleteSche
                                                ListScheduleMatchingTimesRequest)
 from temporalio.client import Client
 
-ZONES = ["Europe/Berlin", "America/New_York", "Asia/Kathmandu", "Australia/Lord_Howe", "America/Sao_Paulo"]
+ZONES = ["Europe/Berlin", *(pytest.param(name, marks=long) for name in ["America/New_York", "Asia/Kathmandu", "Australia/Lord_Howe", "America/Sao_Paulo"])]
 BEGIN, YEARS = 2016, 10
 STEP = timedelta(minutes=15)
 

@@ -1,6 +1,7 @@
 """Every RPC gets its deepest, widest and largest request, on a server with 1 GiB of memory.
 
-The requests are made from the server's own descriptors, one for each field. Time is the server's CPU time, which a busy machine does not stretch.
+The requests are made from the server's own descriptors, one for each field; the gate sends a tenth of each method's.
+Time is the server's CPU time, which a busy machine does not stretch.
 """
 
 import json
@@ -21,6 +22,7 @@ from google.protobuf import descriptor_pb2
 from google.protobuf.descriptor_pb2 import DescriptorProto, FieldDescriptorProto
 from raw_calls import OPTIONS, chain, field, head, take_task
 from support import Server, free_port
+from support.long_suite import LONG
 from temporalio.api.enums.v1 import IndexedValueType
 from temporalio.api.operatorservice.v1 import AddSearchAttributesRequest, OperatorServiceStub
 from temporalio.api.schedule.v1 import Schedule, ScheduleSpec
@@ -154,10 +156,12 @@ KINDS: dict[str, tuple[Callable[[FieldDescriptorProto], bool], Callable[[FieldDe
 
 
 def cases(known: Api) -> Iterator[tuple[str, str, Route]]:
-    for path, request in known.methods.items():
+    for number, (path, request) in enumerate(known.methods.items()):
         routes = list(known.routes(request))
-        for kind, (fits, _, _) in KINDS.items():
-            yield from ((path, kind, route) for route in routes if fits(route[-1]))
+        of_method = [(path, kind, route) for kind, (fits, _, _) in KINDS.items() for route in routes if fits(route[-1])]
+        # Most requests begin with the same fields, so each method's sample begins elsewhere.
+        first = number % max(len(of_method), 1)
+        yield from of_method if LONG else (of_method[first:] + of_method[:first])[::10]
 
 
 def test_every_rpc_bears_its_worst_request(tmp_path: Path) -> None:

@@ -14,8 +14,8 @@ SEEDS = 200 if LONG else 6
 # Those that need a delay to show also fail without faults on a machine that is busy with other suites.
 BUGS = [
     ("python", "activity_not_idempotent", "Order", "again|overlap"),
-    ("python", "state_not_carried_over", "Squares", "suggest"),
     ("go", "map_order", "Prices", "forget|redo"),
+    pytest.param("python", "state_not_carried_over", "Squares", "suggest", marks=long),
     pytest.param("python", "signal_lost_at_continue_as_new", "Mailbox", "race|late", marks=long),
     pytest.param("go", "wall_clock", "Reminder", "forget|redo", marks=long),
     pytest.param("go", "signal_lost_at_close", "Poll", "race|late", marks=long),
@@ -73,6 +73,7 @@ def test_a_failure_that_does_not_repeat_is_not_shrunk(programs: Programs, tmp_pa
     assert "1 of 2 seeds failed" in ran.stdout, "the search goes on for a failure that repeats"
 
 
+@long
 def test_a_spared_activity_gets_no_faults(tmp_path: Path) -> None:
     command = [*python("planted"), "activity_not_idempotent"]
     assert mainstay("test", "--seeds", 4, "--only", "again", "--repeats", 0, "--", *command, cwd=tmp_path).returncode == 1

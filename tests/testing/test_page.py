@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 from programs import TESTS, environment, mainstay
 from support import Server, binary
+from support.long_suite import long
 from support.pages import Page
 from temporalio.client import Client
 
@@ -70,6 +71,7 @@ def running_order(project: Path) -> Iterator[dict[str, str]]:
         yield {"prod:7233": server.address}
 
 
+@long
 def test_commands_work_in_the_order_of_the_page(project: Path, source: Server) -> None:
     with Page("testing.md") as page:
         assert follow(page.take("Test under faults"), project) == 1

@@ -94,6 +94,7 @@ def test_failed_test_is_named_from_the_default_reporter_of_node(project: Callabl
     assert ran.returncode == 1 and re.search(r"test     adds \(twice\): AssertionError.* 3 == 2", ran.stdout), ran.stdout + ran.stderr
 
 
+@long
 def test_report_names_the_test_and_the_line_that_cures_it(project: Callable, tmp_path: Path) -> None:
     ran = project("--only", "again", "--repeats", 0, *PYTEST, "sent_once")
     assert ran.returncode == 1 and "test_mail.py::test_sent_once: assert 2 == 1" in ran.stdout, ran.stdout + ran.stderr

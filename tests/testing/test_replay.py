@@ -126,6 +126,7 @@ def test_signals_replay_in_another_namespace(recorded: Recorded, tmp_path: Path)
 
 
 @only_python
+@long
 def test_a_worker_without_a_cache_gets_the_same_verdicts(recorded: Recorded) -> None:
     for variables in [{"SHIPMENT": "patched"}, {"SHIPMENT": "unpatched"}, {"CHANGED": "1"}]:
         with_cache, without = (recorded.replay(CACHED_WORKFLOWS=size, **variables) for size in ("1000", "0"))

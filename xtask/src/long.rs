@@ -11,6 +11,21 @@ use crate::{Failure, libfuzzer, platforms, released, setup, sim};
 
 /// For each step.
 const WITHIN: Duration = Duration::from_secs(3_600);
+/// Files with tests that cost too much CPU time for the gate, by the folder of their `pytest.ini`.
+const SHORTENED_IN_THE_GATE: [&[&str]; 4] = [
+    &[
+        "tests/python/test_archive_buckets.py",
+        "tests/python/test_schedule_times.py",
+        "tests/python/test_worst_case.py",
+        "tests/python/cluster/test_full_disk.py",
+        "tests/python/cluster/test_jobs.py",
+        "tests/python/cluster/test_moves.py",
+        "tests/python/cluster/test_queue_limits.py",
+    ],
+    &["tests/security/test_renewal.py"],
+    &["tests/testing/test_page.py", "tests/testing/test_chaos.py::test_a_spared_activity_gets_no_faults"],
+    &["tests/browser/test_accessibility.py"],
+];
 
 pub fn run_all() -> Result<(), Failure> {
     let binary = build_server(Profile::Optimised)?;
@@ -35,6 +50,10 @@ pub fn run_all() -> Result<(), Failure> {
     ]);
     deployed.args(["tests/python/test_archive_stores.py", "tests/python/cluster/test_large_payloads.py"]);
     run(deployed.env("MAINSTAY_BIN", &binary).env("MAINSTAY_CLUSTER_LONG", "1"), WITHIN)?;
+    with_apt_lock(setup::prepare_browser)?;
+    for tests in SHORTENED_IN_THE_GATE {
+        run(in_venv(&PYTEST).args(tests).env("MAINSTAY_BIN", &binary).env("MAINSTAY_CLUSTER_LONG", "1"), WITHIN)?;
+    }
     let mut migration = in_venv(&PYTEST);
     migration.args(["-s", "tests/migration"]);
     run(migration.env("MAINSTAY_BIN", &binary).env("MAINSTAY_CLUSTER_LONG", "1"), 2 * WITHIN)?;

@@ -146,7 +146,7 @@ def test_result_that_a_full_disk_has_refused_is_awaited_before_its_timeout(tmp_p
         client.call("RespondActivityTaskCompleted", **result)
 
 
-@pytest.mark.parametrize("leader", ["same", "new"])
+@pytest.mark.parametrize("leader", [pytest.param("same", marks=long), "new"])
 def test_follower_that_is_full_of_deleted_workflows_makes_room_for_its_snapshot(tmp_path: Path, leader: str) -> None:
     with on_small_disks(tmp_path, 3, 400, lambda command: [*command, "--shards", "1", "--disk-budget", "64MiB"]) as (servers, disks):
         client, away = PlainClient(servers[0]), servers[2]

@@ -19,6 +19,7 @@ from temporalio.service import RPCError
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
 from support import eventually, succeeds
+from support.long_suite import long
 from workflows import Basket, Greeting, greet
 
 from .nodes import Balancer, Nodes
@@ -118,6 +119,7 @@ async def acts_once_at_each_time(client: Client, nodes: Nodes, queue: str) -> No
         await again(handle.delete)
 
 
+@long
 async def test_once_each_through_kills(tmp_path):
     nodes = Nodes(3, tmp_path)
     try:

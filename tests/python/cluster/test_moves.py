@@ -7,6 +7,7 @@ from temporalio.client import Client
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
 from support import until
+from support.long_suite import long
 
 from .nodes import Nodes
 from .test_backups import mainstay
@@ -34,6 +35,7 @@ def settled(nodes: Nodes) -> dict:
     return until(nodes.status, is_settled, within_s=SETTLES_WITHIN_S)
 
 
+@long
 async def test_a_fourth_node_gets_its_share(tmp_path):
     nodes = Nodes(3, tmp_path)
     try:

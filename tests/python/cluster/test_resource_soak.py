@@ -1,6 +1,6 @@
 """Three small nodes under a random mix of all features, with large payloads, hung endpoints, full disks and kills.
 
-It runs for a minute, or for an hour in the long suite. MAINSTAY_SOAK_SECONDS sets another duration.
+It runs for an hour, in the long suite. MAINSTAY_SOAK_SECONDS sets another duration.
 """
 
 import asyncio
@@ -24,14 +24,14 @@ import grpc
 from billing import create_endpoint
 from plain_client import PlainClient
 from support import Server, until
-from support.long_suite import LONG
+from support.long_suite import long
 from temporalio.client import Client
 from test_backups import mainstay
 
 from .soak_tenant import TRANSIENT, Tenant, new_id
 from .test_disk_space import on_small_disks
 
-SECONDS = int(os.environ.get("MAINSTAY_SOAK_SECONDS", "3600" if LONG else "60"))
+SECONDS = int(os.environ.get("MAINSTAY_SOAK_SECONDS", "3600"))
 MEMORY_MIB, DISK_MIB, FILES = 1_024, 2_048, 1_024
 USUAL_SIZES = [100] * 10 + [200_000] * 5 + [2_000_000] * 3
 SIZES = {"default": USUAL_SIZES, "large": [*USUAL_SIZES, 16_000_000]}
@@ -88,10 +88,10 @@ class Soak:
         try:
             client.start()
         except grpc.RpcError as error:
-            assert not LONG or "disk is full" in error.details(), error
+            assert "disk is full" in error.details(), error
             raise
         self.start_seconds.append((round(time.monotonic() - began, 2), time.strftime("%T")))
-        if LONG and self.start_seconds[-1][0] >= 2:
+        if self.start_seconds[-1][0] >= 2:
             print("a slow start:", self.start_seconds[-1])
 
     def command(self, *words: object) -> bool:
@@ -132,7 +132,7 @@ class Soak:
         time.sleep(2)
         self.check_nodes()
         self.away.kill()
-        self.over.wait(random.choice([0, 10, 10, 90] if LONG else [0, 10]))
+        self.over.wait(random.choice([0, 10, 10, 90]))
         self.away.start(120)
         for by_server in self.clients.values():
             with contextlib.suppress(grpc.RpcError):
@@ -165,6 +165,7 @@ async def create_endpoints(server: Server, hung_url: str) -> None:
     await create_endpoint(admin, "unserved")
 
 
+@long
 def test_small_nodes_stay_within_their_resources_and_lose_nothing(tmp_path: Path) -> None:
     def limited(command: list[str]) -> list[str]:
         return ["prlimit", f"--nofile={FILES}", *command, "--memory-budget", f"{MEMORY_MIB}MiB", "--dynamic-config-file", str(tmp_path / "dynamic.yaml")]
@@ -183,5 +184,4 @@ def test_small_nodes_stay_within_their_resources_and_lose_nothing(tmp_path: Path
             tenant.verify_and_delete(1)
         soak.check_nodes()
         assert soak.start_seconds and any(tenant.reported for tenant in soak.tenants)
-        # Only the long suite has the machine to itself.
-        assert not LONG or max(soak.start_seconds)[0] < 2
+        assert max(soak.start_seconds)[0] < 2

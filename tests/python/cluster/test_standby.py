@@ -17,10 +17,10 @@ from kill import judge
 from kill.ledger import Ledger
 from kill.load import insist
 from plain_client import PlainClient, metric
-from s3_servers import Bucket, environment, moto, seaweedfs
+from s3_servers import Bucket, environment, seaweedfs
 from standby import Standby, now
 from support import eventually, free_port, until
-from support.long_suite import LONG, long
+from support.long_suite import long
 from test_archive_buckets import without_credentials  # noqa: F401
 from test_backups import done, mainstay
 
@@ -64,10 +64,11 @@ class Site(Nodes):
         PlainClient(self.servers[0]).schedule_activity(f"first-{time.time_ns()}", {})
 
 
+@long
 async def test_switchovers_lose_nothing_and_a_failover_only_its_last_seconds(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     thread = asyncio.to_thread
     with ExitStack() as stack:
-        port, ledger = stack.enter_context((seaweedfs if LONG else moto)(tmp_path)), Ledger(tmp_path / "ledger")
+        port, ledger = stack.enter_context(seaweedfs(tmp_path)), Ledger(tmp_path / "ledger")
         stack.callback(ledger.close)
         for name, value in environment(f"http://127.0.0.1:{port}").items():
             monkeypatch.setenv(name, value)

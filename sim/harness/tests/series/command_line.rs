@@ -28,9 +28,11 @@ fn costs_are_as_recorded() {
     assert_eq!(code(&ran), 0, "{}", said(&ran));
 }
 
+/// The gate plays the scripts, since they also state what must happen.
 #[test]
 fn baseline_is_as_recorded() {
-    let ran = sim(&["baseline", "--in", "baseline", "--jobs", "2"]);
+    let prefix = if crate::sample::is_long() { "" } else { "script-" };
+    let ran = sim(&["baseline", prefix, "--in", "baseline", "--jobs", "2"]);
     let text = said(&ran);
     assert_eq!(code(&ran), 0, "{}", Vec::from_iter(text.lines().filter(|it| !it.contains("as recorded"))).join("\n"));
 }

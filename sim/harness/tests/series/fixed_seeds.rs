@@ -4,20 +4,16 @@ use std::ops::RangeInclusive;
 
 use mainstay_sim::{Mutant, Scenario, Shape, play};
 
+use crate::sample::{self, is_long};
+
 fn passes(scenario: Scenario, seed: u64) -> u128 {
     let outcome = play(&Shape::draw(scenario, seed), false);
     assert!(outcome.result.is_ok(), "{scenario:?} seed {seed}: {:?}", outcome.result);
     outcome.trace.hash
 }
 
-fn is_long() -> bool {
-    std::env::var_os("MAINSTAY_CLUSTER_LONG").is_some()
-}
-
-/// The gate plays every fourth seed, and `cargo xtask test --long` all.
 fn all_pass(scenario: Scenario, seeds: RangeInclusive<u64>) {
-    let step = if is_long() { 1 } else { 4 };
-    seeds.step_by(step).for_each(|seed| _ = passes(scenario, seed));
+    sample::of(seeds).for_each(|seed| _ = passes(scenario, seed));
 }
 
 #[test]

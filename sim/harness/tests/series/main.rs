@@ -6,5 +6,6 @@ mod command_line;
 mod fixed_seeds;
 mod planned_stop;
 mod retention;
+mod sample;
 mod scale_out;
 mod swarm;

@@ -144,7 +144,7 @@ fn play(seed: u64, conditions: &Conditions, in_order: bool) -> Duration {
 
 #[test]
 fn after_a_planned_stop_nobody_waits_for_an_election() {
-    for seed in 1..=12 {
+    for seed in crate::sample::of(1..=12) {
         for conditions in conditions() {
             let took = play(seed, &conditions, true);
             assert!(took < ELECTION, "seed {seed}, {conditions:?}: a start took {took:?}");

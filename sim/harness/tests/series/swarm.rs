@@ -8,25 +8,36 @@ use mainstay_sim::fault::TARGETS;
 use mainstay_sim::runner::{seed_of, stored};
 use mainstay_sim::{Scenario, Shape, play};
 
+use crate::sample;
+
 /// A sample: `cargo xtask ci` plays 300, and the nightly series thousands.
 const FRESH_SEEDS: u64 = 8;
 
+/// `cargo xtask test` names the commit.
+fn seed_of_commit() -> u64 {
+    seed_of(&std::env::var("MAINSTAY_SIM_COMMIT").unwrap_or_default())
+}
+
+/// The commit chooses the sample, so that each case has its turn.
 #[test]
 fn stored_regression_cases_pass() {
     let folder = std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo says where the crate is");
     let cases = std::fs::read_dir(Path::new(&folder).join("regressions")).expect("the folder");
-    let cases: BTreeSet<_> = cases.map(|case| case.expect("a file").path()).collect();
+    let mut cases: Vec<_> = cases.map(|case| case.expect("a file").path()).collect();
     assert!(!cases.is_empty());
-    for case in cases {
+    cases.sort();
+    let first = seed_of_commit() as usize % cases.len();
+    cases.rotate_left(first);
+    for case in sample::of(cases) {
         let outcome = play(&stored::read(&case).expect("a shape"), false);
         assert!(outcome.result.is_ok(), "cargo xtask sim replay --shape {}: {:?}", case.display(), outcome.result);
     }
 }
 
-/// `cargo xtask test` names the commit. A failure here is a bug that was there before, more often than not.
+/// A failure here is a bug that was there before, more often than not.
 #[test]
 fn fresh_seeds_pass() {
-    let first = seed_of(&std::env::var("MAINSTAY_SIM_COMMIT").unwrap_or_default());
+    let first = seed_of_commit();
     for seed in first..first + FRESH_SEEDS {
         let outcome = play(&Shape::draw(Scenario::Swarm, seed), false);
         assert!(outcome.result.is_ok(), "cargo xtask sim replay {seed}: {:?}", outcome.result);
@@ -35,7 +46,7 @@ fn fresh_seeds_pass() {
 
 #[test]
 fn one_seed_gives_one_trace() {
-    for seed in 1..=3 {
+    for seed in sample::of(1..=3) {
         let [first, second] = [(); 2].map(|()| play(&Shape::draw(Scenario::Swarm, seed), false));
         assert_eq!((first.trace.hash, first.marks), (second.trace.hash, second.marks), "seed {seed}");
     }
