@@ -9,7 +9,7 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use crate::progress::{self, Progress};
-use crate::{Failure, checkout, dependencies, rocksdb, run, setup};
+use crate::{Failure, checkout, rocksdb, run, setup};
 
 /// How much longer the first build of the server takes than that of RocksDB, measured on two cores: for machines that have
 /// done the one and not yet the other.
@@ -61,9 +61,6 @@ pub fn command(arguments: &[&str]) -> Result<Command, Failure> {
 /// The same for what does not link RocksDB.
 pub fn without_rocksdb(arguments: &[&str]) -> Command {
     checkout::take_cache();
-    if arguments.contains(&OPTIMISED) {
-        dependencies::reuse_in(&Profile::Optimised.directory());
-    }
     let mut command = plain();
     command.args(arguments);
     if let Some(directory) = setup::target_directory() {

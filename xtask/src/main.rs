@@ -9,7 +9,6 @@ mod code_size;
 mod compare;
 mod counts;
 mod demo;
-mod dependencies;
 mod dist;
 mod gate;
 mod guided;

@@ -1,12 +1,13 @@
 //! The servers of earlier releases, which tests play against today's. Each is built once from its commit and kept in the build cache.
 
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{fs, io};
 
-use crate::cargo::{self, first_build};
+use crate::cargo::{self, Profile, first_build};
 use crate::report::Missing;
-use crate::{Failure, dependencies, rocksdb, run, setup};
+use crate::{Failure, rocksdb, run, setup};
 
 /// A released commit.
 pub struct Release {
@@ -89,7 +90,8 @@ fn build(release: &Release, directory: &Path, binary: &Path) -> Result<(), Failu
     clean().map_err(failed)?;
     unpack(release, directory, &source)?;
     adopt_profiles(&source).map_err(failed)?;
-    dependencies::reuse_in(&target.join("debug"));
+    // What cannot be shared is compiled.
+    let _ = share_libraries(&Profile::Dev.directory(), &target.join("debug"));
     let mut cargo = cargo::plain();
     let built = if binary.ends_with(LOG_DIGESTS) {
         let example = Path::new("crates/shard/examples/log_digests.rs");
@@ -137,6 +139,38 @@ fn with_profiles_of(old: &str, new: &str) -> String {
     new.split_once(BEGIN).map_or(old.to_owned(), |(_, profiles)| format!("{kept}{BEGIN}{profiles}"))
 }
 
+/// Gives cargo the libraries of others that today's server is built with. It looks itself which of them fit.
+fn share_libraries(from: &Path, to: &Path) -> io::Result<()> {
+    // Small files that cargo may write to are copied, with their times, by which it knows what is fresh.
+    for part in [".fingerprint", "build"] {
+        fs::create_dir_all(to.join(part))?;
+        let copied = Command::new("cp").arg("-a").args(of_others(&from.join(part))?).arg(to.join(part)).status()?;
+        if !copied.success() {
+            return Err(io::Error::other("cp failed"));
+        }
+    }
+    // Libraries are only read, or replaced as a whole: another name for the same file will do.
+    fs::create_dir_all(to.join("deps"))?;
+    for file in of_others(&from.join("deps"))? {
+        let is_library =
+            file.extension().and_then(OsStr::to_str).is_some_and(|end| ["rlib", "rmeta", "so"].contains(&end));
+        if let (true, Some(name)) = (is_library, file.file_name()) {
+            fs::hard_link(&file, to.join("deps").join(name))?;
+        }
+    }
+    Ok(())
+}
+
+/// What is in a directory of cargo's, but for our own crates: the release has others of the same names.
+fn of_others(directory: &Path) -> io::Result<Vec<PathBuf>> {
+    let is_ours = |path: &PathBuf| {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        ["mainstay", "xtask"].iter().any(|ours| name.trim_start_matches("lib").starts_with(ours))
+    };
+    let paths: io::Result<Vec<PathBuf>> = fs::read_dir(directory)?.map(|entry| Ok(entry?.path())).collect();
+    Ok(paths?.into_iter().filter(|path| !is_ours(path)).collect())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -148,5 +182,24 @@ mod tests {
         let both = "[workspace]\nmembers = []\n\n[profile.dev]\nopt-level = 1\n\n[profile.release]\nlto = true\n";
         assert_eq!(with_profiles_of(old, new), both);
         assert_eq!(with_profiles_of(old, "[workspace]\n"), old);
+    }
+
+    #[test]
+    fn our_own_libraries_are_not_shared() {
+        let scratch = std::env::temp_dir().join(format!("mainstay-share-{}", std::process::id()));
+        let (from, to) = (scratch.join("from"), scratch.join("to"));
+        for name in
+            [".fingerprint/serde-1", ".fingerprint/mainstay-api-1", "build/mainstay-api-1", "build/ring-1", "deps"]
+        {
+            fs::create_dir_all(from.join(name)).expect("a directory");
+        }
+        for name in ["libserde-1.rlib", "libmainstay_api-1.rlib", "serde-1.d"] {
+            fs::write(from.join("deps").join(name), "").expect("a file");
+        }
+        share_libraries(&from, &to).expect("shared");
+        let shared = |name: &str| to.join(name).exists();
+        assert!(shared("deps/libserde-1.rlib") && shared(".fingerprint/serde-1") && shared("build/ring-1"));
+        assert!(!shared("deps/libmainstay_api-1.rlib") && !shared("build/mainstay-api-1") && !shared("deps/serde-1.d"));
+        fs::remove_dir_all(&scratch).expect("removed");
     }
 }
