@@ -22,7 +22,7 @@ OLD = os.environ.get("MAINSTAY_RELEASED_BIN", "")
 # The first one is logged and cannot be read. The second one can be read from the log, but not by every client.
 UNREADABLE, BARELY_READABLE = 97, 93
 
-pytestmark = pytest.mark.skipif(not OLD, reason="MAINSTAY_RELEASED_BIN names no released server; `cargo xtask test released` builds it")
+pytestmark = pytest.mark.skipif(not OLD, reason="MAINSTAY_RELEASED_BIN names no released server; `cargo xtask released` builds it")
 
 
 def quarantined(address: str) -> int:

@@ -14,7 +14,7 @@ from test_backups import done, mainstay
 
 OLD = os.environ.get("MAINSTAY_RELEASED_BIN", "")
 
-pytestmark = pytest.mark.skipif(not OLD, reason="MAINSTAY_RELEASED_BIN names no released server; `cargo xtask test released` builds it")
+pytestmark = pytest.mark.skipif(not OLD, reason="MAINSTAY_RELEASED_BIN names no released server; `cargo xtask released` builds it")
 
 
 def test_released_server_reads_blob_files_after_a_downgrade(tmp_path: Path) -> None:

@@ -3,7 +3,7 @@
 Work, ledger and judge are those of the tests that kill servers; here they look at each replica. Nothing acknowledged is lost, nothing
 runs twice, and no call fails that an SDK does not repeat by itself.
 
-    MAINSTAY_RELEASED_BIN=…     the released server; `cargo xtask test released` builds it
+    MAINSTAY_RELEASED_BIN=…     the released server; `cargo xtask released` builds it
     MAINSTAY_RELEASED_TURNS=9   more turns than the three of the gate
 """
 
@@ -43,7 +43,7 @@ IN_FLIGHT = 16
 PAUSES_S = (0.1, 1.0)
 SETTLE_S = 60.0
 
-needs_old = pytest.mark.skipif(not OLD, reason="MAINSTAY_RELEASED_BIN names no released server; `cargo xtask test released` builds it")
+needs_old = pytest.mark.skipif(not OLD, reason="MAINSTAY_RELEASED_BIN names no released server; `cargo xtask released` builds it")
 
 
 @needs_old

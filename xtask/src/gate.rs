@@ -31,19 +31,27 @@ struct Selection<'a> {
     /// All of the tiers, if there are none.
     names: &'a [String],
     tiers: &'static [Tier],
+    /// A suite of the tiers that does not run.
+    skipped: Option<&'a str>,
     /// A server to test in place of this checkout's.
     binary: Option<&'a Path>,
 }
 
 impl<'a> Selection<'a> {
     fn parse(words: &'a [String]) -> Result<Self, Failure> {
-        let all = Self { names: &[], tiers: &[Tier::Quick, Tier::Rest], binary: None };
+        let all = Self { names: &[], tiers: &[Tier::Quick, Tier::Rest], skipped: None, binary: None };
         let (binary, names) = match words {
             [] => return Ok(Self { tiers: &[Tier::Quick], ..all }),
             [flag] if flag == "--rest" => return Ok(Self { tiers: &[Tier::Rest], ..all }),
+            [flag, skip, name] if flag == "--rest" && skip == "--skip" => {
+                if !SUITES.iter().any(|suite| suite.name == name && suite.tier == Tier::Rest && suite.is_named()) {
+                    return Err(format!("--skip must name a suite of --rest, got `{name}`"));
+                }
+                return Ok(Self { tiers: &[Tier::Rest], skipped: Some(name), ..all });
+            }
             [flag] if flag == "--all" => return Ok(all),
             [flag, ..] if flag == "--all" || flag == "--rest" => {
-                return Err(format!("{flag} must be the only argument"));
+                return Err(format!("expected --all, --rest or --rest --skip NAME, got {}", words.join(" ")));
             }
             [flag, file, names @ ..] if flag == "--binary" => (Some(Path::new(file)), names),
             [flag] if flag == "--binary" => return Err("--binary needs the file of a built server".into()),
@@ -73,7 +81,7 @@ impl<'a> Selection<'a> {
     }
 
     fn has(&self, suite: &Suite) -> bool {
-        if !self.tiers.contains(&suite.tier) {
+        if !self.tiers.contains(&suite.tier) || self.skipped == Some(suite.name) {
             return false;
         }
         if suite.priority == Priority::Optional {
@@ -212,6 +220,14 @@ mod tests {
         all.sort_unstable();
         assert_eq!(both, all);
         assert!(chosen(&["--all", "go"]).is_err());
+    }
+
+    #[test]
+    fn a_skipped_suite_is_not_compiled_either() {
+        let mut rest = chosen(&["--rest"]).expect("understood");
+        rest.retain(|name| !["rolling upgrade", "compile released"].contains(name));
+        assert_eq!(chosen(&["--rest", "--skip", "rolling upgrade"]), Ok(rest));
+        assert!(chosen(&["--rest", "--skip", "rust"]).is_err() && chosen(&["--rest", "--skip"]).is_err());
     }
 
     #[test]

@@ -46,7 +46,7 @@ const USAGE: &str = "usage: cargo xtask demo | build | test | lint | ci | fix | 
   demo   build a server, run one workflow on it, show its history
   build  build the development server, and print where it is
   test   the quick tier: Rust tests, simulated clusters, a sample of conformance, SDK workers against a server that is killed.
-         --all installs what is missing and runs every suite; --rest those that the quick tier lacks; or name suites.
+         --all installs what is missing and runs every suite; --rest [--skip NAME] those that the quick tier lacks; or name suites.
          XTASK_JOBS says how many run at once.
          --binary FILE runs only those that test a built server, against that one; --sdk runs instead the programs of all SDKs:
          Python, Go, TypeScript, Java, and the examples; --long what takes hours: a cluster under every fault, 100 failovers

@@ -69,7 +69,7 @@ fn look_for_commit(Release { version, commit, .. }: &Release) -> Result<(), Miss
         "a source tarball has none; run it in a full clone"
     };
     Err(Missing(format!(
-        "the rolling upgrade of the suite `released` needs the git history to build release {version} ({}), and {remedy}",
+        "the suite `rolling upgrade` needs the git history to build release {version} ({}), and {remedy}",
         &commit[..7]
     )))
 }

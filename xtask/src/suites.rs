@@ -119,14 +119,14 @@ impl Suite {
 ///
 /// Those of the workspace follow each other. Cargo does one thing at a time in a build directory, and a compiler of low
 /// priority that held its lock would make a suite wait in the place of one that could run.
-pub const SUITES: [Suite; 27] = [
+pub const SUITES: [Suite; 28] = [
     Suite::of_workspace("simulator", simulator).low_priority(),
     Suite::of_workspace("compile rust", |_| Ok(compile(&rust_tests::BUILD)))
         .prepares(&["rust", "simulator sample"])
         .quick(),
     Suite::of_workspace("compile tools", |_| Ok(compile(&["build", "--workspace", "--bins"])))
         .prepares(&["fuzz", "bench"]),
-    Suite::of_workspace("compile released", compile_released).prepares(&["released"]),
+    Suite::of_workspace("compile released", compile_released).prepares(&["rolling upgrade"]),
     Suite::of_workspace("rust", |counts| Ok(rust_tests::run(Packages::Product, counts)))
         .after(&["compile rust"])
         .quick(),
@@ -159,7 +159,8 @@ pub const SUITES: [Suite; 27] = [
         pytest(server, &["tests/packages"], counts)
     })
     .after(&["typescript"]),
-    Suite::of_server("released", with_releases).after(&["compile released"]),
+    Suite::of_server("rolling upgrade", rolling_upgrade).after(&["compile released"]),
+    Suite::of_server("released", stored_by_releases),
     Suite::of_server("counterparts", |server, counts| pytest(server, &["tests/counterparts"], counts)),
     Suite::of_server("go", go),
     Suite::of_server("conformance of a cluster", |server, counts| {
@@ -268,17 +269,18 @@ fn python(server: &Path, counts: &mut Counts) -> Outcome {
     pytest(server, &["tests/python", "-n", &workers(), "--dist", "loadfile"], counts)
 }
 
-/// What earlier releases stored, and a cluster that goes from the latest one to today's server and back. Only the second needs its server.
-fn with_releases(server: &Path, counts: &mut Counts) -> Outcome {
-    let stored = [
+fn stored_by_releases(server: &Path, counts: &mut Counts) -> Outcome {
+    let tests = [
         "tests/released/test_recordings.py",
         "tests/released/test_damaged.py",
         "tests/released/test_data_tools.py",
         "tests/released/test_raised_limits.py",
     ];
-    if let Err(failure) = pytest(server, &stored, counts)? {
-        return Ok(Err(failure));
-    }
+    pytest(server, &tests, counts)
+}
+
+/// A cluster goes from the latest release to today's server, and back.
+fn rolling_upgrade(server: &Path, counts: &mut Counts) -> Outcome {
     match released::server(&released::LATEST)? {
         Ok(old) => {
             let mut turns = in_venv(&PYTEST);
