@@ -12,7 +12,7 @@ use crate::{Failure, libfuzzer, platforms, released, setup, sim};
 /// For each step.
 const WITHIN: Duration = Duration::from_secs(3_600);
 /// Files with tests that cost too much CPU time for the gate, by the folder of their `pytest.ini`.
-const SHORTENED_IN_THE_GATE: [&[&str]; 4] = [
+const SHORTENED_IN_THE_GATE: [&[&str]; 3] = [
     &[
         "tests/python/test_archive_buckets.py",
         "tests/python/test_schedule_times.py",
@@ -22,7 +22,6 @@ const SHORTENED_IN_THE_GATE: [&[&str]; 4] = [
         "tests/python/cluster/test_moves.py",
         "tests/python/cluster/test_queue_limits.py",
     ],
-    &["tests/security/test_renewal.py"],
     &["tests/testing/test_page.py", "tests/testing/test_chaos.py::test_a_spared_activity_gets_no_faults"],
     &["tests/browser/test_accessibility.py"],
 ];
