@@ -53,7 +53,7 @@ const USAGE: &str = "usage: cargo xtask demo | build | test | lint | ci | fix | 
   lint   format and linters: Rust as a whole, other languages' new files
   ci     the read-only gate: lint, documentation, tests, 300 fresh seeds of swarm; --long fuzzes a minute for each target
   fix    format the code and apply clippy's suggestions
-  tidy   check the structure: who may use whom, names in documents, lengths of files, sites of mutants
+  tidy   check the structure: who may use whom, names in documents, sites of mutants
   bench  the layers alone, then load on a fresh server; --smoke is short, --restart measures a start on much data; the rest goes to `mainstay bench`
   compare  the same load on this server, Temporal's development server and Restate, in turn: cargo xtask compare --clients 1 64 --rounds 5
   guided  build the server of a release, optimised by what it does under load, and print where it is

@@ -1,5 +1,5 @@
 //! The structure that ARCHITECTURE.md describes, checked on the sources as text: which crate and which module may use which, what
-//! documents name, how long a file may be, whether the mutants still fit the code.
+//! documents name, whether the mutants still fit the code.
 
 mod documents;
 mod durations;

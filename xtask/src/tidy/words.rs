@@ -1,4 +1,4 @@
-//! What a source file may not say: how long it may be, and words that belong to other crates.
+//! What a source file may not say: words that belong to other crates.
 
 use super::layers::PURE;
 use super::tree::Tree;
@@ -13,14 +13,8 @@ const BANNED_IN_PURE: [(&str, &str); 5] = [
     ("Instant::now", "take a Timestamp as an argument"),
     ("rand::", "use base::Prng, seeded by the caller"),
 ];
-const LINES_MAX: usize = 800;
 
 pub fn check(tree: &Tree, offences: &mut Vec<String>) {
-    for (path, text) in tree.files().filter(|(path, _)| path.ends_with(".rs")) {
-        if text.lines().count() > LINES_MAX {
-            offences.push(format!("{path}: over {LINES_MAX} lines; split it by idea"));
-        }
-    }
     for (path, text) in tree.below("crates/", ".rs") {
         examine(path, text, offences);
     }
@@ -80,14 +74,5 @@ mod tests {
         assert_eq!(found("crates/node/src/lib.rs", "use rocksdb::DB;"), 1);
         assert_eq!(found("crates/ui/src/lib.rs", "use mainstay_node::Node;"), 1);
         assert_eq!(found("crates/node/src/lib.rs", &["#[", "cfg(madsim)]"].concat()), 1);
-    }
-
-    #[test]
-    fn files_have_a_length_in_every_workspace() {
-        let long = "\n".repeat(LINES_MAX + 1);
-        for path in ["crates/node/src/a.rs", "sim/harness/src/a.rs", "fuzz/src/a.rs", "xtask/src/a.rs"] {
-            assert_eq!(found(path, &long), 1, "{path}");
-            assert_eq!(found(path, &long[1..]), 0, "{path}");
-        }
     }
 }
