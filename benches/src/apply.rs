@@ -24,9 +24,19 @@ struct Partnered(Shard);
 
 fn fresh() -> Shard {
     let shard = Shard::new(1, Arc::new(MemoryState::default()));
-    let op = Op::PutNamespace(PutNamespace { namespace: Some(namespace()) });
-    let step = Step { log_index: 1, command: Command { op: Some(op), ..Command::default() } };
-    shard.apply(&[encoded(&step)], mark(&step)).expect("memory does not fail");
+    let op = Op::PutNamespace(PutNamespace {
+        namespace: Some(namespace()),
+    });
+    let step = Step {
+        log_index: 1,
+        command: Command {
+            op: Some(op),
+            ..Command::default()
+        },
+    };
+    shard
+        .apply(&[encoded(&step)], mark(&step))
+        .expect("memory does not fail");
     shard
 }
 
@@ -51,12 +61,18 @@ fn mark(step: &Step) -> Bytes {
 
 impl Partner for Partnered {
     fn apply(&mut self, step: &Step) -> (Reply, Vec<TaskRow>) {
-        let applied = self.0.apply(&[encoded(step)], mark(step)).expect("memory does not fail");
+        let applied = self
+            .0
+            .apply(&[encoded(step)], mark(step))
+            .expect("memory does not fail");
         let applied = applied.into_iter().next().expect("one entry, one outcome");
-        let added = applied.effects.into_iter().filter_map(|effect| match effect {
-            Effect::TaskAdded(row) => Some(row),
-            _ => None,
-        });
+        let added = applied
+            .effects
+            .into_iter()
+            .filter_map(|effect| match effect {
+                Effect::TaskAdded(row) => Some(row),
+                _ => None,
+            });
         (applied.reply.expect("accepted"), added.collect())
     }
 }
@@ -73,12 +89,18 @@ pub fn run() -> Result<(), Box<dyn std::error::Error>> {
         let shard = fresh();
         let began = processor_time();
         for batch in log.chunks(BATCH) {
-            shard.apply(batch, last.clone()).expect("memory does not fail");
+            shard
+                .apply(batch, last.clone())
+                .expect("memory does not fail");
         }
         seconds += (processor_time() - began).as_secs_f64();
         entries += log.len();
         let made = shard.digest().expect("memory does not fail");
-        assert_eq!(made, talk.partner.0.digest().expect("memory does not fail"), "other batches gave other rows");
+        assert_eq!(
+            made,
+            talk.partner.0.digest().expect("memory does not fail"),
+            "other batches gave other rows"
+        );
         digest ^= made;
     }
     let each = seconds * 1e6 / entries as f64;

@@ -25,8 +25,15 @@ impl Machine for Nothing {
         Ok(None)
     }
 
-    fn apply(&self, entries: &[Entry], _: &dyn Fn(usize) -> Bytes) -> Result<Vec<Option<Self::Reply>>, StorageError> {
-        Ok(entries.iter().map(|entry| entry.data.as_ref().map(|_| ())).collect())
+    fn apply(
+        &self,
+        entries: &[Entry],
+        _: &dyn Fn(usize) -> Bytes,
+    ) -> Result<Vec<Option<Self::Reply>>, StorageError> {
+        Ok(entries
+            .iter()
+            .map(|entry| entry.data.as_ref().map(|_| ()))
+            .collect())
     }
 
     fn flush(&self) -> Result<(), StorageError> {
@@ -39,7 +46,12 @@ impl Machine for Nothing {
     }
 
     fn range(&self) -> StateRange {
-        StateRange { store: Arc::new(MemoryState::default()), from: vec![0], to: vec![1], mark: vec![0] }
+        StateRange {
+            store: Arc::new(MemoryState::default()),
+            from: vec![0],
+            to: vec![1],
+            mark: vec![0],
+        }
     }
 
     fn replaced(&self) -> Result<(), StorageError> {
@@ -63,8 +75,18 @@ async fn start_node(
     let mut starting = Vec::new();
     for group in 0..count {
         let (log, peers) = (log.clone(), peers.clone());
-        let config = Config { founders: founders.clone(), ..Config::default() };
-        starting.push(tokio::spawn(Group::start(group, id, log, Arc::new(Nothing), config, peers)));
+        let config = Config {
+            founders: founders.clone(),
+            ..Config::default()
+        };
+        starting.push(tokio::spawn(Group::start(
+            group,
+            id,
+            log,
+            Arc::new(Nothing),
+            config,
+            peers,
+        )));
     }
     let mut groups = Vec::new();
     for group in starting {
@@ -77,7 +99,9 @@ async fn start_node(
 }
 
 /// Three nodes, of which each leads about a third of the groups.
-async fn start_three(count: u32) -> Result<Vec<(Log<TokioRuntime>, Groups)>, Box<dyn std::error::Error>> {
+async fn start_three(
+    count: u32,
+) -> Result<Vec<(Log<TokioRuntime>, Groups)>, Box<dyn std::error::Error>> {
     let mut all = Vec::new();
     let mut addresses = BTreeMap::new();
     for id in 1..=3 {
@@ -89,7 +113,9 @@ async fn start_three(count: u32) -> Result<Vec<(Log<TokioRuntime>, Groups)>, Box
     }
     let mut nodes = Vec::new();
     for (id, peers) in (1..).zip(&all) {
-        addresses.iter().for_each(|(other, address)| peers.set_address(*other, address.clone()));
+        addresses
+            .iter()
+            .for_each(|(other, address)| peers.set_address(*other, address.clone()));
         nodes.push(start_node(id, count, Some(peers.clone()), &addresses).await?);
     }
     for group in 0..count as usize {
@@ -112,7 +138,10 @@ async fn stop(nodes: Vec<(Log<TokioRuntime>, Groups)>) {
 async fn three(groups: u32) -> Result<(), Box<dyn std::error::Error>> {
     let begun = Instant::now();
     let nodes = start_three(groups).await?;
-    println!("three nodes with {groups} groups have leaders after {:?}", begun.elapsed());
+    println!(
+        "three nodes with {groups} groups have leaders after {:?}",
+        begun.elapsed()
+    );
     tokio::time::sleep(Duration::from_secs(5)).await;
     let (before, span) = (cpu(), Duration::from_secs(5));
     tokio::time::sleep(span).await;
@@ -120,7 +149,9 @@ async fn three(groups: u32) -> Result<(), Box<dyn std::error::Error>> {
         "idle: {:.2} % of a core, all three together",
         (cpu() - before).as_secs_f64() / span.as_secs_f64() * 100.0
     );
-    let leaders: Groups = (0..groups as usize).map(|group| nodes[group % 3].1[group].clone()).collect();
+    let leaders: Groups = (0..groups as usize)
+        .map(|group| nodes[group % 3].1[group].clone())
+        .collect();
     for proposers in [1, 64, 256] {
         measure(proposers, &leaders, &nodes[0].0).await;
     }
@@ -141,8 +172,11 @@ async fn propose(proposers: usize, groups: u32) -> Result<(), Error> {
 }
 
 async fn measure(proposers: usize, groups: &Groups, log: &Log<TokioRuntime>) {
-    let (stop, done, refused) =
-        (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
+    let (stop, done, refused) = (
+        Arc::new(AtomicBool::new(false)),
+        Arc::new(AtomicU64::new(0)),
+        Arc::new(AtomicU64::new(0)),
+    );
     let before = log.figures();
     let (begun, cpu_before) = (Instant::now(), cpu());
     let tasks: Vec<_> = (0..proposers)
@@ -170,7 +204,10 @@ async fn measure(proposers: usize, groups: &Groups, log: &Log<TokioRuntime>) {
     }
     let seconds = begun.elapsed().as_secs_f64();
     let cpu_spent = (cpu() - cpu_before).as_micros();
-    let (entries, syncs) = (done.load(Ordering::Relaxed), log.figures().syncs - before.syncs);
+    let (entries, syncs) = (
+        done.load(Ordering::Relaxed),
+        log.figures().syncs - before.syncs,
+    );
     println!(
         "{} groups, {proposers} proposers: {:.0} entries/s, {:.0} syncs/s, {:.1} entries a sync, {:.1} µs of processor an entry, {} refusals",
         groups.len(),
@@ -184,17 +221,27 @@ async fn measure(proposers: usize, groups: &Groups, log: &Log<TokioRuntime>) {
 
 /// Processor time of this process so far.
 fn cpu() -> Duration {
-    clock_gettime(ClockId::ProcessCPUTime).try_into().unwrap_or_default()
+    clock_gettime(ClockId::ProcessCPUTime)
+        .try_into()
+        .unwrap_or_default()
 }
 
 #[tokio::main(worker_threads = 2)]
 pub async fn run() -> Result<(), Box<dyn std::error::Error>> {
     let begun = Instant::now();
     let idle = start(5).await?;
-    println!("5 groups start in {:?} with {} syncs, {:?} of processor", begun.elapsed(), idle.0.figures().syncs, cpu());
+    println!(
+        "5 groups start in {:?} with {} syncs, {:?} of processor",
+        begun.elapsed(),
+        idle.0.figures().syncs,
+        cpu()
+    );
     let (before, span) = (cpu(), Duration::from_secs(10));
     tokio::time::sleep(span).await;
-    println!("idle: {:.2} % of a core", (cpu() - before).as_secs_f64() / span.as_secs_f64() * 100.0);
+    println!(
+        "idle: {:.2} % of a core",
+        (cpu() - before).as_secs_f64() / span.as_secs_f64() * 100.0
+    );
     for (proposers, groups) in [(1, 1), (64, 1), (64, 4)] {
         propose(proposers, groups).await?;
     }

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use mainstay_api::log::{self, ActivityTarget, Reply, TaskToken, activity_target::Target, command::Op, reply};
+use mainstay_api::log::{
+    self, ActivityTarget, Reply, TaskToken, activity_target::Target, command::Op, reply,
+};
 use mainstay_api::record::{NamespaceRecord, TaskRow, task_row};
 use mainstay_api::temporal::command::v1::{self as command, Command, command::Attributes as A};
 use mainstay_api::temporal::common::v1::{ActivityType, Payload, Payloads, WorkflowType};
@@ -56,7 +58,14 @@ impl<P: Partner> Talk<P> {
     /// One whose first command has the next log index.
     pub fn new(partner: P, log_index: u64) -> Self {
         let (task, activity) = (TaskToken::default(), TaskToken::default());
-        Self { partner, log_index, steps: Vec::new(), task, activity, offered: Vec::new() }
+        Self {
+            partner,
+            log_index,
+            steps: Vec::new(),
+            task,
+            activity,
+            offered: Vec::new(),
+        }
     }
 
     pub fn apply(&mut self, workflow_id: &str, op: Op) {
@@ -67,19 +76,30 @@ impl<P: Partner> Talk<P> {
             op: Some(op),
             ..Default::default()
         };
-        let step = Step { log_index: self.log_index, command };
+        let step = Step {
+            log_index: self.log_index,
+            command,
+        };
         let (reply, offered) = self.partner.apply(&step);
         self.steps.push(step);
         self.offered.extend(offered);
         match reply.reply {
-            Some(reply::Reply::WorkflowTaskStarted(task)) => self.task = task.token.unwrap_or_default(),
-            Some(reply::Reply::ActivityTaskStarted(task)) => self.activity = task.token.unwrap_or_default(),
+            Some(reply::Reply::WorkflowTaskStarted(task)) => {
+                self.task = task.token.unwrap_or_default()
+            }
+            Some(reply::Reply::ActivityTaskStarted(task)) => {
+                self.activity = task.token.unwrap_or_default()
+            }
             _ => {}
         }
     }
 
     fn offer(&mut self, kind: task_row::Kind) -> TaskRow {
-        let at = self.offered.iter().rposition(|row| row.kind() == kind).expect("a task is offered");
+        let at = self
+            .offered
+            .iter()
+            .rposition(|row| row.kind() == kind)
+            .expect("a task is offered");
         self.offered.swap_remove(at)
     }
 
@@ -104,7 +124,12 @@ impl<P: Partner> Talk<P> {
             request_id: format!("{:08x}-0000-4000-8000-000000000000", self.log_index),
             ..Default::default()
         };
-        self.apply(workflow_id, Op::StartWorkflow(log::StartWorkflow { request: Some(request) }));
+        self.apply(
+            workflow_id,
+            Op::StartWorkflow(log::StartWorkflow {
+                request: Some(request),
+            }),
+        );
     }
 
     pub fn poll(&mut self) {
@@ -115,7 +140,10 @@ impl<P: Partner> Talk<P> {
             attempt: row.attempt,
             task_sequence: row.sequence,
             poll_request_id: "poll".into(),
-            poll: Some(api::PollWorkflowTaskQueueRequest { task_queue: queue(), ..Default::default() }),
+            poll: Some(api::PollWorkflowTaskQueueRequest {
+                task_queue: queue(),
+                ..Default::default()
+            }),
             target: None,
         });
         self.apply(&row.workflow_id, op);
@@ -123,13 +151,18 @@ impl<P: Partner> Talk<P> {
 
     pub fn complete(&mut self, workflow_id: &str, commands: Vec<Command>) {
         let request = api::RespondWorkflowTaskCompletedRequest {
-            force_create_new_workflow_task: commands.iter().any(|c| c.command_type() == CommandType::RecordMarker),
+            force_create_new_workflow_task: commands
+                .iter()
+                .any(|c| c.command_type() == CommandType::RecordMarker),
             commands,
             identity: "worker".into(),
             ..Default::default()
         };
-        let op =
-            log::CompleteWorkflowTask { token: Some(self.task.clone()), request: Some(request), ..Default::default() };
+        let op = log::CompleteWorkflowTask {
+            token: Some(self.task.clone()),
+            request: Some(request),
+            ..Default::default()
+        };
         self.apply(workflow_id, Op::CompleteWorkflowTask(op));
     }
 
@@ -145,8 +178,15 @@ impl<P: Partner> Talk<P> {
             ..log::StartActivityTask::default()
         };
         self.apply(&row.workflow_id, Op::StartActivityTask(start));
-        let target = Some(ActivityTarget { target: Some(Target::Token(self.activity.clone())) });
-        let complete = log::CompleteActivity { target, result: payloads(), identity: "worker".into(), worker: None };
+        let target = Some(ActivityTarget {
+            target: Some(Target::Token(self.activity.clone())),
+        });
+        let complete = log::CompleteActivity {
+            target,
+            result: payloads(),
+            identity: "worker".into(),
+            worker: None,
+        };
         self.apply(&row.workflow_id, Op::CompleteActivity(complete));
     }
 }
@@ -165,16 +205,28 @@ pub fn namespace() -> NamespaceRecord {
 /// What this thread has used of the processor, so that the time of other programs does not count.
 pub fn processor_time() -> Duration {
     let time = clock_gettime(ClockId::ThreadCPUTime);
-    Duration::new(time.tv_sec.unsigned_abs(), u32::try_from(time.tv_nsec).unwrap_or_default())
+    Duration::new(
+        time.tv_sec.unsigned_abs(),
+        u32::try_from(time.tv_nsec).unwrap_or_default(),
+    )
 }
 
 fn queue() -> Option<TaskQueue> {
-    Some(TaskQueue { name: "tq".into(), ..TaskQueue::default() })
+    Some(TaskQueue {
+        name: "tq".into(),
+        ..TaskQueue::default()
+    })
 }
 
 fn payloads() -> Option<Payloads> {
     let metadata = [("encoding".to_string(), "json/plain".into())].into();
-    Some(Payloads { payloads: vec![Payload { metadata, data: "\"a small payload\"".into(), ..Payload::default() }] })
+    Some(Payloads {
+        payloads: vec![Payload {
+            metadata,
+            data: "\"a small payload\"".into(),
+            ..Payload::default()
+        }],
+    })
 }
 
 pub fn activity(id: usize) -> Command {
@@ -183,7 +235,10 @@ pub fn activity(id: usize) -> Command {
         activity_type: Some(ActivityType { name: "Act".into() }),
         task_queue: queue(),
         input: payloads(),
-        start_to_close_timeout: Some(prost_types::Duration { seconds: 10, nanos: 0 }),
+        start_to_close_timeout: Some(prost_types::Duration {
+            seconds: 10,
+            nanos: 0,
+        }),
         ..Default::default()
     };
     Command {
@@ -194,7 +249,10 @@ pub fn activity(id: usize) -> Command {
 }
 
 pub fn marker() -> Command {
-    let attributes = command::RecordMarkerCommandAttributes { marker_name: "m".into(), ..Default::default() };
+    let attributes = command::RecordMarkerCommandAttributes {
+        marker_name: "m".into(),
+        ..Default::default()
+    };
     Command {
         command_type: CommandType::RecordMarker as i32,
         attributes: Some(A::RecordMarkerCommandAttributes(attributes)),

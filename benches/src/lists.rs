@@ -15,7 +15,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use mainstay_api::log::{Command, Entry, PutNamespace, StartWorkflow, command::Op};
 use mainstay_api::record::{NamespaceRecord, VisibilityRecord};
-use mainstay_api::temporal::common::v1::{Payload, SearchAttributes, WorkflowExecution, WorkflowType};
+use mainstay_api::temporal::common::v1::{
+    Payload, SearchAttributes, WorkflowExecution, WorkflowType,
+};
 use mainstay_api::temporal::enums::v1::IndexedValueType as Kind;
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflowservice::v1 as api;
@@ -126,10 +128,21 @@ struct Bench {
 
 impl Bench {
     fn new(directory: &Path, shards: u32, has_attributes: bool) -> Self {
-        let store = Arc::new(Counting(RocksState::open(directory).expect("opens"), AtomicU64::new(0)));
-        let shards: Vec<Shard> = (1..=shards).map(|number| Shard::new(number, store.clone())).collect();
+        let store = Arc::new(Counting(
+            RocksState::open(directory).expect("opens"),
+            AtomicU64::new(0),
+        ));
+        let shards: Vec<Shard> = (1..=shards)
+            .map(|number| Shard::new(number, store.clone()))
+            .collect();
         let waiting = shards.iter().map(|_| Vec::new()).collect();
-        let mut bench = Self { store, shards, waiting, index: 0, has_attributes };
+        let mut bench = Self {
+            store,
+            shards,
+            waiting,
+            index: 0,
+            has_attributes,
+        };
         let namespace = NamespaceRecord {
             id: NAMESPACE.into(),
             name: "ns".into(),
@@ -139,7 +152,9 @@ impl Bench {
             ..NamespaceRecord::default()
         };
         for shard in 0..bench.shards.len() {
-            let op = Op::PutNamespace(PutNamespace { namespace: Some(namespace.clone()) });
+            let op = Op::PutNamespace(PutNamespace {
+                namespace: Some(namespace.clone()),
+            });
             bench.apply(shard, "", op);
         }
         bench
@@ -169,8 +184,12 @@ impl Bench {
 
     fn settle(&mut self, shard: usize) {
         let entries = std::mem::take(&mut self.waiting[shard]);
-        let applied = self.shards[shard].apply(&entries, self.index.to_be_bytes().to_vec().into()).expect("applies");
-        applied.into_iter().for_each(|one| drop(one.reply.expect("accepted")));
+        let applied = self.shards[shard]
+            .apply(&entries, self.index.to_be_bytes().to_vec().into())
+            .expect("applies");
+        applied
+            .into_iter()
+            .for_each(|one| drop(one.reply.expect("accepted")));
     }
 
     fn settle_all(&mut self) {
@@ -182,17 +201,33 @@ impl Bench {
         let shard = usize::from(Slot::of(NAMESPACE, &workflow_id).get()) % self.shards.len();
         let request = api::StartWorkflowExecutionRequest {
             workflow_id: workflow_id.clone(),
-            workflow_type: Some(WorkflowType { name: format!("type-{}", number % TYPES) }),
-            task_queue: Some(TaskQueue { name: "orders".into(), ..TaskQueue::default() }),
+            workflow_type: Some(WorkflowType {
+                name: format!("type-{}", number % TYPES),
+            }),
+            task_queue: Some(TaskQueue {
+                name: "orders".into(),
+                ..TaskQueue::default()
+            }),
             request_id: format!("r{number}"),
             search_attributes: self.has_attributes.then(|| attributes(number)),
             ..Default::default()
         };
-        self.apply(shard, &workflow_id, Op::StartWorkflow(StartWorkflow { request: Some(request) }));
+        self.apply(
+            shard,
+            &workflow_id,
+            Op::StartWorkflow(StartWorkflow {
+                request: Some(request),
+            }),
+        );
         if closes {
-            let workflow_execution =
-                Some(WorkflowExecution { workflow_id: workflow_id.clone(), run_id: String::new() });
-            let terminate = api::TerminateWorkflowExecutionRequest { workflow_execution, ..Default::default() };
+            let workflow_execution = Some(WorkflowExecution {
+                workflow_id: workflow_id.clone(),
+                run_id: String::new(),
+            });
+            let terminate = api::TerminateWorkflowExecutionRequest {
+                workflow_execution,
+                ..Default::default()
+            };
             self.apply(shard, &workflow_id, Op::Terminate(terminate));
         }
     }
@@ -214,7 +249,10 @@ impl Bench {
 }
 
 fn custom() -> std::collections::BTreeMap<String, i32> {
-    KINDS.iter().map(|(name, kind)| (name.to_string(), *kind as i32)).collect()
+    KINDS
+        .iter()
+        .map(|(name, kind)| (name.to_string(), *kind as i32))
+        .collect()
 }
 
 fn attributes(number: u64) -> SearchAttributes {
@@ -226,12 +264,25 @@ fn attributes(number: u64) -> SearchAttributes {
         _ => number.is_multiple_of(2).to_string(),
     };
     let payload = |kind: Kind| {
-        let metadata = [("encoding", "json/plain".to_string()), ("type", format!("{kind:?}"))];
-        let metadata = metadata.into_iter().map(|(key, text)| (key.to_string(), text.into_bytes().into()));
-        Payload { metadata: metadata.collect(), data: value(kind).into_bytes().into(), ..Payload::default() }
+        let metadata = [
+            ("encoding", "json/plain".to_string()),
+            ("type", format!("{kind:?}")),
+        ];
+        let metadata = metadata
+            .into_iter()
+            .map(|(key, text)| (key.to_string(), text.into_bytes().into()));
+        Payload {
+            metadata: metadata.collect(),
+            data: value(kind).into_bytes().into(),
+            ..Payload::default()
+        }
     };
-    let fields = KINDS.iter().map(|(name, kind)| (name.to_string(), payload(*kind)));
-    SearchAttributes { indexed_fields: fields.collect() }
+    let fields = KINDS
+        .iter()
+        .map(|(name, kind)| (name.to_string(), payload(*kind)));
+    SearchAttributes {
+        indexed_fields: fields.collect(),
+    }
 }
 
 /// One question; asked as a node does, which merges shards list by list.
@@ -246,10 +297,15 @@ type Answer = (u64, usize);
 
 impl<'a> Question<'a> {
     fn new(shards: &'a [Shard], filter: &str, is_planned: bool) -> Self {
-        let query = Query::parse(filter, &custom()).or_else(|_| Query::parse_list(filter, &custom())).expect(filter);
+        let query = Query::parse(filter, &custom())
+            .or_else(|_| Query::parse_list(filter, &custom()))
+            .expect(filter);
         let lists: Vec<Lists<'a>> = shards.iter().map(Shard::lists).collect();
-        let plan =
-            if is_planned { query.plan(&mut |access, max| count(&lists, access, max)) } else { Plan::scan(None) };
+        let plan = if is_planned {
+            query.plan(&mut |access, max| count(&lists, access, max))
+        } else {
+            Plan::scan(None)
+        };
         Self { lists, query, plan }
     }
 
@@ -259,18 +315,41 @@ impl<'a> Question<'a> {
         }
         let (mut digest, mut found, mut looked_at) = (0, 0, 0);
         for space in SPACES {
-            let excluded = if space == ListSpace::Open { Openness::Closed } else { Openness::Open };
+            let excluded = if space == ListSpace::Open {
+                Openness::Closed
+            } else {
+                Openness::Open
+            };
             if self.plan.openness == Some(excluded) {
                 continue;
             }
-            let span = if space == ListSpace::Open { self.plan.open } else { self.plan.closed };
-            let section = Section { namespace_id: NAMESPACE, space, access: &self.plan.access, span };
-            let cursors = self.lists.iter().map(|lists| lists.cursor(&section, None).expect("reads"));
+            let span = if space == ListSpace::Open {
+                self.plan.open
+            } else {
+                self.plan.closed
+            };
+            let section = Section {
+                namespace_id: NAMESPACE,
+                space,
+                access: &self.plan.access,
+                span,
+            };
+            let cursors = self
+                .lists
+                .iter()
+                .map(|lists| lists.cursor(&section, None).expect("reads"));
             let mut cursors: Vec<Cursor<'_>> = cursors.collect();
             loop {
-                let nearest = cursors.iter().enumerate().filter_map(|(number, cursor)| Some((cursor.peek()?, number)));
-                let Some((_, nearest)) = nearest.min() else { break };
-                let Some(row) = cursors[nearest].take().expect("reads") else { continue };
+                let nearest = cursors
+                    .iter()
+                    .enumerate()
+                    .filter_map(|(number, cursor)| Some((cursor.peek()?, number)));
+                let Some((_, nearest)) = nearest.min() else {
+                    break;
+                };
+                let Some(row) = cursors[nearest].take().expect("reads") else {
+                    continue;
+                };
                 looked_at += 1;
                 if self.query.matches(&row) {
                     digest = mixed(digest, row.run_id.as_bytes());
@@ -301,7 +380,11 @@ impl<'a> Question<'a> {
             is_cancelled: &|| false,
         };
         match page.read(&self.lists) {
-            Ok((rows, _)) => (rows.iter().fold(0, |digest, row| mixed(digest, row.run_id.as_bytes())), rows.len()),
+            Ok((rows, _)) => (
+                rows.iter()
+                    .fold(0, |digest, row| mixed(digest, row.run_id.as_bytes())),
+                rows.len(),
+            ),
             Err(error) => {
                 println!("       refused: {error:?}");
                 (0, 0)
@@ -312,12 +395,21 @@ impl<'a> Question<'a> {
     fn counted(&self) -> Answer {
         let count = match self.query.tally() {
             Some(tally) if tally.types.is_empty() => {
-                let all = self.lists.iter().flat_map(|lists| lists.counts(NAMESPACE, 0..0).expect("counts"));
-                all.filter(|(status, _)| tally.counts(*status)).map(|(_, count)| count as usize).sum()
+                let all = self
+                    .lists
+                    .iter()
+                    .flat_map(|lists| lists.counts(NAMESPACE, 0..0).expect("counts"));
+                all.filter(|(status, _)| tally.counts(*status))
+                    .map(|(_, count)| count as usize)
+                    .sum()
             }
             Some(tally) => {
                 let access = |(_, posting)| Access::Points(vec![Point::Posting(posting)]);
-                tally.postings().into_iter().map(|of| count(&self.lists, &access(of), usize::MAX)).sum()
+                tally
+                    .postings()
+                    .into_iter()
+                    .map(|of| count(&self.lists, &access(of), usize::MAX))
+                    .sum()
             }
             None => unreachable!("asked by type and status only"),
         };
@@ -329,15 +421,24 @@ fn count(lists: &[Lists<'_>], access: &Access, max: usize) -> usize {
     let mut count = 0;
     for space in SPACES {
         for lists in lists {
-            let section = Section { namespace_id: NAMESPACE, space, access, span: Span::ALL };
-            count += lists.count(&section, max.saturating_sub(count)).expect("counts");
+            let section = Section {
+                namespace_id: NAMESPACE,
+                space,
+                access,
+                span: Span::ALL,
+            };
+            count += lists
+                .count(&section, max.saturating_sub(count))
+                .expect("counts");
         }
     }
     count
 }
 
 fn mixed(digest: u64, bytes: &[u8]) -> u64 {
-    bytes.iter().fold(digest, |digest, byte| (digest ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3))
+    bytes.iter().fold(digest, |digest, byte| {
+        (digest ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
+    })
 }
 
 /// Asks one question many times; answers what it said.
@@ -349,10 +450,18 @@ fn ask(bench: &Bench, what: &str, filter: &str, asked_for: Duration) -> u64 {
         let before = bench.store.1.load(Ordering::Relaxed);
         let asked = Instant::now();
         let question = Question::new(&bench.shards, filter, what == "page");
-        answer = if what == "page" { question.page() } else { question.counted() };
+        answer = if what == "page" {
+            question.page()
+        } else {
+            question.counted()
+        };
         took.push(asked.elapsed().as_secs_f64() * 1e3);
         keys = bench.store.1.load(Ordering::Relaxed) - before;
-        plan = if what == "page" { question.plan.to_string() } else { "counters, or entries of the index".to_string() };
+        plan = if what == "page" {
+            question.plan.to_string()
+        } else {
+            "counters, or entries of the index".to_string()
+        };
     }
     let processor = (seconds(ClockId::ThreadCPUTime) - processor) * 1e3 / took.len() as f64;
     took.sort_unstable_by(f64::total_cmp);
@@ -375,7 +484,11 @@ fn start_and_close(count: u64, shards: u32, has_attributes: bool) -> f64 {
     let took = seconds(ClockId::ProcessCPUTime) - began;
     let (rows, bytes) = bench.size();
     let per = |total: u64| total as f64 / count as f64;
-    let with = if has_attributes { "five search attributes" } else { "no search attributes" };
+    let with = if has_attributes {
+        "five search attributes"
+    } else {
+        "no search attributes"
+    };
     println!(
         "start and close with {with}: {:.0} per second of one core, {:.1} rows and {:.0} bytes of each closed workflow",
         count as f64 / took,
@@ -392,13 +505,20 @@ fn seconds(clock: ClockId) -> f64 {
 
 fn number(name: &str, default: u64) -> u64 {
     let mut words = std::env::args().skip_while(|word| word != name);
-    words.nth(1).and_then(|word| word.parse().ok()).unwrap_or(default)
+    words
+        .nth(1)
+        .and_then(|word| word.parse().ok())
+        .unwrap_or(default)
 }
 
 pub fn run() -> Result<(), Box<dyn std::error::Error>> {
     let smoke = std::env::args().any(|word| word == "--smoke");
     let first = std::env::args().any(|word| word == "--first");
-    let [closed, open] = if smoke { [2_000, 200] } else { [1_000_000, 100_000] };
+    let [closed, open] = if smoke {
+        [2_000, 200]
+    } else {
+        [1_000_000, 100_000]
+    };
     let (closed, open) = (number("--closed", closed), number("--open", open).max(1));
     let shards = u32::try_from(number("--shards", 4)).unwrap_or(4).max(1);
     let some = closed.min(50_000);
@@ -411,12 +531,19 @@ pub fn run() -> Result<(), Box<dyn std::error::Error>> {
     let mut bench = Bench::new(directory.path(), shards, true);
     let every = (closed + open) / open;
     for number in 0..closed + open {
-        let stays = if first { number < open } else { number % every == 0 && number / every < open };
+        let stays = if first {
+            number < open
+        } else {
+            number % every == 0 && number / every < open
+        };
         bench.run(number, !stays);
     }
     bench.settle_all();
     let (rows, bytes) = bench.size();
-    println!("{closed} closed and {open} open workflows in {shards} shards: {rows} rows, {} MiB", bytes >> 20);
+    println!(
+        "{closed} closed and {open} open workflows in {shards} shards: {rows} rows, {} MiB",
+        bytes >> 20
+    );
     let pages = [
         "WorkflowType = 'type-3' AND ExecutionStatus = 'Terminated'",
         "WorkflowType = 'type-3' AND ExecutionStatus = 'Running'",
@@ -438,8 +565,15 @@ pub fn run() -> Result<(), Box<dyn std::error::Error>> {
         "ORDER BY HistoryLength",
         "WorkflowType = 'type-3' ORDER BY BenchInt DESC",
     ];
-    let counts = ["", "ExecutionStatus = 'Terminated'", "WorkflowType = 'type-3' AND ExecutionStatus = 'Terminated'"];
-    let asked = pages.iter().map(|filter| ("page", filter)).chain(counts.iter().map(|filter| ("count", filter)));
+    let counts = [
+        "",
+        "ExecutionStatus = 'Terminated'",
+        "WorkflowType = 'type-3' AND ExecutionStatus = 'Terminated'",
+    ];
+    let asked = pages
+        .iter()
+        .map(|filter| ("page", filter))
+        .chain(counts.iter().map(|filter| ("count", filter)));
     let asked_for = ASKED_FOR[usize::from(smoke)];
     let answers = asked.map(|(what, filter)| ask(&bench, what, filter, asked_for));
     let digest = answers.fold(0, |digest, answer| mixed(digest, &answer.to_be_bytes()));

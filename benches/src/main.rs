@@ -19,8 +19,12 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 type Measurement = fn() -> Result<(), Box<dyn std::error::Error>>;
 
-const MEASUREMENTS: [(&str, Measurement); 4] =
-    [("transitions", transitions::run), ("apply", apply::run), ("lists", lists::run), ("consensus", consensus::run)];
+const MEASUREMENTS: [(&str, Measurement); 4] = [
+    ("transitions", transitions::run),
+    ("apply", apply::run),
+    ("lists", lists::run),
+    ("consensus", consensus::run),
+];
 
 fn main() -> ExitCode {
     let name = std::env::args().nth(1).unwrap_or_default();

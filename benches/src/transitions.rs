@@ -11,7 +11,9 @@ use bytes::Bytes;
 use mainstay_api::log::Reply;
 use mainstay_api::record::{EntityMessage, MessageOutcome, NamespaceRecord, TaskRow, TimerRow};
 use mainstay_base::{RunId, Timestamp};
-use mainstay_engine::{Change, Context, EntityKey, Fault, MessageId, Outcome, Row, Store, Table, apply};
+use mainstay_engine::{
+    Change, Context, EntityKey, Fault, MessageId, Outcome, Row, Store, Table, apply,
+};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::conversation::{Partner, Step, activity, marker, namespace, processor_time};
@@ -59,7 +61,11 @@ impl Store for View<'_> {
         from: &[u8],
         visit: &mut dyn FnMut(&[u8], Bytes) -> bool,
     ) -> Result<(), Fault> {
-        let first = Row { table, run, id: from.to_vec() };
+        let first = Row {
+            table,
+            run,
+            id: from.to_vec(),
+        };
         for (row, value) in self.rows.range(first..) {
             if row.table != table || row.run != run || !visit(&row.id, value.clone()) {
                 break;
@@ -105,8 +111,12 @@ impl Partner for Rows {
             version: mainstay_base::features::NEWEST,
             ..Context::default()
         };
-        let view = View { rows, namespace: &self.namespace };
-        let Outcome { reply, changes, .. } = apply(&context, &view, &step.command).expect("memory does not fail");
+        let view = View {
+            rows,
+            namespace: &self.namespace,
+        };
+        let Outcome { reply, changes, .. } =
+            apply(&context, &view, &step.command).expect("memory does not fail");
         let mut offered = Vec::new();
         for change in changes {
             match change {
@@ -122,12 +132,18 @@ impl Partner for Rows {
 
 impl Rows {
     fn new() -> Self {
-        Self { entities: HashMap::new(), namespace: Arc::new(namespace()) }
+        Self {
+            entities: HashMap::new(),
+            namespace: Arc::new(namespace()),
+        }
     }
 
     /// Measures these steps, in parts.
     fn measure(&mut self, steps: &[Step]) -> Cost {
-        let mut cost = Cost { mean: 0.0, best: f64::MAX };
+        let mut cost = Cost {
+            mean: 0.0,
+            best: f64::MAX,
+        };
         for part in steps.chunks(steps.len().div_ceil(PARTS)) {
             let began = processor_time();
             for step in part {
@@ -156,7 +172,10 @@ fn measured(talk: &mut Talk, say: impl FnOnce(&mut Talk)) -> Cost {
     talk.steps.clear();
     say(talk);
     let cost = rows.measure(&talk.steps);
-    assert!(rows.entities == talk.partner.entities, "the same commands gave other rows");
+    assert!(
+        rows.entities == talk.partner.entities,
+        "the same commands gave other rows"
+    );
     cost
 }
 

@@ -64,7 +64,10 @@ fn main() -> Result<(), Box<dyn Error>> {
     // It pins the version of Temporal's files.
     println!("cargo:rerun-if-changed=Cargo.toml");
     let temporal = temporal::proto_directory()?;
-    let includes = TEMPORAL_INCLUDES.iter().map(|folder| temporal.join(folder)).chain([OWN_PROTOS.into()]);
+    let includes = TEMPORAL_INCLUDES
+        .iter()
+        .map(|folder| temporal.join(folder))
+        .chain([OWN_PROTOS.into()]);
     let set = Compiler::new(includes)?
         .include_imports(true)
         .open_files(ROOTS.iter().chain(&OWN_FILES))?
@@ -91,30 +94,60 @@ fn main() -> Result<(), Box<dyn Error>> {
 /// Writes `NamespaceRequest` for the requests of the services: which workflow a request is about, as far as it says so.
 fn addressed(set: &FileDescriptorSet) -> String {
     let mut text = String::new();
-    let packages = ["temporal.api.workflowservice.v1", "temporal.api.operatorservice.v1", "mainstay.admin.v1"];
-    for file in set.file.iter().filter(|file| packages.contains(&file.package())) {
-        for message in file.message_type.iter().filter(|message| message.name().ends_with("Request")) {
-            let has = |name: &str, kind: Type| message.field.iter().any(|f| f.name() == name && f.r#type() == kind);
+    let packages = [
+        "temporal.api.workflowservice.v1",
+        "temporal.api.operatorservice.v1",
+        "mainstay.admin.v1",
+    ];
+    for file in set
+        .file
+        .iter()
+        .filter(|file| packages.contains(&file.package()))
+    {
+        for message in file
+            .message_type
+            .iter()
+            .filter(|message| message.name().ends_with("Request"))
+        {
+            let has = |name: &str, kind: Type| {
+                message
+                    .field
+                    .iter()
+                    .any(|f| f.name() == name && f.r#type() == kind)
+            };
             let mut methods = String::new();
-            for field in ["namespace", "workflow_id"].into_iter().filter(|field| has(field, Type::String)) {
+            for field in ["namespace", "workflow_id"]
+                .into_iter()
+                .filter(|field| has(field, Type::String))
+            {
                 methods += &format!("fn {field}(&self) -> &str {{ &self.{field} }}\n");
             }
             if has("task_token", Type::Bytes) {
                 methods += "fn task_token(&self) -> &[u8] { &self.task_token }\n";
             }
-            let named_by_id = [("DescribeNamespaceRequest", "id"), ("DeleteNamespaceRequest", "namespace_id")];
+            let named_by_id = [
+                ("DescribeNamespaceRequest", "id"),
+                ("DeleteNamespaceRequest", "namespace_id"),
+            ];
             if let Some((_, field)) = named_by_id.iter().find(|(name, _)| message.name() == *name) {
                 methods += &format!("fn namespace_id(&self) -> &str {{ &self.{field} }}\n");
             }
-            let execution = ["workflow_execution", "execution"].into_iter().find(|field| has(field, Type::Message));
+            let execution = ["workflow_execution", "execution"]
+                .into_iter()
+                .find(|field| has(field, Type::Message));
             if let Some(field) = execution.filter(|_| !has("workflow_id", Type::String)) {
                 for part in ["workflow_id", "run_id"] {
-                    let read = format!("self.{field}.as_ref().map_or(\"\", |execution| execution.{part}.as_str())");
+                    let read = format!(
+                        "self.{field}.as_ref().map_or(\"\", |execution| execution.{part}.as_str())"
+                    );
                     methods += &format!("fn {part}(&self) -> &str {{ {read} }}\n");
                 }
             }
             let module = format!("crate::pb::{}", file.package().replace('.', "::"));
-            text += &format!("impl crate::NamespaceRequest for {module}::{} {{\n{methods}}}\n", message.name());
+            text += &format!(
+                "impl crate::NamespaceRequest for {module}::{} {{\n{methods}}}\n",
+                message.name()
+            );
         }
     }
     text

@@ -2,8 +2,8 @@
 
 use mainstay_base::Prng;
 use prost_reflect::{
-    Cardinality, DescriptorPool, DynamicMessage, FieldDescriptor, Kind, MapKey, MessageDescriptor, ReflectMessage,
-    Value,
+    Cardinality, DescriptorPool, DynamicMessage, FieldDescriptor, Kind, MapKey, MessageDescriptor,
+    ReflectMessage, Value,
 };
 
 /// Messages in messages, at most.
@@ -26,7 +26,8 @@ impl Generator {
     /// # Panics
     /// If the server's own descriptors do not decode.
     pub fn new() -> Self {
-        let pool = DescriptorPool::decode(mainstay_api::DESCRIPTOR_SET).expect("own descriptors decode");
+        let pool =
+            DescriptorPool::decode(mainstay_api::DESCRIPTOR_SET).expect("own descriptors decode");
         Self { pool }
     }
 
@@ -36,7 +37,12 @@ impl Generator {
         let methods = services.flat_map(|service| service.methods().collect::<Vec<_>>());
         let unary = methods.filter(|method| !method.is_server_streaming());
         unary
-            .map(|method| (format!("/{}/{}", method.parent_service().full_name(), method.name()), method.input()))
+            .map(|method| {
+                (
+                    format!("/{}/{}", method.parent_service().full_name(), method.name()),
+                    method.input(),
+                )
+            })
             .collect()
     }
 
@@ -55,7 +61,11 @@ impl Generator {
                 message.set_field(field, self.value(prng, field, depth));
             }
         }
-        for field in kind.fields().filter(|field| field.containing_oneof().is_none_or(|oneof| oneof.is_synthetic())) {
+        for field in kind.fields().filter(|field| {
+            field
+                .containing_oneof()
+                .is_none_or(|oneof| oneof.is_synthetic())
+        }) {
             let rarely = matches!(field.kind(), Kind::Message(_)) && depth > 2;
             if prng.below(if rarely { 5 } else { 2 }) == 0 && depth < DEPTH {
                 message.set_field(&field, self.value(prng, &field, depth));
@@ -66,14 +76,20 @@ impl Generator {
 
     fn value(&self, prng: &mut Prng, field: &FieldDescriptor, depth: u32) -> Value {
         if field.is_map() {
-            let Kind::Message(entry) = field.kind() else { return Value::Map(Default::default()) };
+            let Kind::Message(entry) = field.kind() else {
+                return Value::Map(Default::default());
+            };
             let value = entry.map_entry_value_field();
             let key = MapKey::String(word(prng).into());
             return Value::Map([(key, self.single(prng, &value, depth))].into());
         }
         if field.cardinality() == Cardinality::Repeated {
             let count = prng.below(4);
-            return Value::List((0..count).map(|_| self.single(prng, field, depth)).collect());
+            return Value::List(
+                (0..count)
+                    .map(|_| self.single(prng, field, depth))
+                    .collect(),
+            );
         }
         self.single(prng, field, depth)
     }
@@ -87,7 +103,11 @@ impl Generator {
             Kind::Enum(kind) => {
                 let values: Vec<i32> = kind.values().map(|value| value.number()).collect();
                 let known = values[prng.below(values.len() as u64) as usize];
-                Value::EnumNumber(if prng.below(10) == 0 { number(prng) as i32 } else { known })
+                Value::EnumNumber(if prng.below(10) == 0 {
+                    number(prng) as i32
+                } else {
+                    known
+                })
             }
             Kind::Bool => Value::Bool(prng.below(2) == 0),
             Kind::String => Value::String(named(prng, field.name())),
@@ -105,9 +125,20 @@ impl Generator {
 /// Times of all sizes, and some that are none.
 fn time(prng: &mut Prng, kind: &MessageDescriptor) -> DynamicMessage {
     let mut message = DynamicMessage::new(kind.clone());
-    let seconds = if prng.below(2) == 0 { prng.below(100) as i64 } else { number(prng) };
+    let seconds = if prng.below(2) == 0 {
+        prng.below(100) as i64
+    } else {
+        number(prng)
+    };
     message.set_field_by_name("seconds", Value::I64(seconds));
-    message.set_field_by_name("nanos", Value::I32(if prng.below(4) == 0 { number(prng) as i32 } else { 0 }));
+    message.set_field_by_name(
+        "nanos",
+        Value::I32(if prng.below(4) == 0 {
+            number(prng) as i32
+        } else {
+            0
+        }),
+    );
     debug_assert_eq!(message.descriptor(), *kind);
     message
 }
@@ -129,11 +160,17 @@ fn number(prng: &mut Prng) -> i64 {
         253_402_300_799,
         -62_135_596_801,
     ];
-    if prng.below(2) == 0 { EDGES[prng.below(14) as usize] } else { prng.below(20) as i64 }
+    if prng.below(2) == 0 {
+        EDGES[prng.below(14) as usize]
+    } else {
+        prng.below(20) as i64
+    }
 }
 
 fn word(prng: &mut Prng) -> &'static str {
-    const WORDS: [&str; 10] = ["a", "b", "w1", "w2", "q", "", "default", "encoding", "\u{0}", "é😀"];
+    const WORDS: [&str; 10] = [
+        "a", "b", "w1", "w2", "q", "", "default", "encoding", "\u{0}", "é😀",
+    ];
     WORDS[prng.below(10) as usize]
 }
 
@@ -149,7 +186,12 @@ fn named(prng: &mut Prng, field: &str) -> String {
         "namespace" => &["default", "default", "default", "other"],
         "workflow_id" => &["w1", "w2", "w3"],
         "run_id" => &["", "", "018f0000-0000-7000-8000-000000000001", "no"],
-        "query" | "visibility_query" => &["", "WorkflowId = 'w1'", "ExecutionStatus = 'Running'", "a = 1 or b"],
+        "query" | "visibility_query" => &[
+            "",
+            "WorkflowId = 'w1'",
+            "ExecutionStatus = 'Running'",
+            "a = 1 or b",
+        ],
         "cron_string" | "cron_schedule" => &["", "* * * * *", "@every 1s", "0 0 30 2 *"],
         "timezone_name" => &["", "UTC", "Europe/Berlin", "Mars"],
         "activity_id" | "timer_id" | "schedule_id" | "job_id" | "update_id" | "id" => &["a1", "a2"],

@@ -51,7 +51,11 @@ static PANIC: Mutex<Option<String>> = Mutex::new(None);
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let known = targets::all();
-    if let Some(wrong) = arguments.targets.iter().find(|name| known.iter().all(|target| target.name() != **name)) {
+    if let Some(wrong) = arguments
+        .targets
+        .iter()
+        .find(|name| known.iter().all(|target| target.name() != **name))
+    {
         let names: Vec<&str> = known.iter().map(|target| target.name()).collect();
         eprintln!("there is no target {wrong}; there are {}", names.join(", "));
         return ExitCode::from(2);
@@ -59,18 +63,26 @@ fn main() -> ExitCode {
     std::panic::set_hook(Box::new(|info| {
         let place = info.location().map(ToString::to_string).unwrap_or_default();
         let text = info.payload_as_str().unwrap_or("no message");
-        PANIC.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(format!("panic at {place}: {text}"));
+        PANIC
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .get_or_insert(format!("panic at {place}: {text}"));
     }));
     let chosen = |target: &dyn Target| {
         arguments.targets.is_empty() || arguments.targets.iter().any(|name| name == target.name())
     };
     let mut found = false;
-    for target in targets::all().iter_mut().filter(|target| chosen(target.as_ref())) {
+    for target in targets::all()
+        .iter_mut()
+        .filter(|target| chosen(target.as_ref()))
+    {
         let Some(directory) = &arguments.write_seeds else {
             found |= hunt(target.as_mut(), &arguments);
             continue;
         };
-        let write = |seed: &Vec<u8>| std::fs::write(directory.join(format!("{:016x}", xxh3_64(seed))), seed);
+        let write = |seed: &Vec<u8>| {
+            std::fs::write(directory.join(format!("{:016x}", xxh3_64(seed))), seed)
+        };
         if let Err(error) = target.seeds().iter().try_for_each(write) {
             eprintln!("{}: {error}", directory.display());
             return ExitCode::from(2);
@@ -94,7 +106,11 @@ fn hunt(target: &mut dyn Target, arguments: &Arguments) -> bool {
         pool.push(input);
     }
     while began.elapsed().as_secs_f64() < arguments.seconds {
-        let fresh = if prng.below(3) == 0 { target.generate(&mut prng) } else { None };
+        let fresh = if prng.below(3) == 0 {
+            target.generate(&mut prng)
+        } else {
+            None
+        };
         let input = fresh.unwrap_or_else(|| mutate::mutate(&mut prng, &pool, target.words()));
         inputs += 1;
         match judge(target, &input) {
@@ -107,15 +123,26 @@ fn hunt(target: &mut dyn Target, arguments: &Arguments) -> bool {
         }
     }
     let seconds = began.elapsed().as_secs_f64();
-    println!("{:<14} {inputs} inputs, {} answers, nothing found in {seconds:.1} s", target.name(), answers.len());
+    println!(
+        "{:<14} {inputs} inputs, {} answers, nothing found in {seconds:.1} s",
+        target.name(),
+        answers.len()
+    );
     false
 }
 
 /// The files of a corpus, in order of their names.
 fn kept(directory: &Path) -> Vec<Vec<u8>> {
-    let Ok(entries) = std::fs::read_dir(directory) else { return Vec::new() };
-    let files: BTreeSet<PathBuf> = entries.filter_map(|entry| Some(entry.ok()?.path())).collect();
-    files.iter().filter_map(|file| std::fs::read(file).ok()).collect()
+    let Ok(entries) = std::fs::read_dir(directory) else {
+        return Vec::new();
+    };
+    let files: BTreeSet<PathBuf> = entries
+        .filter_map(|entry| Some(entry.ok()?.path()))
+        .collect();
+    files
+        .iter()
+        .filter_map(|file| std::fs::read(file).ok())
+        .collect()
 }
 
 /// Plays one input, and also notices what the target itself cannot: panics and hanging.
@@ -134,12 +161,22 @@ fn judge(target: &mut dyn Target, input: &[u8]) -> Result<String, String> {
 
 /// Saves a finding, after making it smaller if it also fails on a fresh target.
 fn report(target: &mut dyn Target, directory: &Path, input: &[u8], problem: &str) -> bool {
-    let kind = |problem: &str| problem.chars().filter(|letter| !letter.is_ascii_digit()).take(60).collect::<String>();
+    let kind = |problem: &str| {
+        problem
+            .chars()
+            .filter(|letter| !letter.is_ascii_digit())
+            .take(60)
+            .collect::<String>()
+    };
     let mut bad = |input: &[u8]| {
         target.reset();
         judge(target, input).is_err_and(|found| kind(&found) == kind(problem))
     };
-    let (least, alone) = if bad(input) { (mutate::shrink(input, bad), true) } else { (input.to_vec(), false) };
+    let (least, alone) = if bad(input) {
+        (mutate::shrink(input, bad), true)
+    } else {
+        (input.to_vec(), false)
+    };
     let file = directory.join(format!("{:016x}", xxh3_64(&least)));
     let written = std::fs::create_dir_all(directory).and_then(|()| std::fs::write(&file, &least));
     println!("{:<14} FOUND {problem}", target.name());

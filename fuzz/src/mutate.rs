@@ -3,13 +3,29 @@
 use mainstay_base::Prng;
 
 /// Numbers at the edges of ranges, where code often goes wrong.
-const EDGES: [u64; 12] =
-    [0, 1, 0x7f, 0x80, 0xff, 0x7fff, 0xffff, 0x7fff_ffff, 0xffff_ffff, 1 << 32, i64::MAX as u64, u64::MAX];
+const EDGES: [u64; 12] = [
+    0,
+    1,
+    0x7f,
+    0x80,
+    0xff,
+    0x7fff,
+    0xffff,
+    0x7fff_ffff,
+    0xffff_ffff,
+    1 << 32,
+    i64::MAX as u64,
+    u64::MAX,
+];
 /// No input grows beyond this.
 const LONGEST: usize = 1 << 16;
 
 fn place(prng: &mut Prng, len: usize) -> usize {
-    if len == 0 { 0 } else { prng.below(len as u64) as usize }
+    if len == 0 {
+        0
+    } else {
+        prng.below(len as u64) as usize
+    }
 }
 
 fn span(prng: &mut Prng, len: usize) -> std::ops::Range<usize> {
@@ -20,7 +36,11 @@ fn span(prng: &mut Prng, len: usize) -> std::ops::Range<usize> {
 
 /// A changed copy of one of the inputs; `words` may be put into it.
 pub fn mutate(prng: &mut Prng, pool: &[Vec<u8>], words: &[&str]) -> Vec<u8> {
-    let mut input = if pool.is_empty() { Vec::new() } else { pool[place(prng, pool.len())].clone() };
+    let mut input = if pool.is_empty() {
+        Vec::new()
+    } else {
+        pool[place(prng, pool.len())].clone()
+    };
     for _ in 0..1 << prng.below(4) {
         once(prng, &mut input, pool, words);
     }
@@ -41,14 +61,20 @@ fn once(prng: &mut Prng, input: &mut Vec<u8>, pool: &[Vec<u8>], words: &[&str]) 
         }
         4 => {
             let at = place(prng, len + 1);
-            let bytes: Vec<u8> = (0..1 + prng.below(8)).map(|_| prng.below(256) as u8).collect();
+            let bytes: Vec<u8> = (0..1 + prng.below(8))
+                .map(|_| prng.below(256) as u8)
+                .collect();
             drop(input.splice(at..at, bytes));
         }
         5 => {
             let edge = EDGES[place(prng, EDGES.len())].to_be_bytes();
             let edge = &edge[8 - (1 << prng.below(4))..];
             let at = place(prng, len + 1);
-            let end = if prng.below(2) == 0 { at } else { (at + edge.len()).min(len) };
+            let end = if prng.below(2) == 0 {
+                at
+            } else {
+                (at + edge.len()).min(len)
+            };
             drop(input.splice(at..end, edge.to_vec()));
         }
         6 if !pool.is_empty() => {
@@ -60,7 +86,11 @@ fn once(prng: &mut Prng, input: &mut Vec<u8>, pool: &[Vec<u8>], words: &[&str]) 
         7..10 if !words.is_empty() => {
             let word = words[place(prng, words.len())].as_bytes().to_vec();
             let at = span(prng, len);
-            let at = if prng.below(2) == 0 { at } else { at.start..at.start };
+            let at = if prng.below(2) == 0 {
+                at
+            } else {
+                at.start..at.start
+            };
             drop(input.splice(at, word));
         }
         _ => input.push(prng.below(256) as u8),
@@ -95,7 +125,9 @@ mod tests {
 
     #[test]
     fn shrink_keeps_the_failing_bytes() {
-        let left = shrink(b"some words and an !x in them", |input| input.windows(2).any(|pair| pair == b"!x"));
+        let left = shrink(b"some words and an !x in them", |input| {
+            input.windows(2).any(|pair| pair == b"!x")
+        });
         assert_eq!(left, b"!x");
     }
 

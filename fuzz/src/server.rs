@@ -6,7 +6,9 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes};
 use http::Request;
 use http_body_util::{BodyExt, Full};
-use mainstay_api::temporal::command::v1::{Command, ScheduleActivityTaskCommandAttributes, command::Attributes};
+use mainstay_api::temporal::command::v1::{
+    Command, ScheduleActivityTaskCommandAttributes, command::Attributes,
+};
 use mainstay_api::temporal::common::v1::{ActivityType, WorkflowType};
 use mainstay_api::temporal::enums::v1::{CommandType, WorkflowIdConflictPolicy};
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
@@ -52,7 +54,10 @@ impl Server {
     /// # Errors
     /// Why it does not start.
     pub fn start() -> Result<Self, String> {
-        Self::on(Stores { log: Arc::new(MemoryLog::default()), state: Arc::new(MemoryState::default()) })
+        Self::on(Stores {
+            log: Arc::new(MemoryLog::default()),
+            state: Arc::new(MemoryState::default()),
+        })
     }
 
     /// One on these stores.
@@ -60,13 +65,21 @@ impl Server {
     /// # Errors
     /// Why it does not start.
     pub fn on(stores: Stores) -> Result<Self, String> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|e| e.to_string())?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .map_err(|e| e.to_string())?;
         // The whole log is kept, for `restart`.
-        let config =
-            Config { cluster_id: "fuzz".into(), shards: 1, keep_entries: u64::from(u32::MAX), ..Config::default() };
+        let config = Config {
+            cluster_id: "fuzz".into(),
+            shards: 1,
+            keep_entries: u64::from(u32::MAX),
+            ..Config::default()
+        };
         let discards = config.discards.clone();
-        let node =
-            runtime.block_on(mainstay_node_tokio::start(config, stores.clone())).map_err(|error| error.to_string())?;
+        let node = runtime
+            .block_on(mainstay_node_tokio::start(config, stores.clone()))
+            .map_err(|error| error.to_string())?;
         let settings = mainstay_frontend::Config {
             poll_timeout: Duration::from_millis(20),
             history_timeout: Duration::from_millis(20),
@@ -76,7 +89,13 @@ impl Server {
             ..mainstay_frontend::Config::default()
         };
         let router = Router::new(node.clone(), settings);
-        Ok(Self { runtime, node, stores, router, discards })
+        Ok(Self {
+            runtime,
+            node,
+            stores,
+            router,
+            discards,
+        })
     }
 
     /// Starts again as after a crash that lost the whole state: every entry of the log is read and applied again.
@@ -87,7 +106,10 @@ impl Server {
         self.check_entries()?;
         let log = Arc::clone(&self.stores.log);
         drop(self);
-        let again = Self::on(Stores { log, state: Arc::new(MemoryState::default()) })?;
+        let again = Self::on(Stores {
+            log,
+            state: Arc::new(MemoryState::default()),
+        })?;
         again.check_entries().map(|()| again)
     }
 
@@ -96,36 +118,72 @@ impl Server {
     /// # Errors
     /// Why one was discarded.
     pub fn check_entries(&self) -> Result<(), String> {
-        self.discards.reasons().first().map_or(Ok(()), |(reason, _)| Err(format!("an entry was discarded: {reason}")))
+        self.discards
+            .reasons()
+            .first()
+            .map_or(Ok(()), |(reason, _)| {
+                Err(format!("an entry was discarded: {reason}"))
+            })
     }
 
     /// Makes a call, and returns its status and its response. `is_patient`: the call is not cut short.
     ///
     /// # Errors
     /// If the answer tells of a fault in the server, or there is none.
-    pub fn call(&self, path: &str, request: &[u8], is_patient: bool) -> Result<(Status, Bytes), String> {
+    pub fn call(
+        &self,
+        path: &str,
+        request: &[u8],
+        is_patient: bool,
+    ) -> Result<(Status, Bytes), String> {
         let mut framed = vec![0];
         framed.put_u32(request.len() as u32);
         framed.extend_from_slice(request);
         let request = Request::post(path)
             .header("content-type", "application/grpc")
-            .header("grpc-timeout", if is_patient && !path.ends_with("/QueryWorkflow") { PATIENT } else { DEADLINE })
+            .header(
+                "grpc-timeout",
+                if is_patient && !path.ends_with("/QueryWorkflow") {
+                    PATIENT
+                } else {
+                    DEADLINE
+                },
+            )
             .body(Body::new(Full::new(Bytes::from(framed))))
             .map_err(|error| error.to_string())?;
         let work = async {
             let answer = self.router.handle(request).await;
             let head = Status::from_header_map(answer.headers());
-            let body = answer.into_body().collect().await.map_err(|status| status.to_string())?;
-            let status = head.or(body.trailers().and_then(Status::from_header_map)).unwrap_or_else(|| Status::ok(""));
+            let body = answer
+                .into_body()
+                .collect()
+                .await
+                .map_err(|status| status.to_string())?;
+            let status = head
+                .or(body.trailers().and_then(Status::from_header_map))
+                .unwrap_or_else(|| Status::ok(""));
             let framed = body.to_bytes();
             Ok::<_, String>((status, framed.slice(framed.len().min(5)..)))
         };
-        let answered = self.runtime.block_on(async { tokio::time::timeout(ANSWERS_WITHIN, work).await });
-        let (status, response) = answered.unwrap_or_else(|_| Err(format!("{path} is not answered")))?;
-        let unreadable = status.message().starts_with("grpc: error unmarshalling request");
+        let answered = self
+            .runtime
+            .block_on(async { tokio::time::timeout(ANSWERS_WITHIN, work).await });
+        let (status, response) =
+            answered.unwrap_or_else(|_| Err(format!("{path} is not answered")))?;
+        let unreadable = status
+            .message()
+            .starts_with("grpc: error unmarshalling request");
         let is_too_deep = status.message().contains("recursion limit");
-        if matches!(status.code(), Code::Internal | Code::Unknown | Code::DataLoss) && (!unreadable || is_too_deep) {
-            return Err(format!("{path} answers {:?}: {}", status.code(), status.message()));
+        if matches!(
+            status.code(),
+            Code::Internal | Code::Unknown | Code::DataLoss
+        ) && (!unreadable || is_too_deep)
+        {
+            return Err(format!(
+                "{path} answers {:?}: {}",
+                status.code(),
+                status.message()
+            ));
         }
         Ok((status, response))
     }
@@ -134,9 +192,18 @@ impl Server {
     ///
     /// # Errors
     /// As [`Server::call`], and if a client could not decode the response.
-    pub fn ask<A: Message + Default>(&self, method: &str, request: &impl Message) -> Result<A, String> {
-        let (_, response) = self.call(&format!("{SERVICE}{method}"), &request.encode_to_vec(), true)?;
-        A::decode(response).map_err(|error| format!("the response of {method} cannot be read: {error}"))
+    pub fn ask<A: Message + Default>(
+        &self,
+        method: &str,
+        request: &impl Message,
+    ) -> Result<A, String> {
+        let (_, response) = self.call(
+            &format!("{SERVICE}{method}"),
+            &request.encode_to_vec(),
+            true,
+        )?;
+        A::decode(response)
+            .map_err(|error| format!("the response of {method} cannot be read: {error}"))
     }
 
     /// Starts a workflow, and takes it to where a request of this type can act on it. Returns the request's field with the task token.
@@ -145,7 +212,10 @@ impl Server {
     /// As [`Server::ask`].
     pub fn prepare(&self, request: &MessageDescriptor, request_id: u64) -> Result<Vec<u8>, String> {
         let (namespace, name) = ("default".to_owned(), NAME.to_owned());
-        let task_queue = Some(TaskQueue { name: format!("q{request_id}"), ..TaskQueue::default() });
+        let task_queue = Some(TaskQueue {
+            name: format!("q{request_id}"),
+            ..TaskQueue::default()
+        });
         let start = api::StartWorkflowExecutionRequest {
             namespace: namespace.clone(),
             workflow_id: name.clone(),
@@ -156,10 +226,17 @@ impl Server {
             ..Default::default()
         };
         if request.name().starts_with("StartWorkflow") {
-            let execution =
-                mainstay_api::temporal::common::v1::WorkflowExecution { workflow_id: name, run_id: String::new() };
-            let end = api::DeleteWorkflowExecutionRequest { namespace, workflow_execution: Some(execution) };
-            return self.ask("DeleteWorkflowExecution", &end).map(|()| Vec::new());
+            let execution = mainstay_api::temporal::common::v1::WorkflowExecution {
+                workflow_id: name,
+                run_id: String::new(),
+            };
+            let end = api::DeleteWorkflowExecutionRequest {
+                namespace,
+                workflow_execution: Some(execution),
+            };
+            return self
+                .ask("DeleteWorkflowExecution", &end)
+                .map(|()| Vec::new());
         }
         self.ask::<()>("StartWorkflowExecution", &start)?;
         let poll = api::PollWorkflowTaskQueueRequest {
@@ -167,13 +244,17 @@ impl Server {
             task_queue: task_queue.clone(),
             ..Default::default()
         };
-        let mut task_token = self.ask::<api::PollWorkflowTaskQueueResponse>("PollWorkflowTaskQueue", &poll)?.task_token;
+        let mut task_token = self
+            .ask::<api::PollWorkflowTaskQueueResponse>("PollWorkflowTaskQueue", &poll)?
+            .task_token;
         if request.name().contains("Activity") {
             let schedule = ScheduleActivityTaskCommandAttributes {
                 activity_id: name.clone(),
                 activity_type: Some(ActivityType { name }),
                 task_queue: task_queue.clone(),
-                start_to_close_timeout: Some(Duration::from_secs(600).try_into().unwrap_or_default()),
+                start_to_close_timeout: Some(
+                    Duration::from_secs(600).try_into().unwrap_or_default(),
+                ),
                 ..Default::default()
             };
             let attributes = Some(Attributes::ScheduleActivityTaskCommandAttributes(schedule));
@@ -189,8 +270,14 @@ impl Server {
                 ..Default::default()
             };
             self.ask::<()>("RespondWorkflowTaskCompleted", &done)?;
-            let poll = api::PollActivityTaskQueueRequest { namespace, task_queue, ..Default::default() };
-            task_token = self.ask::<api::PollActivityTaskQueueResponse>("PollActivityTaskQueue", &poll)?.task_token;
+            let poll = api::PollActivityTaskQueueRequest {
+                namespace,
+                task_queue,
+                ..Default::default()
+            };
+            task_token = self
+                .ask::<api::PollActivityTaskQueueResponse>("PollActivityTaskQueue", &poll)?
+                .task_token;
         }
         let mut field = Vec::new();
         if let Some(token) = request.get_field_by_name("task_token") {

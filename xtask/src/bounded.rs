@@ -36,7 +36,11 @@ pub fn run(command: &mut Command, within: Duration) -> Result<(), Failure> {
 }
 
 /// The same, and each line that it prints is also given to `read`.
-pub fn run_and_read(command: &mut Command, within: Duration, mut read: impl FnMut(&str)) -> Result<(), Failure> {
+pub fn run_and_read(
+    command: &mut Command,
+    within: Duration,
+    mut read: impl FnMut(&str),
+) -> Result<(), Failure> {
     let line = in_words(command);
     let (began, mut child) = spawn(command.stdout(Stdio::piped()), &line)?;
     let output = child.stdout.take().ok_or("the command has no output")?;
@@ -55,19 +59,36 @@ pub fn run_captured(command: &mut Command, within: Duration) -> (String, Result<
     let mut output = Vec::new();
     let mut capture = || -> std::io::Result<Result<(), Failure>> {
         let mut file = unnamed_file()?;
-        let ended = run(command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file.try_clone()?), within);
-        file.rewind().and_then(|()| file.read_to_end(&mut output)).map(|_| ended)
+        let ended = run(
+            command
+                .stdin(Stdio::null())
+                .stdout(file.try_clone()?)
+                .stderr(file.try_clone()?),
+            within,
+        );
+        file.rewind()
+            .and_then(|()| file.read_to_end(&mut output))
+            .map(|_| ended)
     };
-    let ended = capture().unwrap_or_else(|error| Err(format!("its output cannot be kept: {error}")));
+    let ended =
+        capture().unwrap_or_else(|error| Err(format!("its output cannot be kept: {error}")));
     (String::from_utf8_lossy(&output).into_owned(), ended)
 }
 
 /// A file that is gone when nobody has it open.
 fn unnamed_file() -> std::io::Result<File> {
     static COUNT: AtomicU32 = AtomicU32::new(0);
-    let name = format!("xtask-{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
+    let name = format!(
+        "xtask-{}-{}",
+        std::process::id(),
+        COUNT.fetch_add(1, Ordering::Relaxed)
+    );
     let path = std::env::temp_dir().join(name);
-    let file = File::options().read(true).append(true).create_new(true).open(&path)?;
+    let file = File::options()
+        .read(true)
+        .append(true)
+        .create_new(true)
+        .open(&path)?;
     std::fs::remove_file(path)?;
     Ok(file)
 }
@@ -76,7 +97,9 @@ fn unnamed_file() -> std::io::Result<File> {
 fn copy(mut output: ChildStdout, tell: &mpsc::Sender<String>) {
     let (mut chunk, mut line) = ([0; 4096], Vec::new());
     while let Ok(count @ 1..) = output.read(&mut chunk) {
-        let _ = stdout().write_all(&chunk[..count]).and_then(|()| stdout().flush());
+        let _ = stdout()
+            .write_all(&chunk[..count])
+            .and_then(|()| stdout().flush());
         for byte in &chunk[..count] {
             if *byte == b'\n' {
                 let _ = tell.send(String::from_utf8_lossy(&line).into_owned());
@@ -91,16 +114,26 @@ fn copy(mut output: ChildStdout, tell: &mpsc::Sender<String>) {
 
 fn in_words(command: &Command) -> String {
     let words = std::iter::once(command.get_program()).chain(command.get_args());
-    words.map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" ")
+    words
+        .map(|word| word.to_string_lossy())
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 fn spawn(command: &mut Command, line: &str) -> Result<(Instant, Child), Failure> {
     eprintln!("xtask: {line}");
-    let child = command.spawn().map_err(|error| format!("{line} did not start: {error}"))?;
+    let child = command
+        .spawn()
+        .map_err(|error| format!("{line} did not start: {error}"))?;
     Ok((Instant::now(), child))
 }
 
-fn wait_for(child: &mut Child, line: &str, began: Instant, within: Duration) -> Result<(), Failure> {
+fn wait_for(
+    child: &mut Child,
+    line: &str,
+    began: Instant,
+    within: Duration,
+) -> Result<(), Failure> {
     match wait(within, LOOK_AGAIN, || child.try_wait().ok().flatten()) {
         Some(status) if status.success() => {
             eprintln!("xtask: {line} took {:.0} s", began.elapsed().as_secs_f64());
@@ -116,7 +149,9 @@ fn wait_for(child: &mut Child, line: &str, began: Instant, within: Duration) -> 
 
 /// Sends a signal and waits for the end. A child that does not end in time is killed, and none is returned.
 pub fn end(child: &mut Child, signal: &str, within: Duration) -> Option<ExitStatus> {
-    let _ = Command::new("kill").args(["-s", signal, &child.id().to_string()]).status();
+    let _ = Command::new("kill")
+        .args(["-s", signal, &child.id().to_string()])
+        .status();
     let ended = wait(within, LOOK_AGAIN, || child.try_wait().ok().flatten());
     if ended.is_none() {
         let _ = child.kill();
@@ -132,8 +167,12 @@ mod tests {
     #[test]
     fn what_takes_too_long_is_ended() {
         let began = Instant::now();
-        let sentence = run(Command::new("sleep").arg("60"), Duration::from_millis(100)).expect_err("too long");
-        assert!(sentence.contains("took longer") && began.elapsed() < Duration::from_secs(30), "{sentence}");
+        let sentence =
+            run(Command::new("sleep").arg("60"), Duration::from_millis(100)).expect_err("too long");
+        assert!(
+            sentence.contains("took longer") && began.elapsed() < Duration::from_secs(30),
+            "{sentence}"
+        );
         assert!(run(&mut Command::new("true"), Duration::from_secs(10)).is_ok());
         assert!(run(&mut Command::new("false"), Duration::from_secs(10)).is_err());
     }
@@ -142,8 +181,10 @@ mod tests {
     fn lines_are_read_while_they_are_printed() {
         let mut lines = Vec::new();
         let mut command = Command::new("printf");
-        run_and_read(command.arg("one\\ntwo"), Duration::from_secs(10), |line| lines.push(line.to_owned()))
-            .expect("printed");
+        run_and_read(command.arg("one\\ntwo"), Duration::from_secs(10), |line| {
+            lines.push(line.to_owned())
+        })
+        .expect("printed");
         assert_eq!(lines, ["one", "two"]);
     }
 }

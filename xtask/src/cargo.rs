@@ -102,7 +102,9 @@ pub fn build(program: &str, profile: Profile) -> Result<PathBuf, Failure> {
 /// Builds the server and nothing beside it, once in each run of `xtask`: later on, cargo may be busy with what nobody waits for.
 pub fn build_server(profile: Profile) -> Result<PathBuf, Failure> {
     static BUILT: [OnceLock<Result<PathBuf, Failure>>; 3] = [const { OnceLock::new() }; 3];
-    BUILT[profile as usize].get_or_init(|| compile_server(profile)).clone()
+    BUILT[profile as usize]
+        .get_or_init(|| compile_server(profile))
+        .clone()
 }
 
 fn compile_server(profile: Profile) -> Result<PathBuf, Failure> {
@@ -114,25 +116,40 @@ fn compile_server(profile: Profile) -> Result<PathBuf, Failure> {
     } else {
         let step = format!("server-{}", profile.folder());
         let to_rocksdb = (profile == Profile::Dev).then_some(SERVER_TO_ROCKSDB);
-        first_build(&mut command, "compiling the server and its libraries", &step, to_rocksdb)?;
+        first_build(
+            &mut command,
+            "compiling the server and its libraries",
+            &step,
+            to_rocksdb,
+        )?;
     }
-    if profile == Profile::Release { Ok(binary) } else { set_aside(&binary) }
+    if profile == Profile::Release {
+        Ok(binary)
+    } else {
+        set_aside(&binary)
+    }
 }
 
 /// Cargo may replace its own file while suites use this one.
 fn set_aside(built: &Path) -> Result<PathBuf, Failure> {
     let folder = built.with_file_name("server");
-    let (kept, new) = (folder.join("mainstay"), folder.join(std::process::id().to_string()));
+    let (kept, new) = (
+        folder.join("mainstay"),
+        folder.join(std::process::id().to_string()),
+    );
     let linked = fs::create_dir_all(&folder).and_then(|()| fs::hard_link(built, &new));
     let renamed = linked.and_then(|()| fs::rename(&new, &kept));
     // It stays if both are one file already.
     let _ = fs::remove_file(&new);
-    renamed.map(|()| kept).map_err(|error| format!("{}: {error}", folder.display()))
+    renamed
+        .map(|()| kept)
+        .map_err(|error| format!("{}: {error}", folder.display()))
 }
 
 /// Where cargo puts what it builds.
 pub fn build_directory() -> PathBuf {
-    let named = setup::target_directory().or_else(|| std::env::var_os("CARGO_TARGET_DIR").map(PathBuf::from));
+    let named = setup::target_directory()
+        .or_else(|| std::env::var_os("CARGO_TARGET_DIR").map(PathBuf::from));
     let directory = named.unwrap_or_else(|| "target".into());
     // Suites run in other directories.
     std::path::absolute(&directory).unwrap_or(directory)
@@ -148,31 +165,49 @@ pub fn first_build(
     let by_rocksdb = || Some(progress::remembered("rocksdb")?.mul_f64(to_rocksdb?));
     let expected = progress::remembered(step).or_else(by_rocksdb);
     let mut progress = Progress::begin(what, expected);
-    let mut child = command.stderr(Stdio::piped()).spawn().map_err(|error| format!("cargo did not start: {error}"))?;
+    let mut child = command
+        .stderr(Stdio::piped())
+        .spawn()
+        .map_err(|error| format!("cargo did not start: {error}"))?;
     let output = child.stderr.take().ok_or("cargo has no output")?;
     let (tell, told) = mpsc::channel();
-    thread::spawn(move || BufReader::new(output).lines().map_while(Result::ok).for_each(|line| drop(tell.send(line))));
+    thread::spawn(move || {
+        BufReader::new(output)
+            .lines()
+            .map_while(Result::ok)
+            .for_each(|line| drop(tell.send(line)))
+    });
     let (mut said, mut crates, mut newest) = (Vec::new(), 0, String::new());
     loop {
         match told.recv_timeout(LOOK_AGAIN) {
             Ok(line) => {
                 if let Some(name) = line.trim_start().strip_prefix("Compiling ") {
                     crates += 1;
-                    newest = name.split_whitespace().next().unwrap_or_default().to_owned();
+                    newest = name
+                        .split_whitespace()
+                        .next()
+                        .unwrap_or_default()
+                        .to_owned();
                 }
                 said.push(line);
             }
-            Err(RecvTimeoutError::Timeout) => progress.tell(&format!("{crates} libraries begun, {newest}")),
+            Err(RecvTimeoutError::Timeout) => {
+                progress.tell(&format!("{crates} libraries begun, {newest}"))
+            }
             Err(RecvTimeoutError::Disconnected) => break,
         }
     }
-    let status = child.wait().map_err(|error| format!("cargo cannot be awaited: {error}"))?;
+    let status = child
+        .wait()
+        .map_err(|error| format!("cargo cannot be awaited: {error}"))?;
     let took = progress.end();
     if status.success() {
         progress::remember(step, took);
         return Ok(());
     }
-    said.iter().filter(|line| !line.trim_start().starts_with("Compiling ")).for_each(|line| eprintln!("{line}"));
+    said.iter()
+        .filter(|line| !line.trim_start().starts_with("Compiling "))
+        .for_each(|line| eprintln!("{line}"));
     Err(format!("the server does not build ({status})"))
 }
 
@@ -187,11 +222,18 @@ mod tests {
         fs::create_dir_all(&scratch).expect("a directory");
         for text in ["first", "second"] {
             fs::write(&built, text).expect("written");
-            let kept = set_aside(&built).and_then(|_| set_aside(&built)).expect("set aside");
+            let kept = set_aside(&built)
+                .and_then(|_| set_aside(&built))
+                .expect("set aside");
             fs::remove_file(&built).expect("removed");
             assert_eq!(fs::read_to_string(kept).expect("is there"), text);
         }
-        assert_eq!(fs::read_dir(scratch.join("server")).expect("is there").count(), 1);
+        assert_eq!(
+            fs::read_dir(scratch.join("server"))
+                .expect("is there")
+                .count(),
+            1
+        );
         fs::remove_dir_all(scratch).expect("removed");
     }
 }

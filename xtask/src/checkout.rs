@@ -36,11 +36,16 @@ struct Known {
 /// Has the build cache for this checkout until the process ends. If that fails, cargo still works, and may take programs of another checkout for this one's.
 pub fn take_cache() {
     static HELD: Mutex<Option<File>> = Mutex::new(None);
-    let (Some(target), Ok(top)) = (setup::target_directory(), std::env::current_dir()) else { return };
+    let (Some(target), Ok(top)) = (setup::target_directory(), std::env::current_dir()) else {
+        return;
+    };
     let Some(cache) = target.parent() else { return };
     let Ok(mut held) = HELD.lock() else { return };
     if let Err(error) = take(cache, &top, &mut held) {
-        eprintln!("xtask: nothing says which files the build cache {} is of: {error}", cache.display());
+        eprintln!(
+            "xtask: nothing says which files the build cache {} is of: {error}",
+            cache.display()
+        );
     }
 }
 
@@ -91,17 +96,25 @@ fn lock_for(top: &Path, lock: &File, record: &Path) -> io::Result<()> {
 impl Known {
     fn of(top: &Path) -> io::Result<Self> {
         let mut states = BTreeMap::new();
-        for folder in FOLDERS.into_iter().filter(|folder| top.join(folder).is_dir()) {
+        for folder in FOLDERS
+            .into_iter()
+            .filter(|folder| top.join(folder).is_dir())
+        {
             look(top, folder, &mut states)?;
         }
-        Ok(Self { checkout: top.to_owned(), states })
+        Ok(Self {
+            checkout: top.to_owned(),
+            states,
+        })
     }
 
     /// Gives the files of another checkout the times by which cargo sees what differs.
     fn hand_over(&self, top: &Path, now: SystemTime) -> io::Result<()> {
         for (path, state) in Self::of(top)?.states {
-            let same =
-                self.states.get(&path).filter(|known| known.content == state.content && self.is_still(&path, known));
+            let same = self
+                .states
+                .get(&path)
+                .filter(|known| known.content == state.content && self.is_still(&path, known));
             File::open(top.join(&path))?.set_modified(same.map_or(now, |known| known.since))?;
         }
         Ok(())
@@ -124,17 +137,27 @@ impl Known {
             let since = UNIX_EPOCH + Duration::from_nanos(words.next()?.parse().ok()?);
             Some((words.next()?.to_owned(), State { content, since }))
         });
-        Self { checkout, states: states.collect::<Option<_>>().unwrap_or_default() }
+        Self {
+            checkout,
+            states: states.collect::<Option<_>>().unwrap_or_default(),
+        }
     }
 
     fn write(&self, record: &Path) -> io::Result<()> {
         let mut text = format!("{}\n", self.checkout.display());
         for (path, State { content, since }) in &self.states {
-            let since = since.duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
+            let since = since
+                .duration_since(UNIX_EPOCH)
+                .unwrap_or_default()
+                .as_nanos();
             text += &format!("{content} {since} {path}\n");
         }
         // Another process or thread of this checkout may read it, or write it too.
-        let new = record.with_extension(format!("{}-{:?}", std::process::id(), thread::current().id()));
+        let new = record.with_extension(format!(
+            "{}-{:?}",
+            std::process::id(),
+            thread::current().id()
+        ));
         fs::write(&new, text)?;
         fs::rename(&new, record)
     }
@@ -146,7 +169,8 @@ fn look(top: &Path, path: &str, states: &mut BTreeMap<String, State>) -> io::Res
     let since = fs::metadata(&full)?.modified()?;
     let mut hasher = DefaultHasher::new();
     if full.is_dir() {
-        let names = fs::read_dir(&full)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
+        let names =
+            fs::read_dir(&full)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
         let mut names = names.collect::<io::Result<Vec<String>>>()?;
         names.retain(|name| !SKIPPED.contains(&name.as_str()));
         names.sort();
@@ -157,7 +181,13 @@ fn look(top: &Path, path: &str, states: &mut BTreeMap<String, State>) -> io::Res
     } else {
         fs::read(&full)?.hash(&mut hasher);
     }
-    states.insert(path.to_owned(), State { content: hasher.finish(), since });
+    states.insert(
+        path.to_owned(),
+        State {
+            content: hasher.finish(),
+            since,
+        },
+    );
     Ok(())
 }
 
@@ -168,30 +198,54 @@ mod tests {
     fn write(path: PathBuf, text: &str, since: SystemTime) {
         fs::create_dir_all(path.parent().expect("a folder")).expect("created");
         fs::write(&path, text).expect("written");
-        File::open(path).and_then(|file| file.set_modified(since)).expect("dated");
+        File::open(path)
+            .and_then(|file| file.set_modified(since))
+            .expect("dated");
     }
 
     #[test]
     fn a_file_is_as_old_as_what_is_in_it() {
         let scratch = std::env::temp_dir().join(format!("xtask-checkout-{}", std::process::id()));
-        let (cache, first, second) = (scratch.join("cache"), scratch.join("first"), scratch.join("second"));
-        let since = |path: &Path| fs::metadata(path).and_then(|file| file.modified()).expect("there");
+        let (cache, first, second) = (
+            scratch.join("cache"),
+            scratch.join("first"),
+            scratch.join("second"),
+        );
+        let since = |path: &Path| {
+            fs::metadata(path)
+                .and_then(|file| file.modified())
+                .expect("there")
+        };
         let at = |second: u64| UNIX_EPOCH + Duration::from_secs(second);
         for (name, text) in [("same.rs", "a"), ("other.rs", "b"), ("edited.rs", "c")] {
             write(first.join("crates").join(name), text, at(100));
         }
         take(&cache, &first, &mut None).expect("taken");
-        assert_eq!(since(&first.join("crates/same.rs")), at(100), "the first checkout keeps its times");
+        assert_eq!(
+            since(&first.join("crates/same.rs")),
+            at(100),
+            "the first checkout keeps its times"
+        );
         write(first.join("crates/edited.rs"), "d", at(200));
 
         // A clone has the time at which it was made, whatever is in it.
-        for (name, text) in [("same.rs", "a"), ("other.rs", "before b"), ("edited.rs", "c"), ("new.rs", "e")] {
+        for (name, text) in [
+            ("same.rs", "a"),
+            ("other.rs", "before b"),
+            ("edited.rs", "c"),
+            ("new.rs", "e"),
+        ] {
             write(second.join("crates").join(name), text, at(50));
         }
         let before = SystemTime::now();
         take(&cache, &second, &mut None).expect("taken");
         assert_eq!(since(&second.join("crates/same.rs")), at(100));
-        for changed in ["crates/other.rs", "crates/edited.rs", "crates/new.rs", "crates"] {
+        for changed in [
+            "crates/other.rs",
+            "crates/edited.rs",
+            "crates/new.rs",
+            "crates",
+        ] {
             assert!(since(&second.join(changed)) >= before, "{changed}");
         }
         let known = Known::read(&cache.join("checkout"));
@@ -202,7 +256,11 @@ mod tests {
     #[test]
     fn processes_of_one_checkout_that_wait_for_the_cache_all_get_it() {
         let scratch = std::env::temp_dir().join(format!("xtask-waiters-{}", std::process::id()));
-        let (cache, first, second) = (scratch.join("cache"), scratch.join("first"), scratch.join("second"));
+        let (cache, first, second) = (
+            scratch.join("cache"),
+            scratch.join("first"),
+            scratch.join("second"),
+        );
         let mut held = None;
         take(&cache, &first, &mut held).expect("taken");
         let (tell, told) = std::sync::mpsc::channel();
@@ -214,7 +272,10 @@ mod tests {
                 tell.send(held)
             });
         }
-        assert!(told.recv_timeout(2 * LOOK_AGAIN).is_err(), "the first checkout has the cache");
+        assert!(
+            told.recv_timeout(2 * LOOK_AGAIN).is_err(),
+            "the first checkout has the cache"
+        );
         drop(held);
         let both = [(); 2].map(|()| told.recv_timeout(Duration::from_secs(60)));
         assert!(both.iter().all(Result::is_ok));

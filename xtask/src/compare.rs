@@ -11,8 +11,13 @@ const WITHIN: Duration = Duration::from_secs(7200);
 /// Builds the server as for a release. `words` go to the program that measures.
 pub fn compare(words: &[String]) -> Result<(), Failure> {
     let mut command = Command::new("tests/venv");
-    command.args(["python", "benches/compare/compare.py"]).args(words);
-    if !words.iter().any(|word| word == "--help" || word.starts_with("--server")) {
+    command
+        .args(["python", "benches/compare/compare.py"])
+        .args(words);
+    if !words
+        .iter()
+        .any(|word| word == "--help" || word.starts_with("--server"))
+    {
         command.arg("--server").arg(guided::build()?);
     }
     run(&mut command, WITHIN)

@@ -56,7 +56,8 @@ impl Counts {
                 Some("PASS") => self.passed += 1,
                 Some("FAIL") => {
                     self.failed += 1;
-                    self.remarks.push(Remark::Failed(name.trim_start_matches("FAIL: ").to_owned()));
+                    self.remarks
+                        .push(Remark::Failed(name.trim_start_matches("FAIL: ").to_owned()));
                 }
                 Some("SKIP") => self.skipped += 1,
                 _ => {}
@@ -65,17 +66,30 @@ impl Counts {
             self.add_of_node(count);
         } else if let Some(reason) = line.strip_prefix("SKIPPED ") {
             self.remarks.push(Remark::Skipped(reason.to_owned()));
-        } else if let Some(test) = line.strip_prefix("FAILED ").or_else(|| line.strip_prefix("ERROR ")) {
+        } else if let Some(test) = line
+            .strip_prefix("FAILED ")
+            .or_else(|| line.strip_prefix("ERROR "))
+        {
             self.remarks.push(Remark::Failed(test.to_owned()));
         } else if let Some(test) = line.strip_prefix("test ") {
             match test.split_once(" ... ") {
                 Some((name, "FAILED")) => self.remarks.push(Remark::Failed(name.to_owned())),
-                Some((_, ended)) if ended.starts_with("ignored") => self.remarks.push(Remark::Skipped(test.to_owned())),
+                Some((_, ended)) if ended.starts_with("ignored") => {
+                    self.remarks.push(Remark::Skipped(test.to_owned()))
+                }
                 _ => {}
             }
-        } else if line.trim_start_matches(['=', ' ']).starts_with(|c: char| c.is_ascii_digit()) {
+        } else if line
+            .trim_start_matches(['=', ' '])
+            .starts_with(|c: char| c.is_ascii_digit())
+        {
             // Pytest's "1 failed, 33 passed, 2 skipped in 12.34s", and our own "33 passed, 0 failed".
-            self.add_words(line.trim_matches(['=', ' ']).split(" in ").next().unwrap_or_default());
+            self.add_words(
+                line.trim_matches(['=', ' '])
+                    .split(" in ")
+                    .next()
+                    .unwrap_or_default(),
+            );
         }
     }
 
@@ -92,7 +106,12 @@ impl Counts {
 
     /// Says why tests were skipped, where their runner does not.
     pub fn explain_skipped(&mut self, reason: &str) {
-        if self.skipped > 0 && !self.remarks.iter().any(|remark| matches!(remark, Remark::Skipped(_))) {
+        if self.skipped > 0
+            && !self
+                .remarks
+                .iter()
+                .any(|remark| matches!(remark, Remark::Skipped(_)))
+        {
             self.remarks.push(Remark::Skipped(reason.to_owned()));
         }
     }
@@ -100,7 +119,10 @@ impl Counts {
     fn add_words(&mut self, text: &str) {
         for part in text.split([',', ';']) {
             let mut words = part.split_whitespace();
-            let (Some(Ok(count)), Some(what)) = (words.next().map(str::parse::<u64>), words.next()) else { continue };
+            let (Some(Ok(count)), Some(what)) = (words.next().map(str::parse::<u64>), words.next())
+            else {
+                continue;
+            };
             match what {
                 "passed" => self.passed += count,
                 "failed" | "error" | "errors" => self.failed += count,
@@ -111,7 +133,10 @@ impl Counts {
     }
 
     fn add_of_node(&mut self, text: &str) {
-        let Some((what, Ok(count))) = text.split_once(' ').map(|(what, count)| (what, count.parse::<u64>())) else {
+        let Some((what, Ok(count))) = text
+            .split_once(' ')
+            .map(|(what, count)| (what, count.parse::<u64>()))
+        else {
             return;
         };
         match what {
@@ -137,17 +162,39 @@ mod tests {
     fn results_are_read_off_every_runner() {
         let cargo = "test result: ok. 12 passed; 1 failed; 2 ignored; 0 measured; 3 filtered out; finished in 0.01s";
         assert_eq!(counts(&[cargo, cargo]), (24, 2, 4));
-        assert_eq!(counts(&["..F.s", "1 failed, 33 passed, 2 skipped in 12.34s"]), (33, 1, 2));
-        assert_eq!(counts(&["==== 33 passed in 80.00s (0:01:20) ===="]), (33, 0, 0));
         assert_eq!(
-            counts(&["=== RUN   TestA", "--- PASS: TestA (0.1s)", "    --- PASS: TestA/b (0.0s)", "--- SKIP: B"]),
+            counts(&["..F.s", "1 failed, 33 passed, 2 skipped in 12.34s"]),
+            (33, 1, 2)
+        );
+        assert_eq!(
+            counts(&["==== 33 passed in 80.00s (0:01:20) ===="]),
+            (33, 0, 0)
+        );
+        assert_eq!(
+            counts(&[
+                "=== RUN   TestA",
+                "--- PASS: TestA (0.1s)",
+                "    --- PASS: TestA/b (0.0s)",
+                "--- SKIP: B"
+            ]),
             (1, 0, 1)
         );
         let mut skipping = Counts::default();
         skipping.read("test seam::cost ... ignored, prints a figure");
         skipping.explain_skipped("another reason");
-        assert_eq!(skipping.remarks, [Remark::Skipped("seam::cost ... ignored, prints a figure".into())]);
-        assert_eq!(counts(&["ℹ tests 4", "ℹ pass 3", "ℹ fail 1", "ℹ skipped 0"]), (3, 1, 0));
-        assert_eq!(counts(&["958 passed, 0 failed, 24 excused", "3 nodes passed by"]), (958, 0, 0));
+        assert_eq!(
+            skipping.remarks,
+            [Remark::Skipped(
+                "seam::cost ... ignored, prints a figure".into()
+            )]
+        );
+        assert_eq!(
+            counts(&["ℹ tests 4", "ℹ pass 3", "ℹ fail 1", "ℹ skipped 0"]),
+            (3, 1, 0)
+        );
+        assert_eq!(
+            counts(&["958 passed, 0 failed, 24 excused", "3 nodes passed by"]),
+            (958, 0, 0)
+        );
     }
 }

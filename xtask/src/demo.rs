@@ -14,15 +14,33 @@ const BENCH_WITHIN: Duration = Duration::from_secs(1800);
 /// One workflow by the public Python SDK, and its history.
 pub fn demo() -> Result<(), Failure> {
     // The SDK is installed while the server is built. If that fails, it is tried again below, where it can be said.
-    let mut install = Command::new("tests/venv").arg("true").spawn().map_err(|error| format!("tests/venv: {error}"))?;
+    let mut install = Command::new("tests/venv")
+        .arg("true")
+        .spawn()
+        .map_err(|error| format!("tests/venv: {error}"))?;
     let binary = build_server(Profile::Dev);
     let _ = install.wait();
     let binary = binary?;
     let server = Server::start(&binary)?;
-    println!("the server listens on {} and keeps its data in {}\n", server.address, server.data.display());
-    run(Command::new("tests/venv").args(["python", "tests/demo/demo.py", "--address", &server.address]), DEMO_WITHIN)?;
+    println!(
+        "the server listens on {} and keeps its data in {}\n",
+        server.address,
+        server.data.display()
+    );
+    run(
+        Command::new("tests/venv").args([
+            "python",
+            "tests/demo/demo.py",
+            "--address",
+            &server.address,
+        ]),
+        DEMO_WITHIN,
+    )?;
     server.stop()?;
-    println!("\nThe server has stopped. It is {0}\nTo start it yourself: {0} server start-dev", binary.display());
+    println!(
+        "\nThe server has stopped. It is {0}\nTo start it yourself: {0} server start-dev",
+        binary.display()
+    );
     Ok(())
 }
 
@@ -33,7 +51,12 @@ const LAYERS: [&str; 3] = ["transitions", "apply", "lists"];
 fn layers(profile: Profile, smoke: bool) -> Result<(), Failure> {
     let benches = build("mainstay-benches", profile)?;
     for layer in LAYERS {
-        run(Command::new(&benches).arg(layer).args(smoke.then_some("--smoke")), BENCH_WITHIN)?;
+        run(
+            Command::new(&benches)
+                .arg(layer)
+                .args(smoke.then_some("--smoke")),
+            BENCH_WITHIN,
+        )?;
     }
     Ok(())
 }
@@ -42,7 +65,10 @@ fn layers(profile: Profile, smoke: bool) -> Result<(), Failure> {
 /// `--restart` measures a start on much data instead; whatever follows goes to `mainstay bench`.
 pub fn bench() -> Result<(), Failure> {
     let mut arguments: Vec<String> = std::env::args().skip(2).collect();
-    if arguments.first().is_some_and(|argument| argument == "--restart") {
+    if arguments
+        .first()
+        .is_some_and(|argument| argument == "--restart")
+    {
         return restart::bench(&arguments[1..]);
     }
     let smoke = arguments.iter().any(|argument| argument == "--smoke");
@@ -56,15 +82,30 @@ pub fn bench_smoke() -> Result<(), Failure> {
 }
 
 fn run_all(smoke: bool, mut arguments: Vec<String>) -> Result<(), Failure> {
-    let profile = if smoke { Profile::Dev } else { Profile::Release };
+    let profile = if smoke {
+        Profile::Dev
+    } else {
+        Profile::Release
+    };
     let binary = build_server(profile)?;
     layers(profile, smoke)?;
     if smoke {
-        arguments.splice(0..0, ["--duration", "3", "--warmup", "1"].map(str::to_owned));
+        arguments.splice(
+            0..0,
+            ["--duration", "3", "--warmup", "1"].map(str::to_owned),
+        );
     }
     let server = Server::start(&binary)?;
     let mut command = Command::new(binary);
-    command.args(["bench", "--address", &server.address, "--pid", &server.pid().to_string()]).args(arguments);
+    command
+        .args([
+            "bench",
+            "--address",
+            &server.address,
+            "--pid",
+            &server.pid().to_string(),
+        ])
+        .args(arguments);
     run(&mut command, BENCH_WITHIN)?;
     server.stop()
 }

@@ -10,15 +10,26 @@ use crate::{Failure, guided, host_paths, run, setup};
 /// Builds a server and the simulator, unless a server is given, and packs them.
 pub fn dist(arguments: &[String]) -> Result<(), Failure> {
     let mut packer = Command::new("python3");
-    packer.arg("packages/build").arg("--output").arg(build_directory().join("dist"));
+    packer
+        .arg("packages/build")
+        .arg("--output")
+        .arg(build_directory().join("dist"));
     let is_given = |word: &String| word == "--help" || word.starts_with("--binary");
     if !arguments.iter().any(is_given) {
         setup::prepare()?;
         let target = Target::of(arguments)?;
         // The training runs the server, and measures it as on Linux.
         let is_guided = target == Target::host()? && !target.is_macos;
-        let server = if is_guided { guided::build() } else { build(target, "mainstay", "release") }?;
-        packer.arg("--binary").arg(server).arg("--simulator").arg(build(target, "mainstay-sim", "series")?);
+        let server = if is_guided {
+            guided::build()
+        } else {
+            build(target, "mainstay", "release")
+        }?;
+        packer
+            .arg("--binary")
+            .arg(server)
+            .arg("--simulator")
+            .arg(build(target, "mainstay-sim", "series")?);
     }
     // The last of two equal flags counts.
     run(packer.args(arguments))
@@ -26,8 +37,18 @@ pub fn dist(arguments: &[String]) -> Result<(), Failure> {
 
 fn build(target: Target, program: &str, profile: &str) -> Result<PathBuf, Failure> {
     let directory = target::directory("packaged");
-    let words = ["build", &format!("--profile={profile}"), "--package", program, "--bin", program];
+    let words = [
+        "build",
+        &format!("--profile={profile}"),
+        "--package",
+        program,
+        "--bin",
+        program,
+    ];
     run(&mut target.cargo(&words, &directory, &[])?)?;
-    let built = directory.join(target.to_string()).join(profile).join(program);
+    let built = directory
+        .join(target.to_string())
+        .join(profile)
+        .join(program);
     host_paths::check(&built, &directory).map(|()| built)
 }

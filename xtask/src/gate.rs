@@ -39,32 +39,68 @@ struct Selection<'a> {
 
 impl<'a> Selection<'a> {
     fn parse(words: &'a [String]) -> Result<Self, Failure> {
-        let all = Self { names: &[], tiers: &[Tier::Quick, Tier::Rest], skipped: None, binary: None };
+        let all = Self {
+            names: &[],
+            tiers: &[Tier::Quick, Tier::Rest],
+            skipped: None,
+            binary: None,
+        };
         let (binary, names) = match words {
-            [] => return Ok(Self { tiers: &[Tier::Quick], ..all }),
-            [flag] if flag == "--rest" => return Ok(Self { tiers: &[Tier::Rest], ..all }),
+            [] => {
+                return Ok(Self {
+                    tiers: &[Tier::Quick],
+                    ..all
+                });
+            }
+            [flag] if flag == "--rest" => {
+                return Ok(Self {
+                    tiers: &[Tier::Rest],
+                    ..all
+                });
+            }
             [flag, skip, name] if flag == "--rest" && skip == "--skip" => {
-                if !SUITES.iter().any(|suite| suite.name == name && suite.tier == Tier::Rest && suite.is_named()) {
+                if !SUITES
+                    .iter()
+                    .any(|suite| suite.name == name && suite.tier == Tier::Rest && suite.is_named())
+                {
                     return Err(format!("--skip must name a suite of --rest, got `{name}`"));
                 }
-                return Ok(Self { tiers: &[Tier::Rest], skipped: Some(name), ..all });
+                return Ok(Self {
+                    tiers: &[Tier::Rest],
+                    skipped: Some(name),
+                    ..all
+                });
             }
             [flag] if flag == "--all" => return Ok(all),
             [flag, ..] if flag == "--all" || flag == "--rest" => {
-                return Err(format!("expected --all, --rest or --rest --skip NAME, got {}", words.join(" ")));
+                return Err(format!(
+                    "expected --all, --rest or --rest --skip NAME, got {}",
+                    words.join(" ")
+                ));
             }
             [flag, file, names @ ..] if flag == "--binary" => (Some(Path::new(file)), names),
-            [flag] if flag == "--binary" => return Err("--binary needs the file of a built server".into()),
+            [flag] if flag == "--binary" => {
+                return Err("--binary needs the file of a built server".into());
+            }
             names => (None, names),
         };
         let all = Self { binary, ..all };
         let first = [TIDY, SERVER].into_iter().filter(|name| all.has_step(name));
-        let suites = SUITES.iter().filter(|suite| suite.is_named() && all.has(suite));
+        let suites = SUITES
+            .iter()
+            .filter(|suite| suite.is_named() && all.has(suite));
         let known: Vec<&str> = first.chain(suites.map(|suite| suite.name)).collect();
         match names.iter().find(|name| !known.contains(&name.as_str())) {
             Some(unknown) => {
-                let which = if binary.is_some() { " for a built server" } else { "" };
-                Err(format!("there is no suite `{unknown}`{which}; there are: {}", known.join(", ")))
+                let which = if binary.is_some() {
+                    " for a built server"
+                } else {
+                    ""
+                };
+                Err(format!(
+                    "there is no suite `{unknown}`{which}; there are: {}",
+                    known.join(", ")
+                ))
             }
             None => Ok(Self { names, ..all }),
         }
@@ -73,7 +109,11 @@ impl<'a> Selection<'a> {
     /// The name of a suite includes its sample.
     fn names(&self, name: &str) -> bool {
         let whole = name.strip_suffix(" sample").unwrap_or(name);
-        self.names.is_empty() || self.names.iter().any(|chosen| chosen == name || chosen == whole)
+        self.names.is_empty()
+            || self
+                .names
+                .iter()
+                .any(|chosen| chosen == name || chosen == whole)
     }
 
     fn has_step(&self, name: &str) -> bool {
@@ -88,17 +128,30 @@ impl<'a> Selection<'a> {
             return self.names.is_empty() && self.binary.is_none() && Report::goes_on();
         }
         if suite.prepares.is_empty() {
-            return self.names(suite.name) && (self.binary.is_none() || suite.needs == Needs::Server);
+            return self.names(suite.name)
+                && (self.binary.is_none() || suite.needs == Needs::Server);
         }
         // A suite that runs alone compiles what it needs itself.
-        self.names.len() != 1 && SUITES.iter().any(|other| suite.prepares.contains(&other.name) && self.has(other))
+        self.names.len() != 1
+            && SUITES
+                .iter()
+                .any(|other| suite.prepares.contains(&other.name) && self.has(other))
     }
 
     /// The command that runs one of these suites again.
     fn repeat(&self, name: &str) -> String {
-        let prepared = SUITES.iter().find(|suite| suite.name == name).and_then(|suite| suite.prepares.first());
-        let binary = self.binary.map(|file| format!("--binary {} ", quoted(&file.to_string_lossy())));
-        format!("cargo xtask test {}{}", binary.unwrap_or_default(), quoted(prepared.unwrap_or(&name)))
+        let prepared = SUITES
+            .iter()
+            .find(|suite| suite.name == name)
+            .and_then(|suite| suite.prepares.first());
+        let binary = self
+            .binary
+            .map(|file| format!("--binary {} ", quoted(&file.to_string_lossy())));
+        format!(
+            "cargo xtask test {}{}",
+            binary.unwrap_or_default(),
+            quoted(prepared.unwrap_or(&name))
+        )
     }
 }
 
@@ -107,12 +160,18 @@ pub fn test(words: &[String], report: &mut Report) -> Result<(), Failure> {
     let selection = Selection::parse(words)?;
     let suites: Vec<&Suite> = SUITES.iter().filter(|suite| selection.has(suite)).collect();
     // Now, since a build may replace the file.
-    let xtask = env::current_exe().map_err(|error| format!("xtask does not find its own file: {error}"))?;
-    let given =
-        selection.binary.map(|file| file.canonicalize().map_err(|error| format!("{}: {error}", file.display())));
+    let xtask =
+        env::current_exe().map_err(|error| format!("xtask does not find its own file: {error}"))?;
+    let given = selection.binary.map(|file| {
+        file.canonicalize()
+            .map_err(|error| format!("{}: {error}", file.display()))
+    });
     let given = given.transpose()?;
     if !selection.tiers.contains(&Tier::Rest) {
-        let more = SUITES.iter().filter(|suite| suite.tier == Tier::Rest && suite.is_named()).count();
+        let more = SUITES
+            .iter()
+            .filter(|suite| suite.tier == Tier::Rest && suite.is_named())
+            .count();
         report.set_footnote(&format!(
             "`cargo xtask test --all` has {more} more suites; `--long` has those that take hours"
         ));
@@ -122,20 +181,25 @@ pub fn test(words: &[String], report: &mut Report) -> Result<(), Failure> {
         report.run(TIDY, |_| Ok(tidy::check()));
     }
     // One after the other, so that the first results do not wait for an optimised build.
-    for (tier, step, profile) in
-        [(Tier::Quick, SERVER, Profile::Dev), (Tier::Rest, OPTIMISED_SERVER, Profile::Optimised)]
-    {
+    for (tier, step, profile) in [
+        (Tier::Quick, SERVER, Profile::Dev),
+        (Tier::Rest, OPTIMISED_SERVER, Profile::Optimised),
+    ] {
         let of_tier = || suites.iter().filter(|suite| suite.tier == tier);
         let is_named = tier == Tier::Quick && selection.has_step(SERVER);
         let mut server = given.clone();
         if server.is_none() && (is_named || of_tier().any(|suite| suite.needs == Needs::Server)) {
-            report.run(step, |_| Ok(build_server(profile).map(|built| server = Some(built))));
+            report.run(step, |_| {
+                Ok(build_server(profile).map(|built| server = Some(built)))
+            });
             if server.is_none() {
                 return Ok(());
             }
         }
         if suites.len() == 1 {
-            of_tier().for_each(|suite| report.run(suite.name, |counts| suite.run(server.as_deref(), counts)));
+            of_tier().for_each(|suite| {
+                report.run(suite.name, |counts| suite.run(server.as_deref(), counts))
+            });
         } else if of_tier().next().is_some() {
             let mut scheduler = Scheduler::new(limit);
             scheduler.add(of_tier().map(|suite| job(suite, &xtask, server.as_deref())));
@@ -148,8 +212,12 @@ pub fn test(words: &[String], report: &mut Report) -> Result<(), Failure> {
 /// The child's side: runs one suite and prints its result for the parent.
 pub fn run_as_child(words: &[String]) -> Result<(), Failure> {
     processes::end_with_parent();
-    let suite = SUITES.iter().find(|suite| words.first().is_some_and(|name| name == suite.name));
-    let suite = suite.ok_or(format!("`{CHILD_TASK}` is for xtask itself; use `cargo xtask test NAME`"))?;
+    let suite = SUITES
+        .iter()
+        .find(|suite| words.first().is_some_and(|name| name == suite.name));
+    let suite = suite.ok_or(format!(
+        "`{CHILD_TASK}` is for xtask itself; use `cargo xtask test NAME`"
+    ))?;
     let server = words.get(1).map(PathBuf::from);
     let result = Row::measure(suite.name, |counts| suite.run(server.as_deref(), counts));
     print!("{RESULT}{}", result.line());
@@ -159,7 +227,11 @@ pub fn run_as_child(words: &[String]) -> Result<(), Failure> {
 /// Suites wait most of the time, so there is room for more of them than there are cores.
 fn limit() -> Result<usize, Failure> {
     match env::var(JOBS) {
-        Ok(text) => text.parse().ok().filter(|jobs| *jobs > 0).ok_or(format!("{JOBS} is `{text}`, not 1 or more")),
+        Ok(text) => text
+            .parse()
+            .ok()
+            .filter(|jobs| *jobs > 0)
+            .ok_or(format!("{JOBS} is `{text}`, not 1 or more")),
         Err(_) => Ok(thread::available_parallelism().map_or(1, usize::from) + 1),
     }
 }
@@ -167,26 +239,56 @@ fn limit() -> Result<usize, Failure> {
 fn job(suite: &Suite, xtask: &Path, server: Option<&Path>) -> Job {
     let mut words: Vec<OsString> = vec![xtask.into(), CHILD_TASK.into(), suite.name.into()];
     words.extend(server.map(OsString::from));
-    Job { name: suite.name, priority: suite.priority, after: suite.after, words, log: log_of(suite.name) }
+    Job {
+        name: suite.name,
+        priority: suite.priority,
+        after: suite.after,
+        words,
+        log: log_of(suite.name),
+    }
 }
 
 fn log_of(suite: &str) -> PathBuf {
-    build_directory().join("logs").join(format!("{}.log", suite.replace(' ', "-")))
+    build_directory()
+        .join("logs")
+        .join(format!("{}.log", suite.replace(' ', "-")))
 }
 
-fn note(Finished { name, priority, status, output }: Finished, selection: &Selection<'_>, report: &mut Report) {
+fn note(
+    Finished {
+        name,
+        priority,
+        status,
+        output,
+    }: Finished,
+    selection: &Selection<'_>,
+    report: &mut Report,
+) {
     if priority == Priority::Optional {
         return;
     }
     let (printed, result) = output.rsplit_once(RESULT).unwrap_or((&output, ""));
-    let mut row = result.lines().next().and_then(Row::parse).unwrap_or_else(|| {
-        let failure = status.map_or_else(|failure| failure, |status| format!("it ended without a result ({status})"));
-        Row::measure(name, |_| Ok(Err(failure)))
-    });
+    let mut row = result
+        .lines()
+        .next()
+        .and_then(Row::parse)
+        .unwrap_or_else(|| {
+            let failure = status.map_or_else(
+                |failure| failure,
+                |status| format!("it ended without a result ({status})"),
+            );
+            Row::measure(name, |_| Ok(Err(failure)))
+        });
     if row.has_failed() {
-        let hidden =
-            if setup::is_ci() || Report::goes_on() { 0 } else { printed.lines().count().saturating_sub(LOG_LINES) };
-        printed.lines().skip(hidden).for_each(|line| println!("  | {line}"));
+        let hidden = if setup::is_ci() || Report::goes_on() {
+            0
+        } else {
+            printed.lines().count().saturating_sub(LOG_LINES)
+        };
+        printed
+            .lines()
+            .skip(hidden)
+            .for_each(|line| println!("  | {line}"));
         row.explain(&selection.repeat(name), &log_of(name));
     }
     report.add(row);
@@ -202,19 +304,36 @@ mod tests {
     fn chosen(words: &[&str]) -> Result<Vec<&'static str>, Failure> {
         let words: Vec<String> = words.iter().map(|word| (*word).to_owned()).collect();
         let selection = Selection::parse(&words)?;
-        Ok(SUITES.iter().filter(|suite| selection.has(suite)).map(|suite| suite.name).collect())
+        Ok(SUITES
+            .iter()
+            .filter(|suite| selection.has(suite))
+            .map(|suite| suite.name)
+            .collect())
     }
 
     #[test]
     fn compilers_run_ahead_only_beside_other_suites() {
         assert_eq!(chosen(&["rust"]), Ok(vec!["rust"]));
-        assert_eq!(chosen(&["go", "rust"]), Ok(vec!["compile rust", "rust", "go"]));
+        assert_eq!(
+            chosen(&["go", "rust"]),
+            Ok(vec!["compile rust", "rust", "go"])
+        );
     }
 
     #[test]
     fn the_two_tiers_have_every_suite_once() {
-        let [quick, rest, mut all] = [&[][..], &["--rest"], &["--all"]].map(|words| chosen(words).expect("understood"));
-        assert_eq!(quick, ["compile rust", "rust", "simulator sample", "conformance sample", "kill"]);
+        let [quick, rest, mut all] =
+            [&[][..], &["--rest"], &["--all"]].map(|words| chosen(words).expect("understood"));
+        assert_eq!(
+            quick,
+            [
+                "compile rust",
+                "rust",
+                "simulator sample",
+                "conformance sample",
+                "kill"
+            ]
+        );
         let mut both = [quick, rest].concat();
         both.sort_unstable();
         all.sort_unstable();
@@ -227,12 +346,18 @@ mod tests {
         let mut rest = chosen(&["--rest"]).expect("understood");
         rest.retain(|name| !["rolling upgrade", "compile released"].contains(name));
         assert_eq!(chosen(&["--rest", "--skip", "rolling upgrade"]), Ok(rest));
-        assert!(chosen(&["--rest", "--skip", "rust"]).is_err() && chosen(&["--rest", "--skip"]).is_err());
+        assert!(
+            chosen(&["--rest", "--skip", "rust"]).is_err()
+                && chosen(&["--rest", "--skip"]).is_err()
+        );
     }
 
     #[test]
     fn a_named_suite_includes_its_sample() {
-        assert_eq!(chosen(&["conformance"]), Ok(vec!["conformance sample", "conformance"]));
+        assert_eq!(
+            chosen(&["conformance"]),
+            Ok(vec!["conformance sample", "conformance"])
+        );
         assert_eq!(chosen(&["simulator sample"]), Ok(vec!["simulator sample"]));
     }
 
@@ -240,8 +365,15 @@ mod tests {
     fn a_given_server_is_tested_without_compiling_the_checkout() {
         let names = chosen(&["--binary", "mainstay"]).expect("understood");
         assert!(names.contains(&"python") && names.contains(&"released"));
-        assert!(!names.iter().any(|name| ["compile rust", "rust", "fuzz", "bench", "simulator"].contains(name)));
-        assert!(chosen(&["--binary", "mainstay", "rust"]).is_err_and(|text| text.contains("for a built server")));
+        assert!(
+            !names
+                .iter()
+                .any(|name| ["compile rust", "rust", "fuzz", "bench", "simulator"].contains(name))
+        );
+        assert!(
+            chosen(&["--binary", "mainstay", "rust"])
+                .is_err_and(|text| text.contains("for a built server"))
+        );
         assert!(chosen(&["--binary"]).is_err() && chosen(&["pyton"]).is_err());
     }
 
@@ -250,10 +382,19 @@ mod tests {
         let mut report = Report::default();
         let status = Ok(ExitStatus::from_raw(9));
         note(
-            Finished { name: "go", priority: Priority::Normal, status, output: "3 passed\n".into() },
+            Finished {
+                name: "go",
+                priority: Priority::Normal,
+                status,
+                output: "3 passed\n".into(),
+            },
             &Selection::parse(&[]).expect("understood"),
             &mut report,
         );
-        assert!(report.verdict(false).is_err_and(|sentence| sentence.contains("go: it ended without a result")));
+        assert!(
+            report
+                .verdict(false)
+                .is_err_and(|sentence| sentence.contains("go: it ended without a result"))
+        );
     }
 }

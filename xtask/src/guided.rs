@@ -16,7 +16,10 @@ const TRAINS_WITHIN: Duration = Duration::from_secs(1800);
 /// Builds the server, and answers where it is. What has not changed since the last time is not done again.
 pub fn build() -> Result<PathBuf, Failure> {
     let directory = target::directory("guided");
-    let (merger, profile) = (llvm_tool("llvm-profdata")?, directory.join("server.profdata"));
+    let (merger, profile) = (
+        llvm_tool("llvm-profdata")?,
+        directory.join("server.profdata"),
+    );
     eprintln!("xtask: building a server that counts");
     let counting = compile(&directory, "-Cprofile-generate")?;
     let changed = |file: &Path| fs::metadata(file).and_then(|file| file.modified()).ok();
@@ -31,7 +34,18 @@ pub fn build() -> Result<PathBuf, Failure> {
 /// Both servers are put in the same place.
 fn compile(directory: &Path, flag: &str) -> Result<PathBuf, Failure> {
     let host = Target::host()?;
-    run(&mut host.cargo(&["build", "--release", "--package", "mainstay", "--bin", "mainstay"], directory, &[flag])?)?;
+    run(&mut host.cargo(
+        &[
+            "build",
+            "--release",
+            "--package",
+            "mainstay",
+            "--bin",
+            "mainstay",
+        ],
+        directory,
+        &[flag],
+    )?)?;
     Ok(directory.join(host.to_string()).join("release/mainstay"))
 }
 
@@ -39,11 +53,20 @@ fn train(counting: &Path, merger: &Path, profile: &Path) -> Result<(), Failure> 
     let counts = profile.with_file_name("counts");
     let _none = fs::remove_dir_all(&counts);
     let mut loads = Command::new("tests/venv");
-    loads.args(["python", "benches/train.py", "--server"]).arg(counting);
+    loads
+        .args(["python", "benches/train.py", "--server"])
+        .arg(counting);
     // With `%m` all processes add to one file.
-    bounded::run(loads.env("LLVM_PROFILE_FILE", counts.join("%m.profraw")), TRAINS_WITHIN)?;
+    bounded::run(
+        loads.env("LLVM_PROFILE_FILE", counts.join("%m.profraw")),
+        TRAINS_WITHIN,
+    )?;
     let whole = counts.with_extension("profdata");
-    run(Command::new(merger).arg("merge").arg(&counts).arg("--output").arg(&whole))?;
+    run(Command::new(merger)
+        .arg("merge")
+        .arg(&counts)
+        .arg("--output")
+        .arg(&whole))?;
     fs::rename(&whole, profile).map_err(|error| format!("{}: {error}", profile.display()))
 }
 
@@ -53,7 +76,9 @@ pub fn llvm_tool(name: &str) -> Result<PathBuf, Failure> {
     if let Some(named) = env::var_os(&variable) {
         return Ok(named.into());
     }
-    let own = Path::new(&rustc_says(&["target-libdir"])?).with_file_name("bin").join(name);
+    let own = Path::new(&rustc_says(&["target-libdir"])?)
+        .with_file_name("bin")
+        .join(name);
     if !own.exists() {
         run(Command::new("rustup").args(["component", "add", "llvm-tools"])).map_err(|why| {
             format!("{name} is missing, and {why}; name one of the LLVM that `rustc -vV` shows in {variable}")

@@ -15,15 +15,25 @@ const EXEMPT: &str = include_str!("../lint-exempt.txt");
 const TYPE_CHECKED: [&str; 2] = ["benches/", "packages/"];
 
 /// A linter's name, the endings of its files, and what has it look at some.
-type Linter = (&'static str, &'static [&'static str], fn(&[String]) -> Outcome);
+type Linter = (
+    &'static str,
+    &'static [&'static str],
+    fn(&[String]) -> Outcome,
+);
 
 const LINTERS: [Linter; 5] = [
     ("ruff (Python)", &[".py"], |files| {
-        Ok(run(Command::new("tests/venv").args(["ruff", "check", "--config", "tests/ruff.toml"]).args(files)))
+        Ok(run(Command::new("tests/venv")
+            .args(["ruff", "check", "--config", "tests/ruff.toml"])
+            .args(files)))
     }),
     ("mypy (Python)", &[".py"], mypy),
     ("gofmt (Go)", &[".go"], gofmt),
-    ("biome (TypeScript, JavaScript)", &[".ts", ".js", ".mjs"], biome),
+    (
+        "biome (TypeScript, JavaScript)",
+        &[".ts", ".js", ".mjs"],
+        biome,
+    ),
     ("shellcheck (shell)", &[".sh"], |files| {
         setup::prepare_shellcheck().map_err(Missing)?;
         Ok(run(Command::new("shellcheck").args(files)))
@@ -32,7 +42,11 @@ const LINTERS: [Linter; 5] = [
 
 /// Runs the linters, which change no file.
 pub fn check(report: &mut Report) {
-    report.run("rustfmt", |_| Ok(run(&mut cargo::without_rocksdb(&["fmt", "--all", "--check"]))));
+    report.run("rustfmt", |_| {
+        Ok(run(&mut cargo::without_rocksdb(&[
+            "fmt", "--all", "--check",
+        ])))
+    });
     report.run("clippy", |_| Ok(clippy()));
     for (name, endings, look) in LINTERS {
         report.run(name, |_| match new_files(endings) {
@@ -51,8 +65,11 @@ pub fn clippy() -> Result<(), Failure> {
 
 /// Files with one of these endings that the first release did not have.
 fn new_files(endings: &[&str]) -> Result<Vec<String>, Failure> {
-    let mut files = source_files(Path::new("."), &[]).map_err(|error| format!("cannot list the sources: {error}"))?;
-    files.retain(|file| endings.iter().any(|ending| file.ends_with(ending)) && !exempt().any(|old| old == file));
+    let mut files = source_files(Path::new("."), &[])
+        .map_err(|error| format!("cannot list the sources: {error}"))?;
+    files.retain(|file| {
+        endings.iter().any(|ending| file.ends_with(ending)) && !exempt().any(|old| old == file)
+    });
     files.sort();
     Ok(files)
 }
@@ -66,7 +83,8 @@ fn exempt() -> impl Iterator<Item = &'static str> {
 fn source_files(folder: &Path, ignored_above: &[&str]) -> io::Result<Vec<String>> {
     let gitignore = fs::read_to_string(folder.join(".gitignore")).unwrap_or_default();
     let patterns = gitignore.lines().map(|line| line.trim_end_matches('/'));
-    let (ignored_here, mut ignored): (Vec<&str>, Vec<&str>) = patterns.partition(|name| name.starts_with('/'));
+    let (ignored_here, mut ignored): (Vec<&str>, Vec<&str>) =
+        patterns.partition(|name| name.starts_with('/'));
     ignored.extend(ignored_above);
     let mut files = Vec::new();
     for entry in fs::read_dir(folder)? {
@@ -78,28 +96,40 @@ fn source_files(folder: &Path, ignored_above: &[&str]) -> io::Result<Vec<String>
         if !entry.file_type()?.is_dir() {
             files.push(name);
         } else if !name.starts_with('.') {
-            files.extend(source_files(&entry.path(), &ignored)?.iter().map(|file| format!("{name}/{file}")));
+            files.extend(
+                source_files(&entry.path(), &ignored)?
+                    .iter()
+                    .map(|file| format!("{name}/{file}")),
+            );
         }
     }
     Ok(files)
 }
 
 fn mypy(files: &[String]) -> Outcome {
-    let sources = files.iter().filter(|file| TYPE_CHECKED.iter().any(|folder| file.starts_with(folder)));
+    let sources = files
+        .iter()
+        .filter(|file| TYPE_CHECKED.iter().any(|folder| file.starts_with(folder)));
     let mut command = Command::new("tests/venv");
-    command.args(["mypy", "--config-file", "xtask/mypy.ini", "--cache-dir"]).arg(cargo::build_directory().join("mypy"));
+    command
+        .args(["mypy", "--config-file", "xtask/mypy.ini", "--cache-dir"])
+        .arg(cargo::build_directory().join("mypy"));
     Ok(run(command.args(sources)))
 }
 
 fn gofmt(files: &[String]) -> Outcome {
     let output = Command::new("gofmt").arg("-l").args(files).output();
-    let output = output.map_err(|_| Missing("there is no `gofmt` here; install Go 1.26 or newer".into()))?;
+    let output =
+        output.map_err(|_| Missing("there is no `gofmt` here; install Go 1.26 or newer".into()))?;
     let unlike = String::from_utf8_lossy(&output.stdout).trim().to_owned();
     if !unlike.is_empty() {
         return Ok(Err(format!("not as gofmt writes them: {unlike}")));
     }
-    let vet =
-        |module: &String| run(Command::new("go").args(["vet", "./..."]).current_dir(module.trim_end_matches("go.mod")));
+    let vet = |module: &String| {
+        run(Command::new("go")
+            .args(["vet", "./..."])
+            .current_dir(module.trim_end_matches("go.mod")))
+    };
     Ok(new_files(&["/go.mod"]).and_then(|modules| modules.iter().try_for_each(vet)))
 }
 
@@ -107,10 +137,14 @@ fn gofmt(files: &[String]) -> Outcome {
 fn biome(files: &[String]) -> Outcome {
     let program = "tests/typescript/node_modules/.bin/biome";
     if !Path::new(program).exists() {
-        let install = run(Command::new("npm").args(["ci", "--no-audit", "--no-fund"]).current_dir("tests/typescript"));
+        let install = run(Command::new("npm")
+            .args(["ci", "--no-audit", "--no-fund"])
+            .current_dir("tests/typescript"));
         install.map_err(|failure| Missing(format!("biome could not be installed: {failure}")))?;
     }
-    Ok(run(Command::new(program).args(["lint", "--error-on-warnings"]).args(files)))
+    Ok(run(Command::new(program)
+        .args(["lint", "--error-on-warnings"])
+        .args(files)))
 }
 
 #[cfg(test)]
@@ -120,10 +154,27 @@ mod tests {
     #[test]
     fn sources_are_found_without_git() {
         let top = std::env::temp_dir().join(format!("xtask-lint-{}", std::process::id()));
-        let sources = ["packages/build/a.py", "packages/target/b.py", "tests/web/c.js"];
-        let others = ["target/d.py", "tests/web/build/e.js", "tests/web/app/build/f.js", ".venv/g.py"];
-        let rules = [(".gitignore", "/target\n"), ("tests/web/.gitignore", "build/\n")];
-        for (path, text) in sources.iter().chain(&others).map(|path| (*path, "")).chain(rules) {
+        let sources = [
+            "packages/build/a.py",
+            "packages/target/b.py",
+            "tests/web/c.js",
+        ];
+        let others = [
+            "target/d.py",
+            "tests/web/build/e.js",
+            "tests/web/app/build/f.js",
+            ".venv/g.py",
+        ];
+        let rules = [
+            (".gitignore", "/target\n"),
+            ("tests/web/.gitignore", "build/\n"),
+        ];
+        for (path, text) in sources
+            .iter()
+            .chain(&others)
+            .map(|path| (*path, ""))
+            .chain(rules)
+        {
             fs::create_dir_all(top.join(path).parent().expect("a folder")).expect("created");
             fs::write(top.join(path), text).expect("written");
         }
@@ -136,7 +187,12 @@ mod tests {
 
     #[test]
     fn every_exempt_file_exists() {
-        let gone: Vec<&str> = exempt().filter(|file| !Path::new("..").join(file).is_file()).collect();
-        assert!(gone.is_empty(), "correct these lines of xtask/lint-exempt.txt: {gone:?}");
+        let gone: Vec<&str> = exempt()
+            .filter(|file| !Path::new("..").join(file).is_file())
+            .collect();
+        assert!(
+            gone.is_empty(),
+            "correct these lines of xtask/lint-exempt.txt: {gone:?}"
+        );
     }
 }

@@ -22,51 +22,123 @@ const SHORTENED_IN_THE_GATE: [&[&str]; 3] = [
         "tests/python/cluster/test_moves.py",
         "tests/python/cluster/test_queue_limits.py",
     ],
-    &["tests/testing/test_page.py", "tests/testing/test_chaos.py::test_a_spared_activity_gets_no_faults"],
+    &[
+        "tests/testing/test_page.py",
+        "tests/testing/test_chaos.py::test_a_spared_activity_gets_no_faults",
+    ],
     &["tests/browser/test_accessibility.py"],
 ];
 
 pub fn run_all() -> Result<(), Failure> {
     let binary = build_server(Profile::Optimised)?;
     let mut cluster = Command::new("tests/venv");
-    cluster.args(["python", "-m", "pytest", "-q", "-s", "tests/python/cluster/test_cluster.py"]);
-    cluster.args(["tests/python/cluster/test_nexus.py", "tests/python/cluster/test_growth.py"]);
-    run(cluster.env("MAINSTAY_BIN", &binary).env("MAINSTAY_CLUSTER_LONG", "1"), WITHIN)?;
+    cluster.args([
+        "python",
+        "-m",
+        "pytest",
+        "-q",
+        "-s",
+        "tests/python/cluster/test_cluster.py",
+    ]);
+    cluster.args([
+        "tests/python/cluster/test_nexus.py",
+        "tests/python/cluster/test_growth.py",
+    ]);
+    run(
+        cluster
+            .env("MAINSTAY_BIN", &binary)
+            .env("MAINSTAY_CLUSTER_LONG", "1"),
+        WITHIN,
+    )?;
     with_apt_lock(setup::prepare_network_namespaces);
     let mut partial = in_venv(&PYTEST);
     partial.args(["-s", "tests/python/cluster/partial_failures"]);
-    run(partial.env("MAINSTAY_BIN", &binary).env("MAINSTAY_CLUSTER_LONG", "1"), WITHIN)?;
+    run(
+        partial
+            .env("MAINSTAY_BIN", &binary)
+            .env("MAINSTAY_CLUSTER_LONG", "1"),
+        WITHIN,
+    )?;
     let mut deployed = in_venv(&PYTEST);
-    deployed.args(["tests/packages/test_kubernetes.py", "tests/packages/test_manual.py::test_cluster"]);
-    deployed.args(["tests/python/cluster/test_disk_space.py", "tests/python/cluster/test_disaster.py"]);
+    deployed.args([
+        "tests/packages/test_kubernetes.py",
+        "tests/packages/test_manual.py::test_cluster",
+    ]);
+    deployed.args([
+        "tests/python/cluster/test_disk_space.py",
+        "tests/python/cluster/test_disaster.py",
+    ]);
     deployed.arg("tests/counterparts");
     deployed.arg("tests/python/test_nexus.py::test_a_java_handler_serves_a_python_caller");
-    deployed.args(["tests/python/test_standby.py", "tests/python/cluster/test_standby.py"]);
+    deployed.args([
+        "tests/python/test_standby.py",
+        "tests/python/cluster/test_standby.py",
+    ]);
     deployed.args([
         "tests/python/test_archival.py",
         "tests/python/test_pages.py",
         "tests/python/test_pages_operations.py",
     ]);
-    deployed.args(["tests/python/test_archive_stores.py", "tests/python/cluster/test_large_payloads.py"]);
-    run(deployed.env("MAINSTAY_BIN", &binary).env("MAINSTAY_CLUSTER_LONG", "1"), WITHIN)?;
+    deployed.args([
+        "tests/python/test_archive_stores.py",
+        "tests/python/cluster/test_large_payloads.py",
+    ]);
+    run(
+        deployed
+            .env("MAINSTAY_BIN", &binary)
+            .env("MAINSTAY_CLUSTER_LONG", "1"),
+        WITHIN,
+    )?;
     with_apt_lock(setup::prepare_browser)?;
     for tests in SHORTENED_IN_THE_GATE {
-        run(in_venv(&PYTEST).args(tests).env("MAINSTAY_BIN", &binary).env("MAINSTAY_CLUSTER_LONG", "1"), WITHIN)?;
+        run(
+            in_venv(&PYTEST)
+                .args(tests)
+                .env("MAINSTAY_BIN", &binary)
+                .env("MAINSTAY_CLUSTER_LONG", "1"),
+            WITHIN,
+        )?;
     }
     let mut migration = in_venv(&PYTEST);
     migration.args(["-s", "tests/migration"]);
-    run(migration.env("MAINSTAY_BIN", &binary).env("MAINSTAY_CLUSTER_LONG", "1"), 2 * WITHIN)?;
+    run(
+        migration
+            .env("MAINSTAY_BIN", &binary)
+            .env("MAINSTAY_CLUSTER_LONG", "1"),
+        2 * WITHIN,
+    )?;
     let mut soak = in_venv(&PYTEST);
-    soak.args(["-s", "tests/python/cluster/test_resource_soak.py", "tests/python/cluster/test_backlog.py"]);
-    run(soak.env("MAINSTAY_BIN", &binary).env("MAINSTAY_CLUSTER_LONG", "1"), 2 * WITHIN)?;
-    let examples = ["python", "go", "typescript", "java", "rust"].map(|language| format!("an_example and {language}"));
-    for part in ["planted_bug", "twins", "test_mistakes", "test_projects", "test_fencing_page", "test_replay"]
-        .into_iter()
-        .chain(examples.iter().map(String::as_str))
+    soak.args([
+        "-s",
+        "tests/python/cluster/test_resource_soak.py",
+        "tests/python/cluster/test_backlog.py",
+    ]);
+    run(
+        soak.env("MAINSTAY_BIN", &binary)
+            .env("MAINSTAY_CLUSTER_LONG", "1"),
+        2 * WITHIN,
+    )?;
+    let examples = ["python", "go", "typescript", "java", "rust"]
+        .map(|language| format!("an_example and {language}"));
+    for part in [
+        "planted_bug",
+        "twins",
+        "test_mistakes",
+        "test_projects",
+        "test_fencing_page",
+        "test_replay",
+    ]
+    .into_iter()
+    .chain(examples.iter().map(String::as_str))
     {
         let mut testing = in_venv(&PYTEST);
         testing.args(["-s", "tests/testing", "-k", part]);
-        run(testing.env("MAINSTAY_BIN", &binary).env("MAINSTAY_CLUSTER_LONG", "1"), WITHIN)?;
+        run(
+            testing
+                .env("MAINSTAY_BIN", &binary)
+                .env("MAINSTAY_CLUSTER_LONG", "1"),
+            WITHIN,
+        )?;
     }
     let mut conformance = Command::new("tests/venv");
     conformance.args(["python", "tests/conformance/run.py", "--cluster"]);
@@ -77,13 +149,26 @@ pub fn run_all() -> Result<(), Failure> {
     for release in &released::ALL {
         let old = released::server(release).map_err(|Missing(reason)| reason)??;
         let mut turns = Command::new("tests/venv");
-        turns.args(["python", "-m", "pytest", "-q", "-s"]).args(WITH_RELEASED_SERVER);
-        turns.env("MAINSTAY_BIN", &binary).env("MAINSTAY_RELEASED_BIN", old).env("MAINSTAY_RELEASED_TURNS", "101");
+        turns
+            .args(["python", "-m", "pytest", "-q", "-s"])
+            .args(WITH_RELEASED_SERVER);
+        turns
+            .env("MAINSTAY_BIN", &binary)
+            .env("MAINSTAY_RELEASED_BIN", old)
+            .env("MAINSTAY_RELEASED_TURNS", "101");
         run(turns.env("MAINSTAY_CLUSTER_LONG", "1"), WITHIN)?;
     }
-    run(command(&["test", "--workspace", "--test", "round_trip"])?.env("PROPTEST_CASES", "20"), WITHIN)?;
+    run(
+        command(&["test", "--workspace", "--test", "round_trip"])?.env("PROPTEST_CASES", "20"),
+        WITHIN,
+    )?;
     let mut series = without_rocksdb(&sim::SERIES_TESTS);
-    run(series.args(["--", "--include-ignored"]).env("MAINSTAY_CLUSTER_LONG", "1"), WITHIN)?;
+    run(
+        series
+            .args(["--", "--include-ignored"])
+            .env("MAINSTAY_CLUSTER_LONG", "1"),
+        WITHIN,
+    )?;
     sim::old_releases::compare(sim::old_releases::SEEDS)?;
     platforms::command(&[])?;
     libfuzzer::command(&[])

@@ -71,7 +71,9 @@ const USAGE: &str = "usage: cargo xtask demo | build | test | lint | ci | fix | 
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let (task, rest) = arguments.split_first().map_or(("", &[][..]), |(task, rest)| (task.as_str(), rest));
+    let (task, rest) = arguments
+        .split_first()
+        .map_or(("", &[][..]), |(task, rest)| (task.as_str(), rest));
     let done = match task {
         "demo" => setup::prepare().and_then(|()| demo::demo()),
         "build" => setup::prepare()
@@ -84,13 +86,20 @@ fn main() -> ExitCode {
         "lint" => setup::prepare().and_then(|()| lint()),
         "ci" => setup::prepare().and_then(|()| ci(rest)),
         "fix" => fix(),
-        "guided" => setup::prepare().and_then(|()| guided::build()).map(|server| println!("{}", server.display())),
+        "guided" => setup::prepare()
+            .and_then(|()| guided::build())
+            .map(|server| println!("{}", server.display())),
         "dist" => dist::dist(rest),
         "platforms" => setup::prepare().and_then(|()| platforms::command(rest)),
-        "released" => setup::prepare()
-            .and_then(|()| released::server(&released::LATEST).unwrap_or_else(|Missing(reason)| Err(reason)).map(drop)),
+        "released" => setup::prepare().and_then(|()| {
+            released::server(&released::LATEST)
+                .unwrap_or_else(|Missing(reason)| Err(reason))
+                .map(drop)
+        }),
         "sim" => sim::command(),
-        "fuzz" if rest.first().is_some_and(|word| word == "--libfuzzer") => libfuzzer::command(&rest[1..]),
+        "fuzz" if rest.first().is_some_and(|word| word == "--libfuzzer") => {
+            libfuzzer::command(&rest[1..])
+        }
         "fuzz" => fuzz(Profile::Optimised, rest),
         "tidy" => tidy::check(),
         "cargo" => setup::prepare().and_then(|()| cargo::pass_on(rest)),
@@ -134,7 +143,9 @@ fn ci(words: &[String]) -> Result<(), Failure> {
     report.run("documentation", |_| Ok(docs()));
     gate::test(&["--all".into()], &mut report)?;
     if words.iter().any(|word| word == "--long") {
-        report.run("fuzz, a minute a target", |_| Ok(fuzz(Profile::Optimised, &["--seconds".into(), "60".into()])));
+        report.run("fuzz, a minute a target", |_| {
+            Ok(fuzz(Profile::Optimised, &["--seconds".into(), "60".into()]))
+        });
     }
     report.run("300 seeds of swarm", |_| Ok(sim::gate()));
     report.close()
@@ -155,14 +166,22 @@ fn docs() -> Result<(), Failure> {
 
 fn fix() -> Result<(), Failure> {
     cargo(&["fmt", "--all"])?;
-    cargo(&["clippy", "--workspace", "--fix", "--allow-dirty", "--allow-staged"])
+    cargo(&[
+        "clippy",
+        "--workspace",
+        "--fix",
+        "--allow-dirty",
+        "--allow-staged",
+    ])
 }
 
 /// Runs a command to its end; anything but success is a failure that names it.
 fn run(command: &mut Command) -> Result<(), Failure> {
     let name = command.get_program().to_string_lossy().into_owned();
     let began = Instant::now();
-    let status = command.status().map_err(|e| format!("{name} did not start: {e}"))?;
+    let status = command
+        .status()
+        .map_err(|e| format!("{name} did not start: {e}"))?;
     if !status.success() {
         return Err(format!("{name} failed ({status})"));
     }

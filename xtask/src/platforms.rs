@@ -33,8 +33,19 @@ pub fn command(words: &[String]) -> Result<(), Failure> {
 fn arm() -> Result<(), Failure> {
     let (target, directory) = (Target::ARM_LINUX, target::directory("cross"));
     // Both commands select the same packages, so that each library is compiled once.
-    let digests = ["--package", "mainstay", "--package", "mainstay-shard", "--test", "levels"];
-    run(&mut target.cargo(&[&["build", "--bin", "mainstay"], &digests[..]].concat(), &directory, &[])?)?;
+    let digests = [
+        "--package",
+        "mainstay",
+        "--package",
+        "mainstay-shard",
+        "--test",
+        "levels",
+    ];
+    run(&mut target.cargo(
+        &[&["build", "--bin", "mainstay"], &digests[..]].concat(),
+        &directory,
+        &[],
+    )?)?;
     let server = directory.join(target.to_string()).join("debug/mainstay");
     host_paths::check(&server, &directory)?;
     let mut test = target.cargo(&[&["test"], &digests[..]].concat(), &directory, &[])?;
@@ -42,21 +53,32 @@ fn arm() -> Result<(), Failure> {
 
     let (native, emulated) = (build_server(Profile::Dev)?, emulate(&server)?);
     let mut packages = in_venv(&PYTEST);
-    packages.arg("tests/platforms/test_arm.py").env("MAINSTAY_BIN", &native).env("MAINSTAY_ARM_BIN", &server);
+    packages
+        .arg("tests/platforms/test_arm.py")
+        .env("MAINSTAY_BIN", &native)
+        .env("MAINSTAY_ARM_BIN", &server);
     bounded::run(&mut packages, WITHIN)?;
     // An emulated node without optimisation is too slow for the timeouts of a cluster.
     let mut stored = in_venv(&PYTEST);
-    stored.args(["tests/released/test_recordings.py", "-k", "one-node"]).env("MAINSTAY_BIN", &emulated);
+    stored
+        .args(["tests/released/test_recordings.py", "-k", "one-node"])
+        .env("MAINSTAY_BIN", &emulated);
     bounded::run(&mut stored, WITHIN)?;
-    bounded::run(in_venv(&["python", "tests/conformance/run.py", "--sample"]).env("MAINSTAY_BIN", &emulated), WITHIN)
+    bounded::run(
+        in_venv(&["python", "tests/conformance/run.py", "--sample"]).env("MAINSTAY_BIN", &emulated),
+        WITHIN,
+    )
 }
 
 /// A script that tests start in place of the server.
 fn emulate(server: &Path) -> Result<PathBuf, Failure> {
     let script = server.with_file_name("mainstay-emulated");
-    fs::write(&script, format!("#!/bin/sh\nexec {EMULATOR} \"${{0%-emulated}}\" \"$@\"\n"))
-        .and_then(|()| fs::set_permissions(&script, fs::Permissions::from_mode(0o755)))
-        .map_err(|error| format!("{}: {error}", script.display()))?;
+    fs::write(
+        &script,
+        format!("#!/bin/sh\nexec {EMULATOR} \"${{0%-emulated}}\" \"$@\"\n"),
+    )
+    .and_then(|()| fs::set_permissions(&script, fs::Permissions::from_mode(0o755)))
+    .map_err(|error| format!("{}: {error}", script.display()))?;
     Ok(script)
 }
 
@@ -65,16 +87,37 @@ fn macos() -> Result<(), Failure> {
     let (target, programs) = (Target::ARM_MACOS, install_zig()?);
     target.prepare_standard_library()?;
     let others = env::var_os("PATH").unwrap_or_default();
-    let path = env::join_paths([programs.clone()].into_iter().chain(env::split_paths(&others)));
+    let path = env::join_paths(
+        [programs.clone()]
+            .into_iter()
+            .chain(env::split_paths(&others)),
+    );
     let path = path.map_err(|error| format!("{}: {error}", programs.display()))?;
     let directory = target::directory("cross");
     let mut check = Command::new(programs.join("cargo-zigbuild"));
-    check.args(["clippy", "--package", "mainstay", "--package", "xtask", "--target", &target.to_string()]);
+    check.args([
+        "clippy",
+        "--package",
+        "mainstay",
+        "--package",
+        "xtask",
+        "--target",
+        &target.to_string(),
+    ]);
     // mimalloc's C code includes a header of Apple's SDK. This replaces its build script.
-    check.arg("--config").arg(format!("target.{target}.mimalloc.rustc-link-lib=['mimalloc']"));
-    check.envs(without_rocksdb(&[]).get_envs().filter_map(|(name, value)| Some((name, value?))));
+    check.arg("--config").arg(format!(
+        "target.{target}.mimalloc.rustc-link-lib=['mimalloc']"
+    ));
+    check.envs(
+        without_rocksdb(&[])
+            .get_envs()
+            .filter_map(|(name, value)| Some((name, value?))),
+    );
     // Nothing is linked, so the library need not be there.
-    check.env("PATH", &path).env("CARGO_TARGET_DIR", &directory).env("ROCKSDB_LIB_DIR", &directory);
+    check
+        .env("PATH", &path)
+        .env("CARGO_TARGET_DIR", &directory)
+        .env("ROCKSDB_LIB_DIR", &directory);
     run(check.args(["--", "-D", "warnings"]))?;
     let zig = [
         &programs.join("python").to_string_lossy(),
@@ -88,14 +131,23 @@ fn macos() -> Result<(), Failure> {
     ]
     .map(String::from);
     rocksdb::check(target, &zig, &directory)?;
-    bounded::run(in_venv(&PYTEST).arg("tests/platforms/test_macos.py").env("MAINSTAY_ZIG_PYTHON", &zig[0]), WITHIN)
+    bounded::run(
+        in_venv(&PYTEST)
+            .arg("tests/platforms/test_macos.py")
+            .env("MAINSTAY_ZIG_PYTHON", &zig[0]),
+        WITHIN,
+    )
 }
 
 /// Returns the folder of its programs.
 fn install_zig() -> Result<PathBuf, Failure> {
-    let environment = setup::cache().ok_or("neither XDG_CACHE_HOME nor HOME is set")?.join("tools/zig");
+    let environment = setup::cache()
+        .ok_or("neither XDG_CACHE_HOME nor HOME is set")?
+        .join("tools/zig");
     if !environment.join("bin/pip").exists() {
-        run(Command::new("python3").args(["-m", "venv"]).arg(&environment))?;
+        run(Command::new("python3")
+            .args(["-m", "venv"])
+            .arg(&environment))?;
     }
     run(Command::new(environment.join("bin/pip"))
         .args(["install", "--quiet", "--disable-pip-version-check"])

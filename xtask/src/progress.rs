@@ -23,7 +23,13 @@ pub struct Progress {
 impl Progress {
     pub fn begin(what: &'static str, expected: Option<Duration>) -> Self {
         let on_terminal = stderr().is_terminal();
-        let progress = Self { what, began: Instant::now(), expected, on_terminal, drawn: None };
+        let progress = Self {
+            what,
+            began: Instant::now(),
+            expected,
+            on_terminal,
+            drawn: None,
+        };
         match expected {
             Some(expected) => eprintln!("xtask: {what}; that takes about {}", in_words(expected)),
             None => eprintln!("xtask: {what}"),
@@ -40,7 +46,11 @@ impl Progress {
 
     /// To be called often; draws when it is time.
     pub fn tell(&mut self, doing: &str) {
-        let pause = if self.on_terminal { ON_TERMINAL } else { IN_LOG };
+        let pause = if self.on_terminal {
+            ON_TERMINAL
+        } else {
+            IN_LOG
+        };
         if self.drawn.unwrap_or(self.began).elapsed() < pause {
             return;
         }
@@ -56,11 +66,17 @@ impl Progress {
 
     fn line(&self, elapsed: Duration, doing: &str) -> String {
         let left = match self.expected {
-            Some(expected) if expected > elapsed => format!(", about {} left", in_words(expected - elapsed)),
+            Some(expected) if expected > elapsed => {
+                format!(", about {} left", in_words(expected - elapsed))
+            }
             Some(_) => ", nearly done".into(),
             None => String::new(),
         };
-        format!("xtask: {}: {}{left} ({doing})", self.what, in_words(elapsed))
+        format!(
+            "xtask: {}: {}{left} ({doing})",
+            self.what,
+            in_words(elapsed)
+        )
     }
 
     /// Leaves a clean line behind.
@@ -76,7 +92,11 @@ impl Progress {
 
 fn in_words(time: Duration) -> String {
     let seconds = time.as_secs();
-    if seconds < 60 { format!("{seconds} s") } else { format!("{} min {:02} s", seconds / 60, seconds % 60) }
+    if seconds < 60 {
+        format!("{seconds} s")
+    } else {
+        format!("{} min {:02} s", seconds / 60, seconds % 60)
+    }
 }
 
 /// How long a step took when this machine did it last.
@@ -104,10 +124,19 @@ mod tests {
     #[test]
     fn the_line_says_what_is_left() {
         let mut progress = Progress::begin("building", None);
-        assert_eq!(progress.line(Duration::from_secs(5), "hyper"), "xtask: building: 5 s (hyper)");
+        assert_eq!(
+            progress.line(Duration::from_secs(5), "hyper"),
+            "xtask: building: 5 s (hyper)"
+        );
         progress.expected = Some(Duration::from_secs(300));
         let line = progress.line(Duration::from_secs(95), "hyper");
-        assert_eq!(line, "xtask: building: 1 min 35 s, about 3 min 25 s left (hyper)");
-        assert_eq!(progress.line(Duration::from_secs(301), "x"), "xtask: building: 5 min 01 s, nearly done (x)");
+        assert_eq!(
+            line,
+            "xtask: building: 1 min 35 s, about 3 min 25 s left (hyper)"
+        );
+        assert_eq!(
+            progress.line(Duration::from_secs(301), "x"),
+            "xtask: building: 5 min 01 s, nearly done (x)"
+        );
     }
 }

@@ -18,14 +18,23 @@ pub struct Release {
 }
 
 /// Feature level 1.
-const FIRST: Release =
-    Release { version: "0.1.0", commit: "b00438e7df8bf78a97edc13e2678f46b67d0dbc6", package: "mainstay-server" };
+const FIRST: Release = Release {
+    version: "0.1.0",
+    commit: "b00438e7df8bf78a97edc13e2678f46b67d0dbc6",
+    package: "mainstay-server",
+};
 /// Feature level 2.
-const SECOND: Release =
-    Release { version: "0.1.1", commit: "491048c2bca25f2c10fa698dd23b23350b0ac141", package: "mainstay" };
+const SECOND: Release = Release {
+    version: "0.1.1",
+    commit: "491048c2bca25f2c10fa698dd23b23350b0ac141",
+    package: "mainstay",
+};
 /// Feature level 3.
-pub const LATEST: Release =
-    Release { version: "0.1.2", commit: "1ea8f0be1f37d5564089e27d655408c282e4a8c3", package: "mainstay" };
+pub const LATEST: Release = Release {
+    version: "0.1.2",
+    commit: "1ea8f0be1f37d5564089e27d655408c282e4a8c3",
+    package: "mainstay",
+};
 pub const ALL: [Release; 3] = [FIRST, SECOND, LATEST];
 
 pub const LOG_DIGESTS: &str = "log_digests";
@@ -45,8 +54,9 @@ pub fn log_digests(release: &Release) -> Result<Result<PathBuf, Failure>, Missin
 }
 
 fn program(release: &Release, name: &str) -> Result<Result<PathBuf, Failure>, Missing> {
-    let cache =
-        setup::cache().ok_or(Missing("there is no cache directory: neither XDG_CACHE_HOME nor HOME is set".into()))?;
+    let cache = setup::cache().ok_or(Missing(
+        "there is no cache directory: neither XDG_CACHE_HOME nor HOME is set".into(),
+    ))?;
     let directory = cache.join("released").join(&release.commit[..7]);
     let binary = directory.join(name);
     if !binary.exists() {
@@ -58,8 +68,14 @@ fn program(release: &Release, name: &str) -> Result<Result<PathBuf, Failure>, Mi
     Ok(Ok(binary))
 }
 
-fn look_for_commit(Release { version, commit, .. }: &Release) -> Result<(), Missing> {
-    let found = Command::new("git").args(["cat-file", "-e", &format!("{commit}^{{commit}}")]).output();
+fn look_for_commit(
+    Release {
+        version, commit, ..
+    }: &Release,
+) -> Result<(), Missing> {
+    let found = Command::new("git")
+        .args(["cat-file", "-e", &format!("{commit}^{{commit}}")])
+        .output();
     if found.is_ok_and(|found| found.status.success()) {
         return Ok(());
     }
@@ -85,7 +101,12 @@ fn build(release: &Release, directory: &Path, binary: &Path) -> Result<(), Failu
         return Ok(());
     }
     let (source, target) = (directory.join("source"), directory.join("target"));
-    let clean = || [&source, &target].into_iter().filter(|path| path.exists()).try_for_each(fs::remove_dir_all);
+    let clean = || {
+        [&source, &target]
+            .into_iter()
+            .filter(|path| path.exists())
+            .try_for_each(fs::remove_dir_all)
+    };
     // An earlier try may have been interrupted.
     clean().map_err(failed)?;
     unpack(release, directory, &source)?;
@@ -96,11 +117,20 @@ fn build(release: &Release, directory: &Path, binary: &Path) -> Result<(), Failu
     let built = if binary.ends_with(LOG_DIGESTS) {
         let example = Path::new("crates/shard/examples/log_digests.rs");
         let copy = source.join(example);
-        fs::create_dir_all(copy.with_file_name("")).and_then(|()| fs::copy(example, copy)).map_err(failed)?;
+        fs::create_dir_all(copy.with_file_name(""))
+            .and_then(|()| fs::copy(example, copy))
+            .map_err(failed)?;
         cargo.args(["build", "--locked", "--workspace", "--example", LOG_DIGESTS]);
         target.join("debug/examples").join(LOG_DIGESTS)
     } else {
-        cargo.args(["build", "--locked", "--package", release.package, "--bin", "mainstay"]);
+        cargo.args([
+            "build",
+            "--locked",
+            "--package",
+            release.package,
+            "--bin",
+            "mainstay",
+        ]);
         target.join("debug/mainstay")
     };
     cargo.current_dir(&source).env("CARGO_TARGET_DIR", &target);
@@ -109,18 +139,35 @@ fn build(release: &Release, directory: &Path, binary: &Path) -> Result<(), Failu
     // The published binary has none either.
     cargo.env("CARGO_PROFILE_DEV_DEBUG_ASSERTIONS", "false");
     rocksdb::link_into(&mut cargo)?;
-    first_build(&mut cargo, "compiling an earlier release, once for this machine", "released", Some(TO_ROCKSDB))?;
+    first_build(
+        &mut cargo,
+        "compiling an earlier release, once for this machine",
+        "released",
+        Some(TO_ROCKSDB),
+    )?;
     // Two thirds of the file are for debuggers.
-    let _ = Command::new("strip").arg("--strip-debug").arg(&built).status();
-    fs::rename(&built, binary).and_then(|()| clean()).map_err(failed)
+    let _ = Command::new("strip")
+        .arg("--strip-debug")
+        .arg(&built)
+        .status();
+    fs::rename(&built, binary)
+        .and_then(|()| clean())
+        .map_err(failed)
 }
 
 /// The release's files, without a trace in the checkout.
 fn unpack(release: &Release, directory: &Path, source: &Path) -> Result<(), Failure> {
     let archive = directory.join("source.tar");
     fs::create_dir_all(source).map_err(|error| format!("{}: {error}", source.display()))?;
-    run(Command::new("git").args(["archive", "--format", "tar", "--output"]).arg(&archive).arg(release.commit))?;
-    run(Command::new("tar").arg("-xf").arg(&archive).arg("-C").arg(source))?;
+    run(Command::new("git")
+        .args(["archive", "--format", "tar", "--output"])
+        .arg(&archive)
+        .arg(release.commit))?;
+    run(Command::new("tar")
+        .arg("-xf")
+        .arg(&archive)
+        .arg("-C")
+        .arg(source))?;
     fs::remove_file(&archive).map_err(|error| format!("{}: {error}", archive.display()))
 }
 
@@ -128,7 +175,10 @@ fn unpack(release: &Release, directory: &Path, source: &Path) -> Result<(), Fail
 fn adopt_profiles(source: &Path) -> io::Result<()> {
     fs::copy(".cargo/config.toml", source.join(".cargo/config.toml"))?;
     let manifest = source.join("Cargo.toml");
-    let (old, new) = (fs::read_to_string(&manifest)?, fs::read_to_string("Cargo.toml")?);
+    let (old, new) = (
+        fs::read_to_string(&manifest)?,
+        fs::read_to_string("Cargo.toml")?,
+    );
     fs::write(manifest, with_profiles_of(&old, &new))
 }
 
@@ -136,7 +186,10 @@ fn adopt_profiles(source: &Path) -> io::Result<()> {
 fn with_profiles_of(old: &str, new: &str) -> String {
     const BEGIN: &str = "\n[profile.";
     let kept = old.split_once(BEGIN).map_or(old, |(before, _)| before);
-    new.split_once(BEGIN).map_or(old.to_owned(), |(_, profiles)| format!("{kept}{BEGIN}{profiles}"))
+    new.split_once(BEGIN)
+        .map_or(old.to_owned(), |(_, profiles)| {
+            format!("{kept}{BEGIN}{profiles}")
+        })
 }
 
 /// Gives cargo the libraries of others that today's server is built with. It looks itself which of them fit.
@@ -144,7 +197,11 @@ fn share_libraries(from: &Path, to: &Path) -> io::Result<()> {
     // Small files that cargo may write to are copied, with their times, by which it knows what is fresh.
     for part in [".fingerprint", "build"] {
         fs::create_dir_all(to.join(part))?;
-        let copied = Command::new("cp").arg("-a").args(of_others(&from.join(part))?).arg(to.join(part)).status()?;
+        let copied = Command::new("cp")
+            .arg("-a")
+            .args(of_others(&from.join(part))?)
+            .arg(to.join(part))
+            .status()?;
         if !copied.success() {
             return Err(io::Error::other("cp failed"));
         }
@@ -152,8 +209,10 @@ fn share_libraries(from: &Path, to: &Path) -> io::Result<()> {
     // Libraries are only read, or replaced as a whole: another name for the same file will do.
     fs::create_dir_all(to.join("deps"))?;
     for file in of_others(&from.join("deps"))? {
-        let is_library =
-            file.extension().and_then(OsStr::to_str).is_some_and(|end| ["rlib", "rmeta", "so"].contains(&end));
+        let is_library = file
+            .extension()
+            .and_then(OsStr::to_str)
+            .is_some_and(|end| ["rlib", "rmeta", "so"].contains(&end));
         if let (true, Some(name)) = (is_library, file.file_name()) {
             fs::hard_link(&file, to.join("deps").join(name))?;
         }
@@ -165,9 +224,13 @@ fn share_libraries(from: &Path, to: &Path) -> io::Result<()> {
 fn of_others(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let is_ours = |path: &PathBuf| {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        ["mainstay", "xtask"].iter().any(|ours| name.trim_start_matches("lib").starts_with(ours))
+        ["mainstay", "xtask"]
+            .iter()
+            .any(|ours| name.trim_start_matches("lib").starts_with(ours))
     };
-    let paths: io::Result<Vec<PathBuf>> = fs::read_dir(directory)?.map(|entry| Ok(entry?.path())).collect();
+    let paths: io::Result<Vec<PathBuf>> = fs::read_dir(directory)?
+        .map(|entry| Ok(entry?.path()))
+        .collect();
     Ok(paths?.into_iter().filter(|path| !is_ours(path)).collect())
 }
 
@@ -188,9 +251,13 @@ mod tests {
     fn our_own_libraries_are_not_shared() {
         let scratch = std::env::temp_dir().join(format!("mainstay-share-{}", std::process::id()));
         let (from, to) = (scratch.join("from"), scratch.join("to"));
-        for name in
-            [".fingerprint/serde-1", ".fingerprint/mainstay-api-1", "build/mainstay-api-1", "build/ring-1", "deps"]
-        {
+        for name in [
+            ".fingerprint/serde-1",
+            ".fingerprint/mainstay-api-1",
+            "build/mainstay-api-1",
+            "build/ring-1",
+            "deps",
+        ] {
             fs::create_dir_all(from.join(name)).expect("a directory");
         }
         for name in ["libserde-1.rlib", "libmainstay_api-1.rlib", "serde-1.d"] {
@@ -198,8 +265,16 @@ mod tests {
         }
         share_libraries(&from, &to).expect("shared");
         let shared = |name: &str| to.join(name).exists();
-        assert!(shared("deps/libserde-1.rlib") && shared(".fingerprint/serde-1") && shared("build/ring-1"));
-        assert!(!shared("deps/libmainstay_api-1.rlib") && !shared("build/mainstay-api-1") && !shared("deps/serde-1.d"));
+        assert!(
+            shared("deps/libserde-1.rlib")
+                && shared(".fingerprint/serde-1")
+                && shared("build/ring-1")
+        );
+        assert!(
+            !shared("deps/libmainstay_api-1.rlib")
+                && !shared("build/mainstay-api-1")
+                && !shared("deps/serde-1.d")
+        );
         fs::remove_dir_all(&scratch).expect("removed");
     }
 }

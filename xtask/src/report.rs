@@ -43,26 +43,53 @@ pub struct Report {
 
 impl Default for Report {
     fn default() -> Self {
-        let task =
-            format!("cargo xtask {}", env::args().skip(1).map(|word| quoted(&word)).collect::<Vec<_>>().join(" "));
-        Self { rows: Vec::new(), task, footnote: String::new(), began: Instant::now(), earlier_seconds: 0 }
+        let task = format!(
+            "cargo xtask {}",
+            env::args()
+                .skip(1)
+                .map(|word| quoted(&word))
+                .collect::<Vec<_>>()
+                .join(" ")
+        );
+        Self {
+            rows: Vec::new(),
+            task,
+            footnote: String::new(),
+            began: Instant::now(),
+            earlier_seconds: 0,
+        }
     }
 }
 
 impl Report {
     /// One of several tasks goes on with the rows of those before it.
     pub fn begin() -> Self {
-        Self::resume(&kept_in().and_then(|path| fs::read_to_string(path).ok()).unwrap_or_default())
+        Self::resume(
+            &kept_in()
+                .and_then(|path| fs::read_to_string(path).ok())
+                .unwrap_or_default(),
+        )
     }
 
     fn resume(kept: &str) -> Self {
-        let earlier_seconds = kept.lines().find_map(|line| line.strip_prefix(ELAPSED)?.parse().ok()).unwrap_or(0);
-        Self { rows: kept.lines().filter_map(Row::parse).collect(), earlier_seconds, ..Self::default() }
+        let earlier_seconds = kept
+            .lines()
+            .find_map(|line| line.strip_prefix(ELAPSED)?.parse().ok())
+            .unwrap_or(0);
+        Self {
+            rows: kept.lines().filter_map(Row::parse).collect(),
+            earlier_seconds,
+            ..Self::default()
+        }
     }
 
     /// The opposite of [`Self::resume`].
     fn kept(&self) -> String {
-        format!("{ELAPSED}{}\n{}", self.seconds(), self.rows.iter().map(Row::line).collect::<String>())
+        format!(
+            "{ELAPSED}{}\n{}",
+            self.seconds(),
+            self.rows.iter().map(Row::line).collect::<String>()
+        )
     }
 
     /// Less than the sum of the rows, since suites run side by side.
@@ -99,7 +126,8 @@ impl Report {
     /// Prints the table. In continuous integration a suite that lacks a tool is a failure: nobody would notice otherwise.
     pub fn close(self) -> Result<(), Failure> {
         if let Some(path) = kept_in() {
-            fs::write(&path, self.kept()).map_err(|error| format!("{}: {error}", path.display()))?;
+            fs::write(&path, self.kept())
+                .map_err(|error| format!("{}: {error}", path.display()))?;
         }
         println!("\n{}", self.table());
         self.verdict(setup::is_ci())
@@ -108,26 +136,62 @@ impl Report {
     /// A failure that lists what failed, also in earlier tasks, with commands and logs.
     pub fn verdict(&self, is_strict: bool) -> Result<(), Failure> {
         let mut text = String::new();
-        for Row { suite, counts, is_missing, .. } in &self.rows {
+        for Row {
+            suite,
+            counts,
+            is_missing,
+            ..
+        } in &self.rows
+        {
             for remark in &counts.remarks {
                 let (label, what) = remark.parts();
                 let _ = match remark {
                     Remark::Skipped(_) if !(is_strict && *is_missing) => Ok(()),
-                    Remark::Skipped(_) | Remark::Failed(_) => write!(text, "\n{label} in {suite}: {what}"),
+                    Remark::Skipped(_) | Remark::Failed(_) => {
+                        write!(text, "\n{label} in {suite}: {what}")
+                    }
                     Remark::Repeat(_) | Remark::Log(_) => write!(text, "\n  {label}: {what}"),
                 };
             }
         }
-        if text.is_empty() { Ok(()) } else { Err(format!("not all suites passed{text}")) }
+        if text.is_empty() {
+            Ok(())
+        } else {
+            Err(format!("not all suites passed{text}"))
+        }
     }
 
     fn table(&self) -> String {
-        let widest = self.rows.iter().map(|row| row.suite.len()).max().unwrap_or_default().max(5);
-        let mut text = format!("{:widest$}  passed  failed  skipped  seconds  CPU seconds\n", "suite");
-        for Row { suite, counts, seconds, cpu_seconds, .. } in &self.rows {
-            let Counts { passed, failed, skipped, .. } = counts;
+        let widest = self
+            .rows
+            .iter()
+            .map(|row| row.suite.len())
+            .max()
+            .unwrap_or_default()
+            .max(5);
+        let mut text = format!(
+            "{:widest$}  passed  failed  skipped  seconds  CPU seconds\n",
+            "suite"
+        );
+        for Row {
+            suite,
+            counts,
+            seconds,
+            cpu_seconds,
+            ..
+        } in &self.rows
+        {
+            let Counts {
+                passed,
+                failed,
+                skipped,
+                ..
+            } = counts;
             let cpu = cpu_seconds.map_or("-".into(), |cpu| cpu.to_string());
-            let _ = writeln!(text, "{suite:widest$}  {passed:6}  {failed:6}  {skipped:7}  {seconds:7}  {cpu:>11}");
+            let _ = writeln!(
+                text,
+                "{suite:widest$}  {passed:6}  {failed:6}  {skipped:7}  {seconds:7}  {cpu:>11}"
+            );
         }
         // The reasons of single tests are in the logs.
         for Row { suite, counts, .. } in self.rows.iter().filter(|row| row.is_missing) {
@@ -139,7 +203,9 @@ impl Report {
         let sum = |of: fn(&Counts) -> u64| self.rows.iter().map(|row| of(&row.counts)).sum::<u64>();
         let minutes = |seconds: u64| format!("{} min {:02} s", seconds / 60, seconds % 60);
         let cpu: Option<u64> = self.rows.iter().map(|row| row.cpu_seconds).sum();
-        let cpu = cpu.map(|cpu| format!(", with {} of CPU time", minutes(cpu))).unwrap_or_default();
+        let cpu = cpu
+            .map(|cpu| format!(", with {} of CPU time", minutes(cpu)))
+            .unwrap_or_default();
         let (passed, failed, skipped) = (sum(|c| c.passed), sum(|c| c.failed), sum(|c| c.skipped));
         let _ = writeln!(text, "in {}{cpu}", minutes(self.seconds()));
         let _ = write!(text, "{passed} passed, {failed} failed, {skipped} skipped");
@@ -155,12 +221,18 @@ impl Row {
         match work(&mut counts) {
             Ok(Ok(())) if counts == Counts::default() => counts.passed = 1,
             // The exit code decides: a line of a log may look like a failed test.
-            Ok(Ok(())) => counts.remarks.retain(|remark| matches!(remark, Remark::Skipped(_))),
+            Ok(Ok(())) => counts
+                .remarks
+                .retain(|remark| matches!(remark, Remark::Skipped(_))),
             Ok(Err(sentence)) => {
                 eprintln!("xtask: {suite}: {sentence}");
                 // It may have ended without a word, or after all tests had passed.
                 counts.failed = counts.failed.max(1);
-                if !counts.remarks.iter().any(|remark| matches!(remark, Remark::Failed(_))) {
+                if !counts
+                    .remarks
+                    .iter()
+                    .any(|remark| matches!(remark, Remark::Failed(_)))
+                {
                     counts.remarks.push(Remark::Failed(sentence));
                 }
             }
@@ -171,8 +243,16 @@ impl Row {
             }
         }
         let seconds = began.elapsed().as_secs();
-        let cpu_seconds = processes::cpu_seconds().zip(cpu_before).map(|(now, before)| now.saturating_sub(before));
-        Self { suite: suite.to_owned(), counts, is_missing, seconds, cpu_seconds }
+        let cpu_seconds = processes::cpu_seconds()
+            .zip(cpu_before)
+            .map(|(now, before)| now.saturating_sub(before));
+        Self {
+            suite: suite.to_owned(),
+            counts,
+            is_missing,
+            seconds,
+            cpu_seconds,
+        }
     }
 
     pub fn has_failed(&self) -> bool {
@@ -182,17 +262,34 @@ impl Row {
     /// Says how a suite that failed is run again, and where its output is.
     pub fn explain(&mut self, command: &str, log: &Path) {
         self.counts.repeat_with(|_| command.to_owned());
-        self.counts.remarks.push(Remark::Log(log.display().to_string()));
+        self.counts
+            .remarks
+            .push(Remark::Log(log.display().to_string()));
     }
 
     /// One line; tabs and line ends of remarks become spaces.
     pub fn line(&self) -> String {
-        let Counts { passed, failed, skipped, remarks } = &self.counts;
-        let Self { suite, seconds, is_missing, .. } = self;
-        let cpu = self.cpu_seconds.map(|cpu| cpu.to_string()).unwrap_or_default();
-        let head = format!("{suite}\t{passed}\t{failed}\t{skipped}\t{seconds}\t{cpu}\t{is_missing}");
+        let Counts {
+            passed,
+            failed,
+            skipped,
+            remarks,
+        } = &self.counts;
+        let Self {
+            suite,
+            seconds,
+            is_missing,
+            ..
+        } = self;
+        let cpu = self
+            .cpu_seconds
+            .map(|cpu| cpu.to_string())
+            .unwrap_or_default();
+        let head =
+            format!("{suite}\t{passed}\t{failed}\t{skipped}\t{seconds}\t{cpu}\t{is_missing}");
         let remarks = remarks.iter().map(Remark::parts);
-        let remarks = remarks.map(|(ended, text)| format!("\t{ended}: {}", text.replace(['\t', '\n'], " ")));
+        let remarks =
+            remarks.map(|(ended, text)| format!("\t{ended}: {}", text.replace(['\t', '\n'], " ")));
         format!("{head}{}\n", remarks.collect::<String>())
     }
 
@@ -203,17 +300,36 @@ impl Row {
         let (passed, failed, skipped, seconds) = (number()?, number()?, number()?, number()?);
         let cpu_seconds = number();
         let is_missing = parts.next()? == "true";
-        let remarks =
-            parts.filter_map(|part| part.split_once(": ")).filter_map(|(ended, text)| Remark::of(ended, text));
+        let remarks = parts
+            .filter_map(|part| part.split_once(": "))
+            .filter_map(|(ended, text)| Remark::of(ended, text));
         let remarks = remarks.collect();
-        Some(Self { suite, counts: Counts { passed, failed, skipped, remarks }, is_missing, seconds, cpu_seconds })
+        Some(Self {
+            suite,
+            counts: Counts {
+                passed,
+                failed,
+                skipped,
+                remarks,
+            },
+            is_missing,
+            seconds,
+            cpu_seconds,
+        })
     }
 }
 
 /// A word as a shell reads it.
 pub fn quoted(word: &str) -> String {
-    let is_plain = !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "-_./:=".contains(c));
-    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+    let is_plain = !word.is_empty()
+        && word
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "-_./:=".contains(c));
+    if is_plain {
+        word.to_owned()
+    } else {
+        format!("'{}'", word.replace('\'', r"'\''"))
+    }
 }
 
 fn kept_in() -> Option<PathBuf> {
@@ -228,22 +344,38 @@ mod tests {
     fn the_verdict_names_what_failed() {
         let mut report = Report::default();
         report.run("all", |counts| {
-            for line in
-                ["test a::b ... FAILED", "--- FAIL: TestC (0.10s)", "FAILED d.py::test_e - assert 1 == 2", "ERROR f.py"]
-            {
+            for line in [
+                "test a::b ... FAILED",
+                "--- FAIL: TestC (0.10s)",
+                "FAILED d.py::test_e - assert 1 == 2",
+                "ERROR f.py",
+            ] {
                 counts.read(line);
             }
             Ok(Err("it failed".into()))
         });
         let verdict = report.verdict(false).expect_err("it failed");
-        let named: Vec<&str> = verdict.lines().filter_map(|line| line.strip_prefix("failed in all: ")).collect();
-        assert_eq!(named, ["a::b", "TestC (0.10s)", "d.py::test_e - assert 1 == 2", "f.py"]);
+        let named: Vec<&str> = verdict
+            .lines()
+            .filter_map(|line| line.strip_prefix("failed in all: "))
+            .collect();
+        assert_eq!(
+            named,
+            [
+                "a::b",
+                "TestC (0.10s)",
+                "d.py::test_e - assert 1 == 2",
+                "f.py"
+            ]
+        );
     }
 
     #[test]
     fn failures_of_an_earlier_task_come_last_with_command_and_log() {
         let mut row = Row::measure("python", |counts| {
-            ["SKIPPED [1] no root", "FAILED a.py::b[it's]"].iter().for_each(|line| counts.read(line));
+            ["SKIPPED [1] no root", "FAILED a.py::b[it's]"]
+                .iter()
+                .for_each(|line| counts.read(line));
             counts.repeat_with(|test| format!("pytest {}", quoted(test)));
             counts.read("FAILED c");
             Ok(Err("it failed".into()))
@@ -270,7 +402,11 @@ mod tests {
             report.run("tidy", |_| Ok(Ok(())));
             report
         };
-        assert!(skipped().table().ends_with("1 passed, 0 failed, 1 skipped"), "{}", skipped().table());
+        assert!(
+            skipped().table().ends_with("1 passed, 0 failed, 1 skipped"),
+            "{}",
+            skipped().table()
+        );
         assert!(skipped().verdict(false).is_ok());
         let sentence = skipped().verdict(true).expect_err("strict");
         assert!(sentence.contains("there is no `go` here"), "{sentence}");
@@ -300,17 +436,44 @@ mod tests {
         let row = "python\t3\t0\t0\t5000\t70\tfalse\n";
         let first = Report::resume(&format!("{ELAPSED}6000\n{row}{row}"));
         let table = Report::resume(&first.kept()).table();
-        assert!(table.contains("\nin 100 min ") && table.contains("with 2 min 20 s of CPU time\n6 passed"), "{table}");
+        assert!(
+            table.contains("\nin 100 min ")
+                && table.contains("with 2 min 20 s of CPU time\n6 passed"),
+            "{table}"
+        );
     }
 
     #[test]
     fn rows_survive_between_tasks() {
-        let remarks = vec![Remark::Skipped("no\ttool".into()), Remark::Failed("TestA: (0.1s)".into())];
-        let counts = Counts { passed: 3, failed: 1, skipped: 1, remarks };
-        let row = Row { suite: "go".into(), counts, is_missing: true, seconds: 7, cpu_seconds: None };
+        let remarks = vec![
+            Remark::Skipped("no\ttool".into()),
+            Remark::Failed("TestA: (0.1s)".into()),
+        ];
+        let counts = Counts {
+            passed: 3,
+            failed: 1,
+            skipped: 1,
+            remarks,
+        };
+        let row = Row {
+            suite: "go".into(),
+            counts,
+            is_missing: true,
+            seconds: 7,
+            cpu_seconds: None,
+        };
         let read = Row::parse(row.line().trim_end()).expect("a row");
-        assert_eq!((read.suite.as_str(), read.seconds, read.is_missing), ("go", 7, true));
-        assert_eq!(read.counts.remarks, [Remark::Skipped("no tool".into()), Remark::Failed("TestA: (0.1s)".into())]);
+        assert_eq!(
+            (read.suite.as_str(), read.seconds, read.is_missing),
+            ("go", 7, true)
+        );
+        assert_eq!(
+            read.counts.remarks,
+            [
+                Remark::Skipped("no tool".into()),
+                Remark::Failed("TestA: (0.1s)".into())
+            ]
+        );
         assert_eq!(Row::parse("nonsense"), None);
     }
 }

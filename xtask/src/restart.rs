@@ -29,7 +29,9 @@ pub fn bench(sizes: &[String]) -> Result<(), Failure> {
         let began = Instant::now();
         server = server.crash_and_restart(&binary)?;
         let ready = began.elapsed().as_secs_f64();
-        println!("ready {ready:.2} s after a crash, with {closed} closed and {open} open workflows on disk");
+        println!(
+            "ready {ready:.2} s after a crash, with {closed} closed and {open} open workflows on disk"
+        );
     }
     idle(server.pid())?;
     let began = Instant::now();
@@ -40,8 +42,25 @@ pub fn bench(sizes: &[String]) -> Result<(), Failure> {
 
 fn fill(binary: &Path, server: &Server, closed: &str, open: &str) -> Result<(), Failure> {
     let mut command = Command::new(binary);
-    command.args(["bench", "--address", &server.address, "--pid", &server.pid().to_string(), "--warmup", "0"]);
-    command.args(["--activities", "0", "--clients", "64", "--count", closed, "--open", open]);
+    command.args([
+        "bench",
+        "--address",
+        &server.address,
+        "--pid",
+        &server.pid().to_string(),
+        "--warmup",
+        "0",
+    ]);
+    command.args([
+        "--activities",
+        "0",
+        "--clients",
+        "64",
+        "--count",
+        closed,
+        "--open",
+        open,
+    ]);
     run(&mut command, FILL_WITHIN)
 }
 
@@ -52,11 +71,17 @@ fn idle(pid: u32) -> Result<(), Failure> {
     let before = processor_seconds(pid)?;
     thread::sleep(IDLE);
     let spent = processor_seconds(pid)? - before;
-    let resident = processes::resident_bytes(pid).ok_or("the memory of the server is unknown here")? >> 20;
-    println!("idle: {:.2} % of a core, {resident} MiB resident", 100.0 * spent / IDLE.as_secs_f64());
+    let resident =
+        processes::resident_bytes(pid).ok_or("the memory of the server is unknown here")? >> 20;
+    println!(
+        "idle: {:.2} % of a core, {resident} MiB resident",
+        100.0 * spent / IDLE.as_secs_f64()
+    );
     Ok(())
 }
 
 fn processor_seconds(pid: u32) -> Result<f64, Failure> {
-    Ok(processes::cpu_time_of(pid).ok_or("the CPU time of the server is unknown here")?.as_secs_f64())
+    Ok(processes::cpu_time_of(pid)
+        .ok_or("the CPU time of the server is unknown here")?
+        .as_secs_f64())
 }

@@ -21,8 +21,10 @@ use crate::{Failure, processes, setup};
 /// What `librocksdb-sys` reads: where the library is, and that it is to be linked into the binary.
 const VARIABLES: [&str; 2] = ["ROCKSDB_LIB_DIR", "ROCKSDB_STATIC"];
 /// Commands of cargo's that build in the development profile unless a flag says otherwise, or build nothing.
-const DEV_COMMANDS: [&str; 14] =
-    ["b", "build", "c", "check", "clean", "clippy", "doc", "fmt", "metadata", "r", "run", "t", "test", "tree"];
+const DEV_COMMANDS: [&str; 14] = [
+    "b", "build", "c", "check", "clean", "clippy", "doc", "fmt", "metadata", "r", "run", "t",
+    "test", "tree",
+];
 /// What a compiler takes for one joined file.
 const BYTES_FOR_ONE: u64 = 2_500_000_000;
 const LOOK_AGAIN: Duration = Duration::from_millis(500);
@@ -48,7 +50,11 @@ fn flags(target: Target) -> Vec<&'static str> {
         ]
     };
     let language = "-std=c++20 -include cstdint -fPIC -ffunction-sections -fdata-sections -w";
-    let features = ["-DNDEBUG=1 -DLZ4=1", WITH_ZSTD, "-DHAVE_ALIGNED_NEW -DHAVE_UINT128_EXTENSION"];
+    let features = [
+        "-DNDEBUG=1 -DLZ4=1",
+        WITH_ZSTD,
+        "-DHAVE_ALIGNED_NEW -DHAVE_UINT128_EXTENSION",
+    ];
     let folders = "-I. -Irocksdb -Irocksdb/include -Irocksdb/third-party/gtest-1.8.1/fused-src";
     [&[language, processor][..], &features, &system, &[folders]]
         .concat()
@@ -109,11 +115,19 @@ impl Profile {
     fn of(cargo: &Command) -> Self {
         let arguments = cargo.get_args().map(|argument| argument.to_string_lossy());
         let arguments: Vec<_> = arguments.take_while(|argument| argument != "--").collect();
-        let defaults_to_dev = arguments.first().is_some_and(|name| DEV_COMMANDS.contains(&name.as_ref()));
+        let defaults_to_dev = arguments
+            .first()
+            .is_some_and(|name| DEV_COMMANDS.contains(&name.as_ref()));
         let names_another = arguments.iter().any(|flag| {
-            flag == "--release" || flag == "-r" || flag.starts_with("--profile") && flag != crate::cargo::OPTIMISED
+            flag == "--release"
+                || flag == "-r"
+                || flag.starts_with("--profile") && flag != crate::cargo::OPTIMISED
         });
-        if defaults_to_dev && !names_another { Self::Dev } else { Self::Release }
+        if defaults_to_dev && !names_another {
+            Self::Dev
+        } else {
+            Self::Release
+        }
     }
 
     fn optimisation(self) -> &'static str {
@@ -134,7 +148,11 @@ impl Profile {
 
     /// Only GNU's linker is known to ignore what discarded functions refer to.
     fn omitted(self, target: Target) -> &'static [&'static str] {
-        if self == Self::Dev && !target.is_macos { &UNUSED } else { &[] }
+        if self == Self::Dev && !target.is_macos {
+            &UNUSED
+        } else {
+            &[]
+        }
     }
 
     /// The name under which the duration of its build is remembered.
@@ -153,7 +171,10 @@ pub fn link_into(cargo: &mut Command) -> Result<(), Failure> {
     if is_chosen(VARIABLES[0]) || is_chosen("ROCKSDB_COMPILE") {
         return Ok(());
     }
-    let arguments: Vec<_> = cargo.get_args().map(|argument| argument.to_string_lossy()).collect();
+    let arguments: Vec<_> = cargo
+        .get_args()
+        .map(|argument| argument.to_string_lossy())
+        .collect();
     let workspace = cargo.get_current_dir().unwrap_or(Path::new("."));
     match Target::of(&arguments).and_then(|target| library(workspace, Profile::of(cargo), target)) {
         Ok(directory) => {
@@ -168,7 +189,9 @@ pub fn link_into(cargo: &mut Command) -> Result<(), Failure> {
 fn fall_back(reason: &str, is_ci: bool) -> Result<(), Failure> {
     const SLOW: &str = "RocksDB file by file, which can take an hour";
     if is_ci {
-        return Err(format!("{reason}; set ROCKSDB_COMPILE=1 to let cargo build {SLOW}"));
+        return Err(format!(
+            "{reason}; set ROCKSDB_COMPILE=1 to let cargo build {SLOW}"
+        ));
     }
     eprintln!("{WARNING}cargo builds {SLOW}: {reason}");
     Ok(())
@@ -176,16 +199,19 @@ fn fall_back(reason: &str, is_ci: bool) -> Result<(), Failure> {
 
 /// The directory with `librocksdb.a` for what a workspace has in its lock file.
 fn library(workspace: &Path, profile: Profile, target: Target) -> Result<PathBuf, Failure> {
-    let cache = setup::cache().ok_or("there is no cache directory: neither XDG_CACHE_HOME nor HOME is set")?;
+    let cache = setup::cache()
+        .ok_or("there is no cache directory: neither XDG_CACHE_HOME nor HOME is set")?;
     let sources = Sources::find(workspace, profile, target)?;
     let compiler = target.tool("g++", &env::var("CXX").unwrap_or_else(|_| "c++".into()))?;
     let directory = cache.join("rocksdb").join(sources.key(&compiler)?);
     if !directory.join("librocksdb.a").exists() {
-        fs::create_dir_all(&directory).map_err(|error| format!("{}: {error}", directory.display()))?;
-        let lock =
-            fs::File::create(directory.join("lock")).map_err(|error| format!("{}: {error}", directory.display()))?;
+        fs::create_dir_all(&directory)
+            .map_err(|error| format!("{}: {error}", directory.display()))?;
+        let lock = fs::File::create(directory.join("lock"))
+            .map_err(|error| format!("{}: {error}", directory.display()))?;
         // Another checkout may be building it.
-        lock.lock().map_err(|error| format!("{}: {error}", directory.display()))?;
+        lock.lock()
+            .map_err(|error| format!("{}: {error}", directory.display()))?;
         if !directory.join("librocksdb.a").exists() {
             build(&sources, &compiler, &directory)?;
         }
@@ -196,7 +222,13 @@ fn library(workspace: &Path, profile: Profile, target: Target) -> Result<PathBuf
 /// Compiles the joined files for a system that cannot be linked here. `compiler`: a command with its first arguments.
 pub fn check(target: Target, compiler: &[String], directory: &Path) -> Result<(), Failure> {
     let sources = Sources::find(Path::new("."), Profile::Check, target)?;
-    compile_all(&sources, compiler, sources.write_joined(directory)?, "compiling RocksDB for another system").map(drop)
+    compile_all(
+        &sources,
+        compiler,
+        sources.write_joined(directory)?,
+        "compiling RocksDB for another system",
+    )
+    .map(drop)
 }
 
 /// Where cargo keeps the sources that the lock file names, and how they are compiled.
@@ -211,25 +243,49 @@ struct Sources {
 
 impl Sources {
     fn find(workspace: &Path, profile: Profile, target: Target) -> Result<Self, Failure> {
-        let asked = ["metadata", "--format-version", "1", "--locked", "--filter-platform", "host-tuple"];
-        let answer = Command::new("cargo").args(asked).current_dir(workspace).stderr(Stdio::inherit()).output();
+        let asked = [
+            "metadata",
+            "--format-version",
+            "1",
+            "--locked",
+            "--filter-platform",
+            "host-tuple",
+        ];
+        let answer = Command::new("cargo")
+            .args(asked)
+            .current_dir(workspace)
+            .stderr(Stdio::inherit())
+            .output();
         let answer = answer.map_err(|error| format!("cargo did not start: {error}"))?;
         Self::of_metadata(&String::from_utf8_lossy(&answer.stdout), profile, target)
     }
 
     fn of_metadata(text: &str, profile: Profile, target: Target) -> Result<Self, Failure> {
-        let of = |package: &str| directory_of(text, package).ok_or(format!("cargo does not know {package}"));
-        Ok(Self { rocksdb: of("librocksdb-sys")?, lz4: of("lz4-sys")?, zstd: of("zstd-sys").ok(), profile, target })
+        let of = |package: &str| {
+            directory_of(text, package).ok_or(format!("cargo does not know {package}"))
+        };
+        Ok(Self {
+            rocksdb: of("librocksdb-sys")?,
+            lz4: of("lz4-sys")?,
+            zstd: of("zstd-sys").ok(),
+            profile,
+            target,
+        })
     }
 
     fn flags(&self) -> Vec<&'static str> {
-        flags(self.target).into_iter().filter(|flag| self.zstd.is_some() || *flag != WITH_ZSTD).collect()
+        flags(self.target)
+            .into_iter()
+            .filter(|flag| self.zstd.is_some() || *flag != WITH_ZSTD)
+            .collect()
     }
 
     /// Another version, compiler or flag is another library.
     fn key(&self, compiler: &str) -> Result<String, Failure> {
         let version = Command::new(compiler).arg("--version").output();
-        let version = version.map_err(|error| format!("there is no C++ compiler `{compiler}`: {error}"))?.stdout;
+        let version = version
+            .map_err(|error| format!("there is no C++ compiler `{compiler}`: {error}"))?
+            .stdout;
         let mut hasher = DefaultHasher::new();
         (
             &version,
@@ -239,20 +295,36 @@ impl Sources {
             self.profile.omitted(self.target),
         )
             .hash(&mut hasher);
-        let name = self.rocksdb.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let name = self
+            .rocksdb
+            .file_name()
+            .unwrap_or_default()
+            .to_string_lossy()
+            .into_owned();
         Ok(format!("{name}-{:016x}", hasher.finish()))
     }
 
     /// Texts that include the files that the crate compiles. The version's file is compiled apart, from the crate's own copy.
     fn joined(&self) -> Result<Vec<String>, Failure> {
         let list = self.rocksdb.join("rocksdb_lib_sources.txt");
-        let list = fs::read_to_string(&list).map_err(|error| format!("{}: {error}", list.display()))?;
-        let mut files: Vec<&str> =
-            list.split_whitespace().filter(|file| file.ends_with(".cc") && *file != "util/build_version.cc").collect();
-        files.retain(|file| !self.profile.omitted(self.target).iter().any(|prefix| file.starts_with(prefix)));
+        let list =
+            fs::read_to_string(&list).map_err(|error| format!("{}: {error}", list.display()))?;
+        let mut files: Vec<&str> = list
+            .split_whitespace()
+            .filter(|file| file.ends_with(".cc") && *file != "util/build_version.cc")
+            .collect();
+        files.retain(|file| {
+            !self
+                .profile
+                .omitted(self.target)
+                .iter()
+                .any(|prefix| file.starts_with(prefix))
+        });
         let include = |file: &&str| format!("#include \"rocksdb/{file}\"\n");
-        let mut texts: Vec<String> =
-            files.chunks(self.profile.files_in_one()).map(|part| part.iter().map(include).collect()).collect();
+        let mut texts: Vec<String> = files
+            .chunks(self.profile.files_in_one())
+            .map(|part| part.iter().map(include).collect())
+            .collect();
         texts.push("#include \"build_version.cc\"\n".into());
         Ok(texts)
     }
@@ -260,7 +332,9 @@ impl Sources {
     fn write_joined(&self, directory: &Path) -> Result<VecDeque<PathBuf>, Failure> {
         let write = |(number, text): (usize, String)| {
             let file = directory.join(format!("joined-{number:02}.cc"));
-            fs::write(&file, text).map_err(|error| format!("{}: {error}", file.display())).map(|()| file)
+            fs::write(&file, text)
+                .map_err(|error| format!("{}: {error}", file.display()))
+                .map(|()| file)
         };
         self.joined()?.into_iter().enumerate().map(write).collect()
     }
@@ -268,13 +342,20 @@ impl Sources {
 
 /// The directory of a package, out of cargo's description of the workspace.
 fn directory_of(metadata: &str, package: &str) -> Option<PathBuf> {
-    let manifests = metadata.split("\"manifest_path\":\"").skip(1).filter_map(|rest| rest.split('"').next());
-    manifests.map(Path::new).filter_map(Path::parent).find_map(|directory| {
-        let name = directory.file_name()?.to_str()?;
-        // The version follows the name: `lz4-sys-1.11.1`.
-        let version = name.strip_prefix(package)?;
-        (version.is_empty() || version[1..].starts_with(|c: char| c.is_ascii_digit())).then(|| directory.to_path_buf())
-    })
+    let manifests = metadata
+        .split("\"manifest_path\":\"")
+        .skip(1)
+        .filter_map(|rest| rest.split('"').next());
+    manifests
+        .map(Path::new)
+        .filter_map(Path::parent)
+        .find_map(|directory| {
+            let name = directory.file_name()?.to_str()?;
+            // The version follows the name: `lz4-sys-1.11.1`.
+            let version = name.strip_prefix(package)?;
+            (version.is_empty() || version[1..].starts_with(|c: char| c.is_ascii_digit()))
+                .then(|| directory.to_path_buf())
+        })
 }
 
 /// Compiles the joined files side by side, and puts the library where it belongs once it is whole.
@@ -282,15 +363,26 @@ fn build(sources: &Sources, compiler: &str, directory: &Path) -> Result<(), Fail
     let failed = |error: std::io::Error| format!("{}: {error}", directory.display());
     let files = sources.write_joined(directory)?;
     let objects: Vec<PathBuf> = files.iter().map(|file| file.with_extension("o")).collect();
-    let took = compile_all(sources, &[compiler.into()], files, "compiling RocksDB, once for this machine")?;
+    let took = compile_all(
+        sources,
+        &[compiler.into()],
+        files,
+        "compiling RocksDB, once for this machine",
+    )?;
     progress::remember(sources.profile.step(), took);
     let unfinished = directory.join("unfinished.a");
     let _ = fs::remove_file(&unfinished);
-    let packed = Command::new(sources.target.tool("ar", "ar")?).arg("rcs").arg(&unfinished).args(&objects).status();
+    let packed = Command::new(sources.target.tool("ar", "ar")?)
+        .arg("rcs")
+        .arg(&unfinished)
+        .args(&objects)
+        .status();
     if !packed.is_ok_and(|status| status.success()) {
         return Err("`ar` did not make a library of the objects".into());
     }
-    objects.iter().for_each(|object| drop(fs::remove_file(object)));
+    objects
+        .iter()
+        .for_each(|object| drop(fs::remove_file(object)));
     fs::rename(&unfinished, directory.join("librocksdb.a")).map_err(failed)
 }
 
@@ -343,15 +435,34 @@ fn compile(sources: &Sources, compiler: &[String], file: &Path) -> Result<(), Fa
         .arg(sources.profile.optimisation())
         .args(sources.flags())
         .arg(format!("-I{}", sources.lz4.join("liblz4/lib").display()))
-        .args(sources.zstd.iter().map(|zstd| format!("-I{}", zstd.join("zstd/lib").display())));
-    command.arg("-c").arg(file).arg("-o").arg(file.with_extension("o")).current_dir(&sources.rocksdb);
-    let output = command.output().map_err(|error| format!("{compiler} did not start: {error}"))?;
+        .args(
+            sources
+                .zstd
+                .iter()
+                .map(|zstd| format!("-I{}", zstd.join("zstd/lib").display())),
+        );
+    command
+        .arg("-c")
+        .arg(file)
+        .arg("-o")
+        .arg(file.with_extension("o"))
+        .current_dir(&sources.rocksdb);
+    let output = command
+        .output()
+        .map_err(|error| format!("{compiler} did not start: {error}"))?;
     if output.status.success() {
         return Ok(());
     }
     let text = String::from_utf8_lossy(&output.stderr);
-    let first = text.lines().find(|line| line.contains("error")).unwrap_or("it says no more").to_owned();
-    Err(format!("{compiler} could not compile {}: {first}", file.display()))
+    let first = text
+        .lines()
+        .find(|line| line.contains("error"))
+        .unwrap_or("it says no more")
+        .to_owned();
+    Err(format!(
+        "{compiler} could not compile {}: {first}",
+        file.display()
+    ))
 }
 
 /// As many compilers as there are cores, and as have room.
@@ -369,17 +480,20 @@ mod tests {
     fn a_package_is_found_by_its_name_and_version() {
         let metadata = r#"{"packages":[{"manifest_path":"/c/rocksdb-0.25.0/Cargo.toml"},
             {"manifest_path":"/c/lz4-sys-extra-1.0.0/Cargo.toml"},{"manifest_path":"/c/lz4-sys-1.11.1+lz4-1.10.0/Cargo.toml"}]}"#;
-        assert_eq!(directory_of(metadata, "lz4-sys"), Some("/c/lz4-sys-1.11.1+lz4-1.10.0".into()));
+        assert_eq!(
+            directory_of(metadata, "lz4-sys"),
+            Some("/c/lz4-sys-1.11.1+lz4-1.10.0".into())
+        );
         assert_eq!(directory_of(metadata, "librocksdb-sys"), None);
     }
 
     #[test]
     fn a_release_without_zstd_gets_a_library_without_it() {
-        let metadata =
-            r#""manifest_path":"/c/librocksdb-sys-0.19.0/Cargo.toml","manifest_path":"/c/lz4-sys-1.1/Cargo.toml""#;
+        let metadata = r#""manifest_path":"/c/librocksdb-sys-0.19.0/Cargo.toml","manifest_path":"/c/lz4-sys-1.1/Cargo.toml""#;
         let with_zstd = format!(r#"{metadata},"manifest_path":"/c/zstd-sys-2.0/Cargo.toml""#);
-        let [old, new] = [metadata, &with_zstd]
-            .map(|text| Sources::of_metadata(text, Profile::Dev, Target::X86_LINUX).expect("found"));
+        let [old, new] = [metadata, &with_zstd].map(|text| {
+            Sources::of_metadata(text, Profile::Dev, Target::X86_LINUX).expect("found")
+        });
         assert!(!old.flags().contains(&WITH_ZSTD) && new.flags().contains(&WITH_ZSTD));
         assert_ne!(old.key("c++"), new.key("c++"));
     }
@@ -394,17 +508,30 @@ mod tests {
     #[test]
     fn the_slow_build_is_an_error_in_continuous_integration() {
         assert_eq!(fall_back("no compiler", false), Ok(()));
-        assert!(fall_back("no compiler", true).is_err_and(|text| text.starts_with("no compiler; set ROCKSDB_COMPILE")));
+        assert!(
+            fall_back("no compiler", true)
+                .is_err_and(|text| text.starts_with("no compiler; set ROCKSDB_COMPILE"))
+        );
     }
 
     #[test]
     fn only_development_builds_get_the_cheaper_library() {
         let profile = |line: &str| Profile::of(Command::new("cargo").args(line.split(' ')));
-        for line in ["build --package mainstay", "test --workspace", "run --bin x -- --release"] {
+        for line in [
+            "build --package mainstay",
+            "test --workspace",
+            "run --bin x -- --release",
+        ] {
             assert_eq!(profile(line), Profile::Dev, "{line}");
         }
-        for line in ["build --release", "run -r", "build --profile=release", "install --path x", "bench", "fuzz run x"]
-        {
+        for line in [
+            "build --release",
+            "run -r",
+            "build --profile=release",
+            "install --path x",
+            "bench",
+            "fuzz run x",
+        ] {
             assert_eq!(profile(line), Profile::Release, "{line}");
         }
     }
@@ -422,7 +549,10 @@ mod tests {
         fs::write(&file, "int broken(").expect("a file");
         let sentence = compile(&sources, &["c++".into()], &file).expect_err("broken");
         fs::remove_file(&file).expect("the file");
-        assert!(sentence.contains("could not compile") && sentence.contains("error"), "{sentence}");
+        assert!(
+            sentence.contains("could not compile") && sentence.contains("error"),
+            "{sentence}"
+        );
         let sentence = compile(&sources, &["no-such-compiler".into()], &file).expect_err("none");
         assert!(sentence.contains("did not start"), "{sentence}");
     }

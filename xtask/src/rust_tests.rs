@@ -23,8 +23,12 @@ pub enum Packages {
 }
 
 pub fn run(packages: Packages, counts: &mut Counts) -> Result<(), Failure> {
-    let simulator = env::current_dir().map_err(|error| format!("no working directory: {error}"))?.join("sim");
-    let is_chosen = |program: &Artifact| program.package().starts_with(&simulator) == (packages == Packages::Simulator);
+    let simulator = env::current_dir()
+        .map_err(|error| format!("no working directory: {error}"))?
+        .join("sim");
+    let is_chosen = |program: &Artifact| {
+        program.package().starts_with(&simulator) == (packages == Packages::Simulator)
+    };
     let mut programs = artifacts::build(&BUILD)?;
     programs.retain(|program| program.is_test() && is_chosen(program));
     if programs.is_empty() {
@@ -32,15 +36,27 @@ pub fn run(packages: Packages, counts: &mut Counts) -> Result<(), Failure> {
     }
     // Large integration tests take longest, so they start first.
     programs.sort_by_cached_key(|program| {
-        Reverse((program.kind() == "test", fs::metadata(program.file()).map_or(0, |file| file.len())))
+        Reverse((
+            program.kind() == "test",
+            fs::metadata(program.file()).map_or(0, |file| file.len()),
+        ))
     });
     let (waiting, results) = (Mutex::new(programs.iter()), Mutex::new((counts, Ok(()))));
-    let next = || waiting.lock().unwrap_or_else(PoisonError::into_inner).next();
+    let next = || {
+        waiting
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .next()
+    };
     let work = || {
         while let Some(program) = next() {
             let (output, ended) = run_captured(&mut command(program), WITHIN);
             let (counts, verdict) = &mut *results.lock().unwrap_or_else(PoisonError::into_inner);
-            println!("── {} {} ──{output}", program.package().display(), selector(program));
+            println!(
+                "── {} {} ──{output}",
+                program.package().display(),
+                selector(program)
+            );
             output.lines().for_each(|line| counts.read(line));
             let cargo = format!("cargo xtask cargo test --workspace {}", selector(program));
             counts.repeat_with(|test| format!("{cargo} -- --exact {test}"));
@@ -49,15 +65,23 @@ pub fn run(packages: Packages, counts: &mut Counts) -> Result<(), Failure> {
             }
         }
     };
-    let at_once = thread::available_parallelism().map_or(1, usize::from).min(4) + 1;
+    let at_once = thread::available_parallelism()
+        .map_or(1, usize::from)
+        .min(4)
+        + 1;
     thread::scope(|scope| (0..at_once).for_each(|_| drop(scope.spawn(work))));
-    results.into_inner().unwrap_or_else(PoisonError::into_inner).1
+    results
+        .into_inner()
+        .unwrap_or_else(PoisonError::into_inner)
+        .1
 }
 
 /// In the directory and with the variable that cargo would give it.
 fn command(program: &Artifact) -> Command {
     let mut command = Command::new(program.file());
-    command.current_dir(program.package()).env("CARGO_MANIFEST_DIR", program.package());
+    command
+        .current_dir(program.package())
+        .env("CARGO_MANIFEST_DIR", program.package());
     command
 }
 

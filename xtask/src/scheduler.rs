@@ -68,7 +68,12 @@ pub struct Scheduler {
 
 impl Scheduler {
     pub fn new(limit: usize) -> Self {
-        Self { limit: limit.max(1), waiting: Vec::new(), running: Vec::new(), finished: Vec::new() }
+        Self {
+            limit: limit.max(1),
+            waiting: Vec::new(),
+            running: Vec::new(),
+            finished: Vec::new(),
+        }
     }
 
     /// Appends jobs to the list, and starts those that can start.
@@ -87,42 +92,73 @@ impl Scheduler {
                 clear_line();
                 finished(job);
             }
-            if self.unfinished().all(|job| job.priority == Priority::Optional) {
+            if self
+                .unfinished()
+                .all(|job| job.priority == Priority::Optional)
+            {
                 break;
             }
-            let running: Vec<&str> = self.running.iter().map(|running| running.job.name).collect();
-            progress.tell(&format!("{}; {} to come", running.join(", "), self.waiting.len()));
+            let running: Vec<&str> = self
+                .running
+                .iter()
+                .map(|running| running.job.name)
+                .collect();
+            progress.tell(&format!(
+                "{}; {} to come",
+                running.join(", "),
+                self.waiting.len()
+            ));
             thread::sleep(LOOK_AGAIN);
         }
         progress.end();
     }
 
     fn unfinished(&self) -> impl Iterator<Item = &Job> {
-        self.waiting.iter().chain(self.running.iter().map(|running| &running.job))
+        self.waiting
+            .iter()
+            .chain(self.running.iter().map(|running| &running.job))
     }
 
     fn is_ready(&self, job: &Job) -> bool {
-        let normal = self.running.iter().filter(|running| running.job.priority == Priority::Normal).count();
+        let normal = self
+            .running
+            .iter()
+            .filter(|running| running.job.priority == Priority::Normal)
+            .count();
         let has_room = job.priority != Priority::Normal || normal < self.limit;
-        has_room && !self.unfinished().any(|other| job.after.contains(&other.name))
+        has_room
+            && !self
+                .unfinished()
+                .any(|other| job.after.contains(&other.name))
     }
 
     fn start_ready(&mut self) {
         while let Some(next) = self.waiting.iter().position(|job| self.is_ready(job)) {
             let job = self.waiting.remove(next);
             match spawn(&job) {
-                Ok((child, log)) => self.running.push(Running { job, child, log, output: Vec::new() }),
+                Ok((child, log)) => self.running.push(Running {
+                    job,
+                    child,
+                    log,
+                    output: Vec::new(),
+                }),
                 Err(error) => {
                     let status = Err(format!("it did not start: {error}"));
                     let Job { name, priority, .. } = job;
-                    self.finished.push(Finished { name, priority, status, output: String::new() });
+                    self.finished.push(Finished {
+                        name,
+                        priority,
+                        status,
+                        output: String::new(),
+                    });
                 }
             }
         }
     }
 
     fn collect(&mut self) {
-        self.running.retain_mut(|running| running.poll().map(|job| self.finished.push(job)).is_none());
+        self.running
+            .retain_mut(|running| running.poll().map(|job| self.finished.push(job)).is_none());
     }
 }
 
@@ -146,7 +182,9 @@ impl Running {
         Some(Finished {
             name: self.job.name,
             priority: self.job.priority,
-            status: read.and(status?).map_err(|error| format!("its result cannot be read: {error}")),
+            status: read
+                .and(status?)
+                .map_err(|error| format!("its result cannot be read: {error}")),
             output: String::from_utf8_lossy(&self.output).into_owned(),
         })
     }
@@ -154,10 +192,18 @@ impl Running {
 
 /// The warnings whose lines end behind the first `known` bytes.
 fn new_warnings(output: &[u8], known: usize) -> Vec<String> {
-    let start = output[..known].iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
+    let start = output[..known]
+        .iter()
+        .rposition(|byte| *byte == b'\n')
+        .map_or(0, |end| end + 1);
     let text = String::from_utf8_lossy(&output[start..]);
-    let lines = text.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n'));
-    lines.filter(|line| line.starts_with(WARNING)).map(str::to_owned).collect()
+    let lines = text
+        .split_inclusive('\n')
+        .filter_map(|line| line.strip_suffix('\n'));
+    lines
+        .filter(|line| line.starts_with(WARNING))
+        .map(str::to_owned)
+        .collect()
 }
 
 /// Removes the progress line.
@@ -180,8 +226,13 @@ fn spawn(job: &Job) -> std::io::Result<(Child, File)> {
     job.log.parent().map_or(Ok(()), std::fs::create_dir_all)?;
     let (output, reader) = (File::create(&job.log)?, File::open(&job.log)?);
     let mut command = Command::new("nice");
-    command.args(["-n", job.priority.niceness()]).args(&job.words);
-    command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
+    command
+        .args(["-n", job.priority.niceness()])
+        .args(&job.words);
+    command
+        .stdin(Stdio::null())
+        .stdout(output.try_clone()?)
+        .stderr(output);
     Ok((command.spawn()?, reader))
 }
 
@@ -191,12 +242,27 @@ mod tests {
 
     use super::*;
 
-    fn job(name: &'static str, priority: Priority, after: &'static [&'static str], script: &str) -> Job {
-        Job { name, priority, after, words: ["sh", "-c", script].map(Into::into).into(), log: logs().join(name) }
+    fn job(
+        name: &'static str,
+        priority: Priority,
+        after: &'static [&'static str],
+        script: &str,
+    ) -> Job {
+        Job {
+            name,
+            priority,
+            after,
+            words: ["sh", "-c", script].map(Into::into).into(),
+            log: logs().join(name),
+        }
     }
 
     fn logs() -> PathBuf {
-        std::env::temp_dir().join(format!("xtask-logs-{}-{:?}", std::process::id(), thread::current().id()))
+        std::env::temp_dir().join(format!(
+            "xtask-logs-{}-{:?}",
+            std::process::id(),
+            thread::current().id()
+        ))
     }
 
     #[test]
@@ -226,8 +292,13 @@ mod tests {
             ("third", Priority::Normal, &[]),
             ("compiler", Priority::Low, &[]),
         ];
-        scheduler.add(jobs.map(|(name, priority, after)| job(name, priority, after, "exec sleep 60")));
-        let running: Vec<&str> = scheduler.running.iter().map(|running| running.job.name).collect();
+        scheduler
+            .add(jobs.map(|(name, priority, after)| job(name, priority, after, "exec sleep 60")));
+        let running: Vec<&str> = scheduler
+            .running
+            .iter()
+            .map(|running| running.job.name)
+            .collect();
         assert_eq!(running, ["first", "second", "compiler"]);
         std::fs::remove_dir_all(logs()).expect("removed");
     }
@@ -236,26 +307,54 @@ mod tests {
     fn a_job_follows_one_that_failed_and_each_keeps_its_output() {
         let jobs = [
             job("later", Priority::Normal, &["earlier"], "echo three"),
-            job("earlier", Priority::Normal, &[], "echo one; echo two >&2; exit 3"),
+            job(
+                "earlier",
+                Priority::Normal,
+                &[],
+                "echo one; echo two >&2; exit 3",
+            ),
         ];
         let code = |job: &Finished| job.status.as_ref().ok().and_then(ExitStatus::code);
         let all = run(2, jobs);
-        let all: Vec<_> = all.iter().map(|job| (job.name, code(job), job.output.as_str())).collect();
-        assert_eq!(all, [("earlier", Some(3), "one\ntwo\n"), ("later", Some(0), "three\n")]);
+        let all: Vec<_> = all
+            .iter()
+            .map(|job| (job.name, code(job), job.output.as_str()))
+            .collect();
+        assert_eq!(
+            all,
+            [
+                ("earlier", Some(3), "one\ntwo\n"),
+                ("later", Some(0), "three\n")
+            ]
+        );
     }
 
     #[test]
     fn a_job_that_only_computes_has_a_lower_priority() {
-        let niceness =
-            |priority| run(1, [job("job", priority, &[], "nice")])[0].output.trim().parse::<i32>().expect("a number");
-        assert_eq!(niceness(Priority::Low), (niceness(Priority::Normal) + 5).min(19));
+        let niceness = |priority| {
+            run(1, [job("job", priority, &[], "nice")])[0]
+                .output
+                .trim()
+                .parse::<i32>()
+                .expect("a number")
+        };
+        assert_eq!(
+            niceness(Priority::Low),
+            (niceness(Priority::Normal) + 5).min(19)
+        );
     }
 
     #[test]
     fn an_optional_job_is_not_waited_for() {
         let began = Instant::now();
-        let jobs = [job("ahead", Priority::Optional, &[], "exec sleep 600"), job("suite", Priority::Normal, &[], "")];
-        assert_eq!(run(1, jobs).iter().map(|job| job.name).collect::<Vec<_>>(), ["suite"]);
+        let jobs = [
+            job("ahead", Priority::Optional, &[], "exec sleep 600"),
+            job("suite", Priority::Normal, &[], ""),
+        ];
+        assert_eq!(
+            run(1, jobs).iter().map(|job| job.name).collect::<Vec<_>>(),
+            ["suite"]
+        );
         assert!(began.elapsed() < Duration::from_secs(300));
     }
 }

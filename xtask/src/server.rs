@@ -25,17 +25,40 @@ pub struct Server {
 impl Server {
     /// Starts a server and waits until it serves.
     pub fn start(binary: &Path) -> Result<Self, Failure> {
-        Self::start_on(binary, std::env::temp_dir().join(format!("mainstay-xtask-{}", std::process::id())))
+        Self::start_on(
+            binary,
+            std::env::temp_dir().join(format!("mainstay-xtask-{}", std::process::id())),
+        )
     }
 
     fn start_on(binary: &Path, data: PathBuf) -> Result<Self, Failure> {
         let port = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr());
-        let port = port.map_err(|error| format!("no free port: {error}"))?.port();
+        let port = port
+            .map_err(|error| format!("no free port: {error}"))?
+            .port();
         let mut command = Command::new(binary);
-        command.args(["server", "start-dev", "--ip", "127.0.0.1", "--headless", "--port", &port.to_string()]);
-        command.arg("--db-filename").arg(&data).stdin(Stdio::null()).stdout(Stdio::piped());
-        let process = command.spawn().map_err(|error| format!("{} did not start: {error}", binary.display()))?;
-        let mut server = Self { address: format!("127.0.0.1:{port}"), data, process };
+        command.args([
+            "server",
+            "start-dev",
+            "--ip",
+            "127.0.0.1",
+            "--headless",
+            "--port",
+            &port.to_string(),
+        ]);
+        command
+            .arg("--db-filename")
+            .arg(&data)
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped());
+        let process = command
+            .spawn()
+            .map_err(|error| format!("{} did not start: {error}", binary.display()))?;
+        let mut server = Self {
+            address: format!("127.0.0.1:{port}"),
+            data,
+            process,
+        };
         server.await_ready().map(|()| server)
     }
 
@@ -46,19 +69,31 @@ impl Server {
     /// Kills the server and starts another on what it left.
     pub fn crash_and_restart(mut self, binary: &Path) -> Result<Self, Failure> {
         let _ = self.process.kill();
-        self.process.wait().map_err(|error| format!("the server cannot be awaited: {error}"))?;
+        self.process
+            .wait()
+            .map_err(|error| format!("the server cannot be awaited: {error}"))?;
         Self::start_on(binary, std::mem::take(&mut self.data))
     }
 
     /// Waits for the banner, which a server prints once it serves. Its socket accepts connections before that.
     fn await_ready(&mut self) -> Result<(), Failure> {
-        let stdout = self.process.stdout.take().ok_or("the server has no output")?;
+        let stdout = self
+            .process
+            .stdout
+            .take()
+            .ok_or("the server has no output")?;
         let (line, lines) = mpsc::channel();
         // Reads to the end, so that the server can go on printing.
-        thread::spawn(move || BufReader::new(stdout).lines().for_each(|read| drop(line.send(read))));
+        thread::spawn(move || {
+            BufReader::new(stdout)
+                .lines()
+                .for_each(|read| drop(line.send(read)))
+        });
         match lines.recv_timeout(READY_WITHIN) {
             Ok(_) => Ok(()),
-            Err(RecvTimeoutError::Timeout) => Err(format!("the server does not serve after {READY_WITHIN:?}")),
+            Err(RecvTimeoutError::Timeout) => {
+                Err(format!("the server does not serve after {READY_WITHIN:?}"))
+            }
             Err(RecvTimeoutError::Disconnected) => match self.process.wait() {
                 Ok(status) => Err(format!("the server ended at its start ({status})")),
                 Err(error) => Err(format!("the server cannot be awaited: {error}")),

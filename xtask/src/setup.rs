@@ -9,13 +9,18 @@ use crate::{Failure, run};
 /// What serves every checkout: build output, RocksDB, how long steps took.
 pub fn cache() -> Option<PathBuf> {
     let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
-    let cache = cache.or_else(|| std::env::var_os("HOME").map(|home| Path::new(&home).join(".cache")))?;
+    let cache =
+        cache.or_else(|| std::env::var_os("HOME").map(|home| Path::new(&home).join(".cache")))?;
     Some(cache.join("mainstay"))
 }
 
 /// Where build output goes: outside the checkout, unless CARGO_TARGET_DIR says otherwise (then cargo reads it itself).
 pub fn target_directory() -> Option<PathBuf> {
-    if std::env::var_os("CARGO_TARGET_DIR").is_some() { None } else { cache().map(|cache| cache.join("target")) }
+    if std::env::var_os("CARGO_TARGET_DIR").is_some() {
+        None
+    } else {
+        cache().map(|cache| cache.join("target"))
+    }
 }
 
 /// Whether this is continuous integration, where a skipped suite or a slow fallback is a failure.
@@ -30,7 +35,9 @@ pub fn prepare() -> Result<(), Failure> {
     }
     let install = "apt-get install -y libclang-dev clang";
     if !is_root() || !Path::new("/usr/bin/apt-get").exists() {
-        return Err(format!("libclang is missing (RocksDB's bindings need it); install it, on Debian: sudo {install}"));
+        return Err(format!(
+            "libclang is missing (RocksDB's bindings need it); install it, on Debian: sudo {install}"
+        ));
     }
     eprintln!("xtask: installing libclang");
     install_packages(&["libclang-dev", "clang"])
@@ -41,8 +48,11 @@ pub fn prepare_browser() -> Result<(), Failure> {
     if std::env::var_os("MAINSTAY_CHROMIUM").is_some() {
         return Ok(());
     }
-    prepare_program(&["chromium", "chromium-browser", "google-chrome"], "chromium")
-        .map_err(|sentence| format!("{sentence}, or name another browser with MAINSTAY_CHROMIUM"))
+    prepare_program(
+        &["chromium", "chromium-browser", "google-chrome"],
+        "chromium",
+    )
+    .map_err(|sentence| format!("{sentence}, or name another browser with MAINSTAY_CHROMIUM"))
 }
 
 pub fn prepare_shellcheck() -> Result<(), Failure> {
@@ -57,7 +67,10 @@ pub fn prepare_cross_compiler() -> Result<(), Failure> {
 
 /// Installs what starts another Debian on this machine. Where that cannot be, the tests that need it say so.
 pub fn prepare_other_systems() {
-    for (program, package) in [("mmdebstrap", "mmdebstrap"), ("systemd-nspawn", "systemd-container")] {
+    for (program, package) in [
+        ("mmdebstrap", "mmdebstrap"),
+        ("systemd-nspawn", "systemd-container"),
+    ] {
         if let Err(sentence) = prepare_program(&[program], package) {
             eprintln!("xtask: {sentence}");
         }
@@ -81,7 +94,9 @@ fn prepare_program(names: &[&str], package: &str) -> Result<(), Failure> {
         return Ok(());
     }
     if !is_root() || !Path::new("/usr/bin/apt-get").exists() {
-        return Err(format!("there is no {package} here; install it, on Debian: sudo apt-get install -y {package}"));
+        return Err(format!(
+            "there is no {package} here; install it, on Debian: sudo apt-get install -y {package}"
+        ));
     }
     eprintln!("xtask: installing {package}");
     install_packages(&[package])
@@ -89,7 +104,10 @@ fn prepare_program(names: &[&str], package: &str) -> Result<(), Failure> {
 
 fn install_packages(names: &[&str]) -> Result<(), Failure> {
     run(Command::new("apt-get").arg("update"))?;
-    run(Command::new("apt-get").args(["install", "-y"]).args(names).env("DEBIAN_FRONTEND", "noninteractive"))
+    run(Command::new("apt-get")
+        .args(["install", "-y"])
+        .args(names)
+        .env("DEBIAN_FRONTEND", "noninteractive"))
 }
 
 fn has_libclang() -> bool {
@@ -106,11 +124,15 @@ fn has_libclang() -> bool {
     else {
         return false;
     };
-    String::from_utf8_lossy(&found.stdout)
-        .lines()
-        .any(|path| path.contains("/libclang.so") || path.contains("/libclang-") && !path.contains("libclang-cpp"))
+    String::from_utf8_lossy(&found.stdout).lines().any(|path| {
+        path.contains("/libclang.so")
+            || path.contains("/libclang-") && !path.contains("libclang-cpp")
+    })
 }
 
 fn is_root() -> bool {
-    Command::new("id").arg("-u").output().is_ok_and(|out| out.stdout.trim_ascii() == b"0")
+    Command::new("id")
+        .arg("-u")
+        .output()
+        .is_ok_and(|out| out.stdout.trim_ascii() == b"0")
 }

@@ -86,11 +86,17 @@ impl Suite {
     }
 
     const fn quick(self) -> Self {
-        Self { tier: Tier::Quick, ..self }
+        Self {
+            tier: Tier::Quick,
+            ..self
+        }
     }
 
     const fn low_priority(self) -> Self {
-        Self { priority: Priority::Low, ..self }
+        Self {
+            priority: Priority::Low,
+            ..self
+        }
     }
 
     /// Whether the command line can name it.
@@ -103,7 +109,11 @@ impl Suite {
     }
 
     const fn prepares(self, prepares: &'static [&'static str]) -> Self {
-        Self { prepares, priority: Priority::Low, ..self }
+        Self {
+            prepares,
+            priority: Priority::Low,
+            ..self
+        }
     }
 
     pub fn run(&self, server: Option<&Path>, counts: &mut Counts) -> Outcome {
@@ -124,36 +134,62 @@ pub const SUITES: [Suite; 28] = [
     Suite::of_workspace("compile rust", |_| Ok(compile(&rust_tests::BUILD)))
         .prepares(&["rust", "simulator sample"])
         .quick(),
-    Suite::of_workspace("compile tools", |_| Ok(compile(&["build", "--workspace", "--bins"])))
-        .prepares(&["fuzz", "bench"]),
+    Suite::of_workspace("compile tools", |_| {
+        Ok(compile(&["build", "--workspace", "--bins"]))
+    })
+    .prepares(&["fuzz", "bench"]),
     Suite::of_workspace("compile released", compile_released).prepares(&["rolling upgrade"]),
-    Suite::of_workspace("rust", |counts| Ok(rust_tests::run(Packages::Product, counts)))
-        .after(&["compile rust"])
-        .quick(),
-    Suite::of_workspace("simulator sample", |counts| Ok(rust_tests::run(Packages::Simulator, counts)))
-        .after(&["compile rust"])
-        .quick(),
+    Suite::of_workspace("rust", |counts| {
+        Ok(rust_tests::run(Packages::Product, counts))
+    })
+    .after(&["compile rust"])
+    .quick(),
+    Suite::of_workspace("simulator sample", |counts| {
+        Ok(rust_tests::run(Packages::Simulator, counts))
+    })
+    .after(&["compile rust"])
+    .quick(),
     Suite::of_workspace("code size", |_| Ok(code_size::check())).after(&["compile tools"]),
     Suite::of_workspace("doctests", doctests).after(&["compile tools"]),
-    Suite::of_workspace("fuzz", |_| Ok(fuzz(Profile::Dev, &["--seconds".into(), "3".into()])))
-        .after(&["compile tools"]),
+    Suite::of_workspace("fuzz", |_| {
+        Ok(fuzz(Profile::Dev, &["--seconds".into(), "3".into()]))
+    })
+    .after(&["compile tools"]),
     Suite::of_workspace("bench", |_| Ok(demo::bench_smoke())).after(&["compile tools", "fuzz"]),
     // For `cargo xtask lint`, if that follows: clippy does not look again at what it has seen.
-    Suite { priority: Priority::Optional, ..Suite::of_workspace("clippy", |_| Ok(lint::clippy())).after(&["bench"]) },
-    Suite::of_server("conformance sample", |server, counts| conformance(server, &[], &["--sample"], counts)).quick(),
-    Suite::of_server("kill", |server, counts| pytest(server, &["tests/python/kill"], counts)).quick(),
+    Suite {
+        priority: Priority::Optional,
+        ..Suite::of_workspace("clippy", |_| Ok(lint::clippy())).after(&["bench"])
+    },
+    Suite::of_server("conformance sample", |server, counts| {
+        conformance(server, &[], &["--sample"], counts)
+    })
+    .quick(),
+    Suite::of_server("kill", |server, counts| {
+        pytest(server, &["tests/python/kill"], counts)
+    })
+    .quick(),
     Suite::of_server("cluster", |server, counts| {
         with_apt_lock(setup::prepare_network_namespaces);
         pytest(server, &["tests/python/cluster", "-n", &workers()], counts)
     }),
     Suite::of_server("python", python),
-    Suite::of_server("conformance", |server, counts| conformance(server, &[], &["--rest"], counts)),
-    Suite::of_server("migration", |server, counts| pytest(server, &["tests/migration"], counts)),
-    Suite::of_server("testing", |server, counts| pytest(server, &["tests/testing"], counts)),
+    Suite::of_server("conformance", |server, counts| {
+        conformance(server, &[], &["--rest"], counts)
+    }),
+    Suite::of_server("migration", |server, counts| {
+        pytest(server, &["tests/migration"], counts)
+    }),
+    Suite::of_server("testing", |server, counts| {
+        pytest(server, &["tests/testing"], counts)
+    }),
     Suite::of_server("browser", browser),
     Suite::of_server("typescript", typescript_sample),
     // These two use the SDK that `typescript` installs, and the first compiles into the same folder.
-    Suite::of_server("security", |server, counts| pytest(server, &["tests/security"], counts)).after(&["typescript"]),
+    Suite::of_server("security", |server, counts| {
+        pytest(server, &["tests/security"], counts)
+    })
+    .after(&["typescript"]),
     Suite::of_server("packages", |server, counts| {
         with_apt_lock(setup::prepare_other_systems);
         pytest(server, &["tests/packages"], counts)
@@ -161,13 +197,22 @@ pub const SUITES: [Suite; 28] = [
     .after(&["typescript"]),
     Suite::of_server("rolling upgrade", rolling_upgrade).after(&["compile released"]),
     Suite::of_server("released", stored_by_releases),
-    Suite::of_server("counterparts", |server, counts| pytest(server, &["tests/counterparts"], counts)),
+    Suite::of_server("counterparts", |server, counts| {
+        pytest(server, &["tests/counterparts"], counts)
+    }),
     Suite::of_server("go", go),
     Suite::of_server("conformance of a cluster", |server, counts| {
-        conformance(server, &["--cluster"], &["signal", "query", "close", "update", "reset", "nexus"], counts)
+        conformance(
+            server,
+            &["--cluster"],
+            &["signal", "query", "close", "update", "reset", "nexus"],
+            counts,
+        )
     }),
     // It types the lines of the examples' README; `-k` chooses languages.
-    Suite::of_server("examples", |server, counts| pytest(server, &["tests/examples", "-k", "python or every"], counts)),
+    Suite::of_server("examples", |server, counts| {
+        pytest(server, &["tests/examples", "-k", "python or every"], counts)
+    }),
 ];
 
 pub const PYTEST: [&str; 5] = ["python", "-m", "pytest", "-q", "-rfEs"];
@@ -181,9 +226,15 @@ pub const WITH_RELEASED_SERVER: [&str; 3] = [
 fn simulator(counts: &mut Counts) -> Outcome {
     let mut tests = without_rocksdb(&sim::SERIES_TESTS);
     let commit = sim::commit();
-    let ended = run_and_read(tests.env("MAINSTAY_SIM_COMMIT", &commit), LOW_PRIORITY_WITHIN, |line| counts.read(line));
+    let ended = run_and_read(
+        tests.env("MAINSTAY_SIM_COMMIT", &commit),
+        LOW_PRIORITY_WITHIN,
+        |line| counts.read(line),
+    );
     let cargo = sim::SERIES_TESTS.join(" ");
-    counts.repeat_with(|test| format!("MAINSTAY_SIM_COMMIT={commit} cargo xtask cargo {cargo} -- --exact {test}"));
+    counts.repeat_with(|test| {
+        format!("MAINSTAY_SIM_COMMIT={commit} cargo xtask cargo {cargo} -- --exact {test}")
+    });
     Ok(ended)
 }
 
@@ -209,21 +260,38 @@ pub fn sdk(report: &mut Report) -> Result<(), Failure> {
     report.run("go", |counts| go(server, counts));
     report.run("typescript", |counts| {
         needs("npm", "Node.js 20 or newer")?;
-        Ok(npm(server, &["ci", "--no-audit", "--no-fund"], counts).and_then(|()| npm(server, &["test"], counts)))
+        Ok(npm(server, &["ci", "--no-audit", "--no-fund"], counts)
+            .and_then(|()| npm(server, &["test"], counts)))
     });
     report.run("java", |counts| {
         needs("mvn", "Java 17 or newer, with Maven")?;
-        against(server, Command::new("mvn").args(["-B", "test"]).current_dir("tests/java"), WITHIN, counts)
+        against(
+            server,
+            Command::new("mvn")
+                .args(["-B", "test"])
+                .current_dir("tests/java"),
+            WITHIN,
+            counts,
+        )
     });
     // The Rust SDK takes long to compile.
-    report.run("examples", |counts| against(server, in_venv(&PYTEST).arg("tests/examples"), RUST_WITHIN, counts));
+    report.run("examples", |counts| {
+        against(
+            server,
+            in_venv(&PYTEST).arg("tests/examples"),
+            RUST_WITHIN,
+            counts,
+        )
+    });
     Ok(())
 }
 
 /// Runs a suite that finds the server in `MAINSTAY_BIN`.
 fn against(server: &Path, command: &mut Command, within: Duration, counts: &mut Counts) -> Outcome {
     // The gate kills servers a few times; the same suite does it for long when somebody asks for it.
-    command.env("MAINSTAY_BIN", server).env("MAINSTAY_KILL_SMOKE", "1");
+    command
+        .env("MAINSTAY_BIN", server)
+        .env("MAINSTAY_KILL_SMOKE", "1");
     Ok(run_and_read(command, within, |line| counts.read(line)))
 }
 
@@ -241,7 +309,13 @@ fn run_pytest(server: &Path, command: &mut Command, counts: &mut Counts) -> Outc
     let ended = against(server, command, WITHIN, counts);
     // The reason follows the test's id.
     let id = |test: &str| quoted(test.split(" - ").next().unwrap_or(test));
-    counts.repeat_with(|test| format!("{}tests/venv python -m pytest {}", variables(command), id(test)));
+    counts.repeat_with(|test| {
+        format!(
+            "{}tests/venv python -m pytest {}",
+            variables(command),
+            id(test)
+        )
+    });
     ended
 }
 
@@ -249,24 +323,41 @@ fn conformance(server: &Path, flags: &[&str], scenarios: &[&str], counts: &mut C
     let runner = [&["python", "tests/conformance/run.py"], flags].concat();
     let mut command = in_venv(&runner);
     let ended = against(server, command.args(scenarios), CONFORMANCE_WITHIN, counts);
-    counts.repeat_with(|name| format!("{}tests/venv {} {}", variables(&command), runner.join(" "), quoted(name)));
+    counts.repeat_with(|name| {
+        format!(
+            "{}tests/venv {} {}",
+            variables(&command),
+            runner.join(" "),
+            quoted(name)
+        )
+    });
     ended
 }
 
 /// What a command adds to the environment, as it is typed before one.
 fn variables(command: &Command) -> String {
-    let set = command.get_envs().filter_map(|(name, value)| Some((name.to_str()?, value?.to_str()?)));
-    set.map(|(name, value)| format!("{name}={} ", quoted(value))).collect()
+    let set = command
+        .get_envs()
+        .filter_map(|(name, value)| Some((name.to_str()?, value?.to_str()?)));
+    set.map(|(name, value)| format!("{name}={} ", quoted(value)))
+        .collect()
 }
 
 /// How many pytest-xdist workers a suite has whose tests mostly wait. Beyond four, its longest test sets its time.
 fn workers() -> String {
-    std::thread::available_parallelism().map_or(1, usize::from).min(4).to_string()
+    std::thread::available_parallelism()
+        .map_or(1, usize::from)
+        .min(4)
+        .to_string()
 }
 
 /// The tests of a file stay with one worker, so that its fixtures are set up once.
 fn python(server: &Path, counts: &mut Counts) -> Outcome {
-    pytest(server, &["tests/python", "-n", &workers(), "--dist", "loadfile"], counts)
+    pytest(
+        server,
+        &["tests/python", "-n", &workers(), "--dist", "loadfile"],
+        counts,
+    )
 }
 
 fn stored_by_releases(server: &Path, counts: &mut Counts) -> Outcome {
@@ -284,7 +375,13 @@ fn rolling_upgrade(server: &Path, counts: &mut Counts) -> Outcome {
     match released::server(&released::LATEST)? {
         Ok(old) => {
             let mut turns = in_venv(&PYTEST);
-            run_pytest(server, turns.args(WITH_RELEASED_SERVER).env("MAINSTAY_RELEASED_BIN", old), counts)
+            run_pytest(
+                server,
+                turns
+                    .args(WITH_RELEASED_SERVER)
+                    .env("MAINSTAY_RELEASED_BIN", old),
+                counts,
+            )
         }
         Err(failure) => Ok(Err(failure)),
     }
@@ -293,7 +390,14 @@ fn rolling_upgrade(server: &Path, counts: &mut Counts) -> Outcome {
 fn go(server: &Path, counts: &mut Counts) -> Outcome {
     needs("go", "Go 1.26 or newer")?;
     let mut command = Command::new("go");
-    against(server, command.args(["test", "-count=1", "-v", "./..."]).current_dir("tests/go"), WITHIN, counts)
+    against(
+        server,
+        command
+            .args(["test", "-count=1", "-v", "./..."])
+            .current_dir("tests/go"),
+        WITHIN,
+        counts,
+    )
 }
 
 /// The programs of the TypeScript suite that show most in a few seconds. What they need is installed if it is not there.
@@ -302,7 +406,8 @@ fn typescript_sample(server: &Path, counts: &mut Counts) -> Outcome {
     if !Path::new("tests/typescript/node_modules/.package-lock.json").exists() {
         // An unreachable registry is not the server's failure.
         let installed = npm(server, &["ci", "--no-audit", "--no-fund"], counts);
-        installed.map_err(|failure| Missing(format!("the SDK could not be installed: {failure}")))?;
+        installed
+            .map_err(|failure| Missing(format!("the SDK could not be installed: {failure}")))?;
     }
     let ended = npm(server, &["run", "sample"], counts);
     counts.explain_skipped("not in the sample; `cargo xtask test --sdk` runs all");
@@ -312,7 +417,10 @@ fn typescript_sample(server: &Path, counts: &mut Counts) -> Outcome {
 fn npm(server: &Path, words: &[&str], counts: &mut Counts) -> Result<(), Failure> {
     let mut command = Command::new("npm");
     // What Node prints is then the same on a terminal and in a log.
-    command.args(words).current_dir("tests/typescript").env("MAINSTAY_BIN", server);
+    command
+        .args(words)
+        .current_dir("tests/typescript")
+        .env("MAINSTAY_BIN", server);
     run_and_read(&mut command, WITHIN, |line| counts.read(line))
 }
 
@@ -325,7 +433,9 @@ fn browser(server: &Path, counts: &mut Counts) -> Outcome {
 /// for the lock file, the installation is tried all the same.
 pub fn with_apt_lock<T>(install: impl FnOnce() -> T) -> T {
     let _held = setup::cache().and_then(|cache| {
-        let file = fs::create_dir_all(&cache).and_then(|()| File::create(cache.join("apt.lock"))).ok()?;
+        let file = fs::create_dir_all(&cache)
+            .and_then(|()| File::create(cache.join("apt.lock")))
+            .ok()?;
         file.lock().ok().map(|()| file)
     });
     install()
@@ -335,8 +445,14 @@ pub fn with_apt_lock<T>(install: impl FnOnce() -> T) -> T {
 fn needs(tool: &str, what: &str) -> Result<(), Missing> {
     // `go` knows `version` alone.
     let asked = if tool == "go" { "version" } else { "--version" };
-    let found = Command::new(tool).arg(asked).stdout(Stdio::null()).stderr(Stdio::null()).status();
-    found.map(drop).map_err(|_| Missing(format!("there is no `{tool}` here; install {what}")))
+    let found = Command::new(tool)
+        .arg(asked)
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .status();
+    found
+        .map(drop)
+        .map_err(|_| Missing(format!("there is no `{tool}` here; install {what}")))
 }
 
 #[cfg(test)]
@@ -348,9 +464,18 @@ mod tests {
     fn a_suite_waits_only_for_those_before_it() {
         for (position, suite) in SUITES.iter().enumerate() {
             let (before, behind) = SUITES.split_at(position);
-            let has = |suites: &[Suite], name: &&str| suites.iter().any(|other| other.name == *name);
-            assert!(suite.after.iter().all(|name| has(before, name)), "{}", suite.name);
-            assert!(suite.prepares.iter().all(|name| has(behind, name)), "{}", suite.name);
+            let has =
+                |suites: &[Suite], name: &&str| suites.iter().any(|other| other.name == *name);
+            assert!(
+                suite.after.iter().all(|name| has(before, name)),
+                "{}",
+                suite.name
+            );
+            assert!(
+                suite.prepares.iter().all(|name| has(behind, name)),
+                "{}",
+                suite.name
+            );
         }
     }
 }

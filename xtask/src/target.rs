@@ -13,14 +13,33 @@ pub struct Target {
 }
 
 impl Target {
-    pub const X86_LINUX: Self = Self { is_arm: false, is_macos: false };
-    pub const ARM_LINUX: Self = Self { is_arm: true, is_macos: false };
-    pub const ARM_MACOS: Self = Self { is_arm: true, is_macos: true };
-    const ALL: [Self; 4] = [Self::X86_LINUX, Self::ARM_LINUX, Self::ARM_MACOS, Self { is_arm: false, is_macos: true }];
+    pub const X86_LINUX: Self = Self {
+        is_arm: false,
+        is_macos: false,
+    };
+    pub const ARM_LINUX: Self = Self {
+        is_arm: true,
+        is_macos: false,
+    };
+    pub const ARM_MACOS: Self = Self {
+        is_arm: true,
+        is_macos: true,
+    };
+    const ALL: [Self; 4] = [
+        Self::X86_LINUX,
+        Self::ARM_LINUX,
+        Self::ARM_MACOS,
+        Self {
+            is_arm: false,
+            is_macos: true,
+        },
+    ];
 
     pub fn named(triple: &str) -> Result<Self, Failure> {
         let known = Self::ALL.map(|target| target.to_string()).join(", ");
-        let found = Self::ALL.into_iter().find(|target| target.to_string() == triple);
+        let found = Self::ALL
+            .into_iter()
+            .find(|target| target.to_string() == triple);
         found.ok_or(format!("the target must be one of {known}, got {triple}"))
     }
 
@@ -30,9 +49,19 @@ impl Target {
 
     /// The one that `--target` names among these words, or this machine.
     pub fn of(words: &[impl AsRef<str>]) -> Result<Self, Failure> {
-        let mut words = words.iter().map(AsRef::as_ref).take_while(|word| *word != "--");
-        match words.find_map(|word| word.strip_prefix("--target").filter(|rest| !rest.starts_with('-'))) {
-            Some(rest) => Self::named(rest.strip_prefix('=').or_else(|| words.next()).unwrap_or_default()),
+        let mut words = words
+            .iter()
+            .map(AsRef::as_ref)
+            .take_while(|word| *word != "--");
+        match words.find_map(|word| {
+            word.strip_prefix("--target")
+                .filter(|rest| !rest.starts_with('-'))
+        }) {
+            Some(rest) => Self::named(
+                rest.strip_prefix('=')
+                    .or_else(|| words.next())
+                    .unwrap_or_default(),
+            ),
             None => Self::host(),
         }
     }
@@ -45,7 +74,10 @@ impl Target {
         } else if self == Self::ARM_LINUX && !host.is_macos {
             Ok(format!("aarch64-linux-gnu-{name}"))
         } else {
-            Err(format!("{self} must be built on such a machine; only {} is built on another", Self::ARM_LINUX))
+            Err(format!(
+                "{self} must be built on such a machine; only {} is built on another",
+                Self::ARM_LINUX
+            ))
         }
     }
 
@@ -63,7 +95,12 @@ impl Target {
     }
 
     /// Cargo for programs that leave this machine. With the target named, `flags` do not reach build scripts and macros.
-    pub fn cargo(self, arguments: &[&str], directory: &Path, flags: &[&str]) -> Result<Command, Failure> {
+    pub fn cargo(
+        self,
+        arguments: &[&str],
+        directory: &Path,
+        flags: &[&str],
+    ) -> Result<Command, Failure> {
         let (triple, linker) = (self.to_string(), self.tool("gcc", "cc")?);
         if self != Self::host()? {
             setup::prepare_cross_compiler()?;
@@ -79,14 +116,25 @@ impl Target {
 
     /// One of cargo's settings for it.
     pub fn variable(self, name: &str) -> String {
-        format!("CARGO_TARGET_{}_{name}", self.to_string().to_uppercase().replace('-', "_"))
+        format!(
+            "CARGO_TARGET_{}_{name}",
+            self.to_string().to_uppercase().replace('-', "_")
+        )
     }
 }
 
 impl fmt::Display for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let system = if self.is_macos { "apple-darwin" } else { "unknown-linux-gnu" };
-        write!(f, "{}-{system}", if self.is_arm { "aarch64" } else { "x86_64" })
+        let system = if self.is_macos {
+            "apple-darwin"
+        } else {
+            "unknown-linux-gnu"
+        };
+        write!(
+            f,
+            "{}-{system}",
+            if self.is_arm { "aarch64" } else { "x86_64" }
+        )
     }
 }
 
@@ -100,7 +148,11 @@ pub fn rustc_says(what: &[&str]) -> Result<String, Failure> {
     let said = Command::new("rustc").arg("--print").args(what).output();
     let said = said.map_err(|error| format!("rustc did not start: {error}"))?;
     let text = String::from_utf8_lossy(&said.stdout).trim().to_owned();
-    if said.status.success() { Ok(text) } else { Err(format!("rustc does not tell its {}", what.join(" "))) }
+    if said.status.success() {
+        Ok(text)
+    } else {
+        Err(format!("rustc does not tell its {}", what.join(" ")))
+    }
 }
 
 #[cfg(test)]
@@ -110,9 +162,18 @@ mod tests {
     #[test]
     fn target_is_read_from_the_flags_of_cargo() {
         let of = |line: &str| Target::of(&line.split(' ').collect::<Vec<_>>());
-        assert_eq!(of("build --target aarch64-unknown-linux-gnu"), Ok(Target::ARM_LINUX));
-        assert_eq!(of("build --target-dir x --target=aarch64-apple-darwin"), Ok(Target::ARM_MACOS));
+        assert_eq!(
+            of("build --target aarch64-unknown-linux-gnu"),
+            Ok(Target::ARM_LINUX)
+        );
+        assert_eq!(
+            of("build --target-dir x --target=aarch64-apple-darwin"),
+            Ok(Target::ARM_MACOS)
+        );
         assert_eq!(of("run -- --target other"), Target::host());
-        assert!(of("build --target wasm32-wasip1").is_err_and(|text| text.ends_with("got wasm32-wasip1")));
+        assert!(
+            of("build --target wasm32-wasip1")
+                .is_err_and(|text| text.ends_with("got wasm32-wasip1"))
+        );
     }
 }

@@ -55,20 +55,34 @@ impl Caller {
     /// A cluster admin.
     #[must_use]
     pub fn admin(kind: CallerKind, name: impl Into<String>) -> Self {
-        let all = Grant { scope: Scope::Cluster, role: crate::Role::Admin };
-        Self { kind, name: name.into(), key_id: String::new(), grants: vec![all], until: None }
+        let all = Grant {
+            scope: Scope::Cluster,
+            role: crate::Role::Admin,
+        };
+        Self {
+            kind,
+            name: name.into(),
+            key_id: String::new(),
+            grants: vec![all],
+            until: None,
+        }
     }
 
     /// Its rights in a namespace.
     #[must_use]
     pub fn rights_in(&self, namespace: &str) -> Rights {
-        self.grants.iter().fold(Rights::NONE, |rights, grant| rights | grant.rights_in(namespace))
+        self.grants.iter().fold(Rights::NONE, |rights, grant| {
+            rights | grant.rights_in(namespace)
+        })
     }
 
     /// Its cluster-wide rights.
     #[must_use]
     pub fn rights_in_cluster(&self) -> Rights {
-        let cluster = self.grants.iter().filter(|grant| grant.scope == Scope::Cluster);
+        let cluster = self
+            .grants
+            .iter()
+            .filter(|grant| grant.scope == Scope::Cluster);
         cluster.fold(Rights::NONE, |rights, grant| rights | grant.role.rights())
     }
 
@@ -87,7 +101,10 @@ impl Caller {
     #[must_use]
     pub fn allows_somewhere(&self, needs: Needs) -> bool {
         match needs {
-            Needs::Namespace(any_of) => self.grants.iter().any(|grant| grant.role.rights().intersects(any_of)),
+            Needs::Namespace(any_of) => self
+                .grants
+                .iter()
+                .any(|grant| grant.role.rights().intersects(any_of)),
             needs => self.allows(needs, ""),
         }
     }
@@ -95,9 +112,14 @@ impl Caller {
     /// Whether it may grant all of these roles. It must be admin of their scopes, which prevents privilege escalation.
     #[must_use]
     pub fn may_grant(&self, grants: &[Grant]) -> bool {
-        let admin = self.grants.iter().filter(|grant| grant.role == crate::Role::Admin);
+        let admin = self
+            .grants
+            .iter()
+            .filter(|grant| grant.role == crate::Role::Admin);
         let admin: Vec<&Grant> = admin.collect();
-        grants.iter().all(|wanted| admin.iter().any(|mine| mine.covers(wanted)))
+        grants
+            .iter()
+            .all(|wanted| admin.iter().any(|mine| mine.covers(wanted)))
     }
 
     /// Its role in a namespace, for error messages: `worker in billing`.
@@ -116,8 +138,16 @@ impl Caller {
     /// Why a call is denied: `billing-workers has worker in billing; TerminateWorkflowExecution needs write.`
     #[must_use]
     pub fn explain_denial(&self, method: &str, needs: Needs, namespace: &str) -> String {
-        let place = if matches!(needs, Needs::Namespace(_)) { namespace } else { "" };
-        format!("{} has {}; {method} needs {needs}.", self.name, self.describe_rights(place))
+        let place = if matches!(needs, Needs::Namespace(_)) {
+            namespace
+        } else {
+            ""
+        };
+        format!(
+            "{} has {}; {method} needs {needs}.",
+            self.name,
+            self.describe_rights(place)
+        )
     }
 }
 
@@ -128,7 +158,10 @@ mod tests {
 
     fn caller(grants: &[&str]) -> Caller {
         let grants = grants.iter().map(|grant| grant.parse().unwrap()).collect();
-        Caller { grants, ..Caller::admin(CallerKind::Key, "somebody") }
+        Caller {
+            grants,
+            ..Caller::admin(CallerKind::Key, "somebody")
+        }
     }
 
     #[test]
@@ -150,16 +183,35 @@ mod tests {
             somebody.explain_denial(method, needs, namespace)
         };
         let end = "TerminateWorkflowExecution";
-        assert_eq!(told("WorkflowService", end, "a"), format!("somebody has worker in a; {end} needs write."));
-        assert_eq!(told("AdminService", "MoveShard", "a"), "somebody has read in the cluster; MoveShard needs admin.");
-        let described = caller(&[]).explain_denial("DescribeNamespace", Needs::Namespace(Rights::READ_OR_WORK), "b");
-        assert_eq!(described, "somebody has no role in b; DescribeNamespace needs read or worker.");
+        assert_eq!(
+            told("WorkflowService", end, "a"),
+            format!("somebody has worker in a; {end} needs write.")
+        );
+        assert_eq!(
+            told("AdminService", "MoveShard", "a"),
+            "somebody has read in the cluster; MoveShard needs admin."
+        );
+        let described = caller(&[]).explain_denial(
+            "DescribeNamespace",
+            Needs::Namespace(Rights::READ_OR_WORK),
+            "b",
+        );
+        assert_eq!(
+            described,
+            "somebody has no role in b; DescribeNamespace needs read or worker."
+        );
     }
 
     #[test]
     fn only_an_admin_grants_roles() {
         let wanted = ["team-a:worker".parse().unwrap()];
-        assert!(caller(&["team-*:admin"]).may_grant(&wanted) && caller(&["cluster:admin"]).may_grant(&wanted));
-        assert!(!caller(&["team-a:write"]).may_grant(&wanted) && !caller(&["team-b:admin"]).may_grant(&wanted));
+        assert!(
+            caller(&["team-*:admin"]).may_grant(&wanted)
+                && caller(&["cluster:admin"]).may_grant(&wanted)
+        );
+        assert!(
+            !caller(&["team-a:write"]).may_grant(&wanted)
+                && !caller(&["team-b:admin"]).may_grant(&wanted)
+        );
     }
 }

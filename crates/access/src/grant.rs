@@ -38,7 +38,11 @@ impl Grant {
             Scope::Namespace(name) => name == namespace,
             Scope::Prefix(prefix) => namespace.starts_with(prefix.as_str()),
         };
-        if applies { self.role.rights() } else { Rights::NONE }
+        if applies {
+            self.role.rights()
+        } else {
+            Rights::NONE
+        }
     }
 
     /// Whether this grant allows everything that `other` allows.
@@ -66,9 +70,13 @@ pub fn split_grants(text: &str) -> Vec<&str> {
     let (mut all, mut rest) = (Vec::new(), text);
     loop {
         let ends_grant = |(at, separator): &(usize, &str)| {
-            rest[..*at].rsplit_once(':').is_some_and(|(_, role)| *separator == "," || Role::parse(role).is_some())
+            rest[..*at]
+                .rsplit_once(':')
+                .is_some_and(|(_, role)| *separator == "," || Role::parse(role).is_some())
         };
-        let Some((at, _)) = rest.match_indices(is_separator).find(ends_grant) else { break };
+        let Some((at, _)) = rest.match_indices(is_separator).find(ends_grant) else {
+            break;
+        };
         all.push(&rest[..at]);
         rest = rest[at..].trim_start_matches(is_separator);
     }
@@ -82,17 +90,27 @@ impl FromStr for Grant {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (scope, role) =
-            text.rsplit_once(':').ok_or_else(|| format!("{text:?} is not NAMESPACE:ROLE, such as billing:worker"))?;
-        let role = Role::parse(role)
-            .ok_or_else(|| format!("{role:?} is not a role; the roles are read, worker, write and admin"))?;
+        let (scope, role) = text
+            .rsplit_once(':')
+            .ok_or_else(|| format!("{text:?} is not NAMESPACE:ROLE, such as billing:worker"))?;
+        let role = Role::parse(role).ok_or_else(|| {
+            format!("{role:?} is not a role; the roles are read, worker, write and admin")
+        })?;
         let scope = match scope {
-            "" => return Err(format!("{text:?} names no namespace; write *{text} for all of them")),
+            "" => {
+                return Err(format!(
+                    "{text:?} names no namespace; write *{text} for all of them"
+                ));
+            }
             CLUSTER | CLUSTER_IN_TEMPORAL => Scope::Cluster,
             name => match name.strip_suffix('*') {
                 Some(prefix) if !prefix.contains('*') => Scope::Prefix(prefix.to_owned()),
                 None if !name.contains('*') => Scope::Namespace(name.to_owned()),
-                _ => return Err(format!("{name:?} may have one * at its end and none elsewhere")),
+                _ => {
+                    return Err(format!(
+                        "{name:?} may have one * at its end and none elsewhere"
+                    ));
+                }
             },
         };
         Ok(Self { scope, role })
@@ -119,32 +137,63 @@ mod tests {
 
     #[test]
     fn a_grant_is_read_and_written() {
-        for text in ["billing:worker", "team-a-*:write", "cluster:read", "*:admin", "with:colon:read"] {
+        for text in [
+            "billing:worker",
+            "team-a-*:write",
+            "cluster:read",
+            "*:admin",
+            "with:colon:read",
+        ] {
             assert_eq!(grant(text).to_string(), text);
         }
         assert_eq!(grant("temporal-system:admin"), grant("cluster:admin"));
-        for wrong in ["billing", "billing:boss", ":read", "a*b:read", "**:read", ""] {
+        for wrong in [
+            "billing",
+            "billing:boss",
+            ":read",
+            "a*b:read",
+            "**:read",
+            "",
+        ] {
             assert!(wrong.parse::<Grant>().is_err(), "{wrong}");
         }
     }
 
     #[test]
     fn a_list_is_split_only_after_a_grant() {
-        for text in ["a:worker,b:read", "a:worker, b:read", "a:worker b:read", "a:worker ; b:read,"] {
+        for text in [
+            "a:worker,b:read",
+            "a:worker, b:read",
+            "a:worker b:read",
+            "a:worker ; b:read,",
+        ] {
             assert_eq!(split_grants(text), ["a:worker", "b:read"], "{text}");
         }
         for one in ["a,b:read", "my team:read", "with:colon:read", ""] {
             assert_eq!(split_grants(one), [one]);
         }
-        assert_eq!(split_grants("a:wroker,b:read"), ["a:wroker", "b:read"], "so that the typo is reported");
+        assert_eq!(
+            split_grants("a:wroker,b:read"),
+            ["a:wroker", "b:read"],
+            "so that the typo is reported"
+        );
         let stored = grant("a:worker,b:read");
-        assert_eq!(stored, Grant { scope: Scope::Namespace("a:worker,b".into()), role: Role::Read });
+        assert_eq!(
+            stored,
+            Grant {
+                scope: Scope::Namespace("a:worker,b".into()),
+                role: Role::Read
+            }
+        );
     }
 
     #[test]
     fn a_grant_covers_only_narrower_grants() {
         assert!(grant("cluster:admin").covers(&grant("*:admin")));
-        assert!(grant("team-*:write").covers(&grant("team-a:worker")) && grant("a*:read").covers(&grant("ab*:read")));
+        assert!(
+            grant("team-*:write").covers(&grant("team-a:worker"))
+                && grant("a*:read").covers(&grant("ab*:read"))
+        );
         for (has, wants) in [
             ("*:admin", "cluster:read"),
             ("team-a:admin", "team-*:read"),

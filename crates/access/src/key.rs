@@ -59,7 +59,10 @@ impl ApiKey {
     #[must_use]
     pub fn with_id(id: &str, random: [u128; 2]) -> Self {
         let secret = digits(random[0], 22) + &digits(random[1], SECRET_LENGTH - 22);
-        Self { id: id.to_owned(), secret }
+        Self {
+            id: id.to_owned(),
+            secret,
+        }
     }
 
     /// Generates a key. `random` must be cryptographically secure.
@@ -75,7 +78,8 @@ impl ApiKey {
     pub fn parse(text: &str) -> Result<Self, KeyProblem> {
         let rest = text.strip_prefix(PREFIX).ok_or(KeyProblem::NoKey)?;
         let (id, rest) = rest.split_once('_').ok_or(KeyProblem::Damaged)?;
-        let sound = rest.bytes().all(|byte| DIGITS.contains(&byte)) && id.bytes().all(|byte| DIGITS.contains(&byte));
+        let sound = rest.bytes().all(|byte| DIGITS.contains(&byte))
+            && id.bytes().all(|byte| DIGITS.contains(&byte));
         if !sound || id.len() != ID_LENGTH || rest.len() != SECRET_LENGTH + CHECKSUM_LENGTH {
             return Err(KeyProblem::Damaged);
         }
@@ -83,7 +87,10 @@ impl ApiKey {
         if checksum(id, secret) != sum {
             return Err(KeyProblem::Mistyped);
         }
-        Ok(Self { id: id.to_owned(), secret: secret.to_owned() })
+        Ok(Self {
+            id: id.to_owned(),
+            secret: secret.to_owned(),
+        })
     }
 
     /// The public id, by which its record is looked up.
@@ -107,7 +114,12 @@ impl ApiKey {
     /// The full key including its secret, shown to its owner once.
     #[must_use]
     pub fn reveal(&self) -> String {
-        format!("{PREFIX}{}_{}{}", self.id, self.secret, checksum(&self.id, &self.secret))
+        format!(
+            "{PREFIX}{}_{}{}",
+            self.id,
+            self.secret,
+            checksum(&self.id, &self.secret)
+        )
     }
 }
 
@@ -120,7 +132,10 @@ impl fmt::Debug for ApiKey {
 
 fn checksum(id: &str, secret: &str) -> String {
     let digest = Sha256::digest(format!("{id}_{secret}").as_bytes());
-    let number = digest.iter().take(8).fold(0_u128, |number, byte| (number << 8) | u128::from(*byte));
+    let number = digest
+        .iter()
+        .take(8)
+        .fold(0_u128, |number, byte| (number << 8) | u128::from(*byte));
     digits(number, CHECKSUM_LENGTH)
 }
 
@@ -142,7 +157,10 @@ mod tests {
     fn a_key_round_trips() {
         let key = ApiKey::new([u128::MAX, 1 << 127, 7]);
         let text = key.reveal();
-        assert_eq!(text.len(), PREFIX.len() + ID_LENGTH + 1 + SECRET_LENGTH + CHECKSUM_LENGTH);
+        assert_eq!(
+            text.len(),
+            PREFIX.len() + ID_LENGTH + 1 + SECRET_LENGTH + CHECKSUM_LENGTH
+        );
         assert_eq!(ApiKey::parse(&text), Ok(key.clone()));
         assert!(key.matches(&key.hash()) && !key.matches(&[0; 32]) && !key.matches(b""));
         assert!(!format!("{key:?}").contains(&key.secret));
@@ -157,6 +175,9 @@ mod tests {
         assert_eq!(ApiKey::parse(&text[..40]), Err(KeyProblem::Damaged));
         assert_eq!(ApiKey::parse(&format!("{text} ")), Err(KeyProblem::Damaged));
         let last = if text.ends_with('0') { '1' } else { '0' };
-        assert_eq!(ApiKey::parse(&format!("{}{last}", &text[..text.len() - 1])), Err(KeyProblem::Mistyped));
+        assert_eq!(
+            ApiKey::parse(&format!("{}{last}", &text[..text.len() - 1])),
+            Err(KeyProblem::Mistyped)
+        );
     }
 }

@@ -41,10 +41,17 @@ pub type Table = &'static [(Needs, &'static [&'static str])];
 /// is enough to use a web interface, and workers need no write access.
 pub const WORKFLOW_SERVICE: Table = &[
     (Needs::Nothing, &["GetSystemInfo"]),
-    (Needs::AnyRole, &["GetClusterInfo", "GetSearchAttributes", "ListNamespaces"]),
+    (
+        Needs::AnyRole,
+        &["GetClusterInfo", "GetSearchAttributes", "ListNamespaces"],
+    ),
     (
         Needs::Namespace(Rights::READ_OR_WORK),
-        &["DescribeNamespace", "FetchWorkerConfig", "GetWorkflowExecutionHistory"],
+        &[
+            "DescribeNamespace",
+            "FetchWorkerConfig",
+            "GetWorkflowExecutionHistory",
+        ],
     ),
     (
         Needs::Namespace(Rights::READ),
@@ -174,14 +181,27 @@ pub const WORKFLOW_SERVICE: Table = &[
             "UpdateWorkflowExecutionOptions",
         ],
     ),
-    (Needs::Namespace(Rights::ADMIN), &["DeprecateNamespace", "RegisterNamespace", "UpdateNamespace"]),
+    (
+        Needs::Namespace(Rights::ADMIN),
+        &["DeprecateNamespace", "RegisterNamespace", "UpdateNamespace"],
+    ),
 ];
 
 /// Temporal's OperatorService.
 pub const OPERATOR_SERVICE: Table = &[
     // Workers of the Java SDK ask for these.
-    (Needs::Namespace(Rights::READ_OR_WORK), &["ListSearchAttributes"]),
-    (Needs::Namespace(Rights::ADMIN), &["AddSearchAttributes", "DeleteNamespace", "RemoveSearchAttributes"]),
+    (
+        Needs::Namespace(Rights::READ_OR_WORK),
+        &["ListSearchAttributes"],
+    ),
+    (
+        Needs::Namespace(Rights::ADMIN),
+        &[
+            "AddSearchAttributes",
+            "DeleteNamespace",
+            "RemoveSearchAttributes",
+        ],
+    ),
     // Endpoints are shown to whoever may see the namespace that they lead to.
     (Needs::AnyRole, &["GetNexusEndpoint", "ListNexusEndpoints"]),
     (Needs::Cluster(Rights::READ), &["ListClusters"]),
@@ -199,13 +219,37 @@ pub const OPERATOR_SERVICE: Table = &[
 
 /// Our own AdminService. Key management also checks the roles that the key has or gets.
 pub const ADMIN_SERVICE: Table = &[
-    (Needs::Credentials, &["CreateKey", "CreateLoginLink", "ListKeys", "RevokeKey", "RotateKey", "WhoAmI"]),
-    (Needs::Namespace(Rights::READ), &["ExplainQuery", "GetTaskQueueLimits", "ListTaskQueueLimits"]),
+    (
+        Needs::Credentials,
+        &[
+            "CreateKey",
+            "CreateLoginLink",
+            "ListKeys",
+            "RevokeKey",
+            "RotateKey",
+            "WhoAmI",
+        ],
+    ),
+    (
+        Needs::Namespace(Rights::READ),
+        &["ExplainQuery", "GetTaskQueueLimits", "ListTaskQueueLimits"],
+    ),
     (Needs::Namespace(Rights::WRITE), &["SetTaskQueueLimits"]),
     // An imported history could forge principals and results.
-    (Needs::Namespace(Rights::ADMIN), &["GetMigration", "ImportCopy", "ImportWorkflow", "PutMigration"]),
+    (
+        Needs::Namespace(Rights::ADMIN),
+        &[
+            "GetMigration",
+            "ImportCopy",
+            "ImportWorkflow",
+            "PutMigration",
+        ],
+    ),
     (Needs::Namespace(Rights::ADMIN), &["ResumeWorkflow"]),
-    (Needs::Cluster(Rights::READ), &["CheckCluster", "GetClusterStatus", "GetNexusCallers"]),
+    (
+        Needs::Cluster(Rights::READ),
+        &["CheckCluster", "GetClusterStatus", "GetNexusCallers"],
+    ),
     (
         Needs::Cluster(Rights::ADMIN),
         &[
@@ -239,7 +283,10 @@ const SERVICES: [(&str, Table); 5] = [
 
 fn table_of(service: &str) -> Option<Table> {
     let service = service.rsplit('.').next().unwrap_or(service);
-    SERVICES.iter().find(|(name, _)| *name == service).map(|(_, table)| *table)
+    SERVICES
+        .iter()
+        .find(|(name, _)| *name == service)
+        .map(|(_, table)| *table)
 }
 
 /// Whether a method is public. Much faster than [`needs`], which scans every method.
@@ -253,7 +300,10 @@ pub fn needs_nothing(service: &str, method: &str) -> bool {
 #[must_use]
 pub fn needs(service: &str, method: &str) -> Option<Needs> {
     let table = table_of(service)?;
-    table.iter().find(|(_, methods)| methods.contains(&method)).map(|(needs, _)| *needs)
+    table
+        .iter()
+        .find(|(_, methods)| methods.contains(&method))
+        .map(|(needs, _)| *needs)
 }
 
 /// What a method needs, for constants: `start_workflow_execution` is found as `StartWorkflowExecution`.
@@ -314,18 +364,40 @@ mod tests {
     fn a_method_is_found_by_either_name() {
         const START: Needs = needs_of(WORKFLOW_SERVICE, "start_workflow_execution");
         assert_eq!(START, Needs::Namespace(Rights::WRITE));
-        assert_eq!(name_of(WORKFLOW_SERVICE, "start_workflow_execution"), "StartWorkflowExecution");
-        assert_eq!(needs("temporal.api.workflowservice.v1.WorkflowService", "StartWorkflowExecution"), Some(START));
+        assert_eq!(
+            name_of(WORKFLOW_SERVICE, "start_workflow_execution"),
+            "StartWorkflowExecution"
+        );
+        assert_eq!(
+            needs(
+                "temporal.api.workflowservice.v1.WorkflowService",
+                "StartWorkflowExecution"
+            ),
+            Some(START)
+        );
         assert_eq!(needs("WorkflowService", "StartWorkflow"), None);
-        assert!(needs_nothing("grpc.health.v1.Health", "Check") && needs_nothing("WorkflowService", "GetSystemInfo"));
-        assert!(!needs_nothing("WorkflowService", "StartWorkflowExecution") && !needs_nothing("Other", "Check"));
-        assert!(is_same(b"GetId", b"get_id") && !is_same(b"GetId", b"get_ids") && !is_same(b"GetIds", b"get_id"));
+        assert!(
+            needs_nothing("grpc.health.v1.Health", "Check")
+                && needs_nothing("WorkflowService", "GetSystemInfo")
+        );
+        assert!(
+            !needs_nothing("WorkflowService", "StartWorkflowExecution")
+                && !needs_nothing("Other", "Check")
+        );
+        assert!(
+            is_same(b"GetId", b"get_id")
+                && !is_same(b"GetId", b"get_ids")
+                && !is_same(b"GetIds", b"get_id")
+        );
     }
 
     #[test]
     fn no_method_has_two_rows() {
         for (service, table) in SERVICES {
-            let mut all: Vec<&str> = table.iter().flat_map(|(_, methods)| methods.iter().copied()).collect();
+            let mut all: Vec<&str> = table
+                .iter()
+                .flat_map(|(_, methods)| methods.iter().copied())
+                .collect();
             let count = all.len();
             all.sort_unstable();
             all.dedup();

@@ -40,14 +40,18 @@ impl Pattern {
                 b'{' => {
                     let (name, after) = rest[at + 1..].split_once('}').unwrap_or_default();
                     if !is_name(name) {
-                        return Err(format!("{text:?} has a {{ without a name of letters and a }}, as in {{ns}}"));
+                        return Err(format!(
+                            "{text:?} has a {{ without a name of letters and a }}, as in {{ns}}"
+                        ));
                     }
                     (Part::Name(name.to_owned()), after)
                 }
                 _ => return Err(format!("{text:?} has a }} without a {{")),
             };
             if matches!(parts.last(), Some(Part::Any | Part::Name(_))) {
-                return Err(format!("{text:?} has two wildcards or captures with nothing between them"));
+                return Err(format!(
+                    "{text:?} has two wildcards or captures with nothing between them"
+                ));
             }
             parts.push(part);
             rest = after;
@@ -55,13 +59,22 @@ impl Pattern {
         if !rest.is_empty() {
             parts.push(Part::Text(rest.to_owned()));
         }
-        let pattern = Self { parts, separator: None };
+        let pattern = Self {
+            parts,
+            separator: None,
+        };
         let mut names: Vec<&str> = pattern.names().collect();
         names.sort_unstable();
         if let Some(twice) = names.windows(2).find(|pair| pair[0] == pair[1]) {
             return Err(format!("{text:?} has the name {{{}}} twice", twice[0]));
         }
-        if pattern.parts.iter().filter(|part| **part == Part::Any).count() > 1 {
+        if pattern
+            .parts
+            .iter()
+            .filter(|part| **part == Part::Any)
+            .count()
+            > 1
+        {
             return Err(format!("{text:?} has more than one *"));
         }
         Ok(pattern)
@@ -69,7 +82,10 @@ impl Pattern {
 
     /// Makes captures stop at this character.
     pub fn separated_by(self, separator: char) -> Self {
-        Self { separator: Some(separator), ..self }
+        Self {
+            separator: Some(separator),
+            ..self
+        }
     }
 
     /// Lowercases the literal parts, for lowercase input.
@@ -102,11 +118,19 @@ impl Pattern {
         }
         let mut names = Captures::new();
         let mut failed = vec![false; (self.parts.len() + 1) * (text.len() + 1)];
-        self.matches_from(0, text, 0, &mut names, &mut failed).then_some(names)
+        self.matches_from(0, text, 0, &mut names, &mut failed)
+            .then_some(names)
     }
 
     /// Backtracking match from `part` and offset `at`, with failures memoized.
-    fn matches_from(&self, part: usize, text: &str, at: usize, names: &mut Captures, failed: &mut [bool]) -> bool {
+    fn matches_from(
+        &self,
+        part: usize,
+        text: &str,
+        at: usize,
+        names: &mut Captures,
+        failed: &mut [bool],
+    ) -> bool {
         let place = part * (text.len() + 1) + at;
         if failed[place] {
             return false;
@@ -115,15 +139,18 @@ impl Pattern {
         let matches = match self.parts.get(part) {
             None => rest.is_empty(),
             Some(Part::Text(wanted)) => {
-                rest.starts_with(wanted.as_str()) && self.matches_from(part + 1, text, at + wanted.len(), names, failed)
+                rest.starts_with(wanted.as_str())
+                    && self.matches_from(part + 1, text, at + wanted.len(), names, failed)
             }
             Some(Part::Any) => {
                 let ends = rest.char_indices().map(|(end, _)| end).chain([rest.len()]);
-                ends.into_iter().any(|end| self.matches_from(part + 1, text, at + end, names, failed))
+                ends.into_iter()
+                    .any(|end| self.matches_from(part + 1, text, at + end, names, failed))
             }
             Some(Part::Name(name)) => {
                 let length = rest.chars().take_while(|c| self.may_be_in_name(*c)).count();
-                let end = (1..=length).find(|end| self.matches_from(part + 1, text, at + end, names, failed));
+                let end = (1..=length)
+                    .find(|end| self.matches_from(part + 1, text, at + end, names, failed));
                 end.is_some_and(|end| names.insert(name.clone(), rest[..end].to_owned()).is_none())
             }
         };
@@ -143,7 +170,11 @@ fn is_name(text: &str) -> bool {
 
 /// Substitutes captures into a template.
 pub(crate) fn fill(template: &str, names: &Captures) -> String {
-    names.iter().fold(template.to_owned(), |text, (name, found)| text.replace(&format!("{{{name}}}"), found))
+    names
+        .iter()
+        .fold(template.to_owned(), |text, (name, found)| {
+            text.replace(&format!("{{{name}}}"), found)
+        })
 }
 
 #[cfg(test)]
@@ -152,7 +183,12 @@ mod tests {
 
     fn found(pattern: &str, text: &str) -> Option<String> {
         let names = Pattern::parse(pattern).unwrap().matches(text)?;
-        Some(names.into_iter().map(|(name, found)| format!("{name}={found};")).collect())
+        Some(
+            names
+                .into_iter()
+                .map(|(name, found)| format!("{name}={found};"))
+                .collect(),
+        )
     }
 
     #[test]
@@ -164,7 +200,11 @@ mod tests {
             ("*-admins", "é-admins", Some("")),
             ("a*c", "abd", None),
             ("*", "", Some("")),
-            ("ns/{ns}/sa/{who}", "ns/billing/sa/w-1", Some("ns=billing;who=w-1;")),
+            (
+                "ns/{ns}/sa/{who}",
+                "ns/billing/sa/w-1",
+                Some("ns=billing;who=w-1;"),
+            ),
             ("ns/{ns}/sa/*", "ns/a/b/sa/x", None),
             ("{team}-oncall", "a-oncall-oncall", Some("team=a-oncall;")),
             ("{a}-{b}", "x-y-z", Some("a=x;b=y-z;")),
@@ -173,10 +213,17 @@ mod tests {
             ("{ns}", "a:admin", None),
             ("{ns}", "é", None),
         ] {
-            assert_eq!(found(pattern, text).as_deref(), expected, "{pattern} {text}");
+            assert_eq!(
+                found(pattern, text).as_deref(),
+                expected,
+                "{pattern} {text}"
+            );
         }
         let host = Pattern::parse("{ns}.example").unwrap();
-        assert!(host.matches("a.b.example").is_some() && host.separated_by('.').matches("a.b.example").is_none());
+        assert!(
+            host.matches("a.b.example").is_some()
+                && host.separated_by('.').matches("a.b.example").is_none()
+        );
     }
 
     #[test]
@@ -188,7 +235,9 @@ mod tests {
 
     #[test]
     fn invalid_patterns_are_rejected() {
-        for wrong in ["{", "}", "{}", "{a b}", "{a}{b}", "{a}*", "a*b*c", "{a}-{a}", "{a"] {
+        for wrong in [
+            "{", "}", "{}", "{a b}", "{a}{b}", "{a}*", "a*b*c", "{a}-{a}", "{a",
+        ] {
             assert!(Pattern::parse(wrong).is_err(), "{wrong}");
         }
     }

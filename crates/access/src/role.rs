@@ -18,8 +18,12 @@ pub enum Role {
 
 impl Role {
     /// All roles and their names.
-    pub const ALL: [(Self, &'static str); 4] =
-        [(Self::Read, "read"), (Self::Worker, "worker"), (Self::Write, "write"), (Self::Admin, "admin")];
+    pub const ALL: [(Self, &'static str); 4] = [
+        (Self::Read, "read"),
+        (Self::Worker, "worker"),
+        (Self::Write, "write"),
+        (Self::Admin, "admin"),
+    ];
 
     /// Parses a role; `reader` and `writer` are aliases.
     #[must_use]
@@ -29,7 +33,10 @@ impl Role {
             "writer" => "write",
             name => name,
         };
-        Self::ALL.iter().find(|(_, known)| *known == name).map(|(role, _)| *role)
+        Self::ALL
+            .iter()
+            .find(|(_, known)| *known == name)
+            .map(|(role, _)| *role)
     }
 
     /// Its name.
@@ -94,13 +101,20 @@ impl Rights {
     /// The lowest role that has one of these rights.
     #[must_use]
     pub fn least_role(self) -> Option<Role> {
-        Role::ALL.iter().map(|(role, _)| *role).find(|role| role.rights().intersects(self))
+        Role::ALL
+            .iter()
+            .map(|(role, _)| *role)
+            .find(|role| role.rights().intersects(self))
     }
 
     /// The highest role whose rights are all in this set.
     #[must_use]
     pub fn role(self) -> Option<Role> {
-        Role::ALL.iter().rev().map(|(role, _)| *role).find(|role| role.rights().0 & !self.0 == 0)
+        Role::ALL
+            .iter()
+            .rev()
+            .map(|(role, _)| *role)
+            .find(|role| role.rights().0 & !self.0 == 0)
     }
 }
 
@@ -122,8 +136,14 @@ mod tests {
             assert_eq!((Role::parse(name), role.name()), (Some(role), name));
             assert_eq!(role.rights().role(), Some(role));
         }
-        assert!(!Role::Worker.rights().intersects(Rights::READ) && !Role::Read.rights().intersects(Rights::WORK));
-        assert!(Role::Write.rights().intersects(Rights::WORK) && !Role::Write.rights().intersects(Rights::ADMIN));
+        assert!(
+            !Role::Worker.rights().intersects(Rights::READ)
+                && !Role::Read.rights().intersects(Rights::WORK)
+        );
+        assert!(
+            Role::Write.rights().intersects(Rights::WORK)
+                && !Role::Write.rights().intersects(Rights::ADMIN)
+        );
         assert_eq!(Rights::READ_OR_WORK.least_role(), Some(Role::Read));
         assert_eq!(Rights::NONE.role(), None);
         assert_eq!(Role::parse("owner"), None);

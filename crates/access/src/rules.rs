@@ -137,7 +137,9 @@ impl Rules {
         self.explain(|when| match when {
             Condition::Claims(_) => Ok(Vec::new()),
             Condition::Certificate(all) => {
-                Ok(conjunction(all.iter().map(|(field, pattern)| field.found_in(certificate, pattern))))
+                Ok(conjunction(all.iter().map(|(field, pattern)| {
+                    field.found_in(certificate, pattern)
+                })))
             }
         })
     }
@@ -145,13 +147,19 @@ impl Rules {
     /// The grants that have no placeholder, each with the line of its rule.
     pub fn literal_grants(&self) -> impl Iterator<Item = (usize, Grant)> {
         self.rules.iter().flat_map(|rule| {
-            let literal = rule.grants.iter().filter(|template| !template.contains('{'));
+            let literal = rule
+                .grants
+                .iter()
+                .filter(|template| !template.contains('{'));
             literal.filter_map(move |text| Some((rule.line, text.parse::<Grant>().ok()?)))
         })
     }
 
     /// `matches` returns the captures of each way in which a condition holds, or a remark on why it does not.
-    fn explain(&self, matches: impl Fn(&Condition) -> Result<Vec<Captures>, String>) -> Vec<Verdict<'_>> {
+    fn explain(
+        &self,
+        matches: impl Fn(&Condition) -> Result<Vec<Captures>, String>,
+    ) -> Vec<Verdict<'_>> {
         let verdict = |rule: &'_ Rule| {
             let (found, mut remarks) = match matches(&rule.when) {
                 Ok(found) => (found, Vec::new()),
@@ -171,7 +179,13 @@ impl Rules {
         };
         let say = |rule| {
             let (applies, grants, remarks) = verdict(rule);
-            Verdict { line: rule.line, when: &rule.text, applies, grants, remarks }
+            Verdict {
+                line: rule.line,
+                when: &rule.text,
+                applies,
+                grants,
+                remarks,
+            }
         };
         self.rules.iter().map(say).collect()
     }
@@ -199,7 +213,9 @@ fn match_claims(tests: &[(String, Test)], claims: &Claims) -> Result<Vec<Capture
             return vec![Captures::new()];
         }
         obstacle = obstacle.take().or_else(|| why_unverified(claims, path));
-        claim(claims, path).map(|value| test.found_in(path, value)).unwrap_or_default()
+        claim(claims, path)
+            .map(|value| test.found_in(path, value))
+            .unwrap_or_default()
     }));
     match obstacle {
         Some(why) if !found.is_empty() => Err(why),
@@ -211,7 +227,10 @@ fn match_claims(tests: &[(String, Test)], claims: &Claims) -> Result<Vec<Capture
 fn conjunction(conditions: impl Iterator<Item = Vec<Captures>>) -> Vec<Captures> {
     conditions.fold(vec![Captures::new()], |found, mut more| {
         more.dedup();
-        found.iter().flat_map(|names| more.iter().filter_map(|more| merge(names, more))).collect()
+        found
+            .iter()
+            .flat_map(|names| more.iter().filter_map(|more| merge(names, more)))
+            .collect()
     })
 }
 
@@ -230,24 +249,40 @@ fn granted(template: &str, names: &Captures) -> Result<Grant, String> {
 
 /// Merges two sets of captures, unless they conflict.
 fn merge(one: &Captures, other: &Captures) -> Option<Captures> {
-    let agree = other.iter().all(|(name, found)| one.get(name).is_none_or(|known| known == found));
-    agree.then(|| one.iter().chain(other).map(|(name, found)| (name.clone(), found.clone())).collect())
+    let agree = other
+        .iter()
+        .all(|(name, found)| one.get(name).is_none_or(|known| known == found));
+    agree.then(|| {
+        one.iter()
+            .chain(other)
+            .map(|(name, found)| (name.clone(), found.clone()))
+            .collect()
+    })
 }
 
 impl Test {
     fn found_in(&self, path: &str, value: &Value) -> Vec<Captures> {
         let texts: Vec<&str> = match (self, value) {
-            (Self::Equals(wanted), value) => return if wanted == value { vec![Captures::new()] } else { Vec::new() },
+            (Self::Equals(wanted), value) => {
+                return if wanted == value {
+                    vec![Captures::new()]
+                } else {
+                    Vec::new()
+                };
+            }
             (_, Value::Array(all)) => all.iter().filter_map(Value::as_str).collect(),
-            (Self::Has(_), Value::String(words)) if SCOPE_CLAIMS.contains(&path) => words.split_whitespace().collect(),
+            (Self::Has(_), Value::String(words)) if SCOPE_CLAIMS.contains(&path) => {
+                words.split_whitespace().collect()
+            }
             (_, Value::String(text)) => vec![text],
             _ => Vec::new(),
         };
         match self {
             Self::Equals(_) => Vec::new(),
-            Self::Has(pattern) | Self::Matches(pattern) => {
-                texts.into_iter().filter_map(|text| pattern.matches(text)).collect()
-            }
+            Self::Has(pattern) | Self::Matches(pattern) => texts
+                .into_iter()
+                .filter_map(|text| pattern.matches(text))
+                .collect(),
         }
     }
 }
@@ -266,7 +301,11 @@ impl Field {
             Self::DnsName => text.to_ascii_lowercase(),
             _ => text.clone(),
         };
-        texts.iter().filter(|text| !text.is_empty()).filter_map(|found| pattern.matches(&text(found))).collect()
+        texts
+            .iter()
+            .filter(|text| !text.is_empty())
+            .filter_map(|found| pattern.matches(&text(found)))
+            .collect()
     }
 }
 

@@ -17,9 +17,18 @@ type Messages<'a> = BTreeMap<String, (&'a str, &'a DescriptorProto)>;
 pub fn table(set: &FileDescriptorSet) -> Result<String, Box<dyn Error>> {
     let mut messages = Messages::new();
     for file in &set.file {
-        collect(file.package(), &format!(".{}", file.package()), &file.message_type, &mut messages);
+        collect(
+            file.package(),
+            &format!(".{}", file.package()),
+            &file.message_type,
+            &mut messages,
+        );
     }
-    let methods = set.file.iter().flat_map(|file| &file.service).flat_map(|service| &service.method);
+    let methods = set
+        .file
+        .iter()
+        .flat_map(|file| &file.service)
+        .flat_map(|service| &service.method);
     let requests: BTreeSet<&str> = methods.map(|method| method.input_type()).collect();
     let holders = failure_holders(&messages);
     let mut sorted: Vec<_> = messages
@@ -27,13 +36,22 @@ pub fn table(set: &FileDescriptorSet) -> Result<String, Box<dyn Error>> {
         .map(|(full, (package, message))| (*package, &full[package.len() + 2..], full, *message))
         .collect();
     sorted.sort_by_key(|(package, name, ..)| (*package, *name));
-    let places: BTreeMap<&str, usize> =
-        sorted.iter().enumerate().map(|(at, (.., full, _))| (full.as_str(), at)).collect();
+    let places: BTreeMap<&str, usize> = sorted
+        .iter()
+        .enumerate()
+        .map(|(at, (.., full, _))| (full.as_str(), at))
+        .collect();
 
     let mut text = format!("static MESSAGES: [Schema; {}] = [\n", sorted.len());
     for (package, name, full, message) in sorted {
-        let (is_request, holds_failure) = (requests.contains(full.as_str()), holders.contains(full.as_str()));
-        write!(text, "Schema {{ package: {package:?}, name: {name:?}, is_request: {is_request}, ")?;
+        let (is_request, holds_failure) = (
+            requests.contains(full.as_str()),
+            holders.contains(full.as_str()),
+        );
+        write!(
+            text,
+            "Schema {{ package: {package:?}, name: {name:?}, is_request: {is_request}, "
+        )?;
         write!(text, "holds_failure: {holds_failure}, fields: &[")?;
         let mut fields: Vec<_> = message.field.iter().collect();
         fields.sort_by_key(|field| field.number());
@@ -42,13 +60,18 @@ pub fn table(set: &FileDescriptorSet) -> Result<String, Box<dyn Error>> {
                 Type::String => "String".to_owned(),
                 Type::Bytes => "Bytes".to_owned(),
                 Type::Message => {
-                    let place =
-                        places.get(field.type_name()).ok_or_else(|| format!("{} is unknown", field.type_name()))?;
+                    let place = places
+                        .get(field.type_name())
+                        .ok_or_else(|| format!("{} is unknown", field.type_name()))?;
                     format!("Message({place})")
                 }
                 _ => "Number".to_owned(),
             };
-            let (number, name, is_repeated) = (field.number(), field.name(), field.label() == Label::Repeated);
+            let (number, name, is_repeated) = (
+                field.number(),
+                field.name(),
+                field.label() == Label::Repeated,
+            );
             write!(
                 text,
                 "Field {{ number: {number}, name: {name:?}, kind: Kind::{kind}, is_repeated: {is_repeated} }},"
@@ -59,7 +82,12 @@ pub fn table(set: &FileDescriptorSet) -> Result<String, Box<dyn Error>> {
     Ok(text + "];\n")
 }
 
-fn collect<'a>(package: &'a str, scope: &str, declared: &'a [DescriptorProto], messages: &mut Messages<'a>) {
+fn collect<'a>(
+    package: &'a str,
+    scope: &str,
+    declared: &'a [DescriptorProto],
+    messages: &mut Messages<'a>,
+) {
     for message in declared {
         let full = format!("{scope}.{}", message.name());
         collect(package, &full, &message.nested_type, messages);
@@ -73,7 +101,11 @@ fn failure_holders<'a>(messages: &'a Messages<'_>) -> BTreeSet<&'a str> {
     loop {
         let known = holders.len();
         for (full, (_, message)) in messages {
-            if message.field.iter().any(|field| holders.contains(field.type_name())) {
+            if message
+                .field
+                .iter()
+                .any(|field| holders.contains(field.type_name()))
+            {
                 holders.insert(full);
             }
         }

@@ -18,14 +18,23 @@ impl ServiceGenerator for Generator {
         let mut methods = String::new();
         for method in &service.methods {
             let (name, request, response) = (&method.name, &method.input_type, &method.output_type);
-            for (proto_name, message) in [(&method.input_proto_type, request), (&method.output_proto_type, response)] {
+            for (proto_name, message) in [
+                (&method.input_proto_type, request),
+                (&method.output_proto_type, response),
+            ] {
                 if self.messages.insert(proto_name.clone()) {
                     *text += &format!("crate::grpc::codec!({message});\n");
                 }
             }
-            let path = format!("/{}.{}/{}", service.package, service.proto_name, method.proto_name);
-            let (call, future) =
-                if method.server_streaming { ("server_streaming", "StreamingCall") } else { ("unary", "UnaryCall") };
+            let path = format!(
+                "/{}.{}/{}",
+                service.package, service.proto_name, method.proto_name
+            );
+            let (call, future) = if method.server_streaming {
+                ("server_streaming", "StreamingCall")
+            } else {
+                ("unary", "UnaryCall")
+            };
             methods += &format!(
                 "pub fn {name}(&mut self, request: impl tonic::IntoRequest<super::{request}>) \
                  -> crate::grpc::{future}<'_, super::{response}> \

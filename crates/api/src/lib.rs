@@ -42,9 +42,12 @@ mod tests {
 
     /// RPC names of one service, in the descriptor's order.
     fn methods(service: &str) -> Vec<String> {
-        let set = FileDescriptorSet::decode(super::DESCRIPTOR_SET).expect("own descriptor set decodes");
+        let set =
+            FileDescriptorSet::decode(super::DESCRIPTOR_SET).expect("own descriptor set decodes");
         let services = set.file.iter().flat_map(|f| &f.service);
-        let found = services.filter(|s| s.name() == service).flat_map(|s| &s.method);
+        let found = services
+            .filter(|s| s.name() == service)
+            .flat_map(|s| &s.method);
         found.map(|m| m.name().to_string()).collect()
     }
 

@@ -23,7 +23,11 @@ impl Entry {
     /// The limits under which the entry is applied.
     #[must_use]
     pub fn limits(&self) -> Limits {
-        let suggest = self.suggest_from.as_ref().map(Limits::from).unwrap_or_default();
+        let suggest = self
+            .suggest_from
+            .as_ref()
+            .map(Limits::from)
+            .unwrap_or_default();
         Limits {
             blob_size: or_default(self.blob_size_max, suggest.blob_size),
             transaction_size: self.transaction_size_max,
@@ -45,7 +49,11 @@ impl Entry {
             history_size: unless(limits.history_size_suggest, default.history_size_suggest),
         };
         self.suggest_from = (suggest != SuggestFrom::default()).then_some(suggest);
-        self.blob_size_max = if limits.blob_size == default.blob_size { 0 } else { limits.blob_size };
+        self.blob_size_max = if limits.blob_size == default.blob_size {
+            0
+        } else {
+            limits.blob_size
+        };
         self.transaction_size_max = limits.transaction_size;
         self.task_timeout_ns = limits.task_timeout_ns;
         self.operation_timeout_ns = limits.operation_timeout_ns;
@@ -65,13 +73,35 @@ mod tests {
     fn an_entry_carries_limits_in_the_bytes_that_it_always_had() {
         let default = Limits::default();
         assert_eq!(Entry::default().limits(), default);
-        assert_eq!(Entry::default().with_limits(&default).encode_to_vec(), [0_u8; 0]);
-        let set = Limits { blob_size: 10_240, history_count_suggest: 50, ..default };
-        let suggest_from = Some(SuggestFrom { history_count: 50, history_size: 0 });
-        let as_before = Entry { suggest_from, blob_size_max: 10_240, ..Entry::default() };
-        assert_eq!(Entry::default().with_limits(&set).encode_to_vec(), as_before.encode_to_vec());
+        assert_eq!(
+            Entry::default().with_limits(&default).encode_to_vec(),
+            [0_u8; 0]
+        );
+        let set = Limits {
+            blob_size: 10_240,
+            history_count_suggest: 50,
+            ..default
+        };
+        let suggest_from = Some(SuggestFrom {
+            history_count: 50,
+            history_size: 0,
+        });
+        let as_before = Entry {
+            suggest_from,
+            blob_size_max: 10_240,
+            ..Entry::default()
+        };
+        assert_eq!(
+            Entry::default().with_limits(&set).encode_to_vec(),
+            as_before.encode_to_vec()
+        );
         assert_eq!(as_before.limits(), set);
-        let large = Limits { blob_size: 16 << 20, transaction_size: 20 << 20, history_size: 200 << 20, ..default };
+        let large = Limits {
+            blob_size: 16 << 20,
+            transaction_size: 20 << 20,
+            history_size: 200 << 20,
+            ..default
+        };
         assert_eq!(Entry::default().with_limits(&large).limits(), large);
     }
 }

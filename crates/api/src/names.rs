@@ -16,7 +16,13 @@ mod tests {
 
     #[test]
     fn words_begin_with_a_capital() {
-        for (name, shown) in [("START_TIMER", "StartTimer"), ("A", "A"), ("", ""), ("A__B", "AB"), ("rpc_2", "Rpc2")] {
+        for (name, shown) in [
+            ("START_TIMER", "StartTimer"),
+            ("A", "A"),
+            ("", ""),
+            ("A__B", "AB"),
+            ("rpc_2", "Rpc2"),
+        ] {
             assert_eq!(camel(name), shown);
         }
     }

@@ -5,8 +5,8 @@
 
 use mainstay_base::features::{
     ACTIVITY_CONTROLS, ARCHIVAL, BACKUPS, FAULT_ISOLATION, FENCING, FIRST, MIGRATIONS, NEXUS,
-    OPERATION_CHANGE_DEPLOYMENT, OPERATION_IMPORT_WORKFLOW, OPERATION_PUT_ACCESS, OPERATION_PUT_ARCHIVE,
-    OPERATION_RAISE_LEVEL, STANDALONE_ACTIVITIES,
+    OPERATION_CHANGE_DEPLOYMENT, OPERATION_IMPORT_WORKFLOW, OPERATION_PUT_ACCESS,
+    OPERATION_PUT_ARCHIVE, OPERATION_RAISE_LEVEL, STANDALONE_ACTIVITIES,
 };
 
 use crate::log::command::Op;
@@ -54,23 +54,38 @@ impl OpSpec {
     }
 
     fn new_work(self) -> Self {
-        Self { is_new_work: true, ..self }
+        Self {
+            is_new_work: true,
+            ..self
+        }
     }
 
     fn idempotent(self) -> Self {
-        Self { is_idempotent: true, ..self }
+        Self {
+            is_idempotent: true,
+            ..self
+        }
     }
 
     fn while_held(self) -> Self {
-        Self { allowed_while_held: true, ..self }
+        Self {
+            allowed_while_held: true,
+            ..self
+        }
     }
 
     fn while_full(self) -> Self {
-        Self { allowed_while_full: true, ..self }
+        Self {
+            allowed_while_full: true,
+            ..self
+        }
     }
 
     fn while_fenced(self) -> Self {
-        Self { allowed_while_fenced: true, ..self }
+        Self {
+            allowed_while_fenced: true,
+            ..self
+        }
     }
 
     fn stopping(self) -> Self {
@@ -93,7 +108,10 @@ fn engine(level: u32, metric: &'static str, store_metric: &'static str) -> OpSpe
 }
 
 fn shard(level: u32, metric: &'static str, store_metric: &'static str) -> OpSpec {
-    OpSpec { executor: Executor::Shard, ..engine(level, metric, store_metric) }
+    OpSpec {
+        executor: Executor::Shard,
+        ..engine(level, metric, store_metric)
+    }
 }
 
 #[rustfmt::skip]
@@ -211,15 +229,30 @@ mod tests {
     #[test]
     fn a_held_cluster_accepts_a_schedule_patch_only_if_it_does_nothing_but_pause() {
         let is_allowed = |patch| {
-            let op = Op::PatchSchedule(PatchScheduleRequest { patch, ..PatchScheduleRequest::default() });
+            let op = Op::PatchSchedule(PatchScheduleRequest {
+                patch,
+                ..PatchScheduleRequest::default()
+            });
             OpSpec::of(Some(&op)).allowed_while_held
         };
-        let pause = || SchedulePatch { pause: "why".into(), ..SchedulePatch::default() };
+        let pause = || SchedulePatch {
+            pause: "why".into(),
+            ..SchedulePatch::default()
+        };
         assert!(is_allowed(Some(pause())));
         assert!(!is_allowed(None) && !is_allowed(Some(SchedulePatch::default())));
-        assert!(!is_allowed(Some(SchedulePatch { unpause: "why".into(), ..pause() })));
-        assert!(!is_allowed(Some(SchedulePatch { backfill_request: vec![BackfillRequest::default()], ..pause() })));
+        assert!(!is_allowed(Some(SchedulePatch {
+            unpause: "why".into(),
+            ..pause()
+        })));
+        assert!(!is_allowed(Some(SchedulePatch {
+            backfill_request: vec![BackfillRequest::default()],
+            ..pause()
+        })));
         let trigger_immediately = Some(TriggerImmediatelyRequest::default());
-        assert!(!is_allowed(Some(SchedulePatch { trigger_immediately, ..pause() })));
+        assert!(!is_allowed(Some(SchedulePatch {
+            trigger_immediately,
+            ..pause()
+        })));
     }
 }

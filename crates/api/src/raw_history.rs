@@ -56,14 +56,32 @@ mod tests {
 
     #[test]
     fn events_survive_the_wire_byte_for_byte_and_share_its_buffer() {
-        let event = |id| Bytes::from(HistoryEvent { event_id: id, ..Default::default() }.encode_to_vec());
-        let raw = RawHistory { events: (1..=3).map(event).collect() };
-        let response = GetWorkflowExecutionHistoryResponse { history: Some(raw.clone()), ..Default::default() };
+        let event = |id| {
+            Bytes::from(
+                HistoryEvent {
+                    event_id: id,
+                    ..Default::default()
+                }
+                .encode_to_vec(),
+            )
+        };
+        let raw = RawHistory {
+            events: (1..=3).map(event).collect(),
+        };
+        let response = GetWorkflowExecutionHistoryResponse {
+            history: Some(raw.clone()),
+            ..Default::default()
+        };
         let wire = Bytes::from(response.encode_to_vec());
-        let back = GetWorkflowExecutionHistoryResponse::decode(wire.clone()).expect("decodes").history;
+        let back = GetWorkflowExecutionHistoryResponse::decode(wire.clone())
+            .expect("decodes")
+            .history;
         let back = back.expect("has a history");
         assert_eq!(back, raw);
         let (start, at) = (wire.as_ptr() as usize, back.events[0].as_ptr() as usize);
-        assert!(at >= start && at < start + wire.len(), "the event was copied");
+        assert!(
+            at >= start && at < start + wire.len(),
+            "the event was copied"
+        );
     }
 }

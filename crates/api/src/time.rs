@@ -6,13 +6,20 @@ use prost_types::{Duration, Timestamp};
 /// The length of a duration.
 #[must_use]
 pub fn nanos(duration: Option<&Duration>) -> i64 {
-    duration.map_or(0, |it| it.seconds.saturating_mul(NANOS_PER_SECOND).saturating_add(it.nanos.into()))
+    duration.map_or(0, |it| {
+        it.seconds
+            .saturating_mul(NANOS_PER_SECOND)
+            .saturating_add(it.nanos.into())
+    })
 }
 
 /// A duration field, which is present also if it is 0.
 #[must_use]
 pub fn duration(nanos: i64) -> Option<Duration> {
-    Some(Duration { seconds: nanos / NANOS_PER_SECOND, nanos: (nanos % NANOS_PER_SECOND) as i32 })
+    Some(Duration {
+        seconds: nanos / NANOS_PER_SECOND,
+        nanos: (nanos % NANOS_PER_SECOND) as i32,
+    })
 }
 
 /// A time field, which is absent if it is 0.
@@ -25,5 +32,7 @@ pub fn time(ns: i64) -> Option<Timestamp> {
 /// Nanoseconds since the epoch.
 #[must_use]
 pub fn time_ns(time: Option<&Timestamp>) -> i64 {
-    time.map_or(0, |it| mainstay_base::Timestamp::from_parts(it.seconds, it.nanos).as_nanos())
+    time.map_or(0, |it| {
+        mainstay_base::Timestamp::from_parts(it.seconds, it.nanos).as_nanos()
+    })
 }

@@ -9,7 +9,9 @@ use futures_util::{FutureExt, StreamExt, stream};
 use mainstay_backup::archive::{ListEntry, Store, StoreError};
 use mainstay_backup::is_system_entry;
 use object_store::path::Path as Name;
-use object_store::{GetOptions, GetRange, GetResultPayload, ListResult, ObjectStore, ObjectStoreExt, PutMode};
+use object_store::{
+    GetOptions, GetRange, GetResultPayload, ListResult, ObjectStore, ObjectStoreExt, PutMode,
+};
 
 use crate::fault::Fault;
 use crate::retry::{Attempts, RetryPolicy};
@@ -37,10 +39,16 @@ pub(crate) struct Adapter {
     retries: Option<RetryPolicy>,
 }
 
-async fn within<T>(limit: Duration, response: impl Future<Output = object_store::Result<T>>) -> Result<T, Fault> {
+async fn within<T>(
+    limit: Duration,
+    response: impl Future<Output = object_store::Result<T>>,
+) -> Result<T, Fault> {
     match tokio::time::timeout(limit, response).await {
         Ok(response) => Ok(response?),
-        Err(_) => Err(Fault::Transient(format!("the object store did not respond within {} s", limit.as_secs()))),
+        Err(_) => Err(Fault::Transient(format!(
+            "the object store did not respond within {} s",
+            limit.as_secs()
+        ))),
     }
 }
 
@@ -53,9 +61,16 @@ fn optional<T>(response: Result<T, Fault>) -> Result<Option<T>, StoreError> {
 }
 
 /// Appends the rest of an object to what earlier attempts have read. Objects never change.
-async fn download(store: &dyn ObjectStore, name: &Name, content: &mut Vec<u8>) -> Result<(), Fault> {
+async fn download(
+    store: &dyn ObjectStore,
+    name: &Name,
+    content: &mut Vec<u8>,
+) -> Result<(), Fault> {
     let from = content.len() as u64;
-    let options = GetOptions { range: (from > 0).then_some(GetRange::Offset(from)), ..GetOptions::default() };
+    let options = GetOptions {
+        range: (from > 0).then_some(GetRange::Offset(from)),
+        ..GetOptions::default()
+    };
     let found = within(IDLE_TIMEOUT, store.get_opts(name, options)).await?;
     let size = found.meta.size;
     let mut pieces = match found.payload {
@@ -68,7 +83,11 @@ async fn download(store: &dyn ObjectStore, name: &Name, content: &mut Vec<u8>) -
         match within(IDLE_TIMEOUT, pieces.next().map(Option::transpose)).await {
             Ok(Some(piece)) => content.extend_from_slice(&piece),
             _ if content.len() as u64 >= size => return Ok(()),
-            Ok(None) => return Err(Fault::Transient("the object store's response ended early".into())),
+            Ok(None) => {
+                return Err(Fault::Transient(
+                    "the object store's response ended early".into(),
+                ));
+            }
             Err(fault) => return Err(fault),
         }
     }
@@ -77,12 +96,18 @@ async fn download(store: &dyn ObjectStore, name: &Name, content: &mut Vec<u8>) -
 /// The content of a folder, without what is no part of an archive.
 fn entries(folder: &Name, found: ListResult) -> Vec<ListEntry> {
     let folders = found.common_prefixes.into_iter().map(|name| (name, None));
-    let objects = found.objects.into_iter().map(|object| (object.location, Some(object.size)));
+    let objects = found
+        .objects
+        .into_iter()
+        .map(|object| (object.location, Some(object.size)));
     let mut all: Vec<ListEntry> = folders
         .chain(objects)
         // A console creates a folder as an empty object with the folder's name.
         .filter(|(name, _)| name != folder && !name.filename().is_some_and(is_system_entry))
-        .map(|(name, bytes)| ListEntry { name: name.into(), bytes })
+        .map(|(name, bytes)| ListEntry {
+            name: name.into(),
+            bytes,
+        })
         .collect();
     all.sort_by(|one, other| one.name.cmp(&other.name));
     all
@@ -90,21 +115,37 @@ fn entries(folder: &Name, found: ListResult) -> Vec<ListEntry> {
 
 impl Adapter {
     pub(crate) fn new(location: Location, address: &str, retries: Option<RetryPolicy>) -> Self {
-        Self { location, chosen: OnceLock::new(), address: address.trim_end_matches('/').to_owned(), retries }
+        Self {
+            location,
+            chosen: OnceLock::new(),
+            address: address.trim_end_matches('/').to_owned(),
+            retries,
+        }
     }
 
     async fn store(&self) -> Result<&dyn ObjectStore, Fault> {
-        let Location { store, encoded: Some(encoded) } = &self.location else { return Ok(&*self.location.store) };
+        let Location {
+            store,
+            encoded: Some(encoded),
+        } = &self.location
+        else {
+            return Ok(&*self.location.store);
+        };
         if let Some(chosen) = self.chosen.get() {
             return Ok(&**chosen);
         }
-        let is_encoded = match self.request(IDLE_TIMEOUT, || encoded.list_with_delimiter(None)).await {
+        let is_encoded = match self
+            .request(IDLE_TIMEOUT, || encoded.list_with_delimiter(None))
+            .await
+        {
             Ok(found) => !entries(&Name::default(), found).is_empty(),
             // A policy may allow only the prefix as it is written.
             Err(Fault::Missing | Fault::Denied(_)) => false,
             Err(fault) => return Err(fault),
         };
-        Ok(&**self.chosen.get_or_init(|| Arc::clone(if is_encoded { encoded } else { store })))
+        Ok(&**self
+            .chosen
+            .get_or_init(|| Arc::clone(if is_encoded { encoded } else { store })))
     }
 
     /// Sends a request, and repeats it as the retry policy says.
@@ -157,11 +198,19 @@ impl Store for Adapter {
         &self.address
     }
 
-    fn create<'a>(&'a self, name: &'a str, content: Bytes) -> BoxFuture<'a, Result<(), StoreError>> {
+    fn create<'a>(
+        &'a self,
+        name: &'a str,
+        content: Bytes,
+    ) -> BoxFuture<'a, Result<(), StoreError>> {
         Box::pin(async move {
             let (store, name) = (self.store().await?, Name::from(name));
-            let limit = IDLE_TIMEOUT + Duration::from_secs(content.len() as u64 / UPLOAD_BYTES_PER_SECOND_MIN);
-            self.request(limit, || store.put_opts(&name, content.clone().into(), PutMode::Create.into())).await?;
+            let limit = IDLE_TIMEOUT
+                + Duration::from_secs(content.len() as u64 / UPLOAD_BYTES_PER_SECOND_MIN);
+            self.request(limit, || {
+                store.put_opts(&name, content.clone().into(), PutMode::Create.into())
+            })
+            .await?;
             Ok(())
         })
     }
@@ -173,7 +222,10 @@ impl Store for Adapter {
     fn size<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<u64>, StoreError>> {
         Box::pin(async move {
             let (store, name) = (self.store().await?, Name::from(name));
-            Ok(optional(self.request(IDLE_TIMEOUT, || store.head(&name)).await)?.map(|found| found.size))
+            Ok(
+                optional(self.request(IDLE_TIMEOUT, || store.head(&name)).await)?
+                    .map(|found| found.size),
+            )
         })
     }
 
@@ -181,7 +233,10 @@ impl Store for Adapter {
         Box::pin(async move {
             let (store, name) = (self.store().await?, Name::from(folder));
             let prefix = (!folder.is_empty()).then_some(&name);
-            let found = optional(self.request(IDLE_TIMEOUT, || store.list_with_delimiter(prefix)).await)?;
+            let found = optional(
+                self.request(IDLE_TIMEOUT, || store.list_with_delimiter(prefix))
+                    .await,
+            )?;
             Ok(found.map(|found| entries(&name, found)).unwrap_or_default())
         })
     }

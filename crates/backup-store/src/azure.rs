@@ -21,7 +21,10 @@ struct Settings {
 impl Settings {
     /// The variables are those of Azure's own command.
     fn read(environment: Environment<'_>) -> Result<Self, String> {
-        let (key, token) = (environment.text(&["AZURE_STORAGE_KEY"]), environment.text(&["AZURE_STORAGE_SAS_TOKEN"]));
+        let (key, token) = (
+            environment.text(&["AZURE_STORAGE_KEY"]),
+            environment.text(&["AZURE_STORAGE_SAS_TOKEN"]),
+        );
         let credential = match (key, token) {
             // The library's error would quote parts of the secret.
             (Some(key), _) => AzureAccessKey::try_new(&key)
@@ -33,7 +36,9 @@ impl Settings {
             (None, None) => return Err(MISSING.into()),
         };
         Ok(Self {
-            account: environment.name(&["AZURE_STORAGE_ACCOUNT"])?.ok_or(MISSING)?,
+            account: environment
+                .name(&["AZURE_STORAGE_ACCOUNT"])?
+                .ok_or(MISSING)?,
             credential,
             endpoint: environment.endpoint(&["AZURE_STORAGE_SERVICE_ENDPOINT"])?,
         })
@@ -41,7 +46,10 @@ impl Settings {
 }
 
 /// Opens a container.
-pub(crate) fn open(container: &str, environment: Environment<'_>) -> Result<Arc<dyn ObjectStore>, String> {
+pub(crate) fn open(
+    container: &str,
+    environment: Environment<'_>,
+) -> Result<Arc<dyn ObjectStore>, String> {
     let settings = Settings::read(environment)?;
     let mut builder = MicrosoftAzureBuilder::new()
         .with_container_name(container)
@@ -52,7 +60,9 @@ pub(crate) fn open(container: &str, environment: Environment<'_>) -> Result<Arc<
     if let Some(endpoint) = settings.endpoint {
         builder = builder.with_endpoint(endpoint);
     }
-    Ok(Arc::new(builder.build().map_err(|error| crate::reason(&error))?))
+    Ok(Arc::new(
+        builder.build().map_err(|error| crate::reason(&error))?,
+    ))
 }
 
 #[cfg(test)]
@@ -60,23 +70,49 @@ mod tests {
     use super::*;
 
     fn read(variables: &[(&str, &str)]) -> Result<Settings, String> {
-        let said = |asked: &str| variables.iter().find(|(name, _)| *name == asked).map(|(_, value)| (*value).into());
+        let said = |asked: &str| {
+            variables
+                .iter()
+                .find(|(name, _)| *name == asked)
+                .map(|(_, value)| (*value).into())
+        };
         Settings::read(Environment(&said))
     }
 
     #[test]
     fn a_key_or_a_signature_is_needed() {
-        let (account, key) = (("AZURE_STORAGE_ACCOUNT", "prod"), ("AZURE_STORAGE_KEY", "c2VjcmV0"));
+        let (account, key) = (
+            ("AZURE_STORAGE_ACCOUNT", "prod"),
+            ("AZURE_STORAGE_KEY", "c2VjcmV0"),
+        );
         let token = ("AZURE_STORAGE_SAS_TOKEN", "?sp=rcwdl&sig=a%2Bb%3D");
         let credential = |variables: &[_]| read(variables).map(|settings| settings.credential);
-        assert!(matches!(credential(&[account, key, token]), Ok(AzureCredential::AccessKey(_))));
-        let pairs = [("sp", "rcwdl"), ("sig", "a+b=")].map(|(name, value)| (name.to_owned(), value.to_owned()));
-        assert_eq!(credential(&[account, token]), Ok(AzureCredential::SASToken(pairs.to_vec())));
-        for missing in [&[][..], &[account], &[key], &[token], &[account, ("AZURE_STORAGE_KEY", "")]] {
+        assert!(matches!(
+            credential(&[account, key, token]),
+            Ok(AzureCredential::AccessKey(_))
+        ));
+        let pairs = [("sp", "rcwdl"), ("sig", "a+b=")]
+            .map(|(name, value)| (name.to_owned(), value.to_owned()));
+        assert_eq!(
+            credential(&[account, token]),
+            Ok(AzureCredential::SASToken(pairs.to_vec()))
+        );
+        for missing in [
+            &[][..],
+            &[account],
+            &[key],
+            &[token],
+            &[account, ("AZURE_STORAGE_KEY", "")],
+        ] {
             assert_eq!(credential(missing), Err(MISSING.to_owned()));
         }
-        for (name, value) in [("AZURE_STORAGE_KEY", "no key!"), ("AZURE_STORAGE_SAS_TOKEN", "secret")] {
-            assert!(credential(&[account, (name, value)]).is_err_and(|reason| reason.starts_with(name)));
+        for (name, value) in [
+            ("AZURE_STORAGE_KEY", "no key!"),
+            ("AZURE_STORAGE_SAS_TOKEN", "secret"),
+        ] {
+            assert!(
+                credential(&[account, (name, value)]).is_err_and(|reason| reason.starts_with(name))
+            );
         }
     }
 }

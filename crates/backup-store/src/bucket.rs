@@ -12,8 +12,7 @@ use crate::environment::{Environment, is_part_of_name};
 use crate::{Variable, azure, google, s3};
 
 /// How an archive can be addressed.
-pub(crate) const ADDRESS_FORMS: &str =
-    "an archive is in a directory, or at s3://bucket/prefix, gs://bucket/prefix or az://container/prefix";
+pub(crate) const ADDRESS_FORMS: &str = "an archive is in a directory, or at s3://bucket/prefix, gs://bucket/prefix or az://container/prefix";
 
 /// The first backoff after a failed request.
 pub(crate) const RETRY_AFTER: Duration = Duration::from_millis(100);
@@ -35,15 +34,25 @@ pub(crate) fn open(scheme: &str, rest: &str, variable: Variable<'_>) -> Result<L
     };
     let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
     if bucket.is_empty() || !bucket.chars().all(is_part_of_name) {
-        return Err(format!("the address has no valid bucket name; {ADDRESS_FORMS}"));
+        return Err(format!(
+            "the address has no valid bucket name; {ADDRESS_FORMS}"
+        ));
     }
     let bucket = open(bucket, Environment(variable))?;
-    let below = |prefix: Name| -> Arc<dyn ObjectStore> { Arc::new(PrefixStore::new(Arc::clone(&bucket), prefix)) };
+    let below = |prefix: Name| -> Arc<dyn ObjectStore> {
+        Arc::new(PrefixStore::new(Arc::clone(&bucket), prefix))
+    };
     let encoded = Name::from(prefix);
     // Policies and lifecycle rules name the prefix as it is written.
     Ok(match Name::parse(prefix) {
-        Ok(literal) if literal != encoded => Location { store: below(literal), encoded: Some(below(encoded)) },
-        _ => Location { store: below(encoded), encoded: None },
+        Ok(literal) if literal != encoded => Location {
+            store: below(literal),
+            encoded: Some(below(encoded)),
+        },
+        _ => Location {
+            store: below(encoded),
+            encoded: None,
+        },
     })
 }
 
@@ -52,11 +61,21 @@ pub(crate) fn client(endpoint: &str) -> ClientOptions {
     // Plain HTTP only if the endpoint asks for it explicitly.
     let is_plain = endpoint.starts_with("http://");
     // The library's timeout is for a whole object, which a slow line cannot meet. The adapter has its own.
-    ClientOptions::new().with_connect_timeout(CONNECT_TIMEOUT).with_timeout_disabled().with_allow_http(is_plain)
+    ClientOptions::new()
+        .with_connect_timeout(CONNECT_TIMEOUT)
+        .with_timeout_disabled()
+        .with_allow_http(is_plain)
 }
 
 /// The retry policy, with this initial backoff.
 pub(crate) fn retries(first_after: Duration) -> RetryConfig {
-    let backoff = BackoffConfig { init_backoff: first_after, ..BackoffConfig::default() };
-    RetryConfig { max_retries: RETRIES, retry_timeout: RETRY_TIMEOUT, backoff }
+    let backoff = BackoffConfig {
+        init_backoff: first_after,
+        ..BackoffConfig::default()
+    };
+    RetryConfig {
+        max_retries: RETRIES,
+        retry_timeout: RETRY_TIMEOUT,
+        backoff,
+    }
 }

@@ -12,8 +12,16 @@ pub(crate) struct Environment<'a>(pub(crate) Variable<'a>);
 impl Environment<'_> {
     /// Without the end of the line, which a value has that came from a file.
     fn find<'a>(self, names: &[&'a str]) -> Option<(&'a str, String)> {
-        let said = |name: &&'a str| Some((*name, (self.0)(name)?.trim_end_matches(['\r', '\n']).to_owned()));
-        names.iter().filter_map(said).find(|(_, value)| !value.is_empty())
+        let said = |name: &&'a str| {
+            Some((
+                *name,
+                (self.0)(name)?.trim_end_matches(['\r', '\n']).to_owned(),
+            ))
+        };
+        names
+            .iter()
+            .filter_map(said)
+            .find(|(_, value)| !value.is_empty())
     }
 
     /// Any text, as a password or the path of a file.
@@ -33,14 +41,18 @@ impl Environment<'_> {
 
     fn made_of(self, is_part: fn(char) -> bool, names: &[&str]) -> Result<Option<String>, String> {
         match self.find(names) {
-            Some((name, value)) if !value.chars().all(is_part) => Err(format!("{name} contains invalid characters")),
+            Some((name, value)) if !value.chars().all(is_part) => {
+                Err(format!("{name} contains invalid characters"))
+            }
             found => Ok(found.map(|(_, value)| value)),
         }
     }
 
     /// A custom endpoint instead of the provider's default.
     pub(crate) fn endpoint(self, names: &[&str]) -> Result<Option<String>, String> {
-        let Some((name, value)) = self.find(names) else { return Ok(None) };
+        let Some((name, value)) = self.find(names) else {
+            return Ok(None);
+        };
         match Url::parse(&value) {
             Ok(url) if ["http", "https"].contains(&url.scheme()) => {
                 Ok(Some(url.as_str().trim_end_matches('/').to_owned()))
@@ -61,20 +73,37 @@ mod tests {
 
     #[test]
     fn only_what_can_be_part_of_a_request_is_taken() {
-        let said = |value: &'static str| move |name: &str| (name == "NAME").then(|| value.to_owned());
+        let said =
+            |value: &'static str| move |name: &str| (name == "NAME").then(|| value.to_owned());
         let name = |value| Environment(&said(value)).name(&["OTHER", "NAME"]);
-        assert_eq!((name("\n"), name("eu-1\r\n")), (Ok(None), Ok(Some("eu-1".to_owned()))));
+        assert_eq!(
+            (name("\n"), name("eu-1\r\n")),
+            (Ok(None), Ok(Some("eu-1".to_owned())))
+        );
         let text = |value| Environment(&said(value)).plain_text(&["NAME"]);
         assert_eq!(text("a key@host"), Ok(Some("a key@host".to_owned())));
         for wrong in [name("<region>"), name("a/b"), text("ä"), text("a\nb")] {
             assert_eq!(wrong, Err("NAME contains invalid characters".to_owned()));
         }
         let endpoint = |value| Environment(&said(value)).endpoint(&["NAME"]);
-        for (value, address) in [("http://[::1]:1/a/", "http://[::1]:1/a"), ("https://gs.test", "https://gs.test")] {
+        for (value, address) in [
+            ("http://[::1]:1/a/", "http://[::1]:1/a"),
+            ("https://gs.test", "https://gs.test"),
+        ] {
             assert_eq!(endpoint(value), Ok(Some(address.to_owned())));
         }
-        for wrong in ["127.0.0.1:1", "localhost:1", "https://", "mailto:x", "http://a b", "http://1.2.3.4.5"] {
-            assert!(endpoint(wrong).is_err_and(|reason| reason.starts_with("NAME is not a valid URL")), "{wrong}");
+        for wrong in [
+            "127.0.0.1:1",
+            "localhost:1",
+            "https://",
+            "mailto:x",
+            "http://a b",
+            "http://1.2.3.4.5",
+        ] {
+            assert!(
+                endpoint(wrong).is_err_and(|reason| reason.starts_with("NAME is not a valid URL")),
+                "{wrong}"
+            );
         }
     }
 }

@@ -32,9 +32,8 @@ impl From<Error> for Fault {
         match (&error, status(&error)) {
             (Error::NotFound { .. }, _) if reason != NO_BUCKET => Self::Missing,
             (Error::AlreadyExists { .. } | Error::Precondition { .. }, _) => Self::Exists,
-            (Error::Unauthenticated { .. } | Error::PermissionDenied { .. }, _) | (_, Some(401 | 403)) => {
-                Self::Denied(reason)
-            }
+            (Error::Unauthenticated { .. } | Error::PermissionDenied { .. }, _)
+            | (_, Some(401 | 403)) => Self::Denied(reason),
             (_, Some(408 | 429 | 500 | 502..)) => Self::Transient(reason),
             _ if cause::<HttpError>(&error).is_some() => Self::Transient(reason),
             _ => Self::Permanent(reason),
@@ -55,19 +54,28 @@ impl From<Fault> for StoreError {
 
 /// The first cause of this type.
 fn cause<T: StdError + 'static>(error: &Error) -> Option<&T> {
-    std::iter::successors(error.source(), |&cause| cause.source()).find_map(|cause| cause.downcast_ref())
+    std::iter::successors(error.source(), |&cause| cause.source())
+        .find_map(|cause| cause.downcast_ref())
 }
 
 /// The HTTP status of the response. The library keeps the type that has it private.
 fn status(error: &Error) -> Option<u16> {
-    error.to_string().split_once("status code: ")?.1.get(..3)?.parse().ok()
+    error
+        .to_string()
+        .split_once("status code: ")?
+        .1
+        .get(..3)?
+        .parse()
+        .ok()
 }
 
 /// What an error says, in a line.
 pub(crate) fn reason(error: &Error) -> String {
     match error {
         Error::Unauthenticated { .. } => return "the object store rejected the credentials".into(),
-        Error::PermissionDenied { .. } => return "the object store denied access with these credentials".into(),
+        Error::PermissionDenied { .. } => {
+            return "the object store denied access with these credentials".into();
+        }
         _ => {}
     }
     if let Some(system) = cause::<io::Error>(error) {
@@ -77,9 +85,15 @@ pub(crate) fn reason(error: &Error) -> String {
             _ => system.to_string(),
         };
     }
-    let text = error.to_string().split_whitespace().collect::<Vec<_>>().join(" ");
+    let text = error
+        .to_string()
+        .split_whitespace()
+        .collect::<Vec<_>>()
+        .join(" ");
     // A bucket's error is an XML document at the end of a long chain of causes.
-    let code = text.split_once("<Code>").and_then(|(_, rest)| rest.split_once("</Code>"));
+    let code = text
+        .split_once("<Code>")
+        .and_then(|(_, rest)| rest.split_once("</Code>"));
     match code {
         Some(("NoSuchBucket" | "ContainerNotFound", _)) => NO_BUCKET.into(),
         Some((code, _)) => format!("the object store responded with {code}"),

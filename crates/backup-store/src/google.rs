@@ -15,7 +15,8 @@ use crate::environment::Environment;
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 const ENDPOINT: &str = "https://storage.googleapis.com";
 /// Emulators ask for no key. The library has to be told so, or it would look for one.
-const NO_KEY: &str = r#"{"client_email": "", "private_key": "", "private_key_id": "", "disable_oauth": true}"#;
+const NO_KEY: &str =
+    r#"{"client_email": "", "private_key": "", "private_key_id": "", "disable_oauth": true}"#;
 
 /// The settings from the environment for a bucket.
 struct Settings {
@@ -31,7 +32,11 @@ impl Settings {
         // It may be a host alone.
         let address = |name: &str| {
             let host = (environment.0)(name)?;
-            Some(if host.is_empty() || host.contains("://") { host } else { format!("http://{host}") })
+            Some(if host.is_empty() || host.contains("://") {
+                host
+            } else {
+                format!("http://{host}")
+            })
         };
         let emulator = Environment(&address).endpoint(&["STORAGE_EMULATOR_HOST"])?;
         if key_file.is_none() && emulator.is_none() {
@@ -39,13 +44,19 @@ impl Settings {
                 "no credentials found: set GOOGLE_APPLICATION_CREDENTIALS in the environment to the file with the key of a service account".into(),
             );
         }
-        Ok(Self { key_file, endpoint: emulator.unwrap_or_else(|| ENDPOINT.into()) })
+        Ok(Self {
+            key_file,
+            endpoint: emulator.unwrap_or_else(|| ENDPOINT.into()),
+        })
     }
 
     /// What the library takes for a key.
     fn key(&self) -> Result<String, String> {
-        let Some(path) = &self.key_file else { return Ok(NO_KEY.into()) };
-        let text = std::fs::read_to_string(path).map_err(|error| self.about_key(&error.to_string()))?;
+        let Some(path) = &self.key_file else {
+            return Ok(NO_KEY.into());
+        };
+        let text =
+            std::fs::read_to_string(path).map_err(|error| self.about_key(&error.to_string()))?;
         match serde_json::from_str::<Value>(&text) {
             Ok(file) if file["type"] == "service_account" => Ok(text),
             _ => Err(self.about_key("this is not the key of a service account")),
@@ -61,7 +72,10 @@ impl Settings {
 }
 
 /// Opens a bucket.
-pub(crate) fn open(bucket: &str, environment: Environment<'_>) -> Result<Arc<dyn ObjectStore>, String> {
+pub(crate) fn open(
+    bucket: &str,
+    environment: Environment<'_>,
+) -> Result<Arc<dyn ObjectStore>, String> {
     let settings = Settings::read(environment)?;
     let store = GoogleCloudStorageBuilder::new()
         .with_bucket_name(bucket)
@@ -70,7 +84,9 @@ pub(crate) fn open(bucket: &str, environment: Environment<'_>) -> Result<Arc<dyn
         .with_client_options(client(&settings.endpoint))
         .with_retry(retries(RETRY_AFTER))
         .build();
-    Ok(Arc::new(store.map_err(|error| settings.about_key(&crate::reason(&error)))?))
+    Ok(Arc::new(store.map_err(|error| {
+        settings.about_key(&crate::reason(&error))
+    })?))
 }
 
 #[cfg(test)]
@@ -87,21 +103,43 @@ mod tests {
         assert!(none.is_err_and(|reason| reason.contains("set GOOGLE_APPLICATION_CREDENTIALS")));
         let file = tempfile::NamedTempFile::new().expect("a file");
         let path = file.path().to_str().expect("is text");
-        for text in ["", "[]", r#"{"type": "authorized_user", "refresh_token": "secret"}"#] {
+        for text in [
+            "",
+            "[]",
+            r#"{"type": "authorized_user", "refresh_token": "secret"}"#,
+        ] {
             std::fs::write(path, text).expect("writes");
-            let refused =
-                open("bucket", Environment(&set("GOOGLE_APPLICATION_CREDENTIALS", path))).err().unwrap_or_default();
-            assert!(refused.contains(path) && refused.ends_with("not the key of a service account"), "{refused}");
+            let refused = open(
+                "bucket",
+                Environment(&set("GOOGLE_APPLICATION_CREDENTIALS", path)),
+            )
+            .err()
+            .unwrap_or_default();
+            assert!(
+                refused.contains(path) && refused.ends_with("not the key of a service account"),
+                "{refused}"
+            );
         }
-        let gone = open("bucket", Environment(&set("GOOGLE_APPLICATION_CREDENTIALS", "/no/such/key")));
+        let gone = open(
+            "bucket",
+            Environment(&set("GOOGLE_APPLICATION_CREDENTIALS", "/no/such/key")),
+        );
         assert!(gone.is_err_and(|reason| reason.contains("/no/such/key: No such file")));
     }
 
     #[test]
     fn an_emulator_needs_none() {
-        for (host, endpoint) in [("127.0.0.1:4443", "http://127.0.0.1:4443"), ("https://gs.test/", "https://gs.test")] {
+        for (host, endpoint) in [
+            ("127.0.0.1:4443", "http://127.0.0.1:4443"),
+            ("https://gs.test/", "https://gs.test"),
+        ] {
             let variable = set("STORAGE_EMULATOR_HOST", host);
-            assert_eq!(Settings::read(Environment(&variable)).expect("suffices").endpoint, endpoint);
+            assert_eq!(
+                Settings::read(Environment(&variable))
+                    .expect("suffices")
+                    .endpoint,
+                endpoint
+            );
             assert_eq!(open("bucket", Environment(&variable)).err(), None);
         }
     }

@@ -34,7 +34,11 @@ pub type Variable<'a> = &'a dyn Fn(&str) -> Option<String>;
 /// # Errors
 /// If there is no such store, or credentials are missing.
 pub fn open(address: &str, variable: Variable<'_>) -> Result<Arc<dyn Store>, Problem> {
-    Ok(Arc::new(Adapter::new(locate(address, variable)?, address, None)))
+    Ok(Arc::new(Adapter::new(
+        locate(address, variable)?,
+        address,
+        None,
+    )))
 }
 
 /// As [`open`], for a command: requests are retried for minutes after throttling, server errors and network failures.
@@ -42,21 +46,41 @@ pub fn open(address: &str, variable: Variable<'_>) -> Result<Arc<dyn Store>, Pro
 ///
 /// # Errors
 /// As [`open`].
-pub fn open_with_retries(address: &str, variable: Variable<'_>, notify: fn(&str)) -> Result<Arc<dyn Store>, Problem> {
-    Ok(Arc::new(Adapter::new(locate(address, variable)?, address, Some(RetryPolicy::new(notify)))))
+pub fn open_with_retries(
+    address: &str,
+    variable: Variable<'_>,
+    notify: fn(&str),
+) -> Result<Arc<dyn Store>, Problem> {
+    Ok(Arc::new(Adapter::new(
+        locate(address, variable)?,
+        address,
+        Some(RetryPolicy::new(notify)),
+    )))
 }
 
 /// Stands in for a store that must not be contacted, and so needs no credentials.
 #[must_use]
 pub fn empty(address: &str) -> Arc<dyn Store> {
     let store = Arc::new(object_store::memory::InMemory::new());
-    Arc::new(Adapter::new(Location { store, encoded: None }, address, None))
+    Arc::new(Adapter::new(
+        Location {
+            store,
+            encoded: None,
+        },
+        address,
+        None,
+    ))
 }
 
 fn locate(address: &str, variable: Variable<'_>) -> Result<Location, Problem> {
     match address.split_once("://") {
-        None => Ok(Location { store: directory(Path::new(address))?, encoded: None }),
-        Some((scheme, rest)) => bucket::open(scheme, rest, variable).map_err(|reason| unusable(address, reason)),
+        None => Ok(Location {
+            store: directory(Path::new(address))?,
+            encoded: None,
+        }),
+        Some((scheme, rest)) => {
+            bucket::open(scheme, rest, variable).map_err(|reason| unusable(address, reason))
+        }
     }
 }
 
@@ -67,7 +91,10 @@ pub fn is_remote(address: &str) -> bool {
 }
 
 fn unusable(address: &str, reason: impl Into<String>) -> Problem {
-    Problem::Unreachable { path: address.into(), reason: reason.into() }
+    Problem::Unreachable {
+        path: address.into(),
+        reason: reason.into(),
+    }
 }
 
 fn directory(path: &Path) -> Result<Arc<dyn ObjectStore>, Problem> {
@@ -76,7 +103,9 @@ fn directory(path: &Path) -> Result<Arc<dyn ObjectStore>, Problem> {
     }
     let store = LocalFileSystem::new_with_prefix(path);
     let store = store.map_err(|error| unusable(&path.to_string_lossy(), reason(&error)))?;
-    Ok(Arc::new(store.with_fsync(true).with_automatic_cleanup(true)))
+    Ok(Arc::new(
+        store.with_fsync(true).with_automatic_cleanup(true),
+    ))
 }
 
 #[cfg(test)]
@@ -86,7 +115,10 @@ mod tests {
     use super::*;
 
     fn listed(name: &str, bytes: Option<u64>) -> ListEntry {
-        ListEntry { name: name.into(), bytes }
+        ListEntry {
+            name: name.into(),
+            bytes,
+        }
     }
 
     #[tokio::test]
@@ -97,12 +129,21 @@ mod tests {
         assert_eq!(store.list("").await, Ok(vec![]));
         assert_eq!(store.list("a/b").await, Ok(vec![]));
         assert_eq!(store.create("a/b/2", "two".into()).await, Ok(()));
-        assert_eq!(store.create("a/b/2", "other".into()).await, Err(StoreError::Exists));
+        assert_eq!(
+            store.create("a/b/2", "other".into()).await,
+            Err(StoreError::Exists)
+        );
         assert_eq!(store.create("a/1", "one".into()).await, Ok(()));
         assert_eq!(store.read("a/b/2").await, Ok(Some("two".into())));
-        assert_eq!((store.size("a/b/2").await, store.size("a/b/3").await), (Ok(Some(3)), Ok(None)));
+        assert_eq!(
+            (store.size("a/b/2").await, store.size("a/b/3").await),
+            (Ok(Some(3)), Ok(None))
+        );
         assert_eq!(store.read("a/c").await, Ok(None));
-        assert_eq!(store.list("a").await, Ok(vec![listed("a/1", Some(3)), listed("a/b", None)]));
+        assert_eq!(
+            store.list("a").await,
+            Ok(vec![listed("a/1", Some(3)), listed("a/b", None)])
+        );
         for name in ["a/b/2", "a/b/2", "a/1"] {
             assert_eq!(store.delete(name).await, Ok(()));
         }
@@ -111,10 +152,17 @@ mod tests {
 
     #[test]
     fn an_invalid_address_is_explained() {
-        let refused = |address: &str| open(address, &|_| None).err().map(|problem| problem.to_string());
+        let refused = |address: &str| {
+            open(address, &|_| None)
+                .err()
+                .map(|problem| problem.to_string())
+        };
         assert!(refused("/no/such/directory").is_some_and(|text| text.contains("does not exist")));
         for address in ["ftp://x/y", "s3://", "gs:///prefix", "az:///"] {
-            assert!(refused(address).is_some_and(|text| text.contains("az://container/prefix")), "{address}");
+            assert!(
+                refused(address).is_some_and(|text| text.contains("az://container/prefix")),
+                "{address}"
+            );
         }
     }
 }

@@ -31,14 +31,21 @@ pub(crate) struct Attempts {
 
 impl Attempts {
     pub(crate) fn new() -> Self {
-        Self { begun: Instant::now(), backoff: BACKOFF }
+        Self {
+            begun: Instant::now(),
+            backoff: BACKOFF,
+        }
     }
 }
 
 impl RetryPolicy {
     /// `notify` tells the user why nothing moves.
     pub(crate) fn new(notify: fn(&str)) -> Self {
-        Self { notify, notified: Mutex::default(), has_responded: AtomicBool::new(false) }
+        Self {
+            notify,
+            notified: Mutex::default(),
+            has_responded: AtomicBool::new(false),
+        }
     }
 
     /// The store has served a request.
@@ -49,7 +56,11 @@ impl RetryPolicy {
     /// Waits until the request is to be sent again, or returns the fault if it is not.
     pub(crate) async fn wait(&self, attempts: &mut Attempts, fault: Fault) -> Result<(), Fault> {
         let has_responded = self.has_responded.load(Ordering::Relaxed);
-        let limit = if has_responded { LATER_FOR } else { AT_FIRST_FOR };
+        let limit = if has_responded {
+            LATER_FOR
+        } else {
+            AT_FIRST_FOR
+        };
         let reason = match fault {
             Fault::Transient(reason) if attempts.begun.elapsed() < limit => reason,
             fault => return Err(fault),

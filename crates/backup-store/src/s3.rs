@@ -49,45 +49,75 @@ impl Credentials {
         let text = |name| environment.text(&[name]);
         let id = environment.plain_text(&["AWS_ACCESS_KEY_ID"])?;
         if let (Some(id), Some(secret)) = (id, text("AWS_SECRET_ACCESS_KEY")) {
-            return Ok(Self::Key { id, secret, token: environment.plain_text(&["AWS_SESSION_TOKEN"])? });
+            return Ok(Self::Key {
+                id,
+                secret,
+                token: environment.plain_text(&["AWS_SESSION_TOKEN"])?,
+            });
         }
-        let (Some(name), Some(token_file)) = (text("AWS_ROLE_ARN"), text("AWS_WEB_IDENTITY_TOKEN_FILE")) else {
+        let (Some(name), Some(token_file)) =
+            (text("AWS_ROLE_ARN"), text("AWS_WEB_IDENTITY_TOKEN_FILE"))
+        else {
             return Err(
                 "no credentials found: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY in the environment, or AWS_ROLE_ARN and AWS_WEB_IDENTITY_TOKEN_FILE".into(),
             );
         };
-        File::open(&token_file).map_err(|error| format!("AWS_WEB_IDENTITY_TOKEN_FILE: {token_file}: {error}"))?;
+        File::open(&token_file)
+            .map_err(|error| format!("AWS_WEB_IDENTITY_TOKEN_FILE: {token_file}: {error}"))?;
         let endpoint = environment.endpoint(&["AWS_ENDPOINT_URL_STS", "AWS_ENDPOINT_URL"])?;
-        if endpoint.as_ref().is_some_and(|endpoint| endpoint.starts_with("http://")) {
+        if endpoint
+            .as_ref()
+            .is_some_and(|endpoint| endpoint.starts_with("http://"))
+        {
             return Err(
                 "the web identity token is sent over https only: set AWS_ENDPOINT_URL_STS to an https URL".into()
             );
         }
-        Ok(Self::Role { name, token_file, session: text("AWS_ROLE_SESSION_NAME"), endpoint })
+        Ok(Self::Role {
+            name,
+            token_file,
+            session: text("AWS_ROLE_SESSION_NAME"),
+            endpoint,
+        })
     }
 }
 
 /// The private certificate authorities that are trusted beside those of the system.
 fn authorities(environment: Environment<'_>) -> Result<Vec<Certificate>, String> {
-    let Some(path) = environment.text(&["AWS_CA_BUNDLE"]) else { return Ok(Vec::new()) };
+    let Some(path) = environment.text(&["AWS_CA_BUNDLE"]) else {
+        return Ok(Vec::new());
+    };
     let pem = std::fs::read(&path).map_err(|error| format!("AWS_CA_BUNDLE: {path}: {error}"))?;
     // The parser would skip the first certificate after a byte order mark.
-    let found = Certificate::from_pem_bundle(mainstay_base::text::to_utf8(&pem).as_deref().unwrap_or(&pem));
+    let found = Certificate::from_pem_bundle(
+        mainstay_base::text::to_utf8(&pem)
+            .as_deref()
+            .unwrap_or(&pem),
+    );
     let found = found.ok().filter(|found| !found.is_empty());
     found.ok_or_else(|| format!("AWS_CA_BUNDLE: {path} holds no valid certificates in PEM format"))
 }
 
 /// Whether uploads have a checksum header. A bucket with Object Lock requires it, and some compatible stores reject it.
 fn sends_checksums(environment: Environment<'_>) -> Result<bool, String> {
-    match environment.text(&["AWS_REQUEST_CHECKSUM_CALCULATION"]).map(|value| value.to_ascii_lowercase()).as_deref() {
+    match environment
+        .text(&["AWS_REQUEST_CHECKSUM_CALCULATION"])
+        .map(|value| value.to_ascii_lowercase())
+        .as_deref()
+    {
         None | Some("when_supported") => Ok(true),
         Some("when_required") => Ok(false),
-        Some(_) => Err("AWS_REQUEST_CHECKSUM_CALCULATION must be when_supported or when_required".into()),
+        Some(_) => {
+            Err("AWS_REQUEST_CHECKSUM_CALCULATION must be when_supported or when_required".into())
+        }
     }
 }
 
 /// Opens a bucket.
-pub(crate) fn open(bucket: &str, environment: Environment<'_>) -> Result<Arc<dyn ObjectStore>, String> {
+pub(crate) fn open(
+    bucket: &str,
+    environment: Environment<'_>,
+) -> Result<Arc<dyn ObjectStore>, String> {
     let settings = Settings::read(environment)?;
     let credentials = match settings.credentials {
         Credentials::Key { id, secret, token } => vec![
@@ -95,7 +125,12 @@ pub(crate) fn open(bucket: &str, environment: Environment<'_>) -> Result<Arc<dyn
             (AmazonS3ConfigKey::SecretAccessKey, Some(secret)),
             (AmazonS3ConfigKey::Token, token),
         ],
-        Credentials::Role { name, token_file, session, endpoint } => vec![
+        Credentials::Role {
+            name,
+            token_file,
+            session,
+            endpoint,
+        } => vec![
             (AmazonS3ConfigKey::RoleArn, Some(name)),
             (AmazonS3ConfigKey::WebIdentityTokenFile, Some(token_file)),
             (AmazonS3ConfigKey::RoleSessionName, session),
@@ -103,7 +138,9 @@ pub(crate) fn open(bucket: &str, environment: Environment<'_>) -> Result<Arc<dyn
         ],
     };
     let client = client(settings.endpoint.as_deref().unwrap_or_default());
-    let client = authorities(environment)?.into_iter().fold(client, ClientOptions::with_root_certificate);
+    let client = authorities(environment)?
+        .into_iter()
+        .fold(client, ClientOptions::with_root_certificate);
     let mut builder = AmazonS3Builder::new()
         .with_bucket_name(bucket)
         // Not every store supports bulk deletes.
@@ -113,10 +150,20 @@ pub(crate) fn open(bucket: &str, environment: Environment<'_>) -> Result<Arc<dyn
     if sends_checksums(environment)? {
         builder = builder.with_checksum_algorithm(Checksum::SHA256);
     }
-    let place = [(AmazonS3ConfigKey::Region, settings.region), (AmazonS3ConfigKey::Endpoint, settings.endpoint)];
-    let said = credentials.into_iter().chain(place).filter_map(|(name, value)| Some((name, value?)));
-    let builder = said.fold(builder, |builder, (name, value)| builder.with_config(name, value));
-    Ok(Arc::new(builder.build().map_err(|error| crate::reason(&error))?))
+    let place = [
+        (AmazonS3ConfigKey::Region, settings.region),
+        (AmazonS3ConfigKey::Endpoint, settings.endpoint),
+    ];
+    let said = credentials
+        .into_iter()
+        .chain(place)
+        .filter_map(|(name, value)| Some((name, value?)));
+    let builder = said.fold(builder, |builder, (name, value)| {
+        builder.with_config(name, value)
+    });
+    Ok(Arc::new(
+        builder.build().map_err(|error| crate::reason(&error))?,
+    ))
 }
 
 #[cfg(test)]
@@ -142,29 +189,50 @@ mod tests {
         let token = tempfile::NamedTempFile::new().expect("a file");
         let token = token.path().to_str().expect("is text");
         let (other, key) = ("AWS_ENDPOINT_URL_S3", "AWS_ACCESS_KEY_ID");
-        let Ok(Settings { credentials: Credentials::Key { id, secret, .. }, endpoint, .. }) = read(&[other], token)
+        let Ok(Settings {
+            credentials: Credentials::Key { id, secret, .. },
+            endpoint,
+            ..
+        }) = read(&[other], token)
         else {
             panic!("a key comes first")
         };
-        assert_eq!((id.as_str(), secret.as_str()), (key, "AWS_SECRET_ACCESS_KEY"));
+        assert_eq!(
+            (id.as_str(), secret.as_str()),
+            (key, "AWS_SECRET_ACCESS_KEY")
+        );
         assert_eq!(endpoint.as_deref(), Some("http://bucket.test"));
         for half in [key, "AWS_SECRET_ACCESS_KEY"] {
-            let Ok(Settings { credentials: Credentials::Role { name, endpoint, .. }, .. }) =
-                read(&[other, half], token)
+            let Ok(Settings {
+                credentials: Credentials::Role { name, endpoint, .. },
+                ..
+            }) = read(&[other, half], token)
             else {
                 panic!("a role takes the place of half a key")
             };
-            assert_eq!((name.as_str(), endpoint.as_deref()), ("AWS_ROLE_ARN", Some("https://sts.test")));
+            assert_eq!(
+                (name.as_str(), endpoint.as_deref()),
+                ("AWS_ROLE_ARN", Some("https://sts.test"))
+            );
             for missing in ["AWS_ROLE_ARN", "AWS_WEB_IDENTITY_TOKEN_FILE"] {
-                let refused = read(&[other, half, missing], token).err().unwrap_or_default();
-                assert!(refused.contains(half) && refused.contains(missing), "{refused}");
+                let refused = read(&[other, half, missing], token)
+                    .err()
+                    .unwrap_or_default();
+                assert!(
+                    refused.contains(half) && refused.contains(missing),
+                    "{refused}"
+                );
             }
         }
     }
 
     #[test]
     fn a_token_must_be_there_and_is_not_sent_in_clear() {
-        let without = ["AWS_ENDPOINT_URL_S3", "AWS_ACCESS_KEY_ID", "AWS_ENDPOINT_URL_STS"];
+        let without = [
+            "AWS_ENDPOINT_URL_S3",
+            "AWS_ACCESS_KEY_ID",
+            "AWS_ENDPOINT_URL_STS",
+        ];
         let gone = read(&without, "/no/such/token");
         assert!(gone.is_err_and(|reason| reason.contains("/no/such/token: No such file")));
         assert!(read(&without, "/dev/null").is_err_and(|reason| reason.contains("https only")));

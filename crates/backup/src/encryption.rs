@@ -50,7 +50,10 @@ impl Key {
     /// A fingerprint that tells keys apart. It reveals nothing about the secret.
     #[must_use]
     pub fn name(&self) -> String {
-        let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &self.0), b"mainstay backup: name");
+        let tag = hmac::sign(
+            &hmac::Key::new(hmac::HMAC_SHA256, &self.0),
+            b"mainstay backup: name",
+        );
         hex(tag.as_ref().get(..NAME).unwrap_or_default())
     }
 
@@ -59,12 +62,19 @@ impl Key {
         if self.name() == name {
             return Some(Self(self.0.clone()));
         }
-        key_spellings::of(&self.0).into_iter().map(Self).find(|key| key.name() == name)
+        key_spellings::of(&self.0)
+            .into_iter()
+            .map(Self)
+            .find(|key| key.name() == name)
     }
 
     /// The keys of the backup or object at `path`, which was encrypted with this key.
     pub(crate) fn open(&self, path: &Path, sealed: &KeyInfo) -> Result<Cipher, Problem> {
-        let other = || Problem::OtherKey { path: path.to_owned(), key: sealed.key.clone(), given: self.name() };
+        let other = || Problem::OtherKey {
+            path: path.to_owned(),
+            key: sealed.key.clone(),
+            given: self.name(),
+        };
         Cipher::of(&self.named(&sealed.key).ok_or_else(other)?, sealed)
     }
 
@@ -72,7 +82,10 @@ impl Key {
     pub(crate) fn begin(&self) -> Result<(KeyInfo, Cipher), Problem> {
         let mut salt = [0; SALT];
         rand::fill(&mut salt).map_err(|_| Problem::Encryption)?;
-        let sealed = KeyInfo { key: self.name(), salt: hex(&salt) };
+        let sealed = KeyInfo {
+            key: self.name(),
+            salt: hex(&salt),
+        };
         let cipher = Cipher::of(self, &sealed)?;
         Ok((sealed, cipher))
     }
@@ -88,21 +101,32 @@ impl Cipher {
     /// The keys of a backup, if this is its key.
     fn of(key: &Key, sealed: &KeyInfo) -> Result<Self, Problem> {
         let from = hkdf::Salt::new(hkdf::HKDF_SHA256, sealed.salt.as_bytes()).extract(&key.0);
-        let rows = from.expand(&[b"mainstay backup: rows"], &AES_256_GCM).map_err(|_| Problem::Encryption)?;
+        let rows = from
+            .expand(&[b"mainstay backup: rows"], &AES_256_GCM)
+            .map_err(|_| Problem::Encryption)?;
         let manifest = from.expand(&[b"mainstay backup: manifest"], hmac::HMAC_SHA256);
         let manifest = manifest.map_err(|_| Problem::Encryption)?.into();
-        Ok(Self { rows: LessSafeKey::new(UnboundKey::from(rows)), manifest })
+        Ok(Self {
+            rows: LessSafeKey::new(UnboundKey::from(rows)),
+            manifest,
+        })
     }
 
     /// Encrypts a block in place.
     pub fn encrypt(&self, group: u32, number: u64, block: &mut Vec<u8>) -> Result<(), Problem> {
-        let sealed = self.rows.seal_in_place_append_tag(nonce(group, number), Aad::empty(), block);
+        let sealed = self
+            .rows
+            .seal_in_place_append_tag(nonce(group, number), Aad::empty(), block);
         sealed.map_err(|_| Problem::Encryption)
     }
 
     /// Decrypts a block in place. None if it is not as it was written.
     pub fn decrypt(&self, group: u32, number: u64, mut block: Vec<u8>) -> Option<Vec<u8>> {
-        let length = self.rows.open_in_place(nonce(group, number), Aad::empty(), &mut block).ok()?.len();
+        let length = self
+            .rows
+            .open_in_place(nonce(group, number), Aad::empty(), &mut block)
+            .ok()?
+            .len();
         block.truncate(length);
         Some(block)
     }

@@ -9,17 +9,33 @@ const BYTE_ORDER_MARK: char = '\u{feff}';
 
 /// The secrets of other files with the same text. None if the secret is not text.
 pub(crate) fn of(secret: &[u8]) -> Vec<Vec<u8>> {
-    let Some(text) = decode(secret) else { return Vec::new() };
-    let is_padding = |c: char| c.is_whitespace() || c.is_control() || [BYTE_ORDER_MARK, '\u{200b}'].contains(&c);
-    let lines: Vec<&str> = text.split(['\r', '\n']).map(|line| line.trim_matches(is_padding)).collect();
+    let Some(text) = decode(secret) else {
+        return Vec::new();
+    };
+    let is_padding =
+        |c: char| c.is_whitespace() || c.is_control() || [BYTE_ORDER_MARK, '\u{200b}'].contains(&c);
+    let lines: Vec<&str> = text
+        .split(['\r', '\n'])
+        .map(|line| line.trim_matches(is_padding))
+        .collect();
     let lines: Vec<&str> = lines.into_iter().filter(|line| !line.is_empty()).collect();
     let mut texts = vec![lines.join("\n"), lines.join("\r\n")];
     texts.dedup();
     // Only in hexadecimal digits does the case mean nothing.
-    if lines.iter().all(|line| line.bytes().all(|digit| digit.is_ascii_hexdigit())) {
-        texts = texts.iter().flat_map(|text| [text.to_lowercase(), text.to_uppercase(), text.clone()]).collect();
+    if lines
+        .iter()
+        .all(|line| line.bytes().all(|digit| digit.is_ascii_hexdigit()))
+    {
+        texts = texts
+            .iter()
+            .flat_map(|text| [text.to_lowercase(), text.to_uppercase(), text.clone()])
+            .collect();
     }
-    texts.iter().flat_map(|text| encodings(text)).map(|file| file.trim_ascii().to_vec()).collect()
+    texts
+        .iter()
+        .flat_map(|text| encodings(text))
+        .map(|file| file.trim_ascii().to_vec())
+        .collect()
 }
 
 fn decode(secret: &[u8]) -> Option<String> {

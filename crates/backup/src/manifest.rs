@@ -112,9 +112,15 @@ impl Manifest {
     }
 
     /// Writes it, whole or not at all, by way of the file that the writer has had from the beginning.
-    pub(crate) fn write(&self, directory: &Path, file: &File, cipher: Option<&Cipher>) -> Result<(), Problem> {
+    pub(crate) fn write(
+        &self,
+        directory: &Path,
+        file: &File,
+        cipher: Option<&Cipher>,
+    ) -> Result<(), Problem> {
         let path = directory.join(MANIFEST);
-        let mut text = toml::to_string(self).map_err(|error| Problem::damaged(&path, error.to_string()))?;
+        let mut text =
+            toml::to_string(self).map_err(|error| Problem::damaged(&path, error.to_string()))?;
         if let Some(cipher) = cipher {
             text = format!("{SIGNED}{}\n{text}", cipher.sign(&text));
         }
@@ -139,7 +145,10 @@ impl Manifest {
     }
 
     /// The manifest, and the keys of the backup if it is encrypted and its key was given.
-    pub(crate) fn open(directory: &Path, key: Option<&Key>) -> Result<(Self, Option<Cipher>), Problem> {
+    pub(crate) fn open(
+        directory: &Path,
+        key: Option<&Key>,
+    ) -> Result<(Self, Option<Cipher>), Problem> {
         let (manifest, text) = Self::read_signed(directory)?;
         let cipher = match (&manifest.sealed, key) {
             (None, Some(_)) => return Err(Problem::NotSealed(directory.to_path_buf())),
@@ -147,7 +156,9 @@ impl Manifest {
             (_, None) => None,
         };
         if let Some(cipher) = &cipher {
-            let signed = text.strip_prefix(SIGNED).and_then(|text| text.split_once('\n'));
+            let signed = text
+                .strip_prefix(SIGNED)
+                .and_then(|text| text.split_once('\n'));
             if signed.is_none_or(|(signature, text)| cipher.sign(text) != signature) {
                 return Err(Problem::damaged(
                     &directory.join(MANIFEST),
@@ -162,7 +173,12 @@ impl Manifest {
     fn read_signed(directory: &Path) -> Result<(Self, String), Problem> {
         let path = directory.join(MANIFEST);
         let text = match fs::read_to_string(&path) {
-            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
+                ) =>
+            {
                 return Err(read::without_manifest(directory));
             }
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
@@ -176,9 +192,16 @@ impl Manifest {
         }
         // First what every release can read: the rest may have another form.
         let damaged = |error: toml::de::Error| Problem::damaged(&path, error.message().to_owned());
-        let Head { format, level, release } = toml::from_str(rest).map_err(damaged)?;
+        let Head {
+            format,
+            level,
+            release,
+        } = toml::from_str(rest).map_err(damaged)?;
         if format > FORMAT || level > features::NEWEST {
-            return Err(Problem::TooNew { path: directory.to_path_buf(), release });
+            return Err(Problem::TooNew {
+                path: directory.to_path_buf(),
+                release,
+            });
         }
         Ok((toml::from_str(rest).map_err(damaged)?, rest.to_owned()))
     }

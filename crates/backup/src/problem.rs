@@ -31,7 +31,9 @@ pub enum Problem {
     )]
     CutShort(PathBuf),
     /// A later release made it.
-    #[error("{path} was made by release {release}, and this one cannot read it; use that release or a newer one")]
+    #[error(
+        "{path} was made by release {release}, and this one cannot read it; use that release or a newer one"
+    )]
     TooNew {
         /// The backup.
         path: PathBuf,
@@ -60,7 +62,9 @@ pub enum Problem {
         key: String,
     },
     /// Another key than that of the backup.
-    #[error("{path} is encrypted with the key {key}, and this is the key {given}; pass the right file as --key-file")]
+    #[error(
+        "{path} is encrypted with the key {key}, and this is the key {given}; pass the right file as --key-file"
+    )]
     OtherKey {
         /// The backup.
         path: PathBuf,
@@ -95,7 +99,9 @@ pub enum Problem {
         reason: String,
     },
     /// The object store acknowledged a write and lost it.
-    #[error("{0} is missing after the object store acknowledged the upload; use another object store")]
+    #[error(
+        "{0} is missing after the object store acknowledged the upload; use another object store"
+    )]
     Lost(PathBuf),
     /// The object store ignores conditional writes, so it cannot fence a second writer.
     #[error(
@@ -106,7 +112,9 @@ pub enum Problem {
     #[error("there is no archive at {0}: the file mainstay-archive is missing")]
     NoArchive(PathBuf),
     /// The cluster has no location for histories.
-    #[error("this cluster has no location for archived histories; set one: mainstay archival start")]
+    #[error(
+        "this cluster has no location for archived histories; set one: mainstay archival start"
+    )]
     ArchivalOff,
     /// A directory is not mounted, or is the wrong one.
     #[error(
@@ -174,7 +182,14 @@ pub enum Problem {
 }
 
 fn or_from(time_ns: Option<i64>) -> String {
-    time_ns.map(|time| format!(", or from {} on", rfc3339_nanos(Timestamp::from_nanos(time)))).unwrap_or_default()
+    time_ns
+        .map(|time| {
+            format!(
+                ", or from {} on",
+                rfc3339_nanos(Timestamp::from_nanos(time))
+            )
+        })
+        .unwrap_or_default()
 }
 
 impl Problem {
@@ -187,12 +202,20 @@ impl Problem {
     /// For errors of the system about a file.
     pub(crate) fn at(path: &Path) -> impl FnOnce(io::Error) -> Self + use<'_> {
         move |error| match error.kind() {
-            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Self::Full(path.to_path_buf()),
-            _ => Self::Io { path: path.to_path_buf(), error },
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
+                Self::Full(path.to_path_buf())
+            }
+            _ => Self::Io {
+                path: path.to_path_buf(),
+                error,
+            },
         }
     }
 
     pub(crate) fn damaged(path: &Path, reason: impl Into<String>) -> Self {
-        Self::Damaged { path: path.to_path_buf(), reason: reason.into() }
+        Self::Damaged {
+            path: path.to_path_buf(),
+            reason: reason.into(),
+        }
     }
 }

@@ -29,12 +29,19 @@ pub fn verify(directory: &Path, key: Option<&Key>) -> Result<Manifest, Problem> 
     let (manifest, cipher) = Manifest::open(directory, key)?;
     let opens = manifest.sealed.is_none() || cipher.is_some();
     // Before much is read: a copy that was cut short is the most usual damage.
-    manifest.groups.iter().try_for_each(|group| check_size(directory, group))?;
+    manifest
+        .groups
+        .iter()
+        .try_for_each(|group| check_size(directory, group))?;
     for group in &manifest.groups {
         let mut blocks = Blocks::open(directory, group, cipher.as_ref())?;
         let mut is_over = false;
         while !is_over {
-            is_over = if opens { blocks.next()?.is_none() } else { blocks.read()?.is_none() };
+            is_over = if opens {
+                blocks.next()?.is_none()
+            } else {
+                blocks.read()?.is_none()
+            };
         }
     }
     Ok(manifest)
@@ -56,14 +63,19 @@ pub(crate) fn check_size(directory: &Path, group: &GroupFile) -> Result<(), Prob
     let path = directory.join(group.name());
     let bytes = open(&path)?.metadata().map_err(Problem::at(&path))?.len();
     if bytes != group.bytes {
-        return Err(Problem::damaged(&path, format!("it has {bytes} bytes, and should have {}", group.bytes)));
+        return Err(Problem::damaged(
+            &path,
+            format!("it has {bytes} bytes, and should have {}", group.bytes),
+        ));
     }
     Ok(())
 }
 
 fn open(path: &Path) -> Result<File, Problem> {
     match File::open(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Err(Problem::damaged(path, "it is missing")),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            Err(Problem::damaged(path, "it is missing"))
+        }
         file => file.map_err(Problem::at(path)),
     }
 }
@@ -81,16 +93,32 @@ pub(crate) struct Blocks<'a> {
 }
 
 impl<'a> Blocks<'a> {
-    pub(crate) fn open(directory: &Path, group: &'a GroupFile, cipher: Option<&'a Cipher>) -> Result<Self, Problem> {
+    pub(crate) fn open(
+        directory: &Path,
+        group: &'a GroupFile,
+        cipher: Option<&'a Cipher>,
+    ) -> Result<Self, Problem> {
         let path = directory.join(group.name());
         let file = BufReader::with_capacity(BUFFER, open(&path)?);
-        Ok(Self { path, file, group, cipher, sum: Xxh3::new(), number: 0, rows: 0 })
+        Ok(Self {
+            path,
+            file,
+            group,
+            cipher,
+            sum: Xxh3::new(),
+            number: 0,
+            rows: 0,
+        })
     }
 
     /// The rows of the next block; none at the end.
     pub(crate) fn next(&mut self) -> Result<Option<Rows>, Problem> {
         let Some(block) = self.read()? else {
-            return if self.rows == self.group.rows { Ok(None) } else { Err(self.damaged("rows are missing")) };
+            return if self.rows == self.group.rows {
+                Ok(None)
+            } else {
+                Err(self.damaged("rows are missing"))
+            };
         };
         let block = match self.cipher {
             Some(cipher) => cipher.decrypt(self.group.group, self.number - 1, block),
@@ -107,20 +135,34 @@ impl<'a> Blocks<'a> {
     fn read(&mut self) -> Result<Option<Vec<u8>>, Problem> {
         let Some(length) = self.exactly(4)? else {
             let is_whole = checksum(self.sum.digest()) == self.group.xxh3;
-            return if is_whole { Ok(None) } else { Err(self.damaged("its checksum is wrong")) };
+            return if is_whole {
+                Ok(None)
+            } else {
+                Err(self.damaged("its checksum is wrong"))
+            };
         };
-        let length = length.first_chunk().map_or(0, |length| u32::from_be_bytes(*length)) as usize;
+        let length = length
+            .first_chunk()
+            .map_or(0, |length| u32::from_be_bytes(*length)) as usize;
         if length > BLOCK_MAX {
             return Err(self.damaged("its checksum is wrong"));
         }
         self.number += 1;
-        self.exactly(length)?.map_or_else(|| Err(self.damaged("it ends too early")), |block| Ok(Some(block)))
+        self.exactly(length)?.map_or_else(
+            || Err(self.damaged("it ends too early")),
+            |block| Ok(Some(block)),
+        )
     }
 
     /// So many bytes; none if the file ends before the first of them.
     fn exactly(&mut self, length: usize) -> Result<Option<Vec<u8>>, Problem> {
         let mut bytes = Vec::with_capacity(length);
-        let read = self.file.by_ref().take(length as u64).read_to_end(&mut bytes).map_err(Problem::at(&self.path))?;
+        let read = self
+            .file
+            .by_ref()
+            .take(length as u64)
+            .read_to_end(&mut bytes)
+            .map_err(Problem::at(&self.path))?;
         self.sum.update(&bytes);
         match read {
             0 if length > 0 => Ok(None),

@@ -15,7 +15,10 @@ use crate::{Key, Manifest, Problem};
 pub fn restore(directory: &Path, key: Option<&Key>, first: FirstNode<'_>) -> Result<(), Problem> {
     let (manifest, cipher) = Manifest::open(directory, key)?;
     if let (Some(sealed), None) = (&manifest.sealed, &cipher) {
-        return Err(Problem::NeedsKey { path: directory.to_path_buf(), key: sealed.key.clone() });
+        return Err(Problem::NeedsKey {
+            path: directory.to_path_buf(),
+            key: sealed.key.clone(),
+        });
     }
     let of = RestoredRecord {
         cluster_id: manifest.cluster.clone(),

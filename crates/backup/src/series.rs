@@ -12,7 +12,14 @@ use crate::read::check_size;
 use crate::{MANIFEST, Manifest, Problem};
 
 /// What is between the parts of a time: some systems want no colon in a name.
-const MARKS: [(usize, char); 6] = [(4, '-'), (7, '-'), (10, 'T'), (13, '-'), (16, '-'), (19, 'Z')];
+const MARKS: [(usize, char); 6] = [
+    (4, '-'),
+    (7, '-'),
+    (10, 'T'),
+    (13, '-'),
+    (16, '-'),
+    (19, 'Z'),
+];
 const LENGTH: usize = 20;
 
 /// The name of a backup taken at this time. Names sort chronologically.
@@ -23,9 +30,11 @@ pub fn name(taken_ns: i64) -> String {
 
 fn is_name(name: &str) -> bool {
     name.len() == LENGTH
-        && name.char_indices().all(|(at, found)| match MARKS.iter().find(|(place, _)| *place == at) {
-            Some((_, mark)) => found == *mark,
-            None => found.is_ascii_digit(),
+        && name.char_indices().all(|(at, found)| {
+            match MARKS.iter().find(|(place, _)| *place == at) {
+                Some((_, mark)) => found == *mark,
+                None => found.is_ascii_digit(),
+            }
         })
 }
 
@@ -57,11 +66,17 @@ pub fn keep_newest(folder: &Path, cluster: &str, count: usize) -> Result<Vec<Pat
 /// # Errors
 /// If something cannot be read or removed.
 pub fn keep_since(folder: &Path, cluster: &str, from_ns: i64) -> Result<Vec<PathBuf>, Problem> {
-    remove_oldest(folder, cluster, |times| times.partition_point(|taken_ns| *taken_ns < from_ns))
+    remove_oldest(folder, cluster, |times| {
+        times.partition_point(|taken_ns| *taken_ns < from_ns)
+    })
 }
 
 /// `surplus` says how many to remove, given the times of all in order.
-fn remove_oldest(folder: &Path, cluster: &str, surplus: impl FnOnce(&[i64]) -> usize) -> Result<Vec<PathBuf>, Problem> {
+fn remove_oldest(
+    folder: &Path,
+    cluster: &str,
+    surplus: impl FnOnce(&[i64]) -> usize,
+) -> Result<Vec<PathBuf>, Problem> {
     let mut whole = Vec::new();
     for entry in fs::read_dir(folder).map_err(Problem::at(folder))? {
         let entry = entry.map_err(Problem::at(folder))?;
@@ -71,7 +86,11 @@ fn remove_oldest(folder: &Path, cluster: &str, surplus: impl FnOnce(&[i64]) -> u
         let path = entry.path();
         match Manifest::read(&path) {
             Ok(manifest) if manifest.cluster == cluster => {
-                if manifest.groups.iter().all(|group| check_size(&path, group).is_ok()) {
+                if manifest
+                    .groups
+                    .iter()
+                    .all(|group| check_size(&path, group).is_ok())
+                {
                     whole.push((manifest.taken_ns, path, manifest));
                 }
             }
@@ -102,14 +121,19 @@ fn remove(path: &Path, manifest: &Manifest) -> Result<(), Problem> {
 
 fn remove_empty(path: &Path) -> Result<(), Problem> {
     match fs::remove_dir(path) {
-        Err(error) if error.kind() != io::ErrorKind::DirectoryNotEmpty => Err(Problem::at(path)(error)),
+        Err(error) if error.kind() != io::ErrorKind::DirectoryNotEmpty => {
+            Err(Problem::at(path)(error))
+        }
         _ => Ok(()),
     }
 }
 
 /// Whether nobody works any more on a backup that was begun.
 fn was_left(path: &Path) -> bool {
-    OpenOptions::new().write(true).open(path.join(NEW_MANIFEST)).is_ok_and(|claim| claim.try_lock().is_ok())
+    OpenOptions::new()
+        .write(true)
+        .open(path.join(NEW_MANIFEST))
+        .is_ok_and(|claim| claim.try_lock().is_ok())
 }
 
 /// Removes what is there of a backup that was cut short.
@@ -133,7 +157,13 @@ mod tests {
         let name = name(1_766_000_000_000_000_000);
         assert_eq!(name, "2025-12-17T19-33-20Z");
         assert!(is_name(&name));
-        for other in ["", "monday", "2025-12-17T19-33-20", "2025-12-17T19:33:20Z", "2025-12-17T19-33-2xZ"] {
+        for other in [
+            "",
+            "monday",
+            "2025-12-17T19-33-20",
+            "2025-12-17T19:33:20Z",
+            "2025-12-17T19-33-2xZ",
+        ] {
             assert!(!is_name(other), "{other}");
         }
     }

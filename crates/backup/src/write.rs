@@ -86,12 +86,19 @@ impl Writer {
     /// As [`Writer::new`].
     pub fn examine(directory: &Path) -> Result<(), Problem> {
         match fs::read_dir(directory) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => series::examine(parent(directory)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                series::examine(parent(directory))
+            }
             Err(error) => Err(Problem::at(directory)(error)),
             Ok(mut entries) => {
-                let is_empty = entries
-                    .all(|entry| entry.is_ok_and(|entry| entry.file_name().to_str().is_some_and(is_system_entry)));
-                if is_empty { Ok(()) } else { Err(Problem::NotEmpty(directory.to_path_buf())) }
+                let is_empty = entries.all(|entry| {
+                    entry.is_ok_and(|entry| entry.file_name().to_str().is_some_and(is_system_entry))
+                });
+                if is_empty {
+                    Ok(())
+                } else {
+                    Err(Problem::NotEmpty(directory.to_path_buf()))
+                }
             }
         }
     }
@@ -105,7 +112,11 @@ impl Writer {
             self.is_whole = true;
             return self.close_up_to(self.manifest.groups.len());
         }
-        let place = self.manifest.groups.iter().position(|group| group.group == part.group);
+        let place = self
+            .manifest
+            .groups
+            .iter()
+            .position(|group| group.group == part.group);
         let place = place.filter(|place| *place >= self.written && !self.is_whole);
         let place = place.ok_or(Problem::Incomplete("rows of a group came late"))?;
         self.close_up_to(place)?;
@@ -121,8 +132,12 @@ impl Writer {
             return Err(Problem::Incomplete("it ended early"));
         }
         // What a disk says that it has, it should have.
-        self.manifest.groups.iter().try_for_each(|group| read::check_size(&self.directory, group))?;
-        self.manifest.write(&self.directory, &self.claim, self.cipher.as_ref())?;
+        self.manifest
+            .groups
+            .iter()
+            .try_for_each(|group| read::check_size(&self.directory, group))?;
+        self.manifest
+            .write(&self.directory, &self.claim, self.cipher.as_ref())?;
         self.is_finished = true;
         Ok(self.manifest.clone())
     }
@@ -131,7 +146,9 @@ impl Writer {
     fn close_up_to(&mut self, place: usize) -> Result<(), Problem> {
         while self.written < place {
             self.open()?;
-            if let (Some(open), Some(group)) = (self.file.take(), self.manifest.groups.get_mut(self.written)) {
+            if let (Some(open), Some(group)) =
+                (self.file.take(), self.manifest.groups.get_mut(self.written))
+            {
                 open.file.sync_all().map_err(Problem::at(&open.path))?;
                 group.xxh3 = checksum(open.sum.digest());
             }
@@ -146,22 +163,35 @@ impl Writer {
         {
             let path = self.directory.join(group.name());
             let file = File::create_new(&path).map_err(Problem::at(&path))?;
-            self.file = Some(Open { path, file, sum: Xxh3::new(), blocks: 0 });
+            self.file = Some(Open {
+                path,
+                file,
+                sum: Xxh3::new(),
+                blocks: 0,
+            });
         }
         Ok(())
     }
 
     fn append(&mut self, place: usize, part: &BackupPart) -> Result<(), Problem> {
         self.open()?;
-        let (Some(open), Some(group)) = (&mut self.file, self.manifest.groups.get_mut(place)) else { return Ok(()) };
-        let count = rows(part.rows.clone()).map_err(|_| Problem::Incomplete("its rows cannot be read"))?.len();
+        let (Some(open), Some(group)) = (&mut self.file, self.manifest.groups.get_mut(place))
+        else {
+            return Ok(());
+        };
+        let count = rows(part.rows.clone())
+            .map_err(|_| Problem::Incomplete("its rows cannot be read"))?
+            .len();
         let mut block = pack(&part.rows).map_err(Problem::at(&open.path))?;
         if let Some(cipher) = &self.cipher {
             cipher.encrypt(group.group, open.blocks, &mut block)?;
         }
-        let length = u32::try_from(block.len()).map_err(|_| Problem::Incomplete("a part is too large"))?;
+        let length =
+            u32::try_from(block.len()).map_err(|_| Problem::Incomplete("a part is too large"))?;
         for bytes in [&length.to_be_bytes()[..], &block[..]] {
-            open.file.write_all(bytes).map_err(Problem::at(&open.path))?;
+            open.file
+                .write_all(bytes)
+                .map_err(Problem::at(&open.path))?;
             open.sum.update(bytes);
             group.bytes += bytes.len() as u64;
         }
@@ -174,7 +204,10 @@ impl Writer {
 
 /// The directory above one that does not exist yet.
 fn parent(directory: &Path) -> &Path {
-    directory.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+    directory
+        .parent()
+        .filter(|parent| !parent.as_os_str().is_empty())
+        .unwrap_or(Path::new("."))
 }
 
 /// Makes a file that nobody else has made. File systems without locks have the file anyway.
@@ -193,7 +226,9 @@ pub(crate) fn pack(rows: &[u8]) -> io::Result<Vec<u8>> {
 pub(crate) fn unpack(block: &[u8], longest: usize) -> Option<Vec<u8>> {
     // The length comes first, and memory is taken for it.
     let length = u32::from_le_bytes(*block.first_chunk()?);
-    usize::try_from(length).ok().filter(|length| *length <= longest)?;
+    usize::try_from(length)
+        .ok()
+        .filter(|length| *length <= longest)?;
     lz4::block::decompress(block, None).ok()
 }
 

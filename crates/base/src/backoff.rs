@@ -36,8 +36,14 @@ mod tests {
     #[test]
     fn backoff_doubles_up_to_its_maximum_without_overflow() {
         let mut backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(5));
-        assert_eq!([(); 5].map(|()| backoff.advance().as_secs()), [1, 2, 4, 5, 5]);
+        assert_eq!(
+            [(); 5].map(|()| backoff.advance().as_secs()),
+            [1, 2, 4, 5, 5]
+        );
         let mut unbounded = Backoff::new(Duration::MAX, Duration::MAX);
-        assert_eq!((unbounded.advance(), unbounded.delay()), (Duration::MAX, Duration::MAX));
+        assert_eq!(
+            (unbounded.advance(), unbounded.delay()),
+            (Duration::MAX, Duration::MAX)
+        );
     }
 }

@@ -53,15 +53,29 @@ impl Certificate {
     #[must_use]
     pub fn names_host(&self, host: &str) -> bool {
         let host = host.trim_matches(['[', ']']);
-        if self.dns_names.iter().any(|dns| dns.eq_ignore_ascii_case(host)) {
+        if self
+            .dns_names
+            .iter()
+            .any(|dns| dns.eq_ignore_ascii_case(host))
+        {
             return true;
         }
         if let Ok(address) = host.parse::<IpAddr>() {
-            return self.addresses.iter().any(|known| known.parse() == Ok(address));
+            return self
+                .addresses
+                .iter()
+                .any(|known| known.parse() == Ok(address));
         }
-        let Some((label, parent)) = host.split_once('.') else { return false };
-        let mut wildcards = self.dns_names.iter().filter_map(|dns| dns.strip_prefix("*."));
-        !label.is_empty() && parent.contains('.') && wildcards.any(|domain| domain.eq_ignore_ascii_case(parent))
+        let Some((label, parent)) = host.split_once('.') else {
+            return false;
+        };
+        let mut wildcards = self
+            .dns_names
+            .iter()
+            .filter_map(|dns| dns.strip_prefix("*."));
+        !label.is_empty()
+            && parent.contains('.')
+            && wildcards.any(|domain| domain.eq_ignore_ascii_case(parent))
     }
 }
 
@@ -71,10 +85,16 @@ mod tests {
 
     #[test]
     fn node_uri_takes_precedence_over_host_name() {
-        let named =
-            Certificate { uris: vec![uri_of_node("a")], dns_names: vec!["b.example".into()], ..Certificate::default() };
+        let named = Certificate {
+            uris: vec![uri_of_node("a")],
+            dns_names: vec!["b.example".into()],
+            ..Certificate::default()
+        };
         assert!(named.is_of_node("a", "elsewhere"));
-        assert!(!named.is_of_node("b", "b.example"), "a certificate of node a is of no other, whatever host it names");
+        assert!(
+            !named.is_of_node("b", "b.example"),
+            "a certificate of node a is of no other, whatever host it names"
+        );
         let plain = Certificate {
             dns_names: vec!["b.example".into()],
             addresses: vec!["::1".into()],
@@ -87,12 +107,25 @@ mod tests {
     #[test]
     fn a_wildcard_stands_for_one_label() {
         let names = ["*.nodes.example", "*.org", "*.0.0.1", "n*.example.net"];
-        let wild = Certificate { dns_names: names.map(String::from).into(), ..Certificate::default() };
+        let wild = Certificate {
+            dns_names: names.map(String::from).into(),
+            ..Certificate::default()
+        };
         assert!(wild.is_of_node("a", "a.nodes.example") && wild.is_of_node("b", "B.Nodes.Example"));
-        for host in ["nodes.example", ".nodes.example", "x.a.nodes.example", "a.org", "127.0.0.1", "n1.example.net"] {
+        for host in [
+            "nodes.example",
+            ".nodes.example",
+            "x.a.nodes.example",
+            "a.org",
+            "127.0.0.1",
+            "n1.example.net",
+        ] {
             assert!(!wild.is_of_node("a", host), "{host}");
         }
-        let named = Certificate { uris: vec![uri_of_node("a")], ..wild };
+        let named = Certificate {
+            uris: vec![uri_of_node("a")],
+            ..wild
+        };
         assert!(!named.is_of_node("b", "b.nodes.example"), "the URI decides");
     }
 }

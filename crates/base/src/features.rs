@@ -209,7 +209,10 @@ const RELEASES: [(u32, &str); 4] = [(1, "0.1.0"), (2, "0.1.1"), (3, "0.1.2"), (4
 /// The oldest release that knows a level, if this binary has heard of it.
 #[must_use]
 pub fn first_release_with(level: u32) -> Option<&'static str> {
-    RELEASES.iter().find(|(known, _)| *known == level).map(|(_, release)| *release)
+    RELEASES
+        .iter()
+        .find(|(known, _)| *known == level)
+        .map(|(_, release)| *release)
 }
 
 /// How a binary describes itself to other nodes: its release, and the newest level that it knows, as `0.1.1+2`.
@@ -221,13 +224,18 @@ pub fn describe_binary(release: &str, newest: u32) -> String {
 /// The release in such a description.
 #[must_use]
 pub fn release_of(binary: &str) -> &str {
-    binary.split_once('+').map_or(binary, |(release, _)| release)
+    binary
+        .split_once('+')
+        .map_or(binary, |(release, _)| release)
 }
 
 /// The newest level that a binary knows, by its description. The first release did not tell.
 #[must_use]
 pub fn newest_of(binary: &str) -> u32 {
-    binary.split_once('+').and_then(|(_, level)| level.parse().ok()).unwrap_or(FIRST)
+    binary
+        .split_once('+')
+        .and_then(|(_, level)| level.parse().ok())
+        .unwrap_or(FIRST)
 }
 
 #[cfg(test)]

@@ -52,7 +52,11 @@ impl RunId {
     /// A version-7 UUID: the time in milliseconds, 0 if it is before 1970, then random bits. Later ids are greater.
     pub const fn from_time(time: Timestamp, bits: u128) -> Self {
         let nanos = time.as_nanos();
-        let millis = if nanos < 0 { 0 } else { (nanos / NANOS_PER_MILLI) as u128 };
+        let millis = if nanos < 0 {
+            0
+        } else {
+            (nanos / NANOS_PER_MILLI) as u128
+        };
         Self::of_version(7, (millis << MILLIS_AT) | (bits & ((1 << MILLIS_AT) - 1)))
     }
 
@@ -120,7 +124,9 @@ mod tests {
         let text = id.to_string();
         assert_eq!(text, "55555555-5555-4555-9555-555555555555");
         assert_eq!(text.parse(), Ok(id));
-        let mixed = RunId::from_bytes([0x01, 0x23, 0x45, 0x67, 0x89, 0xab, 0x4d, 0xef, 0x80, 1, 2, 3, 4, 5, 6, 0xff]);
+        let mixed = RunId::from_bytes([
+            0x01, 0x23, 0x45, 0x67, 0x89, 0xab, 0x4d, 0xef, 0x80, 1, 2, 3, 4, 5, 6, 0xff,
+        ]);
         assert_eq!(mixed.to_string(), "01234567-89ab-4def-8001-0203040506ff");
         assert_eq!("01234567-89AB-4DEF-8001-0203040506FF".parse(), Ok(mixed));
         assert_eq!(RunId::from_bytes(id.to_bytes()), id);
@@ -130,8 +136,16 @@ mod tests {
 
     #[test]
     fn ids_of_a_time_are_version_seven_uuids_in_its_order() {
-        let at = |millis: i64| RunId::from_time(Timestamp::from_nanos(millis * 1_000_000 + 999_999), u128::MAX / 3);
-        assert_eq!(at(0x0123_4567_89ab).to_string(), "01234567-89ab-7555-9555-555555555555");
+        let at = |millis: i64| {
+            RunId::from_time(
+                Timestamp::from_nanos(millis * 1_000_000 + 999_999),
+                u128::MAX / 3,
+            )
+        };
+        assert_eq!(
+            at(0x0123_4567_89ab).to_string(),
+            "01234567-89ab-7555-9555-555555555555"
+        );
         let earlier = RunId::from_time(Timestamp::from_nanos(41_000_000), u128::MAX);
         assert!(earlier < RunId::from_time(Timestamp::from_nanos(42_000_000), 0));
         assert_eq!(at(-7).to_string(), "00000000-0000-7555-9555-555555555555");
@@ -139,7 +153,12 @@ mod tests {
 
     #[test]
     fn other_texts_are_refused() {
-        for text in ["", "x", "00000000-0000-0000-0000-00000000000g", "000000000000000000000000000000000000"] {
+        for text in [
+            "",
+            "x",
+            "00000000-0000-0000-0000-00000000000g",
+            "000000000000000000000000000000000000",
+        ] {
             assert_eq!(text.parse::<RunId>(), Err(InvalidRunId));
         }
     }

@@ -26,7 +26,10 @@ impl Knob<Duration> {
         Self {
             name,
             production,
-            alternatives: Alternatives::Near([production.saturating_sub(tenth), production.saturating_add(tenth)]),
+            alternatives: Alternatives::Near([
+                production.saturating_sub(tenth),
+                production.saturating_add(tenth),
+            ]),
         }
     }
 }
@@ -35,8 +38,15 @@ impl<T: Copy + std::fmt::Debug> Knob<T> {
     /// The name reads `area: what it limits`, and is unique: a run draws by it.
     #[must_use]
     pub const fn new(name: &'static str, production: T, alternatives: &'static [T]) -> Self {
-        assert!(!alternatives.is_empty(), "a knob without alternatives is a constant");
-        Self { name, production, alternatives: Alternatives::Listed(alternatives) }
+        assert!(
+            !alternatives.is_empty(),
+            "a knob without alternatives is a constant"
+        );
+        Self {
+            name,
+            production,
+            alternatives: Alternatives::Listed(alternatives),
+        }
     }
 
     /// For assertions at compile time.
@@ -108,13 +118,18 @@ mod simulated {
         CHANGED.with_borrow(Clone::clone)
     }
 
-    pub(super) fn drawn<T: Copy + std::fmt::Debug>(name: &'static str, alternatives: &[T]) -> Option<T> {
+    pub(super) fn drawn<T: Copy + std::fmt::Debug>(
+        name: &'static str,
+        alternatives: &[T],
+    ) -> Option<T> {
         let Draw { seed, percent } = DRAW.get();
-        let index = CHOSEN.with_borrow(|chosen| chosen.get(name).copied()).or_else(|| {
-            // A development server shares this crate with the simulator, and draws nothing.
-            let hash = (percent > 0).then(|| xxh3_64_with_seed(name.as_bytes(), seed))?;
-            (hash % 100 < percent).then(|| (hash / 100 % alternatives.len() as u64) as usize)
-        })?;
+        let index = CHOSEN
+            .with_borrow(|chosen| chosen.get(name).copied())
+            .or_else(|| {
+                // A development server shares this crate with the simulator, and draws nothing.
+                let hash = (percent > 0).then(|| xxh3_64_with_seed(name.as_bytes(), seed))?;
+                (hash % 100 < percent).then(|| (hash / 100 % alternatives.len() as u64) as usize)
+            })?;
         let value = *alternatives.get(index)?;
         CHANGED.with_borrow_mut(|changed| {
             changed.entry(name).or_insert_with(|| format!("{value:?}"));

@@ -71,13 +71,27 @@ impl Limits {
     #[must_use]
     pub fn at_level(mut self, level: u32) -> Self {
         if level < features::CONFIGURED_DEFAULTS {
-            (self.task_timeout_ns, self.operation_timeout_ns, self.session_skips) = (0, 0, 0);
+            (
+                self.task_timeout_ns,
+                self.operation_timeout_ns,
+                self.session_skips,
+            ) = (0, 0, 0);
         }
         if level >= features::LARGE_PAYLOADS {
             return self;
         }
-        let Self { blob_size, transaction_size, history_size, .. } = Self::default();
-        Self { blob_size: self.blob_size.min(blob_size), transaction_size, history_size, ..self }
+        let Self {
+            blob_size,
+            transaction_size,
+            history_size,
+            ..
+        } = Self::default();
+        Self {
+            blob_size: self.blob_size.min(blob_size),
+            transaction_size,
+            history_size,
+            ..self
+        }
     }
 
     /// These limits with the sizes of the other ones where those are larger.
@@ -93,7 +107,9 @@ impl Limits {
 
     /// By how many bytes a blob may exceed the default.
     fn raised_by(&self) -> usize {
-        self.blob_size.clamp(BLOB_SIZE_MAX as u64, BLOB_SIZE_CEILING as u64) as usize - BLOB_SIZE_MAX
+        self.blob_size
+            .clamp(BLOB_SIZE_MAX as u64, BLOB_SIZE_CEILING as u64) as usize
+            - BLOB_SIZE_MAX
     }
 
     /// Largest request that carries a payload. It has as much room beside the payload as by default.
@@ -145,18 +161,29 @@ impl NamespaceLimits {
     /// None for a namespace that has the server's limits.
     #[must_use]
     pub fn get(&self, namespace: &str) -> Option<Limits> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).limits.get(namespace).copied()
+        self.0
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .limits
+            .get(namespace)
+            .copied()
     }
 
     /// The largest sizes that any of them has. None if no namespace has limits of its own.
     #[must_use]
     pub fn largest(&self) -> Option<Limits> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).largest
+        self.0
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .largest
     }
 
     /// Replaces all of them.
     pub fn set(&self, limits: BTreeMap<String, Limits>) {
-        let largest = limits.values().copied().reduce(|one, other| one.or_larger(&other));
+        let largest = limits
+            .values()
+            .copied()
+            .reduce(|one, other| one.or_larger(&other));
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = ByName { limits, largest };
     }
 }
@@ -291,10 +318,15 @@ const _: () = assert!(HISTORY_COUNT_SUGGEST < HISTORY_COUNT_MAX);
 const _: () = assert!(HISTORY_SIZE_SUGGEST < HISTORY_SIZE_MAX);
 const _: () = assert!(LIST_PAGE_SIZE_MAX < GRPC_MESSAGE_SIZE_MAX);
 // The first event of a run has what started it, and the last result and failure of the runs before it.
-const _: () = assert!(IMPORT_SIZE_MAX + 2 * BLOB_SIZE_CEILING < ROW_SIZE_MAX && COMMAND_SIZE_MAX < IMPORT_SIZE_MAX);
-const _: () = assert!(COMMAND_SIZE_MAX == GRPC_MESSAGE_SIZE_MAX - BLOB_SIZE_MAX + BLOB_SIZE_CEILING);
+const _: () = assert!(
+    IMPORT_SIZE_MAX + 2 * BLOB_SIZE_CEILING < ROW_SIZE_MAX && COMMAND_SIZE_MAX < IMPORT_SIZE_MAX
+);
+const _: () =
+    assert!(COMMAND_SIZE_MAX == GRPC_MESSAGE_SIZE_MAX - BLOB_SIZE_MAX + BLOB_SIZE_CEILING);
 const _: () = assert!(TRANSACTION_SIZE_CEILING == COMMAND_SIZE_MAX + BLOB_SIZE_CEILING);
-const _: () = assert!(TRANSACTION_SIZE_MAX == GRPC_MESSAGE_SIZE_MAX && COMMAND_SIZE_MAX < UPDATES_IN_FLIGHT_BYTES_MAX);
+const _: () = assert!(
+    TRANSACTION_SIZE_MAX == GRPC_MESSAGE_SIZE_MAX && COMMAND_SIZE_MAX < UPDATES_IN_FLIGHT_BYTES_MAX
+);
 const _: () = assert!(LONG_REPEATED_MAX < JSON_ELEMENTS_MAX);
 
 #[cfg(test)]
@@ -315,11 +347,46 @@ mod tests {
     #[test]
     fn sizes_grow_with_the_blob_size_from_their_feature_level_on() {
         let default = Limits::default();
-        let large = Limits { blob_size: 16 << 20, ..default };
-        assert_eq!([sizes(default), sizes(Limits { blob_size: 1, ..default })], [[4, 4, 4, 2]; 2]);
-        assert_eq!(sizes(large.at_level(features::LARGE_PAYLOADS)), [18, 34, 34, 16]);
-        assert_eq!(sizes(Limits { transaction_size: 8 << 20, ..default }), [4, 8, 8, 2]);
-        assert_eq!(sizes(Limits { transaction_size: 8 << 20, ..large }), [18, 34, 8, 16]);
-        assert_eq!(Limits { transaction_size: 1, history_size: 1, ..large }.at_level(2), default);
+        let large = Limits {
+            blob_size: 16 << 20,
+            ..default
+        };
+        assert_eq!(
+            [
+                sizes(default),
+                sizes(Limits {
+                    blob_size: 1,
+                    ..default
+                })
+            ],
+            [[4, 4, 4, 2]; 2]
+        );
+        assert_eq!(
+            sizes(large.at_level(features::LARGE_PAYLOADS)),
+            [18, 34, 34, 16]
+        );
+        assert_eq!(
+            sizes(Limits {
+                transaction_size: 8 << 20,
+                ..default
+            }),
+            [4, 8, 8, 2]
+        );
+        assert_eq!(
+            sizes(Limits {
+                transaction_size: 8 << 20,
+                ..large
+            }),
+            [18, 34, 8, 16]
+        );
+        assert_eq!(
+            Limits {
+                transaction_size: 1,
+                history_size: 1,
+                ..large
+            }
+            .at_level(2),
+            default
+        );
     }
 }

@@ -10,7 +10,10 @@ impl<T: Clone> Live<T> {
     /// The value as it is now.
     #[must_use]
     pub fn get(&self) -> T {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
     }
 
     /// Changes it for everybody.

@@ -19,7 +19,11 @@ macro_rules! sometimes {
 #[macro_export]
 macro_rules! sometimes {
     ($name:literal) => {{
-        $crate::mark::submit!($crate::mark::Mark { name: $name, file: file!(), line: line!() });
+        $crate::mark::submit!($crate::mark::Mark {
+            name: $name,
+            file: file!(),
+            line: line!()
+        });
         $crate::mark::reach($name);
     }};
     ($condition:expr, $name:literal) => {{
@@ -56,7 +60,11 @@ pub enum Fact<'a> {
     /// A replica has applied a command.
     Applied { group: u32, index: u64 },
     /// A replica at this index is taken as up to date for a read that began so long ago.
-    Read { group: u32, index: u64, waited: std::time::Duration },
+    Read {
+        group: u32,
+        index: u64,
+        waited: std::time::Duration,
+    },
     /// A message has reached its receiver.
     Delivered { slot: u16, sequence: u64 },
     /// Its sender takes it as delivered.

@@ -37,7 +37,9 @@ impl Reason {
                 "an earlier command for this workflow failed, and the replicas have not confirmed that yet; try again"
             }
             Self::BadCommandSequence => "invalid command sequence",
-            Self::CompletionPagesLost => "the earlier pages of the workflow task completion were lost; send them again",
+            Self::CompletionPagesLost => {
+                "the earlier pages of the workflow task completion were lost; send them again"
+            }
             Self::NodeRemoved => {
                 "this node was removed from the cluster; start it with an empty data directory to join it as a new node"
             }
@@ -51,10 +53,25 @@ impl Reason {
     /// The code of a text from a peer or from disk.
     #[must_use]
     pub fn of(text: &str) -> Option<Self> {
-        let refusals = [Self::Discarded, Self::DiscardPending, Self::BadCommandSequence, Self::CompletionPagesLost];
-        let others = [Self::NodeRemoved, Self::WritesLost, Self::ClusterHeld, Self::AboutCluster];
-        let found = refusals.into_iter().chain(others).find(|reason| text.starts_with(reason.text()));
-        found.or(text.ends_with(Self::DeepEntry.text()).then_some(Self::DeepEntry))
+        let refusals = [
+            Self::Discarded,
+            Self::DiscardPending,
+            Self::BadCommandSequence,
+            Self::CompletionPagesLost,
+        ];
+        let others = [
+            Self::NodeRemoved,
+            Self::WritesLost,
+            Self::ClusterHeld,
+            Self::AboutCluster,
+        ];
+        let found = refusals
+            .into_iter()
+            .chain(others)
+            .find(|reason| text.starts_with(reason.text()));
+        found.or(text
+            .ends_with(Self::DeepEntry.text())
+            .then_some(Self::DeepEntry))
     }
 }
 
@@ -76,7 +93,11 @@ mod tests {
             "an entry: recursion limit reached",
         ];
         for (number, text) in released.into_iter().enumerate() {
-            assert_eq!(Reason::of(text).map(|reason| reason as usize), Some(number), "{text}");
+            assert_eq!(
+                Reason::of(text).map(|reason| reason as usize),
+                Some(number),
+                "{text}"
+            );
         }
         assert_eq!(Reason::of("its disk is full"), None);
     }

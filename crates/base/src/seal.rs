@@ -21,7 +21,12 @@ impl SealKey {
     /// Version, checksum, body.
     #[must_use]
     pub fn close(self, body: &[u8]) -> Vec<u8> {
-        [&[VERSION][..], &xxh3_64_with_seed(body, self.0).to_be_bytes(), body].concat()
+        [
+            &[VERSION][..],
+            &xxh3_64_with_seed(body, self.0).to_be_bytes(),
+            body,
+        ]
+        .concat()
     }
 
     /// The body, whichever cluster has sealed it.

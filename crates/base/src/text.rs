@@ -36,7 +36,12 @@ mod tests {
 
     #[test]
     fn to_utf8_follows_the_byte_order_mark() {
-        for file in [&b"\xc3\xa9"[..], b"\xef\xbb\xbf\xc3\xa9", b"\xff\xfe\xe9\0", b"\xfe\xff\0\xe9"] {
+        for file in [
+            &b"\xc3\xa9"[..],
+            b"\xef\xbb\xbf\xc3\xa9",
+            b"\xff\xfe\xe9\0",
+            b"\xfe\xff\0\xe9",
+        ] {
             assert_eq!(to_utf8(file).as_deref(), Ok("é".as_bytes()), "{file:?}");
         }
         assert_eq!(to_utf8(b"\xff\xfea\0\0\xd8"), Err("a\u{fffd}".into()));

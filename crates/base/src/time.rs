@@ -31,12 +31,19 @@ impl Timestamp {
 
     /// From protobuf's pair. `nanos` counts forward even before the epoch.
     pub const fn from_parts(seconds: i64, nanos: i32) -> Self {
-        Self(seconds.saturating_mul(NANOS_PER_SECOND).saturating_add(nanos as i64))
+        Self(
+            seconds
+                .saturating_mul(NANOS_PER_SECOND)
+                .saturating_add(nanos as i64),
+        )
     }
 
     /// Protobuf's pair: seconds, and nanoseconds in `0..1_000_000_000`.
     pub const fn to_parts(self) -> (i64, i32) {
-        (self.0.div_euclid(NANOS_PER_SECOND), self.0.rem_euclid(NANOS_PER_SECOND) as i32)
+        (
+            self.0.div_euclid(NANOS_PER_SECOND),
+            self.0.rem_euclid(NANOS_PER_SECOND) as i32,
+        )
     }
 }
 
@@ -105,6 +112,9 @@ mod tests {
     fn arithmetic_saturates() {
         let end = Timestamp::from_nanos(i64::MAX);
         assert_eq!(end + Duration::from_secs(i64::MAX), end);
-        assert_eq!(Timestamp::from_nanos(5) - Timestamp::from_nanos(7), Duration::from_nanos(-2));
+        assert_eq!(
+            Timestamp::from_nanos(5) - Timestamp::from_nanos(7),
+            Duration::from_nanos(-2)
+        );
     }
 }

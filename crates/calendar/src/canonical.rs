@@ -2,7 +2,9 @@
 //!
 //! What is stored is the canonical form; what is shown has the defaults of its ranges filled in besides.
 
-use mainstay_api::temporal::schedule::v1::{CalendarSpec, IntervalSpec, Range, ScheduleSpec, StructuredCalendarSpec};
+use mainstay_api::temporal::schedule::v1::{
+    CalendarSpec, IntervalSpec, Range, ScheduleSpec, StructuredCalendarSpec,
+};
 pub(crate) use mainstay_api::time::nanos;
 use mainstay_base::features;
 use mainstay_base::time::NANOS_PER_SECOND;
@@ -51,7 +53,8 @@ pub fn canonical_at(level: u32, spec: &ScheduleSpec) -> Result<ScheduleSpec, Spe
         spec.structured_calendar.push(fields::parse(&calendar)?);
     }
     for calendar in std::mem::take(&mut spec.exclude_calendar) {
-        spec.exclude_structured_calendar.push(fields::parse(&calendar)?);
+        spec.exclude_structured_calendar
+            .push(fields::parse(&calendar)?);
     }
     let mut zone: Option<String> = None;
     for text in std::mem::take(&mut spec.cron_string) {
@@ -65,19 +68,27 @@ pub fn canonical_at(level: u32, spec: &ScheduleSpec) -> Result<ScheduleSpec, Spe
         spec.interval.extend(cron.interval);
     }
     if let Some(zone) = zone.filter(|zone| !zone.is_empty()) {
-        if !(spec.timezone_name.is_empty() || spec.timezone_name == zone) || !spec.timezone_data.is_empty() {
+        if !(spec.timezone_name.is_empty() || spec.timezone_name == zone)
+            || !spec.timezone_data.is_empty()
+        {
             return Err(SpecError(CONFLICTING_ZONES.into()));
         }
         spec.timezone_name = zone;
     }
-    spec.structured_calendar.iter().chain(&spec.exclude_structured_calendar).try_for_each(check_calendar)?;
+    spec.structured_calendar
+        .iter()
+        .chain(&spec.exclude_structured_calendar)
+        .try_for_each(check_calendar)?;
     spec.interval.iter().try_for_each(check_interval)?;
     Ok(spec)
 }
 
 /// Fills in the ends and steps that ranges leave out, as a spec is shown.
 pub fn show_defaults(spec: &mut ScheduleSpec) {
-    let calendars = spec.structured_calendar.iter_mut().chain(&mut spec.exclude_structured_calendar);
+    let calendars = spec
+        .structured_calendar
+        .iter_mut()
+        .chain(&mut spec.exclude_structured_calendar);
     for calendar in calendars {
         for ranges in ranges_mut(calendar) {
             for range in ranges {
@@ -90,21 +101,38 @@ pub fn show_defaults(spec: &mut ScheduleSpec) {
 
 fn ranges_mut(calendar: &mut StructuredCalendarSpec) -> [&mut Vec<Range>; 7] {
     let c = calendar;
-    [&mut c.second, &mut c.minute, &mut c.hour, &mut c.day_of_month, &mut c.month, &mut c.year, &mut c.day_of_week]
+    [
+        &mut c.second,
+        &mut c.minute,
+        &mut c.hour,
+        &mut c.day_of_month,
+        &mut c.month,
+        &mut c.year,
+        &mut c.day_of_week,
+    ]
 }
 
 fn parse_cron(level: u32, text: &str) -> Result<Cron, String> {
     let mut rest = text.trim();
     let mut zone = String::new();
-    if let Some(named) = rest.strip_prefix("CRON_TZ=").or_else(|| rest.strip_prefix("TZ=")) {
-        let (name, fields) = named.split_once(' ').ok_or("CronString has time zone but no fields")?;
+    if let Some(named) = rest
+        .strip_prefix("CRON_TZ=")
+        .or_else(|| rest.strip_prefix("TZ="))
+    {
+        let (name, fields) = named
+            .split_once(' ')
+            .ok_or("CronString has time zone but no fields")?;
         zone = name.to_string();
         rest = fields;
     }
     let (rest, comment) = rest.split_once('#').unwrap_or((rest, ""));
     let rest = rest.trim();
     if rest.starts_with("@every") {
-        return Ok(Cron { calendar: None, interval: Some(parse_every(level, rest)?), zone });
+        return Ok(Cron {
+            calendar: None,
+            interval: Some(parse_every(level, rest)?),
+            zone,
+        });
     }
     let parts: Vec<&str> = cron::without_nickname(rest).split_whitespace().collect();
     let (second, year, five) = match parts.as_slice() {
@@ -124,18 +152,27 @@ fn parse_cron(level: u32, text: &str) -> Result<Cron, String> {
         year: year.into(),
         comment: comment.trim().into(),
     };
-    Ok(Cron { calendar: Some(fields::parse(&calendar)?), interval: None, zone })
+    Ok(Cron {
+        calendar: Some(fields::parse(&calendar)?),
+        interval: None,
+        zone,
+    })
 }
 
 /// `@every SPAN`, or `@every SPAN/PHASE`.
 fn parse_every(level: u32, text: &str) -> Result<IntervalSpec, String> {
-    let (_, every) = text.split_once(' ').ok_or("CronString does not have interval after @every")?;
+    let (_, every) = text
+        .split_once(' ')
+        .ok_or("CronString does not have interval after @every")?;
     let (interval, phase) = match every.split_once('/') {
         Some((interval, phase)) => (interval, Some(phase)),
         None => (every, None),
     };
     let read = |text: &str| span::parse(level, text.trim()).map(proto_duration);
-    Ok(IntervalSpec { interval: Some(read(interval)?), phase: phase.map(read).transpose()? })
+    Ok(IntervalSpec {
+        interval: Some(read(interval)?),
+        phase: phase.map(read).transpose()?,
+    })
 }
 
 fn check_calendar(calendar: &StructuredCalendarSpec) -> Result<(), SpecError> {
@@ -146,7 +183,9 @@ fn check_calendar(calendar: &StructuredCalendarSpec) -> Result<(), SpecError> {
                 wrong.push(format!("{name} Start is not in range [{low}-{high}]"));
             }
             if range.end != 0 && (range.end < range.start || range.end > high) {
-                wrong.push(format!("{name} End is before Start or not in range [{low}-{high}]"));
+                wrong.push(format!(
+                    "{name} End is before Start or not in range [{low}-{high}]"
+                ));
             }
             if range.step < 0 {
                 wrong.push(format!("{name} has invalid Step"));
@@ -163,11 +202,21 @@ fn check_calendar(calendar: &StructuredCalendarSpec) -> Result<(), SpecError> {
     if calendar.comment.len() > COMMENT_LENGTH_MAX {
         wrong.push("comment is too long".into());
     }
-    if wrong.is_empty() { Ok(()) } else { Err(SpecError(format!("invalid calendar spec: {}", wrong.join(", ")))) }
+    if wrong.is_empty() {
+        Ok(())
+    } else {
+        Err(SpecError(format!(
+            "invalid calendar spec: {}",
+            wrong.join(", ")
+        )))
+    }
 }
 
 fn check_interval(interval: &IntervalSpec) -> Result<(), SpecError> {
-    let (length, phase) = (nanos(interval.interval.as_ref()), nanos(interval.phase.as_ref()));
+    let (length, phase) = (
+        nanos(interval.interval.as_ref()),
+        nanos(interval.phase.as_ref()),
+    );
     let wrong = if length < NANOS_PER_SECOND {
         "interval is too small"
     } else if phase < 0 {
@@ -181,5 +230,8 @@ fn check_interval(interval: &IntervalSpec) -> Result<(), SpecError> {
 }
 
 fn proto_duration(nanos: i64) -> Duration {
-    Duration { seconds: nanos / NANOS_PER_SECOND, nanos: (nanos % NANOS_PER_SECOND) as i32 }
+    Duration {
+        seconds: nanos / NANOS_PER_SECOND,
+        nanos: (nanos % NANOS_PER_SECOND) as i32,
+    }
 }

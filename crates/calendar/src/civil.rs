@@ -112,7 +112,11 @@ impl Calendar {
     /// Whether there is any time that it names.
     pub(crate) fn ever_comes(&self) -> bool {
         // The search begins in a leap year, and until the last year every date falls on every weekday.
-        self.next_local(Date::constant(YEARS.0 as i16, 1, 1).at(0, 0, 0, 0), self.hours.all).is_some()
+        self.next_local(
+            Date::constant(YEARS.0 as i16, 1, 1).at(0, 0, 0, 0),
+            self.hours.all,
+        )
+        .is_some()
     }
 
     /// The first time after this instant, in seconds since the epoch. None after the last of [`YEARS`].
@@ -136,30 +140,65 @@ impl Calendar {
             }
             // The next time that matches may be years ahead. Periods before it are skipped; offsets differ by less than two days.
             let behind = local(period.end.checked_add(period.offset.min(period.after))?)?;
-            from = period.end.max(seconds(self.next_local(behind, self.hours.all)?) - 2 * DAY);
+            from = period
+                .end
+                .max(seconds(self.next_local(behind, self.hours.all)?) - 2 * DAY);
         }
     }
 
     /// Whether it comes at an instant, and as which local times.
     pub(crate) fn hits(&self, zone: &TimeZone, second: i64) -> impl Iterator<Item = Hit> {
-        let pieces = OffsetPeriod::at(zone, second).into_iter().flat_map(|period| self.pieces(&period));
+        let pieces = OffsetPeriod::at(zone, second)
+            .into_iter()
+            .flat_map(|period| self.pieces(&period));
         let here = pieces.filter(move |piece| (piece.from..piece.to).contains(&second));
-        here.filter_map(move |piece| self.first(&piece, second)).filter(move |hit| hit.second == second)
+        here.filter_map(move |piece| self.first(&piece, second))
+            .filter(move |hit| hit.second == second)
     }
 
     /// Divides a period between two changes of the clocks into the hour that repeats from the period before, the plain time, and the hour that
     /// repeats after it. The last piece is the hour that was skipped at the period's beginning, read with the offset from before.
     fn pieces(&self, period: &OffsetPeriod) -> [Piece; 4] {
-        let OffsetPeriod { start, end, before, offset, after } = *period;
+        let OffsetPeriod {
+            start,
+            end,
+            before,
+            offset,
+            after,
+        } = *period;
         let (skipped, repeated) = ((offset - before).max(0), (before - offset).max(0));
         let repeats = (offset - after).max(0);
-        let hours_of = |counts: bool| if counts { self.hours.all } else { self.hours.hour_by_hour };
+        let hours_of = |counts: bool| {
+            if counts {
+                self.hours.all
+            } else {
+                self.hours.hour_by_hour
+            }
+        };
         let counts_second = |before: i64| self.pass == Pass::ByLongitude && before > 0;
-        let (plain, last) = (start.saturating_add(repeated).min(end), end.saturating_sub(repeats).max(start));
+        let (plain, last) = (
+            start.saturating_add(repeated).min(end),
+            end.saturating_sub(repeats).max(start),
+        );
         [
-            Piece { from: start, to: plain, offset, hours: hours_of(counts_second(before)) },
-            Piece { from: plain, to: last, offset, hours: self.hours.all },
-            Piece { from: last.max(plain), to: end, offset, hours: hours_of(!counts_second(offset)) },
+            Piece {
+                from: start,
+                to: plain,
+                offset,
+                hours: hours_of(counts_second(before)),
+            },
+            Piece {
+                from: plain,
+                to: last,
+                offset,
+                hours: self.hours.all,
+            },
+            Piece {
+                from: last.max(plain),
+                to: end,
+                offset,
+                hours: hours_of(!counts_second(offset)),
+            },
             Piece {
                 from: start,
                 to: start.saturating_add(skipped),
@@ -173,7 +212,10 @@ impl Calendar {
     fn first(&self, piece: &Piece, from: i64) -> Option<Hit> {
         let found = self.next_local(local(from.checked_add(piece.offset)?)?, piece.hours)?;
         let second = seconds(found) - piece.offset;
-        (second < piece.to).then_some(Hit { second, local: found })
+        (second < piece.to).then_some(Hit {
+            second,
+            local: found,
+        })
     }
 
     /// How many seconds in a row match, from this time to the end of its local hour at most; 0 if it does not match itself. Excluded hours are
@@ -187,10 +229,19 @@ impl Calendar {
             return 1;
         }
         let (minute, second_of) = (i64::from(at.minute()), i64::from(at.second()));
-        let span = if self.minutes == ALL_SIXTY { HOUR - minute * 60 - second_of } else { 60 - second_of };
+        let span = if self.minutes == ALL_SIXTY {
+            HOUR - minute * 60 - second_of
+        } else {
+            60 - second_of
+        };
         // Near a change of the clocks the next second may stand for a local time that was skipped, so only this one is certain.
-        let offset = |second| Timestamp::from_second(second).map(|at| zone.to_offset(at)).ok();
-        let is_changed = offset(second - HOUR) != offset(second) || offset(second) != offset(second + span);
+        let offset = |second| {
+            Timestamp::from_second(second)
+                .map(|at| zone.to_offset(at))
+                .ok()
+        };
+        let is_changed =
+            offset(second - HOUR) != offset(second) || offset(second) != offset(second + span);
         if is_changed { 1 } else { span }
     }
 
@@ -205,13 +256,18 @@ impl Calendar {
 
     fn has_year(&self, year: i16) -> bool {
         let Some(years) = self.years else { return true };
-        u32::try_from(i32::from(year) - YEARS.0).is_ok_and(|at| at < u128::BITS && years >> at & 1 == 1)
+        u32::try_from(i32::from(year) - YEARS.0)
+            .is_ok_and(|at| at < u128::BITS && years >> at & 1 == 1)
     }
 
     fn has_day(&self, date: Date) -> bool {
         let by_date = has(self.days, date.day() as u32);
         let by_weekday = has(self.weekdays, date.weekday().to_sunday_zero_offset() as u32);
-        if self.by_either_day { by_date || by_weekday } else { by_date && by_weekday }
+        if self.by_either_day {
+            by_date || by_weekday
+        } else {
+            by_date && by_weekday
+        }
     }
 
     /// The first local time from this one on that matches, with these hours in place of the calendar's.
@@ -220,14 +276,20 @@ impl Calendar {
             return None;
         }
         let mut date = from.date();
-        let mut clock = (from.hour() as u32, from.minute() as u32, from.second() as u32);
+        let mut clock = (
+            from.hour() as u32,
+            from.minute() as u32,
+            from.second() as u32,
+        );
         while i32::from(date.year()) <= YEARS.1 {
             let jump = if !self.has_year(date.year()) {
                 Some(first_of_year(date)?)
             } else {
                 match next_bit(self.months, date.month() as u32) {
                     None => Some(first_of_year(date)?),
-                    Some(month) if month != date.month() as u32 => Date::new(date.year(), month as i8, 1).ok(),
+                    Some(month) if month != date.month() as u32 => {
+                        Date::new(date.year(), month as i8, 1).ok()
+                    }
                     Some(_) => None,
                 }
             };
@@ -252,11 +314,18 @@ impl Calendar {
             {
                 return Some((hour, minute, second));
             }
-            if let (Some(minute), Some(second)) = (next_bit(self.minutes, minute + 1), next_bit(self.seconds, 0)) {
+            if let (Some(minute), Some(second)) = (
+                next_bit(self.minutes, minute + 1),
+                next_bit(self.seconds, 0),
+            ) {
                 return Some((hour, minute, second));
             }
         }
-        Some((next_bit(hours, hour + 1)?, next_bit(self.minutes, 0)?, next_bit(self.seconds, 0)?))
+        Some((
+            next_bit(hours, hour + 1)?,
+            next_bit(self.minutes, 0)?,
+            next_bit(self.seconds, 0)?,
+        ))
     }
 }
 
@@ -282,29 +351,47 @@ impl OffsetPeriod {
         if let Some(change) = at(second + 1).and_then(|next| zone.preceding(next).next())
             && let Some(last) = at(change.timestamp().as_second() - 1)
         {
-            (start, before) = (change.timestamp().as_second(), i64::from(zone.to_offset(last).seconds()));
+            (start, before) = (
+                change.timestamp().as_second(),
+                i64::from(zone.to_offset(last).seconds()),
+            );
         }
         let next = zone.following(now).next();
         let (end, after) = next.map_or((i64::MAX, offset), |change| {
-            (change.timestamp().as_second(), i64::from(change.offset().seconds()))
+            (
+                change.timestamp().as_second(),
+                i64::from(change.offset().seconds()),
+            )
         });
-        Some(Self { start, end, before, offset, after })
+        Some(Self {
+            start,
+            end,
+            before,
+            offset,
+            after,
+        })
     }
 }
 
 /// What clocks of a zone show at an instant.
 pub(crate) fn shown(zone: &TimeZone, second: i64) -> Option<DateTime> {
-    Timestamp::from_second(second).ok().map(|at| zone.to_datetime(at))
+    Timestamp::from_second(second)
+        .ok()
+        .map(|at| zone.to_datetime(at))
 }
 
 /// The local time that is so many seconds after 1970 began there.
 fn local(seconds: i64) -> Option<DateTime> {
-    Timestamp::from_second(seconds).ok().map(|at| Offset::UTC.to_datetime(at))
+    Timestamp::from_second(seconds)
+        .ok()
+        .map(|at| Offset::UTC.to_datetime(at))
 }
 
 /// The other way round. All dates up to the end of [`YEARS`] are in range.
 fn seconds(local: DateTime) -> i64 {
-    Offset::UTC.to_timestamp(local).map_or(i64::MAX / 2, Timestamp::as_second)
+    Offset::UTC
+        .to_timestamp(local)
+        .map_or(i64::MAX / 2, Timestamp::as_second)
 }
 
 fn first_of_year(date: Date) -> Option<Date> {
@@ -319,7 +406,9 @@ fn values(ranges: &[Range]) -> impl Iterator<Item = i32> + '_ {
 }
 
 pub(crate) fn bits(ranges: &[Range]) -> u64 {
-    values(ranges).filter(|value| (0..64).contains(value)).fold(0, |bits, value| bits | 1 << value)
+    values(ranges)
+        .filter(|value| (0..64).contains(value))
+        .fold(0, |bits, value| bits | 1 << value)
 }
 
 fn has(bits: u64, at: u32) -> bool {

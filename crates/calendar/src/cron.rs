@@ -67,13 +67,45 @@ struct FieldRanges {
     is_open: bool,
 }
 
-const MONTHS: [&str; 12] = ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
+const MONTHS: [&str; 12] = [
+    "jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec",
+];
 const WEEKDAYS: [&str; 7] = ["sun", "mon", "tue", "wed", "thu", "fri", "sat"];
-const MINUTE: Field = Field { name: "minute", low: 0, high: 59, top: 59, names: &[] };
-const HOUR: Field = Field { name: "hour", low: 0, high: 23, top: 23, names: &[] };
-const DAY_OF_MONTH: Field = Field { name: "day of month", low: 1, high: 31, top: 31, names: &[] };
-const MONTH: Field = Field { name: "month", low: 1, high: 12, top: 12, names: &MONTHS };
-const DAY_OF_WEEK: Field = Field { name: "day of week", low: 0, high: 7, top: 6, names: &WEEKDAYS };
+const MINUTE: Field = Field {
+    name: "minute",
+    low: 0,
+    high: 59,
+    top: 59,
+    names: &[],
+};
+const HOUR: Field = Field {
+    name: "hour",
+    low: 0,
+    high: 23,
+    top: 23,
+    names: &[],
+};
+const DAY_OF_MONTH: Field = Field {
+    name: "day of month",
+    low: 1,
+    high: 31,
+    top: 31,
+    names: &[],
+};
+const MONTH: Field = Field {
+    name: "month",
+    low: 1,
+    high: 12,
+    top: 12,
+    names: &MONTHS,
+};
+const DAY_OF_WEEK: Field = Field {
+    name: "day of week",
+    low: 0,
+    high: 7,
+    top: 6,
+    names: &WEEKDAYS,
+};
 
 impl CronSchedule {
     /// Reads an expression.
@@ -82,14 +114,22 @@ impl CronSchedule {
     /// Names the field and what is wrong with it, or says that it never comes.
     pub fn parse(text: &str) -> Result<Self, CronError> {
         let text = text.trim();
-        let (zone, rest) = match text.strip_prefix("CRON_TZ=").or_else(|| text.strip_prefix("TZ=")) {
+        let (zone, rest) = match text
+            .strip_prefix("CRON_TZ=")
+            .or_else(|| text.strip_prefix("TZ="))
+        {
             Some(tail) => {
-                let (name, rest) = tail.split_once(' ').ok_or_else(|| unreadable("nothing follows the zone"))?;
+                let (name, rest) = tail
+                    .split_once(' ')
+                    .ok_or_else(|| unreadable("nothing follows the zone"))?;
                 (zone(name)?, rest.trim())
             }
             None => (TimeZone::UTC, text),
         };
-        Ok(Self { zone, rule: parse_rule(rest)? })
+        Ok(Self {
+            zone,
+            rule: parse_rule(rest)?,
+        })
     }
 
     /// Reads an expression as a feature level does.
@@ -100,7 +140,10 @@ impl CronSchedule {
         if level >= features::STEADY_CALENDARS {
             return Self::parse(text);
         }
-        Ok(Self { zone: TimeZone::UTC, rule: Rule::Skipping(SkippingCron::parse(text)?) })
+        Ok(Self {
+            zone: TimeZone::UTC,
+            rule: Rule::Skipping(SkippingCron::parse(text)?),
+        })
     }
 
     /// The first matching time after this one, both in seconds since the epoch. None after the year 2100.
@@ -108,7 +151,9 @@ impl CronSchedule {
     pub fn next_after(&self, unix_seconds: i64) -> Option<i64> {
         match &self.rule {
             Rule::Every(seconds) => unix_seconds.checked_add(*seconds),
-            Rule::Calendar(calendar) => calendar.next(&self.zone, unix_seconds).map(|hit| hit.second),
+            Rule::Calendar(calendar) => calendar
+                .next(&self.zone, unix_seconds)
+                .map(|hit| hit.second),
             Rule::Skipping(cron) => cron.next_after(unix_seconds),
         }
     }
@@ -120,8 +165,12 @@ impl CronSchedule {
         if let Rule::Skipping(cron) = &self.rule {
             return cron.backoff(due_ns, now_ns);
         }
-        let next_ns =
-            if now_ns < due_ns { due_ns } else { self.next_due(due_ns, now_ns)?.checked_mul(NANOS_PER_SECOND)? };
+        let next_ns = if now_ns < due_ns {
+            due_ns
+        } else {
+            self.next_due(due_ns, now_ns)?
+                .checked_mul(NANOS_PER_SECOND)?
+        };
         let wait = next_ns.saturating_sub(now_ns);
         Some(wait.saturating_add(NANOS_PER_SECOND - 1) / NANOS_PER_SECOND * NANOS_PER_SECOND)
     }
@@ -132,7 +181,11 @@ impl CronSchedule {
         let passed = now_ns.saturating_sub(1).div_euclid(NANOS_PER_SECOND);
         match &self.rule {
             Rule::Every(seconds) => {
-                let steps = passed.checked_sub(due)?.div_euclid(*seconds).max(0).checked_add(1)?;
+                let steps = passed
+                    .checked_sub(due)?
+                    .div_euclid(*seconds)
+                    .max(0)
+                    .checked_add(1)?;
                 due.checked_add(steps.checked_mul(*seconds)?)
             }
             Rule::Calendar(_) | Rule::Skipping(_) => self.next_after(due.max(passed)),
@@ -166,18 +219,29 @@ fn zone(name: &str) -> Result<TimeZone, CronError> {
 fn parse_rule(text: &str) -> Result<Rule, CronError> {
     if let Some(span) = text.strip_prefix("@every ") {
         // Schedules know days as a unit, cron does not.
-        let nanos = span::parse(features::NEWEST, span.trim()).ok().filter(|_| !span.contains('d'));
+        let nanos = span::parse(features::NEWEST, span.trim())
+            .ok()
+            .filter(|_| !span.contains('d'));
         let nanos = nanos.ok_or_else(|| unreadable(format!("bad duration {span}")))?;
         return Ok(Rule::Every((nanos / NANOS_PER_SECOND).max(1)));
     }
     let parts: Vec<&str> = without_nickname(text).split_whitespace().collect();
     let [minutes, hours, days, months, weekdays] = parts.as_slice() else {
-        return Err(unreadable(format!("expected 5 fields, found {}", parts.len())));
+        return Err(unreadable(format!(
+            "expected 5 fields, found {}",
+            parts.len()
+        )));
     };
-    let (days, weekdays) = (parse_field(&DAY_OF_MONTH, days)?, parse_field(&DAY_OF_WEEK, weekdays)?);
+    let (days, weekdays) = (
+        parse_field(&DAY_OF_MONTH, days)?,
+        parse_field(&DAY_OF_WEEK, weekdays)?,
+    );
     let weekday_bits = bits(&weekdays.ranges);
     let mut hours_of_day = Hours::default();
-    parse_field(&HOUR, hours)?.ranges.iter().for_each(|range| hours_of_day.add(range));
+    parse_field(&HOUR, hours)?
+        .ranges
+        .iter()
+        .for_each(|range| hours_of_day.add(range));
     let calendar = Calendar {
         seconds: 1,
         minutes: bits(&parse_field(&MINUTE, minutes)?.ranges),
@@ -191,14 +255,21 @@ fn parse_rule(text: &str) -> Result<Rule, CronError> {
         years: None,
         pass: Pass::First,
     };
-    if calendar.ever_comes() { Ok(Rule::Calendar(Box::new(calendar))) } else { Err(CronError::Never) }
+    if calendar.ever_comes() {
+        Ok(Rule::Calendar(Box::new(calendar)))
+    } else {
+        Err(CronError::Never)
+    }
 }
 
 fn parse_field(field: &Field, text: &str) -> Result<FieldRanges, CronError> {
-    let mut parsed = FieldRanges { ranges: Vec::new(), is_open: false };
+    let mut parsed = FieldRanges {
+        ranges: Vec::new(),
+        is_open: false,
+    };
     for part in text.split(',').filter(|part| !part.is_empty()) {
-        let (range, is_open) =
-            parse_part(field, part).ok_or_else(|| unreadable(format!("bad {}: {part}", field.name)))?;
+        let (range, is_open) = parse_part(field, part)
+            .ok_or_else(|| unreadable(format!("bad {}: {part}", field.name)))?;
         parsed.ranges.push(range);
         parsed.is_open |= is_open;
     }
@@ -207,10 +278,15 @@ fn parse_field(field: &Field, text: &str) -> Result<FieldRanges, CronError> {
 
 fn parse_part(field: &Field, part: &str) -> Option<(Range, bool)> {
     let (span, step) = match part.split_once('/') {
-        Some((span, step)) => (span, Some(step.parse::<i32>().ok().filter(|step| *step > 0)?)),
+        Some((span, step)) => (
+            span,
+            Some(step.parse::<i32>().ok().filter(|step| *step > 0)?),
+        ),
         None => (part, None),
     };
-    let (first, last) = span.split_once('-').map_or((span, None), |(first, last)| (first, Some(last)));
+    let (first, last) = span
+        .split_once('-')
+        .map_or((span, None), |(first, last)| (first, Some(last)));
     let is_star = matches!(first, "*" | "?");
     let (start, end) = match last {
         // `*-5` is read as `*`, as robfig/cron does.
@@ -258,7 +334,8 @@ mod tests {
         ] {
             let error = CronSchedule::parse(text).expect_err("is bad");
             assert!(
-                error.to_string().starts_with("invalid CronSchedule.") && error.to_string().contains(field),
+                error.to_string().starts_with("invalid CronSchedule.")
+                    && error.to_string().contains(field),
                 "{error}"
             );
             assert_eq!(error.in_short(), "invalid CronSchedule.");
@@ -267,9 +344,18 @@ mod tests {
 
     #[test]
     fn what_never_comes_is_refused() {
-        for text in ["0 0 30 2 *", "0 0 31 2,4,6,9,11 *", "0 0 30-31 2 ?", ", * * * *", "* * , * *"] {
+        for text in [
+            "0 0 30 2 *",
+            "0 0 31 2,4,6,9,11 *",
+            "0 0 30-31 2 ?",
+            ", * * * *",
+            "* * , * *",
+        ] {
             let error = CronSchedule::parse(text).expect_err(text);
-            assert_eq!(error.in_short(), "invalid CronSchedule, no time can be found to satisfy the schedule");
+            assert_eq!(
+                error.in_short(),
+                "invalid CronSchedule, no time can be found to satisfy the schedule"
+            );
         }
         for text in ["0 0 29 2 *", "0 0 30 2 MON", "0 0 31 2,3 *", "0 0 30 */2 *"] {
             assert!(CronSchedule::parse(text).is_ok(), "{text}");
@@ -280,7 +366,9 @@ mod tests {
     #[test]
     fn lines_mean_what_robfig_cron_makes_of_them() {
         let second = |text: &str| text.parse::<jiff::Timestamp>().expect("a time").as_second();
-        let table = include_str!("../tests/cron.txt").lines().filter(|line| !line.starts_with('#'));
+        let table = include_str!("../tests/cron.txt")
+            .lines()
+            .filter(|line| !line.starts_with('#'));
         for line in table {
             let mut parts = line.split(" | ");
             let text = parts.next().expect("a line");
@@ -290,12 +378,18 @@ mod tests {
                 "refused" => assert!(matches!(parsed, Err(CronError::Unreadable(_))), "{line}"),
                 "never" => assert_eq!(parsed.err(), Some(CronError::Never), "{line}"),
                 times => {
-                    let (schedule, times) = (parsed.expect(line), times.split(' ').map(second).collect::<Vec<_>>());
+                    let (schedule, times) = (
+                        parsed.expect(line),
+                        times.split(' ').map(second).collect::<Vec<_>>(),
+                    );
                     for pair in times.windows(2) {
                         assert_eq!(schedule.next_after(pair[0]), Some(pair[1]), "{line}");
                     }
                     let due_ns = times[0] * NANOS_PER_SECOND;
-                    let wait: i64 = parts.next().and_then(|seconds| seconds.parse().ok()).expect(line);
+                    let wait: i64 = parts
+                        .next()
+                        .and_then(|seconds| seconds.parse().ok())
+                        .expect(line);
                     let backoff = schedule.backoff(due_ns, due_ns + 100_003_250_000_000);
                     assert_eq!(backoff, Some(wait * NANOS_PER_SECOND), "{line}");
                 }

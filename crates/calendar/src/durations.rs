@@ -18,24 +18,36 @@ const TOO_LONG: &str = "that is longer than a hundred years";
 /// # Errors
 /// Why it is none, or that it is longer than a hundred years.
 pub fn parse(text: &str) -> Result<Duration, String> {
-    unbounded(text).and_then(|span| if span > LONGEST { Err(TOO_LONG.into()) } else { Ok(span) })
+    unbounded(text).and_then(|span| {
+        if span > LONGEST {
+            Err(TOO_LONG.into())
+        } else {
+            Ok(span)
+        }
+    })
 }
 
 fn unbounded(text: &str) -> Result<Duration, String> {
     let text = text.trim();
     // jiff takes `1,500s` as one and a half seconds.
-    if text.match_indices(',').any(|(at, _)| text[at + 1..].starts_with(|c: char| c.is_ascii_digit())) {
+    if text
+        .match_indices(',')
+        .any(|(at, _)| text[at + 1..].starts_with(|c: char| c.is_ascii_digit()))
+    {
         return Err("a comma in a number is ambiguous; write 1.5h or 1500s".into());
     }
     if let Ok(span) = text.parse() {
         return Ok(length(span)?);
     }
     // Temporal takes units in any order, a fraction before a further unit, and fractions of days; jiff does not.
-    terms(text).into_iter().try_fold(Duration::ZERO, |sum, term| {
-        let (term, times) =
-            term.strip_suffix('d').map_or_else(|| (term.to_owned(), 1), |days| (format!("{days}h"), 24));
-        Ok(sum.saturating_add(length(term.parse().map_err(|_| HOW)?)?.saturating_mul(times)))
-    })
+    terms(text)
+        .into_iter()
+        .try_fold(Duration::ZERO, |sum, term| {
+            let (term, times) = term
+                .strip_suffix('d')
+                .map_or_else(|| (term.to_owned(), 1), |days| (format!("{days}h"), 24));
+            Ok(sum.saturating_add(length(term.parse().map_err(|_| HOW)?)?.saturating_mul(times)))
+        })
 }
 
 /// The text, cut between each unit and the next number.
@@ -60,7 +72,10 @@ fn length(span: Span) -> Result<Duration, &'static str> {
         return Err("months differ in length; write days, such as 30d");
     }
     let years = DAY * 365 * u32::from(span.get_years().unsigned_abs());
-    let rest = span.years(0).to_duration(SpanRelativeTo::days_are_24_hours()).map_err(|_| TOO_LONG)?;
+    let rest = span
+        .years(0)
+        .to_duration(SpanRelativeTo::days_are_24_hours())
+        .map_err(|_| TOO_LONG)?;
     Ok(years.saturating_add(rest.unsigned_abs()))
 }
 
@@ -70,9 +85,13 @@ fn length(span: Span) -> Result<Duration, &'static str> {
 /// # Errors
 /// Why it is neither a whole number nor a duration.
 pub fn parse_or_number(text: &str, unit: Duration) -> Result<Duration, String> {
-    let Ok(number) = text.trim().parse::<u64>() else { return unbounded(text) };
+    let Ok(number) = text.trim().parse::<u64>() else {
+        return unbounded(text);
+    };
     let nanos = unit.as_nanos().saturating_mul(u128::from(number));
-    Ok(Duration::from_nanos_u128(nanos.min(Duration::MAX.as_nanos())))
+    Ok(Duration::from_nanos_u128(
+        nanos.min(Duration::MAX.as_nanos()),
+    ))
 }
 
 /// Seconds, for a flag whose bare number may have a fraction.
@@ -93,11 +112,42 @@ mod tests {
     #[test]
     fn durations_are_read_as_people_write_them() {
         for (texts, millis) in [
-            (&["30s", "30 s", " 30 seconds ", "+30s", "030s", "PT30S", "0.5m", "30000ms", "15s15s"][..], 30_000),
-            (&["1h30m", "1h 30m", "1 hour, 30 minutes", "1.5h", "1h30m0s", "30m1h", "0.5h60m", "01:30:00"], 5_400_000),
-            (&["14d", "2w", "2 weeks", "P14D", "336h", "1w7d", "13.5d12h"], 1_209_600_000),
+            (
+                &[
+                    "30s",
+                    "30 s",
+                    " 30 seconds ",
+                    "+30s",
+                    "030s",
+                    "PT30S",
+                    "0.5m",
+                    "30000ms",
+                    "15s15s",
+                ][..],
+                30_000,
+            ),
+            (
+                &[
+                    "1h30m",
+                    "1h 30m",
+                    "1 hour, 30 minutes",
+                    "1.5h",
+                    "1h30m0s",
+                    "30m1h",
+                    "0.5h60m",
+                    "01:30:00",
+                ],
+                5_400_000,
+            ),
+            (
+                &["14d", "2w", "2 weeks", "P14D", "336h", "1w7d", "13.5d12h"],
+                1_209_600_000,
+            ),
             (&["1y", "365d"], 31_536_000_000),
-            (&["100y", "36500d", "3153600000s", "52560000m"], 3_153_600_000_000),
+            (
+                &["100y", "36500d", "3153600000s", "52560000m"],
+                3_153_600_000_000,
+            ),
             (&["250ms", "0.25s"], 250),
         ] {
             for text in texts {
@@ -118,13 +168,25 @@ mod tests {
             ("101y", "hundred years"),
             ("19998y19998y", "hundred years"),
         ] {
-            assert!(parse(text).is_err_and(|said| said.contains(why)), "{text}: {:?}", parse(text));
+            assert!(
+                parse(text).is_err_and(|said| said.contains(why)),
+                "{text}: {:?}",
+                parse(text)
+            );
         }
     }
 
     #[test]
     fn a_bare_number_may_have_a_fraction_where_it_always_could() {
-        assert_eq!(["0.5", "500ms", "5e-1"].map(fractional_seconds), [Ok(0.5), Ok(0.5), Ok(0.5)]);
-        assert!(["inf", "NaN", "1e300", "soon"].map(fractional_seconds).iter().all(Result::is_err));
+        assert_eq!(
+            ["0.5", "500ms", "5e-1"].map(fractional_seconds),
+            [Ok(0.5), Ok(0.5), Ok(0.5)]
+        );
+        assert!(
+            ["inf", "NaN", "1e300", "soon"]
+                .map(fractional_seconds)
+                .iter()
+                .all(Result::is_err)
+        );
     }
 }

@@ -25,8 +25,19 @@ struct Field {
     names: Names,
 }
 
-const fn field(name: &'static str, default: &'static str, (low, high): (i32, i32), names: Names) -> Field {
-    Field { name, default, low, high, names }
+const fn field(
+    name: &'static str,
+    default: &'static str,
+    (low, high): (i32, i32),
+    names: Names,
+) -> Field {
+    Field {
+        name,
+        default,
+        low,
+        high,
+        names,
+    }
 }
 
 const SECOND: Field = field("Second", "0", (0, 59), Names::None);
@@ -51,7 +62,15 @@ const MONTHS: [&str; 12] = [
     "november",
     "december",
 ];
-const WEEKDAYS: [&str; 7] = ["sunday", "monday", "tuesday", "wednesday", "thursday", "friday", "saturday"];
+const WEEKDAYS: [&str; 7] = [
+    "sunday",
+    "monday",
+    "tuesday",
+    "wednesday",
+    "thursday",
+    "friday",
+    "saturday",
+];
 /// Names may be cut to this many letters.
 const NAME_LENGTH_MIN: usize = 3;
 const SUNDAY_AS_SEVEN: i32 = 7;
@@ -78,7 +97,11 @@ pub(crate) fn parse(calendar: &CalendarSpec) -> Result<StructuredCalendarSpec, S
         day_of_week: ranges(&DAY_OF_WEEK, &calendar.day_of_week),
         comment: calendar.comment.clone(),
     };
-    if wrong.is_empty() { Ok(structured) } else { Err(wrong.join(", ")) }
+    if wrong.is_empty() {
+        Ok(structured)
+    } else {
+        Err(wrong.join(", "))
+    }
 }
 
 fn parse_field(field: &Field, text: &str) -> Result<Vec<Range>, String> {
@@ -99,7 +122,9 @@ fn parse_field(field: &Field, text: &str) -> Result<Vec<Range>, String> {
 
 fn push_part(ranges: &mut Vec<Range>, field: &Field, part: &str) -> Result<(), String> {
     let (span, step) = match part.split_once('/') {
-        Some((_, step)) if step.contains('/') => return Err(format!("{} has too many slashes", field.name)),
+        Some((_, step)) if step.contains('/') => {
+            return Err(format!("{} has too many slashes", field.name));
+        }
         Some((span, step)) => {
             let unreadable = || format!("strconv.Atoi: parsing \"{step}\": invalid syntax");
             (span, Some(step.parse::<i32>().map_err(|_| unreadable())?))
@@ -120,19 +145,23 @@ fn push_part(ranges: &mut Vec<Range>, field: &Field, part: &str) -> Result<(), S
 }
 
 fn bounds(field: &Field, span: &str, has_step: bool) -> Result<(i32, i32), String> {
-    let Field { name, low, high, .. } = field;
+    let Field {
+        name, low, high, ..
+    } = field;
     if span == "*" {
         return Ok((*low, *high));
     }
     let Some((first, last)) = span.split_once('-') else {
-        let start = value(field, span, *low).ok_or_else(|| format!("{name} is not in range [{low}-{high}]"))?;
+        let start = value(field, span, *low)
+            .ok_or_else(|| format!("{name} is not in range [{low}-{high}]"))?;
         // `5/10` means from 5 to the end of the field in steps of 10.
         return Ok((start, if has_step { *high } else { start }));
     };
     if last.contains('-') {
         return Err(format!("{name} has too many dashes"));
     }
-    let start = value(field, first, *low).ok_or_else(|| format!("{name} Start is not in range [{low}-{high}]"))?;
+    let start = value(field, first, *low)
+        .ok_or_else(|| format!("{name} Start is not in range [{low}-{high}]"))?;
     let end = value(field, last, start)
         .ok_or_else(|| format!("{name} End is before Start or not in range [{low}-{high}]"))?;
     Ok((start, end))
@@ -143,10 +172,18 @@ fn push_through_sunday(ranges: &mut Vec<Range>, mut start: i32, step: i32) {
     if step == 1 && start <= 1 {
         start = 0;
     } else if (SUNDAY_AS_SEVEN - start) % step == 0 && start > 0 {
-        ranges.push(Range { start: 0, end: 0, step: 1 });
+        ranges.push(Range {
+            start: 0,
+            end: 0,
+            step: 1,
+        });
     }
     if start < SUNDAY_AS_SEVEN {
-        ranges.push(Range { start, end: SUNDAY_AS_SEVEN - 1, step });
+        ranges.push(Range {
+            start,
+            end: SUNDAY_AS_SEVEN - 1,
+            step,
+        });
     }
 }
 
@@ -170,9 +207,16 @@ mod tests {
     use super::*;
 
     fn weekdays(text: &str) -> Vec<(i32, i32, i32)> {
-        let calendar = CalendarSpec { day_of_week: text.into(), ..CalendarSpec::default() };
+        let calendar = CalendarSpec {
+            day_of_week: text.into(),
+            ..CalendarSpec::default()
+        };
         let parsed = parse(&calendar).expect("parses");
-        parsed.day_of_week.iter().map(|range| (range.start, range.end, range.step)).collect()
+        parsed
+            .day_of_week
+            .iter()
+            .map(|range| (range.start, range.end, range.step))
+            .collect()
     }
 
     #[test]
@@ -188,7 +232,11 @@ mod tests {
 
     #[test]
     fn every_bad_field_is_named() {
-        let calendar = CalendarSpec { hour: "25".into(), month: "foo".into(), ..CalendarSpec::default() };
+        let calendar = CalendarSpec {
+            hour: "25".into(),
+            month: "foo".into(),
+            ..CalendarSpec::default()
+        };
         assert_eq!(
             parse(&calendar).expect_err("is refused"),
             "Hour is not in range [0-23], Month is not in range [1-12]"

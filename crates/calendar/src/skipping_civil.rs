@@ -25,8 +25,13 @@ impl SkippingCalendar {
     pub(crate) fn next(&self, zone: &TimeZone, after: i64) -> Option<i64> {
         let local = local(zone, after)?;
         // While an hour comes for the first time of two, a local time that has passed can match once more in the second.
-        let behind = instant(zone, local).unwrap_or(after).saturating_sub(after).max(0);
-        let mut from = local.checked_sub(jiff::SignedDuration::from_secs(behind)).ok()?;
+        let behind = instant(zone, local)
+            .unwrap_or(after)
+            .saturating_sub(after)
+            .max(0);
+        let mut from = local
+            .checked_sub(jiff::SignedDuration::from_secs(behind))
+            .ok()?;
         loop {
             let found = self.0.next_local(from, self.0.hours.all)?;
             if let Some(second) = instant(zone, found).filter(|second| *second > after) {
@@ -38,20 +43,36 @@ impl SkippingCalendar {
 
     /// How many seconds in a row match, from this one to the end of its local hour at most; 0 if it does not match itself.
     pub(crate) fn covers(&self, zone: &TimeZone, second: i64) -> i64 {
-        let Some(at) = local(zone, second).filter(|at| self.0.matches(*at)) else { return 0 };
+        let Some(at) = local(zone, second).filter(|at| self.0.matches(*at)) else {
+            return 0;
+        };
         if self.0.seconds != ALL_SIXTY {
             return 1;
         }
         let (minute, second_of) = (i64::from(at.minute()), i64::from(at.second()));
-        let span = if self.0.minutes == ALL_SIXTY { 3_600 - minute * 60 - second_of } else { 60 - second_of };
-        let offset = |second| Timestamp::from_second(second).map(|at| zone.to_offset(at)).ok();
-        if offset(second) == offset(second + span) { span } else { 1 }
+        let span = if self.0.minutes == ALL_SIXTY {
+            3_600 - minute * 60 - second_of
+        } else {
+            60 - second_of
+        };
+        let offset = |second| {
+            Timestamp::from_second(second)
+                .map(|at| zone.to_offset(at))
+                .ok()
+        };
+        if offset(second) == offset(second + span) {
+            span
+        } else {
+            1
+        }
     }
 }
 
 /// The local time of an instant.
 fn local(zone: &TimeZone, second: i64) -> Option<DateTime> {
-    Timestamp::from_second(second).ok().map(|at| zone.to_datetime(at))
+    Timestamp::from_second(second)
+        .ok()
+        .map(|at| zone.to_datetime(at))
 }
 
 /// The instant of a local time, in seconds since the epoch; none if the clocks skip it.

@@ -48,29 +48,65 @@ struct Field {
     names: &'static [&'static str],
 }
 
-const MONTHS: [&str; 12] = ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
+const MONTHS: [&str; 12] = [
+    "jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec",
+];
 const WEEKDAYS: [&str; 7] = ["sun", "mon", "tue", "wed", "thu", "fri", "sat"];
 const FIELDS: [Field; 5] = [
-    Field { name: "minute", low: 0, high: 59, names: &[] },
-    Field { name: "hour", low: 0, high: 23, names: &[] },
-    Field { name: "day of month", low: 1, high: 31, names: &[] },
-    Field { name: "month", low: 1, high: 12, names: &MONTHS },
-    Field { name: "day of week", low: 0, high: 7, names: &WEEKDAYS },
+    Field {
+        name: "minute",
+        low: 0,
+        high: 59,
+        names: &[],
+    },
+    Field {
+        name: "hour",
+        low: 0,
+        high: 23,
+        names: &[],
+    },
+    Field {
+        name: "day of month",
+        low: 1,
+        high: 31,
+        names: &[],
+    },
+    Field {
+        name: "month",
+        low: 1,
+        high: 12,
+        names: &MONTHS,
+    },
+    Field {
+        name: "day of week",
+        low: 0,
+        high: 7,
+        names: &WEEKDAYS,
+    },
 ];
 
 impl SkippingCron {
     /// Reads an expression.
     pub(crate) fn parse(text: &str) -> Result<Self, CronError> {
         let text = text.trim();
-        let (zone, rest) = match text.strip_prefix("CRON_TZ=").or_else(|| text.strip_prefix("TZ=")) {
+        let (zone, rest) = match text
+            .strip_prefix("CRON_TZ=")
+            .or_else(|| text.strip_prefix("TZ="))
+        {
             Some(tail) => {
-                let (name, rest) = tail.split_once(' ').ok_or_else(|| unreadable("nothing follows the zone"))?;
-                let zone = zones::get(name).ok_or_else(|| unreadable(format!("unknown time zone {name}")))?;
+                let (name, rest) = tail
+                    .split_once(' ')
+                    .ok_or_else(|| unreadable("nothing follows the zone"))?;
+                let zone = zones::get(name)
+                    .ok_or_else(|| unreadable(format!("unknown time zone {name}")))?;
                 (zone, rest.trim())
             }
             None => (TimeZone::UTC, text),
         };
-        Ok(Self { zone, rule: parse_rule(rest)? })
+        Ok(Self {
+            zone,
+            rule: parse_rule(rest)?,
+        })
     }
 
     /// The first matching time after this one, both in seconds since the epoch. None if there is none within five years.
@@ -110,7 +146,9 @@ impl SkippingCron {
         let mut best: Option<i64> = None;
         for hour in (0..24i8).filter(|h| fields.hours >> h & 1 == 1) {
             for minute in (0..60i8).filter(|m| fields.minutes >> m & 1 == 1) {
-                let ambiguous = self.zone.to_ambiguous_timestamp(date.at(hour, minute, 0, 0));
+                let ambiguous = self
+                    .zone
+                    .to_ambiguous_timestamp(date.at(hour, minute, 0, 0));
                 if matches!(ambiguous.offset(), AmbiguousOffset::Gap { .. }) {
                     continue;
                 }
@@ -135,18 +173,26 @@ impl Fields {
         }
         let day = self.days >> date.day() & 1 == 1;
         let weekday = self.weekdays >> date.weekday().to_sunday_zero_offset() & 1 == 1;
-        if self.any_day || self.any_weekday { day && weekday } else { day || weekday }
+        if self.any_day || self.any_weekday {
+            day && weekday
+        } else {
+            day || weekday
+        }
     }
 }
 
 fn parse_rule(text: &str) -> Result<Rule, CronError> {
     if let Some(span) = text.strip_prefix("@every ") {
-        let seconds = parse_span(span.trim()).ok_or_else(|| unreadable(format!("bad duration {span}")))?;
+        let seconds =
+            parse_span(span.trim()).ok_or_else(|| unreadable(format!("bad duration {span}")))?;
         return Ok(Rule::Every(seconds.max(1)));
     }
     let parts: Vec<&str> = without_nickname(text).split_whitespace().collect();
     let [minutes, hours, days, months, weekdays] = parts.as_slice() else {
-        return Err(unreadable(format!("expected 5 fields, found {}", parts.len())));
+        return Err(unreadable(format!(
+            "expected 5 fields, found {}",
+            parts.len()
+        )));
     };
     let weekday_bits = parse_field(&FIELDS[4], weekdays)?;
     Ok(Rule::Fields(Fields {
@@ -176,14 +222,24 @@ fn parse_field(field: &Field, text: &str) -> Result<u64, CronError> {
 fn parse_part(field: &Field, part: &str) -> Result<u64, CronError> {
     let bad = || unreadable(format!("bad {}: {part}", field.name));
     let (range, step) = match part.split_once('/') {
-        Some((range, step)) => (range, step.parse::<u8>().ok().filter(|s| *s > 0).ok_or_else(bad)?),
+        Some((range, step)) => (
+            range,
+            step.parse::<u8>().ok().filter(|s| *s > 0).ok_or_else(bad)?,
+        ),
         None => (part, 1),
     };
-    let top = if field.names.len() == 7 { 6 } else { field.high };
+    let top = if field.names.len() == 7 {
+        6
+    } else {
+        field.high
+    };
     let (low, high) = if range == "*" || range == "?" {
         (field.low, top)
     } else if let Some((low, high)) = range.split_once('-') {
-        (parse_value(field, low).ok_or_else(bad)?, parse_value(field, high).ok_or_else(bad)?)
+        (
+            parse_value(field, low).ok_or_else(bad)?,
+            parse_value(field, high).ok_or_else(bad)?,
+        )
     } else {
         let value = parse_value(field, range).ok_or_else(bad)?;
         (value, if part.contains('/') { top } else { value })
@@ -191,7 +247,9 @@ fn parse_part(field: &Field, part: &str) -> Result<u64, CronError> {
     if low < field.low || high > field.high || low > high {
         return Err(bad());
     }
-    Ok((low..=high).step_by(usize::from(step)).fold(0, |bits, value| bits | 1 << value))
+    Ok((low..=high)
+        .step_by(usize::from(step))
+        .fold(0, |bits, value| bits | 1 << value))
 }
 
 fn parse_value(field: &Field, text: &str) -> Option<u8> {
@@ -228,7 +286,11 @@ fn parse_span(text: &str) -> Option<i64> {
         total += number.parse::<f64>().ok()? * unit;
         number.clear();
     }
-    if number.is_empty() { Some(total as i64) } else { None }
+    if number.is_empty() {
+        Some(total as i64)
+    } else {
+        None
+    }
 }
 
 #[cfg(test)]
@@ -238,44 +300,82 @@ mod tests {
     fn next(expression: &str, from: &str) -> String {
         let after: Timestamp = from.parse().expect("a time");
         let schedule = SkippingCron::parse(expression).expect("parses");
-        let found = schedule.next_after(after.as_second()).expect("has a next time");
+        let found = schedule
+            .next_after(after.as_second())
+            .expect("has a next time");
         Timestamp::from_second(found).expect("in range").to_string()
     }
 
     #[test]
     fn fields() {
-        assert_eq!(next("*/15 * * * *", "2026-01-01T00:01:00Z"), "2026-01-01T00:15:00Z");
-        assert_eq!(next("0 0 1 1 *", "2026-01-01T00:00:00Z"), "2027-01-01T00:00:00Z");
-        assert_eq!(next("30 8 * * MON-FRI", "2026-11-27T09:00:00Z"), "2026-11-30T08:30:00Z");
-        assert_eq!(next("0 0 29 2 *", "2026-01-01T00:00:00Z"), "2028-02-29T00:00:00Z");
-        assert_eq!(next("0 12 * * 7", "2026-11-25T00:00:00Z"), "2026-11-29T12:00:00Z");
+        assert_eq!(
+            next("*/15 * * * *", "2026-01-01T00:01:00Z"),
+            "2026-01-01T00:15:00Z"
+        );
+        assert_eq!(
+            next("0 0 1 1 *", "2026-01-01T00:00:00Z"),
+            "2027-01-01T00:00:00Z"
+        );
+        assert_eq!(
+            next("30 8 * * MON-FRI", "2026-11-27T09:00:00Z"),
+            "2026-11-30T08:30:00Z"
+        );
+        assert_eq!(
+            next("0 0 29 2 *", "2026-01-01T00:00:00Z"),
+            "2028-02-29T00:00:00Z"
+        );
+        assert_eq!(
+            next("0 12 * * 7", "2026-11-25T00:00:00Z"),
+            "2026-11-29T12:00:00Z"
+        );
     }
 
     #[test]
     fn either_day_field_matches_when_both_are_restricted() {
-        assert_eq!(next("0 0 13 * FRI", "2026-11-01T00:00:00Z"), "2026-11-06T00:00:00Z");
+        assert_eq!(
+            next("0 0 13 * FRI", "2026-11-01T00:00:00Z"),
+            "2026-11-06T00:00:00Z"
+        );
     }
 
     #[test]
     fn descriptors_and_spans() {
-        assert_eq!(next("@hourly", "2026-01-01T00:01:00Z"), "2026-01-01T01:00:00Z");
-        assert_eq!(next("@every 1h30m", "2026-01-01T00:00:00Z"), "2026-01-01T01:30:00Z");
+        assert_eq!(
+            next("@hourly", "2026-01-01T00:01:00Z"),
+            "2026-01-01T01:00:00Z"
+        );
+        assert_eq!(
+            next("@every 1h30m", "2026-01-01T00:00:00Z"),
+            "2026-01-01T01:30:00Z"
+        );
     }
 
     #[test]
     fn zones_and_daylight_saving() {
-        assert_eq!(next("CRON_TZ=Europe/Berlin 0 9 * * *", "2026-01-01T00:00:00Z"), "2026-01-01T08:00:00Z");
+        assert_eq!(
+            next("CRON_TZ=Europe/Berlin 0 9 * * *", "2026-01-01T00:00:00Z"),
+            "2026-01-01T08:00:00Z"
+        );
         // 02:30 does not exist on the day the clocks go forward.
-        assert_eq!(next("CRON_TZ=Europe/Berlin 30 2 * * *", "2026-03-29T00:00:00Z"), "2026-03-30T00:30:00Z");
+        assert_eq!(
+            next("CRON_TZ=Europe/Berlin 30 2 * * *", "2026-03-29T00:00:00Z"),
+            "2026-03-30T00:30:00Z"
+        );
     }
 
     #[test]
     fn bad_expressions_name_the_field() {
-        for (text, field) in
-            [("61 * * * *", "minute"), ("* * * 13 *", "month"), ("* * * * x", "day of week"), ("x", "5 fields")]
-        {
+        for (text, field) in [
+            ("61 * * * *", "minute"),
+            ("* * * 13 *", "month"),
+            ("* * * * x", "day of week"),
+            ("x", "5 fields"),
+        ] {
             let error = SkippingCron::parse(text).expect_err("is bad").to_string();
-            assert!(error.starts_with("invalid CronSchedule.") && error.contains(field), "{error}");
+            assert!(
+                error.starts_with("invalid CronSchedule.") && error.contains(field),
+                "{error}"
+            );
         }
         assert!(SkippingCron::parse("CRON_TZ=Nowhere/X * * * * *").is_err());
     }

@@ -14,7 +14,11 @@ const LENGTH_MAX: usize = 18;
 /// # Errors
 /// Temporal's text, which quotes what was written.
 pub(crate) fn parse(level: u32, text: &str) -> Result<i64, String> {
-    let length_max = if level >= features::STEADY_CALENDARS { usize::MAX } else { LENGTH_MAX };
+    let length_max = if level >= features::STEADY_CALENDARS {
+        usize::MAX
+    } else {
+        LENGTH_MAX
+    };
     read(text, length_max).ok_or_else(|| format!("time: invalid duration \"{text}\""))
 }
 
@@ -30,7 +34,9 @@ fn read(text: &str, length_max: usize) -> Option<i64> {
     while !rest.is_empty() || total == 0 {
         let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
         let (number, tail) = rest.split_at(digits);
-        let unit_end = tail.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(tail.len());
+        let unit_end = tail
+            .find(|c: char| c.is_ascii_digit() || c == '.')
+            .unwrap_or(tail.len());
         let (unit, tail) = tail.split_at(unit_end);
         if number.len() > length_max {
             return None;
@@ -60,12 +66,19 @@ fn nanos_of(unit: &str) -> Option<i128> {
 /// A decimal number of units, exactly.
 fn scaled(number: &str, unit: i128) -> Option<i128> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    if whole.is_empty() && fraction.is_empty() || whole.len() > DIGITS_MAX || fraction.contains('.') {
+    if whole.is_empty() && fraction.is_empty() || whole.len() > DIGITS_MAX || fraction.contains('.')
+    {
         return None;
     }
     // Far below a nanosecond.
     let fraction = fraction.get(..DIGITS_MAX).unwrap_or(fraction);
-    let digits = |text: &str| if text.is_empty() { Some(0) } else { text.parse::<i128>().ok() };
+    let digits = |text: &str| {
+        if text.is_empty() {
+            Some(0)
+        } else {
+            text.parse::<i128>().ok()
+        }
+    };
     let part = digits(fraction)?.checked_mul(unit)? / 10i128.pow(fraction.len() as u32);
     digits(whole)?.checked_mul(unit)?.checked_add(part)
 }
@@ -91,8 +104,21 @@ mod tests {
 
     #[test]
     fn nonsense_is_quoted() {
-        for text in ["x", "", "1", "h", "1h2", "..s", "1y", "99999999999999d", "1.5.5s"] {
-            assert_eq!(parse(text), Err(format!("time: invalid duration \"{text}\"")));
+        for text in [
+            "x",
+            "",
+            "1",
+            "h",
+            "1h2",
+            "..s",
+            "1y",
+            "99999999999999d",
+            "1.5.5s",
+        ] {
+            assert_eq!(
+                parse(text),
+                Err(format!("time: invalid duration \"{text}\""))
+            );
         }
     }
 }

@@ -54,24 +54,38 @@ enum Calendars {
 
 impl Calendars {
     fn new(level: u32, spec: &ScheduleSpec) -> Self {
-        let (named, excluded) = (spec.structured_calendar.iter(), spec.exclude_structured_calendar.iter());
+        let (named, excluded) = (
+            spec.structured_calendar.iter(),
+            spec.exclude_structured_calendar.iter(),
+        );
         if level >= features::STEADY_CALENDARS {
             return Self::Steady {
                 named: named.map(Calendar::new).collect(),
                 excluded: excluded.map(Calendar::new).collect(),
             };
         }
-        let (named, excluded) = (named.map(SkippingCalendar::new), excluded.map(SkippingCalendar::new));
-        Self::Skipping { named: named.collect(), excluded: excluded.collect() }
+        let (named, excluded) = (
+            named.map(SkippingCalendar::new),
+            excluded.map(SkippingCalendar::new),
+        );
+        Self::Skipping {
+            named: named.collect(),
+            excluded: excluded.collect(),
+        }
     }
 
     /// The first second after this one that a calendar names.
     fn next(&self, zone: &TimeZone, after: i64) -> Option<i64> {
         match self {
-            Self::Steady { named, .. } => {
-                named.iter().filter_map(|calendar| calendar.next(zone, after)).map(|hit| hit.second).min()
-            }
-            Self::Skipping { named, .. } => named.iter().filter_map(|calendar| calendar.next(zone, after)).min(),
+            Self::Steady { named, .. } => named
+                .iter()
+                .filter_map(|calendar| calendar.next(zone, after))
+                .map(|hit| hit.second)
+                .min(),
+            Self::Skipping { named, .. } => named
+                .iter()
+                .filter_map(|calendar| calendar.next(zone, after))
+                .min(),
         }
     }
 }
@@ -118,7 +132,12 @@ impl Spec {
                 return None;
             }
             match self.excluded_from(nominal) {
-                0 => return Some(Occurrence { nominal: at, actual: self.jittered(nominal, seed) }),
+                0 => {
+                    return Some(Occurrence {
+                        nominal: at,
+                        actual: self.jittered(nominal, seed),
+                    });
+                }
                 span => second = nominal + span - 1,
             }
         }
@@ -131,16 +150,33 @@ impl Spec {
             Calendars::Steady { excluded, .. } if excluded.is_empty() => return 0,
             Calendars::Steady { named, excluded } => (named, excluded),
             Calendars::Skipping { excluded, .. } => {
-                return excluded.iter().map(|calendar| calendar.covers(&self.zone, nominal)).max().unwrap_or(0);
+                return excluded
+                    .iter()
+                    .map(|calendar| calendar.covers(&self.zone, nominal))
+                    .max()
+                    .unwrap_or(0);
             }
         };
         // Exclusions look at the local time that the calendar names, which clocks may have skipped. If two calendars name two local times
         // that come at this instant, both must be excluded.
-        let by_calendar = named.iter().flat_map(|calendar| calendar.hits(&self.zone, nominal));
-        let is_interval = self.intervals.iter().any(|(length, phase)| (nominal - phase).rem_euclid(*length) == 0);
+        let by_calendar = named
+            .iter()
+            .flat_map(|calendar| calendar.hits(&self.zone, nominal));
+        let is_interval = self
+            .intervals
+            .iter()
+            .any(|(length, phase)| (nominal - phase).rem_euclid(*length) == 0);
         let shown = shown(&self.zone, nominal).filter(|_| is_interval);
-        let hits = by_calendar.chain(shown.map(|local| Hit { second: nominal, local }));
-        let excluded = |hit: Hit| excluded.iter().map(|calendar| calendar.covers(&self.zone, hit)).max();
+        let hits = by_calendar.chain(shown.map(|local| Hit {
+            second: nominal,
+            local,
+        }));
+        let excluded = |hit: Hit| {
+            excluded
+                .iter()
+                .map(|calendar| calendar.covers(&self.zone, hit))
+                .max()
+        };
         hits.filter_map(excluded).min().unwrap_or(0)
     }
 
@@ -165,13 +201,20 @@ impl Spec {
         let millis = u64::try_from(bound_ns / NANOS_PER_MILLI).unwrap_or(0);
         let mut prng = Prng::new((u128::from(seed) << 64) | u128::from(nominal.unsigned_abs()));
         let jitter_ns = prng.below(millis) as i64 * NANOS_PER_MILLI;
-        Timestamp::from_nanos(Timestamp::from_parts(nominal, 0).as_nanos().saturating_add(jitter_ns))
+        Timestamp::from_nanos(
+            Timestamp::from_parts(nominal, 0)
+                .as_nanos()
+                .saturating_add(jitter_ns),
+        )
     }
 }
 
 fn in_seconds(interval: &IntervalSpec) -> (i64, i64) {
     let seconds = |duration: Option<&prost_types::Duration>| nanos(duration) / NANOS_PER_SECOND;
-    (seconds(interval.interval.as_ref()).max(1), seconds(interval.phase.as_ref()).max(0))
+    (
+        seconds(interval.interval.as_ref()).max(1),
+        seconds(interval.phase.as_ref()).max(0),
+    )
 }
 
 fn zone(spec: &ScheduleSpec) -> Result<TimeZone, SpecError> {
@@ -188,7 +231,9 @@ fn zone(spec: &ScheduleSpec) -> Result<TimeZone, SpecError> {
 /// A time as RFC 3339 writes it, in universal time and whole seconds: what ids of scheduled workflows end with.
 #[must_use]
 pub fn rfc3339(at: Timestamp) -> String {
-    jiff::Timestamp::from_second(at.to_parts().0).map(|at| at.to_string()).unwrap_or_default()
+    jiff::Timestamp::from_second(at.to_parts().0)
+        .map(|at| at.to_string())
+        .unwrap_or_default()
 }
 
 /// The same with three digits behind the second, whatever they are.
@@ -209,9 +254,16 @@ pub fn rfc3339_nanos(at: Timestamp) -> String {
 pub fn read_time(text: &str) -> Option<Timestamp> {
     let text = text.trim();
     let exact = text.parse::<jiff::Timestamp>().ok();
-    let civil = || text.parse::<jiff::civil::DateTime>().ok()?.to_zoned(jiff::tz::TimeZone::UTC).ok();
+    let civil = || {
+        text.parse::<jiff::civil::DateTime>()
+            .ok()?
+            .to_zoned(jiff::tz::TimeZone::UTC)
+            .ok()
+    };
     let time = exact.or_else(|| civil().map(|time| time.timestamp()))?;
-    i64::try_from(time.as_nanosecond()).ok().map(Timestamp::from_nanos)
+    i64::try_from(time.as_nanosecond())
+        .ok()
+        .map(Timestamp::from_nanos)
 }
 
 #[cfg(test)]
@@ -221,9 +273,13 @@ mod tests {
     #[test]
     fn times_are_read_as_people_write_them() {
         let seconds = |text: &str| read_time(text).map(|time| time.to_parts());
-        for text in
-            ["1970-01-02T00:00:00Z", "1970-01-02T00:00", "1970-01-02 00:00:00", "1970-01-02T01:00+01:00", "1970-01-02"]
-        {
+        for text in [
+            "1970-01-02T00:00:00Z",
+            "1970-01-02T00:00",
+            "1970-01-02 00:00:00",
+            "1970-01-02T01:00+01:00",
+            "1970-01-02",
+        ] {
             assert_eq!(seconds(text), Some((86_400, 0)), "{text}");
         }
         assert_eq!(seconds("1970-01-01T00:00:01.5Z"), Some((1, 500_000_000)));

@@ -23,8 +23,10 @@ mod tests {
 
     /// Every name, and when its clocks change until schedules end, as one number.
     fn digest() -> u64 {
-        let (from, to) =
-            (Timestamp::from_second(0).expect("a time"), Timestamp::from_second(4_133_980_800).expect("a time"));
+        let (from, to) = (
+            Timestamp::from_second(0).expect("a time"),
+            Timestamp::from_second(4_133_980_800).expect("a time"),
+        );
         let mut digest = 0xcbf2_9ce4_8422_2325_u64;
         let mut add = |bytes: &[u8]| {
             for byte in bytes {
@@ -37,7 +39,10 @@ mod tests {
             let zone = get(&name).expect("it is available");
             add(name.as_bytes());
             add(&zone.to_offset(from).seconds().to_be_bytes());
-            for change in zone.following(from).take_while(|change| change.timestamp() < to) {
+            for change in zone
+                .following(from)
+                .take_while(|change| change.timestamp() < to)
+            {
                 add(&change.timestamp().as_second().to_be_bytes());
                 add(&change.offset().seconds().to_be_bytes());
             }

@@ -32,17 +32,38 @@ pub(crate) struct Attempt {
 
 /// None and zero mean no limit.
 pub(crate) fn limit(timeout: Option<prost_types::Duration>) -> Duration {
-    timeout.and_then(|it| it.try_into().ok()).filter(|it: &Duration| !it.is_zero()).unwrap_or(Duration::MAX)
+    timeout
+        .and_then(|it| it.try_into().ok())
+        .filter(|it: &Duration| !it.is_zero())
+        .unwrap_or(Duration::MAX)
 }
 
 impl Attempt {
-    fn of(task: &PollActivityTaskQueueResponse, run_id: String, place: String, started: Timestamp) -> Self {
-        let most = task.retry_policy.as_ref().map_or(0, |policy| policy.maximum_attempts);
+    fn of(
+        task: &PollActivityTaskQueueResponse,
+        run_id: String,
+        place: String,
+        started: Timestamp,
+    ) -> Self {
+        let most = task
+            .retry_policy
+            .as_ref()
+            .map_or(0, |policy| policy.maximum_attempts);
         let seconds = |time: Option<prost_types::Timestamp>| time.unwrap_or_default().seconds;
-        let used = Duration::from_secs(seconds(task.started_time).abs_diff(seconds(task.scheduled_time)));
+        let used =
+            Duration::from_secs(seconds(task.started_time).abs_diff(seconds(task.scheduled_time)));
         let time_left = limit(task.schedule_to_close_timeout).saturating_sub(used);
-        let timeout = limit(task.start_to_close_timeout).min(limit(task.heartbeat_timeout)).min(time_left);
-        Self { run_id, place, is_last: most > 0 && task.attempt >= most, started, timeout, time_left }
+        let timeout = limit(task.start_to_close_timeout)
+            .min(limit(task.heartbeat_timeout))
+            .min(time_left);
+        Self {
+            run_id,
+            place,
+            is_last: most > 0 && task.attempt >= most,
+            started,
+            timeout,
+            time_left,
+        }
     }
 
     fn elapsed(&self, now: Timestamp) -> Duration {
@@ -56,11 +77,20 @@ impl<R: Runtime> Chaos<R> {
         request: PollActivityTaskQueueRequest,
         next: &Next,
     ) -> Result<PollActivityTaskQueueResponse, Status> {
-        let task: PollActivityTaskQueueResponse = next.call("PollActivityTaskQueue", &request).await?;
-        let Some(attempt) = self.attempt_of(&task) else { return Ok(task) };
+        let task: PollActivityTaskQueueResponse =
+            next.call("PollActivityTaskQueue", &request).await?;
+        let Some(attempt) = self.attempt_of(&task) else {
+            return Ok(task);
+        };
         // One that fails by itself may need every attempt that its policy allows.
-        let needs_attempts = task.retry_policy.as_ref().is_some_and(|policy| policy.maximum_attempts > 0)
-            && task.activity_type.as_ref().is_some_and(|kind| self.plan.profile.retried.contains(&kind.name));
+        let needs_attempts = task
+            .retry_policy
+            .as_ref()
+            .is_some_and(|policy| policy.maximum_attempts > 0)
+            && task
+                .activity_type
+                .as_ref()
+                .is_some_and(|kind| self.plan.profile.retried.contains(&kind.name));
         if !needs_attempts
             && self.may_retry(&attempt, Duration::ZERO)
             && let Some(delay) = self.strike(Kind::Overlap, &attempt.run_id, &attempt.place)
@@ -69,21 +99,37 @@ impl<R: Runtime> Chaos<R> {
             let _refused = give_up(&request.namespace, task.task_token.clone(), false, next).await;
             R::sleep(delay).await;
         } else {
-            self.state().attempts.insert(task.task_token.clone(), attempt);
+            self.state()
+                .attempts
+                .insert(task.task_token.clone(), attempt);
         }
         Ok(task)
     }
 
     fn attempt_of(&self, task: &PollActivityTaskQueueResponse) -> Option<Attempt> {
-        task.activity_type.as_ref().filter(|kind| !self.plan.spared.contains(&kind.name))?;
+        task.activity_type
+            .as_ref()
+            .filter(|kind| !self.plan.spared.contains(&kind.name))?;
         let run_id = task.workflow_execution.as_ref()?.run_id.clone();
-        let place = self.state().workflows.get(&run_id)?.1.activities.get(&task.activity_id)?.0.clone();
+        let place = self
+            .state()
+            .workflows
+            .get(&run_id)?
+            .1
+            .activities
+            .get(&task.activity_id)?
+            .0
+            .clone();
         Some(Attempt::of(task, run_id, place, R::wall_clock()))
     }
 
     /// Whether another attempt would follow after a wait, and have the time that this one took.
     fn may_retry(&self, attempt: &Attempt, wait: Duration) -> bool {
-        let is_cancelled = self.state().workflows.get(&attempt.run_id).is_none_or(|(_, run)| run.cancels_activities);
+        let is_cancelled = self
+            .state()
+            .workflows
+            .get(&attempt.run_id)
+            .is_none_or(|(_, run)| run.cancels_activities);
         let needed = 2 * attempt.elapsed(R::wall_clock()) + HELD_FROM + wait;
         !attempt.is_last && !is_cancelled && attempt.time_left > needed
     }
@@ -97,10 +143,14 @@ impl<R: Runtime> Chaos<R> {
         if let Some(attempt) = attempt {
             let strike = |kind| self.strike(kind, &attempt.run_id, &attempt.place);
             if strike(Kind::Fail).is_some() {
-                return give_up(&request.namespace, request.task_token, true, next).await.and(Err(gone()));
+                return give_up(&request.namespace, request.task_token, true, next)
+                    .await
+                    .and(Err(gone()));
             }
             if self.may_retry(&attempt, Duration::ZERO) && strike(Kind::Again).is_some() {
-                return give_up(&request.namespace, request.task_token, false, next).await.and(Err(gone()));
+                return give_up(&request.namespace, request.task_token, false, next)
+                    .await
+                    .and(Err(gone()));
             }
             if attempt.timeout <= DROPPED_UP_TO
                 && self.may_retry(&attempt, 2 * DROPPED_UP_TO)
@@ -108,7 +158,10 @@ impl<R: Runtime> Chaos<R> {
             {
                 return Err(gone());
             }
-            if attempt.timeout.saturating_sub(attempt.elapsed(R::wall_clock())) >= HELD_FROM
+            if attempt
+                .timeout
+                .saturating_sub(attempt.elapsed(R::wall_clock()))
+                >= HELD_FROM
                 && let Some(delay) = strike(Kind::Late)
             {
                 R::sleep(delay).await;
@@ -124,8 +177,16 @@ fn gone() -> Status {
 }
 
 /// Fails an attempt so that the next one follows at once, or none.
-async fn give_up(namespace: &str, task_token: Bytes, non_retryable: bool, next: &Next) -> Result<(), Status> {
-    let next_retry_delay = Some(prost_types::Duration { seconds: 0, nanos: 1_000_000 });
+async fn give_up(
+    namespace: &str,
+    task_token: Bytes,
+    non_retryable: bool,
+    next: &Next,
+) -> Result<(), Status> {
+    let next_retry_delay = Some(prost_types::Duration {
+        seconds: 0,
+        nanos: 1_000_000,
+    });
     let info = ApplicationFailureInfo {
         r#type: "InjectedFault".into(),
         next_retry_delay,

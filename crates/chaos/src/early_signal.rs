@@ -35,10 +35,15 @@ impl<R: Runtime> Chaos<R> {
             .workflows
             .get(&run_id)
             .is_some_and(|(it, _)| !self.plan.profile.unsignalled.contains(&it.name));
-        if !is_signalled || !can_wait(task) || self.strike(Kind::Early, &run_id, "start").is_none() {
+        if !is_signalled || !can_wait(task) || self.strike(Kind::Early, &run_id, "start").is_none()
+        {
             return false;
         }
-        let (chaos, namespace, token) = (Arc::clone(self), namespace.to_owned(), task.task_token.clone());
+        let (chaos, namespace, token) = (
+            Arc::clone(self),
+            namespace.to_owned(),
+            task.task_token.clone(),
+        );
         let next = next.with_timeout(HELD_FROM);
         self.state().tasks.remove(&token);
         if let Some((_, run)) = self.state().workflows.get(&run_id) {
@@ -46,7 +51,13 @@ impl<R: Runtime> Chaos<R> {
         }
         R::spawn_supervised("withheld task", async move {
             let began = R::Instant::now();
-            let is_called = || chaos.state().workflows.get(&run_id).is_none_or(|(_, run)| run.is_called);
+            let is_called = || {
+                chaos
+                    .state()
+                    .workflows
+                    .get(&run_id)
+                    .is_none_or(|(_, run)| run.is_called)
+            };
             while began.elapsed() < WITHHELD_MAX && !is_called() {
                 R::sleep(LOOK_EVERY).await;
             }
@@ -66,11 +77,16 @@ impl<R: Runtime> Chaos<R> {
 
 /// Whether it is the first task of a run, has nothing but the start, and has time.
 fn can_wait(task: &PollWorkflowTaskQueueResponse) -> bool {
-    let Some([first, _scheduled, _started]) = task.history.as_ref().map(|history| &history.events[..]) else {
+    let Some([first, _scheduled, _started]) =
+        task.history.as_ref().map(|history| &history.events[..])
+    else {
         return false;
     };
     let first = HistoryEvent::decode(first.clone()).unwrap_or_default();
-    let Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) = first.attributes else { return false };
+    let Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) = first.attributes
+    else {
+        return false;
+    };
     task.query.is_none()
         && task.messages.is_empty()
         && limit(started.workflow_task_timeout) >= HELD_FROM

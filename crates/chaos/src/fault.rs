@@ -100,7 +100,8 @@ impl FromStr for Kind {
 
     fn from_str(text: &str) -> Result<Self, ParseError> {
         let mut all = Self::GENTLE.into_iter().chain([Self::Timeout, Self::Fail]);
-        all.find(|kind| kind.name() == text).ok_or_else(|| ParseError::Kind(text.into()))
+        all.find(|kind| kind.name() == text)
+            .ok_or_else(|| ParseError::Kind(text.into()))
     }
 }
 
@@ -121,17 +122,27 @@ impl Fault {
     /// What happened, for a report.
     #[must_use]
     pub fn explanation(&self) -> String {
-        let Self { place, delay_ms, .. } = self;
+        let Self {
+            place, delay_ms, ..
+        } = self;
         let what = match self.kind {
-            Kind::Forget => format!("the worker lost its cache behind the {place}, and replayed the history"),
+            Kind::Forget => {
+                format!("the worker lost its cache behind the {place}, and replayed the history")
+            }
             Kind::Redo => format!("the answer to the {place} was lost, and the task ran once more"),
             Kind::Again => format!("the result of {place} was lost, and it ran once more"),
             Kind::Overlap => {
-                format!("an attempt of {place} was given up, and still ran {delay_ms} ms later, beside the next")
+                format!(
+                    "an attempt of {place} was given up, and still ran {delay_ms} ms later, beside the next"
+                )
             }
-            Kind::Leader => format!("the {place} was carried out, answered UNAVAILABLE, and sent again"),
+            Kind::Leader => {
+                format!("the {place} was carried out, answered UNAVAILABLE, and sent again")
+            }
             Kind::Late => format!("the answer to {place} came {delay_ms} ms late"),
-            Kind::Race => format!("the {place} ended its run {delay_ms} ms late, and other calls went first"),
+            Kind::Race => {
+                format!("the {place} ended its run {delay_ms} ms late, and other calls went first")
+            }
             Kind::Suggest => format!("continue-as-new was suggested from the {place} on"),
             Kind::Timeout => format!("the answer to {place} was lost, and it timed out"),
             Kind::Early => "no worker took the first task before the first signal".into(),
@@ -144,8 +155,18 @@ impl Fault {
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} | {} | {}", self.kind.name(), self.workflow, self.place)?;
-        if self.delay_ms > 0 { write!(f, " | {}ms", self.delay_ms) } else { Ok(()) }
+        write!(
+            f,
+            "{} | {} | {}",
+            self.kind.name(),
+            self.workflow,
+            self.place
+        )?;
+        if self.delay_ms > 0 {
+            write!(f, " | {}ms", self.delay_ms)
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -153,14 +174,23 @@ impl FromStr for Fault {
     type Err = ParseError;
 
     fn from_str(line: &str) -> Result<Self, ParseError> {
-        let (kind, workflow, place, delay) = match line.split('|').map(str::trim).collect::<Vec<_>>()[..] {
-            [kind, workflow, place] => (kind, workflow, place, "0ms"),
-            [kind, workflow, place, delay] => (kind, workflow, place, delay),
-            _ => return Err(ParseError::Fields),
-        };
-        let delay_ms = delay.strip_suffix("ms").and_then(|ms| ms.parse().ok()).filter(|ms| *ms <= DELAY_MAX_MS);
+        let (kind, workflow, place, delay) =
+            match line.split('|').map(str::trim).collect::<Vec<_>>()[..] {
+                [kind, workflow, place] => (kind, workflow, place, "0ms"),
+                [kind, workflow, place, delay] => (kind, workflow, place, delay),
+                _ => return Err(ParseError::Fields),
+            };
+        let delay_ms = delay
+            .strip_suffix("ms")
+            .and_then(|ms| ms.parse().ok())
+            .filter(|ms| *ms <= DELAY_MAX_MS);
         let delay_ms = delay_ms.ok_or_else(|| ParseError::Delay(delay.into()))?;
-        Ok(Self { kind: kind.parse()?, workflow: workflow.into(), place: place.into(), delay_ms })
+        Ok(Self {
+            kind: kind.parse()?,
+            workflow: workflow.into(),
+            place: place.into(),
+            delay_ms,
+        })
     }
 }
 
@@ -170,13 +200,25 @@ mod tests {
 
     #[test]
     fn a_line_is_read_as_it_was_written() {
-        for line in
-            ["again | Order order-* 1f2e #1 | activity charge #1", "late | A a 00 #2 > B #1 | task after b #1 | 300ms"]
-        {
-            assert_eq!(line.parse::<Fault>().map(|fault| fault.to_string()).as_deref(), Ok(line));
+        for line in [
+            "again | Order order-* 1f2e #1 | activity charge #1",
+            "late | A a 00 #2 > B #1 | task after b #1 | 300ms",
+        ] {
+            assert_eq!(
+                line.parse::<Fault>()
+                    .map(|fault| fault.to_string())
+                    .as_deref(),
+                Ok(line)
+            );
         }
         assert_eq!("again | a".parse::<Fault>(), Err(ParseError::Fields));
-        assert_eq!("crash | a | b".parse::<Fault>(), Err(ParseError::Kind("crash".into())));
-        assert_eq!("late | a | b | 5000ms".parse::<Fault>(), Err(ParseError::Delay("5000ms".into())));
+        assert_eq!(
+            "crash | a | b".parse::<Fault>(),
+            Err(ParseError::Kind("crash".into()))
+        );
+        assert_eq!(
+            "late | a | b | 5000ms".parse::<Fault>(),
+            Err(ParseError::Delay("5000ms".into()))
+        );
     }
 }

@@ -16,10 +16,12 @@ const UUID_GROUPS: [usize; 5] = [8, 4, 4, 4, 12];
 pub fn masked(text: &str) -> String {
     let (mut shown, mut rest) = (String::new(), text);
     while let Some(first) = rest.chars().next() {
-        let word = &rest[..rest.find(|c: char| !c.is_ascii_alphanumeric()).unwrap_or(rest.len())];
+        let word = &rest[..rest
+            .find(|c: char| !c.is_ascii_alphanumeric())
+            .unwrap_or(rest.len())];
         let digits = word.bytes().filter(u8::is_ascii_digit).count();
-        let is_generated =
-            digits >= 4 || word.len() >= 8 && (digits > 0 || word.bytes().all(|b| b.is_ascii_hexdigit()));
+        let is_generated = digits >= 4
+            || word.len() >= 8 && (digits > 0 || word.bytes().all(|b| b.is_ascii_hexdigit()));
         let taken = match uuid_length(rest) {
             Some(length) => length,
             None if is_generated => word.len(),
@@ -38,30 +40,57 @@ pub fn masked(text: &str) -> String {
 
 fn uuid_length(text: &str) -> Option<usize> {
     let uuid = text.get(..36)?;
-    let groups =
-        uuid.split('-').map(|group| if group.bytes().all(|b| b.is_ascii_hexdigit()) { group.len() } else { 0 });
+    let groups = uuid.split('-').map(|group| {
+        if group.bytes().all(|b| b.is_ascii_hexdigit()) {
+            group.len()
+        } else {
+            0
+        }
+    });
     groups.eq(UUID_GROUPS).then_some(uuid.len())
 }
 
 /// A user's text as part of a name: short, and without what separates fields and lines.
 pub(crate) fn part(text: &str) -> String {
-    let plain = |c: char| if c.is_control() || c.is_whitespace() || matches!(c, '|' | '>') { '_' } else { c };
-    masked(text).chars().map(plain).take(PART_CHARS_MAX).collect()
+    let plain = |c: char| {
+        if c.is_control() || c.is_whitespace() || matches!(c, '|' | '>') {
+            '_'
+        } else {
+            c
+        }
+    };
+    masked(text)
+        .chars()
+        .map(plain)
+        .take(PART_CHARS_MAX)
+        .collect()
 }
 
 /// Only JSON counts as input: encrypted payloads differ each time.
 pub(crate) fn json_of(input: Option<&Payloads>) -> Vec<String> {
     let payloads = input.into_iter().flat_map(|input| &input.payloads);
-    let json = payloads.filter(|payload| payload.metadata.get("encoding").is_some_and(|it| it.starts_with(b"json/")));
-    json.map(|payload| String::from_utf8_lossy(&payload.data).into_owned()).collect()
+    let json = payloads.filter(|payload| {
+        payload
+            .metadata
+            .get("encoding")
+            .is_some_and(|it| it.starts_with(b"json/"))
+    });
+    json.map(|payload| String::from_utf8_lossy(&payload.data).into_owned())
+        .collect()
 }
 
 /// Splits an id or JSON into words and single separators. A generated id or a time is one word.
 pub fn words(mut text: &str) -> impl Iterator<Item = &str> {
     std::iter::from_fn(move || {
         let first = text.chars().next()?;
-        let end = text.find(|c: char| c.is_whitespace() || "\"{}[],".contains(c)).unwrap_or(text.len());
-        let (word, rest) = text.split_at(if first == ':' || end == 0 { first.len_utf8() } else { end });
+        let end = text
+            .find(|c: char| c.is_whitespace() || "\"{}[],".contains(c))
+            .unwrap_or(text.len());
+        let (word, rest) = text.split_at(if first == ':' || end == 0 {
+            first.len_utf8()
+        } else {
+            end
+        });
         text = rest;
         Some(word)
     })
@@ -74,8 +103,15 @@ pub struct Mask(Option<BTreeSet<u64>>);
 
 impl Mask {
     /// Keeps the words that the texts of both runs have.
-    pub fn of<'a>(first: impl IntoIterator<Item = &'a str>, second: impl IntoIterator<Item = &'a str>) -> Self {
-        let first: BTreeSet<u64> = first.into_iter().flat_map(words).map(hash_without_uuids).collect();
+    pub fn of<'a>(
+        first: impl IntoIterator<Item = &'a str>,
+        second: impl IntoIterator<Item = &'a str>,
+    ) -> Self {
+        let first: BTreeSet<u64> = first
+            .into_iter()
+            .flat_map(words)
+            .map(hash_without_uuids)
+            .collect();
         let second = second.into_iter().flat_map(words).map(hash_without_uuids);
         Self(Some(second.filter(|word| first.contains(word)).collect()))
     }
@@ -83,8 +119,20 @@ impl Mask {
     /// The text with `*` for what is generated.
     #[must_use]
     pub fn apply(&self, text: &str) -> String {
-        let is_stable = |word| self.0.as_ref().is_none_or(|stable| stable.contains(&hash_without_uuids(word)));
-        words(text).map(|word| if is_stable(word) { masked(word) } else { "*".into() }).collect()
+        let is_stable = |word| {
+            self.0
+                .as_ref()
+                .is_none_or(|stable| stable.contains(&hash_without_uuids(word)))
+        };
+        words(text)
+            .map(|word| {
+                if is_stable(word) {
+                    masked(word)
+                } else {
+                    "*".into()
+                }
+            })
+            .collect()
     }
 
     /// What workflows share that a test starts alike.
@@ -92,14 +140,19 @@ impl Mask {
     pub fn name(&self, workflow_type: &str, workflow_id: &str, input: &[String]) -> String {
         let input: String = input.iter().map(|json| self.apply(json)).collect();
         let hash = xxh3_64(input.as_bytes()) & 0xffff;
-        format!("{} {} {hash:04x}", part(workflow_type), part(&self.apply(workflow_id)))
+        format!(
+            "{} {} {hash:04x}",
+            part(workflow_type),
+            part(&self.apply(workflow_id))
+        )
     }
 }
 
 fn hash_without_uuids(mut word: &str) -> u64 {
     let mut kept = String::new();
     while let Some(first) = word.chars().next() {
-        let (shown, taken) = uuid_length(word).map_or((first, first.len_utf8()), |length| ('*', length));
+        let (shown, taken) =
+            uuid_length(word).map_or((first, first.len_utf8()), |length| ('*', length));
         kept.push(shown);
         word = &word[taken..];
     }
@@ -118,17 +171,26 @@ mod tests {
 
     #[test]
     fn generated_parts_are_masked() {
-        assert_eq!(masked("order-5f1cabcd-abcd-4bcd-abcd-274a9d250475/2"), "order-*/2");
+        assert_eq!(
+            masked("order-5f1cabcd-abcd-4bcd-abcd-274a9d250475/2"),
+            "order-*/2"
+        );
         assert_eq!(
             masked(r#"{"at":1798574292.25,"port":41233,"n":42,"dir":"/tmp/tmpk3j2h1ab"}"#),
             r#"{"at":*.25,"port":*,"n":42,"dir":"/tmp/*"}"#
         );
-        assert_eq!(masked("Größe deadbeefcafe charge_card"), "Größe * charge_card");
+        assert_eq!(
+            masked("Größe deadbeefcafe charge_card"),
+            "Größe * charge_card"
+        );
     }
 
     #[test]
     fn mask_hides_words_that_differ_between_runs() {
-        let mask = Mask::of(["order-kqzv_-", r#"{"n":42,"by":"xa"}"#], ["order-Ab-cde", r#"{"n":42,"by":"qq"}"#]);
+        let mask = Mask::of(
+            ["order-kqzv_-", r#"{"n":42,"by":"xa"}"#],
+            ["order-Ab-cde", r#"{"n":42,"by":"qq"}"#],
+        );
         assert_eq!(mask.apply("order-zzzzzz"), "*");
         assert_eq!(mask.apply(r#"{"n":42,"by":"mm"}"#), r#"{"n":42,"by":"*"}"#);
     }
@@ -136,7 +198,10 @@ mod tests {
     #[test]
     fn mask_keeps_the_text_around_a_uuid() {
         let id = |digit: char| format!("größe-{digit}f1cabcd-abcd-4bcd-abcd-274a9d250475");
-        assert_eq!(Mask::of([&*id('1')], [&*id('2')]).apply(&id('3')), "größe-*");
+        assert_eq!(
+            Mask::of([&*id('1')], [&*id('2')]).apply(&id('3')),
+            "größe-*"
+        );
     }
 
     #[test]

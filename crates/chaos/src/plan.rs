@@ -71,16 +71,25 @@ impl Plan {
 
     /// The fault of a kind at a place, if there is one.
     pub(crate) fn fault(&self, kind: Kind, workflow: &str, place: &str) -> Option<Fault> {
-        let fault = Fault { workflow: workflow.into(), kind, place: place.into(), delay_ms: 0 };
+        let fault = Fault {
+            workflow: workflow.into(),
+            kind,
+            place: place.into(),
+            delay_ms: 0,
+        };
         match &self.faults {
             Faults::List(all) => {
-                let same = |known: &&Fault| (known.kind, &*known.workflow, &*known.place) == (kind, workflow, place);
+                let same = |known: &&Fault| {
+                    (known.kind, &*known.workflow, &*known.place) == (kind, workflow, place)
+                };
                 all.range(&fault..).next().filter(same).cloned()
             }
             Faults::Seed(seed) => {
                 let drawn = xxh3_64_with_seed(fault.to_string().as_bytes(), *seed);
-                (drawn % 100 < self.percent(*seed, kind))
-                    .then(|| Fault { delay_ms: pick(delays_ms(kind), drawn / 100), ..fault })
+                (drawn % 100 < self.percent(*seed, kind)).then(|| Fault {
+                    delay_ms: pick(delays_ms(kind), drawn / 100),
+                    ..fault
+                })
             }
         }
     }
@@ -121,15 +130,19 @@ mod tests {
 
     fn struck(plan: &Plan) -> BTreeSet<Fault> {
         let places = (0..50).flat_map(|place| Kind::GENTLE.map(|kind| (kind, place.to_string())));
-        places.filter_map(|(kind, place)| plan.fault(kind, "w", &place)).collect()
+        places
+            .filter_map(|(kind, place)| plan.fault(kind, "w", &place))
+            .collect()
     }
 
     #[test]
     fn the_first_seed_forgets_everywhere_and_twenty_seeds_use_every_kind() {
         let first = struck(&Plan::of_seed(1));
         assert!(first.len() == 50 && first.iter().all(|fault| fault.kind == Kind::Forget));
-        let kinds: BTreeSet<Kind> =
-            (2..=20).flat_map(|seed| struck(&Plan::of_seed(seed))).map(|fault| fault.kind).collect();
+        let kinds: BTreeSet<Kind> = (2..=20)
+            .flat_map(|seed| struck(&Plan::of_seed(seed)))
+            .map(|fault| fault.kind)
+            .collect();
         assert_eq!(kinds, Kind::GENTLE.into());
     }
 
@@ -137,15 +150,27 @@ mod tests {
     fn a_list_repeats_the_faults_of_its_seed() {
         for seed in 1..20 {
             let drawn = struck(&Plan::of_seed(seed));
-            assert_eq!(struck(&Plan { faults: Faults::List(drawn.clone()), ..Plan::of_seed(0) }), drawn);
+            assert_eq!(
+                struck(&Plan {
+                    faults: Faults::List(drawn.clone()),
+                    ..Plan::of_seed(0)
+                }),
+                drawn
+            );
         }
     }
 
     #[test]
     fn a_kind_that_is_left_out_never_strikes() {
         for seed in 1..20 {
-            let only = struck(&Plan { kinds: [Kind::Again].into(), ..Plan::of_seed(seed) });
-            assert!(!only.is_empty() && only.iter().all(|fault| fault.kind == Kind::Again), "{seed}");
+            let only = struck(&Plan {
+                kinds: [Kind::Again].into(),
+                ..Plan::of_seed(seed)
+            });
+            assert!(
+                !only.is_empty() && only.iter().all(|fault| fault.kind == Kind::Again),
+                "{seed}"
+            );
         }
     }
 }

@@ -30,16 +30,35 @@ const RECORDED_WITHIN_MS: usize = 500;
 impl<R: Runtime> Chaos<R> {
     /// Notes a run. One that is new is recorded from now on.
     pub(crate) fn begin_run(self: &Arc<Self>, namespace: &str, start: &Start<'_>, next: &Next) {
-        let workflow = self.state().workflows.begin(namespace, start, &self.plan.profile.mask);
-        let (Some(workflow), Some(journal)) = (workflow, self.journal.clone()) else { return };
+        let workflow = self
+            .state()
+            .workflows
+            .begin(namespace, start, &self.plan.profile.mask);
+        let (Some(workflow), Some(journal)) = (workflow, self.journal.clone()) else {
+            return;
+        };
         let (workflow_id, run_id) = (start.workflow_id.to_owned(), start.run_id.to_owned());
-        let execution = WorkflowExecution { workflow_id: workflow_id.clone(), run_id: run_id.clone() };
+        let execution = WorkflowExecution {
+            workflow_id: workflow_id.clone(),
+            run_id: run_id.clone(),
+        };
         self.state().workflows.recording.insert(run_id.clone());
         let (workflow_type, input) = (start.workflow_type.into(), json_of(start.input));
-        journal.note(&Note::Run { workflow, workflow_type, workflow_id, run_id, input });
+        journal.note(&Note::Run {
+            workflow,
+            workflow_type,
+            workflow_id,
+            run_id,
+            input,
+        });
         R::spawn_supervised(
             "history recorder",
-            Arc::clone(self).record(journal, namespace.into(), execution, next.with_timeout(POLL_WITHIN)),
+            Arc::clone(self).record(
+                journal,
+                namespace.into(),
+                execution,
+                next.with_timeout(POLL_WITHIN),
+            ),
         );
     }
 
@@ -59,7 +78,10 @@ impl<R: Runtime> Chaos<R> {
         };
         let mut asked = R::Instant::now();
         // An error means that the run was deleted.
-        while let Ok(mut page) = next.call::<GetWorkflowExecutionHistoryResponse>(METHOD, &request).await {
+        while let Ok(mut page) = next
+            .call::<GetWorkflowExecutionHistoryResponse>(METHOD, &request)
+            .await
+        {
             self.show_suggestions(page.history.as_mut());
             let events = page.history.unwrap_or_default().events;
             let has_stopped = events.is_empty() && asked.elapsed() < HELD_AT_LEAST;
@@ -82,7 +104,12 @@ impl<R: Runtime> Chaos<R> {
         let run_id = self.run_of(&request.namespace, request.execution.as_ref());
         let mut page: GetWorkflowExecutionHistoryResponse = next.call(METHOD, &request).await?;
         self.show_suggestions(page.history.as_mut());
-        if page.history.as_ref().and_then(|history| history.events.last()).is_some_and(ends_run) {
+        if page
+            .history
+            .as_ref()
+            .and_then(|history| history.events.last())
+            .is_some_and(ends_run)
+        {
             for _ in 0..RECORDED_WITHIN_MS {
                 if !self.state().workflows.recording.contains(&run_id) {
                     break;

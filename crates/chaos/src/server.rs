@@ -47,7 +47,12 @@ impl<R: Runtime> Chaos<R> {
     /// With a journal, a workflow that cannot go on is also terminated, so that its test fails and does not hang.
     #[must_use]
     pub fn new(plan: Plan, journal: Option<Arc<dyn Journal>>) -> Self {
-        Self { plan, journal, state: Mutex::default(), runtime: PhantomData }
+        Self {
+            plan,
+            journal,
+            state: Mutex::default(),
+            runtime: PhantomData,
+        }
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
@@ -57,18 +62,32 @@ impl<R: Runtime> Chaos<R> {
     /// Whether a fault strikes a run now, and for how long it holds the call. Each strikes once.
     pub(crate) fn strike(&self, kind: Kind, run_id: &str, place: &str) -> Option<Duration> {
         let mut state = self.state();
-        let (chain, run) =
-            state.workflows.get(run_id).filter(|(chain, _)| !self.plan.spared.contains(&chain.workflow_type))?;
+        let (chain, run) = state
+            .workflows
+            .get(run_id)
+            .filter(|(chain, _)| !self.plan.spared.contains(&chain.workflow_type))?;
         let fault = self.plan.fault(kind, &chain.name, place)?;
         let activity = run.activities.iter().find(|(_, (known, _))| known == place);
         let activity = activity.map(|(id, (_, kind))| (id.clone(), kind.clone()));
-        if kind.repeats() && activity.as_ref().is_some_and(|(_, name)| self.plan.profile.mocks.contains(name)) {
+        if kind.repeats()
+            && activity
+                .as_ref()
+                .is_some_and(|(_, name)| self.plan.profile.mocks.contains(name))
+        {
             return None;
         }
-        let site = Site { run_id: run_id.into(), task: run.task, activity };
+        let site = Site {
+            run_id: run_id.into(),
+            task: run.task,
+            activity,
+        };
         // A second one would fail the compensation, after which no code can be right.
-        let has_failed = |other: &Fault| other.kind == kind && family(&other.workflow) == family(&fault.workflow);
-        if kind == Kind::Fail && state.struck.iter().any(has_failed) || !state.struck.insert(fault.clone()) {
+        let has_failed = |other: &Fault| {
+            other.kind == kind && family(&other.workflow) == family(&fault.workflow)
+        };
+        if kind == Kind::Fail && state.struck.iter().any(has_failed)
+            || !state.struck.insert(fault.clone())
+        {
             return None;
         }
         drop(state);
@@ -83,7 +102,8 @@ impl<R: Runtime> Chaos<R> {
     pub fn restart(&self, run_id: &str) -> Option<(String, &Path)> {
         let name = self.state().workflows.get(run_id)?.0.name.clone();
         let history = self.plan.profile.histories.get(&name)?;
-        self.strike(Kind::Restart, run_id, "start").map(|_| (name, history.as_path()))
+        self.strike(Kind::Restart, run_id, "start")
+            .map(|_| (name, history.as_path()))
     }
 
     /// Adds a note to the journal, if there is one.
@@ -93,17 +113,38 @@ impl<R: Runtime> Chaos<R> {
 
     async fn answer(self: Arc<Self>, call: RawCall, next: Next) -> Result<Bytes, Status> {
         match call.workflow_method().unwrap_or_default() {
-            "PollWorkflowTaskQueue" => self.poll_workflow_task(call.request()?, &next).await.map(encoded),
-            "RespondWorkflowTaskCompleted" => self.complete_task(call.request()?, &next).await.map(encoded),
-            "RespondWorkflowTaskFailed" => self.fail_task(call.request()?, &next).await.map(encoded),
-            "GetWorkflowExecutionHistory" => self.read_history(call.request()?, &next).await.map(encoded),
-            "PollActivityTaskQueue" => self.poll_activity(call.request()?, &next).await.map(encoded),
-            "RespondActivityTaskCompleted" => self.complete_activity(call.request()?, &next).await.map(encoded),
+            "PollWorkflowTaskQueue" => self
+                .poll_workflow_task(call.request()?, &next)
+                .await
+                .map(encoded),
+            "RespondWorkflowTaskCompleted" => self
+                .complete_task(call.request()?, &next)
+                .await
+                .map(encoded),
+            "RespondWorkflowTaskFailed" => {
+                self.fail_task(call.request()?, &next).await.map(encoded)
+            }
+            "GetWorkflowExecutionHistory" => {
+                self.read_history(call.request()?, &next).await.map(encoded)
+            }
+            "PollActivityTaskQueue" => self
+                .poll_activity(call.request()?, &next)
+                .await
+                .map(encoded),
+            "RespondActivityTaskCompleted" => self
+                .complete_activity(call.request()?, &next)
+                .await
+                .map(encoded),
             "StartWorkflowExecution" => self.start(call.request()?, &next).await.map(encoded),
-            "SignalWithStartWorkflowExecution" => self.signal_with_start(call.request()?, &next).await.map(encoded),
+            "SignalWithStartWorkflowExecution" => self
+                .signal_with_start(call.request()?, &next)
+                .await
+                .map(encoded),
             "SignalWorkflowExecution" => self.signal(call.request()?, &next).await.map(encoded),
             "UpdateWorkflowExecution" => self.update(call.request()?, &next).await.map(encoded),
-            "RequestCancelWorkflowExecution" => self.cancel(call.request()?, &next).await.map(encoded),
+            "RequestCancelWorkflowExecution" => {
+                self.cancel(call.request()?, &next).await.map(encoded)
+            }
             "QueryWorkflow" => {
                 let request: QueryWorkflowRequest = call.request()?;
                 self.note_call(&request.namespace, request.execution.as_ref());
@@ -126,6 +167,8 @@ impl<R: Runtime> Interceptor for Chaos<R> {
 
 impl<R> fmt::Debug for Chaos<R> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Chaos").field("plan", &self.plan).finish_non_exhaustive()
+        f.debug_struct("Chaos")
+            .field("plan", &self.plan)
+            .finish_non_exhaustive()
     }
 }

@@ -7,7 +7,9 @@ use bytes::Bytes;
 use mainstay_api::RawHistory;
 use mainstay_api::temporal::command::v1::command::Attributes as Commanded;
 use mainstay_api::temporal::common::v1::WorkflowExecution;
-use mainstay_api::temporal::enums::v1::{CommandType, SuggestContinueAsNewReason, WorkflowTaskFailedCause as Cause};
+use mainstay_api::temporal::enums::v1::{
+    CommandType, SuggestContinueAsNewReason, WorkflowTaskFailedCause as Cause,
+};
 use mainstay_api::temporal::history::v1::{HistoryEvent, history_event::Attributes};
 use mainstay_api::temporal::workflowservice::v1::*;
 use mainstay_frontend::interceptor::Next;
@@ -42,7 +44,11 @@ fn gone() -> Status {
 }
 
 /// Fails a task so that another follows at once.
-pub(crate) async fn reschedule(namespace: &str, task_token: Bytes, next: &Next) -> Result<(), Status> {
+pub(crate) async fn reschedule(
+    namespace: &str,
+    task_token: Bytes,
+    next: &Next,
+) -> Result<(), Status> {
     let failure = RespondWorkflowTaskFailedRequest {
         task_token,
         namespace: namespace.into(),
@@ -66,20 +72,38 @@ impl<R: Runtime> Chaos<R> {
     ) -> Result<PollWorkflowTaskQueueResponse, Status> {
         let mut task = next.call("PollWorkflowTaskQueue", &request).await?;
         self.hand_out(&request.namespace, &mut task, next);
-        Ok(if self.withholds(&request.namespace, &task, next) { Default::default() } else { task })
+        Ok(if self.withholds(&request.namespace, &task, next) {
+            Default::default()
+        } else {
+            task
+        })
     }
 
-    pub(crate) fn hand_out(self: &Arc<Self>, namespace: &str, task: &mut PollWorkflowTaskQueueResponse, next: &Next) {
-        let Some(execution) = task.workflow_execution.clone() else { return };
+    pub(crate) fn hand_out(
+        self: &Arc<Self>,
+        namespace: &str,
+        task: &mut PollWorkflowTaskQueueResponse,
+        next: &Next,
+    ) {
+        let Some(execution) = task.workflow_execution.clone() else {
+            return;
+        };
         let encoded = task.history.iter().flat_map(|history| &history.events);
-        let events: Vec<_> = encoded.filter_map(|event| HistoryEvent::decode(event.clone()).ok()).collect();
+        let events: Vec<_> = encoded
+            .filter_map(|event| HistoryEvent::decode(event.clone()).ok())
+            .collect();
         if let Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) =
             events.first().and_then(|it| it.attributes.as_ref())
         {
             let workflow_type = task.workflow_type.as_ref().map_or("", |kind| &kind.name);
             let (workflow_id, run_id) = (&execution.workflow_id, &execution.run_id);
-            let start =
-                Start { workflow_type, workflow_id, run_id, input: started.input.as_ref(), event: Some(started) };
+            let start = Start {
+                workflow_type,
+                workflow_id,
+                run_id,
+                input: started.input.as_ref(),
+                event: Some(started),
+            };
             self.begin_run(namespace, &start, next);
         }
         if task.query.is_none()
@@ -87,14 +111,19 @@ impl<R: Runtime> Chaos<R> {
         {
             // SDKs report only the failure of a first attempt, and `redo` may have used that up.
             if self.plan.has_faults()
-                || task.workflow_type.as_ref().is_none_or(|it| !self.plan.may_fail.contains(&it.name))
+                || task
+                    .workflow_type
+                    .as_ref()
+                    .is_none_or(|it| !self.plan.may_fail.contains(&it.name))
             {
                 task.attempt = 1;
             }
-            let started = events
-                .last()
-                .filter(|last| last.event_id == task.started_event_id && task.previous_started_event_id > 0);
-            started.into_iter().for_each(|started| self.suggest(&execution.run_id, &place, started));
+            let started = events.last().filter(|last| {
+                last.event_id == task.started_event_id && task.previous_started_event_id > 0
+            });
+            started
+                .into_iter()
+                .for_each(|started| self.suggest(&execution.run_id, &place, started));
         }
         self.show_suggestions(task.history.as_mut());
     }
@@ -109,22 +138,51 @@ impl<R: Runtime> Chaos<R> {
         let mut state = self.state();
         let (chain, run) = state.workflows.get(&execution.run_id)?;
         run.task = task.started_event_id;
-        let cause =
-            run.cause(&events[events.partition_point(|event| event.event_id <= task.previous_started_event_id)..]);
-        let cause = cause.unwrap_or_else(|| if task.messages.is_empty() { "event" } else { "update" }.into());
+        let cause = run.cause(
+            &events[events
+                .partition_point(|event| event.event_id <= task.previous_started_event_id)..],
+        );
+        let cause = cause.unwrap_or_else(|| {
+            if task.messages.is_empty() {
+                "event"
+            } else {
+                "update"
+            }
+            .into()
+        });
         let label = format!("task after {cause}");
         let (place, timeout) = (chain.counts.peek(&label), run.task_timeout);
         // A cause that has a number mostly comes once.
-        let place = if label.contains('#') && place.ends_with(" #1") { label.clone() } else { place };
-        state.tasks.insert(task.task_token.clone(), Task { execution, label, place: place.clone(), timeout });
+        let place = if label.contains('#') && place.ends_with(" #1") {
+            label.clone()
+        } else {
+            place
+        };
+        state.tasks.insert(
+            task.task_token.clone(),
+            Task {
+                execution,
+                label,
+                place: place.clone(),
+                timeout,
+            },
+        );
         Some(place)
     }
 
     /// Once suggested, it stays so for the rest of the run, as when a history has grown.
     fn suggest(&self, run_id: &str, place: &str, started: &HistoryEvent) {
-        let known = self.state().workflows.get(run_id).map(|(chain, run)| (run.is_suggested, chain.suggestions));
-        let Some((was_suggested, count)) = known else { return };
-        if !was_suggested && (count >= SUGGESTIONS_MAX || self.strike(Kind::Suggest, run_id, place).is_none()) {
+        let known = self
+            .state()
+            .workflows
+            .get(run_id)
+            .map(|(chain, run)| (run.is_suggested, chain.suggestions));
+        let Some((was_suggested, count)) = known else {
+            return;
+        };
+        if !was_suggested
+            && (count >= SUGGESTIONS_MAX || self.strike(Kind::Suggest, run_id, place).is_none())
+        {
             return;
         }
         let mut state = self.state();
@@ -137,15 +195,21 @@ impl<R: Runtime> Chaos<R> {
     /// The stored events have no suggestion, so every history that leaves the server gets the same ones.
     pub(crate) fn show_suggestions(&self, history: Option<&mut RawHistory>) {
         let state = self.state();
-        for encoded in
-            history.filter(|_| !state.suggested.is_empty()).into_iter().flat_map(|history| &mut history.events)
+        for encoded in history
+            .filter(|_| !state.suggested.is_empty())
+            .into_iter()
+            .flat_map(|history| &mut history.events)
         {
-            let Ok(mut event) = HistoryEvent::decode(encoded.clone()) else { continue };
+            let Ok(mut event) = HistoryEvent::decode(encoded.clone()) else {
+                continue;
+            };
             if state.suggested.contains(&key_of(&event))
-                && let Some(Attributes::WorkflowTaskStartedEventAttributes(started)) = &mut event.attributes
+                && let Some(Attributes::WorkflowTaskStartedEventAttributes(started)) =
+                    &mut event.attributes
             {
                 started.suggest_continue_as_new = true;
-                started.suggest_continue_as_new_reasons = vec![SuggestContinueAsNewReason::TooManyHistoryEvents as i32];
+                started.suggest_continue_as_new_reasons =
+                    vec![SuggestContinueAsNewReason::TooManyHistoryEvents as i32];
                 *encoded = event.encode_to_vec().into();
             }
         }
@@ -156,19 +220,32 @@ impl<R: Runtime> Chaos<R> {
         mut request: RespondWorkflowTaskCompletedRequest,
         next: &Next,
     ) -> Result<RespondWorkflowTaskCompletedResponse, Status> {
-        for command in request.commands.iter_mut().filter(|_| self.plan.has_faults()) {
+        for command in request
+            .commands
+            .iter_mut()
+            .filter(|_| self.plan.has_faults())
+        {
             // An activity gets its faults at its poll.
-            if let Some(Commanded::ScheduleActivityTaskCommandAttributes(a)) = &mut command.attributes {
+            if let Some(Commanded::ScheduleActivityTaskCommandAttributes(a)) =
+                &mut command.attributes
+            {
                 a.request_eager_execution = false;
             }
         }
         let is_page = request.intermediate_page || request.page_number > 0;
-        let task = self.state().tasks.remove(&request.task_token).filter(|_| !is_page);
+        let task = self
+            .state()
+            .tasks
+            .remove(&request.task_token)
+            .filter(|_| !is_page);
         let mut response = match task {
             Some(task) => self.complete_with_faults(&task, &mut request, next).await?,
             None => next.call("RespondWorkflowTaskCompleted", &request).await?,
         };
-        response.workflow_task.iter_mut().for_each(|task| self.hand_out(&request.namespace, task, next));
+        response
+            .workflow_task
+            .iter_mut()
+            .for_each(|task| self.hand_out(&request.namespace, task, next));
         Ok(response)
     }
 
@@ -192,8 +269,12 @@ impl<R: Runtime> Chaos<R> {
         // A local activity that outlasts a task would begin anew at each of them.
         let may_evict = !request.force_create_new_workflow_task;
         // After two failed tasks in a row the server refuses queries.
-        let may_fail =
-            may_evict && self.state().workflows.get(&task.execution.run_id).is_none_or(|(_, run)| !run.is_withheld);
+        let may_fail = may_evict
+            && self
+                .state()
+                .workflows
+                .get(&task.execution.run_id)
+                .is_none_or(|(_, run)| !run.is_withheld);
         if may_fail && strike(Kind::Redo).is_some() {
             reschedule(&request.namespace, request.task_token.clone(), next).await?;
             return Err(gone());
@@ -220,28 +301,41 @@ impl<R: Runtime> Chaos<R> {
         request: &RespondWorkflowTaskCompletedRequest,
         next: &Next,
     ) -> Result<RespondWorkflowTaskCompletedResponse, Status> {
-        let before = self.state().workflows.get(&task.execution.run_id).map(|(chain, run)| {
-            let before = chain.counts.clone();
-            chain.counts.count(&task.label);
-            run.name_items(chain, &request.commands);
-            (run.failures, run.is_withheld) = (0, false);
-            before
-        });
+        let before = self
+            .state()
+            .workflows
+            .get(&task.execution.run_id)
+            .map(|(chain, run)| {
+                let before = chain.counts.clone();
+                chain.counts.count(&task.label);
+                run.name_items(chain, &request.commands);
+                (run.failures, run.is_withheld) = (0, false);
+                before
+            });
         let answer = next.call("RespondWorkflowTaskCompleted", request).await;
-        if let (Err(_), Some(before), Some((chain, _))) =
-            (&answer, before, self.state().workflows.get(&task.execution.run_id))
-        {
+        if let (Err(_), Some(before), Some((chain, _))) = (
+            &answer,
+            before,
+            self.state().workflows.get(&task.execution.run_id),
+        ) {
             chain.counts = before;
         }
         answer
     }
 
-    pub(crate) async fn fail_task(&self, request: RespondWorkflowTaskFailedRequest, next: &Next) -> Result<(), Status> {
+    pub(crate) async fn fail_task(
+        &self,
+        request: RespondWorkflowTaskFailedRequest,
+        next: &Next,
+    ) -> Result<(), Status> {
         let task = self.state().tasks.remove(&request.task_token);
         // Workers ask for the whole history this way.
         let task = task.filter(|_| request.cause() != Cause::ResetStickyTaskQueue);
-        let reason = task.as_ref().and_then(|task| self.note_failure(task, &request));
-        next.call::<()>("RespondWorkflowTaskFailed", &request).await?;
+        let reason = task
+            .as_ref()
+            .and_then(|task| self.note_failure(task, &request));
+        next.call::<()>("RespondWorkflowTaskFailed", &request)
+            .await?;
         if let (Some(task), Some(reason)) = (task, reason) {
             let (namespace, workflow_execution) = (request.namespace, Some(task.execution));
             let end = TerminateWorkflowExecutionRequest {
@@ -257,15 +351,24 @@ impl<R: Runtime> Chaos<R> {
     }
 
     /// Answers why the run is to be terminated, if it is.
-    fn note_failure(&self, task: &Task, request: &RespondWorkflowTaskFailedRequest) -> Option<String> {
+    fn note_failure(
+        &self,
+        task: &Task,
+        request: &RespondWorkflowTaskFailedRequest,
+    ) -> Option<String> {
         let mut state = self.state();
         let (chain, run) = state.workflows.get(&task.execution.run_id)?;
         if self.plan.may_fail.contains(&chain.workflow_type) {
             return None;
         }
-        let causes = std::iter::successors(request.failure.as_ref(), |failure| failure.cause.as_deref());
-        let message = causes.map(|failure| failure.message.as_str()).collect::<Vec<_>>().join(": ");
-        let is_nondeterminism = request.cause() == Cause::NonDeterministicError || is_nondeterminism(&message);
+        let causes =
+            std::iter::successors(request.failure.as_ref(), |failure| failure.cause.as_deref());
+        let message = causes
+            .map(|failure| failure.message.as_str())
+            .collect::<Vec<_>>()
+            .join(": ");
+        let is_nondeterminism =
+            request.cause() == Cause::NonDeterministicError || is_nondeterminism(&message);
         run.failures += 1;
         let is_stuck = self.journal.is_some() && (is_nondeterminism || run.failures > 1);
         tracing::warn!(component = "chaos", "wf-id" = ?task.execution.workflow_id, error = ?message, "a worker failed a workflow task");
@@ -273,7 +376,11 @@ impl<R: Runtime> Chaos<R> {
         if run.failures == 1 && is_deadlock(&message) {
             return None;
         }
-        self.note(&Note::TaskFailed { workflow: chain.name.clone(), message: message.clone(), is_nondeterminism });
+        self.note(&Note::TaskFailed {
+            workflow: chain.name.clone(),
+            message: message.clone(),
+            is_nondeterminism,
+        });
         is_stuck.then_some(message)
     }
 }

@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use mainstay_api::temporal::command::v1::{Command, command::Attributes as Commanded};
 use mainstay_api::temporal::common::v1::Payloads;
 use mainstay_api::temporal::history::v1::{
-    HistoryEvent, WorkflowExecutionStartedEventAttributes as Started, history_event::Attributes as A,
+    HistoryEvent, WorkflowExecutionStartedEventAttributes as Started,
+    history_event::Attributes as A,
 };
 
 use crate::names::{self, CHILD, Mask, part};
@@ -84,24 +85,56 @@ pub(crate) struct Workflows {
 
 impl Workflows {
     /// Notes a run. Answers the name of its chain if the run is new.
-    pub(crate) fn begin(&mut self, namespace: &str, start: &Start<'_>, mask: &Mask) -> Option<String> {
+    pub(crate) fn begin(
+        &mut self,
+        namespace: &str,
+        start: &Start<'_>,
+        mask: &Mask,
+    ) -> Option<String> {
         if self.runs.contains_key(start.run_id) {
             return None;
         }
-        let first = start.event.map(|event| event.first_execution_run_id.as_str()).filter(|id| !id.is_empty());
+        let first = start
+            .event
+            .map(|event| event.first_execution_run_id.as_str())
+            .filter(|id| !id.is_empty());
         let chain = first.unwrap_or(start.run_id).to_owned();
         if !self.chains.contains_key(&chain) {
-            let parent = start.event.and_then(|event| self.runs.get(&event.parent_workflow_execution.as_ref()?.run_id));
-            let of_child = parent.and_then(|parent| parent.children.get(start.workflow_id)).cloned();
-            let name = of_child.unwrap_or_else(|| {
-                self.names.count(&mask.name(start.workflow_type, start.workflow_id, &names::json_of(start.input)))
+            let parent = start.event.and_then(|event| {
+                self.runs
+                    .get(&event.parent_workflow_execution.as_ref()?.run_id)
             });
-            self.chains
-                .insert(chain.clone(), Chain { name, workflow_type: start.workflow_type.into(), ..Chain::default() });
+            let of_child = parent
+                .and_then(|parent| parent.children.get(start.workflow_id))
+                .cloned();
+            let name = of_child.unwrap_or_else(|| {
+                self.names.count(&mask.name(
+                    start.workflow_type,
+                    start.workflow_id,
+                    &names::json_of(start.input),
+                ))
+            });
+            self.chains.insert(
+                chain.clone(),
+                Chain {
+                    name,
+                    workflow_type: start.workflow_type.into(),
+                    ..Chain::default()
+                },
+            );
         }
         let name = self.chains.get(&chain).map(|chain| chain.name.clone());
-        self.latest.insert((namespace.into(), start.workflow_id.into()), start.run_id.into());
-        self.runs.insert(start.run_id.into(), Run { chain, ..Run::default() });
+        self.latest.insert(
+            (namespace.into(), start.workflow_id.into()),
+            start.run_id.into(),
+        );
+        self.runs.insert(
+            start.run_id.into(),
+            Run {
+                chain,
+                ..Run::default()
+            },
+        );
         name
     }
 
@@ -113,7 +146,9 @@ impl Workflows {
     /// The run that a call names, or the last one of its workflow.
     pub(crate) fn meant(&self, namespace: &str, workflow_id: &str, run_id: &str) -> Option<String> {
         if run_id.is_empty() {
-            self.latest.get(&(namespace.into(), workflow_id.into())).cloned()
+            self.latest
+                .get(&(namespace.into(), workflow_id.into()))
+                .cloned()
         } else {
             Some(run_id.into())
         }
@@ -128,14 +163,19 @@ impl Run {
                 Some(Commanded::ScheduleActivityTaskCommandAttributes(a)) => {
                     let kind = a.activity_type.as_ref().map_or("", |kind| &kind.name);
                     let place = chain.counts.count(&format!("activity {}", part(kind)));
-                    self.activities.insert(a.activity_id.clone(), (place, kind.into()));
+                    self.activities
+                        .insert(a.activity_id.clone(), (place, kind.into()));
                 }
                 Some(Commanded::StartChildWorkflowExecutionCommandAttributes(a)) => {
                     let kind = a.workflow_type.as_ref().map_or("", |kind| &kind.name);
-                    let name = chain.counts.count(&format!("{}{CHILD}{}", chain.name, part(kind)));
+                    let name = chain
+                        .counts
+                        .count(&format!("{}{CHILD}{}", chain.name, part(kind)));
                     self.children.insert(a.workflow_id.clone(), name);
                 }
-                Some(Commanded::RequestCancelActivityTaskCommandAttributes(_)) => self.cancels_activities = true,
+                Some(Commanded::RequestCancelActivityTaskCommandAttributes(_)) => {
+                    self.cancels_activities = true
+                }
                 _ => {}
             }
         }
@@ -149,25 +189,41 @@ impl Run {
                     drop(self.scheduled.insert(event.event_id, a.activity_id.clone()))
                 }
                 Some(A::WorkflowExecutionStartedEventAttributes(a)) => {
-                    self.task_timeout = a.workflow_task_timeout.and_then(|it| it.try_into().ok()).unwrap_or_default();
+                    self.task_timeout = a
+                        .workflow_task_timeout
+                        .and_then(|it| it.try_into().ok())
+                        .unwrap_or_default();
                 }
                 _ => {}
             }
         }
-        let activity = |scheduled: i64| Some(self.activities.get(self.scheduled.get(&scheduled)?)?.0.clone());
-        events.iter().find_map(|event| match event.attributes.as_ref()? {
-            A::WorkflowExecutionStartedEventAttributes(_) => Some("start".into()),
-            A::ActivityTaskCompletedEventAttributes(a) => activity(a.scheduled_event_id),
-            A::ActivityTaskFailedEventAttributes(a) => activity(a.scheduled_event_id),
-            A::ActivityTaskTimedOutEventAttributes(a) => activity(a.scheduled_event_id),
-            A::ActivityTaskCanceledEventAttributes(a) => activity(a.scheduled_event_id),
-            A::TimerFiredEventAttributes(_) => Some("timer".into()),
-            A::WorkflowExecutionSignaledEventAttributes(a) => Some(format!("signal {}", part(&a.signal_name))),
-            A::WorkflowExecutionCancelRequestedEventAttributes(_) => Some("cancellation".into()),
-            A::ChildWorkflowExecutionStartedEventAttributes(_) => Some("child start".into()),
-            A::ChildWorkflowExecutionCompletedEventAttributes(_)
-            | A::ChildWorkflowExecutionFailedEventAttributes(_) => Some("child".into()),
-            _ => None,
-        })
+        let activity = |scheduled: i64| {
+            Some(
+                self.activities
+                    .get(self.scheduled.get(&scheduled)?)?
+                    .0
+                    .clone(),
+            )
+        };
+        events
+            .iter()
+            .find_map(|event| match event.attributes.as_ref()? {
+                A::WorkflowExecutionStartedEventAttributes(_) => Some("start".into()),
+                A::ActivityTaskCompletedEventAttributes(a) => activity(a.scheduled_event_id),
+                A::ActivityTaskFailedEventAttributes(a) => activity(a.scheduled_event_id),
+                A::ActivityTaskTimedOutEventAttributes(a) => activity(a.scheduled_event_id),
+                A::ActivityTaskCanceledEventAttributes(a) => activity(a.scheduled_event_id),
+                A::TimerFiredEventAttributes(_) => Some("timer".into()),
+                A::WorkflowExecutionSignaledEventAttributes(a) => {
+                    Some(format!("signal {}", part(&a.signal_name)))
+                }
+                A::WorkflowExecutionCancelRequestedEventAttributes(_) => {
+                    Some("cancellation".into())
+                }
+                A::ChildWorkflowExecutionStartedEventAttributes(_) => Some("child start".into()),
+                A::ChildWorkflowExecutionCompletedEventAttributes(_)
+                | A::ChildWorkflowExecutionFailedEventAttributes(_) => Some("child".into()),
+                _ => None,
+            })
     }
 }

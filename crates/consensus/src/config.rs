@@ -67,7 +67,11 @@ impl Default for Config {
             snapshot_bytes_per_second: 64 << 20,
             hold_entries: 500_000,
             ignores_disk_reserve: false,
-            tell_commits_within: Knob::near("consensus config: tell commits within", Duration::from_millis(50)).get(),
+            tell_commits_within: Knob::near(
+                "consensus config: tell commits within",
+                Duration::from_millis(50),
+            )
+            .get(),
             apply_interval: Duration::ZERO,
             asks_for_commits: true,
             cache_bytes: usize::MAX,
@@ -106,7 +110,9 @@ impl Config {
             purge_batch_size: 1,
             ..openraft::Config::default()
         };
-        config.validate().map_err(|error| Error::Settings(error.to_string()))
+        config
+            .validate()
+            .map_err(|error| Error::Settings(error.to_string()))
     }
 }
 

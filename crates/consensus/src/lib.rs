@@ -49,7 +49,9 @@ use mainstay_storage::StorageError;
 /// # Errors
 /// If the position cannot be read.
 pub fn applied_index(position: Bytes) -> Result<Option<u64>, StorageError> {
-    Ok(wire::codec::read_position(position)?.applied.map(|applied| applied.index))
+    Ok(wire::codec::read_position(position)?
+        .applied
+        .map(|applied| applied.index))
 }
 
 /// What a stored log entry hands to the [`Machine`]; none if it concerns the group alone.

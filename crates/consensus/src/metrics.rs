@@ -120,7 +120,10 @@ impl GroupMeter {
         match outcome {
             Ok(_) => self.latency.record(took.as_secs_f64()),
             // Rare: no handle is kept.
-            Err(error) => counter!("mainstay_raft_proposal_errors_total", "reason" => reason(error)).increment(1),
+            Err(error) => {
+                counter!("mainstay_raft_proposal_errors_total", "reason" => reason(error))
+                    .increment(1)
+            }
         }
     }
 }

@@ -50,19 +50,31 @@ pub fn stand(log: &dyn LogStore, group: u32) -> Result<Stand, StorageError> {
         purged: bounds.purged,
         last: bounds.last,
         last_term: last_term(log, group, &bounds)?,
-        committed: log.committed(group)?.map(codec::read_log_id).transpose()?.map(|committed| committed.index),
+        committed: log
+            .committed(group)?
+            .map(codec::read_log_id)
+            .transpose()?
+            .map(|committed| committed.index),
         vote: vote.map(|vote| (vote.leader_id.term, vote.leader_id.node_id)),
     })
 }
 
-fn last_term(log: &dyn LogStore, group: u32, bounds: &LogBounds) -> Result<Option<u64>, StorageError> {
+fn last_term(
+    log: &dyn LogStore,
+    group: u32,
+    bounds: &LogBounds,
+) -> Result<Option<u64>, StorageError> {
     let last = match (bounds.first, bounds.last) {
         (Some(_), Some(last)) => {
             let stored = log.entries(group, last..last + 1)?.pop();
             let (_, stored) = stored.ok_or_else(|| missing(group, last))?;
             Some(codec::read_entry(stored)?.log_id)
         }
-        _ => bounds.purge_mark.clone().map(codec::read_log_id).transpose()?,
+        _ => bounds
+            .purge_mark
+            .clone()
+            .map(codec::read_log_id)
+            .transpose()?,
     };
     Ok(last.map(|last| last.leader_id.term))
 }
@@ -76,14 +88,24 @@ pub fn applied(position: Option<Bytes>) -> Result<StatePosition, StorageError> {
     let members = position.membership.membership();
     let voters = members.voter_ids().map(|id| {
         let address = members.nodes().find(|(known, _)| **known == id);
-        (id, address.map(|(_, Address(address))| address.clone()).unwrap_or_default())
+        (
+            id,
+            address
+                .map(|(_, Address(address))| address.clone())
+                .unwrap_or_default(),
+        )
     });
-    Ok(StatePosition { index: position.applied.map(|applied| applied.index), voters: voters.collect() })
+    Ok(StatePosition {
+        index: position.applied.map(|applied| applied.index),
+        voters: voters.collect(),
+    })
 }
 
 fn chunks(range: Range<u64>) -> impl Iterator<Item = Range<u64>> {
     let end = range.end;
-    range.step_by(CHUNK as usize).map(move |from| from..from.saturating_add(CHUNK).min(end))
+    range
+        .step_by(CHUNK as usize)
+        .map(move |from| from..from.saturating_add(CHUNK).min(end))
 }
 
 /// Reads every entry of a group, and answers how many there are.
@@ -92,7 +114,9 @@ fn chunks(range: Range<u64>) -> impl Iterator<Item = Range<u64>> {
 /// If one is missing or damaged.
 pub fn read(log: &dyn LogStore, group: u32) -> Result<u64, StorageError> {
     let bounds = log.bounds(group)?;
-    let (Some(first), Some(last)) = (bounds.first, bounds.last) else { return Ok(0) };
+    let (Some(first), Some(last)) = (bounds.first, bounds.last) else {
+        return Ok(0);
+    };
     visit(log, group, first..last + 1, &mut |_| Ok(()))?;
     Ok(last + 1 - first)
 }
@@ -137,7 +161,9 @@ pub fn replay(
     let mut position = position.map_or(Ok(AppliedPosition::default()), codec::read_position)?;
     let bounds = log.bounds(group)?;
     let next = position.applied.map_or(0, |applied| applied.index + 1);
-    let Some(last) = bounds.last.filter(|last| *last >= next) else { return Ok(()) };
+    let Some(last) = bounds.last.filter(|last| *last >= next) else {
+        return Ok(());
+    };
     // One at a time, since a small entry may write megabytes.
     visit(log, group, next..last + 1, &mut |entry| {
         advance(&mut position, &entry);
@@ -151,7 +177,9 @@ pub fn replay(
 /// If that cannot be read.
 pub fn set_aside(group: u32, range: &StateRange) -> Result<Option<String>, StorageError> {
     if crate::state::install::is_dormant(group, range)? {
-        return Ok(Some("this node is no member of the group any more, or has made room for a snapshot".into()));
+        return Ok(Some(
+            "this node is no member of the group any more, or has made room for a snapshot".into(),
+        ));
     }
     if crate::state::install::interrupted(group, range)?.is_some() {
         return Ok(Some(
@@ -192,17 +220,39 @@ pub fn go_on_from_state(
     node: u64,
     position: Option<Bytes>,
 ) -> Result<bool, StorageError> {
-    let Some(position) = position else { return Ok(false) };
-    let Some(applied) = codec::read_position(position.clone())?.applied else { return Ok(false) };
-    if log.bounds(group)?.last.is_some_and(|last| last >= applied.index) {
+    let Some(position) = position else {
+        return Ok(false);
+    };
+    let Some(applied) = codec::read_position(position.clone())?.applied else {
+        return Ok(false);
+    };
+    if log
+        .bounds(group)?
+        .last
+        .is_some_and(|last| last >= applied.index)
+    {
         return Ok(false);
     }
     let vote = log.vote(group)?.map(codec::read_vote).transpose()?;
-    let mut ops = vec![LogOp::Purge { group, upto: applied.index, mark: codec::log_id(&applied), position }];
+    let mut ops = vec![LogOp::Purge {
+        group,
+        upto: applied.index,
+        mark: codec::log_id(&applied),
+        position,
+    }];
     // No log has entries of a term that its node has not heard of.
     if vote.is_none_or(|vote| vote.leader_id.term < applied.leader_id.term) {
-        let leader_id = LeaderId { term: applied.leader_id.term, node_id: node };
-        ops.push(LogOp::Vote { group, value: codec::vote(&Vote { leader_id, committed: false }) });
+        let leader_id = LeaderId {
+            term: applied.leader_id.term,
+            node_id: node,
+        };
+        ops.push(LogOp::Vote {
+            group,
+            value: codec::vote(&Vote {
+                leader_id,
+                committed: false,
+            }),
+        });
     }
     log.write(&ops)?;
     log.sync()?;
@@ -218,21 +268,39 @@ mod tests {
     use crate::wire::types::{Command, LogId, Payload, StoredMembership};
 
     fn log_id(index: u64) -> LogId {
-        LogId::new(openraft::vote::RaftLeaderId::to_committed(&LeaderId { term: 3, node_id: 1 }), index)
+        LogId::new(
+            openraft::vote::RaftLeaderId::to_committed(&LeaderId {
+                term: 3,
+                node_id: 1,
+            }),
+            index,
+        )
     }
 
     fn position(index: u64) -> Bytes {
-        codec::position(&AppliedPosition { applied: Some(log_id(index)), membership: StoredMembership::default() })
+        codec::position(&AppliedPosition {
+            applied: Some(log_id(index)),
+            membership: StoredMembership::default(),
+        })
     }
 
     fn log(entries: u64) -> MemoryLog {
         let log = MemoryLog::default();
         let entry = |index| {
-            let payload = Payload::Normal(Command(Bytes::from(vec![1, index as u8]), Trace::default()));
-            codec::entry(&LogEntry { log_id: log_id(index), payload })
+            let payload =
+                Payload::Normal(Command(Bytes::from(vec![1, index as u8]), Trace::default()));
+            codec::entry(&LogEntry {
+                log_id: log_id(index),
+                payload,
+            })
         };
         let entries = (0..entries).map(entry).collect();
-        log.write(&[LogOp::Append { group: 1, first: 0, entries }]).expect("writes");
+        log.write(&[LogOp::Append {
+            group: 1,
+            first: 0,
+            entries,
+        }])
+        .expect("writes");
         log
     }
 
@@ -252,10 +320,17 @@ mod tests {
     #[test]
     fn a_log_without_its_end_goes_on_behind_the_state() {
         let log = log(5);
-        assert_eq!(go_on_from_state(&log, 1, 7, Some(position(4))), Ok(false), "nothing is missing");
+        assert_eq!(
+            go_on_from_state(&log, 1, 7, Some(position(4))),
+            Ok(false),
+            "nothing is missing"
+        );
         assert_eq!(go_on_from_state(&log, 1, 7, Some(position(20))), Ok(true));
         let now = stand(&log, 1).expect("reads");
-        assert_eq!((now.purged, now.last, now.vote), (Some(20), Some(20), Some((3, 7))));
+        assert_eq!(
+            (now.purged, now.last, now.vote),
+            (Some(20), Some(20), Some((3, 7)))
+        );
         assert_eq!(now.last_term, Some(3), "of the purged entry");
     }
 }

@@ -40,21 +40,33 @@ impl Salvage<'_> {
         };
         // A group without a log has no rows, as one that no split has made yet. Its scan met the block of a neighbour.
         let has_log = self.log.bounds(group)?.last.is_some();
-        let Some(damage) = damage.filter(|_| has_log) else { return Ok(false) };
-        let refusal =
-            |why: &str| StorageError::Corrupt(format!("group {group} cannot be rebuilt, since {why}: {damage}"));
-        let position = self.position(group, new)?.ok_or_else(|| refusal("its applied position is lost"))?;
+        let Some(damage) = damage.filter(|_| has_log) else {
+            return Ok(false);
+        };
+        let refusal = |why: &str| {
+            StorageError::Corrupt(format!(
+                "group {group} cannot be rebuilt, since {why}: {damage}"
+            ))
+        };
+        let position = self
+            .position(group, new)?
+            .ok_or_else(|| refusal("its applied position is lost"))?;
         if self.is_only_voter(group, &position)? && !install::is_dormant(group, new)? {
             return Err(refusal("no other node is a voter of it"));
         }
         let mut batch = StateBatch::new();
         batch.put(new.mark.clone(), position);
         new.store.write(batch)?;
-        install::store_quarantine(group, new, &format!("its rows were damaged: {damage}")).map(|()| true)
+        install::store_quarantine(group, new, &format!("its rows were damaged: {damage}"))
+            .map(|()| true)
     }
 
     /// Copies all of these keys or none. Returns what is damaged, if anything is.
-    fn copy_whole(&self, new: &dyn StateStore, keys: Range<Vec<u8>>) -> Result<Option<String>, StorageError> {
+    fn copy_whole(
+        &self,
+        new: &dyn StateStore,
+        keys: Range<Vec<u8>>,
+    ) -> Result<Option<String>, StorageError> {
         match copy(self.old, new, &keys) {
             Err(StorageError::Corrupt(what)) => {
                 let mut batch = StateBatch::new();
@@ -77,31 +89,55 @@ impl Salvage<'_> {
             return Ok(Some(stored));
         }
         let bounds = self.log.bounds(group)?;
-        sometimes!(bounds.purged.is_some(), "salvage: applied position taken from the log");
-        let earlier = bounds.purge_position.unwrap_or_else(|| codec::position(&codec::AppliedPosition::default()));
+        sometimes!(
+            bounds.purged.is_some(),
+            "salvage: applied position taken from the log"
+        );
+        let earlier = bounds
+            .purge_position
+            .unwrap_or_else(|| codec::position(&codec::AppliedPosition::default()));
         Ok(self.log_goes_on_from(group, &earlier)?.then_some(earlier))
     }
 
     fn log_goes_on_from(&self, group: u32, position: &Bytes) -> Result<bool, StorageError> {
         let applied = codec::read_position(position.clone())?.applied;
-        let purged = self.log.bounds(group)?.purge_mark.map(codec::read_log_id).transpose()?;
-        let Some(later) = applied.filter(|_| applied > purged) else { return Ok(applied == purged) };
+        let purged = self
+            .log
+            .bounds(group)?
+            .purge_mark
+            .map(codec::read_log_id)
+            .transpose()?;
+        let Some(later) = applied.filter(|_| applied > purged) else {
+            return Ok(applied == purged);
+        };
         let entry = self.log.entries(group, later.index..later.index + 1)?.pop();
-        Ok(entry.map(|(_, entry)| codec::read_entry(entry)).transpose()?.is_some_and(|entry| entry.log_id == later))
+        Ok(entry
+            .map(|(_, entry)| codec::read_entry(entry))
+            .transpose()?
+            .is_some_and(|entry| entry.log_id == later))
     }
 
     /// As of the end of the log.
     fn is_only_voter(&self, group: u32, position: &Bytes) -> Result<bool, StorageError> {
         let mut last = position.clone();
-        offline::replay(self.log, group, Some(position.clone()), &mut |_, position| {
-            last = position;
-            Ok(())
-        })?;
+        offline::replay(
+            self.log,
+            group,
+            Some(position.clone()),
+            &mut |_, position| {
+                last = position;
+                Ok(())
+            },
+        )?;
         Ok(matches!(offline::applied(Some(last))?.voters[..], [(only, _)] if only == self.node))
     }
 }
 
-fn copy(old: &dyn StateView, new: &dyn StateStore, keys: &Range<Vec<u8>>) -> Result<(), StorageError> {
+fn copy(
+    old: &dyn StateView,
+    new: &dyn StateStore,
+    keys: &Range<Vec<u8>>,
+) -> Result<(), StorageError> {
     let (mut batch, mut bytes, mut written) = (StateBatch::new(), 0, Ok(()));
     old.scan(&keys.start, &keys.end, &mut |key, value| {
         batch.put(key, Bytes::copy_from_slice(value));

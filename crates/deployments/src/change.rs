@@ -3,11 +3,12 @@
 
 use mainstay_api::log::change_deployment::Change;
 use mainstay_api::log::{
-    ChangeDeployment, DeploymentChanged, DeploymentLimits, DeploymentPoll, LookForPinned, SetCurrentBuild,
-    SetRampingBuild, UpdateBuildMetadata,
+    ChangeDeployment, DeploymentChanged, DeploymentLimits, DeploymentPoll, LookForPinned,
+    SetCurrentBuild, SetRampingBuild, UpdateBuildMetadata,
 };
 use mainstay_api::record::{
-    DeploymentDrainage, DeploymentQueue, DeploymentRamp, DeploymentRecord, DeploymentRouting, DeploymentVersionRecord,
+    DeploymentDrainage, DeploymentQueue, DeploymentRamp, DeploymentRecord, DeploymentRouting,
+    DeploymentVersionRecord,
 };
 use mainstay_api::temporal::enums::v1::TaskQueueType;
 use prost::Message;
@@ -46,25 +47,45 @@ pub fn needs_others(stored: Option<&DeploymentRecord>, change: &ChangeDeployment
 /// The task queues of the current version that another version lacks.
 #[must_use]
 pub fn left_behind(deployment: &DeploymentRecord, build: &str) -> Vec<DeploymentPoll> {
-    let current = deployment.routing.as_ref().map(|routing| routing.current_build_id.as_str()).unwrap_or_default();
+    let current = deployment
+        .routing
+        .as_ref()
+        .map(|routing| routing.current_build_id.as_str())
+        .unwrap_or_default();
     if current.is_empty() || build.is_empty() || current == build {
         return Vec::new();
     }
-    let find = |build: &str| deployment.versions.iter().find(|version| version.build_id == build);
+    let find = |build: &str| {
+        deployment
+            .versions
+            .iter()
+            .find(|version| version.build_id == build)
+    };
     let (current, next) = (find(current), find(build));
     let queues = current.into_iter().flat_map(|version| &version.queues);
-    let pairs = queues.flat_map(|queue| queue.types.iter().map(|kind| (queue.name.as_str(), *kind)));
+    let pairs =
+        queues.flat_map(|queue| queue.types.iter().map(|kind| (queue.name.as_str(), *kind)));
     let is_missing = |(name, kind): &(&str, i32)| {
         let kind = TaskQueueType::try_from(*kind).unwrap_or_default();
         !next.is_some_and(|next| has_queue(next, name, kind))
     };
-    pairs.filter(is_missing).map(|(name, kind)| DeploymentPoll { task_queue: name.into(), r#type: kind }).collect()
+    pairs
+        .filter(is_missing)
+        .map(|(name, kind)| DeploymentPoll {
+            task_queue: name.into(),
+            r#type: kind,
+        })
+        .collect()
 }
 
 /// The token that a change must have, if it has one. To others it is only bytes.
 #[must_use]
 pub fn conflict_token(deployment: &DeploymentRecord) -> Vec<u8> {
-    [deployment.created_ns.to_be_bytes(), deployment.token.to_be_bytes()].concat()
+    [
+        deployment.created_ns.to_be_bytes(),
+        deployment.token.to_be_bytes(),
+    ]
+    .concat()
 }
 
 /// Decides about a change. `others`: the namespace's other deployments, if [`needs_others`].
@@ -77,11 +98,20 @@ pub fn decide(
     others: &[DeploymentRecord],
     now_ns: i64,
 ) -> Result<(Decision, DeploymentChanged), Refusal> {
-    let changing = ChangeContext { asked: change, others, now_ns, limits: change.limits.unwrap_or_default() };
+    let changing = ChangeContext {
+        asked: change,
+        others,
+        now_ns,
+        limits: change.limits.unwrap_or_default(),
+    };
     let before = stored.clone();
     let (record, mut answer) = changing.apply(stored)?;
     let Some(mut record) = record else {
-        let decision = if before.is_some() { Decision::Removed } else { Decision::Kept };
+        let decision = if before.is_some() {
+            Decision::Removed
+        } else {
+            Decision::Kept
+        };
         return Ok((decision, answer));
     };
     answer.conflict_token = conflict_token(&record).into();
@@ -90,7 +120,10 @@ pub fn decide(
     }
     record.revision += 1;
     debug_assert!(
-        record.versions.iter().all(|one| one.queues.is_sorted_by(|a, b| a.name < b.name)),
+        record
+            .versions
+            .iter()
+            .all(|one| one.queues.is_sorted_by(|a, b| a.name < b.name)),
         "queues are searched"
     );
     Ok((Decision::Put(Box::new(record)), answer))
@@ -110,21 +143,39 @@ fn or_default(limit: u32, default: u32) -> u32 {
 }
 
 fn has(record: &DeploymentRecord, build: &str) -> bool {
-    record.versions.iter().any(|version| version.build_id == build)
+    record
+        .versions
+        .iter()
+        .any(|version| version.build_id == build)
 }
 
-fn find<'a>(record: &'a mut DeploymentRecord, build: &str) -> Option<&'a mut DeploymentVersionRecord> {
-    record.versions.iter_mut().find(|version| version.build_id == build)
+fn find<'a>(
+    record: &'a mut DeploymentRecord,
+    build: &str,
+) -> Option<&'a mut DeploymentVersionRecord> {
+    record
+        .versions
+        .iter_mut()
+        .find(|version| version.build_id == build)
 }
 
 /// Whether workflows go to a version that are not pinned.
 pub(crate) fn is_in_use(record: &DeploymentRecord, build: &str) -> bool {
-    let Some(routing) = &record.routing else { return false };
-    routing.current_build_id == build || routing.ramp.as_ref().is_some_and(|ramp| ramp.build_id == build)
+    let Some(routing) = &record.routing else {
+        return false;
+    };
+    routing.current_build_id == build
+        || routing
+            .ramp
+            .as_ref()
+            .is_some_and(|ramp| ramp.build_id == build)
 }
 
 fn is_draining(version: &DeploymentVersionRecord) -> bool {
-    version.drainage.as_ref().is_some_and(|drainage| !drainage.is_drained)
+    version
+        .drainage
+        .as_ref()
+        .is_some_and(|drainage| !drainage.is_drained)
 }
 
 impl ChangeContext<'_> {
@@ -137,13 +188,21 @@ impl ChangeContext<'_> {
             Change::SetRamping(set) => self.set_ramping(stored, set),
             Change::SetManager(manager) => self.set_manager(self.existing(stored)?, manager),
             Change::UpdateMetadata(update) => self.update_metadata(self.existing(stored)?, update),
-            Change::DeleteVersion(delete) => self.delete_version(self.existing(stored)?, delete.skips_drainage),
+            Change::DeleteVersion(delete) => {
+                self.delete_version(self.existing(stored)?, delete.skips_drainage)
+            }
             Change::Delete(_) => match stored {
                 Some(record) if !record.versions.is_empty() => Err(Refusal::HasVersions),
                 _ => Ok((None, DeploymentChanged::default())),
             },
-            Change::Look(look) => Ok((stored.map(|record| self.look(record, look)), DeploymentChanged::default())),
-            Change::Pin(_) => Ok((stored.map(|record| self.pin(record)), DeploymentChanged::default())),
+            Change::Look(look) => Ok((
+                stored.map(|record| self.look(record, look)),
+                DeploymentChanged::default(),
+            )),
+            Change::Pin(_) => Ok((
+                stored.map(|record| self.pin(record)),
+                DeploymentChanged::default(),
+            )),
         }
     }
 
@@ -179,10 +238,19 @@ impl ChangeContext<'_> {
         while record.versions.len() >= max as usize {
             let polled = &self.asked.polled_build_ids;
             let is_needed = |version: &DeploymentVersionRecord| {
-                is_in_use(record, &version.build_id) || is_draining(version) || polled.contains(&version.build_id)
+                is_in_use(record, &version.build_id)
+                    || is_draining(version)
+                    || polled.contains(&version.build_id)
             };
-            let Some(oldest) = record.versions.iter().position(|version| !is_needed(version)) else {
-                return Err(Refusal::TooManyVersions { version: old_string(Some(&self.version())), max });
+            let Some(oldest) = record
+                .versions
+                .iter()
+                .position(|version| !is_needed(version))
+            else {
+                return Err(Refusal::TooManyVersions {
+                    version: old_string(Some(&self.version())),
+                    max,
+                });
             };
             record.versions.remove(oldest);
         }
@@ -202,7 +270,10 @@ impl ChangeContext<'_> {
             return Ok((Some(record), DeploymentChanged::default()));
         };
         if stored.request_id.is_empty() || stored.request_id != self.asked.request_id {
-            return Err(Refusal::DeploymentExists { name: stored.name, by_polls: stored.by_polls });
+            return Err(Refusal::DeploymentExists {
+                name: stored.name,
+                by_polls: stored.by_polls,
+            });
         }
         Ok((Some(stored), DeploymentChanged::default()))
     }
@@ -224,20 +295,37 @@ impl ChangeContext<'_> {
     }
 
     /// A worker polls for a task queue for the first time.
-    fn poll(&self, stored: Option<DeploymentRecord>, poll: &DeploymentPoll) -> Result<ChangeOutcome, Refusal> {
+    fn poll(
+        &self,
+        stored: Option<DeploymentRecord>,
+        poll: &DeploymentPoll,
+    ) -> Result<ChangeOutcome, Refusal> {
         let mut record = match stored {
             Some(record) => record,
-            None => DeploymentRecord { by_polls: true, ..self.new_deployment()? },
+            None => DeploymentRecord {
+                by_polls: true,
+                ..self.new_deployment()?
+            },
         };
         let queue_type = poll.r#type();
         if !has(&record, self.build()) {
             self.add_version(&mut record)?;
         }
-        let everywhere = self.others.iter().chain([&record]).flat_map(|deployment| &deployment.versions);
-        let versions = everywhere.filter(|version| has_queue(version, &poll.task_queue, queue_type)).count();
-        let Some(version) = find(&mut record, self.build()) else { return Err(Refusal::NoVersion) };
+        let everywhere = self
+            .others
+            .iter()
+            .chain([&record])
+            .flat_map(|deployment| &deployment.versions);
+        let versions = everywhere
+            .filter(|version| has_queue(version, &poll.task_queue, queue_type))
+            .count();
+        let Some(version) = find(&mut record, self.build()) else {
+            return Err(Refusal::NoVersion);
+        };
         version.awaits_workers = false;
-        let place = version.queues.binary_search_by(|queue| queue.name.cmp(&poll.task_queue));
+        let place = version
+            .queues
+            .binary_search_by(|queue| queue.name.cmp(&poll.task_queue));
         if place.is_ok_and(|at| has_type(&version.queues[at], queue_type)) {
             return Ok((Some(record), DeploymentChanged::default()));
         }
@@ -253,9 +341,15 @@ impl ChangeContext<'_> {
             Err(at) => {
                 let max = or_default(self.limits.queues, QUEUES_MAX);
                 if version.queues.len() >= max as usize {
-                    return Err(Refusal::TooManyQueues { queue: poll.task_queue.clone(), max });
+                    return Err(Refusal::TooManyQueues {
+                        queue: poll.task_queue.clone(),
+                        max,
+                    });
                 }
-                let queue = DeploymentQueue { name: poll.task_queue.clone(), types: vec![poll.r#type] };
+                let queue = DeploymentQueue {
+                    name: poll.task_queue.clone(),
+                    types: vec![poll.r#type],
+                };
                 version.queues.insert(at, queue);
             }
         }
@@ -264,7 +358,11 @@ impl ChangeContext<'_> {
 
     fn check_token(&self, record: &DeploymentRecord) -> Result<(), Refusal> {
         let token = &self.asked.conflict_token;
-        if token.is_empty() || **token == *conflict_token(record) { Ok(()) } else { Err(Refusal::Changed) }
+        if token.is_empty() || **token == *conflict_token(record) {
+            Ok(())
+        } else {
+            Err(Refusal::Changed)
+        }
     }
 
     fn check_manager(&self, record: &DeploymentRecord) -> Result<(), Refusal> {
@@ -272,11 +370,18 @@ impl ChangeContext<'_> {
         if record.manager.is_empty() || record.manager == *identity {
             return Ok(());
         }
-        Err(Refusal::Managed { manager: record.manager.clone(), identity: identity.clone() })
+        Err(Refusal::Managed {
+            manager: record.manager.clone(),
+            identity: identity.clone(),
+        })
     }
 
     /// The deployment of a change of routing, which may make it.
-    fn routed(&self, stored: Option<DeploymentRecord>, may_be_new: bool) -> Result<DeploymentRecord, Refusal> {
+    fn routed(
+        &self,
+        stored: Option<DeploymentRecord>,
+        may_be_new: bool,
+    ) -> Result<DeploymentRecord, Refusal> {
         match stored {
             None if may_be_new && !self.build().is_empty() => self.new_deployment(),
             stored => self.existing(stored),
@@ -291,7 +396,10 @@ impl ChangeContext<'_> {
         if may_be_new {
             return self.add_version(record);
         }
-        Err(Refusal::NoBuild { build: self.build().into(), deployment: record.name.clone() })
+        Err(Refusal::NoBuild {
+            build: self.build().into(),
+            deployment: record.name.clone(),
+        })
     }
 
     fn check_queues(
@@ -300,8 +408,14 @@ impl ChangeContext<'_> {
         busy: &[DeploymentPoll],
         role: &'static str,
     ) -> Result<(), Refusal> {
-        if left_behind(record, self.build()).iter().any(|queue| busy.contains(queue)) {
-            return Err(Refusal::MissesQueues { role, version: self.version().to_string() });
+        if left_behind(record, self.build())
+            .iter()
+            .any(|queue| busy.contains(queue))
+        {
+            return Err(Refusal::MissesQueues {
+                role,
+                version: self.version().to_string(),
+            });
         }
         Ok(())
     }
@@ -312,11 +426,18 @@ impl ChangeContext<'_> {
         record.token += 1;
     }
 
-    fn set_current(&self, stored: Option<DeploymentRecord>, set: &SetCurrentBuild) -> Result<ChangeOutcome, Refusal> {
+    fn set_current(
+        &self,
+        stored: Option<DeploymentRecord>,
+        set: &SetCurrentBuild,
+    ) -> Result<ChangeOutcome, Refusal> {
         let mut record = self.routed(stored, set.may_be_new)?;
         let mut routing = record.routing.clone().unwrap_or_default();
         let previous = routing.current_build_id.clone();
-        let answer = DeploymentChanged { previous_build_id: Some(previous.clone()), ..DeploymentChanged::default() };
+        let answer = DeploymentChanged {
+            previous_build_id: Some(previous.clone()),
+            ..DeploymentChanged::default()
+        };
         let is_same = previous == self.build();
         if is_same && record.last_modifier == self.asked.identity {
             return Ok((Some(record), answer));
@@ -332,7 +453,11 @@ impl ChangeContext<'_> {
         routing.current_build_id = self.build().into();
         routing.current_changed_ns = self.now_ns;
         routing.revision += 1;
-        if routing.ramp.as_ref().is_some_and(|ramp| ramp.build_id == self.build()) {
+        if routing
+            .ramp
+            .as_ref()
+            .is_some_and(|ramp| ramp.build_id == self.build())
+        {
             routing.ramp = None;
             (routing.ramp_changed_ns, routing.percentage_changed_ns) = (self.now_ns, self.now_ns);
         }
@@ -345,10 +470,17 @@ impl ChangeContext<'_> {
         Ok((Some(record), answer))
     }
 
-    fn set_ramping(&self, stored: Option<DeploymentRecord>, set: &SetRampingBuild) -> Result<ChangeOutcome, Refusal> {
+    fn set_ramping(
+        &self,
+        stored: Option<DeploymentRecord>,
+        set: &SetRampingBuild,
+    ) -> Result<ChangeOutcome, Refusal> {
         let mut record = self.routed(stored, set.may_be_new)?;
         let mut routing = record.routing.clone().unwrap_or_default();
-        let ramp = DeploymentRamp { build_id: self.build().into(), percentage: set.percentage };
+        let ramp = DeploymentRamp {
+            build_id: self.build().into(),
+            percentage: set.percentage,
+        };
         let (before, ramp) = (routing.ramp.clone(), Some(ramp).filter(|_| !set.ends));
         let answer = DeploymentChanged {
             previous_build_id: before.as_ref().map(|ramp| ramp.build_id.clone()),
@@ -366,7 +498,8 @@ impl ChangeContext<'_> {
         }
         self.know_version(&mut record, set.may_be_new)?;
         self.check_manager(&record)?;
-        let build_of = |ramp: &Option<DeploymentRamp>| ramp.as_ref().map(|ramp| ramp.build_id.clone());
+        let build_of =
+            |ramp: &Option<DeploymentRamp>| ramp.as_ref().map(|ramp| ramp.build_id.clone());
         let is_other_build = build_of(&before) != build_of(&ramp);
         if is_other_build && ramp.is_some() {
             self.check_queues(&record, &set.busy_queues, "ramping")?;
@@ -394,7 +527,9 @@ impl ChangeContext<'_> {
 
     /// The change's version gets workflows, if it names one.
     fn activate(&self, record: &mut DeploymentRecord) {
-        let Some(version) = find(record, self.build()) else { return };
+        let Some(version) = find(record, self.build()) else {
+            return;
+        };
         if version.first_activation_ns == 0 {
             version.first_activation_ns = self.now_ns;
         }
@@ -406,18 +541,31 @@ impl ChangeContext<'_> {
 
     /// A version gets workflows no longer.
     fn deactivate(&self, record: &mut DeploymentRecord, build: &str) {
-        let Some(version) = find(record, build) else { return };
+        let Some(version) = find(record, build) else {
+            return;
+        };
         version.last_deactivation_ns = self.now_ns;
         version.routing_changed_ns = self.now_ns;
         version.drainage = Some(self.drainage());
     }
 
     fn drainage(&self) -> DeploymentDrainage {
-        DeploymentDrainage { is_drained: false, changed_ns: self.now_ns, checked_ns: self.now_ns }
+        DeploymentDrainage {
+            is_drained: false,
+            changed_ns: self.now_ns,
+            checked_ns: self.now_ns,
+        }
     }
 
-    fn set_manager(&self, mut record: DeploymentRecord, manager: &str) -> Result<ChangeOutcome, Refusal> {
-        let answer = DeploymentChanged { previous_manager: record.manager.clone(), ..DeploymentChanged::default() };
+    fn set_manager(
+        &self,
+        mut record: DeploymentRecord,
+        manager: &str,
+    ) -> Result<ChangeOutcome, Refusal> {
+        let answer = DeploymentChanged {
+            previous_manager: record.manager.clone(),
+            ..DeploymentChanged::default()
+        };
         if record.manager == manager && record.last_modifier == self.asked.identity {
             return Ok((Some(record), answer));
         }
@@ -434,20 +582,44 @@ impl ChangeContext<'_> {
     ) -> Result<ChangeOutcome, Refusal> {
         let version = find(&mut record, self.build()).ok_or(Refusal::NoVersion)?;
         version.metadata.extend(update.upserted.clone());
-        version.metadata.retain(|name, _| !update.removed.contains(name));
-        let size = version.metadata.iter().map(|(name, value)| name.len() + value.encoded_len()).sum();
+        version
+            .metadata
+            .retain(|name, _| !update.removed.contains(name));
+        let size = version
+            .metadata
+            .iter()
+            .map(|(name, value)| name.len() + value.encoded_len())
+            .sum();
         if size > METADATA_BYTES_MAX {
             let version = self.version().to_string();
-            return Err(Refusal::MetadataTooLarge { version, size, max: METADATA_BYTES_MAX });
+            return Err(Refusal::MetadataTooLarge {
+                version,
+                size,
+                max: METADATA_BYTES_MAX,
+            });
         }
         version.last_modifier = self.asked.identity.clone();
         let metadata = version.metadata.clone();
-        Ok((Some(record), DeploymentChanged { metadata, ..DeploymentChanged::default() }))
+        Ok((
+            Some(record),
+            DeploymentChanged {
+                metadata,
+                ..DeploymentChanged::default()
+            },
+        ))
     }
 
-    fn delete_version(&self, mut record: DeploymentRecord, skips_drainage: bool) -> Result<ChangeOutcome, Refusal> {
+    fn delete_version(
+        &self,
+        mut record: DeploymentRecord,
+        skips_drainage: bool,
+    ) -> Result<ChangeOutcome, Refusal> {
         self.check_manager(&record)?;
-        let Some(at) = record.versions.iter().position(|version| version.build_id == self.build()) else {
+        let Some(at) = record
+            .versions
+            .iter()
+            .position(|version| version.build_id == self.build())
+        else {
             return Ok((Some(record), DeploymentChanged::default()));
         };
         let version = self.version().to_string();
@@ -457,7 +629,12 @@ impl ChangeContext<'_> {
         if !skips_drainage && is_draining(&record.versions[at]) {
             return Err(Refusal::Draining(version));
         }
-        if self.asked.polled_build_ids.iter().any(|build| build == self.build()) {
+        if self
+            .asked
+            .polled_build_ids
+            .iter()
+            .any(|build| build == self.build())
+        {
             return Err(Refusal::HasPollers(version));
         }
         record.versions.remove(at);
@@ -466,7 +643,8 @@ impl ChangeContext<'_> {
 
     /// Somebody looked for workflows that are pinned to a version.
     fn look(&self, mut record: DeploymentRecord, look: &LookForPinned) -> DeploymentRecord {
-        let drainage = find(&mut record, self.build()).and_then(|version| version.drainage.as_mut());
+        let drainage =
+            find(&mut record, self.build()).and_then(|version| version.drainage.as_mut());
         if let Some(drainage) = drainage
             && !drainage.is_drained
             && drainage.changed_ns == look.draining_since_ns
@@ -513,11 +691,18 @@ mod tests {
         /// Versions whose workers poll "q" for workflow tasks.
         fn polled_by(builds: &[&str]) -> Self {
             let mut deployment = Self::default();
-            builds.iter().for_each(|build| deployment.poll(build, "q").unwrap());
+            builds
+                .iter()
+                .for_each(|build| deployment.poll(build, "q").unwrap());
             deployment
         }
 
-        fn change(&mut self, who: &str, build: &str, change: Change) -> Result<DeploymentChanged, Refusal> {
+        fn change(
+            &mut self,
+            who: &str,
+            build: &str,
+            change: Change,
+        ) -> Result<DeploymentChanged, Refusal> {
             self.now_ns += 1;
             let asked = ChangeDeployment {
                 name: "d".into(),
@@ -543,7 +728,10 @@ mod tests {
         }
 
         fn poll(&mut self, build: &str, queue: &str) -> Result<(), Refusal> {
-            let poll = DeploymentPoll { task_queue: queue.into(), r#type: TaskQueueType::Workflow as i32 };
+            let poll = DeploymentPoll {
+                task_queue: queue.into(),
+                r#type: TaskQueueType::Workflow as i32,
+            };
             self.change("", build, Change::Poll(poll)).map(drop)
         }
 
@@ -553,7 +741,15 @@ mod tests {
 
         fn ramp(&mut self, build: &str, percentage: f32) -> Result<DeploymentChanged, Refusal> {
             let ends = build.is_empty() && percentage == 0.0;
-            self.change("me", build, Change::SetRamping(SetRampingBuild { ends, percentage, ..Default::default() }))
+            self.change(
+                "me",
+                build,
+                Change::SetRamping(SetRampingBuild {
+                    ends,
+                    percentage,
+                    ..Default::default()
+                }),
+            )
         }
 
         fn routing(&self) -> DeploymentRouting {
@@ -562,14 +758,30 @@ mod tests {
 
         fn statuses(&self) -> Vec<Status> {
             let stored = self.stored.as_ref().unwrap();
-            stored.versions.iter().map(|version| status_of(stored, version)).collect()
+            stored
+                .versions
+                .iter()
+                .map(|version| status_of(stored, version))
+                .collect()
         }
 
         fn look(&mut self, build: &str, found_none: bool) {
             let stored = self.stored.as_ref().unwrap();
-            let version = stored.versions.iter().find(|version| version.build_id == build).unwrap();
+            let version = stored
+                .versions
+                .iter()
+                .find(|version| version.build_id == build)
+                .unwrap();
             let draining_since_ns = version.drainage.map_or(0, |drainage| drainage.changed_ns);
-            self.change("", build, Change::Look(LookForPinned { draining_since_ns, found_none })).unwrap();
+            self.change(
+                "",
+                build,
+                Change::Look(LookForPinned {
+                    draining_since_ns,
+                    found_none,
+                }),
+            )
+            .unwrap();
         }
     }
 
@@ -581,17 +793,36 @@ mod tests {
         assert_eq!(deployment.stored, stored, "nothing is written");
         deployment.poll("1", "a").unwrap();
         let queues = &deployment.stored.as_ref().unwrap().versions[0].queues;
-        assert_eq!(queues.iter().map(|queue| queue.name.as_str()).collect::<Vec<_>>(), ["a", "q"]);
+        assert_eq!(
+            queues
+                .iter()
+                .map(|queue| queue.name.as_str())
+                .collect::<Vec<_>>(),
+            ["a", "q"]
+        );
         assert_eq!(deployment.statuses(), [Status::Inactive]);
-        let again = deployment.change("me", "", Change::Create(Empty {})).unwrap_err();
-        assert!(again.to_string().ends_with("already exists (auto-created from worker polls)"));
+        let again = deployment
+            .change("me", "", Change::Create(Empty {}))
+            .unwrap_err();
+        assert!(
+            again
+                .to_string()
+                .ends_with("already exists (auto-created from worker polls)")
+        );
     }
 
     #[test]
     fn the_same_request_makes_nothing_twice() {
         let mut deployment = Deployment::default();
-        let made = deployment.change("me", "", Change::Create(Empty {})).unwrap();
-        assert_eq!(deployment.change("me", "", Change::Create(Empty {})).unwrap(), made);
+        let made = deployment
+            .change("me", "", Change::Create(Empty {}))
+            .unwrap();
+        assert_eq!(
+            deployment
+                .change("me", "", Change::Create(Empty {}))
+                .unwrap(),
+            made
+        );
         assert!(matches!(
             deployment.change("you", "", Change::Create(Empty {})),
             Err(Refusal::DeploymentExists { .. })
@@ -599,7 +830,10 @@ mod tests {
         let create = Change::CreateVersion(Empty {});
         deployment.change("me", "1", create.clone()).unwrap();
         deployment.change("me", "1", create.clone()).unwrap();
-        assert_eq!(deployment.change("you", "1", create), Err(Refusal::VersionExists("d.1".into())));
+        assert_eq!(
+            deployment.change("you", "1", create),
+            Err(Refusal::VersionExists("d.1".into()))
+        );
         assert_eq!(deployment.statuses(), [Status::Created]);
         deployment.poll("1", "q").unwrap();
         assert_eq!(deployment.statuses(), [Status::Inactive]);
@@ -608,15 +842,33 @@ mod tests {
     #[test]
     fn a_new_current_version_lets_the_former_drain() {
         let mut deployment = Deployment::polled_by(&["1", "2"]);
-        assert_eq!(deployment.set_current("me", "1").unwrap().previous_build_id.as_deref(), Some(""));
-        assert_eq!(deployment.set_current("me", "2").unwrap().previous_build_id.as_deref(), Some("1"));
+        assert_eq!(
+            deployment
+                .set_current("me", "1")
+                .unwrap()
+                .previous_build_id
+                .as_deref(),
+            Some("")
+        );
+        assert_eq!(
+            deployment
+                .set_current("me", "2")
+                .unwrap()
+                .previous_build_id
+                .as_deref(),
+            Some("1")
+        );
         assert_eq!(deployment.statuses(), [Status::Draining, Status::Current]);
         deployment.look("1", false);
         assert_eq!(deployment.statuses()[0], Status::Draining);
         deployment.look("1", true);
         assert_eq!(deployment.statuses()[0], Status::Drained);
         deployment.change("", "1", Change::Pin(Empty {})).unwrap();
-        assert_eq!(deployment.statuses()[0], Status::Draining, "a workflow was pinned to it");
+        assert_eq!(
+            deployment.statuses()[0],
+            Status::Draining,
+            "a workflow was pinned to it"
+        );
         deployment.set_current("me", "1").unwrap();
         let version = deployment.stored.clone().unwrap().versions.remove(0);
         assert_eq!((version.drainage, version.last_deactivation_ns), (None, 0));
@@ -629,10 +881,16 @@ mod tests {
         let mut deployment = Deployment::polled_by(&["1", "2"]);
         deployment.set_current("me", "1").unwrap();
         deployment.set_current("me", "2").unwrap();
-        let since = deployment.stored.as_ref().unwrap().versions[0].drainage.unwrap().changed_ns;
+        let since = deployment.stored.as_ref().unwrap().versions[0]
+            .drainage
+            .unwrap()
+            .changed_ns;
         deployment.set_current("me", "1").unwrap();
         deployment.set_current("me", "2").unwrap();
-        let late = LookForPinned { draining_since_ns: since, found_none: true };
+        let late = LookForPinned {
+            draining_since_ns: since,
+            found_none: true,
+        };
         deployment.change("", "1", Change::Look(late)).unwrap();
         assert_eq!(deployment.statuses()[0], Status::Draining);
     }
@@ -642,11 +900,17 @@ mod tests {
         let mut deployment = Deployment::polled_by(&["1", "2"]);
         let first = deployment.set_current("me", "1").unwrap().conflict_token;
         deployment.token = b"rubbish".to_vec();
-        assert_eq!(deployment.set_current("me", "1").unwrap().conflict_token, first);
+        assert_eq!(
+            deployment.set_current("me", "1").unwrap().conflict_token,
+            first
+        );
         let signed = deployment.set_current("you", "1").unwrap().conflict_token;
         assert_ne!(signed, first);
         assert_eq!(
-            (deployment.routing().revision, deployment.stored.clone().unwrap().last_modifier),
+            (
+                deployment.routing().revision,
+                deployment.stored.clone().unwrap().last_modifier
+            ),
             (1, "you".into())
         );
         deployment.token = first.to_vec();
@@ -658,9 +922,15 @@ mod tests {
     #[test]
     fn a_ramp_begins_grows_moves_and_ends() {
         let mut deployment = Deployment::polled_by(&["1", "2", "3"]);
-        assert_eq!(deployment.ramp("", 5.0), Err(Refusal::AlreadyCurrent("__unversioned__".into())));
+        assert_eq!(
+            deployment.ramp("", 5.0),
+            Err(Refusal::AlreadyCurrent("__unversioned__".into()))
+        );
         deployment.set_current("me", "1").unwrap();
-        assert_eq!(deployment.ramp("1", 0.0), Err(Refusal::AlreadyCurrent("d.1".into())));
+        assert_eq!(
+            deployment.ramp("1", 0.0),
+            Err(Refusal::AlreadyCurrent("d.1".into()))
+        );
         assert_eq!(deployment.ramp("2", 5.0).unwrap().previous_build_id, None);
         let begun = deployment.routing();
         assert_eq!(deployment.ramp("2", 30.5).unwrap().previous_percentage, 5.0);
@@ -668,28 +938,60 @@ mod tests {
         assert_eq!(grown.ramp_changed_ns, begun.ramp_changed_ns);
         assert!(grown.percentage_changed_ns > begun.percentage_changed_ns);
         deployment.ramp("3", 0.0).unwrap();
-        assert_eq!(deployment.statuses(), [Status::Current, Status::Draining, Status::Ramping]);
+        assert_eq!(
+            deployment.statuses(),
+            [Status::Current, Status::Draining, Status::Ramping]
+        );
         deployment.set_current("me", "2").unwrap();
-        assert_eq!(deployment.statuses(), [Status::Draining, Status::Current, Status::Ramping], "the ramp stays");
+        assert_eq!(
+            deployment.statuses(),
+            [Status::Draining, Status::Current, Status::Ramping],
+            "the ramp stays"
+        );
         deployment.set_current("me", "3").unwrap();
-        assert_eq!((deployment.routing().ramp, deployment.statuses()[2]), (None, Status::Current), "it has arrived");
+        assert_eq!(
+            (deployment.routing().ramp, deployment.statuses()[2]),
+            (None, Status::Current),
+            "it has arrived"
+        );
         deployment.ramp("", 20.0).unwrap();
         deployment.set_current("me", "").unwrap();
-        assert_eq!(deployment.routing().ramp, None, "that of workers without a version has arrived, too");
+        assert_eq!(
+            deployment.routing().ramp,
+            None,
+            "that of workers without a version has arrived, too"
+        );
         deployment.ramp("1", 1.0).unwrap();
-        assert_eq!(deployment.ramp("", 0.0).unwrap().previous_build_id.as_deref(), Some("1"));
+        assert_eq!(
+            deployment
+                .ramp("", 0.0)
+                .unwrap()
+                .previous_build_id
+                .as_deref(),
+            Some("1")
+        );
         assert_eq!(deployment.statuses(), [Status::Draining; 3]);
     }
 
     #[test]
     fn only_the_manager_changes_the_routing() {
         let mut deployment = Deployment::polled_by(&["1"]);
-        deployment.change("boss", "", Change::SetManager("boss".into())).unwrap();
-        assert!(matches!(deployment.set_current("me", "1"), Err(Refusal::Managed { .. })));
+        deployment
+            .change("boss", "", Change::SetManager("boss".into()))
+            .unwrap();
+        assert!(matches!(
+            deployment.set_current("me", "1"),
+            Err(Refusal::Managed { .. })
+        ));
         let delete = Change::DeleteVersion(DeleteBuild::default());
-        assert!(matches!(deployment.change("me", "1", delete), Err(Refusal::Managed { .. })));
+        assert!(matches!(
+            deployment.change("me", "1", delete),
+            Err(Refusal::Managed { .. })
+        ));
         deployment.set_current("boss", "1").unwrap();
-        let freed = deployment.change("me", "", Change::SetManager(String::new())).unwrap();
+        let freed = deployment
+            .change("me", "", Change::SetManager(String::new()))
+            .unwrap();
         assert_eq!(freed.previous_manager, "boss");
         deployment.set_current("me", "").unwrap();
     }
@@ -700,21 +1002,44 @@ mod tests {
         deployment.set_current("me", "1").unwrap();
         deployment.poll("2", "other").unwrap();
         let left = left_behind(deployment.stored.as_ref().unwrap(), "2");
-        assert_eq!(left.iter().map(|queue| queue.task_queue.as_str()).collect::<Vec<_>>(), ["q"]);
-        let set = SetCurrentBuild { may_be_new: false, busy_queues: left };
-        let refused = deployment.change("me", "2", Change::SetCurrent(set)).unwrap_err();
-        assert!(refused.to_string().starts_with("proposed current version 'd:2' is missing active task queues"));
+        assert_eq!(
+            left.iter()
+                .map(|queue| queue.task_queue.as_str())
+                .collect::<Vec<_>>(),
+            ["q"]
+        );
+        let set = SetCurrentBuild {
+            may_be_new: false,
+            busy_queues: left,
+        };
+        let refused = deployment
+            .change("me", "2", Change::SetCurrent(set))
+            .unwrap_err();
+        assert!(
+            refused
+                .to_string()
+                .starts_with("proposed current version 'd:2' is missing active task queues")
+        );
         deployment.set_current("me", "2").unwrap();
     }
 
     #[test]
     fn a_version_is_made_for_a_change_that_says_so() {
         let mut deployment = Deployment::default();
-        assert_eq!(deployment.set_current("me", "1"), Err(Refusal::NoDeployment("d".into())));
-        let set = Change::SetCurrent(SetCurrentBuild { may_be_new: true, busy_queues: Vec::new() });
+        assert_eq!(
+            deployment.set_current("me", "1"),
+            Err(Refusal::NoDeployment("d".into()))
+        );
+        let set = Change::SetCurrent(SetCurrentBuild {
+            may_be_new: true,
+            busy_queues: Vec::new(),
+        });
         deployment.change("me", "1", set).unwrap();
         assert_eq!(deployment.statuses(), [Status::Current]);
-        assert!(matches!(deployment.set_current("me", "2"), Err(Refusal::NoBuild { .. })));
+        assert!(matches!(
+            deployment.set_current("me", "2"),
+            Err(Refusal::NoBuild { .. })
+        ));
     }
 
     #[test]
@@ -722,26 +1047,49 @@ mod tests {
         let mut deployment = Deployment::polled_by(&["1", "2"]);
         let delete = |skips_drainage| Change::DeleteVersion(DeleteBuild { skips_drainage });
         deployment.set_current("me", "1").unwrap();
-        assert_eq!(deployment.change("me", "1", delete(true)), Err(Refusal::InUse("d:1".into())));
+        assert_eq!(
+            deployment.change("me", "1", delete(true)),
+            Err(Refusal::InUse("d:1".into()))
+        );
         deployment.set_current("me", "2").unwrap();
-        assert_eq!(deployment.change("me", "1", delete(false)), Err(Refusal::Draining("d:1".into())));
+        assert_eq!(
+            deployment.change("me", "1", delete(false)),
+            Err(Refusal::Draining("d:1".into()))
+        );
         deployment.polled = vec!["1".into()];
-        assert_eq!(deployment.change("me", "1", delete(true)), Err(Refusal::HasPollers("d:1".into())));
+        assert_eq!(
+            deployment.change("me", "1", delete(true)),
+            Err(Refusal::HasPollers("d:1".into()))
+        );
         deployment.polled.clear();
         deployment.change("me", "1", delete(true)).unwrap();
-        deployment.change("me", "1", delete(true)).expect("it is gone already");
-        assert_eq!(deployment.change("me", "", Change::Delete(Empty {})), Err(Refusal::HasVersions));
+        deployment
+            .change("me", "1", delete(true))
+            .expect("it is gone already");
+        assert_eq!(
+            deployment.change("me", "", Change::Delete(Empty {})),
+            Err(Refusal::HasVersions)
+        );
         deployment.set_current("me", "").unwrap();
         deployment.change("me", "2", delete(true)).unwrap();
-        deployment.change("me", "", Change::Delete(Empty {})).unwrap();
-        deployment.change("me", "", Change::Delete(Empty {})).expect("it is gone already");
+        deployment
+            .change("me", "", Change::Delete(Empty {}))
+            .unwrap();
+        deployment
+            .change("me", "", Change::Delete(Empty {}))
+            .expect("it is gone already");
         assert_eq!(deployment.stored, None);
     }
 
     #[test]
     fn limits_are_met_in_temporals_words() {
         let mut deployment = Deployment::polled_by(&["1", "2"]);
-        deployment.limits = DeploymentLimits { deployments: 1, versions: 2, queues: 1, versions_of_queue: 2 };
+        deployment.limits = DeploymentLimits {
+            deployments: 1,
+            versions: 2,
+            queues: 1,
+            versions_of_queue: 2,
+        };
         deployment.set_current("me", "1").unwrap();
         deployment.polled = vec!["2".into()];
         let refused = deployment.poll("3", "a").unwrap_err().to_string();
@@ -751,20 +1099,39 @@ mod tests {
         );
         deployment.polled.clear();
         deployment.poll("3", "a").expect("nobody needs the second");
-        let builds: Vec<_> = deployment.stored.as_ref().unwrap().versions.iter().map(|v| v.build_id.clone()).collect();
+        let builds: Vec<_> = deployment
+            .stored
+            .as_ref()
+            .unwrap()
+            .versions
+            .iter()
+            .map(|v| v.build_id.clone())
+            .collect();
         assert_eq!(builds, ["1", "3"]);
         let refused = deployment.poll("3", "b").unwrap_err().to_string();
         assert_eq!(
             refused,
             "cannot add task queue b since maximum number of task queues (1) have been registered in deployment"
         );
-        let asked = ChangeDeployment { change: Some(Change::Create(Empty {})), ..ChangeDeployment::default() };
-        let limited = ChangeDeployment { limits: Some(deployment.limits), ..asked };
+        let asked = ChangeDeployment {
+            change: Some(Change::Create(Empty {})),
+            ..ChangeDeployment::default()
+        };
+        let limited = ChangeDeployment {
+            limits: Some(deployment.limits),
+            ..asked
+        };
         let others = [deployment.stored.clone().unwrap()];
-        assert_eq!(decide(None, &limited, &others, 1), Err(Refusal::TooManyDeployments(1)));
+        assert_eq!(
+            decide(None, &limited, &others, 1),
+            Err(Refusal::TooManyDeployments(1))
+        );
         deployment.limits.versions_of_queue = 1;
         deployment.limits.versions = 9;
-        assert_eq!(deployment.poll("4", "q"), Err(Refusal::TooManyVersionsOfQueue(1)));
+        assert_eq!(
+            deployment.poll("4", "q"),
+            Err(Refusal::TooManyVersionsOfQueue(1))
+        );
     }
 
     #[test]
@@ -776,14 +1143,25 @@ mod tests {
         };
         let update = |upserted: &[(&str, usize)], removed: &[&str]| {
             Change::UpdateMetadata(UpdateBuildMetadata {
-                upserted: upserted.iter().map(|(name, size)| ((*name).into(), payload(*size))).collect(),
+                upserted: upserted
+                    .iter()
+                    .map(|(name, size)| ((*name).into(), payload(*size)))
+                    .collect(),
                 removed: removed.iter().map(|name| (*name).into()).collect(),
             })
         };
-        let kept = deployment.change("me", "1", update(&[("a", 1), ("b", 2)], &["a", "none"])).unwrap().metadata;
+        let kept = deployment
+            .change("me", "1", update(&[("a", 1), ("b", 2)], &["a", "none"]))
+            .unwrap()
+            .metadata;
         assert_eq!(kept.into_keys().collect::<Vec<_>>(), ["b"]);
-        let refused = deployment.change("me", "1", update(&[("c", METADATA_BYTES_MAX)], &[])).unwrap_err();
+        let refused = deployment
+            .change("me", "1", update(&[("c", METADATA_BYTES_MAX)], &[]))
+            .unwrap_err();
         assert!(matches!(refused, Refusal::MetadataTooLarge { .. }));
-        assert_eq!(deployment.change("me", "2", update(&[], &["a"])), Err(Refusal::NoVersion));
+        assert_eq!(
+            deployment.change("me", "2", update(&[], &["a"])),
+            Err(Refusal::NoVersion)
+        );
     }
 }

@@ -4,7 +4,8 @@ use mainstay_api::record::{DeploymentRecord, DeploymentVersionRecord};
 use mainstay_api::temporal::deployment::v1::worker_deployment_info::WorkerDeploymentVersionSummary;
 use mainstay_api::temporal::deployment::v1::worker_deployment_version_info::VersionTaskQueueInfo;
 use mainstay_api::temporal::deployment::v1::{
-    RoutingConfig, VersionDrainageInfo, VersionMetadata, WorkerDeploymentInfo, WorkerDeploymentVersionInfo,
+    RoutingConfig, VersionDrainageInfo, VersionMetadata, WorkerDeploymentInfo,
+    WorkerDeploymentVersionInfo,
 };
 use mainstay_api::temporal::enums::v1::{
     RoutingConfigUpdateState, VersionDrainageStatus, WorkerDeploymentVersionStatus,
@@ -16,22 +17,39 @@ use prost_types::Timestamp;
 use crate::{Version, old_string};
 
 /// Clients read this time as "none".
-const NO_TIME: Timestamp = Timestamp { seconds: -62_135_596_800, nanos: 0 };
+const NO_TIME: Timestamp = Timestamp {
+    seconds: -62_135_596_800,
+    nanos: 0,
+};
 
 /// What Temporal shows of a current version: times, and no status.
-const NO_DRAINAGE: VersionDrainageInfo =
-    VersionDrainageInfo { status: 0, last_changed_time: Some(NO_TIME), last_checked_time: Some(NO_TIME) };
+const NO_DRAINAGE: VersionDrainageInfo = VersionDrainageInfo {
+    status: 0,
+    last_changed_time: Some(NO_TIME),
+    last_checked_time: Some(NO_TIME),
+};
 
 /// Whether a version is the current one, and how far it ramps.
 fn role(deployment: &DeploymentRecord, version: &DeploymentVersionRecord) -> (bool, Option<f32>) {
-    let Some(routing) = &deployment.routing else { return (false, None) };
-    let ramp = routing.ramp.as_ref().filter(|ramp| ramp.build_id == version.build_id);
-    (routing.current_build_id == version.build_id, ramp.map(|ramp| ramp.percentage))
+    let Some(routing) = &deployment.routing else {
+        return (false, None);
+    };
+    let ramp = routing
+        .ramp
+        .as_ref()
+        .filter(|ramp| ramp.build_id == version.build_id);
+    (
+        routing.current_build_id == version.build_id,
+        ramp.map(|ramp| ramp.percentage),
+    )
 }
 
 /// What a version is good for.
 #[must_use]
-pub fn status_of(deployment: &DeploymentRecord, version: &DeploymentVersionRecord) -> WorkerDeploymentVersionStatus {
+pub fn status_of(
+    deployment: &DeploymentRecord,
+    version: &DeploymentVersionRecord,
+) -> WorkerDeploymentVersionStatus {
     match (role(deployment, version), &version.drainage) {
         ((true, _), _) => WorkerDeploymentVersionStatus::Current,
         ((_, Some(_)), _) => WorkerDeploymentVersionStatus::Ramping,
@@ -44,7 +62,11 @@ pub fn status_of(deployment: &DeploymentRecord, version: &DeploymentVersionRecor
 
 fn drainage(version: &DeploymentVersionRecord) -> Option<VersionDrainageInfo> {
     let drainage = version.drainage.as_ref()?;
-    let status = if drainage.is_drained { VersionDrainageStatus::Drained } else { VersionDrainageStatus::Draining };
+    let status = if drainage.is_drained {
+        VersionDrainageStatus::Drained
+    } else {
+        VersionDrainageStatus::Draining
+    };
     Some(VersionDrainageInfo {
         status: status as i32,
         last_changed_time: time(drainage.changed_ns),
@@ -55,13 +77,18 @@ fn drainage(version: &DeploymentVersionRecord) -> Option<VersionDrainageInfo> {
 /// Where workflows go that are not pinned.
 fn routing_config(deployment: &DeploymentRecord) -> RoutingConfig {
     let routing = deployment.routing.clone().unwrap_or_default();
-    let named = |build: &str| Some(Version::new(deployment.name.clone(), build)).filter(|_| !build.is_empty());
+    let named = |build: &str| {
+        Some(Version::new(deployment.name.clone(), build)).filter(|_| !build.is_empty())
+    };
     let current = named(&routing.current_build_id);
     let ramping = routing.ramp.as_ref().map(|ramp| named(&ramp.build_id));
     #[allow(deprecated)]
     RoutingConfig {
         current_version: old_string(current.as_ref()),
-        ramping_version: ramping.as_ref().map(|version| old_string(version.as_ref())).unwrap_or_default(),
+        ramping_version: ramping
+            .as_ref()
+            .map(|version| old_string(version.as_ref()))
+            .unwrap_or_default(),
         current_deployment_version: current.as_ref().map(Version::message),
         ramping_deployment_version: ramping.flatten().as_ref().map(Version::message),
         ramping_version_percentage: routing.ramp.as_ref().map_or(0.0, |ramp| ramp.percentage),
@@ -72,13 +99,20 @@ fn routing_config(deployment: &DeploymentRecord) -> RoutingConfig {
     }
 }
 
-fn summary(deployment: &DeploymentRecord, version: &DeploymentVersionRecord) -> WorkerDeploymentVersionSummary {
+fn summary(
+    deployment: &DeploymentRecord,
+    version: &DeploymentVersionRecord,
+) -> WorkerDeploymentVersionSummary {
     let routing = deployment.routing.clone().unwrap_or_default();
     let (is_current, ramps) = role(deployment, version);
     let name = Version::new(deployment.name.clone(), version.build_id.clone());
     let drainage = drainage(version);
     // Temporal leaves it out while workers without a version ramp up beside the current one, but not in lists.
-    let has_none = is_current && routing.ramp.as_ref().is_none_or(|ramp| !ramp.build_id.is_empty());
+    let has_none = is_current
+        && routing
+            .ramp
+            .as_ref()
+            .is_none_or(|ramp| !ramp.build_id.is_empty());
     #[allow(deprecated)]
     WorkerDeploymentVersionSummary {
         version: old_string(Some(&name)),
@@ -102,7 +136,12 @@ fn summary(deployment: &DeploymentRecord, version: &DeploymentVersionRecord) -> 
 pub fn deployment_info(deployment: &DeploymentRecord) -> WorkerDeploymentInfo {
     WorkerDeploymentInfo {
         name: deployment.name.clone(),
-        version_summaries: deployment.versions.iter().rev().map(|version| summary(deployment, version)).collect(),
+        version_summaries: deployment
+            .versions
+            .iter()
+            .rev()
+            .map(|version| summary(deployment, version))
+            .collect(),
         create_time: time(deployment.created_ns),
         routing_config: Some(routing_config(deployment)),
         last_modifier_identity: deployment.last_modifier.clone(),
@@ -115,17 +154,25 @@ pub fn deployment_info(deployment: &DeploymentRecord) -> WorkerDeploymentInfo {
 #[must_use]
 pub fn deployment_summary(deployment: &DeploymentRecord) -> WorkerDeploymentSummary {
     let find = |wanted: &dyn Fn((bool, Option<f32>)) -> bool| {
-        let found = deployment.versions.iter().find(|version| wanted(role(deployment, version)));
+        let found = deployment
+            .versions
+            .iter()
+            .find(|version| wanted(role(deployment, version)));
         found.map(|version| summary(deployment, version))
     };
     WorkerDeploymentSummary {
         name: deployment.name.clone(),
         create_time: time(deployment.created_ns),
         routing_config: Some(routing_config(deployment)),
-        latest_version_summary: deployment.versions.last().map(|version| summary(deployment, version)),
-        current_version_summary: find(&|(is_current, _)| is_current).map(|summary| WorkerDeploymentVersionSummary {
-            drainage_info: summary.drainage_info.or(Some(NO_DRAINAGE)),
-            ..summary
+        latest_version_summary: deployment
+            .versions
+            .last()
+            .map(|version| summary(deployment, version)),
+        current_version_summary: find(&|(is_current, _)| is_current).map(|summary| {
+            WorkerDeploymentVersionSummary {
+                drainage_info: summary.drainage_info.or(Some(NO_DRAINAGE)),
+                ..summary
+            }
         }),
         ramping_version_summary: find(&|(_, ramps)| ramps.is_some()),
     }
@@ -133,12 +180,20 @@ pub fn deployment_summary(deployment: &DeploymentRecord) -> WorkerDeploymentSumm
 
 /// One version of a deployment.
 #[must_use]
-pub fn version_info(deployment: &DeploymentRecord, version: &DeploymentVersionRecord) -> WorkerDeploymentVersionInfo {
+pub fn version_info(
+    deployment: &DeploymentRecord,
+    version: &DeploymentVersionRecord,
+) -> WorkerDeploymentVersionInfo {
     let routing = deployment.routing.clone().unwrap_or_default();
     let (is_current, ramps) = role(deployment, version);
     let name = Version::new(deployment.name.clone(), version.build_id.clone());
-    let queues = version.queues.iter().flat_map(|queue| queue.types.iter().map(|kind| (queue.name.clone(), *kind)));
-    let metadata = VersionMetadata { entries: version.metadata.clone() };
+    let queues = version
+        .queues
+        .iter()
+        .flat_map(|queue| queue.types.iter().map(|kind| (queue.name.clone(), *kind)));
+    let metadata = VersionMetadata {
+        entries: version.metadata.clone(),
+    };
     #[allow(deprecated)]
     WorkerDeploymentVersionInfo {
         version: old_string(Some(&name)),
@@ -149,7 +204,9 @@ pub fn version_info(deployment: &DeploymentRecord, version: &DeploymentVersionRe
         current_since_time: time(routing.current_changed_ns).filter(|_| is_current),
         ramping_since_time: time(routing.ramp_changed_ns).filter(|_| ramps.is_some()),
         ramp_percentage: ramps.unwrap_or_default(),
-        task_queue_infos: queues.map(|(name, kind)| VersionTaskQueueInfo { name, r#type: kind }).collect(),
+        task_queue_infos: queues
+            .map(|(name, kind)| VersionTaskQueueInfo { name, r#type: kind })
+            .collect(),
         drainage_info: drainage(version),
         metadata: Some(metadata).filter(|metadata| !metadata.entries.is_empty()),
         last_modifier_identity: version.last_modifier.clone(),
@@ -165,16 +222,38 @@ mod tests {
 
     #[test]
     fn a_current_version_has_times_of_a_drainage_that_is_none() {
-        let version = DeploymentVersionRecord { build_id: "1".into(), ..DeploymentVersionRecord::default() };
+        let version = DeploymentVersionRecord {
+            build_id: "1".into(),
+            ..DeploymentVersionRecord::default()
+        };
         let shown = |ramp: Option<DeploymentRamp>| {
-            let routing = DeploymentRouting { current_build_id: "1".into(), ramp, ..DeploymentRouting::default() };
+            let routing = DeploymentRouting {
+                current_build_id: "1".into(),
+                ramp,
+                ..DeploymentRouting::default()
+            };
             let versions = vec![version.clone()];
-            let deployment = DeploymentRecord { versions, routing: Some(routing), ..DeploymentRecord::default() };
-            let listed = deployment_summary(&deployment).current_version_summary.unwrap();
+            let deployment = DeploymentRecord {
+                versions,
+                routing: Some(routing),
+                ..DeploymentRecord::default()
+            };
+            let listed = deployment_summary(&deployment)
+                .current_version_summary
+                .unwrap();
             let described = deployment_info(&deployment).version_summaries.remove(0);
-            [listed.drainage_info.is_some(), described.drainage_info.is_some()]
+            [
+                listed.drainage_info.is_some(),
+                described.drainage_info.is_some(),
+            ]
         };
         assert_eq!(shown(None), [true, true]);
-        assert_eq!(shown(Some(DeploymentRamp { build_id: String::new(), percentage: 5.0 })), [true, false]);
+        assert_eq!(
+            shown(Some(DeploymentRamp {
+                build_id: String::new(),
+                percentage: 5.0
+            })),
+            [true, false]
+        );
     }
 }

@@ -6,7 +6,10 @@ const C2: u32 = 0x1b87_3593;
 
 /// Four bytes as a number. Callers know that they are there.
 fn word(bytes: &[u8], at: usize) -> u32 {
-    bytes.get(at..).and_then(<[u8]>::first_chunk).map_or(0, |word| u32::from_le_bytes(*word))
+    bytes
+        .get(at..)
+        .and_then(<[u8]>::first_chunk)
+        .map_or(0, |word| u32::from_le_bytes(*word))
 }
 
 /// Scatters the bits of a word.
@@ -19,7 +22,9 @@ fn mix(word: u32, hash: u32) -> u32 {
 }
 
 fn stir(hash: u32) -> u32 {
-    hash.rotate_right(19).wrapping_mul(5).wrapping_add(0xe654_6b64)
+    hash.rotate_right(19)
+        .wrapping_mul(5)
+        .wrapping_add(0xe654_6b64)
 }
 
 fn finish(mut hash: u32) -> u32 {
@@ -43,7 +48,9 @@ fn up_to_4(bytes: &[u8]) -> u32 {
     let (mut b, mut c) = (0_u32, 9_u32);
     for byte in bytes {
         // The bytes count as signed.
-        b = b.wrapping_mul(C1).wrapping_add(i32::from(byte.cast_signed()).cast_unsigned());
+        b = b
+            .wrapping_mul(C1)
+            .wrapping_add(i32::from(byte.cast_signed()).cast_unsigned());
         c ^= b;
     }
     finish(mix(b, mix(bytes.len() as u32, c)))
@@ -80,7 +87,10 @@ fn longer(bytes: &[u8]) -> u32 {
     let start = C1.wrapping_mul(length as u32);
     let mut h = mix(from_end(16), mix(from_end(4), length as u32));
     let mut g = mix(from_end(12), mix(from_end(8), start));
-    let mut f = start.wrapping_add(scatter(from_end(20))).rotate_right(19).wrapping_add(113);
+    let mut f = start
+        .wrapping_add(scatter(from_end(20)))
+        .rotate_right(19)
+        .wrapping_add(113);
     for at in (0..(length - 1) / 20).map(|round| round * 20) {
         let [a, b, c, d, e] = [0, 4, 8, 12, 16].map(|offset| word(bytes, at + offset));
         h = mix(d, h.wrapping_add(a)).wrapping_add(e);
@@ -89,7 +99,12 @@ fn longer(bytes: &[u8]) -> u32 {
         f = f.wrapping_add(g);
         g = g.wrapping_add(f);
     }
-    let spread = |part: u32| part.rotate_right(11).wrapping_mul(C1).rotate_right(17).wrapping_mul(C1);
+    let spread = |part: u32| {
+        part.rotate_right(11)
+            .wrapping_mul(C1)
+            .rotate_right(17)
+            .wrapping_mul(C1)
+    };
     let (g, f) = (spread(g), spread(f));
     for part in [g, f] {
         h = stir(h.wrapping_add(part)).rotate_right(17).wrapping_mul(C1);
@@ -121,7 +136,9 @@ mod tests {
     #[test]
     fn every_length_has_one() {
         let text = "x".repeat(1_000);
-        let mut all: Vec<u32> = (0..text.len()).map(|length| fingerprint(&text.as_bytes()[..length])).collect();
+        let mut all: Vec<u32> = (0..text.len())
+            .map(|length| fingerprint(&text.as_bytes()[..length]))
+            .collect();
         all.sort_unstable();
         all.dedup();
         assert_eq!(all.len(), text.len());

@@ -16,8 +16,8 @@ mod settings;
 mod version;
 
 pub use change::{
-    DEPLOYMENTS_MAX, Decision, METADATA_BYTES_MAX, QUEUES_MAX, VERSIONS_MAX, VERSIONS_OF_QUEUE_MAX, conflict_token,
-    decide, left_behind, needs_others,
+    DEPLOYMENTS_MAX, Decision, METADATA_BYTES_MAX, QUEUES_MAX, VERSIONS_MAX, VERSIONS_OF_QUEUE_MAX,
+    conflict_token, decide, left_behind, needs_others,
 };
 pub use describe::{deployment_info, deployment_summary, status_of, version_info};
 pub use names::{NAME_BYTES_MAX, NameProblem, check_build, check_deployment};

@@ -30,7 +30,11 @@ fn check(what: &'static str, name: &str) -> Result<(), NameProblem> {
     if name.len() > NAME_BYTES_MAX {
         return Err(NameProblem::TooLong(what));
     }
-    if name.starts_with(RESERVED) { Err(NameProblem::Reserved(what)) } else { Ok(()) }
+    if name.starts_with(RESERVED) {
+        Err(NameProblem::Reserved(what))
+    } else {
+        Ok(())
+    }
 }
 
 /// Whether a deployment may be called so.
@@ -62,7 +66,10 @@ mod tests {
         let long = "d".repeat(NAME_BYTES_MAX + 1);
         let refused = [
             ("", "WorkerDeploymentName cannot be empty"),
-            (long.as_str(), "size of WorkerDeploymentName larger than the maximum allowed"),
+            (
+                long.as_str(),
+                "size of WorkerDeploymentName larger than the maximum allowed",
+            ),
             ("__d", "WorkerDeploymentName cannot start with '__'"),
             ("a.b", "worker deployment name cannot contain '.'"),
             ("a:b", "worker deployment name cannot contain ':'"),
@@ -71,7 +78,13 @@ mod tests {
         for (name, text) in refused {
             assert_eq!(check_deployment(name).unwrap_err().to_string(), text);
         }
-        assert_eq!(check_build("__1").unwrap_err().to_string(), "BuildID cannot start with '__'");
-        assert_eq!((check_deployment(&long[1..]), check_build("b.3:x")), (Ok(()), Ok(())));
+        assert_eq!(
+            check_build("__1").unwrap_err().to_string(),
+            "BuildID cannot start with '__'"
+        );
+        assert_eq!(
+            (check_deployment(&long[1..]), check_build("b.3:x")),
+            (Ok(()), Ok(()))
+        );
     }
 }

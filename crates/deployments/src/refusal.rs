@@ -4,7 +4,9 @@
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// Nobody has heard of the deployment.
-    #[error("no Worker Deployment found with name '{0}'; does your Worker Deployment have pollers?")]
+    #[error(
+        "no Worker Deployment found with name '{0}'; does your Worker Deployment have pollers?"
+    )]
     NoDeployment(String),
     /// The deployment has no such version.
     #[error("build ID '{build}' not found in Worker Deployment '{deployment}'")]

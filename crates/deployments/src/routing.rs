@@ -72,15 +72,24 @@ pub fn routing_of<'a>(
     queue_type: TaskQueueType,
     deployments: impl IntoIterator<Item = &'a DeploymentRecord>,
 ) -> QueueRouting {
-    let (mut routing, mut current_since, mut ramp_since) = (QueueRouting::default(), i64::MIN, i64::MIN);
+    let (mut routing, mut current_since, mut ramp_since) =
+        (QueueRouting::default(), i64::MIN, i64::MIN);
     for deployment in deployments {
-        if !deployment.versions.iter().any(|version| has_queue(version, queue, queue_type)) {
+        if !deployment
+            .versions
+            .iter()
+            .any(|version| has_queue(version, queue, queue_type))
+        {
             continue;
         }
         let rules = deployment.routing.clone().unwrap_or_default();
         let with_queue = |build: &str| {
-            let version = deployment.versions.iter().find(|version| version.build_id == build)?;
-            has_queue(version, queue, queue_type).then(|| Version::new(deployment.name.clone(), build))
+            let version = deployment
+                .versions
+                .iter()
+                .find(|version| version.build_id == build)?;
+            has_queue(version, queue, queue_type)
+                .then(|| Version::new(deployment.name.clone(), build))
         };
         let changed_ns = rules.current_changed_ns.max(rules.percentage_changed_ns);
         routing.changed_ns = routing.changed_ns.max(Some(changed_ns));
@@ -91,7 +100,11 @@ pub fn routing_of<'a>(
             let to = with_queue(&ramp.build_id);
             if to.is_some() || (ramp.build_id.is_empty() && current.is_some()) {
                 ramp_since = rules.percentage_changed_ns;
-                routing.ramping = Some(Ramp { to, percentage: ramp.percentage, revision: rules.revision });
+                routing.ramping = Some(Ramp {
+                    to,
+                    percentage: ramp.percentage,
+                    revision: rules.revision,
+                });
             }
         }
         if current.is_some() && rules.current_changed_ns > current_since {
@@ -105,7 +118,9 @@ pub fn routing_of<'a>(
 /// Whether workers of a version have polled for a task queue.
 #[must_use]
 pub fn has_queue(version: &DeploymentVersionRecord, name: &str, queue_type: TaskQueueType) -> bool {
-    let queue = version.queues.binary_search_by(|queue| queue.name.as_str().cmp(name));
+    let queue = version
+        .queues
+        .binary_search_by(|queue| queue.name.as_str().cmp(name));
     queue.is_ok_and(|at| has_type(&version.queues[at], queue_type))
 }
 
@@ -123,7 +138,10 @@ mod tests {
 
     /// A version whose workers poll "q" for workflow tasks, and one that does not.
     fn deployment(name: &str, current: &str, since: i64) -> DeploymentRecord {
-        let queues = vec![DeploymentQueue { name: "q".into(), types: vec![WORKFLOWS as i32] }];
+        let queues = vec![DeploymentQueue {
+            name: "q".into(),
+            types: vec![WORKFLOWS as i32],
+        }];
         let version = |build: &str, queues: &[DeploymentQueue]| DeploymentVersionRecord {
             build_id: build.into(),
             queues: queues.to_vec(),
@@ -131,7 +149,11 @@ mod tests {
         };
         DeploymentRecord {
             name: name.into(),
-            versions: vec![version("1", &queues), version("2", &queues), version("elsewhere", &[])],
+            versions: vec![
+                version("1", &queues),
+                version("2", &queues),
+                version("elsewhere", &[]),
+            ],
             routing: Some(DeploymentRouting {
                 current_build_id: current.into(),
                 current_changed_ns: since,
@@ -142,29 +164,53 @@ mod tests {
         }
     }
 
-    fn with_ramp(mut deployment: DeploymentRecord, build: &str, percentage: f32, since: i64) -> DeploymentRecord {
+    fn with_ramp(
+        mut deployment: DeploymentRecord,
+        build: &str,
+        percentage: f32,
+        since: i64,
+    ) -> DeploymentRecord {
         let routing = deployment.routing.get_or_insert_default();
-        routing.ramp = Some(DeploymentRamp { build_id: build.into(), percentage });
+        routing.ramp = Some(DeploymentRamp {
+            build_id: build.into(),
+            percentage,
+        });
         routing.percentage_changed_ns = since;
         deployment
     }
 
     fn current(deployments: &[DeploymentRecord]) -> Option<String> {
-        routing_of("q", WORKFLOWS, deployments).current.map(|version| version.to_string())
+        routing_of("q", WORKFLOWS, deployments)
+            .current
+            .map(|version| version.to_string())
     }
 
     #[test]
     fn workflows_have_the_places_in_ramps_that_they_have_in_temporal() {
-        let places = [("a", 23.668), ("wf", 87.569), ("order-1", 35.987), ("order-12345", 87.023), ("naïve", 75.182)];
+        let places = [
+            ("a", 23.668),
+            ("wf", 87.569),
+            ("order-1", 35.987),
+            ("order-12345", 87.023),
+            ("naïve", 75.182),
+        ];
         for (id, place) in places {
-            assert!((place_in_ramp(id) - place).abs() < 0.001, "{id} is at {}", place_in_ramp(id));
+            assert!(
+                (place_in_ramp(id) - place).abs() < 0.001,
+                "{id} is at {}",
+                place_in_ramp(id)
+            );
         }
     }
 
     #[test]
     fn a_ramp_takes_its_share() {
         let to = Some(Version::new("d", "2"));
-        let ramp = |percentage| Ramp { to: to.clone(), percentage, revision: 2 };
+        let ramp = |percentage| Ramp {
+            to: to.clone(),
+            percentage,
+            revision: 2,
+        };
         let routing = |percentage| QueueRouting {
             current: Some(Version::new("d", "1")),
             current_revision: 1,
@@ -175,8 +221,14 @@ mod tests {
         assert_eq!(target(23.0, "a").as_deref(), Some("1"));
         assert_eq!(target(24.0, "a").as_deref(), Some("2"));
         assert_eq!(target(24.0, "wf").as_deref(), Some("1"));
-        assert!((0..1_000).all(|n| !ramp(0.0).takes(&n.to_string()) && ramp(100.0).takes(&n.to_string())));
-        assert_eq!((routing(24.0).choice("a").1, routing(24.0).choice("wf").1), (2, 1));
+        assert!(
+            (0..1_000)
+                .all(|n| !ramp(0.0).takes(&n.to_string()) && ramp(100.0).takes(&n.to_string()))
+        );
+        assert_eq!(
+            (routing(24.0).choice("a").1, routing(24.0).choice("wf").1),
+            (2, 1)
+        );
     }
 
     #[test]
@@ -187,9 +239,20 @@ mod tests {
         let (a, b) = (deployment("a", "1", 5), deployment("b", "2", 6));
         assert_eq!(current(&[a.clone(), b.clone()]).as_deref(), Some("b:2"));
         assert_eq!(current(&[b, a.clone()]).as_deref(), Some("b:2"));
-        assert_eq!(current(&[a.clone(), deployment("b", "", 7)]).as_deref(), Some("a:1"), "it comes back");
-        assert_eq!(current(&[a.clone(), deployment("b", "elsewhere", 7)]).as_deref(), Some("a:1"));
-        assert_eq!(routing_of("q", TaskQueueType::Activity, &[a]).current, None, "each type by itself");
+        assert_eq!(
+            current(&[a.clone(), deployment("b", "", 7)]).as_deref(),
+            Some("a:1"),
+            "it comes back"
+        );
+        assert_eq!(
+            current(&[a.clone(), deployment("b", "elsewhere", 7)]).as_deref(),
+            Some("a:1")
+        );
+        assert_eq!(
+            routing_of("q", TaskQueueType::Activity, &[a]).current,
+            None,
+            "each type by itself"
+        );
     }
 
     #[test]
@@ -201,8 +264,15 @@ mod tests {
         let a = with_ramp(deployment("a", "1", 5), "2", 10.0, 9);
         let b = with_ramp(deployment("b", "1", 7), "2", 20.0, 8);
         assert_eq!(ramp(&[a, b.clone()]), Some((Some("a:2".into()), 10.0)));
-        assert_eq!(ramp(&[with_ramp(deployment("a", "1", 5), "", 10.0, 9)]), Some((None, 10.0)));
-        assert_eq!(ramp(&[with_ramp(deployment("a", "elsewhere", 5), "", 10.0, 9)]), None, "not one of its queues");
+        assert_eq!(
+            ramp(&[with_ramp(deployment("a", "1", 5), "", 10.0, 9)]),
+            Some((None, 10.0))
+        );
+        assert_eq!(
+            ramp(&[with_ramp(deployment("a", "elsewhere", 5), "", 10.0, 9)]),
+            None,
+            "not one of its queues"
+        );
         assert_eq!(
             ramp(&[with_ramp(deployment("a", "1", 5), "elsewhere", 10.0, 9), b]),
             Some((Some("b:2".into()), 20.0))

@@ -26,7 +26,10 @@ impl fmt::Display for Version {
 impl Version {
     /// The version with these names.
     pub fn new(deployment: impl Into<String>, build: impl Into<String>) -> Self {
-        Self { deployment: deployment.into(), build: build.into() }
+        Self {
+            deployment: deployment.into(),
+            build: build.into(),
+        }
     }
 
     /// The version that a message names. An empty message names none.
@@ -39,15 +42,22 @@ impl Version {
     /// The version of a versioned worker; none if the worker is not versioned, whatever names it tells.
     #[must_use]
     pub fn of_worker(options: Option<&WorkerDeploymentOptions>) -> Option<Self> {
-        let versioned =
-            options.filter(|options| options.worker_versioning_mode() == WorkerVersioningMode::Versioned)?;
-        Some(Self::new(versioned.deployment_name.clone(), versioned.build_id.clone()))
+        let versioned = options.filter(|options| {
+            options.worker_versioning_mode() == WorkerVersioningMode::Versioned
+        })?;
+        Some(Self::new(
+            versioned.deployment_name.clone(),
+            versioned.build_id.clone(),
+        ))
     }
 
     /// The version as a message.
     #[must_use]
     pub fn message(&self) -> WorkerDeploymentVersion {
-        WorkerDeploymentVersion { deployment_name: self.deployment.clone(), build_id: self.build.clone() }
+        WorkerDeploymentVersion {
+            deployment_name: self.deployment.clone(),
+            build_id: self.build.clone(),
+        }
     }
 
     /// The version that a text of the old form names, `name.build`. Both must be there.
@@ -68,7 +78,10 @@ impl Version {
 /// A version, or none, in the old form that deprecated fields have.
 #[must_use]
 pub fn old_string(version: Option<&Version>) -> String {
-    version.map_or_else(|| UNVERSIONED.into(), |version| format!("{}.{}", version.deployment, version.build))
+    version.map_or_else(
+        || UNVERSIONED.into(),
+        |version| format!("{}.{}", version.deployment, version.build),
+    )
 }
 
 #[cfg(test)]
@@ -78,7 +91,13 @@ mod tests {
     #[test]
     fn a_version_is_read_as_it_was_written() {
         let version = Version::new("d", "b.3:x");
-        assert_eq!((version.to_string().as_str(), old_string(Some(&version)).as_str()), ("d:b.3:x", "d.b.3:x"));
+        assert_eq!(
+            (
+                version.to_string().as_str(),
+                old_string(Some(&version)).as_str()
+            ),
+            ("d:b.3:x", "d.b.3:x")
+        );
         assert_eq!(Version::of_string("d:b.3:x"), Some(version.clone()));
         assert_eq!(Version::of_old_string("d.b.3:x"), Some(version.clone()));
         assert_eq!(Version::of(&version.message()), Some(version));
@@ -95,8 +114,14 @@ mod tests {
             build_id: "1".into(),
             worker_versioning_mode: WorkerVersioningMode::Unversioned as i32,
         };
-        assert_eq!((Version::of_worker(Some(&options)), Version::of_worker(None)), (None, None));
+        assert_eq!(
+            (Version::of_worker(Some(&options)), Version::of_worker(None)),
+            (None, None)
+        );
         options.worker_versioning_mode = WorkerVersioningMode::Versioned as i32;
-        assert_eq!(Version::of_worker(Some(&options)), Some(Version::new("d", "1")));
+        assert_eq!(
+            Version::of_worker(Some(&options)),
+            Some(Version::new("d", "1"))
+        );
     }
 }

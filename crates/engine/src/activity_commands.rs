@@ -21,30 +21,64 @@ fn means_standalone(tx: &Transaction<'_>, target: Option<&ActivityTarget>) -> bo
     }
 }
 
-pub(crate) fn start_polled(tx: &mut Transaction<'_>, c: &log::StartActivityTask) -> ApplyResult<Reply> {
-    if is_standalone(tx, c.scheduled_event_id) { worker::start_polled(tx, c) } else { activities::start_polled(tx, c) }
+pub(crate) fn start_polled(
+    tx: &mut Transaction<'_>,
+    c: &log::StartActivityTask,
+) -> ApplyResult<Reply> {
+    if is_standalone(tx, c.scheduled_event_id) {
+        worker::start_polled(tx, c)
+    } else {
+        activities::start_polled(tx, c)
+    }
 }
 
 pub(crate) fn abandon(tx: &mut Transaction<'_>, c: &log::AbandonAttempt) -> ApplyResult<Reply> {
-    if is_standalone(tx, c.scheduled_event_id) { worker::abandon(tx, c) } else { activities::abandon(tx, c) }
+    if is_standalone(tx, c.scheduled_event_id) {
+        worker::abandon(tx, c)
+    } else {
+        activities::abandon(tx, c)
+    }
 }
 
 pub(crate) fn complete(tx: &mut Transaction<'_>, c: &log::CompleteActivity) -> ApplyResult<Reply> {
-    if means_standalone(tx, c.target.as_ref()) { worker::complete(tx, c) } else { activities::complete(tx, c) }
+    if means_standalone(tx, c.target.as_ref()) {
+        worker::complete(tx, c)
+    } else {
+        activities::complete(tx, c)
+    }
 }
 
 pub(crate) fn fail(tx: &mut Transaction<'_>, c: &log::FailActivity) -> ApplyResult<Reply> {
-    if means_standalone(tx, c.target.as_ref()) { worker::fail(tx, c) } else { activities::fail(tx, c) }
+    if means_standalone(tx, c.target.as_ref()) {
+        worker::fail(tx, c)
+    } else {
+        activities::fail(tx, c)
+    }
 }
 
 pub(crate) fn cancel(tx: &mut Transaction<'_>, c: &log::CancelActivity) -> ApplyResult<Reply> {
-    if means_standalone(tx, c.target.as_ref()) { worker::cancel(tx, c) } else { activities::cancel(tx, c) }
+    if means_standalone(tx, c.target.as_ref()) {
+        worker::cancel(tx, c)
+    } else {
+        activities::cancel(tx, c)
+    }
 }
 
-pub(crate) fn heartbeat(tx: &mut Transaction<'_>, c: &log::HeartbeatActivity) -> ApplyResult<Reply> {
-    if means_standalone(tx, c.target.as_ref()) { worker::heartbeat(tx, c) } else { activities::heartbeat(tx, c) }
+pub(crate) fn heartbeat(
+    tx: &mut Transaction<'_>,
+    c: &log::HeartbeatActivity,
+) -> ApplyResult<Reply> {
+    if means_standalone(tx, c.target.as_ref()) {
+        worker::heartbeat(tx, c)
+    } else {
+        activities::heartbeat(tx, c)
+    }
 }
 
 pub(crate) fn operate(tx: &mut Transaction<'_>, c: &log::OperateActivities) -> ApplyResult<Reply> {
-    if c.is_standalone { operations::operate(tx, c) } else { activity_operations::operate(tx, c) }
+    if c.is_standalone {
+        operations::operate(tx, c)
+    } else {
+        activity_operations::operate(tx, c)
+    }
 }

@@ -8,7 +8,8 @@ use mainstay_api::record::{BatchRecord, ListSpace, TimerRow, VisibilityRecord, t
 use mainstay_api::temporal::batch::v1::BatchOperationInfo;
 use mainstay_api::temporal::common::v1::{Execution, SearchAttributes};
 use mainstay_api::temporal::enums::v1::{
-    BatchOperationState as State, BatchOperationType as Type, ExecutionType, WorkflowExecutionStatus as Status,
+    BatchOperationState as State, BatchOperationType as Type, ExecutionType,
+    WorkflowExecutionStatus as Status,
 };
 use mainstay_api::temporal::workflowservice::v1::{
     DescribeBatchOperationResponse, StartBatchOperationRequest, StopBatchOperationRequest,
@@ -55,10 +56,14 @@ impl Job {
             Some(O::CancellationOperation(o)) => (Type::CancelWorkflow, &o.identity),
             Some(O::DeletionOperation(o)) => (Type::DeleteWorkflow, &o.identity),
             Some(O::ResetOperation(o)) => (Type::ResetWorkflow, &o.identity),
-            Some(O::UpdateWorkflowOptionsOperation(o)) => (Type::UpdateWorkflowExecutionOptions, &o.identity),
+            Some(O::UpdateWorkflowOptionsOperation(o)) => {
+                (Type::UpdateWorkflowExecutionOptions, &o.identity)
+            }
             Some(O::UnpauseActivitiesOperation(o)) => (Type::UnpauseActivity, &o.identity),
             Some(O::ResetActivitiesOperation(o)) => (Type::ResetActivity, &o.identity),
-            Some(O::UpdateActivityOptionsOperation(o)) => (Type::UpdateActivityOptions, &o.identity),
+            Some(O::UpdateActivityOptionsOperation(o)) => {
+                (Type::UpdateActivityOptions, &o.identity)
+            }
             Some(O::CancelActivitiesOperation(o)) => (Type::CancelActivity, &o.identity),
             Some(O::TerminateActivitiesOperation(o)) => (Type::TerminateActivity, &o.identity),
             Some(O::DeleteActivitiesOperation(_)) => (Type::DeleteActivity, ""),
@@ -87,7 +92,9 @@ impl Job {
             identity: identity.to_string(),
             reason: self.request.reason.clone(),
             query: self.request.visibility_query.clone(),
-            executions: listed.chain(self.request.target_executions.iter().cloned()).collect(),
+            executions: listed
+                .chain(self.request.target_executions.iter().cloned())
+                .collect(),
         }
     }
 
@@ -110,7 +117,9 @@ pub fn target_type(operation: Option<&Operation>) -> ExecutionType {
     use Operation as O;
     match operation {
         Some(
-            O::CancelActivitiesOperation(_) | O::TerminateActivitiesOperation(_) | O::DeleteActivitiesOperation(_),
+            O::CancelActivitiesOperation(_)
+            | O::TerminateActivitiesOperation(_)
+            | O::DeleteActivitiesOperation(_),
         ) => ExecutionType::Activity,
         _ => ExecutionType::Workflow,
     }
@@ -135,20 +144,36 @@ pub fn read(store: &dyn Store, entity: &EntityKey) -> Result<Result<Job, Error>,
 }
 
 fn record_row() -> Row {
-    Row { table: Table::Batch, run: None, id: Vec::new() }
+    Row {
+        table: Table::Batch,
+        run: None,
+        id: Vec::new(),
+    }
 }
 
 fn request_row() -> Row {
-    Row { table: Table::BatchRequest, run: None, id: Vec::new() }
+    Row {
+        table: Table::BatchRequest,
+        run: None,
+        id: Vec::new(),
+    }
 }
 
 fn load(tx: &Transaction<'_>) -> ApplyResult<BatchRecord> {
-    let job_id = tx.entity.workflow_id.strip_prefix(EntityKind::BatchJob.prefix()).unwrap_or_default().to_string();
+    let job_id = tx
+        .entity
+        .workflow_id
+        .strip_prefix(EntityKind::BatchJob.prefix())
+        .unwrap_or_default()
+        .to_string();
     let missing = || Error::not_found(format!("workflow not found for ID: {job_id}"));
     Ok(tx.get::<BatchRecord>(&record_row())?.ok_or_else(missing)?)
 }
 
-pub(crate) fn start(tx: &mut Transaction<'_>, request: &StartBatchOperationRequest) -> ApplyResult<Reply> {
+pub(crate) fn start(
+    tx: &mut Transaction<'_>,
+    request: &StartBatchOperationRequest,
+) -> ApplyResult<Reply> {
     if let Some(existing) = tx.get::<BatchRecord>(&record_row())? {
         return Err(already_started(&existing).into());
     }
@@ -202,7 +227,11 @@ pub(crate) fn advance(tx: &mut Transaction<'_>, report: &AdvanceBatch) -> ApplyR
         return Err(Error::FailedPrecondition("the batch job is elsewhere".into()).into());
     }
     record.position = report.to.clone();
-    record.total = if report.total == 0 { record.total } else { report.total };
+    record.total = if report.total == 0 {
+        record.total
+    } else {
+        report.total
+    };
     record.complete += report.complete;
     record.failed += report.failed;
     if report.state() != State::Unspecified {
@@ -230,7 +259,10 @@ fn save(tx: &mut Transaction<'_>, record: &BatchRecord) {
 /// The retention of a job is over.
 pub(crate) fn forget(tx: &mut Transaction<'_>, row: &TimerRow) -> ApplyResult<()> {
     tx.remove_timer(row.clone());
-    let Some(record) = tx.get::<BatchRecord>(&record_row())?.filter(|record| record.run_id == row.run_id) else {
+    let Some(record) = tx
+        .get::<BatchRecord>(&record_row())?
+        .filter(|record| record.run_id == row.run_id)
+    else {
         return Ok(());
     };
     tx.remove_visibility(visibility(tx, &record));
@@ -241,7 +273,9 @@ pub(crate) fn forget(tx: &mut Transaction<'_>, row: &TimerRow) -> ApplyResult<()
 
 /// Removes a job, if there is one, whatever its state.
 pub(crate) fn erase(tx: &mut Transaction<'_>) -> ApplyResult<()> {
-    let Some(record) = tx.get::<BatchRecord>(&record_row())? else { return Ok(()) };
+    let Some(record) = tx.get::<BatchRecord>(&record_row())? else {
+        return Ok(());
+    };
     if record.close_ns != 0 {
         let due_ns = record.close_ns.saturating_add(tx.namespace()?.retention_ns);
         tx.remove_timer(timer(tx, &record, due_ns));

@@ -24,8 +24,14 @@ pub(crate) fn fire(tx: &mut Transaction<'_>, command: &log::FireTimers) -> Apply
     let mut by_run: BTreeMap<(EntityKey, String), Vec<TimerRow>> = BTreeMap::new();
     for row in &command.rows {
         if row.due_ns <= tx.now() {
-            let entity = EntityKey { namespace_id: row.namespace_id.clone(), workflow_id: row.workflow_id.clone() };
-            by_run.entry((entity, row.run_id.clone())).or_default().push(row.clone());
+            let entity = EntityKey {
+                namespace_id: row.namespace_id.clone(),
+                workflow_id: row.workflow_id.clone(),
+            };
+            by_run
+                .entry((entity, row.run_id.clone()))
+                .or_default()
+                .push(row.clone());
         }
     }
     // The release of a restored cluster proposes its rows only once.
@@ -33,17 +39,29 @@ pub(crate) fn fire(tx: &mut Transaction<'_>, command: &log::FireTimers) -> Apply
     for ((entity, run_id), rows) in by_run {
         tx.switch(entity);
         // The oldest timer always fires, wherever its entity sorts. The leader proposes the others again.
-        if is_bounded && tx.written_bytes >= PACED_BYTES.get() && rows.first() != command.rows.first() {
+        if is_bounded
+            && tx.written_bytes >= PACED_BYTES.get()
+            && rows.first() != command.rows.first()
+        {
             continue;
         }
         match rows.first() {
-            Some(row) if row.kind() == Kind::Schedule => drop(schedule::fire(tx, row, command.missed_until_ns)?),
+            Some(row) if row.kind() == Kind::Schedule => {
+                drop(schedule::fire(tx, row, command.missed_until_ns)?)
+            }
             Some(row) if row.kind() == Kind::Batch => batch::forget(tx, row)?,
-            Some(row) if matches!(row.kind(), Kind::StandaloneOperation | Kind::StandaloneRetention) => {
-                rows.iter().try_for_each(|row| standalone::timer_fired(tx, row))?;
+            Some(row)
+                if matches!(
+                    row.kind(),
+                    Kind::StandaloneOperation | Kind::StandaloneRetention
+                ) =>
+            {
+                rows.iter()
+                    .try_for_each(|row| standalone::timer_fired(tx, row))?;
             }
             _ if standalone_activity::has_run(tx, &run_id)? => {
-                rows.iter().try_for_each(|row| standalone_activity::timers::fire(tx, row))?;
+                rows.iter()
+                    .try_for_each(|row| standalone_activity::timers::fire(tx, row))?;
             }
             _ => fire_run(tx, &run_id, rows)?,
         }
@@ -67,7 +85,9 @@ fn fire_run(tx: &mut Transaction<'_>, run_id: &str, rows: Vec<TimerRow>) -> Appl
     let mut run = Run::load(tx, &record.run_id)?;
     let (mut changed, mut wake) = (false, false);
     for mut row in rows {
-        row.due_ns = row.due_ns.saturating_add(run_clock::skipped_ns(&run.record));
+        row.due_ns = row
+            .due_ns
+            .saturating_add(run_clock::skipped_ns(&run.record));
         if !tx.has_timer(&row)? {
             sometimes!("timers: stale row skipped");
             continue;
@@ -75,7 +95,11 @@ fn fire_run(tx: &mut Transaction<'_>, run_id: &str, rows: Vec<TimerRow>) -> Appl
         tx.remove_timer(row.clone());
         if row.kind() == Kind::Retention {
             sometimes!(!run.is_open(), "retention: closed run deleted");
-            return if run.is_open() { Ok(()) } else { lifecycle::erase(tx, &run) };
+            return if run.is_open() {
+                Ok(())
+            } else {
+                lifecycle::erase(tx, &run)
+            };
         }
         if row.kind() == Kind::Callback {
             callbacks::timer_fired(tx, &run, &row)?;
@@ -114,7 +138,9 @@ fn fire_row(tx: &mut Transaction<'_>, run: &mut Run, row: &TimerRow) -> ApplyRes
             time_skipping::target_reached(tx, run, row);
             Ok(false)
         }
-        Kind::Retention | Kind::Callback | Kind::Batch | Kind::Schedule | Kind::Unspecified => Ok(false),
+        Kind::Retention | Kind::Callback | Kind::Batch | Kind::Schedule | Kind::Unspecified => {
+            Ok(false)
+        }
         Kind::StandaloneOperation | Kind::StandaloneRetention => Ok(false),
     }
 }
@@ -127,11 +153,20 @@ pub fn is_timer_of_running_task(store: &dyn Store, row: &TimerRow) -> Result<boo
     let (Kind::Activity, Ok(run)) = (row.kind(), row.run_id.parse()) else {
         return Ok(row.kind() == Kind::WorkflowTask);
     };
-    let entity = EntityKey { namespace_id: row.namespace_id.clone(), workflow_id: row.workflow_id.clone() };
+    let entity = EntityKey {
+        namespace_id: row.namespace_id.clone(),
+        workflow_id: row.workflow_id.clone(),
+    };
     let activity = if row.id == 0 {
-        standalone_activity::read(store, &entity, &row.run_id)?.ok().and_then(|record| record.activity)
+        standalone_activity::read(store, &entity, &row.run_id)?
+            .ok()
+            .and_then(|record| record.activity)
     } else {
-        Transaction::new(Context::of_reader(), store, entity.into()).get(&numbered(Table::Activity, run, row.id))?
+        Transaction::new(Context::of_reader(), store, entity.into()).get(&numbered(
+            Table::Activity,
+            run,
+            row.id,
+        ))?
     };
     Ok(activity.is_some_and(|activity: ActivityRecord| activity.started_ns != 0))
 }

@@ -13,24 +13,40 @@ const REPLY_TAG: u32 = 1;
 
 impl From<Error> for Refusal {
     fn from(error: Error) -> Self {
-        let of = |kind: Kind, message: String| Self { kind: kind as i32, message, ..Self::default() };
+        let of = |kind: Kind, message: String| Self {
+            kind: kind as i32,
+            message,
+            ..Self::default()
+        };
         match error {
             Error::NotFound(text) => of(Kind::NotFound, text),
-            Error::InvalidArgument(text) | Error::BadCommandSequence(text) => of(Kind::InvalidArgument, text),
+            Error::InvalidArgument(text) | Error::BadCommandSequence(text) => {
+                of(Kind::InvalidArgument, text)
+            }
             Error::FailedPrecondition(text) => of(Kind::FailedPrecondition, text),
             Error::WorkflowNotReady(text) => of(Kind::WorkflowNotReady, text),
-            Error::AlreadyStarted { message, start_request_id, run_id, first_execution_run_id } => {
-                Self { start_request_id, run_id, first_execution_run_id, ..of(Kind::AlreadyStarted, message) }
-            }
+            Error::AlreadyStarted {
+                message,
+                start_request_id,
+                run_id,
+                first_execution_run_id,
+            } => Self {
+                start_request_id,
+                run_id,
+                first_execution_run_id,
+                ..of(Kind::AlreadyStarted, message)
+            },
             Error::NamespaceNotFound(name) => of(Kind::NamespaceNotFound, name),
             Error::NamespaceAlreadyExists(text) => of(Kind::NamespaceAlreadyExists, text),
             Error::AlreadyExists(text) => of(Kind::AlreadyExists, text),
-            Error::ResourceExhausted { cause, message } => {
-                Self { cause: cause as i32, ..of(Kind::ResourceExhausted, message) }
-            }
-            Error::QueryFailed { message, failure } => {
-                Self { failure: Some(*failure), ..of(Kind::QueryFailed, message) }
-            }
+            Error::ResourceExhausted { cause, message } => Self {
+                cause: cause as i32,
+                ..of(Kind::ResourceExhausted, message)
+            },
+            Error::QueryFailed { message, failure } => Self {
+                failure: Some(*failure),
+                ..of(Kind::QueryFailed, message)
+            },
             Error::Aborted(text) => of(Kind::Aborted, text),
             Error::DeadlineExceeded(text) => of(Kind::DeadlineExceeded, text),
             Error::Unavailable(text) => of(Kind::Unavailable, text),
@@ -48,26 +64,47 @@ impl From<Error> for Refusal {
 impl From<Refusal> for Error {
     fn from(refusal: Refusal) -> Self {
         let kind = refusal.kind();
-        let Refusal { message, cause, start_request_id, run_id, first_execution_run_id, failure, .. } = refusal;
+        let Refusal {
+            message,
+            cause,
+            start_request_id,
+            run_id,
+            first_execution_run_id,
+            failure,
+            ..
+        } = refusal;
         let reason = Reason::of(&message);
         match kind {
             Kind::Internal if reason == Some(Reason::Discarded) => Self::Discarded,
             Kind::Unavailable if reason == Some(Reason::DiscardPending) => Self::DiscardPending,
-            Kind::InvalidArgument if reason == Some(Reason::BadCommandSequence) => Self::BadCommandSequence(message),
-            Kind::Aborted if reason == Some(Reason::CompletionPagesLost) => Self::CompletionPagesLost,
+            Kind::InvalidArgument if reason == Some(Reason::BadCommandSequence) => {
+                Self::BadCommandSequence(message)
+            }
+            Kind::Aborted if reason == Some(Reason::CompletionPagesLost) => {
+                Self::CompletionPagesLost
+            }
             Kind::NotFound => Self::NotFound(message),
             Kind::InvalidArgument => Self::InvalidArgument(message),
             Kind::FailedPrecondition => Self::FailedPrecondition(message),
             Kind::WorkflowNotReady => Self::WorkflowNotReady(message),
-            Kind::AlreadyStarted => Self::AlreadyStarted { message, start_request_id, run_id, first_execution_run_id },
+            Kind::AlreadyStarted => Self::AlreadyStarted {
+                message,
+                start_request_id,
+                run_id,
+                first_execution_run_id,
+            },
             Kind::NamespaceNotFound => Self::NamespaceNotFound(message),
             Kind::NamespaceAlreadyExists => Self::NamespaceAlreadyExists(message),
             Kind::AlreadyExists => Self::AlreadyExists(message),
             Kind::ResourceExhausted => {
-                let cause = ResourceExhaustedCause::try_from(cause).unwrap_or(ResourceExhaustedCause::Unspecified);
+                let cause = ResourceExhaustedCause::try_from(cause)
+                    .unwrap_or(ResourceExhaustedCause::Unspecified);
                 Self::ResourceExhausted { cause, message }
             }
-            Kind::QueryFailed => Self::QueryFailed { message, failure: Box::new(failure.unwrap_or_default()) },
+            Kind::QueryFailed => Self::QueryFailed {
+                message,
+                failure: Box::new(failure.unwrap_or_default()),
+            },
             Kind::Aborted => Self::Aborted(message),
             Kind::DeadlineExceeded => Self::DeadlineExceeded(message),
             Kind::Unavailable => Self::Unavailable(message),
@@ -80,7 +117,9 @@ impl From<Refusal> for Error {
 /// What came of a command, as an encoded [`Outcome`]: without copying the reply.
 #[must_use]
 pub fn encoded_outcome(result: &Result<Reply, Error>) -> Vec<u8> {
-    let Ok(reply) = result else { return outcome_of(result.clone()).encode_to_vec() };
+    let Ok(reply) = result else {
+        return outcome_of(result.clone()).encode_to_vec();
+    };
     let mut encoded = Vec::with_capacity(reply.encoded_len() + 4);
     prost::encoding::message::encode(REPLY_TAG, reply, &mut encoded);
     debug_assert_eq!(
@@ -98,11 +137,16 @@ pub fn outcome_of(result: Result<Reply, Error>) -> Outcome {
         Ok(reply) => outcome::Outcome::Reply(reply),
         Err(error) => {
             let told = || Error::from(Refusal::from(error.clone()));
-            debug_assert!(error == Error::Moved || told() == error, "a repeated command would be refused otherwise");
+            debug_assert!(
+                error == Error::Moved || told() == error,
+                "a repeated command would be refused otherwise"
+            );
             outcome::Outcome::Refusal(error.into())
         }
     };
-    Outcome { outcome: Some(outcome) }
+    Outcome {
+        outcome: Some(outcome),
+    }
 }
 
 /// What such a message says.
@@ -125,7 +169,10 @@ mod tests {
     #[test]
     fn nothing_of_a_refusal_is_lost() {
         let text = || "t".to_string();
-        let failure = Box::new(Failure { message: "f".into(), ..Failure::default() });
+        let failure = Box::new(Failure {
+            message: "f".into(),
+            ..Failure::default()
+        });
         let errors = [
             Error::NotFound(text()),
             Error::InvalidArgument(text()),
@@ -140,8 +187,14 @@ mod tests {
             Error::NamespaceNotFound(text()),
             Error::NamespaceAlreadyExists(text()),
             Error::AlreadyExists(text()),
-            Error::ResourceExhausted { cause: ResourceExhaustedCause::BusyWorkflow, message: text() },
-            Error::QueryFailed { message: text(), failure },
+            Error::ResourceExhausted {
+                cause: ResourceExhaustedCause::BusyWorkflow,
+                message: text(),
+            },
+            Error::QueryFailed {
+                message: text(),
+                failure,
+            },
             Error::Aborted(text()),
             Error::DeadlineExceeded(text()),
             Error::Unavailable(text()),
@@ -149,7 +202,10 @@ mod tests {
             Error::Internal(text()),
         ];
         for error in errors {
-            assert_eq!(encoded_outcome(&Err(error.clone())), outcome_of(Err(error.clone())).encode_to_vec());
+            assert_eq!(
+                encoded_outcome(&Err(error.clone())),
+                outcome_of(Err(error.clone())).encode_to_vec()
+            );
             assert_eq!(result_of(outcome_of(Err(error.clone()))), Err(error));
         }
     }
@@ -157,7 +213,10 @@ mod tests {
     #[test]
     fn an_outcome_is_encoded_as_its_message() {
         let reply = crate::empty();
-        assert_eq!(encoded_outcome(&Ok(reply.clone())), outcome_of(Ok(reply)).encode_to_vec());
+        assert_eq!(
+            encoded_outcome(&Ok(reply.clone())),
+            outcome_of(Ok(reply)).encode_to_vec()
+        );
     }
 
     #[test]
@@ -165,7 +224,10 @@ mod tests {
         for (error, kind) in [
             (Error::Discarded, Kind::Internal),
             (Error::DiscardPending, Kind::Unavailable),
-            (Error::BadCommandSequence("invalid command sequence: []".into()), Kind::InvalidArgument),
+            (
+                Error::BadCommandSequence("invalid command sequence: []".into()),
+                Kind::InvalidArgument,
+            ),
             (Error::CompletionPagesLost, Kind::Aborted),
         ] {
             let refusal = Refusal::from(error.clone());

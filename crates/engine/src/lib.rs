@@ -44,7 +44,9 @@ pub use state::event::ends_run;
 pub use state::requests::row_of_start;
 pub use state::run::listed_run;
 pub use state::run_clock::{shard_ns, skipped_ns};
-pub use state::run_version::{named_in_any_form as version_named_by, of_tasks as versioning_of_tasks};
+pub use state::run_version::{
+    named_in_any_form as version_named_by, of_tasks as versioning_of_tasks,
+};
 pub use state::search_attributes;
 pub use state::store::{Change, EntityKey, Fault, MessageId, Row, Store, Table};
 pub use state::transaction::details_row;
@@ -72,7 +74,8 @@ use std::sync::Arc;
 use state::transaction::Transaction;
 use tasks::workflow_task;
 use workflow::{
-    cancellation, close_attempt, early_limits, import, options, pause, reset, signals, start, time_skipping,
+    cancellation, close_attempt, early_limits, import, options, pause, reset, signals, start,
+    time_skipping,
 };
 
 /// What apply may know of the world.
@@ -93,7 +96,10 @@ pub struct Context {
 impl Context {
     /// For what only reads rows.
     pub(crate) fn of_reader() -> Self {
-        Self { version: features::NEWEST, ..Self::default() }
+        Self {
+            version: features::NEWEST,
+            ..Self::default()
+        }
     }
 }
 
@@ -134,13 +140,20 @@ pub(crate) type ApplyResult<T> = Result<T, Stop>;
 ///
 /// # Errors
 /// Only if the store fails or holds bytes that do not decode; then nothing may be written.
-pub fn apply<'a>(context: &Context, store: &'a dyn Store, command: &'a log::Command) -> Result<Outcome, Fault> {
+pub fn apply<'a>(
+    context: &Context,
+    store: &'a dyn Store,
+    command: &'a log::Command,
+) -> Result<Outcome, Fault> {
     let mut tx = Transaction::new(*context, store, Arc::new(EntityKey::of(command)));
     tx.speculative = &command.speculative_tasks;
     if tx.has(features::WORKFLOW_VERSIONS) {
         tx.queue_versions = &command.queue_versions;
     }
-    tx.principal = command.principal.as_ref().filter(|_| tx.has(features::PRINCIPALS));
+    tx.principal = command
+        .principal
+        .as_ref()
+        .filter(|_| tx.has(features::PRINCIPALS));
     let answer = dispatch(&mut tx, command).and_then(|mut reply| {
         early_limits::end_oversized(&mut tx)?;
         time_skipping::skip_idle(&mut tx)?;
@@ -159,14 +172,24 @@ pub fn apply<'a>(context: &Context, store: &'a dyn Store, command: &'a log::Comm
         Err(Stop::Broken(fault)) => return Err(fault),
     };
     let notes = std::mem::take(&mut tx.notes);
-    Ok(Outcome { reply, changes: tx.into_changes()?, notes })
+    Ok(Outcome {
+        reply,
+        changes: tx.into_changes()?,
+        notes,
+    })
 }
 
 fn dispatch(tx: &mut Transaction<'_>, command: &log::Command) -> ApplyResult<Reply> {
-    let Some(op) = &command.op else { return Err(newer().into()) };
+    let Some(op) = &command.op else {
+        return Err(newer().into());
+    };
     if command.force && tx.has(features::FAULT_ISOLATION) {
         // The shard removes rows by force itself.
-        return if let Op::Terminate(c) = op { cancellation::terminate_by_force(tx, c) } else { Ok(empty()) };
+        return if let Op::Terminate(c) = op {
+            cancellation::terminate_by_force(tx, c)
+        } else {
+            Ok(empty())
+        };
     }
     tx.hit_failpoint();
     let spec = OpSpec::of(Some(op));
@@ -251,5 +274,8 @@ pub fn empty() -> Reply {
 }
 
 pub(crate) fn reply_of(reply: reply::Reply) -> Reply {
-    Reply { reply: Some(reply), ..Reply::default() }
+    Reply {
+        reply: Some(reply),
+        ..Reply::default()
+    }
 }

@@ -13,17 +13,28 @@ use crate::{ApplyResult, Error, empty, schedule};
 /// # Errors
 /// UNAVAILABLE, which clients retry.
 pub fn ensure_not_held(namespace: &NamespaceRecord) -> Result<(), Error> {
-    let reason = match namespace.migration.as_ref().filter(|_| namespace.is_held()).map(|it| it.phase()) {
+    let reason = match namespace
+        .migration
+        .as_ref()
+        .filter(|_| namespace.is_held())
+        .map(|it| it.phase())
+    {
         None => return Ok(()),
         Some(Phase::Aborted) => "its migration was aborted; use the server that it came from",
         Some(_) => "it can be read, and begins to work when `mainstay migrate` has opened it",
     };
-    Err(Error::Unavailable(format!("namespace {} is held: {reason}", namespace.name)))
+    Err(Error::Unavailable(format!(
+        "namespace {} is held: {reason}",
+        namespace.name
+    )))
 }
 
 pub(crate) fn import(tx: &mut Transaction<'_>, command: &ImportCopy) -> ApplyResult<Reply> {
     let namespace = tx.namespace()?;
-    let copying = namespace.migration.as_ref().filter(|it| matches!(it.phase(), Phase::Copying | Phase::Fenced));
+    let copying = namespace
+        .migration
+        .as_ref()
+        .filter(|it| matches!(it.phase(), Phase::Copying | Phase::Fenced));
     if copying.is_none_or(|migration| command.pass < migration.pass) {
         let text = format!(
             "namespace {} takes no copies of pass {}: has another `mainstay migrate` taken over?",
@@ -33,7 +44,10 @@ pub(crate) fn import(tx: &mut Transaction<'_>, command: &ImportCopy) -> ApplyRes
     }
     match &command.change {
         Some(Change::Run(run)) => copy::put(tx, run)?,
-        Some(Change::RemovedRunId(id)) => copy::remove(tx, id.parse().map_err(|_| Error::invalid("Invalid RunId."))?)?,
+        Some(Change::RemovedRunId(id)) => copy::remove(
+            tx,
+            id.parse().map_err(|_| Error::invalid("Invalid RunId."))?,
+        )?,
         Some(Change::ScheduledBy(by)) => copy::link(tx, by)?,
         Some(Change::Schedule(copied)) => schedule::put_copy(tx, copied)?,
         None => return Err(Error::invalid("change must be set").into()),

@@ -1,8 +1,12 @@
 //! The calls that a shard's leader makes for Nexus operations and callbacks: what a task row asks it to send, and where results go.
 
 use mainstay_api::log::nexus_result::Result as Outcome;
-use mainstay_api::log::{CompleteNexusOperation, EndNexusAttempt, NexusCompletion, NexusResult, Reply};
-use mainstay_api::record::{CallAttempts, CallbackRecord, NexusOperationRecord, TaskRow, task_row::Kind};
+use mainstay_api::log::{
+    CompleteNexusOperation, EndNexusAttempt, NexusCompletion, NexusResult, Reply,
+};
+use mainstay_api::record::{
+    CallAttempts, CallbackRecord, NexusOperationRecord, TaskRow, task_row::Kind,
+};
 use mainstay_api::temporal::common::v1::{Link, callback, link};
 use mainstay_api::temporal::enums::v1::EventType;
 use mainstay_api::temporal::failure::v1::{CanceledFailureInfo, Failure, failure::FailureInfo};
@@ -26,7 +30,10 @@ use crate::{ApplyResult, Context, Stop, empty, standalone_activity};
 /// Whether a task row is a call for the leader, and not a task for workers.
 #[must_use]
 pub fn is_call(row: &TaskRow) -> bool {
-    matches!(row.kind(), Kind::NexusStart | Kind::NexusCancel | Kind::Callback)
+    matches!(
+        row.kind(),
+        Kind::NexusStart | Kind::NexusCancel | Kind::Callback
+    )
 }
 
 /// What is to be sent.
@@ -44,7 +51,10 @@ pub enum Call {
 /// # Errors
 /// If the store fails or holds bytes that do not decode.
 pub fn read(store: &dyn Store, row: &TaskRow) -> Result<Option<Call>, Fault> {
-    let entity = EntityKey { namespace_id: row.namespace_id.clone(), workflow_id: row.workflow_id.clone() };
+    let entity = EntityKey {
+        namespace_id: row.namespace_id.clone(),
+        workflow_id: row.workflow_id.clone(),
+    };
     let tx = Transaction::new(Context::of_reader(), store, entity.into());
     match call_of(&tx, row) {
         Ok(call) => Ok(call),
@@ -54,22 +64,36 @@ pub fn read(store: &dyn Store, row: &TaskRow) -> Result<Option<Call>, Fault> {
 }
 
 fn call_of(tx: &Transaction<'_>, row: &TaskRow) -> ApplyResult<Option<Call>> {
-    let has_row = |attempts: &Option<CallAttempts>| or_default(attempts).task_sequence == row.sequence;
+    let has_row =
+        |attempts: &Option<CallAttempts>| or_default(attempts).task_sequence == row.sequence;
     let (namespace, id) = (tx.namespace()?, row.scheduled_event_id);
     if row.kind() == Kind::Callback && standalone_activity::has_run(tx, &row.run_id)? {
         let found = standalone_activity::callbacks::completion(tx, row)?;
-        return Ok(found.map(|(record, completion, close_ns)| Call::Callback(target_of(record), completion, close_ns)));
+        return Ok(found.map(|(record, completion, close_ns)| {
+            Call::Callback(target_of(record), completion, close_ns)
+        }));
     }
     if row.kind() == Kind::Callback {
         let run = Run::load(tx, &row.run_id)?;
         let found = callbacks::find(tx, &run, id)?.filter(|record| has_row(&record.attempts));
-        return found.map_or(Ok(None), |record| callback_of(tx, &run, record, &namespace.name));
+        return found.map_or(Ok(None), |record| {
+            callback_of(tx, &run, record, &namespace.name)
+        });
     }
     let (record, link) = if id == 0 {
         let operation_id = EntityKind::NexusOperation.id_of(&row.workflow_id).into();
-        let link = link::NexusOperation { namespace: namespace.name.clone(), operation_id, run_id: row.run_id.clone() };
+        let link = link::NexusOperation {
+            namespace: namespace.name.clone(),
+            operation_id,
+            run_id: row.run_id.clone(),
+        };
         let record = standalone::find(tx, &row.run_id)?.and_then(|record| record.operation);
-        (record, Link { variant: Some(link::Variant::NexusOperation(link)) })
+        (
+            record,
+            Link {
+                variant: Some(link::Variant::NexusOperation(link)),
+            },
+        )
     } else {
         let run = Run::load_open(tx, &row.run_id)?;
         let reference = event_reference(id, EventType::NexusOperationScheduled);
@@ -84,33 +108,69 @@ fn call_of(tx: &Transaction<'_>, row: &TaskRow) -> ApplyResult<Option<Call>> {
 
 /// The leader compares the operation's deadlines with its own clock.
 fn in_shard_time(run: &Run, mut operation: NexusOperationRecord) -> NexusOperationRecord {
-    for ns in [&mut operation.scheduled_ns, &mut operation.started_ns].into_iter().filter(|ns| **ns != 0) {
+    for ns in [&mut operation.scheduled_ns, &mut operation.started_ns]
+        .into_iter()
+        .filter(|ns| **ns != 0)
+    {
         *ns = run_clock::shard_ns(&run.record, *ns);
     }
     operation
 }
 
-fn callback_of(tx: &Transaction<'_>, run: &Run, record: CallbackRecord, namespace: &str) -> ApplyResult<Option<Call>> {
+fn callback_of(
+    tx: &Transaction<'_>,
+    run: &Run,
+    record: CallbackRecord,
+    namespace: &str,
+) -> ApplyResult<Option<Call>> {
     let (outcome, reference, [started_ns, close_ns]) = if record.update_id.is_empty() {
-        let last = report::event(tx, run, run.record.next_event_id - 1)?.and_then(|event| event.attributes);
-        let outcome =
-            last.and_then(outcome_of).ok_or_else(|| Fault(format!("run {} has no end to deliver", run.id)))?;
+        let last = report::event(tx, run, run.record.next_event_id - 1)?
+            .and_then(|event| event.attributes);
+        let outcome = last
+            .and_then(outcome_of)
+            .ok_or_else(|| Fault(format!("run {} has no end to deliver", run.id)))?;
         let reference = match record.attached_request_id.as_str() {
             "" => event_reference(1, EventType::WorkflowExecutionStarted),
             request_id => request_reference(request_id, EventType::WorkflowExecutionOptionsUpdated),
         };
-        (outcome, reference, [run.record.start_ns, run.record.close_ns])
+        (
+            outcome,
+            reference,
+            [run.record.start_ns, run.record.close_ns],
+        )
     } else if let Some(failure) = record.update_failure.clone() {
-        (Outcome::Failed(failure), event_reference(1, EventType::WorkflowExecutionStarted), [record.registered_ns; 2])
+        (
+            Outcome::Failed(failure),
+            event_reference(1, EventType::WorkflowExecutionStarted),
+            [record.registered_ns; 2],
+        )
     } else {
         let update = updates::find(tx, run, &record.update_id)?.unwrap_or_default();
         let (outcome, close_ns) = outcome_of_update(tx, run, update.completed_event_id)?;
-        let reference = event_reference(update.accepted_event_id, EventType::WorkflowExecutionUpdateAccepted);
-        (outcome, reference, [record.registered_ns.min(close_ns), close_ns])
+        let reference = event_reference(
+            update.accepted_event_id,
+            EventType::WorkflowExecutionUpdateAccepted,
+        );
+        (
+            outcome,
+            reference,
+            [record.registered_ns.min(close_ns), close_ns],
+        )
     };
-    let outcome = NexusResult { result: Some(outcome), links: vec![event_link(tx, run, namespace, reference)] };
-    let completion = NexusCompletion { outcome: Some(outcome), token: String::new(), started_ns };
-    Ok(Some(Call::Callback(target_of(record), completion, close_ns)))
+    let outcome = NexusResult {
+        result: Some(outcome),
+        links: vec![event_link(tx, run, namespace, reference)],
+    };
+    let completion = NexusCompletion {
+        outcome: Some(outcome),
+        token: String::new(),
+        started_ns,
+    };
+    Ok(Some(Call::Callback(
+        target_of(record),
+        completion,
+        close_ns,
+    )))
 }
 
 fn target_of(record: CallbackRecord) -> callback::Nexus {
@@ -122,16 +182,31 @@ fn target_of(record: CallbackRecord) -> callback::Nexus {
 }
 
 /// What the Completed event of an update means for an operation, and its time. Without one the run has closed before.
-fn outcome_of_update(tx: &Transaction<'_>, run: &Run, completed_event_id: i64) -> ApplyResult<(Outcome, i64)> {
+fn outcome_of_update(
+    tx: &Transaction<'_>,
+    run: &Run,
+    completed_event_id: i64,
+) -> ApplyResult<(Outcome, i64)> {
     let Some(event) = report::event(tx, run, completed_event_id)? else {
-        return Ok((Outcome::Failed(updates::closed_before_completion()), run.record.close_ns));
+        return Ok((
+            Outcome::Failed(updates::closed_before_completion()),
+            run.record.close_ns,
+        ));
     };
-    let Some(Attributes::WorkflowExecutionUpdateCompletedEventAttributes(completed)) = event.attributes else {
-        return Err(Fault(format!("event {completed_event_id} of run {} completes no update", run.id)).into());
+    let Some(Attributes::WorkflowExecutionUpdateCompletedEventAttributes(completed)) =
+        event.attributes
+    else {
+        return Err(Fault(format!(
+            "event {completed_event_id} of run {} completes no update",
+            run.id
+        ))
+        .into());
     };
     let outcome = match completed.outcome.and_then(|outcome| outcome.value) {
         Some(Value::Failure(failure)) => Outcome::Failed(failure),
-        Some(Value::Success(result)) => Outcome::Completed(result.payloads.into_iter().next().unwrap_or_default()),
+        Some(Value::Success(result)) => {
+            Outcome::Completed(result.payloads.into_iter().next().unwrap_or_default())
+        }
         None => Outcome::Completed(Default::default()),
     };
     Ok((outcome, time_ns(event.event_time.as_ref())))
@@ -139,20 +214,34 @@ fn outcome_of_update(tx: &Transaction<'_>, run: &Run, completed_event_id: i64) -
 
 /// What the last event of a workflow means for an operation.
 fn outcome_of(event: Attributes) -> Option<Outcome> {
-    let failure =
-        |message: &str, info| Failure { message: message.into(), failure_info: Some(info), ..Failure::default() };
+    let failure = |message: &str, info| Failure {
+        message: message.into(),
+        failure_info: Some(info),
+        ..Failure::default()
+    };
     Some(match event {
-        Attributes::WorkflowExecutionCompletedEventAttributes(a) => {
-            Outcome::Completed(a.result.and_then(|all| all.payloads.into_iter().next()).unwrap_or_default())
+        Attributes::WorkflowExecutionCompletedEventAttributes(a) => Outcome::Completed(
+            a.result
+                .and_then(|all| all.payloads.into_iter().next())
+                .unwrap_or_default(),
+        ),
+        Attributes::WorkflowExecutionFailedEventAttributes(a) => {
+            Outcome::Failed(a.failure.unwrap_or_default())
         }
-        Attributes::WorkflowExecutionFailedEventAttributes(a) => Outcome::Failed(a.failure.unwrap_or_default()),
         Attributes::WorkflowExecutionCanceledEventAttributes(a) => {
-            let info = CanceledFailureInfo { details: a.details, ..CanceledFailureInfo::default() };
-            Outcome::Canceled(failure("operation canceled", FailureInfo::CanceledFailureInfo(info)))
+            let info = CanceledFailureInfo {
+                details: a.details,
+                ..CanceledFailureInfo::default()
+            };
+            Outcome::Canceled(failure(
+                "operation canceled",
+                FailureInfo::CanceledFailureInfo(info),
+            ))
         }
-        Attributes::WorkflowExecutionTerminatedEventAttributes(_) => {
-            Outcome::Failed(failure("operation terminated", FailureInfo::TerminatedFailureInfo(Default::default())))
-        }
+        Attributes::WorkflowExecutionTerminatedEventAttributes(_) => Outcome::Failed(failure(
+            "operation terminated",
+            FailureInfo::TerminatedFailureInfo(Default::default()),
+        )),
         Attributes::WorkflowExecutionTimedOutEventAttributes(_) => {
             let info = FailureInfo::TimeoutFailureInfo(Default::default());
             Outcome::Failed(failure("operation exceeded internal timeout", info))
@@ -162,7 +251,10 @@ fn outcome_of(event: Attributes) -> Option<Outcome> {
 }
 
 /// The leader has made a call.
-pub(crate) fn end_attempt(tx: &mut Transaction<'_>, report: &EndNexusAttempt) -> ApplyResult<Reply> {
+pub(crate) fn end_attempt(
+    tx: &mut Transaction<'_>,
+    report: &EndNexusAttempt,
+) -> ApplyResult<Reply> {
     match (report.kind(), report.id) {
         (Kind::Callback, _) if standalone_activity::has_run(tx, &report.run_id)? => {
             standalone_activity::callbacks::end_attempt(tx, report)?;
@@ -183,7 +275,10 @@ pub(crate) fn end_attempt(tx: &mut Transaction<'_>, report: &EndNexusAttempt) ->
 }
 
 /// A handler completes an operation.
-pub(crate) fn complete(tx: &mut Transaction<'_>, command: &CompleteNexusOperation) -> ApplyResult<Reply> {
+pub(crate) fn complete(
+    tx: &mut Transaction<'_>,
+    command: &CompleteNexusOperation,
+) -> ApplyResult<Reply> {
     match or_default(&command.operation).scheduled_event_id {
         0 => standalone::complete(tx, command)?,
         _ => in_workflow::complete(tx, command)?,

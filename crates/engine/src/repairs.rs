@@ -63,7 +63,12 @@ pub enum Repair {
 ///
 /// # Errors
 /// If the store fails or holds bytes that do not decode.
-pub fn repair(context: &Context, store: &dyn Store, entity: &EntityKey, repair: Repair) -> Result<Vec<Change>, Fault> {
+pub fn repair(
+    context: &Context,
+    store: &dyn Store,
+    entity: &EntityKey,
+    repair: Repair,
+) -> Result<Vec<Change>, Fault> {
     let mut tx = Transaction::new(*context, store, Arc::new(entity.clone()));
     match carry_out(&mut tx, repair) {
         // What it was about is gone.
@@ -74,20 +79,42 @@ pub fn repair(context: &Context, store: &dyn Store, entity: &EntityKey, repair: 
 
 fn carry_out(tx: &mut Transaction<'_>, repair: Repair) -> ApplyResult<()> {
     match repair {
-        Repair::StartChild { run, initiated_event_id } => {
-            let Some((run, child)) = child(tx, run, initiated_event_id)? else { return Ok(()) };
-            let Some(event) = report::event(tx, &run, initiated_event_id)? else { return Ok(()) };
+        Repair::StartChild {
+            run,
+            initiated_event_id,
+        } => {
+            let Some((run, child)) = child(tx, run, initiated_event_id)? else {
+                return Ok(());
+            };
+            let Some(event) = report::event(tx, &run, initiated_event_id)? else {
+                return Ok(());
+            };
             let metadata = event.user_metadata;
-            if let Some(Attributes::StartChildWorkflowExecutionInitiatedEventAttributes(a)) = event.attributes {
+            if let Some(Attributes::StartChildWorkflowExecutionInitiatedEventAttributes(a)) =
+                event.attributes
+            {
                 let mut start = children::start_of(tx, &run, initiated_event_id, &a, metadata);
                 start.run_id.clone_from(&child.run_id);
                 send(tx, &run, &child, Body::StartChild(start));
             }
         }
-        Repair::Release { run } => drop(release(tx, &ReleaseChild { run_id: run.to_string() })?),
-        Repair::CloseChild { run, initiated_event_id } => {
-            let Some((run, child)) = child(tx, run, initiated_event_id)? else { return Ok(()) };
-            let close = CloseChild { first_run_id: child.run_id.clone(), policy: child.policy };
+        Repair::Release { run } => drop(release(
+            tx,
+            &ReleaseChild {
+                run_id: run.to_string(),
+            },
+        )?),
+        Repair::CloseChild {
+            run,
+            initiated_event_id,
+        } => {
+            let Some((run, child)) = child(tx, run, initiated_event_id)? else {
+                return Ok(());
+            };
+            let close = CloseChild {
+                first_run_id: child.run_id.clone(),
+                policy: child.policy,
+            };
             send(tx, &run, &child, Body::CloseChild(close));
         }
         Repair::TellEnd { run } => {
@@ -106,8 +133,14 @@ fn carry_out(tx: &mut Transaction<'_>, repair: Repair) -> ApplyResult<()> {
     Ok(())
 }
 
-fn child(tx: &Transaction<'_>, run: RunId, initiated_event_id: i64) -> ApplyResult<Option<(Run, ChildRecord)>> {
-    let Some(run) = Run::find(tx, run)? else { return Ok(None) };
+fn child(
+    tx: &Transaction<'_>,
+    run: RunId,
+    initiated_event_id: i64,
+) -> ApplyResult<Option<(Run, ChildRecord)>> {
+    let Some(run) = Run::find(tx, run)? else {
+        return Ok(None);
+    };
     let child = tx.get(&children::row(run.id, initiated_event_id))?;
     Ok(child.map(|child| (run, child)))
 }
@@ -115,6 +148,10 @@ fn child(tx: &Transaction<'_>, run: RunId, initiated_event_id: i64) -> ApplyResu
 fn send(tx: &mut Transaction<'_>, run: &Run, child: &ChildRecord, body: Body) {
     let namespace_id = tx.entity.namespace_id.clone();
     let initiated_event_id = child.initiated_event_id;
-    let to = Address { namespace_id: &namespace_id, workflow_id: &child.workflow_id, initiated_event_id };
+    let to = Address {
+        namespace_id: &namespace_id,
+        workflow_id: &child.workflow_id,
+        initiated_event_id,
+    };
     outbox::send(tx, run, &to, body);
 }

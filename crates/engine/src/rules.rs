@@ -42,12 +42,18 @@ pub fn check_queue(name: &str) -> Result<(), &'static str> {
 /// # Errors
 /// What is wrong.
 pub fn check_priority(priority: Option<&Priority>) -> Result<(), &'static str> {
-    let Some(priority) = priority else { return Ok(()) };
+    let Some(priority) = priority else {
+        return Ok(());
+    };
     if priority.priority_key < 0 {
         return Err("priority key can't be negative");
     }
     check_fairness_key(&priority.fairness_key)?;
-    if priority.fairness_weight < 0.0 { Err("must be greater than zero") } else { Ok(()) }
+    if priority.fairness_weight < 0.0 {
+        Err("must be greater than zero")
+    } else {
+        Ok(())
+    }
 }
 
 /// Checks a fairness key.
@@ -55,7 +61,11 @@ pub fn check_priority(priority: Option<&Priority>) -> Result<(), &'static str> {
 /// # Errors
 /// What is wrong.
 pub fn check_fairness_key(key: &str) -> Result<(), &'static str> {
-    if key.len() > FAIRNESS_KEY_MAX { Err("fairness key length exceeds limit") } else { Ok(()) }
+    if key.len() > FAIRNESS_KEY_MAX {
+        Err("fairness key length exceeds limit")
+    } else {
+        Ok(())
+    }
 }
 
 /// Checks a versioning override, or none.
@@ -68,8 +78,12 @@ pub fn check_versioning_override(given: Option<&VersioningOverride>) -> Result<(
     let wrong = match &given.r#override {
         Some(Override::AutoUpgrade(true)) => return Ok(()),
         Some(Override::AutoUpgrade(false)) => "auto-upgrade override must be true",
-        Some(Override::Pinned(pinned)) if pinned.version.is_none() => "must provide version if override is pinned.",
-        Some(Override::Pinned(pinned)) if pinned.behavior() == PinnedOverrideBehavior::Unspecified => {
+        Some(Override::Pinned(pinned)) if pinned.version.is_none() => {
+            "must provide version if override is pinned."
+        }
+        Some(Override::Pinned(pinned))
+            if pinned.behavior() == PinnedOverrideBehavior::Unspecified =>
+        {
             "must specify pinned override behavior if override is pinned."
         }
         Some(Override::OneTime(once)) if once.target_deployment_version.is_none() => {
@@ -94,8 +108,12 @@ fn check_old_override(given: &VersioningOverride) -> Result<(), String> {
             let expected = "expected format is \"<deployment_name>.<build_id>\"";
             return Err(format!("invalid version string \"{pinned}\", {expected}"));
         }
-        VersioningBehavior::AutoUpgrade if has_deployment => "only provide deployment if behavior is 'PINNED'",
-        VersioningBehavior::AutoUpgrade if !pinned.is_empty() => "only provide pinned version if behavior is 'PINNED'",
+        VersioningBehavior::AutoUpgrade if has_deployment => {
+            "only provide deployment if behavior is 'PINNED'"
+        }
+        VersioningBehavior::AutoUpgrade if !pinned.is_empty() => {
+            "only provide pinned version if behavior is 'PINNED'"
+        }
         VersioningBehavior::Pinned | VersioningBehavior::AutoUpgrade => return Ok(()),
         VersioningBehavior::Unspecified => "override behavior is required",
     };
@@ -139,14 +157,20 @@ pub fn check_backoff_coefficient(coefficient: f64) -> Result<(), &'static str> {
 /// # Errors
 /// What is wrong.
 pub fn check_retry_bounds(policy: &RetryPolicy) -> Result<(), String> {
-    let (initial, maximum) = (nanos(policy.initial_interval.as_ref()), nanos(policy.maximum_interval.as_ref()));
+    let (initial, maximum) = (
+        nanos(policy.initial_interval.as_ref()),
+        nanos(policy.maximum_interval.as_ref()),
+    );
     if maximum != 0 && maximum < initial {
         return Err("MaximumInterval cannot be less than InitialInterval on retry policy.".into());
     }
     if policy.maximum_attempts < 0 {
         return Err("MaximumAttempts cannot be negative on retry policy.".into());
     }
-    let timeouts = policy.non_retryable_error_types.iter().filter_map(|kind| kind.strip_prefix(TIMEOUT_TYPE_PREFIX));
+    let timeouts = policy
+        .non_retryable_error_types
+        .iter()
+        .filter_map(|kind| kind.strip_prefix(TIMEOUT_TYPE_PREFIX));
     match timeouts.into_iter().find(|name| timeout_of(name).is_none()) {
         Some(name) => Err(format!("Invalid timeout type value: {name}.")),
         None => Ok(()),
@@ -165,17 +189,27 @@ pub enum HeaderProblem {
 ///
 /// # Errors
 /// What is wrong.
-pub fn nexus_header(given: &BTreeMap<String, String>) -> Result<BTreeMap<String, String>, HeaderProblem> {
+pub fn nexus_header(
+    given: &BTreeMap<String, String>,
+) -> Result<BTreeMap<String, String>, HeaderProblem> {
     let mut header = BTreeMap::new();
     for (key, value) in given {
         let lower = key.to_ascii_lowercase();
-        if RESERVED_NEXUS_HEADERS.contains(&lower.as_str()) || lower.starts_with("xdc-redirection") {
+        if RESERVED_NEXUS_HEADERS.contains(&lower.as_str()) || lower.starts_with("xdc-redirection")
+        {
             return Err(HeaderProblem::Disallowed(key.clone()));
         }
         header.insert(lower, value.clone());
     }
-    let size: usize = header.iter().map(|(key, value)| key.len() + value.len()).sum();
-    if size > NEXUS_HEADER_SIZE_MAX { Err(HeaderProblem::TooLarge) } else { Ok(header) }
+    let size: usize = header
+        .iter()
+        .map(|(key, value)| key.len() + value.len())
+        .sum();
+    if size > NEXUS_HEADER_SIZE_MAX {
+        Err(HeaderProblem::TooLarge)
+    } else {
+        Ok(header)
+    }
 }
 
 pub(crate) fn timeout_of(name: &str) -> Option<TimeoutType> {

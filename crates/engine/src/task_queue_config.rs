@@ -4,7 +4,9 @@
 use mainstay_api::log::{Reply, reply};
 use mainstay_api::temporal::taskqueue::v1::{ConfigMetadata, RateLimitConfig, TaskQueueConfig};
 use mainstay_api::temporal::workflowservice::v1::update_task_queue_config_request::RateLimitUpdate;
-use mainstay_api::temporal::workflowservice::v1::{UpdateTaskQueueConfigRequest, UpdateTaskQueueConfigResponse};
+use mainstay_api::temporal::workflowservice::v1::{
+    UpdateTaskQueueConfigRequest, UpdateTaskQueueConfigResponse,
+};
 
 use crate::state::convert::time;
 use crate::state::store::{Row, Table};
@@ -27,9 +29,16 @@ pub fn of_row_id(id: &[u8]) -> Option<(i32, String)> {
     Some((i32::from(*kind), String::from_utf8_lossy(name).into_owned()))
 }
 
-pub(crate) fn update(tx: &mut Transaction<'_>, request: &UpdateTaskQueueConfigRequest) -> ApplyResult<Reply> {
+pub(crate) fn update(
+    tx: &mut Transaction<'_>,
+    request: &UpdateTaskQueueConfigRequest,
+) -> ApplyResult<Reply> {
     let id = row_id(request.task_queue_type, &request.task_queue);
-    let row = Row { table: Table::TaskQueueConfig, run: None, id };
+    let row = Row {
+        table: Table::TaskQueueConfig,
+        run: None,
+        id,
+    };
     let stored: Option<TaskQueueConfig> = tx.get(&row)?;
     let mut config = stored.clone().unwrap_or_default();
     let limit = |update: &RateLimitUpdate| RateLimitConfig {
@@ -46,7 +55,9 @@ pub(crate) fn update(tx: &mut Transaction<'_>, request: &UpdateTaskQueueConfigRe
     if let Some(update) = &request.update_fairness_key_rate_limit_default {
         config.fairness_keys_rate_limit_default = Some(limit(update));
     }
-    config.fairness_weight_overrides.extend(request.set_fairness_weight_overrides.clone());
+    config
+        .fairness_weight_overrides
+        .extend(request.set_fairness_weight_overrides.clone());
     for key in &request.unset_fairness_weight_overrides {
         config.fairness_weight_overrides.remove(key);
     }
@@ -57,7 +68,11 @@ pub(crate) fn update(tx: &mut Transaction<'_>, request: &UpdateTaskQueueConfigRe
     if stored.is_some() || config != TaskQueueConfig::default() {
         tx.put(row, &config);
     }
-    Ok(reply_of(reply::Reply::TaskQueueConfig(UpdateTaskQueueConfigResponse { config: Some(config) })))
+    Ok(reply_of(reply::Reply::TaskQueueConfig(
+        UpdateTaskQueueConfigResponse {
+            config: Some(config),
+        },
+    )))
 }
 
 #[cfg(test)]

@@ -29,11 +29,20 @@ impl<'a> CallMemory<'a> {
         headers: &HeaderMap,
         clock: fn() -> Timestamp,
     ) -> Self {
-        Self { resources, policy, namespace: headers.get("temporal-namespace").cloned(), request: None, clock }
+        Self {
+            resources,
+            policy,
+            namespace: headers.get("temporal-namespace").cloned(),
+            request: None,
+            clock,
+        }
     }
 
     fn tenant(&self) -> &str {
-        self.namespace.as_ref().and_then(|name| str::from_utf8(name.as_bytes()).ok()).unwrap_or_default()
+        self.namespace
+            .as_ref()
+            .and_then(|name| str::from_utf8(name.as_bytes()).ok())
+            .unwrap_or_default()
     }
 
     fn is_result(&self) -> bool {
@@ -41,11 +50,20 @@ impl<'a> CallMemory<'a> {
     }
 
     /// To be called before a buffer is allocated that replaces the last one.
-    pub(crate) fn reserve_request(&mut self, bytes: usize, is_compressed: bool) -> Result<(), Status> {
+    pub(crate) fn reserve_request(
+        &mut self,
+        bytes: usize,
+        is_compressed: bool,
+    ) -> Result<(), Status> {
         if !Quota::counts(bytes) {
             return Ok(());
         }
-        let Resources { requests, results, shed_results, .. } = self.resources;
+        let Resources {
+            requests,
+            results,
+            shed_results,
+            ..
+        } = self.resources;
         self.request = None;
         self.request = match (self.is_result(), is_compressed) {
             (false, _) => requests.try_reserve(self.tenant(), bytes),
@@ -68,15 +86,24 @@ impl<'a> CallMemory<'a> {
         if !self.is_result() {
             return self.reserve_request(bytes, false);
         }
-        let reserved = self.resources.results.reserve_if_large(self.tenant(), bytes).await;
+        let reserved = self
+            .resources
+            .results
+            .reserve_if_large(self.tenant(), bytes)
+            .await;
         self.request = reserved.or(self.request.take());
         Ok(())
     }
 
     /// Only the response of a read is shed. A task has waited for its memory before it was started.
     pub(crate) fn count_response(&self, response: Bytes) -> Result<Bytes, Status> {
-        let is_read = self.policy.is_some_and(|policy| policy.kind == MethodKind::Read);
-        self.resources.responses.count(self.tenant(), response, is_read).ok_or_else(|| refusal("responses"))
+        let is_read = self
+            .policy
+            .is_some_and(|policy| policy.kind == MethodKind::Read);
+        self.resources
+            .responses
+            .count(self.tenant(), response, is_read)
+            .ok_or_else(|| refusal("responses"))
     }
 }
 

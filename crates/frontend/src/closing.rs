@@ -55,11 +55,20 @@ impl ShutdownSignal {
         empty: impl FnOnce() -> T,
     ) -> Result<T, Error> {
         let is_late = self.has_begun();
-        self.unless(poll).await.unwrap_or_else(|| if is_late { Err(stopping()) } else { Ok(empty()) })
+        self.unless(poll).await.unwrap_or_else(|| {
+            if is_late {
+                Err(stopping())
+            } else {
+                Ok(empty())
+            }
+        })
     }
 
     /// Runs a future to its end; none if the server begins to stop before that.
-    pub(crate) fn unless<T>(&self, work: impl Future<Output = T>) -> impl Future<Output = Option<T>> {
+    pub(crate) fn unless<T>(
+        &self,
+        work: impl Future<Output = T>,
+    ) -> impl Future<Output = Option<T>> {
         either(work, self.begun())
     }
 }

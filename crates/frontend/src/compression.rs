@@ -30,7 +30,10 @@ mod tests {
     #[test]
     fn small_answers_are_sent_as_they_are() {
         let answer = |length| {
-            answer(Frame::of(&GetSystemInfoResponse { server_version: "x".repeat(length), ..Default::default() }))
+            answer(Frame::of(&GetSystemInfoResponse {
+                server_version: "x".repeat(length),
+                ..Default::default()
+            }))
         };
         assert_eq!(answer(100).extensions().get(), Some(&Override::Disable));
         assert_eq!(answer(WORTH_IT).extensions().get::<Override>(), None);

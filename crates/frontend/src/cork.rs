@@ -15,7 +15,8 @@ use mainstay_runtime::YieldPolicy;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// A write that finds so many bytes in the buffer waits until the socket has taken them.
-const BUFFER_BYTES: Knob<usize> = Knob::new("frontend: bytes of a socket write", 64 << 10, &[1, 700]);
+const BUFFER_BYTES: Knob<usize> =
+    Knob::new("frontend: bytes of a socket write", 64 << 10, &[1, 700]);
 /// An empty buffer keeps this much memory at most.
 const KEPT_BYTES: usize = 16 << 10;
 
@@ -37,7 +38,11 @@ impl<S> Clone for CorkedStream<S> {
 
 impl<S: AsyncWrite + Unpin> CorkedStream<S> {
     pub(crate) fn new(stream: S) -> Self {
-        Self(Arc::new(Mutex::new(WriteBuffer { stream, buffer: Vec::new(), written: 0 })))
+        Self(Arc::new(Mutex::new(WriteBuffer {
+            stream,
+            buffer: Vec::new(),
+            written: 0,
+        })))
     }
 
     /// Runs the connection that writes to this stream, until it ends or the stream fails. Cancel-safe.
@@ -52,12 +57,20 @@ impl<S: AsyncWrite + Unpin> CorkedStream<S> {
                     context.waker().wake_by_ref();
                     return Poll::Pending;
                 }
-                policy.record(bytes_at_yield.take().is_some_and(|bytes| buffered.buffer.len() > bytes));
+                policy.record(
+                    bytes_at_yield
+                        .take()
+                        .is_some_and(|bytes| buffered.buffer.len() > bytes),
+                );
                 if let Poll::Ready(Err(_)) = buffered.poll_drain(context) {
                     return Poll::Ready(());
                 }
             }
-            if has_ended { Poll::Ready(()) } else { Poll::Pending }
+            if has_ended {
+                Poll::Ready(())
+            } else {
+                Poll::Pending
+            }
         })
         .await;
     }
@@ -66,7 +79,9 @@ impl<S: AsyncWrite + Unpin> CorkedStream<S> {
 impl<S: AsyncWrite + Unpin> WriteBuffer<S> {
     fn poll_drain(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         while self.written < self.buffer.len() {
-            match ready!(Pin::new(&mut self.stream).poll_write(context, &self.buffer[self.written..]))? {
+            match ready!(
+                Pin::new(&mut self.stream).poll_write(context, &self.buffer[self.written..])
+            )? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
                 count => self.written += count,
             }
@@ -83,13 +98,21 @@ impl<S: AsyncWrite + Unpin> WriteBuffer<S> {
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for CorkedStream<S> {
-    fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, read: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        read: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         Pin::new(&mut lock(&self.0).stream).poll_read(context, read)
     }
 }
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for CorkedStream<S> {
-    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         self.poll_write_vectored(context, &[IoSlice::new(bytes)])
     }
 
@@ -103,7 +126,9 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for CorkedStream<S> {
             ready!(buffered.poll_drain(context))?;
         }
         let before = buffered.buffer.len();
-        slices.iter().for_each(|slice| buffered.buffer.extend_from_slice(slice));
+        slices
+            .iter()
+            .for_each(|slice| buffered.buffer.extend_from_slice(slice));
         Poll::Ready(Ok(buffered.buffer.len() - before))
     }
 
@@ -149,7 +174,10 @@ mod tests {
         });
         let mut driven = pin!(corked.drive(connection));
         assert!(driven.as_mut().now_or_never().is_none());
-        assert!(client.read(&mut read).now_or_never().is_none(), "other calls have their turn first");
+        assert!(
+            client.read(&mut read).now_or_never().is_none(),
+            "other calls have their turn first"
+        );
         select2(driven, client.read(&mut read)).await;
         assert!(read.starts_with(b"messagetrailers"));
     }
@@ -158,7 +186,10 @@ mod tests {
     async fn a_slow_client_gets_everything_and_fills_no_memory() {
         let (mut client, server) = duplex(100);
         let corked = CorkedStream::new(server);
-        let (mut stream, sent) = (corked.clone(), (0..300_000).map(|at| (at % 251) as u8).collect::<Vec<_>>());
+        let (mut stream, sent) = (
+            corked.clone(),
+            (0..300_000).map(|at| (at % 251) as u8).collect::<Vec<_>>(),
+        );
         let connection = pin!(async {
             for piece in sent.chunks(1_000) {
                 stream.write_all(piece).await.unwrap();
@@ -177,7 +208,11 @@ mod tests {
         drop(client);
         let corked = CorkedStream::new(server);
         let mut stream = corked.clone();
-        corked.drive(pin!(async { stream.write_all(b"lost").then(|_| pending::<()>()).await })).await;
+        corked
+            .drive(pin!(async {
+                stream.write_all(b"lost").then(|_| pending::<()>()).await
+            }))
+            .await;
         assert_eq!(lock(&corked.0).buffer, b"lost");
     }
 }

@@ -18,7 +18,11 @@ pub(crate) struct Budget(pub(crate) Option<Duration>);
 impl Budget {
     /// Reads the header; a malformed one counts as absent.
     pub(crate) fn of(headers: &HeaderMap) -> Self {
-        Self(headers.get("grpc-timeout").and_then(|value| parse(value.to_str().ok()?)))
+        Self(
+            headers
+                .get("grpc-timeout")
+                .and_then(|value| parse(value.to_str().ok()?)),
+        )
     }
 
     /// How long a poll for a task may block.
@@ -29,19 +33,25 @@ impl Budget {
     pub(crate) fn for_poll(self, longest: Duration) -> CallResult<Duration> {
         match self.0 {
             None => Err(invalid("Context timeout is not set.")),
-            Some(given) if given < POLL_TIMEOUT_MIN => Err(precondition("Context timeout is too short.")),
+            Some(given) if given < POLL_TIMEOUT_MIN => {
+                Err(precondition("Context timeout is too short."))
+            }
             Some(_) => Ok(self.within(longest)),
         }
     }
 
     /// At most `longest`, and a margin less than the caller waits.
     pub(crate) fn within(self, longest: Duration) -> Duration {
-        self.0.map_or(longest, |given| given.saturating_sub(MARGIN.min(given / 2)).min(longest))
+        self.0.map_or(longest, |given| {
+            given.saturating_sub(MARGIN.min(given / 2)).min(longest)
+        })
     }
 
     /// The caller's time, or a default; a little less, so that the answer can say what was waited for.
     pub(crate) fn or(self, default: Duration) -> Duration {
-        self.0.map_or(default, |given| given.saturating_sub(Duration::from_millis(50).min(given / 10)))
+        self.0.map_or(default, |given| {
+            given.saturating_sub(Duration::from_millis(50).min(given / 10))
+        })
     }
 }
 
@@ -80,10 +90,30 @@ mod tests {
     #[test]
     fn a_poll_ends_a_second_before_its_caller() {
         let longest = Duration::from_secs(60);
-        assert_eq!(Budget(None).for_poll(longest), Err(invalid("Context timeout is not set.")));
-        assert_eq!(Budget(Some(Duration::from_secs(90))).for_poll(longest).unwrap(), longest);
-        assert_eq!(Budget(Some(Duration::from_secs(10))).for_poll(longest).unwrap(), Duration::from_secs(9));
-        assert!(Budget(Some(Duration::from_millis(1999))).for_poll(longest).is_err());
-        assert_eq!(Budget(Some(Duration::from_secs(1))).within(longest), Duration::from_millis(500));
+        assert_eq!(
+            Budget(None).for_poll(longest),
+            Err(invalid("Context timeout is not set."))
+        );
+        assert_eq!(
+            Budget(Some(Duration::from_secs(90)))
+                .for_poll(longest)
+                .unwrap(),
+            longest
+        );
+        assert_eq!(
+            Budget(Some(Duration::from_secs(10)))
+                .for_poll(longest)
+                .unwrap(),
+            Duration::from_secs(9)
+        );
+        assert!(
+            Budget(Some(Duration::from_millis(1999)))
+                .for_poll(longest)
+                .is_err()
+        );
+        assert_eq!(
+            Budget(Some(Duration::from_secs(1))).within(longest),
+            Duration::from_millis(500)
+        );
     }
 }

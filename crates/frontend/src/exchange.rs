@@ -43,14 +43,24 @@ impl<'a> Exchange<'a> {
     /// Answers with one message.
     pub(crate) async fn unary(mut self, handler: Handler<'_, Frame>) -> Response<Body> {
         let (mut tonic, compress) = (self.tonic(), self.compress);
-        let reply = match message::receive(self.request, self.size_max, Some(&mut self.memory)).await {
-            ReceivedRequest::Whole(head, framed) if !compress => {
-                let metadata = MetadataMap::from_headers(head.headers);
-                handler(tonic::Request::from_parts(metadata, head.extensions, framed.slice(HEADER_BYTES..)))
-            }
-            // Boxed, since it is rare and large.
-            received => return tonic.unary(Adapter(handler), received.into_request()).boxed().await,
-        };
+        let reply =
+            match message::receive(self.request, self.size_max, Some(&mut self.memory)).await {
+                ReceivedRequest::Whole(head, framed) if !compress => {
+                    let metadata = MetadataMap::from_headers(head.headers);
+                    handler(tonic::Request::from_parts(
+                        metadata,
+                        head.extensions,
+                        framed.slice(HEADER_BYTES..),
+                    ))
+                }
+                // Boxed, since it is rare and large.
+                received => {
+                    return tonic
+                        .unary(Adapter(handler), received.into_request())
+                        .boxed()
+                        .await;
+                }
+            };
         reply
             .await
             .and_then(|message| self.memory.count_response(message.into_bytes()?))
@@ -58,13 +68,27 @@ impl<'a> Exchange<'a> {
     }
 
     /// Answers with a stream of messages.
-    pub(crate) fn server_streaming(self, handler: Handler<'a, BoxStream<Frame>>) -> BoxFuture<'a, Response<Body>> {
-        async move { self.tonic().server_streaming(Adapter(handler), self.request).await }.boxed()
+    pub(crate) fn server_streaming(
+        self,
+        handler: Handler<'a, BoxStream<Frame>>,
+    ) -> BoxFuture<'a, Response<Body>> {
+        async move {
+            self.tonic()
+                .server_streaming(Adapter(handler), self.request)
+                .await
+        }
+        .boxed()
     }
 
     fn tonic(&self) -> Grpc<BytesCodec> {
-        let tonic = Grpc::new(BytesCodec).accept_compressed(Gzip).max_decoding_message_size(self.size_max);
-        if self.compress { tonic.send_compressed(Gzip) } else { tonic }
+        let tonic = Grpc::new(BytesCodec)
+            .accept_compressed(Gzip)
+            .max_decoding_message_size(self.size_max);
+        if self.compress {
+            tonic.send_compressed(Gzip)
+        } else {
+            tonic
+        }
     }
 }
 
@@ -72,9 +96,16 @@ impl<'a> Exchange<'a> {
 pub(crate) fn success(framed: Bytes) -> Response<Body> {
     let mut trailers = HeaderMap::with_capacity(1);
     trailers.insert(Status::GRPC_STATUS, HeaderValue::from_static("0"));
-    let frames = [hyper::body::Frame::data(framed), hyper::body::Frame::trailers(trailers)];
-    let mut response = Response::new(Body::new(StreamBody::new(stream::iter(frames.map(Ok::<_, Infallible>)))));
-    response.headers_mut().insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
+    let frames = [
+        hyper::body::Frame::data(framed),
+        hyper::body::Frame::trailers(trailers),
+    ];
+    let mut response = Response::new(Body::new(StreamBody::new(stream::iter(
+        frames.map(Ok::<_, Infallible>),
+    ))));
+    response
+        .headers_mut()
+        .insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
     response
 }
 
@@ -91,7 +122,9 @@ impl<'a> UnaryService<Bytes> for Adapter<'a, Frame> {
     type Future = Reply<'a, tonic::Response<Frame>>;
 
     fn call(&mut self, request: EncodedRequest) -> Self::Future {
-        self.0(request).map(|reply| reply.map(compression::answer)).boxed()
+        self.0(request)
+            .map(|reply| reply.map(compression::answer))
+            .boxed()
     }
 }
 
@@ -101,6 +134,8 @@ impl<'a, S: Stream<Item = Result<Frame, Status>>> ServerStreamingService<Bytes> 
     type Future = Reply<'a, tonic::Response<S>>;
 
     fn call(&mut self, request: EncodedRequest) -> Self::Future {
-        self.0(request).map(|reply| reply.map(tonic::Response::new)).boxed()
+        self.0(request)
+            .map(|reply| reply.map(tonic::Response::new))
+            .boxed()
     }
 }

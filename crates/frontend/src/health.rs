@@ -27,7 +27,8 @@ const KNOWN: [&str; 4] = [
     "temporal.api.adminservice.v1.AdminService",
 ];
 /// How often a watcher's answer is looked at again.
-const LOOK_EVERY: Knob<Duration> = Knob::near("frontend health: look every", Duration::from_millis(500));
+const LOOK_EVERY: Knob<Duration> =
+    Knob::near("frontend health: look every", Duration::from_millis(500));
 
 /// The health service.
 pub(crate) struct Health<R, S> {
@@ -52,34 +53,49 @@ impl<R: Runtime, S: Service> Health<R, S> {
         let HealthCheckRequest { service } = RpcMessage::from_bytes(request.into_inner())?;
         let known = KNOWN.contains(&service.as_str());
         let (frontend, closing) = (Arc::clone(&self.frontend), self.closing.clone());
-        let next = Box::new(move |last: Option<ServingStatus>| -> Pin<Box<dyn Future<Output = Next> + Send>> {
-            let (frontend, closing) = (Arc::clone(&frontend), closing.clone());
-            Box::pin(async move {
-                let Some(last) = last else {
-                    return Next::Changed(if known { status_now(&frontend) } else { ServingStatus::ServiceUnknown });
-                };
-                loop {
-                    if closing.unless(R::sleep(LOOK_EVERY.get())).await.is_none() {
-                        return Next::Closing;
+        let next = Box::new(
+            move |last: Option<ServingStatus>| -> Pin<Box<dyn Future<Output = Next> + Send>> {
+                let (frontend, closing) = (Arc::clone(&frontend), closing.clone());
+                Box::pin(async move {
+                    let Some(last) = last else {
+                        return Next::Changed(if known {
+                            status_now(&frontend)
+                        } else {
+                            ServingStatus::ServiceUnknown
+                        });
+                    };
+                    loop {
+                        if closing.unless(R::sleep(LOOK_EVERY.get())).await.is_none() {
+                            return Next::Closing;
+                        }
+                        let now = status_now(&frontend);
+                        if known && now != last {
+                            return Next::Changed(now);
+                        }
                     }
-                    let now = status_now(&frontend);
-                    if known && now != last {
-                        return Next::Changed(now);
-                    }
-                }
-            })
-        });
+                })
+            },
+        );
         let state = next(None);
-        Ok(Box::pin(Watch { next, state: Some(state) }))
+        Ok(Box::pin(Watch {
+            next,
+            state: Some(state),
+        }))
     }
 }
 
 fn status_now<R: Runtime, S: Service>(frontend: &Frontend<R, S>) -> ServingStatus {
-    if frontend.service.is_ready() { ServingStatus::Serving } else { ServingStatus::NotServing }
+    if frontend.service.is_ready() {
+        ServingStatus::Serving
+    } else {
+        ServingStatus::NotServing
+    }
 }
 
 fn answer(status: ServingStatus) -> Frame {
-    Frame::of(&HealthCheckResponse { status: status as i32 })
+    Frame::of(&HealthCheckResponse {
+        status: status as i32,
+    })
 }
 
 enum Next {
@@ -88,7 +104,8 @@ enum Next {
     Closing,
 }
 
-type After = Box<dyn Fn(Option<ServingStatus>) -> Pin<Box<dyn Future<Output = Next> + Send>> + Send>;
+type After =
+    Box<dyn Fn(Option<ServingStatus>) -> Pin<Box<dyn Future<Output = Next> + Send>> + Send>;
 
 /// The state now, each change, and that the server stops.
 struct Watch {
@@ -99,7 +116,9 @@ struct Watch {
 impl Stream for Watch {
     type Item = Result<Frame, Status>;
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let Some(state) = &mut self.state else { return Poll::Ready(None) };
+        let Some(state) = &mut self.state else {
+            return Poll::Ready(None);
+        };
         match state.as_mut().poll(context) {
             Poll::Pending => Poll::Pending,
             Poll::Ready(Next::Changed(status)) => {

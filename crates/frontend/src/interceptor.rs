@@ -60,7 +60,8 @@ impl RawCall {
     }
 }
 
-pub(crate) type Server = Arc<dyn Fn(Request<Body>) -> BoxFuture<'static, Response<Body>> + Send + Sync>;
+pub(crate) type Server =
+    Arc<dyn Fn(Request<Body>) -> BoxFuture<'static, Response<Body>> + Send + Sync>;
 
 /// The further interceptors and the frontend. Calls through it have the headers and credentials of the intercepted one.
 #[derive(Clone)]
@@ -85,8 +86,16 @@ impl Next {
     ///
     /// # Errors
     /// Its refusal.
-    pub async fn call<A: Message + Default>(&self, method: &str, request: &impl Message) -> Result<A, Status> {
-        let call = RawCall { service: SERVICE.into(), method: method.into(), message: request.encode_to_vec().into() };
+    pub async fn call<A: Message + Default>(
+        &self,
+        method: &str,
+        request: &impl Message,
+    ) -> Result<A, Status> {
+        let call = RawCall {
+            service: SERVICE.into(),
+            method: method.into(),
+            message: request.encode_to_vec().into(),
+        };
         A::decode(self.forward(call).await?)
             .map_err(|error| Status::internal(format!("the answer to {method}: {error}")))
     }
@@ -95,14 +104,25 @@ impl Next {
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Self {
         let mut head = Parts::clone(&self.head);
-        head.headers.extend(format!("{}m", timeout.as_millis()).parse::<HeaderValue>().map(|value| (TIMEOUT, value)));
-        Self { head: Arc::new(head), ..self.clone() }
+        head.headers.extend(
+            format!("{}m", timeout.as_millis())
+                .parse::<HeaderValue>()
+                .map(|value| (TIMEOUT, value)),
+        );
+        Self {
+            head: Arc::new(head),
+            ..self.clone()
+        }
     }
 
     /// The caller's SDK, such as `temporal-python`.
     #[must_use]
     pub fn client_name(&self) -> &str {
-        self.head.headers.get("client-name").and_then(|name| name.to_str().ok()).unwrap_or_default()
+        self.head
+            .headers
+            .get("client-name")
+            .and_then(|name| name.to_str().ok())
+            .unwrap_or_default()
     }
 
     /// For how long a long poll may be held, if not for `longest`.
@@ -111,20 +131,34 @@ impl Next {
         Budget::of(&self.head.headers).within(longest)
     }
 
-    async fn serve(self, RawCall { service, method, message }: RawCall) -> Result<Bytes, Status> {
+    async fn serve(
+        self,
+        RawCall {
+            service,
+            method,
+            message,
+        }: RawCall,
+    ) -> Result<Bytes, Status> {
         let mut head = Parts::clone(&self.head);
-        head.uri =
-            format!("/{service}/{method}").parse().map_err(|_| Status::unimplemented("malformed method name"))?;
+        head.uri = format!("/{service}/{method}")
+            .parse()
+            .map_err(|_| Status::unimplemented("malformed method name"))?;
         let framed = Frame::of_encoded(&message).into_bytes()?;
-        let (head, body) = (self.server)(Request::from_parts(head, Body::new(Full::new(framed)))).await.into_parts();
+        let (head, body) = (self.server)(Request::from_parts(head, Body::new(Full::new(framed))))
+            .await
+            .into_parts();
         let body = body.collect().await?;
         match Status::from_header_map(body.trailers().unwrap_or(&head.headers)) {
-            Some(status) if status.code() != Code::Ok => {
-                Err(Status::with_details(status.code(), status.message(), Bytes::copy_from_slice(status.details())))
-            }
+            Some(status) if status.code() != Code::Ok => Err(Status::with_details(
+                status.code(),
+                status.message(),
+                Bytes::copy_from_slice(status.details()),
+            )),
             _ => {
                 // A copy, since an interceptor that keeps a token would otherwise keep the response's share of memory.
-                Ok(Bytes::copy_from_slice(body.to_bytes().get(HEADER_BYTES..).unwrap_or_default()))
+                Ok(Bytes::copy_from_slice(
+                    body.to_bytes().get(HEADER_BYTES..).unwrap_or_default(),
+                ))
             }
         }
     }
@@ -145,7 +179,19 @@ pub(crate) async fn intercept(
         ReceivedRequest::Odd(request) => return server(request).await,
     };
     head.headers.remove("grpc-encoding");
-    let next = Next { interceptors, head: Arc::new(head), server };
-    let answer = next.forward(RawCall { service, method, message }).await;
-    answer.and_then(|message| Frame::of_encoded(&message).into_bytes()).map_or_else(response, success)
+    let next = Next {
+        interceptors,
+        head: Arc::new(head),
+        server,
+    };
+    let answer = next
+        .forward(RawCall {
+            service,
+            method,
+            message,
+        })
+        .await;
+    answer
+        .and_then(|message| Frame::of_encoded(&message).into_bytes())
+        .map_or_else(response, success)
 }

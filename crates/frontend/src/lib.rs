@@ -119,17 +119,22 @@ pub struct Config {
 
 impl Config {
     fn workflow_pause_of(&self, namespace: &str) -> bool {
-        self.overrides.get(namespace).map_or_else(|| self.workflow_pause.get(), |own| own.workflow_pause)
+        self.overrides
+            .get(namespace)
+            .map_or_else(|| self.workflow_pause.get(), |own| own.workflow_pause)
     }
 
     fn switches_of(&self, namespace: &str) -> Switches {
-        self.overrides.get(namespace).map_or_else(|| self.switches.get(), |own| own.switches)
+        self.overrides
+            .get(namespace)
+            .map_or_else(|| self.switches.get(), |own| own.switches)
     }
 
     fn deployment_reads_of(&self, namespace: &str) -> u32 {
-        self.overrides
-            .get(namespace)
-            .map_or_else(|| self.deployments.get().reads_per_second, |own| own.deployment_reads)
+        self.overrides.get(namespace).map_or_else(
+            || self.deployments.get().reads_per_second,
+            |own| own.deployment_reads,
+        )
     }
 }
 

@@ -60,8 +60,19 @@ impl About {
     }
 
     /// Logs the end of a call, if it is worth a line.
-    pub(crate) fn log(&self, method: &str, took: Duration, slow: Option<Duration>, refusal: Option<&Refusal>) {
-        let Self { namespace, workflow_id, run_id, .. } = self;
+    pub(crate) fn log(
+        &self,
+        method: &str,
+        took: Duration,
+        slow: Option<Duration>,
+        refusal: Option<&Refusal>,
+    ) {
+        let Self {
+            namespace,
+            workflow_id,
+            run_id,
+            ..
+        } = self;
         if let Some(Refusal::Error(
             error @ (Error::Internal(_)
             | Error::Discarded

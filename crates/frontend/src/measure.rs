@@ -7,7 +7,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use mainstay_api::temporal::enums::v1::CommandType;
-use mainstay_node::metrics::{ErrorKind, HandleCache, OTHER, Operation, Role, Room, command_name, kind_of};
+use mainstay_node::metrics::{
+    ErrorKind, HandleCache, OTHER, Operation, Role, Room, command_name, kind_of,
+};
 use mainstay_node::service::Service;
 use mainstay_runtime::{Instant, Runtime};
 use metrics::{Counter, counter};
@@ -76,7 +78,12 @@ struct Call {
 impl InNamespace {
     fn new(label: &str, timed: &str, operations: usize) -> Self {
         let operations = (0..operations).map(|_| OnceLock::new()).collect();
-        Self { label: label.to_owned(), timed: timed.to_owned(), operations, commands: HandleCache::new(64) }
+        Self {
+            label: label.to_owned(),
+            timed: timed.to_owned(),
+            operations,
+            commands: HandleCache::new(64),
+        }
     }
 }
 
@@ -88,7 +95,13 @@ impl Calls {
     /// `names` are those of methods, by number; `prefix` goes before each.
     pub(crate) fn new(names: &'static [&'static str], prefix: &'static str) -> Self {
         let unknown = InNamespace::new(UNKNOWN, UNKNOWN, names.len());
-        Self { names, prefix, namespaces: HandleCache::new(NAMESPACES), unknown, timed: Room::new(NAMESPACES_TIMED) }
+        Self {
+            names,
+            prefix,
+            namespaces: HandleCache::new(NAMESPACES),
+            unknown,
+            timed: Room::new(NAMESPACES_TIMED),
+        }
     }
 
     /// A call begins.
@@ -107,7 +120,14 @@ impl Calls {
                 action.increment(1);
             }
         }
-        CallTimer { calls: self, namespace: known, number, budget, begun: R::Instant::now(), ended: false }
+        CallTimer {
+            calls: self,
+            namespace: known,
+            number,
+            budget,
+            begun: R::Instant::now(),
+            ended: false,
+        }
     }
 
     fn in_namespace<S: Service>(&self, service: &S, name: &str) -> Option<Arc<InNamespace>> {
@@ -125,18 +145,33 @@ impl Calls {
         Some(place.get_or_init(|| {
             let name = format!("{}{}", self.prefix, mainstay_api::camel(name));
             Call {
-                operation: Operation::new(&name, Role::Frontend, &namespace.label, &namespace.timed),
-                action: ACTIONS.contains(&name.as_str()).then(|| action(&namespace.label, format!("grpc_{name}"))),
+                operation: Operation::new(
+                    &name,
+                    Role::Frontend,
+                    &namespace.label,
+                    &namespace.timed,
+                ),
+                action: ACTIONS
+                    .contains(&name.as_str())
+                    .then(|| action(&namespace.label, format!("grpc_{name}"))),
             }
         }))
     }
 
     /// A worker's commands were accepted.
     pub(crate) fn commands<S: Service>(&self, service: &S, namespace: &str, kinds: &[CommandType]) {
-        let Some(known) = self.in_namespace(service, namespace) else { return };
+        let Some(known) = self.in_namespace(service, namespace) else {
+            return;
+        };
         for kind in kinds.iter().filter(|kind| ACTION_COMMANDS.contains(kind)) {
             let counted = known.commands.get(kind, |kind| {
-                action(&known.label, format!("command_{}", command_name(kind.copied().unwrap_or_default())))
+                action(
+                    &known.label,
+                    format!(
+                        "command_{}",
+                        command_name(kind.copied().unwrap_or_default())
+                    ),
+                )
             });
             counted.increment(1);
         }
@@ -174,8 +209,14 @@ impl<R: Runtime> CallTimer<'_, R> {
 impl<R: Runtime> Drop for CallTimer<'_, R> {
     fn drop(&mut self) {
         if !self.ended {
-            let is_late = self.budget.is_some_and(|budget| R::Instant::now() - self.begun >= budget);
-            self.record(Some(if is_late { ErrorKind::DEADLINE } else { ErrorKind::CANCELED }));
+            let is_late = self
+                .budget
+                .is_some_and(|budget| R::Instant::now() - self.begun >= budget);
+            self.record(Some(if is_late {
+                ErrorKind::DEADLINE
+            } else {
+                ErrorKind::CANCELED
+            }));
         }
     }
 }
@@ -184,8 +225,12 @@ fn kind_of_refusal(refusal: &Refusal) -> ErrorKind {
     match refusal {
         Refusal::Error(error) => kind_of(error),
         Refusal::NamespaceInvalidState { .. } => ErrorKind::NAMESPACE_STATE,
-        Refusal::PermissionDenied(_) | Refusal::Denied(_) | Refusal::Unauthorized => ErrorKind::PERMISSION,
-        Refusal::StandaloneAlreadyStarted { .. } => kind_of(&mainstay_engine::Error::AlreadyExists(String::new())),
+        Refusal::PermissionDenied(_) | Refusal::Denied(_) | Refusal::Unauthorized => {
+            ErrorKind::PERMISSION
+        }
+        Refusal::StandaloneAlreadyStarted { .. } => {
+            kind_of(&mainstay_engine::Error::AlreadyExists(String::new()))
+        }
         Refusal::MultiOperation(_) => ErrorKind::MULTI,
     }
 }

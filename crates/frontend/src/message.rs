@@ -51,7 +51,11 @@ pub(crate) async fn receive(
     mut memory: Option<&mut CallMemory<'_>>,
 ) -> ReceivedRequest {
     let (head, mut rest) = request.into_parts();
-    let is_gzip = match head.headers.get("grpc-encoding").map(http::HeaderValue::as_bytes) {
+    let is_gzip = match head
+        .headers
+        .get("grpc-encoding")
+        .map(http::HeaderValue::as_bytes)
+    {
         Some(b"gzip") => true,
         Some(b"identity") | None => false,
         Some(_) => return ReceivedRequest::Odd(Request::from_parts(head, rest)),
@@ -61,13 +65,23 @@ pub(crate) async fn receive(
     while let Some(frame) = rest.frame().await {
         let piece = match frame.map(Frame::into_data) {
             Ok(Ok(piece)) => piece,
-            Ok(Err(trailers)) => return ReceivedRequest::Odd(replayed(head, [data(read), Ok(trailers)], rest)),
-            Err(error) => return ReceivedRequest::Odd(replayed(head, [data(read), Err(error)], rest)),
+            Ok(Err(trailers)) => {
+                return ReceivedRequest::Odd(replayed(head, [data(read), Ok(trailers)], rest));
+            }
+            Err(error) => {
+                return ReceivedRequest::Odd(replayed(head, [data(read), Err(error)], rest));
+            }
         };
         if read.len() < HEADER_BYTES {
             let mut header = [0; HEADER_BYTES];
-            let known = header.iter_mut().zip(read.iter().chain(&piece)).map(|(to, byte)| *to = *byte).count();
-            if let Some(length) = declared_length(&header[..known]).filter(|length| *length <= size_max) {
+            let known = header
+                .iter_mut()
+                .zip(read.iter().chain(&piece))
+                .map(|(to, byte)| *to = *byte)
+                .count();
+            if let Some(length) =
+                declared_length(&header[..known]).filter(|length| *length <= size_max)
+            {
                 if let Some(memory) = &mut memory
                     && let Err(refusal) = memory.reserve_request(length, header[0] == 1)
                 {
@@ -77,14 +91,18 @@ pub(crate) async fn receive(
             }
         }
         read.extend_from_slice(&piece);
-        if declared_length(&read).is_some_and(|length| length > size_max || read.len() > HEADER_BYTES + length) {
+        if declared_length(&read)
+            .is_some_and(|length| length > size_max || read.len() > HEADER_BYTES + length)
+        {
             return ReceivedRequest::Odd(replayed(head, [data(read)], rest));
         }
     }
     let plain = match one_message(&read) {
         Some((0, _)) => return ReceivedRequest::Whole(head, read.freeze()),
         Some((1, packed)) if is_gzip => {
-            let size = packed.last_chunk().map_or(0, |size| u32::from_le_bytes(*size) as usize);
+            let size = packed
+                .last_chunk()
+                .map_or(0, |size| u32::from_le_bytes(*size) as usize);
             if let Some(memory) = memory
                 && let Err(refusal) = memory.reserve_decompressed(size.min(size_max)).await
             {
@@ -107,7 +125,10 @@ async fn refused(head: Parts, refusal: Status, mut rest: Body) -> ReceivedReques
 }
 
 /// The same request, with the first piece of its body read and changed.
-pub(crate) async fn with_first_piece(request: Request<Body>, change: impl FnOnce(Bytes) -> Bytes) -> Request<Body> {
+pub(crate) async fn with_first_piece(
+    request: Request<Body>,
+    change: impl FnOnce(Bytes) -> Bytes,
+) -> Request<Body> {
     let (head, mut rest) = request.into_parts();
     let first = rest.frame().await.map(|frame| {
         frame.map(|frame| match frame.into_data() {
@@ -125,8 +146,17 @@ fn data(read: BytesMut) -> Piece {
 }
 
 /// A request whose first frames were read before.
-fn replayed(head: Parts, read: impl IntoIterator<Item = Piece, IntoIter: Send + 'static>, rest: Body) -> Request<Body> {
-    Request::from_parts(head, Body::new(StreamBody::new(stream::iter(read).chain(BodyStream::new(rest)))))
+fn replayed(
+    head: Parts,
+    read: impl IntoIterator<Item = Piece, IntoIter: Send + 'static>,
+    rest: Body,
+) -> Request<Body> {
+    Request::from_parts(
+        head,
+        Body::new(StreamBody::new(
+            stream::iter(read).chain(BodyStream::new(rest)),
+        )),
+    )
 }
 
 /// A message as it would have come without compression. None leaves it to the library.
@@ -139,7 +169,8 @@ fn decompressed(packed: &[u8], size_max: usize) -> Option<Bytes> {
     let mut plain = vec![0; HEADER_BYTES + size as usize];
     let (head, content) = plain.split_at_mut(HEADER_BYTES);
     head[1..].copy_from_slice(&size.to_be_bytes());
-    let read = DECOMPRESSOR.with_borrow_mut(|decompressor| decompressor.gzip_decompress(packed, content));
+    let read =
+        DECOMPRESSOR.with_borrow_mut(|decompressor| decompressor.gzip_decompress(packed, content));
     (read == Ok(size as usize)).then(|| plain.into())
 }
 
@@ -165,21 +196,42 @@ mod tests {
         framed(1, &encoder.finish().unwrap())
     }
 
-    fn request(encoding: &str, pieces: impl futures_util::Stream<Item = Piece> + Send + 'static) -> Request<Body> {
-        Request::builder().header("grpc-encoding", encoding).body(Body::new(StreamBody::new(pieces))).unwrap()
+    fn request(
+        encoding: &str,
+        pieces: impl futures_util::Stream<Item = Piece> + Send + 'static,
+    ) -> Request<Body> {
+        Request::builder()
+            .header("grpc-encoding", encoding)
+            .body(Body::new(StreamBody::new(pieces)))
+            .unwrap()
     }
 
     fn pieces(body: &[u8], size: usize) -> impl futures_util::Stream<Item = Piece> + use<> {
-        stream::iter(body.chunks(size).map(|piece| data(piece.into())).collect::<Vec<_>>())
+        stream::iter(
+            body.chunks(size)
+                .map(|piece| data(piece.into()))
+                .collect::<Vec<_>>(),
+        )
     }
 
     /// The whole message. If there is none, the library must get the body as it was, however it was cut.
     fn whole(encoding: &str, body: &[u8]) -> Option<Bytes> {
         let [first, second] = [3, usize::MAX].map(|size| {
-            match receive(request(encoding, pieces(body, size)), SIZE_MAX, None).now_or_never().unwrap() {
+            match receive(request(encoding, pieces(body, size)), SIZE_MAX, None)
+                .now_or_never()
+                .unwrap()
+            {
                 ReceivedRequest::Whole(_, framed) => Some(framed),
                 ReceivedRequest::Odd(left) => {
-                    assert_eq!(left.into_body().collect().now_or_never().unwrap().unwrap().to_bytes(), body);
+                    assert_eq!(
+                        left.into_body()
+                            .collect()
+                            .now_or_never()
+                            .unwrap()
+                            .unwrap()
+                            .to_bytes(),
+                        body
+                    );
                     None
                 }
             }
@@ -192,9 +244,17 @@ mod tests {
     fn one_message_within_the_limit_is_read_and_decompressed() {
         for length in [0, 1, 300, SIZE_MAX] {
             let message: Vec<u8> = (0..length).map(|at| (at * at % 251) as u8).collect();
-            assert_eq!(whole("gzip", &packed(&message)).unwrap(), framed(0, &message), "{length}");
+            assert_eq!(
+                whole("gzip", &packed(&message)).unwrap(),
+                framed(0, &message),
+                "{length}"
+            );
             for encoding in ["gzip", "identity"] {
-                assert_eq!(whole(encoding, &framed(0, &message)).unwrap(), framed(0, &message), "{length}");
+                assert_eq!(
+                    whole(encoding, &framed(0, &message)).unwrap(),
+                    framed(0, &message),
+                    "{length}"
+                );
             }
         }
     }
@@ -206,7 +266,11 @@ mod tests {
         let good = packed(b"a request");
         assert_eq!(whole("identity", &good), None);
         assert_eq!(whole("snappy", &framed(0, b"a request")), None);
-        assert_eq!(whole("gzip", &[&good[..], &good].concat()), None, "the library counts messages");
+        assert_eq!(
+            whole("gzip", &[&good[..], &good].concat()),
+            None,
+            "the library counts messages"
+        );
         for end in 0..good.len() {
             assert_eq!(whole("gzip", &good[..end]), None, "{end}");
         }
@@ -222,13 +286,27 @@ mod tests {
     fn a_message_that_is_too_large_is_not_waited_for() {
         let header = &framed(0, &[7; SIZE_MAX + 1])[..HEADER_BYTES];
         let endless = request("gzip", pieces(header, 2).chain(stream::pending()));
-        assert!(matches!(receive(endless, SIZE_MAX, None).now_or_never(), Some(ReceivedRequest::Odd(_))));
+        assert!(matches!(
+            receive(endless, SIZE_MAX, None).now_or_never(),
+            Some(ReceivedRequest::Odd(_))
+        ));
     }
 
     #[test]
     fn a_stream_that_breaks_after_its_message_is_no_request() {
-        let broken = pieces(&framed(0, b"a request"), 99).chain(stream::iter([Err(Status::cancelled("reset"))]));
-        let received = receive(request("gzip", broken), SIZE_MAX, None).now_or_never().unwrap();
-        assert!(received.into_request().into_body().collect().now_or_never().unwrap().is_err());
+        let broken = pieces(&framed(0, b"a request"), 99)
+            .chain(stream::iter([Err(Status::cancelled("reset"))]));
+        let received = receive(request("gzip", broken), SIZE_MAX, None)
+            .now_or_never()
+            .unwrap();
+        assert!(
+            received
+                .into_request()
+                .into_body()
+                .collect()
+                .now_or_never()
+                .unwrap()
+                .is_err()
+        );
     }
 }

@@ -12,7 +12,9 @@ use mainstay_api::temporal::workflowservice::v1::StartNexusOperationExecutionReq
 use mainstay_base::limits::ANONYMOUS_MESSAGE_SIZE_MAX;
 use mainstay_engine::Error;
 use mainstay_nexus::completion;
-use mainstay_nexus::failure::{BAD_REQUEST, NOT_FOUND, REQUEST_TIMEOUT, UNAUTHENTICATED, UNAUTHORIZED, handler_error};
+use mainstay_nexus::failure::{
+    BAD_REQUEST, NOT_FOUND, REQUEST_TIMEOUT, UNAUTHENTICATED, UNAUTHORIZED, handler_error,
+};
 use mainstay_nexus::server::{self, Route, Target, bad_request};
 use mainstay_node::service::Namespace;
 use mainstay_node::{Service, refusal_of};
@@ -50,7 +52,9 @@ impl LazyBody for Bytes {
 
 /// A body that breaks off may arrive whole the next time, so its sender is not refused for good.
 async fn read(body: impl LazyBody, size_max: usize) -> Result<Option<Bytes>, server::Refusal> {
-    body.read(size_max).await.map_err(|why| handler_error(REQUEST_TIMEOUT, why).into())
+    body.read(size_max)
+        .await
+        .map_err(|why| handler_error(REQUEST_TIMEOUT, why).into())
 }
 
 fn handler_error_of(refusal: Refusal) -> server::Refusal {
@@ -67,12 +71,18 @@ fn handler_error_of(refusal: Refusal) -> server::Refusal {
 }
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
-    pub(crate) async fn handle_nexus(&self, route: Route, head: Parts, body: impl LazyBody) -> Response<Bytes> {
+    pub(crate) async fn handle_nexus(
+        &self,
+        route: Route,
+        head: Parts,
+        body: impl LazyBody,
+    ) -> Response<Bytes> {
         let response = match route {
             Route::Handler(target, rest) => self.call_handler(target, &rest, head, body).await,
-            Route::Callback(namespace) => {
-                self.take_completion(namespace, &head, body).await.map(|()| Response::default())
-            }
+            Route::Callback(namespace) => self
+                .take_completion(namespace, &head, body)
+                .await
+                .map(|()| Response::default()),
         };
         response.unwrap_or_else(|refusal| server::write_refusal(&refusal))
     }
@@ -86,13 +96,25 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     ) -> Result<Response<Bytes>, server::Refusal> {
         server::check_method(&head)?;
         let mut request = Request::from_parts(head, Body::empty());
-        self.authenticate(SERVICE, POLICY.method, &mut request, None).await.map_err(handler_error_of)?;
+        self.authenticate(SERVICE, POLICY.method, &mut request, None)
+            .await
+            .map_err(handler_error_of)?;
         let (head, _) = request.into_parts();
         let (named, task_queue) = self.resolve_target(target).await?;
         let origin = CallOrigin::of(&head.extensions);
-        let measured = self.nexus_calls.begin::<R, S>(&self.service, DISPATCH, &named.namespace, Budget::default());
+        let measured = self.nexus_calls.begin::<R, S>(
+            &self.service,
+            DISPATCH,
+            &named.namespace,
+            Budget::default(),
+        );
         let admitted = self.admit_dispatch(&origin, &named, &task_queue).await;
-        self.audit(&POLICY, &origin, &self.about(&named), admitted.as_ref().err());
+        self.audit(
+            &POLICY,
+            &origin,
+            &self.about(&named),
+            admitted.as_ref().err(),
+        );
         let namespace = match admitted {
             Ok(namespace) => namespace,
             Err(refusal) => {
@@ -101,13 +123,26 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             }
         };
         let size_max = self.blobs(&namespace).size_max;
-        let (mut request, timeout) = server::read_request(&head, rest, read(body, size_max).await?)?;
+        let (mut request, timeout) =
+            server::read_request(&head, rest, read(body, size_max).await?)?;
         request.endpoint = named.endpoint;
         let is_start = matches!(request.variant, Some(Variant::StartOperation(_)));
-        let reply = self.closing.unless(self.service.call_nexus_handler(namespace, task_queue, request, timeout)).await;
-        let reply = reply.unwrap_or_else(|| Err(stopping())).map_err(Refusal::from);
+        let reply = self
+            .closing
+            .unless(
+                self.service
+                    .call_nexus_handler(namespace, task_queue, request, timeout),
+            )
+            .await;
+        let reply = reply
+            .unwrap_or_else(|| Err(stopping()))
+            .map_err(Refusal::from);
         measured.end(&reply);
-        Ok(server::write_reply(&head, is_start, reply.map_err(handler_error_of)?))
+        Ok(server::write_reply(
+            &head,
+            is_start,
+            reply.map_err(handler_error_of)?,
+        ))
     }
 
     /// The namespace and endpoint as a request that can be authorized, and the task queue.
@@ -116,19 +151,40 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         target: Target,
     ) -> Result<(StartNexusOperationExecutionRequest, String), server::Refusal> {
         let (namespace, endpoint, task_queue) = match target {
-            Target::Queue { namespace, task_queue } => (namespace, String::new(), task_queue),
+            Target::Queue {
+                namespace,
+                task_queue,
+            } => (namespace, String::new(), task_queue),
             Target::Endpoint(id) => {
                 if self.service.nexus_endpoints().by_id(&id).is_none() {
-                    self.service.catch_up_on_namespaces().await.map_err(refusal_of)?;
+                    self.service
+                        .catch_up_on_namespaces()
+                        .await
+                        .map_err(refusal_of)?;
                 }
-                let endpoint =
-                    self.service.nexus_endpoints().by_id(&id).cloned().ok_or_else(server::unknown_endpoint)?;
+                let endpoint = self
+                    .service
+                    .nexus_endpoints()
+                    .by_id(&id)
+                    .cloned()
+                    .ok_or_else(server::unknown_endpoint)?;
                 let namespace = self.service.namespace_by_id(&endpoint.namespace_id);
                 let namespace = namespace.ok_or_else(|| bad_request("invalid endpoint target"))?;
-                (namespace.name.clone(), endpoint.name.clone(), endpoint.task_queue.clone())
+                (
+                    namespace.name.clone(),
+                    endpoint.name.clone(),
+                    endpoint.task_queue.clone(),
+                )
             }
         };
-        Ok((StartNexusOperationExecutionRequest { namespace, endpoint, ..Default::default() }, task_queue))
+        Ok((
+            StartNexusOperationExecutionRequest {
+                namespace,
+                endpoint,
+                ..Default::default()
+            },
+            task_queue,
+        ))
     }
 
     async fn admit_dispatch(
@@ -140,7 +196,9 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         self.authorize(&POLICY, origin, named)?;
         task_queue::target_name(queue)?;
         match self.namespace(&named.namespace) {
-            Err(Refusal::Error(Error::NamespaceNotFound(name))) => Err(self.confirm_unknown(name).await),
+            Err(Refusal::Error(Error::NamespaceNotFound(name))) => {
+                Err(self.confirm_unknown(name).await)
+            }
             found => found,
         }
     }
@@ -152,7 +210,11 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         body: impl LazyBody,
     ) -> Result<(), server::Refusal> {
         server::check_method(head)?;
-        let operation = match self.service.nexus_operation_of(completion::token_of(&head.headers)).await {
+        let operation = match self
+            .service
+            .nexus_operation_of(completion::token_of(&head.headers))
+            .await
+        {
             Ok(operation) => operation,
             Err(refusal) => {
                 // As recorded, other mistakes are named first.
@@ -162,17 +224,36 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 return Err(refusal);
             }
         };
-        if self.service.namespace_by_id(&operation.namespace_id).is_none() {
-            self.service.catch_up_on_namespaces().await.map_err(refusal_of)?;
+        if self
+            .service
+            .namespace_by_id(&operation.namespace_id)
+            .is_none()
+        {
+            self.service
+                .catch_up_on_namespaces()
+                .await
+                .map_err(refusal_of)?;
         }
         let namespace = self.service.namespace_by_id(&operation.namespace_id);
-        let namespace = namespace.ok_or_else(|| handler_error(NOT_FOUND, "the operation's namespace is deleted"))?;
-        let completion = completion::read_request(&head.headers, read(body, self.blobs(&namespace).size_max).await?)?;
+        let namespace = namespace
+            .ok_or_else(|| handler_error(NOT_FOUND, "the operation's namespace is deleted"))?;
+        let completion = completion::read_request(
+            &head.headers,
+            read(body, self.blobs(&namespace).size_max).await?,
+        )?;
         if in_path.is_some_and(|name| name != namespace.name) {
             return Err(bad_request("invalid callback token"));
         }
-        let measured = self.nexus_calls.begin::<R, S>(&self.service, COMPLETE, &namespace.name, Budget::default());
-        let completed = self.service.complete_nexus_operation(operation, completion).await;
+        let measured = self.nexus_calls.begin::<R, S>(
+            &self.service,
+            COMPLETE,
+            &namespace.name,
+            Budget::default(),
+        );
+        let completed = self
+            .service
+            .complete_nexus_operation(operation, completion)
+            .await;
         let completed = completed.map_err(Refusal::from);
         measured.end(&completed);
         completed.map_err(handler_error_of)

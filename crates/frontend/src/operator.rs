@@ -52,21 +52,38 @@ pub(crate) struct Operator<R, S> {
 
 impl<R: Runtime, S: Service> Operator<R, S> {
     pub(crate) fn new(frontend: Arc<Frontend<R, S>>) -> Self {
-        Self { frontend, calls: Calls::new(NAMES, "Operator") }
+        Self {
+            frontend,
+            calls: Calls::new(NAMES, "Operator"),
+        }
     }
 
-    pub(crate) async fn call(&self, method: &Method<Self, ()>, request: EncodedRequest) -> Result<Frame, Status> {
+    pub(crate) async fn call(
+        &self,
+        method: &Method<Self, ()>,
+        request: EncodedRequest,
+    ) -> Result<Frame, Status> {
         let frontend = &self.frontend;
-        let (origin, budget) = (CallOrigin::of(request.extensions()), Budget::of(request.metadata().as_ref()));
+        let (origin, budget) = (
+            CallOrigin::of(request.extensions()),
+            Budget::of(request.metadata().as_ref()),
+        );
         let request = (method.decode)(request.into_inner())?;
-        let measured = self.calls.begin::<R, S>(&frontend.service, method.number, request.namespace(), budget);
+        let measured = self.calls.begin::<R, S>(
+            &frontend.service,
+            method.number,
+            request.namespace(),
+            budget,
+        );
         let about = frontend.about(&*request);
         let answer = match frontend.authorize(&method.policy, &origin, &*request) {
             Ok(()) => (method.handle)(self, (), request).await,
             Err(refusal) => Err(refusal),
         };
         let answer = match answer {
-            Err(Refusal::Error(Error::NamespaceNotFound(named))) => Err(frontend.confirm_unknown(named).await),
+            Err(Refusal::Error(Error::NamespaceNotFound(named))) => {
+                Err(frontend.confirm_unknown(named).await)
+            }
             answer => answer,
         };
         measured.end(&answer);
@@ -79,7 +96,9 @@ impl<R: Runtime, S: Service> Operator<R, S> {
             return Err(invalid("Namespace is not set on request."));
         }
         let service = &self.frontend.service;
-        Ok(service.namespace(name).ok_or_else(|| service.no_namespace(name))?)
+        Ok(service
+            .namespace(name)
+            .ok_or_else(|| service.no_namespace(name))?)
     }
 
     async fn add(&self, r: AddSearchAttributesRequest) -> CallResult<AddSearchAttributesResponse> {
@@ -88,7 +107,9 @@ impl<R: Runtime, S: Service> Operator<R, S> {
         }
         for (name, kind) in &r.search_attributes {
             if is_reserved(name) {
-                return Err(invalid(format!("Search attribute {name} is reserved by system.")));
+                return Err(invalid(format!(
+                    "Search attribute {name} is reserved by system."
+                )));
             }
             if Type::try_from(*kind).is_err() {
                 return Err(invalid(format!("Unknown search attribute type: {kind}.")));
@@ -100,7 +121,10 @@ impl<R: Runtime, S: Service> Operator<R, S> {
         Ok(AddSearchAttributesResponse::default())
     }
 
-    async fn remove(&self, r: RemoveSearchAttributesRequest) -> CallResult<RemoveSearchAttributesResponse> {
+    async fn remove(
+        &self,
+        r: RemoveSearchAttributesRequest,
+    ) -> CallResult<RemoveSearchAttributesResponse> {
         if r.search_attributes.is_empty() {
             return Err(invalid("SearchAttributes are not set on request."));
         }
@@ -109,20 +133,29 @@ impl<R: Runtime, S: Service> Operator<R, S> {
             let column = || columns().any(|(column, _)| column == *name);
             let known = |all: &[(&str, Type)]| all.iter().any(|(known, _)| known == name);
             if known(&SYSTEM) || known(&PREDEFINED) || column() {
-                return Err(invalid(format!("Unable to remove non-custom search attributes: {name}.")));
+                return Err(invalid(format!(
+                    "Unable to remove non-custom search attributes: {name}."
+                )));
             }
         }
         let remove = |record: &mut NamespaceRecord| {
             record.search_attribute_columns = aliases(record);
-            record.search_attributes.retain(|name, _| !r.search_attributes.contains(name));
-            record.search_attribute_columns.retain(|_, name| !r.search_attributes.contains(name));
+            record
+                .search_attributes
+                .retain(|name, _| !r.search_attributes.contains(name));
+            record
+                .search_attribute_columns
+                .retain(|_, name| !r.search_attributes.contains(name));
             Ok(())
         };
         self.frontend.change_namespace(&r.namespace, remove).await?;
         Ok(RemoveSearchAttributesResponse::default())
     }
 
-    async fn list(&self, r: ListSearchAttributesRequest) -> CallResult<ListSearchAttributesResponse> {
+    async fn list(
+        &self,
+        r: ListSearchAttributesRequest,
+    ) -> CallResult<ListSearchAttributesResponse> {
         let found = self.namespace(&r.namespace)?;
         let named = |(name, kind): &(&str, Type)| (name.to_string(), *kind as i32);
         Ok(ListSearchAttributesResponse {
@@ -139,12 +172,18 @@ impl<R: Runtime, S: Service> Operator<R, S> {
             ("", "") => return Err(invalid("Namespace not set on request.")),
             (name, "") => (self.frontend.namespace_by_name(name), name),
             ("", id) => (self.frontend.namespace_with_id(id), id),
-            _ => return Err(invalid("Only one of namespace name or Id should be set on request.")),
+            _ => {
+                return Err(invalid(
+                    "Only one of namespace name or Id should be set on request.",
+                ));
+            }
         };
         let found = found.ok_or_else(|| self.frontend.service.no_namespace(asked))?;
         // A retry must not lengthen the name again.
         if found.state() == NamespaceState::Deleted && found.name.contains("-deleted-") {
-            return Ok(DeleteNamespaceResponse { deleted_namespace: found.name.clone() });
+            return Ok(DeleteNamespaceResponse {
+                deleted_namespace: found.name.clone(),
+            });
         }
         let short_id: String = found.id.chars().take(DELETED_ID_LENGTH).collect();
         let deleted_namespace = format!("{}-deleted-{short_id}", found.name);
@@ -168,20 +207,34 @@ impl<R: Runtime, S: Service> Operator<R, S> {
             is_connection_enabled: true,
             ..ClusterMetadata::default()
         };
-        Ok(ListClustersResponse { clusters: vec![cluster], ..ListClustersResponse::default() })
+        Ok(ListClustersResponse {
+            clusters: vec![cluster],
+            ..ListClustersResponse::default()
+        })
     }
 
-    async fn remove_cluster(&self, _: RemoveRemoteClusterRequest) -> CallResult<RemoveRemoteClusterResponse> {
-        Err(not_found("The cluster to be deleted cannot be found in clusters cache."))
+    async fn remove_cluster(
+        &self,
+        _: RemoveRemoteClusterRequest,
+    ) -> CallResult<RemoveRemoteClusterResponse> {
+        Err(not_found(
+            "The cluster to be deleted cannot be found in clusters cache.",
+        ))
     }
 }
 
 fn is_reserved(name: &str) -> bool {
     let known = |all: &[(&str, Type)]| all.iter().any(|(known, _)| *known == name);
-    known(&SYSTEM) || known(&PREDEFINED) || RESERVED.contains(&name) || name.starts_with(RESERVED_PREFIX)
+    known(&SYSTEM)
+        || known(&PREDEFINED)
+        || RESERVED.contains(&name)
+        || name.starts_with(RESERVED_PREFIX)
 }
 
-fn add_attributes(record: &mut NamespaceRecord, attributes: &BTreeMap<String, i32>) -> CallResult<()> {
+fn add_attributes(
+    record: &mut NamespaceRecord,
+    attributes: &BTreeMap<String, i32>,
+) -> CallResult<()> {
     let before = record.search_attributes.len();
     for (name, kind) in attributes {
         add_attribute(record, name, Type::try_from(*kind).unwrap_or_default())?;
@@ -197,12 +250,30 @@ fn add_attribute(record: &mut NamespaceRecord, name: &str, kind: Type) -> CallRe
     if name.is_empty() || record.search_attributes.contains_key(name) {
         return Ok(());
     }
-    validate::at_most("a name in search_attributes", name.len(), "bytes", ID_LENGTH_MAX)?;
-    let limit = if kind == Type::Unspecified { 0 } else { ATTRIBUTES_PER_TYPE_MAX };
-    let used = record.search_attributes.values().filter(|of| **of == kind as i32).count();
+    validate::at_most(
+        "a name in search_attributes",
+        name.len(),
+        "bytes",
+        ID_LENGTH_MAX,
+    )?;
+    let limit = if kind == Type::Unspecified {
+        0
+    } else {
+        ATTRIBUTES_PER_TYPE_MAX
+    };
+    let used = record
+        .search_attributes
+        .values()
+        .filter(|of| **of == kind as i32)
+        .count();
     if used >= limit {
-        let text = format!("cannot have more than {limit} search attribute of type {}.", type_name(kind));
-        return Err(invalid(format!("Unable to create search attributes: {text}")));
+        let text = format!(
+            "cannot have more than {limit} search attribute of type {}.",
+            type_name(kind)
+        );
+        return Err(invalid(format!(
+            "Unable to create search attributes: {text}"
+        )));
     }
     record.search_attributes.insert(name.into(), kind as i32);
     Ok(())
@@ -215,14 +286,19 @@ fn column_name(kind: Type, number: usize) -> String {
 /// The type of a column that an attribute can have.
 fn column_type(column: &str) -> Option<Type> {
     POOL.into_iter().map(|(kind, _)| kind).find(|kind| {
-        let number = column.strip_prefix(type_name(*kind)).and_then(|number| number.parse().ok());
-        number.is_some_and(|n| (1..=ATTRIBUTES_PER_TYPE_MAX).contains(&n) && column_name(*kind, n) == column)
+        let number = column
+            .strip_prefix(type_name(*kind))
+            .and_then(|number| number.parse().ok());
+        number.is_some_and(|n| {
+            (1..=ATTRIBUTES_PER_TYPE_MAX).contains(&n) && column_name(*kind, n) == column
+        })
     })
 }
 
 /// The columns that Temporal lists among its own attributes: `Bool01` and so on.
 pub(crate) fn columns() -> impl Iterator<Item = (String, Type)> {
-    POOL.into_iter().flat_map(|(kind, count)| (1..=count).map(move |n| (column_name(kind, n), kind)))
+    POOL.into_iter()
+        .flat_map(|(kind, count)| (1..=count).map(move |n| (column_name(kind, n), kind)))
 }
 
 /// Which column stands for which custom attribute. An attribute that was given without a column has the first free one of its type.
@@ -231,9 +307,16 @@ pub(crate) fn aliases(namespace: &NamespaceRecord) -> BTreeMap<String, String> {
     let placed: BTreeSet<&String> = namespace.search_attribute_columns.values().collect();
     // For each type, the numbers that have not been tried.
     let mut untried = BTreeMap::new();
-    for (name, kind) in namespace.search_attributes.iter().filter(|(name, _)| !placed.contains(name)) {
+    for (name, kind) in namespace
+        .search_attributes
+        .iter()
+        .filter(|(name, _)| !placed.contains(name))
+    {
         let kind = Type::try_from(*kind).unwrap_or_default();
-        let mut free = untried.entry(kind).or_insert(1..usize::MAX).map(|n| column_name(kind, n));
+        let mut free = untried
+            .entry(kind)
+            .or_insert(1..usize::MAX)
+            .map(|n| column_name(kind, n));
         if let Some(column) = free.find(|column| !aliases.contains_key(column)) {
             aliases.insert(column, name.clone());
         }
@@ -243,7 +326,10 @@ pub(crate) fn aliases(namespace: &NamespaceRecord) -> BTreeMap<String, String> {
 
 /// Adds and removes attributes by their columns, as UpdateNamespace does. A name that another column has is left there, and a
 /// column that does not exist is only remembered. (Recorded.)
-pub(crate) fn update_aliases(record: &mut NamespaceRecord, update: &BTreeMap<String, String>) -> CallResult<()> {
+pub(crate) fn update_aliases(
+    record: &mut NamespaceRecord,
+    update: &BTreeMap<String, String>,
+) -> CallResult<()> {
     if update.is_empty() {
         return Ok(());
     }
@@ -255,14 +341,23 @@ pub(crate) fn update_aliases(record: &mut NamespaceRecord, update: &BTreeMap<Str
                 present.remove(column);
             }
             (Some(name), alias) if name != alias => {
-                return Err(invalid("Custom search attribute field name already allocated."));
+                return Err(invalid(
+                    "Custom search attribute field name already allocated.",
+                ));
             }
             (None, alias) if !alias.is_empty() && !present.values().any(|name| name == alias) => {
                 let longest = alias.len().max(column.len());
-                validate::at_most("a name in custom_search_attribute_aliases", longest, "bytes", ID_LENGTH_MAX)?;
+                validate::at_most(
+                    "a name in custom_search_attribute_aliases",
+                    longest,
+                    "bytes",
+                    ID_LENGTH_MAX,
+                )?;
                 present.insert(column.clone(), alias.to_string());
                 if let Some(kind) = column_type(column) {
-                    record.search_attributes.insert(alias.to_string(), kind as i32);
+                    record
+                        .search_attributes
+                        .insert(alias.to_string(), kind as i32);
                 }
             }
             _ => {}
@@ -306,14 +401,20 @@ mod tests {
     use crate::status::{Refusal, status_of};
 
     fn text(answer: Result<(), Refusal>) -> String {
-        answer.err().map(|refusal| status_of(&refusal).message().to_string()).unwrap_or_default()
+        answer
+            .err()
+            .map(|refusal| status_of(&refusal).message().to_string())
+            .unwrap_or_default()
     }
 
     #[test]
     fn each_type_has_its_limit() {
         let mut record = NamespaceRecord::default();
         for n in 0..100 {
-            assert_eq!(text(add_attribute(&mut record, &format!("B{n}"), Type::Bool)), "");
+            assert_eq!(
+                text(add_attribute(&mut record, &format!("B{n}"), Type::Bool)),
+                ""
+            );
         }
         let full = "Unable to create search attributes: cannot have more than 100 search attribute of type Bool.";
         assert_eq!(text(add_attribute(&mut record, "B100", Type::Bool)), full);
@@ -324,23 +425,52 @@ mod tests {
     #[test]
     fn columns_stand_for_attributes() {
         let mut record = NamespaceRecord::default();
-        let update = |column: &str, alias: &str| BTreeMap::from([(column.to_string(), alias.to_string())]);
-        assert_eq!(text(update_aliases(&mut record, &update("Keyword01", "Mine"))), "");
+        let update =
+            |column: &str, alias: &str| BTreeMap::from([(column.to_string(), alias.to_string())]);
+        assert_eq!(
+            text(update_aliases(&mut record, &update("Keyword01", "Mine"))),
+            ""
+        );
         assert_eq!(aliases(&record), update("Keyword01", "Mine"));
         let allocated = "Custom search attribute field name already allocated.";
-        assert_eq!(text(update_aliases(&mut record, &update("Keyword01", "Other"))), allocated);
-        assert_eq!(text(update_aliases(&mut record, &update("Keyword01", ""))), "");
+        assert_eq!(
+            text(update_aliases(&mut record, &update("Keyword01", "Other"))),
+            allocated
+        );
+        assert_eq!(
+            text(update_aliases(&mut record, &update("Keyword01", ""))),
+            ""
+        );
         assert!(record.search_attributes.is_empty());
-        for (column, alias) in [("Int01", "Number"), ("Keyword02", "Number"), ("NoSuchColumn", "X"), ("Keyword03", "K")]
-        {
-            assert_eq!(text(update_aliases(&mut record, &update(column, alias))), "");
+        for (column, alias) in [
+            ("Int01", "Number"),
+            ("Keyword02", "Number"),
+            ("NoSuchColumn", "X"),
+            ("Keyword03", "K"),
+        ] {
+            assert_eq!(
+                text(update_aliases(&mut record, &update(column, alias))),
+                ""
+            );
         }
         let pair = |(column, alias): (&str, &str)| (column.to_string(), alias.to_string());
-        let expected = [("Int01", "Number"), ("Keyword03", "K"), ("NoSuchColumn", "X")].map(pair);
+        let expected = [
+            ("Int01", "Number"),
+            ("Keyword03", "K"),
+            ("NoSuchColumn", "X"),
+        ]
+        .map(pair);
         assert_eq!(aliases(&record), BTreeMap::from(expected));
-        assert!(!record.search_attributes.contains_key("X"), "a column that does not exist has no type");
+        assert!(
+            !record.search_attributes.contains_key("X"),
+            "a column that does not exist has no type"
+        );
         assert_eq!(text(add_attribute(&mut record, "A", Type::Keyword)), "");
-        assert_eq!(aliases(&record)["Keyword01"], "A", "a new attribute takes the first free column");
+        assert_eq!(
+            aliases(&record)["Keyword01"],
+            "A",
+            "a new attribute takes the first free column"
+        );
         assert_eq!(aliases(&record)["Keyword03"], "K", "and moves no other");
     }
 

@@ -32,11 +32,18 @@ impl NamespaceOverrides {
     /// None for a namespace that has the server's settings.
     #[must_use]
     pub fn get(&self, namespace: &str) -> Option<NamespaceSettings> {
-        self.settings.read().unwrap_or_else(PoisonError::into_inner).get(namespace).copied()
+        self.settings
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .get(namespace)
+            .copied()
     }
 
     /// Replaces the settings of all of them.
     pub fn set(&self, all: BTreeMap<String, NamespaceSettings>) {
-        *self.settings.write().unwrap_or_else(PoisonError::into_inner) = all;
+        *self
+            .settings
+            .write()
+            .unwrap_or_else(PoisonError::into_inner) = all;
     }
 }

@@ -23,10 +23,24 @@ pub(crate) struct Page {
 
 /// A token for the next page; empty at the end.
 pub(crate) fn write(seal: Seal, next: Option<HistoryPosition>, reverse: bool) -> Bytes {
-    let Some(next) = next else { return Bytes::new() };
+    let Some(next) = next else {
+        return Bytes::new();
+    };
     let run_id = next.marked_run_id();
-    let HistoryPosition { event_id, until_event_id, wait, .. } = next;
-    seal.close(&Page { run_id, event_id, until_event_id, wait, reverse }).into()
+    let HistoryPosition {
+        event_id,
+        until_event_id,
+        wait,
+        ..
+    } = next;
+    seal.close(&Page {
+        run_id,
+        event_id,
+        until_event_id,
+        wait,
+        reverse,
+    })
+    .into()
 }
 
 /// Where a token goes on; none for the first page. `run_id` is the request's, empty for the current run.
@@ -43,11 +57,24 @@ pub(crate) fn read(
         return Ok(None);
     }
     let page = open(token).filter(|page| page.reverse == reverse);
-    let Page { run_id: of, event_id, until_event_id, wait, .. } =
-        page.ok_or_else(|| invalid("Invalid NextPageToken."))?;
-    let at = HistoryPosition { event_id, until_event_id, wait, ..HistoryPosition::default() }.with_marked_run_id(of);
+    let Page {
+        run_id: of,
+        event_id,
+        until_event_id,
+        wait,
+        ..
+    } = page.ok_or_else(|| invalid("Invalid NextPageToken."))?;
+    let at = HistoryPosition {
+        event_id,
+        until_event_id,
+        wait,
+        ..HistoryPosition::default()
+    }
+    .with_marked_run_id(of);
     if !run_id.is_empty() && run_id != at.run_id {
-        return Err(invalid("RunId in the request does not match the NextPageToken."));
+        return Err(invalid(
+            "RunId in the request does not match the NextPageToken.",
+        ));
     }
     Ok(Some(at))
 }
@@ -61,12 +88,21 @@ mod tests {
         let seal = Seal::new("c");
         let open = |token: &[u8]| seal.open(token);
         for inside_batch in [false, true] {
-            let at = HistoryPosition { run_id: "r1".into(), event_id: 7, until_event_id: 12, wait: true, inside_batch };
+            let at = HistoryPosition {
+                run_id: "r1".into(),
+                event_id: 7,
+                until_event_id: 12,
+                wait: true,
+                inside_batch,
+            };
             let token = write(seal, Some(at.clone()), false);
             assert_eq!(read(open, &token, "r1", false).unwrap(), Some(at.clone()));
             assert_eq!(read(open, &token, "", false).unwrap(), Some(at));
         }
-        let at = HistoryPosition { run_id: "r1".into(), ..HistoryPosition::default() };
+        let at = HistoryPosition {
+            run_id: "r1".into(),
+            ..HistoryPosition::default()
+        };
         let token = write(seal, Some(at), false);
         assert!(read(open, &token, "r2", false).is_err());
         assert!(read(open, &token, "r1", true).is_err());

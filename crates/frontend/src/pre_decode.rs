@@ -19,17 +19,28 @@ use crate::message::with_first_piece;
 use crate::status::CallResult;
 
 /// The kinds of new work that clients send in bulk.
-const METHODS: [&str; 3] = ["StartWorkflowExecution", "SignalWithStartWorkflowExecution", "SignalWorkflowExecution"];
+const METHODS: [&str; 3] = [
+    "StartWorkflowExecution",
+    "SignalWithStartWorkflowExecution",
+    "SignalWorkflowExecution",
+];
 /// Larger messages queue at the limiter, which accounts for their bytes.
 const MESSAGE_MAX: usize = 4 << 10;
 /// The SDKs' deadline for a call including its retries. A call with a longer one is rejected after this time, and
 /// retried.
-const TIMEOUT_MAX: Knob<Duration> = Knob::near("frontend pre decode: timeout max", Duration::from_secs(10));
+const TIMEOUT_MAX: Knob<Duration> =
+    Knob::near("frontend pre decode: timeout max", Duration::from_secs(10));
 
 /// A handle to the node that sheds new work before the caller's deadline. `None` for other methods and for calls
 /// without a deadline.
-pub(crate) fn with_deadline<S: Service>(service: &S, method: &str, Budget(timeout): Budget) -> Option<S> {
-    timeout.filter(|_| METHODS.contains(&method)).map(|timeout| service.with_deadline(timeout))
+pub(crate) fn with_deadline<S: Service>(
+    service: &S,
+    method: &str,
+    Budget(timeout): Budget,
+) -> Option<S> {
+    timeout
+        .filter(|_| METHODS.contains(&method))
+        .map(|timeout| service.with_deadline(timeout))
 }
 
 /// The call's place in the queue, if it has to wait.
@@ -43,19 +54,29 @@ pub(crate) fn wait_of<'a>(
         return None;
     }
     let namespace = service.namespace(named_namespace(request.headers()))?;
-    service.pre_decode_wait(namespace, timeout.map_or(TIMEOUT_MAX.get(), |given| given.min(TIMEOUT_MAX.get())))
+    service.pre_decode_wait(
+        namespace,
+        timeout.map_or(TIMEOUT_MAX.get(), |given| given.min(TIMEOUT_MAX.get())),
+    )
 }
 
 /// Returns the request once it is admitted.
 ///
 /// The message is read off the connection first. Unread bytes would exhaust the HTTP/2 flow-control window and block
 /// the responses of workers on the same connection.
-pub(crate) async fn wait(turn: PreDecodeWait<'_>, request: Request<Body>) -> CallResult<Request<Body>> {
+pub(crate) async fn wait(
+    turn: PreDecodeWait<'_>,
+    request: Request<Body>,
+) -> CallResult<Request<Body>> {
     let mut may_wait = false;
     let keep = |piece: Bytes| {
         may_wait = one_message(&piece).is_some_and(|(_, message)| message.len() <= MESSAGE_MAX);
         // The piece is part of the connection's buffer, all of which it would keep.
-        if may_wait { Bytes::copy_from_slice(&piece) } else { piece }
+        if may_wait {
+            Bytes::copy_from_slice(&piece)
+        } else {
+            piece
+        }
     };
     let request = with_first_piece(request, keep).await;
     if may_wait {

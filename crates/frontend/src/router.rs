@@ -74,13 +74,23 @@ impl<R: Runtime, S: Service> Router<R, S> {
         let frontend = Arc::new(Frontend::new(service, config, closing.clone()));
         let operator = Arc::new(Operator::new(frontend.clone()));
         let health = Arc::new(Health::new(frontend.clone(), closing.clone()));
-        Self { connection: None, frontend, operator, health, reflection: Reflection::default(), closing }
+        Self {
+            connection: None,
+            frontend,
+            operator,
+            health,
+            reflection: Reflection::default(),
+            closing,
+        }
     }
 
     /// A router for one client's connection, which caches that client's credentials.
     #[must_use]
     pub fn of_connection(&self, client: SocketAddr) -> Self {
-        Self { connection: Some(Arc::new(ConnectionCache::new(client))), ..self.clone() }
+        Self {
+            connection: Some(Arc::new(ConnectionCache::new(client))),
+            ..self.clone()
+        }
     }
 
     /// The node's shares of memory.
@@ -119,7 +129,8 @@ impl<R: Runtime, S: Service> Router<R, S> {
     fn intercepted_method(&self, request: &Request<Body>) -> Option<(String, String)> {
         self.config().interceptors.first()?;
         let (service, method) = request.uri().path().strip_prefix('/')?.split_once('/')?;
-        (service.starts_with("temporal.api.") && is_grpc(request.headers())).then(|| (service.into(), method.into()))
+        (service.starts_with("temporal.api.") && is_grpc(request.headers()))
+            .then(|| (service.into(), method.into()))
     }
 
     fn intercept(&self, name: (String, String), request: Request<Body>) -> ResponseFuture {
@@ -129,7 +140,14 @@ impl<R: Runtime, S: Service> Router<R, S> {
             let router = router.clone();
             async move { router.serve(request).await }.boxed()
         });
-        interceptor::intercept(self.config().interceptors.clone(), server, name, request, size_max).boxed()
+        interceptor::intercept(
+            self.config().interceptors.clone(),
+            server,
+            name,
+            request,
+            size_max,
+        )
+        .boxed()
     }
 
     async fn serve(&self, request: Request<Body>) -> Response<Body> {
@@ -137,8 +155,11 @@ impl<R: Runtime, S: Service> Router<R, S> {
             return not_grpc();
         }
         let path = request.uri().path().to_string();
-        let Some((service, method)) = path.strip_prefix('/').and_then(|path| path.split_once('/')) else {
-            return response(Status::unimplemented(format!("malformed method name: \"{path}\"")));
+        let Some((service, method)) = path.strip_prefix('/').and_then(|path| path.split_once('/'))
+        else {
+            return response(Status::unimplemented(format!(
+                "malformed method name: \"{path}\""
+            )));
         };
         let budget = Budget::of(request.headers());
         let size_max = self.size_max(service, method, self.frontend.service.feature_level());
@@ -164,21 +185,42 @@ impl<R: Runtime, S: Service> Router<R, S> {
         budget: Budget,
         size_max: usize,
     ) -> Response<Body> {
-        if let Err(refusal) =
-            self.frontend.authenticate(service, method, &mut request, self.connection.as_deref()).await
+        if let Err(refusal) = self
+            .frontend
+            .authenticate(service, method, &mut request, self.connection.as_deref())
+            .await
         {
             return status_of(&refusal).into_http();
         }
-        let gzip = request.headers().get("grpc-encoding").is_some_and(|encoding| encoding == "gzip");
+        let gzip = request
+            .headers()
+            .get("grpc-encoding")
+            .is_some_and(|encoding| encoding == "gzip");
         // As grpc-go: an answer is compressed only for who sends compressed requests.
         let compress = gzip && self.config().compress_responses;
 
         let found = find(Frontend::METHODS, method).filter(|_| service == WORKFLOW_SERVICE);
-        let memory =
-            CallMemory::new(self.resources(), found.map(|found| &found.policy), request.headers(), R::wall_clock);
+        let memory = CallMemory::new(
+            self.resources(),
+            found.map(|found| &found.policy),
+            request.headers(),
+            R::wall_clock,
+        );
         let Some(found) = found else {
             // Boxed, so that the calls of workflows have no room for these.
-            return self.call_other(service, method, Exchange { request, size_max, compress, memory }).boxed().await;
+            return self
+                .call_other(
+                    service,
+                    method,
+                    Exchange {
+                        request,
+                        size_max,
+                        compress,
+                        memory,
+                    },
+                )
+                .boxed()
+                .await;
         };
         let frontend = match pre_decode::with_deadline(&self.frontend.service, method, budget) {
             Some(service) => Arc::new(self.frontend.with_service(service)),
@@ -190,26 +232,56 @@ impl<R: Runtime, S: Service> Router<R, S> {
                 Err(refusal) => return status_of(&refusal).into_http(),
             }
         }
-        Exchange { request, size_max, compress, memory }.unary(&|request| frontend.call(found, request).boxed()).await
+        Exchange {
+            request,
+            size_max,
+            compress,
+            memory,
+        }
+        .unary(&|request| frontend.call(found, request).boxed())
+        .await
     }
 
     /// Answers a call that has no handler in WorkflowService.
-    async fn call_other(&self, service: &str, method: &str, exchange: Exchange<'_>) -> Response<Body> {
+    async fn call_other(
+        &self,
+        service: &str,
+        method: &str,
+        exchange: Exchange<'_>,
+    ) -> Response<Body> {
         let admin = Admin(self.frontend.clone());
         match (service, method) {
             (OPERATOR_SERVICE, _) => match find(Operator::METHODS, method) {
-                Some(found) => exchange.unary(&|request| self.operator.call(found, request).boxed()).await,
+                Some(found) => {
+                    exchange
+                        .unary(&|request| self.operator.call(found, request).boxed())
+                        .await
+                }
                 None => not_served(service, method, exchange).await,
             },
             (ADMIN_SERVICE, "CreateBackup") => {
-                exchange.server_streaming(&|request| admin.send_backup(request).boxed()).await
+                exchange
+                    .server_streaming(&|request| admin.send_backup(request).boxed())
+                    .await
             }
             (ADMIN_SERVICE, _) => match find(Admin::METHODS, method) {
-                Some(found) => exchange.unary(&|request| admin.call(found, request).boxed()).await,
+                Some(found) => {
+                    exchange
+                        .unary(&|request| admin.call(found, request).boxed())
+                        .await
+                }
                 None => not_served(service, method, exchange).await,
             },
-            (HEALTH, "Check") => exchange.unary(&|request| at_once(self.health.check(request))).await,
-            (HEALTH, "Watch") => exchange.server_streaming(&|request| at_once(self.health.watch(request))).await,
+            (HEALTH, "Check") => {
+                exchange
+                    .unary(&|request| at_once(self.health.check(request)))
+                    .await
+            }
+            (HEALTH, "Watch") => {
+                exchange
+                    .server_streaming(&|request| at_once(self.health.watch(request)))
+                    .await
+            }
             (REFLECTION | REFLECTION_ALPHA, "ServerReflectionInfo") => {
                 reflect(service, self.reflection.clone(), exchange.request).await
             }
@@ -224,7 +296,9 @@ impl<R: Runtime, S: Service> Router<R, S> {
     fn size_max(&self, service: &str, method: &str, level: u32) -> usize {
         match (service, method) {
             // A whole history comes in one request. Its caller is authenticated before it is read.
-            (ADMIN_SERVICE, "ImportCopy" | "ImportWorkflow") => IMPORT_SIZE_MAX + GRPC_MESSAGE_SIZE_MAX,
+            (ADMIN_SERVICE, "ImportCopy" | "ImportWorkflow") => {
+                IMPORT_SIZE_MAX + GRPC_MESSAGE_SIZE_MAX
+            }
             _ if methods::needs_nothing(service, method) => ANONYMOUS_MESSAGE_SIZE_MAX,
             (WORKFLOW_SERVICE, _) => message_size::largest(self.config(), method, level),
             _ => GRPC_MESSAGE_SIZE_MAX,
@@ -244,46 +318,73 @@ fn reflect(service: &str, reflection: Reflection, request: Request<Body>) -> Res
 
 async fn not_served(service: &str, method: &str, exchange: Exchange<'_>) -> Response<Body> {
     if methods::needs(service, method).is_none() {
-        return response(Status::unimplemented(format!("unknown method {method} for service {service}")));
+        return response(Status::unimplemented(format!(
+            "unknown method {method} for service {service}"
+        )));
     }
-    exchange.unary(&|request| at_once(Err(unimplemented::status(method, request.into_inner())))).await
+    exchange
+        .unary(&|request| at_once(Err(unimplemented::status(method, request.into_inner()))))
+        .await
 }
 
 fn is_grpc(headers: &HeaderMap) -> bool {
-    let kind = headers.get(http::header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
+    let kind = headers
+        .get(http::header::CONTENT_TYPE)
+        .and_then(|value| value.to_str().ok());
     kind.is_some_and(|kind| {
-        kind.strip_prefix("application/grpc").is_some_and(|rest| rest.is_empty() || rest.starts_with(['+', ';']))
+        kind.strip_prefix("application/grpc")
+            .is_some_and(|rest| rest.is_empty() || rest.starts_with(['+', ';']))
     })
 }
 
 fn not_grpc() -> Response<Body> {
     let text = "This port speaks gRPC only\n";
-    let mut answer = Response::new(Body::new(http_body_util::Full::new(bytes::Bytes::from_static(text.as_bytes()))));
+    let mut answer = Response::new(Body::new(http_body_util::Full::new(
+        bytes::Bytes::from_static(text.as_bytes()),
+    )));
     *answer.status_mut() = StatusCode::UNSUPPORTED_MEDIA_TYPE;
-    answer.headers_mut().insert(http::header::CONTENT_TYPE, HeaderValue::from_static("text/plain"));
+    answer.headers_mut().insert(
+        http::header::CONTENT_TYPE,
+        HeaderValue::from_static("text/plain"),
+    );
     answer
 }
 
 /// Gives errors of the gRPC library the texts that Temporal's clients know. `is_held_down`: whether the limit is lower than
 /// configured, because of the feature level.
-fn translate(answer: Response<Body>, limit: usize, is_held_down: impl Fn() -> bool) -> Response<Body> {
-    let Some(status) = Status::from_header_map(answer.headers()) else { return answer };
+fn translate(
+    answer: Response<Body>,
+    limit: usize,
+    is_held_down: impl Fn() -> bool,
+) -> Response<Body> {
+    let Some(status) = Status::from_header_map(answer.headers()) else {
+        return answer;
+    };
     let text = status.message();
     let too_large = |text: String| {
-        let text = if is_held_down() { format!("{text}. {}", message_size::needs_level()) } else { text };
+        let text = if is_held_down() {
+            format!("{text}. {}", message_size::needs_level())
+        } else {
+            text
+        };
         response(Status::resource_exhausted(text))
     };
     match status.code() {
         Code::OutOfRange if text.contains("decoded message length too large") => {
-            let found = text.split_once("found ").and_then(|(_, rest)| rest.split(' ').next()).unwrap_or_default();
+            let found = text
+                .split_once("found ")
+                .and_then(|(_, rest)| rest.split(' ').next())
+                .unwrap_or_default();
             too_large(message_size::too_large(found, limit))
         }
         Code::ResourceExhausted if text.starts_with("Error decompressing: size limit") => {
-            too_large(format!("grpc: received message after decompression larger than max {limit}"))
+            too_large(format!(
+                "grpc: received message after decompression larger than max {limit}"
+            ))
         }
-        Code::Internal if text.starts_with("failed to decode Protobuf message") => {
-            response(Status::internal(format!("grpc: error unmarshalling request: {text}")))
-        }
+        Code::Internal if text.starts_with("failed to decode Protobuf message") => response(
+            Status::internal(format!("grpc: error unmarshalling request: {text}")),
+        ),
         _ => answer,
     }
 }

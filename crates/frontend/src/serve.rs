@@ -24,10 +24,12 @@ use crate::timer::Host;
 use crate::transport::expect_http2;
 
 /// A client that does not finish HTTP/2's preface in this time is dropped.
-const PREFACE_TIMEOUT: Knob<Duration> = Knob::near("frontend serve: preface timeout", Duration::from_secs(20));
+const PREFACE_TIMEOUT: Knob<Duration> =
+    Knob::near("frontend serve: preface timeout", Duration::from_secs(20));
 /// A connection of about this age is asked to end, as in Temporal: the client opens another one and chooses its node anew. Otherwise all
 /// clients would stay where they went while other nodes were restarted.
-const AGE_DEFAULT: Knob<Duration> = Knob::near("frontend serve: age default", Duration::from_secs(300));
+const AGE_DEFAULT: Knob<Duration> =
+    Knob::near("frontend serve: age default", Duration::from_secs(300));
 /// Stands for no limit.
 const AGE_MAX: Duration = Duration::from_secs(365 * 86_400);
 /// How long the calls on it may go on; longer than any poll.
@@ -36,18 +38,29 @@ const AGE_GRACE: Knob<Duration> = Knob::near("frontend serve: age grace", Durati
 /// come all at once; beyond the limit the connection is closed, with all other calls on it. The library's own limit is 20.
 const CANCELLED_MAX: usize = 64 << 10;
 /// After a failed accept (too many open files) the loop rests this long.
-const ACCEPT_PAUSE: Knob<Duration> = Knob::near("frontend serve: accept pause", Duration::from_millis(50));
-const KEEP_ALIVE_INTERVAL: Knob<Duration> =
-    Knob::new("frontend serve: keep alive interval", Duration::from_secs(60), &[Duration::from_secs(10)]);
-const KEEP_ALIVE_TIMEOUT: Knob<Duration> = Knob::near("frontend serve: keep alive timeout", Duration::from_secs(20));
+const ACCEPT_PAUSE: Knob<Duration> =
+    Knob::near("frontend serve: accept pause", Duration::from_millis(50));
+const KEEP_ALIVE_INTERVAL: Knob<Duration> = Knob::new(
+    "frontend serve: keep alive interval",
+    Duration::from_secs(60),
+    &[Duration::from_secs(10)],
+);
+const KEEP_ALIVE_TIMEOUT: Knob<Duration> = Knob::near(
+    "frontend serve: keep alive timeout",
+    Duration::from_secs(20),
+);
 const HEADER_LIST_SIZE_MAX: u32 = 64 << 10;
 const STREAM_WINDOW: u32 = 1 << 20;
 const CONNECTION_WINDOW: u32 = 4 << 20;
 
 /// Serves until `stop` is ready; then long polls answer empty, clients are told to go, and what is left is dropped after
 /// `Config::shutdown_timeout`.
-pub async fn serve<R, S>(listener: R::Listener, service: S, config: Config, stop: impl Future<Output = ()> + Send)
-where
+pub async fn serve<R, S>(
+    listener: R::Listener,
+    service: S,
+    config: Config,
+    stop: impl Future<Output = ()> + Send,
+) where
     R: Runtime,
     S: Service,
 {
@@ -55,15 +68,28 @@ where
 }
 
 /// As [`serve`], for a router that others call as well.
-pub async fn serve_router<R, S>(listener: R::Listener, router: Router<R, S>, stop: impl Future<Output = ()> + Send)
-where
+pub async fn serve_router<R, S>(
+    listener: R::Listener,
+    router: Router<R, S>,
+    stop: impl Future<Output = ()> + Send,
+) where
     R: Runtime,
     S: Service,
 {
-    let Config { shutdown_timeout, streams_max, .. } = *router.config();
+    let Config {
+        shutdown_timeout,
+        streams_max,
+        ..
+    } = *router.config();
     let (closing, over) = (router.closing().clone(), ShutdownSignal::default());
     let (open, mut all_closed) = mpsc::channel::<Infallible>(1);
-    let connections = Connections { router, closing: closing.clone(), over: over.clone(), streams_max, open };
+    let connections = Connections {
+        router,
+        closing: closing.clone(),
+        over: over.clone(),
+        streams_max,
+        open,
+    };
     let _ = either(accept_all(listener, connections), stop).await;
     closing.begin();
     let _ = either(all_closed.recv(), R::sleep(shutdown_timeout)).await;
@@ -93,7 +119,10 @@ impl<R: Runtime, S: Service> Clone for Connections<R, S> {
     }
 }
 
-async fn accept_all<R: Runtime, S: Service>(mut listener: R::Listener, connections: Connections<R, S>) {
+async fn accept_all<R: Runtime, S: Service>(
+    mut listener: R::Listener,
+    connections: Connections<R, S>,
+) {
     loop {
         let Ok((stream, client)) = R::accept(&mut listener).await else {
             R::sleep(ACCEPT_PAUSE.get()).await;
@@ -109,9 +138,17 @@ async fn accept_all<R: Runtime, S: Service>(mut listener: R::Listener, connectio
 }
 
 async fn converse<R: Runtime, S: Service>(stream: R::Stream, connections: Connections<R, S>) {
-    let Connections { router, closing, streams_max, open, .. } = connections;
+    let Connections {
+        router,
+        closing,
+        streams_max,
+        open,
+        ..
+    } = connections;
     let preface = either(expect_http2(stream), R::sleep(PREFACE_TIMEOUT.get()));
-    let Some(Some(Ok(Some(stream)))) = closing.unless(preface).await else { return };
+    let Some(Some(Ok(Some(stream)))) = closing.unless(preface).await else {
+        return;
+    };
     let certificate = R::certificate(stream.get_ref());
     let age = age_max::<R>(router.config().connection_age.get(), certificate.as_deref());
     let (host, stream) = (Host::<R>::new(), CorkedStream::new(stream));
@@ -125,10 +162,21 @@ async fn converse<R: Runtime, S: Service>(stream: R::Stream, connections: Connec
         .max_header_list_size(HEADER_LIST_SIZE_MAX)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
-        .serve_connection(TokioIo::new(stream.clone()), ConnectionService { router, certificate });
+        .serve_connection(
+            TokioIo::new(stream.clone()),
+            ConnectionService {
+                router,
+                certificate,
+            },
+        );
     let mut connection = pin!(connection);
     // Errors of a connection are the client's affair: it went away, or does not speak HTTP/2.
-    match select2(stream.drive(connection.as_mut()), select2(closing.begun(), R::sleep(age))).await {
+    match select2(
+        stream.drive(connection.as_mut()),
+        select2(closing.begun(), R::sleep(age)),
+    )
+    .await
+    {
         Select2::First(_) => {}
         Select2::Second(Select2::First(())) => {
             connection.as_mut().graceful_shutdown();
@@ -144,11 +192,26 @@ async fn converse<R: Runtime, S: Service>(stream: R::Stream, connections: Connec
 
 /// The maximum age of a connection. With a client certificate it is short enough for calls to drain before the
 /// certificate expires.
-fn age_max<R: Runtime>(configured: Option<Duration>, certificate: Option<&Certificate>) -> Duration {
-    let mean = configured.map_or(AGE_DEFAULT.get(), |age| if age.is_zero() { AGE_MAX } else { age.min(AGE_MAX) });
-    let age = mean / 10 * 9 + Duration::from_nanos((R::random() % (mean / 5).as_nanos().max(1)) as u64);
-    let Some(certificate) = certificate else { return age };
-    let left = certificate.not_after.as_nanos().saturating_sub(R::wall_clock().as_nanos());
+fn age_max<R: Runtime>(
+    configured: Option<Duration>,
+    certificate: Option<&Certificate>,
+) -> Duration {
+    let mean = configured.map_or(AGE_DEFAULT.get(), |age| {
+        if age.is_zero() {
+            AGE_MAX
+        } else {
+            age.min(AGE_MAX)
+        }
+    });
+    let age =
+        mean / 10 * 9 + Duration::from_nanos((R::random() % (mean / 5).as_nanos().max(1)) as u64);
+    let Some(certificate) = certificate else {
+        return age;
+    };
+    let left = certificate
+        .not_after
+        .as_nanos()
+        .saturating_sub(R::wall_clock().as_nanos());
     let left = Duration::from_nanos(u64::try_from(left).unwrap_or_default());
     age.min(left.saturating_sub(AGE_GRACE.get()).max(left / 2))
 }
@@ -159,7 +222,9 @@ struct ConnectionService<R: Runtime, S: Service> {
     certificate: Option<Arc<Certificate>>,
 }
 
-impl<R: Runtime, S: Service> hyper::service::Service<http::Request<Incoming>> for ConnectionService<R, S> {
+impl<R: Runtime, S: Service> hyper::service::Service<http::Request<Incoming>>
+    for ConnectionService<R, S>
+{
     type Response = http::Response<Body>;
     type Error = Infallible;
     type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Infallible>> + Send>>;

@@ -9,7 +9,9 @@
 use http::HeaderMap;
 use mainstay_api::camel;
 use mainstay_api::pb::google::rpc::Status as RpcStatus;
-use mainstay_api::temporal::enums::v1::{NamespaceState, ResourceExhaustedCause, ResourceExhaustedScope};
+use mainstay_api::temporal::enums::v1::{
+    NamespaceState, ResourceExhaustedCause, ResourceExhaustedScope,
+};
 use mainstay_api::temporal::errordetails::v1 as details;
 use mainstay_api::temporal::failure::v1::Failure;
 use mainstay_base::EntityKind;
@@ -110,19 +112,39 @@ pub(crate) fn not_found(text: impl Into<String>) -> Refusal {
 fn row_of_refusal(refusal: &Refusal) -> Row {
     match refusal {
         Refusal::Error(error) => row_of(error),
-        Refusal::NamespaceInvalidState { namespace, state, allowed } => {
-            invalid_state(namespace, *state, allowed.as_slice())
-        }
-        Refusal::PermissionDenied(text) => Row::plain(Code::PermissionDenied, text)
-            .with("PermissionDeniedFailure", &details::PermissionDeniedFailure { reason: String::new() }),
-        Refusal::StandaloneAlreadyStarted { kind, message, start_request_id, run_id } => {
-            let (row, start_request_id, run_id) =
-                (Row::plain(Code::AlreadyExists, message), start_request_id.clone(), run_id.clone());
+        Refusal::NamespaceInvalidState {
+            namespace,
+            state,
+            allowed,
+        } => invalid_state(namespace, *state, allowed.as_slice()),
+        Refusal::PermissionDenied(text) => Row::plain(Code::PermissionDenied, text).with(
+            "PermissionDeniedFailure",
+            &details::PermissionDeniedFailure {
+                reason: String::new(),
+            },
+        ),
+        Refusal::StandaloneAlreadyStarted {
+            kind,
+            message,
+            start_request_id,
+            run_id,
+        } => {
+            let (row, start_request_id, run_id) = (
+                Row::plain(Code::AlreadyExists, message),
+                start_request_id.clone(),
+                run_id.clone(),
+            );
             if *kind == EntityKind::Activity {
-                let detail = details::ActivityExecutionAlreadyStartedFailure { start_request_id, run_id };
+                let detail = details::ActivityExecutionAlreadyStartedFailure {
+                    start_request_id,
+                    run_id,
+                };
                 return row.with("ActivityExecutionAlreadyStartedFailure", &detail);
             }
-            let detail = details::NexusOperationExecutionAlreadyStartedFailure { start_request_id, run_id };
+            let detail = details::NexusOperationExecutionAlreadyStartedFailure {
+                start_request_id,
+                run_id,
+            };
             row.with("NexusOperationExecutionAlreadyStartedFailure", &detail)
         }
         Refusal::Unauthorized => unauthorized(UNAUTHORIZED, ""),
@@ -133,8 +155,10 @@ fn row_of_refusal(refusal: &Refusal) -> Row {
 
 fn unauthorized(text: &str, reason: &str) -> Row {
     let reason = cut(reason);
-    Row::plain(Code::PermissionDenied, text)
-        .with("PermissionDeniedFailure", &details::PermissionDeniedFailure { reason })
+    Row::plain(Code::PermissionDenied, text).with(
+        "PermissionDeniedFailure",
+        &details::PermissionDeniedFailure { reason },
+    )
 }
 
 /// What a client sees of a refusal.
@@ -154,8 +178,17 @@ pub fn status_of(refusal: &Refusal) -> Status {
     };
     let mut details = vec![any];
     details.extend(row.retry_after_s.map(retry_info));
-    let status = RpcStatus { code: row.code as i32, message: row.message.clone(), details };
-    Status::with_details_and_metadata(row.code, row.message, status.encode_to_vec().into(), metadata)
+    let status = RpcStatus {
+        code: row.code as i32,
+        message: row.message.clone(),
+        details,
+    };
+    Status::with_details_and_metadata(
+        row.code,
+        row.message,
+        status.encode_to_vec().into(),
+        metadata,
+    )
 }
 
 struct Row {
@@ -177,23 +210,46 @@ struct RetryInfo {
 }
 
 fn retry_info(seconds: i64) -> prost_types::Any {
-    let info = RetryInfo { retry_delay: Some(prost_types::Duration { seconds, nanos: 0 }) };
-    prost_types::Any { type_url: "type.googleapis.com/google.rpc.RetryInfo".into(), value: info.encode_to_vec() }
+    let info = RetryInfo {
+        retry_delay: Some(prost_types::Duration { seconds, nanos: 0 }),
+    };
+    prost_types::Any {
+        type_url: "type.googleapis.com/google.rpc.RetryInfo".into(),
+        value: info.encode_to_vec(),
+    }
 }
 
 impl Row {
     fn plain(code: Code, message: impl ToString) -> Self {
-        Self { code, message: message.to_string(), detail: None, exhausted: None, retry_after_s: None }
+        Self {
+            code,
+            message: message.to_string(),
+            detail: None,
+            exhausted: None,
+            retry_after_s: None,
+        }
     }
 
     fn with(self, name: &'static str, detail: &impl Message) -> Self {
-        Self { detail: Some((name, detail.encode_to_vec())), ..self }
+        Self {
+            detail: Some((name, detail.encode_to_vec())),
+            ..self
+        }
     }
 
     /// The same, so short that it is no burden as headers.
     fn fitted(mut self) -> Self {
-        self.detail = self.detail.filter(|(_, value)| value.len() <= DETAIL_BYTES_MAX);
-        let detail = self.any().map(|any| RpcStatus { details: vec![any], ..RpcStatus::default() }.encoded_len() + 16);
+        self.detail = self
+            .detail
+            .filter(|(_, value)| value.len() <= DETAIL_BYTES_MAX);
+        let detail = self.any().map(|any| {
+            RpcStatus {
+                details: vec![any],
+                ..RpcStatus::default()
+            }
+            .encoded_len()
+                + 16
+        });
         // In thirds of a byte, since details are in base64, and the text is among them once more.
         let mut room = 3 * HEADER_BYTES_MAX - 4 * detail.unwrap_or(0);
         let again = if detail.is_some() { 4 } else { 0 };
@@ -214,41 +270,64 @@ impl Row {
 
     fn any(&self) -> Option<prost_types::Any> {
         let (name, value) = self.detail.clone()?;
-        Some(prost_types::Any { type_url: format!("type.googleapis.com/temporal.api.errordetails.v1.{name}"), value })
+        Some(prost_types::Any {
+            type_url: format!("type.googleapis.com/temporal.api.errordetails.v1.{name}"),
+            value,
+        })
     }
 }
 
 fn row_of(error: &Error) -> Row {
     let row = |code| Row::plain(code, error);
     match error {
-        Error::NotFound(_) => row(Code::NotFound).with("NotFoundFailure", &details::NotFoundFailure::default()),
+        Error::NotFound(_) => {
+            row(Code::NotFound).with("NotFoundFailure", &details::NotFoundFailure::default())
+        }
         Error::InvalidArgument(_) | Error::BadCommandSequence(_) => row(Code::InvalidArgument),
         Error::FailedPrecondition(_) => row(Code::FailedPrecondition),
-        Error::WorkflowNotReady(_) => {
-            row(Code::FailedPrecondition).with("WorkflowNotReadyFailure", &details::WorkflowNotReadyFailure::default())
-        }
-        Error::AlreadyStarted { start_request_id, run_id, first_execution_run_id, .. } => row(Code::AlreadyExists)
-            .with(
-                "WorkflowExecutionAlreadyStartedFailure",
-                &details::WorkflowExecutionAlreadyStartedFailure {
-                    start_request_id: start_request_id.clone(),
-                    run_id: run_id.clone(),
-                    first_execution_run_id: first_execution_run_id.clone(),
-                },
-            ),
-        Error::NamespaceNotFound(namespace) => row(Code::NotFound)
-            .with("NamespaceNotFoundFailure", &details::NamespaceNotFoundFailure { namespace: namespace.clone() }),
-        Error::NamespaceAlreadyExists(_) => row(Code::AlreadyExists)
-            .with("NamespaceAlreadyExistsFailure", &details::NamespaceAlreadyExistsFailure::default()),
+        Error::WorkflowNotReady(_) => row(Code::FailedPrecondition).with(
+            "WorkflowNotReadyFailure",
+            &details::WorkflowNotReadyFailure::default(),
+        ),
+        Error::AlreadyStarted {
+            start_request_id,
+            run_id,
+            first_execution_run_id,
+            ..
+        } => row(Code::AlreadyExists).with(
+            "WorkflowExecutionAlreadyStartedFailure",
+            &details::WorkflowExecutionAlreadyStartedFailure {
+                start_request_id: start_request_id.clone(),
+                run_id: run_id.clone(),
+                first_execution_run_id: first_execution_run_id.clone(),
+            },
+        ),
+        Error::NamespaceNotFound(namespace) => row(Code::NotFound).with(
+            "NamespaceNotFoundFailure",
+            &details::NamespaceNotFoundFailure {
+                namespace: namespace.clone(),
+            },
+        ),
+        Error::NamespaceAlreadyExists(_) => row(Code::AlreadyExists).with(
+            "NamespaceAlreadyExistsFailure",
+            &details::NamespaceAlreadyExistsFailure::default(),
+        ),
         Error::AlreadyExists(_) => row(Code::AlreadyExists),
         Error::ResourceExhausted { cause, .. } => exhausted(row(Code::ResourceExhausted), *cause),
         Error::QueryFailed { failure, .. } => {
-            let failure = Some(failure.as_ref()).filter(|f| **f != Failure::default()).cloned();
+            let failure = Some(failure.as_ref())
+                .filter(|f| **f != Failure::default())
+                .cloned();
             let failure = failure.map(short_failure);
-            row(Code::InvalidArgument).with("QueryFailedFailure", &details::QueryFailedFailure { failure })
+            row(Code::InvalidArgument).with(
+                "QueryFailedFailure",
+                &details::QueryFailedFailure { failure },
+            )
         }
-        Error::CompletionPagesLost => row(Code::Aborted)
-            .with("WorkflowTaskCompletionBufferLostFailure", &details::WorkflowTaskCompletionBufferLostFailure {}),
+        Error::CompletionPagesLost => row(Code::Aborted).with(
+            "WorkflowTaskCompletionBufferLostFailure",
+            &details::WorkflowTaskCompletionBufferLostFailure {},
+        ),
         Error::Aborted(_) => row(Code::Aborted),
         Error::DeadlineExceeded(_) => row(Code::DeadlineExceeded),
         Error::Unavailable(_) | Error::DiscardPending | Error::Moved => row(Code::Unavailable),
@@ -274,29 +353,52 @@ fn short_failure(failure: Failure) -> Failure {
         stack_trace: cut(&failure.stack_trace),
         ..Failure::default()
     };
-    let whole = Failure { failure_info: info, ..short.clone() };
-    if whole.encoded_len() <= DETAIL_BYTES_MAX - 16 { whole } else { short }
+    let whole = Failure {
+        failure_info: info,
+        ..short.clone()
+    };
+    if whole.encoded_len() <= DETAIL_BYTES_MAX - 16 {
+        whole
+    } else {
+        short
+    }
 }
 
 fn exhausted(row: Row, cause: ResourceExhaustedCause) -> Row {
     let scope = match cause {
-        ResourceExhaustedCause::SystemOverloaded | ResourceExhaustedCause::PersistenceStorageLimit => {
-            ResourceExhaustedScope::System
-        }
+        ResourceExhaustedCause::SystemOverloaded
+        | ResourceExhaustedCause::PersistenceStorageLimit => ResourceExhaustedScope::System,
         _ => ResourceExhaustedScope::Namespace,
     };
-    let detail = details::ResourceExhaustedFailure { cause: cause as i32, scope: scope as i32 };
+    let detail = details::ResourceExhaustedFailure {
+        cause: cause as i32,
+        scope: scope as i32,
+    };
     let row = row.with("ResourceExhaustedFailure", &detail);
-    let retry_after_s = (cause == ResourceExhaustedCause::SystemOverloaded).then_some(RETRY_AFTER_S);
-    let cause = cause.as_str_name().trim_start_matches("RESOURCE_EXHAUSTED_CAUSE_");
-    let scope = scope.as_str_name().trim_start_matches("RESOURCE_EXHAUSTED_SCOPE_");
-    Row { exhausted: Some((cause, scope)), retry_after_s, ..row }
+    let retry_after_s =
+        (cause == ResourceExhaustedCause::SystemOverloaded).then_some(RETRY_AFTER_S);
+    let cause = cause
+        .as_str_name()
+        .trim_start_matches("RESOURCE_EXHAUSTED_CAUSE_");
+    let scope = scope
+        .as_str_name()
+        .trim_start_matches("RESOURCE_EXHAUSTED_SCOPE_");
+    Row {
+        exhausted: Some((cause, scope)),
+        retry_after_s,
+        ..row
+    }
 }
 
 fn invalid_state(namespace: &str, state: NamespaceState, allowed: &[NamespaceState]) -> Row {
-    let name = |state: &NamespaceState| camel(state.as_str_name().trim_start_matches("NAMESPACE_STATE_"));
+    let name =
+        |state: &NamespaceState| camel(state.as_str_name().trim_start_matches("NAMESPACE_STATE_"));
     let names: Vec<String> = allowed.iter().map(name).collect();
-    let message = format!("Namespace has invalid state: {}. Must be {}.", name(&state), names.join(" or "));
+    let message = format!(
+        "Namespace has invalid state: {}. Must be {}.",
+        name(&state),
+        names.join(" or ")
+    );
     let detail = details::NamespaceInvalidStateFailure {
         namespace: namespace.into(),
         state: state as i32,
@@ -317,7 +419,8 @@ fn multi_operation(operations: &[Operation]) -> Row {
                 continue;
             }
             Operation::Done => {
-                statuses.push(details::multi_operation_execution_failure::OperationStatus::default());
+                statuses
+                    .push(details::multi_operation_execution_failure::OperationStatus::default());
                 continue;
             }
         };
@@ -325,19 +428,27 @@ fn multi_operation(operations: &[Operation]) -> Row {
         if code == Code::Aborted {
             code = row.code;
         }
-        statuses.push(details::multi_operation_execution_failure::OperationStatus {
-            code: row.code as i32,
-            details: row.any().filter(|any| any.value.len() <= DETAIL_BYTES_MAX / 2).into_iter().collect(),
-            message: cut(&row.message),
-        });
+        statuses.push(
+            details::multi_operation_execution_failure::OperationStatus {
+                code: row.code as i32,
+                details: row
+                    .any()
+                    .filter(|any| any.value.len() <= DETAIL_BYTES_MAX / 2)
+                    .into_iter()
+                    .collect(),
+                message: cut(&row.message),
+            },
+        );
     }
     let detail = details::MultiOperationExecutionFailure { statuses };
-    Row::plain(code, "Update-with-Start could not be executed.").with("MultiOperationExecutionFailure", &detail)
+    Row::plain(code, "Update-with-Start could not be executed.")
+        .with("MultiOperationExecutionFailure", &detail)
 }
 
 fn aborted_operation() -> details::multi_operation_execution_failure::OperationStatus {
     let aborted = prost_types::Any {
-        type_url: "type.googleapis.com/temporal.api.failure.v1.MultiOperationExecutionAborted".into(),
+        type_url: "type.googleapis.com/temporal.api.failure.v1.MultiOperationExecutionAborted"
+            .into(),
         value: Vec::new(),
     };
     details::multi_operation_execution_failure::OperationStatus {
@@ -360,7 +471,9 @@ pub(crate) fn response(status: Status) -> http::Response<tonic::body::Body> {
 /// The details of a status.
 #[cfg(test)]
 pub(crate) fn details_of(status: &Status) -> Option<RpcStatus> {
-    RpcStatus::decode(status.details()).ok().filter(|s| !s.details.is_empty())
+    RpcStatus::decode(status.details())
+        .ok()
+        .filter(|s| !s.details.is_empty())
 }
 
 #[cfg(test)]
@@ -381,22 +494,55 @@ mod tests {
             run_id: "r".into(),
             first_execution_run_id: "f".into(),
         };
-        let failure = Box::new(Failure { message: "inner".into(), ..Failure::default() });
+        let failure = Box::new(Failure {
+            message: "inner".into(),
+            ..Failure::default()
+        });
         let rows = [
             (Error::NotFound(text()), Code::NotFound, "NotFoundFailure"),
             (Error::InvalidArgument(text()), Code::InvalidArgument, ""),
-            (Error::FailedPrecondition(text()), Code::FailedPrecondition, ""),
-            (Error::WorkflowNotReady(text()), Code::FailedPrecondition, "WorkflowNotReadyFailure"),
-            (started, Code::AlreadyExists, "WorkflowExecutionAlreadyStartedFailure"),
-            (Error::NamespaceNotFound("n".into()), Code::NotFound, "NamespaceNotFoundFailure"),
-            (Error::NamespaceAlreadyExists(text()), Code::AlreadyExists, "NamespaceAlreadyExistsFailure"),
+            (
+                Error::FailedPrecondition(text()),
+                Code::FailedPrecondition,
+                "",
+            ),
+            (
+                Error::WorkflowNotReady(text()),
+                Code::FailedPrecondition,
+                "WorkflowNotReadyFailure",
+            ),
+            (
+                started,
+                Code::AlreadyExists,
+                "WorkflowExecutionAlreadyStartedFailure",
+            ),
+            (
+                Error::NamespaceNotFound("n".into()),
+                Code::NotFound,
+                "NamespaceNotFoundFailure",
+            ),
+            (
+                Error::NamespaceAlreadyExists(text()),
+                Code::AlreadyExists,
+                "NamespaceAlreadyExistsFailure",
+            ),
             (Error::AlreadyExists(text()), Code::AlreadyExists, ""),
             (
-                Error::ResourceExhausted { cause: busy, message: text() },
+                Error::ResourceExhausted {
+                    cause: busy,
+                    message: text(),
+                },
                 Code::ResourceExhausted,
                 "ResourceExhaustedFailure",
             ),
-            (Error::QueryFailed { message: text(), failure }, Code::InvalidArgument, "QueryFailedFailure"),
+            (
+                Error::QueryFailed {
+                    message: text(),
+                    failure,
+                },
+                Code::InvalidArgument,
+                "QueryFailedFailure",
+            ),
             (Error::Aborted(text()), Code::Aborted, ""),
             (Error::DeadlineExceeded(text()), Code::DeadlineExceeded, ""),
             (Error::Unavailable(text()), Code::Unavailable, ""),
@@ -406,9 +552,14 @@ mod tests {
         ];
         for (error, code, detail) in rows {
             let status = status_of(&error.clone().into());
-            assert_eq!((status.code(), status.message()), (code, error.to_string().as_str()));
+            assert_eq!(
+                (status.code(), status.message()),
+                (code, error.to_string().as_str())
+            );
             let found = details_of(&status);
-            let found = found.as_ref().map(|s| s.details[0].type_url.rsplit('.').next().unwrap_or_default());
+            let found = found
+                .as_ref()
+                .map(|s| s.details[0].type_url.rsplit('.').next().unwrap_or_default());
             assert_eq!(found.unwrap_or_default(), detail, "{error:?}");
         }
     }
@@ -416,32 +567,67 @@ mod tests {
     /// The bytes that a status takes of what clients allow: names, values, and 32 for each header.
     fn header_bytes(status: Status) -> usize {
         let answer: http::Response<tonic::body::Body> = status.into_http();
-        answer.headers().iter().map(|(name, value)| name.as_str().len() + value.len() + 32).sum()
+        answer
+            .headers()
+            .iter()
+            .map(|(name, value)| name.as_str().len() + value.len() + 32)
+            .sum()
     }
 
     #[test]
     fn long_texts_and_details_are_cut_so_that_clients_bear_them() {
-        for text in ["x".repeat(70_000), "a word ".repeat(1_000), "é%\n世".repeat(3_000)] {
+        for text in [
+            "x".repeat(70_000),
+            "a word ".repeat(1_000),
+            "é%\n世".repeat(3_000),
+        ] {
             let failure = Failure {
                 message: text.clone(),
                 stack_trace: text.clone(),
-                cause: Some(Box::new(Failure { message: text.clone(), ..Failure::default() })),
+                cause: Some(Box::new(Failure {
+                    message: text.clone(),
+                    ..Failure::default()
+                })),
                 ..Failure::default()
             };
             let errors = [
                 Error::invalid(text.as_str()),
                 Error::not_found(text.as_str()),
                 Error::NamespaceNotFound(text.clone()),
-                Error::QueryFailed { message: text.clone(), failure: Box::new(failure) },
-                Error::ResourceExhausted { cause: ResourceExhaustedCause::BusyWorkflow, message: text.clone() },
+                Error::QueryFailed {
+                    message: text.clone(),
+                    failure: Box::new(failure),
+                },
+                Error::ResourceExhausted {
+                    cause: ResourceExhaustedCause::BusyWorkflow,
+                    message: text.clone(),
+                },
             ];
-            let refused = errors.iter().map(|error| Operation::Refused(error.clone().into())).collect();
-            let refusals = errors.into_iter().map(Refusal::from).chain([Refusal::MultiOperation(refused)]);
+            let refused = errors
+                .iter()
+                .map(|error| Operation::Refused(error.clone().into()))
+                .collect();
+            let refusals = errors
+                .into_iter()
+                .map(Refusal::from)
+                .chain([Refusal::MultiOperation(refused)]);
             for refusal in refusals {
                 let status = status_of(&refusal);
-                let (whole, message) = (row_of_refusal(&refusal).message, status.message().to_owned());
-                assert!(whole.starts_with(&message) && message.len() <= TEXT_BYTES_MAX, "{}", message.len());
-                assert!(message.len() >= 600.min(whole.len()), "{} of {}", message.len(), whole.len());
+                let (whole, message) = (
+                    row_of_refusal(&refusal).message,
+                    status.message().to_owned(),
+                );
+                assert!(
+                    whole.starts_with(&message) && message.len() <= TEXT_BYTES_MAX,
+                    "{}",
+                    message.len()
+                );
+                assert!(
+                    message.len() >= 600.min(whole.len()),
+                    "{} of {}",
+                    message.len(),
+                    whole.len()
+                );
                 if let Some(details) = details_of(&status) {
                     assert_eq!(details.message, message, "some clients compare the two");
                 }
@@ -463,16 +649,28 @@ mod tests {
             failure_info: Some(FailureInfo::ApplicationFailureInfo(info)),
             ..Failure::default()
         };
-        let error = Error::QueryFailed { message: failure.message.clone(), failure: Box::new(failure.clone()) };
-        let any = details_of(&status_of(&error.into())).unwrap().details.remove(0);
-        let told = details::QueryFailedFailure::decode(any.value.as_slice()).unwrap().failure.unwrap();
+        let error = Error::QueryFailed {
+            message: failure.message.clone(),
+            failure: Box::new(failure.clone()),
+        };
+        let any = details_of(&status_of(&error.into()))
+            .unwrap()
+            .details
+            .remove(0);
+        let told = details::QueryFailedFailure::decode(any.value.as_slice())
+            .unwrap()
+            .failure
+            .unwrap();
         assert_eq!(told.failure_info, failure.failure_info);
         assert!(failure.stack_trace.starts_with(&told.stack_trace) && !told.stack_trace.is_empty());
     }
 
     #[test]
     fn exhaustion_names_cause_and_scope_in_details_and_headers() {
-        let error = Error::ResourceExhausted { cause: ResourceExhaustedCause::BusyWorkflow, message: "closing".into() };
+        let error = Error::ResourceExhausted {
+            cause: ResourceExhaustedCause::BusyWorkflow,
+            message: "closing".into(),
+        };
         let status = status_of(&error.into());
         assert_eq!(status.metadata().get(CAUSE_HEADER).unwrap(), "BusyWorkflow");
         assert_eq!(status.metadata().get(SCOPE_HEADER).unwrap(), "Namespace");
@@ -484,14 +682,33 @@ mod tests {
 
     #[test]
     fn who_meets_a_busy_server_hears_when_to_come_again() {
-        let error = |cause| Error::ResourceExhausted { cause, message: "busy".into() };
-        let details = details_of(&status_of(&error(ResourceExhaustedCause::SystemOverloaded).into())).unwrap().details;
+        let error = |cause| Error::ResourceExhausted {
+            cause,
+            message: "busy".into(),
+        };
+        let details = details_of(&status_of(
+            &error(ResourceExhaustedCause::SystemOverloaded).into(),
+        ))
+        .unwrap()
+        .details;
         // SDKs take the first detail for the kind of error.
-        assert!(details[0].type_url.ends_with("temporal.api.errordetails.v1.ResourceExhaustedFailure"));
+        assert!(
+            details[0]
+                .type_url
+                .ends_with("temporal.api.errordetails.v1.ResourceExhaustedFailure")
+        );
         assert!(details[1].type_url.ends_with("google.rpc.RetryInfo"));
         let info = RetryInfo::decode(details[1].value.as_slice()).unwrap();
-        assert_eq!(info.retry_delay, Some(prost_types::Duration { seconds: RETRY_AFTER_S, nanos: 0 }));
-        let other = details_of(&status_of(&error(ResourceExhaustedCause::RpsLimit).into())).unwrap().details;
+        assert_eq!(
+            info.retry_delay,
+            Some(prost_types::Duration {
+                seconds: RETRY_AFTER_S,
+                nanos: 0
+            })
+        );
+        let other = details_of(&status_of(&error(ResourceExhaustedCause::RpsLimit).into()))
+            .unwrap()
+            .details;
         assert_eq!(other.len(), 1);
     }
 
@@ -503,7 +720,10 @@ mod tests {
             allowed: vec![NamespaceState::Registered],
         };
         let status = status_of(&refusal);
-        assert_eq!(status.message(), "Namespace has invalid state: Deprecated. Must be Registered.");
+        assert_eq!(
+            status.message(),
+            "Namespace has invalid state: Deprecated. Must be Registered."
+        );
         assert_eq!(status.code(), Code::FailedPrecondition);
     }
 
@@ -514,25 +734,46 @@ mod tests {
             let status = status_of(&Refusal::MultiOperation(operations));
             let any = details_of(&status).unwrap().details.remove(0);
             assert!(any.type_url.ends_with(".MultiOperationExecutionFailure"));
-            let detail = details::MultiOperationExecutionFailure::decode(any.value.as_slice()).unwrap();
-            let each: Vec<_> = detail.statuses.iter().map(|one| (one.code, one.message.clone())).collect();
+            let detail =
+                details::MultiOperationExecutionFailure::decode(any.value.as_slice()).unwrap();
+            let each: Vec<_> = detail
+                .statuses
+                .iter()
+                .map(|one| (one.code, one.message.clone()))
+                .collect();
             (status.code(), each)
         };
-        let (aborted, bad) = ((10, "Operation was aborted.".to_string()), (3, "bad update".to_string()));
+        let (aborted, bad) = (
+            (10, "Operation was aborted.".to_string()),
+            (3, "bad update".to_string()),
+        );
         let (code, each) = statuses(vec![Operation::Aborted, refused.clone()]);
-        assert_eq!((code, each), (Code::InvalidArgument, vec![aborted, bad.clone()]));
+        assert_eq!(
+            (code, each),
+            (Code::InvalidArgument, vec![aborted, bad.clone()])
+        );
         let (code, each) = statuses(vec![Operation::Done, refused]);
-        assert_eq!((code, each), (Code::InvalidArgument, vec![(0, String::new()), bad]));
+        assert_eq!(
+            (code, each),
+            (Code::InvalidArgument, vec![(0, String::new()), bad])
+        );
     }
 
     #[test]
     fn whoever_is_known_hears_what_is_missing_and_others_do_not() {
         for (refusal, text, reason) in [
             (Refusal::Unauthorized, "Request unauthorized.", ""),
-            (Refusal::Denied("x has no role.".into()), "Request unauthorized. x has no role.", "x has no role."),
+            (
+                Refusal::Denied("x has no role.".into()),
+                "Request unauthorized. x has no role.",
+                "x has no role.",
+            ),
         ] {
             let status = status_of(&refusal);
-            assert_eq!((status.code(), status.message()), (Code::PermissionDenied, text));
+            assert_eq!(
+                (status.code(), status.message()),
+                (Code::PermissionDenied, text)
+            );
             let any = details_of(&status).unwrap().details.remove(0);
             assert!(any.type_url.ends_with(".PermissionDeniedFailure"));
             let detail = details::PermissionDeniedFailure::decode(any.value.as_slice()).unwrap();
@@ -543,7 +784,14 @@ mod tests {
     #[test]
     fn a_feature_that_is_off_is_denied() {
         let status = status_of(&Refusal::PermissionDenied("not here".into()));
-        assert_eq!((status.code(), status.message()), (Code::PermissionDenied, "not here"));
-        assert!(details_of(&status).unwrap().details[0].type_url.ends_with(".PermissionDeniedFailure"));
+        assert_eq!(
+            (status.code(), status.message()),
+            (Code::PermissionDenied, "not here")
+        );
+        assert!(
+            details_of(&status).unwrap().details[0]
+                .type_url
+                .ends_with(".PermissionDeniedFailure")
+        );
     }
 }

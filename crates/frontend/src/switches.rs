@@ -31,14 +31,22 @@ impl Disabled {
 
     /// Refuses a method as Temporal does.
     pub(crate) fn check(self, method: &str) -> CallResult<()> {
-        let denied = |what: &str| Err(Refusal::PermissionDenied(format!("{what} disabled on this namespace.")));
+        let denied = |what: &str| {
+            Err(Refusal::PermissionDenied(format!(
+                "{what} disabled on this namespace."
+            )))
+        };
         match method {
             _ if self.schedules && method.contains("Schedule") => denied("Schedules are"),
-            _ if self.batch_jobs && method.contains("BatchOperation") => denied("Batch operation feature are"),
-            "QueryWorkflow" if self.queries => {
-                Err(invalid("Namespace is not allowed to query, since system.disallowQuery is set."))
+            _ if self.batch_jobs && method.contains("BatchOperation") => {
+                denied("Batch operation feature are")
             }
-            "UpdateWorkflowExecution" | "PollWorkflowExecutionUpdate" | "ExecuteMultiOperation" if self.updates => {
+            "QueryWorkflow" if self.queries => Err(invalid(
+                "Namespace is not allowed to query, since system.disallowQuery is set.",
+            )),
+            "UpdateWorkflowExecution" | "PollWorkflowExecutionUpdate" | "ExecuteMultiOperation"
+                if self.updates =>
+            {
                 denied("UpdateWorkflowExecution operation is")
             }
             _ => Ok(()),
@@ -95,6 +103,9 @@ impl Switches {
 
 impl Default for Switches {
     fn default() -> Self {
-        Self { standalone_activities: true, ..Self::NONE }
+        Self {
+            standalone_activities: true,
+            ..Self::NONE
+        }
     }
 }

@@ -20,14 +20,23 @@ pub(crate) struct Host<R: Runtime> {
 
 impl<R: Runtime> Clone for Host<R> {
     fn clone(&self) -> Self {
-        Self { origin: self.origin, begun: self.begun }
+        Self {
+            origin: self.origin,
+            begun: self.begun,
+        }
     }
 }
 
 impl<R: Runtime> Host<R> {
-    #[expect(clippy::disallowed_methods, reason = "hyper wants an origin; only differences are used")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "hyper wants an origin; only differences are used"
+    )]
     pub(crate) fn new() -> Self {
-        Self { origin: std::time::Instant::now(), begun: R::Instant::now() }
+        Self {
+            origin: std::time::Instant::now(),
+            begun: R::Instant::now(),
+        }
     }
 }
 
@@ -62,7 +71,11 @@ struct Sleep<F>(Mutex<Pin<Box<F>>>);
 impl<F: Future<Output = ()>> Future for Sleep<F> {
     type Output = ();
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        self.0.get_mut().unwrap_or_else(PoisonError::into_inner).as_mut().poll(context)
+        self.0
+            .get_mut()
+            .unwrap_or_else(PoisonError::into_inner)
+            .as_mut()
+            .poll(context)
     }
 }
 

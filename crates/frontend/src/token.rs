@@ -40,12 +40,19 @@ impl Seal {
 
     /// An activity's token. Its last 16 bytes are the fencing token.
     pub(crate) fn activity(self, token: &TaskToken, released_ns: i64, started_ns: i64) -> Bytes {
-        self.0.close(&mainstay_node::fenced(token.encode_to_vec(), released_ns, started_ns)).into()
+        self.0
+            .close(&mainstay_node::fenced(
+                token.encode_to_vec(),
+                released_ns,
+                started_ns,
+            ))
+            .into()
     }
 
     /// The id of the namespace that a task's token names, if the token is ours. The seal keeps no secret, so this proves nothing.
     pub(crate) fn namespace_of_task(self, sealed: &[u8]) -> Option<String> {
-        self.open::<TaskToken>(sealed).map(|token| token.namespace_id)
+        self.open::<TaskToken>(sealed)
+            .map(|token| token.namespace_id)
     }
 
     /// Reads a token of a kind.
@@ -56,7 +63,9 @@ impl Seal {
         if sealed.is_empty() {
             return Err(invalid("Task token not set on request."));
         }
-        let token = self.open::<TaskToken>(sealed).filter(|token| token.kind() == kind);
+        let token = self
+            .open::<TaskToken>(sealed)
+            .filter(|token| token.kind() == kind);
         token.ok_or_else(|| match of_other_server(sealed, kind) {
             Some(TaskToken { workflow_id, run_id, .. }) => not_found(format!(
                 "workflow execution not found for workflow ID \"{workflow_id}\" and run ID \"{run_id}\""
@@ -83,8 +92,13 @@ struct TemporalTaskToken {
 
 fn of_other_server(sealed: &[u8], kind: Kind) -> Option<TaskToken> {
     let of_temporal = || {
-        let TemporalTaskToken { namespace_id, workflow_id, run_id, scheduled_event_id, attempt } =
-            Message::decode(sealed).ok()?;
+        let TemporalTaskToken {
+            namespace_id,
+            workflow_id,
+            run_id,
+            scheduled_event_id,
+            attempt,
+        } = Message::decode(sealed).ok()?;
         Some(TaskToken {
             kind: kind as i32,
             namespace_id,
@@ -95,8 +109,9 @@ fn of_other_server(sealed: &[u8], kind: Kind) -> Option<TaskToken> {
             ..<_>::default()
         })
     };
-    let of_mainstay =
-        SealKey::peek(sealed).and_then(|body| TaskToken::decode(body).ok()).filter(|it| it.kind() == kind);
+    let of_mainstay = SealKey::peek(sealed)
+        .and_then(|body| TaskToken::decode(body).ok())
+        .filter(|it| it.kind() == kind);
     let is_id = |text: &str| text.parse::<RunId>().is_ok();
     of_mainstay
         .or_else(of_temporal)
@@ -104,10 +119,22 @@ fn of_other_server(sealed: &[u8], kind: Kind) -> Option<TaskToken> {
 }
 
 /// An activity's token that the source of a namespace's migration gave out. It has no seal, and allows no more than a completion by id.
-pub(crate) fn of_source(sealed: &[u8], kind: Kind, namespace: &NamespaceRecord) -> Option<TaskToken> {
-    let migration = namespace.migration.as_ref().filter(|_| kind == Kind::ActivityTask)?;
-    let token = of_other_server(sealed, kind).filter(|token| token.namespace_id == migration.source_namespace_id)?;
-    Some(TaskToken { namespace_id: namespace.id.clone(), workflow_task_queue: String::new(), ..token })
+pub(crate) fn of_source(
+    sealed: &[u8],
+    kind: Kind,
+    namespace: &NamespaceRecord,
+) -> Option<TaskToken> {
+    let migration = namespace
+        .migration
+        .as_ref()
+        .filter(|_| kind == Kind::ActivityTask)?;
+    let token = of_other_server(sealed, kind)
+        .filter(|token| token.namespace_id == migration.source_namespace_id)?;
+    Some(TaskToken {
+        namespace_id: namespace.id.clone(),
+        workflow_task_queue: String::new(),
+        ..token
+    })
 }
 
 #[cfg(test)]
@@ -115,16 +142,28 @@ mod tests {
     use super::*;
 
     fn token() -> TaskToken {
-        TaskToken { kind: Kind::WorkflowTask as i32, run_id: "r".into(), attempt: 3, ..TaskToken::default() }
+        TaskToken {
+            kind: Kind::WorkflowTask as i32,
+            run_id: "r".into(),
+            attempt: 3,
+            ..TaskToken::default()
+        }
     }
 
     #[test]
     fn a_token_opens_only_under_its_cluster_and_kind() {
         let seal = Seal::new("a");
         let sealed = seal.task(&token());
-        assert_eq!(seal.open_task(&sealed, Kind::WorkflowTask).unwrap(), token());
+        assert_eq!(
+            seal.open_task(&sealed, Kind::WorkflowTask).unwrap(),
+            token()
+        );
         assert!(seal.open_task(&sealed, Kind::ActivityTask).is_err());
-        assert!(Seal::new("b").open_task(&sealed, Kind::WorkflowTask).is_err());
+        assert!(
+            Seal::new("b")
+                .open_task(&sealed, Kind::WorkflowTask)
+                .is_err()
+        );
     }
 
     #[test]
@@ -138,12 +177,21 @@ mod tests {
         };
         let mut bytes = foreign.encode_to_vec();
         bytes.extend([0x20, 5]); // further fields
-        let refused = Seal::new("a").open_task(&bytes, Kind::ActivityTask).unwrap_err();
-        let text = format!("workflow execution not found for workflow ID \"wf\" and run ID \"{id}\"");
+        let refused = Seal::new("a")
+            .open_task(&bytes, Kind::ActivityTask)
+            .unwrap_err();
+        let text =
+            format!("workflow execution not found for workflow ID \"wf\" and run ID \"{id}\"");
         assert_eq!(refused, not_found(text));
-        let other = TemporalTaskToken { namespace_id: "ns".into(), ..foreign }.encode_to_vec();
+        let other = TemporalTaskToken {
+            namespace_id: "ns".into(),
+            ..foreign
+        }
+        .encode_to_vec();
         assert_eq!(
-            Seal::new("a").open_task(&other, Kind::ActivityTask).unwrap_err(),
+            Seal::new("a")
+                .open_task(&other, Kind::ActivityTask)
+                .unwrap_err(),
             invalid("Error deserializing task token.")
         );
     }
@@ -151,9 +199,16 @@ mod tests {
     #[test]
     fn an_activity_s_token_ends_with_its_fencing_token() {
         let seal = Seal::new("a");
-        let token = TaskToken { kind: Kind::ActivityTask as i32, workflow_task_sticky: true, ..token() };
+        let token = TaskToken {
+            kind: Kind::ActivityTask as i32,
+            workflow_task_sticky: true,
+            ..token()
+        };
         let sealed = seal.activity(&token, 1, 2);
-        assert_eq!(sealed.last_chunk().map(|fence| u128::from_be_bytes(*fence)), Some((1 << 64) + 2));
+        assert_eq!(
+            sealed.last_chunk().map(|fence| u128::from_be_bytes(*fence)),
+            Some((1 << 64) + 2)
+        );
         assert_eq!(seal.open_task(&sealed, Kind::ActivityTask).unwrap(), token);
     }
 
@@ -164,8 +219,14 @@ mod tests {
         for at in 0..sealed.len() {
             let mut bad = sealed.clone();
             bad[at] ^= 1;
-            assert!(seal.open_task(&bad, Kind::WorkflowTask).is_err(), "byte {at}");
-            assert!(seal.open_task(&sealed[..at], Kind::WorkflowTask).is_err(), "cut at {at}");
+            assert!(
+                seal.open_task(&bad, Kind::WorkflowTask).is_err(),
+                "byte {at}"
+            );
+            assert!(
+                seal.open_task(&sealed[..at], Kind::WorkflowTask).is_err(),
+                "cut at {at}"
+            );
         }
     }
 }

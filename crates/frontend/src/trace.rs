@@ -30,7 +30,10 @@ impl Budget {
     /// So many a second, and as many at once.
     pub fn new(per_second: u32) -> Self {
         let per_second = f64::from(per_second);
-        Self { per_second, left: Mutex::new((per_second, Timestamp::from_nanos(0))) }
+        Self {
+            per_second,
+            left: Mutex::new((per_second, Timestamp::from_nanos(0))),
+        }
     }
 
     pub(crate) fn take(&self, now: Timestamp) -> bool {
@@ -56,7 +59,9 @@ pub(crate) fn call<R: Runtime>(
     about: &dyn NamespaceRequest,
 ) -> Span {
     let caller = traceparent(headers);
-    if !tracing::enabled!(target: TARGET, Level::INFO) || caller.is_none() && !budget.take(R::wall_clock()) {
+    if !tracing::enabled!(target: TARGET, Level::INFO)
+        || caller.is_none() && !budget.take(R::wall_clock())
+    {
         return Span::none();
     }
     let span = tracing::info_span!(
@@ -85,7 +90,9 @@ pub(crate) fn call<R: Runtime>(
 }
 
 fn traceparent(headers: &HeaderMap) -> Option<&str> {
-    headers.get("traceparent").and_then(|value| value.to_str().ok())
+    headers
+        .get("traceparent")
+        .and_then(|value| value.to_str().ok())
 }
 
 /// The call was answered.

@@ -54,6 +54,9 @@ mod tests {
         client.read_to_string(&mut answer).await.unwrap();
         let (head, body) = answer.split_once("\r\n\r\n").unwrap();
         assert!(head.starts_with("HTTP/1.1 400"));
-        assert!(head.contains(&format!("content-length: {}", body.len())), "{answer}");
+        assert!(
+            head.contains(&format!("content-length: {}", body.len())),
+            "{answer}"
+        );
     }
 }

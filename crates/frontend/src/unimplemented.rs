@@ -4,17 +4,17 @@ use bytes::Bytes;
 use mainstay_api::temporal::operatorservice::v1::AddOrUpdateRemoteClusterRequest;
 use mainstay_api::temporal::workflowservice::v1::{
     FetchWorkerConfigRequest, TriggerWorkflowRuleRequest, UpdateWorkerConfigRequest,
-    UpdateWorkerDeploymentVersionComputeConfigRequest, ValidateWorkerDeploymentVersionComputeConfigRequest,
+    UpdateWorkerDeploymentVersionComputeConfigRequest,
+    ValidateWorkerDeploymentVersionComputeConfigRequest,
 };
 use tonic::Status;
 
 use crate::method::decode;
 
-const RULES: &str = "nor does Temporal serve it. Use CreateWorkflowRule, or PauseActivity for one workflow";
-const WORKER_CONFIG: &str =
-    "nor does Temporal serve it. Configure workers in their own code; DescribeWorker shows what they report";
-const COMPUTE: &str =
-    "this server starts no workers. Run them yourself, and scale them by the backlog in DescribeTaskQueue";
+const RULES: &str =
+    "nor does Temporal serve it. Use CreateWorkflowRule, or PauseActivity for one workflow";
+const WORKER_CONFIG: &str = "nor does Temporal serve it. Configure workers in their own code; DescribeWorker shows what they report";
+const COMPUTE: &str = "this server starts no workers. Run them yourself, and scale them by the backlog in DescribeTaskQueue";
 const REPLICATION: &str = "there is no replication between clusters. Use one cluster over several zones, and `mainstay backup` for a copy elsewhere";
 
 /// The status for a method without a handler. A request that is malformed or exceeds a limit is refused as by any method.
@@ -23,14 +23,21 @@ pub(crate) fn status(method: &str, request: Bytes) -> Status {
         "TriggerWorkflowRule" => (decode::<TriggerWorkflowRuleRequest>(request), RULES),
         "FetchWorkerConfig" => (decode::<FetchWorkerConfigRequest>(request), WORKER_CONFIG),
         "UpdateWorkerConfig" => (decode::<UpdateWorkerConfigRequest>(request), WORKER_CONFIG),
-        "UpdateWorkerDeploymentVersionComputeConfig" => {
-            (decode::<UpdateWorkerDeploymentVersionComputeConfigRequest>(request), COMPUTE)
-        }
-        "ValidateWorkerDeploymentVersionComputeConfig" => {
-            (decode::<ValidateWorkerDeploymentVersionComputeConfigRequest>(request), COMPUTE)
-        }
-        "AddOrUpdateRemoteCluster" => (decode::<AddOrUpdateRemoteClusterRequest>(request), REPLICATION),
+        "UpdateWorkerDeploymentVersionComputeConfig" => (
+            decode::<UpdateWorkerDeploymentVersionComputeConfigRequest>(request),
+            COMPUTE,
+        ),
+        "ValidateWorkerDeploymentVersionComputeConfig" => (
+            decode::<ValidateWorkerDeploymentVersionComputeConfigRequest>(request),
+            COMPUTE,
+        ),
+        "AddOrUpdateRemoteCluster" => (
+            decode::<AddOrUpdateRemoteClusterRequest>(request),
+            REPLICATION,
+        ),
         _ => return Status::unimplemented(format!("method {method} is not implemented")),
     };
-    decoded.err().unwrap_or_else(|| Status::unimplemented(format!("method {method} is not implemented: {why}")))
+    decoded.err().unwrap_or_else(|| {
+        Status::unimplemented(format!("method {method} is not implemented: {why}"))
+    })
 }

@@ -24,13 +24,20 @@ impl Channel {
     pub fn new<T>(transport: T) -> Self
     where
         T: GrpcService<Body, Future: Send, Error: Send> + Clone + Send + Sync + 'static,
-        T::ResponseBody: tonic::codegen::Body<Data = bytes::Bytes, Error: Into<Failure>> + Send + 'static,
+        T::ResponseBody:
+            tonic::codegen::Body<Data = bytes::Bytes, Error: Into<Failure>> + Send + 'static,
     {
         Self(Arc::new(move |request| {
             let mut transport = transport.clone();
             let answer = async move {
-                poll_fn(|context| transport.poll_ready(context)).await.map_err(Into::<Failure>::into)?;
-                Ok(transport.call(request).await.map_err(Into::<Failure>::into)?.map(Body::new))
+                poll_fn(|context| transport.poll_ready(context))
+                    .await
+                    .map_err(Into::<Failure>::into)?;
+                Ok(transport
+                    .call(request)
+                    .await
+                    .map_err(Into::<Failure>::into)?
+                    .map(Body::new))
             };
             answer.boxed()
         }))

@@ -29,10 +29,13 @@ impl Open {
     fn take(&mut self, event: &HistoryEvent) {
         let id = event.event_id;
         match &event.attributes {
-            Some(A::ActivityTaskScheduledEventAttributes(a)) => {
-                drop(self.activities.insert(id, a.activity_type.clone().unwrap_or_default().name))
+            Some(A::ActivityTaskScheduledEventAttributes(a)) => drop(
+                self.activities
+                    .insert(id, a.activity_type.clone().unwrap_or_default().name),
+            ),
+            Some(A::ActivityTaskStartedEventAttributes(a)) => {
+                _ = self.started_activities.insert(a.scheduled_event_id)
             }
-            Some(A::ActivityTaskStartedEventAttributes(a)) => _ = self.started_activities.insert(a.scheduled_event_id),
             Some(
                 A::StartChildWorkflowExecutionInitiatedEventAttributes(_)
                 | A::SignalExternalWorkflowExecutionInitiatedEventAttributes(_)
@@ -41,10 +44,15 @@ impl Open {
             ) => _ = self.requests.insert(id),
             Some(A::ChildWorkflowExecutionStartedEventAttributes(a)) => {
                 self.requests.remove(&a.initiated_event_id);
-                self.children.insert(a.initiated_event_id, a.workflow_execution.clone().unwrap_or_default());
+                self.children.insert(
+                    a.initiated_event_id,
+                    a.workflow_execution.clone().unwrap_or_default(),
+                );
             }
             other => {
-                let Some(first) = other.as_ref().and_then(ended) else { return };
+                let Some(first) = other.as_ref().and_then(ended) else {
+                    return;
+                };
                 self.activities.remove(&first);
                 self.children.remove(&first);
                 self.started_activities.remove(&first);
@@ -92,9 +100,14 @@ impl History {
     /// The nearest possible cut at or before an event. None if the workflow never got a task.
     #[must_use]
     pub fn cut(&self, wanted: usize) -> Option<CutPoint> {
-        let first =
-            1 + self.events().iter().position(|event| event.event_type() == EventType::WorkflowTaskScheduled)?;
-        let mut cut = CutPoint { event: first, reason: Some("it comes before the first workflow task") };
+        let first = 1 + self
+            .events()
+            .iter()
+            .position(|event| event.event_type() == EventType::WorkflowTaskScheduled)?;
+        let mut cut = CutPoint {
+            event: first,
+            reason: Some("it comes before the first workflow task"),
+        };
         let (mut open, mut is_in_commands) = (Open::default(), false);
         for (event, id) in self.events().iter().zip(1..=wanted) {
             open.take(event);
@@ -104,7 +117,9 @@ impl History {
                 () if id < first => continue,
                 () if self.ends_run(id) => Some("it ends the run"),
                 () if is_in_commands => Some("it is among the commands of a workflow task"),
-                () if !open.started_activities.is_empty() => Some("it is between the start and the end of an activity"),
+                () if !open.started_activities.is_empty() => {
+                    Some("it is between the start and the end of an activity")
+                }
                 () if !open.requests.is_empty() => {
                     Some("the workflow waits there for an answer that goes to the original")
                 }
@@ -120,11 +135,20 @@ impl History {
     /// Whether the run waits only for calls from outside: it is open, with no task, activity, timer, child or request.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        let count =
-            |kinds: &[EventType]| self.events().iter().filter(|event| kinds.contains(&event.event_type())).count();
-        let has_timers = count(&[EventType::TimerStarted]) > count(&[EventType::TimerFired, EventType::TimerCanceled]);
+        let count = |kinds: &[EventType]| {
+            self.events()
+                .iter()
+                .filter(|event| kinds.contains(&event.event_type()))
+                .count()
+        };
+        let has_timers = count(&[EventType::TimerStarted])
+            > count(&[EventType::TimerFired, EventType::TimerCanceled]);
         let (open, last) = (Open::after(self.events()), self.events().len());
-        let has_answered = self.completed_tasks().last().is_some_and(|task| task.last == last) && !self.ends_run(last);
+        let has_answered = self
+            .completed_tasks()
+            .last()
+            .is_some_and(|task| task.last == last)
+            && !self.ends_run(last);
         has_answered
             && !has_timers
             && open.activities.is_empty()

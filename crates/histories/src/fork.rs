@@ -87,23 +87,51 @@ struct Part {
 ///
 /// # Errors
 /// If the source refuses, nothing has changed. If the target does, children may have been forked.
-pub async fn fork(source: &Place, target: &Place, request: &Request) -> Result<Vec<ForkOutcome>, Error> {
+pub async fn fork(
+    source: &Place,
+    target: &Place,
+    request: &Request,
+) -> Result<Vec<ForkOutcome>, Error> {
     let mut done: Vec<ForkOutcome> = Vec::new();
     // A parent asks for its children as soon as it is there.
-    for Part { mut shown, events, fork } in plan(source, request).await.map_err(Error::Source)?.into_iter().rev() {
+    for Part {
+        mut shown,
+        events,
+        fork,
+    } in plan(source, request)
+        .await
+        .map_err(Error::Source)?
+        .into_iter()
+        .rev()
+    {
         let import = ImportWorkflowRequest {
             namespace: target.namespace.clone(),
             workflow_id: shown.execution.workflow_id.clone(),
             history: Some(RawHistory { events }),
-            reason: format!("fork of workflow {} in namespace {}", request.execution.workflow_id, source.namespace),
+            reason: format!(
+                "fork of workflow {} in namespace {}",
+                request.execution.workflow_id, source.namespace
+            ),
             identity: request.identity.clone(),
             fork: Some(fork),
             ..ImportWorkflowRequest::default()
         };
-        let made = target.server.admin().import_workflow(import).await.map_err(|status| {
-            let forked = done.iter().map(|child| child.execution.workflow_id.clone()).collect();
-            Error::Target { workflow_id: shown.execution.workflow_id.clone(), status, forked }
-        })?;
+        let made = target
+            .server
+            .admin()
+            .import_workflow(import)
+            .await
+            .map_err(|status| {
+                let forked = done
+                    .iter()
+                    .map(|child| child.execution.workflow_id.clone())
+                    .collect();
+                Error::Target {
+                    workflow_id: shown.execution.workflow_id.clone(),
+                    status,
+                    forked,
+                }
+            })?;
         shown.execution.run_id = made.into_inner().run_id;
         done.insert(0, shown);
     }
@@ -120,19 +148,37 @@ async fn plan(source: &Place, request: &Request) -> Result<Vec<Part>, Status> {
             request.event
         )));
     }
-    let unbegun = || Status::failed_precondition("the workflow has had no workflow task yet: start a new one instead");
+    let unbegun = || {
+        Status::failed_precondition(
+            "the workflow has had no workflow task yet: start a new one instead",
+        )
+    };
     let cut = history.cut(request.event).ok_or_else(unbegun)?;
     let event_ns = history.time_ns(cut.event);
-    let (mut parts, mut todo) = (Vec::new(), vec![(history, cut, request.workflow_id.clone(), None)]);
+    let (mut parts, mut todo) = (
+        Vec::new(),
+        vec![(history, cut, request.workflow_id.clone(), None)],
+    );
     while let Some((history, cut, workflow_id, parent_id)) = todo.pop() {
         let open = Open::after(&history.events()[..cut.event]);
-        let mut fork = Fork { event_ns, is_paused: request.is_paused, forked_children: Vec::new() };
+        let mut fork = Fork {
+            event_ns,
+            is_paused: request.is_paused,
+            forked_children: Vec::new(),
+        };
         let mut terminated_children = Vec::new();
         for (initiated, child) in open.children {
             let is_wanted = request.forks_children && parts.len() + todo.len() < WORKFLOWS_MAX;
-            let then = if is_wanted { run_at(source, child.clone(), event_ns).await? } else { None };
-            let events_by_then =
-                |run: &History| (1..=run.events().len()).take_while(|id| run.time_ns(*id) <= event_ns).count();
+            let then = if is_wanted {
+                run_at(source, child.clone(), event_ns).await?
+            } else {
+                None
+            };
+            let events_by_then = |run: &History| {
+                (1..=run.events().len())
+                    .take_while(|id| run.time_ns(*id) <= event_ns)
+                    .count()
+            };
             match then.and_then(|run| Some((run.cut(events_by_then(&run))?, run))) {
                 Some((cut, run)) => {
                     fork.forked_children.push(initiated);
@@ -148,10 +194,19 @@ async fn plan(source: &Place, request: &Request) -> Result<Vec<Part>, Status> {
             parent_id.is_some().then_some(event_ns),
             request.reapplies_signals,
         ));
-        let execution = WorkflowExecution { workflow_id, run_id: String::new() };
+        let execution = WorkflowExecution {
+            workflow_id,
+            run_id: String::new(),
+        };
         let activities = open.activities.into_values().collect();
         parts.push(Part {
-            shown: ForkOutcome { execution, event: cut.event, reason: cut.reason, activities, terminated_children },
+            shown: ForkOutcome {
+                execution,
+                event: cut.event,
+                reason: cut.reason,
+                activities,
+                terminated_children,
+            },
             events,
             fork,
         });
@@ -160,13 +215,21 @@ async fn plan(source: &Place, request: &Request) -> Result<Vec<Part>, Status> {
 }
 
 /// The run of a chain that was the current one at a time. None if it has been deleted.
-async fn run_at(source: &Place, mut execution: WorkflowExecution, time_ns: i64) -> Result<Option<History>, Status> {
+async fn run_at(
+    source: &Place,
+    mut execution: WorkflowExecution,
+    time_ns: i64,
+) -> Result<Option<History>, Status> {
     for _ in 0..WORKFLOWS_MAX {
         let run = match History::read(&source.server, &source.namespace, &execution).await {
             Err(status) if status.code() == Code::NotFound => break,
             run => run?,
         };
-        let next = match run.events().last().and_then(|last| last.attributes.as_ref()) {
+        let next = match run
+            .events()
+            .last()
+            .and_then(|last| last.attributes.as_ref())
+        {
             Some(A::WorkflowExecutionContinuedAsNewEventAttributes(a)) => &a.new_execution_run_id,
             Some(A::WorkflowExecutionCompletedEventAttributes(a)) => &a.new_execution_run_id,
             Some(A::WorkflowExecutionFailedEventAttributes(a)) => &a.new_execution_run_id,
@@ -183,7 +246,12 @@ async fn run_at(source: &Place, mut execution: WorkflowExecution, time_ns: i64) 
 
 /// The events up to a cut, without whoever waits for the original. They are changed, and not only the run's state, since a reset reads
 /// them again.
-fn detached(history: &History, last: usize, workflow_id: &str, parent_id: Option<&str>) -> Vec<Bytes> {
+fn detached(
+    history: &History,
+    last: usize,
+    workflow_id: &str,
+    parent_id: Option<&str>,
+) -> Vec<Bytes> {
     let detach = |(event, encoded): (&HistoryEvent, &Bytes)| {
         let mut event = event.clone();
         match &mut event.attributes {
@@ -192,12 +260,18 @@ fn detached(history: &History, last: usize, workflow_id: &str, parent_id: Option
                 a.completion_callbacks.clear();
                 a.cron_schedule.clear();
                 // Go's zero time, in the year 1, stood for no deadline.
-                a.workflow_execution_expiration_time.take_if(|time| time.seconds < 0);
-                if let (Some(parent), Some(parent_id)) = (&mut a.parent_workflow_execution, parent_id) {
+                a.workflow_execution_expiration_time
+                    .take_if(|time| time.seconds < 0);
+                if let (Some(parent), Some(parent_id)) =
+                    (&mut a.parent_workflow_execution, parent_id)
+                {
                     parent.workflow_id = parent_id.into();
                 } else {
-                    (a.parent_workflow_execution, a.root_workflow_execution, a.parent_initiated_event_id) =
-                        (None, None, 0);
+                    (
+                        a.parent_workflow_execution,
+                        a.root_workflow_execution,
+                        a.parent_initiated_event_id,
+                    ) = (None, None, 0);
                     a.parent_workflow_namespace.clear();
                     a.parent_workflow_namespace_id.clear();
                 }
@@ -210,7 +284,13 @@ fn detached(history: &History, last: usize, workflow_id: &str, parent_id: Option
         }
         event.encode_to_vec().into()
     };
-    history.events().iter().zip(history.encoded()).take(last).map(detach).collect()
+    history
+        .events()
+        .iter()
+        .zip(history.encoded())
+        .take(last)
+        .map(detach)
+        .collect()
 }
 
 /// As events without an id, which an import writes behind its own. `child_ns`: when a child is forked. It keeps the signals and the cancel
@@ -222,15 +302,28 @@ fn later_messages(
     child_ns: Option<i64>,
     reapplies: bool,
 ) -> impl Iterator<Item = Bytes> {
-    history.events().iter().zip(1..).skip(last).filter_map(move |(event, id)| {
-        let is_reapplied = match event.attributes.as_ref()? {
-            A::WorkflowExecutionSignaledEventAttributes(signal) => {
-                reapplies && (child_ns.is_none() || signal.external_workflow_execution.is_none())
-            }
-            A::WorkflowExecutionCancelRequestedEventAttributes(_) => false,
-            _ => return None,
-        };
-        let has_arrived = child_ns.is_some_and(|ns| history.time_ns(id) <= ns);
-        (has_arrived || is_reapplied).then(|| HistoryEvent { event_id: 0, ..event.clone() }.encode_to_vec().into())
-    })
+    history
+        .events()
+        .iter()
+        .zip(1..)
+        .skip(last)
+        .filter_map(move |(event, id)| {
+            let is_reapplied = match event.attributes.as_ref()? {
+                A::WorkflowExecutionSignaledEventAttributes(signal) => {
+                    reapplies
+                        && (child_ns.is_none() || signal.external_workflow_execution.is_none())
+                }
+                A::WorkflowExecutionCancelRequestedEventAttributes(_) => false,
+                _ => return None,
+            };
+            let has_arrived = child_ns.is_some_and(|ns| history.time_ns(id) <= ns);
+            (has_arrived || is_reapplied).then(|| {
+                HistoryEvent {
+                    event_id: 0,
+                    ..event.clone()
+                }
+                .encode_to_vec()
+                .into()
+            })
+        })
 }

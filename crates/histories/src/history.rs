@@ -42,7 +42,9 @@ impl History {
         let mut events = Vec::new();
         for (event, id) in encoded.iter().zip(1..) {
             let event = HistoryEvent::decode(event.clone());
-            match event.map_err(|error| Status::invalid_argument(format!("event {id} cannot be read: {error}")))? {
+            match event.map_err(|error| {
+                Status::invalid_argument(format!("event {id} cannot be read: {error}"))
+            })? {
                 event if event.event_id == id => events.push(event),
                 event if event.event_id == 0 => break,
                 HistoryEvent { event_id, .. } => {
@@ -54,8 +56,14 @@ impl History {
         }
         encoded.truncate(events.len());
         match events.first().and_then(|first| first.attributes.clone()) {
-            Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) => Ok(Self { events, encoded, started }),
-            _ => Err(Status::invalid_argument("the history does not begin with a workflow's start")),
+            Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) => Ok(Self {
+                events,
+                encoded,
+                started,
+            }),
+            _ => Err(Status::invalid_argument(
+                "the history does not begin with a workflow's start",
+            )),
         }
     }
 
@@ -63,12 +71,24 @@ impl History {
     ///
     /// # Errors
     /// The server's refusal.
-    pub async fn read(server: &Channel, namespace: &str, execution: &WorkflowExecution) -> Result<Self, Status> {
+    pub async fn read(
+        server: &Channel,
+        namespace: &str,
+        execution: &WorkflowExecution,
+    ) -> Result<Self, Status> {
         let (namespace, execution) = (namespace.to_owned(), Some(execution.clone()));
-        let mut request = GetWorkflowExecutionHistoryRequest { namespace, execution, ..Default::default() };
+        let mut request = GetWorkflowExecutionHistoryRequest {
+            namespace,
+            execution,
+            ..Default::default()
+        };
         let mut events = Vec::new();
         loop {
-            let page = server.workflows().get_workflow_execution_history(request.clone()).await?.into_inner();
+            let page = server
+                .workflows()
+                .get_workflow_execution_history(request.clone())
+                .await?
+                .into_inner();
             events.extend(page.history.unwrap_or_default().events);
             if page.next_page_token.is_empty() {
                 return Self::new(events);
@@ -98,33 +118,46 @@ impl History {
     /// The name of the workflow's type.
     #[must_use]
     pub fn workflow_type(&self) -> &str {
-        self.started.workflow_type.as_ref().map_or("", |kind| &kind.name)
+        self.started
+            .workflow_type
+            .as_ref()
+            .map_or("", |kind| &kind.name)
     }
 
     /// The run's id, as far as events tell it.
     #[must_use]
     pub fn run_id(&self) -> &str {
-        let of_reset = self.events.iter().rev().find_map(|event| match &event.attributes {
-            Some(Attributes::WorkflowTaskFailedEventAttributes(a))
-                if a.cause() == WorkflowTaskFailedCause::ResetWorkflow =>
-            {
-                Some(&a.new_run_id)
-            }
-            _ => None,
-        });
+        let of_reset = self
+            .events
+            .iter()
+            .rev()
+            .find_map(|event| match &event.attributes {
+                Some(Attributes::WorkflowTaskFailedEventAttributes(a))
+                    if a.cause() == WorkflowTaskFailedCause::ResetWorkflow =>
+                {
+                    Some(&a.new_run_id)
+                }
+                _ => None,
+            });
         of_reset.unwrap_or(&self.started.original_execution_run_id)
     }
 
     /// The type of an event; unspecified if there is none with this id.
     #[must_use]
     pub fn kind(&self, id: usize) -> E {
-        id.checked_sub(1).and_then(|at| self.events.get(at)).map(HistoryEvent::event_type).unwrap_or_default()
+        id.checked_sub(1)
+            .and_then(|at| self.events.get(at))
+            .map(HistoryEvent::event_type)
+            .unwrap_or_default()
     }
 
     /// The time of an event in nanoseconds; 0 if there is none.
     #[must_use]
     pub fn time_ns(&self, id: usize) -> i64 {
-        let time = id.checked_sub(1).and_then(|at| self.events.get(at)?.event_time).unwrap_or_default();
+        let time = id
+            .checked_sub(1)
+            .and_then(|at| self.events.get(at)?.event_time)
+            .unwrap_or_default();
         Timestamp::from_parts(time.seconds, time.nanos).as_nanos()
     }
 
@@ -132,17 +165,31 @@ impl History {
     #[must_use]
     pub fn ends_run(&self, id: usize) -> bool {
         is_closing_command(self.kind(id))
-            || matches!(self.kind(id), E::WorkflowExecutionTerminated | E::WorkflowExecutionTimedOut)
+            || matches!(
+                self.kind(id),
+                E::WorkflowExecutionTerminated | E::WorkflowExecutionTimedOut
+            )
     }
 
     /// In their order.
     #[must_use]
     pub fn completed_tasks(&self) -> Vec<CompletedTask> {
         let task = |(event, completed): (&HistoryEvent, usize)| {
-            let Some(Attributes::WorkflowTaskCompletedEventAttributes(a)) = &event.attributes else { return None };
-            let commands = (completed + 1..).take_while(|id| Self::is_of_command(self.kind(*id))).count();
-            let started = usize::try_from(a.started_event_id).unwrap_or(0).min(completed - 1);
-            Some(CompletedTask { started, completed, last: completed + commands })
+            let Some(Attributes::WorkflowTaskCompletedEventAttributes(a)) = &event.attributes
+            else {
+                return None;
+            };
+            let commands = (completed + 1..)
+                .take_while(|id| Self::is_of_command(self.kind(*id)))
+                .count();
+            let started = usize::try_from(a.started_event_id)
+                .unwrap_or(0)
+                .min(completed - 1);
+            Some(CompletedTask {
+                started,
+                completed,
+                last: completed + commands,
+            })
         };
         self.events.iter().zip(1..).filter_map(task).collect()
     }

@@ -14,9 +14,15 @@ pub(crate) struct KeptOrigins(Mutex<BTreeMap<String, Instant>>);
 
 impl KeptOrigins {
     /// Whether the connection of a call that starts now may stay open after it.
-    #[allow(clippy::disallowed_methods, reason = "real sockets close by the real clock")]
+    #[allow(
+        clippy::disallowed_methods,
+        reason = "real sockets close by the real clock"
+    )]
     pub(crate) fn admit(&self, origin: &str) -> bool {
-        let (mut kept, now) = (self.0.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
+        let (mut kept, now) = (
+            self.0.lock().unwrap_or_else(PoisonError::into_inner),
+            Instant::now(),
+        );
         kept.retain(|_, last| now - *last < CLOSED_AFTER);
         let is_kept = kept.len() < ORIGINS || kept.contains_key(origin);
         kept.extend(is_kept.then(|| (origin.to_owned(), now)));

@@ -17,7 +17,9 @@ use http::header::{AUTHORIZATION, CONTENT_ENCODING};
 use http::{Request, Response};
 use mainstay_nexus::address::Origin;
 use mainstay_runtime::Quota;
-use mainstay_runtime::http_client::{CallShares, HttpClient, HttpError, ResponseFuture, WithCredentials};
+use mainstay_runtime::http_client::{
+    CallShares, HttpClient, HttpError, ResponseFuture, WithCredentials,
+};
 use mainstay_tls::{ClientPair, Pair};
 use reqwest::redirect::Policy;
 use rustls::{ClientConfig, RootCertStore};
@@ -68,20 +70,45 @@ impl Client {
     /// # Errors
     /// If a file cannot be used; the text names it.
     pub fn new(options: Options) -> Result<Self, String> {
-        options.token_files.values().try_for_each(|path| tokens::read(path).map(drop))?;
-        let own_roots = options.ca_file.as_deref().map(mainstay_tls::trust_store).transpose()?;
+        options
+            .token_files
+            .values()
+            .try_for_each(|path| tokens::read(path).map(drop))?;
+        let own_roots = options
+            .ca_file
+            .as_deref()
+            .map(mainstay_tls::trust_store)
+            .transpose()?;
         let certificate = options.pair.clone().map(ClientPair::open).transpose()?;
-        let no_proxy = std::env::var("NO_PROXY").or_else(|_| std::env::var("no_proxy")).unwrap_or_default();
-        Ok(Self { options, own_roots, certificate, no_proxy, ..Self::default() })
+        let no_proxy = std::env::var("NO_PROXY")
+            .or_else(|_| std::env::var("no_proxy"))
+            .unwrap_or_default();
+        Ok(Self {
+            options,
+            own_roots,
+            certificate,
+            no_proxy,
+            ..Self::default()
+        })
     }
 
     /// A client for a neighbour of this process: no proxy, no credentials, and a new connection for each request.
     #[must_use]
     pub fn direct() -> Self {
-        Self { options: Options { ignores_proxy: true, ..Options::default() }, ..Self::default() }
+        Self {
+            options: Options {
+                ignores_proxy: true,
+                ..Options::default()
+            },
+            ..Self::default()
+        }
     }
 
-    fn pools(&self, idle_connections: usize, certificate: Option<&Arc<ClientPair>>) -> Result<Pools, String> {
+    fn pools(
+        &self,
+        idle_connections: usize,
+        certificate: Option<&Arc<ClientPair>>,
+    ) -> Result<Pools, String> {
         // A system without any CA can still use plain HTTP.
         let roots = self.own_roots.clone().unwrap_or_else(|| {
             let mut roots = RootCertStore::empty();
@@ -89,15 +116,20 @@ impl Client {
             roots
         });
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        let tls = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-        let tls = tls.map_err(|error| error.to_string())?.with_root_certificates(roots);
+        let tls =
+            ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+        let tls = tls
+            .map_err(|error| error.to_string())?
+            .with_root_certificates(roots);
         let tls = match certificate {
             Some(pair) => tls.with_client_cert_resolver(pair.clone()),
             None => tls.with_no_client_auth(),
         };
         let idle_max = idle_connections / idle::ORIGINS;
         let builder = |idle_max| {
-            let builder = reqwest::Client::builder().pool_max_idle_per_host(idle_max).pool_idle_timeout(IDLE_TIMEOUT);
+            let builder = reqwest::Client::builder()
+                .pool_max_idle_per_host(idle_max)
+                .pool_idle_timeout(IDLE_TIMEOUT);
             // Some servers compare header names with their case, as Go writes them.
             builder
                 .http1_title_case_headers()
@@ -105,18 +137,36 @@ impl Client {
                 .user_agent(USER_AGENT)
                 .tls_backend_preconfigured(tls.clone())
         };
-        let [remote, remote_once] = [idle_max, 0].map(|idle_max| builder(idle_max).build().map_err(causes));
-        let [local, local_once] = [idle_max, 0].map(|idle_max| builder(idle_max).no_proxy().build().map_err(causes));
-        Ok(Pools { remote: remote?, local: local?, remote_once: remote_once?, local_once: local_once? })
+        let [remote, remote_once] =
+            [idle_max, 0].map(|idle_max| builder(idle_max).build().map_err(causes));
+        let [local, local_once] =
+            [idle_max, 0].map(|idle_max| builder(idle_max).no_proxy().build().map_err(causes));
+        Ok(Pools {
+            remote: remote?,
+            local: local?,
+            remote_once: remote_once?,
+            local_once: local_once?,
+        })
     }
 
-    async fn exchange(&self, mut request: Request<Bytes>, body_size_max: usize) -> Result<Response<Bytes>, HttpError> {
+    async fn exchange(
+        &self,
+        mut request: Request<Bytes>,
+        body_size_max: usize,
+    ) -> Result<Response<Bytes>, HttpError> {
         let failed = |error| HttpError::Transport(causes(error));
         let origin = Origin::of(&request.uri().to_string());
         let purpose = request.extensions().get::<WithCredentials>().copied();
         let certificate = purpose.and(self.certificate.as_ref());
-        if let Some(path) = origin.clone().zip(purpose).and_then(|key| self.options.token_files.get(&key)) {
-            request.headers_mut().insert(AUTHORIZATION, tokens::read(path).map_err(HttpError::Transport)?);
+        if let Some(path) = origin
+            .clone()
+            .zip(purpose)
+            .and_then(|key| self.options.token_files.get(&key))
+        {
+            request.headers_mut().insert(
+                AUTHORIZATION,
+                tokens::read(path).map_err(HttpError::Transport)?,
+            );
         }
         let shares = request.extensions_mut().remove::<CallShares>();
         let idle_connections = shares.as_ref().map_or(0, |shares| shares.idle_connections);
@@ -124,30 +174,44 @@ impl Client {
             .get_or_init(|| self.pools(idle_connections, certificate))
             .as_ref()
             .map_err(|why| HttpError::Transport(why.clone()))?;
-        let is_direct = self.options.ignores_proxy || origin.as_ref().is_some_and(|origin| origin.is_loopback());
+        let is_direct = self.options.ignores_proxy
+            || origin.as_ref().is_some_and(|origin| origin.is_loopback());
         let origin = origin.map(|origin| origin.to_string()).unwrap_or_default();
         let is_direct = is_direct || no_proxy::covers(&self.no_proxy, &origin);
-        let pool = match (is_direct, self.kept.admit(&format!("{origin} {}", certificate.is_some()))) {
+        let pool = match (
+            is_direct,
+            self.kept
+                .admit(&format!("{origin} {}", certificate.is_some())),
+        ) {
             (true, true) => &pools.local,
             (true, false) => &pools.local_once,
             (false, true) => &pools.remote,
             (false, false) => &pools.remote_once,
         };
-        let mut response = pool.execute(request.try_into().map_err(failed)?).await.map_err(failed)?;
-        let expected =
-            response.content_length().map_or(body_size_max, |declared| declared.min(body_size_max as u64) as usize);
+        let mut response = pool
+            .execute(request.try_into().map_err(failed)?)
+            .await
+            .map_err(failed)?;
+        let expected = response.content_length().map_or(body_size_max, |declared| {
+            declared.min(body_size_max as u64) as usize
+        });
         let (mut content, mut reservation) = (Vec::new(), None);
         while let Some(chunk) = response.chunk().await.map_err(failed)? {
             if content.len() + chunk.len() > body_size_max {
                 return Err(HttpError::TooLarge);
             }
             content.extend_from_slice(&chunk);
-            if let Some(shares) = shares.as_ref().filter(|_| reservation.is_none() && Quota::counts(content.len())) {
+            if let Some(shares) = shares
+                .as_ref()
+                .filter(|_| reservation.is_none() && Quota::counts(content.len()))
+            {
                 reservation = Some(shares.responses.reserve(&origin, expected).await);
             }
         }
-        let is_gzip =
-            response.headers().get(CONTENT_ENCODING).is_some_and(|name| name.as_bytes().eq_ignore_ascii_case(b"gzip"));
+        let is_gzip = response
+            .headers()
+            .get(CONTENT_ENCODING)
+            .is_some_and(|name| name.as_bytes().eq_ignore_ascii_case(b"gzip"));
         // Go asks for it, so some servers have never sent anything else.
         if is_gzip && !content.is_empty() {
             if let Some(shares) = &shares {
@@ -175,10 +239,15 @@ impl HttpClient for Client {
 
 fn decompressed(gzip: &[u8], size_max: usize) -> Result<Vec<u8>, HttpError> {
     let mut plain = Vec::new();
-    let read =
-        flate2::read::MultiGzDecoder::new(gzip).take((size_max as u64).saturating_add(1)).read_to_end(&mut plain);
+    let read = flate2::read::MultiGzDecoder::new(gzip)
+        .take((size_max as u64).saturating_add(1))
+        .read_to_end(&mut plain);
     read.map_err(|error| HttpError::Transport(format!("the response is not valid gzip: {error}")))?;
-    if plain.len() > size_max { Err(HttpError::TooLarge) } else { Ok(plain) }
+    if plain.len() > size_max {
+        Err(HttpError::TooLarge)
+    } else {
+        Ok(plain)
+    }
 }
 
 /// An error with its chain of sources, and without its URL, which may hold a secret.
@@ -212,8 +281,14 @@ mod tests {
                 while !head.ends_with(b"\r\n\r\n") {
                     head.push(stream.read_u8().await.unwrap());
                 }
-                let own = format!("HTTP/1.1 307 Elsewhere\r\nlocation: /\r\ncontent-length: {}\r\n\r\n", head.len());
-                stream.write_all(&[own.as_bytes(), &head].concat()).await.unwrap();
+                let own = format!(
+                    "HTTP/1.1 307 Elsewhere\r\nlocation: /\r\ncontent-length: {}\r\n\r\n",
+                    head.len()
+                );
+                stream
+                    .write_all(&[own.as_bytes(), &head].concat())
+                    .await
+                    .unwrap();
             }
         });
         url
@@ -221,12 +296,27 @@ mod tests {
 
     #[tokio::test]
     async fn a_token_goes_only_to_its_origin_and_only_with_requests_that_may_carry_it() {
-        let (url, other, file) = (echo().await, echo().await, tempfile::NamedTempFile::new().unwrap());
+        let (url, other, file) = (
+            echo().await,
+            echo().await,
+            tempfile::NamedTempFile::new().unwrap(),
+        );
         std::fs::write(&file, "first\n").unwrap();
-        let token_files = [((Origin::of(&url).unwrap(), WithCredentials::Endpoint), file.path().to_owned())].into();
-        let client = Client::new(Options { token_files, ..Options::default() }).unwrap();
+        let token_files = [(
+            (Origin::of(&url).unwrap(), WithCredentials::Endpoint),
+            file.path().to_owned(),
+        )]
+        .into();
+        let client = Client::new(Options {
+            token_files,
+            ..Options::default()
+        })
+        .unwrap();
         let sent = async |request: http::request::Builder| {
-            let response = client.send(request.body(Bytes::new()).unwrap(), 1_000).await.unwrap();
+            let response = client
+                .send(request.body(Bytes::new()).unwrap(), 1_000)
+                .await
+                .unwrap();
             assert_eq!(response.status(), 307, "a redirect is not followed");
             String::from_utf8(response.into_body().into()).unwrap()
         };
@@ -236,10 +326,20 @@ mod tests {
                 .contains("Authorization: Bearer first\r\n")
         );
         assert!(!sent(Request::get(&url)).await.contains("first"));
-        assert!(!sent(Request::get(&other).extension(WithCredentials::Endpoint)).await.contains("first"));
+        assert!(
+            !sent(Request::get(&other).extension(WithCredentials::Endpoint))
+                .await
+                .contains("first")
+        );
         std::fs::write(&file, "second").unwrap();
-        assert!(sent(Request::get(&url).extension(WithCredentials::Endpoint)).await.contains("Bearer second"));
-        let small = client.send(Request::get(&url).body(Bytes::new()).unwrap(), 10).await;
+        assert!(
+            sent(Request::get(&url).extension(WithCredentials::Endpoint))
+                .await
+                .contains("Bearer second")
+        );
+        let small = client
+            .send(Request::get(&url).body(Bytes::new()).unwrap(), 10)
+            .await;
         assert_eq!(small.unwrap_err(), HttpError::TooLarge);
     }
 }

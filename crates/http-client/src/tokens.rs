@@ -9,7 +9,12 @@ const SIZE_MAX: u64 = 16 << 10;
 /// The value of the `authorization` header. An error never quotes the file.
 pub(crate) fn read(path: &Path) -> Result<HeaderValue, String> {
     let failed = |error| format!("the token file {} cannot be read: {error}", path.display());
-    let wrong = || format!("the token file {} must hold one token, in UTF-8, and nothing else", path.display());
+    let wrong = || {
+        format!(
+            "the token file {} must hold one token, in UTF-8, and nothing else",
+            path.display()
+        )
+    };
     // Reading a FIFO or a device could block for ever.
     let metadata = std::fs::metadata(path).map_err(failed)?;
     if !metadata.is_file() || metadata.len() > SIZE_MAX {
@@ -33,12 +38,18 @@ mod tests {
     #[test]
     fn a_token_is_read_as_editors_save_it() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        let of = |content: &[u8]| std::fs::write(&file, content).map(|()| read(file.path())).unwrap();
+        let of = |content: &[u8]| {
+            std::fs::write(&file, content)
+                .map(|()| read(file.path()))
+                .unwrap()
+        };
         for good in ["k", "k\n", "\u{feff}k\r\n", " Bearer k \n\n"] {
             assert_eq!(of(good.as_bytes()).unwrap(), "Bearer k");
         }
         for wrong in [&b""[..], b"secret\nsecret", b"\xff\xfes\0e\0"] {
-            assert!(of(wrong).is_err_and(|text| text.contains("must hold one token") && !text.contains("secret")));
+            assert!(of(wrong).is_err_and(
+                |text| text.contains("must hold one token") && !text.contains("secret")
+            ));
         }
     }
 }

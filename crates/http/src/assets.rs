@@ -48,16 +48,28 @@ pub(crate) async fn serve(root: &Path, path: &str) -> Result<HttpResponse, Probl
     let read = tokio::task::spawn_blocking(move || {
         let found = wanted.and_then(|wanted| read(&root, &wanted).transpose());
         found.unwrap_or_else(|| {
-            read(&root, Path::new(INDEX)).and_then(|page| page.ok_or(io::ErrorKind::NotFound.into()))
+            read(&root, Path::new(INDEX))
+                .and_then(|page| page.ok_or(io::ErrorKind::NotFound.into()))
         })
     });
-    let unreadable =
-        |error: &dyn std::fmt::Display| Problem::new(Code::Internal, format!("the web interface: {error}"));
-    let (name, bytes) = read.await.map_err(|error| unreadable(&error))?.map_err(|error| unreadable(&error))?;
+    let unreadable = |error: &dyn std::fmt::Display| {
+        Problem::new(Code::Internal, format!("the web interface: {error}"))
+    };
+    let (name, bytes) = read
+        .await
+        .map_err(|error| unreadable(&error))?
+        .map_err(|error| unreadable(&error))?;
     let mut answer = Response::new(Either::Left(Full::new(bytes.into())));
     let headers = answer.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(kind(&name)));
-    headers.insert(CACHE_CONTROL, if path.starts_with(IMMUTABLE) { FOR_EVER } else { ASK_AGAIN });
+    headers.insert(
+        CACHE_CONTROL,
+        if path.starts_with(IMMUTABLE) {
+            FOR_EVER
+        } else {
+            ASK_AGAIN
+        },
+    );
     if name.ends_with(INDEX) {
         headers.insert(CONTENT_SECURITY_POLICY, POLICY);
     }
@@ -80,7 +92,9 @@ fn relative(path: &str) -> Option<PathBuf> {
 /// A file's name and bytes; none if it is none of the directory.
 fn read(root: &Path, file: &Path) -> io::Result<Option<(PathBuf, Vec<u8>)>> {
     let root = root.canonicalize()?;
-    let Ok(file) = root.join(file).canonicalize() else { return Ok(None) };
+    let Ok(file) = root.join(file).canonicalize() else {
+        return Ok(None);
+    };
     // A symbolic link may lead out of the directory.
     if !file.starts_with(&root) || !file.is_file() {
         return Ok(None);
@@ -89,8 +103,14 @@ fn read(root: &Path, file: &Path) -> io::Result<Option<(PathBuf, Vec<u8>)>> {
 }
 
 fn kind(file: &Path) -> &'static str {
-    let ending = file.extension().and_then(|ending| ending.to_str()).unwrap_or_default();
-    KINDS.iter().find(|(known, _)| *known == ending).map_or("application/octet-stream", |(_, kind)| kind)
+    let ending = file
+        .extension()
+        .and_then(|ending| ending.to_str())
+        .unwrap_or_default();
+    KINDS
+        .iter()
+        .find(|(known, _)| *known == ending)
+        .map_or("application/octet-stream", |(_, kind)| kind)
 }
 
 #[cfg(test)]
@@ -99,8 +119,22 @@ mod tests {
 
     #[test]
     fn only_plain_names_are_files() {
-        assert_eq!(relative("/_app/x%20y.js"), Some(PathBuf::from("_app/x y.js")));
-        for path in ["/", "", "/../x", "/%2e%2e/x", "/a/..%2fx", "/a%5cb", "/.git/config", "/%00", "/%ff", "/c:/x"] {
+        assert_eq!(
+            relative("/_app/x%20y.js"),
+            Some(PathBuf::from("_app/x y.js"))
+        );
+        for path in [
+            "/",
+            "",
+            "/../x",
+            "/%2e%2e/x",
+            "/a/..%2fx",
+            "/a%5cb",
+            "/.git/config",
+            "/%00",
+            "/%ff",
+            "/c:/x",
+        ] {
             assert_eq!(relative(path), None, "{path}");
         }
     }

@@ -57,7 +57,12 @@ pub trait Backend: Clone + Send + Sync + 'static {
     fn call(&self, request: Request<Body>) -> impl Future<Output = Response<Body>> + Send;
 
     /// Answers a request on one of the routes of Nexus.
-    fn nexus(&self, _: Route, _: Parts, _: impl LazyBody) -> impl Future<Output = Response<Bytes>> + Send {
+    fn nexus(
+        &self,
+        _: Route,
+        _: Parts,
+        _: impl LazyBody,
+    ) -> impl Future<Output = Response<Bytes>> + Send {
         async { write_refusal(&handler_error(NOT_FOUND, "not found")) }
     }
 
@@ -150,7 +155,15 @@ pub(crate) async fn call_lazily<B: Backend, M: Message, E: From<Status>>(
     headers: HeaderMap,
 ) -> Result<Bytes, E> {
     let ((want, wanted), (give, given)) = (oneshot::channel(), oneshot::channel());
-    let mut answer = pin!(send(backend, rpc, Body::new(Lazy { want: Some(want), given: Some(given) }), headers));
+    let mut answer = pin!(send(
+        backend,
+        rpc,
+        Body::new(Lazy {
+            want: Some(want),
+            given: Some(given)
+        }),
+        headers
+    ));
     tokio::select! {
         biased;
         answer = &mut answer => return Ok(answer?),
@@ -171,14 +184,23 @@ impl http_body::Body for Lazy {
     type Data = Bytes;
     type Error = Status;
 
-    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         if let Some(want) = self.want.take() {
             let _wanted = want.send(());
         }
-        let Some(given) = &mut self.given else { return Poll::Ready(None) };
+        let Some(given) = &mut self.given else {
+            return Poll::Ready(None);
+        };
         let frame = ready!(Pin::new(given).poll(context));
         self.given = None;
-        Poll::Ready(Some(frame.map(Frame::data).map_err(|_| Status::cancelled("the request has no message"))))
+        Poll::Ready(Some(
+            frame
+                .map(Frame::data)
+                .map_err(|_| Status::cancelled("the request has no message")),
+        ))
     }
 }
 
@@ -190,18 +212,27 @@ async fn send<B: Backend>(
 ) -> Result<Bytes, Status> {
     let path = format!("/{}/{}", rpc.parent_service().full_name(), rpc.name());
     let mut request = Request::new(body);
-    *request.uri_mut() = path.parse().map_err(|_| Status::internal("the RPC has no path"))?;
+    *request.uri_mut() = path
+        .parse()
+        .map_err(|_| Status::internal("the RPC has no path"))?;
     *request.method_mut() = http::Method::POST;
     *request.headers_mut() = headers;
     let answer = backend.call(request).await;
-    if let Some(status) = Status::from_header_map(answer.headers()).filter(|status| status.code() != tonic::Code::Ok) {
+    if let Some(status) =
+        Status::from_header_map(answer.headers()).filter(|status| status.code() != tonic::Code::Ok)
+    {
         return Err(status);
     }
     let answer = answer.into_body().collect().await?;
-    if let Some(status) = answer.trailers().and_then(Status::from_header_map).filter(|s| s.code() != tonic::Code::Ok) {
+    if let Some(status) = answer
+        .trailers()
+        .and_then(Status::from_header_map)
+        .filter(|s| s.code() != tonic::Code::Ok)
+    {
         return Err(status);
     }
-    unframed(answer.to_bytes()).ok_or_else(|| Status::internal("the response is not a valid message"))
+    unframed(answer.to_bytes())
+        .ok_or_else(|| Status::internal("the response is not a valid message"))
 }
 
 /// The headers of a call, from those of an HTTP request.
@@ -213,7 +244,9 @@ pub(crate) fn headers(given: &HeaderMap) -> HeaderMap {
     headers.insert(CLIENT_VERSION, HeaderValue::from_static(SERVER_VERSION));
     for (name, value) in given {
         let forwarded = match name.as_str().strip_prefix(METADATA) {
-            Some(name) => HeaderName::from_bytes(name.as_bytes()).ok().filter(is_metadata),
+            Some(name) => HeaderName::from_bytes(name.as_bytes())
+                .ok()
+                .filter(is_metadata),
             None if FORWARDED.contains(&name.as_str()) || *name == USER_AGENT => Some(name.clone()),
             None => None,
         };

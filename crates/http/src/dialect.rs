@@ -25,8 +25,17 @@ impl Dialect {
     /// What a request asks for. The query wins over `Accept`, which wins over the path.
     pub fn of(path: &str, query: &str, headers: &HeaderMap) -> Self {
         let by_path = !path.starts_with(API_V1);
-        let mut dialect = Self { pretty: false, shorthand: by_path, reads_shorthand: by_path };
-        let text = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
+        let mut dialect = Self {
+            pretty: false,
+            shorthand: by_path,
+            reads_shorthand: by_path,
+        };
+        let text = |name| {
+            headers
+                .get(name)
+                .and_then(|value| value.to_str().ok())
+                .unwrap_or_default()
+        };
         for suffix in suffixes(text(ACCEPT)) {
             match suffix {
                 "pretty" => dialect.pretty = true,
@@ -56,8 +65,14 @@ impl Dialect {
 
 /// What follows `application/json` in the first media type that begins so.
 fn suffixes(media_types: &str) -> impl Iterator<Item = &str> {
-    let mut types = media_types.split(',').map(|text| text.split(';').next().unwrap_or_default().trim());
-    types.find_map(|text| text.strip_prefix("application/json")).into_iter().flat_map(|rest| rest.split('+')).skip(1)
+    let mut types = media_types
+        .split(',')
+        .map(|text| text.split(';').next().unwrap_or_default().trim());
+    types
+        .find_map(|text| text.strip_prefix("application/json"))
+        .into_iter()
+        .flat_map(|rest| rest.split('+'))
+        .skip(1)
 }
 
 #[cfg(test)]
@@ -75,10 +90,30 @@ mod tests {
     fn path_then_accept_then_query() {
         assert_eq!(of("/namespaces", "", "*/*"), (false, true));
         assert_eq!(of("/api/v1/namespaces", "", ""), (false, false));
-        assert_eq!(of("/api/v1/namespaces", "payloadShorthand", ""), (false, true));
-        assert_eq!(of("/namespaces", "", "application/json+pretty"), (true, true));
-        assert_eq!(of("/namespaces", "", "text/html, application/json+pretty+no-payload-shorthand;q=1"), (true, false));
-        assert_eq!(of("/namespaces", "a=b&pretty&noPayloadShorthand=", "application/json"), (true, false));
+        assert_eq!(
+            of("/api/v1/namespaces", "payloadShorthand", ""),
+            (false, true)
+        );
+        assert_eq!(
+            of("/namespaces", "", "application/json+pretty"),
+            (true, true)
+        );
+        assert_eq!(
+            of(
+                "/namespaces",
+                "",
+                "text/html, application/json+pretty+no-payload-shorthand;q=1"
+            ),
+            (true, false)
+        );
+        assert_eq!(
+            of(
+                "/namespaces",
+                "a=b&pretty&noPayloadShorthand=",
+                "application/json"
+            ),
+            (true, false)
+        );
     }
 
     #[test]
@@ -86,7 +121,10 @@ mod tests {
         let mut headers = HeaderMap::new();
         assert!(Dialect::of("/namespaces", "", &headers).reads_shorthand);
         assert!(!Dialect::of("/api/v1/namespaces", "", &headers).reads_shorthand);
-        headers.insert(CONTENT_TYPE, http::HeaderValue::from_static("application/json+no-payload-shorthand"));
+        headers.insert(
+            CONTENT_TYPE,
+            http::HeaderValue::from_static("application/json+no-payload-shorthand"),
+        );
         assert!(!Dialect::of("/namespaces", "", &headers).reads_shorthand);
     }
 }

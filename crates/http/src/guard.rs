@@ -25,31 +25,53 @@ pub(crate) struct Guard {
 
 impl Guard {
     pub(crate) fn new(allowed: &[String]) -> Self {
-        Self { allowed: allowed.iter().map(|pattern| pattern.to_ascii_lowercase()).collect() }
+        Self {
+            allowed: allowed
+                .iter()
+                .map(|pattern| pattern.to_ascii_lowercase())
+                .collect(),
+        }
     }
 
     /// Checks the head of a request, before its body is read.
     ///
     /// # Errors
     /// If the host is not allowed, or the request is a cross-origin write.
-    pub(crate) fn check(&self, method: &Method, uri: &Uri, headers: &HeaderMap) -> Result<(), Problem> {
+    pub(crate) fn check(
+        &self,
+        method: &Method,
+        uri: &Uri,
+        headers: &HeaderMap,
+    ) -> Result<(), Problem> {
         let text = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or("?"));
-        let authority = uri.authority().map(|authority| authority.as_str()).or_else(|| text(HOST.as_str()));
+        let authority = uri
+            .authority()
+            .map(|authority| authority.as_str())
+            .or_else(|| text(HOST.as_str()));
         // Browsers always send it; only very old clients do not.
-        let Some(authority) = authority else { return Ok(()) };
+        let Some(authority) = authority else {
+            return Ok(());
+        };
         if !self.knows(authority) {
             return Err(Problem::new(
                 Code::PermissionDenied,
-                format!("Host not allowed: {}; add it to --http-allowed-hosts", name_of(authority)),
+                format!(
+                    "Host not allowed: {}; add it to --http-allowed-hosts",
+                    name_of(authority)
+                ),
             ));
         }
         if matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS) {
             return Ok(());
         }
-        let foreign = text(SEC_FETCH_SITE).is_some_and(|site| !matches!(site, "same-origin" | "none"))
+        let foreign = text(SEC_FETCH_SITE)
+            .is_some_and(|site| !matches!(site, "same-origin" | "none"))
             || text(ORIGIN.as_str()).is_some_and(|origin| !self.is_own(origin, authority));
         if foreign {
-            return Err(Problem::new(Code::PermissionDenied, "cross-origin requests are not allowed"));
+            return Err(Problem::new(
+                Code::PermissionDenied,
+                "cross-origin requests are not allowed",
+            ));
         }
         Ok(())
     }
@@ -64,12 +86,17 @@ impl Guard {
     }
 
     fn lists(&self, name: &str) -> bool {
-        self.allowed.iter().any(|pattern| wildcard::matches(pattern, name))
+        self.allowed
+            .iter()
+            .any(|pattern| wildcard::matches(pattern, name))
     }
 
     fn is_own(&self, origin: &str, authority: &str) -> bool {
-        let Some((_, of_origin)) = origin.split_once("://") else { return false };
-        of_origin.eq_ignore_ascii_case(authority) || self.lists(&name_of(of_origin).to_ascii_lowercase())
+        let Some((_, of_origin)) = origin.split_once("://") else {
+            return false;
+        };
+        of_origin.eq_ignore_ascii_case(authority)
+            || self.lists(&name_of(of_origin).to_ascii_lowercase())
     }
 }
 
@@ -78,12 +105,27 @@ impl Guard {
 /// # Errors
 /// If it says that it is something else, or says nothing.
 pub(crate) fn expect_json(headers: &HeaderMap) -> Result<(), Problem> {
-    let kind = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    let kind = kind.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
-    if kind.strip_prefix("application/json").is_some_and(|rest| rest.is_empty() || rest.starts_with('+')) {
+    let kind = headers
+        .get(CONTENT_TYPE)
+        .and_then(|value| value.to_str().ok())
+        .unwrap_or_default();
+    let kind = kind
+        .split(';')
+        .next()
+        .unwrap_or_default()
+        .trim()
+        .to_ascii_lowercase();
+    if kind
+        .strip_prefix("application/json")
+        .is_some_and(|rest| rest.is_empty() || rest.starts_with('+'))
+    {
         return Ok(());
     }
-    let said = if kind.is_empty() { "none".to_owned() } else { kind };
+    let said = if kind.is_empty() {
+        "none".to_owned()
+    } else {
+        kind
+    };
     let text = format!("the body must have the Content-Type application/json, not {said}");
     Err(Problem::invalid(text).with(StatusCode::UNSUPPORTED_MEDIA_TYPE))
 }
@@ -104,23 +146,48 @@ mod tests {
 
     fn admits(allowed: &[&str], method: Method, headers: &[(&'static str, &'static str)]) -> bool {
         let allowed: Vec<String> = allowed.iter().map(ToString::to_string).collect();
-        let map =
-            headers.iter().map(|(name, value)| (name.parse().unwrap(), HeaderValue::from_static(value))).collect();
-        Guard::new(&allowed).check(&method, &Uri::from_static("/"), &map).is_ok()
+        let map = headers
+            .iter()
+            .map(|(name, value)| (name.parse().unwrap(), HeaderValue::from_static(value)))
+            .collect();
+        Guard::new(&allowed)
+            .check(&method, &Uri::from_static("/"), &map)
+            .is_ok()
     }
 
     #[test]
     fn a_name_that_is_not_ours_is_refused() {
-        for host in ["localhost", "LOCALHOST:7243", "127.0.0.1:1", "[::1]:7243", "10.0.0.1", "ui.localhost:80", "[::1]"]
-        {
+        for host in [
+            "localhost",
+            "LOCALHOST:7243",
+            "127.0.0.1:1",
+            "[::1]:7243",
+            "10.0.0.1",
+            "ui.localhost:80",
+            "[::1]",
+        ] {
             assert!(admits(&[], Method::GET, &[("host", host)]), "{host}");
         }
-        for host in ["evil.example", "localhost.evil.example", "127.0.0.1.nip.io:7243", "", "xlocalhost"] {
+        for host in [
+            "evil.example",
+            "localhost.evil.example",
+            "127.0.0.1.nip.io:7243",
+            "",
+            "xlocalhost",
+        ] {
             assert!(!admits(&[], Method::GET, &[("host", host)]), "{host}");
         }
         assert!(admits(&[], Method::GET, &[]));
-        assert!(admits(&["Flow.Example"], Method::GET, &[("host", "flow.example:80")]));
-        assert!(admits(&["*.example"], Method::GET, &[("host", "a.b.example")]));
+        assert!(admits(
+            &["Flow.Example"],
+            Method::GET,
+            &[("host", "flow.example:80")]
+        ));
+        assert!(admits(
+            &["*.example"],
+            Method::GET,
+            &[("host", "a.b.example")]
+        ));
         assert!(!admits(&["*.example"], Method::GET, &[("host", "example")]));
         assert!(admits(&["*"], Method::GET, &[("host", "anything")]));
         assert!(admits(&["a*b*c"], Method::GET, &[("host", "a-b-b-c")]));
@@ -132,21 +199,52 @@ mod tests {
     fn what_changes_something_must_not_come_from_another_site() {
         let host = ("host", "localhost:7243");
         assert!(admits(&[], Method::POST, &[host]));
-        assert!(admits(&[], Method::POST, &[host, ("origin", "http://localhost:7243")]));
-        assert!(!admits(&[], Method::POST, &[host, ("origin", "http://localhost:3000")]));
+        assert!(admits(
+            &[],
+            Method::POST,
+            &[host, ("origin", "http://localhost:7243")]
+        ));
+        assert!(!admits(
+            &[],
+            Method::POST,
+            &[host, ("origin", "http://localhost:3000")]
+        ));
         assert!(!admits(&[], Method::POST, &[host, ("origin", "null")]));
-        assert!(!admits(&[], Method::DELETE, &[host, ("sec-fetch-site", "cross-site")]));
-        assert!(admits(&[], Method::GET, &[host, ("sec-fetch-site", "cross-site")]));
-        assert!(admits(&["ui.example"], Method::POST, &[host, ("origin", "https://ui.example")]));
+        assert!(!admits(
+            &[],
+            Method::DELETE,
+            &[host, ("sec-fetch-site", "cross-site")]
+        ));
+        assert!(admits(
+            &[],
+            Method::GET,
+            &[host, ("sec-fetch-site", "cross-site")]
+        ));
+        assert!(admits(
+            &["ui.example"],
+            Method::POST,
+            &[host, ("origin", "https://ui.example")]
+        ));
     }
 
     #[test]
     fn a_body_says_that_it_is_json() {
-        let with = |kind: &'static str| HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static(kind))]);
-        for good in ["application/json", "application/json; charset=utf-8", "Application/JSON+no-payload-shorthand"] {
+        let with = |kind: &'static str| {
+            HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static(kind))])
+        };
+        for good in [
+            "application/json",
+            "application/json; charset=utf-8",
+            "Application/JSON+no-payload-shorthand",
+        ] {
             assert!(expect_json(&with(good)).is_ok(), "{good}");
         }
-        for bad in ["text/plain", "application/x-www-form-urlencoded", "application/jsonx", ""] {
+        for bad in [
+            "text/plain",
+            "application/x-www-form-urlencoded",
+            "application/jsonx",
+            "",
+        ] {
             assert!(expect_json(&with(bad)).is_err(), "{bad}");
         }
         assert!(expect_json(&HeaderMap::new()).is_err());

@@ -52,10 +52,16 @@ enum Document {
 const DOCUMENTS: [(&str, Document); 7] = [
     ("/api/v1/settings", Document::Settings),
     ("/openapi.json", Document::OpenApi("application/json")),
-    ("/api/v1/openapi.json", Document::OpenApi("application/json")),
+    (
+        "/api/v1/openapi.json",
+        Document::OpenApi("application/json"),
+    ),
     // JSON is YAML.
     ("/openapi.yaml", Document::OpenApi("application/yaml")),
-    ("/api/v1/openapi.yaml", Document::OpenApi("application/yaml")),
+    (
+        "/api/v1/openapi.yaml",
+        Document::OpenApi("application/yaml"),
+    ),
     ("/swagger.json", Document::Moved("/openapi.json")),
     ("/api/v1/swagger.json", Document::Moved("/openapi.json")),
 ];
@@ -64,8 +70,13 @@ const DOCUMENTS: [(&str, Document); 7] = [
 #[must_use]
 pub fn paths() -> Vec<String> {
     let rpcs = routes::bindings().map(|line| line.split(' ').take(2).collect::<Vec<_>>().join(" "));
-    let documents = DOCUMENTS.iter().map(|(path, _)| *path).chain([history::PATH]);
-    rpcs.chain(documents.map(|path| format!("GET {path}"))).chain(ROUTES.map(str::to_owned)).collect()
+    let documents = DOCUMENTS
+        .iter()
+        .map(|(path, _)| *path)
+        .chain([history::PATH]);
+    rpcs.chain(documents.map(|path| format!("GET {path}")))
+        .chain(ROUTES.map(str::to_owned))
+        .collect()
 }
 
 /// An answer: whole, or a stream.
@@ -95,7 +106,8 @@ pub(crate) struct Api {
 
 impl Api {
     pub(crate) fn new() -> Result<Self, String> {
-        let pool = DescriptorPool::decode(mainstay_api::DESCRIPTOR_SET).map_err(|error| error.to_string())?;
+        let pool = DescriptorPool::decode(mainstay_api::DESCRIPTOR_SET)
+            .map_err(|error| error.to_string())?;
         let routes = Routes::new(&pool)?;
         Ok(Self { pool, routes })
     }
@@ -107,7 +119,12 @@ impl<B: Backend> Handler<B> {
         let guard = Guard::new(&config.allowed_hosts);
         Self {
             backend,
-            shared: Arc::new(HandlerState { guard, config, api: OnceLock::new(), openapi: OnceLock::new() }),
+            shared: Arc::new(HandlerState {
+                guard,
+                config,
+                api: OnceLock::new(),
+                openapi: OnceLock::new(),
+            }),
         }
     }
 
@@ -118,15 +135,22 @@ impl<B: Backend> Handler<B> {
         T::Error: std::error::Error + Send + Sync + 'static,
     {
         if let Some(route) = Route::of(request.uri().path()) {
-            return Box::pin(self.nexus(route, request)).await.map(|body| Either::Left(Full::new(body)));
+            return Box::pin(self.nexus(route, request))
+                .await
+                .map(|body| Either::Left(Full::new(body)));
         }
         let mut answer = match self.shared.api.get_or_init(Api::new) {
             Ok(api) => {
-                let path_and_query = (request.uri().path(), request.uri().query().unwrap_or_default());
+                let path_and_query = (
+                    request.uri().path(),
+                    request.uri().query().unwrap_or_default(),
+                );
                 let dialect = Dialect::of(path_and_query.0, path_and_query.1, request.headers());
                 match self.answer(api, request, dialect).await {
                     Ok(answer) => answer,
-                    Err(problem) => problem.response(&api.pool, dialect).map(|text| Either::Left(Full::new(text))),
+                    Err(problem) => problem
+                        .response(&api.pool, dialect)
+                        .map(|text| Either::Left(Full::new(text))),
                 }
             }
             Err(reason) => {
@@ -138,22 +162,39 @@ impl<B: Backend> Handler<B> {
         };
         let headers = answer.headers_mut();
         headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-        headers.entry(CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
+        headers
+            .entry(CACHE_CONTROL)
+            .or_insert(HeaderValue::from_static("no-store"));
         answer
     }
 
-    async fn answer<T>(&self, api: &Api, request: Request<T>, dialect: Dialect) -> Result<HttpResponse, Problem>
+    async fn answer<T>(
+        &self,
+        api: &Api,
+        request: Request<T>,
+        dialect: Dialect,
+    ) -> Result<HttpResponse, Problem>
     where
         T: http_body::Body<Data = Bytes> + Send,
         T::Error: std::error::Error + Send + Sync + 'static,
     {
         let (head, body) = request.into_parts();
-        self.shared.guard.check(&head.method, &head.uri, &head.headers)?;
+        self.shared
+            .guard
+            .check(&head.method, &head.uri, &head.headers)?;
         let backend = OnBehalf::new(self.backend.clone(), &head.extensions);
         let path = head.uri.path();
-        let verb = if head.method == Method::HEAD { Method::GET } else { head.method };
-        let interface =
-            self.shared.config.ui_assets.as_ref().filter(|_| verb == Method::GET && !path.starts_with("/api/"));
+        let verb = if head.method == Method::HEAD {
+            Method::GET
+        } else {
+            head.method
+        };
+        let interface = self
+            .shared
+            .config
+            .ui_assets
+            .as_ref()
+            .filter(|_| verb == Method::GET && !path.starts_with("/api/"));
         // Pages of the interface have paths that the services have too; only a browser that goes to one asks for HTML.
         if let Some(root) = interface.filter(|_| wants_html(&head.headers)) {
             return assets::serve(root, path).await;
@@ -161,9 +202,15 @@ impl<B: Backend> Handler<B> {
         if let Some(found) = api.routes.find(&verb, path)? {
             let (rpc, mut body) = (found.route.rpc.clone(), Some(body));
             let query = head.uri.query().unwrap_or_default();
-            let limits = BodyLimits { size_max: self.backend.body_size_max(), resources: self.backend.resources() };
-            let message = async { request_message(found, query, &head.headers, body.take(), limits, dialect).await };
-            let answer = call::call_lazily(&backend, &rpc, message, call::headers(&head.headers)).await;
+            let limits = BodyLimits {
+                size_max: self.backend.body_size_max(),
+                resources: self.backend.resources(),
+            };
+            let message = async {
+                request_message(found, query, &head.headers, body.take(), limits, dialect).await
+            };
+            let answer =
+                call::call_lazily(&backend, &rpc, message, call::headers(&head.headers)).await;
             if let Some(unread) = body {
                 let _drained = timeout(DRAIN_TIMEOUT, collect(unread, BodyLimits::default())).await;
             }
@@ -171,13 +218,23 @@ impl<B: Backend> Handler<B> {
                 .map_err(|error| Problem::new(Code::Internal, error.to_string()))?;
             let mut text = Bytes::from(json::write(&answer, dialect));
             if let Some(resources) = limits.resources {
-                text = resources.responses.count(TENANT, text, verb == Method::GET).ok_or_else(|| shed("responses"))?;
+                text = resources
+                    .responses
+                    .count(TENANT, text, verb == Method::GET)
+                    .ok_or_else(|| shed("responses"))?;
             }
             return Ok(json_answer(text));
         }
         if let Some(run) = history::asked(path)? {
             only(&verb, &Method::GET)?;
-            return history::download(backend, &api.pool, run, call::headers(&head.headers), dialect).await;
+            return history::download(
+                backend,
+                &api.pool,
+                run,
+                call::headers(&head.headers),
+                dialect,
+            )
+            .await;
         }
         match DOCUMENTS.iter().find(|(known, _)| *known == path) {
             Some((_, Document::Moved(to))) => Ok(moved(to)),
@@ -185,7 +242,11 @@ impl<B: Backend> Handler<B> {
                 only(&verb, &Method::GET)?;
                 Ok(match document {
                     Document::OpenApi(kind) => self.openapi(api, kind),
-                    _ => json_answer(settings(&self.shared.config.codec_endpoint).to_string().into()),
+                    _ => json_answer(
+                        settings(&self.shared.config.codec_endpoint)
+                            .to_string()
+                            .into(),
+                    ),
                 })
             }
             None => match interface {
@@ -203,12 +264,18 @@ impl<B: Backend> Handler<B> {
         let (head, body) = request.into_parts();
         // A completion proves itself by its token, and its sender would give up for good if a host name were missing from the allowlist.
         if matches!(route, Route::Handler(..))
-            && let Err(problem) = self.shared.guard.check(&head.method, &head.uri, &head.headers)
+            && let Err(problem) = self
+                .shared
+                .guard
+                .check(&head.method, &head.uri, &head.headers)
         {
             return write_refusal(&handler_error(UNAUTHORIZED, problem.message()));
         }
         let mut body = Some(body);
-        let response = self.backend.nexus(route, head, Unread(&mut body, self.backend.resources())).await;
+        let response = self
+            .backend
+            .nexus(route, head, Unread(&mut body, self.backend.resources()))
+            .await;
         if let Some(unread) = body {
             let _drained = timeout(DRAIN_TIMEOUT, collect(unread, BodyLimits::default())).await;
         }
@@ -216,26 +283,40 @@ impl<B: Backend> Handler<B> {
     }
 
     fn openapi(&self, api: &Api, kind: &'static str) -> HttpResponse {
-        let text = self.shared.openapi.get_or_init(|| document(api).to_string().into());
+        let text = self
+            .shared
+            .openapi
+            .get_or_init(|| document(api).to_string().into());
         let mut answer = Response::new(Either::Left(Full::new(text.clone())));
-        answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+        answer
+            .headers_mut()
+            .insert(CONTENT_TYPE, HeaderValue::from_static(kind));
         answer
     }
 }
 
 fn wants_html(headers: &HeaderMap) -> bool {
-    headers.get(ACCEPT).and_then(|value| value.to_str().ok()).is_some_and(|kinds| kinds.contains("text/html"))
+    headers
+        .get(ACCEPT)
+        .and_then(|value| value.to_str().ok())
+        .is_some_and(|kinds| kinds.contains("text/html"))
 }
 
 fn moved(to: &'static str) -> HttpResponse {
     let mut answer = Response::new(Either::Left(Full::default()));
     *answer.status_mut() = StatusCode::PERMANENT_REDIRECT;
-    answer.headers_mut().insert(LOCATION, HeaderValue::from_static(to));
+    answer
+        .headers_mut()
+        .insert(LOCATION, HeaderValue::from_static(to));
     answer
 }
 
 fn only(verb: &Method, allowed: &Method) -> Result<(), Problem> {
-    if verb == allowed { Ok(()) } else { Err(Problem::method_not_allowed(allowed.as_str())) }
+    if verb == allowed {
+        Ok(())
+    } else {
+        Err(Problem::method_not_allowed(allowed.as_str()))
+    }
 }
 
 /// The request of an RPC: from the body, then from the query, then from the path, which wins.
@@ -283,15 +364,28 @@ where
     Ok(message)
 }
 
-async fn read_body<T>(headers: &HeaderMap, body: Option<T>, limits: BodyLimits<'_>) -> Result<Bytes, Problem>
+async fn read_body<T>(
+    headers: &HeaderMap,
+    body: Option<T>,
+    limits: BodyLimits<'_>,
+) -> Result<Bytes, Problem>
 where
     T: http_body::Body<Data = Bytes> + Send,
     T::Error: std::error::Error + Send + Sync + 'static,
 {
-    let Some(body) = body else { return Ok(Bytes::new()) };
+    let Some(body) = body else {
+        return Ok(Bytes::new());
+    };
     let late = || Problem::invalid(BODY_IS_LATE).with(StatusCode::REQUEST_TIMEOUT);
-    let text = timeout(BODY_TIMEOUT, collect(body, limits)).await.map_err(|_| late())??;
-    let too_large = || Problem::invalid(format!("the request body is larger than {} bytes", limits.size_max));
+    let text = timeout(BODY_TIMEOUT, collect(body, limits))
+        .await
+        .map_err(|_| late())??;
+    let too_large = || {
+        Problem::invalid(format!(
+            "the request body is larger than {} bytes",
+            limits.size_max
+        ))
+    };
     let text = text.ok_or_else(|| too_large().with(StatusCode::PAYLOAD_TOO_LARGE))?;
     if !text.is_empty() {
         expect_json(headers)?;
@@ -308,9 +402,22 @@ where
     T::Error: std::error::Error + Send + Sync + 'static,
 {
     async fn read(self, size_max: usize) -> Result<Option<Bytes>, String> {
-        let Some(body) = self.0.take() else { return Ok(Some(Bytes::new())) };
-        let read = timeout(BODY_TIMEOUT, collect(body, BodyLimits { size_max, resources: self.1 })).await;
-        read.map_err(|_| BODY_IS_LATE)?.map_err(|problem| problem.message().to_owned())
+        let Some(body) = self.0.take() else {
+            return Ok(Some(Bytes::new()));
+        };
+        let read = timeout(
+            BODY_TIMEOUT,
+            collect(
+                body,
+                BodyLimits {
+                    size_max,
+                    resources: self.1,
+                },
+            ),
+        )
+        .await;
+        read.map_err(|_| BODY_IS_LATE)?
+            .map_err(|problem| problem.message().to_owned())
     }
 }
 
@@ -325,21 +432,37 @@ fn shed(part: &str) -> Problem {
 }
 
 /// Reads a body, and keeps it if it has at most `size_max` bytes and the node has memory for it.
-async fn collect<T>(body: T, BodyLimits { size_max, resources }: BodyLimits<'_>) -> Result<Option<Bytes>, Problem>
+async fn collect<T>(
+    body: T,
+    BodyLimits {
+        size_max,
+        resources,
+    }: BodyLimits<'_>,
+) -> Result<Option<Bytes>, Problem>
 where
     T: http_body::Body<Data = Bytes> + Send,
     T::Error: std::error::Error + Send + Sync + 'static,
 {
-    let expected = body.size_hint().upper().map_or(size_max, |declared| declared.min(size_max as u64) as usize);
+    let expected = body
+        .size_hint()
+        .upper()
+        .map_or(size_max, |declared| declared.min(size_max as u64) as usize);
     let mut body = pin!(body);
     let (mut text, mut length, mut reserved) = (Vec::new(), 0, None);
     while let Some(frame) = body.as_mut().frame().await {
-        let frame = frame.map_err(|error| Problem::invalid(format!("the request body: {error}")))?;
-        let Ok(data) = frame.into_data() else { continue };
+        let frame =
+            frame.map_err(|error| Problem::invalid(format!("the request body: {error}")))?;
+        let Ok(data) = frame.into_data() else {
+            continue;
+        };
         length += data.len();
         if reserved.is_none() && Quota::counts(length.min(size_max)) {
-            reserved = resources
-                .map(|resources| resources.requests.try_reserve(TENANT, expected).ok_or_else(|| shed("requests")));
+            reserved = resources.map(|resources| {
+                resources
+                    .requests
+                    .try_reserve(TENANT, expected)
+                    .ok_or_else(|| shed("requests"))
+            });
         }
         if length <= size_max && reserved.as_ref().is_none_or(Result::is_ok) {
             text.extend_from_slice(&data);
@@ -356,6 +479,8 @@ where
 
 fn json_answer(text: Bytes) -> HttpResponse {
     let mut answer = Response::new(Either::Left(Full::new(text)));
-    answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    answer
+        .headers_mut()
+        .insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     answer
 }

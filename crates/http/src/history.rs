@@ -30,7 +30,8 @@ const RPC: &str = "GetWorkflowExecutionHistory";
 /// The type of the array's elements.
 pub(crate) const EVENT: &str = "temporal.api.history.v1.HistoryEvent";
 /// Where it is.
-pub(crate) const PATH: &str = "/api/v1/namespaces/{namespace}/workflows/{workflow}/run/{run}/history.json";
+pub(crate) const PATH: &str =
+    "/api/v1/namespaces/{namespace}/workflows/{workflow}/run/{run}/history.json";
 /// How many pages are read ahead of the client.
 const PAGES_AHEAD: usize = 1;
 
@@ -49,12 +50,29 @@ pub(crate) struct Run {
 /// If a segment is no text.
 pub(crate) fn asked(path: &str) -> Result<Option<Run>, Problem> {
     let segments: Vec<&str> = path.split('/').collect();
-    let ["", "api", "v1", "namespaces", namespace, "workflows", workflow, "run", run, "history.json"] = segments[..]
+    let [
+        "",
+        "api",
+        "v1",
+        "namespaces",
+        namespace,
+        "workflows",
+        workflow,
+        "run",
+        run,
+        "history.json",
+    ] = segments[..]
     else {
         return Ok(None);
     };
-    let execution = WorkflowExecution { workflow_id: unescape(workflow)?, run_id: unescape(run)? };
-    Ok(Some(Run { namespace: unescape(namespace)?, execution }))
+    let execution = WorkflowExecution {
+        workflow_id: unescape(workflow)?,
+        run_id: unescape(run)?,
+    };
+    Ok(Some(Run {
+        namespace: unescape(namespace)?,
+        execution,
+    }))
 }
 
 /// Answers once the first page is there, and goes on writing in a task of its own, which ends when nobody reads any more.
@@ -69,20 +87,38 @@ pub(crate) async fn download<B: Backend>(
     dialect: Dialect,
 ) -> Result<HttpResponse, Problem> {
     let missing = || Problem::new(Code::Internal, "the descriptors lack histories");
-    let rpc = pool.get_service_by_name(SERVICE).and_then(|service| service.methods().find(|rpc| rpc.name() == RPC));
-    let (rpc, event) = (rpc.ok_or_else(missing)?, pool.get_message_by_name(EVENT).ok_or_else(missing)?);
+    let rpc = pool
+        .get_service_by_name(SERVICE)
+        .and_then(|service| service.methods().find(|rpc| rpc.name() == RPC));
+    let (rpc, event) = (
+        rpc.ok_or_else(missing)?,
+        pool.get_message_by_name(EVENT).ok_or_else(missing)?,
+    );
     let request = GetWorkflowExecutionHistoryRequest {
         namespace: run.namespace,
         execution: Some(run.execution),
         ..GetWorkflowExecutionHistoryRequest::default()
     };
-    let mut pages = Pages { backend, rpc, event, request, headers, dialect, written: false };
+    let mut pages = Pages {
+        backend,
+        rpc,
+        event,
+        request,
+        headers,
+        dialect,
+        written: false,
+    };
     let (first, more) = pages.next().await?;
     let (sender, body) = Stream::new(PAGES_AHEAD);
     tokio::spawn(pages.write(first, more, sender));
     let mut answer = Response::new(Either::Right(body));
-    answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    answer.headers_mut().insert(CONTENT_DISPOSITION, HeaderValue::from_static("attachment; filename=\"history.json\""));
+    answer
+        .headers_mut()
+        .insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    answer.headers_mut().insert(
+        CONTENT_DISPOSITION,
+        HeaderValue::from_static("attachment; filename=\"history.json\""),
+    );
     Ok(answer)
 }
 
@@ -102,7 +138,11 @@ impl<'a> Lists<'a> {
     /// Of an object with `events`, an array of events, or an array of one such object.
     fn of(history: &'a RawValue) -> Result<Self, String> {
         let of_object = |value: &'a RawValue| -> Option<Self> {
-            value.get().starts_with('{').then(|| serde_json::from_str(value.get()).ok()).flatten()
+            value
+                .get()
+                .starts_with('{')
+                .then(|| serde_json::from_str(value.get()).ok())
+                .flatten()
         };
         if history.get().starts_with('{') {
             return of_object(history).ok_or_else(|| NO_EVENTS.into());
@@ -111,7 +151,11 @@ impl<'a> Lists<'a> {
         match first.first().copied().and_then(of_object) {
             Some(only) if first.len() == 1 => Ok(only),
             Some(_) => Err("it has several histories: put each in a file of its own".into()),
-            None => Ok(Self { events: history, waiting: None, namespace: None }),
+            None => Ok(Self {
+                events: history,
+                waiting: None,
+                namespace: None,
+            }),
         }
     }
 }
@@ -136,8 +180,11 @@ impl Events {
     /// # Errors
     /// If they lack events.
     pub fn new() -> Result<Self, String> {
-        let pool = DescriptorPool::decode(mainstay_api::DESCRIPTOR_SET).map_err(|error| error.to_string())?;
-        pool.get_message_by_name(EVENT).map(Self).ok_or_else(|| "the descriptors lack histories".into())
+        let pool = DescriptorPool::decode(mainstay_api::DESCRIPTOR_SET)
+            .map_err(|error| error.to_string())?;
+        pool.get_message_by_name(EVENT)
+            .map(Self)
+            .ok_or_else(|| "the descriptors lack histories".into())
     }
 
     /// An encoded event as JSON, with its payloads as they are.
@@ -145,8 +192,16 @@ impl Events {
     /// # Errors
     /// If it is none.
     pub fn json(&self, event: Bytes) -> Result<Vec<u8>, String> {
-        let event = DynamicMessage::decode(self.0.clone(), event).map_err(|error| error.to_string())?;
-        Ok(json::write(&event, Dialect { pretty: false, shorthand: false, reads_shorthand: false }))
+        let event =
+            DynamicMessage::decode(self.0.clone(), event).map_err(|error| error.to_string())?;
+        Ok(json::write(
+            &event,
+            Dialect {
+                pretty: false,
+                shorthand: false,
+                reads_shorthand: false,
+            },
+        ))
     }
 
     /// Reads a history as `mainstay data history` prints it, or as any release of Temporal's tools and SDKs does.
@@ -154,17 +209,29 @@ impl Events {
     /// # Errors
     /// What is wrong with the text. Reading stops at the first event that exceeds the limits of an import.
     pub fn read_history(&self, file: &[u8]) -> Result<HistoryFile, String> {
-        let text = mainstay_base::text::to_utf8(file).map_err(|_| "invalid UTF-16: an unpaired surrogate")?;
-        let history: &RawValue = serde_json::from_slice(&text).map_err(|error| format!("invalid JSON: {error}"))?;
-        let Lists { events, waiting, namespace } = Lists::of(history)?;
-        let namespace = namespace.map(|name| serde_json::from_str::<String>(name.get())).transpose();
-        let namespace = namespace.map_err(|_| "its namespace is not a string")?.filter(|name| !name.is_empty());
+        let text = mainstay_base::text::to_utf8(file)
+            .map_err(|_| "invalid UTF-16: an unpaired surrogate")?;
+        let history: &RawValue =
+            serde_json::from_slice(&text).map_err(|error| format!("invalid JSON: {error}"))?;
+        let Lists {
+            events,
+            waiting,
+            namespace,
+        } = Lists::of(history)?;
+        let namespace = namespace
+            .map(|name| serde_json::from_str::<String>(name.get()))
+            .transpose();
+        let namespace = namespace
+            .map_err(|_| "its namespace is not a string")?
+            .filter(|name| !name.is_empty());
         let (max, mut all) = (HISTORY_COUNT_MAX as usize, Vec::new());
         for list in [Some(events), waiting].into_iter().flatten() {
             all.extend(json::elements(list, max).ok_or(NO_EVENTS)?);
         }
         if all.len() > max {
-            return Err(format!("the history is too long: it has more than {max} events, which is the limit"));
+            return Err(format!(
+                "the history is too long: it has more than {max} events, which is the limit"
+            ));
         }
         let (mut size, mut unknown) = (0, UnknownNames::default());
         let encoded = all.into_iter().zip(1..).map(|(event, number)| {
@@ -179,7 +246,11 @@ impl Events {
             Ok(event.into())
         });
         let events = encoded.collect::<Result<Vec<Bytes>, String>>()?;
-        Ok(HistoryFile { events, namespace, unknown })
+        Ok(HistoryFile {
+            events,
+            namespace,
+            unknown,
+        })
     }
 }
 
@@ -197,7 +268,13 @@ struct Pages<B> {
 impl<B: Backend> Pages<B> {
     /// The events of the next page, and whether there are more pages.
     async fn next(&mut self) -> Result<(Vec<u8>, bool), Status> {
-        let answer = call::call(&self.backend, &self.rpc, &self.request, self.headers.clone()).await?;
+        let answer = call::call(
+            &self.backend,
+            &self.rpc,
+            &self.request,
+            self.headers.clone(),
+        )
+        .await?;
         let wrong = |error: prost::DecodeError| Status::internal(error.to_string());
         let page = GetWorkflowExecutionHistoryResponse::decode(answer).map_err(wrong)?;
         let mut text = Vec::new();
@@ -211,7 +288,12 @@ impl<B: Backend> Pages<B> {
         Ok((text, !self.request.next_page_token.is_empty()))
     }
 
-    async fn write(mut self, first: Vec<u8>, more: bool, mut sender: Sender<Bytes, std::convert::Infallible>) {
+    async fn write(
+        mut self,
+        first: Vec<u8>,
+        more: bool,
+        mut sender: Sender<Bytes, std::convert::Infallible>,
+    ) {
         let (mut page, mut more) = (first, more);
         loop {
             if sender.send_data(page.into()).await.is_err() {

@@ -23,11 +23,16 @@ pub(crate) fn document(api: &Api) -> Value {
     let mut names = BTreeSet::new();
     for route in api.routes.all() {
         let operation = operation(route, &mut names, &mut schemas);
-        paths.entry(route.path).or_default().insert(route.verb.as_str().to_ascii_lowercase(), operation);
+        paths
+            .entry(route.path)
+            .or_default()
+            .insert(route.verb.as_str().to_ascii_lowercase(), operation);
     }
     if let Some(event) = api.pool.get_message_by_name(history::EVENT) {
         let text = json!({"type": "string"});
-        let parameters: Vec<Value> = ["namespace", "workflow", "run"].map(|name| path_parameter(name, &text)).into();
+        let parameters: Vec<Value> = ["namespace", "workflow", "run"]
+            .map(|name| path_parameter(name, &text))
+            .into();
         let events = json!({"type": "array", "items": schemas.reference(&event)});
         paths.entry(history::PATH).or_default().insert(
             "get".into(),
@@ -63,14 +68,26 @@ pub(crate) fn document(api: &Api) -> Value {
 
 fn operation(route: &Route, names: &mut BTreeSet<String>, schemas: &mut Schemas) -> Value {
     let rpc = &route.rpc;
-    let own = (1..).map(|number| if number == 1 { rpc.name().to_owned() } else { format!("{}{number}", rpc.name()) });
-    let name = own.into_iter().find(|name| !names.contains(name)).unwrap_or_default();
+    let own = (1..).map(|number| {
+        if number == 1 {
+            rpc.name().to_owned()
+        } else {
+            format!("{}{number}", rpc.name())
+        }
+    });
+    let name = own
+        .into_iter()
+        .find(|name| !names.contains(name))
+        .unwrap_or_default();
     names.insert(name.clone());
     let mut parameters: Vec<Value> = Vec::new();
     let mut taken = Vec::new();
     for fields in route.fields() {
         let name: Vec<&str> = fields.iter().map(FieldDescriptor::name).collect();
-        let schema = fields.last().map(|field| schemas.field(field)).unwrap_or_default();
+        let schema = fields
+            .last()
+            .map(|field| schemas.field(field))
+            .unwrap_or_default();
         parameters.push(path_parameter(&name.join("."), &schema));
         taken.push(fields.to_vec());
     }
@@ -94,7 +111,13 @@ fn operation(route: &Route, names: &mut BTreeSet<String>, schemas: &mut Schemas)
         Body::None => {}
     }
     if route.body != Body::Whole {
-        query_parameters(&rpc.input(), &mut Vec::new(), &taken, schemas, &mut parameters);
+        query_parameters(
+            &rpc.input(),
+            &mut Vec::new(),
+            &taken,
+            schemas,
+            &mut parameters,
+        );
     }
     if !parameters.is_empty() {
         operation["parameters"] = parameters.into();
@@ -129,7 +152,9 @@ fn query_parameters(
             }
             _ => {
                 let name: Vec<&str> = way.iter().map(FieldDescriptor::json_name).collect();
-                parameters.push(json!({"name": name.join("."), "in": "query", "schema": schemas.field(&field)}));
+                parameters.push(
+                    json!({"name": name.join("."), "in": "query", "schema": schemas.field(&field)}),
+                );
             }
         }
         way.pop();
@@ -155,8 +180,15 @@ impl Schemas {
         if let Some(name) = self.names.get(full_name) {
             return (name.clone(), false);
         }
-        let short = full_name.strip_prefix(package).unwrap_or(full_name).trim_start_matches('.');
-        let name = if self.done.contains_key(short) { full_name } else { short };
+        let short = full_name
+            .strip_prefix(package)
+            .unwrap_or(full_name)
+            .trim_start_matches('.');
+        let name = if self.done.contains_key(short) {
+            full_name
+        } else {
+            short
+        };
         self.names.insert(full_name.to_owned(), name.to_owned());
         self.done.insert(name.to_owned(), Value::Null);
         (name.to_owned(), true)
@@ -168,8 +200,10 @@ impl Schemas {
         }
         let (name, new) = self.name(message.full_name(), message.package_name());
         if new {
-            let properties: Map<String, Value> =
-                message.fields().map(|field| (field.json_name().to_owned(), self.field(&field))).collect();
+            let properties: Map<String, Value> = message
+                .fields()
+                .map(|field| (field.json_name().to_owned(), self.field(&field)))
+                .collect();
             let mut schema = json!({"type": "object", "properties": properties});
             match message.full_name() {
                 "temporal.api.common.v1.Payload" => {
@@ -191,7 +225,8 @@ impl Schemas {
         let (name, new) = self.name(of.full_name(), of.package_name());
         if new {
             let values: Vec<String> = of.values().map(|value| value.name().to_owned()).collect();
-            self.done.insert(name.clone(), json!({"type": "string", "enum": values}));
+            self.done
+                .insert(name.clone(), json!({"type": "string", "enum": values}));
         }
         json!({"$ref": format!("#/components/schemas/{name}")})
     }
@@ -202,15 +237,23 @@ impl Schemas {
             return json!({"type": "object", "additionalProperties": values});
         }
         let one = self.kind(&field.kind());
-        if field.is_list() { json!({"type": "array", "items": one}) } else { one }
+        if field.is_list() {
+            json!({"type": "array", "items": one})
+        } else {
+            one
+        }
     }
 
     fn kind(&mut self, kind: &Kind) -> Value {
         match kind {
             Kind::Bool => json!({"type": "boolean"}),
-            Kind::Int32 | Kind::Sint32 | Kind::Sfixed32 => json!({"type": "integer", "format": "int32"}),
+            Kind::Int32 | Kind::Sint32 | Kind::Sfixed32 => {
+                json!({"type": "integer", "format": "int32"})
+            }
             Kind::Uint32 | Kind::Fixed32 => json!({"type": "integer", "format": "uint32"}),
-            Kind::Int64 | Kind::Sint64 | Kind::Sfixed64 => json!({"type": "string", "format": "int64"}),
+            Kind::Int64 | Kind::Sint64 | Kind::Sfixed64 => {
+                json!({"type": "string", "format": "int64"})
+            }
             Kind::Uint64 | Kind::Fixed64 => json!({"type": "string", "format": "uint64"}),
             Kind::Float => json!({"type": "number", "format": "float"}),
             Kind::Double => json!({"type": "number", "format": "double"}),
@@ -230,7 +273,9 @@ fn well_known(message: &MessageDescriptor) -> Option<Value> {
         "Duration" => json!({"type": "string", "pattern": "^-?[0-9]+(\\.[0-9]{1,9})?s$"}),
         "FieldMask" => json!({"type": "string"}),
         "DoubleValue" => json!({"type": "number", "format": "double"}),
-        "Any" => json!({"type": "object", "properties": {"@type": {"type": "string"}}, "additionalProperties": true}),
+        "Any" => {
+            json!({"type": "object", "properties": {"@type": {"type": "string"}}, "additionalProperties": true})
+        }
         _ => json!({"type": "object"}),
     })
 }
@@ -249,7 +294,10 @@ mod tests {
             match value {
                 Value::Object(object) => {
                     if let Some(to) = object.get("$ref").and_then(Value::as_str) {
-                        assert!(document.pointer(&to[1..]).is_some_and(Value::is_object), "{to}");
+                        assert!(
+                            document.pointer(&to[1..]).is_some_and(Value::is_object),
+                            "{to}"
+                        );
                     }
                     if let Some(name) = object.get("operationId").and_then(Value::as_str) {
                         assert!(names.insert(name), "{name}");
@@ -266,12 +314,22 @@ mod tests {
     #[test]
     fn an_operation_shows_path_query_and_body() {
         let document = document(&Api::new().unwrap());
-        let history =
-            &document["paths"]["/api/v1/namespaces/{namespace}/workflows/{execution.workflow_id}/history"]["get"];
-        let names: Vec<&str> =
-            history["parameters"].as_array().unwrap().iter().map(|p| p["name"].as_str().unwrap()).collect();
-        assert!(names.starts_with(&["namespace", "execution.workflow_id"]), "{names:?}");
-        assert!(names.contains(&"execution.runId") && names.contains(&"maximumPageSize"), "{names:?}");
+        let history = &document["paths"]["/api/v1/namespaces/{namespace}/workflows/{execution.workflow_id}/history"]
+            ["get"];
+        let names: Vec<&str> = history["parameters"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|p| p["name"].as_str().unwrap())
+            .collect();
+        assert!(
+            names.starts_with(&["namespace", "execution.workflow_id"]),
+            "{names:?}"
+        );
+        assert!(
+            names.contains(&"execution.runId") && names.contains(&"maximumPageSize"),
+            "{names:?}"
+        );
         assert!(!names.contains(&"execution.workflowId"));
         let start = &document["paths"]["/namespaces/{namespace}/workflows/{workflow_id}"]["post"];
         let schema = &start["requestBody"]["content"]["application/json"]["schema"]["$ref"];

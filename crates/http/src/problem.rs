@@ -28,8 +28,16 @@ pub(crate) struct Problem {
 
 impl Problem {
     pub(crate) fn new(code: Code, message: impl Into<String>) -> Self {
-        let status = RpcStatus { code: code as i32, message: message.into(), details: Vec::new() };
-        Self { status, http: None, allow: None }
+        let status = RpcStatus {
+            code: code as i32,
+            message: message.into(),
+            details: Vec::new(),
+        };
+        Self {
+            status,
+            http: None,
+            allow: None,
+        }
     }
 
     pub(crate) fn invalid(message: impl Into<String>) -> Self {
@@ -44,13 +52,17 @@ impl Problem {
     pub(crate) fn method_not_allowed(allowed: &str) -> Self {
         Self {
             allow: HeaderValue::from_str(allowed).ok(),
-            ..Self::new(Code::Unimplemented, "Method Not Allowed").with(StatusCode::METHOD_NOT_ALLOWED)
+            ..Self::new(Code::Unimplemented, "Method Not Allowed")
+                .with(StatusCode::METHOD_NOT_ALLOWED)
         }
     }
 
     /// With another HTTP status than the code stands for.
     pub(crate) fn with(self, http: StatusCode) -> Self {
-        Self { http: Some(http), ..self }
+        Self {
+            http: Some(http),
+            ..self
+        }
     }
 
     pub(crate) fn message(&self) -> &str {
@@ -64,16 +76,22 @@ impl Problem {
     pub(crate) fn response(&self, pool: &DescriptorPool, dialect: Dialect) -> Response<Bytes> {
         let text = pool
             .get_message_by_name(RPC_STATUS)
-            .and_then(|message| DynamicMessage::decode(message, self.status.encode_to_vec().as_slice()).ok())
+            .and_then(|message| {
+                DynamicMessage::decode(message, self.status.encode_to_vec().as_slice()).ok()
+            })
             .map_or_else(
                 || br#"{"code":13,"message":"failed to marshal error message"}"#.to_vec(),
                 |status| json::write(&status, dialect),
             );
         let mut response = Response::new(Bytes::from(text));
         *response.status_mut() = self.http.unwrap_or_else(|| http_status(self.code()));
-        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        response
+            .headers_mut()
+            .insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         if response.status() == StatusCode::UNAUTHORIZED {
-            response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+            response
+                .headers_mut()
+                .insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }
         if let Some(methods) = self.allow.clone() {
             response.headers_mut().insert(ALLOW, methods);
@@ -84,12 +102,22 @@ impl Problem {
 
 impl From<Status> for Problem {
     fn from(status: Status) -> Self {
-        let details = RpcStatus::decode(status.details()).map(|status| status.details).unwrap_or_default();
+        let details = RpcStatus::decode(status.details())
+            .map(|status| status.details)
+            .unwrap_or_default();
         let message = status.message().to_owned();
         // The same code stands for callers that are not known and for those that may not do something.
         let is_unknown = status.code() == Code::PermissionDenied && message == UNAUTHORIZED;
-        let status = RpcStatus { code: status.code() as i32, message, details };
-        Self { status, http: is_unknown.then_some(StatusCode::UNAUTHORIZED), allow: None }
+        let status = RpcStatus {
+            code: status.code() as i32,
+            message,
+            details,
+        };
+        Self {
+            status,
+            http: is_unknown.then_some(StatusCode::UNAUTHORIZED),
+            allow: None,
+        }
     }
 }
 
@@ -97,8 +125,12 @@ impl From<Status> for Problem {
 fn http_status(code: Code) -> StatusCode {
     match code {
         Code::Ok => StatusCode::OK,
-        Code::Cancelled => StatusCode::from_u16(CLIENT_CLOSED_REQUEST).unwrap_or(StatusCode::BAD_REQUEST),
-        Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => StatusCode::BAD_REQUEST,
+        Code::Cancelled => {
+            StatusCode::from_u16(CLIENT_CLOSED_REQUEST).unwrap_or(StatusCode::BAD_REQUEST)
+        }
+        Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => {
+            StatusCode::BAD_REQUEST
+        }
         Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
         Code::NotFound => StatusCode::NOT_FOUND,
         Code::AlreadyExists | Code::Aborted => StatusCode::CONFLICT,

@@ -24,7 +24,10 @@ const OWN: [&str; 3] = [
 
 /// The lines of the table, and our own.
 pub(crate) fn bindings() -> impl Iterator<Item = &'static str> {
-    TABLE.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).chain(OWN)
+    TABLE
+        .lines()
+        .filter(|line| !line.is_empty() && !line.starts_with('#'))
+        .chain(OWN)
 }
 
 /// All routes of a server.
@@ -86,7 +89,11 @@ impl Routes {
         }
         for list in by_length.values_mut() {
             list.sort_by_key(|at| {
-                routes[*at].segments.iter().map(|s| matches!(s, Segment::Field(_))).collect::<Vec<_>>()
+                routes[*at]
+                    .segments
+                    .iter()
+                    .map(|s| matches!(s, Segment::Field(_)))
+                    .collect::<Vec<_>>()
             });
         }
         Ok(Self { routes, by_length })
@@ -100,9 +107,18 @@ impl Routes {
     ///
     /// # Errors
     /// If routes have the path for other methods only, or a segment is no text.
-    pub(crate) fn find(&self, verb: &Method, path: &str) -> Result<Option<RouteMatch<'_>>, Problem> {
+    pub(crate) fn find(
+        &self,
+        verb: &Method,
+        path: &str,
+    ) -> Result<Option<RouteMatch<'_>>, Problem> {
         let segments: Vec<&str> = path.strip_prefix('/').unwrap_or(path).split('/').collect();
-        let candidates = self.by_length.get(&segments.len()).into_iter().flatten().map(|at| &self.routes[*at]);
+        let candidates = self
+            .by_length
+            .get(&segments.len())
+            .into_iter()
+            .flatten()
+            .map(|at| &self.routes[*at]);
         let mut others = Vec::new();
         for route in candidates.filter(|route| route.has(&segments)) {
             if route.verb == *verb {
@@ -130,19 +146,34 @@ impl Route {
             _ => format!("temporal.api.{}.v1.{service}", service.to_ascii_lowercase()),
         };
         let service = pool.get_service_by_name(&package)?;
-        let rpc = service.methods().find(|candidate| candidate.name() == method)?;
+        let rpc = service
+            .methods()
+            .find(|candidate| candidate.name() == method)?;
         let request = rpc.input();
-        let segment = |text: &'static str| match text.strip_prefix('{').and_then(|text| text.strip_suffix('}')) {
+        let segment = |text: &'static str| match text
+            .strip_prefix('{')
+            .and_then(|text| text.strip_suffix('}'))
+        {
             Some(name) => resolve(&request, name).map(Segment::Field),
             None => Some(Segment::Literal(text)),
         };
-        let segments = path.strip_prefix('/')?.split('/').map(segment).collect::<Option<_>>()?;
+        let segments = path
+            .strip_prefix('/')?
+            .split('/')
+            .map(segment)
+            .collect::<Option<_>>()?;
         let body = match body {
             None => Body::None,
             Some("*") => Body::Whole,
             Some(name) => Body::Field(request.get_field_by_name(name)?),
         };
-        Some(Self { verb: verb.parse().ok()?, path, segments, rpc, body })
+        Some(Self {
+            verb: verb.parse().ok()?,
+            path,
+            segments,
+            rpc,
+            body,
+        })
     }
 
     /// The fields that the path sets.
@@ -168,14 +199,19 @@ impl Route {
                 fields.push((field.as_slice(), unescape(given)?));
             }
         }
-        Ok(RouteMatch { route: self, fields })
+        Ok(RouteMatch {
+            route: self,
+            fields,
+        })
     }
 }
 
 /// One segment of a path as the text that it stands for. An escaped slash is part of the text.
 pub(crate) fn unescape(segment: &str) -> Result<String, Problem> {
     let text = percent_decode_str(segment).decode_utf8();
-    Ok(text.map_err(|_| Problem::invalid(format!("{segment} is not UTF-8")))?.into_owned())
+    Ok(text
+        .map_err(|_| Problem::invalid(format!("{segment} is not UTF-8")))?
+        .into_owned())
 }
 
 #[cfg(test)]

@@ -64,7 +64,10 @@ pub struct Socket {
 
 impl From<TcpListener> for Socket {
     fn from(listener: TcpListener) -> Self {
-        Self { listener, port: Port::Plain }
+        Self {
+            listener,
+            port: Port::Plain,
+        }
     }
 }
 
@@ -74,7 +77,10 @@ impl Socket {
     /// # Errors
     /// If the address cannot be used.
     pub async fn bind(address: SocketAddr, port: Port) -> io::Result<Self> {
-        Ok(Self { listener: TcpListener::bind(address).await?, port })
+        Ok(Self {
+            listener: TcpListener::bind(address).await?,
+            port,
+        })
     }
 
     /// Where it listens.
@@ -87,8 +93,16 @@ impl Socket {
 }
 
 /// Serves the API until `stop` is ready; then what is open may end within `Config::shutdown_timeout`.
-pub async fn serve<B: Backend>(socket: impl Into<Socket>, backend: B, config: Config, stop: impl Future<Output = ()>) {
-    let bounds = Bounds { connections: config.connections_max, shutdown_timeout: config.shutdown_timeout };
+pub async fn serve<B: Backend>(
+    socket: impl Into<Socket>,
+    backend: B,
+    config: Config,
+    stop: impl Future<Output = ()>,
+) {
+    let bounds = Bounds {
+        connections: config.connections_max,
+        shutdown_timeout: config.shutdown_timeout,
+    };
     let handler = Handler::new(backend, config);
     let answer = move |request| {
         let handler = handler.clone();
@@ -99,8 +113,12 @@ pub async fn serve<B: Backend>(socket: impl Into<Socket>, backend: B, config: Co
 
 /// Serves whatever `answer` answers, until `stop` is ready. If a client showed a certificate, its requests have it, an `Arc<Certificate>`, among
 /// their extensions; all have the client's `SocketAddr`.
-pub async fn serve_with<F, A, T>(socket: impl Into<Socket>, answer: F, bounds: Bounds, stop: impl Future<Output = ()>)
-where
+pub async fn serve_with<F, A, T>(
+    socket: impl Into<Socket>,
+    answer: F,
+    bounds: Bounds,
+    stop: impl Future<Output = ()>,
+) where
     F: Fn(Request<Incoming>) -> A + Clone + Send + 'static,
     A: Future<Output = Response<T>> + Send + 'static,
     T: Body<Data = Bytes> + Send + Unpin + 'static,
@@ -109,7 +127,9 @@ where
     let Socket { listener, port } = socket.into();
     let (stopping, stopped) = watch::channel(false);
     let (open, mut all_closed) = mpsc::channel::<Infallible>(1);
-    let room = Arc::new(Semaphore::new(bounds.connections.clamp(1, Semaphore::MAX_PERMITS)));
+    let room = Arc::new(Semaphore::new(
+        bounds.connections.clamp(1, Semaphore::MAX_PERMITS),
+    ));
     let resting = Arc::<IdleConnections>::default();
     let accept = async {
         loop {
@@ -174,7 +194,10 @@ async fn converse<F, A, T>(
     let certificate = stream.certificate();
     let mut builder = Builder::new(TokioExecutor::new());
     // `presence` measures idle time, since the library's timeouts begin only with the first bytes.
-    builder.http1().timer(TokioTimer::new()).header_read_timeout(None::<Duration>);
+    builder
+        .http1()
+        .timer(TokioTimer::new())
+        .header_read_timeout(None::<Duration>);
     builder
         .http2()
         .timer(TokioTimer::new())
@@ -263,7 +286,15 @@ impl Presence {
     fn new(resting: Arc<IdleConnections>) -> Arc<Self> {
         let leave = Arc::<Notify>::default();
         let rest = Some(resting.add(&leave));
-        Arc::new(Self { resting, leave, now: Mutex::new(Now { requests: 0, rest, since: Instant::now() }) })
+        Arc::new(Self {
+            resting,
+            leave,
+            now: Mutex::new(Now {
+                requests: 0,
+                rest,
+                since: Instant::now(),
+            }),
+        })
     }
 
     /// A request begins; it ends when what is returned is dropped.
@@ -286,7 +317,11 @@ impl Presence {
             loop {
                 let until = {
                     let now = lock(&self.now);
-                    if now.requests == 0 { now.since + rest_max } else { Instant::now() + rest_max }
+                    if now.requests == 0 {
+                        now.since + rest_max
+                    } else {
+                        Instant::now() + rest_max
+                    }
                 };
                 if until <= Instant::now() {
                     return;
@@ -367,15 +402,24 @@ mod tests {
             }
             Response::new(Full::new(Bytes::from(request.uri().path().to_owned())))
         };
-        let bounds = Bounds { connections, shutdown_timeout: Duration::ZERO };
+        let bounds = Bounds {
+            connections,
+            shutdown_timeout: Duration::ZERO,
+        };
         tokio::spawn(serve_with(listener, answer, bounds, std::future::pending()));
         address
     }
 
     async fn ask(stream: &mut TcpStream, path: &str) -> String {
-        stream.write_all(format!("GET {path} HTTP/1.1\r\nhost: localhost\r\n\r\n").as_bytes()).await.unwrap();
+        stream
+            .write_all(format!("GET {path} HTTP/1.1\r\nhost: localhost\r\n\r\n").as_bytes())
+            .await
+            .unwrap();
         let mut answer = vec![0; 4096];
-        let read = timeout(Duration::from_secs(5), stream.read(&mut answer)).await.expect("it answers").unwrap();
+        let read = timeout(Duration::from_secs(5), stream.read(&mut answer))
+            .await
+            .expect("it answers")
+            .unwrap();
         String::from_utf8_lossy(&answer[..read]).into_owned()
     }
 
@@ -390,21 +434,33 @@ mod tests {
         silent[39].write_all(b"GET / HT").await.unwrap();
         let mut client = TcpStream::connect(address).await.unwrap();
         let answer = ask(&mut client, "/a").await;
-        assert!(answer.contains("content-length: 2") && answer.ends_with("/a"), "{answer}");
-        assert!(ask(&mut client, "/b").await.ends_with("/b"), "the connection is kept");
+        assert!(
+            answer.contains("content-length: 2") && answer.ends_with("/a"),
+            "{answer}"
+        );
+        assert!(
+            ask(&mut client, "/b").await.ends_with("/b"),
+            "the connection is kept"
+        );
     }
 
     #[tokio::test]
     async fn whoever_waits_for_an_answer_is_not_sent_off() {
         let address = port(2).await;
-        let (mut one, mut other) =
-            (TcpStream::connect(address).await.unwrap(), TcpStream::connect(address).await.unwrap());
+        let (mut one, mut other) = (
+            TcpStream::connect(address).await.unwrap(),
+            TcpStream::connect(address).await.unwrap(),
+        );
         let third = async {
             sleep(Duration::from_millis(200)).await;
             ask(&mut TcpStream::connect(address).await.unwrap(), "/c").await
         };
-        let (one, other, third) = tokio::join!(ask(&mut one, "/slow"), ask(&mut other, "/slow"), third);
-        assert!(one.ends_with("/slow") && other.ends_with("/slow") && third.ends_with("/c"), "{one} {other} {third}");
+        let (one, other, third) =
+            tokio::join!(ask(&mut one, "/slow"), ask(&mut other, "/slow"), third);
+        assert!(
+            one.ends_with("/slow") && other.ends_with("/slow") && third.ends_with("/c"),
+            "{one} {other} {third}"
+        );
     }
 
     #[tokio::test]
@@ -415,8 +471,15 @@ mod tests {
         presence.over(rest_max).await;
         assert!(begun.elapsed() >= rest_max);
         let busy = presence.begin();
-        assert!(timeout(3 * rest_max, presence.over(rest_max)).await.is_err(), "a request is under way");
+        assert!(
+            timeout(3 * rest_max, presence.over(rest_max))
+                .await
+                .is_err(),
+            "a request is under way"
+        );
         drop(busy);
-        timeout(Duration::from_secs(5), presence.over(rest_max)).await.expect("it rests again");
+        timeout(Duration::from_secs(5), presence.over(rest_max))
+            .await
+            .expect("it rests again");
     }
 }

@@ -25,11 +25,17 @@ pub(crate) async fn add(server: &Server, options: &Options) -> Result<(), String
     }
     let wanted = ALL.iter().take(options.search_attributes);
     let request = AddSearchAttributesRequest {
-        search_attributes: wanted.map(|(name, kind)| (name.to_string(), *kind as i32)).collect(),
+        search_attributes: wanted
+            .map(|(name, kind)| (name.to_string(), *kind as i32))
+            .collect(),
         namespace: options.namespace.clone(),
     };
-    let added = OperatorServiceClient::new(server.connection()).add_search_attributes(request).await;
-    added.map(drop).map_err(|status| format!("no search attributes: {status}"))
+    let added = OperatorServiceClient::new(server.connection())
+        .add_search_attributes(request)
+        .await;
+    added
+        .map(drop)
+        .map_err(|status| format!("no search attributes: {status}"))
 }
 
 /// Those of one workflow.
@@ -42,6 +48,9 @@ pub(crate) fn of(count: usize, number: u64) -> Option<SearchAttributes> {
         _ => number.is_multiple_of(2).to_string(),
     };
     let fields = ALL.iter().take(count);
-    let fields = fields.map(|(name, kind)| (name.to_string(), payload("json/plain", value(*kind).into())));
-    (count > 0).then(|| SearchAttributes { indexed_fields: fields.collect() })
+    let fields =
+        fields.map(|(name, kind)| (name.to_string(), payload("json/plain", value(*kind).into())));
+    (count > 0).then(|| SearchAttributes {
+        indexed_fields: fields.collect(),
+    })
 }

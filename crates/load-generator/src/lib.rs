@@ -93,7 +93,9 @@ pub struct Options {
 
 fn whole_seconds(text: &str) -> Result<u32, String> {
     let span = parse_or_number(text, Duration::from_secs(1))?;
-    let seconds = u32::try_from(span.as_secs()).ok().filter(|_| span.subsec_nanos() == 0);
+    let seconds = u32::try_from(span.as_secs())
+        .ok()
+        .filter(|_| span.subsec_nanos() == 0);
     seconds.ok_or_else(|| format!("it must be whole seconds, at most {}", u32::MAX))
 }
 
@@ -105,7 +107,10 @@ pub fn run(options: Options, way: &Arc<dyn Reach>) -> Result<Report, String> {
     if options.clients == 0 || options.connections == 0 {
         return Err("--clients and --connections must be at least 1".into());
     }
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build();
     let runtime = runtime.map_err(|error| format!("no threads: {error}"))?;
     let report = runtime.block_on(measure(Arc::new(options), way));
     // Pollers may wait for a minute; nobody needs their answers.
@@ -114,7 +119,15 @@ pub fn run(options: Options, way: &Arc<dyn Reach>) -> Result<Report, String> {
 }
 
 async fn measure(options: Arc<Options>, way: &Arc<dyn Reach>) -> Result<Report, String> {
-    let server = Arc::new(Server::connect(way, &options.namespace, options.connections, options.payload).await?);
+    let server = Arc::new(
+        Server::connect(
+            way,
+            &options.namespace,
+            options.connections,
+            options.payload,
+        )
+        .await?,
+    );
     attributes::add(&server, &options).await?;
     load::leave_open(&server, &options).await?;
     workers::start(&server, &options);
@@ -125,7 +138,10 @@ async fn measure(options: Arc<Options>, way: &Arc<dyn Reach>) -> Result<Report, 
     let before = process.as_ref().map(Process::cpu);
     load.begin();
     let measured = load.end().await;
-    let server_cpu = process.as_ref().zip(before).map(|(process, before)| process.cpu().saturating_sub(before));
+    let server_cpu = process
+        .as_ref()
+        .zip(before)
+        .map(|(process, before)| process.cpu().saturating_sub(before));
     let memory = process.as_ref().and_then(Process::memory);
     let mut report = Report::new(&options, measured, server_cpu, memory);
     let completed = report.completed();

@@ -36,7 +36,10 @@ pub struct Lists(Vec<Answers>);
 /// Measures all lists and counts.
 pub(crate) async fn measure(server: &Server, options: &Options) -> Result<Lists, String> {
     let mut client = server.client();
-    let kind = format!("WorkflowType = '{}'", crate::load::workflow_type(options, 0));
+    let kind = format!(
+        "WorkflowType = '{}'",
+        crate::load::workflow_type(options, 0)
+    );
     let questions = [
         ("page", format!("{kind} AND ExecutionStatus = 'Completed'")),
         ("page", format!("{kind} AND ExecutionStatus = 'Running'")),
@@ -56,7 +59,9 @@ pub(crate) async fn measure(server: &Server, options: &Options) -> Result<Lists,
         if filter.contains("Bench") && options.search_attributes == 0 {
             continue;
         }
-        let plan = explain(server, options, what, &filter).await.unwrap_or_default();
+        let plan = explain(server, options, what, &filter)
+            .await
+            .unwrap_or_default();
         all.push(ask(&mut client, options, what, filter, plan).await?);
     }
     Ok(Lists(all))
@@ -69,21 +74,38 @@ async fn ask(
     filter: String,
     plan: String,
 ) -> Result<Answers, String> {
-    let mut answers = Answers { what, filter, took: Vec::new(), found: 0, more: false, plan };
+    let mut answers = Answers {
+        what,
+        filter,
+        took: Vec::new(),
+        found: 0,
+        more: false,
+        plan,
+    };
     let began = Instant::now();
     while answers.took.len() < TIMES && began.elapsed() < ASKED_FOR {
         let asked = Instant::now();
         let (namespace, query) = (options.namespace.clone(), answers.filter.clone());
         if what == "page" {
-            let request =
-                api::ListWorkflowExecutionsRequest { namespace, page_size: PAGE_SIZE, query, ..Default::default() };
-            let page =
-                client.list_workflow_executions(request).await.map_err(|status| status.to_string())?.into_inner();
+            let request = api::ListWorkflowExecutionsRequest {
+                namespace,
+                page_size: PAGE_SIZE,
+                query,
+                ..Default::default()
+            };
+            let page = client
+                .list_workflow_executions(request)
+                .await
+                .map_err(|status| status.to_string())?
+                .into_inner();
             answers.found = page.executions.len() as i64;
             answers.more = !page.next_page_token.is_empty();
         } else {
             let request = api::CountWorkflowExecutionsRequest { namespace, query };
-            let counted = client.count_workflow_executions(request).await.map_err(|status| status.to_string())?;
+            let counted = client
+                .count_workflow_executions(request)
+                .await
+                .map_err(|status| status.to_string())?;
             answers.found = counted.into_inner().count;
         }
         answers.took.push(asked.elapsed());
@@ -94,18 +116,40 @@ async fn ask(
 
 /// The plan, from a server that can tell.
 async fn explain(server: &Server, options: &Options, what: &str, query: &str) -> Option<String> {
-    let request = ExplainQueryRequest { namespace: options.namespace.clone(), query: query.to_string() };
-    let plan = AdminServiceClient::new(server.connection()).explain_query(request).await.ok()?.into_inner();
-    Some(if what == "page" { plan.list } else { plan.count })
+    let request = ExplainQueryRequest {
+        namespace: options.namespace.clone(),
+        query: query.to_string(),
+    };
+    let plan = AdminServiceClient::new(server.connection())
+        .explain_query(request)
+        .await
+        .ok()?
+        .into_inner();
+    Some(if what == "page" {
+        plan.list
+    } else {
+        plan.count
+    })
 }
 
 impl fmt::Display for Lists {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for answers in &self.0 {
-            let Answers { what, filter, took, found, more, plan } = answers;
+            let Answers {
+                what,
+                filter,
+                took,
+                found,
+                more,
+                plan,
+            } = answers;
             let more = if *more { "+" } else { "" };
-            let [p50, p99] = [500, 990].map(|per_mille| crate::report::quantile_ms(took, per_mille));
-            writeln!(f, "{what:<6} p50 {p50:8.2} ms, p99 {p99:8.2} ms, found {found}{more}: {filter}\n       {plan}")?;
+            let [p50, p99] =
+                [500, 990].map(|per_mille| crate::report::quantile_ms(took, per_mille));
+            writeln!(
+                f,
+                "{what:<6} p50 {p50:8.2} ms, p99 {p99:8.2} ms, found {found}{more}: {filter}\n       {plan}"
+            )?;
         }
         Ok(())
     }

@@ -67,7 +67,13 @@ impl Load {
             };
             tokio::spawn(client.run())
         });
-        Self { clients: clients.collect(), phase, completed, options, began: std::sync::OnceLock::new() }
+        Self {
+            clients: clients.collect(),
+            phase,
+            completed,
+            options,
+            began: std::sync::OnceLock::new(),
+        }
     }
 
     /// From now on workflows count.
@@ -91,12 +97,17 @@ impl Load {
             }
         }
         self.phase.send_replace(Phase::Over);
-        let mut all = Measurements { elapsed: began.elapsed(), ..Measurements::default() };
+        let mut all = Measurements {
+            elapsed: began.elapsed(),
+            ..Measurements::default()
+        };
         for client in self.clients {
             let Ok(one) = client.await else { continue };
             all.latencies.extend(one.latencies);
             all.wrong += one.wrong;
-            one.errors.into_iter().for_each(|(what, times)| *all.errors.entry(what).or_default() += times);
+            one.errors
+                .into_iter()
+                .for_each(|(what, times)| *all.errors.entry(what).or_default() += times);
         }
         all
     }
@@ -105,12 +116,19 @@ impl Load {
 /// Starts workflows on a queue that nobody polls, as many at a time as there are clients.
 pub(crate) async fn leave_open(server: &Arc<Server>, options: &Options) -> Result<(), String> {
     let mut starting = tokio::task::JoinSet::new();
-    let delay = if options.open_delay > 0 { seconds(options.open_delay.into()) } else { None };
+    let delay = if options.open_delay > 0 {
+        seconds(options.open_delay.into())
+    } else {
+        None
+    };
     for client in 0..options.clients as u64 {
         let numbers = (client..options.open).step_by(options.clients);
         let (server, options, mut connection) = (server.clone(), options.clone(), server.client());
         starting.spawn(async move {
-            let queue = TaskQueue { name: format!("{}-nobody", server.run), ..TaskQueue::default() };
+            let queue = TaskQueue {
+                name: format!("{}-nobody", server.run),
+                ..TaskQueue::default()
+            };
             for number in numbers {
                 let id = format!("{}-open-{number}", server.run);
                 let mut request = start(&server, &options, id, number, queue.clone());
@@ -121,14 +139,20 @@ pub(crate) async fn leave_open(server: &Arc<Server>, options: &Options) -> Resul
         });
     }
     while let Some(started) = starting.join_next().await {
-        started.map_err(|error| error.to_string())?.map_err(|status| format!("a workflow did not start: {status}"))?;
+        started
+            .map_err(|error| error.to_string())?
+            .map_err(|status| format!("a workflow did not start: {status}"))?;
     }
     Ok(())
 }
 
 /// The type of a workflow.
 pub(crate) fn workflow_type(options: &Options, number: u64) -> String {
-    if options.types == 1 { "count".into() } else { format!("count-{}", number % options.types) }
+    if options.types == 1 {
+        "count".into()
+    } else {
+        format!("count-{}", number % options.types)
+    }
 }
 
 fn start(
@@ -142,7 +166,9 @@ fn start(
         namespace: server.namespace.clone(),
         request_id: id.clone(),
         workflow_id: id,
-        workflow_type: Some(WorkflowType { name: workflow_type(options, number) }),
+        workflow_type: Some(WorkflowType {
+            name: workflow_type(options, number),
+        }),
         search_attributes: attributes::of(options.search_attributes, number),
         task_queue: Some(task_queue),
         identity: server.identity.clone(),
@@ -169,7 +195,8 @@ impl OneClient {
             let began = Instant::now();
             let id = format!("{}-{}-{turn}", self.server.run, self.number);
             let number = turn * self.options.clients as u64 + self.number as u64;
-            let result = tokio::time::timeout(RESULT_WITHIN, self.workflow(&mut client, id, number)).await;
+            let result =
+                tokio::time::timeout(RESULT_WITHIN, self.workflow(&mut client, id, number)).await;
             let took = began.elapsed();
             // A workflow that ends after the measurement does not count; an error always does.
             let counts = *self.phase.borrow_and_update() == Phase::Measuring;
@@ -182,41 +209,71 @@ impl OneClient {
                 }
                 Ok(Ok(_)) => measured.wrong += 1,
                 Ok(Err(status)) => {
-                    *measured.errors.entry(format!("{:?}: {}", status.code(), status.message())).or_default() += 1;
+                    *measured
+                        .errors
+                        .entry(format!("{:?}: {}", status.code(), status.message()))
+                        .or_default() += 1;
                     tokio::time::sleep(PAUSE_AFTER_ERROR).await;
                 }
-                Err(_) => *measured.errors.entry("no result within a minute".into()).or_default() += 1,
+                Err(_) => {
+                    *measured
+                        .errors
+                        .entry("no result within a minute".into())
+                        .or_default() += 1
+                }
             }
         }
         measured
     }
 
     /// The result of one workflow; none if it did not complete.
-    async fn workflow(&self, client: &mut Client, id: String, number: u64) -> Result<Option<u32>, Status> {
+    async fn workflow(
+        &self,
+        client: &mut Client,
+        id: String,
+        number: u64,
+    ) -> Result<Option<u32>, Status> {
         let server = &self.server;
         let request = api::StartWorkflowExecutionRequest {
             input: server.number(self.options.activities),
             workflow_run_timeout: seconds(WORKFLOW_TIMEOUT_S),
-            ..start(server, &self.options, id.clone(), number, server.task_queue())
+            ..start(
+                server,
+                &self.options,
+                id.clone(),
+                number,
+                server.task_queue(),
+            )
         };
-        let run_id = client.start_workflow_execution(request).await?.into_inner().run_id;
+        let run_id = client
+            .start_workflow_execution(request)
+            .await?
+            .into_inner()
+            .run_id;
         let mut next_page_token = bytes::Bytes::new();
         loop {
             let request = api::GetWorkflowExecutionHistoryRequest {
                 namespace: server.namespace.clone(),
-                execution: Some(WorkflowExecution { workflow_id: id.clone(), run_id: run_id.clone() }),
+                execution: Some(WorkflowExecution {
+                    workflow_id: id.clone(),
+                    run_id: run_id.clone(),
+                }),
                 wait_new_event: true,
                 history_event_filter_type: HistoryEventFilterType::CloseEvent.into(),
                 next_page_token,
                 ..Default::default()
             };
-            let page = client.get_workflow_execution_history(request).await?.into_inner();
+            let page = client
+                .get_workflow_execution_history(request)
+                .await?
+                .into_inner();
             if let Some(event) = page.history.unwrap_or_default().events.into_iter().next() {
-                let event = HistoryEvent::decode(event).map_err(|error| Status::data_loss(error.to_string()))?;
+                let event = HistoryEvent::decode(event)
+                    .map_err(|error| Status::data_loss(error.to_string()))?;
                 return Ok(match event.attributes {
-                    Some(history_event::Attributes::WorkflowExecutionCompletedEventAttributes(completed)) => {
-                        read_number(completed.result.as_ref())
-                    }
+                    Some(history_event::Attributes::WorkflowExecutionCompletedEventAttributes(
+                        completed,
+                    )) => read_number(completed.result.as_ref()),
                     _ => None,
                 });
             }

@@ -24,7 +24,10 @@ impl Process {
     }
 
     pub fn memory(&self) -> Option<Memory> {
-        self.0.memory().map(|memory| Memory { now: memory.resident, peak: memory.peak.unwrap_or(memory.resident) })
+        self.0.memory().map(|memory| Memory {
+            now: memory.resident,
+            peak: memory.peak.unwrap_or(memory.resident),
+        })
     }
 }
 

@@ -33,13 +33,19 @@ pub trait Reach: Send + Sync + 'static {
 }
 
 /// A request for a page of such a port.
-pub(crate) fn get(way: &dyn Reach, address: &str, path: &str) -> Result<hyper::Request<Empty<Bytes>>, String> {
+pub(crate) fn get(
+    way: &dyn Reach,
+    address: &str,
+    path: &str,
+) -> Result<hyper::Request<Empty<Bytes>>, String> {
     let request = hyper::Request::get(path).header(header::HOST, address);
     let request = match way.authorization() {
         Some(value) => request.header(header::AUTHORIZATION, value),
         None => request,
     };
-    request.body(Empty::new()).map_err(|error| format!("{address}{path} cannot be asked for: {error}"))
+    request
+        .body(Empty::new())
+        .map_err(|error| format!("{address}{path} cannot be asked for: {error}"))
 }
 
 /// The text of a page, as that of metrics.
@@ -49,12 +55,20 @@ pub(crate) fn get(way: &dyn Reach, address: &str, path: &str) -> Result<hyper::R
 pub async fn page(way: &dyn Reach, address: &str, path: &str) -> Result<String, String> {
     let failed = |error: &dyn fmt::Display| format!("{path} at {address}: {error}");
     let stream = way.open(address).await.map_err(|error| failed(&error))?;
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(|error| failed(&error))?;
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
+        .await
+        .map_err(|error| failed(&error))?;
     let driven = tokio::spawn(connection);
-    let answer = sender.send_request(get(way, address, path)?).await.map_err(|error| failed(&error))?;
+    let answer = sender
+        .send_request(get(way, address, path)?)
+        .await
+        .map_err(|error| failed(&error))?;
     let status = answer.status();
-    let body = answer.into_body().collect().await.map_err(|error| failed(&error))?;
+    let body = answer
+        .into_body()
+        .collect()
+        .await
+        .map_err(|error| failed(&error))?;
     driven.abort();
     if status != StatusCode::OK {
         return Err(failed(&status));
@@ -76,7 +90,9 @@ impl Headers {
 /// Without the values, which may be secret.
 impl fmt::Debug for Headers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_list().entries(self.0.iter().map(|(name, _)| name)).finish()
+        f.debug_list()
+            .entries(self.0.iter().map(|(name, _)| name))
+            .finish()
     }
 }
 

@@ -63,9 +63,9 @@ async fn send(mut channel: Channel, request: http::Request<Body>) -> HttpResult 
 /// Also if it was sent and the server has not looked at it, which the server says when it closes the connection.
 fn was_not_sent(error: &(dyn Error + 'static)) -> bool {
     let is_canceled = error.downcast_ref().is_some_and(hyper::Error::is_canceled);
-    let is_left = error
-        .downcast_ref::<h2::Error>()
-        .is_some_and(|error| error.is_go_away() && error.is_remote() && error.reason() == Some(h2::Reason::NO_ERROR));
+    let is_left = error.downcast_ref::<h2::Error>().is_some_and(|error| {
+        error.is_go_away() && error.is_remote() && error.reason() == Some(h2::Reason::NO_ERROR)
+    });
     is_canceled || is_left || error.source().is_some_and(was_not_sent)
 }
 
@@ -88,12 +88,17 @@ mod tests {
         let address = listener.local_addr().expect("is bound");
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let answer =
-                    service_fn(async |_| Ok::<_, Infallible>(http::Response::new(Full::new(bytes::Bytes::new()))));
+                let answer = service_fn(async |_| {
+                    Ok::<_, Infallible>(http::Response::new(Full::new(bytes::Bytes::new())))
+                });
                 let server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
-                let mut connection = Box::pin(server.serve_connection(TokioIo::new(stream), answer));
+                let mut connection =
+                    Box::pin(server.serve_connection(TokioIo::new(stream), answer));
                 tokio::spawn(async move {
-                    if tokio::time::timeout(Duration::from_millis(5), &mut connection).await.is_err() {
+                    if tokio::time::timeout(Duration::from_millis(5), &mut connection)
+                        .await
+                        .is_err()
+                    {
                         connection.as_mut().graceful_shutdown();
                         let _closed = connection.await;
                     }
@@ -105,15 +110,21 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn a_connection_that_closes_costs_no_call() {
-        let endpoint = Endpoint::from_shared(format!("http://{}", restless_server().await)).expect("an address");
+        let endpoint = Endpoint::from_shared(format!("http://{}", restless_server().await))
+            .expect("an address");
         let connection = RetryChannel::from(endpoint.connect().await.expect("connects"));
         let callers = (0..8).map(|_| {
             let mut connection = connection.clone();
             tokio::spawn(async move {
                 let begun = Instant::now();
                 while begun.elapsed() < Duration::from_secs(1) {
-                    poll_fn(|context| connection.poll_ready(context)).await.expect("is ready");
-                    connection.call(http::Request::new(Body::empty())).await.expect("is answered");
+                    poll_fn(|context| connection.poll_ready(context))
+                        .await
+                        .expect("is ready");
+                    connection
+                        .call(http::Request::new(Body::empty()))
+                        .await
+                        .expect("is answered");
                 }
             })
         });

@@ -83,7 +83,9 @@ impl Report {
     }
 
     fn cpu_ms_per_workflow(&self) -> Option<f64> {
-        self.server_cpu.filter(|_| self.completed() > 0).map(|cpu| milliseconds(cpu) / self.completed() as f64)
+        self.server_cpu
+            .filter(|_| self.completed() > 0)
+            .map(|cpu| milliseconds(cpu) / self.completed() as f64)
     }
 
     /// One line of JSON.
@@ -123,10 +125,22 @@ pub(crate) fn mebibytes(bytes: u64) -> f64 {
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let seconds = self.elapsed.as_secs_f64();
-        writeln!(f, "load       {} clients, {} activities each, {seconds:.1} s", self.clients, self.activities)?;
-        writeln!(f, "completed  {} workflows, {:.1} per second", self.completed(), self.rate())?;
+        writeln!(
+            f,
+            "load       {} clients, {} activities each, {seconds:.1} s",
+            self.clients, self.activities
+        )?;
+        writeln!(
+            f,
+            "completed  {} workflows, {:.1} per second",
+            self.completed(),
+            self.rate()
+        )?;
         let [p50, p90, p99, max] = [500, 900, 990, 1000].map(|per_mille| self.quantile(per_mille));
-        writeln!(f, "latency    p50 {p50:.1} ms, p90 {p90:.1} ms, p99 {p99:.1} ms, max {max:.1} ms")?;
+        writeln!(
+            f,
+            "latency    p50 {p50:.1} ms, p90 {p90:.1} ms, p99 {p99:.1} ms, max {max:.1} ms"
+        )?;
         if let Some(cpu) = self.cpu_ms_per_workflow() {
             writeln!(f, "server     {cpu:.2} ms of CPU per workflow")?;
         }
@@ -147,7 +161,8 @@ impl fmt::Display for Report {
 /// A quantile of ascending times, in milliseconds.
 pub(crate) fn quantile_ms(took: &[Duration], per_mille: usize) -> f64 {
     let last = took.len().saturating_sub(1);
-    took.get(last * per_mille / 1000).map_or(0.0, |took| milliseconds(*took))
+    took.get(last * per_mille / 1000)
+        .map_or(0.0, |took| milliseconds(*took))
 }
 
 #[cfg(test)]
@@ -174,8 +189,16 @@ mod tests {
     fn quantiles_and_rates() {
         let report = report((1..=100).collect());
         assert_eq!((report.quantile(500), report.quantile(1000)), (50.0, 100.0));
-        assert!(report.json().contains("\"per_second\":50.00"), "{}", report.json());
-        assert!(report.json().contains("\"server_cpu_ms_per_workflow\":3.000,\"server_rss_bytes\":null"));
+        assert!(
+            report.json().contains("\"per_second\":50.00"),
+            "{}",
+            report.json()
+        );
+        assert!(
+            report
+                .json()
+                .contains("\"server_cpu_ms_per_workflow\":3.000,\"server_rss_bytes\":null")
+        );
         assert!(report.is_good());
     }
 
@@ -184,7 +207,11 @@ mod tests {
         let report = report(vec![]);
         assert!(!report.is_good());
         assert_eq!(report.quantile(990), 0.0);
-        assert!(report.json().contains("\"server_cpu_ms_per_workflow\":null"));
+        assert!(
+            report
+                .json()
+                .contains("\"server_cpu_ms_per_workflow\":null")
+        );
         assert!(report.to_string().contains("completed  0 workflows"));
     }
 }

@@ -79,8 +79,13 @@ pub struct Schedules {
 /// # Errors
 /// If the server cannot be reached or refuses, as a sentence.
 pub fn run(options: ScheduleOptions, way: &Arc<dyn Reach>) -> Result<Schedules, String> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
-    runtime.map_err(|error| format!("no threads: {error}"))?.block_on(measure(options, way))
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build();
+    runtime
+        .map_err(|error| format!("no threads: {error}"))?
+        .block_on(measure(options, way))
 }
 
 async fn measure(options: ScheduleOptions, way: &Arc<dyn Reach>) -> Result<Schedules, String> {
@@ -92,7 +97,10 @@ async fn measure(options: ScheduleOptions, way: &Arc<dyn Reach>) -> Result<Sched
     let each = creating.div_f64(options.count.max(1) as f64);
     let before = process.as_ref().map(Process::cpu);
     tokio::time::sleep(Duration::from_secs_f64(options.idle.max(0.0))).await;
-    let used = process.as_ref().zip(before).map(|(process, before)| process.cpu().saturating_sub(before));
+    let used = process
+        .as_ref()
+        .zip(before)
+        .map(|(process, before)| process.cpu().saturating_sub(before));
     let idle = used.map(|used| used.as_secs_f64() / options.idle.max(f64::MIN_POSITIVE));
     let memory = process.as_ref().and_then(Process::memory);
     let ready_s = now_s() + (each.mul_f64(2.0 * options.firing as f64) + HEADROOM).as_secs();
@@ -107,14 +115,30 @@ async fn measure(options: ScheduleOptions, way: &Arc<dyn Reach>) -> Result<Sched
     tokio::time::sleep(Duration::from_secs(before_s)).await;
     let before = process.as_ref().map(Process::cpu);
     let starts = starts(&server, &options, due_s).await?;
-    let tick_cpu = process.as_ref().zip(before).map(|(process, before)| process.cpu().saturating_sub(before));
+    let tick_cpu = process
+        .as_ref()
+        .zip(before)
+        .map(|(process, before)| process.cpu().saturating_sub(before));
     let mut late: Vec<Duration> = starts.values().flatten().copied().collect();
     late.sort_unstable();
     let wanted = |number: &u64| starts.get(number).is_some_and(|found| !found.is_empty());
     let missing = (0..options.firing).filter(|number| !wanted(number)).count() as u64;
     let surplus = late.len() as u64 + missing - options.firing.min(late.len() as u64 + missing);
-    let digest = starts.iter().fold(0, |digest, (number, found)| mixed(mixed(digest, *number), found.len() as u64));
-    Ok(Schedules { options, creating, idle, memory, creating_due, late, tick_cpu, missing, surplus, digest })
+    let digest = starts.iter().fold(0, |digest, (number, found)| {
+        mixed(mixed(digest, *number), found.len() as u64)
+    });
+    Ok(Schedules {
+        options,
+        creating,
+        idle,
+        memory,
+        creating_due,
+        late,
+        tick_cpu,
+        missing,
+        surplus,
+        digest,
+    })
 }
 
 /// Makes so many schedules that act once, at a time in seconds since the epoch.
@@ -131,13 +155,17 @@ async fn create(
         let (server, mut connection) = (server.clone(), server.client());
         creating.spawn(async move {
             for number in numbers {
-                connection.create_schedule(request(&server, what, number, due_s)).await?;
+                connection
+                    .create_schedule(request(&server, what, number, due_s))
+                    .await?;
             }
             Ok::<(), tonic::Status>(())
         });
     }
     while let Some(created) = creating.join_next().await {
-        created.map_err(|error| error.to_string())?.map_err(|status| format!("a schedule was refused: {status}"))?;
+        created
+            .map_err(|error| error.to_string())?
+            .map_err(|status| format!("a schedule was refused: {status}"))?;
     }
     Ok(())
 }
@@ -148,22 +176,37 @@ fn request(server: &Server, what: &str, number: u64, due_s: u64) -> api::CreateS
     let workflow = NewWorkflowExecutionInfo {
         workflow_id: id.clone(),
         workflow_type: Some(WorkflowType { name: name.clone() }),
-        task_queue: Some(TaskQueue { name, ..TaskQueue::default() }),
+        task_queue: Some(TaskQueue {
+            name,
+            ..TaskQueue::default()
+        }),
         ..NewWorkflowExecutionInfo::default()
     };
     let spec = schedule::ScheduleSpec {
-        interval: vec![schedule::IntervalSpec { interval: seconds(MINUTE as i64), phase: None }],
-        start_time: Some(Timestamp { seconds: due_s as i64 - 1, nanos: 0 }),
+        interval: vec![schedule::IntervalSpec {
+            interval: seconds(MINUTE as i64),
+            phase: None,
+        }],
+        start_time: Some(Timestamp {
+            seconds: due_s as i64 - 1,
+            nanos: 0,
+        }),
         ..schedule::ScheduleSpec::default()
     };
-    let state = schedule::ScheduleState { limited_actions: true, remaining_actions: 1, ..Default::default() };
+    let state = schedule::ScheduleState {
+        limited_actions: true,
+        remaining_actions: 1,
+        ..Default::default()
+    };
     let action = schedule::schedule_action::Action::StartWorkflow(workflow);
     api::CreateScheduleRequest {
         namespace: server.namespace.clone(),
         schedule_id: id.clone(),
         schedule: Some(schedule::Schedule {
             spec: Some(spec),
-            action: Some(schedule::ScheduleAction { action: Some(action) }),
+            action: Some(schedule::ScheduleAction {
+                action: Some(action),
+            }),
             state: Some(state),
             ..schedule::Schedule::default()
         }),
@@ -184,14 +227,24 @@ async fn starts(
     let until = Instant::now() + STARTS_WITHIN;
     let refused = |status: tonic::Status| format!("it does not tell what was started: {status}");
     loop {
-        let request = api::CountWorkflowExecutionsRequest { namespace: server.namespace.clone(), query: query.clone() };
-        let count = client.count_workflow_executions(request).await.map_err(refused)?.into_inner().count;
+        let request = api::CountWorkflowExecutionsRequest {
+            namespace: server.namespace.clone(),
+            query: query.clone(),
+        };
+        let count = client
+            .count_workflow_executions(request)
+            .await
+            .map_err(refused)?
+            .into_inner()
+            .count;
         if count >= options.firing as i64 || Instant::now() > until {
             break;
         }
         tokio::time::sleep(ASK_EVERY).await;
     }
-    list(&mut client, server, query, due_s).await.map_err(refused)
+    list(&mut client, server, query, due_s)
+        .await
+        .map_err(refused)
 }
 
 async fn list(
@@ -213,11 +266,20 @@ async fn list(
         for info in page.executions {
             let id = info.execution.unwrap_or_default().workflow_id;
             // Behind the schedule's id stands the time.
-            let rest = id.strip_prefix(&format!("{}-due-", server.run)).unwrap_or_default();
-            let number = rest.split('-').next().and_then(|number| number.parse().ok()).unwrap_or(u64::MAX);
+            let rest = id
+                .strip_prefix(&format!("{}-due-", server.run))
+                .unwrap_or_default();
+            let number = rest
+                .split('-')
+                .next()
+                .and_then(|number| number.parse().ok())
+                .unwrap_or(u64::MAX);
             let at = info.start_time.unwrap_or_default();
             let at = Duration::new(at.seconds.unsigned_abs(), at.nanos.unsigned_abs());
-            starts.entry(number).or_default().push(at.saturating_sub(Duration::from_secs(due_s)));
+            starts
+                .entry(number)
+                .or_default()
+                .push(at.saturating_sub(Duration::from_secs(due_s)));
         }
         next_page_token = page.next_page_token;
         if next_page_token.is_empty() {
@@ -227,11 +289,16 @@ async fn list(
 }
 
 fn now_s() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
+    SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default()
+        .as_secs()
 }
 
 fn mixed(digest: u64, number: u64) -> u64 {
-    number.to_be_bytes().iter().fold(digest, |digest, byte| (digest ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3))
+    number.to_be_bytes().iter().fold(digest, |digest, byte| {
+        (digest ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
+    })
 }
 
 impl Schedules {
@@ -243,13 +310,16 @@ impl Schedules {
 
     fn late_ms(&self, per_mille: usize) -> f64 {
         let last = self.late.len().saturating_sub(1);
-        self.late.get(last * per_mille / 1000).map_or(0.0, |late| milliseconds(*late))
+        self.late
+            .get(last * per_mille / 1000)
+            .map_or(0.0, |late| milliseconds(*late))
     }
 }
 
 impl fmt::Display for Schedules {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let rate = |count: u64, took: Duration| count as f64 / took.as_secs_f64().max(f64::MIN_POSITIVE);
+        let rate =
+            |count: u64, took: Duration| count as f64 / took.as_secs_f64().max(f64::MIN_POSITIVE);
         let ScheduleOptions { count, firing, .. } = self.options;
         writeln!(
             f,
@@ -276,10 +346,18 @@ impl fmt::Display for Schedules {
             self.late.len()
         )?;
         if let Some(cpu) = self.tick_cpu.filter(|_| firing > 0) {
-            writeln!(f, "server     {:.2} ms of CPU per start", milliseconds(cpu) / firing as f64)?;
+            writeln!(
+                f,
+                "server     {:.2} ms of CPU per start",
+                milliseconds(cpu) / firing as f64
+            )?;
         }
         if !self.is_good() {
-            writeln!(f, "wrong      {} schedules started nothing, {} workflows too many", self.missing, self.surplus)?;
+            writeln!(
+                f,
+                "wrong      {} schedules started nothing, {} workflows too many",
+                self.missing, self.surplus
+            )?;
         }
         writeln!(f, "digest     {:016x}", self.digest)
     }

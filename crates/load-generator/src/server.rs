@@ -26,12 +26,20 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    pub async fn connect(way: &Arc<dyn Reach>, namespace: &str, count: usize, payload: usize) -> Result<Self, String> {
+    pub async fn connect(
+        way: &Arc<dyn Reach>,
+        namespace: &str,
+        count: usize,
+        payload: usize,
+    ) -> Result<Self, String> {
         let mut connections = Vec::new();
         for _ in 0..count {
             connections.push(way.connect().await?);
         }
-        let nanos = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
+        let nanos = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default()
+            .as_nanos();
         Ok(Self {
             connections,
             next: AtomicUsize::new(0),
@@ -53,7 +61,11 @@ impl Server {
     }
 
     pub fn task_queue(&self) -> TaskQueue {
-        TaskQueue { name: self.run.clone(), kind: TaskQueueKind::Normal.into(), ..Default::default() }
+        TaskQueue {
+            name: self.run.clone(),
+            kind: TaskQueueKind::Normal.into(),
+            ..Default::default()
+        }
     }
 
     pub fn sticky_queue(&self) -> TaskQueue {
@@ -87,13 +99,24 @@ fn incompressible(length: usize) -> Bytes {
 }
 
 pub(crate) fn payload(encoding: &'static str, data: Bytes) -> Payload {
-    let metadata = [("encoding".to_owned(), Bytes::from_static(encoding.as_bytes()))].into();
-    Payload { metadata, data, ..Default::default() }
+    let metadata = [(
+        "encoding".to_owned(),
+        Bytes::from_static(encoding.as_bytes()),
+    )]
+    .into();
+    Payload {
+        metadata,
+        data,
+        ..Default::default()
+    }
 }
 
 /// The number that [`Server::number`] wrote.
 pub(crate) fn read_number(payloads: Option<&Payloads>) -> Option<u32> {
-    std::str::from_utf8(&payloads?.payloads.first()?.data).ok()?.parse().ok()
+    std::str::from_utf8(&payloads?.payloads.first()?.data)
+        .ok()?
+        .parse()
+        .ok()
 }
 
 pub(crate) fn seconds(seconds: i64) -> Option<prost_types::Duration> {

@@ -28,7 +28,10 @@ const POLL_WITHIN: Duration = Duration::from_secs(70);
 
 /// Starts the pollers; they run until the runtime ends.
 pub(crate) fn start(server: &Arc<Server>, options: &Arc<Options>) {
-    let pollers = options.pollers.unwrap_or(options.clients).clamp(1, POLLERS_MAX);
+    let pollers = options
+        .pollers
+        .unwrap_or(options.clients)
+        .clamp(1, POLLERS_MAX);
     for _ in 0..pollers {
         tokio::spawn(workflow_tasks(server.clone(), options.clone(), false));
         if !options.no_sticky {
@@ -50,7 +53,11 @@ async fn workflow_tasks(server: Arc<Server>, options: Arc<Options>, sticky: bool
     loop {
         let request = api::PollWorkflowTaskQueueRequest {
             namespace: server.namespace.clone(),
-            task_queue: Some(if sticky { server.sticky_queue() } else { server.task_queue() }),
+            task_queue: Some(if sticky {
+                server.sticky_queue()
+            } else {
+                server.task_queue()
+            }),
             identity: server.identity.clone(),
             ..Default::default()
         };
@@ -76,7 +83,9 @@ async fn complete_workflow_task(
     let attributes = if done < options.activities {
         Attributes::ScheduleActivityTaskCommandAttributes(ScheduleActivityTaskCommandAttributes {
             activity_id: done.to_string(),
-            activity_type: Some(ActivityType { name: "count".into() }),
+            activity_type: Some(ActivityType {
+                name: "count".into(),
+            }),
             task_queue: Some(server.task_queue()),
             input: server.number(done),
             start_to_close_timeout: seconds(ACTIVITY_TIMEOUT_S),
@@ -84,7 +93,9 @@ async fn complete_workflow_task(
         })
     } else {
         let result = server.number(done);
-        Attributes::CompleteWorkflowExecutionCommandAttributes(CompleteWorkflowExecutionCommandAttributes { result })
+        Attributes::CompleteWorkflowExecutionCommandAttributes(
+            CompleteWorkflowExecutionCommandAttributes { result },
+        )
     };
     let kind = match attributes {
         Attributes::ScheduleActivityTaskCommandAttributes(_) => CommandType::ScheduleActivityTask,
@@ -96,13 +107,20 @@ async fn complete_workflow_task(
     });
     let request = api::RespondWorkflowTaskCompletedRequest {
         task_token: task.task_token,
-        commands: vec![Command { command_type: kind.into(), attributes: Some(attributes), ..Default::default() }],
+        commands: vec![Command {
+            command_type: kind.into(),
+            attributes: Some(attributes),
+            ..Default::default()
+        }],
         identity: server.identity.clone(),
         namespace: server.namespace.clone(),
         sticky_attributes,
         ..Default::default()
     };
-    client.respond_workflow_task_completed(request).await.map(drop)
+    client
+        .respond_workflow_task_completed(request)
+        .await
+        .map(drop)
 }
 
 /// How many activities have completed, which is what the last one returned. A task without such an event is the first one.
@@ -111,7 +129,8 @@ async fn activities_done(
     server: &Server,
     task: &api::PollWorkflowTaskQueueResponse,
 ) -> Result<u32, Status> {
-    let mut done = last_result(task.history.as_ref().map_or(&[], |history| &history.events)).unwrap_or(0);
+    let mut done =
+        last_result(task.history.as_ref().map_or(&[], |history| &history.events)).unwrap_or(0);
     let mut next_page_token = task.next_page_token.clone();
     while !next_page_token.is_empty() {
         let request = api::GetWorkflowExecutionHistoryRequest {
@@ -120,7 +139,10 @@ async fn activities_done(
             next_page_token,
             ..Default::default()
         };
-        let page = client.get_workflow_execution_history(request).await?.into_inner();
+        let page = client
+            .get_workflow_execution_history(request)
+            .await?
+            .into_inner();
         done = last_result(&page.history.unwrap_or_default().events).unwrap_or(done);
         next_page_token = page.next_page_token;
     }
@@ -128,11 +150,13 @@ async fn activities_done(
 }
 
 fn last_result(events: &[Bytes]) -> Option<u32> {
-    events.iter().rev().find_map(|event| match HistoryEvent::decode(event.clone()).ok()?.attributes? {
-        history_event::Attributes::ActivityTaskCompletedEventAttributes(completed) => {
-            read_number(completed.result.as_ref())
+    events.iter().rev().find_map(|event| {
+        match HistoryEvent::decode(event.clone()).ok()?.attributes? {
+            history_event::Attributes::ActivityTaskCompletedEventAttributes(completed) => {
+                read_number(completed.result.as_ref())
+            }
+            _ => None,
         }
-        _ => None,
     })
 }
 

@@ -30,7 +30,10 @@ pub(crate) struct Before(Vec<(String, Counters)>);
 pub(crate) async fn begin(way: &Arc<dyn Reach>, addresses: &[String]) -> Result<Before, String> {
     let mut nodes = Vec::new();
     for address in addresses {
-        nodes.push((address.clone(), counters(&page(way.as_ref(), address, "/metrics").await?)));
+        nodes.push((
+            address.clone(),
+            counters(&page(way.as_ref(), address, "/metrics").await?),
+        ));
     }
     Ok(Before(nodes))
 }
@@ -39,7 +42,11 @@ pub(crate) async fn begin(way: &Arc<dyn Reach>, addresses: &[String]) -> Result<
 ///
 /// # Errors
 /// As [`begin`].
-pub(crate) async fn end(way: &Arc<dyn Reach>, before: Before, workflows: usize) -> Result<Writes, String> {
+pub(crate) async fn end(
+    way: &Arc<dyn Reach>,
+    before: Before,
+    workflows: usize,
+) -> Result<Writes, String> {
     let mut nodes = Vec::new();
     for (address, before) in before.0 {
         let now = counters(&page(way.as_ref(), &address, "/metrics").await?);
@@ -66,7 +73,13 @@ fn sum(text: &str, name: &str) -> f64 {
     let values = text.lines().filter_map(|line| {
         let rest = line.strip_prefix(name)?;
         let labels_end = rest.rfind('}').map_or(0, |at| at + 1);
-        (rest.starts_with(['{', ' '])).then(|| rest[labels_end..].split_whitespace().next()?.parse::<f64>().ok())?
+        (rest.starts_with(['{', ' '])).then(|| {
+            rest[labels_end..]
+                .split_whitespace()
+                .next()?
+                .parse::<f64>()
+                .ok()
+        })?
     });
     values.sum()
 }
@@ -74,7 +87,15 @@ fn sum(text: &str, name: &str) -> f64 {
 impl fmt::Display for Writes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let each = self.workflows.max(1) as f64;
-        for (address, Counters { entries, bytes, fsyncs }) in &self.nodes {
+        for (
+            address,
+            Counters {
+                entries,
+                bytes,
+                fsyncs,
+            },
+        ) in &self.nodes
+        {
             let [entries, bytes, fsyncs] = [entries / each, bytes / each, fsyncs / each];
             writeln!(
                 f,
@@ -96,13 +117,30 @@ mod tests {
                     mainstay_log_written_bytes_total{disk=\"a} b\"} 5\n\
                     mainstay_log_written_bytes_total{disk=\"c\"} 6.5 1700000000\n\
                     mainstay_log_fsyncs_total_of_others 9\n";
-        assert_eq!(counters(text), Counters { entries: 7.0, bytes: 11.5, fsyncs: 0.0 });
+        assert_eq!(
+            counters(text),
+            Counters {
+                entries: 7.0,
+                bytes: 11.5,
+                fsyncs: 0.0
+            }
+        );
     }
 
     #[test]
     fn what_was_written_is_told_by_workflow() {
-        let grown = Counters { entries: 30.0, bytes: 2_000.0, fsyncs: 5.0 };
-        let writes = Writes { nodes: vec![("a:1".into(), grown)], workflows: 10 };
-        assert_eq!(writes.to_string(), "log        3.00 entries, 200 bytes, 0.500 fsyncs per workflow: a:1\n");
+        let grown = Counters {
+            entries: 30.0,
+            bytes: 2_000.0,
+            fsyncs: 5.0,
+        };
+        let writes = Writes {
+            nodes: vec![("a:1".into(), grown)],
+            workflows: 10,
+        };
+        assert_eq!(
+            writes.to_string(),
+            "log        3.00 entries, 200 bytes, 0.500 fsyncs per workflow: a:1\n"
+        );
     }
 }

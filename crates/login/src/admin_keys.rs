@@ -24,9 +24,12 @@ impl AdminKeys {
             }
             let wrong = |what: &str| format!("line {}: {what}", at + 1);
             if is_api_key(hash) {
-                return Err(wrong("this is a key, and only its hash belongs here: mainstay auth hash prints it"));
+                return Err(wrong(
+                    "this is a key, and only its hash belongs here: mainstay auth hash prints it",
+                ));
             }
-            let hash = read_hash(hash).ok_or_else(|| wrong("this is not a hash as printed by mainstay auth hash"))?;
+            let hash = read_hash(hash)
+                .ok_or_else(|| wrong("this is not a hash as printed by mainstay auth hash"))?;
             keys.push((hash, name.trim().to_owned()));
         }
         Ok(Self(keys))
@@ -36,8 +39,14 @@ impl AdminKeys {
     #[must_use]
     pub fn caller(&self, key: &ApiKey) -> Option<Caller> {
         // No early exit, so the timing does not reveal which entry matched.
-        let found = self.0.iter().fold(None, |found, (hash, name)| if key.matches(hash) { Some(name) } else { found });
-        found.map(|name| Caller { key_id: key.id().to_owned(), ..Caller::admin(CallerKind::Key, name) })
+        let found = self.0.iter().fold(
+            None,
+            |found, (hash, name)| if key.matches(hash) { Some(name) } else { found },
+        );
+        found.map(|name| Caller {
+            key_id: key.id().to_owned(),
+            ..Caller::admin(CallerKind::Key, name)
+        })
     }
 }
 
@@ -45,7 +54,9 @@ fn read_hash(text: &str) -> Option<Vec<u8>> {
     if text.len() != 64 || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return None;
     }
-    (0..32).map(|at| u8::from_str_radix(&text[2 * at..2 * at + 2], 16).ok()).collect()
+    (0..32)
+        .map(|at| u8::from_str_radix(&text[2 * at..2 * at + 2], 16).ok())
+        .collect()
 }
 
 #[cfg(test)]
@@ -64,12 +75,18 @@ mod tests {
     #[test]
     fn a_key_is_known_by_its_hash() {
         let [one, other, unlisted] = [1, 2, 3].map(|n| ApiKey::new([n, n, n]));
-        let text =
-            format!("# Keys of the pipeline.\n\n{}\n{}  deploy bot # old\n", hash(&one), hash(&other).to_uppercase());
+        let text = format!(
+            "# Keys of the pipeline.\n\n{}\n{}  deploy bot # old\n",
+            hash(&one),
+            hash(&other).to_uppercase()
+        );
         let keys = AdminKeys::parse(&text).unwrap();
         let caller = |key| keys.caller(key).map(|found| (found.name, found.key_id));
         assert_eq!(caller(&one), Some(("admin-key".into(), one.id().into())));
-        assert_eq!(caller(&other), Some(("deploy bot".into(), other.id().into())));
+        assert_eq!(
+            caller(&other),
+            Some(("deploy bot".into(), other.id().into()))
+        );
         assert_eq!(caller(&unlisted), None);
     }
 
@@ -77,8 +94,15 @@ mod tests {
     fn an_error_does_not_quote_a_key() {
         let key = ApiKey::new([1, 2, 3]).reveal();
         let wrong = AdminKeys::parse(&format!("\n{key}")).unwrap_err();
-        assert!(wrong.starts_with("line 2: this is a key") && !wrong.contains(&key), "{wrong}");
-        assert!(AdminKeys::parse("abc").unwrap_err().contains("mainstay auth hash"));
+        assert!(
+            wrong.starts_with("line 2: this is a key") && !wrong.contains(&key),
+            "{wrong}"
+        );
+        assert!(
+            AdminKeys::parse("abc")
+                .unwrap_err()
+                .contains("mainstay auth hash")
+        );
         assert!(AdminKeys::parse(&"é".repeat(32)).is_err());
     }
 }

@@ -5,7 +5,9 @@ use std::path::Path;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use mainstay_access::rules::{Claims, JwtSettings, Rules, Verdict, sum};
-use mainstay_access::{ApiKey, AuthError, AuthFuture, Authenticator, Caller, CallerKind, ChangeFuture, is_api_key};
+use mainstay_access::{
+    ApiKey, AuthError, AuthFuture, Authenticator, Caller, CallerKind, ChangeFuture, is_api_key,
+};
 use mainstay_base::{Certificate, Duration, Timestamp};
 
 use crate::admin_keys::AdminKeys;
@@ -42,16 +44,31 @@ struct Setup {
 }
 
 impl Setup {
-    fn new(rules: Rules, jwt: &JwtSettings, epoch: &Arc<Epoch>, before: Option<&Self>) -> Result<Self, InvalidSetting> {
+    fn new(
+        rules: Rules,
+        jwt: &JwtSettings,
+        epoch: &Arc<Epoch>,
+        before: Option<&Self>,
+    ) -> Result<Self, InvalidSetting> {
         let wrong = |name| move |text| InvalidSetting { name, text };
         let form = jwt.permissions_regex.as_deref();
-        let permissions =
-            Permissions::new(jwt.permissions_claim.as_deref(), form).map_err(wrong("permissions_regex"))?;
+        let permissions = Permissions::new(jwt.permissions_claim.as_deref(), form)
+            .map_err(wrong("permissions_regex"))?;
         let fetcher = Fetcher::new(jwt.ca.as_deref().map(Path::new)).map_err(wrong("ca"))?;
-        let refresh = jwt.refresh.filter(|span| *span > Duration::ZERO).unwrap_or(REFRESH);
+        let refresh = jwt
+            .refresh
+            .filter(|span| *span > Duration::ZERO)
+            .unwrap_or(REFRESH);
         let before = before.map(|setup| &setup.keys);
-        let keys = KeySources::new(&jwt.key_sources, fetcher, refresh, epoch, before).map_err(wrong("key_sources"))?;
-        Ok(Self { rules, audience: jwt.audience.clone(), issuers: jwt.issuers.clone(), permissions, keys })
+        let keys = KeySources::new(&jwt.key_sources, fetcher, refresh, epoch, before)
+            .map_err(wrong("key_sources"))?;
+        Ok(Self {
+            rules,
+            audience: jwt.audience.clone(),
+            issuers: jwt.issuers.clone(),
+            permissions,
+            keys,
+        })
     }
 }
 
@@ -63,12 +80,19 @@ impl Login {
     pub fn new(rules: Rules, jwt: &JwtSettings) -> Result<Self, InvalidSetting> {
         let epoch = Arc::default();
         let setup = RwLock::new(Arc::new(Setup::new(rules, jwt, &epoch, None)?));
-        Ok(Self { setup, admin_keys: RwLock::default(), epoch })
+        Ok(Self {
+            setup,
+            admin_keys: RwLock::default(),
+            epoch,
+        })
     }
 
     /// Replaces the bootstrap admin keys.
     pub fn set_admin_keys(&self, keys: AdminKeys) {
-        *self.admin_keys.write().unwrap_or_else(PoisonError::into_inner) = keys;
+        *self
+            .admin_keys
+            .write()
+            .unwrap_or_else(PoisonError::into_inner) = keys;
         self.epoch.raise();
     }
 
@@ -125,21 +149,37 @@ impl Login {
         let setup = self.setup();
         let name = subject(claims)?.to_owned();
         let (mut grants, remarks) = setup.permissions.read(claims);
-        remarks.iter().for_each(|remark| tracing::warn!(caller = name, "{remark}"));
+        remarks
+            .iter()
+            .for_each(|remark| tracing::warn!(caller = name, "{remark}"));
         let verdicts = setup.rules.explain_claims(claims);
         log_remarks(&name, &verdicts);
         grants.extend(sum(&verdicts));
-        Ok(Caller { kind: CallerKind::Jwt, name, key_id: String::new(), grants, until })
+        Ok(Caller {
+            kind: CallerKind::Jwt,
+            name,
+            key_id: String::new(),
+            grants,
+            until,
+        })
     }
 
     fn setup(&self) -> Arc<Setup> {
-        self.setup.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.setup
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
     }
 
     fn authenticate_admin_key(&self, text: &str) -> Result<Caller, AuthError> {
         let rejected = |reason: String| AuthError::Rejected(reason);
-        let key = ApiKey::parse(text).map_err(|problem| rejected(format!("malformed API key: {problem}")))?;
-        let caller = self.admin_keys.read().unwrap_or_else(PoisonError::into_inner).caller(&key);
+        let key = ApiKey::parse(text)
+            .map_err(|problem| rejected(format!("malformed API key: {problem}")))?;
+        let caller = self
+            .admin_keys
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .caller(&key);
         caller.ok_or_else(|| rejected(format!("there is no API key with the id {}", key.id())))
     }
 
@@ -149,7 +189,9 @@ impl Login {
         }
         let setup = self.setup();
         if setup.keys.is_empty() {
-            return Err(AuthError::Rejected("JWTs are not accepted: no --jwt-key-source is set".into()));
+            return Err(AuthError::Rejected(
+                "JWTs are not accepted: no --jwt-key-source is set".into(),
+            ));
         }
         let token = Token::read(text)?;
         // Check the claims first, so that a token that can never be valid triggers no JWKS fetch.
@@ -162,16 +204,25 @@ impl Login {
 
 fn log_remarks(caller: &str, verdicts: &[Verdict<'_>]) {
     for verdict in verdicts {
-        verdict.remarks.iter().for_each(|remark| tracing::warn!(caller, rule = verdict.line, "{remark}"));
+        verdict
+            .remarks
+            .iter()
+            .for_each(|remark| tracing::warn!(caller, rule = verdict.line, "{remark}"));
     }
 }
 
 /// The caller name for a certificate: its first non-empty common name, URI, DNS name or organisation.
 #[must_use]
 pub fn name_of(certificate: &Certificate) -> String {
-    let names = [&certificate.common_name].into_iter().chain(&certificate.uris).chain(&certificate.dns_names);
-    let name = names.chain(&certificate.organisations).find(|name| !name.is_empty());
-    name.cloned().unwrap_or_else(|| "a certificate without a name".into())
+    let names = [&certificate.common_name]
+        .into_iter()
+        .chain(&certificate.uris)
+        .chain(&certificate.dns_names);
+    let name = names
+        .chain(&certificate.organisations)
+        .find(|name| !name.is_empty());
+    name.cloned()
+        .unwrap_or_else(|| "a certificate without a name".into())
 }
 
 impl Authenticator for Login {
@@ -186,7 +237,13 @@ impl Authenticator for Login {
         log_remarks(&name, &verdicts);
         let grants = sum(&verdicts);
         let until = Some(certificate.not_after);
-        let caller = Caller { kind: CallerKind::Certificate, name, key_id: String::new(), grants, until };
+        let caller = Caller {
+            kind: CallerKind::Certificate,
+            name,
+            key_id: String::new(),
+            grants,
+            until,
+        };
         (!caller.grants.is_empty()).then_some(caller)
     }
 

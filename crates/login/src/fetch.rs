@@ -46,10 +46,17 @@ impl Address {
     /// # Errors
     /// If it is neither `https:` nor `http:` nor `file:`.
     pub fn parse(text: &str) -> Result<Self, Problem> {
-        let Some(path) = text.strip_prefix("file:") else { return Web::parse(text).map(Self::Web) };
-        let path = path.strip_prefix("//localhost").or_else(|| path.strip_prefix("//")).unwrap_or(path);
+        let Some(path) = text.strip_prefix("file:") else {
+            return Web::parse(text).map(Self::Web);
+        };
+        let path = path
+            .strip_prefix("//localhost")
+            .or_else(|| path.strip_prefix("//"))
+            .unwrap_or(path);
         if !path.starts_with('/') {
-            return Err(format!("{text} needs an absolute path, as in file:///etc/mainstay/keys.json"));
+            return Err(format!(
+                "{text} needs an absolute path, as in file:///etc/mainstay/keys.json"
+            ));
         }
         let path = percent_encoding::percent_decode_str(path).decode_utf8_lossy();
         Ok(Self::File(PathBuf::from(path.into_owned())))
@@ -62,16 +69,27 @@ impl Web {
     /// # Errors
     /// If it is neither `https:` nor `http:`.
     pub fn parse(text: &str) -> Result<Self, Problem> {
-        let uri: Uri = text.parse().map_err(|error| format!("{text:?} is not a valid URL: {error}"))?;
+        let uri: Uri = text
+            .parse()
+            .map_err(|error| format!("{text:?} is not a valid URL: {error}"))?;
         let has_tls = match uri.scheme_str() {
             Some("https") => true,
             Some("http") => false,
-            _ => return Err(format!("{text:?} must begin with https://, http:// or file:///")),
+            _ => {
+                return Err(format!(
+                    "{text:?} must begin with https://, http:// or file:///"
+                ));
+            }
         };
-        let Some(authority) = uri.authority() else { return Err(format!("{text:?} has no host")) };
+        let Some(authority) = uri.authority() else {
+            return Err(format!("{text:?} has no host"));
+        };
         if authority.as_str().contains('@') {
             // Do not quote the URL: it may hold a password.
-            return Err(format!("the URL for {} contains a user name; remove it", authority.host()));
+            return Err(format!(
+                "the URL for {} contains a user name; remove it",
+                authority.host()
+            ));
         }
         let host = authority.host().to_owned();
         Ok(Self { uri, host, has_tls })
@@ -85,7 +103,10 @@ impl Web {
 
     fn is_loopback(&self) -> bool {
         let host = self.host.trim_matches(['[', ']']);
-        host == "localhost" || host.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback())
+        host == "localhost"
+            || host
+                .parse()
+                .is_ok_and(|ip: std::net::IpAddr| ip.is_loopback())
     }
 
     /// Resolves a redirect. A downgrade from HTTPS is an error.
@@ -98,13 +119,18 @@ impl Web {
             _ => Self::parse(location)?,
         };
         if self.has_tls && !next.has_tls {
-            return Err(format!("{} redirects to an unencrypted URL, {}", self.uri, next.uri));
+            return Err(format!(
+                "{} redirects to an unencrypted URL, {}",
+                self.uri, next.uri
+            ));
         }
         Ok(next)
     }
 
     fn host_and_port(&self) -> &str {
-        self.uri.authority().map_or("", |authority| authority.as_str())
+        self.uri
+            .authority()
+            .map_or("", |authority| authority.as_str())
     }
 }
 
@@ -129,11 +155,31 @@ impl Fetcher {
     /// If the file cannot be used.
     pub fn new(ca_file: Option<&Path>) -> Result<Self, Problem> {
         // Requests are minutes apart.
-        let options = Options { ca_file: ca_file.map(Path::to_owned), ..Options::default() };
-        let names = ["HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy", "ALL_PROXY", "all_proxy"];
+        let options = Options {
+            ca_file: ca_file.map(Path::to_owned),
+            ..Options::default()
+        };
+        let names = [
+            "HTTPS_PROXY",
+            "https_proxy",
+            "HTTP_PROXY",
+            "http_proxy",
+            "ALL_PROXY",
+            "all_proxy",
+        ];
         let has_proxy = names.iter().any(|name| std::env::var_os(name).is_some());
-        let direct = has_proxy.then(|| Client::new(Options { ignores_proxy: true, ..options.clone() })).transpose()?;
-        Ok(Self { client: Arc::new(Client::new(options)?), direct: direct.map(|client| Arc::new(client) as _) })
+        let direct = has_proxy
+            .then(|| {
+                Client::new(Options {
+                    ignores_proxy: true,
+                    ..options.clone()
+                })
+            })
+            .transpose()?;
+        Ok(Self {
+            client: Arc::new(Client::new(options)?),
+            direct: direct.map(|client| Arc::new(client) as _),
+        })
     }
 
     /// Reads a file or sends a GET request, following redirects.
@@ -149,9 +195,14 @@ impl Fetcher {
             let mut at = web.clone();
             for _ in 0..=REDIRECTS_MAX {
                 let response = self.exchange(&at, Request::get("/"), Bytes::new()).await?;
-                match (response.status(), response.headers().get(LOCATION).map(|text| text.to_str())) {
+                match (
+                    response.status(),
+                    response.headers().get(LOCATION).map(|text| text.to_str()),
+                ) {
                     (StatusCode::OK, _) => return Ok(response.into_body()),
-                    (status, Some(Ok(location))) if status.is_redirection() => at = at.redirected(location)?,
+                    (status, Some(Ok(location))) if status.is_redirection() => {
+                        at = at.redirected(location)?
+                    }
                     (status, _) => return Err(format!("{at} returned {status}")),
                 }
             }
@@ -164,16 +215,31 @@ impl Fetcher {
     ///
     /// # Errors
     /// On a connection error, an oversized response or a timeout.
-    pub async fn send(&self, web: &Web, request: Builder, body: String) -> Result<Response<Bytes>, Problem> {
+    pub async fn send(
+        &self,
+        web: &Web,
+        request: Builder,
+        body: String,
+    ) -> Result<Response<Bytes>, Problem> {
         with_timeout(web, self.exchange(web, request, body.into())).await
     }
 
-    async fn exchange(&self, web: &Web, request: Builder, body: Bytes) -> Result<Response<Bytes>, Problem> {
-        let request = request.uri(web.uri.clone()).header(ACCEPT, "application/json").body(body);
-        let request = request.map_err(|error| format!("the request for {web} is invalid: {error}"))?;
+    async fn exchange(
+        &self,
+        web: &Web,
+        request: Builder,
+        body: Bytes,
+    ) -> Result<Response<Bytes>, Problem> {
+        let request = request
+            .uri(web.uri.clone())
+            .header(ACCEPT, "application/json")
+            .body(body);
+        let request =
+            request.map_err(|error| format!("the request for {web} is invalid: {error}"))?;
         let mut response = self.client.send(request.clone(), SIZE_MAX).await;
         // Release 0.1.1 used no proxy, and that of its environment may not reach the provider.
-        if let (Err(HttpError::Transport(why)), Some(direct), false) = (&response, &self.direct, web.is_loopback())
+        if let (Err(HttpError::Transport(why)), Some(direct), false) =
+            (&response, &self.direct, web.is_loopback())
             && let Ok(answer) = direct.send(request, SIZE_MAX).await
         {
             tracing::warn!(
@@ -192,9 +258,19 @@ impl Fetcher {
     }
 }
 
-async fn with_timeout<T>(web: &Web, response: impl Future<Output = Result<T, Problem>>) -> Result<T, Problem> {
-    let late = |_| Err(format!("{web} did not respond within {} s", TIMEOUT.as_secs()));
-    tokio::time::timeout(TIMEOUT, response).await.unwrap_or_else(late)
+async fn with_timeout<T>(
+    web: &Web,
+    response: impl Future<Output = Result<T, Problem>>,
+) -> Result<T, Problem> {
+    let late = |_| {
+        Err(format!(
+            "{web} did not respond within {} s",
+            TIMEOUT.as_secs()
+        ))
+    };
+    tokio::time::timeout(TIMEOUT, response)
+        .await
+        .unwrap_or_else(late)
 }
 
 fn read(path: &Path) -> Result<Bytes, Problem> {
@@ -205,10 +281,16 @@ fn read(path: &Path) -> Result<Bytes, Problem> {
     }
     let mut content = Vec::new();
     let file = std::fs::File::open(path).map_err(failed)?;
-    file.take(SIZE_MAX as u64 + 1).read_to_end(&mut content).map_err(failed)?;
+    file.take(SIZE_MAX as u64 + 1)
+        .read_to_end(&mut content)
+        .map_err(failed)?;
     match content.len() {
         ..=SIZE_MAX => Ok(content.into()),
-        _ => Err(format!("{} is larger than {} MiB", path.display(), SIZE_MAX >> 20)),
+        _ => Err(format!(
+            "{} is larger than {} MiB",
+            path.display(),
+            SIZE_MAX >> 20
+        )),
     }
 }
 
@@ -219,7 +301,8 @@ mod tests {
     #[test]
     fn addresses_are_read() {
         let file = |text| {
-            Address::parse(text).map(|address| matches!(address, Address::File(path) if path == Path::new("/a b")))
+            Address::parse(text)
+                .map(|address| matches!(address, Address::File(path) if path == Path::new("/a b")))
         };
         for text in ["file:///a%20b", "file:/a%20b", "file://localhost/a%20b"] {
             assert_eq!(file(text), Ok(true), "{text}");
@@ -231,14 +314,22 @@ mod tests {
         assert!(!secret.contains("hush"), "{secret}");
         let open = |text| Web::parse(text).unwrap().is_insecure();
         assert!(open("http://login.example/") && !open("https://login.example/"));
-        assert!(!open("http://127.0.0.1:1/") && !open("http://[::1]/") && !open("http://localhost/"));
+        assert!(
+            !open("http://127.0.0.1:1/") && !open("http://[::1]/") && !open("http://localhost/")
+        );
     }
 
     #[test]
     fn a_redirect_cannot_downgrade_to_http() {
         let from = Web::parse("https://a.example:444/x").unwrap();
-        assert_eq!(from.redirected("/y?z").unwrap().to_string(), "https://a.example:444/y?z");
-        assert_eq!(from.redirected("https://b.example/").unwrap().host, "b.example");
+        assert_eq!(
+            from.redirected("/y?z").unwrap().to_string(),
+            "https://a.example:444/y?z"
+        );
+        assert_eq!(
+            from.redirected("https://b.example/").unwrap().host,
+            "b.example"
+        );
         assert!(from.redirected("http://a.example/").is_err() && from.redirected("y").is_err());
     }
 }

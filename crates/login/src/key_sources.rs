@@ -90,20 +90,39 @@ fn parse_jwks(content: &[u8]) -> Result<Vec<Key>, Problem> {
     struct Set {
         keys: Vec<Value>,
     }
-    let set: Set = serde_json::from_slice(content).map_err(|error| format!("is not a JWKS document: {error}"))?;
-    let keys = set.keys.into_iter().filter_map(|key| parse_jwk(&serde_json::from_value(normalized(key)).ok()?));
+    let set: Set = serde_json::from_slice(content)
+        .map_err(|error| format!("is not a JWKS document: {error}"))?;
+    let keys = set
+        .keys
+        .into_iter()
+        .filter_map(|key| parse_jwk(&serde_json::from_value(normalized(key)).ok()?));
     let keys: Vec<Key> = keys.take(KEYS_MAX).collect();
-    if keys.is_empty() { Err("has no supported signing key".into()) } else { Ok(keys) }
+    if keys.is_empty() {
+        Err("has no supported signing key".into())
+    } else {
+        Ok(keys)
+    }
 }
 
 /// Rewrites the numbers of a key as RFC 7518 requires. Some providers use padded or standard Base64, or keep the sign
 /// byte of an RSA modulus. Coordinates have a fixed length, so their leading zeros stay.
 fn normalized(mut key: Value) -> Value {
     for (name, is_integer) in [("n", true), ("e", true), ("x", false), ("y", false)] {
-        let Some(Value::String(text)) = key.get_mut(name) else { continue };
-        let url_safe = text.trim_end_matches('=').replace('+', "-").replace('/', "_");
-        let Ok(bytes) = URL_SAFE_NO_PAD.decode(url_safe) else { continue };
-        let zeros = if is_integer { bytes.iter().take_while(|byte| **byte == 0).count() } else { 0 };
+        let Some(Value::String(text)) = key.get_mut(name) else {
+            continue;
+        };
+        let url_safe = text
+            .trim_end_matches('=')
+            .replace('+', "-")
+            .replace('/', "_");
+        let Ok(bytes) = URL_SAFE_NO_PAD.decode(url_safe) else {
+            continue;
+        };
+        let zeros = if is_integer {
+            bytes.iter().take_while(|byte| **byte == 0).count()
+        } else {
+            0
+        };
         *text = URL_SAFE_NO_PAD.encode(&bytes[zeros..]);
     }
     key
@@ -121,12 +140,23 @@ fn parse_jwk(key: &Jwk) -> Option<Key> {
             Algorithm::PS384,
             Algorithm::PS512,
         ],
-        AlgorithmParameters::EllipticCurve(key) if key.curve == EllipticCurve::P256 => &[Algorithm::ES256],
-        AlgorithmParameters::EllipticCurve(key) if key.curve == EllipticCurve::P384 => &[Algorithm::ES384],
-        AlgorithmParameters::OctetKeyPair(key) if key.curve == EllipticCurve::Ed25519 => &[Algorithm::EdDSA],
+        AlgorithmParameters::EllipticCurve(key) if key.curve == EllipticCurve::P256 => {
+            &[Algorithm::ES256]
+        }
+        AlgorithmParameters::EllipticCurve(key) if key.curve == EllipticCurve::P384 => {
+            &[Algorithm::ES384]
+        }
+        AlgorithmParameters::OctetKeyPair(key) if key.curve == EllipticCurve::Ed25519 => {
+            &[Algorithm::EdDSA]
+        }
         _ => return None,
     };
-    if key.common.public_key_use.as_ref().is_some_and(|purpose| *purpose != PublicKeyUse::Signature) {
+    if key
+        .common
+        .public_key_use
+        .as_ref()
+        .is_some_and(|purpose| *purpose != PublicKeyUse::Signature)
+    {
         return None;
     }
     let algorithms = match key.common.key_algorithm {
@@ -137,7 +167,11 @@ fn parse_jwk(key: &Jwk) -> Option<Key> {
             &all[at..=at]
         }
     };
-    Some(Key { id: key.common.key_id.clone(), algorithms, key: DecodingKey::from_jwk(key).ok()? })
+    Some(Key {
+        id: key.common.key_id.clone(),
+        algorithms,
+        key: DecodingKey::from_jwk(key).ok()?,
+    })
 }
 
 impl Source {
@@ -145,7 +179,8 @@ impl Source {
     async fn fetch(&self, fetcher: &Fetcher, now: Timestamp) {
         lock(&self.state).tried = Some(now);
         let read = fetcher.get(&self.address).await.and_then(|content| {
-            let keys = parse_jwks(&content).map_err(|problem| format!("{} {problem}", self.text))?;
+            let keys =
+                parse_jwks(&content).map_err(|problem| format!("{} {problem}", self.text))?;
             Ok((content, keys))
         });
         let mut state = lock(&self.state);
@@ -176,7 +211,9 @@ impl Source {
     /// Whether the minimum interval since the last fetch has passed.
     fn may_fetch(&self, now: Timestamp) -> bool {
         // Setting the clock back also ends the interval.
-        lock(&self.state).tried.is_none_or(|tried| now < tried || now - tried >= FETCH_INTERVAL_MIN)
+        lock(&self.state)
+            .tried
+            .is_none_or(|tried| now < tried || now - tried >= FETCH_INTERVAL_MIN)
     }
 
     /// Whether a periodic refresh is due.
@@ -184,7 +221,9 @@ impl Source {
         let state = lock(&self.state);
         // This includes a fetch that was cancelled.
         let failed = state.fetched.is_none() || state.fetched != state.tried;
-        let old = state.fetched.is_some_and(|fetched| now < fetched || now - fetched >= refresh);
+        let old = state
+            .fetched
+            .is_some_and(|fetched| now < fetched || now - fetched >= refresh);
         failed || old || matches!(self.address, Address::File(_))
     }
 }
@@ -202,14 +241,30 @@ impl KeySources {
         before: Option<&Self>,
     ) -> Result<Self, Problem> {
         let source = |text: &String| {
-            if let Some(same) = before.and_then(|before| before.sources.iter().find(|source| source.text == *text)) {
+            if let Some(same) =
+                before.and_then(|before| before.sources.iter().find(|source| source.text == *text))
+            {
                 return Ok(same.clone());
             }
             let (address, epoch) = (Address::parse(text)?, epoch.clone());
-            Ok(Arc::new(Source { text: text.clone(), address, epoch, state: Mutex::default() }))
+            Ok(Arc::new(Source {
+                text: text.clone(),
+                address,
+                epoch,
+                state: Mutex::default(),
+            }))
         };
-        let sources = addresses.iter().map(source).collect::<Result<_, Problem>>()?;
-        Ok(Self { sources, fetcher, refresh, fetching: tokio::sync::Mutex::default(), missing: Mutex::default() })
+        let sources = addresses
+            .iter()
+            .map(source)
+            .collect::<Result<_, Problem>>()?;
+        Ok(Self {
+            sources,
+            fetcher,
+            refresh,
+            fetching: tokio::sync::Mutex::default(),
+            missing: Mutex::default(),
+        })
     }
 
     /// Whether there are none.
@@ -221,17 +276,26 @@ impl KeySources {
     /// The URLs that are open to a man in the middle.
     pub fn insecure_urls(&self) -> impl Iterator<Item = &str> {
         let open = |source: &&Arc<Source>| matches!(&source.address, Address::Web(web) if web.is_insecure());
-        self.sources.iter().filter(open).map(|source| source.text.as_str())
+        self.sources
+            .iter()
+            .filter(open)
+            .map(|source| source.text.as_str())
     }
 
     /// The errors of sources whose last fetch failed.
     pub fn problems(&self) -> Vec<Problem> {
-        self.sources.iter().filter_map(|source| lock(&source.state).problem.clone()).collect()
+        self.sources
+            .iter()
+            .filter_map(|source| lock(&source.state).problem.clone())
+            .collect()
     }
 
     /// Refreshes the sources that are due. Call it every few seconds.
     pub async fn refresh(&self, now: Timestamp) {
-        let due = self.sources.iter().filter(|source| source.may_fetch(now) && source.is_due(now, self.refresh));
+        let due = self
+            .sources
+            .iter()
+            .filter(|source| source.may_fetch(now) && source.is_due(now, self.refresh));
         join_all(due.map(|source| source.fetch(&self.fetcher, now))).await;
     }
 
@@ -239,15 +303,28 @@ impl KeySources {
     ///
     /// # Errors
     /// If the signature cannot be verified now.
-    pub(crate) async fn check(&self, signed: &SignedMessage<'_>, now: Timestamp) -> Result<Verification, Problem> {
+    pub(crate) async fn check(
+        &self,
+        signed: &SignedMessage<'_>,
+        now: Timestamp,
+    ) -> Result<Verification, Problem> {
         let verification = self.verify_cached(signed);
         if verification != Verification::UnknownKey {
             return Ok(verification);
         }
         let _fetching = self.fetching.lock().await;
-        let fetchable: Vec<&Arc<Source>> = self.sources.iter().filter(|source| source.may_fetch(now)).collect();
+        let fetchable: Vec<&Arc<Source>> = self
+            .sources
+            .iter()
+            .filter(|source| source.may_fetch(now))
+            .collect();
         let fetched_all = fetchable.len() == self.sources.len();
-        join_all(fetchable.into_iter().map(|source| source.fetch(&self.fetcher, now))).await;
+        join_all(
+            fetchable
+                .into_iter()
+                .map(|source| source.fetch(&self.fetcher, now)),
+        )
+        .await;
         let verification = self.verify_cached(signed);
         if verification != Verification::UnknownKey {
             return Ok(verification);
@@ -275,20 +352,34 @@ impl KeySources {
     fn verify_cached(&self, signed: &SignedMessage<'_>) -> Verification {
         let mut wrong = None;
         for source in &self.sources {
-            let Some(keys) = lock(&source.state).keys.clone() else { continue };
-            for key in keys.iter().filter(|key| signed.key.is_none() || key.id.as_deref() == signed.key) {
+            let Some(keys) = lock(&source.state).keys.clone() else {
+                continue;
+            };
+            for key in keys
+                .iter()
+                .filter(|key| signed.key.is_none() || key.id.as_deref() == signed.key)
+            {
                 if !key.algorithms.contains(&signed.algorithm) {
-                    wrong.get_or_insert_with(|| format!("its key does not allow the algorithm {:?}", signed.algorithm));
+                    wrong.get_or_insert_with(|| {
+                        format!(
+                            "its key does not allow the algorithm {:?}",
+                            signed.algorithm
+                        )
+                    });
                     continue;
                 }
                 let message = signed.message.as_bytes();
-                if crypto::verify(signed.signature, message, &key.key, signed.algorithm).is_ok_and(|good| good) {
+                if crypto::verify(signed.signature, message, &key.key, signed.algorithm)
+                    .is_ok_and(|good| good)
+                {
                     return Verification::Valid;
                 }
                 wrong = Some("its signature is invalid".to_owned());
             }
         }
         // Without a key id, the right key may be one that is not cached yet.
-        wrong.filter(|_| signed.key.is_some()).map_or(Verification::UnknownKey, Verification::Invalid)
+        wrong
+            .filter(|_| signed.key.is_some())
+            .map_or(Verification::UnknownKey, Verification::Invalid)
     }
 }

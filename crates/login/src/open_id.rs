@@ -113,7 +113,9 @@ pub struct OpenId {
 /// Redacts the client secret.
 impl fmt::Debug for OpenId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("OpenId").field("issuer", &self.settings.issuer).finish_non_exhaustive()
+        f.debug_struct("OpenId")
+            .field("issuer", &self.settings.issuer)
+            .finish_non_exhaustive()
     }
 }
 
@@ -125,7 +127,11 @@ impl OpenId {
     pub fn new(settings: OpenIdSettings) -> Result<Self, Problem> {
         Web::parse(&settings.issuer)?;
         let fetcher = Fetcher::new(settings.ca_file.as_deref())?;
-        Ok(Self { settings, fetcher, provider: Mutex::default() })
+        Ok(Self {
+            settings,
+            fetcher,
+            provider: Mutex::default(),
+        })
     }
 
     /// The provider's host, for display.
@@ -153,7 +159,9 @@ impl OpenId {
     ) -> Result<AuthorizationRequest, AuthError> {
         let provider = self.discover(now).await?;
         let [state, nonce, verifier] = [random()?, random()?, random()?];
-        let scopes = ["openid"].into_iter().chain(self.settings.scopes.iter().map(String::as_str));
+        let scopes = ["openid"]
+            .into_iter()
+            .chain(self.settings.scopes.iter().map(String::as_str));
         let query = form(&[
             ("response_type", "code"),
             ("client_id", &self.settings.client_id),
@@ -161,15 +169,26 @@ impl OpenId {
             ("scope", &scopes.collect::<Vec<_>>().join(" ")),
             ("state", &state),
             ("nonce", &nonce),
-            ("code_challenge", &URL_SAFE_NO_PAD.encode(digest(&SHA256, verifier.as_bytes()))),
+            (
+                "code_challenge",
+                &URL_SAFE_NO_PAD.encode(digest(&SHA256, verifier.as_bytes())),
+            ),
             ("code_challenge_method", "S256"),
         ]);
         let address = &provider.discovery.authorization_endpoint;
-        let address = format!("{address}{}{query}", if address.contains('?') { '&' } else { '?' });
+        let address = format!(
+            "{address}{}{query}",
+            if address.contains('?') { '&' } else { '?' }
+        );
         Ok(AuthorizationRequest {
             address,
             state,
-            pending: PendingLogin { nonce, verifier, to, since_ns: now.as_nanos() },
+            pending: PendingLogin {
+                nonce,
+                verifier,
+                to,
+                since_ns: now.as_nanos(),
+            },
         })
     }
 
@@ -186,12 +205,18 @@ impl OpenId {
         now: Timestamp,
     ) -> Result<Claims, AuthError> {
         let provider = self.discover(now).await?;
-        let tokens = self.redeem(&provider.discovery, pending, redirect_uri, code).await?;
+        let tokens = self
+            .redeem(&provider.discovery, pending, redirect_uri, code)
+            .await?;
         let token = Token::read(&tokens.id_token)?;
         token.check_claims(Some(&self.settings.client_id), now)?;
-        let expected = [("iss", &provider.discovery.issuer), ("nonce", &pending.nonce)];
-        if let Some((name, _)) =
-            expected.into_iter().find(|(name, value)| token.claims.get(*name) != Some(&(*value).as_str().into()))
+        let expected = [
+            ("iss", &provider.discovery.issuer),
+            ("nonce", &pending.nonce),
+        ];
+        if let Some((name, _)) = expected
+            .into_iter()
+            .find(|(name, value)| token.claims.get(*name) != Some(&(*value).as_str().into()))
         {
             return Err(AuthError::Rejected(format!(
                 "the ID token belongs to another login: its {name} does not match"
@@ -199,7 +224,9 @@ impl OpenId {
         }
         token.check_signature(&provider.keys, now).await?;
         let mut userinfo = Claims::new();
-        if let (Some(address), Some(access_token)) = (&provider.discovery.userinfo_endpoint, &tokens.access_token) {
+        if let (Some(address), Some(access_token)) =
+            (&provider.discovery.userinfo_endpoint, &tokens.access_token)
+        {
             match self.userinfo(address, access_token, &token.claims).await {
                 Ok(claims) => userinfo = claims,
                 Err(problem) => tracing::warn!("{problem}; using only the ID token's claims"),
@@ -224,36 +251,55 @@ impl OpenId {
         ];
         let id = &self.settings.client_id;
         let known = discovery.token_endpoint_auth_methods_supported.as_deref();
-        let by_header = known.is_none_or(|known| known.iter().any(|method| method == "client_secret_basic"));
-        let mut request = Request::post("/").header(CONTENT_TYPE, "application/x-www-form-urlencoded");
+        let by_header =
+            known.is_none_or(|known| known.iter().any(|method| method == "client_secret_basic"));
+        let mut request =
+            Request::post("/").header(CONTENT_TYPE, "application/x-www-form-urlencoded");
         match &self.settings.client_secret {
             Some(secret) if by_header => {
                 let pair = STANDARD.encode(format!("{}:{}", encoded(id), encoded(secret)));
-                request = request.header(AUTHORIZATION, sensitive_header(&format!("Basic {pair}"))?);
+                request =
+                    request.header(AUTHORIZATION, sensitive_header(&format!("Basic {pair}"))?);
             }
             Some(secret) => fields.extend([("client_id", id.as_str()), ("client_secret", secret)]),
             None => fields.push(("client_id", id)),
         }
         let address = &discovery.token_endpoint;
-        let response = self.fetcher.send(&web(address)?, request, form(&fields)).await.map_err(unavailable)?;
+        let response = self
+            .fetcher
+            .send(&web(address)?, request, form(&fields))
+            .await
+            .map_err(unavailable)?;
         match response.status() {
-            StatusCode::OK => serde_json::from_slice(response.body())
-                .map_err(|error| AuthError::Rejected(format!("{address} sent no ID token: {error}"))),
-            status if status.is_server_error() => Err(AuthError::Unavailable(format!("{address} returned {status}"))),
-            status => {
-                Err(AuthError::Rejected(format!("{address} returned {status}: {}", oauth_error(response.body()))))
-            }
+            StatusCode::OK => serde_json::from_slice(response.body()).map_err(|error| {
+                AuthError::Rejected(format!("{address} sent no ID token: {error}"))
+            }),
+            status if status.is_server_error() => Err(AuthError::Unavailable(format!(
+                "{address} returned {status}"
+            ))),
+            status => Err(AuthError::Rejected(format!(
+                "{address} returned {status}: {}",
+                oauth_error(response.body())
+            ))),
         }
     }
 
     /// The claims of the UserInfo endpoint: many providers put little more than the subject into the ID token.
-    async fn userinfo(&self, address: &str, access_token: &str, id_token: &Claims) -> Result<Claims, Problem> {
+    async fn userinfo(
+        &self,
+        address: &str,
+        access_token: &str,
+        id_token: &Claims,
+    ) -> Result<Claims, Problem> {
         let text = |error| match error {
             AuthError::Rejected(text) | AuthError::Unavailable(text) => text,
         };
         let header = sensitive_header(&format!("Bearer {access_token}")).map_err(text)?;
         let request = Request::get("/").header(AUTHORIZATION, header);
-        let response = self.fetcher.send(&Web::parse(address)?, request, String::new()).await;
+        let response = self
+            .fetcher
+            .send(&Web::parse(address)?, request, String::new())
+            .await;
         let response = response.map_err(unavailable).map_err(text)?;
         let claims: Claims = serde_json::from_slice(response.body()).unwrap_or_default();
         if response.status() != StatusCode::OK || claims.get("sub") != id_token.get("sub") {
@@ -264,14 +310,24 @@ impl OpenId {
 
     async fn discover(&self, now: Timestamp) -> Result<Arc<ProviderMetadata>, AuthError> {
         let before = lock(&self.provider).clone();
-        if let Some(known) = before.as_ref().filter(|known| now - known.at < DISCOVERY_TTL) {
+        if let Some(known) = before
+            .as_ref()
+            .filter(|known| now - known.at < DISCOVERY_TTL)
+        {
             return Ok(known.clone());
         }
         let issuer = self.settings.issuer.trim_end_matches('/');
         let address = format!("{issuer}{DISCOVERY_PATH}");
-        let text = self.fetcher.get(&Address::Web(web(&address)?)).await.map_err(unavailable)?;
-        let discovery: DiscoveryDocument = serde_json::from_slice(&text)
-            .map_err(|error| AuthError::Unavailable(format!("{address} is not an OIDC discovery document: {error}")))?;
+        let text = self
+            .fetcher
+            .get(&Address::Web(web(&address)?))
+            .await
+            .map_err(unavailable)?;
+        let discovery: DiscoveryDocument = serde_json::from_slice(&text).map_err(|error| {
+            AuthError::Unavailable(format!(
+                "{address} is not an OIDC discovery document: {error}"
+            ))
+        })?;
         if discovery.issuer.trim_end_matches('/') != issuer {
             let told = &discovery.issuer;
             return Err(AuthError::Unavailable(format!(
@@ -279,8 +335,13 @@ impl OpenId {
             )));
         }
         let (sources, epoch) = ([discovery.jwks_uri.clone()], Arc::default());
-        let keys = KeySources::new(&sources, self.fetcher.clone(), DISCOVERY_TTL, &epoch, None).map_err(unavailable)?;
-        let provider = Arc::new(ProviderMetadata { at: now, discovery, keys });
+        let keys = KeySources::new(&sources, self.fetcher.clone(), DISCOVERY_TTL, &epoch, None)
+            .map_err(unavailable)?;
+        let provider = Arc::new(ProviderMetadata {
+            at: now,
+            discovery,
+            keys,
+        });
         *lock(&self.provider) = Some(provider.clone());
         Ok(provider)
     }
@@ -301,8 +362,9 @@ fn merge_claims(mut id_token: Claims, mut userinfo: Claims) -> Claims {
 }
 
 fn random() -> Result<String, AuthError> {
-    let bytes =
-        new_secret().ok_or_else(|| AuthError::Unavailable("the system's random number generator failed".into()))?;
+    let bytes = new_secret().ok_or_else(|| {
+        AuthError::Unavailable("the system's random number generator failed".into())
+    })?;
     Ok(URL_SAFE_NO_PAD.encode(bytes))
 }
 
@@ -317,8 +379,11 @@ fn unavailable(problem: Problem) -> AuthError {
 
 /// A header value that is marked sensitive, so that logs redact it.
 fn sensitive_header(text: &str) -> Result<HeaderValue, AuthError> {
-    let value = HeaderValue::from_str(text)
-        .map_err(|_| AuthError::Rejected("a secret contains characters that are invalid in an HTTP header".into()));
+    let value = HeaderValue::from_str(text).map_err(|_| {
+        AuthError::Rejected(
+            "a secret contains characters that are invalid in an HTTP header".into(),
+        )
+    });
     value.map(|mut value| {
         value.set_sensitive(true);
         value
@@ -326,7 +391,9 @@ fn sensitive_header(text: &str) -> Result<HeaderValue, AuthError> {
 }
 
 fn form(fields: &[(&str, &str)]) -> String {
-    form_urlencoded::Serializer::new(String::new()).extend_pairs(fields).finish()
+    form_urlencoded::Serializer::new(String::new())
+        .extend_pairs(fields)
+        .finish()
 }
 
 fn encoded(text: &str) -> String {
@@ -336,6 +403,16 @@ fn encoded(text: &str) -> String {
 /// The `error` and `error_description` of an OAuth error response.
 fn oauth_error(response: &Bytes) -> String {
     let told: serde_json::Value = serde_json::from_slice(response).unwrap_or_default();
-    let text = |name: &str| told.get(name).and_then(|text| text.as_str()).unwrap_or_default().to_owned();
-    [text("error"), text("error_description")].join(" ").trim().chars().take(200).collect()
+    let text = |name: &str| {
+        told.get(name)
+            .and_then(|text| text.as_str())
+            .unwrap_or_default()
+            .to_owned()
+    };
+    [text("error"), text("error_description")]
+        .join(" ")
+        .trim()
+        .chars()
+        .take(200)
+        .collect()
 }

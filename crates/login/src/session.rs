@@ -73,7 +73,9 @@ pub fn may_open(since: Timestamp, now: Timestamp) -> bool {
 pub fn seal(secret: &[u8], purpose: Purpose, content: &impl Serialize) -> Option<String> {
     let key = RandomizedNonceKey::new(&AES_256_GCM, secret).ok()?;
     let mut sealed = serde_json::to_vec(content).ok()?;
-    let nonce = key.seal_in_place_append_tag(Aad::from(purpose.name()), &mut sealed).ok()?;
+    let nonce = key
+        .seal_in_place_append_tag(Aad::from(purpose.name()), &mut sealed)
+        .ok()?;
     sealed.extend_from_slice(nonce.as_ref());
     Some(URL_SAFE_NO_PAD.encode(sealed))
 }
@@ -85,7 +87,9 @@ pub fn open<T: DeserializeOwned>(secret: &[u8], purpose: Purpose, text: &str) ->
     let mut sealed = URL_SAFE_NO_PAD.decode(text).ok()?;
     let nonce = sealed.split_off(sealed.len().checked_sub(NONCE_LEN)?);
     let nonce = Nonce::try_assume_unique_for_key(&nonce).ok()?;
-    let content = key.open_in_place(nonce, Aad::from(purpose.name()), &mut sealed).ok()?;
+    let content = key
+        .open_in_place(nonce, Aad::from(purpose.name()), &mut sealed)
+        .ok()?;
     serde_json::from_slice(content).ok()
 }
 
@@ -124,7 +128,10 @@ impl Session {
             kind: caller.kind.name().into(),
             name: caller.name.clone(),
             shown: String::new(),
-            grants: minimal(&caller.grants).iter().map(ToString::to_string).collect(),
+            grants: minimal(&caller.grants)
+                .iter()
+                .map(ToString::to_string)
+                .collect(),
             key_id: String::new(),
             key_proof: Vec::new(),
             since_ns: now,
@@ -139,30 +146,48 @@ impl Session {
     #[must_use]
     pub fn of_key(self, id: &str, hash: &[u8]) -> Self {
         let key_proof = hash.iter().take(PROOF_LENGTH).copied().collect();
-        Self { grants: Vec::new(), key_id: id.into(), key_proof, ..self }
+        Self {
+            grants: Vec::new(),
+            key_id: id.into(),
+            key_proof,
+            ..self
+        }
     }
 
     /// Sets the display name.
     #[must_use]
     pub fn with_display_name(self, name: &str) -> Self {
-        Self { shown: name.chars().take(DISPLAY_NAME_MAX).collect(), ..self }
+        Self {
+            shown: name.chars().take(DISPLAY_NAME_MAX).collect(),
+            ..self
+        }
     }
 
     /// The name to display.
     #[must_use]
     pub fn display_name(&self) -> &str {
-        if self.shown.is_empty() { &self.name } else { &self.shown }
+        if self.shown.is_empty() {
+            &self.name
+        } else {
+            &self.shown
+        }
     }
 
     /// The session's caller. For an API key, the grants must be filled in from its record.
     #[must_use]
     pub fn caller(&self) -> Caller {
-        let until = Some(self.until_ns).filter(|until| *until != 0).map(Timestamp::from_nanos);
+        let until = Some(self.until_ns)
+            .filter(|until| *until != 0)
+            .map(Timestamp::from_nanos);
         Caller {
             kind: kind_of(&self.kind),
             name: self.name.clone(),
             key_id: self.key_id.clone(),
-            grants: self.grants.iter().filter_map(|grant| grant.parse().ok()).collect(),
+            grants: self
+                .grants
+                .iter()
+                .filter_map(|grant| grant.parse().ok())
+                .collect(),
             until,
         }
     }
@@ -188,24 +213,41 @@ impl Session {
     /// Whether the session has expired, or was revoked by ending its user's sessions from before `ended_before`.
     #[must_use]
     pub fn is_expired_or_revoked(&self, now: Timestamp, ended_before: Option<Timestamp>) -> bool {
-        let [since, seen, until] = [self.since_ns, self.seen_ns, self.until_ns].map(Timestamp::from_nanos);
-        let is_old = now - since >= ABSOLUTE_TIMEOUT || now - seen >= IDLE_TIMEOUT || since - now > CLOCK_SKEW_MAX;
-        is_old || (self.until_ns != 0 && now >= until) || ended_before.is_some_and(|before| since < before)
+        let [since, seen, until] =
+            [self.since_ns, self.seen_ns, self.until_ns].map(Timestamp::from_nanos);
+        let is_old = now - since >= ABSOLUTE_TIMEOUT
+            || now - seen >= IDLE_TIMEOUT
+            || since - now > CLOCK_SKEW_MAX;
+        is_old
+            || (self.until_ns != 0 && now >= until)
+            || ended_before.is_some_and(|before| since < before)
     }
 
     /// The session with a new last-used time, if the cookie is due for renewal.
     #[must_use]
     pub fn seen(&self, now: Timestamp) -> Option<Self> {
         let due = now - Timestamp::from_nanos(self.seen_ns) >= RENEW_AFTER;
-        due.then(|| Self { seen_ns: now.as_nanos(), ..self.clone() })
+        due.then(|| Self {
+            seen_ns: now.as_nanos(),
+            ..self.clone()
+        })
     }
 }
 
 /// Parses a caller kind as records and responses name it.
 #[must_use]
 pub fn kind_of(name: &str) -> CallerKind {
-    let known = [CallerKind::Key, CallerKind::Jwt, CallerKind::Certificate, CallerKind::Local, CallerKind::Cluster];
-    known.into_iter().find(|kind| kind.name() == name).unwrap_or(CallerKind::Anonymous)
+    let known = [
+        CallerKind::Key,
+        CallerKind::Jwt,
+        CallerKind::Certificate,
+        CallerKind::Local,
+        CallerKind::Cluster,
+    ];
+    known
+        .into_iter()
+        .find(|kind| kind.name() == name)
+        .unwrap_or(CallerKind::Anonymous)
 }
 
 /// Drops grants that others cover, since a cookie has little room.
@@ -232,45 +274,77 @@ mod tests {
 
     fn caller(grants: &[&str], until: Option<Timestamp>) -> Caller {
         let grants = grants.iter().map(|grant| grant.parse().unwrap()).collect();
-        Caller { grants, until, ..Caller::admin(CallerKind::Jwt, "ada") }
+        Caller {
+            grants,
+            until,
+            ..Caller::admin(CallerKind::Jwt, "ada")
+        }
     }
 
     #[test]
     fn only_the_same_secret_and_purpose_open() {
         let (secret, other) = (new_secret().unwrap(), new_secret().unwrap());
         let text = seal(&secret, Purpose::Session, &"who").unwrap();
-        assert_ne!(Some(&text), seal(&secret, Purpose::Session, &"who").as_ref(), "each has a nonce of its own");
-        assert_eq!(open::<String>(&secret, Purpose::Session, &text).as_deref(), Some("who"));
+        assert_ne!(
+            Some(&text),
+            seal(&secret, Purpose::Session, &"who").as_ref(),
+            "each has a nonce of its own"
+        );
+        assert_eq!(
+            open::<String>(&secret, Purpose::Session, &text).as_deref(),
+            Some("who")
+        );
         assert_eq!(open::<String>(&other, Purpose::Session, &text), None);
         assert_eq!(open::<String>(&secret, Purpose::Login, &text), None);
         for place in 0..text.len() {
-            let changed = if text.as_bytes()[place] == b'A' { "B" } else { "A" };
+            let changed = if text.as_bytes()[place] == b'A' {
+                "B"
+            } else {
+                "A"
+            };
             let changed = [&text[..place], changed, &text[place + 1..]].concat();
             // The last letter has bits that mean nothing; a text with others of them is refused as well.
-            assert_eq!(open::<String>(&secret, Purpose::Session, &changed), None, "{place}");
+            assert_eq!(
+                open::<String>(&secret, Purpose::Session, &changed),
+                None,
+                "{place}"
+            );
         }
         for odd in ["", "A", "AAAA", "ü", "=="] {
-            assert_eq!(open::<String>(&secret, Purpose::Session, odd), None, "{odd}");
+            assert_eq!(
+                open::<String>(&secret, Purpose::Session, odd),
+                None,
+                "{odd}"
+            );
         }
         assert_eq!(seal(b"short", Purpose::Session, &"who"), None);
     }
 
     #[test]
     fn a_session_keeps_its_caller() {
-        let ada = caller(&["a:read", "a:write", "b*:read", "a:write", "bc:read"], Some(after(60)));
+        let ada = caller(
+            &["a:read", "a:write", "b*:read", "a:write", "bc:read"],
+            Some(after(60)),
+        );
         let session = Session::begin(&ada, "f".into(), NOW);
-        let kept = Caller { grants: vec!["a:write".parse().unwrap(), "b*:read".parse().unwrap()], ..ada };
+        let kept = Caller {
+            grants: vec!["a:write".parse().unwrap(), "b*:read".parse().unwrap()],
+            ..ada
+        };
         assert_eq!(session.caller(), kept);
         let of_key = session.of_key("id", &[7; 32]);
         assert!(of_key.caller().grants.is_empty() && of_key.caller().key_id == "id");
-        assert!(of_key.came_from(&[7; 32]) && !of_key.came_from(&[8; 32]) && !of_key.came_from(b""));
+        assert!(
+            of_key.came_from(&[7; 32]) && !of_key.came_from(&[8; 32]) && !of_key.came_from(b"")
+        );
     }
 
     #[test]
     fn a_session_expires_or_is_revoked() {
         let session = Session::begin(&caller(&["a:read"], None), String::new(), NOW);
         assert!(
-            !session.is_expired_or_revoked(after(3599), None) && session.is_expired_or_revoked(after(3600), None),
+            !session.is_expired_or_revoked(after(3599), None)
+                && session.is_expired_or_revoked(after(3600), None),
             "nothing was asked"
         );
         let mut used = session.clone();
@@ -279,15 +353,22 @@ mod tests {
             assert!(!used.is_expired_or_revoked(after(minute * 60 + 59), None));
             assert_eq!(used.seen(after(minute * 60 + 59)), None);
         }
-        assert!(used.is_expired_or_revoked(after(12 * 3600), None), "twelve hours are over");
-        assert!(session.is_expired_or_revoked(after(-301), None), "it comes from the future");
+        assert!(
+            used.is_expired_or_revoked(after(12 * 3600), None),
+            "twelve hours are over"
+        );
+        assert!(
+            session.is_expired_or_revoked(after(-301), None),
+            "it comes from the future"
+        );
         assert!(
             session.is_expired_or_revoked(after(1), Some(after(1)))
                 && !session.is_expired_or_revoked(after(1), Some(NOW))
         );
         let short = Session::begin(&caller(&[], Some(after(60))), String::new(), NOW);
         assert!(
-            !short.is_expired_or_revoked(after(59), None) && short.is_expired_or_revoked(after(60), None),
+            !short.is_expired_or_revoked(after(59), None)
+                && short.is_expired_or_revoked(after(60), None),
             "the credentials expired"
         );
     }

@@ -54,7 +54,9 @@ impl<'a> Token<'a> {
             return rejected("the token is too long");
         }
         let parts = text.rsplit_once('.').and_then(|(message, signature)| {
-            let (header, claims) = message.split_once('.').filter(|(_, claims)| !claims.contains('.'))?;
+            let (header, claims) = message
+                .split_once('.')
+                .filter(|(_, claims)| !claims.contains('.'))?;
             Some((header, claims, message, signature))
         });
         let Some((header, claims, message, signature)) = parts else {
@@ -64,13 +66,18 @@ impl<'a> Token<'a> {
         let header = decoded(header).map(|header| serde_json::from_slice::<Header>(&header));
         let claims = decoded(claims).and_then(|claims| serde_json::from_slice(&claims).ok());
         match (header, claims) {
-            (Some(Ok(header)), _) if SYMMETRIC_ALGORITHMS.contains(&header.alg) => {
-                rejected("the token is signed with a shared secret (HMAC); only public-key algorithms are accepted")
+            (Some(Ok(header)), _) if SYMMETRIC_ALGORITHMS.contains(&header.alg) => rejected(
+                "the token is signed with a shared secret (HMAC); only public-key algorithms are accepted",
+            ),
+            (Some(Ok(header)), Some(claims)) if header.crit.is_none() => Ok(Self {
+                header,
+                claims,
+                message,
+                signature,
+            }),
+            (Some(Err(error)), _) => {
+                rejected(format!("the token's header is not supported: {error}"))
             }
-            (Some(Ok(header)), Some(claims)) if header.crit.is_none() => {
-                Ok(Self { header, claims, message, signature })
-            }
-            (Some(Err(error)), _) => rejected(format!("the token's header is not supported: {error}")),
             _ => rejected("the token is malformed, or of an unsupported kind"),
         }
     }
@@ -79,9 +86,16 @@ impl<'a> Token<'a> {
     ///
     /// # Errors
     /// If the token is not valid now, or has another audience.
-    pub fn check_claims(&self, audience: Option<&str>, now: Timestamp) -> Result<Timestamp, AuthError> {
-        let time =
-            |name| self.claims.get(name).map(|value| value.as_f64().map(|at| Timestamp::from_parts(at as i64, 0)));
+    pub fn check_claims(
+        &self,
+        audience: Option<&str>,
+        now: Timestamp,
+    ) -> Result<Timestamp, AuthError> {
+        let time = |name| {
+            self.claims
+                .get(name)
+                .map(|value| value.as_f64().map(|at| Timestamp::from_parts(at as i64, 0)))
+        };
         let until = match time("exp") {
             Some(Some(end)) => end + LEEWAY,
             Some(None) => return rejected("the token's exp is not a timestamp"),
@@ -96,9 +110,9 @@ impl<'a> Token<'a> {
             _ => return rejected("the token is not valid yet"),
         }
         match audience {
-            Some(audience) if !self.is_for(audience) => {
-                rejected(format!("the token has the wrong audience: its aud is not {audience:?}"))
-            }
+            Some(audience) if !self.is_for(audience) => rejected(format!(
+                "the token has the wrong audience: its aud is not {audience:?}"
+            )),
             _ => Ok(until),
         }
     }
@@ -114,7 +128,9 @@ impl<'a> Token<'a> {
             Some(issuer) if issuers.iter().any(|known| known == issuer) => Ok(()),
             Some(issuer) => {
                 let issuer: String = issuer.chars().take(QUOTED_MAX).collect();
-                rejected(format!("the token has the wrong issuer: its iss is {issuer:?}, not one of {issuers:?}"))
+                rejected(format!(
+                    "the token has the wrong issuer: its iss is {issuer:?}, not one of {issuers:?}"
+                ))
             }
             None => rejected("the token's iss is missing or not a string"),
         }
@@ -132,13 +148,28 @@ impl<'a> Token<'a> {
     ///
     /// # Errors
     /// If it is invalid, or cannot be verified now.
-    pub async fn check_signature(&self, keys: &KeySources, now: Timestamp) -> Result<(), AuthError> {
+    pub async fn check_signature(
+        &self,
+        keys: &KeySources,
+        now: Timestamp,
+    ) -> Result<(), AuthError> {
         let (message, signature) = (self.message, self.signature);
-        let signed = SignedMessage { key: self.header.kid.as_deref(), algorithm: self.header.alg, message, signature };
-        match keys.check(&signed, now).await.map_err(AuthError::Unavailable)? {
+        let signed = SignedMessage {
+            key: self.header.kid.as_deref(),
+            algorithm: self.header.alg,
+            message,
+            signature,
+        };
+        match keys
+            .check(&signed, now)
+            .await
+            .map_err(AuthError::Unavailable)?
+        {
             Verification::Valid => Ok(()),
             Verification::Invalid(why) => rejected(format!("the token failed verification: {why}")),
-            Verification::UnknownKey => rejected("the token is signed with a key that no key source has"),
+            Verification::UnknownKey => {
+                rejected("the token is signed with a key that no key source has")
+            }
         }
     }
 }
@@ -171,15 +202,23 @@ impl Permissions {
             // The crate's error spans several lines, and the last one is the reason.
             let form = Regex::new(text).map_err(|error| {
                 let error = error.to_string();
-                format!("{text:?} is not a regular expression: {}", error.lines().last().unwrap_or_default())
+                format!(
+                    "{text:?} is not a regular expression: {}",
+                    error.lines().last().unwrap_or_default()
+                )
             })?;
             let has = |group| form.capture_names().flatten().any(|name| name == group);
             if has("namespace") && has("role") {
                 return Ok(form);
             }
-            Err(format!("{text:?} needs the groups namespace and role, as in (?P<namespace>[^:]+):(?P<role>.+)"))
+            Err(format!(
+                "{text:?} needs the groups namespace and role, as in (?P<namespace>[^:]+):(?P<role>.+)"
+            ))
         };
-        Ok(Self { claim: claim.unwrap_or("permissions").to_owned(), form: form.map(read).transpose()? })
+        Ok(Self {
+            claim: claim.unwrap_or("permissions").to_owned(),
+            form: form.map(read).transpose()?,
+        })
     }
 
     /// The grants in the claims, and a warning for each permission that is ignored.
@@ -188,7 +227,10 @@ impl Permissions {
         let (mut grants, mut remarks) = (Vec::new(), Vec::new());
         let all = claim(claims, &self.claim).and_then(Value::as_array);
         for permission in all.into_iter().flatten() {
-            match permission.as_str().map_or_else(|| Err("it is not a string".into()), |text| self.read_one(text)) {
+            match permission.as_str().map_or_else(
+                || Err("it is not a string".into()),
+                |text| self.read_one(text),
+            ) {
                 Ok(grant) if grants.contains(&grant) => {}
                 Ok(grant) => grants.push(grant),
                 Err(why) => remarks.push(format!("the permission {permission} is ignored: {why}")),
@@ -202,12 +244,15 @@ impl Permissions {
         let (namespace, role) = match &self.form {
             None => text.split_once(':').ok_or("it is not NAMESPACE:ROLE")?,
             Some(form) => {
-                let found = form.captures(text).ok_or("it does not match the permissions regex")?;
+                let found = form
+                    .captures(text)
+                    .ok_or("it does not match the permissions regex")?;
                 let group = |name| found.name(name).map_or("", |group| group.as_str());
                 (group("namespace"), group("role"))
             }
         };
-        let role = Role::parse(&role.to_ascii_lowercase()).ok_or_else(|| format!("{role:?} is not a role"))?;
+        let role = Role::parse(&role.to_ascii_lowercase())
+            .ok_or_else(|| format!("{role:?} is not a role"))?;
         let scope = match namespace {
             "temporal-system" => Scope::Cluster,
             "" => return Err("it names no namespace".into()),

@@ -41,7 +41,10 @@ impl Turns {
         }
         let last = self.last.entry(fairness.key).or_default();
         let stride = STRIDE * 1_000 / u64::from(fairness.weight_thousandths.max(1));
-        sometimes!(fairness.key != 0 && *last > self.reached, "fairness: task queued behind others of its key");
+        sometimes!(
+            fairness.key != 0 && *last > self.reached,
+            "fairness: task queued behind others of its key"
+        );
         *last = (*last).max(self.reached).saturating_add(stride.max(1));
         *last
     }
@@ -62,7 +65,10 @@ mod tests {
         let mut tasks = Vec::new();
         for (key, weight_thousandths, count) in keys {
             for _ in 0..*count {
-                let pass = turns.next(Fairness { key: *key, weight_thousandths: *weight_thousandths });
+                let pass = turns.next(Fairness {
+                    key: *key,
+                    weight_thousandths: *weight_thousandths,
+                });
                 tasks.push((pass, tasks.len(), *key));
             }
         }
@@ -72,7 +78,10 @@ mod tests {
 
     #[test]
     fn a_key_with_few_tasks_does_not_wait_for_one_with_many() {
-        assert_eq!(order(&[(1, 1_000, 6), (2, 1_000, 2)]), [1, 2, 1, 2, 1, 1, 1, 1]);
+        assert_eq!(
+            order(&[(1, 1_000, 6), (2, 1_000, 2)]),
+            [1, 2, 1, 2, 1, 1, 1, 1]
+        );
     }
 
     #[test]
@@ -84,7 +93,12 @@ mod tests {
     #[test]
     fn a_late_key_begins_where_the_queue_is() {
         let mut turns = Turns::default();
-        let one = |turns: &mut Turns, key| turns.next(Fairness { key, weight_thousandths: 1_000 });
+        let one = |turns: &mut Turns, key| {
+            turns.next(Fairness {
+                key,
+                weight_thousandths: 1_000,
+            })
+        };
         let passes: Vec<u64> = (0..5).map(|_| one(&mut turns, 1)).collect();
         turns.reach(passes[3]);
         assert_eq!(one(&mut turns, 2), passes[4]);
@@ -93,6 +107,12 @@ mod tests {
     #[test]
     fn without_keys_age_alone_counts() {
         let mut turns = Turns::default();
-        assert_eq!((turns.next(Fairness::default()), turns.next(Fairness::default())), (0, 0));
+        assert_eq!(
+            (
+                turns.next(Fairness::default()),
+                turns.next(Fairness::default())
+            ),
+            (0, 0)
+        );
     }
 }

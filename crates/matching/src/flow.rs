@@ -22,11 +22,17 @@ pub struct Rates {
 
 impl Flow {
     fn new(now: Timestamp) -> Self {
-        Self { added: Window::new(now), dispatched: Window::new(now) }
+        Self {
+            added: Window::new(now),
+            dispatched: Window::new(now),
+        }
     }
 
     fn rates(&self, now: Timestamp) -> Rates {
-        Rates { added: self.added.rate(now), dispatched: self.dispatched.rate(now) }
+        Rates {
+            added: self.added.rate(now),
+            dispatched: self.dispatched.rate(now),
+        }
     }
 
     fn is_still(&self, now: Timestamp) -> bool {
@@ -43,7 +49,10 @@ pub struct Flows {
 
 impl Flows {
     pub fn new(now: Timestamp) -> Self {
-        Self { all: Flow::new(now), of_versions: BTreeMap::new() }
+        Self {
+            all: Flow::new(now),
+            of_versions: BTreeMap::new(),
+        }
     }
 
     /// A task came.
@@ -76,7 +85,11 @@ impl Flows {
             // So there are never more than versions in use.
             self.of_versions.retain(|_, flow| !flow.is_still(now));
         }
-        Some(self.of_versions.entry(version).or_insert_with(|| Flow::new(now)))
+        Some(
+            self.of_versions
+                .entry(version)
+                .or_insert_with(|| Flow::new(now)),
+        )
     }
 
     /// The rates of the whole queue.
@@ -86,7 +99,10 @@ impl Flows {
 
     /// The rates of one version.
     pub fn rates_of(&self, version: VersionKey, now: Timestamp) -> Rates {
-        self.of_versions.get(&version).map(|flow| flow.rates(now)).unwrap_or_default()
+        self.of_versions
+            .get(&version)
+            .map(|flow| flow.rates(now))
+            .unwrap_or_default()
     }
 }
 
@@ -108,7 +124,10 @@ mod tests {
             flows.dispatch(7, at(second));
         }
         let shown = |rates: Rates| (rates.added.round(), rates.dispatched.round());
-        assert_eq!((shown(flows.rates(at(29))), shown(flows.rates_of(7, at(29)))), ((3.0, 1.0), (2.0, 1.0)));
+        assert_eq!(
+            (shown(flows.rates(at(29))), shown(flows.rates_of(7, at(29)))),
+            ((3.0, 1.0), (2.0, 1.0))
+        );
         assert_eq!(shown(flows.rates_of(8, at(29))), (0.0, 0.0));
         flows.add(8, at(90));
         assert_eq!(flows.of_versions.keys().collect::<Vec<_>>(), [&8]);

@@ -25,7 +25,12 @@ impl KeyHeads {
         self.change(order.lane, key, |tasks| tasks.remove(order));
     }
 
-    fn change(&mut self, lane: LaneNumber, key: u64, change: impl FnOnce(&mut BTreeSet<Order>) -> bool) {
+    fn change(
+        &mut self,
+        lane: LaneNumber,
+        key: u64,
+        change: impl FnOnce(&mut BTreeSet<Order>) -> bool,
+    ) {
         let tasks = self.tasks.entry((key, lane)).or_default();
         if let Some(first) = tasks.first() {
             self.firsts.remove(first);
@@ -40,10 +45,18 @@ impl KeyHeads {
     }
 
     pub fn set_blocked(&mut self, key: u64, is_blocked: bool) {
-        if !(if is_blocked { self.blocked.insert(key) } else { self.blocked.remove(&key) }) {
+        if !(if is_blocked {
+            self.blocked.insert(key)
+        } else {
+            self.blocked.remove(&key)
+        }) {
             return;
         }
-        for first in self.tasks.range((key, 0)..=(key, LaneNumber::MAX)).filter_map(|(_, tasks)| tasks.first()) {
+        for first in self
+            .tasks
+            .range((key, 0)..=(key, LaneNumber::MAX))
+            .filter_map(|(_, tasks)| tasks.first())
+        {
             if is_blocked {
                 self.firsts.remove(first);
             } else {

@@ -49,7 +49,9 @@ impl Lanes {
         }
         let of_others = || self.0.iter().enumerate().skip(1);
         let own = of_others().find(|(_, lane)| lane.version == version && !lane.is_idle());
-        let at = own.or_else(|| of_others().find(|(_, lane)| lane.is_idle())).map(|(at, _)| at);
+        let at = own
+            .or_else(|| of_others().find(|(_, lane)| lane.is_idle()))
+            .map(|(at, _)| at);
         let at = at.unwrap_or_else(|| {
             sometimes!("matching: lane opened for a version");
             self.0.push(Lane::default());
@@ -61,7 +63,9 @@ impl Lanes {
 
     /// The lane of a version, if anything waits there.
     pub fn of(&self, version: VersionKey) -> Option<&Lane> {
-        self.0.iter().find(|lane| lane.version == version && !lane.is_idle())
+        self.0
+            .iter()
+            .find(|lane| lane.version == version && !lane.is_idle())
     }
 
     pub fn get_mut(&mut self, number: LaneNumber) -> Option<&mut Lane> {
@@ -81,17 +85,24 @@ impl Lanes {
     }
 
     pub fn has_pollers_in(&self, number: LaneNumber) -> bool {
-        self.0.get(number as usize).is_some_and(|lane| !lane.waiting.is_empty())
+        self.0
+            .get(number as usize)
+            .is_some_and(|lane| !lane.waiting.is_empty())
     }
 
     /// Of the tasks that a poller waits for, the one that goes first.
     pub fn next_match(&self) -> Option<Order> {
         let ready = self.0.iter().filter(|lane| !lane.waiting.is_empty());
-        ready.filter_map(|lane| lane.tasks.first_key_value()).map(|(order, _)| *order).min()
+        ready
+            .filter_map(|lane| lane.tasks.first_key_value())
+            .map(|(order, _)| *order)
+            .min()
     }
 
     /// Takes everybody who waits.
     pub fn take_pollers(&mut self) -> impl Iterator<Item = Poller> {
-        self.0.iter_mut().flat_map(|lane| std::mem::take(&mut lane.waiting).into_values())
+        self.0
+            .iter_mut()
+            .flat_map(|lane| std::mem::take(&mut lane.waiting).into_values())
     }
 }

@@ -25,8 +25,8 @@ mod window;
 
 pub use queue::effective_priority;
 pub use types::{
-    Concurrency, Event, Fairness, Limits, Output, Poller, PollerId, PollerInfo, QueueInfo, QueueKey, QueueKind, Task,
-    TaskId, VersionKey, WorkerDeployment, WorkerDetails, version_key,
+    Concurrency, Event, Fairness, Limits, Output, Poller, PollerId, PollerInfo, QueueInfo,
+    QueueKey, QueueKind, Task, TaskId, VersionKey, WorkerDeployment, WorkerDetails, version_key,
 };
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -110,21 +110,36 @@ impl Matching {
             Event::EndPoll { poller } => self.end_poll(poller, now, &mut out),
             Event::Unload { queue } => self.unload(&queue, now, &mut out),
             Event::SetRate { queue, per_second } => self.set_rate(queue, per_second, now, &mut out),
-            Event::SetKeyRate { queue, per_second } => self.set_key_rate(queue, per_second, now, &mut out),
-            Event::SetConcurrency { queue, limit, held } => {
-                self.change(queue, now, &mut out, |queue| queue.set_concurrency(limit, held.as_deref(), now));
+            Event::SetKeyRate { queue, per_second } => {
+                self.set_key_rate(queue, per_second, now, &mut out)
             }
-            Event::ReturnPermit { queue, key } => self.change(queue, now, &mut out, |queue| queue.return_permit(key)),
+            Event::SetConcurrency { queue, limit, held } => {
+                self.change(queue, now, &mut out, |queue| {
+                    queue.set_concurrency(limit, held.as_deref(), now)
+                });
+            }
+            Event::ReturnPermit { queue, key } => {
+                self.change(queue, now, &mut out, |queue| queue.return_permit(key))
+            }
             Event::Tick => {}
         }
-        assert_eq!(self.numbers.len(), self.slots.len(), "each queue has one key");
-        assert!(self.due.len() <= self.slots.len(), "a queue has at most one deadline");
+        assert_eq!(
+            self.numbers.len(),
+            self.slots.len(),
+            "each queue has one key"
+        );
+        assert!(
+            self.due.len() <= self.slots.len(),
+            "a queue has at most one deadline"
+        );
         out
     }
 
     /// The caller's clock was stepped forward, which must not refill the buckets of rate limits.
     pub fn clock_stepped(&mut self, by: Duration) {
-        self.slots.values_mut().for_each(|slot| slot.queue.clock_stepped(by));
+        self.slots
+            .values_mut()
+            .for_each(|slot| slot.queue.clock_stepped(by));
     }
 
     /// Takes the poller without a version that has waited longest out of its line, for a task without one that is about to be made; none if
@@ -134,7 +149,12 @@ impl Matching {
         let slot = self.slots.get_mut(&number)?;
         let (line, poller, token) = slot.queue.take_poller(&self.limits, now)?;
         self.pollers.remove(&poller.id);
-        Some(Reservation { queue: queue.clone(), number: line, poller, token })
+        Some(Reservation {
+            queue: queue.clone(),
+            number: line,
+            poller,
+            token,
+        })
     }
 
     /// A reserved poller was given its task.
@@ -148,26 +168,40 @@ impl Matching {
 
     /// Counts tasks of a queue that met their pollers elsewhere.
     pub fn count_matches(&mut self, queue: &QueueKey, tasks: u32, now: Timestamp) {
-        if let Some(slot) = self.numbers.get(queue).and_then(|number| self.slots.get_mut(number)) {
+        if let Some(slot) = self
+            .numbers
+            .get(queue)
+            .and_then(|number| self.slots.get_mut(number))
+        {
             slot.queue.count_matches(tasks, now);
         }
     }
 
     /// Tasks that left a queue in a second, lately.
     pub fn dispatch_rate(&self, queue: &QueueKey, now: Timestamp) -> f64 {
-        self.find(queue).map_or(0.0, |slot| slot.queue.dispatch_rate(now))
+        self.find(queue)
+            .map_or(0.0, |slot| slot.queue.dispatch_rate(now))
     }
 
     /// There is no task for a reserved poller: it has its old place again, and the rate limit its token.
     pub fn release(&mut self, reservation: Reservation, now: Timestamp) -> Vec<Output> {
         let mut out = Vec::new();
-        let Reservation { queue, number: line, poller, token } = reservation;
+        let Reservation {
+            queue,
+            number: line,
+            poller,
+            token,
+        } = reservation;
         let number = self.open(queue, now);
         if let Some(slot) = self.slots.get_mut(&number) {
             slot.queue.return_token(&token, now);
             let id = poller.id;
-            debug_assert!(!self.pollers.contains_key(&id), "a reserved poller does not wait elsewhere");
-            self.pollers.insert(id, (number, slot.queue.return_poller(line, poller)));
+            debug_assert!(
+                !self.pollers.contains_key(&id),
+                "a reserved poller does not wait elsewhere"
+            );
+            self.pollers
+                .insert(id, (number, slot.queue.return_poller(line, poller)));
         }
         self.settle(number, now, &mut out);
         out
@@ -180,63 +214,92 @@ impl Matching {
 
     /// What is known of a queue; all zero for a queue that is not held.
     pub fn describe(&self, queue: &QueueKey, now: Timestamp) -> QueueInfo {
-        self.find(queue).map(|slot| slot.queue.describe(&self.limits, now)).unwrap_or_default()
+        self.find(queue)
+            .map(|slot| slot.queue.describe(&self.limits, now))
+            .unwrap_or_default()
     }
 
     /// The backlog of a queue that waits for workers of one version.
-    pub fn describe_version(&self, queue: &QueueKey, version: VersionKey, now: Timestamp) -> QueueInfo {
-        self.find(queue).map(|slot| slot.queue.describe_version(version, now)).unwrap_or_default()
+    pub fn describe_version(
+        &self,
+        queue: &QueueKey,
+        version: VersionKey,
+        now: Timestamp,
+    ) -> QueueInfo {
+        self.find(queue)
+            .map(|slot| slot.queue.describe_version(version, now))
+            .unwrap_or_default()
     }
 
     /// The pollers that wait in the queues of a namespace.
     pub fn waiting<'a>(&'a self, namespace_id: &'a str) -> impl Iterator<Item = &'a Poller> {
-        let queues = self.numbers.iter().filter(move |(queue, _)| queue.namespace_id == namespace_id);
-        queues.filter_map(|(_, number)| self.slots.get(number)).flat_map(|slot| slot.queue.waiting())
+        let queues = self
+            .numbers
+            .iter()
+            .filter(move |(queue, _)| queue.namespace_id == namespace_id);
+        queues
+            .filter_map(|(_, number)| self.slots.get(number))
+            .flat_map(|slot| slot.queue.waiting())
     }
 
     /// The pollers that wait in one queue.
     pub fn waiting_in(&self, queue: &QueueKey) -> impl Iterator<Item = &Poller> {
-        self.find(queue).into_iter().flat_map(|slot| slot.queue.waiting())
+        self.find(queue)
+            .into_iter()
+            .flat_map(|slot| slot.queue.waiting())
     }
 
     /// Whether a poller waits now, or was there in the sticky window (10 s).
     pub fn has_recent_poller(&self, queue: &QueueKey, now: Timestamp) -> bool {
-        self.find(queue).is_some_and(|slot| slot.queue.has_recent_poller(&self.limits, now))
+        self.find(queue)
+            .is_some_and(|slot| slot.queue.has_recent_poller(&self.limits, now))
     }
 
     /// Whether an operator or a worker has limited the rate of a queue or of its fairness keys.
     pub fn is_rate_limited(&self, queue: &QueueKey) -> bool {
         self.rates.contains_key(queue)
             || self.key_rates.contains_key(queue)
-            || self.find(queue).is_some_and(|slot| slot.queue.is_rate_limited())
+            || self
+                .find(queue)
+                .is_some_and(|slot| slot.queue.is_rate_limited())
     }
 
     /// Leaves a worker out of a queue's description until it polls again.
     pub fn forget_poller(&mut self, queue: &QueueKey, identity: &str) {
-        if let Some(slot) = self.numbers.get(queue).and_then(|number| self.slots.get_mut(number)) {
+        if let Some(slot) = self
+            .numbers
+            .get(queue)
+            .and_then(|number| self.slots.get_mut(number))
+        {
             slot.queue.forget_poller(identity);
         }
     }
 
     /// By how many polls a worker should change what it does, after one of its polls was answered that waited this long.
     pub fn advise(&mut self, queue: &QueueKey, waited: Duration, now: Timestamp) -> i32 {
-        let slot = self.numbers.get(queue).and_then(|number| self.slots.get_mut(number));
+        let slot = self
+            .numbers
+            .get(queue)
+            .and_then(|number| self.slots.get_mut(number));
         slot.map_or(0, |slot| slot.queue.advise(waited, now))
     }
 
     /// Tasks that wait in a queue, queries not counted. Cheaper than [`Self::describe`].
     pub fn backlog_count(&self, queue: &QueueKey) -> usize {
-        self.find(queue).map_or(0, |slot| slot.queue.backlog_count())
+        self.find(queue)
+            .map_or(0, |slot| slot.queue.backlog_count())
     }
 
     /// Age of the oldest of them; zero if there is none.
     pub fn backlog_age(&self, queue: &QueueKey, now: Timestamp) -> Duration {
-        self.find(queue).map_or(Duration::ZERO, |slot| slot.queue.backlog_age(now))
+        self.find(queue)
+            .map_or(Duration::ZERO, |slot| slot.queue.backlog_age(now))
     }
 
     /// Fairness keys of a queue that are at their concurrency limit.
     pub fn full_key_count(&self, queue: &QueueKey) -> usize {
-        self.find(queue).map_or(0, |slot| slot.queue.full_key_count())
+        self.find(queue)
+            .map_or(0, |slot| slot.queue.full_key_count())
     }
 
     /// Tasks held in all queues.
@@ -260,7 +323,9 @@ impl Matching {
     }
 
     fn find(&self, key: &QueueKey) -> Option<&Slot> {
-        self.numbers.get(key).and_then(|number| self.slots.get(number))
+        self.numbers
+            .get(key)
+            .and_then(|number| self.slots.get(number))
     }
 
     fn open(&mut self, key: QueueKey, now: Timestamp) -> QueueNumber {
@@ -273,7 +338,14 @@ impl Matching {
         let mut queue = Queue::new(key.kind, now);
         queue.set_rate(self.rates.get(&key).copied(), now);
         queue.set_key_rate(self.key_rates.get(&key).copied());
-        self.slots.insert(number, Slot { queue, key, due: None });
+        self.slots.insert(
+            number,
+            Slot {
+                queue,
+                key,
+                due: None,
+            },
+        );
         number
     }
 
@@ -282,7 +354,9 @@ impl Matching {
             return;
         }
         let number = self.open(key, now);
-        let Some(slot) = self.slots.get_mut(&number) else { return };
+        let Some(slot) = self.slots.get_mut(&number) else {
+            return;
+        };
         let id = task.id;
         let order = slot.queue.add_task(task, now);
         self.tasks.insert(id, (number, order));
@@ -290,7 +364,9 @@ impl Matching {
     }
 
     fn retract(&mut self, task: TaskId, now: Timestamp, out: &mut Vec<Output>) {
-        let Some((number, order)) = self.tasks.remove(&task) else { return };
+        let Some((number, order)) = self.tasks.remove(&task) else {
+            return;
+        };
         sometimes!("matching: queued task retracted");
         if let Some(slot) = self.slots.get_mut(&number) {
             slot.queue.remove_task(&order, now);
@@ -303,15 +379,25 @@ impl Matching {
             return;
         }
         let number = self.open(key, now);
-        let Some(slot) = self.slots.get_mut(&number) else { return };
+        let Some(slot) = self.slots.get_mut(&number) else {
+            return;
+        };
         let (id, line) = (poller.id, self.next_poller);
         self.next_poller += 1;
-        self.pollers.insert(id, (number, slot.queue.add_poller(line, poller, &self.limits, now)));
+        self.pollers.insert(
+            id,
+            (
+                number,
+                slot.queue.add_poller(line, poller, &self.limits, now),
+            ),
+        );
         self.settle(number, now, out);
     }
 
     fn end_poll(&mut self, poller: PollerId, now: Timestamp, out: &mut Vec<Output>) {
-        let Some((number, place)) = self.pollers.remove(&poller) else { return };
+        let Some((number, place)) = self.pollers.remove(&poller) else {
+            return;
+        };
         if let Some(slot) = self.slots.get_mut(&number) {
             slot.queue.remove_poller(place, &self.limits, now);
         }
@@ -319,15 +405,25 @@ impl Matching {
     }
 
     fn unload(&mut self, key: &QueueKey, now: Timestamp, out: &mut Vec<Output>) {
-        let Some(&number) = self.numbers.get(key) else { return };
-        let Some(slot) = self.slots.get_mut(&number) else { return };
+        let Some(&number) = self.numbers.get(key) else {
+            return;
+        };
+        let Some(slot) = self.slots.get_mut(&number) else {
+            return;
+        };
         for poller in slot.queue.forget_pollers(now) {
             self.pollers.remove(&poller);
         }
         self.settle(number, now, out);
     }
 
-    fn set_rate(&mut self, key: QueueKey, per_second: Option<f64>, now: Timestamp, out: &mut Vec<Output>) {
+    fn set_rate(
+        &mut self,
+        key: QueueKey,
+        per_second: Option<f64>,
+        now: Timestamp,
+        out: &mut Vec<Output>,
+    ) {
         let number = self.numbers.get(&key).copied();
         match per_second {
             Some(rate) => self.rates.insert(key, rate),
@@ -340,7 +436,13 @@ impl Matching {
         self.settle(number, now, out);
     }
 
-    fn set_key_rate(&mut self, key: QueueKey, per_second: Option<f64>, now: Timestamp, out: &mut Vec<Output>) {
+    fn set_key_rate(
+        &mut self,
+        key: QueueKey,
+        per_second: Option<f64>,
+        now: Timestamp,
+        out: &mut Vec<Output>,
+    ) {
         let number = self.numbers.get(&key).copied();
         match per_second {
             Some(rate) => self.key_rates.insert(key, rate),
@@ -353,7 +455,13 @@ impl Matching {
         self.settle(number, now, out);
     }
 
-    fn change(&mut self, key: QueueKey, now: Timestamp, out: &mut Vec<Output>, change: impl FnOnce(&mut Queue)) {
+    fn change(
+        &mut self,
+        key: QueueKey,
+        now: Timestamp,
+        out: &mut Vec<Output>,
+        change: impl FnOnce(&mut Queue),
+    ) {
         let number = self.open(key, now);
         if let Some(slot) = self.slots.get_mut(&number) {
             change(&mut slot.queue);
@@ -367,10 +475,16 @@ impl Matching {
                 break;
             }
             self.due.pop_first();
-            let Some(slot) = self.slots.get_mut(&number) else { continue };
+            let Some(slot) = self.slots.get_mut(&number) else {
+                continue;
+            };
             slot.due = None;
             if slot.queue.is_forgettable(&self.limits, now) {
-                assert_eq!(slot.queue.backlog_count(), 0, "a queue is dropped only without a backlog");
+                assert_eq!(
+                    slot.queue.backlog_count(),
+                    0,
+                    "a queue is dropped only without a backlog"
+                );
                 sometimes!("matching: idle queue forgotten");
                 self.numbers.remove(&slot.key);
                 self.slots.remove(&number);
@@ -383,9 +497,17 @@ impl Matching {
     /// To be called after every change of a queue: hands out tasks that can go now, returns sticky tasks whose worker is gone, and notes when
     /// the queue has to be looked at next.
     fn settle(&mut self, number: QueueNumber, now: Timestamp, out: &mut Vec<Output>) {
-        let Some(slot) = self.slots.get_mut(&number) else { return };
-        while let Some(Match { task, poller, postponed }) = slot.queue.take_match(&self.limits, now) {
-            self.tasks.extend(postponed.map(|order| (order.id, (number, order))));
+        let Some(slot) = self.slots.get_mut(&number) else {
+            return;
+        };
+        while let Some(Match {
+            task,
+            poller,
+            postponed,
+        }) = slot.queue.take_match(&self.limits, now)
+        {
+            self.tasks
+                .extend(postponed.map(|order| (order.id, (number, order))));
             let (queued, waiting) = (self.tasks.remove(&task), self.pollers.remove(&poller));
             assert!(queued.is_some(), "a task is handed out once");
             debug_assert!(waiting.is_some(), "a poller is given one task");

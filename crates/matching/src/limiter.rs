@@ -45,7 +45,11 @@ pub struct Limiter {
 
 impl Limiter {
     pub fn new() -> Self {
-        Self { asked: None, rate: Rate::Unlimited, spent_until: Timestamp::from_nanos(i64::MIN) }
+        Self {
+            asked: None,
+            rate: Rate::Unlimited,
+            spent_until: Timestamp::from_nanos(i64::MIN),
+        }
     }
 
     /// The rate in force, as it was asked for.
@@ -65,7 +69,10 @@ impl Limiter {
             Some(0.0) => Rate::Paused,
             Some(rate) => {
                 let interval = ((SECOND as f64 / rate) as i64).max(1);
-                Rate::Every { interval, ahead: (SECOND - interval).max(0) }
+                Rate::Every {
+                    interval,
+                    ahead: (SECOND - interval).max(0),
+                }
             }
         };
         self.clip(now);
@@ -81,7 +88,11 @@ impl Limiter {
                 let latest = now + Duration::from_nanos(interval);
                 let is_void = (at - latest).as_nanos() > SKEW_MAX_NS;
                 let at = at.min(latest);
-                if at <= now || is_void { Ready::Now } else { Ready::At(at) }
+                if at <= now || is_void {
+                    Ready::Now
+                } else {
+                    Ready::At(at)
+                }
             }
         }
     }
@@ -104,7 +115,10 @@ impl Limiter {
             return None;
         }
         self.spend(now);
-        Some(Token { rate: self.rate, taken: now })
+        Some(Token {
+            rate: self.rate,
+            taken: now,
+        })
     }
 
     /// Returns a token, less what has been refilled since it was taken: the bucket might have had no room for both.
@@ -125,7 +139,9 @@ impl Limiter {
     /// Never owes more than one interval beyond the bucket: a slow rate from before must not delay a fast one.
     fn clip(&mut self, now: Timestamp) {
         if let Rate::Every { interval, ahead } = self.rate {
-            self.spent_until = self.spent_until.min(now + Duration::from_nanos(ahead.saturating_add(interval)));
+            self.spent_until = self
+                .spent_until
+                .min(now + Duration::from_nanos(ahead.saturating_add(interval)));
         }
     }
 }

@@ -14,11 +14,17 @@ pub struct Permits {
 
 impl Permits {
     pub fn has_room(&self) -> bool {
-        !self.limit.is_stopped && self.limit.total.is_none_or(|total| self.in_use < total as usize)
+        !self.limit.is_stopped
+            && self
+                .limit
+                .total
+                .is_none_or(|total| self.in_use < total as usize)
     }
 
     pub fn is_full(&self, key: u64) -> bool {
-        self.limit.per_key.is_some_and(|most| self.by_key.get(&key).is_some_and(|held| *held >= most))
+        self.limit
+            .per_key
+            .is_some_and(|most| self.by_key.get(&key).is_some_and(|held| *held >= most))
     }
 
     pub fn full_keys(&self) -> impl Iterator<Item = u64> {
@@ -34,7 +40,9 @@ impl Permits {
     }
 
     pub fn give_back(&mut self, key: u64) {
-        let Some(held) = self.by_key.get_mut(&key) else { return };
+        let Some(held) = self.by_key.get_mut(&key) else {
+            return;
+        };
         *held -= 1;
         self.in_use -= 1;
         if *held == 0 {

@@ -45,7 +45,11 @@ impl PollerHistory {
                 self.traces.remove(&who);
             }
         }
-        assert_eq!(self.traces.len(), self.by_age.len(), "each trace is in the index by age once");
+        assert_eq!(
+            self.traces.len(),
+            self.by_age.len(),
+            "each trace is in the index by age once"
+        );
     }
 
     pub fn forget(&mut self, identity: &str) {
@@ -60,7 +64,11 @@ impl PollerHistory {
 
     /// Those not too old, latest first.
     pub fn list(&self, limits: &Limits, now: Timestamp) -> Vec<PollerInfo> {
-        let recent = self.by_age.iter().rev().take_while(|(at, _)| *at + limits.poller_history >= now);
+        let recent = self
+            .by_age
+            .iter()
+            .rev()
+            .take_while(|(at, _)| *at + limits.poller_history >= now);
         let infos = recent.filter_map(|(at, who)| {
             let trace = self.traces.get(who)?;
             Some(PollerInfo {

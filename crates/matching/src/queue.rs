@@ -18,18 +18,27 @@ use crate::limiter::{Limiter, Ready, Token};
 use crate::permits::Permits;
 use crate::pollers::PollerHistory;
 use crate::scaling::{Advisor, Pressure};
-use crate::types::{Concurrency, Fairness, Limits, Poller, PollerId, QueueInfo, QueueKind, Task, TaskId, VersionKey};
+use crate::types::{
+    Concurrency, Fairness, Limits, Poller, PollerId, QueueInfo, QueueKind, Task, TaskId, VersionKey,
+};
 
 /// As long as the window of the rates beside it.
-const LIMITING_SHOWN: Knob<Duration> =
-    Knob::new("matching queue: limiting shown", Duration::from_secs(30), &[Duration::from_secs(5)]);
+const LIMITING_SHOWN: Knob<Duration> = Knob::new(
+    "matching queue: limiting shown",
+    Duration::from_secs(30),
+    &[Duration::from_secs(5)],
+);
 /// The rate that workers of Go's SDK ask for if their user has set none.
 const UNLIMITED_RATE: f64 = 100_000.0;
 
 /// The priority of a task that asks for this one, where there are so many levels. 0 asks for the middle one.
 #[must_use]
 pub fn effective_priority(asked: i32, levels: i32) -> i32 {
-    if asked == 0 { (levels + 1) / 2 } else { asked.min(levels).max(1) }
+    if asked == 0 {
+        (levels + 1) / 2
+    } else {
+        asked.min(levels).max(1)
+    }
 }
 
 /// A task's place in its queue: priority, then turn, then age, then id. Its lane decides nothing, since ids are unique.
@@ -45,10 +54,21 @@ pub struct Order {
 
 impl Order {
     fn of(task: &Task, lane: LaneNumber, turns: &mut BTreeMap<u8, Turns>) -> Self {
-        let levels = if task.priority == 0 { PRIORITY_LEVELS } else { PRIORITY_LEVELS_CEILING };
+        let levels = if task.priority == 0 {
+            PRIORITY_LEVELS
+        } else {
+            PRIORITY_LEVELS_CEILING
+        };
         let priority = effective_priority(task.priority, levels) as u8;
         let pass = turns.entry(priority).or_default().next(task.fairness);
-        Self { priority, pass, created: task.created, sequence: task.sequence, id: task.id, lane }
+        Self {
+            priority,
+            pass,
+            created: task.created,
+            sequence: task.sequence,
+            id: task.id,
+            lane,
+        }
     }
 
     fn in_key(&self, key: u64) -> KeyOrder {
@@ -128,7 +148,14 @@ impl Queue {
     pub fn add_task(&mut self, task: Task, now: Timestamp) -> Order {
         let lane = self.lanes.open(task.version);
         let order = Order::of(&task, lane, &mut self.turns);
-        self.insert_task(order, TaskTraits { sticky: task.sticky, query: task.query, fairness: task.fairness });
+        self.insert_task(
+            order,
+            TaskTraits {
+                sticky: task.sticky,
+                query: task.query,
+                fairness: task.fairness,
+            },
+        );
         if !task.query {
             self.flows.add(task.version, now);
         }
@@ -137,23 +164,43 @@ impl Queue {
     }
 
     fn insert_task(&mut self, order: Order, task: TaskTraits) {
-        let replaced = self.lanes.get_mut(order.lane).and_then(|lane| lane.tasks.insert(order, task));
+        let replaced = self
+            .lanes
+            .get_mut(order.lane)
+            .and_then(|lane| lane.tasks.insert(order, task));
         assert!(replaced.is_none(), "a task is queued once");
         if task.sticky {
             self.sticky.insert(order);
         }
         if !task.query {
-            self.backlog.entry(order.priority).or_default().insert((order.created, order.id));
+            self.backlog
+                .entry(order.priority)
+                .or_default()
+                .insert((order.created, order.id));
         }
-        self.by_key.insert(order.in_key(task.fairness.key), order.pass);
-        self.heads.iter_mut().for_each(|heads| heads.add(order, task.fairness.key));
+        self.by_key
+            .insert(order.in_key(task.fairness.key), order.pass);
+        self.heads
+            .iter_mut()
+            .for_each(|heads| heads.add(order, task.fairness.key));
     }
 
     /// Passes are given in the order of offers, and shards offer their tasks one after the other. So a turn is for a key, not for a task.
     fn older_of_key(&self, turn: &Order, key: u64) -> Option<Order> {
-        let first = Order { created: Timestamp::from_nanos(i64::MIN), sequence: 0, id: 0, ..*turn };
-        let ((.., oldest), pass) = self.by_key.range(first.in_key(key)..turn.in_key(key)).next()?;
-        Some(Order { pass: *pass, ..*oldest })
+        let first = Order {
+            created: Timestamp::from_nanos(i64::MIN),
+            sequence: 0,
+            id: 0,
+            ..*turn
+        };
+        let ((.., oldest), pass) = self
+            .by_key
+            .range(first.in_key(key)..turn.in_key(key))
+            .next()?;
+        Some(Order {
+            pass: *pass,
+            ..*oldest
+        })
     }
 
     pub fn remove_task(&mut self, order: &Order, now: Timestamp) {
@@ -170,15 +217,30 @@ impl Queue {
             assert!(was_listed, "every sticky task is in the sticky set");
         }
         if !held.query {
-            let was_counted = self.backlog.entry(order.priority).or_default().remove(&(order.created, order.id));
-            assert!(was_counted, "the backlog counts every task that is not a query");
+            let was_counted = self
+                .backlog
+                .entry(order.priority)
+                .or_default()
+                .remove(&(order.created, order.id));
+            assert!(
+                was_counted,
+                "the backlog counts every task that is not a query"
+            );
         }
-        self.heads.iter_mut().for_each(|heads| heads.remove(order, held.fairness.key));
+        self.heads
+            .iter_mut()
+            .for_each(|heads| heads.remove(order, held.fairness.key));
         Some(held)
     }
 
     /// `number`: lower ones have waited longer.
-    pub fn add_poller(&mut self, number: u64, poller: Poller, limits: &Limits, now: Timestamp) -> Place {
+    pub fn add_poller(
+        &mut self,
+        number: u64,
+        poller: Poller,
+        limits: &Limits,
+        now: Timestamp,
+    ) -> Place {
         if self.kind == QueueKind::Activity {
             self.asked_rate = poller.rate_per_second;
             self.limiter.set(self.own_rate.or(self.asked_rate), now);
@@ -191,7 +253,11 @@ impl Queue {
     /// That takes a token of the rate limit. Limits of fairness keys rule it out, since the task's key is not known, and so does a concurrency limit.
     pub fn take_poller(&mut self, limits: &Limits, now: Timestamp) -> Option<(u64, Poller, Token)> {
         let lane = self.lanes.get_mut(0)?;
-        if !lane.tasks.is_empty() || lane.waiting.is_empty() || self.key_limits.is_some() || self.permits.is_some() {
+        if !lane.tasks.is_empty()
+            || lane.waiting.is_empty()
+            || self.key_limits.is_some()
+            || self.permits.is_some()
+        {
             return None;
         }
         let token = self.limiter.take(now)?;
@@ -233,7 +299,9 @@ impl Queue {
 
     pub fn clock_stepped(&mut self, by: Duration) {
         self.limiter.clock_stepped(by);
-        self.key_limits.iter_mut().for_each(|limits| limits.clock_stepped(by));
+        self.key_limits
+            .iter_mut()
+            .for_each(|limits| limits.clock_stepped(by));
     }
 
     /// Sets the rate of each fairness key of weight 1, or removes that limit.
@@ -246,7 +314,12 @@ impl Queue {
     }
 
     /// Sets how many tasks may run at once, or removes that limit. `held`: the keys of all permits in use, if they are to be counted anew.
-    pub fn set_concurrency(&mut self, limit: Option<Concurrency>, held: Option<&[u64]>, now: Timestamp) {
+    pub fn set_concurrency(
+        &mut self,
+        limit: Option<Concurrency>,
+        held: Option<&[u64]>,
+        now: Timestamp,
+    ) {
         self.last_used = now;
         self.permits = limit.map(|limit| {
             let mut permits = self.permits.take().unwrap_or_default();
@@ -264,7 +337,9 @@ impl Queue {
     fn change_permits(&mut self, key: u64, change: impl FnOnce(&mut Permits)) {
         if let Some(permits) = &mut self.permits {
             change(permits);
-            self.heads.iter_mut().for_each(|heads| heads.set_blocked(key, permits.is_full(key)));
+            self.heads
+                .iter_mut()
+                .for_each(|heads| heads.set_blocked(key, permits.is_full(key)));
         }
     }
 
@@ -274,11 +349,17 @@ impl Queue {
     }
 
     fn index_keys(&mut self) {
-        let is_limited =
-            self.key_limits.is_some() || self.permits.as_ref().is_some_and(|it| it.limit.per_key.is_some());
+        let is_limited = self.key_limits.is_some()
+            || self
+                .permits
+                .as_ref()
+                .is_some_and(|it| it.limit.per_key.is_some());
         self.heads = is_limited.then(|| {
             let mut heads = KeyHeads::default();
-            self.permits.iter().flat_map(Permits::full_keys).for_each(|key| heads.set_blocked(key, true));
+            self.permits
+                .iter()
+                .flat_map(Permits::full_keys)
+                .for_each(|key| heads.set_blocked(key, true));
             self.lanes
                 .iter()
                 .flat_map(|lane| &lane.tasks)
@@ -295,16 +376,31 @@ impl Queue {
     pub fn advise(&mut self, waited: Duration, now: Timestamp) -> i32 {
         let rates = self.flows.rates(now);
         // Nexus tasks have no rows, so they are no part of the backlog.
-        let firsts =
-            self.lanes.iter().filter(|_| self.kind == QueueKind::Nexus).filter_map(|lane| lane.tasks.keys().next());
-        let backlog_age = firsts.map(|first| now - first.created).fold(self.backlog_age(now), Duration::max);
-        let pressure = Pressure { backlog_age, add_rate: rates.added, dispatch_rate: rates.dispatched };
+        let firsts = self
+            .lanes
+            .iter()
+            .filter(|_| self.kind == QueueKind::Nexus)
+            .filter_map(|lane| lane.tasks.keys().next());
+        let backlog_age = firsts
+            .map(|first| now - first.created)
+            .fold(self.backlog_age(now), Duration::max);
+        let pressure = Pressure {
+            backlog_age,
+            add_rate: rates.added,
+            dispatch_rate: rates.dispatched,
+        };
         self.advisor.advise(waited, &pressure, now)
     }
 
     pub fn remove_poller(&mut self, place: Place, limits: &Limits, now: Timestamp) {
-        let poller = self.lanes.get_mut(place.lane).and_then(|lane| lane.waiting.remove(&place.number));
-        debug_assert!(poller.is_some(), "a poller is where the index of pollers says");
+        let poller = self
+            .lanes
+            .get_mut(place.lane)
+            .and_then(|lane| lane.waiting.remove(&place.number));
+        debug_assert!(
+            poller.is_some(),
+            "a poller is where the index of pollers says"
+        );
         if let Some(poller) = poller {
             self.note(&poller, limits, now);
         }
@@ -332,13 +428,19 @@ impl Queue {
     /// The task that goes now, or when the rate limits let one go. None if no poller waits for any task that can have a permit.
     fn next_match(&self, now: Timestamp) -> Option<Result<Order, Ready>> {
         let first = self.lanes.next_match()?;
-        if self.permits.as_ref().is_some_and(|permits| !permits.has_room()) {
+        if self
+            .permits
+            .as_ref()
+            .is_some_and(|permits| !permits.has_room())
+        {
             return None;
         }
         match (self.limiter.ready(now), &self.heads) {
             (Ready::Now, None) => Some(Ok(first)),
             (Ready::Now, Some(heads)) => {
-                let mut firsts = heads.firsts().filter(|(order, _)| self.lanes.has_pollers_in(order.lane));
+                let mut firsts = heads
+                    .firsts()
+                    .filter(|(order, _)| self.lanes.has_pollers_in(order.lane));
                 match &self.key_limits {
                     Some(limits) => limits.next(firsts, now),
                     None => firsts.next().map(|(order, _)| Ok(order)),
@@ -356,15 +458,24 @@ impl Queue {
             return None;
         };
         sometimes!(
-            self.backlog.range(order.priority + 1..).any(|(_, tasks)| !tasks.is_empty()),
+            self.backlog
+                .range(order.priority + 1..)
+                .any(|(_, tasks)| !tasks.is_empty()),
             "matching: task overtakes a lower priority"
         );
         let lane = self.lanes.get_mut(order.lane)?;
         let (version, (_, poller)) = (lane.version, lane.waiting.pop_first()?);
-        debug_assert_eq!(poller.version(), version, "a task only goes to a poller of its version");
+        debug_assert_eq!(
+            poller.version(),
+            version,
+            "a task only goes to a poller of its version"
+        );
         let mut held = self.drop_task(&order)?;
         let older = self.older_of_key(&order, held.fairness.key);
-        let postponed = older.map(|older| Order { pass: older.pass, ..order });
+        let postponed = older.map(|older| Order {
+            pass: older.pass,
+            ..order
+        });
         if let Some((older, postponed)) = older.zip(postponed) {
             sometimes!("fairness: turn given to an older task of its key");
             self.insert_task(postponed, held);
@@ -377,10 +488,16 @@ impl Queue {
             self.flows.dispatch(version, now);
         }
         self.limiter.spend(now);
-        self.key_limits.iter_mut().for_each(|limits| limits.spend(held.fairness, now));
+        self.key_limits
+            .iter_mut()
+            .for_each(|limits| limits.spend(held.fairness, now));
         self.change_permits(held.fairness.key, |permits| permits.take(held.fairness.key));
         self.note(&poller, limits, now);
-        Some(Match { task: older.unwrap_or(order).id, poller: poller.id, postponed })
+        Some(Match {
+            task: older.unwrap_or(order).id,
+            poller: poller.id,
+            postponed,
+        })
     }
 
     /// The next sticky task whose worker is gone.
@@ -399,7 +516,10 @@ impl Queue {
     }
 
     pub fn has_recent_poller(&self, limits: &Limits, now: Timestamp) -> bool {
-        self.lanes.has_pollers() || self.last_poller.is_some_and(|at| at + limits.sticky_window > now)
+        self.lanes.has_pollers()
+            || self
+                .last_poller
+                .is_some_and(|at| at + limits.sticky_window > now)
     }
 
     /// The next time at which something changes here though no event comes: the rate limit lets a task go, a sticky worker counts as gone, or
@@ -407,7 +527,9 @@ impl Queue {
     pub fn deadline(&self, limits: &Limits, now: Timestamp) -> Option<Timestamp> {
         match (self.lanes.has_tasks(), self.lanes.has_pollers()) {
             (false, false) if self.permits.is_none() => Some(self.last_used + limits.queue_idle),
-            (true, false) if !self.sticky.is_empty() => self.last_poller.map(|at| at + limits.sticky_window),
+            (true, false) if !self.sticky.is_empty() => {
+                self.last_poller.map(|at| at + limits.sticky_window)
+            }
             (true, true) => match self.next_match(now)? {
                 Err(Ready::At(at)) => Some(at),
                 Ok(_) | Err(Ready::Now | Ready::Never) => None,
@@ -445,7 +567,11 @@ impl Queue {
     /// The backlog of one version's workers, its rates, and nothing else. Looks at each task.
     pub fn describe_version(&self, version: VersionKey, now: Timestamp) -> QueueInfo {
         let mut waiting: BTreeMap<i32, (i64, Duration)> = BTreeMap::new();
-        let tasks = self.lanes.of(version).into_iter().flat_map(|lane| &lane.tasks);
+        let tasks = self
+            .lanes
+            .of(version)
+            .into_iter()
+            .flat_map(|lane| &lane.tasks);
         for (order, _) in tasks.filter(|(_, held)| !held.query) {
             let (count, age) = waiting.entry(i32::from(order.priority)).or_default();
             (*count, *age) = (*count + 1, (*age).max(now - order.created));
@@ -453,8 +579,15 @@ impl Queue {
         let rates = self.flows.rates_of(version, now);
         QueueInfo {
             backlog_count: waiting.values().map(|(count, _)| count).sum(),
-            backlog_age: waiting.values().map(|(_, age)| *age).max().unwrap_or_default(),
-            backlog_by_priority: waiting.into_iter().map(|(priority, (count, age))| (priority, count, age)).collect(),
+            backlog_age: waiting
+                .values()
+                .map(|(_, age)| *age)
+                .max()
+                .unwrap_or_default(),
+            backlog_by_priority: waiting
+                .into_iter()
+                .map(|(priority, (count, age))| (priority, count, age))
+                .collect(),
             add_rate: rates.added,
             dispatch_rate: rates.dispatched,
             is_limiting: self.is_limiting(now),
@@ -463,21 +596,30 @@ impl Queue {
     }
 
     fn is_limiting(&self, now: Timestamp) -> bool {
-        self.last_limited.is_some_and(|at| now - at < LIMITING_SHOWN.get())
+        self.last_limited
+            .is_some_and(|at| now - at < LIMITING_SHOWN.get())
             || matches!(self.next_match(now), Some(Err(_)))
     }
 
     pub fn backlog_age(&self, now: Timestamp) -> Duration {
-        self.backlog.values().map(|tasks| age(tasks, now)).max().unwrap_or_default()
+        self.backlog
+            .values()
+            .map(|tasks| age(tasks, now))
+            .max()
+            .unwrap_or_default()
     }
 
     fn backlog_by_priority(&self, now: Timestamp) -> Vec<(i32, i64, Duration)> {
         let levels = self.backlog.iter().filter(|(_, tasks)| !tasks.is_empty());
-        levels.map(|(priority, tasks)| (i32::from(*priority), tasks.len() as i64, age(tasks, now))).collect()
+        levels
+            .map(|(priority, tasks)| (i32::from(*priority), tasks.len() as i64, age(tasks, now)))
+            .collect()
     }
 }
 
 /// Of the oldest task.
 fn age(tasks: &BTreeSet<(Timestamp, TaskId)>, now: Timestamp) -> Duration {
-    tasks.first().map_or(Duration::ZERO, |(created, _)| (now - *created).max(Duration::ZERO))
+    tasks.first().map_or(Duration::ZERO, |(created, _)| {
+        (now - *created).max(Duration::ZERO)
+    })
 }

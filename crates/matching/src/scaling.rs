@@ -5,11 +5,17 @@ use mainstay_base::{Duration, Knob, Timestamp};
 use crate::limiter::{Limiter, Ready};
 
 /// If a poll waited this long for its task, the worker is told to poll less.
-const IDLE: Knob<Duration> =
-    Knob::new("matching scaling: idle", Duration::from_nanos(1_000_000_000), &[Duration::from_millis(100)]);
+const IDLE: Knob<Duration> = Knob::new(
+    "matching scaling: idle",
+    Duration::from_nanos(1_000_000_000),
+    &[Duration::from_millis(100)],
+);
 /// If the oldest task waits for longer than this, the worker is told to poll more.
-const BACKLOG_AGE: Knob<Duration> =
-    Knob::new("matching scaling: backlog age", Duration::from_nanos(200_000_000), &[Duration::from_millis(20)]);
+const BACKLOG_AGE: Knob<Duration> = Knob::new(
+    "matching scaling: backlog age",
+    Duration::from_nanos(200_000_000),
+    &[Duration::from_millis(20)],
+);
 /// The same if tasks come faster than they are handed out by this factor.
 const ADD_FACTOR: f64 = 1.2;
 /// Advice to poll more is given at most this often.
@@ -37,8 +43,10 @@ impl Advisor {
         if waited >= IDLE.get() {
             return -1;
         }
-        let growing = pressure.dispatch_rate > 0.0 && pressure.add_rate > ADD_FACTOR * pressure.dispatch_rate;
-        if !(pressure.backlog_age > BACKLOG_AGE.get() || growing) || self.0.ready(now) != Ready::Now {
+        let growing =
+            pressure.dispatch_rate > 0.0 && pressure.add_rate > ADD_FACTOR * pressure.dispatch_rate;
+        if !(pressure.backlog_age > BACKLOG_AGE.get() || growing) || self.0.ready(now) != Ready::Now
+        {
             return 0;
         }
         self.0.spend(now);
@@ -51,7 +59,11 @@ mod tests {
     use super::*;
 
     fn pressure(age_ms: i64, add_rate: f64, dispatch_rate: f64) -> Pressure {
-        Pressure { backlog_age: Duration::from_nanos(age_ms * 1_000_000), add_rate, dispatch_rate }
+        Pressure {
+            backlog_age: Duration::from_nanos(age_ms * 1_000_000),
+            add_rate,
+            dispatch_rate,
+        }
     }
 
     #[test]
@@ -59,7 +71,10 @@ mod tests {
         let now = Timestamp::from_nanos(0);
         let mut advisor = Advisor::new(now);
         let brief = Duration::from_nanos(1);
-        assert_eq!(advisor.advise(IDLE.get(), &pressure(999, 9.0, 1.0), now), -1);
+        assert_eq!(
+            advisor.advise(IDLE.get(), &pressure(999, 9.0, 1.0), now),
+            -1
+        );
         assert_eq!(advisor.advise(brief, &pressure(200, 1.0, 1.0), now), 0);
         assert_eq!(advisor.advise(brief, &pressure(201, 1.0, 1.0), now), 1);
         assert_eq!(advisor.advise(brief, &pressure(0, 1.3, 1.0), now), 1);
@@ -69,7 +84,9 @@ mod tests {
     fn more_polls_are_wanted_at_most_ten_times_a_second() {
         let now = Timestamp::from_nanos(0);
         let mut advisor = Advisor::new(now);
-        let given: i32 = (0..50).map(|_| advisor.advise(Duration::ZERO, &pressure(500, 0.0, 0.0), now)).sum();
+        let given: i32 = (0..50)
+            .map(|_| advisor.advise(Duration::ZERO, &pressure(500, 0.0, 0.0), now))
+            .sum();
         assert_eq!(given, 10);
     }
 }

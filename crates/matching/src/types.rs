@@ -74,7 +74,10 @@ pub struct Fairness {
 
 impl Default for Fairness {
     fn default() -> Self {
-        Self { key: 0, weight_thousandths: 1_000 }
+        Self {
+            key: 0,
+            weight_thousandths: 1_000,
+        }
     }
 }
 
@@ -122,8 +125,13 @@ pub struct Concurrency {
 impl Poller {
     /// The version whose tasks it takes.
     pub(crate) fn version(&self) -> VersionKey {
-        let versioned = self.deployed.as_ref().filter(|deployed| deployed.is_versioned);
-        versioned.map_or(0, |deployed| version_key(&deployed.deployment, &deployed.build))
+        let versioned = self
+            .deployed
+            .as_ref()
+            .filter(|deployed| deployed.is_versioned);
+        versioned.map_or(0, |deployed| {
+            version_key(&deployed.deployment, &deployed.build)
+        })
     }
 }
 
@@ -235,8 +243,11 @@ pub struct Limits {
 }
 
 /// Longer than the sticky window: a queue that is forgotten has no recent poller.
-const QUEUE_IDLE: Knob<Duration> =
-    Knob::new("matching: idle time before a queue is forgotten", Duration::from_secs(300), &[Duration::from_secs(15)]);
+const QUEUE_IDLE: Knob<Duration> = Knob::new(
+    "matching: idle time before a queue is forgotten",
+    Duration::from_secs(300),
+    &[Duration::from_secs(15)],
+);
 
 impl Default for Limits {
     fn default() -> Self {

@@ -16,7 +16,11 @@ pub struct Window {
 
 impl Window {
     pub fn new(now: Timestamp) -> Self {
-        Self { since: now, newest: number(now), counts: [0; BUCKETS as usize] }
+        Self {
+            since: now,
+            newest: number(now),
+            counts: [0; BUCKETS as usize],
+        }
     }
 
     pub fn count(&mut self, now: Timestamp) {
@@ -67,7 +71,11 @@ mod tests {
             window.count(at(second));
             window.count(at(second));
         }
-        assert!((window.rate(at(1_059)) - 2.0).abs() < 0.01, "{}", window.rate(at(1_059)));
+        assert!(
+            (window.rate(at(1_059)) - 2.0).abs() < 0.01,
+            "{}",
+            window.rate(at(1_059))
+        );
         assert!(window.rate(at(1_074)) < 1.1);
         assert_eq!(window.rate(at(1_100)), 0.0);
         window.count(at(2_000));

@@ -5,7 +5,9 @@ use futures_util::{FutureExt, StreamExt, TryStreamExt};
 use mainstay_api::migration::IDENTITY;
 use mainstay_api::temporal::activity::v1::ActivityExecutionInfo;
 use mainstay_api::temporal::common::v1::{Link, link};
-use mainstay_api::temporal::enums::v1::{ActivityExecutionStatus, BatchOperationState, PendingActivityState};
+use mainstay_api::temporal::enums::v1::{
+    ActivityExecutionStatus, BatchOperationState, PendingActivityState,
+};
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_api::time::{duration, nanos, time_ns};
@@ -20,7 +22,10 @@ use crate::{Migration, Result};
 
 const KIND: &str = "standalone activity";
 const END_IT: &str = "let it end, or terminate it";
-type Activity = (ActivityExecutionInfo, api::DescribeActivityExecutionResponse);
+type Activity = (
+    ActivityExecutionInfo,
+    api::DescribeActivityExecutionResponse,
+);
 
 impl Server {
     async fn for_each_activity<'a>(
@@ -28,26 +33,50 @@ impl Server {
         work: &(dyn Fn(String) -> BoxFuture<'a, Result<()>> + Sync),
     ) -> Result<()> {
         let matching = |query: &str| {
-            self.list_if_supported(request!(self, api::ListActivityExecutionsRequest { query: query.into() }))
+            self.list_if_supported(request!(
+                self,
+                api::ListActivityExecutionsRequest {
+                    query: query.into()
+                }
+            ))
         };
         // Older servers do not know this status.
-        let paused = matching(PAUSED).filter_map(|item| async { unless(item, &[Code::InvalidArgument]).transpose() });
+        let paused = matching(PAUSED)
+            .filter_map(|item| async { unless(item, &[Code::InvalidArgument]).transpose() });
         let listed = matching(RUNNING).chain(paused);
         for_each(listed.map_ok(|info| info.activity_id).boxed(), work).await
     }
 
     /// Whether the latest run of an activity is a copy of this one.
     async fn has_copy(&self, activity_id: &str, original: &Link) -> Result<bool> {
-        let described = call!(self, api::DescribeActivityExecutionRequest { activity_id: activity_id.into() }).await;
-        Ok(found(described)?.and_then(|it| it.info).is_some_and(|info| info.links.contains(original)))
+        let described = call!(
+            self,
+            api::DescribeActivityExecutionRequest {
+                activity_id: activity_id.into()
+            }
+        )
+        .await;
+        Ok(found(described)?
+            .and_then(|it| it.info)
+            .is_some_and(|info| info.links.contains(original)))
     }
 
     async fn open_activity(&self, id: &str) -> Result<Option<Activity>> {
         let described = found(
-            call!(self, api::DescribeActivityExecutionRequest { activity_id: id.into(), include_input: true }).await,
+            call!(
+                self,
+                api::DescribeActivityExecutionRequest {
+                    activity_id: id.into(),
+                    include_input: true
+                }
+            )
+            .await,
         )?;
         let is_open = |info: &ActivityExecutionInfo| {
-            matches!(info.status(), ActivityExecutionStatus::Running | ActivityExecutionStatus::Paused)
+            matches!(
+                info.status(),
+                ActivityExecutionStatus::Running | ActivityExecutionStatus::Paused
+            )
         };
         Ok(described.and_then(|mut it| Some((it.info.take().filter(is_open)?, it))))
     }
@@ -57,30 +86,54 @@ impl Migration {
     pub(crate) async fn copy_activities(&self) -> Result<()> {
         lock(&self.report).standalone_activities = 0;
         let remove_if_gone = |id: String| async move {
-            if self.source.open_activity(&id).await?.is_none() { self.remove_activity(&id).await } else { Ok(()) }
+            if self.source.open_activity(&id).await?.is_none() {
+                self.remove_activity(&id).await
+            } else {
+                Ok(())
+            }
         };
         if !self.options.is_dry_run {
-            self.target.for_each_activity(&|id| remove_if_gone(id).boxed()).await?;
+            self.target
+                .for_each_activity(&|id| remove_if_gone(id).boxed())
+                .await?;
         }
-        self.source.for_each_activity(&|id| self.copy_activity(id).boxed()).await
+        self.source
+            .for_each_activity(&|id| self.copy_activity(id).boxed())
+            .await
     }
 
     async fn remove_activity(&self, id: &str) -> Result<()> {
-        let Some((copy, _)) = self.target.open_activity(id).await? else { return Ok(()) };
+        let Some((copy, _)) = self.target.open_activity(id).await? else {
+            return Ok(());
+        };
         found(
-            call!(self.target, api::DeleteActivityExecutionRequest { activity_id: id.into(), run_id: copy.run_id })
-                .await,
+            call!(
+                self.target,
+                api::DeleteActivityExecutionRequest {
+                    activity_id: id.into(),
+                    run_id: copy.run_id
+                }
+            )
+            .await,
         )
         .map(drop)
     }
 
     async fn copy_activity(&self, id: String) -> Result<()> {
-        let Some(activity) = self.source.open_activity(&id).await? else { return Ok(()) };
+        let Some(activity) = self.source.open_activity(&id).await? else {
+            return Ok(());
+        };
         lock(&self.report).standalone_activities += 1;
-        self.note_queues([activity.0.task_queue.clone()].into()).await?;
-        let Some(start) = self.start_of(activity).filter(|_| !self.options.is_dry_run) else { return Ok(()) };
+        self.note_queues([activity.0.task_queue.clone()].into())
+            .await?;
+        let Some(start) = self.start_of(activity).filter(|_| !self.options.is_dry_run) else {
+            return Ok(());
+        };
         let mut started = self.target.call(&start).await;
-        if started.as_ref().is_err_and(|error| error.is(&[Code::AlreadyExists])) {
+        if started
+            .as_ref()
+            .is_err_and(|error| error.is(&[Code::AlreadyExists]))
+        {
             // The copy of an earlier run.
             self.remove_activity(&id).await?;
             started = self.target.call(&start).await;
@@ -89,7 +142,10 @@ impl Migration {
     }
 
     fn start_of(&self, (info, described): Activity) -> Option<api::StartActivityExecutionRequest> {
-        if info.run_state() != PendingActivityState::Scheduled || info.attempt > 1 || !described.callbacks.is_empty() {
+        if info.run_state() != PendingActivityState::Scheduled
+            || info.attempt > 1
+            || !described.callbacks.is_empty()
+        {
             self.block(
                 KIND,
                 &info.activity_id,
@@ -98,14 +154,20 @@ impl Migration {
             );
             return None;
         }
-        let due_ns = time_ns(info.schedule_time.as_ref()).saturating_add(nanos(info.start_delay.as_ref()));
-        let delay_ns = due_ns.saturating_sub(self.now_ns()).min(nanos(info.start_delay.as_ref()));
+        let due_ns =
+            time_ns(info.schedule_time.as_ref()).saturating_add(nanos(info.start_delay.as_ref()));
+        let delay_ns = due_ns
+            .saturating_sub(self.now_ns())
+            .min(nanos(info.start_delay.as_ref()));
         let original = (info.links.len() < LINKS_MAX).then(|| self.link_to(&info));
         Some(api::StartActivityExecutionRequest {
             request_id: info.run_id,
             activity_id: info.activity_id,
             activity_type: info.activity_type,
-            task_queue: Some(TaskQueue { name: info.task_queue, ..TaskQueue::default() }),
+            task_queue: Some(TaskQueue {
+                name: info.task_queue,
+                ..TaskQueue::default()
+            }),
             schedule_to_close_timeout: info.schedule_to_close_timeout,
             schedule_to_start_timeout: info.schedule_to_start_timeout,
             start_to_close_timeout: info.start_to_close_timeout,
@@ -118,24 +180,40 @@ impl Migration {
             user_metadata: info.user_metadata,
             priority: info.priority,
             links: info.links.into_iter().chain(original).collect(),
-            ..request!(self.target, api::StartActivityExecutionRequest { identity: IDENTITY.into() })
+            ..request!(
+                self.target,
+                api::StartActivityExecutionRequest {
+                    identity: IDENTITY.into()
+                }
+            )
         })
     }
 
     /// A copy has a run id of its own, so only this link tells it from another run with the same activity id.
     fn link_to(&self, original: &ActivityExecutionInfo) -> Link {
         let (activity_id, run_id) = (original.activity_id.clone(), original.run_id.clone());
-        let activity = link::Activity { namespace: self.options.source.clone(), activity_id, run_id };
-        Link { variant: Some(link::Variant::Activity(activity)) }
+        let activity = link::Activity {
+            namespace: self.options.source.clone(),
+            activity_id,
+            run_id,
+        };
+        Link {
+            variant: Some(link::Variant::Activity(activity)),
+        }
     }
 
     /// Those that forgotten clients have started are started at the target first.
     pub(crate) async fn terminate_activities(&self) -> Result<()> {
         let terminate = |activity_id: String| async move {
-            let Some(activity) = self.source.open_activity(&activity_id).await? else { return Ok(()) };
-            let is_late = time_ns(activity.0.schedule_time.as_ref()) > lock(&self.record).stopped_ns;
+            let Some(activity) = self.source.open_activity(&activity_id).await? else {
+                return Ok(());
+            };
+            let is_late =
+                time_ns(activity.0.schedule_time.as_ref()) > lock(&self.record).stopped_ns;
             let original = self.link_to(&activity.0);
-            let Some(start) = self.start_of(activity) else { return Ok(()) };
+            let Some(start) = self.start_of(activity) else {
+                return Ok(());
+            };
             if is_late {
                 if let refused @ Err(_) = self.target.call(&start).await {
                     return self.block_if_refused(KIND, &activity_id, refused);
@@ -144,7 +222,12 @@ impl Migration {
             } else if !self.target.has_copy(&activity_id, &original).await? {
                 // By a source's clock that is behind, a late one looks like a copy that the target has deleted or followed by another run.
                 let remedy = "start it there unless it has already run there; then terminate it at the source";
-                self.block(KIND, &activity_id, "it waits at the source, and the target does not have it", remedy);
+                self.block(
+                    KIND,
+                    &activity_id,
+                    "it waits at the source, and the target does not have it",
+                    remedy,
+                );
                 return Ok(());
             }
             let (run_id, identity, reason) = (start.request_id, IDENTITY.into(), REASON.into());
@@ -163,17 +246,29 @@ impl Migration {
             )
             .map(drop)
         };
-        self.source.for_each_activity(&|id| terminate(id).boxed()).await
+        self.source
+            .for_each_activity(&|id| terminate(id).boxed())
+            .await
     }
 
     pub(crate) async fn check_jobs(&self) -> Result<()> {
         let source = &self.source;
-        let mut operations = source
-            .list_if_supported(request!(source, api::ListNexusOperationExecutionsRequest { query: RUNNING.into() }));
+        let mut operations = source.list_if_supported(request!(
+            source,
+            api::ListNexusOperationExecutionsRequest {
+                query: RUNNING.into()
+            }
+        ));
         while let Some(operation) = operations.try_next().await? {
-            self.block("standalone Nexus operation", &operation.operation_id, "it is running", END_IT);
+            self.block(
+                "standalone Nexus operation",
+                &operation.operation_id,
+                "it is running",
+                END_IT,
+            );
         }
-        let mut jobs = source.list_if_supported(request!(source, api::ListBatchOperationsRequest {}));
+        let mut jobs =
+            source.list_if_supported(request!(source, api::ListBatchOperationsRequest {}));
         while let Some(job) = jobs.try_next().await? {
             if job.state() == BatchOperationState::Running {
                 self.block("batch job", &job.job_id, "it is running", END_IT);

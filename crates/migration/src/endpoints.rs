@@ -26,17 +26,28 @@ fn namespace_of(spec: &mut EndpointSpec) -> Option<&mut String> {
 
 impl Server {
     async fn endpoint(&self, name: &str) -> Result<Option<Endpoint>> {
-        let first = self.list(ListNexusEndpointsRequest { name: name.into(), ..<_>::default() }).try_next().await;
+        let first = self
+            .list(ListNexusEndpointsRequest {
+                name: name.into(),
+                ..<_>::default()
+            })
+            .try_next()
+            .await;
         unless(first, &UNREADABLE).map(Option::flatten)
     }
 }
 
 impl Migration {
     pub(crate) async fn copy_endpoints(&self) -> Result<()> {
-        let mut listed = self.source.list_if_supported(ListNexusEndpointsRequest::default());
+        let mut listed = self
+            .source
+            .list_if_supported(ListNexusEndpointsRequest::default());
         loop {
             match unless(listed.try_next().await, &UNREADABLE)? {
-                Some(Some(endpoint)) => self.copy_endpoint(endpoint.spec.unwrap_or_default()).await?,
+                Some(Some(endpoint)) => {
+                    self.copy_endpoint(endpoint.spec.unwrap_or_default())
+                        .await?
+                }
                 Some(None) => return Ok(()),
                 None => self.warn(
                     "namespace",
@@ -58,7 +69,12 @@ impl Migration {
                     "if there are any, run there after the cutover: temporal operator nexus endpoint update --name {name} \
                      --target-url http://TARGET:7243/nexus/endpoints/ID_AT_TARGET/services"
                 );
-                self.warn(KIND, &name, "callers in namespaces that stay will still reach the source", &remedy);
+                self.warn(
+                    KIND,
+                    &name,
+                    "callers in namespaces that stay will still reach the source",
+                    &remedy,
+                );
             }
             None => {}
         }
@@ -75,18 +91,30 @@ impl Migration {
             _ if self.options.is_dry_run => return Ok(()),
             Some(_) => {}
             None => {
-                let created = self.target.call(&CreateNexusEndpointRequest { spec: Some(spec) }).await;
+                let created = self
+                    .target
+                    .call(&CreateNexusEndpointRequest { spec: Some(spec) })
+                    .await;
                 self.block_if_refused(KIND, &name, unless(created, &[Code::AlreadyExists]))?;
             }
         }
-        let asked = GetNexusCallersRequest { endpoint: name.clone() };
-        let callers = unless(self.source.call(&asked).await, &NOT_MAINSTAY)?.filter(|callers| !callers.all);
+        let asked = GetNexusCallersRequest {
+            endpoint: name.clone(),
+        };
+        let callers =
+            unless(self.source.call(&asked).await, &NOT_MAINSTAY)?.filter(|callers| !callers.all);
         // A list that the target has already may serve other namespaces.
         if let Some(mut callers) = callers
             && self.target.call(&asked).await?.all
         {
-            callers.namespaces.retain(|caller| self.options.namespaces.contains(caller));
-            let set = SetNexusCallersRequest { endpoint: name.clone(), all: false, namespaces: callers.namespaces };
+            callers
+                .namespaces
+                .retain(|caller| self.options.namespaces.contains(caller));
+            let set = SetNexusCallersRequest {
+                endpoint: name.clone(),
+                all: false,
+                namespaces: callers.namespaces,
+            };
             self.block_if_refused(KIND, &name, self.target.call(&set).await)?;
         }
         Ok(())
@@ -97,10 +125,17 @@ impl Migration {
         if self.target.endpoint(name).await?.is_some() {
             return Ok(true);
         }
-        let Some(Endpoint { id, spec: Some(mut spec), .. }) = self.source.endpoint(name).await? else {
+        let Some(Endpoint {
+            id,
+            spec: Some(mut spec),
+            ..
+        }) = self.source.endpoint(name).await?
+        else {
             return Ok(true);
         };
-        let Some(staying) = namespace_of(&mut spec).filter(|it| !self.options.namespaces.contains(it)) else {
+        let Some(staying) =
+            namespace_of(&mut spec).filter(|it| !self.options.namespaces.contains(it))
+        else {
             return Ok(true);
         };
         let remedy = format!(
@@ -118,10 +153,22 @@ impl Migration {
 
     /// A namespace cannot be deleted while one leads into it.
     pub(crate) async fn delete_endpoints(&self) -> Result<()> {
-        let mut listed = self.target.list_if_supported(ListNexusEndpointsRequest::default());
-        while let Some(Endpoint { id, version, spec, .. }) = listed.try_next().await? {
-            if namespace_of(&mut spec.unwrap_or_default()).is_some_and(|it| *it == self.options.target) {
-                unless(self.target.call(&DeleteNexusEndpointRequest { id, version }).await, &[Code::NotFound])?;
+        let mut listed = self
+            .target
+            .list_if_supported(ListNexusEndpointsRequest::default());
+        while let Some(Endpoint {
+            id, version, spec, ..
+        }) = listed.try_next().await?
+        {
+            if namespace_of(&mut spec.unwrap_or_default())
+                .is_some_and(|it| *it == self.options.target)
+            {
+                unless(
+                    self.target
+                        .call(&DeleteNexusEndpointRequest { id, version })
+                        .await,
+                    &[Code::NotFound],
+                )?;
             }
         }
         Ok(())

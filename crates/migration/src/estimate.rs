@@ -12,7 +12,8 @@ use crate::runs::Run;
 use crate::{Migration, Result};
 
 /// The default timeout of a workflow task, which a stopped worker may have left.
-const TASK_TIMEOUT: Knob<Duration> = Knob::near("migration: expected task timeout", Duration::from_secs(10));
+const TASK_TIMEOUT: Knob<Duration> =
+    Knob::near("migration: expected task timeout", Duration::from_secs(10));
 /// Fewer calls show the source's latency, and not its throughput.
 const SAMPLE_CALLS_MIN: u64 = 100;
 const SHORT_TIMEOUTS_MAX: usize = 20;
@@ -31,25 +32,46 @@ impl Migration {
         let closed = self.source.count(self.recently_closed()).await?;
         let (report, queues) = (self.report(), lock(&self.record).task_queues.len() as u64);
         // As if each open run had changed, and needed its description and its history.
-        let calls = sample.calls.max(2 * report.open_runs) + closed + 5 * report.schedules + 6 * queues;
-        let measured =
-            if sample.calls < SAMPLE_CALLS_MIN { 0.0 } else { sample.took.as_secs_f64() / sample.calls as f64 };
+        let calls =
+            sample.calls.max(2 * report.open_runs) + closed + 5 * report.schedules + 6 * queues;
+        let measured = if sample.calls < SAMPLE_CALLS_MIN {
+            0.0
+        } else {
+            sample.took.as_secs_f64() / sample.calls as f64
+        };
         let per_call = measured.max(1.0 / f64::from(self.options.rate.get()));
         let seconds = calls as f64 * per_call + (LIST_LAG.get() + TASK_TIMEOUT.get()).as_secs_f64();
         lock(&self.report).estimated_pause_seconds = Some(seconds);
-        for (_, id) in lock(&self.short_timeouts).iter().filter(|(ns, _)| (*ns as f64) < seconds * 1e9) {
+        for (_, id) in lock(&self.short_timeouts)
+            .iter()
+            .filter(|(ns, _)| (*ns as f64) < seconds * 1e9)
+        {
             let problem = "it has an activity with one attempt, and a timeout below the pause";
-            self.warn("workflow", id, problem, "let that end before you stop its worker");
+            self.warn(
+                "workflow",
+                id,
+                problem,
+                "let that end before you stop its worker",
+            );
         }
         Ok(())
     }
 
     pub(crate) fn note_failing_task(&self, run: &Run) {
-        let attempt = run.description.pending_workflow_task.unwrap_or_default().attempt;
+        let attempt = run
+            .description
+            .pending_workflow_task
+            .unwrap_or_default()
+            .attempt;
         if attempt >= SLOW_FROM_ATTEMPT && of_workflow_task(run).is_some() {
-            let problem =
-                format!("its workflow task keeps failing, and the pause would last until attempt {attempt} times out");
-            let add = if attempt >= BLOCKS_FROM_ATTEMPT { Self::block } else { Self::warn };
+            let problem = format!(
+                "its workflow task keeps failing, and the pause would last until attempt {attempt} times out"
+            );
+            let add = if attempt >= BLOCKS_FROM_ATTEMPT {
+                Self::block
+            } else {
+                Self::warn
+            };
             add(
                 self,
                 "workflow",
@@ -62,16 +84,26 @@ impl Migration {
 
     pub(crate) fn note_short_timeouts(&self, run: &Run) {
         let mut shortest = lock(&self.short_timeouts);
-        for activity in run.description.pending_activities.iter().filter(|it| it.maximum_attempts == 1 && run.is_open())
+        for activity in run
+            .description
+            .pending_activities
+            .iter()
+            .filter(|it| it.maximum_attempts == 1 && run.is_open())
         {
-            let Some(it) = &activity.activity_options else { continue };
+            let Some(it) = &activity.activity_options else {
+                continue;
+            };
             let timeouts = [
                 it.schedule_to_close_timeout,
                 it.schedule_to_start_timeout,
                 it.start_to_close_timeout,
                 it.heartbeat_timeout,
             ];
-            let timeout_ns = timeouts.iter().map(|it| nanos(it.as_ref())).filter(|ns| *ns > 0).min();
+            let timeout_ns = timeouts
+                .iter()
+                .map(|it| nanos(it.as_ref()))
+                .filter(|ns| *ns > 0)
+                .min();
             shortest.extend(timeout_ns.map(|ns| (ns, run.id.workflow_id.clone())));
             if shortest.len() > SHORT_TIMEOUTS_MAX {
                 shortest.pop_last();

@@ -45,8 +45,15 @@ impl Migration {
         let has_ended = self.terminate_runs().await?;
         self.terminate_activities().await?;
         let closed = RunList::ClosedSince(self.last_pass_ns());
-        self.for_each_run(closed, &|info| self.reconcile(info.execution.unwrap_or_default()).boxed()).await?;
-        if leaves_work && has_ended { self.unfence_queues().await } else { Ok(()) }
+        self.for_each_run(closed, &|info| {
+            self.reconcile(info.execution.unwrap_or_default()).boxed()
+        })
+        .await?;
+        if leaves_work && has_ended {
+            self.unfence_queues().await
+        } else {
+            Ok(())
+        }
     }
 
     /// Returns whether the lists have come to show them all as closed.
@@ -54,21 +61,41 @@ impl Migration {
         let (is_listed, mut deadline, mut empty_rounds) = (&AtomicBool::new(false), None, 0);
         let terminate = |id: WorkflowExecution| async move {
             let may_be_skipped = !lock(&self.record).skipped_roots.is_empty();
-            if may_be_skipped && self.source.describe(&id).await?.is_some_and(|run| self.is_skipped(&run)) {
+            if may_be_skipped
+                && self
+                    .source
+                    .describe(&id)
+                    .await?
+                    .is_some_and(|run| self.is_skipped(&run))
+            {
                 return Ok(());
             }
             is_listed.store(true, Ordering::Relaxed);
             let (workflow_execution, identity, reason) = (Some(id), IDENTITY.into(), REASON.into());
             let terminated = found(
-                call!(self.source, api::TerminateWorkflowExecutionRequest { workflow_execution, identity, reason })
-                    .await,
+                call!(
+                    self.source,
+                    api::TerminateWorkflowExecutionRequest {
+                        workflow_execution,
+                        identity,
+                        reason
+                    }
+                )
+                .await,
             )?;
             lock(&self.report).terminated_runs += u64::from(terminated.is_some());
             Ok(())
         };
         while deadline.is_none_or(|deadline| self.host.uptime() < deadline) {
-            self.for_each_run(RunList::Open, &|info| terminate(info.execution.unwrap_or_default()).boxed()).await?;
-            empty_rounds = if is_listed.swap(false, Ordering::Relaxed) { 0 } else { empty_rounds + 1 };
+            self.for_each_run(RunList::Open, &|info| {
+                terminate(info.execution.unwrap_or_default()).boxed()
+            })
+            .await?;
+            empty_rounds = if is_listed.swap(false, Ordering::Relaxed) {
+                0
+            } else {
+                empty_rounds + 1
+            };
             if empty_rounds == 2 {
                 return Ok(true);
             }
@@ -85,10 +112,26 @@ impl Migration {
     }
 
     async fn reconcile(&self, id: WorkflowExecution) -> Result<()> {
-        let Some(run) = self.source.describe(&id).await?.filter(|run| !self.is_skipped(run)) else { return Ok(()) };
-        let _memory =
-            self.histories.reserve("", run.info.history_size_bytes.clamp(0, HISTORY_BYTES_MAX as i64) as usize).await;
-        let Some(events) = found(self.source.history(&run, HISTORY_BYTES_MAX).await)? else { return Ok(()) };
+        let Some(run) = self
+            .source
+            .describe(&id)
+            .await?
+            .filter(|run| !self.is_skipped(run))
+        else {
+            return Ok(());
+        };
+        let _memory = self
+            .histories
+            .reserve(
+                "",
+                run.info
+                    .history_size_bytes
+                    .clamp(0, HISTORY_BYTES_MAX as i64) as usize,
+            )
+            .await;
+        let Some(events) = found(self.source.history(&run, HISTORY_BYTES_MAX).await)? else {
+            return Ok(());
+        };
         if (events.len() as i64) < run.info.history_length {
             self.block(
                 "workflow",
@@ -102,7 +145,9 @@ impl Migration {
             None => self.adopt(&run, &events).await?,
         };
         for event in decoded(events.get(known..).unwrap_or_default()) {
-            let Some(author) = author(&event).map(str::to_owned) else { continue };
+            let Some(author) = author(&event).map(str::to_owned) else {
+                continue;
+            };
             let what = format!(
                 "event {} of run {} at the source, {:?} by {author:?}",
                 event.event_id,
@@ -111,9 +156,12 @@ impl Migration {
             );
             match self.deliver(&id, event).await {
                 Ok(true) => lock(&self.report).delivered_requests += 1,
-                Ok(false) => {
-                    self.block("workflow", &id.workflow_id, &format!("{what}, has happened there alone"), COMPARE)
-                }
+                Ok(false) => self.block(
+                    "workflow",
+                    &id.workflow_id,
+                    &format!("{what}, has happened there alone"),
+                    COMPARE,
+                ),
                 Err(error) => self.block(
                     "workflow",
                     &id.workflow_id,
@@ -130,9 +178,12 @@ impl Migration {
     }
 
     async fn common_prefix(&self, id: &WorkflowExecution, events: &[Bytes]) -> Result<usize> {
-        let mut copied = self
-            .target
-            .list(request!(self.target, api::GetWorkflowExecutionHistoryRequest { execution: Some(id.clone()) }));
+        let mut copied = self.target.list(request!(
+            self.target,
+            api::GetWorkflowExecutionHistoryRequest {
+                execution: Some(id.clone())
+            }
+        ));
         let mut length = 0;
         // Decoded, since the order of a map's entries differs between two reads. The import may have changed the first event.
         while let Some(copy) = copied.try_next().await?
@@ -147,15 +198,24 @@ impl Migration {
     /// Deals with a run that the target does not know. Returns how many of its events need nothing more.
     async fn adopt(&self, run: &Run, events: &[Bytes]) -> Result<usize> {
         let (id, stopped_ns) = (&run.id.workflow_id, lock(&self.record).stopped_ns);
-        let earlier = decoded(events).take_while(|event| time_ns(event.event_time.as_ref()) <= stopped_ns).count();
-        let last = decoded(&events[events.len().saturating_sub(1)..]).next().and_then(|event| event.attributes);
+        let earlier = decoded(events)
+            .take_while(|event| time_ns(event.event_time.as_ref()) <= stopped_ns)
+            .count();
+        let last = decoded(&events[events.len().saturating_sub(1)..])
+            .next()
+            .and_then(|event| event.attributes);
         let was_open = matches!(last, Some(A::WorkflowExecutionTerminatedEventAttributes(a)) if a.identity == IDENTITY);
-        let Some(first) = decoded(events).next().filter(|first| was_open && (earlier > 0 || author(first).is_some()))
+        let Some(first) = decoded(events)
+            .next()
+            .filter(|first| was_open && (earlier > 0 || author(first).is_some()))
         else {
             return Ok(earlier);
         };
         if earlier > 0 {
-            let problem = format!("its run {} was open at the source, and the target does not have it", run.id.run_id);
+            let problem = format!(
+                "its run {} was open at the source, and the target does not have it",
+                run.id.run_id
+            );
             self.block(
                 "workflow",
                 id,
@@ -165,7 +225,8 @@ impl Migration {
             return Ok(earlier);
         }
         sometimes!("migration: late start passed on");
-        let has_worked = decoded(events).any(|event| event.event_type() == EventType::WorkflowTaskCompleted);
+        let has_worked =
+            decoded(events).any(|event| event.event_type() == EventType::WorkflowTaskCompleted);
         let adopted = match has_worked {
             // Its children were terminated with it, and its requests have reached only the source.
             true if decoded(events).any(|event| ASKS_OTHERS.contains(&event.event_type())) => {
@@ -190,27 +251,52 @@ impl Migration {
                 self.block(
                     "workflow",
                     id,
-                    &format!("a worker has run it at the source as run {}, and the target has its id", run.id.run_id),
+                    &format!(
+                        "a worker has run it at the source as run {}, and the target has its id",
+                        run.id.run_id
+                    ),
                     COMPARE,
                 );
                 return Ok(events.len());
             }
             true => {
-                let history = Some(RawHistory { events: events[..events.len() - 1].to_vec() });
-                let (workflow_id, request_id, identity, reason) =
-                    (id.clone(), run.id.run_id.clone(), IDENTITY.into(), REASON.into());
-                call!(self.target, ImportWorkflowRequest { workflow_id, history, request_id, identity, reason })
-                    .await
-                    .map(drop)
+                let history = Some(RawHistory {
+                    events: events[..events.len() - 1].to_vec(),
+                });
+                let (workflow_id, request_id, identity, reason) = (
+                    id.clone(),
+                    run.id.run_id.clone(),
+                    IDENTITY.into(),
+                    REASON.into(),
+                );
+                call!(
+                    self.target,
+                    ImportWorkflowRequest {
+                        workflow_id,
+                        history,
+                        request_id,
+                        identity,
+                        reason
+                    }
+                )
+                .await
+                .map(drop)
             }
-            false => self.target.call(&self.start_request(run, first)).await.map(drop),
+            false => self
+                .target
+                .call(&self.start_request(run, first))
+                .await
+                .map(drop),
         };
         match adopted {
             Ok(()) => lock(&self.report).delivered_requests += 1,
             Err(error) => self.block(
                 "workflow",
                 id,
-                &format!("its start at the source cannot be repeated: {}", error.refusal()?),
+                &format!(
+                    "its start at the source cannot be repeated: {}",
+                    error.refusal()?
+                ),
                 COMPARE,
             ),
         }
@@ -218,9 +304,14 @@ impl Migration {
     }
 
     fn start_request(&self, run: &Run, first: HistoryEvent) -> api::StartWorkflowExecutionRequest {
-        let Some(A::WorkflowExecutionStartedEventAttributes(a)) = first.attributes else { return Default::default() };
-        let of_start =
-            run.extended.request_id_infos.iter().find(|(_, it)| it.event_type() == EventType::WorkflowExecutionStarted);
+        let Some(A::WorkflowExecutionStartedEventAttributes(a)) = first.attributes else {
+            return Default::default();
+        };
+        let of_start = run
+            .extended
+            .request_id_infos
+            .iter()
+            .find(|(_, it)| it.event_type() == EventType::WorkflowExecutionStarted);
         let delay_ns = time_ns(run.info.execution_time.as_ref())
             .saturating_sub(self.now_ns())
             .min(nanos(a.first_workflow_task_backoff.as_ref()));
@@ -228,7 +319,8 @@ impl Migration {
             request_id: of_start.map_or(&run.id.run_id, |(id, _)| id).clone(),
             // No event has its policy, and this one runs nothing twice.
             workflow_id_reuse_policy: WorkflowIdReusePolicy::RejectDuplicate as i32,
-            workflow_start_delay: duration(delay_ns).filter(|_| delay_ns > 0 && a.cron_schedule.is_empty()),
+            workflow_start_delay: duration(delay_ns)
+                .filter(|_| delay_ns > 0 && a.cron_schedule.is_empty()),
             workflow_type: a.workflow_type,
             task_queue: a.task_queue,
             input: a.input,
@@ -246,26 +338,40 @@ impl Migration {
             time_skipping_config: a.time_skipping_config,
             user_metadata: first.user_metadata,
             links: first.links,
-            ..request!(self.target, api::StartWorkflowExecutionRequest { workflow_id: run.id.workflow_id.clone() })
+            ..request!(
+                self.target,
+                api::StartWorkflowExecutionRequest {
+                    workflow_id: run.id.workflow_id.clone()
+                }
+            )
         }
     }
 
     /// Sends a signal or a cancel request to the workflow's current run. Returns whether the event is one.
     async fn deliver(&self, run: &WorkflowExecution, event: HistoryEvent) -> Result<bool> {
-        let (workflow_execution, request_id) =
-            (Some(execution(&run.workflow_id, "")), format!("{}:{}", run.run_id, event.event_id));
+        let (workflow_execution, request_id) = (
+            Some(execution(&run.workflow_id, "")),
+            format!("{}:{}", run.run_id, event.event_id),
+        );
         match event.attributes {
             Some(A::WorkflowExecutionSignaledEventAttributes(a)) => {
                 sometimes!("migration: late signal passed on");
                 let signal = api::SignalWorkflowExecutionRequest {
-                    request_id: if a.request_id.is_empty() { request_id } else { a.request_id },
+                    request_id: if a.request_id.is_empty() {
+                        request_id
+                    } else {
+                        a.request_id
+                    },
                     signal_name: a.signal_name,
                     input: a.input,
                     identity: a.identity,
                     header: a.header,
                     ..request!(
                         self.target,
-                        api::SignalWorkflowExecutionRequest { workflow_execution, links: event.links }
+                        api::SignalWorkflowExecutionRequest {
+                            workflow_execution,
+                            links: event.links
+                        }
                     )
                 };
                 self.target.call(&signal).await.map(|_| true)
@@ -274,7 +380,12 @@ impl Migration {
                 let (identity, reason) = (a.identity, a.cause);
                 call!(
                     self.target,
-                    api::RequestCancelWorkflowExecutionRequest { workflow_execution, request_id, identity, reason }
+                    api::RequestCancelWorkflowExecutionRequest {
+                        workflow_execution,
+                        request_id,
+                        identity,
+                        reason
+                    }
                 )
                 .await
                 .map(|_| true)

@@ -35,7 +35,12 @@ pub struct Progress<'a> {
 /// The command or the simulator.
 pub trait Host: Send + Sync {
     /// One unary call, which ends by the request's timeout. A broken connection is UNAVAILABLE.
-    fn send(&self, side: Side, path: String, request: Request<Frame>) -> BoxFuture<'_, Result<Bytes, Status>>;
+    fn send(
+        &self,
+        side: Side,
+        path: String,
+        request: Request<Frame>,
+    ) -> BoxFuture<'_, Result<Bytes, Status>>;
     /// Waits.
     fn sleep(&self, duration: Duration) -> BoxFuture<'_, ()>;
     /// A monotonic clock.

@@ -20,11 +20,16 @@ use crate::server::{Items, Server, call, for_each, request, unless};
 use crate::{Migration, Progress, Result};
 
 /// How long a list of the source may take to show a change.
-pub(crate) const LIST_LAG: Knob<Duration> = Knob::near("migration: lag of lists", Duration::from_secs(3));
+pub(crate) const LIST_LAG: Knob<Duration> =
+    Knob::near("migration: lag of lists", Duration::from_secs(3));
 /// Runs that closed so long before the last pass are listed again.
-const OVERLAP: Knob<Duration> = Knob::near("migration: overlap of closed runs", Duration::from_secs(300));
+const OVERLAP: Knob<Duration> = Knob::near(
+    "migration: overlap of closed runs",
+    Duration::from_secs(300),
+);
 /// Longer than the longest workflow task timeout.
-pub(crate) const SETTLE_WITHIN: Knob<Duration> = Knob::near("migration: settle within", Duration::from_secs(130));
+pub(crate) const SETTLE_WITHIN: Knob<Duration> =
+    Knob::near("migration: settle within", Duration::from_secs(130));
 const PAGE_SIZE: Knob<i32> = Knob::new("migration: runs in a page", 200, &[1, 3]);
 const BUCKETS: Knob<usize> = Knob::new("migration: buckets of a digest", 1 << 14, &[1, 2]);
 const ROUNDS_MAX: usize = 10;
@@ -55,17 +60,35 @@ impl RunList {
 
 impl Server {
     pub(crate) fn runs(&self, list: RunList) -> Items<'_, WorkflowExecutionInfo> {
-        let matching =
-            |query| self.list(request!(self, api::ListWorkflowExecutionsRequest { query, page_size: PAGE_SIZE.get() }));
-        let RunList::Open = list else { return matching(list.query()) };
+        let matching = |query| {
+            self.list(request!(
+                self,
+                api::ListWorkflowExecutionsRequest {
+                    query,
+                    page_size: PAGE_SIZE.get()
+                }
+            ))
+        };
+        let RunList::Open = list else {
+            return matching(list.query());
+        };
         // Older servers do not know this status.
-        let paused =
-            matching(PAUSED.into()).filter_map(|item| async { unless(item, &[Code::InvalidArgument]).transpose() });
+        let paused = matching(PAUSED.into())
+            .filter_map(|item| async { unless(item, &[Code::InvalidArgument]).transpose() });
         matching(list.query()).chain(paused).boxed()
     }
 
     pub(crate) async fn count(&self, list: RunList) -> Result<u64> {
-        Ok(call!(self, api::CountWorkflowExecutionsRequest { query: list.query() }).await?.count.max(0).unsigned_abs())
+        Ok(call!(
+            self,
+            api::CountWorkflowExecutionsRequest {
+                query: list.query()
+            }
+        )
+        .await?
+        .count
+        .max(0)
+        .unsigned_abs())
     }
 
     /// For each bucket, the sum of the hashes of its open runs.
@@ -91,14 +114,29 @@ impl Migration {
         list: RunList,
         work: &(dyn Fn(WorkflowExecutionInfo) -> BoxFuture<'a, Result<()>> + Sync),
     ) -> Result<u64> {
-        let subject = if matches!(list, RunList::Open) { "open runs" } else { "closed runs" };
-        let (total, began, count) = (self.source.count(list).await?, self.host.uptime(), AtomicU64::new(0));
+        let subject = if matches!(list, RunList::Open) {
+            "open runs"
+        } else {
+            "closed runs"
+        };
+        let (total, began, count) = (
+            self.source.count(list).await?,
+            self.host.uptime(),
+            AtomicU64::new(0),
+        );
         for_each(self.source.runs(list), &|info| {
             let done = count.fetch_add(1, Ordering::Relaxed);
-            let seconds =
-                (self.host.uptime() - began).as_secs_f64() * total.saturating_sub(done) as f64 / done.max(1) as f64;
+            let seconds = (self.host.uptime() - began).as_secs_f64()
+                * total.saturating_sub(done) as f64
+                / done.max(1) as f64;
             let time_left = Duration::try_from_secs_f64(seconds).unwrap_or_default();
-            self.host.show(Progress { namespace: &self.options.source, subject, done, total, time_left });
+            self.host.show(Progress {
+                namespace: &self.options.source,
+                subject,
+                done,
+                total,
+                time_left,
+            });
             work(info)
         })
         .await?;
@@ -107,7 +145,9 @@ impl Migration {
 
     /// A time before the last whole pass began.
     pub(crate) fn last_pass_ns(&self) -> i64 {
-        lock(&self.record).closed_until_ns.saturating_sub(OVERLAP.get().as_nanos() as i64)
+        lock(&self.record)
+            .closed_until_ns
+            .saturating_sub(OVERLAP.get().as_nanos() as i64)
     }
 
     pub(crate) fn recently_closed(&self) -> RunList {
@@ -122,7 +162,10 @@ impl Migration {
         // Last, so that as few as possible change until the final pass.
         let (began, calls) = (self.host.uptime(), self.source.calls());
         self.copy_open(Pass::Ahead).await?;
-        let sample = Sample { took: self.host.uptime() - began, calls: self.source.calls() - calls };
+        let sample = Sample {
+            took: self.host.uptime() - began,
+            calls: self.source.calls() - calls,
+        };
         self.end_pass(listed_until_ns).await.map(|()| sample)
     }
 
@@ -130,7 +173,9 @@ impl Migration {
         let (listed_until_ns, began) = (self.source_time().await?, self.host.uptime());
         let pass = Pass::Final(began + SETTLE_WITHIN.get());
         self.copy_open(pass).await?;
-        self.host.sleep((began + LIST_LAG.get()).saturating_sub(self.host.uptime())).await;
+        self.host
+            .sleep((began + LIST_LAG.get()).saturating_sub(self.host.uptime()))
+            .await;
         for _ in 0..ROUNDS_MAX {
             let has_news = self.copy_differences(pass).await? | self.copy_closed(pass).await?;
             if !has_news || self.is_blocked() {
@@ -153,7 +198,11 @@ impl Migration {
         let (now_ns, mut latest_ns) = (self.now_ns(), 0);
         for list in [RunList::Open, self.recently_closed()] {
             let newest = self.source.runs(list).try_next().await?;
-            latest_ns = latest_ns.max(time_ns(newest.and_then(|info| info.close_time.or(info.start_time)).as_ref()));
+            latest_ns = latest_ns.max(time_ns(
+                newest
+                    .and_then(|info| info.close_time.or(info.start_time))
+                    .as_ref(),
+            ));
         }
         Ok(latest_ns.min(now_ns))
     }
@@ -165,13 +214,16 @@ impl Migration {
         if self.is_blocked() && !self.options.is_dry_run {
             Ok(())
         } else {
-            self.update(&|record| record.closed_until_ns = listed_until_ns).await
+            self.update(&|record| record.closed_until_ns = listed_until_ns)
+                .await
         }
     }
 
     async fn copy_open(&self, pass: Pass) -> Result<()> {
         let copy = |info: WorkflowExecutionInfo| {
-            self.copy_run(info.execution.unwrap_or_default(), pass).map(|it| it.map(drop)).boxed()
+            self.copy_run(info.execution.unwrap_or_default(), pass)
+                .map(|it| it.map(drop))
+                .boxed()
         };
         let count = self.for_each_run(RunList::Open, &copy).await?;
         lock(&self.report).open_runs = count;
@@ -184,27 +236,41 @@ impl Migration {
         let copy = |info: WorkflowExecutionInfo| async move {
             let run = info.execution.unwrap_or_default();
             let latest = execution(&run.workflow_id, "");
-            let current = self.target.describe(&latest).await?.filter(|it| !it.is_open());
+            let current = self
+                .target
+                .describe(&latest)
+                .await?
+                .filter(|it| !it.is_open());
             if current.as_ref().is_some_and(|it| it.id == run) {
                 return Ok(());
             }
-            if self.target.describe(&run).await?.is_none_or(|copy| copy.is_open()) {
-                has_news.fetch_or(self.copy_run(run, pass).await?, Ordering::Relaxed);
-            } else if current.is_some_and(|it| time_ns(it.info.start_time.as_ref()) < time_ns(info.start_time.as_ref()))
+            if self
+                .target
+                .describe(&run)
+                .await?
+                .is_none_or(|copy| copy.is_open())
             {
+                has_news.fetch_or(self.copy_run(run, pass).await?, Ordering::Relaxed);
+            } else if current.is_some_and(|it| {
+                time_ns(it.info.start_time.as_ref()) < time_ns(info.start_time.as_ref())
+            }) {
                 // It was copied while its predecessor's copy was still open.
                 self.copy_run(latest, pass).await?;
             }
             Ok(())
         };
-        self.for_each_run(self.recently_closed(), &|info| copy(info).boxed()).await?;
+        self.for_each_run(self.recently_closed(), &|info| copy(info).boxed())
+            .await?;
         Ok(has_news.load(Ordering::Relaxed))
     }
 
     /// Copies what is open on one side only. Digests find it without a set of all ids.
     async fn copy_differences(&self, pass: Pass) -> Result<bool> {
-        let (source, target, has_news) =
-            (&self.source.digest().await?, &self.target.digest().await?, &AtomicBool::new(false));
+        let (source, target, has_news) = (
+            &self.source.digest().await?,
+            &self.target.digest().await?,
+            &AtomicBool::new(false),
+        );
         let copy = |run: WorkflowExecution| async move {
             let (bucket, _) = bucket_of(&run);
             if source[bucket] != target[bucket] {
@@ -213,8 +279,15 @@ impl Migration {
             Ok(())
         };
         if source != target {
-            let both = self.target.runs(RunList::Open).chain(self.source.runs(RunList::Open)).boxed();
-            for_each(both, &|info| copy(info.execution.unwrap_or_default()).boxed()).await?;
+            let both = self
+                .target
+                .runs(RunList::Open)
+                .chain(self.source.runs(RunList::Open))
+                .boxed();
+            for_each(both, &|info| {
+                copy(info.execution.unwrap_or_default()).boxed()
+            })
+            .await?;
         }
         Ok(has_news.load(Ordering::Relaxed))
     }

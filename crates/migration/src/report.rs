@@ -23,9 +23,14 @@ pub struct Finding {
 
 impl Finding {
     pub(crate) fn new(kind: &'static str, id: &str, problem: &str, remedy: &str) -> Self {
-        let [id, problem, remedy] =
-            [id, problem, remedy].map(|text| text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned());
-        Self { kind, id, problem, remedy }
+        let [id, problem, remedy] = [id, problem, remedy]
+            .map(|text| text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned());
+        Self {
+            kind,
+            id,
+            problem,
+            remedy,
+        }
     }
 }
 

@@ -17,11 +17,15 @@ use mainstay_base::sync::lock;
 use crate::runs::{Run, decoded, execution};
 use crate::{Migration, Result};
 
-pub(crate) const SKIP_OR_END: &str = "let it continue as new or end, or leave it behind with --skip";
+pub(crate) const SKIP_OR_END: &str =
+    "let it continue as new or end, or leave it behind with --skip";
 /// The identity of what a server does by itself.
 pub(crate) const SERVER: &str = "history-service";
 /// A parent close policy that is not carried out after so long never will be, as after a reset.
-const POLICY_WITHIN: Knob<Duration> = Knob::near("migration: parent close policy within", Duration::from_secs(60));
+const POLICY_WITHIN: Knob<Duration> = Knob::near(
+    "migration: parent close policy within",
+    Duration::from_secs(60),
+);
 
 pub(crate) enum Obstacle {
     /// The source's state is not all visible just now.
@@ -31,7 +35,9 @@ pub(crate) enum Obstacle {
 
 #[allow(deprecated)]
 pub(crate) fn of_description(run: &Run, namespace_id: &str) -> Option<Obstacle> {
-    let Run { info, description, .. } = run;
+    let Run {
+        info, description, ..
+    } = run;
     let is_undelivered = |state| match state {
         CallbackState::Succeeded | CallbackState::Failed => false,
         // Those of a closed run have passed to its successor.
@@ -39,15 +45,28 @@ pub(crate) fn of_description(run: &Run, namespace_id: &str) -> Option<Obstacle> 
         _ => true,
     };
     let uses_build_ids = !info.assigned_build_id.is_empty()
-        || info.most_recent_worker_version_stamp.as_ref().is_some_and(|it| it.use_versioning);
-    let problem = if description.callbacks.iter().any(|callback| is_undelivered(callback.state())) {
+        || info
+            .most_recent_worker_version_stamp
+            .as_ref()
+            .is_some_and(|it| it.use_versioning);
+    let problem = if description
+        .callbacks
+        .iter()
+        .any(|callback| is_undelivered(callback.state()))
+    {
         "it has a callback that is not delivered yet".into()
     } else if !run.is_open() {
         return None;
     } else if let Some(operation) = description.pending_nexus_operations.first() {
-        format!("it waits for Nexus operation {:?} of endpoint {:?}", operation.operation, operation.endpoint)
+        format!(
+            "it waits for Nexus operation {:?} of endpoint {:?}",
+            operation.operation, operation.endpoint
+        )
     } else if info.history_size_bytes > IMPORT_SIZE_MAX as i64 {
-        format!("its history must have at most {IMPORT_SIZE_MAX} bytes, and has {}", info.history_size_bytes)
+        format!(
+            "its history must have at most {IMPORT_SIZE_MAX} bytes, and has {}",
+            info.history_size_bytes
+        )
     } else if info.parent_execution.is_some() && info.parent_namespace_id != namespace_id {
         "its parent is in another namespace".into()
     } else if uses_build_ids && info.versioning_info.is_none() {
@@ -60,8 +79,10 @@ pub(crate) fn of_description(run: &Run, namespace_id: &str) -> Option<Obstacle> 
 
 /// Signals that arrive meanwhile are acknowledged, and not in the history.
 pub(crate) fn of_workflow_task(run: &Run) -> Option<Obstacle> {
-    let is_started =
-        run.description.pending_workflow_task.is_some_and(|it| it.state() == PendingWorkflowTaskState::Started);
+    let is_started = run
+        .description
+        .pending_workflow_task
+        .is_some_and(|it| it.state() == PendingWorkflowTaskState::Started);
     (is_started && run.is_open()).then_some(Obstacle::Busy("a worker has its workflow task"))
 }
 
@@ -73,14 +94,24 @@ pub(crate) fn author(event: &HistoryEvent) -> Option<&str> {
         {
             &a.identity
         }
-        A::WorkflowExecutionSignaledEventAttributes(a) if a.external_workflow_execution.is_none() => &a.identity,
-        A::WorkflowExecutionCancelRequestedEventAttributes(a) if a.external_workflow_execution.is_none() => &a.identity,
+        A::WorkflowExecutionSignaledEventAttributes(a)
+            if a.external_workflow_execution.is_none() =>
+        {
+            &a.identity
+        }
+        A::WorkflowExecutionCancelRequestedEventAttributes(a)
+            if a.external_workflow_execution.is_none() =>
+        {
+            &a.identity
+        }
         A::WorkflowExecutionTerminatedEventAttributes(a) => &a.identity,
         A::WorkflowExecutionOptionsUpdatedEventAttributes(a) => &a.identity,
         A::WorkflowExecutionPausedEventAttributes(a) => &a.identity,
         A::WorkflowExecutionUnpausedEventAttributes(a) => &a.identity,
         A::WorkflowTaskCompletedEventAttributes(a) => &a.identity,
-        A::WorkflowTaskFailedEventAttributes(a) if a.cause() == WorkflowTaskFailedCause::ResetWorkflow => {
+        A::WorkflowTaskFailedEventAttributes(a)
+            if a.cause() == WorkflowTaskFailedCause::ResetWorkflow =>
+        {
             mainstay_engine::RESETTER
         }
         A::ActivityTaskCompletedEventAttributes(a) => &a.identity,
@@ -89,20 +120,36 @@ pub(crate) fn author(event: &HistoryEvent) -> Option<&str> {
         _ => return None,
     };
     // Temporal closes many children by a workflow of its own.
-    let is_own = [SERVER, IDENTITY, "temporal-sys-parent-close-policy-workflow"].contains(&identity);
+    let is_own = [
+        SERVER,
+        IDENTITY,
+        "temporal-sys-parent-close-policy-workflow",
+    ]
+    .contains(&identity);
     (!is_own).then_some(identity)
 }
 
 impl Migration {
     /// Also notes the task queues and endpoints that the open run has used.
-    pub(crate) async fn check_history(&self, run: &Run, events: &[Bytes]) -> Result<Option<Obstacle>> {
-        let (mut queues, mut endpoints, mut unanswered) =
-            (BTreeSet::from([run.info.task_queue.clone()]), BTreeSet::new(), 0);
+    pub(crate) async fn check_history(
+        &self,
+        run: &Run,
+        events: &[Bytes],
+    ) -> Result<Option<Obstacle>> {
+        let (mut queues, mut endpoints, mut unanswered) = (
+            BTreeSet::from([run.info.task_queue.clone()]),
+            BTreeSet::new(),
+            0,
+        );
         let children = &run.description.pending_children;
         for event in decoded(events) {
             match event.attributes {
-                Some(A::ActivityTaskScheduledEventAttributes(a)) => queues.extend(a.task_queue.map(|queue| queue.name)),
-                Some(A::NexusOperationScheduledEventAttributes(a)) => drop(endpoints.insert(a.endpoint)),
+                Some(A::ActivityTaskScheduledEventAttributes(a)) => {
+                    queues.extend(a.task_queue.map(|queue| queue.name))
+                }
+                Some(A::NexusOperationScheduledEventAttributes(a)) => {
+                    drop(endpoints.insert(a.endpoint))
+                }
                 Some(A::StartChildWorkflowExecutionInitiatedEventAttributes(a))
                     if !["", &self.options.source].contains(&a.namespace.as_str())
                         && children.iter().any(|it| it.initiated_id == event.event_id) =>
@@ -126,17 +173,26 @@ impl Migration {
             }
         }
         for activity in &run.description.pending_activities {
-            queues.extend(activity.activity_options.clone().and_then(|it| it.task_queue).map(|queue| queue.name));
+            queues.extend(
+                activity
+                    .activity_options
+                    .clone()
+                    .and_then(|it| it.task_queue)
+                    .map(|queue| queue.name),
+            );
         }
         self.note_queues(queues).await?;
         for name in endpoints {
             if !self.check_endpoint(&name).await? {
-                return Ok(Some(Obstacle::Busy("it calls a Nexus endpoint that the target lacks")));
+                return Ok(Some(Obstacle::Busy(
+                    "it calls a Nexus endpoint that the target lacks",
+                )));
             }
         }
         let is_asking = unanswered > 0 || children.iter().any(|child| child.run_id.is_empty());
-        Ok(of_workflow_task(run)
-            .or(is_asking.then_some(Obstacle::Busy("its request to another workflow is not answered"))))
+        Ok(of_workflow_task(run).or(is_asking.then_some(Obstacle::Busy(
+            "its request to another workflow is not answered",
+        ))))
     }
 
     /// What the source is about to tell a parent or a child would be lost.
@@ -144,9 +200,12 @@ impl Migration {
         if let Some(obstacle) = of_workflow_task(run) {
             return Ok(Some(obstacle));
         }
-        let closed_for_ns = self.now_ns().saturating_sub(time_ns(run.info.close_time.as_ref()));
+        let closed_for_ns = self
+            .now_ns()
+            .saturating_sub(time_ns(run.info.close_time.as_ref()));
         if !run.is_open()
-            && (closed_for_ns > POLICY_WITHIN.get().as_nanos() as i64 || !run.extended.reset_run_id.is_empty())
+            && (closed_for_ns > POLICY_WITHIN.get().as_nanos() as i64
+                || !run.extended.reset_run_id.is_empty())
         {
             return Ok(None);
         }
@@ -154,14 +213,22 @@ impl Migration {
             if !run.is_open() && pending.parent_close_policy() == ParentClosePolicy::Abandon {
                 continue;
             }
-            let child = self.source.describe(&execution(&pending.workflow_id, "")).await?;
-            let child =
-                child.filter(|it| it.is_open() && [&it.info.first_run_id, &it.id.run_id].contains(&&pending.run_id));
+            let child = self
+                .source
+                .describe(&execution(&pending.workflow_id, ""))
+                .await?;
+            let child = child.filter(|it| {
+                it.is_open() && [&it.info.first_run_id, &it.id.run_id].contains(&&pending.run_id)
+            });
             let problem = match (child, pending.parent_close_policy()) {
                 (None, _) if run.is_open() => "it waits for a child that does not run",
-                (Some(child), policy) if !run.is_open() && child.info.parent_execution.as_ref() == Some(&run.id) => {
+                (Some(child), policy)
+                    if !run.is_open() && child.info.parent_execution.as_ref() == Some(&run.id) =>
+                {
                     match policy {
-                        ParentClosePolicy::RequestCancel if child.extended.cancel_requested => continue,
+                        ParentClosePolicy::RequestCancel if child.extended.cancel_requested => {
+                            continue;
+                        }
                         _ => "its parent close policy is not carried out yet",
                     }
                 }
@@ -175,16 +242,29 @@ impl Migration {
     /// Whoever still uses this run may have changed others since they were read.
     pub(crate) fn check_late_use(&self, run: &Run, copy: Option<&Run>, events: &[Bytes]) {
         // Only news count, so that a clock that is ahead blocks once at most.
-        let news = events.get(copy.map_or(0, |copy| copy.info.history_length as usize)..).unwrap_or_default();
+        let news = events
+            .get(copy.map_or(0, |copy| copy.info.history_length as usize)..)
+            .unwrap_or_default();
         let stopped_ns = lock(&self.record).stopped_ns;
         let late = decoded(news).filter(|event| time_ns(event.event_time.as_ref()) > stopped_ns);
         // Schedules act until they are paused.
-        let mut authors = late
-            .filter_map(|event| author(&event).filter(|it| !it.starts_with("temporal-scheduler-")).map(str::to_owned));
+        let mut authors = late.filter_map(|event| {
+            author(&event)
+                .filter(|it| !it.starts_with("temporal-scheduler-"))
+                .map(str::to_owned)
+        });
         let mut activities = run.description.pending_activities.iter();
         let beating = activities.find(|it| time_ns(it.last_heartbeat_time.as_ref()) > stopped_ns);
-        if let Some(identity) = authors.next().or(beating.map(|it| it.last_worker_identity.clone())) {
-            self.block("client or worker", &identity, "it still uses the source", "stop it, and repeat the command");
+        if let Some(identity) = authors
+            .next()
+            .or(beating.map(|it| it.last_worker_identity.clone()))
+        {
+            self.block(
+                "client or worker",
+                &identity,
+                "it still uses the source",
+                "stop it, and repeat the command",
+            );
         }
     }
 }

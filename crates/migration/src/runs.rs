@@ -20,15 +20,20 @@ use crate::run_checks::{self, Obstacle, SKIP_OR_END};
 use crate::server::{Server, call, found, request};
 use crate::{Migration, Result};
 
-const READ_AGAIN_AFTER: Knob<Duration> =
-    Knob::near("migration: read a busy run again after", Duration::from_millis(500));
+const READ_AGAIN_AFTER: Knob<Duration> = Knob::near(
+    "migration: read a busy run again after",
+    Duration::from_millis(500),
+);
 /// So often a busy run is read even after the pass's deadline.
 const READS_MIN: u32 = 4;
 /// Followed from one listed run. It bounds the stack, and a cycle in what the source says.
 const RELATIVES_MAX: usize = 10_000;
 
 pub(crate) fn execution(workflow_id: &str, run_id: &str) -> WorkflowExecution {
-    WorkflowExecution { workflow_id: workflow_id.into(), run_id: run_id.into() }
+    WorkflowExecution {
+        workflow_id: workflow_id.into(),
+        run_id: run_id.into(),
+    }
 }
 
 /// A description, with the parts that are always needed taken out of their options.
@@ -45,31 +50,65 @@ impl Run {
     }
 
     pub(crate) fn root_id(&self) -> &str {
-        let root = self.info.root_execution.as_ref().filter(|root| !root.workflow_id.is_empty());
-        &root.or(self.info.parent_execution.as_ref()).unwrap_or(&self.id).workflow_id
+        let root = self
+            .info
+            .root_execution
+            .as_ref()
+            .filter(|root| !root.workflow_id.is_empty());
+        &root
+            .or(self.info.parent_execution.as_ref())
+            .unwrap_or(&self.id)
+            .workflow_id
     }
 
     /// Differs between a run and its copy if the run has changed since. Mainstay does not count heartbeats as transitions.
     fn fingerprint(&self) -> impl PartialEq {
-        let pending = self.description.pending_activities.iter().filter(|_| self.is_open());
-        let heartbeat_ns =
-            pending.map(|it| mainstay_api::time::time_ns(it.last_heartbeat_time.as_ref())).fold(0, i64::max);
-        (&self.id, self.info.status, self.info.history_length, self.info.state_transition_count, heartbeat_ns)
+        let pending = self
+            .description
+            .pending_activities
+            .iter()
+            .filter(|_| self.is_open());
+        let heartbeat_ns = pending
+            .map(|it| mainstay_api::time::time_ns(it.last_heartbeat_time.as_ref()))
+            .fold(0, i64::max);
+        (
+            &self.id,
+            self.info.status,
+            self.info.history_length,
+            self.info.state_transition_count,
+            heartbeat_ns,
+        )
     }
 }
 
 impl Server {
     /// An empty run id means the current run.
     pub(crate) async fn describe(&self, run: &WorkflowExecution) -> Result<Option<Box<Run>>> {
-        let description =
-            found(call!(self, api::DescribeWorkflowExecutionRequest { execution: Some(run.clone()) }).await)?;
+        let description = found(
+            call!(
+                self,
+                api::DescribeWorkflowExecutionRequest {
+                    execution: Some(run.clone())
+                }
+            )
+            .await,
+        )?;
         Ok(description.map(|description| {
-            let info = description.workflow_execution_info.clone().unwrap_or_default();
-            let id = execution(&run.workflow_id, &info.execution.clone().unwrap_or_default().run_id);
+            let info = description
+                .workflow_execution_info
+                .clone()
+                .unwrap_or_default();
+            let id = execution(
+                &run.workflow_id,
+                &info.execution.clone().unwrap_or_default().run_id,
+            );
             Box::new(Run {
                 id,
                 info,
-                extended: description.workflow_extended_info.clone().unwrap_or_default(),
+                extended: description
+                    .workflow_extended_info
+                    .clone()
+                    .unwrap_or_default(),
                 description,
             })
         }))
@@ -79,7 +118,10 @@ impl Server {
     pub(crate) async fn history(&self, run: &Run, bytes_max: usize) -> Result<Vec<Bytes>> {
         let request = request!(
             self,
-            api::GetWorkflowExecutionHistoryRequest { execution: Some(run.id.clone()), skip_archival: true }
+            api::GetWorkflowExecutionHistoryRequest {
+                execution: Some(run.id.clone()),
+                skip_archival: true
+            }
         );
         let (mut listed, mut events, mut bytes) = (self.list(request), Vec::new(), 0);
         while (events.len() as i64) < run.info.history_length
@@ -95,7 +137,9 @@ impl Server {
 
 /// Those that cannot be read are refused by the engine's check.
 pub(crate) fn decoded(events: &[Bytes]) -> impl Iterator<Item = HistoryEvent> + Send {
-    events.iter().filter_map(|event| HistoryEvent::decode(event.clone()).ok())
+    events
+        .iter()
+        .filter_map(|event| HistoryEvent::decode(event.clone()).ok())
 }
 
 /// How runs are copied.
@@ -117,11 +161,18 @@ enum Outcome {
 
 impl Migration {
     pub(crate) fn is_skipped(&self, run: &Run) -> bool {
-        lock(&self.record).skipped_roots.iter().any(|root| root == run.root_id())
+        lock(&self.record)
+            .skipped_roots
+            .iter()
+            .any(|root| root == run.root_id())
     }
 
     pub(crate) async fn copy_of(&self, run: &WorkflowExecution) -> Result<Option<Box<Run>>> {
-        if self.options.is_dry_run { Ok(None) } else { self.target.describe(run).await }
+        if self.options.is_dry_run {
+            Ok(None)
+        } else {
+            self.target.describe(run).await
+        }
     }
 
     /// Returns whether a workflow was new to the target.
@@ -136,7 +187,8 @@ impl Migration {
                     sometimes!("migration: predecessor copied first");
                     stack.extend([(run.clone(), reads + 1), (stale, reads + 1)]);
                 }
-                Outcome::Behind(_) | Outcome::Stopped(Obstacle::Busy(_)) if pass == Pass::Ahead => {}
+                Outcome::Behind(_) | Outcome::Stopped(Obstacle::Busy(_)) if pass == Pass::Ahead => {
+                }
                 Outcome::Behind(stale) => {
                     self.block(
                         "workflow",
@@ -184,14 +236,28 @@ impl Migration {
         relatives: &mut Vec<WorkflowExecution>,
     ) -> Result<Outcome> {
         let copy = self.copy_of(asked).await?;
-        let Some(run) = self.source.describe(asked).await?.filter(|run| !self.is_skipped(run)) else {
+        let Some(run) = self
+            .source
+            .describe(asked)
+            .await?
+            .filter(|run| !self.is_skipped(run))
+        else {
             // The deletion of a run closes it for its relatives.
-            if let Some(copy) = copy.as_ref().filter(|copy| copy.is_open() && pass != Pass::Ahead) {
+            if let Some(copy) = copy
+                .as_ref()
+                .filter(|copy| copy.is_open() && pass != Pass::Ahead)
+            {
                 relatives.extend(copy.info.parent_execution.clone());
-                relatives
-                    .extend(copy.description.pending_children.iter().map(|child| execution(&child.workflow_id, "")));
+                relatives.extend(
+                    copy.description
+                        .pending_children
+                        .iter()
+                        .map(|child| execution(&child.workflow_id, "")),
+                );
             }
-            return self.remove(copy.filter(|copy| copy.is_open()).as_deref()).await;
+            return self
+                .remove(copy.filter(|copy| copy.is_open()).as_deref())
+                .await;
         };
         if let Some(obstacle) = run_checks::of_description(&run, &self.source_id) {
             return Ok(Outcome::Stopped(obstacle));
@@ -201,7 +267,9 @@ impl Migration {
             self.note_short_timeouts(&run);
             self.note_failing_task(&run);
         }
-        let has_changed = copy.as_ref().is_none_or(|copy| copy.fingerprint() != run.fingerprint());
+        let has_changed = copy
+            .as_ref()
+            .is_none_or(|copy| copy.fingerprint() != run.fingerprint());
         if is_final
             && (has_changed || run.is_open())
             && let Some(obstacle) = self.check_relations(&run).await?
@@ -209,7 +277,9 @@ impl Migration {
             return Ok(Outcome::Stopped(obstacle));
         }
         if has_changed
-            && let Some(outcome) = self.transfer(&run, copy.as_deref(), asked.run_id.is_empty(), is_final).await?
+            && let Some(outcome) = self
+                .transfer(&run, copy.as_deref(), asked.run_id.is_empty(), is_final)
+                .await?
         {
             return Ok(outcome);
         }
@@ -218,7 +288,8 @@ impl Migration {
             relatives.push(execution(&run.id.workflow_id, ""));
         }
         if is_final {
-            self.add_relatives(&run, has_closed, asked.run_id.is_empty(), relatives).await?;
+            self.add_relatives(&run, has_closed, asked.run_id.is_empty(), relatives)
+                .await?;
         }
         Ok(Outcome::Done(
             is_final
@@ -231,7 +302,11 @@ impl Migration {
     async fn remove(&self, copy: Option<&Run>) -> Result<Outcome> {
         if let Some(copy) = copy {
             sometimes!("migration: copy removed");
-            self.import(&copy.id.workflow_id, Change::RemovedRunId(copy.id.run_id.clone())).await?;
+            self.import(
+                &copy.id.workflow_id,
+                Change::RemovedRunId(copy.id.run_id.clone()),
+            )
+            .await?;
         }
         Ok(Outcome::Done(false))
     }
@@ -245,12 +320,22 @@ impl Migration {
         is_final: bool,
     ) -> Result<Option<Outcome>> {
         let (id, copy) = (&run.id.workflow_id, copy.filter(|copy| copy.id == run.id));
-        let _memory =
-            self.histories.reserve("", run.info.history_size_bytes.clamp(0, IMPORT_SIZE_MAX as i64) as usize).await;
+        let _memory = self
+            .histories
+            .reserve(
+                "",
+                run.info.history_size_bytes.clamp(0, IMPORT_SIZE_MAX as i64) as usize,
+            )
+            .await;
         let Some(mut events) = found(self.source.history(run, IMPORT_SIZE_MAX).await)? else {
-            return Ok(Some(Outcome::Stopped(Obstacle::Busy("it is being deleted"))));
+            return Ok(Some(Outcome::Stopped(Obstacle::Busy(
+                "it is being deleted",
+            ))));
         };
-        events.iter_mut().take(1).for_each(|first| add_workflow_id(first, id));
+        events
+            .iter_mut()
+            .take(1)
+            .for_each(|first| add_workflow_id(first, id));
         if is_final {
             self.check_late_use(run, copy, &events);
         }
@@ -259,9 +344,15 @@ impl Migration {
         {
             return Ok(Some(Outcome::Stopped(obstacle)));
         }
-        let exact = RunCopy { description: run.description.encode_to_vec().into(), events, is_current };
+        let exact = RunCopy {
+            description: run.description.encode_to_vec().into(),
+            events,
+            is_current,
+        };
         let problem = match self.options.is_dry_run || exact.encoded_len() > IMPORT_SIZE_MAX {
-            true => mainstay_engine::check_copy(id, &exact).err().map(|error| error.to_string()),
+            true => mainstay_engine::check_copy(id, &exact)
+                .err()
+                .map(|error| error.to_string()),
             false => match self.import(id, Change::Run(exact)).await {
                 Ok(()) => {
                     lock(&self.report).copied_runs += 1;
@@ -272,7 +363,9 @@ impl Migration {
                         && error.to_string().contains(mainstay_engine::STILL_OPEN) =>
                 {
                     let stale = self.target.describe(&execution(id, "")).await?;
-                    return Ok(Some(Outcome::Behind(stale.map_or(run.id.clone(), |stale| stale.id))));
+                    return Ok(Some(Outcome::Behind(
+                        stale.map_or(run.id.clone(), |stale| stale.id),
+                    )));
                 }
                 Err(error) if error.is(&[Code::InvalidArgument]) => Some(error.refusal()?),
                 // Its entry was discarded.
@@ -307,8 +400,10 @@ impl Migration {
     ) -> Result<()> {
         let (id, parent) = (&run.id.workflow_id, run.info.parent_execution.as_ref());
         // A child's result reaches the present run of its parent through all that were reset.
-        let mut needed =
-            Vec::from_iter((!run.extended.reset_run_id.is_empty()).then(|| execution(id, &run.extended.reset_run_id)));
+        let mut needed = Vec::from_iter(
+            (!run.extended.reset_run_id.is_empty())
+                .then(|| execution(id, &run.extended.reset_run_id)),
+        );
         needed.extend(parent.filter(|_| run.is_open()).cloned());
         for child in &run.description.pending_children {
             if run.is_open() {
@@ -319,14 +414,26 @@ impl Migration {
         }
         for relative in needed {
             // Also a closed copy may be stale: no list shows that a run was reset.
-            if self.target.describe(&relative).await?.is_none_or(|copy| !copy.is_open()) {
+            if self
+                .target
+                .describe(&relative)
+                .await?
+                .is_none_or(|copy| !copy.is_open())
+            {
                 relatives.push(relative);
             }
         }
         if let Some(parent) = parent.filter(|_| is_current && !run.is_open())
-            && let Some(copy) = self.target.describe(&execution(&parent.workflow_id, "")).await?
+            && let Some(copy) = self
+                .target
+                .describe(&execution(&parent.workflow_id, ""))
+                .await?
             && copy.is_open()
-            && copy.description.pending_children.iter().any(|child| child.workflow_id == *id)
+            && copy
+                .description
+                .pending_children
+                .iter()
+                .any(|child| child.workflow_id == *id)
         {
             sometimes!("migration: child closed after its parent was copied");
             relatives.push(copy.id);
@@ -338,7 +445,8 @@ impl Migration {
 /// Older servers did not record it.
 fn add_workflow_id(first: &mut Bytes, id: &str) {
     if let Ok(mut event) = HistoryEvent::decode(first.clone())
-        && let Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) = &mut event.attributes
+        && let Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) =
+            &mut event.attributes
         && started.workflow_id.is_empty()
     {
         started.workflow_id = id.into();

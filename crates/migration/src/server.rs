@@ -20,10 +20,16 @@ use crate::{Error, Host, Result, Side};
 const CALL_TIMEOUT: Knob<Duration> = Knob::near("migration: call timeout", Duration::from_secs(20));
 /// Long enough for a failover or a restart.
 const RETRY_FOR: Knob<Duration> = Knob::near("migration: retry for", Duration::from_secs(60));
-const FIRST_BACKOFF: Knob<Duration> = Knob::near("migration: first backoff", Duration::from_millis(100));
+const FIRST_BACKOFF: Knob<Duration> =
+    Knob::near("migration: first backoff", Duration::from_millis(100));
 const CONCURRENCY: Knob<usize> = Knob::new("migration: concurrent runs", 32, &[1, 2]);
-const RETRIED: [Code; 5] =
-    [Code::Unavailable, Code::DeadlineExceeded, Code::ResourceExhausted, Code::Aborted, Code::Cancelled];
+const RETRIED: [Code; 5] = [
+    Code::Unavailable,
+    Code::DeadlineExceeded,
+    Code::ResourceExhausted,
+    Code::Aborted,
+    Code::Cancelled,
+];
 
 /// A request for a server's namespace, with defaults for the fields that are not given.
 macro_rules! request {
@@ -52,8 +58,20 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    pub(crate) fn new(host: Arc<dyn Host>, side: Side, namespace: String, interval: Duration) -> Self {
-        Self { host, side, namespace, interval, next_call: Mutex::default(), calls: AtomicU64::new(0) }
+    pub(crate) fn new(
+        host: Arc<dyn Host>,
+        side: Side,
+        namespace: String,
+        interval: Duration,
+    ) -> Self {
+        Self {
+            host,
+            side,
+            namespace,
+            interval,
+            next_call: Mutex::default(),
+            calls: AtomicU64::new(0),
+        }
     }
 
     pub(crate) fn calls(&self) -> u64 {
@@ -61,29 +79,46 @@ impl Server {
     }
 
     /// Every request must be idempotent.
-    pub(crate) fn call<Q: Method + 'static>(&self, request: &Q) -> BoxFuture<'_, Result<Q::Response>> {
+    pub(crate) fn call<Q: Method + 'static>(
+        &self,
+        request: &Q,
+    ) -> BoxFuture<'_, Result<Q::Response>> {
         let (side, method) = (self.side, Q::REQUEST.trim_end_matches("Request"));
         let decode = move |response: std::result::Result<Bytes, Status>| {
-            let decoded =
-                response.and_then(|bytes| Message::decode(bytes).map_err(|error| Status::data_loss(error.to_string())));
-            decoded.map_err(|status| Error::Call { side, method, status })
+            let decoded = response.and_then(|bytes| {
+                Message::decode(bytes).map_err(|error| Status::data_loss(error.to_string()))
+            });
+            decoded.map_err(|status| Error::Call {
+                side,
+                method,
+                status,
+            })
         };
-        self.send(format!("/{}/{method}", Q::SERVICE), request.encode_to_vec()).map(decode).boxed()
+        self.send(format!("/{}/{method}", Q::SERVICE), request.encode_to_vec())
+            .map(decode)
+            .boxed()
     }
 
     async fn send(&self, path: String, encoded: Vec<u8>) -> std::result::Result<Bytes, Status> {
-        let (mut backoff, mut deadline) = (Backoff::new(FIRST_BACKOFF.get(), 20 * FIRST_BACKOFF.get()), None);
+        let (mut backoff, mut deadline) = (
+            Backoff::new(FIRST_BACKOFF.get(), 20 * FIRST_BACKOFF.get()),
+            None,
+        );
         loop {
             self.await_turn().await;
             let mut request = Request::new(Frame::of_encoded(&encoded));
             request.set_timeout(CALL_TIMEOUT.get());
             // Proxies route by it.
             if let Ok(namespace) = self.namespace.parse() {
-                request.metadata_mut().insert("temporal-namespace", namespace);
+                request
+                    .metadata_mut()
+                    .insert("temporal-namespace", namespace);
             }
             let deadline = *deadline.get_or_insert(self.host.uptime() + RETRY_FOR.get());
             match self.host.send(self.side, path.clone(), request).await {
-                Err(status) if RETRIED.contains(&status.code()) && self.host.uptime() < deadline => {
+                Err(status)
+                    if RETRIED.contains(&status.code()) && self.host.uptime() < deadline =>
+                {
                     self.host.sleep(backoff.advance()).await;
                 }
                 response => return response,
@@ -108,17 +143,26 @@ impl Server {
     /// The items of all pages. One page is in memory at a time.
     pub(crate) fn list<Q: PagedMethod + 'static>(&self, request: Q) -> Items<'_, Q::Item> {
         let next_page = move |request: Option<Q>| async move {
-            let Some(request) = request else { return Result::Ok(None) };
+            let Some(request) = request else {
+                return Result::Ok(None);
+            };
             let page = self.call(&request).await?;
             let (items, next) = request.advance(page);
             Ok(Some((stream::iter(items).map(Ok), next)))
         };
-        stream::try_unfold(Some(request), next_page).try_flatten().boxed()
+        stream::try_unfold(Some(request), next_page)
+            .try_flatten()
+            .boxed()
     }
 
     /// The same for a feature that a server may lack or have turned off.
-    pub(crate) fn list_if_supported<Q: PagedMethod + 'static>(&self, request: Q) -> Items<'_, Q::Item> {
-        self.list(request).filter_map(|item| async { unless(item, &[Code::Unimplemented]).transpose() }).boxed()
+    pub(crate) fn list_if_supported<Q: PagedMethod + 'static>(
+        &self,
+        request: Q,
+    ) -> Items<'_, Q::Item> {
+        self.list(request)
+            .filter_map(|item| async { unless(item, &[Code::Unimplemented]).transpose() })
+            .boxed()
     }
 }
 

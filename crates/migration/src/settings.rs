@@ -6,7 +6,9 @@ use mainstay_api::migration::IDENTITY;
 use mainstay_api::temporal::deployment::v1::{RoutingConfig, WorkerDeploymentInfo};
 use mainstay_api::temporal::enums::v1::ArchivalState;
 use mainstay_api::temporal::namespace::v1::{NamespaceConfig, UpdateNamespaceInfo};
-use mainstay_api::temporal::operatorservice::v1::{AddSearchAttributesRequest, ListSearchAttributesRequest};
+use mainstay_api::temporal::operatorservice::v1::{
+    AddSearchAttributesRequest, ListSearchAttributesRequest,
+};
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_api::temporal::workflowservice::v1::set_worker_deployment_manager_request::NewManagerIdentity;
 use tonic::Code;
@@ -19,26 +21,44 @@ pub(crate) const NOT_MAINSTAY: [Code; 2] = [Code::Unimplemented, Code::Permissio
 
 impl Server {
     async fn deployment(&self, name: &str) -> Result<WorkerDeploymentInfo> {
-        let described =
-            found(call!(self, api::DescribeWorkerDeploymentRequest { deployment_name: name.into() }).await)?;
-        Ok(described.and_then(|it| it.worker_deployment_info).unwrap_or_default())
+        let described = found(
+            call!(
+                self,
+                api::DescribeWorkerDeploymentRequest {
+                    deployment_name: name.into()
+                }
+            )
+            .await,
+        )?;
+        Ok(described
+            .and_then(|it| it.worker_deployment_info)
+            .unwrap_or_default())
     }
 }
 
 /// The build ids of the current and the ramping version, and the percentage.
 fn routing(config: Option<RoutingConfig>) -> (String, String, f32) {
     let it = config.unwrap_or_default();
-    let [current, ramping] =
-        [it.current_deployment_version, it.ramping_deployment_version].map(|it| it.unwrap_or_default().build_id);
+    let [current, ramping] = [it.current_deployment_version, it.ramping_deployment_version]
+        .map(|it| it.unwrap_or_default().build_id);
     (current, ramping, it.ramping_version_percentage)
 }
 
 impl Migration {
     pub(crate) async fn register_target(&self) -> Result<()> {
-        let config = call!(self.source, api::DescribeNamespaceRequest {}).await?.config.unwrap_or_default();
+        let config = call!(self.source, api::DescribeNamespaceRequest {})
+            .await?
+            .config
+            .unwrap_or_default();
         let workflow_execution_retention_period = config.workflow_execution_retention_ttl;
         unless(
-            call!(self.target, api::RegisterNamespaceRequest { workflow_execution_retention_period }).await,
+            call!(
+                self.target,
+                api::RegisterNamespaceRequest {
+                    workflow_execution_retention_period
+                }
+            )
+            .await,
             &[Code::AlreadyExists],
         )
         .map(drop)
@@ -46,10 +66,18 @@ impl Migration {
 
     pub(crate) async fn copy_settings(&self) -> Result<()> {
         let described = call!(self.source, api::DescribeNamespaceRequest {}).await?;
-        let (info, config, name) =
-            (described.namespace_info.unwrap_or_default(), described.config.unwrap_or_default(), &self.options.source);
+        let (info, config, name) = (
+            described.namespace_info.unwrap_or_default(),
+            described.config.unwrap_or_default(),
+            &self.options.source,
+        );
         if config.history_archival_state() == ArchivalState::Enabled {
-            self.warn("namespace", name, "its archival setting and archived histories do not move", "keep the archive");
+            self.warn(
+                "namespace",
+                name,
+                "its archival setting and archived histories do not move",
+                "keep the archive",
+            );
         }
         if described.is_global_namespace {
             self.warn(
@@ -69,33 +97,67 @@ impl Migration {
             data: info.data,
             state: 0,
         });
-        let NamespaceConfig { workflow_execution_retention_ttl, bad_binaries, .. } = config;
-        let config = Some(NamespaceConfig { workflow_execution_retention_ttl, bad_binaries, ..<_>::default() });
+        let NamespaceConfig {
+            workflow_execution_retention_ttl,
+            bad_binaries,
+            ..
+        } = config;
+        let config = Some(NamespaceConfig {
+            workflow_execution_retention_ttl,
+            bad_binaries,
+            ..<_>::default()
+        });
         self.block_if_refused(
             "namespace",
             name,
-            call!(self.target, api::UpdateNamespaceRequest { update_info, config }).await,
+            call!(
+                self.target,
+                api::UpdateNamespaceRequest {
+                    update_info,
+                    config
+                }
+            )
+            .await,
         )?;
         self.copy_search_attributes().await?;
         self.copy_rules().await?;
         self.copy_queue_limits().await?;
-        let mut deployments =
-            self.source.list_if_supported(request!(self.source, api::ListWorkerDeploymentsRequest {}));
+        let mut deployments = self
+            .source
+            .list_if_supported(request!(self.source, api::ListWorkerDeploymentsRequest {}));
         while let Some(listed) = deployments.try_next().await? {
-            self.block_if_refused("worker deployment", &listed.name, self.copy_deployment(&listed.name).await)?;
+            self.block_if_refused(
+                "worker deployment",
+                &listed.name,
+                self.copy_deployment(&listed.name).await,
+            )?;
         }
         Ok(())
     }
 
     async fn copy_search_attributes(&self) -> Result<()> {
-        let stored = call!(self.target, ListSearchAttributesRequest {}).await?.custom_attributes;
-        for (name, kind) in call!(self.source, ListSearchAttributesRequest {}).await?.custom_attributes {
+        let stored = call!(self.target, ListSearchAttributesRequest {})
+            .await?
+            .custom_attributes;
+        for (name, kind) in call!(self.source, ListSearchAttributesRequest {})
+            .await?
+            .custom_attributes
+        {
             if !stored.contains_key(&name) {
-                let added =
-                    call!(self.target, AddSearchAttributesRequest { search_attributes: [(name.clone(), kind)].into() });
+                let added = call!(
+                    self.target,
+                    AddSearchAttributesRequest {
+                        search_attributes: [(name.clone(), kind)].into()
+                    }
+                );
                 self.block_if_refused("search attribute", &name, added.await)?;
             } else if stored[&name] != kind {
-                self.block("search attribute", &name, "it has another type at the target", "remove it there");
+                self.block(
+                    "search attribute",
+                    &name,
+                    "it has another type at the target",
+                    "remove it there",
+                );
             }
         }
         Ok(())
@@ -107,20 +169,30 @@ impl Migration {
             .list_if_supported(request!(self.target, api::ListWorkflowRulesRequest {}))
             .try_collect()
             .await?;
-        let mut rules = self.source.list_if_supported(request!(self.source, api::ListWorkflowRulesRequest {}));
+        let mut rules = self
+            .source
+            .list_if_supported(request!(self.source, api::ListWorkflowRulesRequest {}));
         let delete = |rule_id| call!(self.target, api::DeleteWorkflowRuleRequest { rule_id });
         while let Some(rule) = rules.try_next().await? {
             let id = rule.spec.clone().unwrap_or_default().id;
-            let earlier = stale.iter().position(|it| it.spec.as_ref().is_some_and(|spec| spec.id == id));
+            let earlier = stale
+                .iter()
+                .position(|it| it.spec.as_ref().is_some_and(|spec| spec.id == id));
             match earlier.map(|at| stale.remove(at)) {
                 Some(earlier) if earlier.spec == rule.spec => continue,
                 Some(_) => drop(delete(id.clone()).await?),
                 None => {}
             }
-            let (spec, identity, description) = (rule.spec, rule.created_by_identity, rule.description);
+            let (spec, identity, description) =
+                (rule.spec, rule.created_by_identity, rule.description);
             let created = call!(
                 self.target,
-                api::CreateWorkflowRuleRequest { spec, identity, description, request_id: self.new_id() }
+                api::CreateWorkflowRuleRequest {
+                    spec,
+                    identity,
+                    description,
+                    request_id: self.new_id()
+                }
             );
             self.block_if_refused("workflow rule", &id, created.await)?;
         }
@@ -132,16 +204,38 @@ impl Migration {
 
     /// Mainstay's concurrency limits and pauses.
     async fn copy_queue_limits(&self) -> Result<()> {
-        let Some(listed) = unless(call!(self.source, ListTaskQueueLimitsRequest {}).await, &NOT_MAINSTAY)? else {
+        let Some(listed) = unless(
+            call!(self.source, ListTaskQueueLimitsRequest {}).await,
+            &NOT_MAINSTAY,
+        )?
+        else {
             return Ok(());
         };
         let mut wanted = listed.task_queues;
-        for TaskQueueLimits { task_queue, .. } in call!(self.target, ListTaskQueueLimitsRequest {}).await?.task_queues {
+        for TaskQueueLimits { task_queue, .. } in call!(self.target, ListTaskQueueLimitsRequest {})
+            .await?
+            .task_queues
+        {
             if wanted.iter().all(|it| it.task_queue != task_queue) {
-                wanted.insert(0, TaskQueueLimits { task_queue, ..TaskQueueLimits::default() });
+                wanted.insert(
+                    0,
+                    TaskQueueLimits {
+                        task_queue,
+                        ..TaskQueueLimits::default()
+                    },
+                );
             }
         }
-        for TaskQueueLimits { task_queue, max_running, max_running_per_key, paused, reason, identity, .. } in wanted {
+        for TaskQueueLimits {
+            task_queue,
+            max_running,
+            max_running_per_key,
+            paused,
+            reason,
+            identity,
+            ..
+        } in wanted
+        {
             let (namespace, paused) = (self.target.namespace.clone(), Some(paused));
             let set = SetTaskQueueLimitsRequest {
                 namespace,
@@ -161,9 +255,19 @@ impl Migration {
 
     /// Its other versions appear when their workers poll.
     async fn copy_deployment(&self, name: &str) -> Result<()> {
-        let (wanted, stored) = (self.source.deployment(name).await?, self.target.deployment(name).await?);
-        let identity = if stored.manager_identity.is_empty() { IDENTITY } else { &stored.manager_identity };
-        let ((current, ramping, percentage), before) = (routing(wanted.routing_config), routing(stored.routing_config));
+        let (wanted, stored) = (
+            self.source.deployment(name).await?,
+            self.target.deployment(name).await?,
+        );
+        let identity = if stored.manager_identity.is_empty() {
+            IDENTITY
+        } else {
+            &stored.manager_identity
+        };
+        let ((current, ramping, percentage), before) = (
+            routing(wanted.routing_config),
+            routing(stored.routing_config),
+        );
         let is_routed = !current.is_empty() || !ramping.is_empty();
         if current != before.0 {
             let set = api::SetWorkerDeploymentCurrentVersionRequest {
@@ -197,11 +301,16 @@ impl Migration {
             self.target.call(&set).await?;
         }
         if is_routed && wanted.manager_identity != stored.manager_identity {
-            let new_manager_identity = Some(NewManagerIdentity::ManagerIdentity(wanted.manager_identity));
+            let new_manager_identity =
+                Some(NewManagerIdentity::ManagerIdentity(wanted.manager_identity));
             let (deployment_name, identity) = (name.into(), identity.into());
             call!(
                 self.target,
-                api::SetWorkerDeploymentManagerRequest { deployment_name, identity, new_manager_identity }
+                api::SetWorkerDeploymentManagerRequest {
+                    deployment_name,
+                    identity,
+                    new_manager_identity
+                }
             )
             .await?;
         }

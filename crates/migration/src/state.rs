@@ -65,15 +65,37 @@ impl Migration {
     /// If a call fails, or the target's namespace is not for this source.
     pub async fn load(host: Arc<dyn Host>, options: Options) -> Result<Self> {
         let interval = Duration::from_nanos(NANOS_PER_SECOND.unsigned_abs()) / options.rate.get();
-        let source = Server::new(Arc::clone(&host), Side::Source, options.source.clone(), interval);
-        let target = Server::new(Arc::clone(&host), Side::Target, options.target.clone(), Duration::ZERO);
-        let source_id = call!(source, api::DescribeNamespaceRequest {}).await?.namespace_info.unwrap_or_default().id;
-        let stored = unless(call!(target, GetMigrationRequest {}).await, &[Code::NotFound])?.unwrap_or_default();
+        let source = Server::new(
+            Arc::clone(&host),
+            Side::Source,
+            options.source.clone(),
+            interval,
+        );
+        let target = Server::new(
+            Arc::clone(&host),
+            Side::Target,
+            options.target.clone(),
+            Duration::ZERO,
+        );
+        let source_id = call!(source, api::DescribeNamespaceRequest {})
+            .await?
+            .namespace_info
+            .unwrap_or_default()
+            .id;
+        let stored = unless(
+            call!(target, GetMigrationRequest {}).await,
+            &[Code::NotFound],
+        )?
+        .unwrap_or_default();
         if stored.namespace_id == source_id {
-            return Err(Error::Refused("the source and the target must be different clusters".into()));
+            return Err(Error::Refused(
+                "the source and the target must be different clusters".into(),
+            ));
         }
-        let record =
-            stored.migration.unwrap_or(MigrationRecord { source_namespace_id: source_id.clone(), ..<_>::default() });
+        let record = stored.migration.unwrap_or(MigrationRecord {
+            source_namespace_id: source_id.clone(),
+            ..<_>::default()
+        });
         if record.source_namespace_id != source_id {
             return Err(Error::Refused(format!(
                 "namespace {} at the target is a copy of another source: expected namespace id {}, got {source_id}",
@@ -81,7 +103,10 @@ impl Migration {
             )));
         }
         Ok(Self {
-            report: Mutex::new(Report { namespace: options.source.clone(), ..Report::default() }),
+            report: Mutex::new(Report {
+                namespace: options.source.clone(),
+                ..Report::default()
+            }),
             host,
             options,
             source,
@@ -110,7 +135,10 @@ impl Migration {
             Phase::Unspecified => "none".into(),
             phase => format!("{phase:?}").to_lowercase(),
         };
-        Report { phase, ..lock(&self.report).clone() }
+        Report {
+            phase,
+            ..lock(&self.report).clone()
+        }
     }
 
     /// Whether the next phase must wait.
@@ -120,15 +148,24 @@ impl Migration {
     }
 
     pub(crate) fn block(&self, kind: &'static str, id: &str, problem: &str, remedy: &str) {
-        lock(&self.report).blockers.add(Finding::new(kind, id, problem, remedy));
+        lock(&self.report)
+            .blockers
+            .add(Finding::new(kind, id, problem, remedy));
     }
 
     pub(crate) fn warn(&self, kind: &'static str, id: &str, problem: &str, remedy: &str) {
-        lock(&self.report).warnings.add(Finding::new(kind, id, problem, remedy));
+        lock(&self.report)
+            .warnings
+            .add(Finding::new(kind, id, problem, remedy));
     }
 
     /// Makes a blocker of the target's refusal of a copy.
-    pub(crate) fn block_if_refused<T>(&self, kind: &'static str, id: &str, result: Result<T>) -> Result<()> {
+    pub(crate) fn block_if_refused<T>(
+        &self,
+        kind: &'static str,
+        id: &str,
+        result: Result<T>,
+    ) -> Result<()> {
         if let Err(error) = result {
             let is_off = error.is(&[Code::Unimplemented]);
             let remedy = if is_off {
@@ -136,7 +173,12 @@ impl Migration {
             } else {
                 "change or remove it at the source"
             };
-            self.block(kind, id, &format!("the target refuses it: {}", error.refusal()?), remedy);
+            self.block(
+                kind,
+                id,
+                &format!("the target refuses it: {}", error.refusal()?),
+                remedy,
+            );
         }
         Ok(())
     }
@@ -150,7 +192,10 @@ impl Migration {
     }
 
     /// Changes the record, and stores it if that made a difference.
-    pub(crate) async fn update(&self, change: &(dyn Fn(&mut MigrationRecord) + Sync)) -> Result<()> {
+    pub(crate) async fn update(
+        &self,
+        change: &(dyn Fn(&mut MigrationRecord) + Sync),
+    ) -> Result<()> {
         let _writing = self.writing.lock().await;
         let mut next = lock(&self.record).clone();
         change(&mut next);
@@ -158,7 +203,10 @@ impl Migration {
             next.version += 1;
             call!(
                 self.target,
-                PutMigrationRequest { namespace_id: self.target_id.clone(), migration: Some(next.clone()) }
+                PutMigrationRequest {
+                    namespace_id: self.target_id.clone(),
+                    migration: Some(next.clone())
+                }
             )
             .await?;
         }
@@ -168,10 +216,17 @@ impl Migration {
 
     pub(crate) async fn import(&self, workflow_id: &str, change: Change) -> Result<()> {
         if !self.options.is_dry_run {
-            let copy = Some(ImportCopy { pass: lock(&self.record).pass, change: Some(change) });
+            let copy = Some(ImportCopy {
+                pass: lock(&self.record).pass,
+                change: Some(change),
+            });
             let sent = call!(
                 self.target,
-                ImportCopyRequest { namespace_id: self.target_id.clone(), workflow_id: workflow_id.into(), copy }
+                ImportCopyRequest {
+                    namespace_id: self.target_id.clone(),
+                    workflow_id: workflow_id.into(),
+                    copy
+                }
             );
             sent.await?;
         }

@@ -20,7 +20,10 @@ impl Migration {
     /// # Errors
     /// If a call fails, or the phase is past copying.
     pub async fn begin(&mut self) -> Result<()> {
-        self.expect(&[Phase::Unspecified, Phase::Copying, Phase::Fenced], "copied")?;
+        self.expect(
+            &[Phase::Unspecified, Phase::Copying, Phase::Fenced],
+            "copied",
+        )?;
         if self.is_target_occupied {
             let name = &self.options.target;
             return Err(Error::Refused(format!(
@@ -29,7 +32,9 @@ impl Migration {
         }
         if self.target_id.is_empty() && !self.options.is_dry_run {
             self.register_target().await?;
-            self.target_id = call!(self.target, GetMigrationRequest {}).await?.namespace_id;
+            self.target_id = call!(self.target, GetMigrationRequest {})
+                .await?
+                .namespace_id;
         }
         self.update(&|record| {
             if record.phase() == Phase::Unspecified && !self.options.is_dry_run {
@@ -39,7 +44,10 @@ impl Migration {
             record.skipped_roots.extend_from_slice(&self.newly_skipped);
             record.skipped_roots.sort();
             record.skipped_roots.dedup();
-            let since_ns = self.options.closed_since.map_or(record.closed_since_ns, |since| since.as_nanos());
+            let since_ns = self
+                .options
+                .closed_since
+                .map_or(record.closed_since_ns, |since| since.as_nanos());
             if since_ns < std::mem::replace(&mut record.closed_since_ns, since_ns) {
                 record.closed_until_ns = 0;
             }
@@ -53,7 +61,8 @@ impl Migration {
     /// If the call fails.
     pub async fn skip(&mut self, id: &str) -> Result<bool> {
         let described = self.source.describe(&execution(id, "")).await?;
-        self.newly_skipped.extend(described.as_ref().map(|run| run.root_id().to_owned()));
+        self.newly_skipped
+            .extend(described.as_ref().map(|run| run.root_id().to_owned()));
         Ok(described.is_some())
     }
 
@@ -103,7 +112,9 @@ impl Migration {
     /// If a call fails, or this invocation has not made a final pass without blockers.
     pub async fn open(&self) -> Result<()> {
         if self.is_blocked() || lock(&self.report).pause_seconds.is_none() {
-            return Err(Error::Refused("the final pass must have ended without blockers".into()));
+            return Err(Error::Refused(
+                "the final pass must have ended without blockers".into(),
+            ));
         }
         self.update(&|record| {
             record.set_phase(Phase::Open);
@@ -117,7 +128,16 @@ impl Migration {
     /// # Errors
     /// Why it would not.
     pub fn check_abort(&self, accepts_repeats: bool) -> Result<()> {
-        self.expect(&[Phase::Unspecified, Phase::Copying, Phase::Fenced, Phase::Open, Phase::Aborted], "aborted")?;
+        self.expect(
+            &[
+                Phase::Unspecified,
+                Phase::Copying,
+                Phase::Fenced,
+                Phase::Open,
+                Phase::Aborted,
+            ],
+            "aborted",
+        )?;
         if self.phase() == Phase::Open && !accepts_repeats {
             return Err(Error::Refused(format!(
                 "namespace {} is open at the target: the source would repeat what was done there, and lack what was accepted there. \
@@ -147,7 +167,10 @@ impl Migration {
         self.unfence_schedules().await?;
         if lock(&self.record).opened_ns == 0 {
             self.delete_endpoints().await?;
-            let delete = DeleteNamespaceRequest { namespace_id: self.target_id.clone(), ..<_>::default() };
+            let delete = DeleteNamespaceRequest {
+                namespace_id: self.target_id.clone(),
+                ..<_>::default()
+            };
             unless(self.target.call(&delete).await, &[Code::NotFound])?;
         }
         Ok(())
@@ -158,7 +181,10 @@ impl Migration {
     /// # Errors
     /// Why it would not.
     pub fn check_finish(&self) -> Result<()> {
-        self.expect(&[Phase::Open, Phase::Finishing, Phase::Finished], "finished")
+        self.expect(
+            &[Phase::Open, Phase::Finishing, Phase::Finished],
+            "finished",
+        )
     }
 
     /// Terminates the source's runs, and passes on what forgotten clients have sent there.
@@ -170,7 +196,8 @@ impl Migration {
         if self.phase() == Phase::Finished {
             return Ok(());
         }
-        self.update(&|record| record.set_phase(Phase::Finishing)).await?;
+        self.update(&|record| record.set_phase(Phase::Finishing))
+            .await?;
         self.drain_source().await?;
         if self.is_blocked() {
             return Ok(());
@@ -192,6 +219,9 @@ impl Migration {
             }
             Phase::Finishing | Phase::Finished => "--finish has terminated runs of the source",
         };
-        Err(Error::Refused(format!("namespace {} cannot be {action}: {state}", self.options.source)))
+        Err(Error::Refused(format!(
+            "namespace {} cannot be {action}: {state}",
+            self.options.source
+        )))
     }
 }

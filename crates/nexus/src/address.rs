@@ -42,20 +42,33 @@ impl Origin {
             "" => default_port(has_tls),
             port => port.strip_prefix(':')?.parse().ok()?,
         };
-        Some(Self { has_tls, host, port })
+        Some(Self {
+            has_tls,
+            host,
+            port,
+        })
     }
 
     /// Whether it is this machine.
     #[must_use]
     pub fn is_loopback(&self) -> bool {
         let host = self.host.trim_matches(['[', ']']);
-        host == "localhost" || host.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback())
+        host == "localhost"
+            || host
+                .parse()
+                .is_ok_and(|ip: std::net::IpAddr| ip.is_loopback())
     }
 }
 
 impl fmt::Display for Origin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}://{}:{}", if self.has_tls { "https" } else { "http" }, self.host, self.port)
+        write!(
+            f,
+            "{}://{}:{}",
+            if self.has_tls { "https" } else { "http" },
+            self.host,
+            self.port
+        )
     }
 }
 
@@ -95,26 +108,41 @@ pub fn check_callback(
 ) -> Result<(), String> {
     let wrong = |why: String| Err(format!("invalid url: {why}"));
     if url.len() > URL_SIZE_MAX {
-        return wrong(format!("url length longer than max length allowed of {URL_SIZE_MAX}"));
+        return wrong(format!(
+            "url length longer than max length allowed of {URL_SIZE_MAX}"
+        ));
     }
     if url == SYSTEM_CALLBACK {
         return Ok(());
     }
     let Some(origin) = Origin::of(url) else {
         return wrong(match url.split_once("://") {
-            Some(("http" | "https", rest)) if rest.is_empty() || rest.starts_with('/') => "missing host".into(),
+            Some(("http" | "https", rest)) if rest.is_empty() || rest.starts_with('/') => {
+                "missing host".into()
+            }
             // Not quoted: it may hold a password.
             Some(("http" | "https", _)) => "it is malformed, or contains a user name".into(),
             _ => format!("unknown scheme: {}", utf8_percent_encode(url, UNPRINTABLE)),
         });
     };
-    let rules: Vec<&AllowedAddress> = allowed.iter().filter(|rule| rule.matches(&origin)).collect();
-    if is_of_endpoint(&origin) || rules.iter().any(|rule| origin.has_tls || rule.allow_insecure) {
+    let rules: Vec<&AllowedAddress> = allowed
+        .iter()
+        .filter(|rule| rule.matches(&origin))
+        .collect();
+    if is_of_endpoint(&origin)
+        || rules
+            .iter()
+            .any(|rule| origin.has_tls || rule.allow_insecure)
+    {
         Ok(())
     } else if rules.is_empty() {
-        wrong(format!("url does not match any configured callback address: {url}"))
+        wrong(format!(
+            "url does not match any configured callback address: {url}"
+        ))
     } else {
-        wrong(format!("callback address does not allow insecure connections: {url}"))
+        wrong(format!(
+            "callback address does not allow insecure connections: {url}"
+        ))
     }
 }
 
@@ -123,19 +151,35 @@ mod tests {
     use super::*;
 
     fn allows(pattern: &str, allow_insecure: bool, url: &str) -> bool {
-        check_callback(url, &[AllowedAddress { pattern: pattern.into(), allow_insecure }], |_| false).is_ok()
+        check_callback(
+            url,
+            &[AllowedAddress {
+                pattern: pattern.into(),
+                allow_insecure,
+            }],
+            |_| false,
+        )
+        .is_ok()
     }
 
     #[test]
     fn a_rule_names_host_and_port() {
         assert!(
-            allows("a.example", false, "https://A.example/x") && allows("a.example:443", false, "https://a.example")
+            allows("a.example", false, "https://A.example/x")
+                && allows("a.example:443", false, "https://a.example")
         );
-        assert!(allows("*.example:*", true, "http://a.b.example:81/") && allows("[::1]:*", true, "http://[::1]:81"));
         assert!(
-            !allows("a.example", false, "https://a.example:444") && !allows("a.example", false, "http://a.example")
+            allows("*.example:*", true, "http://a.b.example:81/")
+                && allows("[::1]:*", true, "http://[::1]:81")
         );
-        assert!(!allows("*.example", true, "http://example") && !allows("a.example", true, "http://a.example.org"));
+        assert!(
+            !allows("a.example", false, "https://a.example:444")
+                && !allows("a.example", false, "http://a.example")
+        );
+        assert!(
+            !allows("*.example", true, "http://example")
+                && !allows("a.example", true, "http://a.example.org")
+        );
     }
 
     #[test]

@@ -47,7 +47,8 @@ impl Breaker {
     pub fn failed(&mut self, now: Duration) -> bool {
         self.failures = self.failures.saturating_add(1);
         // Calls that were under way when it opened do not keep it open for longer.
-        let opens = self.failures > FAILURES_MAX && self.open_until.is_none_or(|until| now >= until);
+        let opens =
+            self.failures > FAILURES_MAX && self.open_until.is_none_or(|until| now >= until);
         if opens {
             self.open_for = (self.open_for * 2).clamp(OPEN_FIRST, OPEN_MAX);
             self.open_until = Some(now + self.open_for);
@@ -68,7 +69,13 @@ mod tests {
         assert!((0..5).all(|_| !breaker.failed(at(0))) && breaker.failed(at(1)));
         assert!(!breaker.failed(at(3)), "a call from before");
         for until in [6, 16, 36, 76, 136, 196] {
-            assert_eq!([breaker.calls_max(8, at(until - 1)), breaker.calls_max(8, at(until))], [0, 1]);
+            assert_eq!(
+                [
+                    breaker.calls_max(8, at(until - 1)),
+                    breaker.calls_max(8, at(until))
+                ],
+                [0, 1]
+            );
             assert!(breaker.failed(at(until)));
         }
         breaker.succeeded();

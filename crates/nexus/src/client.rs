@@ -12,7 +12,9 @@ use percent_encoding::utf8_percent_encode;
 use serde::Serialize;
 
 use crate::failure::{self, HANDLER_ERROR, JsonFailure, call_error, final_call_error};
-use crate::header::{self, CALLBACK_PREFIX, FAILURE_SUPPORT, OPERATION_STATE, OPERATION_TOKEN, RETRYABLE};
+use crate::header::{
+    self, CALLBACK_PREFIX, FAILURE_SUPPORT, OPERATION_STATE, OPERATION_TOKEN, RETRYABLE,
+};
 use crate::lenient_json::{self, field, text};
 use crate::link::{self, SEGMENT};
 use crate::{content, result};
@@ -40,30 +42,58 @@ pub fn write_request(base: &str, request: &Request) -> Result<http::Request<Byte
             }
             header::set(&mut headers, FAILURE_SUPPORT, "true")?;
             query.append_pair("callback", &start.callback);
-            let body = start.payload.as_ref().map(|payload| content::write(payload, &mut headers));
-            (path_of(&start.service, &start.operation)?, body.unwrap_or_default())
+            let body = start
+                .payload
+                .as_ref()
+                .map(|payload| content::write(payload, &mut headers));
+            (
+                path_of(&start.service, &start.operation)?,
+                body.unwrap_or_default(),
+            )
         }
         Variant::CancelOperation(cancel) => {
             header::set(&mut headers, OPERATION_TOKEN, &cancel.operation_token)?;
-            (path_of(&cancel.service, &cancel.operation)? + "/cancel", Bytes::new())
+            (
+                path_of(&cancel.service, &cancel.operation)? + "/cancel",
+                Bytes::new(),
+            )
         }
     };
     let query = query.finish();
     let separator = if query.is_empty() { "" } else { "?" };
-    post(&format!("{}/{path}{separator}{query}", base.trim_end_matches('/')), headers, body)
+    post(
+        &format!("{}/{path}{separator}{query}", base.trim_end_matches('/')),
+        headers,
+        body,
+    )
 }
 
 fn path_of(service: &str, operation: &str) -> Result<String, String> {
     // No escape protects these from being resolved, which would leave the endpoint's path.
-    if let Some(dots) = [service, operation].into_iter().find(|name| matches!(*name, "." | "..")) {
-        return Err(format!("a service or operation of an external endpoint cannot be named {dots:?}"));
+    if let Some(dots) = [service, operation]
+        .into_iter()
+        .find(|name| matches!(*name, "." | ".."))
+    {
+        return Err(format!(
+            "a service or operation of an external endpoint cannot be named {dots:?}"
+        ));
     }
-    Ok(format!("{}/{}", utf8_percent_encode(service, SEGMENT), utf8_percent_encode(operation, SEGMENT)))
+    Ok(format!(
+        "{}/{}",
+        utf8_percent_encode(service, SEGMENT),
+        utf8_percent_encode(operation, SEGMENT)
+    ))
 }
 
-pub(crate) fn post(url: &str, headers: http::HeaderMap, body: Bytes) -> Result<http::Request<Bytes>, String> {
+pub(crate) fn post(
+    url: &str,
+    headers: http::HeaderMap,
+    body: Bytes,
+) -> Result<http::Request<Bytes>, String> {
     let mut request = http::Request::new(body);
-    *request.uri_mut() = url.parse().map_err(|error| format!("invalid URL: {error}"))?;
+    *request.uri_mut() = url
+        .parse()
+        .map_err(|error| format!("invalid URL: {error}"))?;
     *request.method_mut() = Method::POST;
     *request.headers_mut() = headers;
     Ok(request)
@@ -73,21 +103,34 @@ pub(crate) fn post(url: &str, headers: http::HeaderMap, body: Bytes) -> Result<h
 #[must_use]
 pub fn read_response(response: &Response<Bytes>, is_start: bool) -> NexusResult {
     let outcome = match (response.status(), is_start) {
-        (StatusCode::OK, true) => match content::read(response.headers(), response.body().clone()) {
-            Some(payload) => Outcome::Completed(payload),
-            None => final_call_error("invalid result content"),
-        },
+        (StatusCode::OK, true) => {
+            match content::read(response.headers(), response.body().clone()) {
+                Some(payload) => Outcome::Completed(payload),
+                None => final_call_error("invalid result content"),
+            }
+        }
         (StatusCode::CREATED, true) => started(response),
         (StatusCode::FAILED_DEPENDENCY, true) => return result(unsuccessful(response)),
         (StatusCode::ACCEPTED, false) => return result(Outcome::Accepted(true)),
-        _ => return result(handler_error_of(response).map_or_else(call_error, failure::outcome_of_handler_error)),
+        _ => {
+            return result(
+                handler_error_of(response)
+                    .map_or_else(call_error, failure::outcome_of_handler_error),
+            );
+        }
     };
     let links = link::read_headers(response.headers()).unwrap_or_default();
-    NexusResult { result: Some(outcome), links: link::of_urls(&links) }
+    NexusResult {
+        result: Some(outcome),
+        links: link::of_urls(&links),
+    }
 }
 
 fn not_json(response: &Response<Bytes>) -> Outcome {
-    call_error(format!("invalid response content type: {:?}", header::text(response.headers(), "content-type")))
+    call_error(format!(
+        "invalid response content type: {:?}",
+        header::text(response.headers(), "content-type")
+    ))
 }
 
 fn started(response: &Response<Bytes>) -> Outcome {
@@ -95,15 +138,18 @@ fn started(response: &Response<Bytes>) -> Outcome {
         return not_json(response);
     }
     let info = lenient_json::parse(response.body()).and_then(|json| {
-        Some(OperationInfo { token: text(field(&json, "token"))?, state: text(field(&json, "state"))? })
+        Some(OperationInfo {
+            token: text(field(&json, "token"))?,
+            state: text(field(&json, "state"))?,
+        })
     });
     match info {
-        None => {
-            call_error("failed to decode operation info from response body: expected an object with token and state")
-        }
-        Some(OperationInfo { state, .. }) if state != "running" => {
-            call_error(format!("invalid operation state in response info: {state:?}"))
-        }
+        None => call_error(
+            "failed to decode operation info from response body: expected an object with token and state",
+        ),
+        Some(OperationInfo { state, .. }) if state != "running" => call_error(format!(
+            "invalid operation state in response info: {state:?}"
+        )),
         Some(OperationInfo { token, .. }) => match token.len() {
             0 => call_error("empty operation token in response"),
             1..=NEXUS_TOKEN_SIZE_MAX => Outcome::Started(token),
@@ -115,33 +161,60 @@ fn started(response: &Response<Bytes>) -> Outcome {
 }
 
 fn failure_in(response: &Response<Bytes>) -> Option<JsonFailure> {
-    header::is_json(response.headers()).then(|| JsonFailure::parse(response.body())).flatten()
+    header::is_json(response.headers())
+        .then(|| JsonFailure::parse(response.body()))
+        .flatten()
 }
 
 fn unsuccessful(response: &Response<Bytes>) -> Outcome {
     let Some(sent) = failure_in(response) else {
         let is_json = header::is_json(response.headers());
-        return if is_json { call_error("failed to decode Failure from response body") } else { not_json(response) };
+        return if is_json {
+            call_error("failed to decode Failure from response body")
+        } else {
+            not_json(response)
+        };
     };
-    let state = sent.operation_state().map_or_else(|| header::text(response.headers(), OPERATION_STATE), Into::into);
+    let state = sent.operation_state().map_or_else(
+        || header::text(response.headers(), OPERATION_STATE),
+        Into::into,
+    );
     let (state, message) = (state.into_owned(), sent.message.clone());
-    failure::outcome_of_state(&state, sent.into_operation_failure())
-        .unwrap_or_else(|| call_error(format!("invalid operation state header: {state:?}: {message}")))
+    failure::outcome_of_state(&state, sent.into_operation_failure()).unwrap_or_else(|| {
+        call_error(format!(
+            "invalid operation state header: {state:?}: {message}"
+        ))
+    })
 }
 
 /// The handler error of a response, or a text if the specification does not have its status.
 pub(crate) fn handler_error_of(response: &Response<Bytes>) -> Result<Failure, String> {
     let sent = failure_in(response);
     let Some(kind) = failure::type_of(response.status()) else {
-        let said = sent.map(|sent| format!(": {}", sent.message)).unwrap_or_default();
-        return Err(format!("unexpected response status: \"{}\"{said}", response.status()));
+        let said = sent
+            .map(|sent| format!(": {}", sent.message))
+            .unwrap_or_default();
+        return Err(format!(
+            "unexpected response status: \"{}\"{said}",
+            response.status()
+        ));
     };
     if let Some(sent) = sent.as_ref().filter(|sent| sent.kind() == HANDLER_ERROR) {
         return Ok(sent.to_failure());
     }
-    let info = failure::handler_info(kind, header::text(response.headers(), RETRYABLE).to_lowercase().parse().ok());
+    let info = failure::handler_info(
+        kind,
+        header::text(response.headers(), RETRYABLE)
+            .to_lowercase()
+            .parse()
+            .ok(),
+    );
     let cause = sent.map(|sent| Box::new(sent.to_failure()));
-    Ok(Failure { cause, failure_info: Some(FailureInfo::NexusHandlerFailureInfo(info)), ..Failure::default() })
+    Ok(Failure {
+        cause,
+        failure_info: Some(FailureInfo::NexusHandlerFailureInfo(info)),
+        ..Failure::default()
+    })
 }
 
 #[cfg(test)]
@@ -152,21 +225,36 @@ mod tests {
 
     fn url(base: &str, service: &str) -> Result<String, String> {
         let (service, operation, callback) = (service.into(), "o".into(), "http://a/b?c".into());
-        let start = StartOperationRequest { service, operation, callback, ..StartOperationRequest::default() };
-        let request = Request { variant: Some(Variant::StartOperation(start)), ..Request::default() };
+        let start = StartOperationRequest {
+            service,
+            operation,
+            callback,
+            ..StartOperationRequest::default()
+        };
+        let request = Request {
+            variant: Some(Variant::StartOperation(start)),
+            ..Request::default()
+        };
         write_request(base, &request).map(|request| request.uri().to_string())
     }
 
     #[test]
     fn a_call_stays_below_the_path_of_its_endpoint() {
         let callback = "callback=http%3A%2F%2Fa%2Fb%3Fc";
-        assert_eq!(url("http://h/x/?k=1", "../s?").unwrap(), format!("http://h/x/..%2Fs%3F/o?k=1&{callback}"));
+        assert_eq!(
+            url("http://h/x/?k=1", "../s?").unwrap(),
+            format!("http://h/x/..%2Fs%3F/o?k=1&{callback}")
+        );
         assert!(url("http://h/x", "..").is_err());
     }
 
     #[test]
     fn a_redirect_is_an_error_that_is_retried() {
-        let moved = Response::builder().status(307).header("location", "http://b/").body(Bytes::new()).unwrap();
+        let moved = Response::builder()
+            .status(307)
+            .header("location", "http://b/")
+            .body(Bytes::new())
+            .unwrap();
         let expected = call_error("unexpected response status: \"307 Temporary Redirect\"");
         assert_eq!(read_response(&moved, true).result, Some(expected));
     }

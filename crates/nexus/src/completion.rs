@@ -30,7 +30,10 @@ pub fn write_request(
     close_ns: i64,
 ) -> Result<http::Request<Bytes>, String> {
     let mut headers = header::of_user(given)?;
-    let outcome = completion.outcome.as_ref().ok_or("the workflow has no outcome")?;
+    let outcome = completion
+        .outcome
+        .as_ref()
+        .ok_or("the workflow has no outcome")?;
     let (state, body) = match &outcome.result {
         Some(Outcome::Completed(payload)) => ("succeeded", content::write(payload, &mut headers)),
         Some(Outcome::Failed(failure)) => ("failed", JsonFailure::of(failure).to_bytes()),
@@ -42,11 +45,22 @@ pub fn write_request(
     }
     let time = |ns: i64| Timestamp::from_nanosecond(ns.into()).map_err(|error| error.to_string());
     let started = DateTimePrinter::new().timestamp_to_rfc9110_string(&time(completion.started_ns)?);
-    header::set(&mut headers, START_TIME, &started.map_err(|error| error.to_string())?)?;
+    header::set(
+        &mut headers,
+        START_TIME,
+        &started.map_err(|error| error.to_string())?,
+    )?;
     header::set(&mut headers, CLOSE_TIME, &format!("{:.3}", time(close_ns)?))?;
     header::set(&mut headers, OPERATION_STATE, state)?;
     header::set(&mut headers, header::USER_AGENT, header::SERVER_AGENT)?;
-    link::write_header(&mut headers, &outcome.links.iter().filter_map(link::to_url).collect::<Vec<_>>());
+    link::write_header(
+        &mut headers,
+        &outcome
+            .links
+            .iter()
+            .filter_map(link::to_url)
+            .collect::<Vec<_>>(),
+    );
     client::post(url, headers, body)
 }
 
@@ -72,8 +86,15 @@ pub fn refused(error: &Failure) -> Outcome {
         return undelivered(&error.message);
     };
     let separator = if error.message.is_empty() { "" } else { ": " };
-    let text = format!("handler error ({}){separator}{}", info.r#type, error.message);
-    if failure::is_retryable(info) { undelivered(text) } else { Outcome::Failed(failure::application(text, "", true)) }
+    let text = format!(
+        "handler error ({}){separator}{}",
+        info.r#type, error.message
+    );
+    if failure::is_retryable(info) {
+        undelivered(text)
+    } else {
+        Outcome::Failed(failure::application(text, "", true))
+    }
 }
 
 /// The completion token of a request; empty if it has none.
@@ -89,19 +110,29 @@ pub fn token_of(headers: &HeaderMap) -> String {
 pub fn read_request(headers: &HeaderMap, body: Option<Bytes>) -> Result<NexusCompletion, Refusal> {
     let started = match header::text(headers, START_TIME).as_ref() {
         "" => Timestamp::UNIX_EPOCH,
-        text => http_date(text).ok_or_else(|| bad_request("failed to parse operation start time header"))?,
+        text => http_date(text)
+            .ok_or_else(|| bad_request("failed to parse operation start time header"))?,
     };
     let closed = header::text(headers, CLOSE_TIME);
     if !closed.is_empty() && closed.parse::<Timestamp>().is_err() {
         return Err(bad_request("failed to parse operation close time header"));
     }
-    let links =
-        link::read_headers(headers).ok_or_else(|| bad_request("failed to decode links from request headers"))?;
+    let links = link::read_headers(headers)
+        .ok_or_else(|| bad_request("failed to decode links from request headers"))?;
     let token = header::text(headers, OPERATION_TOKEN).into_owned();
     check_token(&token).map_err(bad_request)?;
-    let outcome = NexusResult { result: Some(read_outcome(headers, body)?), links: link::of_urls(&links) };
-    let started_ns = i64::try_from(started.as_nanosecond()).unwrap_or_default().max(0);
-    Ok(NexusCompletion { outcome: Some(outcome), token, started_ns })
+    let outcome = NexusResult {
+        result: Some(read_outcome(headers, body)?),
+        links: link::of_urls(&links),
+    };
+    let started_ns = i64::try_from(started.as_nanosecond())
+        .unwrap_or_default()
+        .max(0);
+    Ok(NexusCompletion {
+        outcome: Some(outcome),
+        token,
+        started_ns,
+    })
 }
 
 /// In any of the three forms that HTTP has. The weekday is not compared with the date.
@@ -110,7 +141,10 @@ fn http_date(text: &str) -> Option<Timestamp> {
         let time = jiff::civil::DateTime::strptime(form, text.split_once(' ')?.1).ok()?;
         jiff::tz::Offset::UTC.to_timestamp(time).ok()
     };
-    let usual = DateTimeParser::new().relaxed_weekday(true).parse_timestamp(text).ok();
+    let usual = DateTimeParser::new()
+        .relaxed_weekday(true)
+        .parse_timestamp(text)
+        .ok();
     usual.or_else(|| ["%d-%b-%y %T GMT", "%b %e %T %Y"].iter().find_map(obsolete))
 }
 
@@ -120,14 +154,18 @@ fn read_outcome(headers: &HeaderMap, body: Option<Bytes>) -> Result<Outcome, Ref
     match state.as_ref() {
         "succeeded" => {
             let payload = body.and_then(|body| content::read(headers, body));
-            payload.map(Outcome::Completed).ok_or_else(|| bad_request("invalid result content"))
+            payload
+                .map(Outcome::Completed)
+                .ok_or_else(|| bad_request("invalid result content"))
         }
-        "failed" | "canceled" if !header::is_json(headers) => {
-            Err(bad_request(format!("invalid request content type: {:?}", header::text(headers, "content-type"))))
-        }
+        "failed" | "canceled" if !header::is_json(headers) => Err(bad_request(format!(
+            "invalid request content type: {:?}",
+            header::text(headers, "content-type")
+        ))),
         "failed" | "canceled" => {
             let sent = body.and_then(|body| JsonFailure::parse(&body));
-            let sent = sent.ok_or_else(|| bad_request("failed to decode Failure from request body"))?;
+            let sent =
+                sent.ok_or_else(|| bad_request("failed to decode Failure from request body"))?;
             failure::outcome_of_state(&state, sent.into_operation_failure()).ok_or_else(unknown)
         }
         _ => Err(unknown()),
@@ -142,12 +180,20 @@ mod tests {
     fn a_completion_arrives_as_it_was_sent() {
         let given = [(OPERATION_TOKEN.to_owned(), "é".to_owned())].into();
         let canceled = failure::outcome_of_state("canceled", Failure::default()).unwrap();
-        for outcome in
-            [Outcome::Completed(content::null()), Outcome::Failed(failure::application("no", "T", true)), canceled]
-        {
+        for outcome in [
+            Outcome::Completed(content::null()),
+            Outcome::Failed(failure::application("no", "T", true)),
+            canceled,
+        ] {
             let outcome = Some(crate::result(outcome));
-            let sent = NexusCompletion { outcome, token: "é".into(), started_ns: 1_700_000_000_000_000_000 };
-            let (head, body) = write_request("http://a/cb", &given, &sent, 1).unwrap().into_parts();
+            let sent = NexusCompletion {
+                outcome,
+                token: "é".into(),
+                started_ns: 1_700_000_000_000_000_000,
+            };
+            let (head, body) = write_request("http://a/cb", &given, &sent, 1)
+                .unwrap()
+                .into_parts();
             assert_eq!(read_request(&head.headers, Some(body)), Ok(sent));
         }
     }

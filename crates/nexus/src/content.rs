@@ -20,11 +20,19 @@ const PROTOBUF: &str = "application/x-protobuf";
 
 /// A payload of an encoding. `message_type`: empty unless it is a protobuf message.
 pub(crate) fn payload(encoding: &'static str, message_type: &str, data: Bytes) -> Payload {
-    let mut metadata = BTreeMap::from([(ENCODING.to_owned(), Bytes::from_static(encoding.as_bytes()))]);
+    let mut metadata =
+        BTreeMap::from([(ENCODING.to_owned(), Bytes::from_static(encoding.as_bytes()))]);
     if !message_type.is_empty() {
-        metadata.insert(MESSAGE_TYPE.into(), Bytes::copy_from_slice(message_type.as_bytes()));
+        metadata.insert(
+            MESSAGE_TYPE.into(),
+            Bytes::copy_from_slice(message_type.as_bytes()),
+        );
     }
-    Payload { metadata, data, ..Payload::default() }
+    Payload {
+        metadata,
+        data,
+        ..Payload::default()
+    }
 }
 
 /// What stands for a missing input or result.
@@ -35,7 +43,10 @@ pub fn null() -> Payload {
 
 /// The text of a payload's metadata.
 pub(crate) fn metadata<'a>(payload: &'a Payload, key: &str) -> Option<&'a str> {
-    payload.metadata.get(key).and_then(|value| str::from_utf8(value).ok())
+    payload
+        .metadata
+        .get(key)
+        .and_then(|value| str::from_utf8(value).ok())
 }
 
 /// Adds the content headers of a payload, and returns the body.
@@ -44,25 +55,46 @@ pub(crate) fn write(payload: &Payload, headers: &mut HeaderMap) -> Bytes {
         headers.extend(content);
         return payload.data.clone();
     }
-    headers.insert(http::header::CONTENT_TYPE, http::HeaderValue::from_static(WHOLE));
+    headers.insert(
+        http::header::CONTENT_TYPE,
+        http::HeaderValue::from_static(WHOLE),
+    );
     payload.encode_to_vec().into()
 }
 
 /// None if headers cannot say all that the payload does.
 fn content_headers(payload: &Payload) -> Option<HeaderMap> {
     let mut headers = HeaderMap::new();
-    let is_name = |name: &&str| name.chars().all(|c| c.is_ascii_alphanumeric() || "._".contains(c));
+    let is_name = |name: &&str| {
+        name.chars()
+            .all(|c| c.is_ascii_alphanumeric() || "._".contains(c))
+    };
     let message_type = metadata(payload, MESSAGE_TYPE).filter(is_name);
-    let kind = match (metadata(payload, ENCODING)?, message_type, payload.metadata.len()) {
+    let kind = match (
+        metadata(payload, ENCODING)?,
+        message_type,
+        payload.metadata.len(),
+    ) {
         _ if !payload.external_payloads.is_empty() => return None,
         (NULL, _, 1) if payload.data.is_empty() => return Some(headers),
         ("json/plain", _, 1) => JSON.to_owned(),
         ("binary/plain", _, 1) => BYTES.to_owned(),
-        ("json/protobuf", Some(name), 2) => format!("{JSON}; format=protobuf; message-type=\"{name}\""),
+        ("json/protobuf", Some(name), 2) => {
+            format!("{JSON}; format=protobuf; message-type=\"{name}\"")
+        }
         ("binary/protobuf", Some(name), 2) => format!("{PROTOBUF}; message-type=\"{name}\""),
         (UNKNOWN, ..) => {
-            for key in payload.metadata.keys().filter(|key| *key != ENCODING && !key.eq_ignore_ascii_case("length")) {
-                header::set(&mut headers, &format!("{CONTENT_PREFIX}{key}"), metadata(payload, key)?).ok()?;
+            for key in payload
+                .metadata
+                .keys()
+                .filter(|key| *key != ENCODING && !key.eq_ignore_ascii_case("length"))
+            {
+                header::set(
+                    &mut headers,
+                    &format!("{CONTENT_PREFIX}{key}"),
+                    metadata(payload, key)?,
+                )
+                .ok()?;
             }
             return Some(headers);
         }
@@ -74,7 +106,9 @@ fn content_headers(payload: &Payload) -> Option<HeaderMap> {
 
 /// The payload of a body. None if it claims to be a payload message, and is none.
 pub(crate) fn read(headers: &HeaderMap, body: Bytes) -> Option<Payload> {
-    let named = headers.iter().filter_map(|(name, value)| Some((name.as_str().strip_prefix(CONTENT_PREFIX)?, value)));
+    let named = headers
+        .iter()
+        .filter_map(|(name, value)| Some((name.as_str().strip_prefix(CONTENT_PREFIX)?, value)));
     let content: BTreeMap<String, Bytes> = named
         .filter(|(key, _)| !["length", ENCODING].contains(key))
         .map(|(key, value)| (key.to_owned(), Bytes::copy_from_slice(value.as_bytes())))
@@ -82,23 +116,43 @@ pub(crate) fn read(headers: &HeaderMap, body: Bytes) -> Option<Payload> {
     let kind = header::text(headers, "content-type");
     let mut parts = kind.split(';').map(str::trim);
     let media_type = parts.next().unwrap_or_default().to_ascii_lowercase();
-    let parameters = parts.filter(|part| !part.is_empty()).map(|part| part.split_once('=').unwrap_or((part, "")));
-    let parameters: BTreeMap<String, &str> =
-        parameters.map(|(key, value)| (key.trim().to_ascii_lowercase(), value.trim().trim_matches('"'))).collect();
-    let (format, message_type) = (parameters.get("format").copied(), parameters.get("message-type").copied());
-    Some(match (media_type.as_str(), content.len(), parameters.len(), message_type) {
-        (_, 0, ..) if body.is_empty() => null(),
-        (WHOLE, 1, ..) => mainstay_api::wire::decode_limited(body).ok()?,
-        (JSON, 1, 0, _) => payload("json/plain", "", body),
-        (BYTES, 1, 0, _) => payload("binary/plain", "", body),
-        (JSON, 1, 2, Some(name)) if format == Some("protobuf") => payload("json/protobuf", name, body),
-        (PROTOBUF, 1, 1, Some(name)) => payload("binary/protobuf", name, body),
-        _ => {
-            let mut unknown = payload(UNKNOWN, "", body);
-            unknown.metadata.extend(content);
-            unknown
-        }
-    })
+    let parameters = parts
+        .filter(|part| !part.is_empty())
+        .map(|part| part.split_once('=').unwrap_or((part, "")));
+    let parameters: BTreeMap<String, &str> = parameters
+        .map(|(key, value)| {
+            (
+                key.trim().to_ascii_lowercase(),
+                value.trim().trim_matches('"'),
+            )
+        })
+        .collect();
+    let (format, message_type) = (
+        parameters.get("format").copied(),
+        parameters.get("message-type").copied(),
+    );
+    Some(
+        match (
+            media_type.as_str(),
+            content.len(),
+            parameters.len(),
+            message_type,
+        ) {
+            (_, 0, ..) if body.is_empty() => null(),
+            (WHOLE, 1, ..) => mainstay_api::wire::decode_limited(body).ok()?,
+            (JSON, 1, 0, _) => payload("json/plain", "", body),
+            (BYTES, 1, 0, _) => payload("binary/plain", "", body),
+            (JSON, 1, 2, Some(name)) if format == Some("protobuf") => {
+                payload("json/protobuf", name, body)
+            }
+            (PROTOBUF, 1, 1, Some(name)) => payload("binary/protobuf", name, body),
+            _ => {
+                let mut unknown = payload(UNKNOWN, "", body);
+                unknown.metadata.extend(content);
+                unknown
+            }
+        },
+    )
 }
 
 #[cfg(test)]
@@ -126,7 +180,8 @@ mod tests {
     #[test]
     fn a_payload_cannot_set_the_length_of_a_body() {
         let mut sent = payload(UNKNOWN, "", Bytes::from_static(b"abc"));
-        sent.metadata.insert("Length".into(), Bytes::from_static(b"1"));
+        sent.metadata
+            .insert("Length".into(), Bytes::from_static(b"1"));
         let mut headers = HeaderMap::new();
         write(&sent, &mut headers);
         assert!(headers.is_empty());

@@ -38,13 +38,16 @@ impl Endpoints {
             *self.origins.entry(origin).or_default() += 1;
         }
         let endpoint = Arc::new(record);
-        self.by_name.insert(endpoint.name.clone(), Arc::clone(&endpoint));
+        self.by_name
+            .insert(endpoint.name.clone(), Arc::clone(&endpoint));
         self.by_id.insert(endpoint.id.clone(), endpoint);
     }
 
     /// Removes one, if it is there.
     pub fn remove(&mut self, id: &str) {
-        let Some(removed) = self.by_id.remove(id) else { return };
+        let Some(removed) = self.by_id.remove(id) else {
+            return;
+        };
         self.by_name.remove(&removed.name);
         if let Some(origin) = Origin::of(&removed.url)
             && let Some(count) = self.origins.remove(&origin).filter(|count| *count > 1)
@@ -65,7 +68,9 @@ impl Endpoints {
 
     /// Those from an id on, in the order of their ids.
     pub fn from(&self, id: &str) -> impl Iterator<Item = &Endpoint> {
-        self.by_id.range::<str, _>((Bound::Included(id), Bound::Unbounded)).map(|(_, endpoint)| endpoint)
+        self.by_id
+            .range::<str, _>((Bound::Included(id), Bound::Unbounded))
+            .map(|(_, endpoint)| endpoint)
     }
 
     /// Checks the URL of a callback.
@@ -73,14 +78,19 @@ impl Endpoints {
     /// # Errors
     /// Temporal's text.
     pub fn check_callback(&self, url: &str, settings: &Settings) -> Result<(), String> {
-        address::check_callback(url, &settings.allowed_addresses, |origin| self.origins.contains_key(origin))
+        address::check_callback(url, &settings.allowed_addresses, |origin| {
+            self.origins.contains_key(origin)
+        })
     }
 }
 
 /// Whether a namespace may call an endpoint.
 #[must_use]
 pub fn allows(endpoint: &NexusEndpointRecord, namespace_id: &str) -> bool {
-    endpoint.callers.as_ref().is_none_or(|callers| callers.namespace_ids.iter().any(|id| id == namespace_id))
+    endpoint
+        .callers
+        .as_ref()
+        .is_none_or(|callers| callers.namespace_ids.iter().any(|id| id == namespace_id))
 }
 
 #[cfg(test)]
@@ -96,7 +106,10 @@ mod tests {
             ..Default::default()
         };
         let mut all = Endpoints::default();
-        let may_call = |all: &Endpoints| all.check_callback("http://b/cb", &Settings::default()).is_ok();
+        let may_call = |all: &Endpoints| {
+            all.check_callback("http://b/cb", &Settings::default())
+                .is_ok()
+        };
         all.put(external("1", "old", "http://b/1"));
         all.put(external("2", "other", "http://b:80/2"));
         all.put(external("1", "new", "http://c/"));

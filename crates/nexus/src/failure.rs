@@ -86,9 +86,18 @@ impl JsonFailure {
             Value::Null => None,
             cause => Some(Box::new(Self::of_json(cause)?)),
         };
-        let (message, stack_trace) = (text(field(json, "message"))?, text(field(json, "stackTrace"))?);
+        let (message, stack_trace) = (
+            text(field(json, "message"))?,
+            text(field(json, "stackTrace"))?,
+        );
         let details = field(json, "details").clone();
-        (json.is_object() || json.is_null()).then_some(Self { message, stack_trace, metadata, details, cause })
+        (json.is_object() || json.is_null()).then_some(Self {
+            message,
+            stack_trace,
+            metadata,
+            details,
+            cause,
+        })
     }
 
     pub(crate) fn to_bytes(&self) -> bytes::Bytes {
@@ -98,11 +107,20 @@ impl JsonFailure {
 
     fn typed(kind: &str, message: &str, details: Value, cause: Option<Self>) -> Self {
         let metadata = Some([("type".to_owned(), kind.to_owned())].into());
-        Self { message: message.into(), stack_trace: String::new(), metadata, details, cause: cause.map(Box::new) }
+        Self {
+            message: message.into(),
+            stack_trace: String::new(),
+            metadata,
+            details,
+            cause: cause.map(Box::new),
+        }
     }
 
     fn meta(&self, key: &str) -> &str {
-        self.metadata.as_ref().and_then(|all| all.get(key)).map_or("", String::as_str)
+        self.metadata
+            .as_ref()
+            .and_then(|all| all.get(key))
+            .map_or("", String::as_str)
     }
 
     pub(crate) fn kind(&self) -> &str {
@@ -111,7 +129,9 @@ impl JsonFailure {
 
     /// The state that an operation error names.
     pub(crate) fn operation_state(&self) -> Option<&str> {
-        field(&self.details, "state").as_str().filter(|_| self.kind() == OPERATION_ERROR)
+        field(&self.details, "state")
+            .as_str()
+            .filter(|_| self.kind() == OPERATION_ERROR)
     }
 
     /// What older SDKs answer.
@@ -121,7 +141,10 @@ impl JsonFailure {
             stack_trace: failure.stack_trace.clone(),
             metadata: Some(failure.metadata.clone()).filter(|all| !all.is_empty()),
             details: lenient_json::parse(&failure.details).unwrap_or_default(),
-            cause: failure.cause.as_deref().map(|cause| Box::new(Self::of_older(cause))),
+            cause: failure
+                .cause
+                .as_deref()
+                .map(|cause| Box::new(Self::of_older(cause))),
         }
     }
 
@@ -130,8 +153,13 @@ impl JsonFailure {
         let own = match &failure.failure_info {
             Some(FailureInfo::NexusHandlerFailureInfo(info)) => {
                 let mut own = Self::handler_error(info, &failure.message, cause);
-                if let Some(encoded) = failure.encoded_attributes.as_ref().and_then(protojson::write) {
-                    own.details["encodedAttributes"] = URL_SAFE_NO_PAD.encode(encoded.to_string()).into();
+                if let Some(encoded) = failure
+                    .encoded_attributes
+                    .as_ref()
+                    .and_then(protojson::write)
+                {
+                    own.details["encodedAttributes"] =
+                        URL_SAFE_NO_PAD.encode(encoded.to_string()).into();
                 }
                 own
             }
@@ -139,17 +167,31 @@ impl JsonFailure {
                 let rest = Failure {
                     source: failure.source.clone(),
                     encoded_attributes: failure.encoded_attributes.clone(),
-                    cause: (failure.encoded_len() <= REPEATED_SIZE_MAX).then(|| failure.cause.clone()).flatten(),
+                    cause: (failure.encoded_len() <= REPEATED_SIZE_MAX)
+                        .then(|| failure.cause.clone())
+                        .flatten(),
                     failure_info: failure.failure_info.clone(),
                     ..Failure::default()
                 };
-                Self::typed(TEMPORAL_FAILURE, &failure.message, protojson::write(&rest).unwrap_or(json!({})), cause)
+                Self::typed(
+                    TEMPORAL_FAILURE,
+                    &failure.message,
+                    protojson::write(&rest).unwrap_or(json!({})),
+                    cause,
+                )
             }
         };
-        Self { stack_trace: failure.stack_trace.clone(), ..own }
+        Self {
+            stack_trace: failure.stack_trace.clone(),
+            ..own
+        }
     }
 
-    pub(crate) fn handler_error(info: &NexusHandlerFailureInfo, message: &str, cause: Option<Self>) -> Self {
+    pub(crate) fn handler_error(
+        info: &NexusHandlerFailureInfo,
+        message: &str,
+        cause: Option<Self>,
+    ) -> Self {
         let mut details = json!({ "type": info.r#type });
         if let Some(retryable) = retry_override(info) {
             details["retryableOverride"] = retryable.into();
@@ -159,8 +201,16 @@ impl JsonFailure {
 
     /// The wrapper in which an operation's failure goes to another Temporal server.
     pub(crate) fn wrapping(self, state: &str) -> Self {
-        let mut wrapper = Self::typed(OPERATION_ERROR, "operation error", json!({ "state": state }), Some(self));
-        wrapper.metadata.get_or_insert_default().insert(UNWRAP.into(), "true".into());
+        let mut wrapper = Self::typed(
+            OPERATION_ERROR,
+            "operation error",
+            json!({ "state": state }),
+            Some(self),
+        );
+        wrapper
+            .metadata
+            .get_or_insert_default()
+            .insert(UNWRAP.into(), "true".into());
         wrapper
     }
 
@@ -189,33 +239,59 @@ impl JsonFailure {
 
     /// What its metadata and details say.
     fn typed_part(&self) -> Failure {
-        let with = |info| Failure { failure_info: Some(info), ..Failure::default() };
+        let with = |info| Failure {
+            failure_info: Some(info),
+            ..Failure::default()
+        };
         match self.kind() {
-            TEMPORAL_FAILURE => protojson::read(&self.details).unwrap_or_else(|_| with(self.foreign())),
+            TEMPORAL_FAILURE => {
+                protojson::read(&self.details).unwrap_or_else(|_| with(self.foreign()))
+            }
             HANDLER_ERROR => {
                 let kind = field(&self.details, "type").as_str().unwrap_or_default();
-                let encoded = field(&self.details, "encodedAttributes").as_str().and_then(|text| {
-                    // Release 0.1.2 sends the JSON itself.
-                    let json = URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).unwrap_or_else(|_| text.into());
-                    protojson::read(&lenient_json::parse(&json)?).ok()
-                });
+                let encoded = field(&self.details, "encodedAttributes")
+                    .as_str()
+                    .and_then(|text| {
+                        // Release 0.1.2 sends the JSON itself.
+                        let json = URL_SAFE_NO_PAD
+                            .decode(text.trim_end_matches('='))
+                            .unwrap_or_else(|_| text.into());
+                        protojson::read(&lenient_json::parse(&json)?).ok()
+                    });
                 let info = handler_info(kind, field(&self.details, "retryableOverride").as_bool());
-                Failure { encoded_attributes: encoded, ..with(FailureInfo::NexusHandlerFailureInfo(info)) }
+                Failure {
+                    encoded_attributes: encoded,
+                    ..with(FailureInfo::NexusHandlerFailureInfo(info))
+                }
             }
-            OPERATION_ERROR if self.operation_state() == Some("canceled") => {
-                with(FailureInfo::CanceledFailureInfo(CanceledFailureInfo::default()))
-            }
+            OPERATION_ERROR if self.operation_state() == Some("canceled") => with(
+                FailureInfo::CanceledFailureInfo(CanceledFailureInfo::default()),
+            ),
             OPERATION_ERROR => application("", "OperationError", true),
-            _ if self.metadata.as_ref().is_none_or(BTreeMap::is_empty) && self.details.is_null() => Failure::default(),
+            _ if self.metadata.as_ref().is_none_or(BTreeMap::is_empty)
+                && self.details.is_null() =>
+            {
+                Failure::default()
+            }
             _ => with(self.foreign()),
         }
     }
 
     /// Keeps the metadata and details of a failure whose type is not known.
     fn foreign(&self) -> FailureInfo {
-        let kept = Self { metadata: self.metadata.clone(), details: self.details.clone(), ..Self::default() };
-        let details = Some(Payloads { payloads: vec![content::payload("json/plain", "", kept.to_bytes())] });
-        let info = ApplicationFailureInfo { r#type: "NexusFailure".into(), details, ..Default::default() };
+        let kept = Self {
+            metadata: self.metadata.clone(),
+            details: self.details.clone(),
+            ..Self::default()
+        };
+        let details = Some(Payloads {
+            payloads: vec![content::payload("json/plain", "", kept.to_bytes())],
+        });
+        let info = ApplicationFailureInfo {
+            r#type: "NexusFailure".into(),
+            details,
+            ..Default::default()
+        };
         FailureInfo::ApplicationFailureInfo(info)
     }
 }
@@ -226,7 +302,10 @@ pub(crate) fn handler_info(kind: &str, retry_override: Option<bool>) -> NexusHan
         Some(true) => RetryBehavior::Retryable,
         Some(false) => RetryBehavior::NonRetryable,
     };
-    NexusHandlerFailureInfo { r#type: kind.into(), retry_behavior: behavior as i32 }
+    NexusHandlerFailureInfo {
+        r#type: kind.into(),
+        retry_behavior: behavior as i32,
+    }
 }
 
 pub(crate) fn retry_override(info: &NexusHandlerFailureInfo) -> Option<bool> {
@@ -238,39 +317,63 @@ pub(crate) fn retry_override(info: &NexusHandlerFailureInfo) -> Option<bool> {
 
 /// The handler's word counts more than the type.
 pub(crate) fn is_retryable(info: &NexusHandlerFailureInfo) -> bool {
-    let by_type = || TYPES.iter().find(|(kind, ..)| *kind == info.r#type).is_none_or(|(.., is_retried)| *is_retried);
+    let by_type = || {
+        TYPES
+            .iter()
+            .find(|(kind, ..)| *kind == info.r#type)
+            .is_none_or(|(.., is_retried)| *is_retried)
+    };
     retry_override(info).unwrap_or_else(by_type)
 }
 
 pub(crate) fn status_of(kind: &str) -> StatusCode {
     let known = TYPES.iter().find(|(known, ..)| *known == kind);
-    known.and_then(|(_, status, _)| StatusCode::from_u16(*status).ok()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
+    known
+        .and_then(|(_, status, _)| StatusCode::from_u16(*status).ok())
+        .unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
 }
 
 pub(crate) fn type_of(status: StatusCode) -> Option<&'static str> {
-    TYPES.iter().find(|(_, known, _)| *known == status.as_u16()).map(|(kind, ..)| *kind)
+    TYPES
+        .iter()
+        .find(|(_, known, _)| *known == status.as_u16())
+        .map(|(kind, ..)| *kind)
 }
 
 /// A handler error of one of the types above.
 #[must_use]
 pub fn handler_error(kind: &str, message: impl Into<String>) -> Failure {
     let info = FailureInfo::NexusHandlerFailureInfo(handler_info(kind, None));
-    Failure { message: message.into(), failure_info: Some(info), ..Failure::default() }
+    Failure {
+        message: message.into(),
+        failure_info: Some(info),
+        ..Failure::default()
+    }
 }
 
 /// What a handler error means for its call.
 #[must_use]
 pub fn outcome_of_handler_error(failure: Failure) -> Outcome {
     match &failure.failure_info {
-        Some(FailureInfo::NexusHandlerFailureInfo(info)) if !is_retryable(info) => Outcome::Failed(failure),
+        Some(FailureInfo::NexusHandlerFailureInfo(info)) if !is_retryable(info) => {
+            Outcome::Failed(failure)
+        }
         _ => Outcome::Retryable(failure),
     }
 }
 
 pub(crate) fn application(message: impl Into<String>, kind: &str, non_retryable: bool) -> Failure {
-    let info = ApplicationFailureInfo { r#type: kind.into(), non_retryable, ..ApplicationFailureInfo::default() };
+    let info = ApplicationFailureInfo {
+        r#type: kind.into(),
+        non_retryable,
+        ..ApplicationFailureInfo::default()
+    };
     let failure_info = Some(FailureInfo::ApplicationFailureInfo(info));
-    Failure { message: message.into(), failure_info, ..Failure::default() }
+    Failure {
+        message: message.into(),
+        failure_info,
+        ..Failure::default()
+    }
 }
 
 /// A call has no usable response, and is retried.
@@ -292,7 +395,9 @@ pub(crate) fn outcome_of_state(state: &str, mut failure: Failure) -> Option<Outc
         "canceled" => {
             // SDKs know a cancellation by this.
             if !is_canceled(&failure) {
-                failure.failure_info = Some(FailureInfo::CanceledFailureInfo(CanceledFailureInfo::default()));
+                failure.failure_info = Some(FailureInfo::CanceledFailureInfo(
+                    CanceledFailureInfo::default(),
+                ));
             }
             Some(Outcome::Canceled(failure))
         }
@@ -301,7 +406,10 @@ pub(crate) fn outcome_of_state(state: &str, mut failure: Failure) -> Option<Outc
 }
 
 pub(crate) fn is_canceled(failure: &Failure) -> bool {
-    matches!(failure.failure_info, Some(FailureInfo::CanceledFailureInfo(_)))
+    matches!(
+        failure.failure_info,
+        Some(FailureInfo::CanceledFailureInfo(_))
+    )
 }
 
 #[cfg(test)]
@@ -309,7 +417,10 @@ mod tests {
     use super::*;
 
     fn chain(depth: usize, message: &str) -> Failure {
-        let link = |cause: Option<Failure>| Failure { cause: cause.map(Box::new), ..application(message, "T", false) };
+        let link = |cause: Option<Failure>| Failure {
+            cause: cause.map(Box::new),
+            ..application(message, "T", false)
+        };
         (1..depth).fold(link(None), |cause, _| link(Some(cause)))
     }
 
@@ -321,10 +432,20 @@ mod tests {
     fn a_failure_arrives_as_it_was_sent() {
         let encoded_attributes = Some(content::payload("binary/encrypted", "", "secret".into()));
         let cause = Some(Box::new(chain(3, "why")));
-        for sent in
-            [chain(FAILURE_DEPTH_MAX, "deep"), Failure { cause, encoded_attributes, ..handler_error(INTERNAL, "no") }]
-        {
-            assert_eq!(JsonFailure::parse(&JsonFailure::of(&sent).to_bytes()).unwrap().to_failure(), sent);
+        for sent in [
+            chain(FAILURE_DEPTH_MAX, "deep"),
+            Failure {
+                cause,
+                encoded_attributes,
+                ..handler_error(INTERNAL, "no")
+            },
+        ] {
+            assert_eq!(
+                JsonFailure::parse(&JsonFailure::of(&sent).to_bytes())
+                    .unwrap()
+                    .to_failure(),
+                sent
+            );
         }
     }
 
@@ -337,10 +458,24 @@ mod tests {
     #[test]
     fn what_another_server_sends_is_bounded() {
         let nested = format!("{}{{}}{}", "{\"cause\":".repeat(120), "}".repeat(120));
-        assert_eq!(depth(&JsonFailure::parse(nested.as_bytes()).unwrap().to_failure()), FAILURE_DEPTH_MAX);
-        let inner = format!("{{\"metadata\":{{\"type\":\"{TEMPORAL_FAILURE}\"}},\"details\":{nested}}}");
-        assert!(depth(&JsonFailure::parse(inner.as_bytes()).unwrap().to_failure()) <= FAILURE_DEPTH_MAX);
-        assert_eq!(JsonFailure::parse(format!("{{\"details\":[{}0]}}", "0,".repeat(100_000)).as_bytes()), None);
-        assert!(JsonFailure::parse(format!("{{\"message\":\"\\\"{}\"}}", ",".repeat(100_000)).as_bytes()).is_some());
+        assert_eq!(
+            depth(&JsonFailure::parse(nested.as_bytes()).unwrap().to_failure()),
+            FAILURE_DEPTH_MAX
+        );
+        let inner =
+            format!("{{\"metadata\":{{\"type\":\"{TEMPORAL_FAILURE}\"}},\"details\":{nested}}}");
+        assert!(
+            depth(&JsonFailure::parse(inner.as_bytes()).unwrap().to_failure()) <= FAILURE_DEPTH_MAX
+        );
+        assert_eq!(
+            JsonFailure::parse(format!("{{\"details\":[{}0]}}", "0,".repeat(100_000)).as_bytes()),
+            None
+        );
+        assert!(
+            JsonFailure::parse(
+                format!("{{\"message\":\"\\\"{}\"}}", ",".repeat(100_000)).as_bytes()
+            )
+            .is_some()
+        );
     }
 }

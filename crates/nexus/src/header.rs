@@ -45,20 +45,29 @@ pub(crate) fn is_hop_by_hop(name: &str) -> bool {
 
 /// The first value of a header; empty if there is none.
 pub(crate) fn text<'a>(headers: &'a HeaderMap, name: &str) -> Cow<'a, str> {
-    headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes())).unwrap_or_default()
+    headers
+        .get(name)
+        .map(|value| String::from_utf8_lossy(value.as_bytes()))
+        .unwrap_or_default()
 }
 
 /// Sets a header.
 pub(crate) fn set(headers: &mut HeaderMap, name: &str, value: &str) -> Result<(), String> {
     let invalid = || format!("header {name:?} has a name or value that HTTP does not allow");
     let parsed = HeaderName::try_from(name).map_err(|_| invalid())?;
-    headers.try_insert(parsed, HeaderValue::try_from(value).map_err(|_| invalid())?).map(drop).map_err(|_| invalid())
+    headers
+        .try_insert(parsed, HeaderValue::try_from(value).map_err(|_| invalid())?)
+        .map(drop)
+        .map_err(|_| invalid())
 }
 
 /// The headers that a user has given, without those that describe the connection or the body.
 pub(crate) fn of_user(given: &BTreeMap<String, String>) -> Result<HeaderMap, String> {
     let mut headers = HeaderMap::new();
-    for (name, value) in given.iter().filter(|(name, _)| !is_hop_by_hop(name) && !name.starts_with(CONTENT_PREFIX)) {
+    for (name, value) in given
+        .iter()
+        .filter(|(name, _)| !is_hop_by_hop(name) && !name.starts_with(CONTENT_PREFIX))
+    {
         set(&mut headers, name, value)?;
     }
     Ok(headers)
@@ -66,7 +75,10 @@ pub(crate) fn of_user(given: &BTreeMap<String, String>) -> Result<HeaderMap, Str
 
 /// Whether a body is declared as JSON.
 pub(crate) fn is_json(headers: &HeaderMap) -> bool {
-    text(headers, "content-type").split(';').next().is_some_and(|kind| kind.trim().eq_ignore_ascii_case(JSON))
+    text(headers, "content-type")
+        .split(';')
+        .next()
+        .is_some_and(|kind| kind.trim().eq_ignore_ascii_case(JSON))
 }
 
 /// A timeout as the specification writes it.
@@ -95,15 +107,29 @@ mod tests {
     #[test]
     fn timeouts_have_a_number_and_a_unit() {
         let millis = |text| read_timeout(text).map(|timeout| timeout.as_millis());
-        assert_eq!([millis("500ms"), millis("5s"), millis("1.5m")], [Some(500), Some(5_000), Some(90_000)]);
-        for wrong in ["", "5", "s", "-1s", "1h", "1..2s", "1e9s", "99999999999999999999999m", "é"] {
+        assert_eq!(
+            [millis("500ms"), millis("5s"), millis("1.5m")],
+            [Some(500), Some(5_000), Some(90_000)]
+        );
+        for wrong in [
+            "",
+            "5",
+            "s",
+            "-1s",
+            "1h",
+            "1..2s",
+            "1e9s",
+            "99999999999999999999999m",
+            "é",
+        ] {
             assert_eq!(millis(wrong), None, "{wrong}");
         }
     }
 
     #[test]
     fn a_user_cannot_change_the_framing_of_a_request() {
-        let given = |name: &str, value: &str| of_user(&[(name.to_owned(), value.to_owned())].into());
+        let given =
+            |name: &str, value: &str| of_user(&[(name.to_owned(), value.to_owned())].into());
         for name in ["host", "transfer-encoding", "content-length"] {
             assert!(given(name, "1").unwrap().is_empty(), "{name}");
         }

@@ -10,18 +10,36 @@ const ESCAPE_LENGTH: usize = 6;
 
 /// None if it is no JSON, or has too many elements.
 pub(crate) fn parse(body: &[u8]) -> Option<Value> {
-    let repaired = || serde_json::from_str(&without_lone_surrogates(&String::from_utf8_lossy(body))).ok();
-    has_few_elements(body).then(|| serde_json::from_slice(body).ok().or_else(repaired)).flatten()
+    let repaired =
+        || serde_json::from_str(&without_lone_surrogates(&String::from_utf8_lossy(body))).ok();
+    has_few_elements(body)
+        .then(|| serde_json::from_slice(body).ok().or_else(repaired))
+        .flatten()
 }
 
 pub(crate) fn field<'a>(object: &'a Value, name: &str) -> &'a Value {
-    let in_any_case = || Some(object.as_object()?.iter().find(|(key, _)| key.eq_ignore_ascii_case(name))?.1);
-    object.get(name).or_else(in_any_case).unwrap_or(&Value::Null)
+    let in_any_case = || {
+        Some(
+            object
+                .as_object()?
+                .iter()
+                .find(|(key, _)| key.eq_ignore_ascii_case(name))?
+                .1,
+        )
+    };
+    object
+        .get(name)
+        .or_else(in_any_case)
+        .unwrap_or(&Value::Null)
 }
 
 /// None for a value of another type.
 pub(crate) fn text(value: &Value) -> Option<String> {
-    if value.is_null() { Some(String::new()) } else { value.as_str().map(str::to_owned) }
+    if value.is_null() {
+        Some(String::new())
+    } else {
+        value.as_str().map(str::to_owned)
+    }
 }
 
 /// JavaScript leaves one behind when it truncates a string.
@@ -30,7 +48,9 @@ fn without_lone_surrogates(mut rest: &str) -> String {
     while let Some(at) = rest.find('\\') {
         repaired.push_str(&rest[..at]);
         rest = &rest[at..];
-        let unit = |at: usize| u16::from_str_radix(rest.get(at..at + ESCAPE_LENGTH)?.strip_prefix("\\u")?, 16).ok();
+        let unit = |at: usize| {
+            u16::from_str_radix(rest.get(at..at + ESCAPE_LENGTH)?.strip_prefix("\\u")?, 16).ok()
+        };
         let (length, replacement) = match (unit(0), unit(ESCAPE_LENGTH)) {
             (Some(0xd800..=0xdbff), Some(0xdc00..=0xdfff)) => (2 * ESCAPE_LENGTH, None),
             (Some(0xd800..=0xdfff), _) => (ESCAPE_LENGTH, Some("\u{fffd}")),
@@ -66,6 +86,9 @@ mod tests {
         let read = parse(br#""\ud83d \ude00 \ud83d\ude00 \\ud83d \ud83d""#).unwrap();
         assert_eq!(read, "\u{fffd} \u{fffd} \u{1f600} \\ud83d \u{fffd}");
         assert_eq!(parse(b"\"caf\xe9\"").unwrap(), "caf\u{fffd}");
-        assert_eq!([parse(b"\"\\"), parse("\"\\\u{e9}\"".as_bytes())], [None, None]);
+        assert_eq!(
+            [parse(b"\"\\"), parse("\"\\\u{e9}\"".as_bytes())],
+            [None, None]
+        );
     }
 }

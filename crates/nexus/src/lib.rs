@@ -30,5 +30,8 @@ use mainstay_api::log::{NexusResult, nexus_result};
 /// A result without links.
 #[must_use]
 pub fn result(result: nexus_result::Result) -> NexusResult {
-    NexusResult { result: Some(result), links: Vec::new() }
+    NexusResult {
+        result: Some(result),
+        links: Vec::new(),
+    }
 }

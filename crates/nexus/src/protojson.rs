@@ -16,7 +16,8 @@ fn descriptor<M: NamedMessage>() -> Option<MessageDescriptor> {
 
 /// None if it has a value that JSON cannot hold, such as a duration out of range.
 pub(crate) fn write<M: NamedMessage>(message: &M) -> Option<Value> {
-    let dynamic = DynamicMessage::decode(descriptor::<M>()?, message.encode_to_vec().as_slice()).ok()?;
+    let dynamic =
+        DynamicMessage::decode(descriptor::<M>()?, message.encode_to_vec().as_slice()).ok()?;
     serde_json::to_value(dynamic).ok()
 }
 
@@ -24,6 +25,7 @@ pub(crate) fn write<M: NamedMessage>(message: &M) -> Option<Value> {
 pub(crate) fn read<M: NamedMessage>(json: &Value) -> Result<M, String> {
     let options = DeserializeOptions::new().deny_unknown_fields(false);
     let descriptor = descriptor::<M>().ok_or("the message is not known")?;
-    let dynamic = DynamicMessage::deserialize_with_options(descriptor, json, &options).map_err(|e| e.to_string())?;
+    let dynamic = DynamicMessage::deserialize_with_options(descriptor, json, &options)
+        .map_err(|e| e.to_string())?;
     decode_limited(dynamic.encode_to_vec().into()).map_err(|error| error.to_string())
 }

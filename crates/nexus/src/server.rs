@@ -34,8 +34,14 @@ pub const ROUTES: [&str; 6] = [
 /// How long a caller waits that does not say, and at most.
 const TIMEOUT_MAX: Duration = Duration::from_secs(60);
 /// Headers that a worker is not shown. The caller's credentials are for this server.
-const HIDDEN: [&str; 6] =
-    ["accept-encoding", "authorization", "authorization-extras", "cookie", "x-forwarded-for", FAILURE_SUPPORT];
+const HIDDEN: [&str; 6] = [
+    "accept-encoding",
+    "authorization",
+    "authorization-extras",
+    "cookie",
+    "x-forwarded-for",
+    FAILURE_SUPPORT,
+];
 
 /// A request is refused by the server itself, with a handler error.
 pub type Refusal = Box<Failure>;
@@ -49,8 +55,16 @@ pub fn bad_request(message: impl Into<String>) -> Refusal {
 /// The refusal of a request for an endpoint that does not exist.
 #[must_use]
 pub fn unknown_endpoint() -> Refusal {
-    let failure_info = Some(FailureInfo::NexusHandlerFailureInfo(failure::handler_info(NOT_FOUND, Some(false))));
-    Failure { message: "nexus endpoint not found".into(), failure_info, ..Failure::default() }.into()
+    let failure_info = Some(FailureInfo::NexusHandlerFailureInfo(failure::handler_info(
+        NOT_FOUND,
+        Some(false),
+    )));
+    Failure {
+        message: "nexus endpoint not found".into(),
+        failure_info,
+        ..Failure::default()
+    }
+    .into()
 }
 
 /// Whose workers a request is for.
@@ -79,17 +93,37 @@ impl Route {
     pub fn of(path: &str) -> Option<Self> {
         let decoded = |part: &str| percent_decode_str(part).decode_utf8_lossy().into_owned();
         let all = |parts: &[&str]| parts.iter().copied().map(decoded).collect();
-        Some(match path.strip_prefix('/')?.splitn(10, '/').collect::<Vec<_>>().as_slice() {
-            ["nexus", "callback"] => Self::Callback(None),
-            ["namespaces", namespace, "nexus", "callback"] => Self::Callback(Some(decoded(namespace))),
-            ["nexus", "endpoints", id, "services", rest @ ..] => {
-                Self::Handler(Target::Endpoint(decoded(id)), all(rest))
-            }
-            ["namespaces", namespace, "task-queues", queue, "nexus-services", rest @ ..] => {
-                Self::Handler(Target::Queue { namespace: decoded(namespace), task_queue: decoded(queue) }, all(rest))
-            }
-            _ => return None,
-        })
+        Some(
+            match path
+                .strip_prefix('/')?
+                .splitn(10, '/')
+                .collect::<Vec<_>>()
+                .as_slice()
+            {
+                ["nexus", "callback"] => Self::Callback(None),
+                ["namespaces", namespace, "nexus", "callback"] => {
+                    Self::Callback(Some(decoded(namespace)))
+                }
+                ["nexus", "endpoints", id, "services", rest @ ..] => {
+                    Self::Handler(Target::Endpoint(decoded(id)), all(rest))
+                }
+                [
+                    "namespaces",
+                    namespace,
+                    "task-queues",
+                    queue,
+                    "nexus-services",
+                    rest @ ..,
+                ] => Self::Handler(
+                    Target::Queue {
+                        namespace: decoded(namespace),
+                        task_queue: decoded(queue),
+                    },
+                    all(rest),
+                ),
+                _ => return None,
+            },
+        )
     }
 }
 
@@ -101,32 +135,51 @@ pub fn check_method(head: &Parts) -> Result<(), Refusal> {
     if head.method == Method::POST {
         return Ok(());
     }
-    Err(bad_request(format!("invalid request method: expected POST, got \"{}\"", head.method)))
+    Err(bad_request(format!(
+        "invalid request method: expected POST, got \"{}\"",
+        head.method
+    )))
 }
 
 /// Reads a request for a handler, and how long its caller waits. `body`: none if it is too large.
 ///
 /// # Errors
 /// If it is malformed.
-pub fn read_request(head: &Parts, rest: &[String], body: Option<Bytes>) -> Result<(Request, Duration), Refusal> {
+pub fn read_request(
+    head: &Parts,
+    rest: &[String],
+    body: Option<Bytes>,
+) -> Result<(Request, Duration), Refusal> {
     let timeout = match header::text(&head.headers, header::REQUEST_TIMEOUT).as_ref() {
         "" => TIMEOUT_MAX,
-        given => header::read_timeout(given).ok_or_else(|| bad_request("invalid request timeout header"))?,
+        given => header::read_timeout(given)
+            .ok_or_else(|| bad_request("invalid request timeout header"))?,
     };
     if percent_decode_str(head.uri.path()).decode_utf8().is_err() {
         return Err(bad_request("the path is not UTF-8"));
     }
     if rest.iter().take(2).any(|name| name.len() > ID_LENGTH_MAX) {
-        return Err(bad_request(format!("the service or operation name exceeds length limit of {ID_LENGTH_MAX}")));
+        return Err(bad_request(format!(
+            "the service or operation name exceeds length limit of {ID_LENGTH_MAX}"
+        )));
     }
     let mut shown = BTreeMap::new();
     for name in head.headers.keys().map(http::HeaderName::as_str) {
-        if !HIDDEN.contains(&name) && !header::is_hop_by_hop(name) && !name.starts_with("xdc-redirection") {
-            shown.insert(name.to_owned(), header::text(&head.headers, name).into_owned());
+        if !HIDDEN.contains(&name)
+            && !header::is_hop_by_hop(name)
+            && !name.starts_with("xdc-redirection")
+        {
+            shown.insert(
+                name.to_owned(),
+                header::text(&head.headers, name).into_owned(),
+            );
         }
     }
     let (variant, has_failure_support) = match rest {
-        [service, operation] => (read_start(head, service, operation, body, &mut shown)?, has_failure_support(head)),
+        [service, operation] => (
+            read_start(head, service, operation, body, &mut shown)?,
+            has_failure_support(head),
+        ),
         [service, operation, verb] if verb == "cancel" => {
             shown.remove(OPERATION_TOKEN);
             (read_cancel(head, service, operation)?, false)
@@ -138,9 +191,16 @@ pub fn read_request(head: &Parts, rest: &[String], body: Option<Bytes>) -> Resul
         }
         _ => return Err(handler_error(NOT_FOUND, "not found").into()),
     };
-    let capabilities = Some(request::Capabilities { temporal_failure_responses: has_failure_support });
+    let capabilities = Some(request::Capabilities {
+        temporal_failure_responses: has_failure_support,
+    });
     Ok((
-        Request { header: shown, capabilities, variant: Some(variant), ..Request::default() },
+        Request {
+            header: shown,
+            capabilities,
+            variant: Some(variant),
+            ..Request::default()
+        },
         timeout.min(TIMEOUT_MAX),
     ))
 }
@@ -151,7 +211,10 @@ fn has_failure_support(head: &Parts) -> bool {
 
 fn query_value(head: &Parts, key: &str) -> String {
     let mut pairs = form_urlencoded::parse(head.uri.query().unwrap_or_default().as_bytes());
-    pairs.find(|(name, _)| name == key).map(|(_, value)| value.into_owned()).unwrap_or_default()
+    pairs
+        .find(|(name, _)| name == key)
+        .map(|(_, value)| value.into_owned())
+        .unwrap_or_default()
 }
 
 /// Takes the headers of content and callback out of `shown`.
@@ -162,11 +225,14 @@ fn read_start(
     body: Option<Bytes>,
     shown: &mut BTreeMap<String, String>,
 ) -> Result<request::Variant, Refusal> {
-    let links = link::read_headers(&head.headers).ok_or_else(|| bad_request("invalid \"nexus-link\" header"))?;
-    let payload =
-        body.and_then(|body| content::read(&head.headers, body)).ok_or_else(|| bad_request("invalid input"))?;
-    let of_callback =
-        |(name, value): (&String, &String)| Some((name.strip_prefix(CALLBACK_PREFIX)?.into(), value.clone()));
+    let links = link::read_headers(&head.headers)
+        .ok_or_else(|| bad_request("invalid \"nexus-link\" header"))?;
+    let payload = body
+        .and_then(|body| content::read(&head.headers, body))
+        .ok_or_else(|| bad_request("invalid input"))?;
+    let of_callback = |(name, value): (&String, &String)| {
+        Some((name.strip_prefix(CALLBACK_PREFIX)?.into(), value.clone()))
+    };
     let callback_header = shown.iter().filter_map(of_callback).collect();
     shown.retain(|name, _| !name.starts_with(CALLBACK_PREFIX) && !name.starts_with(CONTENT_PREFIX));
     Ok(request::Variant::StartOperation(StartOperationRequest {
@@ -182,7 +248,11 @@ fn read_start(
 
 fn read_cancel(head: &Parts, service: &str, operation: &str) -> Result<request::Variant, Refusal> {
     let given = header::text(&head.headers, OPERATION_TOKEN);
-    let token = if given.is_empty() { query_value(head, "token") } else { given.into_owned() };
+    let token = if given.is_empty() {
+        query_value(head, "token")
+    } else {
+        given.into_owned()
+    };
     if token.is_empty() {
         return Err(bad_request("missing operation token"));
     }
@@ -209,7 +279,9 @@ pub fn cancel_request(service: &str, operation: &str, token: &str) -> request::V
 pub fn check_token(token: &str) -> Result<(), String> {
     match token.len() {
         ..=NEXUS_TOKEN_SIZE_MAX => Ok(()),
-        length => Err(format!("operation token length exceeds allowed limit ({length}/{NEXUS_TOKEN_SIZE_MAX})")),
+        length => Err(format!(
+            "operation token length exceeds allowed limit ({length}/{NEXUS_TOKEN_SIZE_MAX})"
+        )),
     }
 }
 
@@ -224,17 +296,28 @@ pub fn write_reply(head: &Parts, is_start: bool, reply: Option<Reply>) -> Respon
         Some(Reply::Error(error)) => {
             let cause = JsonFailure::of_older(&error.failure.clone().unwrap_or_default());
             let info = worker::info_of(&error);
-            let body = if is_newer { JsonFailure::handler_error(&info, "", Some(cause)) } else { cause };
+            let body = if is_newer {
+                JsonFailure::handler_error(&info, "", Some(cause))
+            } else {
+                cause
+            };
             write_handler_error(&info, &body)
         }
         Some(Reply::Response(response)) => match response.variant {
-            Some(Variant::CancelOperation(_)) if !is_start => with_status(StatusCode::ACCEPTED, Bytes::new()),
-            Some(Variant::StartOperation(response)) if is_start => write_start(response.variant, is_newer),
+            Some(Variant::CancelOperation(_)) if !is_start => {
+                with_status(StatusCode::ACCEPTED, Bytes::new())
+            }
+            Some(Variant::StartOperation(response)) if is_start => {
+                write_start(response.variant, is_newer)
+            }
             _ => write_refusal(&worker::empty_outcome()),
         },
     };
     if !response.status().is_success() {
-        response.headers_mut().insert("temporal-nexus-failure-source", HeaderValue::from_static("worker"));
+        response.headers_mut().insert(
+            "temporal-nexus-failure-source",
+            HeaderValue::from_static("worker"),
+        );
     }
     response
 }
@@ -244,26 +327,44 @@ fn write_start(started: Option<Started>, is_newer: bool) -> Response<Bytes> {
     let (is_canceled, failure) = match started {
         Some(Started::SyncSuccess(done)) => {
             let mut response = Response::new(Bytes::new());
-            *response.body_mut() = content::write(&done.payload.unwrap_or_else(content::null), response.headers_mut());
+            *response.body_mut() = content::write(
+                &done.payload.unwrap_or_else(content::null),
+                response.headers_mut(),
+            );
             link::write_header(response.headers_mut(), &done.links);
             return response;
         }
         Some(Started::AsyncSuccess(begun)) => {
-            let info = OperationInfo { token: worker::token_of(&begun).into(), state: "running".into() };
-            let mut response = json(StatusCode::CREATED, serde_json::to_vec(&info).unwrap_or_default().into());
+            let info = OperationInfo {
+                token: worker::token_of(&begun).into(),
+                state: "running".into(),
+            };
+            let mut response = json(
+                StatusCode::CREATED,
+                serde_json::to_vec(&info).unwrap_or_default().into(),
+            );
             link::write_header(response.headers_mut(), &begun.links);
             return response;
         }
-        Some(Started::Failure(failure)) => (failure::is_canceled(&failure), JsonFailure::of(&failure)),
-        Some(Started::OperationError(error)) => {
-            (error.operation_state == "canceled", JsonFailure::of_older(&error.failure.unwrap_or_default()))
+        Some(Started::Failure(failure)) => {
+            (failure::is_canceled(&failure), JsonFailure::of(&failure))
         }
+        Some(Started::OperationError(error)) => (
+            error.operation_state == "canceled",
+            JsonFailure::of_older(&error.failure.unwrap_or_default()),
+        ),
         None => return write_refusal(&worker::empty_outcome()),
     };
     let state = if is_canceled { "canceled" } else { "failed" };
-    let failure = if is_newer { failure.wrapping(state) } else { failure };
+    let failure = if is_newer {
+        failure.wrapping(state)
+    } else {
+        failure
+    };
     let mut response = json(StatusCode::FAILED_DEPENDENCY, failure.to_bytes());
-    response.headers_mut().insert(header::OPERATION_STATE, HeaderValue::from_static(state));
+    response
+        .headers_mut()
+        .insert(header::OPERATION_STATE, HeaderValue::from_static(state));
     response
 }
 
@@ -271,8 +372,13 @@ fn write_start(started: Option<Started>, is_newer: bool) -> Response<Bytes> {
 #[must_use]
 pub fn write_refusal(failure: &Failure) -> Response<Bytes> {
     match &failure.failure_info {
-        Some(FailureInfo::NexusHandlerFailureInfo(info)) => write_handler_error(info, &JsonFailure::of(failure)),
-        _ => write_handler_error(&failure::handler_info(INTERNAL, None), &JsonFailure::of(failure)),
+        Some(FailureInfo::NexusHandlerFailureInfo(info)) => {
+            write_handler_error(info, &JsonFailure::of(failure))
+        }
+        _ => write_handler_error(
+            &failure::handler_info(INTERNAL, None),
+            &JsonFailure::of(failure),
+        ),
     }
 }
 
@@ -293,7 +399,9 @@ fn with_status(status: StatusCode, body: Bytes) -> Response<Bytes> {
 
 fn json(status: StatusCode, body: Bytes) -> Response<Bytes> {
     let mut response = with_status(status, body);
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(header::JSON));
+    response
+        .headers_mut()
+        .insert(CONTENT_TYPE, HeaderValue::from_static(header::JSON));
     response
 }
 
@@ -306,22 +414,39 @@ mod tests {
     use crate::client;
 
     fn head(path: &str, headers: &[(&str, &str)]) -> Parts {
-        let builder =
-            headers.iter().fold(http::Request::post(path), |builder, (name, value)| builder.header(*name, *value));
+        let builder = headers
+            .iter()
+            .fold(http::Request::post(path), |builder, (name, value)| {
+                builder.header(*name, *value)
+            });
         builder.body(()).unwrap().into_parts().0
     }
 
     #[test]
     fn a_name_may_contain_a_slash() {
-        let expected = Route::Handler(Target::Endpoint("e".into()), vec!["s".into(), "a/cancel".into()]);
-        assert_eq!(Route::of("/nexus/endpoints/e/services/s/a%2Fcancel"), Some(expected));
+        let expected = Route::Handler(
+            Target::Endpoint("e".into()),
+            vec!["s".into(), "a/cancel".into()],
+        );
+        assert_eq!(
+            Route::of("/nexus/endpoints/e/services/s/a%2Fcancel"),
+            Some(expected)
+        );
         assert_eq!(Route::of("/namespaces/n/task-queues/q"), None);
     }
 
     #[test]
     fn a_worker_does_not_see_the_credentials_of_the_caller() {
-        let head = head("/", &[("authorization", "Bearer k"), ("cookie", "c"), ("x-mine", "1")]);
-        let (request, _) = read_request(&head, &["s".into(), "o".into()], Some(Bytes::new())).unwrap();
+        let head = head(
+            "/",
+            &[
+                ("authorization", "Bearer k"),
+                ("cookie", "c"),
+                ("x-mine", "1"),
+            ],
+        );
+        let (request, _) =
+            read_request(&head, &["s".into(), "o".into()], Some(Bytes::new())).unwrap();
         assert_eq!(request.header.keys().collect::<Vec<_>>(), ["x-mine"]);
     }
 
@@ -332,7 +457,11 @@ mod tests {
             let variant = Some(Variant::StartOperation(StartOperationResponse { variant }));
             Some(Reply::Response(nexus::Response { variant }))
         };
-        let older = nexus::Failure { message: "old".into(), details: "1".into(), ..Default::default() };
+        let older = nexus::Failure {
+            message: "old".into(),
+            details: "1".into(),
+            ..Default::default()
+        };
         let error = |state: &str| nexus::UnsuccessfulOperationError {
             operation_state: state.into(),
             failure: Some(older.clone()),
@@ -341,8 +470,13 @@ mod tests {
             None,
             start(None),
             start(Some(Started::SyncSuccess(Sync::default()))),
-            start(Some(Started::AsyncSuccess(Async { operation_id: "t".into(), ..Async::default() }))),
-            start(Some(Started::Failure(failure::application("no", "T", false)))),
+            start(Some(Started::AsyncSuccess(Async {
+                operation_id: "t".into(),
+                ..Async::default()
+            }))),
+            start(Some(Started::Failure(failure::application(
+                "no", "T", false,
+            )))),
             start(Some(Started::OperationError(error("failed")))),
             start(Some(Started::OperationError(error("canceled")))),
             Some(Reply::Failure(handler_error("MADE_UP", "no"))),
@@ -352,12 +486,22 @@ mod tests {
                 failure: Some(older.clone()),
                 retry_behavior: 1,
             })),
-            Some(Reply::Response(nexus::Response { variant: Some(Variant::CancelOperation(Default::default())) })),
+            Some(Reply::Response(nexus::Response {
+                variant: Some(Variant::CancelOperation(Default::default())),
+            })),
         ];
         let head = head("/", &[(FAILURE_SUPPORT, "true")]);
-        for (reply, is_start) in replies.iter().flat_map(|reply| [(reply, true), (reply, false)]) {
-            let over_http = client::read_response(&write_reply(&head, is_start, reply.clone()), is_start);
-            assert_eq!(over_http, worker::result_of(reply.clone(), is_start), "{reply:?}");
+        for (reply, is_start) in replies
+            .iter()
+            .flat_map(|reply| [(reply, true), (reply, false)])
+        {
+            let over_http =
+                client::read_response(&write_reply(&head, is_start, reply.clone()), is_start);
+            assert_eq!(
+                over_http,
+                worker::result_of(reply.clone(), is_start),
+                "{reply:?}"
+            );
         }
     }
 }

@@ -43,7 +43,11 @@ impl Default for Settings {
 impl Settings {
     /// Where completions for a namespace are to be sent. `own_origin`: how this node is reached over HTTP, if it is.
     #[must_use]
-    pub fn callback_url(&self, namespace: &NamespaceRecord, own_origin: Option<&str>) -> Option<String> {
+    pub fn callback_url(
+        &self,
+        namespace: &NamespaceRecord,
+        own_origin: Option<&str>,
+    ) -> Option<String> {
         let name = utf8_percent_encode(&namespace.name, SEGMENT).to_string();
         if self.callback_template.is_empty() {
             return own_origin.map(|origin| format!("{origin}/namespaces/{name}/nexus/callback"));
@@ -60,7 +64,9 @@ impl Settings {
         if url.contains("{{") {
             return Err("only {{.NamespaceName}} and {{.NamespaceID}} can be filled in");
         }
-        crate::address::Origin::of(&url).map(drop).ok_or("it must be an http or https URL")
+        crate::address::Origin::of(&url)
+            .map(drop)
+            .ok_or("it must be an http or https URL")
     }
 }
 
@@ -78,16 +84,29 @@ mod tests {
 
     #[test]
     fn the_template_comes_before_the_own_address() {
-        let namespace = NamespaceRecord { name: "a b".into(), id: "7".into(), ..NamespaceRecord::default() };
+        let namespace = NamespaceRecord {
+            name: "a b".into(),
+            id: "7".into(),
+            ..NamespaceRecord::default()
+        };
         let mut settings = Settings::default();
         assert_eq!(settings.callback_url(&namespace, None), None);
         let own = settings.callback_url(&namespace, Some("http://n:1"));
         assert_eq!(own.unwrap(), "http://n:1/namespaces/a%20b/nexus/callback");
         settings.callback_template = "https://lb/{{ .NamespaceName }}/{{.NamespaceID}}".into();
-        assert_eq!(settings.callback_url(&namespace, Some("http://n:1")).unwrap(), "https://lb/a%20b/7");
-        assert_eq!(Settings::check_template(&settings.callback_template), Ok(()));
+        assert_eq!(
+            settings
+                .callback_url(&namespace, Some("http://n:1"))
+                .unwrap(),
+            "https://lb/a%20b/7"
+        );
+        assert_eq!(
+            Settings::check_template(&settings.callback_template),
+            Ok(())
+        );
         assert!(
-            Settings::check_template("https://lb/{{.Other}}").is_err() && Settings::check_template("lb/x").is_err()
+            Settings::check_template("https://lb/{{.Other}}").is_err()
+                && Settings::check_template("lb/x").is_err()
         );
     }
 }

@@ -29,9 +29,13 @@ pub fn read_input(
         return Err(format!("operation {operation:?} not found"));
     }
     let decoded = match input.map(|input| (content::metadata(input, "encoding"), &input.data)) {
-        Some((Some(BINARY), data)) => decode_request(data.clone()).map_err(|error| error.to_string()),
+        Some((Some(BINARY), data)) => {
+            decode_request(data.clone()).map_err(|error| error.to_string())
+        }
         Some((Some("json/protobuf" | "json/plain"), data)) if has_few_elements(data) => {
-            serde_json::from_slice(data).map_err(|error| error.to_string()).and_then(|json| protojson::read(&json))
+            serde_json::from_slice(data)
+                .map_err(|error| error.to_string())
+                .and_then(|json| protojson::read(&json))
         }
         _ => Err("it must be a request in binary or JSON protobuf".into()),
     };

@@ -22,7 +22,11 @@ impl SigningKey {
     /// Of the stored bytes, which are empty if there is no key.
     #[must_use]
     pub fn new(secret: &[u8]) -> Self {
-        Self(Hmac::new_from_slice(secret).ok().filter(|_| !secret.is_empty()))
+        Self(
+            Hmac::new_from_slice(secret)
+                .ok()
+                .filter(|_| !secret.is_empty()),
+        )
     }
 
     /// Whether there is one.
@@ -35,16 +39,28 @@ impl SigningKey {
     #[must_use]
     pub fn sign(&self, operation: &NexusOperationReference) -> Option<String> {
         let mut signed = operation.encode_to_vec();
-        signed.extend(self.0.clone()?.chain_update(&signed).finalize().into_bytes());
+        signed.extend(
+            self.0
+                .clone()?
+                .chain_update(&signed)
+                .finalize()
+                .into_bytes(),
+        );
         Some(format!("{HEAD}{}{TAIL}", URL_SAFE_NO_PAD.encode(signed)))
     }
 
     /// The operation, if this key has signed the token.
     #[must_use]
     pub fn verify(&self, token: &str) -> Option<NexusOperationReference> {
-        let signed = URL_SAFE_NO_PAD.decode(token.strip_prefix(HEAD)?.strip_suffix(TAIL)?).ok()?;
+        let signed = URL_SAFE_NO_PAD
+            .decode(token.strip_prefix(HEAD)?.strip_suffix(TAIL)?)
+            .ok()?;
         let (body, signature) = signed.split_last_chunk::<SIGNATURE_SIZE>()?;
-        self.0.clone()?.chain_update(body).verify_slice(signature).ok()?;
+        self.0
+            .clone()?
+            .chain_update(body)
+            .verify_slice(signature)
+            .ok()?;
         NexusOperationReference::decode(body).ok()
     }
 }
@@ -55,12 +71,19 @@ mod tests {
 
     #[test]
     fn only_an_unchanged_token_of_the_same_key_is_valid() {
-        let operation = NexusOperationReference { entity_id: "w".into(), scheduled_event_id: 5, ..Default::default() };
+        let operation = NexusOperationReference {
+            entity_id: "w".into(),
+            scheduled_event_id: 5,
+            ..Default::default()
+        };
         let key = SigningKey::new(b"secret");
         let token = key.sign(&operation).unwrap();
         assert_eq!(key.verify(&token), Some(operation.clone()));
         assert_eq!(SigningKey::new(b"other").verify(&token), None);
-        assert!(SigningKey::new(b"").sign(&operation).is_none() && SigningKey::new(b"").verify(&token).is_none());
+        assert!(
+            SigningKey::new(b"").sign(&operation).is_none()
+                && SigningKey::new(b"").verify(&token).is_none()
+        );
         for at in 0..token.len() {
             let mut changed = token.clone().into_bytes();
             changed[at] = if changed[at] == b'A' { b'B' } else { b'A' };

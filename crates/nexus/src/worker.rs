@@ -9,22 +9,30 @@ use mainstay_api::temporal::failure::v1::{Failure, NexusHandlerFailureInfo};
 use mainstay_api::temporal::nexus::v1::start_operation_response::{Async, Variant as Started};
 use mainstay_api::temporal::nexus::v1::{self as nexus, HandlerError, response::Variant};
 
-use crate::failure::{self, INTERNAL, JsonFailure, UPSTREAM_TIMEOUT, handler_error, outcome_of_handler_error};
+use crate::failure::{
+    self, INTERNAL, JsonFailure, UPSTREAM_TIMEOUT, handler_error, outcome_of_handler_error,
+};
 use crate::{content, link, result};
 
 /// The token of an operation that has started, under its new name or its old one.
 #[must_use]
 #[allow(deprecated)]
 pub fn token_of(started: &Async) -> &str {
-    if started.operation_token.is_empty() { &started.operation_id } else { &started.operation_token }
+    if started.operation_token.is_empty() {
+        &started.operation_id
+    } else {
+        &started.operation_token
+    }
 }
 
 /// Whether the details of a failure in the older form, and those of its causes, are JSON.
 #[must_use]
 pub fn has_json_details(failure: &nexus::Failure) -> bool {
-    let is_json =
-        |details: &[u8]| details.is_empty() || serde_json::from_slice::<serde::de::IgnoredAny>(details).is_ok();
-    std::iter::successors(Some(failure), |failure| failure.cause.as_deref()).all(|failure| is_json(&failure.details))
+    let is_json = |details: &[u8]| {
+        details.is_empty() || serde_json::from_slice::<serde::de::IgnoredAny>(details).is_ok()
+    };
+    std::iter::successors(Some(failure), |failure| failure.cause.as_deref())
+        .all(|failure| is_json(&failure.details))
 }
 
 /// No worker has replied in time.
@@ -38,25 +46,40 @@ pub(crate) fn empty_outcome() -> Failure {
 }
 
 pub(crate) fn info_of(error: &HandlerError) -> NexusHandlerFailureInfo {
-    NexusHandlerFailureInfo { r#type: error.error_type.clone(), retry_behavior: error.retry_behavior }
+    NexusHandlerFailureInfo {
+        r#type: error.error_type.clone(),
+        retry_behavior: error.retry_behavior,
+    }
 }
 
 /// A handler error of an older SDK.
 fn of_older_error(error: &HandlerError) -> Failure {
     let info = info_of(error);
-    let cause = error.failure.as_ref().map(|failure| Box::new(JsonFailure::of_older(failure).to_failure()));
-    Failure { cause, failure_info: Some(FailureInfo::NexusHandlerFailureInfo(info)), ..Failure::default() }
+    let cause = error
+        .failure
+        .as_ref()
+        .map(|failure| Box::new(JsonFailure::of_older(failure).to_failure()));
+    Failure {
+        cause,
+        failure_info: Some(FailureInfo::NexusHandlerFailureInfo(info)),
+        ..Failure::default()
+    }
 }
 
 /// The result of a call. `reply`: none if no worker has replied in time.
 #[must_use]
 #[allow(deprecated)]
 pub fn result_of(reply: Option<Reply>, is_start: bool) -> NexusResult {
-    let linked = |outcome, links: &[nexus::Link]| NexusResult { result: Some(outcome), links: link::of_urls(links) };
+    let linked = |outcome, links: &[nexus::Link]| NexusResult {
+        result: Some(outcome),
+        links: link::of_urls(links),
+    };
     let response = match reply {
         None => return result(Outcome::Retryable(no_reply())),
         Some(Reply::Failure(failure)) => return result(outcome_of_handler_error(failure)),
-        Some(Reply::Error(error)) => return result(outcome_of_handler_error(of_older_error(&error))),
+        Some(Reply::Error(error)) => {
+            return result(outcome_of_handler_error(of_older_error(&error)));
+        }
         Some(Reply::Response(response)) => response.variant,
     };
     let started = match response {
@@ -66,13 +89,21 @@ pub fn result_of(reply: Option<Reply>, is_start: bool) -> NexusResult {
     };
     let outcome = match started {
         Some(Started::SyncSuccess(done)) => {
-            return linked(Outcome::Completed(done.payload.unwrap_or_else(content::null)), &done.links);
+            return linked(
+                Outcome::Completed(done.payload.unwrap_or_else(content::null)),
+                &done.links,
+            );
         }
-        Some(Started::AsyncSuccess(begun)) => return linked(Outcome::Started(token_of(&begun).into()), &begun.links),
-        Some(Started::Failure(failure)) if failure::is_canceled(&failure) => Some(Outcome::Canceled(failure)),
+        Some(Started::AsyncSuccess(begun)) => {
+            return linked(Outcome::Started(token_of(&begun).into()), &begun.links);
+        }
+        Some(Started::Failure(failure)) if failure::is_canceled(&failure) => {
+            Some(Outcome::Canceled(failure))
+        }
         Some(Started::Failure(failure)) => Some(Outcome::Failed(failure)),
         Some(Started::OperationError(error)) => {
-            let failure = JsonFailure::of_older(&error.failure.unwrap_or_default()).into_operation_failure();
+            let failure =
+                JsonFailure::of_older(&error.failure.unwrap_or_default()).into_operation_failure();
             failure::outcome_of_state(&error.operation_state, failure)
         }
         None => None,

@@ -71,11 +71,18 @@ pub fn back_up(node: Node) -> BoxFuture<Result<BackupParts, Error>> {
 pub fn archive(node: Node, open_store: OpenStore) -> BoxFuture<(Arc<Archival>, BoxFuture<()>)> {
     let node = Arc::new(node);
     let archival = Arc::new(Archival::new(node.clone(), Arc::clone(&open_store)));
-    let archiver = Archiver { node, open_store, schedule: Schedule::default() };
+    let archiver = Archiver {
+        node,
+        open_store,
+        schedule: Schedule::default(),
+    };
     Box::pin(async move {
         archiver.check_at_start::<TokioRuntime>().await;
         let uploading: BoxFuture<()> = Box::pin(Arc::clone(&archival).run::<TokioRuntime>());
         let archiving: BoxFuture<()> = Box::pin(archiver.run::<TokioRuntime>());
-        (archival, Box::pin(async { _ = select2(archiving, uploading).await }) as _)
+        (
+            archival,
+            Box::pin(async { _ = select2(archiving, uploading).await }) as _,
+        )
     })
 }

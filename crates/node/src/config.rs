@@ -88,7 +88,10 @@ impl Scaling {
     #[must_use]
     pub fn initial_shards(&self, nodes: u32, replicas: u32) -> u32 {
         let for_cores = (self.cores * nodes).div_ceil(2 * nodes.min(replicas));
-        for_cores.max(Self::shards_for_nodes(nodes, replicas)).next_multiple_of(nodes).min(self.shards_max)
+        for_cores
+            .max(Self::shards_for_nodes(nodes, replicas))
+            .next_multiple_of(nodes)
+            .min(self.shards_max)
     }
 
     /// The time between two samples of the load.

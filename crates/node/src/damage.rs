@@ -11,7 +11,9 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use mainstay_runtime::Runtime;
-use mainstay_storage::{StateBatch, StateStore, StateView, StorageError, StoreFigures, Usage, Visit};
+use mainstay_storage::{
+    StateBatch, StateStore, StateView, StorageError, StoreFigures, Usage, Visit,
+};
 
 /// Quarantines the replica of a group, with a reason. Returns whether that is possible.
 type Quarantine = Box<dyn Fn(u32, &str) -> bool + Send + Sync>;
@@ -31,7 +33,10 @@ fn group_of(key: &[u8]) -> Option<u32> {
 
 impl Guard {
     pub(crate) fn new<R: Runtime>() -> Self {
-        Self { quarantine: Arc::default(), fatal: R::fatal }
+        Self {
+            quarantine: Arc::default(),
+            fatal: R::fatal,
+        }
     }
 
     /// From now on damage quarantines a replica, or stops the node. Before that, the start fails.
@@ -42,7 +47,10 @@ impl Guard {
 
     /// The same store, with its errors watched.
     pub(crate) fn watch(&self, store: Arc<dyn StateStore>) -> Arc<dyn StateStore> {
-        Arc::new(GuardedStore { store, guard: self.clone() })
+        Arc::new(GuardedStore {
+            store,
+            guard: self.clone(),
+        })
     }
 
     /// Checks the result of reading this key, or the rows from it on.
@@ -82,7 +90,8 @@ impl<S: Deref<Target: StateView> + Send + Sync> StateView for GuardedStore<S> {
     }
 
     fn scan_reverse(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
-        self.guard.read(from, self.store.scan_reverse(from, to, visit))
+        self.guard
+            .read(from, self.store.scan_reverse(from, to, visit))
     }
 }
 
@@ -100,7 +109,10 @@ impl StateStore for GuardedStore<Arc<dyn StateStore>> {
     }
 
     fn view(&self) -> Box<dyn StateView + '_> {
-        Box::new(GuardedStore { store: self.store.view(), guard: self.guard.clone() })
+        Box::new(GuardedStore {
+            store: self.store.view(),
+            guard: self.guard.clone(),
+        })
     }
 
     fn reclaim(&self) -> Result<(), StorageError> {
@@ -109,7 +121,10 @@ impl StateStore for GuardedStore<Arc<dyn StateStore>> {
 
     fn export(&self) -> Result<Box<dyn StateView>, StorageError> {
         let view = self.guard.checked(self.store.export())?;
-        Ok(Box::new(GuardedStore { store: view, guard: self.guard.clone() }))
+        Ok(Box::new(GuardedStore {
+            store: view,
+            guard: self.guard.clone(),
+        }))
     }
 
     fn estimate_bytes(&self, from: &[u8], to: &[u8]) -> u64 {

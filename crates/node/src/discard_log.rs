@@ -33,6 +33,8 @@ impl DiscardLog {
         let reasons = lock(&self.0);
         let (last, _) = reasons.last()?;
         let count: u64 = reasons.iter().map(|(_, count)| count).sum();
-        Some(format!("commands that failed and were discarded since the start: {count}; the last for {last:?}"))
+        Some(format!(
+            "commands that failed and were discarded since the start: {count}; the last for {last:?}"
+        ))
     }
 }

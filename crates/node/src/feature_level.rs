@@ -58,7 +58,12 @@ pub struct FeatureLevel {
 impl FeatureLevel {
     /// `release` and `newest`: what this binary is and knows. `initial`: the level of a data directory that holds no state yet; what holds one knows better.
     #[must_use]
-    pub fn new(release: &'static str, newest: u32, initial: u32, record: Arc<dyn ReleaseRecord>) -> Self {
+    pub fn new(
+        release: &'static str,
+        newest: u32,
+        initial: u32,
+        record: Arc<dyn ReleaseRecord>,
+    ) -> Self {
         let initial = initial.max(features::FIRST);
         Self {
             release,
@@ -131,7 +136,12 @@ impl FeatureLevel {
 impl Default for FeatureLevel {
     /// Of a node without a data directory, at the newest level from the beginning.
     fn default() -> Self {
-        Self::new(env!("CARGO_PKG_VERSION"), features::NEWEST, features::NEWEST, Arc::new(Forgetful::default()))
+        Self::new(
+            env!("CARGO_PKG_VERSION"),
+            features::NEWEST,
+            features::NEWEST,
+            Arc::new(Forgetful::default()),
+        )
     }
 }
 
@@ -175,6 +185,10 @@ mod tests {
         assert_eq!((level.now(), level.required()), (1, 2));
         level.learn(2);
         level.learn(1);
-        assert_eq!(level.now(), 2, "what was read before the level rose is told late");
+        assert_eq!(
+            level.now(),
+            2,
+            "what was read before the level rose is told late"
+        );
     }
 }

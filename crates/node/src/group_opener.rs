@@ -59,14 +59,35 @@ impl<R: Runtime> GroupOpener<R> {
     > {
         let shard = Shard::new(group, Arc::clone(&self.stores.state)).knowing(self.newest_level);
         let shard = with_verdicts(shard, &*self.stores.log, group);
-        let last = self.is_inherited.then(|| self.stores.log.bounds(group)).transpose()?.and_then(|bounds| bounds.last);
-        let shard = shard.inheriting(last.unwrap_or_default()).with_failpoint(self.failpoint.clone());
+        let last = self
+            .is_inherited
+            .then(|| self.stores.log.bounds(group))
+            .transpose()?
+            .and_then(|bounds| bounds.last);
+        let shard = shard
+            .inheriting(last.unwrap_or_default())
+            .with_failpoint(self.failpoint.clone());
         let indexed = shard.complete_index()?;
         if indexed > 0 {
-            tracing::info!(component = "lists", "shard-id" = group, rows = indexed, "a missing index was built");
+            tracing::info!(
+                component = "lists",
+                "shard-id" = group,
+                rows = indexed,
+                "a missing index was built"
+            );
         }
-        let (state, clock, discards) = (Arc::clone(&self.state), self.now.clone(), self.discards.clone());
-        let machine = Arc::new(ShardMachine { group, shard, state, clock, discards });
+        let (state, clock, discards) = (
+            Arc::clone(&self.state),
+            self.now.clone(),
+            self.discards.clone(),
+        );
+        let machine = Arc::new(ShardMachine {
+            group,
+            shard,
+            state,
+            clock,
+            discards,
+        });
         // Its entries are few and small, and a node without them would not learn of revoked keys or new owners of task queues.
         let ignores_disk_reserve = group == METADATA_GROUP;
         let mut settings = mainstay_consensus::Config {
@@ -82,7 +103,14 @@ impl<R: Runtime> GroupOpener<R> {
         } else {
             settings.apply_interval = APPLY_INTERVAL.get();
         }
-        Ok(Group::start(group, self.id, self.log.clone(), machine, settings, self.peers.clone()))
+        Ok(Group::start(
+            group,
+            self.id,
+            self.log.clone(),
+            machine,
+            settings,
+            self.peers.clone(),
+        ))
     }
 
     /// The first voters of a group, if this node is one of them: founding members, or those that a split names. Other
@@ -90,14 +118,26 @@ impl<R: Runtime> GroupOpener<R> {
     fn founders(&self, group: u32) -> Result<BTreeMap<u64, String>, StorageError> {
         let voters: BTreeMap<u64, String> = if group <= self.shards {
             let voters = self.founders.iter().take(voters_max(group, self.replicas));
-            voters.map(|member| (member.node_id, member.peer_address.clone())).collect()
+            voters
+                .map(|member| (member.node_id, member.peer_address.clone()))
+                .collect()
         } else {
             let splits = Shard::new(METADATA_GROUP, Arc::clone(&self.stores.state)).splits()?;
-            let split = splits.splits.into_iter().find(|split| split.target == group);
+            let split = splits
+                .splits
+                .into_iter()
+                .find(|split| split.target == group);
             let voters = split.map(|split| split.voters).unwrap_or_default();
-            voters.into_iter().map(|voter| (voter.node_id, voter.peer_address)).collect()
+            voters
+                .into_iter()
+                .map(|voter| (voter.node_id, voter.peer_address))
+                .collect()
         };
-        Ok(if voters.contains_key(&self.id) { voters } else { BTreeMap::new() })
+        Ok(if voters.contains_key(&self.id) {
+            voters
+        } else {
+            BTreeMap::new()
+        })
     }
 }
 
@@ -107,7 +147,12 @@ pub(crate) fn with_verdicts(shard: Shard, log: &dyn LogStore, group: u32) -> Sha
     // Whoever applies the log reports what is wrong with it.
     let _read = shard.applied().and_then(|position| {
         offline::replay(log, group, position, &mut |entries, _| {
-            discarded.extend(entries.iter().filter_map(|entry| entry.data.as_deref()).flat_map(confirmed_by));
+            discarded.extend(
+                entries
+                    .iter()
+                    .filter_map(|entry| entry.data.as_deref())
+                    .flat_map(confirmed_by),
+            );
             Ok(())
         })
     });
@@ -116,5 +161,9 @@ pub(crate) fn with_verdicts(shard: Shard, log: &dyn LogStore, group: u32) -> Sha
 
 /// How many members vote in a group.
 pub(crate) fn voters_max(group: u32, replicas: usize) -> usize {
-    if group == METADATA_GROUP { METADATA_VOTERS_MAX } else { replicas }
+    if group == METADATA_GROUP {
+        METADATA_VOTERS_MAX
+    } else {
+        replicas
+    }
 }

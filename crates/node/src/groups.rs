@@ -11,20 +11,28 @@ use mainstay_storage::{StateView, StorageError};
 use crate::node::Node;
 
 /// The index of the last entry that a replica's rows contain, from a read of its position row. 0 if there is none.
-pub(crate) fn applied_position(stored: Result<Option<Bytes>, StorageError>) -> Result<u64, StorageError> {
+pub(crate) fn applied_position(
+    stored: Result<Option<Bytes>, StorageError>,
+) -> Result<u64, StorageError> {
     Ok(stored?.map_or(Ok(None), applied_index)?.unwrap_or_default())
 }
 
 /// The epoch of this node's leadership of the group, or None if it does not lead.
 pub(crate) fn epoch_as_leader<R: Runtime>(node: &Node<R>, group: u32) -> Option<u64> {
-    node.state().group(group).filter(|state| state.leads()).map(|state| state.leadership_epoch())
+    node.state()
+        .group(group)
+        .filter(|state| state.leads())
+        .map(|state| state.leadership_epoch())
 }
 
 /// Returns when this node's current leadership of the group has ended.
 ///
 /// A change counts from this call on, and not from the first poll: work that is polled before may have missed it.
 pub(crate) fn lost<R: Runtime>(node: &Node<R>, group: u32) -> impl Future<Output = ()> + Send {
-    let began = node.state().group(group).map(|state| (state.leadership_epoch(), state));
+    let began = node
+        .state()
+        .group(group)
+        .map(|state| (state.leadership_epoch(), state));
     async move {
         let Some((epoch, state)) = began else { return };
         loop {
@@ -39,7 +47,9 @@ pub(crate) fn lost<R: Runtime>(node: &Node<R>, group: u32) -> impl Future<Output
 
 /// Returns when the group has another leader than this one.
 pub(crate) async fn another_leader<R: Runtime>(node: &Node<R>, number: u32, than: u64) {
-    let Ok(group) = node.group(number) else { return };
+    let Ok(group) = node.group(number) else {
+        return;
+    };
     loop {
         let changed = group.leadership_changed();
         if known_leader(node, number).is_some_and(|leader| leader != than) {
@@ -51,19 +61,22 @@ pub(crate) async fn another_leader<R: Runtime>(node: &Node<R>, number: u32, than
 
 /// Stops using the replica of a group here. Returns whether it can be rebuilt.
 pub(crate) fn quarantine<R: Runtime>(node: &Node<R>, group: u32, reason: &str) -> bool {
-    node.group(group).is_ok_and(|group| group.quarantine(reason))
+    node.group(group)
+        .is_ok_and(|group| group.quarantine(reason))
 }
 
 /// Whether the replica of a group here must not be used.
 pub(crate) fn is_quarantined<R: Runtime>(node: &Node<R>, group: u32) -> bool {
-    node.group(group).is_ok_and(|group| group.quarantined().is_some())
+    node.group(group)
+        .is_ok_and(|group| group.quarantined().is_some())
 }
 
 /// Called if rows could not be read without which the caller cannot go on. The replica is rebuilt from another one; if
 /// that is not possible, the process ends.
 pub(crate) fn cannot_read<R: Runtime>(node: &Node<R>, group: u32, error: &StorageError) {
     let reason = format!("the rows of group {group} cannot be read: {error}");
-    let can_be_rebuilt = matches!(error, StorageError::Corrupt(_)) && quarantine(node, group, &reason);
+    let can_be_rebuilt =
+        matches!(error, StorageError::Corrupt(_)) && quarantine(node, group, &reason);
     if !can_be_rebuilt && !is_quarantined(node, group) {
         R::fatal(&reason);
     }
@@ -76,7 +89,10 @@ pub(crate) fn has_usable_replica<R: Runtime>(node: &Node<R>, group: u32) -> bool
 
 /// The leader of a group, as a usable replica here knows.
 pub(crate) fn known_leader<R: Runtime>(node: &Node<R>, group: u32) -> Option<u64> {
-    node.group(group).ok().filter(|_| has_usable_replica(node, group))?.leader()
+    node.group(group)
+        .ok()
+        .filter(|_| has_usable_replica(node, group))?
+        .leader()
 }
 
 /// What the replica here has applied and discarded, as of one moment. Empty if it is not usable.
@@ -90,16 +106,31 @@ pub(crate) fn discards<R: Runtime>(node: &Node<R>, group: u32) -> Result<Replica
             return Ok(ReplicaDiscards::default());
         }
         let applied = applied_position(view.get(&mark))?;
-        Ok(ReplicaDiscards { applied, discards: Some(shard.discards_in(&*view)?) })
+        Ok(ReplicaDiscards {
+            applied,
+            discards: Some(shard.discards_in(&*view)?),
+        })
     };
     read().map_err(crate::unreadable)
 }
 
 /// Fails while the replica here has discarded an entry without a verdict. Another replica may have applied and acknowledged
 /// that entry, so the rows here must not be read, backed up or moved.
-pub(crate) fn ensure_confirmed<R: Runtime>(node: &Node<R>, group: u32, rows: &dyn StateView) -> Result<(), Error> {
-    if node.shard(group)?.discards_in(rows).map_err(crate::unreadable)?.unconfirmed.is_empty() {
+pub(crate) fn ensure_confirmed<R: Runtime>(
+    node: &Node<R>,
+    group: u32,
+    rows: &dyn StateView,
+) -> Result<(), Error> {
+    if node
+        .shard(group)?
+        .discards_in(rows)
+        .map_err(crate::unreadable)?
+        .unconfirmed
+        .is_empty()
+    {
         return Ok(());
     }
-    Err(Error::Aborted(format!("the replicas of shard {group} have not agreed on a failed entry yet")))
+    Err(Error::Aborted(format!(
+        "the replicas of shard {group} have not agreed on a failed entry yet"
+    )))
 }

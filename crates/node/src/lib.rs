@@ -56,14 +56,19 @@ mod upkeep;
 pub use backup::expired_runs::{ExpiredRun, ExpiredRuns};
 pub use backup::first_node::FirstNode;
 pub use backup::replay::Replay;
-pub use backup::surviving_replicas::{RecoveryError, Replica, SurvivingReplicas, Survivor, follow_log, range_of};
+pub use backup::surviving_replicas::{
+    RecoveryError, Replica, SurvivingReplicas, Survivor, follow_log, range_of,
+};
 pub use clock::jumps::{ClockHistory, ClockHistoryStore, ClockJump, RETENTION_GRACE};
 pub use cluster::forming::Bootstrap;
 pub use cluster::joining::{JoinConfig, JoinError};
 pub use cluster::readiness::lost_majority;
 pub use cluster::upgrade::LEVEL_RISES_AFTER;
 pub use cluster::usable::without_usable_replica;
-pub use config::{ArchiveNote, ClusterContext, Config, NexusConfig, REPLICAS, Remarks, Scaling, StartError, Stores};
+pub use config::{
+    ArchiveNote, ClusterContext, Config, NexusConfig, REPLICAS, Remarks, Scaling, StartError,
+    Stores,
+};
 pub use discard_log::DiscardLog;
 pub use feature_level::{FeatureLevel, ReleaseRecord};
 pub use leader::test_clock::TestClock;

@@ -13,14 +13,25 @@ impl<R: Runtime> Node<R> {
     /// # Errors
     /// If rows cannot be read.
     pub fn audit_memory(&self) -> Result<MemoryAudit, StorageError> {
-        let replicas = (0..).zip(self.groups()).filter(|(number, _)| groups::has_usable_replica(self, *number));
-        let replicas: Vec<_> = replicas.map(|(number, group)| (number, &group.machine().shard)).collect();
+        let replicas = (0..)
+            .zip(self.groups())
+            .filter(|(number, _)| groups::has_usable_replica(self, *number));
+        let replicas: Vec<_> = replicas
+            .map(|(number, group)| (number, &group.machine().shard))
+            .collect();
         let mut audit = self.state().audit(&replicas, self.config().shards)?;
         let resources = self.resources();
-        let shares = resources.memory_shares().into_iter().chain([("connections", &resources.outbound_connections)]);
+        let shares = resources
+            .memory_shares()
+            .into_iter()
+            .chain([("connections", &resources.outbound_connections)]);
         // An update waits for a worker also when its caller has gone.
         let is_awaited = |part: &str| part == "updates" && !self.state().updates.is_empty();
-        audit.in_use.extend(shares.filter(|(part, quota)| quota.used() > 0 && !is_awaited(part)).map(|(part, _)| part));
+        audit.in_use.extend(
+            shares
+                .filter(|(part, quota)| quota.used() > 0 && !is_awaited(part))
+                .map(|(part, _)| part),
+        );
         Ok(audit)
     }
 }

@@ -22,7 +22,10 @@ impl NamespaceIndex {
     /// The name may be another namespace's by now: a snapshot brings a renamed one and its successor in any order.
     fn remove(&mut self, id: &str) {
         if let Some(record) = self.by_id.remove(id)
-            && self.id_by_name.get(&record.name).is_some_and(|found| found == id)
+            && self
+                .id_by_name
+                .get(&record.name)
+                .is_some_and(|found| found == id)
         {
             self.id_by_name.remove(&record.name);
         }
@@ -40,11 +43,17 @@ impl Registry {
     pub(crate) fn applied(&self, group: u32, record: NamespaceRecord) {
         let mut known = lock(&self.known);
         if group != METADATA_GROUP {
-            known.revisions.entry(record.id).or_default().insert(group, record.revision);
+            known
+                .revisions
+                .entry(record.id)
+                .or_default()
+                .insert(group, record.revision);
             return;
         }
         known.remove(&record.id);
-        known.id_by_name.insert(record.name.clone(), record.id.clone());
+        known
+            .id_by_name
+            .insert(record.name.clone(), record.id.clone());
         known.by_id.insert(record.id.clone(), Arc::new(record));
     }
 
@@ -59,8 +68,13 @@ impl Registry {
             }
         };
         let stored: BTreeSet<&str> = records.iter().map(|record| record.id.as_str()).collect();
-        known.iter().filter(|id| !stored.contains(id.as_str())).for_each(|id| self.removed(group, id));
-        records.into_iter().for_each(|record| self.applied(group, record));
+        known
+            .iter()
+            .filter(|id| !stored.contains(id.as_str()))
+            .for_each(|id| self.removed(group, id));
+        records
+            .into_iter()
+            .for_each(|record| self.applied(group, record));
     }
 
     /// A group's log has deleted a namespace.
@@ -82,7 +96,11 @@ impl Registry {
 
     pub(crate) fn by_name(&self, name: &str) -> Option<Namespace> {
         let known = lock(&self.known);
-        known.id_by_name.get(name).and_then(|id| known.by_id.get(id)).cloned()
+        known
+            .id_by_name
+            .get(name)
+            .and_then(|id| known.by_id.get(id))
+            .cloned()
     }
 
     pub(crate) fn by_id(&self, id: &str) -> Option<Namespace> {
@@ -91,20 +109,35 @@ impl Registry {
 
     pub(crate) fn all(&self) -> Vec<Namespace> {
         let known = lock(&self.known);
-        known.id_by_name.values().filter_map(|id| known.by_id.get(id)).cloned().collect()
+        known
+            .id_by_name
+            .values()
+            .filter_map(|id| known.by_id.get(id))
+            .cloned()
+            .collect()
     }
 
     /// Whether a group's log has a later revision of a namespace than this node knows.
     pub(crate) fn is_ahead(&self, group: u32, id: &str) -> bool {
         let known = lock(&self.known);
-        known.revisions.get(id).and_then(|groups| groups.get(&group)) > known.by_id.get(id).map(|it| &it.revision)
+        known
+            .revisions
+            .get(id)
+            .and_then(|groups| groups.get(&group))
+            > known.by_id.get(id).map(|it| &it.revision)
     }
 
     /// The namespace, if this group's log lacks its latest revision.
     pub(crate) fn missing(&self, group: u32, id: &str) -> Result<Option<Namespace>, Error> {
         let known = lock(&self.known);
-        let namespace = known.by_id.get(id).ok_or_else(|| Error::NamespaceNotFound(id.to_string()))?;
-        let has = known.revisions.get(id).and_then(|groups| groups.get(&group));
+        let namespace = known
+            .by_id
+            .get(id)
+            .ok_or_else(|| Error::NamespaceNotFound(id.to_string()))?;
+        let has = known
+            .revisions
+            .get(id)
+            .and_then(|groups| groups.get(&group));
         Ok((has != Some(&namespace.revision)).then(|| Arc::clone(namespace)))
     }
 }
@@ -115,13 +148,23 @@ mod tests {
 
     #[test]
     fn loaded_keeps_a_name_that_has_passed_to_another_namespace() {
-        let record = |id: &str, name: &str| NamespaceRecord { id: id.into(), name: name.into(), ..Default::default() };
+        let record = |id: &str, name: &str| NamespaceRecord {
+            id: id.into(),
+            name: name.into(),
+            ..Default::default()
+        };
         let registry = Registry::default();
         registry.applied(METADATA_GROUP, record("b", "orders"));
 
-        registry.loaded(METADATA_GROUP, vec![record("a", "orders"), record("b", "orders-deleted-b")]);
+        registry.loaded(
+            METADATA_GROUP,
+            vec![record("a", "orders"), record("b", "orders-deleted-b")],
+        );
 
-        assert_eq!(registry.by_name("orders").map(|it| it.id.clone()), Some("a".into()));
+        assert_eq!(
+            registry.by_name("orders").map(|it| it.id.clone()),
+            Some("a".into())
+        );
         assert_eq!(registry.all().len(), 2);
     }
 }

@@ -107,12 +107,24 @@ impl<R: Runtime> Node<R> {
 
     /// The same node, on behalf of somebody.
     pub(crate) fn for_principal(&self, principal: &Principal) -> Self {
-        Self(Arc::clone(&self.0), Caller { principal: Some(Arc::new(principal.clone())), ..self.1 })
+        Self(
+            Arc::clone(&self.0),
+            Caller {
+                principal: Some(Arc::new(principal.clone())),
+                ..self.1
+            },
+        )
     }
 
     /// The same node, for a caller whose new work may be queued until then.
     pub(crate) fn with_queue_deadline(&self, until: Timestamp) -> Self {
-        Self(Arc::clone(&self.0), Caller { queue_deadline: Some(until), ..self.1.clone() })
+        Self(
+            Arc::clone(&self.0),
+            Caller {
+                queue_deadline: Some(until),
+                ..self.1.clone()
+            },
+        )
     }
 
     /// Until when new work of this handle may be queued, if that is known.
@@ -132,7 +144,9 @@ impl<R: Runtime> Node<R> {
 
     /// Moves this node's clock forward to a time found in a group's log, so that it never reports an earlier one.
     pub(crate) fn has_seen(&self, ns: i64) {
-        self.state().dispatch.clock_stepped(self.0.clock.at_least(ns));
+        self.state()
+            .dispatch
+            .clock_stepped(self.0.clock.at_least(ns));
     }
 
     /// Returns when the node stops.
@@ -146,7 +160,10 @@ impl<R: Runtime> Node<R> {
     /// Whether the cluster is known to be restored from a backup and not released yet.
     #[must_use]
     pub fn awaits_release(&self) -> bool {
-        self.state().restored.record().is_some_and(|record| record.released_ns == 0)
+        self.state()
+            .restored
+            .record()
+            .is_some_and(|record| record.released_ns == 0)
     }
 
     /// Returns when the cluster is not held, as one that was restored from a backup is at first. False if the node
@@ -191,7 +208,8 @@ impl<R: Runtime> Node<R> {
     }
 
     pub(crate) fn id(&self) -> u64 {
-        self.clustering().map_or(NODE_ID, |clustering| clustering.member.node_id)
+        self.clustering()
+            .map_or(NODE_ID, |clustering| clustering.member.node_id)
     }
 
     /// How many groups are open here.
@@ -234,7 +252,11 @@ impl<R: Runtime> Node<R> {
 
     /// Other nodes may ask for the new shard of a split before it is open here. They try again.
     pub(crate) fn group(&self, group: u32) -> Result<&Group<R, ShardMachine>, Error> {
-        self.0.groups.get(group as usize).and_then(OnceLock::get).ok_or(Error::Moved)
+        self.0
+            .groups
+            .get(group as usize)
+            .and_then(OnceLock::get)
+            .ok_or(Error::Moved)
     }
 
     /// The open groups, in the order of their numbers.
@@ -254,8 +276,15 @@ impl<R: Runtime> Node<R> {
     /// The time by which data may be deleted for its age: earlier than the log's time while that is in doubt.
     #[must_use]
     pub fn retention_time(&self) -> Timestamp {
-        let is_only_voter = || self.group(METADATA_GROUP).is_ok_and(|group| group.members().voters.len() <= 1);
-        let time = |clock_ns| self.0.retention_clock.time(self.now().as_nanos(), clock_ns, is_only_voter);
+        let is_only_voter = || {
+            self.group(METADATA_GROUP)
+                .is_ok_and(|group| group.members().voters.len() <= 1)
+        };
+        let time = |clock_ns| {
+            self.0
+                .retention_clock
+                .time(self.now().as_nanos(), clock_ns, is_only_voter)
+        };
         Timestamp::from_nanos(self.0.clock.target_ns().map_or(0, time))
     }
 
@@ -275,7 +304,11 @@ impl<R: Runtime> Node<R> {
     }
 
     /// As [`Node::sleep`], but a notification ends the wait early.
-    pub(crate) async fn sleep_or_wake(&self, duration: Duration, wake: impl Future<Output = ()> + Send) {
+    pub(crate) async fn sleep_or_wake(
+        &self,
+        duration: Duration,
+        wake: impl Future<Output = ()> + Send,
+    ) {
         let _woken = self.within(R::Instant::now() + duration, wake).await;
     }
 
@@ -286,7 +319,11 @@ impl<R: Runtime> Node<R> {
     }
 
     /// Runs a future until it is done. None if the time is up or the node stops before.
-    pub(crate) fn within<T, F>(&self, deadline: R::Instant, future: F) -> impl Future<Output = Option<T>> + Send
+    pub(crate) fn within<T, F>(
+        &self,
+        deadline: R::Instant,
+        future: F,
+    ) -> impl Future<Output = Option<T>> + Send
     where
         F: Future<Output = T> + Send,
         T: Send,
@@ -323,10 +360,17 @@ impl<R: Runtime> Node<R> {
         let placement = self.state().shown_placement();
         // The table may be newer than the replica here of the last shard that was split.
         let has_dropped = |split: &SplitRecord| {
-            let serving = self.shard(split.source).ok().and_then(|shard| shard.serving().ok());
-            split.phase() == Phase::Done && serving.is_some_and(|serving| serving.has_dropped(split.target))
+            let serving = self
+                .shard(split.source)
+                .ok()
+                .and_then(|shard| shard.serving().ok());
+            split.phase() == Phase::Done
+                && serving.is_some_and(|serving| serving.has_dropped(split.target))
         };
-        RowOwnership { is_whole: placement.splits().last().is_none_or(has_dropped), placement }
+        RowOwnership {
+            is_whole: placement.splits().last().is_none_or(has_dropped),
+            placement,
+        }
     }
 
     /// The last entry of a group that this node has applied.
@@ -343,13 +387,21 @@ impl<R: Runtime> Node<R> {
 
     /// A node with a replica of a group that has none here. A different one at each attempt.
     pub(crate) fn some_replica(&self, group: u32, tries: usize) -> Option<u64> {
-        let (assignments, cluster) = (self.state().replica_assignments.now(), self.state().members.now());
+        let (assignments, cluster) = (
+            self.state().replica_assignments.now(),
+            self.state().members.now(),
+        );
         let nodes = &replicas_of(&assignments, group)?.nodes;
-        let working = mainstay_shard::working(&cluster).into_iter().map(|member| member.node_id);
+        let working = mainstay_shard::working(&cluster)
+            .into_iter()
+            .map(|member| member.node_id);
         let able: Vec<u64> = working.filter(|id| nodes.contains(id)).collect();
         // The first attempt goes to the node that should lead the group.
         let planned = self.state().planned_leader(group);
-        let first = able.iter().position(|id| Some(*id) == planned).unwrap_or(group as usize);
+        let first = able
+            .iter()
+            .position(|id| Some(*id) == planned)
+            .unwrap_or(group as usize);
         able.get((first + tries) % able.len().max(1)).copied()
     }
 }

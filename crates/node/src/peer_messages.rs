@@ -11,7 +11,8 @@ use mainstay_matching::{QueueKey, QueueKind, WorkerDeployment};
 use prost::Message;
 
 use crate::service::{
-    HistoryPage, HistoryPosition, HistoryQuery, MultiError, UpdatedWithStart, WorkflowTask, WorkflowTaskCompletion,
+    HistoryPage, HistoryPosition, HistoryQuery, MultiError, UpdatedWithStart, WorkflowTask,
+    WorkflowTaskCompletion,
 };
 
 /// A value that travels between nodes as an encoded message.
@@ -53,16 +54,24 @@ pub(crate) struct Maybe<T>(pub(crate) Option<T>);
 
 impl Wire for Maybe<WorkflowTask> {
     fn to_wire(self) -> Bytes {
-        peer::MaybeWorkflowTask { task: self.0.map(Into::into) }.encode_to_vec().into()
+        peer::MaybeWorkflowTask {
+            task: self.0.map(Into::into),
+        }
+        .encode_to_vec()
+        .into()
     }
     fn of_wire(bytes: Bytes) -> Result<Self, prost::DecodeError> {
-        Ok(Self(peer::MaybeWorkflowTask::decode(bytes)?.task.map(Into::into)))
+        Ok(Self(
+            peer::MaybeWorkflowTask::decode(bytes)?.task.map(Into::into),
+        ))
     }
 }
 
 impl Wire for Maybe<ActivityTaskStarted> {
     fn to_wire(self) -> Bytes {
-        peer::MaybeActivityTask { task: self.0 }.encode_to_vec().into()
+        peer::MaybeActivityTask { task: self.0 }
+            .encode_to_vec()
+            .into()
     }
     fn of_wire(bytes: Bytes) -> Result<Self, prost::DecodeError> {
         Ok(Self(peer::MaybeActivityTask::decode(bytes)?.task))
@@ -76,11 +85,14 @@ impl Wire for MultiAnswer {
     fn to_wire(self) -> Bytes {
         let mut message = peer::UpdatedWithStart::default();
         match self.0 {
-            Ok((started, updated)) => (message.started, message.updated) = (Some(started), Some(updated)),
+            Ok((started, updated)) => {
+                (message.started, message.updated) = (Some(started), Some(updated))
+            }
             Err(MultiError::Start(error)) => message.start_refused = Some(error.into()),
             Err(MultiError::Update(error)) => message.update_refused = Some(error.into()),
             Err(MultiError::UpdateOfStarted(error)) => {
-                (message.started, message.update_refused) = (Some(Default::default()), Some(error.into()));
+                (message.started, message.update_refused) =
+                    (Some(Default::default()), Some(error.into()));
             }
             Err(MultiError::Whole(error)) => message.refused = Some(error.into()),
         }
@@ -88,34 +100,70 @@ impl Wire for MultiAnswer {
     }
     fn of_wire(bytes: Bytes) -> Result<Self, prost::DecodeError> {
         let message = peer::UpdatedWithStart::decode(bytes)?;
-        Ok(Self(match (message.start_refused, message.update_refused, message.refused) {
-            (Some(refusal), _, _) => Err(MultiError::Start(refusal.into())),
-            (_, Some(refusal), _) if message.started.is_some() => Err(MultiError::UpdateOfStarted(refusal.into())),
-            (_, Some(refusal), _) => Err(MultiError::Update(refusal.into())),
-            (_, _, Some(refusal)) => Err(MultiError::Whole(refusal.into())),
-            _ => Ok((message.started.unwrap_or_default(), message.updated.unwrap_or_default())),
-        }))
+        Ok(Self(
+            match (
+                message.start_refused,
+                message.update_refused,
+                message.refused,
+            ) {
+                (Some(refusal), _, _) => Err(MultiError::Start(refusal.into())),
+                (_, Some(refusal), _) if message.started.is_some() => {
+                    Err(MultiError::UpdateOfStarted(refusal.into()))
+                }
+                (_, Some(refusal), _) => Err(MultiError::Update(refusal.into())),
+                (_, _, Some(refusal)) => Err(MultiError::Whole(refusal.into())),
+                _ => Ok((
+                    message.started.unwrap_or_default(),
+                    message.updated.unwrap_or_default(),
+                )),
+            },
+        ))
     }
 }
 
 impl From<HistoryPosition> for peer::HistoryPosition {
     fn from(at: HistoryPosition) -> Self {
         let run_id = at.marked_run_id();
-        let HistoryPosition { event_id, until_event_id, wait, .. } = at;
-        Self { run_id, event_id, until_event_id, wait }
+        let HistoryPosition {
+            event_id,
+            until_event_id,
+            wait,
+            ..
+        } = at;
+        Self {
+            run_id,
+            event_id,
+            until_event_id,
+            wait,
+        }
     }
 }
 
 impl From<peer::HistoryPosition> for HistoryPosition {
     fn from(at: peer::HistoryPosition) -> Self {
-        let peer::HistoryPosition { run_id, event_id, until_event_id, wait } = at;
-        Self { event_id, until_event_id, wait, ..Self::default() }.with_marked_run_id(run_id)
+        let peer::HistoryPosition {
+            run_id,
+            event_id,
+            until_event_id,
+            wait,
+        } = at;
+        Self {
+            event_id,
+            until_event_id,
+            wait,
+            ..Self::default()
+        }
+        .with_marked_run_id(run_id)
     }
 }
 
 impl From<WorkflowTask> for peer::WorkflowTask {
     fn from(task: WorkflowTask) -> Self {
-        Self { token: Some(task.token), response: Some(task.response), rest: task.rest.map(Into::into) }
+        Self {
+            token: Some(task.token),
+            response: Some(task.response),
+            rest: task.rest.map(Into::into),
+        }
     }
 }
 
@@ -151,13 +199,21 @@ impl From<peer::WorkflowTaskCompletion> for WorkflowTaskCompletion {
 
 impl From<HistoryPage> for peer::HistoryPage {
     fn from(page: HistoryPage) -> Self {
-        Self { events: page.history.events, next: page.next.map(Into::into) }
+        Self {
+            events: page.history.events,
+            next: page.next.map(Into::into),
+        }
     }
 }
 
 impl From<peer::HistoryPage> for HistoryPage {
     fn from(page: peer::HistoryPage) -> Self {
-        Self { history: RawHistory { events: page.events }, next: page.next.map(Into::into) }
+        Self {
+            history: RawHistory {
+                events: page.events,
+            },
+            next: page.next.map(Into::into),
+        }
     }
 }
 
@@ -176,7 +232,10 @@ pub(crate) fn history_query(namespace_id: &str, query: &HistoryQuery) -> peer::H
 }
 
 /// Decodes a history query of another node.
-pub(crate) fn own_history_query(query: peer::HistoryQuery, timeout: std::time::Duration) -> HistoryQuery {
+pub(crate) fn own_history_query(
+    query: peer::HistoryQuery,
+    timeout: std::time::Duration,
+) -> HistoryQuery {
     HistoryQuery {
         execution: query.execution.unwrap_or_default(),
         position: query.position.map(Into::into),
@@ -191,8 +250,17 @@ pub(crate) fn own_history_query(query: peer::HistoryQuery, timeout: std::time::D
 
 /// Encodes the key of a task queue for another node.
 pub(crate) fn queue(key: &QueueKey) -> peer::Queue {
-    let QueueKey { namespace_id, name, kind } = key.clone();
-    peer::Queue { namespace_id, name, activity: kind == QueueKind::Activity, nexus: kind == QueueKind::Nexus }
+    let QueueKey {
+        namespace_id,
+        name,
+        kind,
+    } = key.clone();
+    peer::Queue {
+        namespace_id,
+        name,
+        activity: kind == QueueKind::Activity,
+        nexus: kind == QueueKind::Nexus,
+    }
 }
 
 /// Decodes the key of a task queue.
@@ -202,7 +270,11 @@ pub(crate) fn own_queue(queue: peer::Queue) -> QueueKey {
         peer::Queue { activity: true, .. } => QueueKind::Activity,
         _ => QueueKind::Workflow,
     };
-    QueueKey { namespace_id: queue.namespace_id, name: queue.name, kind }
+    QueueKey {
+        namespace_id: queue.namespace_id,
+        name: queue.name,
+        kind,
+    }
 }
 
 /// A worker, by the key that it gives itself.
@@ -219,13 +291,20 @@ const WORKER_PREFIX: &str = "/_sys/worker/";
 /// that does not exist.
 pub(crate) fn queue_of_worker(key: &WorkerKey) -> peer::Queue {
     let name = format!("{WORKER_PREFIX}{}", key.instance_key);
-    peer::Queue { namespace_id: key.namespace_id.clone(), name, ..peer::Queue::default() }
+    peer::Queue {
+        namespace_id: key.namespace_id.clone(),
+        name,
+        ..peer::Queue::default()
+    }
 }
 
 /// The worker that such a queue stands for. None for a real queue.
 pub(crate) fn worker_of_queue(queue: &peer::Queue) -> Option<WorkerKey> {
     let instance_key = queue.name.strip_prefix(WORKER_PREFIX)?.to_owned();
-    Some(WorkerKey { namespace_id: queue.namespace_id.clone(), instance_key })
+    Some(WorkerKey {
+        namespace_id: queue.namespace_id.clone(),
+        instance_key,
+    })
 }
 
 /// The answer of a node to a call.
@@ -235,21 +314,34 @@ pub(crate) fn answer<T: Wire>(result: Result<T, Error>, leader: Option<u64>) -> 
         Err(Error::Moved) => peer::answer::Answer::Moved(moved(leader)),
         Err(error) => peer::answer::Answer::Refused(error.into()),
     };
-    peer::Answer { answer: Some(answer) }
+    peer::Answer {
+        answer: Some(answer),
+    }
 }
 
 /// The answer of a node that did not lead a call's group when the call arrived.
 pub(crate) fn not_leader(leader: Option<u64>) -> peer::Answer {
-    let moved = peer::Moved { is_not_attempted: true, ..moved(leader) };
-    peer::Answer { answer: Some(peer::answer::Answer::Moved(moved)) }
+    let moved = peer::Moved {
+        is_not_attempted: true,
+        ..moved(leader)
+    };
+    peer::Answer {
+        answer: Some(peer::answer::Answer::Moved(moved)),
+    }
 }
 
 fn moved(leader: Option<u64>) -> peer::Moved {
-    peer::Moved { leader: leader.unwrap_or_default(), is_not_attempted: false }
+    peer::Moved {
+        leader: leader.unwrap_or_default(),
+        is_not_attempted: false,
+    }
 }
 
 /// What a worker tells of its deployment. Before the cluster knows deployments, every worker counts as one without a version.
-pub(crate) fn deployed(level: u32, options: Option<&WorkerDeploymentOptions>) -> Option<WorkerDeployment> {
+pub(crate) fn deployed(
+    level: u32,
+    options: Option<&WorkerDeploymentOptions>,
+) -> Option<WorkerDeployment> {
     options.map(|options| WorkerDeployment {
         deployment: options.deployment_name.clone(),
         build: options.build_id.clone(),
@@ -260,7 +352,11 @@ pub(crate) fn deployed(level: u32, options: Option<&WorkerDeploymentOptions>) ->
 
 /// The same as a message.
 pub(crate) fn options_of(deployed: &WorkerDeployment) -> WorkerDeploymentOptions {
-    let mode = if deployed.is_versioned { WorkerVersioningMode::Versioned } else { WorkerVersioningMode::Unversioned };
+    let mode = if deployed.is_versioned {
+        WorkerVersioningMode::Versioned
+    } else {
+        WorkerVersioningMode::Unversioned
+    };
     WorkerDeploymentOptions {
         deployment_name: deployed.deployment.clone(),
         build_id: deployed.build.clone(),

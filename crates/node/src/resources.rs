@@ -9,13 +9,17 @@ use mainstay_runtime::Quota;
 use crate::shed_results::ShedResults;
 
 /// What is assumed where nothing limits the process.
-const DEFAULT_MEMORY: Knob<u64> = Knob::new("memory: budget of a node", 2 << 30, &[2 << 20, 16 << 20]);
+const DEFAULT_MEMORY: Knob<u64> =
+    Knob::new("memory: budget of a node", 2 << 30, &[2 << 20, 16 << 20]);
 /// A batch ends with the entry at which it has looked up and written so many bytes of rows.
-pub(crate) const APPLY_BATCH_BYTES: Knob<usize> = Knob::new("apply: bytes of rows of a batch", 8 << 20, &[1, 4_096]);
+pub(crate) const APPLY_BATCH_BYTES: Knob<usize> =
+    Knob::new("apply: bytes of rows of a batch", 8 << 20, &[1, 4_096]);
 /// What a scan is assumed to hold: a page, and what its cursors have read ahead.
 pub(crate) const SCAN_BYTES: usize = 4 << 20;
-const CALL_BYTES_MAX: Knob<usize> = Knob::new("nexus: bytes of outbound calls", usize::MAX, &[256 << 10]);
-const UPDATE_BYTES_MAX: Knob<usize> = Knob::new("memory: bytes of waiting updates", usize::MAX, &[16 << 10]);
+const CALL_BYTES_MAX: Knob<usize> =
+    Knob::new("nexus: bytes of outbound calls", usize::MAX, &[256 << 10]);
+const UPDATE_BYTES_MAX: Knob<usize> =
+    Knob::new("memory: bytes of waiting updates", usize::MAX, &[16 << 10]);
 const CONNECTIONS_MAX: Knob<usize> = Knob::new("nexus: outbound connections", usize::MAX, &[16]);
 
 /// The shares of a node. Clones count together.
@@ -68,9 +72,13 @@ impl Resources {
     #[must_use]
     pub fn refusal(part: &str) -> Error {
         sometimes!("memory: large message shed");
-        let message =
-            format!("the server is overloaded: large {part} have used their share of --memory-budget; try again later");
-        Error::ResourceExhausted { cause: ResourceExhaustedCause::SystemOverloaded, message }
+        let message = format!(
+            "the server is overloaded: large {part} have used their share of --memory-budget; try again later"
+        );
+        Error::ResourceExhausted {
+            cause: ResourceExhaustedCause::SystemOverloaded,
+            message,
+        }
     }
 
     /// `memory`: in bytes, if it is limited.
@@ -93,7 +101,9 @@ impl Resources {
             nexus_requests: Quota::new(part(16), 3),
             // One run must be able to reach its own limit.
             updates: Quota::new(
-                part(16).max(2 * UPDATES_IN_FLIGHT_BYTES_MAX + (4 << 20)).min(UPDATE_BYTES_MAX.get()),
+                part(16)
+                    .max(2 * UPDATES_IN_FLIGHT_BYTES_MAX + (4 << 20))
+                    .min(UPDATE_BYTES_MAX.get()),
                 1,
             ),
             outbound_connections: Quota::new(outbound_connections.min(CONNECTIONS_MAX.get()), 7),
@@ -102,7 +112,8 @@ impl Resources {
 
     /// Whether results of a namespace wait for memory, here or in their workers. It then gets no more activities.
     pub(crate) fn are_results_waiting(&self, namespace: &str, now: Timestamp) -> bool {
-        self.results.has_waiters(namespace) || self.shed_results.retry_within(namespace, now).is_some()
+        self.results.has_waiters(namespace)
+            || self.shed_results.retry_within(namespace, now).is_some()
     }
 
     /// The shares of what is evicted, and so makes nobody wait.

@@ -12,7 +12,11 @@ use crate::backup::surviving_replicas::range_of;
 ///
 /// # Errors
 /// As [`Salvage::copy_group`].
-pub fn salvage_state(from: &Salvage<'_>, to: &Arc<dyn StateStore>, shards: u32) -> Result<Vec<u32>, StorageError> {
+pub fn salvage_state(
+    from: &Salvage<'_>,
+    to: &Arc<dyn StateStore>,
+    shards: u32,
+) -> Result<Vec<u32>, StorageError> {
     let mut quarantined = Vec::new();
     for group in 0..=shards + SPLITS_MAX {
         if from.copy_group(group, &range_of(&Shard::new(group, Arc::clone(to))))? {

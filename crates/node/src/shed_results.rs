@@ -31,16 +31,26 @@ impl ShedResults {
         all.retain(|_, span| span.contains(&now));
         let since = all.remove(namespace).map_or(now, |span| span.start);
         // With a backoff that doubles, the next pause is about as long as all earlier ones.
-        let pause = Duration::from_nanos(first.as_nanos() + (now - since).as_nanos() / 4 * 5).min(longest);
+        let pause =
+            Duration::from_nanos(first.as_nanos() + (now - since).as_nanos() / 4 * 5).min(longest);
         if all.len() < NAMES_MAX && namespace.len() <= NAME_BYTES_MAX {
             all.insert(namespace.to_owned(), since..now + pause);
         }
     }
 
     /// For how much longer a retry is expected.
-    pub(crate) fn retry_within(&self, namespace: &str, now: Timestamp) -> Option<std::time::Duration> {
-        let end = lock(&self.0).get(namespace).filter(|span| span.contains(&now))?.end;
-        Some(std::time::Duration::from_nanos((end - now).as_nanos().unsigned_abs()))
+    pub(crate) fn retry_within(
+        &self,
+        namespace: &str,
+        now: Timestamp,
+    ) -> Option<std::time::Duration> {
+        let end = lock(&self.0)
+            .get(namespace)
+            .filter(|span| span.contains(&now))?
+            .end;
+        Some(std::time::Duration::from_nanos(
+            (end - now).as_nanos().unsigned_abs(),
+        ))
     }
 }
 
@@ -57,11 +67,14 @@ mod tests {
         let shed = ShedResults::default();
         let waits = [100, 101, 103, 107, 115, 130].map(|second| {
             shed.record("a", at(second));
-            shed.retry_within("a", at(second)).expect("it was shed").as_millis()
+            shed.retry_within("a", at(second))
+                .expect("it was shed")
+                .as_millis()
         });
         assert_eq!(waits, [1_500, 2_750, 5_250, 10_250, 12_000, 1_500]);
         assert_eq!(
-            [("b", 130), ("a", 132), ("a", 0)].map(|(name, second)| shed.retry_within(name, at(second))),
+            [("b", 130), ("a", 132), ("a", 0)]
+                .map(|(name, second)| shed.retry_within(name, at(second))),
             [None; 3]
         );
     }

@@ -22,8 +22,8 @@ use crate::clock::Clock;
 use crate::clock::retention::RetentionClock;
 use crate::cluster::splits::{self, IDLE_FOR};
 use crate::cluster::{
-    autoscaler, clock_check, local_replicas, members, replica_check, replica_planner, replica_reconciler, upgrade,
-    usable, watchdog,
+    autoscaler, clock_check, local_replicas, members, replica_check, replica_planner,
+    replica_reconciler, upgrade, usable, watchdog,
 };
 use crate::config::{ClusterContext, Config, StartError, Stores};
 use crate::damage::Guard;
@@ -47,7 +47,8 @@ use crate::upkeep::{clock_history, disk_space, flush, load_samples, scheduling_l
 /// How long a starting node waits until it has heard of its cluster. After that it serves anyway.
 const MEET_WITHIN: Knob<Duration> = Knob::near("start: meet within", Duration::from_secs(20));
 /// Rows of a shard that stay in memory, at most twice as many bytes. A running workflow has a few kilobytes of them.
-const RECENT_BYTES: Knob<usize> = Knob::new("row cache: bytes of a generation", 2 << 20, &[512, 16_384]);
+const RECENT_BYTES: Knob<usize> =
+    Knob::new("row cache: bytes of a generation", 2 << 20, &[512, 16_384]);
 /// Dirty rows of all shards at which apply waits for their write-back. Below it, [`flush`] writes them back.
 const DIRTY_BYTES: Knob<usize> = Knob::new("write-back: dirty bytes", 8 << 20, &[1_024, 32 << 10]);
 
@@ -72,7 +73,11 @@ impl<R: Runtime> Node<R> {
     ///
     /// # Errors
     /// As [`Node::start`].
-    pub async fn start_in(config: Config, stores: Stores, clustering: ClusterContext<R>) -> Result<Self, StartError> {
+    pub async fn start_in(
+        config: Config,
+        stores: Stores,
+        clustering: ClusterContext<R>,
+    ) -> Result<Self, StartError> {
         let node = open(config, stores, Some(clustering)).await?;
         if let Some(peers) = node.peers() {
             peers.register(CALL_SERVICE, Arc::new(PeerServer(node.downgrade())));
@@ -95,9 +100,11 @@ impl<R: Runtime> Node<R> {
         R::spawn_supervised("registration", members::register(node.clone()));
         let meeting = node.clone();
         // If it takes longer, it goes on while the node serves.
-        let _met =
-            R::timeout(MEET_WITHIN.get(), R::spawn_joinable("first contact", async move { meet(&meeting).await }))
-                .await;
+        let _met = R::timeout(
+            MEET_WITHIN.get(),
+            R::spawn_joinable("first contact", async move { meet(&meeting).await }),
+        )
+        .await;
         Ok(node)
     }
 
@@ -136,7 +143,13 @@ async fn found<R: Runtime>(node: &Node<R>) -> Result<(), StartError> {
     for (number, group) in (0..=node.config().shards).zip(node.groups()) {
         let voters = group.members().voters;
         if leader_of_able(number, voters.iter()) == Some(&node.id()) {
-            group.stand_first().await.map_err(|source| StartError::Group { group: number, source })?;
+            group
+                .stand_first()
+                .await
+                .map_err(|source| StartError::Group {
+                    group: number,
+                    source,
+                })?;
         }
     }
     Ok(())
@@ -147,9 +160,17 @@ async fn meet<R: Runtime>(node: &Node<R>) {
     while !node.is_stopped() {
         let known = node.state().members.now();
         // It may be drained, or have withdrawn, and still serves clients.
-        let me = node.clustering().map(|clustering| (clustering.member.node_id, clustering.member.incarnation));
-        let registered = known.members.iter().any(|member| me == Some((member.node_id, member.incarnation)));
-        if registered && ensure_configured_namespaces(node).await.is_ok() && access::renew_lease(node).await.is_ok() {
+        let me = node
+            .clustering()
+            .map(|clustering| (clustering.member.node_id, clustering.member.incarnation));
+        let registered = known
+            .members
+            .iter()
+            .any(|member| me == Some((member.node_id, member.incarnation)));
+        if registered
+            && ensure_configured_namespaces(node).await.is_ok()
+            && access::renew_lease(node).await.is_ok()
+        {
             node.state().has_met.store(true, Ordering::Release);
             return;
         }
@@ -172,15 +193,32 @@ async fn open<R: Runtime>(
     let guard = Guard::new::<R>();
     let caches = config.resources.caches();
     let row_cache = Arc::new(RowCache::new(stores.state, mainstay_shard::is_looked_up, 0));
-    let write_back =
-        Arc::new(write_back_cache(Arc::clone(&row_cache), if config.writes_back { DIRTY_BYTES.get() } else { 0 }));
-    let stores = Stores { state: guard.watch(write_back.clone()), ..stores };
+    let write_back = Arc::new(write_back_cache(
+        Arc::clone(&row_cache),
+        if config.writes_back {
+            DIRTY_BYTES.get()
+        } else {
+            0
+        },
+    ));
+    let stores = Stores {
+        state: guard.watch(write_back.clone()),
+        ..stores
+    };
     let most = config.shards + 1 + SPLITS_MAX;
     let splits = Shard::new(METADATA_GROUP, Arc::clone(&stores.state)).splits()?;
     let count = Placement::of(config.shards, &splits).shards() + 1;
     let clustered = clustering.is_some();
-    let id = clustering.as_ref().map_or(NODE_ID, |clustering| clustering.member.node_id);
-    let mut state = NodeState::new(most, config.shards, id, clustered, Arc::clone(&config.level));
+    let id = clustering
+        .as_ref()
+        .map_or(NODE_ID, |clustering| clustering.member.node_id);
+    let mut state = NodeState::new(
+        most,
+        config.shards,
+        id,
+        clustered,
+        Arc::clone(&config.level),
+    );
     state.limit_caches(caches);
     state.restored.set_unchecked(config.awaits_promotion_check);
     row_cache.set_limit(generation_bytes(caches, count as usize));
@@ -193,7 +231,10 @@ async fn open<R: Runtime>(
     let opening = GroupOpener {
         id,
         settings: mainstay_consensus::Config {
-            address: clustering.as_ref().map(|one| one.member.peer_address.clone()).unwrap_or_default(),
+            address: clustering
+                .as_ref()
+                .map(|one| one.member.peer_address.clone())
+                .unwrap_or_default(),
             keep_entries: config.keep_entries,
             hold_entries: config.hold_entries,
             cache_bytes: caches.log / count as usize,
@@ -202,8 +243,13 @@ async fn open<R: Runtime>(
             asks_for_commits: config.level.required() >= features::COMMIT_QUERIES,
             ..Default::default()
         },
-        peers: clustering.as_ref().map(|clustering| clustering.peers.clone()),
-        founders: clustering.as_ref().map(|clustering| clustering.founders.clone()).unwrap_or_default(),
+        peers: clustering
+            .as_ref()
+            .map(|clustering| clustering.peers.clone()),
+        founders: clustering
+            .as_ref()
+            .map(|clustering| clustering.founders.clone())
+            .unwrap_or_default(),
         shards: config.shards,
         replicas: config.replicas as usize,
         log: Log::<R>::start(Arc::clone(&stores.log)),
@@ -223,13 +269,16 @@ async fn open<R: Runtime>(
     let groups: Vec<OnceLock<_>> = (0..most).map(|_| OnceLock::new()).collect();
     let mut log_ns = 0;
     for ((group, place), started) in (0..).zip(&groups).zip(starting) {
-        let started = started.await.unwrap_or(Err(mainstay_consensus::Error::Stopped));
+        let started = started
+            .await
+            .unwrap_or(Err(mainstay_consensus::Error::Stopped));
         let started = started.map_err(|source| StartError::Group { group, source })?;
         log_ns = log_ns.max(started.machine().shard.now()?);
         let _first = place.set(started);
     }
-    let retention_clock =
-        RetentionClock::new(clock_history::load::<R>(Arc::clone(&config.clock_history), log_ns).await);
+    let retention_clock = RetentionClock::new(
+        clock_history::load::<R>(Arc::clone(&config.clock_history), log_ns).await,
+    );
     let inner = Inner {
         config,
         clustering,
@@ -244,7 +293,10 @@ async fn open<R: Runtime>(
         clock,
         retention_clock,
         namespace_changes: tokio::sync::Mutex::new(()),
-        access_lease: AccessLease { renewed_at: Mutex::default(), renewing: tokio::sync::Mutex::default() },
+        access_lease: AccessLease {
+            renewed_at: Mutex::default(),
+            renewing: tokio::sync::Mutex::default(),
+        },
         disk: DiskSpace::new(),
         full_disks: FullDisks::default(),
         stopped: AtomicBool::new(false),
@@ -255,7 +307,8 @@ async fn open<R: Runtime>(
     load(&node)?;
     let weak = node.downgrade();
     guard.serves(Box::new(move |group, reason| {
-        weak.upgrade().is_some_and(|node| groups::quarantine(&node, group, reason))
+        weak.upgrade()
+            .is_some_and(|node| groups::quarantine(&node, group, reason))
     }));
     // Before any timer fires or any message is delivered.
     disk_space::sample(&node).await;
@@ -275,8 +328,12 @@ fn cache_factor(groups: usize) -> usize {
 fn share_caches<R: Runtime>(node: &Node<R>) {
     let (caches, count) = (node.resources().caches(), node.group_count() as usize);
     node.0.row_cache.set_limit(generation_bytes(caches, count));
-    node.groups().for_each(|group| group.limit_log_cache(caches.log / count, cache_factor(count)));
-    node.state().task_windows.shard_bytes_max.set(Some(caches.tasks / count));
+    node.groups()
+        .for_each(|group| group.limit_log_cache(caches.log / count, cache_factor(count)));
+    node.state()
+        .task_windows
+        .shard_bytes_max
+        .set(Some(caches.tasks / count));
 }
 
 /// Begins the work in the background that every node does.
@@ -320,9 +377,19 @@ fn begin_shard<R: Runtime>(node: &Node<R>, group: u32) {
 
 /// Opens the group that a split has created.
 async fn open_group<R: Runtime>(node: &Node<R>, group: u32) -> Result<(), StartError> {
-    assert_eq!(group, node.group_count(), "groups are opened in the order of their numbers");
-    let started = node.0.opening.group(group)?.await.map_err(|source| StartError::Group { group, source })?;
-    node.state().load(group, &started.machine().shard, node.now())?;
+    assert_eq!(
+        group,
+        node.group_count(),
+        "groups are opened in the order of their numbers"
+    );
+    let started = node
+        .0
+        .opening
+        .group(group)?
+        .await
+        .map_err(|source| StartError::Group { group, source })?;
+    node.state()
+        .load(group, &started.machine().shard, node.now())?;
     if let Some(place) = node.0.groups.get(group as usize) {
         let _first = place.set(started);
     }
@@ -335,14 +402,20 @@ async fn open_group<R: Runtime>(node: &Node<R>, group: u32) -> Result<(), StartE
 /// Fills the memory that every replica has from the groups' rows.
 fn load<R: Runtime>(node: &Node<R>) -> Result<(), StorageError> {
     for (group, started) in (0..).zip(node.groups()) {
-        node.state().load(group, &started.machine().shard, node.now())?;
+        node.state()
+            .load(group, &started.machine().shard, node.now())?;
         node.has_seen(started.machine().shard.now()?);
     }
     Ok(())
 }
 
 async fn ensure_configured_namespaces<R: Runtime>(node: &Node<R>) -> Result<(), StartError> {
-    let attributes = node.0.config.search_attributes.iter().map(|(name, kind)| (name.clone(), *kind as i32));
+    let attributes = node
+        .0
+        .config
+        .search_attributes
+        .iter()
+        .map(|(name, kind)| (name.clone(), *kind as i32));
     let attributes: BTreeMap<String, i32> = attributes.collect();
     for name in node.0.config.namespaces.clone() {
         let record = match node.state().registry.by_name(&name) {
@@ -353,7 +426,11 @@ async fn ensure_configured_namespaces<R: Runtime>(node: &Node<R>) -> Result<(), 
                 search_attributes: attributes.clone(),
                 ..NamespaceRecord::default()
             },
-            Some(known) if attributes.iter().any(|(key, kind)| known.search_attributes.get(key) != Some(kind)) => {
+            Some(known)
+                if attributes
+                    .iter()
+                    .any(|(key, kind)| known.search_attributes.get(key) != Some(kind)) =>
+            {
                 let mut record = (*known).clone();
                 record.search_attributes.extend(attributes.clone());
                 record
@@ -384,7 +461,10 @@ pub(crate) async fn follow<R: Runtime>(node: Node<R>) {
             if let Err(error) = open_group(&node, number).await {
                 R::fatal(&format!("group {number} did not start: {error}"));
             }
-            let split = placement.splits().iter().find(|split| split.target == number);
+            let split = placement
+                .splits()
+                .iter()
+                .find(|split| split.target == number);
             let first = split.and_then(|split| split.voters.first());
             if first.is_some_and(|first| first.node_id == node.id())
                 && let Ok(group) = node.group(number)
@@ -393,7 +473,11 @@ pub(crate) async fn follow<R: Runtime>(node: Node<R>) {
                 let _stood = group.stand_first().await;
             }
         }
-        let served = placement.splits().iter().filter(|split| split.phase() != Phase::Copying).count();
+        let served = placement
+            .splits()
+            .iter()
+            .filter(|split| split.phase() != Phase::Copying)
+            .count();
         if std::mem::replace(&mut known, served) != served {
             splits::reload_outboxes(&node);
         }

@@ -20,7 +20,11 @@ use crate::resources::APPLY_BATCH_BYTES;
 use crate::state::NodeState;
 
 /// The state is flushed after this many applied bytes, so that a start has little of the log to apply again.
-const FLUSH_AFTER_BYTES: Knob<u64> = Knob::new("flush: applied bytes that cause one", 64 << 20, &[16 << 10, 256 << 10]);
+const FLUSH_AFTER_BYTES: Knob<u64> = Knob::new(
+    "flush: applied bytes that cause one",
+    64 << 20,
+    &[16 << 10, 256 << 10],
+);
 
 /// The shard as openraft's state machine for its group.
 pub(crate) struct ShardMachine {
@@ -34,9 +38,17 @@ pub(crate) struct ShardMachine {
 impl ShardMachine {
     /// Logs and counts an entry that failed.
     fn report_discard(&self, effects: &[Effect]) {
-        let Some(Effect::Discarded(discard)) = effects.first() else { return };
-        let Some(reason) = &discard.reason else { return };
-        let workflows: Vec<&str> = discard.culprits.iter().map(|entity| entity.workflow_id.as_str()).collect();
+        let Some(Effect::Discarded(discard)) = effects.first() else {
+            return;
+        };
+        let Some(reason) = &discard.reason else {
+            return;
+        };
+        let workflows: Vec<&str> = discard
+            .culprits
+            .iter()
+            .map(|entity| entity.workflow_id.as_str())
+            .collect();
         tracing::error!(
             component = "shard",
             "shard-id" = self.group,
@@ -56,12 +68,24 @@ impl ShardMachine {
             return;
         }
         for effect in effects {
-            let Effect::TaskAdded(row) = effect else { continue };
-            let entity = EntityKey { namespace_id: row.namespace_id.clone(), workflow_id: row.workflow_id.clone() };
-            let Ok(run) = row.run_id.parse::<RunId>() else { continue };
+            let Effect::TaskAdded(row) = effect else {
+                continue;
+            };
+            let entity = EntityKey {
+                namespace_id: row.namespace_id.clone(),
+                workflow_id: row.workflow_id.clone(),
+            };
+            let Ok(run) = row.run_id.parse::<RunId>() else {
+                continue;
+            };
             // A row that does not decode is its workflow's problem, not the replica's. The store reports damage by itself.
-            if let Ok(Some::<RunDetails>(details)) = self.shard.record(&entity, &mainstay_engine::details_row(run)) {
-                self.state.updates.started(self.group, &entity, run, &details.start_request_id);
+            if let Ok(Some::<RunDetails>(details)) = self
+                .shard
+                .record(&entity, &mainstay_engine::details_row(run))
+            {
+                self.state
+                    .updates
+                    .started(self.group, &entity, run, &details.start_request_id);
             }
         }
     }
@@ -83,18 +107,30 @@ impl Machine for ShardMachine {
         entries: &[Entry],
         position_after: &dyn Fn(usize) -> Bytes,
     ) -> Result<Vec<Option<Self::Reply>>, StorageError> {
-        let batch: Vec<(u64, Bytes)> =
-            entries.iter().filter_map(|entry| Some((entry.index, entry.data.clone()?))).collect();
+        let batch: Vec<(u64, Bytes)> = entries
+            .iter()
+            .filter_map(|entry| Some((entry.index, entry.data.clone()?)))
+            .collect();
         // Entries without data go with the commands before them.
         let entries_with = |commands: usize| {
-            batch.get(commands).map_or(entries.len(), |(next, _)| entries.partition_point(|entry| entry.index < *next))
+            batch.get(commands).map_or(entries.len(), |(next, _)| {
+                entries.partition_point(|entry| entry.index < *next)
+            })
         };
-        debug_assert!(entries.is_sorted_by(|one, next| one.index < next.index), "entries are applied in order, once");
+        debug_assert!(
+            entries.is_sorted_by(|one, next| one.index < next.index),
+            "entries are applied in order, once"
+        );
         let _applying = self.state.applying.clone();
         let applied = self
             .shard
-            .apply_first(&batch, APPLY_BATCH_BYTES.get(), &|commands| position_after(entries_with(commands)))?;
-        let bytes: usize = batch[..applied.len()].iter().map(|(_, data)| data.len()).sum();
+            .apply_first(&batch, APPLY_BATCH_BYTES.get(), &|commands| {
+                position_after(entries_with(commands))
+            })?;
+        let bytes: usize = batch[..applied.len()]
+            .iter()
+            .map(|(_, data)| data.len())
+            .sum();
         // The first entries of a new group only say who its members are: then the rows may still be on their way.
         if self.group == METADATA_GROUP && !batch.is_empty() && !self.state.restored.is_known() {
             self.state.learn_restored(self.shard.restored()?);
@@ -102,7 +138,10 @@ impl Machine for ShardMachine {
         let (now, count) = ((self.clock)(), entries_with(applied.len()));
         mark::tell(|| Fact::Clock { ns: now.as_nanos() });
         if let Some((index, _)) = batch[..applied.len()].last() {
-            mark::tell(|| Fact::Applied { group: self.group, index: *index });
+            mark::tell(|| Fact::Applied {
+                group: self.group,
+                index: *index,
+            });
         }
         let mut replies = applied.into_iter().map(|one| {
             self.report_discard(&one.effects);
@@ -110,10 +149,24 @@ impl Machine for ShardMachine {
             self.state.carry_out(self.group, one.effects, now);
             one.reply
         });
-        let answers = entries[..count].iter().map(|entry| entry.data.as_ref().and_then(|_| replies.next())).collect();
-        debug_assert_eq!(replies.len(), 0, "the effects of an applied entry would not be carried out");
-        debug_assert!(count > 0 || entries.is_empty(), "every batch makes progress");
-        let unflushed = self.state.unflushed_bytes.fetch_add(bytes as u64, Ordering::Relaxed) + bytes as u64;
+        let answers = entries[..count]
+            .iter()
+            .map(|entry| entry.data.as_ref().and_then(|_| replies.next()))
+            .collect();
+        debug_assert_eq!(
+            replies.len(),
+            0,
+            "the effects of an applied entry would not be carried out"
+        );
+        debug_assert!(
+            count > 0 || entries.is_empty(),
+            "every batch makes progress"
+        );
+        let unflushed = self
+            .state
+            .unflushed_bytes
+            .fetch_add(bytes as u64, Ordering::Relaxed)
+            + bytes as u64;
         if unflushed > FLUSH_AFTER_BYTES.get() {
             self.state.flush_wanted.notify_one();
         }
@@ -133,7 +186,12 @@ impl Machine for ShardMachine {
 
     fn range(&self) -> StateRange {
         let (store, from, to, mark) = self.shard.range();
-        StateRange { store, from, to, mark }
+        StateRange {
+            store,
+            from,
+            to,
+            mark,
+        }
     }
 
     fn digest(&self, taken: &mut dyn FnMut()) -> Result<u64, StorageError> {

@@ -12,4 +12,6 @@ mod serve;
 
 pub use process::{measure_heaps, resident_bytes};
 pub use recorder::{Recorder, install};
-pub use serve::{Admission, Check, Host, Readiness, ResponseFuture, Version, answers, keep_up, paths, scrape};
+pub use serve::{
+    Admission, Check, Host, Readiness, ResponseFuture, Version, answers, keep_up, paths, scrape,
+};

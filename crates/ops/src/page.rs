@@ -80,8 +80,10 @@ pub fn page() -> String {
         ("Mainstay metrics", Origin::Own),
         ("Process metrics", Origin::Process),
     ] {
-        let _ =
-            write!(text, "\n## {title}\n\n| name | type | labels | exported | description |\n|---|---|---|---|---|\n");
+        let _ = write!(
+            text,
+            "\n## {title}\n\n| name | type | labels | exported | description |\n|---|---|---|---|---|\n"
+        );
         for metric in METRICS.iter().filter(|metric| metric.origin() == origin) {
             text += &row(metric);
         }
@@ -94,9 +96,24 @@ pub fn page() -> String {
 }
 
 fn row(metric: &Metric) -> String {
-    let labels = metric.labels.iter().map(|label| format!("`{label}`")).collect::<Vec<_>>().join(" ");
-    let Metric { name, kind, when, help, .. } = metric;
-    format!("| `{name}` | {} | {labels} | {} | {help} |\n", kind.words(), when.words())
+    let labels = metric
+        .labels
+        .iter()
+        .map(|label| format!("`{label}`"))
+        .collect::<Vec<_>>()
+        .join(" ");
+    let Metric {
+        name,
+        kind,
+        when,
+        help,
+        ..
+    } = metric;
+    format!(
+        "| `{name}` | {} | {labels} | {} | {help} |\n",
+        kind.words(),
+        when.words()
+    )
 }
 
 #[cfg(test)]
@@ -115,7 +132,10 @@ mod tests {
             std::fs::write(path(), page()).expect("the page can be written");
         }
         let written = std::fs::read_to_string(path()).expect("docs/using/metrics.md is there");
-        assert!(written == page(), "docs/using/metrics.md is old: run with MAINSTAY_WRITE=1");
+        assert!(
+            written == page(),
+            "docs/using/metrics.md is old: run with MAINSTAY_WRITE=1"
+        );
     }
 
     #[test]

@@ -8,9 +8,14 @@ use metrics::{counter, gauge};
 /// Sets the metrics that never change while the process runs.
 pub(crate) fn started(version: &str, api_version: &str) {
     counter!("restarts", "service_name" => "server").increment(1);
-    let labels = [("build_version", version.to_owned()), ("server_version", api_version.to_owned())];
+    let labels = [
+        ("build_version", version.to_owned()),
+        ("server_version", api_version.to_owned()),
+    ];
     gauge!("build_information", &labels).set(1.0);
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0.0, |since| since.as_secs_f64());
+    let now = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .map_or(0.0, |since| since.as_secs_f64());
     gauge!("process_start_time_seconds").set(now);
 }
 
@@ -39,23 +44,34 @@ pub(crate) fn measure() {
     }
 }
 
-fn measure_memory(Memory { resident, anonymous, stack, .. }: Memory) {
+fn measure_memory(
+    Memory {
+        resident,
+        anonymous,
+        stack,
+        ..
+    }: Memory,
+) {
     gauge!("memory_allocated").set(resident as f64);
     gauge!("process_resident_memory_bytes").set(resident as f64);
     if let Some((anonymous, stack)) = anonymous.zip(stack) {
         gauge!("memory_heap").set(anonymous as f64);
         gauge!("memory_heapinuse").set(anonymous as f64);
         gauge!("memory_stack").set(stack as f64);
-        gauge!("mainstay_memory_used_bytes", "part" => "code").set(resident.saturating_sub(anonymous) as f64);
+        gauge!("mainstay_memory_used_bytes", "part" => "code")
+            .set(resident.saturating_sub(anonymous) as f64);
     }
 }
 
 /// Sets the gauges of what the allocators keep, from the bytes that Rust code uses, and the C library's total and free bytes.
 pub fn measure_heaps(allocated: f64, malloc: Option<(f64, f64)>) {
     let anonymous = Process::own().and_then(|own| own.memory()?.anonymous);
-    let (Some(anonymous), Some((total, free))) = (anonymous, malloc) else { return };
+    let (Some(anonymous), Some((total, free))) = (anonymous, malloc) else {
+        return;
+    };
     gauge!("mainstay_memory_used_bytes", "part" => "malloc_free").set(free);
-    gauge!("mainstay_memory_used_bytes", "part" => "heap_free").set((anonymous as f64 - total - allocated).max(0.0));
+    gauge!("mainstay_memory_used_bytes", "part" => "heap_free")
+        .set((anonymous as f64 - total - allocated).max(0.0));
 }
 
 /// None where the system does not tell.

@@ -18,18 +18,24 @@ pub struct Recorder {
 /// # Errors
 /// If there is one already.
 pub fn install(is_unprintable: fn(char) -> bool) -> Result<Recorder, String> {
-    let recorder = builder().map_err(|error| error.to_string())?.build_recorder();
+    let recorder = builder()
+        .map_err(|error| error.to_string())?
+        .build_recorder();
     let handle = recorder.handle();
     metrics::set_global_recorder(recorder).map_err(|error| error.to_string())?;
     METRICS.iter().for_each(describe);
-    Ok(Recorder { handle, is_unprintable })
+    Ok(Recorder {
+        handle,
+        is_unprintable,
+    })
 }
 
 fn builder() -> Result<PrometheusBuilder, BuildError> {
     let mut builder = PrometheusBuilder::new();
     for metric in METRICS {
         if let Some(buckets) = metric.kind.buckets() {
-            builder = builder.set_buckets_for_metric(Matcher::Full(metric.name.to_owned()), buckets)?;
+            builder =
+                builder.set_buckets_for_metric(Matcher::Full(metric.name.to_owned()), buckets)?;
         }
     }
     Ok(builder)

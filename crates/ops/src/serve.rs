@@ -41,7 +41,8 @@ pub trait Host: Send + Sync + 'static {
 }
 
 /// Nothing, or a refusal with its reason, on its way.
-pub type Admission<'a> = Pin<Box<dyn Future<Output = Result<(), (StatusCode, String)>> + Send + 'a>>;
+pub type Admission<'a> =
+    Pin<Box<dyn Future<Output = Result<(), (StatusCode, String)>> + Send + 'a>>;
 
 /// Whether a server can do its work, and why not.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -88,7 +89,11 @@ where
 {
     let version = host.version();
     process::started(version.version, version.server_version);
-    let router = routes().into_iter().fold(Router::new(), |router, (path, answer)| router.route(path, answer));
+    let router = routes()
+        .into_iter()
+        .fold(Router::new(), |router, (path, answer)| {
+            router.route(path, answer)
+        });
     let router = router.with_state(Ops { recorder, host });
     move |request| {
         let answered = router.clone().call(request);
@@ -128,7 +133,10 @@ async fn metrics(State(ops): State<Ops>, headers: HeaderMap) -> Response {
     }
     match scrape(ops.recorder, ops.host).await {
         Some(body) => ([(header::CONTENT_TYPE, PROMETHEUS)], body).into_response(),
-        None => text(StatusCode::INTERNAL_SERVER_ERROR, "the metrics could not be rendered\n"),
+        None => text(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            "the metrics could not be rendered\n",
+        ),
     }
 }
 
@@ -145,8 +153,16 @@ pub async fn scrape(recorder: Recorder, host: Arc<dyn Host>) -> Option<String> {
 async fn ready(State(ops): State<Ops>, RawQuery(query): RawQuery) -> Response {
     let readiness = ops.host.readiness().await;
     let is_ready = readiness.checks.iter().all(|check| check.problem.is_none());
-    let status = if is_ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    let verbose = query.is_some_and(|query| query.split('&').any(|part| part.split('=').next() == Some("verbose")));
+    let status = if is_ready {
+        StatusCode::OK
+    } else {
+        StatusCode::SERVICE_UNAVAILABLE
+    };
+    let verbose = query.is_some_and(|query| {
+        query
+            .split('&')
+            .any(|part| part.split('=').next() == Some("verbose"))
+    });
     text(status, &told(&readiness, is_ready, verbose))
 }
 
@@ -163,20 +179,32 @@ fn told(readiness: &Readiness, is_ready: bool, verbose: bool) -> String {
 }
 
 async fn version_of(State(ops): State<Ops>) -> Response {
-    ([(header::CONTENT_TYPE, "application/json")], ops.host.version().json()).into_response()
+    (
+        [(header::CONTENT_TYPE, "application/json")],
+        ops.host.version().json(),
+    )
+        .into_response()
 }
 
 impl Version {
     /// What `/version` answers.
     #[must_use]
     pub fn json(&self) -> String {
-        let Self { version, server_version } = self;
-        format!("{{\"name\":\"mainstay\",\"version\":\"{version}\",\"serverVersion\":\"{server_version}\"}}\n")
+        let Self {
+            version,
+            server_version,
+        } = self;
+        format!(
+            "{{\"name\":\"mainstay\",\"version\":\"{version}\",\"serverVersion\":\"{server_version}\"}}\n"
+        )
     }
 }
 
 fn text(status: StatusCode, body: &str) -> Response {
-    let headers = [(header::CONTENT_TYPE, TEXT), (header::CACHE_CONTROL, "no-store")];
+    let headers = [
+        (header::CONTENT_TYPE, TEXT),
+        (header::CACHE_CONTROL, "no-store"),
+    ];
     (status, headers, body.to_owned()).into_response()
 }
 
@@ -186,10 +214,21 @@ mod tests {
 
     #[test]
     fn what_is_wrong_is_told_always_and_the_rest_when_asked() {
-        let check = |name: &str, problem: Option<&str>| Check { name: name.into(), problem: problem.map(Into::into) };
-        let readiness = Readiness { checks: vec![check("a", None), check("b", Some("no leader"))] };
-        assert_eq!(told(&readiness, false, false), "[-] b: no leader\nnot ready\n");
-        assert_eq!(told(&readiness, false, true), "[+] a ok\n[-] b: no leader\nnot ready\n");
+        let check = |name: &str, problem: Option<&str>| Check {
+            name: name.into(),
+            problem: problem.map(Into::into),
+        };
+        let readiness = Readiness {
+            checks: vec![check("a", None), check("b", Some("no leader"))],
+        };
+        assert_eq!(
+            told(&readiness, false, false),
+            "[-] b: no leader\nnot ready\n"
+        );
+        assert_eq!(
+            told(&readiness, false, true),
+            "[+] a ok\n[-] b: no leader\nnot ready\n"
+        );
         assert_eq!(told(&Readiness::default(), true, true), "ready\n");
     }
 }

@@ -16,7 +16,11 @@ use sysinfo::{Pid, ProcessRefreshKind, ProcessesToUpdate, System, UpdateKind};
 use crate::{Limits, Listener, Memory, Process};
 
 /// Reads these facts of one process.
-fn ask<T>(id: u32, facts: ProcessRefreshKind, read: impl FnOnce(&sysinfo::Process) -> T) -> Option<T> {
+fn ask<T>(
+    id: u32,
+    facts: ProcessRefreshKind,
+    read: impl FnOnce(&sysinfo::Process) -> T,
+) -> Option<T> {
     let (mut system, id) = (System::new().ok()?, Pid::from_u32(id));
     system.refresh_processes_specifics(ProcessesToUpdate::Some(&[id]), false, facts);
     system.process(id).map(read)
@@ -30,22 +34,35 @@ fn only() -> ProcessRefreshKind {
 impl Process {
     #[must_use]
     pub fn of(id: u32) -> Option<Self> {
-        ask(id, only(), |process| Self { id, name: process.name().to_string_lossy().into_owned() })
+        ask(id, only(), |process| Self {
+            id,
+            name: process.name().to_string_lossy().into_owned(),
+        })
     }
 
     #[must_use]
     pub fn arguments(&self) -> Vec<OsString> {
-        ask(self.id, only().with_cmd(UpdateKind::Always), |process| process.cmd().to_vec()).unwrap_or_default()
+        ask(self.id, only().with_cmd(UpdateKind::Always), |process| {
+            process.cmd().to_vec()
+        })
+        .unwrap_or_default()
     }
 
     #[must_use]
     pub fn environment(&self) -> Vec<OsString> {
-        ask(self.id, only().with_environ(UpdateKind::Always), |process| process.environ().to_vec()).unwrap_or_default()
+        ask(
+            self.id,
+            only().with_environ(UpdateKind::Always),
+            |process| process.environ().to_vec(),
+        )
+        .unwrap_or_default()
     }
 
     #[must_use]
     pub fn directory(&self) -> Option<PathBuf> {
-        ask(self.id, only().with_cwd(UpdateKind::Always), |process| process.cwd().map(Path::to_owned))?
+        ask(self.id, only().with_cwd(UpdateKind::Always), |process| {
+            process.cwd().map(Path::to_owned)
+        })?
     }
 
     #[must_use]
@@ -56,7 +73,9 @@ impl Process {
     /// A process can read only its own limits.
     #[must_use]
     pub fn files_max(&self) -> Option<u64> {
-        getrlimit(Resource::Nofile).current.filter(|_| self.id == std::process::id())
+        getrlimit(Resource::Nofile)
+            .current
+            .filter(|_| self.id == std::process::id())
     }
 
     #[must_use]
@@ -71,12 +90,17 @@ impl Process {
 
     #[must_use]
     pub fn cpu_time(&self) -> Option<Duration> {
-        ask(self.id, only().with_cpu(), |process| Duration::from_millis(process.accumulated_cpu_time()))
+        ask(self.id, only().with_cpu(), |process| {
+            Duration::from_millis(process.accumulated_cpu_time())
+        })
     }
 
     #[must_use]
     pub fn memory(&self) -> Option<Memory> {
-        ask(self.id, only().with_memory(), |process| Memory { resident: process.memory(), ..Memory::default() })
+        ask(self.id, only().with_memory(), |process| Memory {
+            resident: process.memory(),
+            ..Memory::default()
+        })
     }
 }
 
@@ -92,7 +116,10 @@ impl Limits {
 pub fn listeners() -> Vec<Listener> {
     let all = listeners::get_all().unwrap_or_default().into_iter();
     all.filter(|found| found.protocol == Protocol::TCP && found.state == SocketState::Listen)
-        .map(|found| Listener { address: found.socket, process: Process::of(found.process.pid) })
+        .map(|found| Listener {
+            address: found.socket,
+            process: Process::of(found.process.pid),
+        })
         .collect()
 }
 
@@ -103,8 +130,10 @@ pub fn description() -> String {
         system.refresh_memory();
         system.total_memory()
     });
-    let (name, kernel) =
-        (System::long_os_version().unwrap_or_default(), System::kernel_long_version().unwrap_or_default());
+    let (name, kernel) = (
+        System::long_os_version().unwrap_or_default(),
+        System::kernel_long_version().unwrap_or_default(),
+    );
     format!("{name}\nkernel {kernel}\nMemTotal: {} kB", memory >> 10)
 }
 
@@ -112,7 +141,12 @@ pub fn description() -> String {
 #[must_use]
 pub fn file_system(path: &Path) -> Option<String> {
     let name = rustix::fs::statfs(path).ok()?.f_fstypename;
-    Some(name.iter().take_while(|byte| **byte != 0).map(|byte| char::from(byte.cast_unsigned())).collect())
+    Some(
+        name.iter()
+            .take_while(|byte| **byte != 0)
+            .map(|byte| char::from(byte.cast_unsigned()))
+            .collect(),
+    )
 }
 
 /// There are no mount namespaces, so a read-only mount is one for every process.
@@ -124,7 +158,10 @@ pub fn is_on_writable_device(_path: &Path) -> bool {
 /// A child inherits an ignored signal, which spares an unsafe call of `sigaction`.
 #[must_use]
 pub fn is_hangup_ignored() -> bool {
-    Command::new("/bin/sh").args(["-c", "kill -HUP $$"]).status().is_ok_and(|status| status.signal().is_none())
+    Command::new("/bin/sh")
+        .args(["-c", "kill -HUP $$"])
+        .status()
+        .is_ok_and(|status| status.signal().is_none())
 }
 
 /// Every name is a path.
@@ -133,7 +170,10 @@ pub fn socket_address(name: &OsStr) -> io::Result<SocketAddr> {
 }
 
 /// Calls a function with a short path to a directory: a temporary symbolic link.
-pub fn with_short_path<T>(directory: &Path, use_path: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
+pub fn with_short_path<T>(
+    directory: &Path,
+    use_path: impl FnOnce(&Path) -> io::Result<T>,
+) -> io::Result<T> {
     // TMPDIR alone takes half of the bytes that the path of a socket may have.
     let folder = tempfile::tempdir_in("/tmp")?;
     let link = folder.path().join("link");

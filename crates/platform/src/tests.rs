@@ -11,7 +11,10 @@ use super::*;
 fn listeners_name_their_process() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("binds");
     let address = listener.local_addr().expect("has one");
-    assert!(listeners().contains(&Listener { address, process: Some(Process::own().expect("runs")) }));
+    assert!(listeners().contains(&Listener {
+        address,
+        process: Some(Process::own().expect("runs"))
+    }));
 }
 
 #[test]
@@ -22,7 +25,11 @@ fn own_process_has_used_time_memory_and_files() {
     assert!(own.open_files() >= Some(3) && own.files_max() >= Some(3));
     assert_eq!(own.arguments(), std::env::args_os().collect::<Vec<_>>());
     assert_eq!(own.directory(), std::env::current_dir().ok());
-    assert!(own.environment().iter().any(|pair| pair.as_encoded_bytes().starts_with(b"PATH=")));
+    assert!(
+        own.environment()
+            .iter()
+            .any(|pair| pair.as_encoded_bytes().starts_with(b"PATH="))
+    );
     assert_eq!(Process::of(0x7fff_fff0), None);
 }
 
@@ -31,7 +38,8 @@ fn short_path_reaches_a_socket_in_a_deep_directory() {
     let top = tempfile::tempdir().expect("a directory");
     let deep = top.path().join("d".repeat(200));
     std::fs::create_dir(&deep).expect("is created");
-    let _listener = with_short_path(&deep, |short| UnixListener::bind(short.join("socket"))).expect("binds");
+    let _listener =
+        with_short_path(&deep, |short| UnixListener::bind(short.join("socket"))).expect("binds");
     assert!(deep.join("socket").exists());
     with_short_path(&deep, |short| UnixStream::connect(short.join("socket"))).expect("connects");
 }
@@ -43,7 +51,10 @@ fn hangup_is_ignored_below_nohup() {
         return assert!(is_hangup_ignored());
     }
     let mut child = Command::new("nohup");
-    child.arg(std::env::current_exe().expect("is known")).arg("hangup_is_ignored_below_nohup").env(CHILD, "1");
+    child
+        .arg(std::env::current_exe().expect("is known"))
+        .arg("hangup_is_ignored_below_nohup")
+        .env(CHILD, "1");
     assert!(String::from_utf8_lossy(&child.output().expect("runs").stdout).contains(" 1 passed"));
 }
 

@@ -45,11 +45,22 @@ pub fn mount(image: Image, root: &Path) -> io::Result<()> {
         let file = File::open(path)?;
         inodes.insert(file.metadata()?.ino(), (node, file));
     }
-    *lock() = Some(Disk { root, image, inodes, calls_left: None, has_crashed: false });
+    *lock() = Some(Disk {
+        root,
+        image,
+        inodes,
+        calls_left: None,
+        has_crashed: false,
+    });
     Ok(())
 }
 
-fn write_out(image: &Image, node: usize, path: &Path, paths: &mut BTreeMap<usize, PathBuf>) -> io::Result<()> {
+fn write_out(
+    image: &Image,
+    node: usize,
+    path: &Path,
+    paths: &mut BTreeMap<usize, PathBuf>,
+) -> io::Result<()> {
     if let Some(first) = paths.get(&node) {
         return fs::hard_link(first, path);
     }
@@ -95,13 +106,20 @@ pub fn unmount() -> Image {
 /// To be called before a file or directory is changed or synced. Another thread may run first, and the machine may
 /// crash.
 pub(crate) fn before(call: &str, path: &Path) {
-    let Some(name) = lock().as_ref().and_then(|disk| disk.name_of(path)) else { return };
+    let Some(name) = lock().as_ref().and_then(|disk| disk.name_of(path)) else {
+        return;
+    };
     scheduler::preempt();
     let mut disk = lock();
-    let Some(disk) = disk.as_mut().filter(|disk| !disk.has_crashed) else { return };
+    let Some(disk) = disk.as_mut().filter(|disk| !disk.has_crashed) else {
+        return;
+    };
     // Most calls are writes. A file that was made before one is seen at the next other call.
     let is_write = call == "write";
-    let call = format!("{call} ./{name} by thread {}", scheduler::this_thread().unwrap_or_default());
+    let call = format!(
+        "{call} ./{name} by thread {}",
+        scheduler::this_thread().unwrap_or_default()
+    );
     let observed = if disk.calls_left == Some(0) {
         println!("crash before {call}");
         disk.crash()
@@ -116,8 +134,12 @@ pub(crate) fn before(call: &str, path: &Path) {
 /// Makes a file's bytes or a directory's entries durable. Follows [`before`], which has seen the inode.
 pub(crate) fn sync(inode: u64) {
     let mut disk = lock();
-    let Some(disk) = disk.as_mut().filter(|disk| !disk.has_crashed) else { return };
-    let Some((node, file)) = disk.inodes.get(&inode) else { return };
+    let Some(disk) = disk.as_mut().filter(|disk| !disk.has_crashed) else {
+        return;
+    };
+    let Some((node, file)) = disk.inodes.get(&inode) else {
+        return;
+    };
     match &mut disk.image.nodes[*node] {
         Node::File { synced, .. } => read(file, synced).expect("the file can be read"),
         Node::Directory(listings) => drop(listings.drain(..listings.len() - 1)),
@@ -132,8 +154,13 @@ fn read(file: &File, bytes: &mut Vec<u8>) -> io::Result<()> {
 impl Disk {
     /// None for what is not on this disk.
     fn name_of(&self, path: &Path) -> Option<String> {
-        let is_ignored = path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(IGNORED));
-        path.strip_prefix(&self.root).ok().filter(|_| !is_ignored).map(|name| name.display().to_string())
+        let is_ignored = path
+            .file_name()
+            .is_some_and(|name| name.to_string_lossy().starts_with(IGNORED));
+        path.strip_prefix(&self.root)
+            .ok()
+            .filter(|_| !is_ignored)
+            .map(|name| name.display().to_string())
     }
 
     fn crash(&mut self) -> io::Result<()> {
@@ -183,9 +210,13 @@ impl Disk {
         self.image.nodes.push(if metadata.is_dir() {
             Node::Directory(vec![Listing::new()])
         } else {
-            Node::File { synced: Vec::new(), written: Vec::new() }
+            Node::File {
+                synced: Vec::new(),
+                written: Vec::new(),
+            }
         });
-        self.inodes.insert(metadata.ino(), (node, File::open(path)?));
+        self.inodes
+            .insert(metadata.ino(), (node, File::open(path)?));
         Ok(node)
     }
 }

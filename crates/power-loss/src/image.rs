@@ -44,15 +44,28 @@ impl Image {
     /// A disk that has only these directories, empty and durable.
     #[must_use]
     pub fn with_directories(names: &[&str]) -> Self {
-        let root = names.iter().map(|name| (*name).to_owned()).zip(1..).collect();
-        let listings = [root].into_iter().chain(names.iter().map(|_| Listing::new()));
-        Self { nodes: listings.map(|listing| Node::Directory(vec![listing])).collect() }
+        let root = names
+            .iter()
+            .map(|name| (*name).to_owned())
+            .zip(1..)
+            .collect();
+        let listings = [root]
+            .into_iter()
+            .chain(names.iter().map(|_| Listing::new()));
+        Self {
+            nodes: listings
+                .map(|listing| Node::Directory(vec![listing]))
+                .collect(),
+        }
     }
 
     /// Loses any part of what is not durable, and prints which. What is left is durable. Returns the paths of files
     /// with holes.
     pub fn lose_power(&mut self, writeback: Writeback, random: &mut Prng) -> Vec<String> {
-        let mut loss = Loss { before: std::mem::take(&mut self.nodes), ..Loss::default() };
+        let mut loss = Loss {
+            before: std::mem::take(&mut self.nodes),
+            ..Loss::default()
+        };
         loss.keep(0, ".", writeback, random);
         self.nodes = loss.after;
         loss.with_holes
@@ -77,20 +90,32 @@ impl Loss {
         let new = self.after.len();
         self.kept.insert(old, new);
         self.after.push(Node::Directory(Vec::new()));
-        self.after[new] = match std::mem::replace(&mut self.before[old], Node::Directory(Vec::new())) {
+        self.after[new] = match std::mem::replace(
+            &mut self.before[old],
+            Node::Directory(Vec::new()),
+        ) {
             Node::File { synced, written } if synced == written => Node::File { synced, written },
             Node::File { synced, written } => {
                 let (left, holes) = tear(&synced, &written, writeback, random);
                 let (synced, written) = (synced.len(), written.len());
-                println!("torn {path}: {} bytes left, {synced} synced, {written} written, {holes} holes", left.len());
+                println!(
+                    "torn {path}: {} bytes left, {synced} synced, {written} written, {holes} holes",
+                    left.len()
+                );
                 self.with_holes.extend((holes > 0).then(|| path.to_owned()));
-                Node::File { synced: left.clone(), written: left }
+                Node::File {
+                    synced: left.clone(),
+                    written: left,
+                }
             }
             Node::Directory(mut listings) => {
                 let changes = listings.len() - 1;
                 let kept = between(0, changes, random);
                 if kept < changes {
-                    println!("undone in {path}: the last {} of {changes} changes", changes - kept);
+                    println!(
+                        "undone in {path}: the last {} of {changes} changes",
+                        changes - kept
+                    );
                 }
                 let mut listing = listings.swap_remove(kept);
                 for (name, node) in &mut listing {
@@ -114,9 +139,22 @@ fn between(low: usize, high: usize, random: &mut Prng) -> usize {
 
 /// What is left of a file, and how many of its sectors or pages were not written. The draws depend on lengths alone,
 /// since files may hold random ids.
-fn tear(synced: &[u8], written: &[u8], writeback: Writeback, random: &mut Prng) -> (Vec<u8>, usize) {
+fn tear(
+    synced: &[u8],
+    written: &[u8],
+    writeback: Writeback,
+    random: &mut Prng,
+) -> (Vec<u8>, usize) {
     if written.len() < synced.len() {
-        return (if random.below(2) == 0 { synced } else { written }.to_vec(), 0);
+        return (
+            if random.below(2) == 0 {
+                synced
+            } else {
+                written
+            }
+            .to_vec(),
+            0,
+        );
     }
     let mut left = written[..between(synced.len(), written.len(), random)].to_vec();
     if random.below(2) == 0 {
@@ -146,26 +184,47 @@ mod tests {
     fn synced_bytes_stay_and_only_any_order_leaves_holes() {
         let (synced, written) = (vec![1; 700], vec![1; 9000]);
         for writeback in [Writeback::InOrder, Writeback::AnyOrder] {
-            let left: Vec<_> =
-                (0..200).map(|seed| tear(&synced, &written, writeback, &mut Prng::new(seed)).0).collect();
+            let left: Vec<_> = (0..200)
+                .map(|seed| tear(&synced, &written, writeback, &mut Prng::new(seed)).0)
+                .collect();
             assert!(left.iter().all(|left| left.starts_with(&synced)));
             assert!(left.contains(&synced) && left.contains(&written));
-            assert_eq!(left.iter().any(|left| left.contains(&0)), writeback == Writeback::AnyOrder);
+            assert_eq!(
+                left.iter().any(|left| left.contains(&0)),
+                writeback == Writeback::AnyOrder
+            );
         }
     }
 
     #[test]
     fn a_directory_is_as_after_one_of_its_changes() {
         let named = |name: &str| Listing::from([(name.to_owned(), 1)]);
-        let file = Node::File { synced: vec![1], written: vec![1] };
-        let image = Image { nodes: vec![Node::Directory(vec![Listing::new(), named("new"), named("final")]), file] };
+        let file = Node::File {
+            synced: vec![1],
+            written: vec![1],
+        };
+        let image = Image {
+            nodes: vec![
+                Node::Directory(vec![Listing::new(), named("new"), named("final")]),
+                file,
+            ],
+        };
         let left = |seed| {
             let mut image = image.clone();
             image.lose_power(Writeback::InOrder, &mut Prng::new(seed));
-            let Node::Directory(listings) = &image.nodes[0] else { panic!("the root is a file") };
+            let Node::Directory(listings) = &image.nodes[0] else {
+                panic!("the root is a file")
+            };
             listings.clone()
         };
         let found: BTreeSet<_> = (0..50).map(left).collect();
-        assert_eq!(found, BTreeSet::from([vec![Listing::new()], vec![named("new")], vec![named("final")]]));
+        assert_eq!(
+            found,
+            BTreeSet::from([
+                vec![Listing::new()],
+                vec![named("new")],
+                vec![named("final")]
+            ])
+        );
     }
 }

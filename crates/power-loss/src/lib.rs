@@ -14,7 +14,10 @@
 
 pub mod disk;
 mod image;
-#[allow(unsafe_code, reason = "it defines and calls functions of the C library")]
+#[allow(
+    unsafe_code,
+    reason = "it defines and calls functions of the C library"
+)]
 mod interpose;
 mod scheduler;
 

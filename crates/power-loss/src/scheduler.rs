@@ -32,8 +32,12 @@ struct Scheduler {
     preempt_one_in: u64,
 }
 
-static SCHEDULER: Mutex<Scheduler> =
-    Mutex::new(Scheduler { threads: Vec::new(), running: 0, random: Prng::new(0), preempt_one_in: 1 });
+static SCHEDULER: Mutex<Scheduler> = Mutex::new(Scheduler {
+    threads: Vec::new(),
+    running: 0,
+    random: Prng::new(0),
+    preempt_one_in: 1,
+});
 
 thread_local! {
     static THIS_THREAD: Cell<Option<usize>> = const { Cell::new(None) };
@@ -62,7 +66,10 @@ pub(crate) fn start(mut random: Prng) {
 /// The number for a thread that is about to be started.
 pub(crate) fn add_thread() -> usize {
     let mut scheduler = lock();
-    scheduler.threads.push(Thread { wait: None, turn: Arc::default() });
+    scheduler.threads.push(Thread {
+        wait: None,
+        turn: Arc::default(),
+    });
     scheduler.threads.len() - 1
 }
 
@@ -74,7 +81,9 @@ pub(crate) fn enter(thread: usize) {
 
 /// The last thing that a thread does.
 pub(crate) fn leave() {
-    let Some(thread) = THIS_THREAD.take() else { return };
+    let Some(thread) = THIS_THREAD.take() else {
+        return;
+    };
     wake(Wait::Join(thread), usize::MAX);
     let mut scheduler = lock();
     scheduler.threads[thread].wait = Some(Wait::Forever);
@@ -93,9 +102,12 @@ pub(crate) fn preempt() {
 
 /// Draws the next thread. Without a `wait` that may be the caller. A thread that is not scheduled here only yields.
 pub(crate) fn switch(wait: Option<Wait>) {
-    let Some(thread) = this_thread() else { return std::thread::yield_now() };
+    let Some(thread) = this_thread() else {
+        return std::thread::yield_now();
+    };
     let mut scheduler = lock();
-    if matches!(wait, Some(Wait::Join(other)) if scheduler.threads[other].wait == Some(Wait::Forever)) {
+    if matches!(wait, Some(Wait::Join(other)) if scheduler.threads[other].wait == Some(Wait::Forever))
+    {
         return;
     }
     scheduler.threads[thread].wait = wait;
@@ -106,7 +118,10 @@ pub(crate) fn switch(wait: Option<Wait>) {
 /// Lets at most so many of the threads that wait for this be drawn again.
 pub(crate) fn wake(wait: Wait, at_most: usize) {
     let mut scheduler = lock();
-    let waiting = scheduler.threads.iter_mut().filter(|thread| thread.wait == Some(wait));
+    let waiting = scheduler
+        .threads
+        .iter_mut()
+        .filter(|thread| thread.wait == Some(wait));
     waiting.take(at_most).for_each(|thread| thread.wait = None);
 }
 
@@ -117,7 +132,9 @@ fn await_turn(scheduler: Guard, thread: usize) {
 
 impl Scheduler {
     fn draw_next(&mut self) {
-        let ready: Vec<usize> = (0..self.threads.len()).filter(|thread| self.threads[*thread].wait.is_none()).collect();
+        let ready: Vec<usize> = (0..self.threads.len())
+            .filter(|thread| self.threads[*thread].wait.is_none())
+            .collect();
         assert!(!ready.is_empty(), "deadlock: every thread waits");
         self.running = ready[self.random.below(ready.len() as u64) as usize];
         self.threads[self.running].turn.notify_one();

@@ -12,9 +12,14 @@ use tokio::runtime::Handle;
 /// A disk that stalls holds other tasks up for so long.
 const CHECK_EVERY: Duration = Duration::from_millis(25);
 
-static STATE: Mutex<State> = Mutex::new(State { blocked: None, is_monitored: false, was_used: false });
+static STATE: Mutex<State> = Mutex::new(State {
+    blocked: None,
+    is_monitored: false,
+    was_used: false,
+});
 static BEGUN: Condvar = Condvar::new();
-static HAS_MONITOR: LazyLock<bool> = LazyLock::new(|| crate::spawn_supervised_thread("inline-io", monitor).is_ok());
+static HAS_MONITOR: LazyLock<bool> =
+    LazyLock::new(|| crate::spawn_supervised_thread("inline-io", monitor).is_ok());
 
 struct State {
     /// The runtime whose worker is in an operation.
@@ -30,8 +35,9 @@ pub(crate) struct Permit(());
 impl Permit {
     /// None if no worker can be spared.
     pub(crate) fn try_acquire() -> Option<Self> {
-        let runtime =
-            Handle::try_current().ok().filter(|runtime| runtime.metrics().num_workers() > 1 && *HAS_MONITOR)?;
+        let runtime = Handle::try_current()
+            .ok()
+            .filter(|runtime| runtime.metrics().num_workers() > 1 && *HAS_MONITOR)?;
         let mut state = lock(&STATE);
         if state.blocked.is_some() {
             return None;
@@ -39,7 +45,11 @@ impl Permit {
         if !state.is_monitored {
             BEGUN.notify_one();
         }
-        *state = State { blocked: Some(runtime), is_monitored: true, was_used: true };
+        *state = State {
+            blocked: Some(runtime),
+            is_monitored: true,
+            was_used: true,
+        };
         Some(Self(()))
     }
 }
@@ -52,7 +62,11 @@ impl Drop for Permit {
 
 fn monitor() {
     loop {
-        drop(BEGUN.wait_while(lock(&STATE), |state| !state.is_monitored).unwrap_or_else(PoisonError::into_inner));
+        drop(
+            BEGUN
+                .wait_while(lock(&STATE), |state| !state.is_monitored)
+                .unwrap_or_else(PoisonError::into_inner),
+        );
         thread::sleep(CHECK_EVERY);
         let mut state = lock(&STATE);
         match &state.blocked {
@@ -78,7 +92,10 @@ mod tests {
             tokio::time::sleep(Duration::from_millis(50)).await;
             let worker = thread::current().id();
             crate::TokioRuntime::brief_disk(move || {
-                (thread::current().id() == worker, timer.recv_timeout(Duration::from_secs(20)))
+                (
+                    thread::current().id() == worker,
+                    timer.recv_timeout(Duration::from_secs(20)),
+                )
             })
             .await
         });

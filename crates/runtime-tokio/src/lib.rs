@@ -69,11 +69,17 @@ impl AsyncRuntime for TokioRuntime {
         Inner::sleep_until(deadline)
     }
 
-    fn timeout<R, F: Future<Output = R> + OptionalSend>(duration: Duration, future: F) -> Self::Timeout<R, F> {
+    fn timeout<R, F: Future<Output = R> + OptionalSend>(
+        duration: Duration,
+        future: F,
+    ) -> Self::Timeout<R, F> {
         Inner::timeout(duration, future)
     }
 
-    fn timeout_at<R, F: Future<Output = R> + OptionalSend>(deadline: Self::Instant, future: F) -> Self::Timeout<R, F> {
+    fn timeout_at<R, F: Future<Output = R> + OptionalSend>(
+        deadline: Self::Instant,
+        future: F,
+    ) -> Self::Timeout<R, F> {
         Inner::timeout_at(deadline, future)
     }
 
@@ -138,13 +144,17 @@ impl Runtime for TokioRuntime {
     fn wall_clock() -> Timestamp {
         let nanos = match SystemTime::now().duration_since(UNIX_EPOCH) {
             Ok(since) => i64::try_from(since.as_nanos()).unwrap_or(i64::MAX),
-            Err(before) => i64::try_from(before.duration().as_nanos()).map_or(i64::MIN, |nanos| -nanos),
+            Err(before) => {
+                i64::try_from(before.duration().as_nanos()).map_or(i64::MIN, |nanos| -nanos)
+            }
         };
         Timestamp::from_nanos(nanos)
     }
 
     fn cpu_time() -> Option<Duration> {
-        rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime).try_into().ok()
+        rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime)
+            .try_into()
+            .ok()
     }
 
     fn random() -> u128 {
@@ -211,7 +221,9 @@ pub fn spawn_supervised_thread(
 }
 
 /// Runs an operation on a blocking thread. It and its result are boxed, so that tokio's task code is compiled once.
-async fn blocking<T: Send + 'static>(operation: impl FnOnce() -> T + Send + 'static) -> Result<T, JoinError> {
+async fn blocking<T: Send + 'static>(
+    operation: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, JoinError> {
     let result = spawn_boxed(Box::new(|| Box::new(operation()))).await?;
     match result.downcast() {
         Ok(result) => Ok(*result),
@@ -219,6 +231,8 @@ async fn blocking<T: Send + 'static>(operation: impl FnOnce() -> T + Send + 'sta
     }
 }
 
-fn spawn_boxed(operation: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send>) -> JoinHandle<Box<dyn Any + Send>> {
+fn spawn_boxed(
+    operation: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send>,
+) -> JoinHandle<Box<dyn Any + Send>> {
     tokio::task::spawn_blocking(operation)
 }

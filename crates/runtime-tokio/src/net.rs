@@ -18,7 +18,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 const BACKLOG: u32 = 1024;
 /// The wait after an accept that failed because file descriptors or memory were short.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-const REFUSED: &str = "a connection is refused, since the limit of open files is reached; raise it with ulimit -n";
+const REFUSED: &str =
+    "a connection is refused, since the limit of open files is reached; raise it with ulimit -n";
 
 /// A listening socket.
 pub struct Listener {
@@ -40,10 +41,18 @@ impl Listener {
     /// # Errors
     /// If the address cannot be used, above all because another process listens there.
     pub fn bind(address: SocketAddr) -> io::Result<Self> {
-        let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+        let socket = if address.is_ipv4() {
+            TcpSocket::new_v4()
+        } else {
+            TcpSocket::new_v6()
+        }?;
         socket.set_reuseaddr(true)?;
         socket.bind(address)?;
-        Ok(Self { socket: socket.listen(BACKLOG)?, port: Port::Plain, room: None })
+        Ok(Self {
+            socket: socket.listen(BACKLOG)?,
+            port: Port::Plain,
+            room: None,
+        })
     }
 
     /// From now on at most so many connections are open at a time. Further ones are closed at once, so that their
@@ -51,7 +60,10 @@ impl Listener {
     #[must_use]
     pub fn bounded(self, connections: usize) -> Self {
         let connections = connections.min(Semaphore::MAX_PERMITS);
-        Self { room: Some((Arc::new(Semaphore::new(connections)), connections)), ..self }
+        Self {
+            room: Some((Arc::new(Semaphore::new(connections)), connections)),
+            ..self
+        }
     }
 
     /// From now on it expects this of its clients.
@@ -84,7 +96,13 @@ impl Listener {
                     };
                     // It fails on sockets that are already reset; the first read will say so.
                     let _ = socket.set_nodelay(true);
-                    return (Stream { stream: self.port.accept(socket, peer), _place: place }, peer);
+                    return (
+                        Stream {
+                            stream: self.port.accept(socket, peer),
+                            _place: place,
+                        },
+                        peer,
+                    );
                 }
                 Err(error) if concerns_one_peer(&error) => {}
                 Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
@@ -95,13 +113,19 @@ impl Listener {
 
 fn concerns_one_peer(error: &io::Error) -> bool {
     use io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset, Interrupted};
-    matches!(error.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset | Interrupted)
+    matches!(
+        error.kind(),
+        ConnectionAborted | ConnectionRefused | ConnectionReset | Interrupted
+    )
 }
 
 impl Stream {
     /// Without a place of its own.
     pub(crate) fn new(stream: mainstay_tls::Stream<TcpStream>) -> Self {
-        Self { stream, _place: None }
+        Self {
+            stream,
+            _place: None,
+        }
     }
 
     /// Who is at the other end, if it showed a certificate.
@@ -127,7 +151,11 @@ impl AsyncRead for Stream {
 }
 
 impl AsyncWrite for Stream {
-    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.stream).poll_write(context, bytes)
     }
 

@@ -28,8 +28,13 @@ pub fn set_peer_identity(identity: PeerIdentity) {
 }
 
 pub(crate) async fn connect(address: SocketAddr) -> io::Result<Stream> {
-    let identity = IDENTITY.read().unwrap_or_else(PoisonError::into_inner).clone();
-    let Some(identity) = identity else { return Ok(Stream::new(dial(address).await?.into())) };
+    let identity = IDENTITY
+        .read()
+        .unwrap_or_else(PoisonError::into_inner)
+        .clone();
+    let Some(identity) = identity else {
+        return Ok(Stream::new(dial(address).await?.into()));
+    };
     let host = address.ip().to_string();
     match identity.client.connect(&host, dial(address).await?).await {
         Ok(stream) => Ok(Stream::new(stream)),

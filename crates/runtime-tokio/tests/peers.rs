@@ -16,7 +16,9 @@ type R = TokioRuntime;
 
 /// A node that answers a zero with a one.
 async fn node(port: Port) -> SocketAddr {
-    let listener = R::bind("127.0.0.1:0".parse().expect("an address")).await.expect("binds");
+    let listener = R::bind("127.0.0.1:0".parse().expect("an address"))
+        .await
+        .expect("binds");
     let address = R::local_address(&listener).expect("tells");
     let mut listener = listener.expecting(port);
     drop(R::spawn(async move {
@@ -47,8 +49,11 @@ fn a_cluster_goes_from_plain_to_encrypted_without_a_stop() {
     let nodes = made::new_ca(folder.path(), "ca");
     let ca_file = folder.path().join("ca.crt");
     let pair = made::pair(folder.path(), "a", "a.example", &nodes);
-    let files =
-        ServerFiles { pair: pair.clone(), clients: ClientCertificates::Nodes(ca_file.clone()), protocols: vec![] };
+    let files = ServerFiles {
+        pair: pair.clone(),
+        clients: ClientCertificates::Nodes(ca_file.clone()),
+        protocols: vec![],
+    };
     let server = Server::open(files).expect("opens");
     let options = ClientOptions {
         ca_file: Some(ca_file),
@@ -58,13 +63,27 @@ fn a_cluster_goes_from_plain_to_encrypted_without_a_stop() {
     };
     let client = Client::new(&options).expect("opens");
     R::new(2).block_on(async {
-        let (plain, both, strict) =
-            (node(Port::Plain).await, node(Port::Both(server.clone())).await, node(Port::Tls(server)).await);
-        assert_eq!([greet(plain).await, greet(both).await, greet(strict).await], [Some(false), Some(false), None]);
-        set_peer_identity(PeerIdentity { client: client.clone(), allows_plaintext: true });
-        assert_eq!([greet(plain).await, greet(both).await, greet(strict).await], [Some(false), Some(true), Some(true)]);
+        let (plain, both, strict) = (
+            node(Port::Plain).await,
+            node(Port::Both(server.clone())).await,
+            node(Port::Tls(server)).await,
+        );
+        assert_eq!(
+            [greet(plain).await, greet(both).await, greet(strict).await],
+            [Some(false), Some(false), None]
+        );
+        set_peer_identity(PeerIdentity {
+            client: client.clone(),
+            allows_plaintext: true,
+        });
+        assert_eq!(
+            [greet(plain).await, greet(both).await, greet(strict).await],
+            [Some(false), Some(true), Some(true)]
+        );
         // The first release reads the first bytes, and goes without an answer.
-        let old = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("binds");
+        let old = tokio::net::TcpListener::bind("127.0.0.1:0")
+            .await
+            .expect("binds");
         let address = old.local_addr().expect("tells");
         drop(R::spawn(async move {
             while let Ok((mut stream, _)) = old.accept().await {
@@ -74,7 +93,13 @@ fn a_cluster_goes_from_plain_to_encrypted_without_a_stop() {
             }
         }));
         assert_eq!(greet(address).await, Some(false));
-        set_peer_identity(PeerIdentity { client, allows_plaintext: false });
-        assert_eq!([greet(plain).await, greet(both).await, greet(strict).await], [None, Some(true), Some(true)]);
+        set_peer_identity(PeerIdentity {
+            client,
+            allows_plaintext: false,
+        });
+        assert_eq!(
+            [greet(plain).await, greet(both).await, greet(strict).await],
+            [None, Some(true), Some(true)]
+        );
     });
 }

@@ -19,7 +19,8 @@ pub enum HttpError {
 }
 
 /// A response under way.
-pub type ResponseFuture<'a> = Pin<Box<dyn Future<Output = Result<Response<Bytes>, HttpError>> + Send + 'a>>;
+pub type ResponseFuture<'a> =
+    Pin<Box<dyn Future<Output = Result<Response<Bytes>, HttpError>> + Send + 'a>>;
 
 /// An extension of a request: it may carry the credentials that the operator has configured for its origin. Users choose the URLs of other
 /// requests, and must not act with those credentials.

@@ -38,7 +38,9 @@ pub trait Runtime: AsyncRuntime<JoinError: Send> + Send + Sync + Sized + 'static
     /// Where a listener listens.
     fn local_address(listener: &Self::Listener) -> io::Result<SocketAddr>;
     /// The next connection.
-    fn accept(listener: &mut Self::Listener) -> impl Future<Output = io::Result<(Self::Stream, SocketAddr)>> + Send;
+    fn accept(
+        listener: &mut Self::Listener,
+    ) -> impl Future<Output = io::Result<(Self::Stream, SocketAddr)>> + Send;
     /// The socket addresses of `host:port`. A runtime without name resolution accepts only IP addresses.
     fn resolve(address: &str) -> impl Future<Output = io::Result<Vec<SocketAddr>>> + Send {
         let parsed = address.parse().map(|address| vec![address]);
@@ -92,7 +94,9 @@ pub trait Runtime: AsyncRuntime<JoinError: Send> + Send + Sync + Sized + 'static
     }
 
     /// Spawns work for one request or connection. A panic fails only that: otherwise a client that retries would end every node.
-    fn spawn_for_request<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) -> Self::JoinHandle<T> {
+    fn spawn_for_request<T: Send + 'static>(
+        task: impl Future<Output = T> + Send + 'static,
+    ) -> Self::JoinHandle<T> {
         Self::spawn(task)
     }
 

@@ -13,8 +13,11 @@ use mainstay_base::sync::lock;
 use tokio::sync::Notify;
 
 /// Such a message is about as large as the state of its call. And callers without credentials must not be able to use up a share.
-const UNCOUNTED_BYTES: Knob<usize> =
-    Knob::new("memory: bytes of a message that is not counted", ANONYMOUS_MESSAGE_SIZE_MAX, &[2_048]);
+const UNCOUNTED_BYTES: Knob<usize> = Knob::new(
+    "memory: bytes of a message that is not counted",
+    ANONYMOUS_MESSAGE_SIZE_MAX,
+    &[2_048],
+);
 
 /// Clones are handles of the same quota.
 #[derive(Clone, Debug)]
@@ -111,7 +114,10 @@ impl Quota {
     /// Whether a reservation of this tenant waits.
     #[must_use]
     pub fn has_waiters(&self, tenant: &str) -> bool {
-        lock(&self.0.usage).tenants.get(tenant).is_some_and(|own| own.first_waiter.try_lock().is_err())
+        lock(&self.0.usage)
+            .tenants
+            .get(tenant)
+            .is_some_and(|own| own.first_waiter.try_lock().is_err())
     }
 
     /// None if the tenant has its share, or others of its reservations wait.
@@ -119,7 +125,8 @@ impl Quota {
     pub fn try_reserve(&self, tenant: &str, amount: usize) -> Option<Reservation> {
         let (mut reservation, first_waiter) = self.enter(tenant);
         let mut usage = lock(&self.0.usage);
-        let is_granted = amount == 0 || first_waiter.try_lock().is_ok() && reservation.try_grow(&mut usage, amount);
+        let is_granted = amount == 0
+            || first_waiter.try_lock().is_ok() && reservation.try_grow(&mut usage, amount);
         drop(usage);
         is_granted.then_some(reservation)
     }
@@ -149,8 +156,16 @@ impl Quota {
     }
 
     /// The same for a message, if it [counts](Self::counts).
-    pub async fn reserve_if_large(&self, tenant: impl std::fmt::Display + Send, bytes: usize) -> Option<Reservation> {
-        if Self::counts(bytes) { Some(Box::pin(self.reserve(&tenant.to_string(), bytes)).await) } else { None }
+    pub async fn reserve_if_large(
+        &self,
+        tenant: impl std::fmt::Display + Send,
+        bytes: usize,
+    ) -> Option<Reservation> {
+        if Self::counts(bytes) {
+            Some(Box::pin(self.reserve(&tenant.to_string(), bytes)).await)
+        } else {
+            None
+        }
     }
 
     /// Counts a large buffer until its last clone is dropped. None if the tenant has its share and the buffer `may_be_shed`.
@@ -159,8 +174,11 @@ impl Quota {
         if !Self::counts(bytes.len()) {
             return Some(bytes);
         }
-        let reservation =
-            if may_be_shed { self.try_reserve(tenant, bytes.len())? } else { self.force(tenant, bytes.len()) };
+        let reservation = if may_be_shed {
+            self.try_reserve(tenant, bytes.len())?
+        } else {
+            self.force(tenant, bytes.len())
+        };
         Some(reservation.attach(bytes))
     }
 
@@ -177,7 +195,12 @@ impl Quota {
         let own = usage.tenants.entry(Arc::clone(&tenant)).or_default();
         own.reservations += 1;
         (
-            Reservation { quota: Arc::clone(&self.0), tenant, amount: 0, has_promise: false },
+            Reservation {
+                quota: Arc::clone(&self.0),
+                tenant,
+                amount: 0,
+                has_promise: false,
+            },
             Arc::clone(&own.first_waiter),
         )
     }
@@ -187,7 +210,10 @@ impl Reservation {
     /// The same bytes, which keep this reservation until their last clone or slice is dropped.
     #[must_use]
     pub fn attach(self, bytes: Bytes) -> Bytes {
-        Bytes::from_owner(CountedBytes { bytes, _reservation: self })
+        Bytes::from_owner(CountedBytes {
+            bytes,
+            _reservation: self,
+        })
     }
 
     fn of_tenant(&self, usage: &Usage) -> usize {
@@ -198,7 +224,8 @@ impl Reservation {
         let (own, charge) = (self.of_tenant(usage), self.quota.charge(amount));
         let taken = usage.charged + if self.has_promise { 0 } else { usage.promised };
         let free = self.quota.capacity.checked_sub(taken + charge);
-        let fits = taken == 0 || free.is_some_and(|free| own == 0 || own + charge <= free / self.quota.divisor);
+        let fits = taken == 0
+            || free.is_some_and(|free| own == 0 || own + charge <= free / self.quota.divisor);
         if fits {
             self.grow(usage, amount);
         }
@@ -207,8 +234,13 @@ impl Reservation {
 
     fn grow(&mut self, usage: &mut Usage, amount: usize) {
         let charge = self.quota.charge(amount);
-        usage.tenants.entry(Arc::clone(&self.tenant)).or_default().charged += charge;
-        (usage.total, usage.charged, self.amount) = (usage.total + amount, usage.charged + charge, amount);
+        usage
+            .tenants
+            .entry(Arc::clone(&self.tenant))
+            .or_default()
+            .charged += charge;
+        (usage.total, usage.charged, self.amount) =
+            (usage.total + amount, usage.charged + charge, amount);
         if std::mem::take(&mut self.has_promise) {
             usage.promised = 0;
         }
@@ -248,8 +280,13 @@ mod tests {
     #[test]
     fn tenants_that_hang_leave_room_for_the_next_and_never_exceed_the_capacity() {
         let quota = Quota::new(128, 3);
-        let held: Vec<_> = (0..40).map(|tenant| take_all(&quota, &tenant.to_string())).collect();
-        assert_eq!(held[..4].iter().map(Vec::len).collect::<Vec<_>>(), [32, 24, 18, 13]);
+        let held: Vec<_> = (0..40)
+            .map(|tenant| take_all(&quota, &tenant.to_string()))
+            .collect();
+        assert_eq!(
+            held[..4].iter().map(Vec::len).collect::<Vec<_>>(),
+            [32, 24, 18, 13]
+        );
         assert_eq!(quota.used(), 128);
         drop(held);
         assert!(quota.used() == 0 && lock(&quota.0.usage).tenants.is_empty());
@@ -259,7 +296,9 @@ mod tests {
     fn reservation_above_the_capacity_waits_for_its_own_tenant_and_is_not_overtaken() {
         let (quota, mut context) = (Quota::new(10, 1), Context::from_waker(Waker::noop()));
         let (small, mut large) = (quota.force("a", 1), Box::pin(quota.reserve("a", 50)));
-        assert!(large.as_mut().poll(&mut context).is_pending() && quota.try_reserve("a", 1).is_none());
+        assert!(
+            large.as_mut().poll(&mut context).is_pending() && quota.try_reserve("a", 1).is_none()
+        );
         assert!(quota.has_waiters("a") && !quota.has_waiters("b"));
         drop(small);
         assert!(large.as_mut().poll(&mut context).is_ready());
@@ -269,7 +308,12 @@ mod tests {
     fn cancelled_wait_leaves_nothing() {
         let quota = Quota::new(1, 1);
         let held = quota.force("a", 1);
-        assert!(Box::pin(quota.reserve("b", 1)).as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+        assert!(
+            Box::pin(quota.reserve("b", 1))
+                .as_mut()
+                .poll(&mut Context::from_waker(Waker::noop()))
+                .is_pending()
+        );
         drop(held);
         assert!(lock(&quota.0.usage).tenants.is_empty());
         assert!(quota.try_reserve("c", 1).is_some());
@@ -278,14 +322,17 @@ mod tests {
     #[test]
     fn reservation_above_the_capacity_neither_waits_for_other_tenants_nor_blocks_them() {
         let quota = Quota::new(16, 3);
-        let held = [("a", 1), ("large", 50), ("b", 1)].map(|(tenant, amount)| quota.try_reserve(tenant, amount));
+        let held = [("a", 1), ("large", 50), ("b", 1)]
+            .map(|(tenant, amount)| quota.try_reserve(tenant, amount));
         assert!(held.iter().all(Option::is_some) && quota.used() == 52);
     }
 
     #[test]
     fn large_reservation_is_not_starved_by_tenants_that_keep_taking_small_ones() {
         let (quota, mut context) = (Quota::new(16, 3), Context::from_waker(Waker::noop()));
-        let mut held: Vec<_> = (0..16).map(|tenant| quota.try_reserve(&tenant.to_string(), 1)).collect();
+        let mut held: Vec<_> = (0..16)
+            .map(|tenant| quota.try_reserve(&tenant.to_string(), 1))
+            .collect();
         let mut large = Box::pin(quota.reserve("large", 4));
         for (tenant, own) in held.iter_mut().enumerate().take(4) {
             assert!(large.as_mut().poll(&mut context).is_pending());
@@ -298,8 +345,13 @@ mod tests {
     #[test]
     fn counted_buffer_is_released_with_its_last_slice() {
         let (quota, bytes) = (Quota::new(1 << 20, 1), Bytes::from(vec![0; 400_000]));
-        let slice = quota.count("a", bytes.clone(), true).map(|counted| counted.slice(..1));
-        assert!(quota.count("a", bytes.clone(), true).is_none() && quota.count("a", bytes, false).is_some());
+        let slice = quota
+            .count("a", bytes.clone(), true)
+            .map(|counted| counted.slice(..1));
+        assert!(
+            quota.count("a", bytes.clone(), true).is_none()
+                && quota.count("a", bytes, false).is_some()
+        );
         drop(slice);
         assert_eq!(quota.used(), 0);
     }

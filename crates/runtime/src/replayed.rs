@@ -16,7 +16,11 @@ pub struct PrefixedStream<T> {
 impl<T> PrefixedStream<T> {
     /// The bytes that were read, and the stream behind them.
     pub fn new(first: Vec<u8>, rest: T) -> Self {
-        Self { first, given: 0, rest }
+        Self {
+            first,
+            given: 0,
+            rest,
+        }
     }
 
     /// The bytes that were read, whether they were given again or not.
@@ -54,7 +58,11 @@ impl<T: AsyncRead + Unpin> AsyncRead for PrefixedStream<T> {
 }
 
 impl<T: AsyncWrite + Unpin> AsyncWrite for PrefixedStream<T> {
-    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.rest).poll_write(context, bytes)
     }
 

@@ -45,7 +45,10 @@ mod tests {
 
     use super::*;
 
-    fn poll<A: Future<Output = i32>, B: Future<Output = i32>>(first: A, second: B) -> Option<(bool, i32)> {
+    fn poll<A: Future<Output = i32>, B: Future<Output = i32>>(
+        first: A,
+        second: B,
+    ) -> Option<(bool, i32)> {
         match std::pin::pin!(select2(first, second)).poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(Select2::First(result)) => Some((true, result)),
             Poll::Ready(Select2::Second(result)) => Some((false, result)),
@@ -68,6 +71,10 @@ mod tests {
             assert_eq!(bytes[0], 0);
         };
         let selecting = select2(large(), large());
-        assert!(size_of_val(&selecting) < 20_100, "{}", size_of_val(&selecting));
+        assert!(
+            size_of_val(&selecting) < 20_100,
+            "{}",
+            size_of_val(&selecting)
+        );
     }
 }

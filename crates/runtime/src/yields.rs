@@ -21,7 +21,11 @@ impl YieldPolicy {
 
     /// To be called for each write: whether others have added to it.
     pub fn record(&mut self, was_shared: bool) {
-        self.misses = if was_shared { 0 } else { self.misses.wrapping_add(1) };
+        self.misses = if was_shared {
+            0
+        } else {
+            self.misses.wrapping_add(1)
+        };
     }
 }
 

@@ -28,9 +28,17 @@ pub struct Child {
 /// The command, told of this server alone: credentials and profiles that are meant for another are taken out of its environment.
 pub fn command(words: &[OsString], server: SocketAddr) -> Command {
     let mut command = Command::new(words.first().cloned().unwrap_or_default());
-    let of_connection = ["TEMPORAL_API_KEY", "TEMPORAL_TLS", "TEMPORAL_PROFILE", "TEMPORAL_GRPC_META"];
+    let of_connection = [
+        "TEMPORAL_API_KEY",
+        "TEMPORAL_TLS",
+        "TEMPORAL_PROFILE",
+        "TEMPORAL_GRPC_META",
+    ];
     for (name, _) in std::env::vars_os() {
-        if of_connection.iter().any(|prefix| name.as_encoded_bytes().starts_with(prefix.as_bytes())) {
+        if of_connection
+            .iter()
+            .any(|prefix| name.as_encoded_bytes().starts_with(prefix.as_bytes()))
+        {
             command.env_remove(name);
         }
     }
@@ -45,8 +53,15 @@ pub fn command(words: &[OsString], server: SocketAddr) -> Command {
 pub fn quoted(words: &[OsString]) -> String {
     let one = |word: &OsString| {
         let word = word.to_string_lossy();
-        let is_plain = !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "-_./=:,+@".contains(c));
-        if is_plain { word.into_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+        let is_plain = !word.is_empty()
+            && word
+                .chars()
+                .all(|c| c.is_ascii_alphanumeric() || "-_./=:,+@".contains(c));
+        if is_plain {
+            word.into_owned()
+        } else {
+            format!("'{}'", word.replace('\'', r"'\''"))
+        }
     };
     words.iter().map(one).collect::<Vec<_>>().join(" ")
 }
@@ -82,7 +97,9 @@ impl Child {
     pub fn output(&self, bytes_max: u64) -> String {
         let length = self.output.metadata().map_or(0, |it| it.len());
         let mut bytes = vec![0; length.min(bytes_max) as usize];
-        let _unreadable = self.output.read_exact_at(&mut bytes, length.saturating_sub(bytes_max));
+        let _unreadable = self
+            .output
+            .read_exact_at(&mut bytes, length.saturating_sub(bytes_max));
         without_colors(&String::from_utf8_lossy(&bytes))
     }
 
@@ -90,9 +107,15 @@ impl Child {
     pub fn tail(&self) -> String {
         let text = self.output(TAIL_BYTES);
         let lines: Vec<&str> = text.lines().collect();
-        let last: String =
-            lines[lines.len().saturating_sub(TAIL_LINES)..].iter().map(|line| format!("\n    {line}")).collect();
-        if last.is_empty() { "; it printed nothing".into() } else { format!("; its last output:{last}") }
+        let last: String = lines[lines.len().saturating_sub(TAIL_LINES)..]
+            .iter()
+            .map(|line| format!("\n    {line}"))
+            .collect();
+        if last.is_empty() {
+            "; it printed nothing".into()
+        } else {
+            format!("; its last output:{last}")
+        }
     }
 }
 
@@ -100,7 +123,10 @@ impl Child {
 fn without_colors(text: &str) -> String {
     let mut parts = text.split("\x1b[");
     let first = parts.next().unwrap_or_default();
-    let rest = parts.map(|part| part.split_once(|c: char| c.is_ascii_alphabetic()).map_or(part, |(_, text)| text));
+    let rest = parts.map(|part| {
+        part.split_once(|c: char| c.is_ascii_alphabetic())
+            .map_or(part, |(_, text)| text)
+    });
     std::iter::once(first).chain(rest).collect()
 }
 
@@ -108,7 +134,9 @@ fn not_started(command: &Command, error: &io::Error) -> Failure {
     let program = command.get_program().to_string_lossy();
     match error.kind() {
         ErrorKind::NotFound => {
-            format!("the command {program:?} was not found; give the program and each of its arguments behind --")
+            format!(
+                "the command {program:?} was not found; give the program and each of its arguments behind --"
+            )
         }
         _ => format!("the command {program:?} cannot be started: {error}"),
     }
@@ -118,11 +146,16 @@ impl Drop for Child {
     fn drop(&mut self) {
         let group = Pid::from_child(&self.process);
         let (_may_be_gone, began) = (kill_process_group(group, Signal::TERM), Instant::now());
-        while (self.process.try_wait().is_ok_and(|status| status.is_none()) || test_kill_process_group(group).is_ok())
+        while (self.process.try_wait().is_ok_and(|status| status.is_none())
+            || test_kill_process_group(group).is_ok())
             && began.elapsed() < GRACE
         {
             std::thread::sleep(LOOK_EVERY);
         }
-        let _may_be_gone = (kill_process_group(group, Signal::KILL), self.process.kill(), self.process.wait());
+        let _may_be_gone = (
+            kill_process_group(group, Signal::KILL),
+            self.process.kill(),
+            self.process.wait(),
+        );
     }
 }

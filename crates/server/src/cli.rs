@@ -29,7 +29,12 @@ use crate::shell::{CompletionFlags, ManFlags};
 
 /// A durable-execution server that speaks Temporal's API.
 #[derive(Debug, Parser)]
-#[command(name = "mainstay", version, propagate_version = true, infer_subcommands = false)]
+#[command(
+    name = "mainstay",
+    version,
+    propagate_version = true,
+    infer_subcommands = false
+)]
 pub struct Cli {
     #[command(flatten)]
     pub global: Global,
@@ -144,7 +149,12 @@ mod tests {
 
     fn dev(flags: &str) -> (Global, StartDev) {
         let cli = Cli::try_parse_from(flags.split(' ')).expect("parses");
-        let Command::Server { command: ServerCommand::StartDev(dev) } = cli.command else { panic!("start-dev") };
+        let Command::Server {
+            command: ServerCommand::StartDev(dev),
+        } = cli.command
+        else {
+            panic!("start-dev")
+        };
         (cli.global, *dev)
     }
 
@@ -155,23 +165,35 @@ mod tests {
 
     #[test]
     fn what_sdks_pass_is_accepted() {
-        let (global, dev) = dev("mainstay server start-dev --port 7 --namespace n --ip 127.0.0.1 --log-format pretty \
+        let (global, dev) = dev(
+            "mainstay server start-dev --port 7 --namespace n --ip 127.0.0.1 --log-format pretty \
             --log-level warn --dynamic-config-value frontend.enableServerVersionCheck=false \
             --dynamic-config-value frontend.enableUpdateWorkflowExecution=true --db-filename F --ui-port 8 \
-            --search-attribute A=Keyword");
-        assert_eq!((global.log.log_level, global.log.log_format), (Some(LogLevel::Warn), LogFormat::Pretty));
-        assert_eq!((dev.port, dev.namespace, dev.ip.as_str()), (7, vec!["n".to_owned()], "127.0.0.1"));
+            --search-attribute A=Keyword",
+        );
+        assert_eq!(
+            (global.log.log_level, global.log.log_format),
+            (Some(LogLevel::Warn), LogFormat::Pretty)
+        );
+        assert_eq!(
+            (dev.port, dev.namespace, dev.ip.as_str()),
+            (7, vec!["n".to_owned()], "127.0.0.1")
+        );
         assert_eq!(dev.dynamic_config_value.len(), 2);
         assert_eq!(dev.ui.ui_port, Some(8));
     }
 
     #[test]
     fn what_people_type_is_accepted() {
-        let (_, dev) =
-            dev("mainstay --log-level DEBUG server start-dev -f d -n a -n b -p 1 --http-port 2 --metrics-port 3 \
+        let (_, dev) = dev(
+            "mainstay --log-level DEBUG server start-dev -f d -n a -n b -p 1 --http-port 2 --metrics-port 3 \
             --headless --ui-ip h --ui-public-path p --ui-asset-path p --ui-codec-endpoint e --ui-disable-news-fetch \
-            --sqlite-pragma a=b --log-config --color never");
-        assert_eq!((dev.namespace.len(), dev.headless, dev.log_config), (2, true, true));
+            --sqlite-pragma a=b --log-config --color never",
+        );
+        assert_eq!(
+            (dev.namespace.len(), dev.headless, dev.log_config),
+            (2, true, true)
+        );
         assert_eq!(dev.http.http_port, Some(2));
         assert_eq!(dev.ignored.given(), ["--sqlite-pragma"]);
     }

@@ -20,12 +20,22 @@ pub fn seconds_or_number(text: &str) -> Result<u64, String> {
 }
 
 fn whole_seconds(span: Duration) -> Result<u64, String> {
-    if span.subsec_nanos() == 0 { Ok(span.as_secs()) } else { Err("it must be whole seconds".into()) }
+    if span.subsec_nanos() == 0 {
+        Ok(span.as_secs())
+    } else {
+        Err("it must be whole seconds".into())
+    }
 }
 
 /// A span that is not empty.
 pub fn some_seconds(text: &str) -> Result<u64, String> {
-    seconds(text).and_then(|span| if span == 0 { Err("it must be greater than zero".to_owned()) } else { Ok(span) })
+    seconds(text).and_then(|span| {
+        if span == 0 {
+            Err("it must be greater than zero".to_owned())
+        } else {
+            Ok(span)
+        }
+    })
 }
 
 /// A time for people: `2027-12-20 01:24 UTC`.
@@ -40,7 +50,10 @@ mod tests {
 
     #[test]
     fn spans_are_read() {
-        assert_eq!((seconds("90d"), seconds("0s"), seconds("2w")), (Ok(7_776_000), Ok(0), Ok(1_209_600)));
+        assert_eq!(
+            (seconds("90d"), seconds("0s"), seconds("2w")),
+            (Ok(7_776_000), Ok(0), Ok(1_209_600))
+        );
         for wrong in ["", "d", "90", "1.5s", "-1d", "9€", "99999999999w", "36501d"] {
             assert!(seconds(wrong).is_err(), "{wrong}");
         }
@@ -49,9 +62,15 @@ mod tests {
 
     #[test]
     fn a_bare_number_has_the_unit_of_its_flag() {
-        assert_eq!([seconds_or_number("600"), seconds_or_number("10m")], [Ok(600), Ok(600)]);
+        assert_eq!(
+            [seconds_or_number("600"), seconds_or_number("10m")],
+            [Ok(600), Ok(600)]
+        );
         assert_eq!(seconds_or_number(&u64::MAX.to_string()), Ok(u64::MAX));
-        assert_eq!(parse_or_number("250", Duration::from_millis(1)), Ok(Duration::from_millis(250)));
+        assert_eq!(
+            parse_or_number("250", Duration::from_millis(1)),
+            Ok(Duration::from_millis(250))
+        );
     }
 
     #[test]

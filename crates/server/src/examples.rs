@@ -13,7 +13,10 @@ pub fn documented_cli() -> Command {
 
 fn with_examples(command: Command, parents: &str) -> Command {
     let words = format!("{parents}{} ", command.get_name());
-    let command = match EXAMPLES.lines().find(|line| line.starts_with(&words) || *line == words.trim_end()) {
+    let command = match EXAMPLES
+        .lines()
+        .find(|line| line.starts_with(&words) || *line == words.trim_end())
+    {
         Some(line) => command.after_help(format!("Example:\n  mainstay {line}")),
         None => command,
     };
@@ -26,9 +29,13 @@ mod tests {
 
     #[test]
     fn examples_parse() {
-        let parsed =
-            EXAMPLES.lines().map(|line| Cli::command().try_get_matches_from(format!("mainstay {line}").split(' ')));
-        let errors: String = parsed.filter_map(Result::err).map(|error| error.to_string()).collect();
+        let parsed = EXAMPLES
+            .lines()
+            .map(|line| Cli::command().try_get_matches_from(format!("mainstay {line}").split(' ')));
+        let errors: String = parsed
+            .filter_map(Result::err)
+            .map(|error| error.to_string())
+            .collect();
         assert_eq!(errors, "");
     }
 
@@ -37,7 +44,11 @@ mod tests {
         let cli = documented_cli();
         let mut left: Vec<&Command> = cli.get_subcommands().collect();
         while let Some(command) = left.pop() {
-            assert!(command.is_hide_set() || command.get_after_help().is_some(), "{}", command.get_name());
+            assert!(
+                command.is_hide_set() || command.get_after_help().is_some(),
+                "{}",
+                command.get_name()
+            );
             left.extend(command.get_subcommands());
         }
     }

@@ -13,17 +13,30 @@ Mainstay runs durable workflows: code that goes on where it was when its machine
 ";
 
 /// Commands of the `temporal` program that people know.
-const OF_TEMPORAL: [&str; 8] = ["activity", "batch", "env", "operator", "schedule", "task-queue", "worker", "workflow"];
+const OF_TEMPORAL: [&str; 8] = [
+    "activity",
+    "batch",
+    "env",
+    "operator",
+    "schedule",
+    "task-queue",
+    "worker",
+    "workflow",
+];
 
 /// Where the command is that somebody looks for by this word.
 pub fn tip(commands: &Command, word: &str) -> Option<String> {
     let inner = commands.get_subcommands().flat_map(|outer| {
-        let found = outer.get_subcommands().filter(move |inner| inner.get_name() == word);
+        let found = outer
+            .get_subcommands()
+            .filter(move |inner| inner.get_name() == word);
         found.map(move |inner| format!("`mainstay {} {}`", outer.get_name(), inner.get_name()))
     });
     let found: Vec<String> = inner.collect();
     if OF_TEMPORAL.contains(&word) {
-        return Some(format!("  tip: `temporal {word}` does that; Temporal's command line works with this server"));
+        return Some(format!(
+            "  tip: `temporal {word}` does that; Temporal's command line works with this server"
+        ));
     }
     (!found.is_empty()).then(|| format!("  tip: there is {}", found.join(" and ")))
 }
@@ -38,17 +51,29 @@ mod tests {
     #[test]
     fn a_command_at_the_wrong_place_is_found() {
         let tip = |word| tip(&Cli::command(), word).unwrap_or_default();
-        assert_eq!(tip("start-dev"), "  tip: there is `mainstay server start-dev`");
+        assert_eq!(
+            tip("start-dev"),
+            "  tip: there is `mainstay server start-dev`"
+        );
         assert!(tip("workflow").contains("`temporal workflow`"));
         assert_eq!(tip("nonsense"), "");
     }
 
     #[test]
     fn the_first_words_are_commands() {
-        let lines = FIRST_WORDS.lines().filter_map(|line| line.strip_prefix("  mainstay "));
+        let lines = FIRST_WORDS
+            .lines()
+            .filter_map(|line| line.strip_prefix("  mainstay "));
         for line in lines {
-            let words: Vec<&str> = line.split("  ").next().unwrap_or_default().split(' ').collect();
-            let found = words.iter().try_fold(Cli::command(), |at, word| at.find_subcommand(word).cloned());
+            let words: Vec<&str> = line
+                .split("  ")
+                .next()
+                .unwrap_or_default()
+                .split(' ')
+                .collect();
+            let found = words
+                .iter()
+                .try_fold(Cli::command(), |at, word| at.find_subcommand(word).cloned());
             assert!(words == ["--help"] || found.is_some(), "{line}");
         }
     }

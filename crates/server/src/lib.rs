@@ -2,7 +2,11 @@
 //!
 //! Exit codes: 0 after a clean stop, 1 when something is wrong that one line on stderr explains, 2 for wrong usage.
 
-#![deny(clippy::print_stdout, clippy::print_stderr, reason = "they panic if nobody reads; see `output`")]
+#![deny(
+    clippy::print_stdout,
+    clippy::print_stderr,
+    reason = "they panic if nobody reads; see `output`"
+)]
 
 mod child;
 mod cli;
@@ -31,7 +35,9 @@ use std::process::ExitCode;
 use clap::{CommandFactory, FromArgMatches};
 
 use cli::{Cli, Command};
-use commands::{auth, backup, bench, certs, cluster, data, doctor, health, namespace, query, workflow};
+use commands::{
+    auth, backup, bench, certs, cluster, data, doctor, health, namespace, query, workflow,
+};
 use config::{CommandLineError, Sources};
 use output::tell;
 use processes::Variables;
@@ -51,7 +57,11 @@ const USAGE: u8 = 2;
 pub fn main() -> ExitCode {
     let mut typed: Vec<OsString> = std::env::args_os().collect();
     // How the SDKs start their time-skipping server.
-    if typed.get(1).and_then(|word| word.to_str()).is_some_and(|word| word.parse::<u16>().is_ok()) {
+    if typed
+        .get(1)
+        .and_then(|word| word.to_str())
+        .is_some_and(|word| word.parse::<u16>().is_ok())
+    {
         typed.splice(1..1, ["server", "start-test", "--port"].map(OsString::from));
     }
     if typed.len() < 2 {
@@ -82,7 +92,12 @@ pub fn main() -> ExitCode {
         return data::run(&cli.global, command);
     }
     // Service managers restart after status 1, and not after 2.
-    let is_preflight = matches!(cli.command, Command::Config { command: config::ConfigCommand::Preflight { .. } });
+    let is_preflight = matches!(
+        cli.command,
+        Command::Config {
+            command: config::ConfigCommand::Preflight { .. }
+        }
+    );
     match run(cli, sources, &typed) {
         Ok(()) => ExitCode::SUCCESS,
         Err(sentence) => {
@@ -96,14 +111,22 @@ pub fn main() -> ExitCode {
 fn parse(typed: Vec<OsString>, variables: Variables) -> Result<(Cli, Sources), CommandLineError> {
     let (matches, sources) = Sources::read(&examples::documented_cli(), typed, variables)?;
     let cli = Cli::from_arg_matches(&matches);
-    Ok((cli.map_err(|error| CommandLineError::Usage(error.format(&mut Cli::command()), String::new()))?, sources))
+    Ok((
+        cli.map_err(|error| {
+            CommandLineError::Usage(error.format(&mut Cli::command()), String::new())
+        })?,
+        sources,
+    ))
 }
 
 fn run(cli: Cli, sources: Sources, typed: &[OsString]) -> Result<(), Failure> {
     match cli.command {
-        Command::Server { command: ServerCommand::StartTest(flags) } => serve::test_server::run(&cli.global, &flags),
+        Command::Server {
+            command: ServerCommand::StartTest(flags),
+        } => serve::test_server::run(&cli.global, &flags),
         Command::Server { command } => {
-            let settings = Settings::of(&cli.global, command).map_err(|wrong| sources.located(wrong))?;
+            let settings =
+                Settings::of(&cli.global, command).map_err(|wrong| sources.located(wrong))?;
             settings.reload.settings_from(sources);
             serve::run(settings)
         }
@@ -129,7 +152,11 @@ fn run(cli: Cli, sources: Sources, typed: &[OsString]) -> Result<(), Failure> {
         Command::View(flags) => commands::view::run(&flags),
         Command::Man(flags) => shell::man(examples::documented_cli(), &flags),
         // They say themselves how they end, see `main`.
-        Command::Query(_) | Command::Test(_) | Command::Replay(_) | Command::Doctor(_) | Command::Data { .. } => Ok(()),
+        Command::Query(_)
+        | Command::Test(_)
+        | Command::Replay(_)
+        | Command::Doctor(_)
+        | Command::Data { .. } => Ok(()),
     }
 }
 
@@ -138,14 +165,18 @@ fn run(cli: Cli, sources: Sources, typed: &[OsString]) -> Result<(), Failure> {
 ///
 /// # Errors
 /// What would be printed.
-pub fn check<T: Into<OsString> + Clone>(arguments: impl IntoIterator<Item = T>) -> Result<(), String> {
+pub fn check<T: Into<OsString> + Clone>(
+    arguments: impl IntoIterator<Item = T>,
+) -> Result<(), String> {
     let typed = arguments.into_iter().map(Into::into).collect();
     let (cli, sources) = parse(typed, Variables::new()).map_err(CommandLineError::into_sentence)?;
     match cli.command {
-        Command::Server { command: ServerCommand::StartTest(_) } => Ok(()),
-        Command::Server { command } => {
-            Settings::of(&cli.global, command).map(drop).map_err(|wrong| sources.located(wrong))
-        }
+        Command::Server {
+            command: ServerCommand::StartTest(_),
+        } => Ok(()),
+        Command::Server { command } => Settings::of(&cli.global, command)
+            .map(drop)
+            .map_err(|wrong| sources.located(wrong)),
         _ => Ok(()),
     }
 }
@@ -163,5 +194,7 @@ pub fn check_file(content: &[u8]) -> Result<(), String> {
 /// # Errors
 /// What would be printed.
 pub fn check_environment(value: impl Fn(&str) -> Option<String>) -> Result<(), String> {
-    LogFlags::default().settings_in(LogLevel::Warn, value).map(drop)
+    LogFlags::default()
+        .settings_in(LogLevel::Warn, value)
+        .map(drop)
 }

@@ -37,7 +37,9 @@ pub fn write(text: impl Display) -> io::Result<()> {
 pub fn print(text: impl Display) {
     match write(text) {
         Err(error) if error.kind() != ErrorKind::BrokenPipe => {
-            tell(format_args!("mainstay: the output cannot be written: {error}"));
+            tell(format_args!(
+                "mainstay: the output cannot be written: {error}"
+            ));
             std::process::exit(i32::from(FAILED));
         }
         _ => {}

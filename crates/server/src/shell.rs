@@ -39,8 +39,14 @@ pub fn completion(mut cli: Command, flags: &CompletionFlags) {
 /// Writes a page for each command.
 pub fn man(cli: Command, flags: &ManFlags) -> Result<(), Failure> {
     let directory: &Path = &flags.directory;
-    let written = std::fs::create_dir_all(directory).and_then(|()| clap_mangen::generate_to(cli, directory));
-    written.map_err(|error| format!("the pages cannot be written to {}: {error}", directory.display()))
+    let written =
+        std::fs::create_dir_all(directory).and_then(|()| clap_mangen::generate_to(cli, directory));
+    written.map_err(|error| {
+        format!(
+            "the pages cannot be written to {}: {error}",
+            directory.display()
+        )
+    })
 }
 
 #[cfg(test)]
@@ -54,7 +60,13 @@ mod tests {
     fn every_command_has_its_page() {
         let parent = tempfile::tempdir().expect("a directory");
         let directory = parent.path().join("share/man1");
-        man(Cli::command(), &ManFlags { directory: directory.clone() }).expect("writes");
+        man(
+            Cli::command(),
+            &ManFlags {
+                directory: directory.clone(),
+            },
+        )
+        .expect("writes");
         let page = |name: &str| std::fs::read_to_string(directory.join(name)).expect(name);
         assert!(page("mainstay.1").contains("mainstay\\-server(1)"));
         assert!(page("mainstay-server-start.1").contains("data\\-dir"));

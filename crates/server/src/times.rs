@@ -13,7 +13,8 @@ const HOW: &str = "write it as 2026-12-26 16:45 UTC, 2026-12-26T17:45+01:00, 202
 /// offset or a zone it is UTC, whatever the machine's zone is. The error says what to write, and does not repeat the text.
 pub fn parse(text: &str, now: Timestamp) -> Result<Timestamp, String> {
     let words: Vec<&str> = text.split_whitespace().collect();
-    let is = |word: &str, any_of: &[&str]| any_of.iter().any(|known| word.eq_ignore_ascii_case(known));
+    let is =
+        |word: &str, any_of: &[&str]| any_of.iter().any(|known| word.eq_ignore_ascii_case(known));
     let is_offset = |word: &str| word.starts_with(['+', '-']);
     match words.as_slice() {
         [word] if is(word, &["now"]) => Ok(now),
@@ -22,7 +23,9 @@ pub fn parse(text: &str, now: Timestamp) -> Result<Timestamp, String> {
             in_range(i128::from(now.as_nanos()) - span.as_nanos().cast_signed())
         }
         // Go prints the zone's abbreviation behind the offset.
-        [date, clock, offset] | [date, clock, offset, _] if is_offset(offset) && has_no_more(&words[3..]) => {
+        [date, clock, offset] | [date, clock, offset, _]
+            if is_offset(offset) && has_no_more(&words[3..]) =>
+        {
             exact(&format!("{date} {clock}{offset}"))
         }
         [time, offset] if is_offset(offset) => exact(&format!("{time}{offset}")),
@@ -34,7 +37,9 @@ pub fn parse(text: &str, now: Timestamp) -> Result<Timestamp, String> {
             let text = words.join(" ");
             match text.strip_suffix(']').and_then(|rest| rest.split_once('[')) {
                 // `read_time` would pass over the zone.
-                Some((time, zone)) if !zone.contains('=') => exact(&text).or_else(|_| in_zone(time.trim(), zone)),
+                Some((time, zone)) if !zone.contains('=') => {
+                    exact(&text).or_else(|_| in_zone(time.trim(), zone))
+                }
                 _ => read_time(&text).ok_or_else(|| HOW.into()),
             }
         }
@@ -43,12 +48,17 @@ pub fn parse(text: &str, now: Timestamp) -> Result<Timestamp, String> {
 
 /// Whether nothing but a zone's abbreviation follows.
 fn has_no_more(rest: &[&str]) -> bool {
-    rest.iter().all(|word| word.len() >= 3 && word.chars().all(|c| c.is_ascii_uppercase()))
+    rest.iter()
+        .all(|word| word.len() >= 3 && word.chars().all(|c| c.is_ascii_uppercase()))
 }
 
 /// A time with an offset.
 fn exact(text: &str) -> Result<Timestamp, String> {
-    in_range(text.parse::<jiff::Timestamp>().map_err(|_| HOW)?.as_nanosecond())
+    in_range(
+        text.parse::<jiff::Timestamp>()
+            .map_err(|_| HOW)?
+            .as_nanosecond(),
+    )
 }
 
 /// What the clocks of a zone showed.
@@ -57,7 +67,9 @@ fn in_zone(text: &str, name: &str) -> Result<Timestamp, String> {
         return Err("it has both an offset and a time zone; leave one out".into());
     }
     let time: DateTime = text.parse().map_err(|_| HOW)?;
-    let zone = TimeZoneDatabase::bundled().get(name).map_err(|_| format!("there is no time zone {name:?}"))?;
+    let zone = TimeZoneDatabase::bundled()
+        .get(name)
+        .map_err(|_| format!("there is no time zone {name:?}"))?;
     let time = zone.to_ambiguous_timestamp(time).unambiguous().map_err(|_| {
         format!("the clocks of {name} were changed then, and showed that time twice or never; write an offset instead")
     })?;
@@ -65,7 +77,9 @@ fn in_zone(text: &str, name: &str) -> Result<Timestamp, String> {
 }
 
 fn in_range(nanos: i128) -> Result<Timestamp, String> {
-    i64::try_from(nanos).map(Timestamp::from_nanos).map_err(|_| "the year must be 1678 to 2261".into())
+    i64::try_from(nanos)
+        .map(Timestamp::from_nanos)
+        .map_err(|_| "the year must be 1678 to 2261".into())
 }
 
 #[cfg(test)]
@@ -110,13 +124,20 @@ mod tests {
             ("12/26/2026", "write it as"),
             ("2026-12-26 17:45 CST", "write it as"),
             ("2026-12-26 05:45 +0100 PM", "write it as"),
-            ("2026-12-26 17:45+01:00 UTC", "both an offset and a time zone"),
+            (
+                "2026-12-26 17:45+01:00 UTC",
+                "both an offset and a time zone",
+            ),
             ("2026-12-26 17:45 Europe/Bern", "no time zone"),
             ("2026-10-25 02:30 Europe/Berlin", "twice or never"),
             ("9999-01-01 00:00 UTC", "the year"),
             ("long ago", "with its unit"),
         ] {
-            assert!(read(text).is_err_and(|said| said.contains(why)), "{text}: {:?}", read(text));
+            assert!(
+                read(text).is_err_and(|said| said.contains(why)),
+                "{text}: {:?}",
+                read(text)
+            );
         }
     }
 }

@@ -18,7 +18,12 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         let shard = Shard::new(recorded::shard_of(&path), Arc::new(MemoryState::default()));
         for batch in recorded::read(&path).chunks(10) {
             shard.apply(batch, Bytes::from_static(b"position"))?;
-            println!("{}, ten entries from {}: {:016x}", path.display(), batch[0].0, shard.digest()?);
+            println!(
+                "{}, ten entries from {}: {:016x}",
+                path.display(),
+                batch[0].0,
+                shard.digest()?
+            );
         }
     }
     Ok(())

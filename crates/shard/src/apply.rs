@@ -13,9 +13,9 @@ use bytes::Bytes;
 use mainstay_api::log::{Command, Entry, Reply, command::Op};
 use mainstay_api::operations::{Executor, OpSpec};
 use mainstay_api::record::{
-    AccessRecord, ClusterRecord, DeploymentRecord, DiscardsRecord, FenceRecord, KeyRecord, MessageOutcome,
-    NamespaceRecord, NexusEndpointRecord, ReplicasRecord, RestoredRecord, SetAsideRecord, SplitsRecord, TaskRow,
-    VisibilityRecord,
+    AccessRecord, ClusterRecord, DeploymentRecord, DiscardsRecord, FenceRecord, KeyRecord,
+    MessageOutcome, NamespaceRecord, NexusEndpointRecord, ReplicasRecord, RestoredRecord,
+    SetAsideRecord, SplitsRecord, TaskRow, VisibilityRecord,
 };
 use mainstay_api::wire::decode_stored;
 use mainstay_base::limits::ROW_SIZE_MAX;
@@ -221,7 +221,11 @@ impl Shard {
     ///
     /// # Errors
     /// If the store fails, or this replica has diverged from the others. Then nothing was written, and the replica must stop.
-    pub fn apply(&self, entries: &[(u64, Bytes)], mark: Bytes) -> Result<Vec<EntryOutcome>, StorageError> {
+    pub fn apply(
+        &self,
+        entries: &[(u64, Bytes)],
+        mark: Bytes,
+    ) -> Result<Vec<EntryOutcome>, StorageError> {
         self.apply_first(entries, usize::MAX, &|_| mark.clone())
     }
 
@@ -263,9 +267,16 @@ impl Shard {
                 measure!("rows of an entry", pass.overlay.bytes.get() - before);
             }
             measure!("rows of a batch", pass.overlay.bytes.get());
-            let Pass { mut overlay, now_ns, .. } = pass;
+            let Pass {
+                mut overlay,
+                now_ns,
+                ..
+            } = pass;
             debug_assert!(now_ns >= self.now()?, "the shard's time never goes back");
-            overlay.put(self.keys.now(), Bytes::copy_from_slice(&now_ns.to_be_bytes()));
+            overlay.put(
+                self.keys.now(),
+                Bytes::copy_from_slice(&now_ns.to_be_bytes()),
+            );
             overlay.put(self.keys.applied(), mark_after(applied.len()));
             self.write_tracked(overlay.into_batch())?;
             return Ok(applied);
@@ -298,7 +309,9 @@ impl Shard {
             Ok(entry) => entry,
             Err(error) => {
                 let reason = format!("the entry does not decode: {error}");
-                return self.discard(pass, log_index, Entry::default(), Some(&reason)).map(Ok);
+                return self
+                    .discard(pass, log_index, Entry::default(), Some(&reason))
+                    .map(Ok);
             }
         };
         pass.now_ns = pass.now_ns.max(entry.now_ns);
@@ -307,7 +320,10 @@ impl Shard {
         }
         let raised = level::raise(&mut pass.overlay, &mut pass.level, self.newest, &entry)?;
         sometimes!(raised.is_some(), "shard: feature level raised");
-        let entry = Entry { version: pass.level, ..entry };
+        let entry = Entry {
+            version: pass.level,
+            ..entry
+        };
         let mut done = match op_of(&entry) {
             Some(Op::ConfirmDiscards(verdict)) if pass.isolates() => {
                 sometimes!("isolation: discards confirmed");
@@ -318,7 +334,8 @@ impl Shard {
             }
             _ => isolation::guard(pass, |pass| self.apply_entry(pass, log_index, entry))?,
         };
-        done.iter_mut().for_each(|done| done.effects.extend(raised.clone()));
+        done.iter_mut()
+            .for_each(|done| done.effects.extend(raised.clone()));
         Ok(done)
     }
 
@@ -328,7 +345,10 @@ impl Shard {
         log_index: u64,
         entry: Entry,
     ) -> Result<EntryOutcome, StorageError> {
-        assert!(entry.version <= self.newest, "an entry of a level that is not known here stops the replica");
+        assert!(
+            entry.version <= self.newest,
+            "an entry of a level that is not known here stops the replica"
+        );
         let (now_ns, isolates) = (pass.now_ns, pass.isolates());
         let context = Context {
             now: Timestamp::from_nanos(now_ns),
@@ -340,20 +360,31 @@ impl Shard {
         // A command comes with `force` because it was discarded without.
         let is_forced = isolates && entry.command.as_ref().is_some_and(|command| command.force);
         let recalled = outcomes::recall(&pass.overlay, &entry)?;
-        if let Some(reply) = recalled.filter(|reply| !(is_forced && matches!(reply, Err(Error::Discarded)))) {
+        if let Some(reply) =
+            recalled.filter(|reply| !(is_forced && matches!(reply, Err(Error::Discarded))))
+        {
             sometimes!("shard: recorded outcome returned for a duplicate command");
-            return Ok(EntryOutcome { reply, effects: Vec::new() });
+            return Ok(EntryOutcome {
+                reply,
+                effects: Vec::new(),
+            });
         }
         outcomes::forget(&mut pass.overlay, log_index, now_ns)?;
         let mut command = entry.command.unwrap_or_default();
         // Not remembered: a retry may come after the fence is lifted.
         if let Err(refusal) = fence::ensure_not_fenced(&pass.fence, command.op.as_ref()) {
-            return Ok(EntryOutcome { reply: Err(refusal), effects: Vec::new() });
+            return Ok(EntryOutcome {
+                reply: Err(refusal),
+                effects: Vec::new(),
+            });
         }
         // Not remembered: the shard that serves the entity answers.
         let Admission::But(left_out) = pass.serving.admit(&mut command) else {
             sometimes!("shard: command for a slot that has moved");
-            return Ok(EntryOutcome { reply: Err(Error::Moved), effects: Vec::new() });
+            return Ok(EntryOutcome {
+                reply: Err(Error::Moved),
+                effects: Vec::new(),
+            });
         };
         self.commands.add(&command);
         let mut effects = Vec::new();
@@ -362,11 +393,19 @@ impl Shard {
             Ok(deferred) => deferred,
             Err(refusal) => {
                 sometimes!("isolation: command refused for a workflow on hold");
-                return Ok(EntryOutcome { reply: Err(refusal), effects });
+                return Ok(EntryOutcome {
+                    reply: Err(refusal),
+                    effects,
+                });
             }
         };
-        let Pass { overlay, serving, .. } = pass;
-        debug_assert!(concerns(serving, &command), "an entity of another shard's slot would be changed");
+        let Pass {
+            overlay, serving, ..
+        } = pass;
+        debug_assert!(
+            concerns(serving, &command),
+            "an entity of another shard's slot would be changed"
+        );
         let spec = OpSpec::of(command.op.as_ref());
         // The engine also refuses every operation that the level does not have.
         let mut reply = if spec.executor == Executor::Shard && spec.level <= entry.version {
@@ -384,7 +423,9 @@ impl Shard {
             reply = Err(refusal);
         }
         debug_assert!(
-            effects.iter().all(|effect| has_row(overlay, effect, &effects)),
+            effects
+                .iter()
+                .all(|effect| has_row(overlay, effect, &effects)),
             "a new leader, who has only the rows, would not carry it out"
         );
         leave_gaps(&mut reply, &deferred, &isolation::DEFERRED);
@@ -437,7 +478,9 @@ fn check_size(change: &Change) -> Result<(), StorageError> {
             let (table, size) = (row.table, value.len());
             Err(corrupt(
                 "apply",
-                format!("a row of table {table:?} would have {size} bytes, and the limit is {ROW_SIZE_MAX}"),
+                format!(
+                    "a row of table {table:?} would have {size} bytes, and the limit is {ROW_SIZE_MAX}"
+                ),
             ))
         }
         _ => Ok(()),
@@ -446,7 +489,8 @@ fn check_size(change: &Change) -> Result<(), StorageError> {
 
 /// Whether a command is for an entity that the shard serves, or for none.
 fn concerns(serving: &ServedSlots, command: &Command) -> bool {
-    command.workflow_id.is_empty() || serving.serves(Slot::of(&command.namespace_id, &command.workflow_id).get())
+    command.workflow_id.is_empty()
+        || serving.serves(Slot::of(&command.namespace_id, &command.workflow_id).get())
 }
 
 /// Whether a change of a run's rows is one of an entity that the shard serves.
@@ -464,7 +508,9 @@ fn has_row(overlay: &Overlay<'_>, effect: &Effect, all: &[Effect]) -> bool {
     let keys = overlay.keys;
     let key = match effect {
         Effect::TaskAdded(row) => keys.task(row),
-        Effect::MessageAdded { id, .. } if !all.contains(&Effect::MessageRemoved(*id)) => keys.message(*id),
+        Effect::MessageAdded { id, .. } if !all.contains(&Effect::MessageRemoved(*id)) => {
+            keys.message(*id)
+        }
         Effect::NamespacePut(record) => keys.namespace(&record.id),
         Effect::KeyPut(key) => keys.access_key(&key.id),
         Effect::DeploymentPut(record) => keys.deployment(&record.namespace_id, &record.name),
@@ -487,9 +533,13 @@ fn apply_in_engine(
         // The engine refuses it, unless it repeats a start that has happened or the limit is gone.
         start.permit = None;
     }
-    let outcome = engine::apply(context, overlay, command).map_err(|fault| corrupt("apply", fault))?;
+    let outcome =
+        engine::apply(context, overlay, command).map_err(|fault| corrupt("apply", fault))?;
     for change in outcome.changes {
-        debug_assert!(is_served(serving, &change), "a row of another shard's slot would be written");
+        debug_assert!(
+            is_served(serving, &change),
+            "a row of another shard's slot would be written"
+        );
         if context.version >= features::FAULT_ISOLATION {
             check_size(&change)?;
         }
@@ -507,8 +557,14 @@ fn apply_in_engine(
         effects.extend(deployments::remove_all(overlay, &removed.namespace_id)?);
         permits::remove_fences(overlay, &removed.namespace_id, [])?;
         if context.version >= features::QUEUE_CONFIGS_END_WITH_NAMESPACES {
-            let entity = EntityKey { namespace_id: removed.namespace_id.clone(), workflow_id: String::new() };
-            let configs = isolation::rows_below(overlay, &overlay.keys.rows(&entity, Table::TaskQueueConfig, None))?;
+            let entity = EntityKey {
+                namespace_id: removed.namespace_id.clone(),
+                workflow_id: String::new(),
+            };
+            let configs = isolation::rows_below(
+                overlay,
+                &overlay.keys.rows(&entity, Table::TaskQueueConfig, None),
+            )?;
             configs.into_iter().for_each(|(key, _)| overlay.delete(key));
         }
     }
@@ -520,20 +576,26 @@ fn effect(change: Change) -> Option<Effect> {
         Change::AddTask(row) => Some(Effect::TaskAdded(row)),
         Change::RemoveTask(row) => Some(Effect::TaskRemoved(row)),
         Change::AddTimer(row) => Some(Effect::TimerAdded(row.due_ns)),
-        Change::Put { entity, row, .. } if row.table == Table::Run => {
-            row.run.map(|run| Effect::RunChanged(EntityKey::clone(&entity), run))
-        }
-        Change::Delete { entity, row } if row.table == Table::Run => {
-            row.run.map(|run| Effect::RunDeleted(EntityKey::clone(&entity), run))
-        }
+        Change::Put { entity, row, .. } if row.table == Table::Run => row
+            .run
+            .map(|run| Effect::RunChanged(EntityKey::clone(&entity), run)),
+        Change::Delete { entity, row } if row.table == Table::Run => row
+            .run
+            .map(|run| Effect::RunDeleted(EntityKey::clone(&entity), run)),
         Change::Put { entity, row, .. } | Change::Delete { entity, row }
-            if matches!(row.table, Table::StandaloneOperation | Table::StandaloneActivity) =>
+            if matches!(
+                row.table,
+                Table::StandaloneOperation | Table::StandaloneActivity
+            ) =>
         {
-            Some(Effect::RunChanged(EntityKey::clone(&entity), RunId::from_bytes(row.id.try_into().ok()?)))
+            Some(Effect::RunChanged(
+                EntityKey::clone(&entity),
+                RunId::from_bytes(row.id.try_into().ok()?),
+            ))
         }
-        Change::Put { entity, row, value } if row.table == Table::TaskQueueConfig => {
-            Some(Effect::TaskQueueConfigured(entity.namespace_id.clone(), row.id, value))
-        }
+        Change::Put { entity, row, value } if row.table == Table::TaskQueueConfig => Some(
+            Effect::TaskQueueConfigured(entity.namespace_id.clone(), row.id, value),
+        ),
         Change::PutMessage(message) => {
             let slot = Slot::of(&message.namespace_id, &message.workflow_id).get();
             index::message_id(&message).map(|id| Effect::MessageAdded { id, slot })
@@ -542,7 +604,10 @@ fn effect(change: Change) -> Option<Effect> {
         Change::PutVisibility(row) => match ListSpace::of(&row) {
             ListSpace::Batches => Some(Effect::BatchChanged),
             ListSpace::Closed => Some(Effect::RunClosed(row)),
-            ListSpace::Open | ListSpace::Schedules | ListSpace::NexusOperations | ListSpace::Activities => None,
+            ListSpace::Open
+            | ListSpace::Schedules
+            | ListSpace::NexusOperations
+            | ListSpace::Activities => None,
         },
         Change::RemoveNamespace(id) => Some(Effect::NamespaceRemoved(id)),
         Change::PutNamespace(record) => Some(Effect::NamespacePut(Box::new(record))),
@@ -567,25 +632,58 @@ mod tests {
     use prost::Message;
 
     fn entry(now_ns: i64, seed: u64, workflow_id: &str, op: Op) -> Bytes {
-        let command =
-            Command { namespace_id: "n".into(), workflow_id: workflow_id.into(), op: Some(op), ..Command::default() };
-        let entry = Entry { now_ns, seed_low: seed, version: 1, command: Some(command), ..Entry::default() };
+        let command = Command {
+            namespace_id: "n".into(),
+            workflow_id: workflow_id.into(),
+            op: Some(op),
+            ..Command::default()
+        };
+        let entry = Entry {
+            now_ns,
+            seed_low: seed,
+            version: 1,
+            command: Some(command),
+            ..Entry::default()
+        };
         entry.encode_to_vec().into()
     }
 
     fn log() -> Vec<(u64, Bytes)> {
-        let namespace = NamespaceRecord { id: "n".into(), name: "default".into(), revision: 1, ..Default::default() };
-        let mut log = vec![(1, entry(10, 0, "", Op::PutNamespace(PutNamespace { namespace: Some(namespace) })))];
+        let namespace = NamespaceRecord {
+            id: "n".into(),
+            name: "default".into(),
+            revision: 1,
+            ..Default::default()
+        };
+        let mut log = vec![(
+            1,
+            entry(
+                10,
+                0,
+                "",
+                Op::PutNamespace(PutNamespace {
+                    namespace: Some(namespace),
+                }),
+            ),
+        )];
         for index in 2..20u64 {
             let request = StartWorkflowExecutionRequest {
                 workflow_id: format!("w{}", index % 12),
                 workflow_type: Some(WorkflowType { name: "t".into() }),
-                task_queue: Some(TaskQueue { name: "q".into(), ..TaskQueue::default() }),
+                task_queue: Some(TaskQueue {
+                    name: "q".into(),
+                    ..TaskQueue::default()
+                }),
                 request_id: format!("r{index}"),
                 ..StartWorkflowExecutionRequest::default()
             };
-            let op = Op::StartWorkflow(StartWorkflow { request: Some(request.clone()) });
-            log.push((index, entry(100 - index as i64, index, &request.workflow_id, op)));
+            let op = Op::StartWorkflow(StartWorkflow {
+                request: Some(request.clone()),
+            });
+            log.push((
+                index,
+                entry(100 - index as i64, index, &request.workflow_id, op),
+            ));
         }
         log
     }
@@ -597,7 +695,9 @@ mod tests {
             .map(|size| {
                 let shard = Shard::new(2, Arc::new(MemoryState::default()));
                 for batch in log().chunks(size) {
-                    let replies = shard.apply(batch, Bytes::from_static(b"mark")).expect("applies");
+                    let replies = shard
+                        .apply(batch, Bytes::from_static(b"mark"))
+                        .expect("applies");
                     assert_eq!(replies.len(), batch.len());
                 }
                 assert_eq!(shard.now().expect("reads"), 98, "time does not run back");
@@ -616,17 +716,41 @@ mod tests {
             Command::decode(&encoded[..]).ok()?.op
         };
         let refusal = |op: &Op, version| {
-            let command = Some(Command { op: Some(op.clone()), ..Command::default() });
-            let entry = Entry { now_ns: 1, version, command, ..Entry::default() }.encode_to_vec().into();
-            let applied = Shard::new(0, Arc::new(MemoryState::default())).apply(&[(1, entry)], Bytes::new());
-            applied.expect("applies").remove(0).reply.err().map(|error| error.to_string()).unwrap_or_default()
+            let command = Some(Command {
+                op: Some(op.clone()),
+                ..Command::default()
+            });
+            let entry = Entry {
+                now_ns: 1,
+                version,
+                command,
+                ..Entry::default()
+            }
+            .encode_to_vec()
+            .into();
+            let applied =
+                Shard::new(0, Arc::new(MemoryState::default())).apply(&[(1, entry)], Bytes::new());
+            applied
+                .expect("applies")
+                .remove(0)
+                .reply
+                .err()
+                .map(|error| error.to_string())
+                .unwrap_or_default()
         };
         let ops: Vec<Op> = (1..2_000).filter_map(empty_op).collect();
         assert!(ops.len() >= 68, "{}", ops.len());
         for op in ops {
-            assert!(!refusal(&op, features::NEWEST).contains("no handler"), "{op:?}");
+            assert!(
+                !refusal(&op, features::NEWEST).contains("no handler"),
+                "{op:?}"
+            );
             for level in features::FIRST..OpSpec::of(Some(&op)).level {
-                assert_eq!(refusal(&op, level), "this command is of a newer version", "{op:?}");
+                assert_eq!(
+                    refusal(&op, level),
+                    "this command is of a newer version",
+                    "{op:?}"
+                );
             }
         }
     }
@@ -634,16 +758,29 @@ mod tests {
     #[test]
     fn a_start_is_listed_and_dispatchable() {
         let shard = Shard::new(2, Arc::new(MemoryState::default()));
-        let applied = shard.apply(&log(), Bytes::from_static(b"mark")).expect("applies");
+        let applied = shard
+            .apply(&log(), Bytes::from_static(b"mark"))
+            .expect("applies");
         assert!(applied[1].reply.is_ok());
-        assert!(applied[1].effects.iter().any(|effect| matches!(effect, Effect::TaskAdded(_))));
-        assert!(matches!(applied[13].reply, Err(Error::AlreadyStarted { .. })), "{:?}", applied[13].reply);
+        assert!(
+            applied[1]
+                .effects
+                .iter()
+                .any(|effect| matches!(effect, Effect::TaskAdded(_)))
+        );
+        assert!(
+            matches!(applied[13].reply, Err(Error::AlreadyStarted { .. })),
+            "{:?}",
+            applied[13].reply
+        );
         let mut listed = 0;
         let mut count = |_| {
             listed += 1;
             true
         };
-        shard.list("n", crate::ListSpace::Open, None, &mut count).expect("lists");
+        shard
+            .list("n", crate::ListSpace::Open, None, &mut count)
+            .expect("lists");
         assert_eq!(listed, 12);
         let mut tasks = 0;
         shard

@@ -30,15 +30,25 @@ impl Shard {
     /// If they are no slots.
     pub fn track_changes(&self, slots: (u32, u32)) -> Result<ChangeTracker<'_>, StorageError> {
         let sections = Slots::of(slots.0, slots.1)?.sections().into();
-        let earlier = lock(&self.changed).replace(ChangedKeys { sections, keys: BTreeSet::new(), bytes: 0 });
-        debug_assert!(earlier.is_none(), "two trackers would take each other's keys");
+        let earlier = lock(&self.changed).replace(ChangedKeys {
+            sections,
+            keys: BTreeSet::new(),
+            bytes: 0,
+        });
+        debug_assert!(
+            earlier.is_none(),
+            "two trackers would take each other's keys"
+        );
         Ok(ChangeTracker(self))
     }
 
     /// Writes under the tracker's lock, so that whoever takes a key reads its new value.
     pub(crate) fn write_tracked(&self, batch: StateBatch) -> Result<(), StorageError> {
         let mut changed = lock(&self.changed);
-        if changed.as_mut().is_some_and(|changed| !changed.add(&batch, self.keys.number().len())) {
+        if changed
+            .as_mut()
+            .is_some_and(|changed| !changed.add(&batch, self.keys.number().len()))
+        {
             sometimes!("split: too many changed keys");
             *changed = None;
         }
@@ -50,9 +60,13 @@ impl ChangedKeys {
     /// False if the batch cannot be tracked.
     fn add(&mut self, batch: &StateBatch, prefix: usize) -> bool {
         batch.ops().iter().all(|op| {
-            let (StateOp::Put(key, _) | StateOp::Delete(key)) = op else { return false };
+            let (StateOp::Put(key, _) | StateOp::Delete(key)) = op else {
+                return false;
+            };
             let key = key.get(prefix..).unwrap_or_default();
-            if self.sections.iter().any(|section| section.contains(key)) && self.keys.insert(key.to_vec()) {
+            if self.sections.iter().any(|section| section.contains(key))
+                && self.keys.insert(key.to_vec())
+            {
                 self.bytes += key.len() + KEY_OVERHEAD;
             }
             self.bytes <= BYTES_MAX.get()
@@ -64,7 +78,9 @@ impl ChangeTracker<'_> {
     /// Whether the keys should be taken now.
     #[must_use]
     pub fn is_filling(&self) -> bool {
-        lock(&self.0.changed).as_ref().is_none_or(|changed| changed.bytes > BYTES_MAX.get() / 16)
+        lock(&self.0.changed)
+            .as_ref()
+            .is_none_or(|changed| changed.bytes > BYTES_MAX.get() / 16)
     }
 
     /// The keys that were written since the last call. None once there were too many.

@@ -49,7 +49,10 @@ impl Shard {
     /// The lists as they are now.
     #[must_use]
     pub fn lists(&self) -> Lists<'_> {
-        Lists { keys: self.keys(), view: self.store().view() }
+        Lists {
+            keys: self.keys(),
+            view: self.store().view(),
+        }
     }
 }
 
@@ -66,7 +69,11 @@ impl Lists<'_> {
     ///
     /// # Errors
     /// If the store fails or holds bytes that do not decode.
-    pub fn counts(&self, namespace_id: &str, moved: std::ops::Range<u32>) -> Result<BTreeMap<i32, i64>, StorageError> {
+    pub fn counts(
+        &self,
+        namespace_id: &str,
+        moved: std::ops::Range<u32>,
+    ) -> Result<BTreeMap<i32, i64>, StorageError> {
         listed::counts(self.keys, self.view.as_ref(), namespace_id, moved)
     }
 
@@ -97,17 +104,33 @@ impl Lists<'_> {
         section: &Section<'_>,
         position: Option<&ListPosition>,
     ) -> Result<Cursor<'a>, StorageError> {
-        let Section { namespace_id, space, .. } = *section;
+        let Section {
+            namespace_id,
+            space,
+            ..
+        } = *section;
         let namespace_id = namespace_id.to_string();
-        let mut cursor = Cursor { lists: self, namespace_id, space, streams: Vec::new(), last: None };
+        let mut cursor = Cursor {
+            lists: self,
+            namespace_id,
+            space,
+            streams: Vec::new(),
+            last: None,
+        };
         cursor.streams = match section.access {
             Access::Scan => {
-                vec![self.stream(self.keys.list_space(section.namespace_id, section.space), section, position)]
+                vec![self.stream(
+                    self.keys.list_space(section.namespace_id, section.space),
+                    section,
+                    position,
+                )]
             }
             Access::Points(points) => {
                 let stream = |point: &Point| match point {
                     Point::Posting(posting) => {
-                        let prefix = self.keys.postings(section.namespace_id, section.space, posting);
+                        let prefix =
+                            self.keys
+                                .postings(section.namespace_id, section.space, posting);
                         Ok(self.stream(prefix, section, position))
                     }
                     Point::Workflow(_) | Point::Run(_) => {
@@ -133,15 +156,20 @@ impl Lists<'_> {
             }
             Access::Points(points) => {
                 let range = |point: &Point| match point {
-                    Point::Posting(posting) => {
-                        self.cut(self.keys.postings(section.namespace_id, section.space, posting), section.span)
-                    }
+                    Point::Posting(posting) => self.cut(
+                        self.keys
+                            .postings(section.namespace_id, section.space, posting),
+                        section.span,
+                    ),
                     _ => self.point_range(section, point),
                 };
                 points.iter().map(range).collect()
             }
             Access::Range(Range::Postings(from, to)) => {
-                let key = |posting: &[u8]| self.keys.postings(section.namespace_id, section.space, posting);
+                let key = |posting: &[u8]| {
+                    self.keys
+                        .postings(section.namespace_id, section.space, posting)
+                };
                 vec![(key(from), after(&key(to)))]
             }
             Access::Range(Range::WorkflowIds(prefix)) => {
@@ -153,7 +181,10 @@ impl Lists<'_> {
 
     fn point_range(&self, section: &Section<'_>, point: &Point) -> (Vec<u8>, Vec<u8>) {
         let from = match point {
-            Point::Posting(posting) => self.keys.postings(section.namespace_id, section.space, posting),
+            Point::Posting(posting) => {
+                self.keys
+                    .postings(section.namespace_id, section.space, posting)
+            }
             Point::Workflow(id) => self.keys.listed_by_workflow(section.namespace_id, id),
             Point::Run(run_id) => self.keys.listed(section.namespace_id, run_id),
         };
@@ -167,27 +198,53 @@ impl Lists<'_> {
         (from, after(&Keys::listed_at(prefix, span.from_ns)))
     }
 
-    fn stream(&self, prefix: Vec<u8>, section: &Section<'_>, position: Option<&ListPosition>) -> Stream {
+    fn stream(
+        &self,
+        prefix: Vec<u8>,
+        section: &Section<'_>,
+        position: Option<&ListPosition>,
+    ) -> Stream {
         let (mut from, to) = self.cut(prefix.clone(), section.span);
-        debug_assert!(from.starts_with(&prefix), "rows of another list would be shown");
+        debug_assert!(
+            from.starts_with(&prefix),
+            "rows of another list would be shown"
+        );
         if let Some(at) = position {
             let behind = match section.access {
-                Access::Scan => after(&self.keys.list(section.namespace_id, section.space, at.time_ns, &at.run_id)),
+                Access::Scan => after(&self.keys.list(
+                    section.namespace_id,
+                    section.space,
+                    at.time_ns,
+                    &at.run_id,
+                )),
                 _ => after(&self.keys.posting(&prefix, at.time_ns, &at.run_id)),
             };
             from = from.max(behind);
         }
-        Stream { from, to, has_rows: *section.access == Access::Scan, count: READ_FIRST.get(), buffer: VecDeque::new() }
+        Stream {
+            from,
+            to,
+            has_rows: *section.access == Access::Scan,
+            count: READ_FIRST.get(),
+            buffer: VecDeque::new(),
+        }
     }
 
     /// What a range holds of a list, sorted as the list is.
-    fn sorted_all(&self, section: &Section<'_>, position: Option<&ListPosition>) -> Result<Stream, StorageError> {
+    fn sorted_all(
+        &self,
+        section: &Section<'_>,
+        position: Option<&ListPosition>,
+    ) -> Result<Stream, StorageError> {
         let mut all = Stream::default();
         for range in self.ranges(section) {
-            all.buffer.extend(self.sorted(range, section, position)?.buffer);
+            all.buffer
+                .extend(self.sorted(range, section, position)?.buffer);
         }
         sometimes!(all.buffer.len() > 1, "lists: range of an index sorted");
-        all.buffer.make_contiguous().sort_by(|a, b| a.place.cmp(&b.place));
+        all.buffer
+            .make_contiguous()
+            .sort_by(|a, b| a.place.cmp(&b.place));
         Ok(all)
     }
 
@@ -208,7 +265,8 @@ impl Lists<'_> {
             } else if value.is_empty() {
                 read_posting(key)
             } else {
-                self.keys.read_place(section.namespace_id, section.space, value)
+                self.keys
+                    .read_place(section.namespace_id, section.space, value)
             };
             match place {
                 Some((time_ns, run_id)) => drop(places.insert((Reverse(time_ns), run_id))),
@@ -222,18 +280,33 @@ impl Lists<'_> {
         }
         for run in runs.into_iter().flatten() {
             let run = String::from_utf8(run).map_err(|e| corrupt("a listed run", e))?;
-            let Some(place) = self.view.get(&self.keys.listed(section.namespace_id, &run))? else { continue };
-            if let Some((time_ns, run_id)) = self.keys.read_place(section.namespace_id, section.space, &place) {
+            let Some(place) = self
+                .view
+                .get(&self.keys.listed(section.namespace_id, &run))?
+            else {
+                continue;
+            };
+            if let Some((time_ns, run_id)) =
+                self.keys
+                    .read_place(section.namespace_id, section.space, &place)
+            {
                 places.insert((Reverse(time_ns), run_id));
             }
         }
         let Span { from_ns, to_ns } = section.span;
         places.retain(|(Reverse(time_ns), run_id)| {
-            let is_behind = |at: &ListPosition| (Reverse(*time_ns), run_id) > (Reverse(at.time_ns), &at.run_id);
+            let is_behind =
+                |at: &ListPosition| (Reverse(*time_ns), run_id) > (Reverse(at.time_ns), &at.run_id);
             (from_ns..=to_ns).contains(time_ns) && position.is_none_or(is_behind)
         });
-        let buffer = places.into_iter().map(|place| Entry { place, row: None }).collect();
-        Ok(Stream { buffer, ..Stream::default() })
+        let buffer = places
+            .into_iter()
+            .map(|place| Entry { place, row: None })
+            .collect();
+        Ok(Stream {
+            buffer,
+            ..Stream::default()
+        })
     }
 }
 
@@ -264,16 +337,31 @@ impl Stream {
         let begun = self.from.clone();
         let mut failed = None;
         let (mut last, mut bytes) = (None, 0);
-        let Self { from, to, has_rows, count, buffer } = self;
+        let Self {
+            from,
+            to,
+            has_rows,
+            count,
+            buffer,
+        } = self;
         view.scan(from, to, &mut |key, value| {
             let entry = if *has_rows {
-                VisibilityRecord::decode(value).map_err(|e| corrupt("a list row", e)).map(|row| {
-                    let ListPosition { time_ns, run_id } = ListPosition::of(&row);
-                    Entry { place: (Reverse(time_ns), run_id), row: Some(row) }
-                })
+                VisibilityRecord::decode(value)
+                    .map_err(|e| corrupt("a list row", e))
+                    .map(|row| {
+                        let ListPosition { time_ns, run_id } = ListPosition::of(&row);
+                        Entry {
+                            place: (Reverse(time_ns), run_id),
+                            row: Some(row),
+                        }
+                    })
             } else {
-                let place = read_posting(key).ok_or_else(|| corrupt("an index", "a posting does not decode"));
-                place.map(|(time_ns, run_id)| Entry { place: (Reverse(time_ns), run_id), row: None })
+                let place = read_posting(key)
+                    .ok_or_else(|| corrupt("an index", "a posting does not decode"));
+                place.map(|(time_ns, run_id)| Entry {
+                    place: (Reverse(time_ns), run_id),
+                    row: None,
+                })
             };
             match entry {
                 Ok(entry) => buffer.push_back(entry),
@@ -292,7 +380,10 @@ impl Stream {
             _ => to.clone(),
         };
         *count = (*count * 2).min(READ_MAX.get());
-        debug_assert!(*from > begun, "a stream that does not move on would be read for ever");
+        debug_assert!(
+            *from > begun,
+            "a stream that does not move on would be read for ever"
+        );
         Ok(())
     }
 }
@@ -310,7 +401,11 @@ impl Cursor<'_> {
     /// Where the next row is.
     #[must_use]
     pub fn peek(&self) -> Option<&ListPlace> {
-        self.streams.iter().filter_map(|stream| stream.buffer.front()).map(|entry| &entry.place).min()
+        self.streams
+            .iter()
+            .filter_map(|stream| stream.buffer.front())
+            .map(|entry| &entry.place)
+            .min()
     }
 
     /// Takes the next row; none if it was met before, since several values led to it.
@@ -319,9 +414,16 @@ impl Cursor<'_> {
     /// If the store fails or holds bytes that do not decode.
     pub fn take(&mut self) -> Result<Option<VisibilityRecord>, StorageError> {
         let with_place = |stream: &Stream| stream.buffer.front().map(|entry| entry.place.clone());
-        let next = self.streams.iter_mut().filter(|stream| !stream.buffer.is_empty());
-        let Some(stream) = next.min_by_key(|stream| with_place(stream)) else { return Ok(None) };
-        let Some(Entry { place, row }) = stream.buffer.pop_front() else { return Ok(None) };
+        let next = self
+            .streams
+            .iter_mut()
+            .filter(|stream| !stream.buffer.is_empty());
+        let Some(stream) = next.min_by_key(|stream| with_place(stream)) else {
+            return Ok(None);
+        };
+        let Some(Entry { place, row }) = stream.buffer.pop_front() else {
+            return Ok(None);
+        };
         stream.fill(self.lists.view.as_ref())?;
         if self.last.as_ref() == Some(&place) {
             return Ok(None);
@@ -331,8 +433,17 @@ impl Cursor<'_> {
             return Ok(row);
         }
         let (Reverse(time_ns), run_id) = place;
-        let key = self.lists.keys.list(&self.namespace_id, self.space, time_ns, &run_id);
-        let value = self.lists.view.get(&key)?.ok_or_else(|| corrupt("an index", "it leads to no row"))?;
-        VisibilityRecord::decode(value).map(Some).map_err(|e| corrupt("a list row", e))
+        let key = self
+            .lists
+            .keys
+            .list(&self.namespace_id, self.space, time_ns, &run_id);
+        let value = self
+            .lists
+            .view
+            .get(&key)?
+            .ok_or_else(|| corrupt("an index", "it leads to no row"))?;
+        VisibilityRecord::decode(value)
+            .map(Some)
+            .map_err(|e| corrupt("a list row", e))
     }
 }

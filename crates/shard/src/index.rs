@@ -1,7 +1,9 @@
 //! The rows that are read across entities: tasks by queue, timers by due time, runs in list order, namespaces.
 
 use bytes::Bytes;
-use mainstay_api::record::{EntityMessage, ListSpace as Space, TaskRow, TimerRow, VisibilityRecord};
+use mainstay_api::record::{
+    EntityMessage, ListSpace as Space, TaskRow, TimerRow, VisibilityRecord,
+};
 use mainstay_api::wire::NamedMessage;
 use mainstay_engine::{Change, MessageId};
 use mainstay_storage::StorageError;
@@ -44,8 +46,15 @@ impl ListPosition {
     /// Of a row.
     #[must_use]
     pub fn of(row: &VisibilityRecord) -> Self {
-        let time_ns = if ListSpace::of(row) == ListSpace::Closed { row.close_ns } else { row.start_ns };
-        Self { time_ns, run_id: row.run_id.clone() }
+        let time_ns = if ListSpace::of(row) == ListSpace::Closed {
+            row.close_ns
+        } else {
+            row.start_ns
+        };
+        Self {
+            time_ns,
+            run_id: row.run_id.clone(),
+        }
     }
 }
 
@@ -53,7 +62,9 @@ impl ListPosition {
 pub(crate) fn write(overlay: &mut Overlay<'_>, change: &Change) -> Result<(), StorageError> {
     let keys = overlay.keys;
     match change {
-        Change::Put { entity, row, value } => overlay.put(overlay.row_key(entity, row), value.clone()),
+        Change::Put { entity, row, value } => {
+            overlay.put(overlay.row_key(entity, row), value.clone())
+        }
         Change::Delete { entity, row } => overlay.delete(overlay.row_key(entity, row)),
         Change::AddTask(row) => overlay.put(keys.task(row), row.encode_to_vec().into()),
         Change::RemoveTask(row) => overlay.delete(keys.task(row)),
@@ -63,13 +74,18 @@ pub(crate) fn write(overlay: &mut Overlay<'_>, change: &Change) -> Result<(), St
         Change::RemoveVisibility(row) => listed::remove(overlay, row)?,
         Change::PutNamespace(record) => overlay.put_namespace(record),
         Change::PutMessage(message) => {
-            debug_assert!(message_id(message).is_some(), "a message of no slot would be lost");
+            debug_assert!(
+                message_id(message).is_some(),
+                "a message of no slot would be lost"
+            );
             if let Some(id) = message_id(message) {
                 overlay.put(keys.message(id), message.encode_to_vec().into());
             }
         }
         Change::RemoveMessage(id) => overlay.delete(keys.message(*id)),
-        Change::PutOutcome(id, outcome) => overlay.put(keys.message_outcome(*id), outcome.encode_to_vec().into()),
+        Change::PutOutcome(id, outcome) => {
+            overlay.put(keys.message_outcome(*id), outcome.encode_to_vec().into())
+        }
         Change::RaiseLowWaterMark(lowest) => raise_low_water_mark(overlay, *lowest)?,
         Change::RemoveNamespace(id) => overlay.remove_namespace(id),
     }
@@ -79,16 +95,24 @@ pub(crate) fn write(overlay: &mut Overlay<'_>, change: &Change) -> Result<(), St
 /// The id of a message; none for a slot that does not exist, which no engine sends from.
 pub(crate) fn message_id(message: &EntityMessage) -> Option<MessageId> {
     let source_slot = u16::try_from(message.source_slot).ok()?;
-    Some(MessageId { source_slot, sequence: message.sequence })
+    Some(MessageId {
+        source_slot,
+        sequence: message.sequence,
+    })
 }
 
 /// Sets a low-water mark and forgets the outcomes of what is settled.
 fn raise_low_water_mark(overlay: &mut Overlay<'_>, lowest: MessageId) -> Result<(), StorageError> {
     let keys = overlay.keys;
-    overlay
-        .put(keys.message_low_water_mark(lowest.source_slot), Bytes::copy_from_slice(&lowest.sequence.to_be_bytes()));
+    overlay.put(
+        keys.message_low_water_mark(lowest.source_slot),
+        Bytes::copy_from_slice(&lowest.sequence.to_be_bytes()),
+    );
     let mut settled = Vec::new();
-    let from = keys.message_outcome(MessageId { sequence: 0, ..lowest });
+    let from = keys.message_outcome(MessageId {
+        sequence: 0,
+        ..lowest
+    });
     overlay.visit(&from, &keys.message_outcome(lowest), &mut |key, _| {
         settled.push(key.to_vec());
         true
@@ -147,22 +171,37 @@ impl Shard {
     /// # Errors
     /// If the store fails or holds bytes that do not decode.
     pub fn task(&self, key: &TaskRow) -> Result<Option<TaskRow>, StorageError> {
-        self.store().get(&self.keys().task(key))?.map(|bytes| decode("a task row", &bytes)).transpose()
+        self.store()
+            .get(&self.keys().task(key))?
+            .map(|bytes| decode("a task row", &bytes))
+            .transpose()
     }
 
     /// Visits the timer rows due at `from_ns` or later, earliest first, until `visit` answers false.
     ///
     /// # Errors
     /// If the store fails or holds bytes that do not decode.
-    pub fn timers_from(&self, from_ns: i64, visit: &mut dyn FnMut(TimerRow) -> bool) -> Result<(), StorageError> {
-        self.records("a timer row", &self.keys().timers_from(from_ns), &after(&self.keys().timers()), visit)
+    pub fn timers_from(
+        &self,
+        from_ns: i64,
+        visit: &mut dyn FnMut(TimerRow) -> bool,
+    ) -> Result<(), StorageError> {
+        self.records(
+            "a timer row",
+            &self.keys().timers_from(from_ns),
+            &after(&self.keys().timers()),
+            visit,
+        )
     }
 
     /// Visits every message of the outbox, by source slot and sequence, until `visit` answers false.
     ///
     /// # Errors
     /// If the store fails or holds bytes that do not decode.
-    pub fn messages(&self, visit: &mut dyn FnMut(EntityMessage) -> bool) -> Result<(), StorageError> {
+    pub fn messages(
+        &self,
+        visit: &mut dyn FnMut(EntityMessage) -> bool,
+    ) -> Result<(), StorageError> {
         let from = self.keys().outbox();
         self.records("a message", &from, &after(&from), visit)
     }
@@ -190,7 +229,11 @@ impl Shard {
         let prefix = self.keys().list_space(namespace_id, space);
         let from = match position {
             None => prefix.clone(),
-            Some(at) => after(&self.keys().list(namespace_id, space, at.time_ns, &at.run_id)),
+            Some(at) => after(
+                &self
+                    .keys()
+                    .list(namespace_id, space, at.time_ns, &at.run_id),
+            ),
         };
         self.records("a list row", &from, &after(&prefix), visit)
     }
@@ -199,9 +242,21 @@ impl Shard {
     ///
     /// # Errors
     /// If the store fails or holds bytes that do not decode.
-    pub fn list_row(&self, namespace_id: &str, run_id: &str) -> Result<Option<VisibilityRecord>, StorageError> {
-        let Some(key) = self.store().get(&self.keys().listed(namespace_id, run_id))? else { return Ok(None) };
-        self.store().get(&key)?.map(|row| crate::decode("a list row", &row)).transpose()
+    pub fn list_row(
+        &self,
+        namespace_id: &str,
+        run_id: &str,
+    ) -> Result<Option<VisibilityRecord>, StorageError> {
+        let Some(key) = self
+            .store()
+            .get(&self.keys().listed(namespace_id, run_id))?
+        else {
+            return Ok(None);
+        };
+        self.store()
+            .get(&key)?
+            .map(|row| crate::decode("a list row", &row))
+            .transpose()
     }
 
     /// Visits the namespaces that this shard's log knows.
@@ -224,13 +279,14 @@ impl Shard {
         visit: &mut dyn FnMut(M) -> bool,
     ) -> Result<(), StorageError> {
         let mut failed = None;
-        self.store().scan(from, to, &mut |_, value| match decode(what, value) {
-            Ok(record) => visit(record),
-            Err(error) => {
-                failed = Some(error);
-                false
-            }
-        })?;
+        self.store()
+            .scan(from, to, &mut |_, value| match decode(what, value) {
+                Ok(record) => visit(record),
+                Err(error) => {
+                    failed = Some(error);
+                    false
+                }
+            })?;
         failed.map_or(Ok(()), Err)
     }
 }

@@ -63,7 +63,10 @@ const SPACES: [u8; 19] = [
 const _: () = {
     let mut at = 1;
     while at < SPACES.len() {
-        assert!(SPACES[at - 1] < SPACES[at], "rows of two kinds would be mixed in one space");
+        assert!(
+            SPACES[at - 1] < SPACES[at],
+            "rows of two kinds would be mixed in one space"
+        );
         at += 1;
     }
 };
@@ -77,7 +80,10 @@ const POSTING_END: usize = 8 + 16;
 /// Whether the row of a key is looked up by this key, so that it is worth a place in memory. Others are found by scans, or hardly ever read.
 #[must_use]
 pub fn is_looked_up(key: &[u8]) -> bool {
-    !matches!(key.get(4), Some(&(TASK | LISTED_BY_WORKFLOW | OUTCOME | POSTING)))
+    !matches!(
+        key.get(4),
+        Some(&(TASK | LISTED_BY_WORKFLOW | OUTCOME | POSTING))
+    )
 }
 
 /// Builds keys of one shard.
@@ -140,11 +146,18 @@ pub(crate) fn split_posting(key: &[u8]) -> Option<&[u8]> {
 pub(crate) fn read_posting(key: &[u8]) -> Option<(i64, String)> {
     let (_, end) = key.split_at_checked(key.len().checked_sub(POSTING_END)?)?;
     let (time, run) = end.split_first_chunk::<8>()?;
-    Some((read_descending(*time), RunId::from_bytes(<[u8; 16]>::try_from(run).ok()?).to_string()))
+    Some((
+        read_descending(*time),
+        RunId::from_bytes(<[u8; 16]>::try_from(run).ok()?).to_string(),
+    ))
 }
 
 fn by_entity(mut key: Vec<u8>, entity: &EntityKey) -> Vec<u8> {
-    key.extend_from_slice(&Slot::of(&entity.namespace_id, &entity.workflow_id).get().to_be_bytes());
+    key.extend_from_slice(
+        &Slot::of(&entity.namespace_id, &entity.workflow_id)
+            .get()
+            .to_be_bytes(),
+    );
     name(&mut key, entity.namespace_id.as_bytes());
     name(&mut key, entity.workflow_id.as_bytes());
     key
@@ -173,8 +186,14 @@ impl Keys {
 
     /// First key of the shard, and the first after it.
     pub(crate) fn whole(self) -> (Vec<u8>, Vec<u8>) {
-        debug_assert!(self.0 < u32::MAX, "there is a number behind the last shard's");
-        (self.0.to_be_bytes().to_vec(), self.0.saturating_add(1).to_be_bytes().to_vec())
+        debug_assert!(
+            self.0 < u32::MAX,
+            "there is a number behind the last shard's"
+        );
+        (
+            self.0.to_be_bytes().to_vec(),
+            self.0.saturating_add(1).to_be_bytes().to_vec(),
+        )
     }
 
     /// What the log was applied to: written with every batch.
@@ -198,7 +217,10 @@ impl Keys {
     }
 
     pub(crate) fn outcome(self, command_id: &[u8]) -> Vec<u8> {
-        debug_assert!(!command_id.is_empty(), "only a command with an id has an outcome to keep");
+        debug_assert!(
+            !command_id.is_empty(),
+            "only a command with an id has an outcome to keep"
+        );
         let mut key = self.outcomes();
         key.extend_from_slice(command_id);
         key
@@ -356,7 +378,8 @@ impl Keys {
         let mut key = self.rows(entity, row.table, row.run);
         key.extend_from_slice(&row.id);
         debug_assert!(
-            self.read_row(&key).is_some_and(|(of, read)| of == *entity && read == *row),
+            self.read_row(&key)
+                .is_some_and(|(of, read)| of == *entity && read == *row),
             "who looks through all rows would not know whose it is"
         );
         key
@@ -381,7 +404,17 @@ impl Keys {
         };
         let (number, id) = rest.split_first()?;
         let table = *Table::ALL.iter().find(|table| **table as u8 == *number)?;
-        Some((EntityKey { namespace_id, workflow_id }, Row { table, run, id: id.to_vec() }))
+        Some((
+            EntityKey {
+                namespace_id,
+                workflow_id,
+            },
+            Row {
+                table,
+                run,
+                id: id.to_vec(),
+            },
+        ))
     }
 
     pub(crate) fn tasks(self) -> Vec<u8> {
@@ -398,10 +431,18 @@ impl Keys {
     }
 
     /// How the keys begin of a namespace's tasks of one kind, or of those of one queue.
-    pub(crate) fn tasks_of(self, kind: task_row::Kind, namespace_id: &str, queue: Option<&str>) -> Vec<u8> {
+    pub(crate) fn tasks_of(
+        self,
+        kind: task_row::Kind,
+        namespace_id: &str,
+        queue: Option<&str>,
+    ) -> Vec<u8> {
         let mut key = self.tasks();
         key.push(kind as u8);
-        [Some(namespace_id), queue].into_iter().flatten().for_each(|part| name(&mut key, part.as_bytes()));
+        [Some(namespace_id), queue]
+            .into_iter()
+            .flatten()
+            .for_each(|part| name(&mut key, part.as_bytes()));
         key
     }
 
@@ -460,8 +501,16 @@ impl Keys {
 
     /// All that the shard remembers of messages that it received: the first key, and the first behind.
     pub(crate) fn received(self) -> (Vec<u8>, Vec<u8>) {
-        const { assert!(MESSAGE_OUTCOME + 1 == MESSAGE_LOW_WATER_MARK, "other rows would be between them") };
-        (self.space(MESSAGE_OUTCOME), self.space(MESSAGE_LOW_WATER_MARK + 1))
+        const {
+            assert!(
+                MESSAGE_OUTCOME + 1 == MESSAGE_LOW_WATER_MARK,
+                "other rows would be between them"
+            )
+        };
+        (
+            self.space(MESSAGE_OUTCOME),
+            self.space(MESSAGE_LOW_WATER_MARK + 1),
+        )
     }
 
     /// Rows of all lists.
@@ -477,12 +526,19 @@ impl Keys {
         key
     }
 
-    pub(crate) fn list(self, namespace_id: &str, space: ListSpace, time_ns: i64, run_id: &str) -> Vec<u8> {
+    pub(crate) fn list(
+        self,
+        namespace_id: &str,
+        space: ListSpace,
+        time_ns: i64,
+        run_id: &str,
+    ) -> Vec<u8> {
         let mut key = self.list_space(namespace_id, space);
         descending(&mut key, time_ns);
         key.extend_from_slice(run_id.as_bytes());
         debug_assert!(
-            self.read_place(namespace_id, space, &key).is_some_and(|place| place == (time_ns, run_id.to_owned())),
+            self.read_place(namespace_id, space, &key)
+                .is_some_and(|place| place == (time_ns, run_id.to_owned())),
             "a filter that finds the row would show another one"
         );
         key
@@ -490,7 +546,11 @@ impl Keys {
 
     pub(crate) fn list_row(self, row: &VisibilityRecord) -> Vec<u8> {
         let space = ListSpace::of(row);
-        let time_ns = if space == ListSpace::Closed { row.close_ns } else { row.start_ns };
+        let time_ns = if space == ListSpace::Closed {
+            row.close_ns
+        } else {
+            row.start_ns
+        };
         self.list(&row.namespace_id, space, time_ns, &row.run_id)
     }
 
@@ -501,10 +561,18 @@ impl Keys {
     }
 
     /// The time and run of a list key, if it is of this list.
-    pub(crate) fn read_place(self, namespace_id: &str, space: ListSpace, key: &[u8]) -> Option<(i64, String)> {
+    pub(crate) fn read_place(
+        self,
+        namespace_id: &str,
+        space: ListSpace,
+        key: &[u8],
+    ) -> Option<(i64, String)> {
         let rest = key.strip_prefix(self.list_space(namespace_id, space).as_slice())?;
         let (time, run_id) = rest.split_first_chunk::<8>()?;
-        Some((read_descending(*time), String::from_utf8(run_id.to_vec()).ok()?))
+        Some((
+            read_descending(*time),
+            String::from_utf8(run_id.to_vec()).ok()?,
+        ))
     }
 
     /// How the keys begin of a posting's rows in a list, which are in list order.
@@ -518,12 +586,19 @@ impl Keys {
 
     /// One of them, behind that beginning. A run is 16 bytes here; ids of another form, which no run of ours has, are alike.
     pub(crate) fn posting(self, postings: &[u8], time_ns: i64, run_id: &str) -> Vec<u8> {
-        debug_assert!(postings.starts_with(&self.space(POSTING)), "a posting is below its value");
+        debug_assert!(
+            postings.starts_with(&self.space(POSTING)),
+            "a posting is below its value"
+        );
         let mut key = Vec::with_capacity(postings.len() + POSTING_END);
         key.extend_from_slice(postings);
         descending(&mut key, time_ns);
         key.extend_from_slice(&run_id.parse().map_or([0; 16], RunId::to_bytes));
-        debug_assert_eq!(key.len(), postings.len() + POSTING_END, "time and run are found from the end of the key");
+        debug_assert_eq!(
+            key.len(),
+            postings.len() + POSTING_END,
+            "time and run are found from the end of the key"
+        );
         key
     }
 
@@ -531,7 +606,10 @@ impl Keys {
     pub(crate) fn of_lists(self) -> [(Vec<u8>, &'static str); 3] {
         [
             (self.space(LISTED), "pointers to rows"),
-            (self.space(LISTED_BY_WORKFLOW), "pointers to runs of a workflow id"),
+            (
+                self.space(LISTED_BY_WORKFLOW),
+                "pointers to runs of a workflow id",
+            ),
             (self.space(POSTING), "index entries"),
         ]
     }
@@ -545,7 +623,10 @@ impl Keys {
             (self.space(LISTED_BY_WORKFLOW + 1), self.space(POSTING)),
             (self.space(COUNTER + 1), to),
         ];
-        debug_assert!(ranges.is_sorted_by(|one, next| one.0 < one.1 && one.1 < next.0), "a row would be copied twice");
+        debug_assert!(
+            ranges.is_sorted_by(|one, next| one.0 < one.1 && one.1 < next.0),
+            "a row would be copied twice"
+        );
         ranges
     }
 
@@ -588,7 +669,10 @@ impl Keys {
     /// The same of all workflow ids that begin so.
     pub(crate) fn listed_by_workflows(self, namespace_id: &str, prefix: &str) -> Vec<u8> {
         let mut key = self.listed_by_workflow(namespace_id, prefix);
-        debug_assert!(key.ends_with(&[0, 1]), "the end of the name is cut off, and nothing else");
+        debug_assert!(
+            key.ends_with(&[0, 1]),
+            "the end of the name is cut off, and nothing else"
+        );
         key.truncate(key.len() - NAME_END);
         key
     }
@@ -631,7 +715,10 @@ pub(crate) fn after(prefix: &[u8]) -> Vec<u8> {
             break;
         }
     }
-    debug_assert!(end.as_slice() > prefix, "a scan up to a key before its beginning would find nothing");
+    debug_assert!(
+        end.as_slice() > prefix,
+        "a scan up to a key before its beginning would find nothing"
+    );
     end
 }
 
@@ -642,7 +729,9 @@ mod tests {
 
     fn named(parts: &[&str]) -> Vec<u8> {
         let mut key = Vec::new();
-        parts.iter().for_each(|part| name(&mut key, part.as_bytes()));
+        parts
+            .iter()
+            .for_each(|part| name(&mut key, part.as_bytes()));
         key
     }
 
@@ -669,14 +758,34 @@ mod tests {
     #[test]
     fn a_row_is_read_back_from_its_key() {
         let keys = Keys(3);
-        let entity = EntityKey { namespace_id: "n\0".into(), workflow_id: "w\0\u{1}".into() };
+        let entity = EntityKey {
+            namespace_id: "n\0".into(),
+            workflow_id: "w\0\u{1}".into(),
+        };
         for table in Table::ALL {
             for run in [None, Some(RunId::from_bytes([7; 16]))] {
-                let row = Row { table: *table, run, id: vec![0, 1, 2] };
-                assert_eq!(keys.read_row(&keys.row(&entity, &row)), Some((entity.clone(), row)));
+                let row = Row {
+                    table: *table,
+                    run,
+                    id: vec![0, 1, 2],
+                };
+                assert_eq!(
+                    keys.read_row(&keys.row(&entity, &row)),
+                    Some((entity.clone(), row))
+                );
             }
         }
-        assert_eq!(Keys(4).read_row(&keys.row(&entity, &Row { table: Table::Run, run: None, id: vec![] })), None);
+        assert_eq!(
+            Keys(4).read_row(&keys.row(
+                &entity,
+                &Row {
+                    table: Table::Run,
+                    run: None,
+                    id: vec![]
+                }
+            )),
+            None
+        );
         assert_eq!(keys.read_row(&keys.applied()), None);
     }
 

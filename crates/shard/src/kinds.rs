@@ -7,9 +7,13 @@ use crate::keys::{self, Keys};
 /// What a row is, by its key, for a sentence that tells nothing of what the row holds.
 #[must_use]
 pub fn kind_of_row(key: &[u8]) -> &'static str {
-    let Some((number, [space, ..])) = key.split_first_chunk() else { return "a row" };
+    let Some((number, [space, ..])) = key.split_first_chunk() else {
+        return "a row";
+    };
     match *space {
-        keys::ENTITY => Keys(u32::from_be_bytes(*number)).read_row(key).map_or("a row", |(_, row)| kind_of(row.table)),
+        keys::ENTITY => Keys(u32::from_be_bytes(*number))
+            .read_row(key)
+            .map_or("a row", |(_, row)| kind_of(row.table)),
         keys::TASK => "a task",
         keys::TIMER => "a timer",
         keys::NAMESPACE => "a namespace",
@@ -30,14 +34,19 @@ fn kind_of(table: Table) -> &'static str {
     match table {
         Table::Execution | Table::Run | Table::RunDetails => "a run",
         Table::History | Table::Buffered => "a part of a history",
-        Table::Activity | Table::ActivityId | Table::StandaloneActivity | Table::StandaloneActivityRun => "an activity",
+        Table::Activity
+        | Table::ActivityId
+        | Table::StandaloneActivity
+        | Table::StandaloneActivityRun => "an activity",
         Table::UserTimer | Table::UserTimerEvent => "a workflow's timer",
         Table::RequestId | Table::SignalRequest | Table::Request => "a request that is remembered",
         Table::ActivityInput | Table::StandaloneActivityInput => "the input of an activity",
         Table::Child => "a child workflow",
         Table::External => "a request to another workflow",
         Table::Update => "an update",
-        Table::NexusOperation | Table::StandaloneOperation | Table::StandaloneOperationRun => "a Nexus operation",
+        Table::NexusOperation | Table::StandaloneOperation | Table::StandaloneOperationRun => {
+            "a Nexus operation"
+        }
         Table::Callback => "a callback",
         Table::TaskQueueConfig => "a setting of a task queue",
         Table::Schedule | Table::ScheduleDefinition => "a schedule",
@@ -52,8 +61,18 @@ mod tests {
 
     #[test]
     fn a_row_is_named_by_its_key() {
-        let entity = EntityKey { namespace_id: "n".into(), workflow_id: "w".into() };
-        let run = Keys(3).row(&entity, &Row { table: Table::Run, run: None, id: Vec::new() });
+        let entity = EntityKey {
+            namespace_id: "n".into(),
+            workflow_id: "w".into(),
+        };
+        let run = Keys(3).row(
+            &entity,
+            &Row {
+                table: Table::Run,
+                run: None,
+                id: Vec::new(),
+            },
+        );
         assert_eq!(kind_of_row(&run), "a run");
         assert_eq!(kind_of_row(&Keys(3).timers()), "a timer");
         assert_eq!(kind_of_row(&Keys(3).now()), "a setting");

@@ -4,7 +4,9 @@
 //! of it, and a log that is replayed mean the same on every replica. There is no row at the first level.
 
 use bytes::Bytes;
-use mainstay_api::log::{ActivityTarget, Command, DeliverMessages, Entry, activity_target::Target, command::Op};
+use mainstay_api::log::{
+    ActivityTarget, Command, DeliverMessages, Entry, activity_target::Target, command::Op,
+};
 use mainstay_api::operations::OpSpec;
 use mainstay_api::record::entity_message::Body;
 use mainstay_base::features;
@@ -23,13 +25,20 @@ impl Shard {
     /// If the store fails or holds bytes that do not decode, or if only a later release knows this level.
     pub fn level(&self) -> Result<u32, StorageError> {
         let level = decode(self.store().get(&self.keys().level())?)?;
-        if level > self.newest { Err(too_new(level)) } else { Ok(level) }
+        if level > self.newest {
+            Err(too_new(level))
+        } else {
+            Ok(level)
+        }
     }
 }
 
 fn decode(value: Option<Bytes>) -> Result<u32, StorageError> {
-    let Some(value) = value else { return Ok(features::FIRST) };
-    let bytes = <[u8; 4]>::try_from(value.as_ref()).map_err(|e| corrupt("the shard's feature level", e))?;
+    let Some(value) = value else {
+        return Ok(features::FIRST);
+    };
+    let bytes =
+        <[u8; 4]>::try_from(value.as_ref()).map_err(|e| corrupt("the shard's feature level", e))?;
     Ok(u32::from_be_bytes(bytes))
 }
 
@@ -43,7 +52,9 @@ pub fn fit(level: u32, command: &mut Command) -> Result<(), Error> {
     if level < features::FAULT_ISOLATION
         && let Some(Op::AcknowledgeMessages(acknowledged)) = &mut command.op
     {
-        acknowledged.messages.retain(|message| !message.outcome.as_ref().is_some_and(is_deferred));
+        acknowledged
+            .messages
+            .retain(|message| !message.outcome.as_ref().is_some_and(is_deferred));
     }
     if level < features::CONDITIONAL_MEMBER_CHANGES
         && let Some(Op::PutMember(put)) = &mut command.op
@@ -53,7 +64,10 @@ pub fn fit(level: u32, command: &mut Command) -> Result<(), Error> {
     if level < features::AUTO_SCALING {
         match &mut command.op {
             Some(Op::PutSplit(put)) => put.split.iter_mut().for_each(|split| split.reason.clear()),
-            Some(Op::PutReplicas(put)) => put.replicas.iter_mut().for_each(|replicas| replicas.load_move = None),
+            Some(Op::PutReplicas(put)) => put
+                .replicas
+                .iter_mut()
+                .for_each(|replicas| replicas.load_move = None),
             _ => {}
         }
     }
@@ -63,11 +77,17 @@ pub fn fit(level: u32, command: &mut Command) -> Result<(), Error> {
         complete.nexus = None;
     }
     if level < features::ACTIVITY_CONTROLS {
-        command.reserved_polls.iter_mut().for_each(|poll| poll.worker = None);
+        command
+            .reserved_polls
+            .iter_mut()
+            .for_each(|poll| poll.worker = None);
     }
     if level < features::PRINCIPALS {
         command.principal = None;
-        command.reserved_polls.iter_mut().for_each(|poll| poll.principal = None);
+        command
+            .reserved_polls
+            .iter_mut()
+            .for_each(|poll| poll.principal = None);
     }
     if level < features::BACKUPS
         && let Some(Op::FireTimers(fire)) = &mut command.op
@@ -88,7 +108,10 @@ pub fn fit(level: u32, command: &mut Command) -> Result<(), Error> {
             }
         }
     }
-    command.op.as_ref().map_or(Ok(()), |op| ensure_known(level, op))
+    command
+        .op
+        .as_ref()
+        .map_or(Ok(()), |op| ensure_known(level, op))
 }
 
 /// Refuses an operation that means something else, or nothing, at this level.
@@ -101,28 +124,43 @@ fn ensure_known(level: u32, op: &Op) -> Result<(), Error> {
         ))
     };
     // Only a node that is at the level proposes these, and their senders would give up after a final refusal.
-    let lagging = || Error::Unavailable("this node does not know yet that the feature level has risen".into());
+    let lagging = || {
+        Error::Unavailable("this node does not know yet that the feature level has risen".into())
+    };
     Err(match op {
         _ if level < features::ACTIVITY_CONTROLS && has_newer_activities(op) => lagging(),
         Op::ImportWorkflow(import) if level < features::FORKS && import.fork.is_some() => {
             too_low("a fork needs", features::FORKS)
         }
         Op::PutNamespace(put)
-            if level < features::MIGRATIONS && put.namespace.as_ref().is_some_and(|it| it.migration.is_some()) =>
+            if level < features::MIGRATIONS
+                && put
+                    .namespace
+                    .as_ref()
+                    .is_some_and(|it| it.migration.is_some()) =>
         {
             lagging()
         }
         Op::PutNamespace(put)
-            if level < features::ARCHIVAL && put.namespace.as_ref().is_some_and(|it| it.archival != 0) =>
+            if level < features::ARCHIVAL
+                && put.namespace.as_ref().is_some_and(|it| it.archival != 0) =>
         {
             lagging()
         }
         Op::PutArchive(archive) if level < features::FENCING && archive.every_s != 0 => {
             too_low("an interval of restore points needs", features::FENCING)
         }
-        Op::DeliverMessages(delivery) if level < features::TIME_SKIPPING && passes_clock_on(delivery) => lagging(),
+        Op::DeliverMessages(delivery)
+            if level < features::TIME_SKIPPING && passes_clock_on(delivery) =>
+        {
+            lagging()
+        }
         // Without its question the message would be answered as if there were no such child.
-        Op::DeliverMessages(delivery) if level < features::OPERATION_IMPORT_WORKFLOW && asks(delivery) => lagging(),
+        Op::DeliverMessages(delivery)
+            if level < features::OPERATION_IMPORT_WORKFLOW && asks(delivery) =>
+        {
+            lagging()
+        }
         _ if level >= needed => return Ok(()),
         Op::PutAccess(_) => too_low("API keys and other settings of access need", needed),
         Op::PutFence(_) => too_low("a fence needs", needed),
@@ -131,7 +169,8 @@ fn ensure_known(level: u32, op: &Op) -> Result<(), Error> {
         Op::ChangeNexusEndpoint(_) => too_low("Nexus needs", needed),
         Op::CompleteNexusOperation(_) | Op::StartNexusOperation(_) | Op::ImportCopy(_) => lagging(),
         _ => Error::Unimplemented(
-            "some nodes of the cluster have an older release, which does not know this operation".into(),
+            "some nodes of the cluster have an older release, which does not know this operation"
+                .into(),
         ),
     })
 }
@@ -141,16 +180,17 @@ fn ensure_known(level: u32, op: &Op) -> Result<(), Error> {
 fn has_newer_activities(op: &Op) -> bool {
     let by_id = |target: &Option<ActivityTarget>| matches!(target.as_ref().and_then(|it| it.target.as_ref()), Some(Target::ById(by_id)) if by_id.is_standalone);
     match op {
-        Op::StartActivityTask(c) => c.permit.is_some() || !c.sdk_name.is_empty() || !c.sdk_version.is_empty(),
+        Op::StartActivityTask(c) => {
+            c.permit.is_some() || !c.sdk_name.is_empty() || !c.sdk_version.is_empty()
+        }
         Op::CompleteActivity(c) => by_id(&c.target),
         Op::FailActivity(c) => by_id(&c.target),
         Op::CancelActivity(c) => by_id(&c.target),
         Op::HeartbeatActivity(c) => by_id(&c.target),
         Op::OperateActivities(c) => c.is_standalone || !c.request_id.is_empty(),
-        Op::PutNamespace(c) => c
-            .namespace
-            .as_ref()
-            .is_some_and(|it| !it.queue_limits.is_empty() || !it.rules.is_empty() || it.lost_worker_timeout_ns != 0),
+        Op::PutNamespace(c) => c.namespace.as_ref().is_some_and(|it| {
+            !it.queue_limits.is_empty() || !it.rules.is_empty() || it.lost_worker_timeout_ns != 0
+        }),
         Op::StartStandaloneActivity(_) => true,
         _ => false,
     }
@@ -158,21 +198,27 @@ fn has_newer_activities(op: &Op) -> bool {
 
 /// Whether a child is to begin with its parent's clock.
 fn passes_clock_on(delivery: &DeliverMessages) -> bool {
-    delivery
-        .messages
-        .iter()
-        .any(|message| matches!(&message.body, Some(Body::StartChild(start)) if start.clock.is_some()))
+    delivery.messages.iter().any(
+        |message| matches!(&message.body, Some(Body::StartChild(start)) if start.clock.is_some()),
+    )
 }
 
 /// Whether a workflow that goes on from a backup asks for a child.
 fn asks(delivery: &DeliverMessages) -> bool {
-    delivery.messages.iter().any(|message| matches!(message.body, Some(Body::AskChild(_))))
+    delivery
+        .messages
+        .iter()
+        .any(|message| matches!(message.body, Some(Body::AskChild(_))))
 }
 
 /// Takes out what a leader and other workflows say of versions of workers.
 fn drop_versions(command: &mut Command) {
     command.queue_versions.clear();
-    for task in command.speculative_tasks.iter_mut().filter_map(|speculative| speculative.task.as_mut()) {
+    for task in command
+        .speculative_tasks
+        .iter_mut()
+        .filter_map(|speculative| speculative.task.as_mut())
+    {
         (task.target, task.target_changed) = (None, false);
     }
     match &mut command.op {
@@ -181,7 +227,11 @@ fn drop_versions(command: &mut Command) {
         Some(Op::DeliverMessages(delivery)) => {
             for message in &mut delivery.messages {
                 if let Some(Body::StartChild(start)) = &mut message.body {
-                    (start.pinned_version, start.upgrading_from, start.is_version_absent) = (None, None, false);
+                    (
+                        start.pinned_version,
+                        start.upgrading_from,
+                        start.is_version_absent,
+                    ) = (None, None, false);
                 }
             }
         }
@@ -203,7 +253,11 @@ pub(crate) fn raise(
     if wanted > newest {
         return Err(too_new(wanted));
     }
-    if entry.command.as_ref().is_none_or(|command| command.op.is_none()) {
+    if entry
+        .command
+        .as_ref()
+        .is_none_or(|command| command.op.is_none())
+    {
         return Err(too_new(newest + 1));
     }
     if wanted == *level {
@@ -211,7 +265,10 @@ pub(crate) fn raise(
     }
     debug_assert!(wanted > *level, "a feature level never falls");
     *level = wanted;
-    overlay.put(overlay.keys.level(), Bytes::copy_from_slice(&wanted.to_be_bytes()));
+    overlay.put(
+        overlay.keys.level(),
+        Bytes::copy_from_slice(&wanted.to_be_bytes()),
+    );
     Ok(Some(Effect::LevelRaised(wanted)))
 }
 

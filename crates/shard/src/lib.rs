@@ -36,7 +36,9 @@ pub use control::restored::{last_loss_ns, settled};
 pub use control::splits::{Placement, SPLITS_MAX};
 pub use cursor::{Cursor, ListPlace, Lists, Section};
 pub use index::{ListPosition, ListSpace};
-pub use isolation::{Discard, IsolatedEntities, confirmed_by, is_background, is_deferred, takes_force};
+pub use isolation::{
+    Discard, IsolatedEntities, confirmed_by, is_background, is_deferred, takes_force,
+};
 pub use keys::is_looked_up;
 pub use kinds::kind_of_row;
 pub use level::fit;
@@ -57,7 +59,10 @@ pub const METADATA_GROUP: u32 = 0;
 /// At most so many members vote in the metadata group; the others only receive its log.
 pub const METADATA_VOTERS_MAX: usize = 5;
 
-const _: () = assert!(METADATA_VOTERS_MAX % 2 == 1, "one voter more than an odd number bears no more failures");
+const _: () = assert!(
+    METADATA_VOTERS_MAX % 2 == 1,
+    "one voter more than an odd number bears no more failures"
+);
 
 /// A store's failure, as the engine passes it on.
 fn fault(error: StorageError) -> Fault {

@@ -23,7 +23,10 @@ use crate::{corrupt, isolation};
 /// Slots that share counters.
 pub(crate) const SLOTS_COUNTED: u16 = 256;
 
-const _: () = assert!(SLOT_COUNT.is_multiple_of(SLOTS_COUNTED), "a split could not take whole counters along");
+const _: () = assert!(
+    SLOT_COUNT.is_multiple_of(SLOTS_COUNTED),
+    "a split could not take whole counters along"
+);
 
 /// Puts a row into the lists, in place of the one that they have of its run.
 pub(crate) fn put(overlay: &mut Overlay<'_>, row: &VisibilityRecord) -> Result<(), StorageError> {
@@ -40,7 +43,10 @@ pub(crate) fn put(overlay: &mut Overlay<'_>, row: &VisibilityRecord) -> Result<(
 }
 
 /// Removes a run from the lists.
-pub(crate) fn remove(overlay: &mut Overlay<'_>, row: &VisibilityRecord) -> Result<(), StorageError> {
+pub(crate) fn remove(
+    overlay: &mut Overlay<'_>,
+    row: &VisibilityRecord,
+) -> Result<(), StorageError> {
     let keys = overlay.keys;
     let pointer = keys.listed(&row.namespace_id, &row.run_id);
     let old = take(overlay, &pointer, None)?;
@@ -51,16 +57,33 @@ pub(crate) fn remove(overlay: &mut Overlay<'_>, row: &VisibilityRecord) -> Resul
 
 /// The entity that a row shows. That of a batch job has the job's id.
 pub(crate) fn entity_of(row: &VisibilityRecord) -> EntityKey {
-    let kind = if ListSpace::of(row) == ListSpace::Batches { EntityKind::BatchJob } else { EntityKind::Workflow };
-    EntityKey { namespace_id: row.namespace_id.clone(), workflow_id: kind.entity_id(&row.workflow_id) }
+    let kind = if ListSpace::of(row) == ListSpace::Batches {
+        EntityKind::BatchJob
+    } else {
+        EntityKind::Workflow
+    };
+    EntityKey {
+        namespace_id: row.namespace_id.clone(),
+        workflow_id: kind.entity_id(&row.workflow_id),
+    }
 }
 
 /// Removes the rows of an entity that is no workflow. No index leads to them, so their lists are scanned.
-pub(crate) fn remove_unindexed(overlay: &mut Overlay<'_>, entity: &EntityKey) -> Result<(), StorageError> {
+pub(crate) fn remove_unindexed(
+    overlay: &mut Overlay<'_>,
+    entity: &EntityKey,
+) -> Result<(), StorageError> {
     let mut shown = Vec::new();
-    for space in [ListSpace::Schedules, ListSpace::Batches, ListSpace::NexusOperations, ListSpace::Activities] {
+    for space in [
+        ListSpace::Schedules,
+        ListSpace::Batches,
+        ListSpace::NexusOperations,
+        ListSpace::Activities,
+    ] {
         let from = overlay.keys.list_space(&entity.namespace_id, space);
-        shown.extend(isolation::find(overlay, &from, |row| entity_of(row) == *entity)?);
+        shown.extend(isolation::find(overlay, &from, |row| {
+            entity_of(row) == *entity
+        })?);
     }
     shown.iter().try_for_each(|row| remove(overlay, row))
 }
@@ -71,11 +94,19 @@ fn take(
     pointer: &[u8],
     place: Option<&[u8]>,
 ) -> Result<Option<VisibilityRecord>, StorageError> {
-    let Some(old) = overlay.value(pointer)? else { return Ok(None) };
+    let Some(old) = overlay.value(pointer)? else {
+        return Ok(None);
+    };
     if !overlay.keys.owns(&old) {
-        return Err(corrupt("a pointer to a list row", "it leads out of the shard"));
+        return Err(corrupt(
+            "a pointer to a list row",
+            "it leads out of the shard",
+        ));
     }
-    let row = overlay.value(&old)?.map(VisibilityRecord::decode).transpose();
+    let row = overlay
+        .value(&old)?
+        .map(VisibilityRecord::decode)
+        .transpose();
     let row = row.map_err(|e| corrupt("a list row", e))?;
     if place != Some(old.as_ref()) {
         overlay.delete(old.to_vec());
@@ -90,12 +121,18 @@ fn reindex(
     new: Option<&VisibilityRecord>,
 ) -> Result<(), StorageError> {
     let keys = overlay.keys;
-    let of = |row: Option<&VisibilityRecord>| row.map(|row| posting_keys(keys, row)).unwrap_or_default();
+    let of =
+        |row: Option<&VisibilityRecord>| row.map(|row| posting_keys(keys, row)).unwrap_or_default();
     let (before, now) = (of(old), of(new));
-    before.difference(&now).for_each(|key| overlay.delete(key.clone()));
-    now.difference(&before).for_each(|key| overlay.put(key.clone(), Bytes::new()));
+    before
+        .difference(&now)
+        .for_each(|key| overlay.delete(key.clone()));
+    now.difference(&before)
+        .for_each(|key| overlay.put(key.clone(), Bytes::new()));
     let counter = |row: Option<&VisibilityRecord>| {
-        row.filter(|row| index::is_counted(row)).map(|row| counter(keys, row)).transpose()
+        row.filter(|row| index::is_counted(row))
+            .map(|row| counter(keys, row))
+            .transpose()
     };
     let (before, now) = (counter(old)?, counter(new)?);
     if before != now {
@@ -108,8 +145,13 @@ fn reindex(
 pub(crate) fn posting_keys(keys: Keys, row: &VisibilityRecord) -> BTreeSet<Vec<u8>> {
     let space = ListSpace::of(row);
     let at = ListPosition::of(row);
-    let key =
-        |posting: Vec<u8>| keys.posting(&keys.postings(&row.namespace_id, space, &posting), at.time_ns, &at.run_id);
+    let key = |posting: Vec<u8>| {
+        keys.posting(
+            &keys.postings(&row.namespace_id, space, &posting),
+            at.time_ns,
+            &at.run_id,
+        )
+    };
     index::postings(row).into_iter().map(key).collect()
 }
 
@@ -125,7 +167,10 @@ pub(crate) fn counter(keys: Keys, row: &VisibilityRecord) -> Result<Vec<u8>, Sto
 
 /// Changes a counter; one that is zero has no row.
 fn add(overlay: &mut Overlay<'_>, key: Vec<u8>, change: i64) -> Result<(), StorageError> {
-    let count = overlay.value(&key)?.map_or(Ok(0), |value| number(&value))?.saturating_add(change);
+    let count = overlay
+        .value(&key)?
+        .map_or(Ok(0), |value| number(&value))?
+        .saturating_add(change);
     if count > 0 {
         overlay.put(key, Bytes::copy_from_slice(&count.to_be_bytes()));
     } else {
@@ -147,20 +192,26 @@ pub(crate) fn counts(
     moved: std::ops::Range<u32>,
 ) -> Result<BTreeMap<i32, i64>, StorageError> {
     let from = keys.counters(namespace_id);
-    let [first, end] =
-        [moved.start, moved.end].map(|slot| keys.counter(namespace_id, (slot as u16).div_ceil(SLOTS_COUNTED), 0));
+    let [first, end] = [moved.start, moved.end]
+        .map(|slot| keys.counter(namespace_id, (slot as u16).div_ceil(SLOTS_COUNTED), 0));
     let mut counts = BTreeMap::new();
     let mut failed = None;
-    view.scan(&from, &after(&from), &mut |key, value| match number(value) {
-        Ok(_) if (first.as_slice()..end.as_slice()).contains(&key) => true,
-        Ok(count) => {
-            *counts.entry(key.last().copied().map_or(0, i32::from)).or_default() += count;
-            true
-        }
-        Err(error) => {
-            failed = Some(error);
-            false
-        }
-    })?;
+    view.scan(
+        &from,
+        &after(&from),
+        &mut |key, value| match number(value) {
+            Ok(_) if (first.as_slice()..end.as_slice()).contains(&key) => true,
+            Ok(count) => {
+                *counts
+                    .entry(key.last().copied().map_or(0, i32::from))
+                    .or_default() += count;
+                true
+            }
+            Err(error) => {
+                failed = Some(error);
+                false
+            }
+        },
+    )?;
     failed.map_or(Ok(counts), Err)
 }

@@ -23,9 +23,11 @@ use crate::{Shard, corrupt, decode, listed};
 
 /// Rows that one comparison looks at, and bytes that it finds, at most; but one row more.
 const LOOKED_AT_MAX: Knob<usize> = Knob::new("split: rows compared at once", 4_000, &[32, 256]);
-const BYTES_MAX: Knob<usize> = Knob::new("split: bytes copied at once", 512 << 10, &[4_096, 32_768]);
+const BYTES_MAX: Knob<usize> =
+    Knob::new("split: bytes copied at once", 512 << 10, &[4_096, 32_768]);
 /// Rows that one entry looks at when it removes some.
-const DROP_LOOKED_AT_MAX: Knob<usize> = Knob::new("split: rows scanned by a drop", 20_000, &[64, 512]);
+const DROP_LOOKED_AT_MAX: Knob<usize> =
+    Knob::new("split: rows scanned by a drop", 20_000, &[64, 512]);
 
 /// The rows of some slots within the keys of a shard, which are without its number here.
 #[derive(Clone, Copy, Debug)]
@@ -51,16 +53,27 @@ impl Section {
 impl Slots {
     pub(crate) fn of(from: u32, to: u32) -> Result<Self, StorageError> {
         let slot = |slot: u32| u16::try_from(slot).map_err(|error| corrupt("a slot", error));
-        Ok(Self { from: slot(from)?, to: slot(to)? })
+        Ok(Self {
+            from: slot(from)?,
+            to: slot(to)?,
+        })
     }
 
     /// What is to be moved, in the order of keys.
     pub(crate) fn sections(self) -> [Section; 10] {
         let by_slot = |space: u8| {
             let key = |slot: u16| [&[space][..], &slot.to_be_bytes()].concat();
-            Section { from: key(self.from), to: key(self.to), is_exact: true }
+            Section {
+                from: key(self.from),
+                to: key(self.to),
+                is_exact: true,
+            }
         };
-        let whole = |space: u8, is_exact| Section { from: vec![space], to: vec![space + 1], is_exact };
+        let whole = |space: u8, is_exact| Section {
+            from: vec![space],
+            to: vec![space + 1],
+            is_exact,
+        };
         let sections = [
             by_slot(keys::ENTITY),
             whole(keys::TASK, true),
@@ -115,7 +128,12 @@ impl Shard {
     ///
     /// # Errors
     /// If a store fails or holds bytes that do not decode.
-    pub fn differences(&self, target: &Self, slots: (u32, u32), position: &[u8]) -> Result<Differences, StorageError> {
+    pub fn differences(
+        &self,
+        target: &Self,
+        slots: (u32, u32),
+        position: &[u8],
+    ) -> Result<Differences, StorageError> {
         let slots = Slots::of(slots.0, slots.1)?;
         let mut found = Differences::default();
         let (mut looked_at, mut bytes) = (0, 0);
@@ -140,7 +158,10 @@ impl Shard {
             target.scan_rows(&from, until, &mut |key, value| {
                 match rows.get(key) {
                     Some(same) if same == value => drop(rows.remove(key)),
-                    None if section.is_exact => gone.push(ImportedRow { key: key.to_vec().into(), value: None }),
+                    None if section.is_exact => gone.push(ImportedRow {
+                        key: key.to_vec().into(),
+                        value: None,
+                    }),
                     _ => {}
                 }
                 Ok(true)
@@ -150,10 +171,16 @@ impl Shard {
             }
             sometimes!(!gone.is_empty(), "split: copied row is gone at the source");
             found.rows.extend(gone);
-            let put = |(key, value): (Vec<u8>, Bytes)| ImportedRow { key: key.into(), value: Some(value) };
+            let put = |(key, value): (Vec<u8>, Bytes)| ImportedRow {
+                key: key.into(),
+                value: Some(value),
+            };
             found.rows.extend(rows.into_iter().map(put));
             if last.is_some() {
-                debug_assert!(last.as_deref() > Some(position), "a comparison goes on behind where it began");
+                debug_assert!(
+                    last.as_deref() > Some(position),
+                    "a comparison goes on behind where it began"
+                );
                 sometimes!("split: comparison continues on another page");
                 found.next = last;
                 return Ok(found);
@@ -176,15 +203,22 @@ impl Shard {
         while bytes < BYTES_MAX.get()
             && let Some(key) = keys.pop_first()
         {
-            let value = self.store().get(&[&self.keys().number()[..], &key].concat())?;
+            let value = self
+                .store()
+                .get(&[&self.keys().number()[..], &key].concat())?;
             let is_wanted = match &value {
                 Some(value) => slots.has(&key, value)?,
                 // A key does not always tell its slot, and the target lacks the rows of other slots anyway.
-                None => sections.iter().any(|section| section.is_exact && section.contains(&key)),
+                None => sections
+                    .iter()
+                    .any(|section| section.is_exact && section.contains(&key)),
             };
             if is_wanted {
                 bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
-                rows.push(ImportedRow { key: key.into(), value });
+                rows.push(ImportedRow {
+                    key: key.into(),
+                    value,
+                });
             }
         }
         Ok(rows)
@@ -245,7 +279,9 @@ pub(crate) fn import(
 
 /// Removes a list's row and what leads to it. It may be gone: its run is listed elsewhere now.
 fn unlist(overlay: &mut Overlay<'_>, key: &[u8]) -> Result<(), StorageError> {
-    let Some(value) = overlay.value(key)? else { return Ok(()) };
+    let Some(value) = overlay.value(key)? else {
+        return Ok(());
+    };
     listed::remove(overlay, &decode(WHAT, &value)?)
 }
 
@@ -256,12 +292,18 @@ pub(crate) fn drop_some(
     drop_slots: &DropSlots,
 ) -> Result<(), StorageError> {
     let is_meant = |left: &&mut SlotsLeft| left.target == drop_slots.target && !left.dropped;
-    let Some(left) = serving.0.left.iter_mut().find(is_meant) else { return Ok(()) };
+    let Some(left) = serving.0.left.iter_mut().find(is_meant) else {
+        return Ok(());
+    };
     let slots = Slots::of(left.from, left.to)?;
     let number = overlay.keys.number();
     let (mut looked_at, mut going, mut failed) = (0, Vec::new(), None);
     let mut stopped = None;
-    for section in slots.sections().into_iter().filter(|section| section.is_exact) {
+    for section in slots
+        .sections()
+        .into_iter()
+        .filter(|section| section.is_exact)
+    {
         let from = section.from.max(left.position.to_vec());
         if from >= section.to || stopped.is_some() {
             continue;
@@ -277,7 +319,8 @@ pub(crate) fn drop_some(
                     Ok(false) => {}
                     Err(error) => failed = Some(error),
                 }
-                let go_on = going.len() < drop_slots.rows_max as usize && looked_at < DROP_LOOKED_AT_MAX.get();
+                let go_on = going.len() < drop_slots.rows_max as usize
+                    && looked_at < DROP_LOOKED_AT_MAX.get();
                 stopped = (!go_on).then(|| after_key(rest));
                 go_on && failed.is_none()
             },
@@ -287,7 +330,9 @@ pub(crate) fn drop_some(
         return Err(error);
     }
     debug_assert!(
-        stopped.as_ref().is_none_or(|next| next.as_slice() > &left.position[..]),
+        stopped
+            .as_ref()
+            .is_none_or(|next| next.as_slice() > &left.position[..]),
         "the next entry would remove the same rows again, and the one after it, for ever"
     );
     sometimes!(stopped.is_some(), "split: drop continues in another entry");

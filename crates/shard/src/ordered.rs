@@ -21,7 +21,11 @@ use crate::ordered_scan::{Class, PlaceInGroup, ScanRange, ScannedRows};
 
 /// Rows that a scan reads for one page. A group that must be sorted is read to its end all the same.
 pub const SCANNED_MAX: usize = 50_000;
-const SCAN_LIMIT: Knob<usize> = Knob::new("lists: rows scanned for an ordered page", SCANNED_MAX, &[3, 16]);
+const SCAN_LIMIT: Knob<usize> = Knob::new(
+    "lists: rows scanned for an ordered page",
+    SCANNED_MAX,
+    &[3, 16],
+);
 /// Rows that one page sorts.
 pub const SORTED_MAX: usize = 100_000;
 
@@ -101,7 +105,9 @@ impl OrderedPage<'_> {
         let as_of_ns = match self.position {
             Some(position) => position.as_of_ns,
             None if self.as_of_ns.is_some() => self.as_of_ns.unwrap_or_default(),
-            None => lists.iter().try_fold(0, |latest, lists| lists.now().map(|now| now.max(latest)))?,
+            None => lists
+                .iter()
+                .try_fold(0, |latest, lists| lists.now().map(|now| now.max(latest)))?,
         };
         match &self.plan.walk {
             Some(scan) => self.scanned(lists, scan, as_of_ns),
@@ -143,30 +149,60 @@ impl OrderedPage<'_> {
         let is_full = best.is_full();
         let rows = best.page();
         sometimes!(is_full, "lists: sorted page is full");
-        let end = rows.last().filter(|_| is_full).map(|row| self.place(row, as_of_ns));
+        let end = rows
+            .last()
+            .filter(|_| is_full)
+            .map(|row| self.place(row, as_of_ns));
         Ok((rows, end))
     }
 
-    fn scanned(&self, lists: &[Lists<'_>], scan: &OrderedScan, as_of_ns: i64) -> Result<OrderedRows, PageError> {
+    fn scanned(
+        &self,
+        lists: &[Lists<'_>],
+        scan: &OrderedScan,
+        as_of_ns: i64,
+    ) -> Result<OrderedRows, PageError> {
         let mut streams = self.streams(lists, scan, as_of_ns)?;
         let mut best = self.best(as_of_ns);
-        let mut seen = self.position.cloned().unwrap_or(OrderedPosition { as_of_ns, ..OrderedPosition::default() });
+        let mut seen = self.position.cloned().unwrap_or(OrderedPosition {
+            as_of_ns,
+            ..OrderedPosition::default()
+        });
         let (mut looked_at, mut in_group) = (0, 0);
         let (mut group, mut last_place): (Option<Group>, Option<PlaceInGroup>) = (None, None);
         while let Some(at) = nearest(&streams, scan) {
-            let Some((number, stream)) = streams.get_mut(at) else { break };
-            let Some((next, place)) = stream.peek().map(|(next, place)| (next.clone(), place)) else { break };
+            let Some((number, stream)) = streams.get_mut(at) else {
+                break;
+            };
+            let Some((next, place)) = stream.peek().map(|(next, place)| (next.clone(), place))
+            else {
+                break;
+            };
             let is_behind = |at: &Group| scan.compare(at, &next).is_le();
-            debug_assert!(group.as_ref().is_none_or(is_behind), "the next page would leave out what comes too late");
+            debug_assert!(
+                group.as_ref().is_none_or(is_behind),
+                "the next page would leave out what comes too late"
+            );
             let is_exact = scan.is_exact(&next);
             let is_new = group.as_ref() != Some(&next);
             // During a split two shards have a row at one place, and the one that counts may be the second.
             let is_copy = !is_new && last_place.as_ref() == Some(&place);
             last_place = Some(place.clone());
-            if (is_new || is_exact) && !is_copy && (best.is_full() || looked_at >= SCAN_LIMIT.get()) {
-                sometimes!(!best.is_full(), "lists: ordered page ended at the scan limit");
+            if (is_new || is_exact) && !is_copy && (best.is_full() || looked_at >= SCAN_LIMIT.get())
+            {
+                sometimes!(
+                    !best.is_full(),
+                    "lists: ordered page ended at the scan limit"
+                );
                 let was_sorted = group.as_ref().is_some_and(|group| !scan.is_exact(group));
-                return Ok(self.cut(best, if was_sorted { seen.behind_group() } else { seen }));
+                return Ok(self.cut(
+                    best,
+                    if was_sorted {
+                        seen.behind_group()
+                    } else {
+                        seen
+                    },
+                ));
             }
             in_group = if is_new { 1 } else { in_group + 1 };
             looked_at += 1;
@@ -179,7 +215,11 @@ impl OrderedPage<'_> {
             if let Some(row) = stream.take()? {
                 // Some ways to a group bring others as well.
                 let is_of_group = scan.group(&as_of(&row, as_of_ns)) == next;
-                seen.look_at(&next, &place, is_of_group.then(|| self.order.key(&row, as_of_ns)));
+                seen.look_at(
+                    &next,
+                    &place,
+                    is_of_group.then(|| self.order.key(&row, as_of_ns)),
+                );
                 if is_of_group && (self.has)(*number, &row) && self.query.matches(&row) {
                     best.add(row);
                 }
@@ -195,7 +235,10 @@ impl OrderedPage<'_> {
     fn cut(&self, best: Best<'_>, seen: OrderedPosition) -> OrderedRows {
         let is_full = best.is_full();
         let rows = best.page();
-        debug_assert!(rows.len() <= self.size.max(1), "what is beyond the page belongs to the next one");
+        debug_assert!(
+            rows.len() <= self.size.max(1),
+            "what is beyond the page belongs to the next one"
+        );
         let end = match rows.last() {
             Some(last) if is_full => self.place(last, seen.as_of_ns),
             _ => seen,
@@ -213,11 +256,19 @@ impl OrderedPage<'_> {
         scan: &'b OrderedScan,
         as_of_ns: i64,
     ) -> Result<Vec<(usize, ScannedRows<'b>)>, PageError> {
-        let position = self.position.map(|at| at.in_scan(scan).ok_or(PageError::Position)).transpose()?;
+        let position = self
+            .position
+            .map(|at| at.in_scan(scan).ok_or(PageError::Position))
+            .transpose()?;
         let mut streams = Vec::new();
         for space in self.wanted() {
-            let scan_range =
-                ScanRange { namespace_id: self.namespace_id, space, scan, span: space.span(self.plan), as_of_ns };
+            let scan_range = ScanRange {
+                namespace_id: self.namespace_id,
+                space,
+                scan,
+                span: space.span(self.plan),
+                as_of_ns,
+            };
             for (number, lists) in lists.iter().enumerate() {
                 let behind = position.as_ref().map(|(group, place)| (group, place));
                 streams.push((number, ScannedRows::new(lists, scan_range, behind)?));
@@ -227,12 +278,20 @@ impl OrderedPage<'_> {
     }
 
     fn best(&self, as_of_ns: i64) -> Best<'_> {
-        Best::new(self.order, as_of_ns, self.position.map_or(&[], |at| at.key.as_slice()), self.size)
+        Best::new(
+            self.order,
+            as_of_ns,
+            self.position.map_or(&[], |at| at.key.as_slice()),
+            self.size,
+        )
     }
 
     /// The lists that the plan does not exclude.
     fn wanted(&self) -> impl Iterator<Item = ListSpace> + '_ {
-        self.spaces.iter().copied().filter(|space| !space.is_excluded(self.plan))
+        self.spaces
+            .iter()
+            .copied()
+            .filter(|space| !space.is_excluded(self.plan))
     }
 
     fn place(&self, row: &VisibilityRecord, as_of_ns: i64) -> OrderedPosition {
@@ -249,7 +308,10 @@ impl OrderedPage<'_> {
 
 /// The stream with the next row.
 fn nearest(streams: &[(usize, ScannedRows<'_>)], scan: &OrderedScan) -> Option<usize> {
-    let all = streams.iter().enumerate().filter_map(|(at, (_, stream))| Some((stream.peek()?, at)));
+    let all = streams
+        .iter()
+        .enumerate()
+        .filter_map(|(at, (_, stream))| Some((stream.peek()?, at)));
     let nearest = all.min_by(|((a, x), _), ((b, y), _)| scan.compare(a, b).then_with(|| x.cmp(y)));
     nearest.map(|(_, at)| at)
 }
@@ -264,8 +326,16 @@ impl OrderedPosition {
             as_of_ns,
             key: order.key(row, as_of_ns),
             group: query.ordered_scan().and_then(|scan| scan.group(&then)),
-            class: if is_closed { Class::Closed } else { Class::Open } as u32,
-            time_ns: if is_closed { row.close_ns } else { row.start_ns },
+            class: if is_closed {
+                Class::Closed
+            } else {
+                Class::Open
+            } as u32,
+            time_ns: if is_closed {
+                row.close_ns
+            } else {
+                row.start_ns
+            },
             run_id: row.run_id.clone(),
         }
     }
@@ -286,7 +356,9 @@ impl OrderedPosition {
     /// behind the last key that it saw.
     #[must_use]
     pub fn compare(&self, other: &Self, scan: Option<&OrderedScan>) -> Ordering {
-        let Some(scan) = scan else { return self.key.cmp(&other.key) };
+        let Some(scan) = scan else {
+            return self.key.cmp(&other.key);
+        };
         let is_end = |at: &Self| at.class == Class::End as u32;
         scan.compare(&self.group, &other.group).then_with(|| {
             if is_end(self) || is_end(other) {
@@ -306,11 +378,19 @@ impl OrderedPosition {
     /// The same position after a row before it was shown. A page that is sorted, not scanned, goes by the key alone.
     #[must_use]
     pub fn covering(self, shown: Self) -> Self {
-        Self { key: self.key.max(shown.key), ..self }
+        Self {
+            key: self.key.max(shown.key),
+            ..self
+        }
     }
 
     /// Goes on to a row; `key` is its own if it is one of its group.
-    fn look_at(&mut self, group: &Group, (class, Reverse(time_ns), run_id): &PlaceInGroup, key: Option<Vec<u8>>) {
+    fn look_at(
+        &mut self,
+        group: &Group,
+        (class, Reverse(time_ns), run_id): &PlaceInGroup,
+        key: Option<Vec<u8>>,
+    ) {
         self.group.clone_from(group);
         (self.class, self.time_ns, self.run_id) = (*class as u32, *time_ns, run_id.clone());
         if let Some(key) = key.filter(|key| *key > self.key) {
@@ -319,12 +399,17 @@ impl OrderedPosition {
     }
 
     fn behind_group(self) -> Self {
-        Self { class: Class::End as u32, ..self }
+        Self {
+            class: Class::End as u32,
+            ..self
+        }
     }
 
     /// Where the scan continues; none if its index has no such place.
     fn in_scan(&self, scan: &OrderedScan) -> Option<(Group, PlaceInGroup)> {
-        let class = [Class::Open, Class::Closed, Class::End].into_iter().find(|class| *class as u32 == self.class)?;
+        let class = [Class::Open, Class::Closed, Class::End]
+            .into_iter()
+            .find(|class| *class as u32 == self.class)?;
         if !scan.knows(&self.group) {
             return None;
         }
@@ -345,25 +430,46 @@ mod tests {
     use super::*;
 
     fn scan(order: &str) -> OrderedScan {
-        Query::parse_list(order, &BTreeMap::<String, i32>::new()).expect("parses").ordered_scan().expect("is indexed")
+        Query::parse_list(order, &BTreeMap::<String, i32>::new())
+            .expect("parses")
+            .ordered_scan()
+            .expect("is indexed")
     }
 
     fn at(group: &str, class: Class, time_ns: i64, key: u8) -> OrderedPosition {
         let group = Some(group.as_bytes().to_vec());
-        OrderedPosition { group, class: class as u32, time_ns, key: vec![key], ..OrderedPosition::default() }
+        OrderedPosition {
+            group,
+            class: class as u32,
+            time_ns,
+            key: vec![key],
+            ..OrderedPosition::default()
+        }
     }
 
     #[test]
     fn the_end_of_a_sorted_group_is_behind_its_rows_in_all_shards() {
         let scan = scan("ORDER BY WorkflowId ASC, StartTime ASC");
         let end = at("a", Class::End, 0, 1);
-        assert!(at("a", Class::Open, 0, 2).compare(&end, Some(&scan)).is_lt());
-        assert!(at("b", Class::Open, 0, 3).compare(&end, Some(&scan)).is_gt());
+        assert!(
+            at("a", Class::Open, 0, 2)
+                .compare(&end, Some(&scan))
+                .is_lt()
+        );
+        assert!(
+            at("b", Class::Open, 0, 3)
+                .compare(&end, Some(&scan))
+                .is_gt()
+        );
     }
 
     #[test]
     fn in_an_exact_group_the_place_counts_and_not_the_last_key() {
         let scan = scan("ORDER BY WorkflowId ASC");
-        assert!(at("a", Class::Open, 9, 2).compare(&at("a", Class::Open, 5, 1), Some(&scan)).is_lt());
+        assert!(
+            at("a", Class::Open, 9, 2)
+                .compare(&at("a", Class::Open, 5, 1), Some(&scan))
+                .is_lt()
+        );
     }
 }

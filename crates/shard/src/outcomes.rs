@@ -21,7 +21,10 @@ pub const KEPT_NS: i64 = 60_000_000_000;
 const FORGET_EVERY: u64 = 16;
 const FORGET_MAX: usize = 64;
 
-const _: () = assert!(FORGET_MAX as u64 > FORGET_EVERY, "more outcomes would be added than are forgotten");
+const _: () = assert!(
+    FORGET_MAX as u64 > FORGET_EVERY,
+    "more outcomes would be added than are forgotten"
+);
 
 /// The id of a command that is proposed for the first time at `now_ns`.
 #[must_use]
@@ -29,16 +32,25 @@ pub fn command_id(now_ns: i64, random: u64) -> Bytes {
     let mut id = Vec::with_capacity(16);
     id.extend_from_slice(&now_ns.max(0).to_be_bytes());
     id.extend_from_slice(&random.to_be_bytes());
-    debug_assert_eq!(id.len(), 16, "ids are of one length, or they would not sort by age");
+    debug_assert_eq!(
+        id.len(),
+        16,
+        "ids are of one length, or they would not sort by age"
+    );
     id.into()
 }
 
 /// What came of the command when it was applied before, if it was.
-pub(crate) fn recall(overlay: &Overlay<'_>, entry: &Entry) -> Result<Option<Result<Reply, Error>>, StorageError> {
+pub(crate) fn recall(
+    overlay: &Overlay<'_>,
+    entry: &Entry,
+) -> Result<Option<Result<Reply, Error>>, StorageError> {
     if entry.command_id.is_empty() || !entry.may_repeat {
         return Ok(None);
     }
-    let Some(value) = overlay.value(&overlay.keys.outcome(&entry.command_id))? else { return Ok(None) };
+    let Some(value) = overlay.value(&overlay.keys.outcome(&entry.command_id))? else {
+        return Ok(None);
+    };
     let outcome: Outcome = decode_stored(value).map_err(|error| corrupt("an outcome", error))?;
     Ok(Some(engine::result_of(outcome)))
 }
@@ -50,12 +62,19 @@ pub(crate) fn remember(overlay: &mut Overlay<'_>, command_id: &[u8], reply: &Res
         "a retry here would not reach the shard that has the entity now"
     );
     if !command_id.is_empty() {
-        overlay.put(overlay.keys.outcome(command_id), engine::encoded_outcome(reply).into());
+        overlay.put(
+            overlay.keys.outcome(command_id),
+            engine::encoded_outcome(reply).into(),
+        );
     }
 }
 
 /// Forgets what is too old to be asked for.
-pub(crate) fn forget(overlay: &mut Overlay<'_>, log_index: u64, now_ns: i64) -> Result<(), StorageError> {
+pub(crate) fn forget(
+    overlay: &mut Overlay<'_>,
+    log_index: u64,
+    now_ns: i64,
+) -> Result<(), StorageError> {
     if !log_index.is_multiple_of(FORGET_EVERY) {
         return Ok(());
     }
@@ -65,7 +84,12 @@ pub(crate) fn forget(overlay: &mut Overlay<'_>, log_index: u64, now_ns: i64) -> 
         None => all.clone(),
         Some(last) if last.starts_with(&all) => last.to_vec(),
         // Rows of others would be deleted from there on.
-        Some(_) => return Err(corrupt("the last forgotten outcome", "it is no outcome's key")),
+        Some(_) => {
+            return Err(corrupt(
+                "the last forgotten outcome",
+                "it is no outcome's key",
+            ));
+        }
     };
     let until = keys.outcome(&now_ns.saturating_sub(KEPT_NS).max(0).to_be_bytes());
     if from >= until {
@@ -76,7 +100,10 @@ pub(crate) fn forget(overlay: &mut Overlay<'_>, log_index: u64, now_ns: i64) -> 
         old.push(key.to_vec());
         old.len() < FORGET_MAX
     })?;
-    debug_assert!(old.iter().all(|key| key.starts_with(&all)), "only outcomes are forgotten");
+    debug_assert!(
+        old.iter().all(|key| key.starts_with(&all)),
+        "only outcomes are forgotten"
+    );
     if let Some(last) = old.last() {
         sometimes!("shard: old outcomes forgotten");
         overlay.put(keys.last_forgotten_outcome(), last.clone().into());

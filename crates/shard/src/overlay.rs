@@ -35,7 +35,10 @@ pub(crate) struct Overlay<'a> {
 
 impl<'a> Overlay<'a> {
     pub(crate) fn new(keys: Keys, view: &'a dyn StateView) -> Self {
-        let nobody = EntityKey { namespace_id: String::new(), workflow_id: String::new() };
+        let nobody = EntityKey {
+            namespace_id: String::new(),
+            workflow_id: String::new(),
+        };
         Self {
             keys,
             view,
@@ -80,7 +83,10 @@ impl<'a> Overlay<'a> {
     }
 
     pub(crate) fn put(&mut self, key: Vec<u8>, value: Bytes) {
-        debug_assert!(!self.remembers(&key), "the entries behind this one would not obey a change of their namespace");
+        debug_assert!(
+            !self.remembers(&key),
+            "the entries behind this one would not obey a change of their namespace"
+        );
         debug_assert!(self.keys.owns(&key), "a shard writes below its own number");
         self.count(&value);
         self.written.insert(key, Some(value));
@@ -95,12 +101,20 @@ impl<'a> Overlay<'a> {
         debug_assert!(self.keys.owns(key), "a shard reads below its own number");
         match self.written.get(key) {
             Some(value) => Ok(value.clone()),
-            None => Ok(self.read(|| self.view.get(key))?.inspect(|value| self.count(value))),
+            None => Ok(self
+                .read(|| self.view.get(key))?
+                .inspect(|value| self.count(value))),
         }
     }
 
-    pub(crate) fn record<M: NamedMessage>(&self, key: &[u8], what: &str) -> Result<Option<M>, StorageError> {
-        self.value(key)?.map(|bytes| decode_stored(bytes).map_err(|e| corrupt(what, e))).transpose()
+    pub(crate) fn record<M: NamedMessage>(
+        &self,
+        key: &[u8],
+        what: &str,
+    ) -> Result<Option<M>, StorageError> {
+        self.value(key)?
+            .map(|bytes| decode_stored(bytes).map_err(|e| corrupt(what, e)))
+            .transpose()
     }
 
     /// Visits the keys in `from..to` in order, as they are with this batch's changes, until `visit` answers false.
@@ -111,22 +125,39 @@ impl<'a> Overlay<'a> {
         visit: &mut dyn FnMut(&[u8], Bytes) -> bool,
     ) -> Result<(), StorageError> {
         debug_assert!(self.keys.owns(from), "a shard looks through its own rows");
-        let scan = Scan { from, to, is_reverse: false };
-        let own = self.written.range::<[u8], _>(scan.bounds()).map(|(key, value)| (key.as_slice(), value.as_ref()));
+        let scan = Scan {
+            from,
+            to,
+            is_reverse: false,
+        };
+        let own = self
+            .written
+            .range::<[u8], _>(scan.bounds())
+            .map(|(key, value)| (key.as_slice(), value.as_ref()));
         let visit = &mut |key: &[u8], value: &[u8]| visit(key, Bytes::copy_from_slice(value));
-        scan.merged(own, &|below| self.read(|| self.view.scan(from, to, below)), visit)
+        scan.merged(
+            own,
+            &|below| self.read(|| self.view.scan(from, to, below)),
+            visit,
+        )
     }
 
     /// Whether a key is that of a namespace that would be answered as it was when it was looked at.
     fn remembers(&self, key: &[u8]) -> bool {
-        let id = key.get(5..).filter(|_| key.get(4) == Some(&keys::NAMESPACE));
-        id.and_then(|id| std::str::from_utf8(id).ok()).is_some_and(|id| self.namespaces.borrow().contains_key(id))
+        let id = key
+            .get(5..)
+            .filter(|_| key.get(4) == Some(&keys::NAMESPACE));
+        id.and_then(|id| std::str::from_utf8(id).ok())
+            .is_some_and(|id| self.namespaces.borrow().contains_key(id))
     }
 
     pub(crate) fn put_namespace(&mut self, record: &NamespaceRecord) {
         debug_assert!(!record.id.is_empty(), "a namespace is found by its id");
         self.namespaces.borrow_mut().remove(&record.id);
-        self.put(self.keys.namespace(&record.id), record.encode_to_vec().into());
+        self.put(
+            self.keys.namespace(&record.id),
+            record.encode_to_vec().into(),
+        );
     }
 
     pub(crate) fn remove_namespace(&mut self, id: &str) {
@@ -164,7 +195,10 @@ impl Store for Overlay<'_> {
         start.extend_from_slice(from);
         let length = prefix.len();
         let each = &mut |key: &[u8], value| {
-            debug_assert!(key.starts_with(&prefix), "a run would have the rows of the next one");
+            debug_assert!(
+                key.starts_with(&prefix),
+                "a run would have the rows of the next one"
+            );
             visit(key.get(length..).unwrap_or_default(), value)
         };
         self.visit(&start, &after(&prefix), each).map_err(fault)
@@ -176,9 +210,12 @@ impl Store for Overlay<'_> {
         }
         let value = self.value(&self.keys.namespace(id)).map_err(fault)?;
         let Some(value) = value else { return Ok(None) };
-        let record = NamespaceRecord::decode(value).map_err(|e| fault(corrupt("a namespace", e)))?;
+        let record =
+            NamespaceRecord::decode(value).map_err(|e| fault(corrupt("a namespace", e)))?;
         let record = Arc::new(record);
-        self.namespaces.borrow_mut().insert(id.to_string(), Arc::clone(&record));
+        self.namespaces
+            .borrow_mut()
+            .insert(id.to_string(), Arc::clone(&record));
         Ok(Some(record))
     }
 
@@ -187,19 +224,24 @@ impl Store for Overlay<'_> {
     }
 
     fn message(&self, id: MessageId) -> Result<Option<EntityMessage>, Fault> {
-        self.record(&self.keys.message(id), "a message").map_err(fault)
+        self.record(&self.keys.message(id), "a message")
+            .map_err(fault)
     }
 
     fn outcome(&self, id: MessageId) -> Result<Option<MessageOutcome>, Fault> {
-        self.record(&self.keys.message_outcome(id), "the outcome of a message").map_err(fault)
+        self.record(&self.keys.message_outcome(id), "the outcome of a message")
+            .map_err(fault)
     }
 
     fn low_water_mark(&self, source_slot: u16) -> Result<u64, Fault> {
-        let Some(value) = self.value(&self.keys.message_low_water_mark(source_slot)).map_err(fault)? else {
+        let Some(value) = self
+            .value(&self.keys.message_low_water_mark(source_slot))
+            .map_err(fault)?
+        else {
             return Ok(0);
         };
-        let bytes =
-            <[u8; 8]>::try_from(value.as_ref()).map_err(|e| fault(corrupt("a low-water mark of messages", e)))?;
+        let bytes = <[u8; 8]>::try_from(value.as_ref())
+            .map_err(|e| fault(corrupt("a low-water mark of messages", e)))?;
         Ok(u64::from_be_bytes(bytes))
     }
 

@@ -23,18 +23,34 @@ impl Shard {
     ///
     /// # Errors
     /// If the store fails or holds bytes that do not decode.
-    pub fn record<M: NamedMessage>(&self, entity: &EntityKey, row: &Row) -> Result<Option<M>, StorageError> {
+    pub fn record<M: NamedMessage>(
+        &self,
+        entity: &EntityKey,
+        row: &Row,
+    ) -> Result<Option<M>, StorageError> {
         let value = self.store().get(&self.keys().row(entity, row))?;
-        value.map(|bytes| decode_stored(bytes).map_err(|e| corrupt("a row", e))).transpose()
+        value
+            .map(|bytes| decode_stored(bytes).map_err(|e| corrupt("a row", e)))
+            .transpose()
     }
 
     /// The run that a start request began or was attached to, whichever run is current now.
     ///
     /// # Errors
     /// If the store fails or holds no run id there.
-    pub fn run_of_start(&self, entity: &EntityKey, request_id: &str) -> Result<Option<RunId>, StorageError> {
-        let value = self.store().get(&self.keys().row(entity, &mainstay_engine::row_of_start(request_id)))?;
-        let id = value.map(|bytes| <[u8; 16]>::try_from(bytes.as_ref()).map_err(|e| corrupt("a request's run", e)));
+    pub fn run_of_start(
+        &self,
+        entity: &EntityKey,
+        request_id: &str,
+    ) -> Result<Option<RunId>, StorageError> {
+        let value = self.store().get(
+            &self
+                .keys()
+                .row(entity, &mainstay_engine::row_of_start(request_id)),
+        )?;
+        let id = value.map(|bytes| {
+            <[u8; 16]>::try_from(bytes.as_ref()).map_err(|e| corrupt("a request's run", e))
+        });
         Ok(id.transpose()?.map(RunId::from_bytes))
     }
 
@@ -51,16 +67,20 @@ impl Shard {
         let prefix = self.keys().rows(entity, table, run);
         let mut found = Vec::new();
         let mut failed = None;
-        self.store().scan(&prefix, &after(&prefix), &mut |key, value| match decode_stored(value) {
-            Ok(record) => {
-                found.push((key.get(prefix.len()..).unwrap_or_default().to_vec(), record));
-                true
-            }
-            Err(error) => {
-                failed = Some(corrupt("a row", error));
-                false
-            }
-        })?;
+        self.store().scan(
+            &prefix,
+            &after(&prefix),
+            &mut |key, value| match decode_stored(value) {
+                Ok(record) => {
+                    found.push((key.get(prefix.len()..).unwrap_or_default().to_vec(), record));
+                    true
+                }
+                Err(error) => {
+                    failed = Some(corrupt("a row", error));
+                    false
+                }
+            },
+        )?;
         failed.map_or(Ok(found), Err)
     }
 
@@ -69,7 +89,14 @@ impl Shard {
     /// # Errors
     /// As [`Shard::record`].
     pub fn execution(&self, entity: &EntityKey) -> Result<Option<ExecutionRecord>, StorageError> {
-        self.record(entity, &Row { table: Table::Execution, run: None, id: Vec::new() })
+        self.record(
+            entity,
+            &Row {
+                table: Table::Execution,
+                run: None,
+                id: Vec::new(),
+            },
+        )
     }
 
     /// A run.
@@ -77,7 +104,14 @@ impl Shard {
     /// # Errors
     /// As [`Shard::record`].
     pub fn run(&self, entity: &EntityKey, run: RunId) -> Result<Option<RunRecord>, StorageError> {
-        self.record(entity, &Row { table: Table::Run, run: Some(run), id: Vec::new() })
+        self.record(
+            entity,
+            &Row {
+                table: Table::Run,
+                run: Some(run),
+                id: Vec::new(),
+            },
+        )
     }
 
     /// Visits the batches that begin in `first..end` (event ids), in order or newest first, until `visit` answers false.
@@ -93,7 +127,10 @@ impl Shard {
         reverse: bool,
         visit: &mut dyn FnMut(Batch) -> bool,
     ) -> Result<(), StorageError> {
-        debug_assert!(first <= end, "a range of events is read forwards or backwards, but given in order");
+        debug_assert!(
+            first <= end,
+            "a range of events is read forwards or backwards, but given in order"
+        );
         let prefix = self.keys().rows(entity, Table::History, Some(run));
         let at = |id: i64| [prefix.as_slice(), &id.to_be_bytes()].concat();
         let mut first = first.max(0);
@@ -106,8 +143,12 @@ impl Shard {
         let (from, to) = (at(first), at(end.max(0)));
         let mut failed = None;
         let mut each = |key: &[u8], value: &[u8]| {
-            let id = key.get(prefix.len()..).and_then(|id| <[u8; 8]>::try_from(id).ok()).map(i64::from_be_bytes);
-            let (Some(id), Ok(batch)) = (id, RawHistory::decode(Bytes::copy_from_slice(value))) else {
+            let id = key
+                .get(prefix.len()..)
+                .and_then(|id| <[u8; 8]>::try_from(id).ok())
+                .map(i64::from_be_bytes);
+            let (Some(id), Ok(batch)) = (id, RawHistory::decode(Bytes::copy_from_slice(value)))
+            else {
                 failed = Some(corrupt("a batch of history", "does not decode"));
                 return false;
             };
@@ -136,7 +177,9 @@ impl Shard {
                 return Ok(None);
             }
             // A batch may also begin before the range.
-            let Some(value) = self.store().get(&key(next))? else { break };
+            let Some(value) = self.store().get(&key(next))? else {
+                break;
+            };
             let batch = RawHistory::decode(value).map_err(|e| corrupt("a batch of history", e))?;
             let count = batch.events.len() as i64;
             if !visit((next, batch)) {

@@ -15,11 +15,14 @@ use bytes::Bytes;
 use mainstay_api::RawHistory;
 use mainstay_api::record::split_record::Phase;
 use mainstay_api::record::{ChildRecord, ExecutionRecord, RunDetails, RunRecord, ScheduleRecord};
-use mainstay_api::temporal::enums::v1::{ParentClosePolicy as Policy, WorkflowExecutionStatus as Status};
+use mainstay_api::temporal::enums::v1::{
+    ParentClosePolicy as Policy, WorkflowExecutionStatus as Status,
+};
 use mainstay_api::temporal::history::v1::{HistoryEvent, history_event::Attributes};
 use mainstay_base::{RunId, Slot, Timestamp, sometimes};
 use mainstay_engine::{
-    self as engine, Context, EntityKey, MessageId, Repair, Row, Table, child_row, details_row, request_id_of_child,
+    self as engine, Context, EntityKey, MessageId, Repair, Row, Table, child_row, details_row,
+    request_id_of_child,
 };
 use mainstay_storage::{StateBatch, StorageError};
 use prost::Message;
@@ -56,18 +59,30 @@ pub struct Reconciliation {
 ///
 /// # Errors
 /// If a store fails or holds bytes that do not decode. Then the rows are of no use.
-pub fn reconcile(shards: &mut [RecoveredShard], placement: &Placement) -> Result<Reconciliation, StorageError> {
-    let mut comparison = Comparison { shards, placement, found: Reconciliation::default(), repairs: Vec::new() };
+pub fn reconcile(
+    shards: &mut [RecoveredShard],
+    placement: &Placement,
+) -> Result<Reconciliation, StorageError> {
+    let mut comparison = Comparison {
+        shards,
+        placement,
+        found: Reconciliation::default(),
+        repairs: Vec::new(),
+    };
     for group in 1..comparison.shards.len() {
         comparison.look_through(group)?;
     }
     let Comparison { found, repairs, .. } = comparison;
     for (group, entity, repair) in repairs {
-        let Some(recovered) = shards.get_mut(group) else { continue };
+        let Some(recovered) = shards.get_mut(group) else {
+            continue;
+        };
         recovered.applied += 1;
         recovered.shard.repair(recovered.applied, &entity, repair)?;
     }
-    shards.iter().try_for_each(|recovered| recovered.shard.forget_received())?;
+    shards
+        .iter()
+        .try_for_each(|recovered| recovered.shard.forget_received())?;
     reopen_splits(shards)?;
     Ok(found)
 }
@@ -75,10 +90,19 @@ pub fn reconcile(shards: &mut [RecoveredShard], placement: &Placement) -> Result
 /// A split is done for the metadata group, but its source may have lost the entries that delete the moved rows. Then the recovered
 /// cluster must repeat that step, or lists would show the old copies for ever.
 fn reopen_splits(shards: &[RecoveredShard]) -> Result<(), StorageError> {
-    let Some(RecoveredShard { shard: metadata, .. }) = shards.first() else { return Ok(()) };
+    let Some(RecoveredShard {
+        shard: metadata, ..
+    }) = shards.first()
+    else {
+        return Ok(());
+    };
     let (mut record, mut batch) = (metadata.splits()?, StateBatch::new());
     let before = record.clone();
-    for split in record.splits.iter_mut().filter(|split| split.phase() == Phase::Done) {
+    for split in record
+        .splits
+        .iter_mut()
+        .filter(|split| split.phase() == Phase::Done)
+    {
         if let Some(source) = shards.get(split.source as usize)
             && !source.shard.serving()?.has_dropped(split.target)
         {
@@ -98,9 +122,16 @@ fn reopen_splits(shards: &[RecoveredShard]) -> Result<(), StorageError> {
 /// If the store fails or holds bytes that do not decode.
 pub fn is_torn(group: u32, shard: &Shard, placement: &Placement) -> Result<bool, StorageError> {
     let serving = shard.serving()?;
-    let served = || placement.splits().iter().filter(|split| split.phase() != Phase::Copying);
-    Ok(serving.0.left.len() != served().filter(|split| split.source == group).count()
-        || serving.has_arrived() != served().any(|split| split.target == group))
+    let served = || {
+        placement
+            .splits()
+            .iter()
+            .filter(|split| split.phase() != Phase::Copying)
+    };
+    Ok(
+        serving.0.left.len() != served().filter(|split| split.source == group).count()
+            || serving.has_arrived() != served().any(|split| split.target == group),
+    )
 }
 
 struct Comparison<'a> {
@@ -119,12 +150,26 @@ struct Home<'a> {
 
 impl<'a> Comparison<'a> {
     fn look_through(&mut self, group: usize) -> Result<(), StorageError> {
-        let Some(RecoveredShard { shard, .. }) = self.shards.get(group) else { return Ok(()) };
+        let Some(RecoveredShard { shard, .. }) = self.shards.get(group) else {
+            return Ok(());
+        };
         let serving = shard.serving()?;
         let mut failed = None;
         shard.rows(&mut |entity, row, value| {
-            if failed.is_none() && serving.serves(Slot::of(&entity.namespace_id, &entity.workflow_id).get()) {
-                failed = self.compare(&Home { group, shard, entity }, &row, &value).err();
+            if failed.is_none()
+                && serving.serves(Slot::of(&entity.namespace_id, &entity.workflow_id).get())
+            {
+                failed = self
+                    .compare(
+                        &Home {
+                            group,
+                            shard,
+                            entity,
+                        },
+                        &row,
+                        &value,
+                    )
+                    .err();
             }
         })?;
         failed.map_or(Ok(()), Err)
@@ -141,31 +186,55 @@ impl<'a> Comparison<'a> {
             (Table::Child | Table::Execution | Table::Schedule, _) if is_held() => Ok(()),
             (Table::Child, Some(run)) => self.compare_child(home, run, &decode("a child", value)?),
             (Table::Execution, None) => self.compare_parent(home, &decode("a workflow", value)?),
-            (Table::Schedule, None) if row.is_schedule() => self.compare_actions(home, &decode("a schedule", value)?),
+            (Table::Schedule, None) if row.is_schedule() => {
+                self.compare_actions(home, &decode("a schedule", value)?)
+            }
             _ => Ok(()),
         }
     }
 
     fn home(&self, namespace_id: &str, workflow_id: &str) -> Result<Home<'a>, StorageError> {
-        let group = self.placement.group_of(Slot::of(namespace_id, workflow_id).get()) as usize;
-        let recovered =
-            self.shards.get(group).ok_or_else(|| corrupt("the table of slots", "it names a shard too many"))?;
-        let entity = EntityKey { namespace_id: namespace_id.to_owned(), workflow_id: workflow_id.to_owned() };
-        Ok(Home { group, shard: &recovered.shard, entity })
+        let group = self
+            .placement
+            .group_of(Slot::of(namespace_id, workflow_id).get()) as usize;
+        let recovered = self
+            .shards
+            .get(group)
+            .ok_or_else(|| corrupt("the table of slots", "it names a shard too many"))?;
+        let entity = EntityKey {
+            namespace_id: namespace_id.to_owned(),
+            workflow_id: workflow_id.to_owned(),
+        };
+        Ok(Home {
+            group,
+            shard: &recovered.shard,
+            entity,
+        })
     }
 
     fn repair(&mut self, home: &Home<'_>, repair: Repair) {
-        if !matches!(repair, Repair::Orphan { .. } | Repair::StartChild { .. } | Repair::StartAction { .. }) {
+        if !matches!(
+            repair,
+            Repair::Orphan { .. } | Repair::StartChild { .. } | Repair::StartAction { .. }
+        ) {
             self.found.messages += 1;
         }
         self.repairs.push((home.group, home.entity.clone(), repair));
     }
 
     /// What a run knows of a child.
-    fn compare_child(&mut self, home: &Home<'a>, run: RunId, child: &ChildRecord) -> Result<(), StorageError> {
-        let Some(parent) = home.shard.run(&home.entity, run)? else { return Ok(()) };
+    fn compare_child(
+        &mut self,
+        home: &Home<'a>,
+        run: RunId,
+        child: &ChildRecord,
+    ) -> Result<(), StorageError> {
+        let Some(parent) = home.shard.run(&home.entity, run)? else {
+            return Ok(());
+        };
         let (is_open, initiated_event_id) = (parent.close_ns == 0, child.initiated_event_id);
-        let is_under_way = child.run_id.is_empty() && (is_open || is_in_outbox(home, child.sequence)?);
+        let is_under_way =
+            child.run_id.is_empty() && (is_open || is_in_outbox(home, child.sequence)?);
         if is_under_way || is_handed_on(home, run, child)? {
             return Ok(());
         }
@@ -176,21 +245,31 @@ impl<'a> Comparison<'a> {
         }
         let first = match child.run_id.parse() {
             Ok(first) => Some(first),
-            Err(_) => {
-                there.shard.run_of_start(&there.entity, &request_id_of_child(&parent.run_id, initiated_event_id))?
-            }
+            Err(_) => there.shard.run_of_start(
+                &there.entity,
+                &request_id_of_child(&parent.run_id, initiated_event_id),
+            )?,
         };
         let last = first.map_or(Ok(None), |first| last_of_chain(&there, first))?;
         // A reset takes back the starts that are not recorded, and leaves the other children alone.
         let superseded = !is_open && is_superseded(home, run, &parent)?;
         let is_withdrawn = superseded && child.run_id.is_empty();
-        let lives_on = is_open || child.policy() == Policy::Abandon || (superseded && !is_withdrawn);
+        let lives_on =
+            is_open || child.policy() == Policy::Abandon || (superseded && !is_withdrawn);
         match last {
             None if is_withdrawn || child.closed.is_some() => {}
-            None if lives_on && there.shard.now()? <= heard_of_start(home, &parent, run, child)? => {
+            None if lives_on
+                && there.shard.now()? <= heard_of_start(home, &parent, run, child)? =>
+            {
                 sometimes!("recovery: lost child started again");
                 self.found.started_again.push(child.workflow_id.clone());
-                self.repair(home, Repair::StartChild { run, initiated_event_id });
+                self.repair(
+                    home,
+                    Repair::StartChild {
+                        run,
+                        initiated_event_id,
+                    },
+                );
             }
             None if is_open => self.found.missing.push(child.workflow_id.clone()),
             None => {}
@@ -199,7 +278,13 @@ impl<'a> Comparison<'a> {
                 self.repair(&there, Repair::TellEnd { run: last });
             }
             Some((_, record)) if record.close_ns != 0 => {}
-            Some(_) if !lives_on => self.repair(home, Repair::CloseChild { run, initiated_event_id }),
+            Some(_) if !lives_on => self.repair(
+                home,
+                Repair::CloseChild {
+                    run,
+                    initiated_event_id,
+                },
+            ),
             // A start that is recorded is looked at from the child's side.
             Some((last, record)) if record.awaits_parent && child.run_id.is_empty() => {
                 self.repair(&there, Repair::Release { run: last });
@@ -210,22 +295,45 @@ impl<'a> Comparison<'a> {
     }
 
     /// Whether a child's parent knows it.
-    fn compare_parent(&mut self, home: &Home<'a>, execution: &ExecutionRecord) -> Result<(), StorageError> {
-        let (Ok(run), Ok(first)) = (execution.current_run_id.parse(), execution.first_execution_run_id.parse()) else {
+    fn compare_parent(
+        &mut self,
+        home: &Home<'a>,
+        execution: &ExecutionRecord,
+    ) -> Result<(), StorageError> {
+        let (Ok(run), Ok(first)) = (
+            execution.current_run_id.parse(),
+            execution.first_execution_run_id.parse(),
+        ) else {
             return Ok(());
         };
-        let Some(record) = home.shard.run(&home.entity, run)?.filter(|record| record.is_child) else { return Ok(()) };
-        let details: RunDetails = home.shard.record(&home.entity, &details_row(run))?.unwrap_or_default();
+        let Some(record) = home
+            .shard
+            .run(&home.entity, run)?
+            .filter(|record| record.is_child)
+        else {
+            return Ok(());
+        };
+        let details: RunDetails = home
+            .shard
+            .record(&home.entity, &details_row(run))?
+            .unwrap_or_default();
         let parent = self.home(&details.parent_namespace_id, &details.parent_workflow_id)?;
         if parent.group == home.group {
             return Ok(());
         }
-        let Ok(parent_run) = details.parent_run_id.parse() else { return Ok(()) };
+        let Ok(parent_run) = details.parent_run_id.parse() else {
+            return Ok(());
+        };
         // Without its first run, the child is so old that its parent has not forgotten it.
-        let began = home.shard.run(&home.entity, first)?.map_or(i64::MIN, |record| record.start_ns);
+        let began = home
+            .shard
+            .run(&home.entity, first)?
+            .map_or(i64::MIN, |record| record.start_ns);
         let is_recent = began.saturating_add(CLOCKS_DIFFER_NS) >= parent.shard.now()?;
         let known = parent.shard.run(&parent.entity, parent_run)?;
-        if is_recent && known.is_none_or(|known| known.next_event_id <= details.parent_initiated_event_id) {
+        if is_recent
+            && known.is_none_or(|known| known.next_event_id <= details.parent_initiated_event_id)
+        {
             self.found.orphans.push(home.entity.workflow_id.clone());
             self.repair(home, Repair::Orphan { run });
         } else if record.awaits_parent && record.close_ns == 0 {
@@ -240,19 +348,36 @@ impl<'a> Comparison<'a> {
     }
 
     /// What a schedule knows of the workflows that it started.
-    fn compare_actions(&mut self, home: &Home<'a>, schedule: &ScheduleRecord) -> Result<(), StorageError> {
-        let recent = schedule.recent.iter().filter(|action| action.status() == Status::Running);
+    fn compare_actions(
+        &mut self,
+        home: &Home<'a>,
+        schedule: &ScheduleRecord,
+    ) -> Result<(), StorageError> {
+        let recent = schedule
+            .recent
+            .iter()
+            .filter(|action| action.status() == Status::Running);
         for action in recent.filter(|_| schedule.close_ns == 0) {
-            let Ok(first) = action.run_id.parse() else { continue };
+            let Ok(first) = action.run_id.parse() else {
+                continue;
+            };
             let there = self.home(&home.entity.namespace_id, &action.workflow_id)?;
             if there.group == home.group {
                 continue;
             }
-            let is_awaited = schedule.running.iter().any(|running| running.number == action.number);
+            let is_awaited = schedule
+                .running
+                .iter()
+                .any(|running| running.number == action.number);
             match last_of_chain(&there, first)? {
                 None if there.shard.now()? <= action.actual_ns.saturating_add(CLOCKS_DIFFER_NS) => {
                     self.found.started_again.push(action.workflow_id.clone());
-                    self.repair(home, Repair::StartAction { number: action.number });
+                    self.repair(
+                        home,
+                        Repair::StartAction {
+                            number: action.number,
+                        },
+                    );
                 }
                 None if is_awaited => self.found.missing.push(action.workflow_id.clone()),
                 Some((last, record)) if is_awaited && record.close_ns != 0 => {
@@ -267,39 +392,66 @@ impl<'a> Comparison<'a> {
 
 /// Whether a reset has ended a run. That need not be the run that was reset.
 fn is_superseded(home: &Home<'_>, run: RunId, record: &RunRecord) -> Result<bool, StorageError> {
-    Ok(match event(home, run, record.next_event_id - 1)?.and_then(|event| event.attributes) {
-        Some(Attributes::WorkflowExecutionTerminatedEventAttributes(terminated)) => {
-            terminated.identity == engine::RESETTER
-        }
-        _ => false,
-    })
+    Ok(
+        match event(home, run, record.next_event_id - 1)?.and_then(|event| event.attributes) {
+            Some(Attributes::WorkflowExecutionTerminatedEventAttributes(terminated)) => {
+                terminated.identity == engine::RESETTER
+            }
+            _ => false,
+        },
+    )
 }
 
 /// Whether a run was reset to one that has the same child, and answers for it.
 fn is_handed_on(home: &Home<'_>, run: RunId, child: &ChildRecord) -> Result<bool, StorageError> {
-    let details: RunDetails = home.shard.record(&home.entity, &details_row(run))?.unwrap_or_default();
-    let Ok(heir) = details.reset_run_id.parse() else { return Ok(false) };
-    let same: Option<ChildRecord> = home.shard.record(&home.entity, &child_row(heir, child.initiated_event_id))?;
+    let details: RunDetails = home
+        .shard
+        .record(&home.entity, &details_row(run))?
+        .unwrap_or_default();
+    let Ok(heir) = details.reset_run_id.parse() else {
+        return Ok(false);
+    };
+    let same: Option<ChildRecord> = home
+        .shard
+        .record(&home.entity, &child_row(heir, child.initiated_event_id))?;
     Ok(!child.run_id.is_empty() && same.is_some_and(|same| same.run_id == child.run_id))
 }
 
 fn is_in_outbox(home: &Home<'_>, sequence: u64) -> Result<bool, StorageError> {
     let source_slot = Slot::of(&home.entity.namespace_id, &home.entity.workflow_id).get();
-    Ok(home.shard.message(MessageId { source_slot, sequence })?.is_some())
+    Ok(home
+        .shard
+        .message(MessageId {
+            source_slot,
+            sequence,
+        })?
+        .is_some())
 }
 
 /// The last run of the chain that begins with this one; none if nothing is left of it.
-fn last_of_chain(home: &Home<'_>, first: RunId) -> Result<Option<(RunId, RunRecord)>, StorageError> {
-    let read = |id: RunId| Ok::<_, StorageError>(home.shard.run(&home.entity, id)?.map(|record| (id, record)));
+fn last_of_chain(
+    home: &Home<'_>,
+    first: RunId,
+) -> Result<Option<(RunId, RunRecord)>, StorageError> {
+    let read = |id: RunId| {
+        Ok::<_, StorageError>(home.shard.run(&home.entity, id)?.map(|record| (id, record)))
+    };
     let current = home.shard.execution(&home.entity)?;
-    let is_same = |execution: &ExecutionRecord| execution.first_execution_run_id == first.to_string();
-    if let Some(id) = current.filter(is_same).and_then(|execution| execution.current_run_id.parse().ok()) {
+    let is_same =
+        |execution: &ExecutionRecord| execution.first_execution_run_id == first.to_string();
+    if let Some(id) = current
+        .filter(is_same)
+        .and_then(|execution| execution.current_run_id.parse().ok())
+    {
         return read(id);
     }
     // The runs of a migration could name each other.
     let (mut last, mut seen) = (read(first)?, std::collections::BTreeSet::new());
     while let Some((id, _)) = last {
-        let details: RunDetails = home.shard.record(&home.entity, &details_row(id))?.unwrap_or_default();
+        let details: RunDetails = home
+            .shard
+            .record(&home.entity, &details_row(id))?
+            .unwrap_or_default();
         let next = details.successor_run_id.parse().map_or(Ok(None), read)?;
         if next.is_none() || !seen.insert(id) {
             break;
@@ -310,7 +462,12 @@ fn last_of_chain(home: &Home<'_>, first: RunId) -> Result<Option<(RunId, RunReco
 }
 
 /// The latest time at which the child's shard can have told the parent of the start.
-fn heard_of_start(home: &Home<'_>, parent: &RunRecord, run: RunId, child: &ChildRecord) -> Result<i64, StorageError> {
+fn heard_of_start(
+    home: &Home<'_>,
+    parent: &RunRecord,
+    run: RunId,
+    child: &ChildRecord,
+) -> Result<i64, StorageError> {
     let heard = match (child.started_event_id, parent.close_ns) {
         // The event waits for the end of a workflow task.
         (0, 0) => return Ok(i64::MAX),
@@ -322,22 +479,35 @@ fn heard_of_start(home: &Home<'_>, parent: &RunRecord, run: RunId, child: &Child
 
 fn time_of_event(home: &Home<'_>, run: RunId, event_id: i64) -> Result<i64, StorageError> {
     let time = event(home, run, event_id)?.and_then(|event| event.event_time);
-    Ok(time.map_or(0, |time| time.seconds.saturating_mul(1_000_000_000).saturating_add(i64::from(time.nanos))))
+    Ok(time.map_or(0, |time| {
+        time.seconds
+            .saturating_mul(1_000_000_000)
+            .saturating_add(i64::from(time.nanos))
+    }))
 }
 
 fn event(home: &Home<'_>, run: RunId, event_id: i64) -> Result<Option<HistoryEvent>, StorageError> {
     let mut found: Option<(i64, RawHistory)> = None;
-    home.shard.history(&home.entity, run, 0, event_id + 1, true, &mut |batch| {
-        found = Some(batch);
-        false
-    })?;
-    let encoded = found.and_then(|(first, batch)| batch.events.into_iter().nth((event_id - first) as usize));
-    encoded.map(|encoded| decode("an event", &encoded)).transpose()
+    home.shard
+        .history(&home.entity, run, 0, event_id + 1, true, &mut |batch| {
+            found = Some(batch);
+            false
+        })?;
+    let encoded =
+        found.and_then(|(first, batch)| batch.events.into_iter().nth((event_id - first) as usize));
+    encoded
+        .map(|encoded| decode("an event", &encoded))
+        .transpose()
 }
 
 impl Shard {
     /// Carries out a repair as an entry of the log would that has this index.
-    fn repair(&self, log_index: u64, entity: &EntityKey, repair: Repair) -> Result<(), StorageError> {
+    fn repair(
+        &self,
+        log_index: u64,
+        entity: &EntityKey,
+        repair: Repair,
+    ) -> Result<(), StorageError> {
         let mut overlay = Overlay::new(self.keys(), self.store());
         let context = Context {
             now: Timestamp::from_nanos(self.now()?),
@@ -345,8 +515,11 @@ impl Shard {
             version: self.level()?,
             ..Context::default()
         };
-        let changes = engine::repair(&context, &overlay, entity, repair).map_err(|fault| corrupt("a repair", fault))?;
-        changes.iter().try_for_each(|change| index::write(&mut overlay, change))?;
+        let changes = engine::repair(&context, &overlay, entity, repair)
+            .map_err(|fault| corrupt("a repair", fault))?;
+        changes
+            .iter()
+            .try_for_each(|change| index::write(&mut overlay, change))?;
         self.store().write(overlay.into_batch())
     }
 
@@ -373,19 +546,47 @@ mod tests {
     fn a_finished_split_is_reopened_if_its_source_still_has_the_moved_rows() {
         for (dropped, expected) in [(true, Phase::Done), (false, Phase::Served)] {
             let (target, from, to) = (2, 8_192, 16_384);
-            let split = SplitRecord { source: 1, target, from, to, phase: Phase::Done as i32, ..Default::default() };
-            let splits = SplitsRecord { shards: 1, splits: vec![split] };
-            let left = vec![SlotsLeft { target, from, to, dropped, ..Default::default() }];
+            let split = SplitRecord {
+                source: 1,
+                target,
+                from,
+                to,
+                phase: Phase::Done as i32,
+                ..Default::default()
+            };
+            let splits = SplitsRecord {
+                shards: 1,
+                splits: vec![split],
+            };
+            let left = vec![SlotsLeft {
+                target,
+                from,
+                to,
+                dropped,
+                ..Default::default()
+            }];
             let (state, mut batch) = (Arc::new(MemoryState::default()), StateBatch::new());
             batch.put(Keys(0).splits(), splits.encode_to_vec());
-            batch.put(Keys(1).slots(), SlotsRecord { left, ..Default::default() }.encode_to_vec());
+            batch.put(
+                Keys(1).slots(),
+                SlotsRecord {
+                    left,
+                    ..Default::default()
+                }
+                .encode_to_vec(),
+            );
             state.write(batch).expect("writes");
-            let mut shards =
-                [0, 1, 2].map(|group| RecoveredShard { shard: Shard::new(group, state.clone()), applied: 9 });
+            let mut shards = [0, 1, 2].map(|group| RecoveredShard {
+                shard: Shard::new(group, state.clone()),
+                applied: 9,
+            });
 
             reconcile(&mut shards, &Placement::of(1, &splits)).expect("reconciles");
 
-            assert_eq!(shards[0].shard.splits().expect("reads").splits[0].phase(), expected);
+            assert_eq!(
+                shards[0].shard.splits().expect("reads").splits[0].phase(),
+                expected
+            );
         }
     }
 }

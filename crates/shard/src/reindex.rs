@@ -39,12 +39,18 @@ impl Shard {
         let mut closed_of = None;
         self.visit_counted(view.as_ref(), &mut |row| {
             let mut batch_of = &mut batch;
-            if ListSpace::of(row) == ListSpace::Closed && closed_of.as_ref() != Some(&row.namespace_id) {
+            if ListSpace::of(row) == ListSpace::Closed
+                && closed_of.as_ref() != Some(&row.namespace_id)
+            {
                 closed_of = Some(row.namespace_id.clone());
                 batch_of = &mut last;
             }
-            listed::posting_keys(self.keys(), row).into_iter().for_each(|key| batch_of.put(key, Bytes::new()));
-            *counters.entry(listed::counter(self.keys(), row)?).or_insert(0i64) += 1;
+            listed::posting_keys(self.keys(), row)
+                .into_iter()
+                .for_each(|key| batch_of.put(key, Bytes::new()));
+            *counters
+                .entry(listed::counter(self.keys(), row)?)
+                .or_insert(0i64) += 1;
             rows += 1;
             if rows % TOGETHER.get() == 0 {
                 self.store().write(std::mem::take(&mut batch))?;
@@ -90,7 +96,10 @@ impl Shard {
                 newest = is_counted(&row).then_some(row);
                 newest.is_none()
             })?;
-            for key in newest.map(|row| listed::posting_keys(self.keys(), &row)).unwrap_or_default() {
+            for key in newest
+                .map(|row| listed::posting_keys(self.keys(), &row))
+                .unwrap_or_default()
+            {
                 if view.get(&key)?.is_none() {
                     return Ok(true);
                 }
@@ -109,7 +118,13 @@ impl Shard {
         let mut failed = None;
         view.scan(&from, &after(&from), &mut |_, value| {
             let row = VisibilityRecord::decode(value).map_err(|e| corrupt("a list row", e));
-            let visited = row.and_then(|row| if is_counted(&row) { visit(&row) } else { Ok(true) });
+            let visited = row.and_then(|row| {
+                if is_counted(&row) {
+                    visit(&row)
+                } else {
+                    Ok(true)
+                }
+            });
             visited.unwrap_or_else(|error| {
                 failed = Some(error);
                 false

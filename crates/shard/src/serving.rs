@@ -5,8 +5,12 @@
 //! group for the right shard and tries again. Of a command about many entities, the shard carries out the part that concerns its own slots.
 
 use bytes::Bytes;
-use mainstay_api::log::{BeginArrival, Command, EndArrival, HoldSlots, MessageOutcomes, Reply, command::Op, reply};
-use mainstay_api::record::{EntityMessage, MessageOutcome, SlotsRecord, TaskRow, TimerRow, VisibilityRecord};
+use mainstay_api::log::{
+    BeginArrival, Command, EndArrival, HoldSlots, MessageOutcomes, Reply, command::Op, reply,
+};
+use mainstay_api::record::{
+    EntityMessage, MessageOutcome, SlotsRecord, TaskRow, TimerRow, VisibilityRecord,
+};
 use mainstay_base::{EntityKind, SLOT_COUNT, Slot, sometimes};
 use mainstay_engine::Error;
 use mainstay_storage::StorageError;
@@ -25,7 +29,11 @@ pub struct ServedSlots(pub(crate) SlotsRecord);
 #[must_use]
 pub fn slot_of_row(row: &VisibilityRecord) -> u16 {
     if ListSpace::of(row) == ListSpace::Batches {
-        return Slot::of(&row.namespace_id, &EntityKind::BatchJob.entity_id(&row.workflow_id)).get();
+        return Slot::of(
+            &row.namespace_id,
+            &EntityKind::BatchJob.entity_id(&row.workflow_id),
+        )
+        .get();
     }
     Slot::of(&row.namespace_id, &row.workflow_id).get()
 }
@@ -73,7 +81,10 @@ impl ServedSlots {
     #[must_use]
     pub fn has_left(&self, slot: u16) -> bool {
         let slot = u32::from(slot);
-        self.0.left.iter().any(|left| (left.from..left.to).contains(&slot))
+        self.0
+            .left
+            .iter()
+            .any(|left| (left.from..left.to).contains(&slot))
     }
 
     /// Whether it serves whatever it is asked for.
@@ -97,7 +108,10 @@ impl ServedSlots {
     /// Whether it has deleted the rows that it handed off to this shard.
     #[must_use]
     pub fn has_dropped(&self, target: u32) -> bool {
-        self.0.left.iter().any(|left| left.target == target && left.dropped)
+        self.0
+            .left
+            .iter()
+            .any(|left| left.target == target && left.dropped)
     }
 
     /// Whether the import of a split is complete.
@@ -130,7 +144,12 @@ impl ServedSlots {
         if self.serves_all() {
             return all;
         }
-        let Command { namespace_id, workflow_id, op, .. } = command;
+        let Command {
+            namespace_id,
+            workflow_id,
+            op,
+            ..
+        } = command;
         if !workflow_id.is_empty() {
             let serves = self.serves(Slot::of(namespace_id, workflow_id).get());
             return if serves { all } else { Admission::Nothing };
@@ -138,21 +157,38 @@ impl ServedSlots {
         match op {
             Some(Op::FireTimers(fire)) => fire.rows.retain(|row| self.serves(slot_of_timer(row))),
             Some(Op::EraseRuns(erase)) => {
-                erase.executions.retain(|execution| self.serves(Slot::of(namespace_id, &execution.workflow_id).get()));
+                erase.executions.retain(|execution| {
+                    self.serves(Slot::of(namespace_id, &execution.workflow_id).get())
+                });
             }
             Some(Op::AcknowledgeMessages(acknowledged)) => {
                 // Of a slot that does not exist there is no message: the engine passes it over.
-                let serves = |slot: u32| u16::try_from(slot).is_ok_and(|slot| slot >= SLOT_COUNT || self.serves(slot));
-                acknowledged.messages.retain(|message| serves(message.source_slot));
+                let serves = |slot: u32| {
+                    u16::try_from(slot).is_ok_and(|slot| slot >= SLOT_COUNT || self.serves(slot))
+                };
+                acknowledged
+                    .messages
+                    .retain(|message| serves(message.source_slot));
             }
             Some(Op::DeliverMessages(delivery)) => {
                 let count = delivery.messages.len();
                 let places = (0..).zip(&delivery.messages);
-                let left_out = places.filter(|(_, message)| !self.serves(destination(message))).map(|(at, _)| at);
+                let left_out = places
+                    .filter(|(_, message)| !self.serves(destination(message)))
+                    .map(|(at, _)| at);
                 let left_out: Vec<usize> = left_out.collect();
-                delivery.messages.retain(|message| self.serves(destination(message)));
-                debug_assert_eq!(delivery.messages.len() + left_out.len(), count, "a message would have no outcome");
-                sometimes!(!left_out.is_empty(), "split: message for a moved slot left out");
+                delivery
+                    .messages
+                    .retain(|message| self.serves(destination(message)));
+                debug_assert_eq!(
+                    delivery.messages.len() + left_out.len(),
+                    count,
+                    "a message would have no outcome"
+                );
+                sometimes!(
+                    !left_out.is_empty(),
+                    "split: message for a moved slot left out"
+                );
                 return Admission::But(left_out);
             }
             _ => {}
@@ -166,7 +202,11 @@ impl ServedSlots {
             return false;
         }
         sometimes!(self.0.arriving, "split: copy restarted in a new session");
-        self.0 = SlotsRecord { arriving: true, session: begin.session, ..SlotsRecord::default() };
+        self.0 = SlotsRecord {
+            arriving: true,
+            session: begin.session,
+            ..SlotsRecord::default()
+        };
         true
     }
 
@@ -175,17 +215,35 @@ impl ServedSlots {
         if !self.takes_from(end.session) {
             return false;
         }
-        self.0 = SlotsRecord { sequence_base: end.sequence_base.max(1), ..SlotsRecord::default() };
-        debug_assert!(self.has_arrived() && self.serves_all(), "a shard that has all rows serves what it is asked for");
+        self.0 = SlotsRecord {
+            sequence_base: end.sequence_base.max(1),
+            ..SlotsRecord::default()
+        };
+        debug_assert!(
+            self.has_arrived() && self.serves_all(),
+            "a shard that has all rows serves what it is asked for"
+        );
         true
     }
 
     /// The shard stops serving slots, which it hands off.
     pub(crate) fn freeze(&mut self, hold: &HoldSlots) -> bool {
-        let Some(slots) = hold.slots.clone().filter(|slots| !self.has_left_to(slots.target)) else { return false };
-        debug_assert!(slots.from < slots.to && slots.to <= u32::from(SLOT_COUNT), "some slots are handed off");
+        let Some(slots) = hold
+            .slots
+            .clone()
+            .filter(|slots| !self.has_left_to(slots.target))
+        else {
+            return false;
+        };
         debug_assert!(
-            self.0.left.iter().all(|left| left.to <= slots.from || slots.to <= left.from),
+            slots.from < slots.to && slots.to <= u32::from(SLOT_COUNT),
+            "some slots are handed off"
+        );
+        debug_assert!(
+            self.0
+                .left
+                .iter()
+                .all(|left| left.to <= slots.from || slots.to <= left.from),
             "two shards would have the same slots"
         );
         self.0.left.push(slots);
@@ -198,13 +256,27 @@ impl ServedSlots {
 }
 
 /// Puts `gap` where messages were left out, so that each outcome has the place of its message.
-pub(crate) fn leave_gaps(reply: &mut Result<Reply, Error>, left_out: &[usize], gap: &MessageOutcome) {
-    let Ok(Reply { reply: Some(reply::Reply::MessageOutcomes(MessageOutcomes { outcomes })), .. }) = reply else {
+pub(crate) fn leave_gaps(
+    reply: &mut Result<Reply, Error>,
+    left_out: &[usize],
+    gap: &MessageOutcome,
+) {
+    let Ok(Reply {
+        reply: Some(reply::Reply::MessageOutcomes(MessageOutcomes { outcomes })),
+        ..
+    }) = reply
+    else {
         return;
     };
-    debug_assert!(left_out.is_sorted(), "each gap moves the outcomes behind it");
+    debug_assert!(
+        left_out.is_sorted(),
+        "each gap moves the outcomes behind it"
+    );
     for at in left_out {
-        debug_assert!(*at <= outcomes.len(), "the outcomes before this one are there");
+        debug_assert!(
+            *at <= outcomes.len(),
+            "the outcomes before this one are there"
+        );
         outcomes.insert((*at).min(outcomes.len()), gap.clone());
     }
 }

@@ -40,7 +40,14 @@ impl Shard {
     /// while they wait for compaction. Blocks.
     #[must_use]
     pub fn estimate_bytes(&self, slots: Range<u32>) -> u64 {
-        let key = |slot: u32| [self.keys.entities().as_slice(), &(slot as u16).to_be_bytes()].concat();
-        self.store.estimate_bytes(&key(slots.start), &key(slots.end))
+        let key = |slot: u32| {
+            [
+                self.keys.entities().as_slice(),
+                &(slot as u16).to_be_bytes(),
+            ]
+            .concat()
+        };
+        self.store
+            .estimate_bytes(&key(slots.start), &key(slots.end))
     }
 }

@@ -29,8 +29,13 @@ use mainstay_storage::StorageError;
 /// the old files at the next start.
 fn open(options: &rocksdb::Options, directory: &Path) -> Result<rocksdb::DB, StorageError> {
     let current = directory.join("CURRENT");
-    if !current.exists() && has_data(directory).map_err(|error| StorageError::Io(error.to_string()))? {
-        return Err(StorageError::Corrupt(format!("{} is missing", current.display())));
+    if !current.exists()
+        && has_data(directory).map_err(|error| StorageError::Io(error.to_string()))?
+    {
+        return Err(StorageError::Corrupt(format!(
+            "{} is missing",
+            current.display()
+        )));
     }
     rocksdb::DB::open(options, directory).map_err(failed)
 }
@@ -44,7 +49,9 @@ fn has_data(directory: &Path) -> io::Result<bool> {
     for entry in entries {
         let entry = entry?;
         let name = entry.file_name();
-        let is_data = [".sst", ".blob", ".log"].iter().any(|end| name.to_string_lossy().ends_with(end));
+        let is_data = [".sst", ".blob", ".log"]
+            .iter()
+            .any(|end| name.to_string_lossy().ends_with(end));
         if is_data && entry.metadata()?.len() > 0 {
             return Ok(true);
         }
@@ -56,7 +63,10 @@ fn failed(error: rocksdb::Error) -> StorageError {
     match error.kind() {
         rocksdb::ErrorKind::Corruption => StorageError::Corrupt(error.into_string()),
         // RocksDB looks for a blob file only when its value is read.
-        _ if [".blob", "No such file"].iter().all(|part| error.as_ref().contains(part)) => {
+        _ if [".blob", "No such file"]
+            .iter()
+            .all(|part| error.as_ref().contains(part)) =>
+        {
             StorageError::Corrupt(error.into_string())
         }
         _ => StorageError::Io(error.into_string()),
@@ -72,7 +82,9 @@ const OPEN_FILES_OF_EXPORT: i32 = 32;
 /// How many files a store keeps open. If the process may have only few, it is an eighth of them.
 fn open_files() -> i32 {
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
-    limit.map_or(OPEN_FILES_MAX, |limit| limit / 8).clamp(32, OPEN_FILES_MAX) as i32
+    limit
+        .map_or(OPEN_FILES_MAX, |limit| limit / 8)
+        .clamp(32, OPEN_FILES_MAX) as i32
 }
 
 /// Flushes and compactions of a store that run at once: one for four CPUs.
@@ -91,7 +103,8 @@ pub fn limit_memory(bytes: u64) {
 }
 
 fn within_memory(full_bytes: usize) -> usize {
-    usize::try_from(full_bytes as u64 * MEMORY.load(Ordering::Relaxed) / FULL_MEMORY).unwrap_or(full_bytes)
+    usize::try_from(full_bytes as u64 * MEMORY.load(Ordering::Relaxed) / FULL_MEMORY)
+        .unwrap_or(full_bytes)
 }
 
 /// Keys of both databases begin with a group and a kind, five bytes, and the next key of a kind is mostly near the last. So the search for its
@@ -104,7 +117,9 @@ const BLOB_BYTES_MIN: u64 = 512 << 10;
 
 /// Options that both databases share: small in memory, quiet on disk.
 fn options(write_buffer_bytes: usize) -> Result<rocksdb::Options, StorageError> {
-    let mut options = rocksdb::Options::default().get_options_from_string(INSERT_HINTS).map_err(failed)?;
+    let mut options = rocksdb::Options::default()
+        .get_options_from_string(INSERT_HINTS)
+        .map_err(failed)?;
     options.create_if_missing(true);
     options.set_compression_type(rocksdb::DBCompressionType::Lz4);
     options.set_write_buffer_size(within_memory(write_buffer_bytes));
@@ -138,7 +153,10 @@ fn table(cache_bytes: usize) -> rocksdb::BlockBasedOptions {
     let mut table = rocksdb::BlockBasedOptions::default();
     table.set_format_version(TABLE_FORMAT);
     table.set_checksum_type(rocksdb::ChecksumType::XXH3);
-    let (mut cache, capacity) = (rocksdb::LruCacheOptions::default(), within_memory(cache_bytes));
+    let (mut cache, capacity) = (
+        rocksdb::LruCacheOptions::default(),
+        within_memory(cache_bytes),
+    );
     cache.set_capacity(capacity);
     // A shard has room for several of the largest blocks.
     cache.set_num_shard_bits((capacity as u64 / (4 * BLOB_BYTES_MIN)).max(1).ilog2() as i32);

@@ -58,7 +58,8 @@ fn end_of_entries(group: u32) -> Key {
 
 fn index_of(key: &[u8]) -> Result<u64, StorageError> {
     let tail = key.get(5..).and_then(|tail| <[u8; 8]>::try_from(tail).ok());
-    tail.map(u64::from_be_bytes).ok_or_else(|| StorageError::Corrupt("a key of the log has a wrong length".into()))
+    tail.map(u64::from_be_bytes)
+        .ok_or_else(|| StorageError::Corrupt("a key of the log has a wrong length".into()))
 }
 
 impl RocksLog {
@@ -94,7 +95,13 @@ impl RocksLog {
     }
 
     fn of(db: DB, directory: &Path, synced: bool) -> Self {
-        Self { db, directory: directory.to_path_buf(), synced, mark: Mutex::default(), bounds: Mutex::default() }
+        Self {
+            db,
+            directory: directory.to_path_buf(),
+            synced,
+            mark: Mutex::default(),
+            bounds: Mutex::default(),
+        }
     }
 
     /// Opens a log to look at it: no file is changed, and a torn last record is left out. Nothing can be written.
@@ -113,10 +120,16 @@ impl RocksLog {
     /// [`StorageError::Lost`] if there is nothing to read; or if not even the beginning can be read.
     pub fn open_up_to_damage(directory: &Path, for_reading: bool) -> Result<Self, StorageError> {
         if for_reading && !directory.join("CURRENT").exists() {
-            return Err(StorageError::Lost(format!("{} is missing or empty", directory.display())));
+            return Err(StorageError::Lost(format!(
+                "{} is missing or empty",
+                directory.display()
+            )));
         }
-        let db =
-            if for_reading { Self::read_only(directory)? } else { crate::open(&Self::up_to_damage()?, directory)? };
+        let db = if for_reading {
+            Self::read_only(directory)?
+        } else {
+            crate::open(&Self::up_to_damage()?, directory)?
+        };
         Ok(Self::of(db, directory, true))
     }
 
@@ -145,7 +158,11 @@ impl RocksLog {
     }
 
     fn value(&self, group: u32, kind: u8) -> Result<Option<Bytes>, StorageError> {
-        Ok(self.db.get(key(group, kind, 0)).map_err(failed)?.map(Bytes::from))
+        Ok(self
+            .db
+            .get(key(group, kind, 0))
+            .map_err(failed)?
+            .map(Bytes::from))
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u32, LogBounds>> {
@@ -153,7 +170,11 @@ impl RocksLog {
         self.bounds.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn bounds_in(&self, known: &mut BTreeMap<u32, LogBounds>, group: u32) -> Result<LogBounds, StorageError> {
+    fn bounds_in(
+        &self,
+        known: &mut BTreeMap<u32, LogBounds>,
+        group: u32,
+    ) -> Result<LogBounds, StorageError> {
         if let Some(bounds) = known.get(&group) {
             return Ok(bounds.clone());
         }
@@ -165,12 +186,17 @@ impl RocksLog {
     fn stored_bounds(&self, group: u32) -> Result<LogBounds, StorageError> {
         let (mut purged, mut purge_mark) = (None, None);
         if let Some(mut value) = self.value(group, PURGED)? {
-            let short = || StorageError::Corrupt(format!("the purge mark of group {group} is too short"));
+            let short =
+                || StorageError::Corrupt(format!("the purge mark of group {group} is too short"));
             purged = Some(value.try_get_u64().map_err(|_| short())?);
             purge_mark = Some(value);
         }
         let mut read = ReadOptions::default();
-        read.set_iterate_lower_bound(key(group, ENTRY, purged.map_or(0, |index| index.saturating_add(1))));
+        read.set_iterate_lower_bound(key(
+            group,
+            ENTRY,
+            purged.map_or(0, |index| index.saturating_add(1)),
+        ));
         read.set_iterate_upper_bound(end_of_entries(group));
         let mut entries = self.db.raw_iterator_opt(read);
         entries.seek_to_first();
@@ -179,27 +205,49 @@ impl RocksLog {
         let last = entries.key().map(index_of).transpose()?;
         entries.status().map_err(failed)?;
         let purge_position = self.value(group, PURGE_POSITION)?;
-        Ok(LogBounds { purged, purge_mark, purge_position, first, last: last.or(purged) })
+        Ok(LogBounds {
+            purged,
+            purge_mark,
+            purge_position,
+            first,
+            last: last.or(purged),
+        })
     }
 }
 
 /// Adds an operation to a batch. `before` are the group's bounds without it.
 fn add(batch: &mut WriteBatch, op: &LogOp, before: &LogBounds) {
     match op {
-        LogOp::Append { group, first, entries } => {
-            (*first..).zip(entries).for_each(|(index, entry)| batch.put(key(*group, ENTRY, index), entry));
+        LogOp::Append {
+            group,
+            first,
+            entries,
+        } => {
+            (*first..)
+                .zip(entries)
+                .for_each(|(index, entry)| batch.put(key(*group, ENTRY, index), entry));
         }
         LogOp::Truncate { group, from } if before.last.is_some_and(|last| *from <= last) => {
             batch.delete_range(key(*group, ENTRY, *from), end_of_entries(*group));
         }
         LogOp::Truncate { .. } => {}
         LogOp::Purge { upto, .. } if before.purged.is_some_and(|purged| *upto <= purged) => {}
-        LogOp::Purge { group, upto, mark, position } => {
+        LogOp::Purge {
+            group,
+            upto,
+            mark,
+            position,
+        } => {
             if let Some(first) = before.first.filter(|first| first <= upto) {
-                let end = upto.checked_add(1).map_or_else(|| end_of_entries(*group), |end| key(*group, ENTRY, end));
+                let end = upto
+                    .checked_add(1)
+                    .map_or_else(|| end_of_entries(*group), |end| key(*group, ENTRY, end));
                 batch.delete_range(key(*group, ENTRY, first), end);
             }
-            batch.put(key(*group, PURGED, 0), [&upto.to_be_bytes(), mark.as_ref()].concat());
+            batch.put(
+                key(*group, PURGED, 0),
+                [&upto.to_be_bytes(), mark.as_ref()].concat(),
+            );
             batch.put(key(*group, PURGE_POSITION, 0), position);
         }
         LogOp::Vote { group, value } => batch.put(key(*group, VOTE, 0), value),
@@ -212,7 +260,8 @@ impl LogStore for RocksLog {
         let mut known = self.lock();
         let mut changed: BTreeMap<u32, LogBounds> = BTreeMap::new();
         // Growing it would copy it. The extra is for keys and lengths.
-        let mut batch = WriteBatch::with_capacity_bytes(ops.iter().map(|op| op.size() as usize + 256).sum());
+        let mut batch =
+            WriteBatch::with_capacity_bytes(ops.iter().map(|op| op.size() as usize + 256).sum());
         for op in ops {
             let before = match changed.remove(&op.group()) {
                 Some(bounds) => bounds,
@@ -230,7 +279,12 @@ impl LogStore for RocksLog {
         // Read before: what is noted is never more than what is durable.
         let last = self.db.latest_sequence_number();
         self.db.flush_wal(self.synced).map_err(failed)?;
-        if let Some(mark) = self.mark.lock().unwrap_or_else(PoisonError::into_inner).as_mut() {
+        if let Some(mark) = self
+            .mark
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .as_mut()
+        {
             mark.synced(last);
         }
         Ok(())
@@ -255,7 +309,9 @@ impl LogStore for RocksLog {
         while let Some((key, value)) = entries.item() {
             let index = index_of(key)?;
             if previous.is_some_and(|previous| previous + 1 != index) {
-                return Err(StorageError::Corrupt(format!("log of group {group}: no entry before {index}")));
+                return Err(StorageError::Corrupt(format!(
+                    "log of group {group}: no entry before {index}"
+                )));
             }
             previous = Some(index);
             if !visit(index, Bytes::copy_from_slice(value)) {

@@ -53,7 +53,12 @@ pub fn tune_allocator() {
 #[must_use]
 pub fn malloc_bytes() -> Option<(f64, f64)> {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
-    return Some(glibc::mallinfo()).map(|info| (f64::from(info.arena) + f64::from(info.hblkhd), info.fordblks.into()));
+    return Some(glibc::mallinfo()).map(|info| {
+        (
+            f64::from(info.arena) + f64::from(info.hblkhd),
+            info.fordblks.into(),
+        )
+    });
     #[cfg(not(all(target_os = "linux", target_env = "gnu")))]
     None
 }

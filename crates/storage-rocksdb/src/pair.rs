@@ -59,7 +59,11 @@ impl Pair {
     pub fn open(place: Place) -> Result<Self, StorageError> {
         let tail = place.examine()?;
         let log = RocksLog::open_behind(&place.log, &tail)?;
-        let pair = Self { log: Arc::new(log), state: Arc::new(RocksState::open(&place.state)?), place };
+        let pair = Self {
+            log: Arc::new(log),
+            state: Arc::new(RocksState::open(&place.state)?),
+            place,
+        };
         if pair.place.pair.exists() {
             pair.note_syncs()?;
         }
@@ -75,20 +79,36 @@ impl Pair {
         let Place { log, state, pair } = &self.place;
         let known = Note::read(pair)?;
         let id = |directory| id_of(directory).map_err(|error| told(pair, &error));
-        let ids = Ids { log: id(log)?.unwrap_or_default(), state: id(state)?.unwrap_or_default() };
+        let ids = Ids {
+            log: id(log)?.unwrap_or_default(),
+            state: id(state)?.unwrap_or_default(),
+        };
         if known.is_some_and(|known| known.ids == ids) {
             return Ok(());
         }
-        let note = Note { synced: 0, file: tail::newest(log).unwrap_or_default(), ids };
+        let note = Note {
+            synced: 0,
+            file: tail::newest(log).unwrap_or_default(),
+            ids,
+        };
         note.write(pair).map_err(|error| told(pair, &error))?;
         self.note_syncs()
     }
 
     fn note_syncs(&self) -> Result<(), StorageError> {
         let Place { log, pair, .. } = &self.place;
-        let file = OpenOptions::new().write(true).open(pair).map_err(|error| told(pair, &error))?;
+        let file = OpenOptions::new()
+            .write(true)
+            .open(pair)
+            .map_err(|error| told(pair, &error))?;
         let ids = Note::read(pair)?.map(|note| note.ids).unwrap_or_default();
-        self.log.note_in(Mark { file, log: log.clone(), ids, newest: 0, look_at: 0 });
+        self.log.note_in(Mark {
+            file,
+            log: log.clone(),
+            ids,
+            newest: 0,
+            look_at: 0,
+        });
         // What is there already is noted now: nothing more may be written for long.
         self.log.sync()
     }
@@ -116,7 +136,9 @@ impl Place {
     /// When the log was synced last, as far as that is known.
     #[must_use]
     pub fn last_synced(&self) -> Option<SystemTime> {
-        fs::metadata(&self.pair).and_then(|metadata| metadata.modified()).ok()
+        fs::metadata(&self.pair)
+            .and_then(|metadata| metadata.modified())
+            .ok()
     }
 
     fn examine(&self) -> Result<Tail, StorageError> {
@@ -134,11 +156,19 @@ impl Place {
             )));
         }
         if !has_state && known.is_some() {
-            return Err(StorageError::Lost(format!("{} is missing or empty", state.display())));
+            return Err(StorageError::Lost(format!(
+                "{} is missing or empty",
+                state.display()
+            )));
         }
-        let Some(known) = known else { return tail::read(log) };
+        let Some(known) = known else {
+            return tail::read(log);
+        };
         for (directory, id) in [(log, &known.ids.log), (state, &known.ids.state)] {
-            if id_of(directory).map_err(|error| told(directory, &error))?.is_some_and(|found| found != *id) {
+            if id_of(directory)
+                .map_err(|error| told(directory, &error))?
+                .is_some_and(|found| found != *id)
+            {
                 return Err(StorageError::Lost(format!(
                     "the files in {} are of another node or another time, and do not belong to the others in this directory",
                     directory.display()
@@ -201,23 +231,45 @@ impl Note {
     }
 
     fn parse(text: &str) -> Option<Self> {
-        let value = |name: &str| text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(" = "));
+        let value = |name: &str| {
+            text.lines()
+                .find_map(|line| line.strip_prefix(name)?.strip_prefix(" = "))
+        };
         let (synced, file) = value("synced")?.split_once(" in ")?;
         let (file, _) = file.split_once(".log")?;
-        let ids = Ids { log: value("log")?.to_owned(), state: value("state")?.to_owned() };
-        let note = Self { synced: synced.parse().ok()?, file: file.parse().ok()?, ids };
-        text.starts_with(&line(note.synced, note.file, &note.ids)).then_some(note)
+        let ids = Ids {
+            log: value("log")?.to_owned(),
+            state: value("state")?.to_owned(),
+        };
+        let note = Self {
+            synced: synced.parse().ok()?,
+            file: file.parse().ok()?,
+            ids,
+        };
+        text.starts_with(&line(note.synced, note.file, &note.ids))
+            .then_some(note)
     }
 
     /// Writes the file whole or not at all, durably.
     fn write(&self, path: &Path) -> io::Result<()> {
         let new = path.with_extension("new");
         let mut file = File::create(&new)?;
-        let Self { synced, file: newest, ids } = self;
-        write!(file, "{}log = {}\nstate = {}\n", line(*synced, *newest, ids), ids.log, ids.state)?;
+        let Self {
+            synced,
+            file: newest,
+            ids,
+        } = self;
+        write!(
+            file,
+            "{}log = {}\nstate = {}\n",
+            line(*synced, *newest, ids),
+            ids.log,
+            ids.state
+        )?;
         file.sync_all()?;
         fs::rename(new, path)?;
-        path.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all())
+        path.parent()
+            .map_or(Ok(()), |parent| File::open(parent)?.sync_all())
     }
 
     /// Describes the missing data, given the last sequence number found.
@@ -227,10 +279,18 @@ impl Note {
         let what = match fs::metadata(&file) {
             Err(_) => format!("{} is missing", file.display()),
             Ok(metadata) if metadata.len() == 0 => format!("{} is empty", file.display()),
-            Ok(_) if newest > Some(self.file) => format!("{} or a file after it ends too early", file.display()),
-            Ok(_) => format!("{} ends too early, or a file after it is missing", file.display()),
+            Ok(_) if newest > Some(self.file) => {
+                format!("{} or a file after it ends too early", file.display())
+            }
+            Ok(_) => format!(
+                "{} ends too early, or a file after it is missing",
+                file.display()
+            ),
         };
-        format!("{what}: the last {} changes that were acknowledged are lost", self.synced - last)
+        format!(
+            "{what}: the last {} changes that were acknowledged are lost",
+            self.synced - last
+        )
     }
 }
 
@@ -253,6 +313,8 @@ impl Mark {
             self.newest = tail::newest(&self.log).unwrap_or(self.newest);
         }
         // If this fails, the line is older than it could be, and still true.
-        let _noted = self.file.write_all_at(line(last, self.newest, &self.ids).as_bytes(), 0);
+        let _noted = self
+            .file
+            .write_all_at(line(last, self.newest, &self.ids).as_bytes(), 0);
     }
 }

@@ -11,9 +11,14 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use mainstay_storage::{StateBatch, StateOp, StateStore, StateView, StorageError, StoreFigures, Usage, Visit};
+use mainstay_storage::{
+    StateBatch, StateOp, StateStore, StateView, StorageError, StoreFigures, Usage, Visit,
+};
 use rocksdb::checkpoint::Checkpoint;
-use rocksdb::{DB, DBRawIteratorWithThreadMode, FlushOptions, Range, ReadOptions, ReadTier, WriteBatch, WriteOptions};
+use rocksdb::{
+    DB, DBRawIteratorWithThreadMode, FlushOptions, Range, ReadOptions, ReadTier, WriteBatch,
+    WriteOptions,
+};
 
 use crate::{OPEN_FILES_OF_EXPORT, failed, figures, options, table, usage};
 
@@ -28,7 +33,10 @@ const BUFFER_BLOOM_SHARE: f64 = 0.02;
 /// The rows of workflows resemble each other, but a block holds only those of one. So each table has a dictionary, of samples of its blocks.
 const ZSTD: [(&str, &str); 2] = [
     ("bottommost_compression", "kZSTD"),
-    ("bottommost_compression_opts", "{level=1;max_dict_bytes=16384;max_dict_buffer_bytes=4194304;enabled=true}"),
+    (
+        "bottommost_compression_opts",
+        "{level=1;max_dict_bytes=16384;max_dict_buffer_bytes=4194304;enabled=true}",
+    ),
 ];
 
 /// A state in a directory.
@@ -58,12 +66,20 @@ impl RocksState {
         options.set_memtable_prefix_bloom_ratio(BUFFER_BLOOM_SHARE);
         options.set_memtable_whole_key_filtering(true);
         options.set_block_based_table_factory(&table);
-        let options = options.get_options_from_string(OWN_BLOCKS).map_err(failed)?;
+        let options = options
+            .get_options_from_string(OWN_BLOCKS)
+            .map_err(failed)?;
         let db = crate::open(&options, directory)?;
         // Exports of an earlier process that was killed.
         match fs::remove_dir_all(directory.join(EXPORTS)) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(StorageError::Io(error.to_string())),
-            _ => Ok(Self { db, directory: directory.to_path_buf(), exports: AtomicU64::new(0) }),
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+                Err(StorageError::Io(error.to_string()))
+            }
+            _ => Ok(Self {
+                db,
+                directory: directory.to_path_buf(),
+                exports: AtomicU64::new(0),
+            }),
         }
     }
 
@@ -96,7 +112,10 @@ impl RocksState {
 /// # Errors
 /// If it cannot be read, or is damaged.
 pub fn open_for_reading(directory: &Path) -> Result<Box<dyn StateView>, StorageError> {
-    Ok(Box::new(Export { db: Some(read_only(directory)?), temporary: None }))
+    Ok(Box::new(Export {
+        db: Some(read_only(directory)?),
+        temporary: None,
+    }))
 }
 
 fn read_only(directory: &Path) -> Result<DB, StorageError> {
@@ -114,7 +133,10 @@ fn bounded(from: &[u8], to: &[u8]) -> ReadOptions {
     read
 }
 
-fn ascend(mut rows: DBRawIteratorWithThreadMode<'_, DB>, visit: Visit<'_>) -> Result<(), StorageError> {
+fn ascend(
+    mut rows: DBRawIteratorWithThreadMode<'_, DB>,
+    visit: Visit<'_>,
+) -> Result<(), StorageError> {
     rows.seek_to_first();
     while let Some((key, value)) = rows.item() {
         if !visit(key, value) {
@@ -125,7 +147,10 @@ fn ascend(mut rows: DBRawIteratorWithThreadMode<'_, DB>, visit: Visit<'_>) -> Re
     rows.status().map_err(failed)
 }
 
-fn descend(mut rows: DBRawIteratorWithThreadMode<'_, DB>, visit: Visit<'_>) -> Result<(), StorageError> {
+fn descend(
+    mut rows: DBRawIteratorWithThreadMode<'_, DB>,
+    visit: Visit<'_>,
+) -> Result<(), StorageError> {
     rows.seek_to_last();
     while let Some((key, value)) = rows.item() {
         if !visit(key, value) {
@@ -138,11 +163,17 @@ fn descend(mut rows: DBRawIteratorWithThreadMode<'_, DB>, visit: Visit<'_>) -> R
 
 impl StateView for RocksState {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        Ok(self.noting_damage(self.db.get(key).map_err(failed))?.map(Bytes::from))
+        Ok(self
+            .noting_damage(self.db.get(key).map_err(failed))?
+            .map(Bytes::from))
     }
 
     fn scan(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
-        if from >= to { Ok(()) } else { self.noting_damage(ascend(self.db.raw_iterator_opt(bounded(from, to)), visit)) }
+        if from >= to {
+            Ok(())
+        } else {
+            self.noting_damage(ascend(self.db.raw_iterator_opt(bounded(from, to)), visit))
+        }
     }
 
     fn scan_reverse(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
@@ -162,14 +193,20 @@ struct Moment<'a> {
 
 impl StateView for Moment<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        Ok(self.state.noting_damage(self.snapshot.get(key).map_err(failed))?.map(Bytes::from))
+        Ok(self
+            .state
+            .noting_damage(self.snapshot.get(key).map_err(failed))?
+            .map(Bytes::from))
     }
 
     fn scan(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
         if from >= to {
             Ok(())
         } else {
-            self.state.noting_damage(ascend(self.snapshot.raw_iterator_opt(bounded(from, to)), visit))
+            self.state.noting_damage(ascend(
+                self.snapshot.raw_iterator_opt(bounded(from, to)),
+                visit,
+            ))
         }
     }
 
@@ -177,7 +214,10 @@ impl StateView for Moment<'_> {
         if from >= to {
             Ok(())
         } else {
-            self.state.noting_damage(descend(self.snapshot.raw_iterator_opt(bounded(from, to)), visit))
+            self.state.noting_damage(descend(
+                self.snapshot.raw_iterator_opt(bounded(from, to)),
+                visit,
+            ))
         }
     }
 }
@@ -191,7 +231,9 @@ struct Export {
 
 impl Export {
     fn db(&self) -> Result<&DB, StorageError> {
-        self.db.as_ref().ok_or_else(|| StorageError::Io("the export is closed".into()))
+        self.db
+            .as_ref()
+            .ok_or_else(|| StorageError::Io("the export is closed".into()))
     }
 }
 
@@ -201,11 +243,19 @@ impl StateView for Export {
     }
 
     fn scan(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
-        if from >= to { Ok(()) } else { ascend(self.db()?.raw_iterator_opt(bounded(from, to)), visit) }
+        if from >= to {
+            Ok(())
+        } else {
+            ascend(self.db()?.raw_iterator_opt(bounded(from, to)), visit)
+        }
     }
 
     fn scan_reverse(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
-        if from >= to { Ok(()) } else { descend(self.db()?.raw_iterator_opt(bounded(from, to)), visit) }
+        if from >= to {
+            Ok(())
+        } else {
+            descend(self.db()?.raw_iterator_opt(bounded(from, to)), visit)
+        }
     }
 }
 
@@ -222,7 +272,8 @@ impl Drop for Export {
 impl StateStore for RocksState {
     fn write(&self, batch: StateBatch) -> Result<(), StorageError> {
         // Growing it would copy it. The extra is for the lengths, and for the keys of deletions.
-        let mut ops = WriteBatch::with_capacity_bytes(batch.size() as usize + 128 * batch.ops().len());
+        let mut ops =
+            WriteBatch::with_capacity_bytes(batch.size() as usize + 128 * batch.ops().len());
         for op in batch.into_ops() {
             match op {
                 StateOp::Put(key, value) => ops.put(key, value),
@@ -249,11 +300,16 @@ impl StateStore for RocksState {
     fn get_persisted(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
         let mut read = ReadOptions::default();
         read.set_read_tier(ReadTier::Persisted);
-        Ok(self.noting_damage(self.db.get_opt(key, &read).map_err(failed))?.map(Bytes::from))
+        Ok(self
+            .noting_damage(self.db.get_opt(key, &read).map_err(failed))?
+            .map(Bytes::from))
     }
 
     fn view(&self) -> Box<dyn StateView + '_> {
-        Box::new(Moment { snapshot: self.db.snapshot(), state: self })
+        Box::new(Moment {
+            snapshot: self.db.snapshot(),
+            state: self,
+        })
     }
 
     fn reclaim(&self) -> Result<(), StorageError> {
@@ -266,14 +322,21 @@ impl StateStore for RocksState {
         let parent = self.directory.join(EXPORTS);
         fs::create_dir_all(&parent).map_err(|error| StorageError::Io(error.to_string()))?;
         let directory = parent.join(self.exports.fetch_add(1, Ordering::Relaxed).to_string());
-        Checkpoint::new(&self.db).and_then(|checkpoint| checkpoint.create_checkpoint(&directory)).map_err(failed)?;
-        let mut export = Export { db: None, temporary: Some(directory.clone()) };
+        Checkpoint::new(&self.db)
+            .and_then(|checkpoint| checkpoint.create_checkpoint(&directory))
+            .map_err(failed)?;
+        let mut export = Export {
+            db: None,
+            temporary: Some(directory.clone()),
+        };
         export.db = Some(read_only(&directory)?);
         Ok(Box::new(export))
     }
 
     fn estimate_bytes(&self, from: &[u8], to: &[u8]) -> u64 {
-        let sizes = self.db.get_approximate_sizes(&[Range::new(from, to), Range::new(&[], &[u8::MAX; 8])]);
+        let sizes = self
+            .db
+            .get_approximate_sizes(&[Range::new(from, to), Range::new(&[], &[u8::MAX; 8])]);
         let [own, all] = sizes[..] else { return 0 };
         // RocksDB does not know which keys its blob files belong to.
         own + (figures::blob_bytes(&self.db) as f64 * own as f64 / all.max(1) as f64) as u64
@@ -284,7 +347,10 @@ impl StateStore for RocksState {
     }
 
     fn usage(&self) -> Result<Usage, StorageError> {
-        let buffered = self.db.property_int_value(rocksdb::properties::CUR_SIZE_ALL_MEM_TABLES).map_err(failed)?;
+        let buffered = self
+            .db
+            .property_int_value(rocksdb::properties::CUR_SIZE_ALL_MEM_TABLES)
+            .map_err(failed)?;
         usage::of(&self.db, &self.directory, buffered.unwrap_or(0))
     }
 }

@@ -40,13 +40,22 @@ pub(crate) fn read(directory: &Path) -> Result<Tail, StorageError> {
         let bytes = fs::read(&path).map_err(|error| told(&path, &error))?;
         let (extent, changes) = extent(&bytes);
         let damaged = match &tail.torn {
-            Some((earlier, at)) if extent.whole > 0 || extent.resumes => Some((earlier.clone(), *at)),
+            Some((earlier, at)) if extent.whole > 0 || extent.resumes => {
+                Some((earlier.clone(), *at))
+            }
             _ => extent.resumes.then(|| (path.clone(), extent.whole)),
         };
         if let Some((path, at)) = damaged {
-            return Err(StorageError::Corrupt(format!("{} is damaged at byte {at}", path.display())));
+            return Err(StorageError::Corrupt(format!(
+                "{} is damaged at byte {at}",
+                path.display()
+            )));
         }
-        if let Some((last, first)) = tail.last.zip(changes.first).filter(|(last, first)| last + 1 < *first) {
+        if let Some((last, first)) = tail
+            .last
+            .zip(changes.first)
+            .filter(|(last, first)| last + 1 < *first)
+        {
             let missing = first - last - 1;
             return Err(StorageError::Lost(format!(
                 "{missing} changes are missing before those in {}: an earlier file beside it is lost, or ends too early",
@@ -66,7 +75,9 @@ pub(crate) fn read(directory: &Path) -> Result<Tail, StorageError> {
 /// # Errors
 /// If the file cannot be cut.
 pub(crate) fn cut(tail: &Tail) -> Result<(), StorageError> {
-    let Some((path, whole)) = &tail.torn else { return Ok(()) };
+    let Some((path, whole)) = &tail.torn else {
+        return Ok(());
+    };
     let cut = || {
         let file = OpenOptions::new().write(true).open(path)?;
         file.set_len(*whole as u64)?;
@@ -128,8 +139,12 @@ const BATCH_HEADER: usize = 12;
 
 impl Changes {
     fn add(&mut self, header: &[u8]) {
-        let Some((first, count)) = header.split_first_chunk::<8>() else { return };
-        let count = count.first_chunk::<4>().map_or(0, |count| u32::from_le_bytes(*count));
+        let Some((first, count)) = header.split_first_chunk::<8>() else {
+            return;
+        };
+        let count = count
+            .first_chunk::<4>()
+            .map_or(0, |count| u32::from_le_bytes(*count));
         if count > 0 {
             let first = u64::from_le_bytes(*first);
             self.first = self.first.or(Some(first));
@@ -147,7 +162,10 @@ struct Fragment {
 /// The fragment at a position, if there is a whole one. It never crosses a block.
 fn fragment(bytes: &[u8], at: usize) -> Option<Fragment> {
     let header = bytes.get(at..at + HEADER)?;
-    let (length, kind) = (usize::from(u16::from_le_bytes([header[4], header[5]])), header[6]);
+    let (length, kind) = (
+        usize::from(u16::from_le_bytes([header[4], header[5]])),
+        header[6],
+    );
     let end = at + HEADER + length;
     let block_end = (at / BLOCK + 1) * BLOCK;
     if kind == 0 || end > block_end {
@@ -159,14 +177,20 @@ fn fragment(bytes: &[u8], at: usize) -> Option<Fragment> {
 
 /// Where the next fragment may begin: the last few bytes of a block are filler.
 fn next(at: usize) -> usize {
-    if BLOCK - at % BLOCK < HEADER { (at / BLOCK + 1) * BLOCK } else { at }
+    if BLOCK - at % BLOCK < HEADER {
+        (at / BLOCK + 1) * BLOCK
+    } else {
+        at
+    }
 }
 
 fn extent(bytes: &[u8]) -> (Extent, Changes) {
     let (mut whole, mut at, mut inside) = (0, 0, false);
     let (mut changes, mut header) = (Changes::default(), Vec::with_capacity(BATCH_HEADER));
     while at < bytes.len() {
-        let Some(found) = fragment(bytes, at) else { break };
+        let Some(found) = fragment(bytes, at) else {
+            break;
+        };
         let is_last = match (found.kind, inside) {
             (FIRST, false) | (MIDDLE, true) => false,
             (LAST, true) => true,
@@ -174,7 +198,13 @@ fn extent(bytes: &[u8]) -> (Extent, Changes) {
             (_, false) => true,
         };
         let missing = BATCH_HEADER - header.len();
-        header.extend(bytes.get(at + HEADER..found.end).unwrap_or_default().iter().take(missing));
+        header.extend(
+            bytes
+                .get(at + HEADER..found.end)
+                .unwrap_or_default()
+                .iter()
+                .take(missing),
+        );
         inside = !is_last;
         if is_last {
             whole = found.end;
@@ -184,9 +214,21 @@ fn extent(bytes: &[u8]) -> (Extent, Changes) {
         at = next(found.end);
     }
     if !inside && at >= bytes.len() {
-        return (Extent { whole: bytes.len(), resumes: false }, changes);
+        return (
+            Extent {
+                whole: bytes.len(),
+                resumes: false,
+            },
+            changes,
+        );
     }
-    (Extent { whole, resumes: resumes(bytes, at) }, changes)
+    (
+        Extent {
+            whole,
+            resumes: resumes(bytes, at),
+        },
+        changes,
+    )
 }
 
 /// Whether a record begins behind a position where none does. Lengths are not to be trusted in its block, so every byte
@@ -194,7 +236,10 @@ fn extent(bytes: &[u8]) -> (Extent, Changes) {
 fn resumes(bytes: &[u8], damage: usize) -> bool {
     let begins = |at: usize| {
         // The kind first: it is cheap, and spares most checksums.
-        bytes.get(at + HEADER - 1).is_some_and(|kind| matches!(*kind, FULL | FIRST)) && fragment(bytes, at).is_some()
+        bytes
+            .get(at + HEADER - 1)
+            .is_some_and(|kind| matches!(*kind, FULL | FIRST))
+            && fragment(bytes, at).is_some()
     };
     let block_end = (damage / BLOCK + 1) * BLOCK;
     if (damage + 1..block_end.min(bytes.len())).any(begins) {
@@ -227,7 +272,11 @@ const fn table() -> [u32; 256] {
     while byte < 256 {
         let (mut crc, mut bit) = (byte as u32, 0);
         while bit < 8 {
-            crc = if crc & 1 == 1 { crc >> 1 ^ 0x82f6_3b78 } else { crc >> 1 };
+            crc = if crc & 1 == 1 {
+                crc >> 1 ^ 0x82f6_3b78
+            } else {
+                crc >> 1
+            };
             bit += 1;
         }
         table[byte] = crc;
@@ -238,7 +287,9 @@ const fn table() -> [u32; 256] {
 
 /// Castagnoli's checksum.
 pub(crate) fn crc32c(bytes: &[u8]) -> u32 {
-    !bytes.iter().fold(!0, |crc: u32, byte| TABLE[usize::from(crc as u8 ^ byte)] ^ crc >> 8)
+    !bytes.iter().fold(!0, |crc: u32, byte| {
+        TABLE[usize::from(crc as u8 ^ byte)] ^ crc >> 8
+    })
 }
 
 #[cfg(test)]
@@ -278,7 +329,10 @@ mod tests {
 
     fn log(sizes: &[usize]) -> (Vec<u8>, Vec<usize>) {
         let mut log = Vec::new();
-        let ends = sizes.iter().map(|size| append(&mut log, &vec![b'r'; *size])).collect();
+        let ends = sizes
+            .iter()
+            .map(|size| append(&mut log, &vec![b'r'; *size]))
+            .collect();
         (log, ends)
     }
 
@@ -287,11 +341,28 @@ mod tests {
     #[test]
     fn every_cut_leaves_the_records_before_it() {
         let (log, ends) = log(&SIZES);
-        assert_eq!(extent(&log).0, Extent { whole: log.len(), resumes: false });
-        for cut in (0..log.len()).step_by(97).chain(ends.iter().map(|end| end - 1)) {
-            let whole = ends.iter().copied().filter(|end| *end <= cut).max().unwrap_or(0);
+        assert_eq!(
+            extent(&log).0,
+            Extent {
+                whole: log.len(),
+                resumes: false
+            }
+        );
+        for cut in (0..log.len())
+            .step_by(97)
+            .chain(ends.iter().map(|end| end - 1))
+        {
+            let whole = ends
+                .iter()
+                .copied()
+                .filter(|end| *end <= cut)
+                .max()
+                .unwrap_or(0);
             let found = extent(&log[..cut]).0;
-            assert!(found.whole == whole || found.whole == cut && cut - whole < HEADER, "cut at {cut}: {found:?}");
+            assert!(
+                found.whole == whole || found.whole == cut && cut - whole < HEADER,
+                "cut at {cut}: {found:?}"
+            );
             assert!(!found.resumes, "cut at {cut}");
         }
     }
@@ -305,7 +376,10 @@ mod tests {
             log[at] ^= 0x10;
             let found = extent(&log).0;
             let filler = found.whole == log.len();
-            assert!(filler || found.resumes == (at < last), "damage at {at}, last record from {last}: {found:?}");
+            assert!(
+                filler || found.resumes == (at < last),
+                "damage at {at}, last record from {last}: {found:?}"
+            );
         }
     }
 
@@ -314,7 +388,13 @@ mod tests {
         let (whole, ends) = log(&SIZES);
         let mut log = whole.clone();
         log[ends[3] + 5000..ends[3] + 9000].fill(0);
-        assert_eq!(extent(&log).0, Extent { whole: ends[3], resumes: false });
+        assert_eq!(
+            extent(&log).0,
+            Extent {
+                whole: ends[3],
+                resumes: false
+            }
+        );
         log = whole;
         log[ends[0]..ends[0] + 4096].fill(0);
         assert!(extent(&log).0.resumes);
@@ -343,26 +423,49 @@ mod tests {
             // The first record leaves so little of its block that the next one's header is cut in two.
             append(
                 &mut log,
-                &[&records[0].0.to_le_bytes()[..], &records[0].1.to_le_bytes(), &[0; BLOCK - 12 - 7 - 12]].concat(),
+                &[
+                    &records[0].0.to_le_bytes()[..],
+                    &records[0].1.to_le_bytes(),
+                    &[0; BLOCK - 12 - 7 - 12],
+                ]
+                .concat(),
             );
             for (first, count) in &records[1..] {
-                append(&mut log, &[&first.to_le_bytes()[..], &count.to_le_bytes(), &[0; 30]].concat());
+                append(
+                    &mut log,
+                    &[&first.to_le_bytes()[..], &count.to_le_bytes(), &[0; 30]].concat(),
+                );
             }
             fs::write(directory.path().join(format!("{number:06}.log")), log).expect("writes");
         };
         file(4, &[(1, 2), (3, 1)]);
         file(7, &[(4, 3), (7, 1)]);
         file(9, &[(8, 1), (9, 5)]);
-        assert_eq!(read(directory.path()), Ok(Tail { last: Some(13), torn: None }));
+        assert_eq!(
+            read(directory.path()),
+            Ok(Tail {
+                last: Some(13),
+                torn: None
+            })
+        );
         fs::remove_file(directory.path().join("000007.log")).expect("removes");
         let refused = read(directory.path()).expect_err("a gap");
-        assert!(matches!(&refused, StorageError::Lost(text) if text.starts_with("4 changes are missing")), "{refused}");
+        assert!(
+            matches!(&refused, StorageError::Lost(text) if text.starts_with("4 changes are missing")),
+            "{refused}"
+        );
     }
 
     #[test]
     fn space_that_was_only_reserved_is_no_damage() {
         let (mut log, ends) = log(&[100, 200]);
         log.extend([0; 5000]);
-        assert_eq!(extent(&log).0, Extent { whole: ends[1], resumes: false });
+        assert_eq!(
+            extent(&log).0,
+            Extent {
+                whole: ends[1],
+                resumes: false
+            }
+        );
     }
 }

@@ -33,11 +33,20 @@ pub(crate) fn of(db: &DB, directory: &Path, in_memory: u64) -> Result<Usage, Sto
         used += bytes;
         table_files += if name.ends_with(b".sst") { bytes } else { 0 };
     }
-    let live = db.property_int_value(properties::LIVE_SST_FILES_SIZE).map_err(failed)?.unwrap_or_default();
+    let live = db
+        .property_int_value(properties::LIVE_SST_FILES_SIZE)
+        .map_err(failed)?
+        .unwrap_or_default();
     // At least one background job is for flushes.
     let at_once = u64::from(background_jobs().unsigned_abs() - 1);
     let being_written = table_files.saturating_sub(live);
-    let for_compaction = live.min(at_once * COMPACTION_BYTES).saturating_sub(being_written);
+    let for_compaction = live
+        .min(at_once * COMPACTION_BYTES)
+        .saturating_sub(being_written);
     let disk = rustix::fs::statvfs(directory).map_err(|errno| told(errno.into()))?;
-    Ok(Usage { used, available: disk.f_bavail.saturating_mul(disk.f_frsize), for_compaction })
+    Ok(Usage {
+        used,
+        available: disk.f_bavail.saturating_mul(disk.f_frsize),
+        for_compaction,
+    })
 }

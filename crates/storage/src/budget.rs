@@ -29,7 +29,9 @@ impl Usage {
     }
 
     fn free_beyond(self, kept: u64) -> u64 {
-        self.available.saturating_sub(self.for_compaction).saturating_sub(kept)
+        self.available
+            .saturating_sub(self.for_compaction)
+            .saturating_sub(kept)
     }
 }
 
@@ -46,7 +48,9 @@ impl Budget {
     /// Bytes that may still be added.
     #[must_use]
     pub fn room(&self, usage: Usage) -> u64 {
-        let own = self.max_bytes.map_or(u64::MAX, |max| max.saturating_sub(usage.used));
+        let own = self
+            .max_bytes
+            .map_or(u64::MAX, |max| max.saturating_sub(usage.used));
         own.min(usage.free_beyond(self.reserve_bytes))
     }
 
@@ -74,7 +78,15 @@ impl Budget {
     /// [`StorageError::Full`] if there is no room for them.
     pub fn admit(&self, usage: Usage, wanted: u64) -> Result<(), StorageError> {
         let room = self.room(usage);
-        if wanted <= room { Ok(()) } else { Err(StorageError::Full { used: usage.used, wanted, room }) }
+        if wanted <= room {
+            Ok(())
+        } else {
+            Err(StorageError::Full {
+                used: usage.used,
+                wanted,
+                room,
+            })
+        }
     }
 }
 
@@ -84,27 +96,75 @@ mod tests {
 
     #[test]
     fn both_the_own_limit_and_the_reserve_bound_the_room() {
-        let usage = Usage { used: 60, available: 50, for_compaction: 0 };
+        let usage = Usage {
+            used: 60,
+            available: 50,
+            for_compaction: 0,
+        };
         assert_eq!(Budget::default().room(usage), 50);
-        assert_eq!(Budget { max_bytes: Some(100), reserve_bytes: 0 }.room(usage), 40);
-        let tight = Budget { max_bytes: Some(100), reserve_bytes: 30 };
-        assert_eq!((tight.room(usage), tight.room_for_replication(usage)), (20, 35));
+        assert_eq!(
+            Budget {
+                max_bytes: Some(100),
+                reserve_bytes: 0
+            }
+            .room(usage),
+            40
+        );
+        let tight = Budget {
+            max_bytes: Some(100),
+            reserve_bytes: 30,
+        };
+        assert_eq!(
+            (tight.room(usage), tight.room_for_replication(usage)),
+            (20, 35)
+        );
         assert!(tight.admit(usage, 20).is_ok());
-        assert_eq!(tight.admit(usage, 21), Err(StorageError::Full { used: 60, wanted: 21, room: 20 }));
+        assert_eq!(
+            tight.admit(usage, 21),
+            Err(StorageError::Full {
+                used: 60,
+                wanted: 21,
+                room: 20
+            })
+        );
     }
 
     #[test]
     fn an_overdrawn_budget_has_no_room() {
-        let usage = Usage { used: 200, available: u64::MAX, for_compaction: 0 };
-        assert_eq!(Budget { max_bytes: Some(100), reserve_bytes: 1 }.room(usage), 0);
+        let usage = Usage {
+            used: 200,
+            available: u64::MAX,
+            for_compaction: 0,
+        };
+        assert_eq!(
+            Budget {
+                max_bytes: Some(100),
+                reserve_bytes: 1
+            }
+            .room(usage),
+            0
+        );
     }
 
     #[test]
     fn new_work_stops_before_results_and_results_before_replication() {
-        let (budget, usage) =
-            (Budget { max_bytes: None, reserve_bytes: 80 }, Usage { used: 0, available: 300, for_compaction: 200 });
+        let (budget, usage) = (
+            Budget {
+                max_bytes: None,
+                reserve_bytes: 80,
+            },
+            Usage {
+                used: 0,
+                available: 300,
+                for_compaction: 200,
+            },
+        );
         assert_eq!(
-            [budget.room(usage), budget.room_for_results(usage), budget.room_for_replication(usage)],
+            [
+                budget.room(usage),
+                budget.room_for_results(usage),
+                budget.room_for_replication(usage)
+            ],
             [20, 50, 60]
         );
     }

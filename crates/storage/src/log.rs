@@ -17,12 +17,21 @@ use crate::{StorageError, StoreFigures, Usage};
 pub enum LogOp {
     /// Adds entries with consecutive indexes from `first`, which follows the last index. The first entries that a group
     /// ever gets may begin anywhere.
-    Append { group: u32, first: u64, entries: Vec<Bytes> },
+    Append {
+        group: u32,
+        first: u64,
+        entries: Vec<Bytes>,
+    },
     /// Removes the entries from this index on. Purged ones cannot be truncated.
     Truncate { group: u32, from: u64 },
     /// Removes the entries up to and with this index, which may be beyond the last; `mark` describes the entry at
     /// `upto`, and `position` how far the state has applied the log. Changes nothing if as much was purged before.
-    Purge { group: u32, upto: u64, mark: Bytes, position: Bytes },
+    Purge {
+        group: u32,
+        upto: u64,
+        mark: Bytes,
+        position: Bytes,
+    },
     /// Sets the group's vote.
     Vote { group: u32, value: Bytes },
     /// Sets how far the group knows its log to be committed.
@@ -75,22 +84,35 @@ impl LogBounds {
     /// # Errors
     /// [`StorageError::OutOfOrder`] if the operation does not follow from these bounds.
     pub fn after(&self, op: &LogOp) -> Result<Self, StorageError> {
-        let refuse = |reason: String| Err(StorageError::OutOfOrder { group: op.group(), reason });
+        let refuse = |reason: String| {
+            Err(StorageError::OutOfOrder {
+                group: op.group(),
+                reason,
+            })
+        };
         let mut next = self.clone();
         match op {
             LogOp::Append { entries, .. } if entries.is_empty() => {}
             LogOp::Append { first, entries, .. } => {
-                let follows = self.last.is_none_or(|last| last.checked_add(1) == Some(*first));
+                let follows = self
+                    .last
+                    .is_none_or(|last| last.checked_add(1) == Some(*first));
                 let last = first.checked_add(entries.len() as u64 - 1);
                 let (true, Some(last)) = (follows, last) else {
-                    return refuse(format!("entries from {first} do not follow {:?}", self.last));
+                    return refuse(format!(
+                        "entries from {first} do not follow {:?}",
+                        self.last
+                    ));
                 };
                 next.first = self.first.or(Some(*first));
                 next.last = Some(last);
             }
             LogOp::Truncate { from, .. } => {
                 if self.purged.is_some_and(|purged| *from <= purged) {
-                    return refuse(format!("entries from {from} are purged up to {:?}", self.purged));
+                    return refuse(format!(
+                        "entries from {from} are purged up to {:?}",
+                        self.purged
+                    ));
                 }
                 if self.first.is_some_and(|first| *from <= first) {
                     next.first = None;
@@ -100,7 +122,12 @@ impl LogBounds {
                 }
             }
             LogOp::Purge { upto, .. } if self.purged.is_some_and(|purged| *upto <= purged) => {}
-            LogOp::Purge { upto, mark, position, .. } => {
+            LogOp::Purge {
+                upto,
+                mark,
+                position,
+                ..
+            } => {
                 next.purged = Some(*upto);
                 next.purge_mark = Some(mark.clone());
                 next.purge_position = Some(position.clone());
@@ -155,7 +182,12 @@ pub trait LogStore: Send + Sync + 'static {
     ///
     /// # Errors
     /// If they cannot be read.
-    fn entries_within(&self, group: u32, range: Range<u64>, max_bytes: u64) -> Result<Vec<(u64, Bytes)>, StorageError> {
+    fn entries_within(
+        &self,
+        group: u32,
+        range: Range<u64>,
+        max_bytes: u64,
+    ) -> Result<Vec<(u64, Bytes)>, StorageError> {
         let mut found: Vec<(u64, Bytes)> = Vec::new();
         let mut size = 0;
         self.scan(group, range, &mut |index, entry| {
@@ -212,24 +244,38 @@ mod tests {
     use super::*;
 
     fn append(first: u64, count: usize) -> LogOp {
-        LogOp::Append { group: 1, first, entries: vec![Bytes::new(); count] }
+        LogOp::Append {
+            group: 1,
+            first,
+            entries: vec![Bytes::new(); count],
+        }
     }
 
     fn purge(upto: u64) -> LogOp {
-        LogOp::Purge { group: 1, upto, mark: Bytes::from_static(b"m"), position: Bytes::new() }
+        LogOp::Purge {
+            group: 1,
+            upto,
+            mark: Bytes::from_static(b"m"),
+            position: Bytes::new(),
+        }
     }
 
     /// The purged, first and last index.
     type Indexes = (Option<u64>, Option<u64>, Option<u64>);
 
     fn after(ops: &[LogOp]) -> Result<Indexes, StorageError> {
-        let end = ops.iter().try_fold(LogBounds::default(), |bounds, op| bounds.after(op))?;
+        let end = ops
+            .iter()
+            .try_fold(LogBounds::default(), |bounds, op| bounds.after(op))?;
         Ok((end.purged, end.first, end.last))
     }
 
     #[test]
     fn entries_follow_each_other() {
-        assert_eq!(after(&[append(5, 3), append(8, 1)]), Ok((None, Some(5), Some(8))));
+        assert_eq!(
+            after(&[append(5, 3), append(8, 1)]),
+            Ok((None, Some(5), Some(8)))
+        );
         assert!(after(&[append(5, 3), append(9, 1)]).is_err());
         assert!(after(&[append(5, 3), append(7, 1)]).is_err());
         assert_eq!(after(&[append(5, 0)]), Ok((None, None, None)));
@@ -239,17 +285,32 @@ mod tests {
     #[test]
     fn a_truncated_log_goes_on_where_it_was_cut() {
         let truncate = |from| LogOp::Truncate { group: 1, from };
-        assert_eq!(after(&[append(0, 4), truncate(2), append(2, 1)]), Ok((None, Some(0), Some(2))));
+        assert_eq!(
+            after(&[append(0, 4), truncate(2), append(2, 1)]),
+            Ok((None, Some(0), Some(2)))
+        );
         assert_eq!(after(&[append(3, 4), truncate(1)]), Ok((None, None, None)));
-        assert_eq!(after(&[append(0, 4), purge(1), truncate(2)]), Ok((Some(1), None, Some(1))));
-        assert_eq!(after(&[append(0, 4), truncate(9)]), Ok((None, Some(0), Some(3))));
+        assert_eq!(
+            after(&[append(0, 4), purge(1), truncate(2)]),
+            Ok((Some(1), None, Some(1)))
+        );
+        assert_eq!(
+            after(&[append(0, 4), truncate(9)]),
+            Ok((None, Some(0), Some(3)))
+        );
         assert!(after(&[append(0, 4), purge(2), truncate(2)]).is_err());
     }
 
     #[test]
     fn a_purge_may_pass_the_end_and_never_goes_back() {
-        assert_eq!(after(&[append(0, 4), purge(9), append(10, 1)]), Ok((Some(9), Some(10), Some(10))));
-        assert_eq!(after(&[append(0, 4), purge(2), purge(1)]), Ok((Some(2), Some(3), Some(3))));
+        assert_eq!(
+            after(&[append(0, 4), purge(9), append(10, 1)]),
+            Ok((Some(9), Some(10), Some(10)))
+        );
+        assert_eq!(
+            after(&[append(0, 4), purge(2), purge(1)]),
+            Ok((Some(2), Some(3), Some(3)))
+        );
         assert_eq!(after(&[purge(2)]), Ok((Some(2), None, Some(2))));
     }
 }

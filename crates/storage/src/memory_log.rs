@@ -21,7 +21,9 @@ impl GroupLog {
     fn apply(&mut self, op: &LogOp) -> Result<(), StorageError> {
         let bounds = self.bounds.after(op)?;
         match op {
-            LogOp::Append { first, entries, .. } => self.entries.extend((*first..).zip(entries.iter().cloned())),
+            LogOp::Append { first, entries, .. } => {
+                self.entries.extend((*first..).zip(entries.iter().cloned()))
+            }
             LogOp::Truncate { from, .. } => drop(self.entries.split_off(from)),
             LogOp::Purge { upto, .. } => match upto.checked_add(1) {
                 Some(first) => self.entries = self.entries.split_off(&first),
@@ -42,7 +44,8 @@ impl GroupLog {
 type Groups = BTreeMap<u32, GroupLog>;
 
 fn apply(groups: &mut Groups, ops: &[LogOp]) -> Result<(), StorageError> {
-    ops.iter().try_for_each(|op| groups.entry(op.group()).or_default().apply(op))
+    ops.iter()
+        .try_for_each(|op| groups.entry(op.group()).or_default().apply(op))
 }
 
 #[derive(Debug, Default)]
@@ -64,7 +67,13 @@ impl MemoryLog {
     /// An empty log that refuses to hold more than this many bytes of entries.
     #[must_use]
     pub fn with_limit(max_bytes: u64) -> Self {
-        Self { budget: Budget { max_bytes: Some(max_bytes), reserve_bytes: 0 }, ..Self::default() }
+        Self {
+            budget: Budget {
+                max_bytes: Some(max_bytes),
+                reserve_bytes: 0,
+            },
+            ..Self::default()
+        }
     }
 
     /// Forgets what was not synced.
@@ -88,8 +97,15 @@ impl MemoryLog {
     pub fn after_crash(&self, batches: usize) -> Self {
         let inner = lock(&self.inner);
         let (synced, unsynced) = (inner.synced.clone(), inner.unsynced.clone());
-        let copy = Inner { written: Groups::default(), synced, unsynced };
-        let copy = Self { inner: Mutex::new(copy), budget: self.budget };
+        let copy = Inner {
+            written: Groups::default(),
+            synced,
+            unsynced,
+        };
+        let copy = Self {
+            inner: Mutex::new(copy),
+            budget: self.budget,
+        };
         copy.crash_keeping(batches);
         copy
     }
@@ -101,20 +117,34 @@ impl MemoryLog {
     }
 
     fn read<T>(&self, group: u32, read: impl FnOnce(&GroupLog) -> T) -> T {
-        read(lock(&self.inner).written.get(&group).unwrap_or(&GroupLog::default()))
+        read(
+            lock(&self.inner)
+                .written
+                .get(&group)
+                .unwrap_or(&GroupLog::default()),
+        )
     }
 }
 
 fn usage(groups: &Groups, budget: &Budget) -> Usage {
     let used = groups.values().map(GroupLog::size).sum();
-    Usage { used, available: budget.max_bytes.map_or(u64::MAX, |max| max.saturating_sub(used)), for_compaction: 0 }
+    Usage {
+        used,
+        available: budget
+            .max_bytes
+            .map_or(u64::MAX, |max| max.saturating_sub(used)),
+        for_compaction: 0,
+    }
 }
 
 impl LogStore for MemoryLog {
     fn write(&self, ops: &[LogOp]) -> Result<(), StorageError> {
         let mut inner = lock(&self.inner);
         if self.budget.max_bytes.is_some() {
-            self.budget.admit(usage(&inner.written, &self.budget), ops.iter().map(LogOp::size).sum())?;
+            self.budget.admit(
+                usage(&inner.written, &self.budget),
+                ops.iter().map(LogOp::size).sum(),
+            )?;
         }
         check(&inner.written, ops)?;
         apply(&mut inner.written, ops)?;
@@ -125,7 +155,9 @@ impl LogStore for MemoryLog {
     fn sync(&self) -> Result<(), StorageError> {
         let mut inner = lock(&self.inner);
         let unsynced = std::mem::take(&mut inner.unsynced);
-        unsynced.iter().try_for_each(|ops| apply(&mut inner.synced, ops))
+        unsynced
+            .iter()
+            .try_for_each(|ops| apply(&mut inner.synced, ops))
     }
 
     fn scan(
@@ -138,7 +170,12 @@ impl LogStore for MemoryLog {
             return Ok(());
         }
         // Collected first: `visit` may use this store.
-        let found: Vec<_> = self.read(group, |log| log.entries.range(range).map(|(i, e)| (*i, e.clone())).collect());
+        let found: Vec<_> = self.read(group, |log| {
+            log.entries
+                .range(range)
+                .map(|(i, e)| (*i, e.clone()))
+                .collect()
+        });
         let _ = found.into_iter().all(|(index, entry)| visit(index, entry));
         Ok(())
     }
@@ -165,8 +202,12 @@ fn check(groups: &Groups, ops: &[LogOp]) -> Result<(), StorageError> {
     let mut bounds: BTreeMap<u32, LogBounds> = BTreeMap::new();
     for op in ops {
         let of_group = bounds.entry(op.group());
-        let of_group =
-            of_group.or_insert_with(|| groups.get(&op.group()).map(|g| g.bounds.clone()).unwrap_or_default());
+        let of_group = of_group.or_insert_with(|| {
+            groups
+                .get(&op.group())
+                .map(|g| g.bounds.clone())
+                .unwrap_or_default()
+        });
         *of_group = of_group.after(op)?;
     }
     Ok(())
@@ -185,10 +226,15 @@ mod tests {
     #[test]
     fn a_crash_forgets_what_was_not_synced() {
         let log = MemoryLog::default();
-        let entry = |first| LogOp::Append { group: 1, first, entries: vec![Bytes::from_static(b"x")] };
+        let entry = |first| LogOp::Append {
+            group: 1,
+            first,
+            entries: vec![Bytes::from_static(b"x")],
+        };
         log.write(&[entry(1)]).expect("writes");
         log.sync().expect("syncs");
-        log.write(&[entry(2), LogOp::Truncate { group: 1, from: 1 }]).expect("writes");
+        log.write(&[entry(2), LogOp::Truncate { group: 1, from: 1 }])
+            .expect("writes");
         log.crash();
         assert_eq!(log.bounds(1).expect("reads").last, Some(1));
         log.write(&[entry(2)]).expect("writes");
@@ -200,12 +246,29 @@ mod tests {
     #[test]
     fn a_full_log_refuses_and_a_purge_makes_room() {
         let log = MemoryLog::with_limit(8);
-        let entry = |first, size| LogOp::Append { group: 1, first, entries: vec![Bytes::from(vec![0; size])] };
+        let entry = |first, size| LogOp::Append {
+            group: 1,
+            first,
+            entries: vec![Bytes::from(vec![0; size])],
+        };
         log.write(&[entry(1, 6)]).expect("fits");
         let refused = log.write(&[entry(2, 3)]);
-        assert_eq!(refused, Err(StorageError::Full { used: 6, wanted: 3, room: 2 }));
+        assert_eq!(
+            refused,
+            Err(StorageError::Full {
+                used: 6,
+                wanted: 3,
+                room: 2
+            })
+        );
         assert_eq!(log.bounds(1).expect("reads").last, Some(1));
-        log.write(&[LogOp::Purge { group: 1, upto: 1, mark: Bytes::new(), position: Bytes::new() }]).expect("writes");
+        log.write(&[LogOp::Purge {
+            group: 1,
+            upto: 1,
+            mark: Bytes::new(),
+            position: Bytes::new(),
+        }])
+        .expect("writes");
         log.write(&[entry(2, 8)]).expect("fits");
     }
 }

@@ -32,7 +32,13 @@ impl MemoryState {
     /// An empty state that refuses to hold more than this many bytes of keys and values.
     #[must_use]
     pub fn with_limit(max_bytes: u64) -> Self {
-        Self { budget: Budget { max_bytes: Some(max_bytes), reserve_bytes: 0 }, ..Self::default() }
+        Self {
+            budget: Budget {
+                max_bytes: Some(max_bytes),
+                reserve_bytes: 0,
+            },
+            ..Self::default()
+        }
     }
 
     /// Forgets what was not flushed.
@@ -45,7 +51,11 @@ impl MemoryState {
         self.flush_some(batches);
         let mut inner = lock(&self.inner);
         inner.unflushed.clear();
-        inner.used = inner.flushed.iter().map(|(key, value)| size(key, value)).sum();
+        inner.used = inner
+            .flushed
+            .iter()
+            .map(|(key, value)| size(key, value))
+            .sum();
         inner.written = Arc::new(inner.flushed.clone());
     }
 
@@ -55,8 +65,16 @@ impl MemoryState {
     pub fn after_crash(&self, batches: usize) -> Self {
         let inner = lock(&self.inner);
         let (flushed, unflushed) = (inner.flushed.clone(), inner.unflushed.clone());
-        let copy = Inner { written: Arc::default(), flushed, unflushed, used: 0 };
-        let copy = Self { inner: Mutex::new(copy), budget: self.budget };
+        let copy = Inner {
+            written: Arc::default(),
+            flushed,
+            unflushed,
+            used: 0,
+        };
+        let copy = Self {
+            inner: Mutex::new(copy),
+            budget: self.budget,
+        };
         copy.crash_keeping(batches);
         copy
     }
@@ -68,7 +86,10 @@ impl MemoryState {
         let rest = inner.unflushed.split_off(count);
         for batch in std::mem::replace(&mut inner.unflushed, rest) {
             let mut used = 0;
-            batch.into_ops().into_iter().for_each(|op| apply(&mut inner.flushed, &mut used, op));
+            batch
+                .into_ops()
+                .into_iter()
+                .for_each(|op| apply(&mut inner.flushed, &mut used, op));
         }
     }
 
@@ -103,7 +124,9 @@ fn apply(rows: &mut Rows, used: &mut u64, op: StateOp) {
         }
         StateOp::DeleteRange(from, to) if from < to => {
             let doomed: Vec<_> = rows.range(from..to).map(|(key, _)| key.clone()).collect();
-            doomed.into_iter().for_each(|key| apply(rows, used, StateOp::Delete(key)));
+            doomed
+                .into_iter()
+                .for_each(|key| apply(rows, used, StateOp::Delete(key)));
         }
         StateOp::DeleteRange(..) => {}
     }
@@ -116,7 +139,8 @@ impl Moment {
     fn range(&self, from: &[u8], to: &[u8]) -> impl DoubleEndedIterator<Item = (&Vec<u8>, &Bytes)> {
         // A range whose start is behind its end panics.
         let to = to.max(from);
-        self.0.range::<[u8], _>((Bound::Included(from), Bound::Excluded(to)))
+        self.0
+            .range::<[u8], _>((Bound::Included(from), Bound::Excluded(to)))
     }
 }
 
@@ -131,7 +155,10 @@ impl StateView for Moment {
     }
 
     fn scan_reverse(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
-        let _ = self.range(from, to).rev().all(|(key, value)| visit(key, value));
+        let _ = self
+            .range(from, to)
+            .rev()
+            .all(|(key, value)| visit(key, value));
         Ok(())
     }
 }
@@ -155,10 +182,20 @@ impl StateStore for MemoryState {
         let mut inner = lock(&self.inner);
         let inner = &mut *inner;
         if self.budget.max_bytes.is_some() {
-            self.budget.admit(Usage { used: inner.used, available: u64::MAX, for_compaction: 0 }, batch.size())?;
+            self.budget.admit(
+                Usage {
+                    used: inner.used,
+                    available: u64::MAX,
+                    for_compaction: 0,
+                },
+                batch.size(),
+            )?;
         }
         let rows = Arc::make_mut(&mut inner.written);
-        batch.ops().iter().for_each(|op| apply(rows, &mut inner.used, op.clone()));
+        batch
+            .ops()
+            .iter()
+            .for_each(|op| apply(rows, &mut inner.used, op.clone()));
         inner.unflushed.push(batch);
         Ok(())
     }
@@ -184,7 +221,10 @@ impl StateStore for MemoryState {
         let used = lock(&self.inner).used;
         Ok(Usage {
             used,
-            available: self.budget.max_bytes.map_or(u64::MAX, |max| max.saturating_sub(used)),
+            available: self
+                .budget
+                .max_bytes
+                .map_or(u64::MAX, |max| max.saturating_sub(used)),
             for_compaction: 0,
         })
     }
@@ -213,7 +253,10 @@ mod tests {
         state.flush().expect("flushes");
         state.write(put("k", "2")).expect("writes");
         state.write(put("k", "3")).expect("writes");
-        assert_eq!(state.get_persisted(b"k").expect("reads").as_deref(), Some(&b"1"[..]));
+        assert_eq!(
+            state.get_persisted(b"k").expect("reads").as_deref(),
+            Some(&b"1"[..])
+        );
         state.crash_keeping(1);
         assert_eq!(state.get(b"k").expect("reads").as_deref(), Some(&b"2"[..]));
         state.write(put("k", "4")).expect("writes");
@@ -225,8 +268,18 @@ mod tests {
     fn a_full_state_refuses_and_a_delete_makes_room() {
         let state = MemoryState::with_limit(10);
         state.write(put("k", "12345678")).expect("fits");
-        assert_eq!(state.usage().expect("tells"), Usage { used: 9, available: 1, for_compaction: 0 });
-        assert!(matches!(state.write(put("l", "1")), Err(StorageError::Full { .. })));
+        assert_eq!(
+            state.usage().expect("tells"),
+            Usage {
+                used: 9,
+                available: 1,
+                for_compaction: 0
+            }
+        );
+        assert!(matches!(
+            state.write(put("l", "1")),
+            Err(StorageError::Full { .. })
+        ));
         let mut batch = StateBatch::new();
         batch.delete_range("a", "z");
         state.write(batch).expect("writes");

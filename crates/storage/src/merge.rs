@@ -26,7 +26,10 @@ pub struct Scan<'a> {
 impl<'a> Scan<'a> {
     /// For a `BTreeMap`, which panics if the end is before the beginning.
     pub fn bounds(self) -> (Bound<&'a [u8]>, Bound<&'a [u8]>) {
-        (Bound::Included(self.from), Bound::Excluded(self.to.max(self.from)))
+        (
+            Bound::Included(self.from),
+            Bound::Excluded(self.to.max(self.from)),
+        )
     }
 
     /// Visits the rows of a view.
@@ -45,12 +48,26 @@ impl<'a> Scan<'a> {
         below: &dyn Fn(Visit<'_>) -> Result<(), StorageError>,
         visit: Visit<'_>,
     ) -> Result<(), StorageError> {
-        let next = || if self.is_reverse { changes.next_back() } else { changes.next() };
+        let next = || {
+            if self.is_reverse {
+                changes.next_back()
+            } else {
+                changes.next()
+            }
+        };
         let mut changes = std::iter::from_fn(next).peekable();
-        let precedes = |one: &[u8], other: &[u8]| if self.is_reverse { one > other } else { one < other };
+        let precedes = |one: &[u8], other: &[u8]| {
+            if self.is_reverse {
+                one > other
+            } else {
+                one < other
+            }
+        };
         let mut wants_more = true;
         below(&mut |key, value| {
-            while wants_more && let Some((own, change)) = changes.next_if(|(own, _)| precedes(own, key)) {
+            while wants_more
+                && let Some((own, change)) = changes.next_if(|(own, _)| precedes(own, key))
+            {
                 wants_more = change.is_none_or(|value| visit(own, value));
             }
             if wants_more {

@@ -20,7 +20,9 @@ pub(crate) const PREFIX: usize = 4;
 
 /// The same for all keys of a shard.
 pub(crate) fn prefix_hash(key: &[u8]) -> usize {
-    key.iter().take(PREFIX).fold(0, |sum, byte| sum * 31 + usize::from(*byte))
+    key.iter()
+        .take(PREFIX)
+        .fold(0, |sum, byte| sum * 31 + usize::from(*byte))
 }
 /// What a row takes beside its key and value.
 const ROW_BYTES: usize = 96;
@@ -109,7 +111,12 @@ impl RowCache {
     #[must_use]
     pub fn new(store: Arc<dyn StateStore>, is_looked_up: fn(&[u8]) -> bool, limit: usize) -> Self {
         let parts = (0..PARTS).map(|_| Mutex::default()).collect();
-        Self { store, is_looked_up, parts, limit: limit.into() }
+        Self {
+            store,
+            is_looked_up,
+            parts,
+            limit: limit.into(),
+        }
     }
 
     /// Changes the limit. A part that holds more shrinks with its next generations.
@@ -130,7 +137,11 @@ impl RowCache {
     /// About how much memory it takes.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.parts.iter().map(lock).map(|part| part.young_bytes + part.old_bytes).sum()
+        self.parts
+            .iter()
+            .map(lock)
+            .map(|part| part.young_bytes + part.old_bytes)
+            .sum()
     }
 
     fn part(&self, key: &[u8]) -> usize {
@@ -140,7 +151,10 @@ impl RowCache {
     /// Invalidates what a batch changes, and caches nothing from the store until `end`. Returns what is to be cached
     /// then.
     fn begin(&self, batch: &StateBatch) -> (PendingWrite, Changes) {
-        let (mut pending, mut changed) = (PendingWrite::new(), Changes::with_capacity(batch.ops().len()));
+        let (mut pending, mut changed) = (
+            PendingWrite::new(),
+            Changes::with_capacity(batch.ops().len()),
+        );
         let mut begin = |at: usize, part: &mut Part| {
             if !pending.iter().any(|(known, _)| *known == at) {
                 part.writing += 1;
@@ -192,7 +206,10 @@ impl RowCache {
 
     /// The batch is in the store, or `changed` is empty.
     fn end(&self, pending: PendingWrite, changed: Changes) {
-        let mut changed = changed.into_iter().map(|(key, value)| (self.part(&key), key, value)).collect::<Vec<_>>();
+        let mut changed = changed
+            .into_iter()
+            .map(|(key, value)| (self.part(&key), key, value))
+            .collect::<Vec<_>>();
         for (at, writes) in pending {
             let mut part = lock(&self.parts[at]);
             part.writing -= 1;
@@ -312,7 +329,12 @@ mod tests {
             self.store.scan(from, to, visit)
         }
 
-        fn scan_reverse(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
+        fn scan_reverse(
+            &self,
+            from: &[u8],
+            to: &[u8],
+            visit: Visit<'_>,
+        ) -> Result<(), StorageError> {
             self.store.scan_reverse(from, to, visit)
         }
     }
@@ -347,24 +369,48 @@ mod tests {
     fn what_a_reader_was_late_to_see_is_not_cached() {
         let store = Arc::new(RacingStore::default());
         store.write(batch("key", "old")).expect("writes");
-        let rows = Arc::new(RowCache::new(Arc::clone(&store) as Arc<dyn StateStore>, |_| true, 1 << 20));
+        let rows = Arc::new(RowCache::new(
+            Arc::clone(&store) as Arc<dyn StateStore>,
+            |_| true,
+            1 << 20,
+        ));
         let writer = Arc::clone(&rows);
-        let _first = store.by.set(Box::new(move || writer.write(batch("key", "new")).expect("writes")));
-        assert_eq!(rows.get(b"key").expect("reads").as_deref(), Some(&b"old"[..]));
-        assert_eq!(rows.get(b"key").expect("reads").as_deref(), Some(&b"new"[..]));
+        let _first = store.by.set(Box::new(move || {
+            writer.write(batch("key", "new")).expect("writes")
+        }));
+        assert_eq!(
+            rows.get(b"key").expect("reads").as_deref(),
+            Some(&b"old"[..])
+        );
+        assert_eq!(
+            rows.get(b"key").expect("reads").as_deref(),
+            Some(&b"new"[..])
+        );
     }
 
     #[test]
     fn memory_is_bounded_and_rows_in_use_stay() {
-        let rows = RowCache::new(Arc::new(MemoryState::default()), |_| true, 10 * (ROW_BYTES + 10));
+        let rows = RowCache::new(
+            Arc::new(MemoryState::default()),
+            |_| true,
+            10 * (ROW_BYTES + 10),
+        );
         rows.write(batch("row used", "x")).expect("writes");
         for number in 0..1000 {
-            rows.write(batch(&format!("row {number}"), "x")).expect("writes");
+            rows.write(batch(&format!("row {number}"), "x"))
+                .expect("writes");
             rows.get(b"row used").expect("reads");
         }
         let part = lock(&rows.parts[rows.part(b"row used")]);
-        assert!(part.young.len() + part.old.len() <= 22, "{} and {} rows", part.young.len(), part.old.len());
-        assert!(part.young.contains_key(&b"row used"[..]) || part.old.contains_key(&b"row used"[..]));
+        assert!(
+            part.young.len() + part.old.len() <= 22,
+            "{} and {} rows",
+            part.young.len(),
+            part.old.len()
+        );
+        assert!(
+            part.young.contains_key(&b"row used"[..]) || part.old.contains_key(&b"row used"[..])
+        );
     }
 
     #[test]

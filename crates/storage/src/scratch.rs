@@ -33,7 +33,9 @@ impl Changes {
     }
 
     fn is_removed(&self, key: &[u8]) -> bool {
-        self.removed.iter().any(|(from, to)| from.as_slice() <= key && key < to.as_slice())
+        self.removed
+            .iter()
+            .any(|(from, to)| from.as_slice() <= key && key < to.as_slice())
     }
 }
 
@@ -47,11 +49,17 @@ impl Scratch {
     /// A state that begins as the other one.
     #[must_use]
     pub fn over(below: Box<dyn StateView>) -> Self {
-        Self { below, changes: Mutex::default() }
+        Self {
+            below,
+            changes: Mutex::default(),
+        }
     }
 
     fn moment(&self) -> Moment<'_> {
-        Moment { below: &*self.below, changes: Arc::clone(&lock(&self.changes)) }
+        Moment {
+            below: &*self.below,
+            changes: Arc::clone(&lock(&self.changes)),
+        }
     }
 }
 
@@ -63,9 +71,16 @@ struct Moment<'a> {
 impl Moment<'_> {
     fn read(&self, scan: Scan<'_>, visit: Visit<'_>) -> Result<(), StorageError> {
         let changes = self.changes.rows.range::<[u8], _>(scan.bounds());
-        let below =
-            |visit: Visit<'_>| scan.of(self.below, &mut |key, value| self.changes.is_removed(key) || visit(key, value));
-        scan.merged(changes.map(|(key, value)| (key.as_slice(), value.as_ref())), &below, visit)
+        let below = |visit: Visit<'_>| {
+            scan.of(self.below, &mut |key, value| {
+                self.changes.is_removed(key) || visit(key, value)
+            })
+        };
+        scan.merged(
+            changes.map(|(key, value)| (key.as_slice(), value.as_ref())),
+            &below,
+            visit,
+        )
     }
 }
 
@@ -79,11 +94,25 @@ impl StateView for Moment<'_> {
     }
 
     fn scan(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
-        self.read(Scan { from, to, is_reverse: false }, visit)
+        self.read(
+            Scan {
+                from,
+                to,
+                is_reverse: false,
+            },
+            visit,
+        )
     }
 
     fn scan_reverse(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
-        self.read(Scan { from, to, is_reverse: true }, visit)
+        self.read(
+            Scan {
+                from,
+                to,
+                is_reverse: true,
+            },
+            visit,
+        )
     }
 }
 
@@ -105,7 +134,10 @@ impl StateStore for Scratch {
     fn write(&self, batch: StateBatch) -> Result<(), StorageError> {
         let mut changes = lock(&self.changes);
         let changes = Arc::make_mut(&mut changes);
-        batch.into_ops().into_iter().for_each(|op| changes.apply(op));
+        batch
+            .into_ops()
+            .into_iter()
+            .for_each(|op| changes.apply(op));
         Ok(())
     }
 
@@ -123,11 +155,17 @@ impl StateStore for Scratch {
     }
 
     fn export(&self) -> Result<Box<dyn StateView>, StorageError> {
-        Err(StorageError::Io("a state whose changes are thrown away is not exported".into()))
+        Err(StorageError::Io(
+            "a state whose changes are thrown away is not exported".into(),
+        ))
     }
 
     fn usage(&self) -> Result<Usage, StorageError> {
-        Ok(Usage { used: 0, available: u64::MAX, for_compaction: 0 })
+        Ok(Usage {
+            used: 0,
+            available: u64::MAX,
+            for_compaction: 0,
+        })
     }
 }
 
@@ -138,13 +176,22 @@ mod tests {
     use super::*;
     use crate::MemoryState;
 
-    fn rows(view: &dyn StateView, (from, to): (u8, u8), limit: usize, reverse: bool) -> Vec<(Vec<u8>, Vec<u8>)> {
+    fn rows(
+        view: &dyn StateView,
+        (from, to): (u8, u8),
+        limit: usize,
+        reverse: bool,
+    ) -> Vec<(Vec<u8>, Vec<u8>)> {
         let mut found = Vec::new();
         let mut visit = |key: &[u8], value: &[u8]| {
             found.push((key.to_vec(), value.to_vec()));
             found.len() < limit
         };
-        let read = if reverse { StateView::scan_reverse } else { StateView::scan };
+        let read = if reverse {
+            StateView::scan_reverse
+        } else {
+            StateView::scan
+        };
         read(view, &[from], &[to], &mut visit).expect("reads");
         found
     }

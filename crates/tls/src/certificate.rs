@@ -29,24 +29,43 @@ pub struct CertificateInfo {
 /// If the file has none, or one is malformed.
 pub fn read_certificates(path: &Path) -> Result<Vec<CertificateInfo>, Problem> {
     let chain = files::certificates(path)?;
-    let read = chain.iter().map(read_one).collect::<Option<Vec<CertificateInfo>>>();
+    let read = chain
+        .iter()
+        .map(read_one)
+        .collect::<Option<Vec<CertificateInfo>>>();
     read.ok_or_else(|| format!("{} contains a malformed certificate", path.display()))
 }
 
 pub(crate) fn read_one(der: &CertificateDer<'_>) -> Option<CertificateInfo> {
     let (_, parsed) = X509Certificate::from_der(der).ok()?;
-    let text = |part: &x509_parser::x509::AttributeTypeAndValue<'_>| part.as_str().ok().map(str::to_owned);
+    let text =
+        |part: &x509_parser::x509::AttributeTypeAndValue<'_>| part.as_str().ok().map(str::to_owned);
     let mut subject = Certificate {
-        common_name: parsed.subject().iter_common_name().find_map(text).unwrap_or_default(),
-        organisations: parsed.subject().iter_organization().filter_map(text).collect(),
+        common_name: parsed
+            .subject()
+            .iter_common_name()
+            .find_map(text)
+            .unwrap_or_default(),
+        organisations: parsed
+            .subject()
+            .iter_organization()
+            .filter_map(text)
+            .collect(),
         not_after: at(parsed.validity().not_after.timestamp()),
-        fingerprint: digest(&SHA256, parsed.public_key().raw).as_ref().try_into().ok()?,
+        fingerprint: digest(&SHA256, parsed.public_key().raw)
+            .as_ref()
+            .try_into()
+            .ok()?,
         ..Certificate::default()
     };
-    let names = parsed.extensions().iter().find_map(|extension| match extension.parsed_extension() {
-        ParsedExtension::SubjectAlternativeName(names) => Some(&names.general_names),
-        _ => None,
-    });
+    let names =
+        parsed
+            .extensions()
+            .iter()
+            .find_map(|extension| match extension.parsed_extension() {
+                ParsedExtension::SubjectAlternativeName(names) => Some(&names.general_names),
+                _ => None,
+            });
     for name in names.into_iter().flatten() {
         match name {
             GeneralName::DNSName(dns) => subject.dns_names.push((*dns).to_owned()),
@@ -58,7 +77,11 @@ pub(crate) fn read_one(der: &CertificateDer<'_>) -> Option<CertificateInfo> {
     Some(CertificateInfo {
         subject,
         not_before: at(parsed.validity().not_before.timestamp()),
-        issuer: parsed.issuer().iter_common_name().find_map(text).unwrap_or_default(),
+        issuer: parsed
+            .issuer()
+            .iter_common_name()
+            .find_map(text)
+            .unwrap_or_default(),
         is_ca: parsed.is_ca(),
     })
 }

@@ -10,7 +10,8 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::sign::SingleCertAndKey;
 use rustls::{
-    AlertDescription, CertificateError, DigitallySignedStruct, InvalidMessage, RootCertStore, SignatureScheme,
+    AlertDescription, CertificateError, DigitallySignedStruct, InvalidMessage, RootCertStore,
+    SignatureScheme,
 };
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
@@ -63,17 +64,21 @@ impl Client {
             Some(path) => files::trust_store(path)?,
             None => system_trust_store(),
         };
-        let config =
-            rustls::ClientConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions();
+        let config = rustls::ClientConfig::builder_with_provider(provider.clone())
+            .with_safe_default_protocol_versions();
         let config = config.map_err(|error| error.to_string())?;
         let config = match options.verify {
             Verify::All => config.with_root_certificates(roots),
             less => {
-                let inner = (less == Verify::ChainOnly)
-                    .then(|| WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone()).build());
+                let inner = (less == Verify::ChainOnly).then(|| {
+                    WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone())
+                        .build()
+                });
                 let inner = inner.transpose().map_err(|error| error.to_string())?;
                 let schemes = provider.signature_verification_algorithms;
-                config.dangerous().with_custom_certificate_verifier(Arc::new(PartialVerifier { inner, schemes }))
+                config
+                    .dangerous()
+                    .with_custom_certificate_verifier(Arc::new(PartialVerifier { inner, schemes }))
             }
         };
         let mut config = match &options.pair {
@@ -83,8 +88,15 @@ impl Client {
             }
             None => config.with_no_client_auth(),
         };
-        config.alpn_protocols = options.protocols.iter().map(|protocol| protocol.to_vec()).collect();
-        Ok(Self { connector: TlsConnector::from(Arc::new(config)), server_name: options.server_name.clone() })
+        config.alpn_protocols = options
+            .protocols
+            .iter()
+            .map(|protocol| protocol.to_vec())
+            .collect();
+        Ok(Self {
+            connector: TlsConnector::from(Arc::new(config)),
+            server_name: options.server_name.clone(),
+        })
     }
 
     /// Performs the handshake on a connection. `host` has no port.
@@ -95,9 +107,18 @@ impl Client {
     where
         T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
-        let name = self.server_name.as_deref().unwrap_or(host).trim_matches(['[', ']']).to_owned();
-        let name = ServerName::try_from(name).map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
-        let connected = self.connector.connect(name, PrefixedStream::from(stream)).await?;
+        let name = self
+            .server_name
+            .as_deref()
+            .unwrap_or(host)
+            .trim_matches(['[', ']'])
+            .to_owned();
+        let name = ServerName::try_from(name)
+            .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
+        let connected = self
+            .connector
+            .connect(name, PrefixedStream::from(stream))
+            .await?;
         let identity = ClientIdentity::new(connected.get_ref().1.peer_certificates());
         Ok(Stream::open(connected.into(), identity))
     }
@@ -107,13 +128,18 @@ impl Client {
 #[must_use]
 pub fn is_without_tls(error: &io::Error) -> bool {
     use io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof};
-    let told = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
+    let told = error
+        .get_ref()
+        .and_then(|inner| inner.downcast_ref::<rustls::Error>());
     match told {
         Some(rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType)) => true,
         // The alert that our own plaintext ports send.
         Some(rustls::Error::AlertReceived(AlertDescription::ProtocolVersion)) => true,
         Some(_) => false,
-        None => matches!(error.kind(), UnexpectedEof | ConnectionReset | ConnectionAborted | BrokenPipe),
+        None => matches!(
+            error.kind(),
+            UnexpectedEof | ConnectionReset | ConnectionAborted | BrokenPipe
+        ),
     }
 }
 
@@ -122,7 +148,8 @@ fn system_trust_store() -> RootCertStore {
     // Unparsable roots are skipped: a server that needs one fails verification, and the error names it.
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     // That library reads this file too, but skips a certificate that follows a byte order mark.
-    let named = std::env::var_os("SSL_CERT_FILE").and_then(|path| files::certificates(path.as_ref()).ok());
+    let named =
+        std::env::var_os("SSL_CERT_FILE").and_then(|path| files::certificates(path.as_ref()).ok());
     roots.add_parsable_certificates(named.unwrap_or_default());
     roots
 }
@@ -144,7 +171,9 @@ impl ServerCertVerifier for PartialVerifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let Some(inner) = &self.inner else { return Ok(ServerCertVerified::assertion()) };
+        let Some(inner) = &self.inner else {
+            return Ok(ServerCertVerified::assertion());
+        };
         match inner.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now) {
             // The name is verified last, so the chain is valid.
             Err(rustls::Error::InvalidCertificate(

@@ -34,7 +34,11 @@ impl CertificateInfo {
     /// Seconds until it expires; negative afterwards.
     #[must_use]
     pub fn seconds_left(&self, now: Timestamp) -> i64 {
-        self.subject.not_after.as_nanos().saturating_sub(now.as_nanos()).div_euclid(1_000_000_000)
+        self.subject
+            .not_after
+            .as_nanos()
+            .saturating_sub(now.as_nanos())
+            .div_euclid(1_000_000_000)
     }
 
     /// The length of its validity period, in seconds.
@@ -59,19 +63,26 @@ impl Chain {
     #[must_use]
     pub fn new(certificates: Vec<CertificateInfo>) -> Option<Self> {
         let mut certificates = certificates.into_iter();
-        Some(Self { leaf: certificates.next()?, issuers: certificates.collect() })
+        Some(Self {
+            leaf: certificates.next()?,
+            issuers: certificates.collect(),
+        })
     }
 
     /// The certificate that ends the chain's validity.
     #[must_use]
     pub fn first_to_expire(&self) -> &CertificateInfo {
-        self.needed().min_by_key(|one| one.subject.not_after).unwrap_or(&self.leaf)
+        self.needed()
+            .min_by_key(|one| one.subject.not_after)
+            .unwrap_or(&self.leaf)
     }
 
     /// The certificate that most urgently needs renewal, if any does.
     #[must_use]
     pub fn most_urgent(&self, now: Timestamp) -> Option<(Urgency, &CertificateInfo)> {
-        let urgent = self.needed().filter_map(|one| Some((self.urgency(one, now)?, one)));
+        let urgent = self
+            .needed()
+            .filter_map(|one| Some((self.urgency(one, now)?, one)));
         urgent.min_by_key(|(urgency, one)| (std::cmp::Reverse(*urgency), one.subject.not_after))
     }
 
@@ -89,7 +100,10 @@ impl Chain {
     /// All but the intermediates that are also there with a later end, as after their renewal or with cross-signing.
     fn needed(&self) -> impl Iterator<Item = &CertificateInfo> {
         let is_needed = move |one: &&CertificateInfo| {
-            let mut same = self.issuers.iter().filter(|other| other.subject.fingerprint == one.subject.fingerprint);
+            let mut same = self
+                .issuers
+                .iter()
+                .filter(|other| other.subject.fingerprint == one.subject.fingerprint);
             same.all(|other| other.subject.not_after <= one.subject.not_after)
         };
         std::iter::once(&self.leaf).chain(self.issuers.iter().filter(is_needed))
@@ -107,8 +121,17 @@ mod tests {
     }
 
     fn valid(key: u8, from: i64, until: i64) -> CertificateInfo {
-        let subject = Certificate { not_after: at(until), fingerprint: [key; 32], ..Certificate::default() };
-        CertificateInfo { subject, not_before: at(from), issuer: String::new(), is_ca: key > 0 }
+        let subject = Certificate {
+            not_after: at(until),
+            fingerprint: [key; 32],
+            ..Certificate::default()
+        };
+        CertificateInfo {
+            subject,
+            not_before: at(from),
+            issuer: String::new(),
+            is_ca: key > 0,
+        }
     }
 
     fn urgencies<const N: usize>(chain: &Chain, hours: [i64; N]) -> [Option<Urgency>; N] {
@@ -117,11 +140,19 @@ mod tests {
 
     #[test]
     fn urgency_is_a_share_of_the_lifetime_up_to_a_limit() {
-        let expected = [None, Some(Urgency::Warning), Some(Urgency::Problem), Some(Urgency::Expired)];
+        let expected = [
+            None,
+            Some(Urgency::Warning),
+            Some(Urgency::Problem),
+            Some(Urgency::Expired),
+        ];
         let day = Chain::new(vec![valid(0, 0, 24)]).unwrap();
         assert_eq!(urgencies(&day, [19, 22, 23, 24]), expected);
         let year = Chain::new(vec![valid(0, 0, 365 * 24)]).unwrap();
-        assert_eq!(urgencies(&year, [335, 358, 359, 365].map(|days| days * 24)), expected);
+        assert_eq!(
+            urgencies(&year, [335, 358, 359, 365].map(|days| days * 24)),
+            expected
+        );
     }
 
     #[test]
@@ -131,14 +162,20 @@ mod tests {
         assert_eq!(chain.first_to_expire(), &short);
         assert_eq!(chain.most_urgent(at(0)), Some((Urgency::Problem, &short)));
         let renewed = Chain::new(vec![leaf.clone(), short, valid(1, 0, 999 * 24)]).unwrap();
-        assert_eq!((renewed.first_to_expire(), renewed.most_urgent(at(48))), (&leaf, None));
+        assert_eq!(
+            (renewed.first_to_expire(), renewed.most_urgent(at(48))),
+            (&leaf, None)
+        );
     }
 
     #[test]
     fn an_old_intermediate_is_reported_though_short_lived_leaves_end_before_it() {
         let (leaf, old) = (valid(0, 0, 24), valid(1, -999 * 24, 20 * 24));
         let chain = Chain::new(vec![leaf.clone(), old.clone()]).unwrap();
-        assert_eq!((chain.first_to_expire(), chain.most_urgent(at(0))), (&leaf, Some((Urgency::Warning, &old))));
+        assert_eq!(
+            (chain.first_to_expire(), chain.most_urgent(at(0))),
+            (&leaf, Some((Urgency::Warning, &old)))
+        );
     }
 
     #[test]

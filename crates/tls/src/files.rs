@@ -21,8 +21,15 @@ pub struct Pair {
 }
 
 pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Problem> {
-    let read = CertificateDer::pem_slice_iter(pem::read(path)?.as_bytes()).collect::<Result<Vec<_>, _>>();
-    let read = read.map_err(|error| format!("{} is not a PEM certificate: {}", path.display(), malformed(&error)))?;
+    let read =
+        CertificateDer::pem_slice_iter(pem::read(path)?.as_bytes()).collect::<Result<Vec<_>, _>>();
+    let read = read.map_err(|error| {
+        format!(
+            "{} is not a PEM certificate: {}",
+            path.display(),
+            malformed(&error)
+        )
+    })?;
     if read.is_empty() {
         return Err(format!(
             "{} contains no certificate; it should begin with -----BEGIN CERTIFICATE-----",
@@ -50,9 +57,15 @@ fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, Problem> {
 /// The library's messages show lines as lists of bytes.
 fn malformed(error: &PemError) -> String {
     match error {
-        PemError::MissingSectionEnd { .. } => "an -----END line is missing; was all of it copied?".into(),
-        PemError::IllegalSectionStart { .. } => "a -----BEGIN line is damaged; were its line breaks lost?".into(),
-        PemError::Base64Decode(_) => "the text between -----BEGIN and -----END is not Base64".into(),
+        PemError::MissingSectionEnd { .. } => {
+            "an -----END line is missing; was all of it copied?".into()
+        }
+        PemError::IllegalSectionStart { .. } => {
+            "a -----BEGIN line is damaged; were its line breaks lost?".into()
+        }
+        PemError::Base64Decode(_) => {
+            "the text between -----BEGIN and -----END is not Base64".into()
+        }
         PemError::NoItemsFound => "it should begin with -----BEGIN PRIVATE KEY-----".into(),
         error => error.to_string(),
     }
@@ -65,7 +78,9 @@ fn malformed(error: &PemError) -> String {
 pub fn trust_store(path: &Path) -> Result<RootCertStore, Problem> {
     let mut roots = RootCertStore::empty();
     for certificate in certificates(path)? {
-        roots.add(certificate).map_err(|error| format!("{} is not a CA certificate: {error}", path.display()))?;
+        roots
+            .add(certificate)
+            .map_err(|error| format!("{} is not a CA certificate: {error}", path.display()))?;
     }
     Ok(roots)
 }
@@ -100,7 +115,11 @@ impl ClientPair {
     /// If the files cannot be used.
     pub fn open(pair: Pair) -> Result<Arc<Self>, Problem> {
         let provider = rustls::crypto::aws_lc_rs::default_provider();
-        Ok(Arc::new(Self { last: pair.load(&provider)?.into(), pair, provider }))
+        Ok(Arc::new(Self {
+            last: pair.load(&provider)?.into(),
+            pair,
+            provider,
+        }))
     }
 }
 
@@ -109,7 +128,10 @@ impl rustls::client::ResolvesClientCert for ClientPair {
         let mut last = mainstay_base::sync::lock(&self.last);
         match self.pair.load(&self.provider) {
             Ok(loaded) => *last = loaded,
-            Err(problem) => tracing::warn!(component = "tls", "{problem}; the last good client certificate is used"),
+            Err(problem) => tracing::warn!(
+                component = "tls",
+                "{problem}; the last good client certificate is used"
+            ),
         }
         Some(Arc::clone(&last))
     }

@@ -25,7 +25,9 @@ pub(crate) struct ClientIdentity {
 
 impl fmt::Debug for ClientIdentity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ClientIdentity").field("certificate", &self.certificate).finish_non_exhaustive()
+        f.debug_struct("ClientIdentity")
+            .field("certificate", &self.certificate)
+            .finish_non_exhaustive()
     }
 }
 
@@ -34,7 +36,12 @@ impl ClientIdentity {
     pub fn new(chain: Option<&[CertificateDer<'static>]>) -> Option<Arc<Self>> {
         let chain = chain?.to_vec();
         let certificate = Arc::new(read_one(chain.first()?)?.subject);
-        Some(Arc::new(Self { certificate, chain, is_revoked: AtomicBool::new(false), reader: Mutex::default() }))
+        Some(Arc::new(Self {
+            certificate,
+            chain,
+            is_revoked: AtomicBool::new(false),
+            reader: Mutex::default(),
+        }))
     }
 
     pub fn is_revoked(&self) -> bool {
@@ -44,7 +51,10 @@ impl ClientIdentity {
     /// Registers the reader to be woken on revocation.
     pub fn wait(&self, context: &Context<'_>) {
         let mut reader = lock(&self.reader);
-        if !reader.as_ref().is_some_and(|waker| waker.will_wake(context.waker())) {
+        if !reader
+            .as_ref()
+            .is_some_and(|waker| waker.will_wake(context.waker()))
+        {
             *reader = Some(context.waker().clone());
         }
     }
@@ -72,21 +82,34 @@ impl ClientIdentities {
 
     /// Verifies every open connection's certificate again, closes those that fail, and returns their number. With
     /// `allow_expired`, expiry alone closes none.
-    pub fn reverify(&self, verifier: &dyn ClientCertVerifier, now: UnixTime, allow_expired: bool) -> usize {
+    pub fn reverify(
+        &self,
+        verifier: &dyn ClientCertVerifier,
+        now: UnixTime,
+        allow_expired: bool,
+    ) -> usize {
         let identities: Vec<Arc<ClientIdentity>> = {
             let mut identities = lock(&self.0);
             identities.retain(|identity| identity.strong_count() > 0);
             identities.iter().filter_map(Weak::upgrade).collect()
         };
         let is_invalid = |identity: &&Arc<ClientIdentity>| {
-            let Some((leaf, others)) = identity.chain.split_first() else { return false };
+            let Some((leaf, others)) = identity.chain.split_first() else {
+                return false;
+            };
             let is_valid_at = |seconds: u64| {
                 let at = UnixTime::since_unix_epoch(Duration::from_secs(seconds));
                 verifier.verify_client_cert(leaf, others, at).is_ok()
             };
             // Any certificate of the chain may be the one that has expired.
-            let ends = identity.chain.iter().filter_map(read_one).map(|one| one.subject.not_after.to_parts().0);
-            let mut passed = ends.filter_map(|end| u64::try_from(end).ok()).filter(|end| *end < now.as_secs());
+            let ends = identity
+                .chain
+                .iter()
+                .filter_map(read_one)
+                .map(|one| one.subject.not_after.to_parts().0);
+            let mut passed = ends
+                .filter_map(|end| u64::try_from(end).ok())
+                .filter(|end| *end < now.as_secs());
             !(is_valid_at(now.as_secs()) || allow_expired && passed.any(is_valid_at))
         };
         let wrong: Vec<&Arc<ClientIdentity>> = identities.iter().filter(is_invalid).collect();

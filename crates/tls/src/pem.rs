@@ -42,10 +42,18 @@ pub fn unreadable(path: &Path, error: &io::Error) -> Problem {
 /// PEM is ASCII, so dropping all other bytes removes byte order marks and decodes UTF-16 of either byte order. Unlike a
 /// decoder, this also reads a bundle whose parts differ in encoding, as `cat` and `>>` make them.
 fn normalised(bytes: &[u8]) -> String {
-    let ascii: String = bytes.iter().filter(|byte| byte.is_ascii() && **byte != 0).copied().map(char::from).collect();
+    let ascii: String = bytes
+        .iter()
+        .filter(|byte| byte.is_ascii() && **byte != 0)
+        .copied()
+        .map(char::from)
+        .collect();
     // Files without a final line end were concatenated.
     let separated = ascii.replace("----------BEGIN ", "-----\n-----BEGIN ");
-    let lines = separated.split(['\r', '\n']).map(str::trim).filter(|line| !line.is_empty());
+    let lines = separated
+        .split(['\r', '\n'])
+        .map(str::trim)
+        .filter(|line| !line.is_empty());
     lines.flat_map(|line| [line, "\n"]).collect()
 }
 
@@ -70,7 +78,10 @@ mod tests {
         ];
         for first in &forms {
             for second in &forms {
-                assert_eq!(normalised(&[first.as_slice(), second.as_slice()].concat()), BLOCK.repeat(2));
+                assert_eq!(
+                    normalised(&[first.as_slice(), second.as_slice()].concat()),
+                    BLOCK.repeat(2)
+                );
             }
         }
     }

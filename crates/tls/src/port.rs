@@ -37,9 +37,17 @@ impl Port {
             Self::Both(server) => (server.clone(), true),
         };
         Stream::opening(Box::pin(async move {
-            match timeout(HANDSHAKE_TIMEOUT, open(server, stream, Some(from), allows_plaintext)).await {
+            match timeout(
+                HANDSHAKE_TIMEOUT,
+                open(server, stream, Some(from), allows_plaintext),
+            )
+            .await
+            {
                 Ok(opened) => opened,
-                Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake timed out")),
+                Err(_) => Err(io::Error::new(
+                    io::ErrorKind::TimedOut,
+                    "the TLS handshake timed out",
+                )),
             }
         }))
     }
@@ -71,7 +79,13 @@ where
             if let (Err(error), Some(from)) = (&accepted, from)
                 && error.kind() == io::ErrorKind::InvalidData
             {
-                log_throttled(from.ip(), &format!("failed the TLS handshake: {}", rejection::of_handshake(error)));
+                log_throttled(
+                    from.ip(),
+                    &format!(
+                        "failed the TLS handshake: {}",
+                        rejection::of_handshake(error)
+                    ),
+                );
             }
             accepted
         }

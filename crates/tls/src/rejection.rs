@@ -17,7 +17,9 @@ const VERSION_1: &str = "is an X.509 version 1 certificate, as `openssl x509 -re
 /// certificate's name.
 #[must_use]
 pub fn explanation(error: &Error) -> Option<&'static str> {
-    let Error::InvalidCertificate(CertificateError::Other(other)) = error else { return None };
+    let Error::InvalidCertificate(CertificateError::Other(other)) = error else {
+        return None;
+    };
     match other.0.downcast_ref::<webpki::Error>()? {
         webpki::Error::UnsupportedCertVersion => Some(VERSION_1),
         webpki::Error::CaUsedAsEndEntity => Some(MARKED_AS_CA),
@@ -28,6 +30,12 @@ pub fn explanation(error: &Error) -> Option<&'static str> {
 /// Why a handshake with the other side failed.
 #[must_use]
 pub fn of_handshake(error: &io::Error) -> String {
-    let explained = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()).and_then(explanation);
-    explained.map_or_else(|| error.to_string(), |explained| format!("its certificate {explained}"))
+    let explained = error
+        .get_ref()
+        .and_then(|inner| inner.downcast_ref::<Error>())
+        .and_then(explanation);
+    explained.map_or_else(
+        || error.to_string(),
+        |explained| format!("its certificate {explained}"),
+    )
 }

@@ -87,11 +87,17 @@ impl ServerFiles {
             | ClientCertificates::Required(path)
             | ClientCertificates::Nodes(path) => Some(path),
         };
-        [&self.pair.certificate, &self.pair.key].into_iter().chain(clients).collect()
+        [&self.pair.certificate, &self.pair.key]
+            .into_iter()
+            .chain(clients)
+            .collect()
     }
 
     fn contents(&self) -> Vec<Vec<u8>> {
-        self.paths().into_iter().map(|path| std::fs::read(path).unwrap_or_default()).collect()
+        self.paths()
+            .into_iter()
+            .map(|path| std::fs::read(path).unwrap_or_default())
+            .collect()
     }
 
     fn load(&self) -> Result<ActiveConfig, Problem> {
@@ -103,7 +109,8 @@ impl ServerFiles {
             chain::check(&self.pair.certificate, ca_file, Side::Client, now)?;
         }
         let certificate = pair.cert.first().and_then(read_one);
-        let certificate = certificate.ok_or_else(|| format!("{} cannot be read", self.pair.certificate.display()))?;
+        let certificate = certificate
+            .ok_or_else(|| format!("{} cannot be read", self.pair.certificate.display()))?;
         let verifier: Arc<dyn ClientCertVerifier> = match &self.clients {
             ClientCertificates::No => Arc::new(NoClientAuth),
             ClientCertificates::Optional(path)
@@ -115,18 +122,31 @@ impl ServerFiles {
                     ClientCertificates::Optional(_) => verifier.allow_unauthenticated(),
                     _ => verifier,
                 };
-                verifier.build().map_err(|error| format!("{} cannot be used: {error}", path.display()))?
+                verifier
+                    .build()
+                    .map_err(|error| format!("{} cannot be used: {error}", path.display()))?
             }
         };
-        let config = rustls::ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-        let config = config.map_err(|error| error.to_string())?.with_client_cert_verifier(verifier.clone());
+        let config = rustls::ServerConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions();
+        let config = config
+            .map_err(|error| error.to_string())?
+            .with_client_cert_verifier(verifier.clone());
         let mut config = config.with_cert_resolver(Arc::new(SingleCertAndKey::from(pair)));
-        config.alpn_protocols = self.protocols.iter().map(|protocol| protocol.to_vec()).collect();
+        config.alpn_protocols = self
+            .protocols
+            .iter()
+            .map(|protocol| protocol.to_vec())
+            .collect();
         if self.clients != ClientCertificates::No {
             // A resumed session would skip client certificate verification.
             config.session_storage = Arc::new(NoServerSessionStorage {});
         }
-        Ok(ActiveConfig { config: Arc::new(config), verifier, certificate })
+        Ok(ActiveConfig {
+            config: Arc::new(config),
+            verifier,
+            certificate,
+        })
     }
 }
 
@@ -138,12 +158,22 @@ impl Server {
     pub fn open(files: ServerFiles) -> Result<Self, Problem> {
         let (seen, now) = (files.contents(), files.load()?);
         let (now, seen) = (ArcSwap::from_pointee(now), Mutex::new(seen));
-        let (handshakes, identities) = (Semaphore::new(HANDSHAKES_MAX), ClientIdentities::default());
-        Ok(Self(Arc::new(Inner { files, now, seen, handshakes, identities })))
+        let (handshakes, identities) =
+            (Semaphore::new(HANDSHAKES_MAX), ClientIdentities::default());
+        Ok(Self(Arc::new(Inner {
+            files,
+            now,
+            seen,
+            handshakes,
+            identities,
+        })))
     }
 
     /// Wraps a connection for a lazy handshake. Listeners use [`crate::Port`].
-    pub fn accept<T: AsyncRead + AsyncWrite + Send + Unpin + 'static>(&self, stream: T) -> Stream<T> {
+    pub fn accept<T: AsyncRead + AsyncWrite + Send + Unpin + 'static>(
+        &self,
+        stream: T,
+    ) -> Stream<T> {
         Stream::opening(Box::pin(port::open(self.clone(), stream, None, false)))
     }
 
@@ -161,7 +191,9 @@ impl Server {
             }
         };
         let identity = ClientIdentity::new(accepted.get_ref().1.peer_certificates());
-        identity.iter().for_each(|identity| self.0.identities.add(identity));
+        identity
+            .iter()
+            .for_each(|identity| self.0.identities.add(identity));
         Ok(Stream::open(accepted.into(), identity))
     }
 
@@ -179,7 +211,11 @@ impl Server {
         // Peer connections outlive their certificates: otherwise one missed renewal would stop all nodes in the same
         // second.
         let allow_expired = matches!(self.0.files.clients, ClientCertificates::Nodes(_));
-        let closed = self.0.identities.reverify(self.0.now.load().verifier.as_ref(), UnixTime::now(), allow_expired);
+        let closed = self.0.identities.reverify(
+            self.0.now.load().verifier.as_ref(),
+            UnixTime::now(),
+            allow_expired,
+        );
         loaded.map(|_| RefreshOutcome { changed, closed })
     }
 
@@ -193,8 +229,13 @@ impl Server {
             *seen = contents;
         }
         let loaded = self.0.files.load()?;
-        if loaded.certificate.subject.not_after.as_nanos() / 1_000_000_000 <= UnixTime::now().as_secs() as i64 {
-            return Err(format!("{} has already expired", self.0.files.pair.certificate.display()));
+        if loaded.certificate.subject.not_after.as_nanos() / 1_000_000_000
+            <= UnixTime::now().as_secs() as i64
+        {
+            return Err(format!(
+                "{} has already expired",
+                self.0.files.pair.certificate.display()
+            ));
         }
         Ok(Some(Arc::new(loaded)))
     }

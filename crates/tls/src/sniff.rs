@@ -35,7 +35,10 @@ pub(crate) async fn begin<T: AsyncRead + Unpin>(mut rest: T) -> io::Result<Prefi
 }
 
 /// Rejects a TLS client on a plaintext port.
-pub(crate) async fn refuse_tls<T: AsyncRead + AsyncWrite + Unpin>(stream: T, from: SocketAddr) -> io::Error {
+pub(crate) async fn refuse_tls<T: AsyncRead + AsyncWrite + Unpin>(
+    stream: T,
+    from: SocketAddr,
+) -> io::Error {
     let text = "speaks TLS, this port does not; SDKs turn TLS on when an API key is set";
     log_throttled(from.ip(), text);
     close_with(stream, NO_TLS).await;
@@ -43,7 +46,10 @@ pub(crate) async fn refuse_tls<T: AsyncRead + AsyncWrite + Unpin>(stream: T, fro
 }
 
 /// Rejects a plaintext client on a TLS port.
-pub(crate) async fn refuse_plain<T>(stream: PrefixedStream<T>, from: Option<SocketAddr>) -> io::Error
+pub(crate) async fn refuse_plain<T>(
+    stream: PrefixedStream<T>,
+    from: Option<SocketAddr>,
+) -> io::Error
 where
     T: AsyncRead + AsyncWrite + Unpin,
 {
@@ -55,7 +61,10 @@ where
             &b""[..],
         )
     } else if first.first().is_some_and(u8::is_ascii_uppercase) {
-        ("speaks HTTP without TLS, but this port requires TLS; use https://", USE_HTTPS)
+        (
+            "speaks HTTP without TLS, but this port requires TLS; use https://",
+            USE_HTTPS,
+        )
     } else {
         (
             "speaks without TLS, but this port requires TLS; a node needs --certs-dir for it, or \

@@ -28,7 +28,10 @@ enum State<T> {
     /// Plaintext whose sniffed bytes are replayed.
     Sniffed(Box<PrefixedStream<T>>),
     Opening(HandshakeFuture<T>),
-    Open(Box<TlsStream<PrefixedStream<T>>>, Option<Arc<ClientIdentity>>),
+    Open(
+        Box<TlsStream<PrefixedStream<T>>>,
+        Option<Arc<ClientIdentity>>,
+    ),
     /// The handshake failed.
     Closed,
 }
@@ -53,7 +56,10 @@ impl<T> Stream<T> {
         Self(State::Opening(opening))
     }
 
-    pub(crate) fn open(stream: TlsStream<PrefixedStream<T>>, identity: Option<Arc<ClientIdentity>>) -> Self {
+    pub(crate) fn open(
+        stream: TlsStream<PrefixedStream<T>>,
+        identity: Option<Arc<ClientIdentity>>,
+    ) -> Self {
         Self(State::Open(Box::new(stream), identity))
     }
 
@@ -61,7 +67,9 @@ impl<T> Stream<T> {
     #[must_use]
     pub fn certificate(&self) -> Option<Arc<Certificate>> {
         match &self.0 {
-            State::Open(_, identity) => identity.as_ref().map(|identity| identity.certificate.clone()),
+            State::Open(_, identity) => identity
+                .as_ref()
+                .map(|identity| identity.certificate.clone()),
             _ => None,
         }
     }
@@ -101,11 +109,19 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Stream<T> {
     }
 
     /// The first read of a plaintext connection, which rejects TLS.
-    fn poll_first(&mut self, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let State::Fresh(stream, _) = &mut self.0 else { return closed() };
+    fn poll_first(
+        &mut self,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let State::Fresh(stream, _) = &mut self.0 else {
+            return closed();
+        };
         let before = buffer.filled().len();
         ready!(Pin::new(stream).poll_read(context, buffer))?;
-        let State::Fresh(stream, from) = std::mem::replace(&mut self.0, State::Closed) else { return closed() };
+        let State::Fresh(stream, from) = std::mem::replace(&mut self.0, State::Closed) else {
+            return closed();
+        };
         if buffer.filled().get(before) != Some(&HANDSHAKE) {
             self.0 = State::Plain(stream);
             return Poll::Ready(Ok(()));
@@ -152,10 +168,16 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> AsyncRead for Stream<T>
 }
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> AsyncWrite for Stream<T> {
-    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         ready!(self.poll_open(context))?;
         match &mut self.0 {
-            State::Plain(stream) | State::Fresh(stream, _) => Pin::new(stream).poll_write(context, bytes),
+            State::Plain(stream) | State::Fresh(stream, _) => {
+                Pin::new(stream).poll_write(context, bytes)
+            }
             State::Sniffed(stream) => Pin::new(stream.as_mut()).poll_write(context, bytes),
             State::Open(_, Some(identity)) if identity.is_revoked() => revoked(),
             State::Open(stream, _) => Pin::new(stream.as_mut()).poll_write(context, bytes),
@@ -174,7 +196,9 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> AsyncWrite for Stream<T
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut self.0 {
-            State::Plain(stream) | State::Fresh(stream, _) => Pin::new(stream).poll_shutdown(context),
+            State::Plain(stream) | State::Fresh(stream, _) => {
+                Pin::new(stream).poll_shutdown(context)
+            }
             State::Sniffed(stream) => Pin::new(stream.as_mut()).poll_shutdown(context),
             State::Open(stream, _) => Pin::new(stream.as_mut()).poll_shutdown(context),
             State::Opening(_) | State::Closed => Poll::Ready(Ok(())),
@@ -188,10 +212,16 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> AsyncWrite for Stream<T
     ) -> Poll<io::Result<usize>> {
         ready!(self.poll_open(context))?;
         match &mut self.0 {
-            State::Plain(stream) | State::Fresh(stream, _) => Pin::new(stream).poll_write_vectored(context, slices),
-            State::Sniffed(stream) => Pin::new(stream.as_mut()).poll_write_vectored(context, slices),
+            State::Plain(stream) | State::Fresh(stream, _) => {
+                Pin::new(stream).poll_write_vectored(context, slices)
+            }
+            State::Sniffed(stream) => {
+                Pin::new(stream.as_mut()).poll_write_vectored(context, slices)
+            }
             State::Open(_, Some(identity)) if identity.is_revoked() => revoked(),
-            State::Open(stream, _) => Pin::new(stream.as_mut()).poll_write_vectored(context, slices),
+            State::Open(stream, _) => {
+                Pin::new(stream.as_mut()).poll_write_vectored(context, slices)
+            }
             State::Opening(_) | State::Closed => closed(),
         }
     }
@@ -209,7 +239,16 @@ impl<T> Stream<T> {
     /// The chain that the peer presented, leaf first, whether or not it was verified.
     #[must_use]
     pub fn peer_certificates(&self) -> Vec<crate::CertificateInfo> {
-        let State::Open(stream, _) = &self.0 else { return Vec::new() };
-        stream.get_ref().1.peer_certificates().into_iter().flatten().filter_map(crate::certificate::read_one).collect()
+        let State::Open(stream, _) = &self.0 else {
+            return Vec::new();
+        };
+        stream
+            .get_ref()
+            .1
+            .peer_certificates()
+            .into_iter()
+            .flatten()
+            .filter_map(crate::certificate::read_one)
+            .collect()
     }
 }

@@ -5,12 +5,17 @@ mod made;
 
 use made::{new_ca, pair};
 use mainstay_tls::{
-    Client, ClientCertificates, ClientOptions, HTTP_2, RefreshOutcome, Server, ServerFiles, Stream, Verify,
+    Client, ClientCertificates, ClientOptions, HTTP_2, RefreshOutcome, Server, ServerFiles, Stream,
+    Verify,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 
 /// Sends a word each way. Answers what the server's side knows of the client.
-async fn talk(server: &Server, client: &Client, host: &str) -> std::io::Result<Stream<DuplexStream>> {
+async fn talk(
+    server: &Server,
+    client: &Client,
+    host: &str,
+) -> std::io::Result<Stream<DuplexStream>> {
     let (near, far) = duplex(64 << 10);
     let mut accepted = server.accept(far);
     let answered = tokio::spawn(async move {
@@ -48,15 +53,40 @@ async fn mtls_authenticates_both_sides() {
     let client = Client::new(&options).unwrap();
     let accepted = talk(&server, &client, "a.example").await.unwrap();
     assert!(accepted.certificate().unwrap().is_of_node("b", ""));
-    assert!(talk(&server, &client, "c.example").await.is_err(), "the name counts");
-    let lenient = Client::new(&ClientOptions { verify: Verify::ChainOnly, ..options.clone() }).unwrap();
-    assert!(talk(&server, &lenient, "c.example").await.is_ok(), "unless whoever connects looks at it itself");
-    let anonymous = Client::new(&ClientOptions { pair: None, ..options.clone() }).unwrap();
-    assert!(talk(&server, &anonymous, "a.example").await.is_err(), "a certificate is required");
+    assert!(
+        talk(&server, &client, "c.example").await.is_err(),
+        "the name counts"
+    );
+    let lenient = Client::new(&ClientOptions {
+        verify: Verify::ChainOnly,
+        ..options.clone()
+    })
+    .unwrap();
+    assert!(
+        talk(&server, &lenient, "c.example").await.is_ok(),
+        "unless whoever connects looks at it itself"
+    );
+    let anonymous = Client::new(&ClientOptions {
+        pair: None,
+        ..options.clone()
+    })
+    .unwrap();
+    assert!(
+        talk(&server, &anonymous, "a.example").await.is_err(),
+        "a certificate is required"
+    );
     let other_ca = new_ca(folder.path(), "strangers");
     let untrusted = pair(folder.path(), "b", "b.example", &other_ca);
-    let untrusted = Client::new(&ClientOptions { pair: Some(untrusted), verify: Verify::Nothing, ..options }).unwrap();
-    assert!(talk(&server, &untrusted, "a.example").await.is_err(), "its CA is not trusted");
+    let untrusted = Client::new(&ClientOptions {
+        pair: Some(untrusted),
+        verify: Verify::Nothing,
+        ..options
+    })
+    .unwrap();
+    assert!(
+        talk(&server, &untrusted, "a.example").await.is_err(),
+        "its CA is not trusted"
+    );
 }
 
 #[tokio::test]
@@ -76,12 +106,23 @@ async fn certificates_are_reloaded_while_serving() {
     std::fs::copy(&other.certificate, &files.pair.certificate).unwrap();
     let problem = server.refresh().unwrap_err();
     assert!(problem.contains("is not the key of"), "{problem}");
-    assert_eq!(server.refresh(), Ok(RefreshOutcome::default()), "it is said once");
+    assert_eq!(
+        server.refresh(),
+        Ok(RefreshOutcome::default()),
+        "it is said once"
+    );
     assert_eq!(server.certificate(), before, "what was in use stays");
 
     std::fs::copy(&other.key, &files.pair.key).unwrap();
     assert!(server.refresh().unwrap().changed);
     assert_ne!(server.certificate(), before);
-    let options = ClientOptions { ca_file: Some(folder.path().join("ca.crt")), ..ClientOptions::default() };
-    assert!(talk(&server, &Client::new(&options).unwrap(), "localhost").await.is_ok());
+    let options = ClientOptions {
+        ca_file: Some(folder.path().join("ca.crt")),
+        ..ClientOptions::default()
+    };
+    assert!(
+        talk(&server, &Client::new(&options).unwrap(), "localhost")
+            .await
+            .is_ok()
+    );
 }

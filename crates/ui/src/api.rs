@@ -61,7 +61,9 @@ pub(crate) struct Api {
 
 impl Api {
     pub fn new(server: Arc<dyn Server>) -> Self {
-        Self { channel: Channel(server) }
+        Self {
+            channel: Channel(server),
+        }
     }
 
     /// The auth backend, if authentication is required.
@@ -71,7 +73,10 @@ impl Api {
 
     /// Whether other machines can reach the server while authentication is off.
     pub fn is_exposed(&self) -> bool {
-        self.channel.0.auth().is_some_and(|auth| !auth.requires_auth() && auth.is_reachable())
+        self.channel
+            .0
+            .auth()
+            .is_some_and(|auth| !auth.requires_auth() && auth.is_reachable())
     }
 
     /// Whether the cluster is held after a restore.
@@ -101,7 +106,9 @@ impl Api {
 }
 
 /// Waits for an answer, but not for ever.
-pub(crate) async fn ask<T>(call: impl Future<Output = Result<tonic::Response<T>, Status>>) -> Result<T, Problem> {
+pub(crate) async fn ask<T>(
+    call: impl Future<Output = Result<tonic::Response<T>, Status>>,
+) -> Result<T, Problem> {
     match tokio::time::timeout(WITHIN, call).await {
         Ok(answer) => Ok(answer?.into_inner()),
         Err(_) => Err(Status::deadline_exceeded("the server did not respond in time").into()),

@@ -50,5 +50,12 @@ pub async fn asset(Path((_, name)): Path<(String, String)>) -> Result<Response, 
         Some("svg") => "image/svg+xml",
         _ => "text/javascript; charset=utf-8",
     };
-    Ok(([(CONTENT_TYPE, kind), (CACHE_CONTROL, "public, max-age=31536000, immutable")], *text).into_response())
+    Ok((
+        [
+            (CONTENT_TYPE, kind),
+            (CACHE_CONTROL, "public, max-age=31536000, immutable"),
+        ],
+        *text,
+    )
+        .into_response())
 }

@@ -50,7 +50,9 @@ impl RequestContext {
             csrf_token: extensions.get::<CsrfToken>().cloned().unwrap_or_default(),
             codec: codec(headers, &ui.config.codec_endpoint),
             caller: user.map(|user| user.caller.clone()),
-            name: user.map(|user| user.session.display_name().to_owned()).unwrap_or_default(),
+            name: user
+                .map(|user| user.session.display_name().to_owned())
+                .unwrap_or_default(),
             logged_in: user.is_some_and(|user| user.logged_in),
             needs_login: user.is_none() && ui.api.auth().is_some(),
         }
@@ -92,9 +94,14 @@ impl FromRequestParts<Arc<Ui>> for RequestContext {
 
 /// The endpoint that a browser chose, or the server's.
 pub fn codec(headers: &HeaderMap, default: &str) -> String {
-    let chosen = cookie(headers, CODEC_COOKIE)
-        .map(|text| percent_encoding::percent_decode_str(text).decode_utf8_lossy().into_owned());
-    chosen.filter(|text| is_endpoint(text)).unwrap_or_else(|| default.to_owned())
+    let chosen = cookie(headers, CODEC_COOKIE).map(|text| {
+        percent_encoding::percent_decode_str(text)
+            .decode_utf8_lossy()
+            .into_owned()
+    });
+    chosen
+        .filter(|text| is_endpoint(text))
+        .unwrap_or_else(|| default.to_owned())
 }
 
 /// [`is_endpoint`] for a form field, so that a browser refuses what the server would not use.
@@ -102,14 +109,19 @@ pub const ENDPOINT_PATTERN: &str = r"https?://(?!/)[A-Za-z0-9\-._~:\/\[\]%]+";
 
 /// Whether a URL is safe to put into the Content Security Policy and to fetch from a script.
 pub fn is_endpoint(text: &str) -> bool {
-    let rest = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://"));
+    let rest = text
+        .strip_prefix("https://")
+        .or_else(|| text.strip_prefix("http://"));
     let plain = |c: char| c.is_ascii_alphanumeric() || "-._~:/[]%".contains(c);
     rest.is_some_and(|rest| !rest.is_empty() && !rest.starts_with('/') && rest.chars().all(plain))
 }
 
 /// The value of a cookie.
 pub fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
-    let lines = headers.get_all(COOKIE).iter().filter_map(|line| line.to_str().ok());
+    let lines = headers
+        .get_all(COOKIE)
+        .iter()
+        .filter_map(|line| line.to_str().ok());
     lines
         .flat_map(|line| line.split(';'))
         .filter_map(|pair| pair.trim().split_once('='))
@@ -125,7 +137,12 @@ mod tests {
         let csrf_token = CsrfToken::random().unwrap();
         assert_ne!(Some(&csrf_token), CsrfToken::random().as_ref());
         let mut headers = HeaderMap::new();
-        headers.insert(COOKIE, format!("a=b; {CSRF_COOKIE}={}", csrf_token.0).parse().unwrap());
+        headers.insert(
+            COOKIE,
+            format!("a=b; {CSRF_COOKIE}={}", csrf_token.0)
+                .parse()
+                .unwrap(),
+        );
         assert_eq!(CsrfToken::of(&headers), Some(csrf_token));
         headers.insert(COOKIE, format!("{CSRF_COOKIE}=short").parse().unwrap());
         assert_eq!(CsrfToken::of(&headers), None);
@@ -133,12 +150,22 @@ mod tests {
 
     #[test]
     fn an_endpoint_cannot_break_out_of_a_header() {
-        for good in ["http://localhost:8081", "https://codec.example.com/path/v1", "http://[::1]:80"] {
+        for good in [
+            "http://localhost:8081",
+            "https://codec.example.com/path/v1",
+            "http://[::1]:80",
+        ] {
             assert!(is_endpoint(good), "{good}");
         }
-        for bad in
-            ["", "localhost", "javascript:alert(1)", "https://a; script-src *", "https://a b", "http://", "https:///x"]
-        {
+        for bad in [
+            "",
+            "localhost",
+            "javascript:alert(1)",
+            "https://a; script-src *",
+            "https://a b",
+            "http://",
+            "https:///x",
+        ] {
             assert!(!is_endpoint(bad), "{bad}");
         }
     }

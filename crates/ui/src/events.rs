@@ -42,12 +42,17 @@ impl Event {
     pub fn read(encoded: &[u8]) -> Option<Self> {
         let event = HistoryEvent::decode(encoded).ok()?;
         let json = json::of("temporal.api.history.v1.HistoryEvent", encoded);
-        let attributes = json.as_object()?.iter().find(|(name, _)| name.ends_with("EventAttributes"));
+        let attributes = json
+            .as_object()?
+            .iter()
+            .find(|(name, _)| name.ends_with("EventAttributes"));
         Some(Self {
             id: event.event_id,
             at: event.event_time.as_ref().map_or(0, nanos).max(0),
             kind: event.event_type(),
-            attributes: attributes.map(|(_, value)| value.clone()).unwrap_or_default(),
+            attributes: attributes
+                .map(|(_, value)| value.clone())
+                .unwrap_or_default(),
             json,
         })
     }
@@ -59,8 +64,17 @@ impl Event {
 
     /// The number of the event that began what this one carries on; its own if it begins something.
     pub fn group(&self) -> i64 {
-        let begun = ["scheduledEventId", "initiatedEventId", "startedEventId", "acceptedEventId"];
-        begun.iter().map(|name| integer(&self.attributes, &[*name])).find(|id| *id > 0).unwrap_or(self.id)
+        let begun = [
+            "scheduledEventId",
+            "initiatedEventId",
+            "startedEventId",
+            "acceptedEventId",
+        ];
+        begun
+            .iter()
+            .map(|name| integer(&self.attributes, &[*name]))
+            .find(|id| *id > 0)
+            .unwrap_or(self.id)
     }
 
     /// What it is about: an activity's type, a timer's id, a signal's name.
@@ -77,18 +91,26 @@ impl Event {
             &["failure", "message"],
             &["reason"],
         ];
-        let found = named.iter().map(|path| text(a, path)).find(|text| !text.is_empty());
+        let found = named
+            .iter()
+            .map(|path| text(a, path))
+            .find(|text| !text.is_empty());
         match found {
             Some(found) => found.to_owned(),
             None if self.kind == EventType::TimerStarted => {
-                format!("timer {}, {}", text(a, &["timerId"]), duration(text(a, &["startToFireTimeout"])))
+                format!(
+                    "timer {}, {}",
+                    text(a, &["timerId"]),
+                    duration(text(a, &["startToFireTimeout"]))
+                )
             }
             None => String::new(),
         }
     }
 
     pub fn summary(&self) -> Option<PayloadView> {
-        let summary = json::payload_of(json::at(&self.json, &["userMetadata", "summary"]).as_object()?)?;
+        let summary =
+            json::payload_of(json::at(&self.json, &["userMetadata", "summary"]).as_object()?)?;
         (!summary.line().trim().is_empty()).then_some(summary)
     }
 
@@ -100,10 +122,12 @@ impl Event {
 
     /// The callers or handlers of Nexus operations. A caller's link may come with its callback.
     pub fn links(&self) -> impl Iterator<Item = LinkedRun> {
-        let callbacks =
-            ["completionCallbacks", "attachedCompletionCallbacks"].map(|name| self.attributes[name].as_array());
+        let callbacks = ["completionCallbacks", "attachedCompletionCallbacks"]
+            .map(|name| self.attributes[name].as_array());
         let owners = std::iter::once(&self.json).chain(callbacks.into_iter().flatten().flatten());
-        let links = owners.filter_map(|owner| owner["links"].as_array()).flatten();
+        let links = owners
+            .filter_map(|owner| owner["links"].as_array())
+            .flatten();
         links.filter_map(|link| linked_run(&link["workflowEvent"], &link["workflowEvent"]))
     }
 
@@ -121,7 +145,9 @@ impl Event {
     /// Whether it tells of something that went wrong.
     pub fn is_bad(&self) -> bool {
         let name = self.kind.as_str_name();
-        ["_FAILED", "_TIMED_OUT", "_REJECTED", "_TERMINATED"].iter().any(|ending| name.ends_with(ending))
+        ["_FAILED", "_TIMED_OUT", "_REJECTED", "_TERMINATED"]
+            .iter()
+            .any(|ending| name.ends_with(ending))
     }
 
     /// Whether a run can be reset to it.
@@ -170,7 +196,10 @@ impl Page {
                 maximum_page_size: PAGE,
                 next_page_token: token,
             };
-            let page = ask(api.workflows().get_workflow_execution_history_reverse(request)).await?;
+            let page = ask(api
+                .workflows()
+                .get_workflow_execution_history_reverse(request))
+            .await?;
             (page.history, page.next_page_token)
         } else {
             let request = GetWorkflowExecutionHistoryRequest {
@@ -184,7 +213,13 @@ impl Page {
             (page.history, page.next_page_token)
         };
         let events = history.unwrap_or_default().events;
-        Ok(Self { events: events.iter().filter_map(|event| Event::read(event)).collect(), next })
+        Ok(Self {
+            events: events
+                .iter()
+                .filter_map(|event| Event::read(event))
+                .collect(),
+            next,
+        })
     }
 
     /// Events by the one that began them, in the order of the page.
@@ -198,7 +233,10 @@ impl Page {
             }
             groups.entry(group).or_default().push(event);
         }
-        order.iter().filter_map(|group| groups.remove(group)).collect()
+        order
+            .iter()
+            .filter_map(|group| groups.remove(group))
+            .collect()
     }
 }
 
@@ -212,7 +250,10 @@ pub mod tests {
     pub fn event(id: i64, second: i64, kind: EventType, attributes: Attributes) -> Event {
         let event = HistoryEvent {
             event_id: id,
-            event_time: Some(Timestamp { seconds: second, nanos: 0 }),
+            event_time: Some(Timestamp {
+                seconds: second,
+                nanos: 0,
+            }),
             event_type: kind as i32,
             attributes: Some(attributes),
             ..HistoryEvent::default()
@@ -224,24 +265,50 @@ pub mod tests {
     fn an_activity_is_one_group() {
         use mainstay_api::temporal::history::v1 as h;
         let scheduled = h::ActivityTaskScheduledEventAttributes {
-            activity_type: Some(mainstay_api::temporal::common::v1::ActivityType { name: "ship".into() }),
+            activity_type: Some(mainstay_api::temporal::common::v1::ActivityType {
+                name: "ship".into(),
+            }),
             ..Default::default()
         };
-        let started = h::ActivityTaskStartedEventAttributes { scheduled_event_id: 5, ..Default::default() };
+        let started = h::ActivityTaskStartedEventAttributes {
+            scheduled_event_id: 5,
+            ..Default::default()
+        };
         let completed = h::ActivityTaskCompletedEventAttributes {
             scheduled_event_id: 5,
             started_event_id: 6,
             ..Default::default()
         };
         let events = vec![
-            event(5, 1, EventType::ActivityTaskScheduled, Attributes::ActivityTaskScheduledEventAttributes(scheduled)),
-            event(6, 2, EventType::ActivityTaskStarted, Attributes::ActivityTaskStartedEventAttributes(started)),
-            event(7, 3, EventType::ActivityTaskCompleted, Attributes::ActivityTaskCompletedEventAttributes(completed)),
+            event(
+                5,
+                1,
+                EventType::ActivityTaskScheduled,
+                Attributes::ActivityTaskScheduledEventAttributes(scheduled),
+            ),
+            event(
+                6,
+                2,
+                EventType::ActivityTaskStarted,
+                Attributes::ActivityTaskStartedEventAttributes(started),
+            ),
+            event(
+                7,
+                3,
+                EventType::ActivityTaskCompleted,
+                Attributes::ActivityTaskCompletedEventAttributes(completed),
+            ),
         ];
-        let page = Page { events, next: Bytes::new() };
+        let page = Page {
+            events,
+            next: Bytes::new(),
+        };
         let groups = page.groups();
         assert_eq!(groups.len(), 1);
-        assert_eq!(groups[0].iter().map(|event| event.id).collect::<Vec<_>>(), [5, 6, 7]);
+        assert_eq!(
+            groups[0].iter().map(|event| event.id).collect::<Vec<_>>(),
+            [5, 6, 7]
+        );
         assert_eq!(groups[0][0].subject(), "ship");
         assert_eq!(groups[0][2].name(), "Activity task completed");
     }

@@ -11,12 +11,16 @@ const DAY: i64 = 24 * HOUR;
 
 /// Nanoseconds since 1970.
 pub fn nanos(time: &prost_types::Timestamp) -> i64 {
-    time.seconds.saturating_mul(1_000_000_000).saturating_add(i64::from(time.nanos))
+    time.seconds
+        .saturating_mul(1_000_000_000)
+        .saturating_add(i64::from(time.nanos))
 }
 
 /// The time of this machine, which is the server's.
 pub fn now() -> i64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let since = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default();
     i64::try_from(since.as_nanos()).unwrap_or(i64::MAX)
 }
 
@@ -28,7 +32,9 @@ pub fn rfc3339(nanos: i64) -> String {
 
 /// A time as the page's script finds it: relative at first, exact on demand.
 pub fn time(nanos: Option<i64>) -> Markup {
-    let Some(nanos) = nanos.filter(|nanos| *nanos != 0) else { return html! { span.muted { "–" } } };
+    let Some(nanos) = nanos.filter(|nanos| *nanos != 0) else {
+        return html! { span.muted { "–" } };
+    };
     html! { time datetime=(rfc3339(nanos)) { (ago(nanos, now())) } }
 }
 
@@ -44,7 +50,11 @@ pub fn ago(nanos: i64, now: i64) -> String {
         return "now".into();
     }
     let words = coarse(i64::try_from(seconds).unwrap_or(i64::MAX));
-    if distance < 0 { format!("in {words}") } else { format!("{words} ago") }
+    if distance < 0 {
+        format!("in {words}")
+    } else {
+        format!("{words} ago")
+    }
 }
 
 fn coarse(seconds: i64) -> String {
@@ -73,16 +83,24 @@ pub fn span(nanos: i64) -> String {
 
 /// A duration of proto JSON, such as `2592000s`, in the largest unit that it is a multiple of. Other text stays.
 pub fn duration(text: &str) -> String {
-    let Some(seconds) = text.strip_suffix('s').and_then(|it| it.parse::<i64>().ok()) else { return text.into() };
-    let unit =
-        [(DAY, "d"), (HOUR, "h"), (MINUTE, "min")].into_iter().find(|(size, _)| seconds > 0 && seconds % size == 0);
+    let Some(seconds) = text.strip_suffix('s').and_then(|it| it.parse::<i64>().ok()) else {
+        return text.into();
+    };
+    let unit = [(DAY, "d"), (HOUR, "h"), (MINUTE, "min")]
+        .into_iter()
+        .find(|(size, _)| seconds > 0 && seconds % size == 0);
     let (size, name) = unit.unwrap_or((1, "s"));
     format!("{} {name}", seconds / size)
 }
 
 pub fn span_of(duration: Option<&prost_types::Duration>) -> Option<String> {
     let duration = duration.filter(|duration| duration.seconds != 0 || duration.nanos != 0)?;
-    Some(span(duration.seconds.saturating_mul(1_000_000_000).saturating_add(i64::from(duration.nanos))))
+    Some(span(
+        duration
+            .seconds
+            .saturating_mul(1_000_000_000)
+            .saturating_add(i64::from(duration.nanos)),
+    ))
 }
 
 /// `12,345`.
@@ -108,9 +126,15 @@ pub fn bytes(number: i64) -> String {
 
 /// `WORKFLOW_EXECUTION_STATUS_TIMED_OUT` without its prefix as `Timed out`.
 pub fn enum_words(name: &str, prefix: &str) -> String {
-    let lower = name.trim_start_matches(prefix).replace('_', " ").to_ascii_lowercase();
+    let lower = name
+        .trim_start_matches(prefix)
+        .replace('_', " ")
+        .to_ascii_lowercase();
     let mut letters = lower.chars();
-    letters.next().map(|first| first.to_ascii_uppercase().to_string() + letters.as_str()).unwrap_or_default()
+    letters
+        .next()
+        .map(|first| first.to_ascii_uppercase().to_string() + letters.as_str())
+        .unwrap_or_default()
 }
 
 /// `workflowTaskCompletedEventId` or `WorkflowTaskCompleted` as `Workflow task completed event id`.
@@ -135,8 +159,17 @@ mod tests {
 
     #[test]
     fn spans_have_two_units() {
-        let spans = [(0, "0 µs"), (1_500_000, "1 ms"), (SECOND * 3 / 2, "1.50 s"), (12 * SECOND, "12.0 s")];
-        let longer = [(61 * SECOND, "1m 01s"), (3_661 * SECOND, "1h 01m"), (90_000 * SECOND, "1d 01h")];
+        let spans = [
+            (0, "0 µs"),
+            (1_500_000, "1 ms"),
+            (SECOND * 3 / 2, "1.50 s"),
+            (12 * SECOND, "12.0 s"),
+        ];
+        let longer = [
+            (61 * SECOND, "1m 01s"),
+            (3_661 * SECOND, "1h 01m"),
+            (90_000 * SECOND, "1d 01h"),
+        ];
         for (nanos, words) in spans.into_iter().chain(longer) {
             assert_eq!(span(nanos), words);
         }

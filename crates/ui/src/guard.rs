@@ -10,8 +10,8 @@ use std::sync::Arc;
 use axum::body::{Body, to_bytes};
 use axum::extract::{Request, State};
 use axum::http::header::{
-    CACHE_CONTROL, CONTENT_SECURITY_POLICY, HOST, ORIGIN, REFERRER_POLICY, SET_COOKIE, X_CONTENT_TYPE_OPTIONS,
-    X_FRAME_OPTIONS,
+    CACHE_CONTROL, CONTENT_SECURITY_POLICY, HOST, ORIGIN, REFERRER_POLICY, SET_COOKIE,
+    X_CONTENT_TYPE_OPTIONS, X_FRAME_OPTIONS,
 };
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method};
 use axum::middleware::Next;
@@ -38,7 +38,9 @@ pub async fn check(State(ui): State<Arc<Ui>>, request: Request, next: Next) -> R
     let host = host(&request).unwrap_or_default();
     // The response to an unknown host reveals no names or links.
     let mut response = match is_allowed(&host, &ui.config.hosts) {
-        true => authenticate(&ui, request, host, next).await.unwrap_or_else(Problem::bare),
+        true => authenticate(&ui, request, host, next)
+            .await
+            .unwrap_or_else(Problem::bare),
         false => Problem::host(&host).bare(),
     };
     set_security_headers(response.headers_mut(), &codec);
@@ -46,18 +48,31 @@ pub async fn check(State(ui): State<Arc<Ui>>, request: Request, next: Next) -> R
 }
 
 /// Authenticates the user and checks forms. Anonymous users are redirected to the login page if one is required.
-async fn authenticate(ui: &Arc<Ui>, request: Request, host: String, next: Next) -> Result<Response, Problem> {
+async fn authenticate(
+    ui: &Arc<Ui>,
+    request: Request,
+    host: String,
+    next: Next,
+) -> Result<Response, Problem> {
     let (mut parts, body) = request.into_parts();
     let user = match User::authenticate(ui, &parts, &host).await {
         Ok(user) => user.map(Arc::new),
         Err(problem) => {
-            return Ok(problem::page(ui, &RequestContext::of(ui, &parts.headers, &parts.extensions), &problem, ""));
+            return Ok(problem::page(
+                ui,
+                &RequestContext::of(ui, &parts.headers, &parts.extensions),
+                &problem,
+                "",
+            ));
         }
     };
     if user.is_none() && ui.api.auth().is_some() && !login::is_public(ui, parts.uri.path()) {
         return Ok(login::redirect_to_login(ui, &parts, &host));
     }
-    let known = user.as_ref().and_then(|user| user.csrf_token()).or_else(|| CsrfToken::of(&parts.headers));
+    let known = user
+        .as_ref()
+        .and_then(|user| user.csrf_token())
+        .or_else(|| CsrfToken::of(&parts.headers));
     let body = match parts.method {
         Method::GET | Method::HEAD => body,
         Method::POST => check_csrf(&parts.headers, body, &host, known.as_ref()).await?,
@@ -66,12 +81,20 @@ async fn authenticate(ui: &Arc<Ui>, request: Request, host: String, next: Next) 
     let csrf_token = known.clone().or_else(CsrfToken::random).unwrap_or_default();
     parts.extensions.insert(csrf_token.clone());
     parts.extensions.insert(Host(host.clone()));
-    user.iter().for_each(|user| drop(parts.extensions.insert(user.clone())));
+    user.iter()
+        .for_each(|user| drop(parts.extensions.insert(user.clone())));
     let answer = next.run(Request::from_parts(parts, body));
     let mut response = user::on_behalf_of(user.clone(), answer).await;
     if known.is_none() {
-        let path = if ui.config.public_path.is_empty() { "/" } else { &ui.config.public_path };
-        let cookie = format!("{CSRF_COOKIE}={}; Path={path}; HttpOnly; SameSite=Strict", csrf_token.0);
+        let path = if ui.config.public_path.is_empty() {
+            "/"
+        } else {
+            &ui.config.public_path
+        };
+        let cookie = format!(
+            "{CSRF_COOKIE}={}; Path={path}; HttpOnly; SameSite=Strict",
+            csrf_token.0
+        );
         if let Ok(cookie) = cookie.parse() {
             response.headers_mut().append(SET_COOKIE, cookie);
         }
@@ -84,8 +107,17 @@ async fn authenticate(ui: &Arc<Ui>, request: Request, host: String, next: Next) 
 
 /// The host and port that the browser thinks it is talking to.
 fn host(request: &Request) -> Option<String> {
-    let named = request.headers().get(HOST).and_then(|host| host.to_str().ok()).map(str::to_ascii_lowercase);
-    named.or_else(|| request.uri().authority().map(|authority| authority.as_str().to_ascii_lowercase()))
+    let named = request
+        .headers()
+        .get(HOST)
+        .and_then(|host| host.to_str().ok())
+        .map(str::to_ascii_lowercase);
+    named.or_else(|| {
+        request
+            .uri()
+            .authority()
+            .map(|authority| authority.as_str().to_ascii_lowercase())
+    })
 }
 
 /// Whether a host is this server. IP addresses are, since no other site can claim one; of names only those that were
@@ -96,43 +128,69 @@ fn is_allowed(host: &str, names: &[String]) -> bool {
         None => host.split(':').next().unwrap_or_default(),
     };
     let local = name == "localhost" || name.ends_with(".localhost");
-    local || name.parse::<IpAddr>().is_ok() || names.iter().any(|known| known.eq_ignore_ascii_case(name))
+    local
+        || name.parse::<IpAddr>().is_ok()
+        || names.iter().any(|known| known.eq_ignore_ascii_case(name))
 }
 
 /// CSRF check of a form, by its origin and its token.
-async fn check_csrf(headers: &HeaderMap, body: Body, host: &str, known: Option<&CsrfToken>) -> Result<Body, Problem> {
+async fn check_csrf(
+    headers: &HeaderMap,
+    body: Body,
+    host: &str,
+    known: Option<&CsrfToken>,
+) -> Result<Body, Problem> {
     if !is_own_origin(headers, host) {
         return Err(Problem::foreign_form());
     }
-    let body = to_bytes(body, FORM_MAX_BYTES).await.map_err(|_| Problem::form_too_large(FORM_MAX_BYTES))?;
+    let body = to_bytes(body, FORM_MAX_BYTES)
+        .await
+        .map_err(|_| Problem::form_too_large(FORM_MAX_BYTES))?;
     match (known, field(&body, CSRF_FIELD)) {
-        (Some(known), Some(repeated)) if constant_time_eq(known.0.as_bytes(), repeated) => Ok(Body::from(body)),
+        (Some(known), Some(repeated)) if constant_time_eq(known.0.as_bytes(), repeated) => {
+            Ok(Body::from(body))
+        }
         _ => Err(Problem::stale_form()),
     }
 }
 
 /// Whether a form comes from our own page. Every browser sends the origin, so a form without one is refused.
 fn is_own_origin(headers: &HeaderMap, host: &str) -> bool {
-    let origin = headers.get(ORIGIN).and_then(|origin| origin.to_str().ok()).unwrap_or_default();
-    let own = origin.strip_prefix("http://").or_else(|| origin.strip_prefix("https://"));
+    let origin = headers
+        .get(ORIGIN)
+        .and_then(|origin| origin.to_str().ok())
+        .unwrap_or_default();
+    let own = origin
+        .strip_prefix("http://")
+        .or_else(|| origin.strip_prefix("https://"));
     own.is_some_and(|own| own.eq_ignore_ascii_case(host))
 }
 
 /// A field of a form whose value needs no decoding.
 fn field<'a>(form: &'a [u8], name: &str) -> Option<&'a [u8]> {
-    form.split(|byte| *byte == b'&').find_map(|pair| pair.strip_prefix(name.as_bytes())?.strip_prefix(b"="))
+    form.split(|byte| *byte == b'&')
+        .find_map(|pair| pair.strip_prefix(name.as_bytes())?.strip_prefix(b"="))
 }
 
 /// Constant-time comparison, against timing attacks.
 fn constant_time_eq(one: &[u8], other: &[u8]) -> bool {
-    one.len() == other.len() && one.iter().zip(other).fold(0, |differ, (a, b)| differ | (a ^ b)) == 0
+    one.len() == other.len()
+        && one
+            .iter()
+            .zip(other)
+            .fold(0, |differ, (a, b)| differ | (a ^ b))
+            == 0
 }
 
 /// Sets the Content Security Policy and related headers: scripts and styles only from this server, connections only to
 /// it and the codec server, and no framing.
 fn set_security_headers(headers: &mut HeaderMap, codec: &str) {
     // A path without a final slash would allow only itself, not `/encode` and `/decode` below it.
-    let codec = if codec.is_empty() { String::new() } else { format!("{}/", codec.trim_end_matches('/')) };
+    let codec = if codec.is_empty() {
+        String::new()
+    } else {
+        format!("{}/", codec.trim_end_matches('/'))
+    };
     let policy = format!(
         "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self' {codec}; \
          form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
@@ -144,12 +202,17 @@ fn set_security_headers(headers: &mut HeaderMap, codec: &str) {
         (X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (X_FRAME_OPTIONS, "DENY"),
         (REFERRER_POLICY, "same-origin"),
-        (HeaderName::from_static("cross-origin-opener-policy"), "same-origin"),
+        (
+            HeaderName::from_static("cross-origin-opener-policy"),
+            "same-origin",
+        ),
     ];
     for (name, value) in fixed {
         headers.insert(name, HeaderValue::from_static(value));
     }
-    headers.entry(CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
+    headers
+        .entry(CACHE_CONTROL)
+        .or_insert(HeaderValue::from_static("no-store"));
 }
 
 #[cfg(test)]
@@ -170,19 +233,36 @@ mod tests {
         ] {
             assert!(is_allowed(good, &names), "{good}");
         }
-        for bad in
-            ["", "evil.example", "localhost.evil.example:8233", "127.0.0.1.evil.example", "mainstay.example.evil"]
-        {
+        for bad in [
+            "",
+            "evil.example",
+            "localhost.evil.example:8233",
+            "127.0.0.1.evil.example",
+            "mainstay.example.evil",
+        ] {
             assert!(!is_allowed(bad, &names), "{bad}");
         }
     }
 
     #[test]
     fn a_form_is_ours_by_its_origin() {
-        let from = |origin: &'static str| HeaderMap::from_iter([(ORIGIN, HeaderValue::from_static(origin))]);
-        assert!(is_own_origin(&from("http://localhost:8233"), "localhost:8233"));
-        for foreign in ["null", "http://localhost:9", "http://evil.example", "localhost:8233"] {
-            assert!(!is_own_origin(&from(foreign), "localhost:8233"), "{foreign}");
+        let from = |origin: &'static str| {
+            HeaderMap::from_iter([(ORIGIN, HeaderValue::from_static(origin))])
+        };
+        assert!(is_own_origin(
+            &from("http://localhost:8233"),
+            "localhost:8233"
+        ));
+        for foreign in [
+            "null",
+            "http://localhost:9",
+            "http://evil.example",
+            "localhost:8233",
+        ] {
+            assert!(
+                !is_own_origin(&from(foreign), "localhost:8233"),
+                "{foreign}"
+            );
         }
         assert!(!is_own_origin(&HeaderMap::new(), "localhost:8233"));
     }
@@ -191,6 +271,10 @@ mod tests {
     fn the_csrf_token_is_found_in_a_form() {
         assert_eq!(field(b"a=b&csrf=xyz&c=d", CSRF_FIELD), Some(&b"xyz"[..]));
         assert_eq!(field(b"xcsrf=1", CSRF_FIELD), None);
-        assert!(constant_time_eq(b"ab", b"ab") && !constant_time_eq(b"ab", b"ac") && !constant_time_eq(b"ab", b"abc"));
+        assert!(
+            constant_time_eq(b"ab", b"ab")
+                && !constant_time_eq(b"ab", b"ac")
+                && !constant_time_eq(b"ab", b"abc")
+        );
     }
 }

@@ -38,7 +38,9 @@ impl Input<'_> {
             return Ok(payload::typed(self.text));
         }
         let payloads: Payloads = json::parse(PAYLOADS, self.encoded).map_err(|error| {
-            Problem::invalid(format!("Input: the codec server's answer is not a list of payloads: {error}"))
+            Problem::invalid(format!(
+                "Input: the codec server's answer is not a list of payloads: {error}"
+            ))
         })?;
         Ok(Some(payloads).filter(|all| !all.payloads.is_empty()))
     }
@@ -74,20 +76,57 @@ mod tests {
 
     #[test]
     fn plain_text_is_refused_with_a_codec_server() {
-        let plain = Input { text: "4111", ..Input::default() };
+        let plain = Input {
+            text: "4111",
+            ..Input::default()
+        };
         assert_eq!(plain.payloads(), Ok(payload::typed("4111")));
-        assert!(Input { codec: CODEC, ..plain }.payloads().unwrap_err().message.contains("not encoded"));
-        assert_eq!(Input { codec: CODEC, ..Input::default() }.payloads(), Ok(None));
+        assert!(
+            Input {
+                codec: CODEC,
+                ..plain
+            }
+            .payloads()
+            .unwrap_err()
+            .message
+            .contains("not encoded")
+        );
+        assert_eq!(
+            Input {
+                codec: CODEC,
+                ..Input::default()
+            }
+            .payloads(),
+            Ok(None)
+        );
     }
 
     #[test]
     fn encoded_payloads_are_sent_as_they_are() {
-        let of = |encoded: &str| Input { codec: CODEC, text: "", encoded }.payloads();
+        let of = |encoded: &str| {
+            Input {
+                codec: CODEC,
+                text: "",
+                encoded,
+            }
+            .payloads()
+        };
         let payloads = payload::typed("[1]").unwrap();
         assert_eq!(of(&encoded(&payloads)), Ok(Some(payloads)));
         assert_eq!(of(r#"{"payloads": []}"#), Ok(None));
-        for wrong in ["4111", r#"{"payloads": [{"data": "?"}]}"#, r#"{"payloads": [{"text": "a"}]}"#, "{} {}"] {
-            assert!(of(wrong).unwrap_err().message.contains("not a list of payloads"), "{wrong}");
+        for wrong in [
+            "4111",
+            r#"{"payloads": [{"data": "?"}]}"#,
+            r#"{"payloads": [{"text": "a"}]}"#,
+            "{} {}",
+        ] {
+            assert!(
+                of(wrong)
+                    .unwrap_err()
+                    .message
+                    .contains("not a list of payloads"),
+                "{wrong}"
+            );
         }
     }
 }

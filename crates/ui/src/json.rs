@@ -24,17 +24,28 @@ static POOL: LazyLock<DescriptorPool> =
 
 /// An encoded message as JSON; null if it is not of that type.
 pub fn of(type_name: &str, encoded: &[u8]) -> Value {
-    let message = POOL.get_message_by_name(type_name).and_then(|kind| DynamicMessage::decode(kind, encoded).ok());
+    let message = POOL
+        .get_message_by_name(type_name)
+        .and_then(|kind| DynamicMessage::decode(kind, encoded).ok());
     let options = SerializeOptions::new().stringify_64_bit_integers(true);
     message
-        .and_then(|message| message.serialize_with_options(serde_json::value::Serializer, &options).ok())
+        .and_then(|message| {
+            message
+                .serialize_with_options(serde_json::value::Serializer, &options)
+                .ok()
+        })
         .unwrap_or_default()
 }
 
 /// A message from its JSON.
-pub fn parse<M: prost::Message + Default>(type_name: &str, text: &str) -> Result<M, serde_json::Error> {
+pub fn parse<M: prost::Message + Default>(
+    type_name: &str,
+    text: &str,
+) -> Result<M, serde_json::Error> {
     use serde::de::Error;
-    let kind = POOL.get_message_by_name(type_name).ok_or_else(|| serde_json::Error::custom("unknown message type"))?;
+    let kind = POOL
+        .get_message_by_name(type_name)
+        .ok_or_else(|| serde_json::Error::custom("unknown message type"))?;
     let message = DynamicMessage::deserialize(kind, serde_json::from_str::<Value>(text)?)?;
     message.transcode_to().map_err(serde_json::Error::custom)
 }
@@ -80,8 +91,12 @@ fn drawn(value: &Value, depth: usize) -> Markup {
     match value {
         Value::Object(object) => match payload_of(object) {
             Some(shown) => shown.markup(),
-            None if object.contains_key("payloads") && object.len() == 1 => drawn(&object["payloads"], depth),
-            None if object.contains_key("name") && object.len() == 1 => drawn(&object["name"], depth),
+            None if object.contains_key("payloads") && object.len() == 1 => {
+                drawn(&object["payloads"], depth)
+            }
+            None if object.contains_key("name") && object.len() == 1 => {
+                drawn(&object["name"], depth)
+            }
             None => definitions(object, depth + 1),
         },
         Value::Array(all) => html! { @for one in all { div.item { (drawn(one, depth + 1)) } } },
@@ -98,12 +113,18 @@ pub fn payload_of(object: &Map<String, Value>) -> Option<PayloadView> {
     let encoding = bytes(metadata.get("encoding")?)?;
     let data = object.get("data").and_then(bytes).unwrap_or_default();
     let json = || Value::Object(object.clone()).to_string();
-    Some(payload::read(&String::from_utf8_lossy(&encoding), &data, json))
+    Some(payload::read(
+        &String::from_utf8_lossy(&encoding),
+        &data,
+        json,
+    ))
 }
 
 /// The value at a path of names.
 pub fn at<'a>(value: &'a Value, path: &[&str]) -> &'a Value {
-    path.iter().fold(value, |value, name| value.get(*name).unwrap_or(&Value::Null))
+    path.iter().fold(value, |value, name| {
+        value.get(*name).unwrap_or(&Value::Null)
+    })
 }
 
 /// The text at a path; empty if there is none.
@@ -129,18 +150,38 @@ mod tests {
 
     #[test]
     fn a_message_is_shown_with_its_payloads_and_causes() {
-        let cause = Failure { message: "<b>inner</b>".into(), stack_trace: "a\nb".into(), ..Failure::default() };
-        let failure = Failure { message: "outer".into(), cause: Some(Box::new(cause)), ..Failure::default() };
+        let cause = Failure {
+            message: "<b>inner</b>".into(),
+            stack_trace: "a\nb".into(),
+            ..Failure::default()
+        };
+        let failure = Failure {
+            message: "outer".into(),
+            cause: Some(Box::new(cause)),
+            ..Failure::default()
+        };
         let value = of("temporal.api.failure.v1.Failure", &failure.encode_to_vec());
         assert_eq!(text(&value, &["cause", "message"]), "<b>inner</b>");
         let page = fields(&value).into_string();
-        assert!(page.contains("&lt;b&gt;inner") && page.contains("<pre class=\"trace\">"), "{page}");
+        assert!(
+            page.contains("&lt;b&gt;inner") && page.contains("<pre class=\"trace\">"),
+            "{page}"
+        );
 
         let metadata = [("encoding".to_owned(), "json/plain".into())].into();
-        let payload = Payload { metadata, data: "{\"a\":1}".into(), ..Payload::default() };
-        let payloads = Payloads { payloads: vec![payload] };
+        let payload = Payload {
+            metadata,
+            data: "{\"a\":1}".into(),
+            ..Payload::default()
+        };
+        let payloads = Payloads {
+            payloads: vec![payload],
+        };
         let value = of("temporal.api.common.v1.Payloads", &payloads.encode_to_vec());
-        assert!(fields(&value).into_string().contains("&quot;a&quot;: 1"), "{value}");
+        assert!(
+            fields(&value).into_string().contains("&quot;a&quot;: 1"),
+            "{value}"
+        );
     }
 
     #[test]

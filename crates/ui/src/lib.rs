@@ -76,7 +76,10 @@ pub(crate) struct Ui {
 pub type Page = Pin<Box<dyn Future<Output = Response> + Send>>;
 
 /// What answers requests with pages, for whoever has the connections.
-pub fn answers<B>(server: Arc<dyn Server>, config: Config) -> impl Fn(Request<B>) -> Page + Clone + Send + 'static
+pub fn answers<B>(
+    server: Arc<dyn Server>,
+    config: Config,
+) -> impl Fn(Request<B>) -> Page + Clone + Send + 'static
 where
     B: axum::body::HttpBody<Data = Bytes> + Send + 'static,
     B::Error: Into<axum::BoxError>,
@@ -97,12 +100,31 @@ pub fn paths() -> Vec<&'static str> {
 /// All routes, behind the guard.
 pub fn router(server: Arc<dyn Server>, config: Config) -> Router {
     let base = link::public_path(&config.public_path);
-    let ui = Arc::new(Ui { api: Api::new(server), config: Config { public_path: base.clone(), ..config } });
-    let routes = if ui.config.document.is_some() { pages::document_routes() } else { pages::routes() };
-    let routes = routes.into_iter().fold(Router::new(), |router, (path, page)| router.route(path, page));
+    let ui = Arc::new(Ui {
+        api: Api::new(server),
+        config: Config {
+            public_path: base.clone(),
+            ..config
+        },
+    });
+    let routes = if ui.config.document.is_some() {
+        pages::document_routes()
+    } else {
+        pages::routes()
+    };
+    let routes = routes
+        .into_iter()
+        .fold(Router::new(), |router, (path, page)| {
+            router.route(path, page)
+        });
     let routes = routes.fallback(problem::no_such_page);
-    let routes =
-        if base.is_empty() { routes } else { Router::new().nest(&base, routes).fallback(problem::no_such_page) };
+    let routes = if base.is_empty() {
+        routes
+    } else {
+        Router::new()
+            .nest(&base, routes)
+            .fallback(problem::no_such_page)
+    };
     routes
         .layer(from_fn_with_state(ui.clone(), problem::as_page))
         .layer(from_fn_with_state(ui.clone(), guard::check))

@@ -3,7 +3,11 @@
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
 /// What stays as it is in a segment of a path and in a value of a query.
-const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
+const ENCODED: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'_')
+    .remove(b'.')
+    .remove(b'~');
 
 /// One segment of a path. Browsers resolve `.` and `..` even when they are encoded once, so these are encoded twice.
 pub fn segment(text: &str) -> String {
@@ -35,8 +39,14 @@ impl<'de> serde::Deserialize<'de> for Segment {
 /// `?a=b&c=d` of those parameters that are not empty.
 pub fn parameters(pairs: &[(&str, &str)]) -> String {
     let given = pairs.iter().filter(|(_, value)| !value.is_empty());
-    let written: Vec<String> = given.map(|(name, value)| format!("{name}={}", value_of(value))).collect();
-    if written.is_empty() { String::new() } else { format!("?{}", written.join("&")) }
+    let written: Vec<String> = given
+        .map(|(name, value)| format!("{name}={}", value_of(value)))
+        .collect();
+    if written.is_empty() {
+        String::new()
+    } else {
+        format!("?{}", written.join("&"))
+    }
 }
 
 fn value_of(text: &str) -> String {
@@ -47,7 +57,11 @@ fn value_of(text: &str) -> String {
 pub fn public_path(given: &str) -> String {
     let trimmed = given.trim_matches('/');
     let plain = percent_decode_str(trimmed).decode_utf8_lossy();
-    let words: Vec<String> = plain.split('/').filter(|word| !word.is_empty()).map(segment).collect();
+    let words: Vec<String> = plain
+        .split('/')
+        .filter(|word| !word.is_empty())
+        .map(segment)
+        .collect();
     words.iter().map(|word| format!("/{word}")).collect()
 }
 
@@ -61,7 +75,11 @@ pub struct LinkedRun {
 
 impl LinkedRun {
     pub fn address(&self, base: &str) -> String {
-        Links { base, namespace: &self.namespace }.run(&self.workflow_id, &self.run_id)
+        Links {
+            base,
+            namespace: &self.namespace,
+        }
+        .run(&self.workflow_id, &self.run_id)
     }
 }
 
@@ -88,7 +106,11 @@ impl Links<'_> {
     /// One run; the latest without a run id.
     pub fn run(&self, workflow_id: &str, run_id: &str) -> String {
         let workflow = format!("{}/{}", self.page("workflows"), segment(workflow_id));
-        if run_id.is_empty() { workflow } else { format!("{workflow}/{}", segment(run_id)) }
+        if run_id.is_empty() {
+            workflow
+        } else {
+            format!("{workflow}/{}", segment(run_id))
+        }
     }
 
     pub fn activities(&self, query: &str) -> String {
@@ -96,7 +118,12 @@ impl Links<'_> {
     }
 
     pub fn activity(&self, id: &str, run_id: &str) -> String {
-        format!("{}/{}/{}", self.page("activities"), segment(id), segment(run_id))
+        format!(
+            "{}/{}/{}",
+            self.page("activities"),
+            segment(id),
+            segment(run_id)
+        )
     }
 
     pub fn schedule(&self, id: &str) -> String {
@@ -122,9 +149,15 @@ mod tests {
 
     #[test]
     fn any_id_is_one_segment() {
-        assert_eq!(segment("a/b?c#d%e\"<'&> ü"), "a%2Fb%3Fc%23d%25e%22%3C%27%26%3E%20%C3%BC");
+        assert_eq!(
+            segment("a/b?c#d%e\"<'&> ü"),
+            "a%2Fb%3Fc%23d%25e%22%3C%27%26%3E%20%C3%BC"
+        );
         for dots in [".", ".."] {
-            let once = percent_decode_str(&segment(dots)).decode_utf8().unwrap().into_owned();
+            let once = percent_decode_str(&segment(dots))
+                .decode_utf8()
+                .unwrap()
+                .into_owned();
             assert_ne!(once, dots);
             assert_eq!(unsegment(once), dots);
         }
@@ -133,7 +166,10 @@ mod tests {
 
     #[test]
     fn empty_parameters_are_left_out() {
-        assert_eq!(parameters(&[("a", ""), ("b", "x y&"), ("c", "1")]), "?b=x%20y%26&c=1");
+        assert_eq!(
+            parameters(&[("a", ""), ("b", "x y&"), ("c", "1")]),
+            "?b=x%20y%26&c=1"
+        );
         assert_eq!(parameters(&[("a", "")]), "");
     }
 

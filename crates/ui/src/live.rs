@@ -70,6 +70,9 @@ where
             }
         }
     }));
-    let events = ReceiverStream::new(told).map(|()| Ok::<_, Infallible>(Event::default().event("change").data("1")));
-    Sse::new(events).keep_alive(KeepAlive::default()).into_response()
+    let events = ReceiverStream::new(told)
+        .map(|()| Ok::<_, Infallible>(Event::default().event("change").data("1")));
+    Sse::new(events)
+        .keep_alive(KeepAlive::default())
+        .into_response()
 }

@@ -27,7 +27,9 @@ pub fn read(encoding: &str, data: &[u8], proto_json: impl FnOnce() -> String) ->
     match encoding {
         "binary/null" => PayloadView::Null,
         "json/plain" | "json/protobuf" => match serde_json::from_slice::<serde_json::Value>(data) {
-            Ok(value) => PayloadView::Json(serde_json::to_string_pretty(&value).unwrap_or_default()),
+            Ok(value) => {
+                PayloadView::Json(serde_json::to_string_pretty(&value).unwrap_or_default())
+            }
             Err(_) => plain(data),
         },
         "binary/plain" | "" => plain(data),
@@ -36,7 +38,9 @@ pub fn read(encoding: &str, data: &[u8], proto_json: impl FnOnce() -> String) ->
 }
 
 fn plain(data: &[u8]) -> PayloadView {
-    let readable = |text: &&str| !text.is_empty() && text.chars().all(|c| !c.is_control() || c.is_whitespace());
+    let readable = |text: &&str| {
+        !text.is_empty() && text.chars().all(|c| !c.is_control() || c.is_whitespace())
+    };
     match std::str::from_utf8(data).ok().filter(readable) {
         Some(text) => PayloadView::Text(text.to_owned()),
         None => PayloadView::Bytes(STANDARD.encode(data), data.len()),
@@ -44,14 +48,22 @@ fn plain(data: &[u8]) -> PayloadView {
 }
 
 pub fn of(payload: &Payload) -> PayloadView {
-    let encoding = payload.metadata.get("encoding").map(|name| String::from_utf8_lossy(name).into_owned());
-    read(&encoding.unwrap_or_default(), &payload.data, || proto_json(payload))
+    let encoding = payload
+        .metadata
+        .get("encoding")
+        .map(|name| String::from_utf8_lossy(name).into_owned());
+    read(&encoding.unwrap_or_default(), &payload.data, || {
+        proto_json(payload)
+    })
 }
 
 /// As a codec server takes it.
 fn proto_json(payload: &Payload) -> String {
-    let metadata: serde_json::Map<String, serde_json::Value> =
-        payload.metadata.iter().map(|(name, value)| (name.clone(), STANDARD.encode(value).into())).collect();
+    let metadata: serde_json::Map<String, serde_json::Value> = payload
+        .metadata
+        .iter()
+        .map(|(name, value)| (name.clone(), STANDARD.encode(value).into()))
+        .collect();
     serde_json::json!({ "metadata": metadata, "data": STANDARD.encode(&payload.data) }).to_string()
 }
 
@@ -77,7 +89,11 @@ impl PayloadView {
 
     /// A text that a developer wrote for people. It is never read as Markdown.
     pub fn label(&self) -> Markup {
-        let encoded = if let Self::Encoded(_, json) = self { Some(json) } else { None };
+        let encoded = if let Self::Encoded(_, json) = self {
+            Some(json)
+        } else {
+            None
+        };
         html! { span.written data-payload=[encoded.filter(|json| json.len() <= SHOWN_MAX)] { (cut(&self.line())) } }
     }
 
@@ -107,7 +123,9 @@ fn cut(text: &str) -> Markup {
 
 /// Each payload of a list, one below the other.
 pub fn all(payloads: Option<&Payloads>) -> Markup {
-    let payloads = payloads.map(|all| all.payloads.as_slice()).unwrap_or_default();
+    let payloads = payloads
+        .map(|all| all.payloads.as_slice())
+        .unwrap_or_default();
     html! {
         @if payloads.is_empty() { span.muted { "none" } }
         @for payload in payloads { (of(payload).markup()) }
@@ -120,13 +138,16 @@ pub fn typed(text: &str) -> Option<Payloads> {
     if text.is_empty() {
         return None;
     }
-    let value = serde_json::from_str(text).unwrap_or_else(|_| serde_json::Value::String(text.to_owned()));
+    let value =
+        serde_json::from_str(text).unwrap_or_else(|_| serde_json::Value::String(text.to_owned()));
     let payload = Payload {
         metadata: [("encoding".to_owned(), "json/plain".into())].into(),
         data: serde_json::to_vec(&value).unwrap_or_default().into(),
         ..Payload::default()
     };
-    Some(Payloads { payloads: vec![payload] })
+    Some(Payloads {
+        payloads: vec![payload],
+    })
 }
 
 #[cfg(test)]
@@ -135,36 +156,64 @@ mod tests {
 
     fn shown(encoding: &str, data: &[u8]) -> PayloadView {
         let metadata = [("encoding".to_owned(), encoding.to_owned().into())].into();
-        of(&Payload { metadata, data: data.to_vec().into(), ..Payload::default() })
+        of(&Payload {
+            metadata,
+            data: data.to_vec().into(),
+            ..Payload::default()
+        })
     }
 
     #[test]
     fn each_encoding_is_read() {
         assert_eq!(shown("binary/null", b""), PayloadView::Null);
-        assert_eq!(shown("json/plain", b"{\"a\":[1]}"), PayloadView::Json("{\n  \"a\": [\n    1\n  ]\n}".into()));
-        assert_eq!(shown("json/plain", b"{broken"), PayloadView::Text("{broken".into()));
-        assert_eq!(shown("binary/plain", &[0, 255]), PayloadView::Bytes("AP8=".into(), 2));
-        let PayloadView::Encoded(name, json) = shown("binary/encrypted", b"x") else { panic!("encoded") };
+        assert_eq!(
+            shown("json/plain", b"{\"a\":[1]}"),
+            PayloadView::Json("{\n  \"a\": [\n    1\n  ]\n}".into())
+        );
+        assert_eq!(
+            shown("json/plain", b"{broken"),
+            PayloadView::Text("{broken".into())
+        );
+        assert_eq!(
+            shown("binary/plain", &[0, 255]),
+            PayloadView::Bytes("AP8=".into(), 2)
+        );
+        let PayloadView::Encoded(name, json) = shown("binary/encrypted", b"x") else {
+            panic!("encoded")
+        };
         assert_eq!(
             (name.as_str(), json.as_str()),
-            ("binary/encrypted", r#"{"data":"eA==","metadata":{"encoding":"YmluYXJ5L2VuY3J5cHRlZA=="}}"#)
+            (
+                "binary/encrypted",
+                r#"{"data":"eA==","metadata":{"encoding":"YmluYXJ5L2VuY3J5cHRlZA=="}}"#
+            )
         );
     }
 
     #[test]
     fn hostile_payloads_are_escaped_and_cut() {
-        let page = shown("json/plain", br#""<script>alert(1)</script>""#).markup().into_string();
-        assert!(!page.contains("<script>") && page.contains("&lt;script&gt;"), "{page}");
-        let quoted = shown("x\" onmouseover=\"alert(1)", b"x").markup().into_string();
+        let page = shown("json/plain", br#""<script>alert(1)</script>""#)
+            .markup()
+            .into_string();
+        assert!(
+            !page.contains("<script>") && page.contains("&lt;script&gt;"),
+            "{page}"
+        );
+        let quoted = shown("x\" onmouseover=\"alert(1)", b"x")
+            .markup()
+            .into_string();
         assert!(!quoted.contains("\" onmouseover"), "{quoted}");
-        let long = shown("binary/plain", "ü".repeat(SHOWN_MAX).as_bytes()).markup().into_string();
+        let long = shown("binary/plain", "ü".repeat(SHOWN_MAX).as_bytes())
+            .markup()
+            .into_string();
         assert!(long.len() < 2 * SHOWN_MAX && long.contains("more bytes"));
     }
 
     #[test]
     fn what_is_typed_is_json_or_a_string() {
-        let text =
-            |typed: Option<Payloads>| typed.map(|all| String::from_utf8_lossy(&all.payloads[0].data).into_owned());
+        let text = |typed: Option<Payloads>| {
+            typed.map(|all| String::from_utf8_lossy(&all.payloads[0].data).into_owned())
+        };
         assert_eq!(text(typed(" ")), None);
         assert_eq!(text(typed("{\"a\": 1}")).as_deref(), Some("{\"a\":1}"));
         assert_eq!(text(typed("a word")).as_deref(), Some("\"a word\""));

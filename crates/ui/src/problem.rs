@@ -32,8 +32,19 @@ pub struct Problem {
 }
 
 impl Problem {
-    fn new(status: StatusCode, title: &'static str, message: impl Into<String>, advice: &'static str) -> Self {
-        Self { status, title, message: message.into(), advice, code: None }
+    fn new(
+        status: StatusCode,
+        title: &'static str,
+        message: impl Into<String>,
+        advice: &'static str,
+    ) -> Self {
+        Self {
+            status,
+            title,
+            message: message.into(),
+            advice,
+            code: None,
+        }
     }
 
     /// Authentication is missing or has failed.
@@ -54,7 +65,12 @@ impl Problem {
 
     /// A transient failure.
     pub fn unavailable(message: impl Into<String>) -> Self {
-        Self::new(StatusCode::SERVICE_UNAVAILABLE, "Not available", message, "Try again in a moment.")
+        Self::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "Not available",
+            message,
+            "Try again in a moment.",
+        )
     }
 
     pub fn no_randomness() -> Self {
@@ -63,8 +79,7 @@ impl Problem {
 
     pub fn host(host: &str) -> Self {
         let message = format!("The host name {host:?} is not allowed on this server.");
-        let advice =
-            "Open it as localhost or by its IP address, or start the server with --ui-allowed-host and this name.";
+        let advice = "Open it as localhost or by its IP address, or start the server with --ui-allowed-host and this name.";
         Self::new(StatusCode::FORBIDDEN, "Unknown host", message, advice)
     }
 
@@ -86,7 +101,12 @@ impl Problem {
 
     pub fn form_too_large(limit: usize) -> Self {
         let message = format!("A form is limited to {} MiB.", limit >> 20);
-        Self::new(StatusCode::PAYLOAD_TOO_LARGE, "Too large", message, "Nothing was done. Send less.")
+        Self::new(
+            StatusCode::PAYLOAD_TOO_LARGE,
+            "Too large",
+            message,
+            "Nothing was done. Send less.",
+        )
     }
 
     pub fn method() -> Self {
@@ -109,7 +129,12 @@ impl Problem {
 
     pub fn changed() -> Self {
         let message = "Somebody changed it since this form was opened. Open it again, so that nobody's change is lost.";
-        Self::new(StatusCode::CONFLICT, "Edit conflict", message, "Nothing was done.")
+        Self::new(
+            StatusCode::CONFLICT,
+            "Edit conflict",
+            message,
+            "Nothing was done.",
+        )
     }
 
     pub fn not_found(message: impl Into<String>) -> Self {
@@ -132,7 +157,10 @@ impl Problem {
         };
         (
             self.status,
-            [(header::CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"))],
+            [(
+                header::CONTENT_TYPE,
+                HeaderValue::from_static("text/html; charset=utf-8"),
+            )],
             page.into_string(),
         )
             .into_response()
@@ -142,17 +170,29 @@ impl Problem {
 impl From<Status> for Problem {
     fn from(status: Status) -> Self {
         let (code, title, advice) = match status.code() {
-            Code::NotFound => {
-                (StatusCode::NOT_FOUND, "Not found", "It may have been deleted, or its retention period has ended.")
+            Code::NotFound => (
+                StatusCode::NOT_FOUND,
+                "Not found",
+                "It may have been deleted, or its retention period has ended.",
+            ),
+            Code::InvalidArgument | Code::OutOfRange => (
+                StatusCode::BAD_REQUEST,
+                "Invalid request",
+                "Go back, correct it and try again.",
+            ),
+            Code::FailedPrecondition | Code::Aborted => (
+                StatusCode::CONFLICT,
+                "Not possible now",
+                "The current state does not allow this action.",
+            ),
+            Code::AlreadyExists => (
+                StatusCode::CONFLICT,
+                "Already exists",
+                "Choose another name.",
+            ),
+            Code::PermissionDenied | Code::Unauthenticated => {
+                (StatusCode::FORBIDDEN, "Permission denied", "")
             }
-            Code::InvalidArgument | Code::OutOfRange => {
-                (StatusCode::BAD_REQUEST, "Invalid request", "Go back, correct it and try again.")
-            }
-            Code::FailedPrecondition | Code::Aborted => {
-                (StatusCode::CONFLICT, "Not possible now", "The current state does not allow this action.")
-            }
-            Code::AlreadyExists => (StatusCode::CONFLICT, "Already exists", "Choose another name."),
-            Code::PermissionDenied | Code::Unauthenticated => (StatusCode::FORBIDDEN, "Permission denied", ""),
             Code::ResourceExhausted => (
                 StatusCode::TOO_MANY_REQUESTS,
                 "Limit exceeded",
@@ -168,12 +208,26 @@ impl From<Status> for Problem {
                 "Request timed out",
                 "If this needs a worker, check that one polls the task queue.",
             ),
-            Code::Unimplemented => (StatusCode::NOT_IMPLEMENTED, "Not implemented", "This server does not offer it."),
-            _ => (StatusCode::INTERNAL_SERVER_ERROR, "Internal server error", "See the server's log for details."),
+            Code::Unimplemented => (
+                StatusCode::NOT_IMPLEMENTED,
+                "Not implemented",
+                "This server does not offer it.",
+            ),
+            _ => (
+                StatusCode::INTERNAL_SERVER_ERROR,
+                "Internal server error",
+                "See the server's log for details.",
+            ),
         };
         // Programs know the first sentence; people need the rest.
-        let message = status.message().strip_prefix("Request unauthorized. ").unwrap_or(status.message());
-        Self { code: Some(status.code()), ..Self::new(code, title, message, advice) }
+        let message = status
+            .message()
+            .strip_prefix("Request unauthorized. ")
+            .unwrap_or(status.message());
+        Self {
+            code: Some(status.code()),
+            ..Self::new(code, title, message, advice)
+        }
     }
 }
 
@@ -188,13 +242,26 @@ impl IntoResponse for Problem {
 
 /// Gives a failure the looks of a page. What the router itself refuses (a path that does not decode) becomes one as
 /// well.
-pub async fn as_page(State(ui): State<Arc<Ui>>, context: RequestContext, request: Request, next: Next) -> Response {
-    let host = request.extensions().get::<Host>().map(|host| host.0.clone()).unwrap_or_default();
+pub async fn as_page(
+    State(ui): State<Arc<Ui>>,
+    context: RequestContext,
+    request: Request,
+    next: Next,
+) -> Response {
+    let host = request
+        .extensions()
+        .get::<Host>()
+        .map(|host| host.0.clone())
+        .unwrap_or_default();
     let at = login::place(request.method(), request.uri(), request.headers(), &host);
     let response = next.run(request).await;
     let problem = response.extensions().get::<Problem>().cloned();
-    let refused = || response.status().is_client_error() && !response.headers().contains_key("x-mainstay-page");
-    match problem.or_else(|| refused().then(|| Problem::invalid("The address or the form is not complete."))) {
+    let refused = || {
+        response.status().is_client_error() && !response.headers().contains_key("x-mainstay-page")
+    };
+    match problem
+        .or_else(|| refused().then(|| Problem::invalid("The address or the form is not complete.")))
+    {
         Some(problem) => page(&ui, &context, &problem, &at),
         None => response,
     }
@@ -203,7 +270,10 @@ pub async fn as_page(State(ui): State<Arc<Ui>>, context: RequestContext, request
 /// The page of a failure. `at` is what was asked for.
 pub fn page(ui: &Ui, context: &RequestContext, problem: &Problem, at: &str) -> Response {
     let home = &ui.config.public_path;
-    let is_refusal = matches!(problem.code, Some(Code::PermissionDenied | Code::Unauthenticated));
+    let is_refusal = matches!(
+        problem.code,
+        Some(Code::PermissionDenied | Code::Unauthenticated)
+    );
     let log_in = format!("{home}/login{}", parameters(&[("to", at)]));
     let body = html! {
         section.problem {
@@ -217,7 +287,12 @@ pub fn page(ui: &Ui, context: &RequestContext, problem: &Problem, at: &str) -> R
             }
         }
     };
-    let shell = Shell { section: Section::None, namespace: None, title: problem.title, events: None };
+    let shell = Shell {
+        section: Section::None,
+        namespace: None,
+        title: problem.title,
+        events: None,
+    };
     let mut page = shell.page(ui, context, &[], &body);
     *page.status_mut() = problem.status;
     page

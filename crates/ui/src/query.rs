@@ -5,7 +5,10 @@
 
 /// The names of an attribute's own value, as `WorkflowType = 'x'`.
 pub fn equals(field: &str, value: &str) -> String {
-    format!("{field} = '{}'", value.replace('\\', "\\\\").replace('\'', "\\'"))
+    format!(
+        "{field} = '{}'",
+        value.replace('\\', "\\\\").replace('\'', "\\'")
+    )
 }
 
 /// A filter with a term for this attribute: instead of the one it has, or besides.
@@ -22,14 +25,21 @@ pub fn with(filter: &str, field: &str, value: &str) -> String {
 /// A filter without its `field = 'value'` terms.
 pub fn without(filter: &str, field: &str) -> String {
     let filter = filter.trim();
-    let Some(terms) = terms(filter) else { return filter.to_owned() };
-    let kept: Vec<&str> = terms.into_iter().filter(|term| value_in(term, field).is_none()).collect();
+    let Some(terms) = terms(filter) else {
+        return filter.to_owned();
+    };
+    let kept: Vec<&str> = terms
+        .into_iter()
+        .filter(|term| value_in(term, field).is_none())
+        .collect();
     kept.join(" AND ")
 }
 
 /// The value that a filter demands of an attribute by a term of its own.
 pub fn value(filter: &str, field: &str) -> Option<String> {
-    terms(filter.trim())?.into_iter().find_map(|term| value_in(term, field))
+    terms(filter.trim())?
+        .into_iter()
+        .find_map(|term| value_in(term, field))
 }
 
 /// The terms of a plain conjunction; none if it has `OR`, or clauses behind the condition.
@@ -65,11 +75,15 @@ fn terms(filter: &str) -> Option<Vec<&str>> {
         at += 1;
     }
     terms.push(filter.get(begin..)?.trim());
-    (quote.is_none() && depth == 0).then(|| terms.into_iter().filter(|term| !term.is_empty()).collect())
+    (quote.is_none() && depth == 0)
+        .then(|| terms.into_iter().filter(|term| !term.is_empty()).collect())
 }
 
 fn word_starts(bytes: &[u8], at: usize) -> bool {
-    bytes[at].is_ascii_alphabetic() && at.checked_sub(1).is_none_or(|before| !is_word(bytes[before]))
+    bytes[at].is_ascii_alphabetic()
+        && at
+            .checked_sub(1)
+            .is_none_or(|before| !is_word(bytes[before]))
 }
 
 fn is_word(byte: u8) -> bool {
@@ -78,7 +92,10 @@ fn is_word(byte: u8) -> bool {
 
 fn word(filter: &str, at: usize) -> &str {
     let rest = &filter[at..];
-    &rest[..rest.bytes().position(|byte| !is_word(byte)).unwrap_or(rest.len())]
+    &rest[..rest
+        .bytes()
+        .position(|byte| !is_word(byte))
+        .unwrap_or(rest.len())]
 }
 
 /// The value of `field = 'value'`, if a term is that.
@@ -95,7 +112,11 @@ fn unescape(text: &str) -> String {
     let mut letters = text.chars();
     let mut plain = String::new();
     while let Some(letter) = letters.next() {
-        plain.extend(if letter == '\\' { letters.next() } else { Some(letter) });
+        plain.extend(if letter == '\\' {
+            letters.next()
+        } else {
+            Some(letter)
+        });
     }
     plain
 }
@@ -107,16 +128,34 @@ mod tests {
     #[test]
     fn a_click_adds_or_replaces_a_term() {
         assert_eq!(with("", "WorkflowType", "a"), "WorkflowType = 'a'");
-        assert_eq!(with("A = 1", "WorkflowType", "a"), "A = 1 AND WorkflowType = 'a'");
-        assert_eq!(with("WorkflowType = 'b' AND A = 1", "WorkflowType", "a"), "A = 1 AND WorkflowType = 'a'");
-        assert_eq!(with("A = 1 OR B = 2", "T", "a"), "(A = 1 OR B = 2) AND T = 'a'");
-        assert_eq!(with("(A = 1 OR B = 2) and T=\"b\"", "T", "a"), "(A = 1 OR B = 2) AND T = 'a'");
+        assert_eq!(
+            with("A = 1", "WorkflowType", "a"),
+            "A = 1 AND WorkflowType = 'a'"
+        );
+        assert_eq!(
+            with("WorkflowType = 'b' AND A = 1", "WorkflowType", "a"),
+            "A = 1 AND WorkflowType = 'a'"
+        );
+        assert_eq!(
+            with("A = 1 OR B = 2", "T", "a"),
+            "(A = 1 OR B = 2) AND T = 'a'"
+        );
+        assert_eq!(
+            with("(A = 1 OR B = 2) and T=\"b\"", "T", "a"),
+            "(A = 1 OR B = 2) AND T = 'a'"
+        );
     }
 
     #[test]
     fn quotes_and_between_are_understood() {
-        assert_eq!(with("A = 'x AND y'", "T", "it's"), r"A = 'x AND y' AND T = 'it\'s'");
-        assert_eq!(value(r"A = 1 AND T = 'it\'s'", "T").as_deref(), Some("it's"));
+        assert_eq!(
+            with("A = 'x AND y'", "T", "it's"),
+            r"A = 'x AND y' AND T = 'it\'s'"
+        );
+        assert_eq!(
+            value(r"A = 1 AND T = 'it\'s'", "T").as_deref(),
+            Some("it's")
+        );
         let between = "StartTime BETWEEN '1' AND '2' AND T = 'a'";
         assert_eq!(without(between, "T"), "StartTime BETWEEN '1' AND '2'");
         assert_eq!(value("Band = 'x'", "T"), None);
@@ -124,7 +163,12 @@ mod tests {
 
     #[test]
     fn what_is_not_understood_is_left_alone() {
-        for odd in ["A = 'open", "(A = 1", "A = 1 GROUP BY ExecutionStatus", "ü OR ö"] {
+        for odd in [
+            "A = 'open",
+            "(A = 1",
+            "A = 1 GROUP BY ExecutionStatus",
+            "ü OR ö",
+        ] {
             assert_eq!(without(odd, "T"), odd);
             assert_eq!(with(odd, "T", "a"), format!("({odd}) AND T = 'a'"));
         }

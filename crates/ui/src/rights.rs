@@ -15,13 +15,20 @@ impl RequestContext {
     /// The role that the user lacks for a method. The namespace is empty for cluster-wide methods.
     pub fn lacks(&self, method: &str, namespace: &str) -> Lack {
         let caller = self.caller.as_deref()?;
-        let needs = SERVICES.iter().find_map(|service| methods::needs(service, method))?;
+        let needs = SERVICES
+            .iter()
+            .find_map(|service| methods::needs(service, method))?;
         (!caller.allows(needs, namespace)).then(|| words(needs, namespace))
     }
 }
 
 fn words(needs: Needs, namespace: &str) -> String {
-    let role = |rights: Rights| rights.least_role().map(|role| role.name()).unwrap_or_default();
+    let role = |rights: Rights| {
+        rights
+            .least_role()
+            .map(|role| role.name())
+            .unwrap_or_default()
+    };
     match needs {
         Needs::Nothing | Needs::Credentials => "needs a login".into(),
         Needs::AnyRole => "needs a role".into(),
@@ -53,7 +60,11 @@ pub fn button(lack: &Lack, href: &str, class: &str, words: &Markup) -> Markup {
 /// The user's roles, as shown beside the name.
 pub fn roles(caller: &Caller) -> String {
     let grants: Vec<String> = caller.grants.iter().map(ToString::to_string).collect();
-    if grants.is_empty() { "no role".into() } else { grants.join(", ") }
+    if grants.is_empty() {
+        "no role".into()
+    } else {
+        grants.join(", ")
+    }
 }
 
 #[cfg(test)]
@@ -67,15 +78,34 @@ mod tests {
     #[test]
     fn the_missing_role_is_named() {
         let grants = vec!["billing:read".parse().unwrap()];
-        let caller = Caller { grants, ..Caller::admin(CallerKind::Key, "ada") };
-        let ada = RequestContext { caller: Some(Arc::new(caller)), ..RequestContext::default() };
+        let caller = Caller {
+            grants,
+            ..Caller::admin(CallerKind::Key, "ada")
+        };
+        let ada = RequestContext {
+            caller: Some(Arc::new(caller)),
+            ..RequestContext::default()
+        };
         assert_eq!(ada.lacks("ListWorkflowExecutions", "billing"), None);
         let write = ada.lacks("TerminateWorkflowExecution", "billing");
         assert_eq!(write.as_deref(), Some("needs the role write in billing"));
-        assert_eq!(ada.lacks("ChangeMember", "").as_deref(), Some("needs the role admin in the cluster"));
-        assert_eq!(ada.lacks("ListWorkflowExecutions", "other").as_deref(), Some("needs the role read in other"));
-        assert_eq!(RequestContext::default().lacks("ChangeMember", ""), None, "nobody is asked");
+        assert_eq!(
+            ada.lacks("ChangeMember", "").as_deref(),
+            Some("needs the role admin in the cluster")
+        );
+        assert_eq!(
+            ada.lacks("ListWorkflowExecutions", "other").as_deref(),
+            Some("needs the role read in other")
+        );
+        assert_eq!(
+            RequestContext::default().lacks("ChangeMember", ""),
+            None,
+            "nobody is asked"
+        );
         let note = note(&[write.clone(), None, write]).into_string();
-        assert_eq!(note, "<p class=\"lack\">Disabled: needs the role write in billing.</p>");
+        assert_eq!(
+            note,
+            "<p class=\"lack\">Disabled: needs the role write in billing.</p>"
+        );
     }
 }

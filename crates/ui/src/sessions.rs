@@ -32,28 +32,58 @@ const SESSION: &str = "session";
 /// nodes may run.
 pub fn name(auth: &dyn AuthBackend, host: &str, what: &str) -> String {
     let prefix = if auth.is_encrypted() { "__Host-" } else { "" };
-    let port = host.rsplit(':').next().filter(|port| host.len() > port.len() && port.parse::<u16>().is_ok());
-    port.map_or_else(|| format!("{prefix}mainstay-{what}"), |port| format!("{prefix}mainstay-{what}-{port}"))
+    let port = host
+        .rsplit(':')
+        .next()
+        .filter(|port| host.len() > port.len() && port.parse::<u16>().is_ok());
+    port.map_or_else(
+        || format!("{prefix}mainstay-{what}"),
+        |port| format!("{prefix}mainstay-{what}-{port}"),
+    )
 }
 
 /// Sets a cookie until the browser closes, or for `seconds`; 0 deletes it.
-pub fn set(auth: &dyn AuthBackend, headers: &mut HeaderMap, name: &str, value: &str, seconds: Option<i64>) {
+pub fn set(
+    auth: &dyn AuthBackend,
+    headers: &mut HeaderMap,
+    name: &str,
+    value: &str,
+    seconds: Option<i64>,
+) {
     let secure = if auth.is_encrypted() { "; Secure" } else { "" };
-    let age = seconds.map(|seconds| format!("; Max-Age={seconds}")).unwrap_or_default();
+    let age = seconds
+        .map(|seconds| format!("; Max-Age={seconds}"))
+        .unwrap_or_default();
     // A `Strict` cookie would not be sent on the redirect back from the identity provider.
     let cookie = format!("{name}={value}; Path=/; HttpOnly; SameSite=Lax{secure}{age}");
-    headers.extend(HeaderValue::try_from(cookie).ok().map(|cookie| (SET_COOKIE, cookie)));
+    headers.extend(
+        HeaderValue::try_from(cookie)
+            .ok()
+            .map(|cookie| (SET_COOKIE, cookie)),
+    );
 }
 
 /// Decrypts a cookie that any node of the cluster sealed.
-pub fn unseal<T: DeserializeOwned>(auth: &dyn AuthBackend, purpose: Purpose, text: &str) -> Option<T> {
+pub fn unseal<T: DeserializeOwned>(
+    auth: &dyn AuthBackend,
+    purpose: Purpose,
+    text: &str,
+) -> Option<T> {
     let (now, secrets) = (now(), auth.settings().session_secrets);
-    let secrets = secrets.iter().filter(|secret| may_open(Timestamp::from_nanos(secret.since_ns), now));
-    secrets.into_iter().find_map(|secret| open(&secret.secret, purpose, text))
+    let secrets = secrets
+        .iter()
+        .filter(|secret| may_open(Timestamp::from_nanos(secret.since_ns), now));
+    secrets
+        .into_iter()
+        .find_map(|secret| open(&secret.secret, purpose, text))
 }
 
 /// Encrypts a cookie's value.
-pub async fn sealed(auth: &dyn AuthBackend, purpose: Purpose, content: &impl Serialize) -> Result<String, Problem> {
+pub async fn sealed(
+    auth: &dyn AuthBackend,
+    purpose: Purpose,
+    content: &impl Serialize,
+) -> Result<String, Problem> {
     let text = seal(&secret(auth).await?, purpose, content).ok_or_else(Problem::no_randomness)?;
     if text.len() > COOKIE_MAX_BYTES {
         return Err(Problem::invalid(
@@ -68,11 +98,22 @@ async fn secret(auth: &dyn AuthBackend) -> Result<Vec<u8>, Problem> {
     for _ in 0..TRIES {
         let (now, mut settings) = (now(), auth.settings());
         let newest = settings.session_secrets.first();
-        if let Some(newest) = newest.filter(|newest| may_seal(Timestamp::from_nanos(newest.since_ns), now)) {
+        if let Some(newest) =
+            newest.filter(|newest| may_seal(Timestamp::from_nanos(newest.since_ns), now))
+        {
             return Ok(newest.secret.to_vec());
         }
-        let secret = new_secret().ok_or_else(Problem::no_randomness)?.to_vec().into();
-        settings.session_secrets.insert(0, SessionSecret { secret, since_ns: now.as_nanos() });
+        let secret = new_secret()
+            .ok_or_else(Problem::no_randomness)?
+            .to_vec()
+            .into();
+        settings.session_secrets.insert(
+            0,
+            SessionSecret {
+                secret,
+                since_ns: now.as_nanos(),
+            },
+        );
         settings.session_secrets.truncate(SECRETS);
         if let Err(problem) = auth.store(settings).await {
             failure = problem;
@@ -86,7 +127,11 @@ async fn secret(auth: &dyn AuthBackend) -> Result<Vec<u8>, Problem> {
 
 /// The session in the request's cookie. The caller checks expiry and revocation.
 pub fn of(auth: &dyn AuthBackend, headers: &HeaderMap, host: &str) -> Option<Session> {
-    unseal(auth, Purpose::Session, cookie(headers, &name(auth, host, SESSION))?)
+    unseal(
+        auth,
+        Purpose::Session,
+        cookie(headers, &name(auth, host, SESSION))?,
+    )
 }
 
 /// Sets the session cookie.
@@ -110,8 +155,13 @@ pub fn forget(auth: &dyn AuthBackend, headers: &mut HeaderMap, host: &str) {
 /// rotation: a secret too old for new sessions still decrypts for as long as its sessions can last.
 pub fn renew(auth: &dyn AuthBackend, headers: &mut HeaderMap, host: &str, session: &Session) {
     let name = name(auth, host, SESSION);
-    let is_set = headers.get_all(SET_COOKIE).iter().any(|cookie| cookie.as_bytes().starts_with(name.as_bytes()));
-    let Some(seen) = session.seen(now()).filter(|_| !is_set) else { return };
+    let is_set = headers
+        .get_all(SET_COOKIE)
+        .iter()
+        .any(|cookie| cookie.as_bytes().starts_with(name.as_bytes()));
+    let Some(seen) = session.seen(now()).filter(|_| !is_set) else {
+        return;
+    };
     let newest = auth.settings().session_secrets.into_iter().next();
     if let Some(text) = newest.and_then(|newest| seal(&newest.secret, Purpose::Session, &seen)) {
         set(auth, headers, &name, &text, None);

@@ -54,18 +54,33 @@ pub struct Shell<'a> {
 impl Shell<'_> {
     /// The whole page, with the namespaces that exist.
     pub async fn answer(self, ui: &Ui, context: &RequestContext, body: Markup) -> Response {
-        let request = ListNamespacesRequest { page_size: PICKED_MAX, ..Default::default() };
-        let listed = ask(ui.api.workflows().list_namespaces(request)).await.unwrap_or_default();
-        let names: Vec<String> =
-            listed.namespaces.into_iter().filter_map(|found| Some(found.namespace_info?.name)).collect();
+        let request = ListNamespacesRequest {
+            page_size: PICKED_MAX,
+            ..Default::default()
+        };
+        let listed = ask(ui.api.workflows().list_namespaces(request))
+            .await
+            .unwrap_or_default();
+        let names: Vec<String> = listed
+            .namespaces
+            .into_iter()
+            .filter_map(|found| Some(found.namespace_info?.name))
+            .collect();
         self.page(ui, context, &names, &body)
     }
 
     /// The whole page.
-    pub fn page(&self, ui: &Ui, context: &RequestContext, namespaces: &[String], body: &Markup) -> Response {
+    pub fn page(
+        &self,
+        ui: &Ui,
+        context: &RequestContext,
+        namespaces: &[String],
+        body: &Markup,
+    ) -> Response {
         let base = &ui.config.public_path;
         let asset = |name| assets::href(base, name);
-        let has_credentials = ui.config.codec_includes_credentials && context.codec == ui.config.codec_endpoint;
+        let has_credentials =
+            ui.config.codec_includes_credentials && context.codec == ui.config.codec_endpoint;
         let page = html! {
             (DOCTYPE)
             html lang="en" data-theme=[Some(context.theme).filter(|theme| !theme.is_empty())] data-base=(base)
@@ -98,7 +113,10 @@ impl Shell<'_> {
         };
         let mut response = page.into_string().into_response();
         let headers = response.headers_mut();
-        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));
+        headers.insert(
+            header::CONTENT_TYPE,
+            HeaderValue::from_static("text/html; charset=utf-8"),
+        );
         headers.insert("x-mainstay-page", HeaderValue::from_static("1"));
         response
     }
@@ -106,8 +124,14 @@ impl Shell<'_> {
     fn header(&self, ui: &Ui, context: &RequestContext, namespaces: &[String]) -> Markup {
         let base = &ui.config.public_path;
         let known = || namespaces.iter().map(String::as_str);
-        let namespace = self.namespace.or_else(|| known().find(|name| *name == "default")).or_else(|| known().next());
-        let links = Links { base, namespace: namespace.unwrap_or("default") };
+        let namespace = self
+            .namespace
+            .or_else(|| known().find(|name| *name == "default"))
+            .or_else(|| known().next());
+        let links = Links {
+            base,
+            namespace: namespace.unwrap_or("default"),
+        };
         let current = |section| (section == self.section).then_some("page");
         html! {
             header.top {
@@ -193,7 +217,10 @@ fn help() -> Markup {
         ("j k", "next and previous row"),
         ("Enter", "open the row"),
         ("t", "relative, local or UTC times"),
-        ("g w", "workflows; g s schedules, g t task queues, g c cluster"),
+        (
+            "g w",
+            "workflows; g s schedules, g t task queues, g c cluster",
+        ),
         ("?", "this"),
         ("Esc", "close, or leave the field"),
     ];

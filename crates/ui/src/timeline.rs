@@ -103,9 +103,21 @@ pub struct Timeline {
 impl Timeline {
     /// Of events in ascending order. `until` is when the run closed, or now.
     pub fn of(events: &[Event], pending: &[PendingActivityInfo], until: i64) -> Self {
-        let mut tasks = Row { kind: "task", label: "Workflow tasks".into(), ..Row::default() };
-        let mut signals = Row { kind: "mark", label: "Signals and updates".into(), ..Row::default() };
-        let mut markers = Row { kind: "mark", label: "Markers".into(), ..Row::default() };
+        let mut tasks = Row {
+            kind: "task",
+            label: "Workflow tasks".into(),
+            ..Row::default()
+        };
+        let mut signals = Row {
+            kind: "mark",
+            label: "Signals and updates".into(),
+            ..Row::default()
+        };
+        let mut markers = Row {
+            kind: "mark",
+            label: "Markers".into(),
+            ..Row::default()
+        };
         let mut rows: BTreeMap<i64, Row> = BTreeMap::new();
         for event in events {
             match event.kind {
@@ -117,19 +129,39 @@ impl Timeline {
                 _ => item(&mut rows, event),
             }
         }
-        pending.iter().for_each(|activity| apply_pending(&mut rows, activity));
+        pending
+            .iter()
+            .for_each(|activity| apply_pending(&mut rows, activity));
         let from = events.first().map_or(until, |event| event.at);
-        let to = events.last().map_or(until, |event| event.at).max(until).max(from.saturating_add(1));
-        let fixed = [tasks, signals, markers].into_iter().filter(|row| !row.spans.is_empty() || !row.marks.is_empty());
-        Self { rows: fixed.chain(rows.into_values()).collect(), from, to }
+        let to = events
+            .last()
+            .map_or(until, |event| event.at)
+            .max(until)
+            .max(from.saturating_add(1));
+        let fixed = [tasks, signals, markers]
+            .into_iter()
+            .filter(|row| !row.spans.is_empty() || !row.marks.is_empty());
+        Self {
+            rows: fixed.chain(rows.into_values()).collect(),
+            from,
+            to,
+        }
     }
 
     /// Marks a fault on the row that its event began, or else among the workflow tasks.
     pub fn mark_fault(&mut self, event: &Event, title: &str) {
         let own = self.rows.iter().position(|row| row.event == event.id);
         if let Some(row) = self.rows.get_mut(own.unwrap_or(0)) {
-            let at = row.spans.last().filter(|_| own.is_some()).map_or(event.at, |last| last.from);
-            row.faults.push(Mark { at, title: title.into(), bad: true });
+            let at = row
+                .spans
+                .last()
+                .filter(|_| own.is_some())
+                .map_or(event.at, |last| last.from);
+            row.faults.push(Mark {
+                at,
+                title: title.into(),
+                bad: true,
+            });
         }
     }
 
@@ -139,7 +171,13 @@ impl Timeline {
         let mut next = 0;
         while let Some(row) = self.rows.get_mut(next) {
             next += 1;
-            let Some(child) = row.linked.as_ref().filter(|it| wanted.remove(it.run_id.as_str())) else { continue };
+            let Some(child) = row
+                .linked
+                .as_ref()
+                .filter(|it| wanted.remove(it.run_id.as_str()))
+            else {
+                continue;
+            };
             let run = execution(&child.workflow_id, &child.run_id);
             match Page::read(api, &child.namespace, run, Bytes::new(), false).await {
                 Ok(page) => {
@@ -148,7 +186,10 @@ impl Timeline {
                         row.note = format!("first {} events", page.events.len());
                     }
                     self.to = inner.to;
-                    self.rows.splice(next..next, inner.rows.into_iter().map(|row| Row { depth, ..row }));
+                    self.rows.splice(
+                        next..next,
+                        inner.rows.into_iter().map(|row| Row { depth, ..row }),
+                    );
                 }
                 Err(problem) => row.note = problem.message,
             }
@@ -162,7 +203,12 @@ fn turn(row: &mut Row, at: i64, bad: bool, next: Option<Phase>) {
         last.to = Some(at);
         last.bad = bad;
     }
-    row.spans.extend(next.map(|phase| Span { phase, from: at, to: None, bad: false }));
+    row.spans.extend(next.map(|phase| Span {
+        phase,
+        from: at,
+        to: None,
+        bad: false,
+    }));
 }
 
 fn workflow_task(row: &mut Row, event: &Event) {
@@ -174,18 +220,44 @@ fn workflow_task(row: &mut Row, event: &Event) {
 }
 
 fn mark(row: &mut Row, event: &Event) {
-    let title = format!("{} {}", event.name(), event.summary().map_or_else(|| event.subject(), |it| it.short_line()));
-    row.marks.push(Mark { at: event.at, title, bad: event.is_bad() });
+    let title = format!(
+        "{} {}",
+        event.name(),
+        event
+            .summary()
+            .map_or_else(|| event.subject(), |it| it.short_line())
+    );
+    row.marks.push(Mark {
+        at: event.at,
+        title,
+        bad: event.is_bad(),
+    });
 }
 
 /// Events of activities, timers, children and Nexus operations, which have rows of their own.
 fn item(rows: &mut BTreeMap<i64, Row>, event: &Event) {
     let begins = |kind, label, phase| {
-        let spans = vec![Span { phase, from: event.at, to: None, bad: false }];
+        let spans = vec![Span {
+            phase,
+            from: event.at,
+            to: None,
+            bad: false,
+        }];
         let activity_id = text(&event.attributes, &["activityId"]).to_owned();
-        Row { event: event.id, kind, label, summary: event.summary(), activity_id, spans, ..Row::default() }
+        Row {
+            event: event.id,
+            kind,
+            label,
+            summary: event.summary(),
+            activity_id,
+            spans,
+            ..Row::default()
+        }
     };
-    if let Some(row) = rows.get_mut(&event.group()).filter(|row| row.linked.is_none()) {
+    if let Some(row) = rows
+        .get_mut(&event.group())
+        .filter(|row| row.linked.is_none())
+    {
         row.linked = event.child().or_else(|| event.links().next());
     }
     let a = &event.attributes;
@@ -194,8 +266,11 @@ fn item(rows: &mut BTreeMap<i64, Row>, event: &Event) {
             rows.insert(event.id, begins("activity", event.subject(), Phase::Queue));
         }
         Kind::NexusOperationScheduled => {
-            let mut row =
-                begins("operation", format!("{}/{}", text(a, &["service"]), text(a, &["operation"])), Phase::Queue);
+            let mut row = begins(
+                "operation",
+                format!("{}/{}", text(a, &["service"]), text(a, &["operation"])),
+                Phase::Queue,
+            );
             row.note = format!("Nexus: {}", text(a, &["endpoint"]));
             rows.insert(event.id, row);
         }
@@ -213,30 +288,43 @@ fn item(rows: &mut BTreeMap<i64, Row>, event: &Event) {
             rows.insert(event.id, begins("child", event.subject(), Phase::Queue));
         }
         Kind::ActivityTaskStarted => {
-            let Some(row) = rows.get_mut(&event.group()) else { return };
+            let Some(row) = rows.get_mut(&event.group()) else {
+                return;
+            };
             let attempt = integer(a, &["attempt"]);
             if attempt > 1 {
                 row.note = format!("attempt {attempt}");
                 // How long it waited in the queue is not known.
-                row.spans.iter_mut().for_each(|part| part.phase = Phase::Backoff);
+                row.spans
+                    .iter_mut()
+                    .for_each(|part| part.phase = Phase::Backoff);
             }
             turn(row, event.at, false, Some(Phase::Worker));
         }
         Kind::ChildWorkflowExecutionStarted => {
-            rows.entry(event.group()).and_modify(|row| turn(row, event.at, false, Some(Phase::Child)));
+            rows.entry(event.group())
+                .and_modify(|row| turn(row, event.at, false, Some(Phase::Child)));
         }
         Kind::NexusOperationStarted => {
-            rows.entry(event.group()).and_modify(|row| turn(row, event.at, false, Some(Phase::Worker)));
+            rows.entry(event.group())
+                .and_modify(|row| turn(row, event.at, false, Some(Phase::Worker)));
         }
         Kind::ActivityTaskCancelRequested | Kind::NexusOperationCancelRequested => {
             let title = "Cancellation requested".to_owned();
-            let mark = Mark { at: event.at, title, bad: false };
-            rows.entry(event.group()).and_modify(|row| row.marks.push(mark));
+            let mark = Mark {
+                at: event.at,
+                title,
+                bad: false,
+            };
+            rows.entry(event.group())
+                .and_modify(|row| row.marks.push(mark));
         }
         _ => {
-            let bad =
-                event.is_bad() || event.kind.as_str_name().ends_with("_CANCELED") && event.kind != Kind::TimerCanceled;
-            rows.entry(event.group()).and_modify(|row| turn(row, event.at, bad, None));
+            let bad = event.is_bad()
+                || event.kind.as_str_name().ends_with("_CANCELED")
+                    && event.kind != Kind::TimerCanceled;
+            rows.entry(event.group())
+                .and_modify(|row| turn(row, event.at, bad, None));
         }
     }
 }
@@ -249,18 +337,27 @@ fn apply_pending(rows: &mut BTreeMap<i64, Row>, activity: &PendingActivityInfo) 
             && row.spans.len() == 1
             && row.spans[0].to.is_none()
     };
-    let Some(row) = rows.values_mut().find(open) else { return };
+    let Some(row) = rows.values_mut().find(open) else {
+        return;
+    };
     let time = |time: &Option<prost_types::Timestamp>| time.as_ref().map(nanos);
     if activity.attempt > 1 {
         row.note = format!("attempt {}", activity.attempt);
         row.spans[0].phase = Phase::Backoff;
         if let Some(at) = time(&activity.last_attempt_complete_time) {
-            row.marks.push(Mark { at, title: format!("Attempt {} failed", activity.attempt - 1), bad: true });
+            row.marks.push(Mark {
+                at,
+                title: format!("Attempt {} failed", activity.attempt - 1),
+                bad: true,
+            });
         }
     }
     let started = time(&activity.last_started_time).filter(|_| {
         use mainstay_api::temporal::enums::v1::PendingActivityState as State;
-        matches!(activity.state(), State::Started | State::CancelRequested | State::PauseRequested)
+        matches!(
+            activity.state(),
+            State::Started | State::CancelRequested | State::PauseRequested
+        )
     });
     if let Some(at) = started.filter(|at| *at >= row.spans[0].from) {
         turn(row, at, false, Some(Phase::Worker));
@@ -279,26 +376,66 @@ mod tests {
 
     fn activity(attempt: i32) -> Vec<Event> {
         let scheduled = h::ActivityTaskScheduledEventAttributes {
-            activity_type: Some(ActivityType { name: "<ship>".into() }),
+            activity_type: Some(ActivityType {
+                name: "<ship>".into(),
+            }),
             ..Default::default()
         };
-        let started = h::ActivityTaskStartedEventAttributes { scheduled_event_id: 5, attempt, ..Default::default() };
-        let failed =
-            h::ActivityTaskFailedEventAttributes { scheduled_event_id: 5, started_event_id: 6, ..Default::default() };
+        let started = h::ActivityTaskStartedEventAttributes {
+            scheduled_event_id: 5,
+            attempt,
+            ..Default::default()
+        };
+        let failed = h::ActivityTaskFailedEventAttributes {
+            scheduled_event_id: 5,
+            started_event_id: 6,
+            ..Default::default()
+        };
         vec![
-            event(5, 1, Kind::ActivityTaskScheduled, Attributes::ActivityTaskScheduledEventAttributes(scheduled)),
-            event(6, 2, Kind::ActivityTaskStarted, Attributes::ActivityTaskStartedEventAttributes(started)),
-            event(7, 4, Kind::ActivityTaskFailed, Attributes::ActivityTaskFailedEventAttributes(failed)),
+            event(
+                5,
+                1,
+                Kind::ActivityTaskScheduled,
+                Attributes::ActivityTaskScheduledEventAttributes(scheduled),
+            ),
+            event(
+                6,
+                2,
+                Kind::ActivityTaskStarted,
+                Attributes::ActivityTaskStartedEventAttributes(started),
+            ),
+            event(
+                7,
+                4,
+                Kind::ActivityTaskFailed,
+                Attributes::ActivityTaskFailedEventAttributes(failed),
+            ),
         ]
     }
 
     #[test]
     fn queue_and_worker_are_told_apart() {
         let timeline = Timeline::of(&activity(1), &[], 5 * SECOND);
-        let part = |phase, from: i64, to: i64, bad| Span { phase, from: from * SECOND, to: Some(to * SECOND), bad };
-        assert_eq!(timeline.rows[0].spans, [part(Phase::Queue, 1, 2, false), part(Phase::Worker, 2, 4, true)]);
-        let page = timeline.markup(&PageQuery::default(), Place::default()).into_string();
-        assert!(page.contains("&lt;ship&gt;") && page.contains("href=\"#e5\""), "{page}");
+        let part = |phase, from: i64, to: i64, bad| Span {
+            phase,
+            from: from * SECOND,
+            to: Some(to * SECOND),
+            bad,
+        };
+        assert_eq!(
+            timeline.rows[0].spans,
+            [
+                part(Phase::Queue, 1, 2, false),
+                part(Phase::Worker, 2, 4, true)
+            ]
+        );
+        let page = timeline
+            .markup(&PageQuery::default(), Place::default())
+            .into_string();
+        assert!(
+            page.contains("&lt;ship&gt;") && page.contains("href=\"#e5\""),
+            "{page}"
+        );
         assert!(page.contains("x=\"25.00%\""), "{page}");
         assert!(!page.contains("style="), "no inline styles");
     }
@@ -306,8 +443,10 @@ mod tests {
     #[test]
     fn an_operation_goes_on_after_its_handler_has_heard_of_a_cancellation() {
         let scheduled = Attributes::NexusOperationScheduledEventAttributes(Default::default());
-        let heard =
-            h::NexusOperationCancelRequestCompletedEventAttributes { scheduled_event_id: 5, ..Default::default() };
+        let heard = h::NexusOperationCancelRequestCompletedEventAttributes {
+            scheduled_event_id: 5,
+            ..Default::default()
+        };
         let heard = Attributes::NexusOperationCancelRequestCompletedEventAttributes(heard);
         let events = [
             event(5, 1, Kind::NexusOperationScheduled, scheduled),
@@ -328,7 +467,9 @@ mod tests {
     fn the_present_attempt_comes_from_the_server() {
         let time = |seconds| Some(prost_types::Timestamp { seconds, nanos: 0 });
         let pending = PendingActivityInfo {
-            activity_type: Some(ActivityType { name: "<ship>".into() }),
+            activity_type: Some(ActivityType {
+                name: "<ship>".into(),
+            }),
             attempt: 4,
             state: mainstay_api::temporal::enums::v1::PendingActivityState::Started as i32,
             last_started_time: time(3),
@@ -337,7 +478,10 @@ mod tests {
         };
         let timeline = Timeline::of(&activity(1)[..1], &[pending], 6 * SECOND);
         let row = &timeline.rows[0];
-        assert_eq!(row.spans.iter().map(|part| part.phase).collect::<Vec<_>>(), [Phase::Backoff, Phase::Worker]);
+        assert_eq!(
+            row.spans.iter().map(|part| part.phase).collect::<Vec<_>>(),
+            [Phase::Backoff, Phase::Worker]
+        );
         assert_eq!((row.spans[1].to, row.marks.len()), (None, 1));
     }
 
@@ -345,6 +489,11 @@ mod tests {
     fn events_whose_beginning_is_on_another_page_draw_nothing() {
         let timeline = Timeline::of(&activity(1)[1..], &[], 5 * SECOND);
         assert!(timeline.rows.is_empty());
-        assert!(!timeline.markup(&PageQuery::default(), Place::default()).into_string().is_empty());
+        assert!(
+            !timeline
+                .markup(&PageQuery::default(), Place::default())
+                .into_string()
+                .is_empty()
+        );
     }
 }

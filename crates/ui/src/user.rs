@@ -38,9 +38,20 @@ pub struct User {
 impl User {
     /// Authenticates a request by bearer token, session cookie or client certificate, in that order. `None` if
     /// authentication is off or there are no valid credentials.
-    pub async fn authenticate(ui: &Arc<Ui>, parts: &Parts, host: &str) -> Result<Option<Self>, Problem> {
-        let Some(auth) = ui.api.auth() else { return Ok(None) };
-        let user = |caller, session, logged_in| Self { caller: Arc::new(caller), session, logged_in, ui: ui.clone() };
+    pub async fn authenticate(
+        ui: &Arc<Ui>,
+        parts: &Parts,
+        host: &str,
+    ) -> Result<Option<Self>, Problem> {
+        let Some(auth) = ui.api.auth() else {
+            return Ok(None);
+        };
+        let user = |caller, session, logged_in| Self {
+            caller: Arc::new(caller),
+            session,
+            logged_in,
+            ui: ui.clone(),
+        };
         if let Some(token) = bearer(&parts.headers) {
             let (caller, session) = by_token(ui, token).await?;
             return Ok(Some(user(caller, session, false)));
@@ -55,8 +66,10 @@ impl User {
                 return Ok(Some(user(caller, session, true)));
             }
         }
-        let by_certificate =
-            parts.extensions.get::<Arc<Certificate>>().and_then(|certificate| auth.certificate(certificate));
+        let by_certificate = parts
+            .extensions
+            .get::<Arc<Certificate>>()
+            .and_then(|certificate| auth.certificate(certificate));
         Ok(by_certificate.map(|caller| {
             let session = Session::begin(&caller, String::new(), now());
             user(caller, session, false)
@@ -65,7 +78,8 @@ impl User {
 
     /// The CSRF token of a cookie session.
     pub fn csrf_token(&self) -> Option<CsrfToken> {
-        self.logged_in.then(|| CsrfToken(self.session.csrf_token().to_owned()))
+        self.logged_in
+            .then(|| CsrfToken(self.session.csrf_token().to_owned()))
     }
 }
 
@@ -81,13 +95,20 @@ pub fn inherit<T>(work: impl Future<Output = T>) -> impl Future<Output = T> {
 
 /// The current user's caller.
 pub fn caller() -> Option<Arc<Caller>> {
-    USER.try_with(|user| Some(user.as_ref()?.caller.clone())).ok().flatten()
+    USER.try_with(|user| Some(user.as_ref()?.caller.clone()))
+        .ok()
+        .flatten()
 }
 
 /// Whether the current user's session has expired or was revoked.
 pub fn is_session_over() -> bool {
     let user = USER.try_with(Clone::clone).ok().flatten();
-    user.is_some_and(|user| user.ui.api.auth().is_some_and(|auth| current_caller(auth, &user.session).is_none()))
+    user.is_some_and(|user| {
+        user.ui
+            .api
+            .auth()
+            .is_some_and(|auth| current_caller(auth, &user.session).is_none())
+    })
 }
 
 pub fn now() -> Timestamp {
@@ -98,7 +119,11 @@ pub fn now() -> Timestamp {
 fn current_caller(auth: &dyn AuthBackend, session: &Session) -> Option<Caller> {
     let (now, caller) = (now(), session.caller());
     let ended = auth.settings().ended_sessions;
-    let ended = ended.iter().filter(|ended| ended.name == caller.name).map(|ended| ended.before_ns).max();
+    let ended = ended
+        .iter()
+        .filter(|ended| ended.name == caller.name)
+        .map(|ended| ended.before_ns)
+        .max();
     if session.is_expired_or_revoked(now, ended.map(Timestamp::from_nanos)) {
         return None;
     }
@@ -107,15 +132,27 @@ fn current_caller(auth: &dyn AuthBackend, session: &Session) -> Option<Caller> {
     }
     let key = auth.key(session.key_id())?;
     let is_on = |until: i64| until == 0 || now < Timestamp::from_nanos(until);
-    let secret = key.secrets.iter().any(|secret| is_on(secret.until_ns) && session.came_from(&secret.hash));
+    let secret = key
+        .secrets
+        .iter()
+        .any(|secret| is_on(secret.until_ns) && session.came_from(&secret.hash));
     let is_valid = key.revoked_ns == 0 && is_on(key.expires_ns) && secret;
-    is_valid.then(|| Caller { grants: key.grants.iter().filter_map(|grant| grant.parse().ok()).collect(), ..caller })
+    is_valid.then(|| Caller {
+        grants: key
+            .grants
+            .iter()
+            .filter_map(|grant| grant.parse().ok())
+            .collect(),
+        ..caller
+    })
 }
 
 /// The bearer token of a request. Other authorization schemes are left to a proxy.
 fn bearer(headers: &HeaderMap) -> Option<&str> {
     let (scheme, token) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
-    scheme.eq_ignore_ascii_case("bearer").then_some(token.trim())
+    scheme
+        .eq_ignore_ascii_case("bearer")
+        .then_some(token.trim())
 }
 
 /// Authenticates an API key or JWT by calling WhoAmI with it, as any client would.
@@ -123,10 +160,14 @@ pub async fn by_token(ui: &Ui, text: &str) -> Result<(Caller, Session), Problem>
     let key = ApiKey::parse(text);
     let may_be_token = text.is_ascii() && text.split('.').count() == 3;
     if let (Err(problem), false) = (&key, may_be_token) {
-        return Err(Problem::unauthenticated(format!("This is not an API key: {problem}.")));
+        return Err(Problem::unauthenticated(format!(
+            "This is not an API key: {problem}."
+        )));
     }
     let mut request = Request::new(WhoAmIRequest {});
-    let value = format!("Bearer {text}").parse().map_err(|_| Problem::unauthenticated("This is not an API key."))?;
+    let value = format!("Bearer {text}")
+        .parse()
+        .map_err(|_| Problem::unauthenticated("This is not an API key."))?;
     request.metadata_mut().insert("authorization", value);
     let identity = ask(ui.api.admin().who_am_i(request)).await.map_err(|problem| match problem.code {
         Some(Code::PermissionDenied | Code::Unauthenticated) => Problem::unauthenticated(
@@ -134,19 +175,33 @@ pub async fn by_token(ui: &Ui, text: &str) -> Result<(Caller, Session), Problem>
         ),
         _ => problem,
     })?;
-    let id = key.as_ref().map(|key| key.id().to_owned()).unwrap_or_default();
+    let id = key
+        .as_ref()
+        .map(|key| key.id().to_owned())
+        .unwrap_or_default();
     let caller = Caller {
         kind: kind_of(&identity.kind),
         name: identity.name,
         key_id: id,
-        grants: identity.grants.iter().filter_map(|grant| grant.parse().ok()).collect(),
-        until: Some(identity.until_ns).filter(|until| *until != 0).map(Timestamp::from_nanos),
+        grants: identity
+            .grants
+            .iter()
+            .filter_map(|grant| grant.parse().ok())
+            .collect(),
+        until: Some(identity.until_ns)
+            .filter(|until| *until != 0)
+            .map(Timestamp::from_nanos),
     };
     let csrf_token = CsrfToken::random().ok_or_else(Problem::no_randomness)?;
     let session = Session::begin(&caller, csrf_token.0, now());
     let session = match key {
         // Bootstrap admin keys have no row in the cluster, so their sessions end only by timeout.
-        Ok(key) if ui.api.auth().is_some_and(|auth| auth.key(key.id()).is_some()) => {
+        Ok(key)
+            if ui
+                .api
+                .auth()
+                .is_some_and(|auth| auth.key(key.id()).is_some()) =>
+        {
             session.of_key(key.id(), &key.hash())
         }
         _ => session,

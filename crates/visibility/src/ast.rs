@@ -71,7 +71,8 @@ impl Ast {
 
     /// The expression as error texts show it.
     pub fn show(&self) -> String {
-        let list = |items: &[Ast], by: &str| items.iter().map(Self::show).collect::<Vec<_>>().join(by);
+        let list =
+            |items: &[Ast], by: &str| items.iter().map(Self::show).collect::<Vec<_>>().join(by);
         match self {
             Self::Column(name) => name.clone(),
             Self::Value(Form::Text, text) => show_text(text),
@@ -83,14 +84,31 @@ impl Ast {
             Self::Not(inner) => format!("not {}", inner.show()),
             Self::And(items) => list(items, " and "),
             Self::Or(items) => list(items, " or "),
-            Self::Compare { left, operator, right, escape } => {
+            Self::Compare {
+                left,
+                operator,
+                right,
+                escape,
+            } => {
                 format!("{} {operator} {}{escape}", left.show(), right.show())
             }
-            Self::Range { left, negated, from, to } => {
+            Self::Range {
+                left,
+                negated,
+                from,
+                to,
+            } => {
                 let not = if *negated { "not " } else { "" };
-                format!("{} {not}between {} and {}", left.show(), from.show(), to.show())
+                format!(
+                    "{} {not}between {} and {}",
+                    left.show(),
+                    from.show(),
+                    to.show()
+                )
             }
-            Self::Is { subject, suffix } => format!("{} {suffix}", subject.as_deref().unwrap_or_default()),
+            Self::Is { subject, suffix } => {
+                format!("{} {suffix}", subject.as_deref().unwrap_or_default())
+            }
             Self::Function(text) | Self::Other { text, .. } => text.clone(),
         }
     }

@@ -43,7 +43,11 @@ const COLUMNS: [(&str, Column, Kind); 16] = [
     ("TaskQueue", Column::TaskQueue, Kind::Keyword),
     ("HistoryLength", Column::HistoryLength, Kind::Int),
     ("ExecutionDuration", Column::ExecutionDuration, Kind::Int),
-    ("StateTransitionCount", Column::StateTransitionCount, Kind::Int),
+    (
+        "StateTransitionCount",
+        Column::StateTransitionCount,
+        Kind::Int,
+    ),
     ("HistorySizeBytes", Column::HistorySizeBytes, Kind::Int),
     ("ParentWorkflowId", Column::ParentWorkflowId, Kind::Keyword),
     ("ParentRunId", Column::ParentRunId, Kind::Keyword),
@@ -144,11 +148,24 @@ pub fn kind_name(kind: Kind) -> &'static str {
 
 /// Looks a name up: the namespace's own attributes first, then those of every namespace, also without their `Temporal`.
 pub fn resolve(alias: &str, custom: &BTreeMap<String, Kind>) -> Option<Attribute> {
-    let found = |place, kind, value_prefix| Some(Attribute { alias: alias.to_string(), place, kind, value_prefix });
+    let found = |place, kind, value_prefix| {
+        Some(Attribute {
+            alias: alias.to_string(),
+            place,
+            kind,
+            value_prefix,
+        })
+    };
     if alias == "ScheduleId" && !custom.contains_key(alias) {
-        return found(Place::Column(Column::WorkflowId), Kind::Keyword, EntityKind::Schedule.prefix());
+        return found(
+            Place::Column(Column::WorkflowId),
+            Kind::Keyword,
+            EntityKind::Schedule.prefix(),
+        );
     }
-    let unprefixed = alias.strip_prefix(TEMPORAL).filter(|name| *name == "BuildIds");
+    let unprefixed = alias
+        .strip_prefix(TEMPORAL)
+        .filter(|name| *name == "BuildIds");
     let name = unprefixed.unwrap_or(alias);
     let column = COLUMNS.iter().find(|(known, ..)| *known == name);
     if let Some((_, column, kind)) = column {
@@ -156,7 +173,10 @@ pub fn resolve(alias: &str, custom: &BTreeMap<String, Kind>) -> Option<Attribute
     }
     let prefixed = format!("{TEMPORAL}{name}");
     for name in [name, &prefixed] {
-        let predefined = PREDEFINED.iter().find(|(known, _)| *known == name).map(|(_, kind)| *kind);
+        let predefined = PREDEFINED
+            .iter()
+            .find(|(known, _)| *known == name)
+            .map(|(_, kind)| *kind);
         if let Some(kind) = custom.get(name).copied().or(predefined) {
             return found(Place::Attribute(name.to_string()), kind, "");
         }
@@ -177,17 +197,30 @@ const OPERATION_COLUMNS: [(&str, Column, Kind); 12] = [
     ("ExecutionTime", Column::ExecutionTime, Kind::Datetime),
     ("CloseTime", Column::CloseTime, Kind::Datetime),
     ("ExecutionDuration", Column::ExecutionDuration, Kind::Int),
-    ("StateTransitionCount", Column::StateTransitionCount, Kind::Int),
+    (
+        "StateTransitionCount",
+        Column::StateTransitionCount,
+        Kind::Int,
+    ),
 ];
 
 /// Looks a name up for standalone Nexus operations: their own attributes first, then the namespace's.
 pub fn resolve_for_operations(alias: &str, custom: &BTreeMap<String, Kind>) -> Option<Attribute> {
     let own = OPERATION_COLUMNS.iter().find(|(known, ..)| *known == alias);
     let own = own.map(|(_, column, kind)| (Place::Column(*column), *kind));
-    let (place, kind) = own.or_else(|| Some((Place::Attribute(alias.to_string()), *custom.get(alias)?)))?;
-    let value_prefix =
-        if place == Place::Column(Column::WorkflowId) { EntityKind::NexusOperation.prefix() } else { "" };
-    Some(Attribute { alias: alias.to_string(), place, kind, value_prefix })
+    let (place, kind) =
+        own.or_else(|| Some((Place::Attribute(alias.to_string()), *custom.get(alias)?)))?;
+    let value_prefix = if place == Place::Column(Column::WorkflowId) {
+        EntityKind::NexusOperation.prefix()
+    } else {
+        ""
+    };
+    Some(Attribute {
+        alias: alias.to_string(),
+        place,
+        kind,
+        value_prefix,
+    })
 }
 
 /// Looks a name up for standalone activities: their own attributes first, then those that workflows have.
@@ -198,5 +231,10 @@ pub fn resolve_for_activities(alias: &str, custom: &BTreeMap<String, Kind>) -> O
         "ExecutionStatus" => (Column::StatusName, ""),
         _ => return resolve(alias, custom),
     };
-    Some(Attribute { alias: alias.to_string(), place: Place::Column(column), kind: Kind::Keyword, value_prefix })
+    Some(Attribute {
+        alias: alias.to_string(),
+        place: Place::Column(column),
+        kind: Kind::Keyword,
+        value_prefix,
+    })
 }

@@ -86,32 +86,59 @@ impl Condition {
     /// Tests a row; `None` is SQL's unknown.
     pub fn test(&self, row: &VisibilityRecord) -> Option<bool> {
         match self {
-            Self::Compare { attribute, comparison, value } => {
-                order(&comparable(row, attribute), value).map(|order| comparison.accepts(order))
-            }
-            Self::In { attribute, negated, any } => {
+            Self::Compare {
+                attribute,
+                comparison,
+                value,
+            } => order(&comparable(row, attribute), value).map(|order| comparison.accepts(order)),
+            Self::In {
+                attribute,
+                negated,
+                any,
+            } => {
                 let cell = comparable(row, attribute);
                 if cell == Cell::Null {
                     return None;
                 }
-                Some(any.iter().any(|value| order(&cell, value) == Some(Ordering::Equal)) != *negated)
+                Some(
+                    any.iter()
+                        .any(|value| order(&cell, value) == Some(Ordering::Equal))
+                        != *negated,
+                )
             }
-            Self::Between { attribute, negated, from, to } => {
+            Self::Between {
+                attribute,
+                negated,
+                from,
+                to,
+            } => {
                 let cell = comparable(row, attribute);
                 Some((order(&cell, from)?.is_ge() && order(&cell, to)?.is_le()) != *negated)
             }
-            Self::IsNull { attribute, negated } => Some((read(row, attribute) == Cell::Null) != *negated),
-            Self::StartsWith { attribute, negated, prefix } => {
-                Some(starts_with(&comparable(row, attribute), prefix)? != *negated)
+            Self::IsNull { attribute, negated } => {
+                Some((read(row, attribute) == Cell::Null) != *negated)
             }
-            Self::Holds { attribute, negated, any } => {
+            Self::StartsWith {
+                attribute,
+                negated,
+                prefix,
+            } => Some(starts_with(&comparable(row, attribute), prefix)? != *negated),
+            Self::Holds {
+                attribute,
+                negated,
+                any,
+            } => {
                 let held = match read(row, attribute) {
                     Cell::List(items) => items.iter().any(|item| any.contains(item)),
                     _ => false,
                 };
                 Some(held != *negated)
             }
-            Self::Mentions { attribute, negated, phrases } => {
+            Self::Mentions {
+                attribute,
+                negated,
+                phrases,
+            } => {
                 let found = match read(row, attribute) {
                     Cell::Text(text) => mentions(&words(&text), phrases),
                     _ => false,
@@ -152,15 +179,22 @@ fn order(cell: &Cell<'_>, value: &Literal) -> Option<Ordering> {
     Some(match (cell, value) {
         (Cell::Null | Cell::List(_), _) => return None,
         (Cell::Text(text), Literal::Text(value)) => text.as_ref().cmp(value),
-        (Cell::Text(text), Literal::Bool(value)) => text.as_ref().cmp(if *value { "1" } else { "0" }),
+        (Cell::Text(text), Literal::Bool(value)) => {
+            text.as_ref().cmp(if *value { "1" } else { "0" })
+        }
         (Cell::Text(text), other) => text.as_ref().cmp(&other.show()),
         (Cell::Int(cell), Literal::Int(value) | Literal::Time(value)) => cell.cmp(value),
         (Cell::Int(cell), Literal::Bool(value)) => cell.cmp(&i64::from(*value)),
         (Cell::Int(cell), Literal::Double(value)) => order_mixed(*cell, *value),
-        (Cell::Double(cell), Literal::Int(value) | Literal::Time(value)) => order_mixed(*value, *cell).reverse(),
-        (Cell::Double(cell), Literal::Bool(value)) => cell.partial_cmp(&f64::from(u8::from(*value)))?,
+        (Cell::Double(cell), Literal::Int(value) | Literal::Time(value)) => {
+            order_mixed(*value, *cell).reverse()
+        }
+        (Cell::Double(cell), Literal::Bool(value)) => {
+            cell.partial_cmp(&f64::from(u8::from(*value)))?
+        }
         (Cell::Double(cell), Literal::Double(value)) => cell.partial_cmp(value)?,
-        (Cell::Int(_) | Cell::Double(_), Literal::Text(text)) => match literal::number(text.trim()) {
+        (Cell::Int(_) | Cell::Double(_), Literal::Text(text)) => match literal::number(text.trim())
+        {
             Some(number) => order(cell, &number)?,
             None => Ordering::Less,
         },
@@ -179,7 +213,10 @@ fn order_mixed(int: i64, float: f64) -> Ordering {
         return Ordering::Greater;
     }
     let whole = float.trunc();
-    int.cmp(&(whole as i64)).then(0f64.partial_cmp(&(float - whole)).unwrap_or(Ordering::Equal))
+    int.cmp(&(whole as i64)).then(
+        0f64.partial_cmp(&(float - whole))
+            .unwrap_or(Ordering::Equal),
+    )
 }
 
 fn starts_with(cell: &Cell<'_>, prefix: &Literal) -> Option<bool> {
@@ -198,5 +235,7 @@ fn starts_with(cell: &Cell<'_>, prefix: &Literal) -> Option<bool> {
 
 /// Whether one of the phrases stands in the text, its words side by side. A phrase without words stands nowhere.
 fn mentions(text: &[String], phrases: &[Vec<String>]) -> bool {
-    phrases.iter().any(|phrase| !phrase.is_empty() && text.windows(phrase.len()).any(|window| window == phrase))
+    phrases.iter().any(|phrase| {
+        !phrase.is_empty() && text.windows(phrase.len()).any(|window| window == phrase)
+    })
 }

@@ -3,7 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use mainstay_api::temporal::enums::v1::{IndexedValueType as Kind, WorkflowExecutionStatus as Status};
+use mainstay_api::temporal::enums::v1::{
+    IndexedValueType as Kind, WorkflowExecutionStatus as Status,
+};
 
 use crate::ast::{Ast, Form};
 use crate::attributes::{Attribute, kind_name, resolve};
@@ -42,7 +44,14 @@ impl Operand {
     fn show(&self) -> String {
         match self {
             Self::One(value) => value.show(),
-            Self::Many(values) => format!("({})", values.iter().map(Literal::show).collect::<Vec<_>>().join(", ")),
+            Self::Many(values) => format!(
+                "({})",
+                values
+                    .iter()
+                    .map(Literal::show)
+                    .collect::<Vec<_>>()
+                    .join(", ")
+            ),
         }
     }
 }
@@ -63,17 +72,29 @@ pub type Resolver = fn(&str, &BTreeMap<String, Kind>) -> Option<Attribute>;
 
 impl<'a> Converter<'a> {
     pub fn new(custom: &'a BTreeMap<String, Kind>) -> Self {
-        Self { custom, names_division: false, checks_types: true, own_names: None }
+        Self {
+            custom,
+            names_division: false,
+            checks_types: true,
+            own_names: None,
+        }
     }
 
     /// For standalone Nexus operations or activities. Their list has nothing else, so nothing is hidden.
     pub fn of_standalone(custom: &'a BTreeMap<String, Kind>, names: Resolver) -> Self {
-        Self { own_names: Some(names), names_division: true, ..Self::new(custom) }
+        Self {
+            own_names: Some(names),
+            names_division: true,
+            ..Self::new(custom)
+        }
     }
 
     /// Takes values of any type, which are compared as far as they can be.
     pub fn lenient(custom: &'a BTreeMap<String, Kind>) -> Self {
-        Self { checks_types: false, ..Self::new(custom) }
+        Self {
+            checks_types: false,
+            ..Self::new(custom)
+        }
     }
 
     pub fn condition(&mut self, ast: &Ast) -> ConvertResult<Condition> {
@@ -82,8 +103,18 @@ impl<'a> Converter<'a> {
             Ast::Not(inner) => Ok(Condition::Not(Box::new(self.condition(inner)?))),
             Ast::And(parts) => Ok(Condition::And(self.conditions(parts)?)),
             Ast::Or(parts) => Ok(Condition::Or(self.conditions(parts)?)),
-            Ast::Compare { left, operator, right, .. } => self.comparison(ast, left, operator, right),
-            Ast::Range { left, negated, from, to } => self.range(left, *negated, from, to),
+            Ast::Compare {
+                left,
+                operator,
+                right,
+                ..
+            } => self.comparison(ast, left, operator, right),
+            Ast::Range {
+                left,
+                negated,
+                from,
+                to,
+            } => self.range(left, *negated, from, to),
             Ast::Is { subject, suffix } => self.is(subject, suffix),
             Ast::Function(_) => unsupported("function expression"),
             Ast::Column(_) => invalid("incomplete expression"),
@@ -99,21 +130,29 @@ impl<'a> Converter<'a> {
     pub fn attribute(&mut self, ast: &Ast) -> ConvertResult<Attribute> {
         match ast {
             Ast::Column(name) => self.named(name),
-            other => invalid(format_args!("must be a column name but was {}", other.kind())),
+            other => invalid(format_args!(
+                "must be a column name but was {}",
+                other.kind()
+            )),
         }
     }
 
     /// The order that a clause asks for, if there is one.
     pub fn order(&mut self, by: &[(Ast, bool)]) -> ConvertResult<Option<Order>> {
         if by.len() > order::ATTRIBUTES_MAX {
-            return Err(refuse_order(&format!("supports at most {} fields", order::ATTRIBUTES_MAX)));
+            return Err(refuse_order(&format!(
+                "supports at most {} fields",
+                order::ATTRIBUTES_MAX
+            )));
         }
         let mut found = Vec::new();
         for (what, descends) in by {
             let attribute = self.attribute(what)?;
             if !Order::allows(&attribute) {
                 let (alias, kind) = (&attribute.alias, kind_name(attribute.kind));
-                return Err(refuse_order(&format!("is not supported for search attribute {alias} of type {kind}")));
+                return Err(refuse_order(&format!(
+                    "is not supported for search attribute {alias} of type {kind}"
+                )));
             }
             found.push((attribute, *descends));
         }
@@ -127,57 +166,104 @@ impl<'a> Converter<'a> {
                 .ok_or_else(|| Refusal::Query(format!("invalid search attribute: {name}")));
         }
         let Some(attribute) = resolve(&name, self.custom) else {
-            return invalid(format_args!("column name '{name}' is not a valid search attribute"));
+            return invalid(format_args!(
+                "column name '{name}' is not a valid search attribute"
+            ));
         };
         self.names_division |= attribute.is_division();
         Ok(attribute)
     }
 
-    fn comparison(&mut self, whole: &Ast, left: &Ast, operator: &str, right: &Ast) -> ConvertResult<Condition> {
-        if matches!(operator, "like" | "not like" | "regexp" | "not regexp" | "<=>") {
-            return invalid(format_args!("invalid operator '{operator}' in `{}`", whole.show()));
+    fn comparison(
+        &mut self,
+        whole: &Ast,
+        left: &Ast,
+        operator: &str,
+        right: &Ast,
+    ) -> ConvertResult<Condition> {
+        if matches!(
+            operator,
+            "like" | "not like" | "regexp" | "not regexp" | "<=>"
+        ) {
+            return invalid(format_args!(
+                "invalid operator '{operator}' in `{}`",
+                whole.show()
+            ));
         }
         let attribute = self.attribute(left)?;
         let asks_prefix = operator.ends_with("starts_with");
         // A prefix that is no text is refused below, in words of its own.
-        let is_refused_below = asks_prefix && attribute.kind == Kind::Keyword && attribute.value_prefix.is_empty();
+        let is_refused_below =
+            asks_prefix && attribute.kind == Kind::Keyword && attribute.value_prefix.is_empty();
         let checks_types = self.checks_types && !is_refused_below;
         let operand = operand(right, &attribute, checks_types)?;
         match attribute.kind {
             Kind::KeywordList => keyword_list(attribute, operator, operand),
             Kind::Text => text(attribute, operator, operand),
             Kind::Keyword => plain(attribute, operator, operand, right),
-            _ if asks_prefix && self.checks_types => refuse_operator(&attribute, operator, &operand),
+            _ if asks_prefix && self.checks_types => {
+                refuse_operator(&attribute, operator, &operand)
+            }
             _ => plain(attribute, operator, operand, right),
         }
     }
 
-    fn range(&mut self, left: &Ast, negated: bool, from: &Ast, to: &Ast) -> ConvertResult<Condition> {
+    fn range(
+        &mut self,
+        left: &Ast,
+        negated: bool,
+        from: &Ast,
+        to: &Ast,
+    ) -> ConvertResult<Condition> {
         let attribute = self.attribute(left)?;
-        if !matches!(attribute.kind, Kind::Datetime | Kind::Double | Kind::Int | Kind::Keyword) {
+        if !matches!(
+            attribute.kind,
+            Kind::Datetime | Kind::Double | Kind::Int | Kind::Keyword
+        ) {
             let (alias, kind) = (&attribute.alias, kind_name(attribute.kind));
-            return invalid(format_args!("cannot do range condition on search attribute '{alias}' of type {kind}"));
+            return invalid(format_args!(
+                "cannot do range condition on search attribute '{alias}' of type {kind}"
+            ));
         }
         let from = one(operand(from, &attribute, self.checks_types)?, from)?;
         let to = one(operand(to, &attribute, self.checks_types)?, to)?;
-        Ok(Condition::Between { attribute, negated, from, to })
+        Ok(Condition::Between {
+            attribute,
+            negated,
+            from,
+            to,
+        })
     }
 
-    fn is(&mut self, subject: &Result<String, &'static str>, suffix: &str) -> ConvertResult<Condition> {
+    fn is(
+        &mut self,
+        subject: &Result<String, &'static str>,
+        suffix: &str,
+    ) -> ConvertResult<Condition> {
         let attribute = match subject {
             Ok(name) => self.named(name)?,
             Err(kind) => return invalid(format_args!("must be a column name but was {kind}")),
         };
         match suffix {
-            "is null" => Ok(Condition::IsNull { attribute, negated: false }),
-            "is not null" => Ok(Condition::IsNull { attribute, negated: true }),
+            "is null" => Ok(Condition::IsNull {
+                attribute,
+                negated: false,
+            }),
+            "is not null" => Ok(Condition::IsNull {
+                attribute,
+                negated: true,
+            }),
             _ => invalid("'IS' operator can only be used with 'NULL' or 'NOT NULL'"),
         }
     }
 }
 
 /// A list holds a value or it does not; it has no order and no prefix.
-fn keyword_list(attribute: Attribute, operator: &str, operand: Operand) -> ConvertResult<Condition> {
+fn keyword_list(
+    attribute: Attribute,
+    operator: &str,
+    operand: Operand,
+) -> ConvertResult<Condition> {
     if !matches!(operator, "=" | "!=" | "in" | "not in") {
         return refuse_operator(&attribute, operator, &operand);
     }
@@ -189,15 +275,25 @@ fn keyword_list(attribute: Attribute, operator: &str, operand: Operand) -> Conve
             for value in values {
                 let Literal::Text(text) = value else {
                     let shown = value.show();
-                    return invalid(format_args!("unexpected value type in tuple (expected string, got {shown})"));
+                    return invalid(format_args!(
+                        "unexpected value type in tuple (expected string, got {shown})"
+                    ));
                 };
                 texts.push(text);
             }
             texts
         }
-        _ => return invalid(format_args!("unexpected value type (expected string, got {shown})")),
+        _ => {
+            return invalid(format_args!(
+                "unexpected value type (expected string, got {shown})"
+            ));
+        }
     };
-    Ok(Condition::Holds { attribute, negated: matches!(operator, "!=" | "not in"), any })
+    Ok(Condition::Holds {
+        attribute,
+        negated: matches!(operator, "!=" | "not in"),
+        any,
+    })
 }
 
 /// A text is compared by its words.
@@ -206,24 +302,46 @@ fn text(attribute: Attribute, operator: &str, operand: Operand) -> ConvertResult
         return refuse_operator(&attribute, operator, &operand);
     }
     let Operand::One(Literal::Text(text)) = operand else {
-        return invalid(format_args!("unexpected value type (expected string, got {})", operand.show()));
+        return invalid(format_args!(
+            "unexpected value type (expected string, got {})",
+            operand.show()
+        ));
     };
-    let phrases: Vec<_> = text.split(' ').filter(|part| !part.is_empty()).map(words).collect();
+    let phrases: Vec<_> = text
+        .split(' ')
+        .filter(|part| !part.is_empty())
+        .map(words)
+        .collect();
     if phrases.is_empty() {
         let shown = Literal::Text(text).show();
-        return invalid(format_args!("unexpected value for Text type search attribute (no tokens found in {shown})"));
+        return invalid(format_args!(
+            "unexpected value for Text type search attribute (no tokens found in {shown})"
+        ));
     }
-    Ok(Condition::Mentions { attribute, negated: operator == "!=", phrases })
+    Ok(Condition::Mentions {
+        attribute,
+        negated: operator == "!=",
+        phrases,
+    })
 }
 
-fn refuse_operator<T>(attribute: &Attribute, operator: &str, operand: &Operand) -> ConvertResult<T> {
+fn refuse_operator<T>(
+    attribute: &Attribute,
+    operator: &str,
+    operand: &Operand,
+) -> ConvertResult<T> {
     let (kind, alias, value) = (kind_name(attribute.kind), &attribute.alias, operand.show());
     invalid(format_args!(
         "operator '{operator}' not supported for {kind} type search attribute in `{alias} {operator} {value}`"
     ))
 }
 
-fn plain(attribute: Attribute, operator: &str, operand: Operand, right: &Ast) -> ConvertResult<Condition> {
+fn plain(
+    attribute: Attribute,
+    operator: &str,
+    operand: Operand,
+    right: &Ast,
+) -> ConvertResult<Condition> {
     let comparison = match operator {
         "=" => Comparison::Equal,
         "!=" => Comparison::NotEqual,
@@ -236,22 +354,34 @@ fn plain(attribute: Attribute, operator: &str, operand: Operand, right: &Ast) ->
                 Operand::Many(values) => values,
                 Operand::One(value) => vec![value],
             };
-            return Ok(Condition::In { attribute, negated: operator == "not in", any });
+            return Ok(Condition::In {
+                attribute,
+                negated: operator == "not in",
+                any,
+            });
         }
         _ => return starts_with(attribute, operator, operand),
     };
-    Ok(Condition::Compare { attribute, comparison, value: one(operand, right)? })
+    Ok(Condition::Compare {
+        attribute,
+        comparison,
+        value: one(operand, right)?,
+    })
 }
 
 fn starts_with(attribute: Attribute, operator: &str, operand: Operand) -> ConvertResult<Condition> {
     let negated = operator == "not starts_with";
     match operand {
-        Operand::One(prefix @ (Literal::Text(_) | Literal::Time(_))) => {
-            Ok(Condition::StartsWith { attribute, negated, prefix })
-        }
+        Operand::One(prefix @ (Literal::Text(_) | Literal::Time(_))) => Ok(Condition::StartsWith {
+            attribute,
+            negated,
+            prefix,
+        }),
         other => {
             let shown = other.show();
-            invalid(format_args!("right-hand side of '{operator}' must be a literal string (got: {shown})"))
+            invalid(format_args!(
+                "right-hand side of '{operator}' must be a literal string (got: {shown})"
+            ))
         }
     }
 }
@@ -272,7 +402,9 @@ fn operand(ast: &Ast, attribute: &Attribute, checks_types: bool) -> ConvertResul
         typed(value, attribute)
     };
     match ast {
-        Ast::Tuple(items) => Ok(Operand::Many(items.iter().map(value).collect::<Result<_, _>>()?)),
+        Ast::Tuple(items) => Ok(Operand::Many(
+            items.iter().map(value).collect::<Result<_, _>>()?,
+        )),
         other => value(other).map(Operand::One),
     }
 }
@@ -281,7 +413,10 @@ fn literal(ast: &Ast) -> ConvertResult<Literal> {
     match ast {
         Ast::Value(form, text) => written(*form, text),
         Ast::Bool(value) => Ok(Literal::Bool(*value)),
-        Ast::Other { kind: "*sqlparser.GroupConcatExpr", .. } => unsupported("'group_concat'"),
+        Ast::Other {
+            kind: "*sqlparser.GroupConcatExpr",
+            ..
+        } => unsupported("'group_concat'"),
         Ast::Function(_) => unsupported("nested func"),
         Ast::Column(name) => unsupported(format_args!(
             "column name on the right side of comparison expression (did you forget to quote '{name}'?)"
@@ -294,7 +429,8 @@ fn written(form: Form, text: &str) -> ConvertResult<Literal> {
     if form == Form::Text {
         return Ok(Literal::Text(text.to_string()));
     }
-    literal::number(text).ok_or_else(|| Refusal::Plain(format!("{INVALID}: unable to parse {text}")))
+    literal::number(text)
+        .ok_or_else(|| Refusal::Plain(format!("{INVALID}: unable to parse {text}")))
 }
 
 /// Refuses a value that no value of the attribute can equal, which so would never be found. Texts that mean a time, a status or a
@@ -310,7 +446,9 @@ fn check_type(value: &Literal, attribute: &Attribute) -> ConvertResult<()> {
             true
         }
         (_, L::Text(_)) if attribute.is_duration() => true,
-        (_, L::Double(_)) if attribute.is_status() || attribute.is_duration() => return refuse_float(attribute),
+        (_, L::Double(_)) if attribute.is_status() || attribute.is_duration() => {
+            return refuse_float(attribute);
+        }
         (Kind::Datetime | Kind::Keyword, L::Text(_)) | (Kind::Bool, L::Bool(_)) => true,
         (Kind::Int | Kind::Double | Kind::Datetime, L::Int(_) | L::Double(_)) => true,
         _ => false,
@@ -325,11 +463,16 @@ fn check_type(value: &Literal, attribute: &Attribute) -> ConvertResult<()> {
         L::Double(number) => (number.to_string(), "float64"),
         L::Bool(value) => (value.to_string(), "bool"),
     };
-    invalid(format_args!("invalid value type for search attribute {alias} of type {kind}: {shown} (type: {of_type})"))
+    invalid(format_args!(
+        "invalid value type for search attribute {alias} of type {kind}: {shown} (type: {of_type})"
+    ))
 }
 
 fn refuse_float<T>(attribute: &Attribute) -> ConvertResult<T> {
-    invalid(format_args!("unexpected value type float64 for search attribute {}", attribute.alias))
+    invalid(format_args!(
+        "unexpected value type float64 for search attribute {}",
+        attribute.alias
+    ))
 }
 
 /// Gives a value the type that its attribute asks for.
@@ -357,12 +500,20 @@ fn typed(value: Literal, attribute: &Attribute) -> ConvertResult<Literal> {
         };
     }
     match value {
-        Literal::Text(text) if attribute.is_duration() => literal::duration(&text)
-            .map(Literal::Int)
-            .map_err(|why| Refusal::Query(format!("invalid value for search attribute {alias}: {text} ({why})"))),
+        Literal::Text(text) if attribute.is_duration() => {
+            literal::duration(&text).map(Literal::Int).map_err(|why| {
+                Refusal::Query(format!(
+                    "invalid value for search attribute {alias}: {text} ({why})"
+                ))
+            })
+        }
         Literal::Text(text) => Ok(Literal::Text(format!("{}{text}", attribute.value_prefix))),
         other if attribute.value_prefix.is_empty() => Ok(other),
-        other => Ok(Literal::Text(format!("{}{}", attribute.value_prefix, other.show()))),
+        other => Ok(Literal::Text(format!(
+            "{}{}",
+            attribute.value_prefix,
+            other.show()
+        ))),
     }
 }
 

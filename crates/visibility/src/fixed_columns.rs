@@ -27,10 +27,16 @@ fn first<'a, T>(condition: &'a Condition, ask: &impl Fn(&'a Condition) -> Option
 /// The values that an attribute must equal one of.
 pub fn values(condition: &Condition) -> Option<(&Attribute, &[Literal])> {
     match condition {
-        Condition::Compare { attribute, comparison: Comparison::Equal, value } => {
-            Some((attribute, std::slice::from_ref(value)))
-        }
-        Condition::In { attribute, negated: false, any } => Some((attribute, any)),
+        Condition::Compare {
+            attribute,
+            comparison: Comparison::Equal,
+            value,
+        } => Some((attribute, std::slice::from_ref(value))),
+        Condition::In {
+            attribute,
+            negated: false,
+            any,
+        } => Some((attribute, any)),
         _ => None,
     }
 }
@@ -39,9 +45,17 @@ pub fn values(condition: &Condition) -> Option<(&Attribute, &[Literal])> {
 pub fn openness(condition: &Condition) -> Option<Openness> {
     first(condition, &|part| match part {
         Condition::IsNull { attribute, negated } if attribute.is_close_time() => {
-            Some(if *negated { Openness::Closed } else { Openness::Open })
+            Some(if *negated {
+                Openness::Closed
+            } else {
+                Openness::Open
+            })
         }
-        Condition::Compare { attribute, comparison, value: Literal::Time(time) } if attribute.is_close_time() => {
+        Condition::Compare {
+            attribute,
+            comparison,
+            value: Literal::Time(time),
+        } if attribute.is_close_time() => {
             // In comparisons, open runs have the close time END_OF_TIME. If that does not match, open runs do not.
             (!comparison.accepts(END_OF_TIME.cmp(time))).then_some(Openness::Closed)
         }
@@ -61,7 +75,9 @@ pub fn statuses(condition: &Condition) -> Option<Vec<i32>> {
 }
 
 /// The types and, if given, the statuses that rows must have, if the filter asks for nothing else.
-pub fn only_type_and_status<'a>(condition: &'a Condition) -> Option<(Vec<&'a str>, Option<Vec<i32>>)> {
+pub fn only_type_and_status<'a>(
+    condition: &'a Condition,
+) -> Option<(Vec<&'a str>, Option<Vec<i32>>)> {
     let parts = match condition {
         Condition::And(parts) => parts.as_slice(),
         other => std::slice::from_ref(other),
@@ -72,7 +88,13 @@ pub fn only_type_and_status<'a>(condition: &'a Condition) -> Option<(Vec<&'a str
         if attribute.is_status() && statuses.is_none() {
             statuses = Some(known_statuses(any)?);
         } else if attribute.place == Place::Column(Column::WorkflowType) && types.is_none() {
-            let text = |value: &'a Literal| if let Literal::Text(text) = value { Some(text.as_str()) } else { None };
+            let text = |value: &'a Literal| {
+                if let Literal::Text(text) = value {
+                    Some(text.as_str())
+                } else {
+                    None
+                }
+            };
             types = Some(any.iter().map(text).collect::<Option<Vec<_>>>()?);
         } else {
             return None;
@@ -85,7 +107,9 @@ pub fn only_type_and_status<'a>(condition: &'a Condition) -> Option<(Vec<&'a str
 fn known_statuses(any: &[Literal]) -> Option<Vec<i32>> {
     let mut known = Vec::new();
     for value in any {
-        let Literal::Int(number) = value else { return None };
+        let Literal::Int(number) = value else {
+            return None;
+        };
         let status = i32::try_from(*number).ok()?;
         if !known.contains(&status) {
             known.push(status);

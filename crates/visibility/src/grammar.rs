@@ -48,7 +48,10 @@ fn parse_tail(statement: &str, filter: &str) -> ParseResult<Statement> {
     let filter = filter.trim();
     let lowered: String = filter.chars().take(8).collect::<String>().to_lowercase();
     let bare = filter.is_empty() || lowered == "order by" || lowered == "group by";
-    parse_source(&format!("{statement}{}{filter}", if bare { "" } else { WHERE }))
+    parse_source(&format!(
+        "{statement}{}{filter}",
+        if bare { "" } else { WHERE }
+    ))
 }
 
 /// Reads a filter that may not begin with another clause.
@@ -68,10 +71,16 @@ pub fn check_operators(filter: &str) -> ParseResult<()> {
         return Ok(());
     }
     let mut lexer = Lexer::new(filter);
-    let tokens = std::iter::repeat_with(|| lexer.next().kind).take_while(|kind| !matches!(kind, Kind::End | Kind::Bad));
-    match tokens.filter(|kind| matches!(kind, Kind::Word("and" | "or"))).count() {
+    let tokens = std::iter::repeat_with(|| lexer.next().kind)
+        .take_while(|kind| !matches!(kind, Kind::End | Kind::Bad));
+    match tokens
+        .filter(|kind| matches!(kind, Kind::Word("and" | "or")))
+        .count()
+    {
         0..=FILTER_OPERATORS_MAX => Ok(()),
-        count => Err(format!("query has {count} AND and OR operators, and the limit is {FILTER_OPERATORS_MAX}")),
+        count => Err(format!(
+            "query has {count} AND and OR operators, and the limit is {FILTER_OPERATORS_MAX}"
+        )),
     }
 }
 
@@ -96,7 +105,13 @@ impl<'a> Parser<'a> {
     fn new(source: &'a str) -> Self {
         let mut lexer = Lexer::new(source);
         let token = lexer.next();
-        Self { source, lexer, token, previous_end: 0, nesting: 0 }
+        Self {
+            source,
+            lexer,
+            token,
+            previous_end: 0,
+            nesting: 0,
+        }
     }
 
     fn advance(&mut self) -> Token {
@@ -121,7 +136,11 @@ impl<'a> Parser<'a> {
     }
 
     fn expect(&mut self, kind: Kind) -> ParseResult<Token> {
-        if self.is(kind) { Ok(self.advance()) } else { self.fail() }
+        if self.is(kind) {
+            Ok(self.advance())
+        } else {
+            self.fail()
+        }
     }
 
     fn fail<T>(&self) -> ParseResult<T> {
@@ -143,7 +162,11 @@ impl<'a> Parser<'a> {
     }
 
     fn open(&mut self) -> ParseResult<()> {
-        if self.is(Kind::Sign("(")) { self.enter() } else { self.fail() }
+        if self.is(Kind::Sign("(")) {
+            self.enter()
+        } else {
+            self.fail()
+        }
     }
 
     fn close(&mut self) -> ParseResult<()> {
@@ -153,11 +176,17 @@ impl<'a> Parser<'a> {
     }
 
     fn text_from(&self, start: usize) -> String {
-        self.source.get(start..self.previous_end).unwrap_or_default().to_string()
+        self.source
+            .get(start..self.previous_end)
+            .unwrap_or_default()
+            .to_string()
     }
 
     fn other(&self, kind: &'static str, start: usize) -> Ast {
-        Ast::Other { kind, text: self.text_from(start) }
+        Ast::Other {
+            kind,
+            text: self.text_from(start),
+        }
     }
 
     fn statement(&mut self) -> ParseResult<Statement> {
@@ -251,7 +280,11 @@ impl<'a> Parser<'a> {
         while self.accept_word("is") {
             let suffix = self.is_suffix()?;
             let kind = expression.kind();
-            let subject = if let Ast::Column(name) = expression { Ok(name) } else { Err(kind) };
+            let subject = if let Ast::Column(name) = expression {
+                Ok(name)
+            } else {
+                Err(kind)
+            };
             expression = Ast::Is { subject, suffix };
         }
         Ok(expression)
@@ -303,7 +336,12 @@ impl<'a> Parser<'a> {
                 self.advance();
                 let right = Box::new(self.in_list()?);
                 let operator = if negated { "not in" } else { "in" };
-                Ok(Ast::Compare { left: Box::new(left), operator, right, escape: String::new() })
+                Ok(Ast::Compare {
+                    left: Box::new(left),
+                    operator,
+                    right,
+                    escape: String::new(),
+                })
             }
             Kind::Word(word @ ("like" | "regexp" | "starts_with")) => {
                 self.advance();
@@ -314,7 +352,12 @@ impl<'a> Parser<'a> {
                 let from = Box::new(self.value()?);
                 self.expect(Kind::Word("and"))?;
                 let to = Box::new(self.value()?);
-                Ok(Ast::Range { left: Box::new(left), negated, from, to })
+                Ok(Ast::Range {
+                    left: Box::new(left),
+                    negated,
+                    from,
+                    to,
+                })
             }
             _ if negated => self.fail(),
             _ => Ok(left),
@@ -327,7 +370,12 @@ impl<'a> Parser<'a> {
         if operator.ends_with("like") && self.accept_word("escape") {
             escape = format!(" escape {}", self.value()?.show());
         }
-        Ok(Ast::Compare { left: Box::new(left), operator, right, escape })
+        Ok(Ast::Compare {
+            left: Box::new(left),
+            operator,
+            right,
+            escape,
+        })
     }
 
     fn in_list(&mut self) -> ParseResult<Ast> {
@@ -353,7 +401,9 @@ impl<'a> Parser<'a> {
         let mut chain = None;
         loop {
             match self.token.kind {
-                Kind::Sign("->" | "->>") if chain.is_none() && matches!(operand, Ast::Column(_)) => {
+                Kind::Sign("->" | "->>")
+                    if chain.is_none() && matches!(operand, Ast::Column(_)) =>
+                {
                     self.advance();
                     if !self.is_literal() {
                         return self.fail();
@@ -361,7 +411,8 @@ impl<'a> Parser<'a> {
                     self.operand()?;
                     chain = Some("*sqlparser.BinaryExpr");
                 }
-                Kind::Sign("|" | "&" | "<<" | ">>" | "+" | "-" | "*" | "/" | "%" | "^") | Kind::Word("div" | "mod") => {
+                Kind::Sign("|" | "&" | "<<" | ">>" | "+" | "-" | "*" | "/" | "%" | "^")
+                | Kind::Word("div" | "mod") => {
                     self.advance();
                     self.operand()?;
                     chain = Some("*sqlparser.BinaryExpr");
@@ -381,7 +432,15 @@ impl<'a> Parser<'a> {
 
     fn is_literal(&self) -> bool {
         let kind = self.token.kind;
-        matches!(kind, Kind::Text | Kind::Integer | Kind::Float | Kind::Other | Kind::Argument | Kind::Word("null"))
+        matches!(
+            kind,
+            Kind::Text
+                | Kind::Integer
+                | Kind::Float
+                | Kind::Other
+                | Kind::Argument
+                | Kind::Word("null")
+        )
     }
 
     fn operand(&mut self) -> ParseResult<Ast> {
@@ -421,9 +480,13 @@ impl<'a> Parser<'a> {
         let inner = self.operand()?;
         self.leave();
         Ok(match (sign, inner) {
-            (Kind::Sign("+"), Ast::Value(form @ (Form::Integer | Form::Float), digits)) => Ast::Value(form, digits),
+            (Kind::Sign("+"), Ast::Value(form @ (Form::Integer | Form::Float), digits)) => {
+                Ast::Value(form, digits)
+            }
             (Kind::Sign("-"), Ast::Value(form @ (Form::Integer | Form::Float), digits)) => {
-                let negated = digits.strip_prefix('-').map_or_else(|| format!("-{digits}"), str::to_string);
+                let negated = digits
+                    .strip_prefix('-')
+                    .map_or_else(|| format!("-{digits}"), str::to_string);
                 Ast::Value(form, negated)
             }
             _ => self.other("*sqlparser.UnaryExpr", start),
@@ -490,7 +553,9 @@ impl<'a> Parser<'a> {
         let start = self.token.start;
         let kind = function_kind(word).unwrap_or_default();
         self.advance();
-        let is_time = word.starts_with("current_") || word.starts_with("utc_") || word.starts_with("localtime");
+        let is_time = word.starts_with("current_")
+            || word.starts_with("utc_")
+            || word.starts_with("localtime");
         if !is_time || self.is(Kind::Sign("(")) {
             self.open()?;
             self.skip_to_close()?;
@@ -587,10 +652,9 @@ fn pattern_operator(word: &str, negated: bool) -> &'static str {
 /// The kind of a call that a key word begins.
 fn function_kind(word: &str) -> Option<&'static str> {
     Some(match word {
-        "left" | "right" | "if" | "database" | "mod" | "replace" | "current_timestamp" | "current_date"
-        | "current_time" | "utc_timestamp" | "utc_time" | "utc_date" | "localtime" | "localtimestamp" => {
-            "*sqlparser.FuncExpr"
-        }
+        "left" | "right" | "if" | "database" | "mod" | "replace" | "current_timestamp"
+        | "current_date" | "current_time" | "utc_timestamp" | "utc_time" | "utc_date"
+        | "localtime" | "localtimestamp" => "*sqlparser.FuncExpr",
         "convert" | "cast" => "*sqlparser.ConvertExpr",
         "substr" | "substring" => "*sqlparser.SubstrExpr",
         "match" => "*sqlparser.MatchExpr",

@@ -11,7 +11,9 @@
 use std::collections::BTreeSet;
 
 use mainstay_api::record::{ListSpace, VisibilityRecord};
-use mainstay_api::temporal::enums::v1::{IndexedValueType as Kind, WorkflowExecutionStatus as Status};
+use mainstay_api::temporal::enums::v1::{
+    IndexedValueType as Kind, WorkflowExecutionStatus as Status,
+};
 
 use crate::attributes::{Attribute, Place};
 use crate::letters::words;
@@ -58,14 +60,22 @@ pub fn postings(row: &VisibilityRecord) -> BTreeSet<Vec<u8>> {
     if !row.root_workflow_id.is_empty() && row.root_workflow_id != row.workflow_id {
         found.insert(of_root(&row.root_workflow_id));
     }
-    let fields = row.search_attributes.iter().flat_map(|all| &all.indexed_fields);
+    let fields = row
+        .search_attributes
+        .iter()
+        .flat_map(|all| &all.indexed_fields);
     for (name, payload) in fields {
-        let kind = payload.metadata.get(mainstay_api::INDEXED_TYPE).or_else(|| payload.metadata.get("type"));
+        let kind = payload
+            .metadata
+            .get(mainstay_api::INDEXED_TYPE)
+            .or_else(|| payload.metadata.get("type"));
         let kind = kind.and_then(|kind| std::str::from_utf8(kind).ok());
         match kind.and_then(kind_of) {
             Some(kind) => of_attribute(row, name, kind, &mut found),
             // The payload does not name its type, so it is indexed as every type as which it can be read.
-            None => KINDS.iter().for_each(|(_, kind)| of_attribute(row, name, *kind, &mut found)),
+            None => KINDS
+                .iter()
+                .for_each(|(_, kind)| of_attribute(row, name, *kind, &mut found)),
         }
     }
     found
@@ -88,12 +98,23 @@ const KINDS: [(&str, Kind); 7] = [
 ];
 
 fn kind_of(name: &str) -> Option<Kind> {
-    KINDS.iter().find(|(known, _)| *known == name).map(|(_, kind)| *kind)
+    KINDS
+        .iter()
+        .find(|(known, _)| *known == name)
+        .map(|(_, kind)| *kind)
 }
 
 fn of_attribute(row: &VisibilityRecord, name: &str, kind: Kind, found: &mut BTreeSet<Vec<u8>>) {
     let place = Place::Attribute(name.to_string());
-    match read(row, &Attribute { alias: String::new(), place, kind, value_prefix: "" }) {
+    match read(
+        row,
+        &Attribute {
+            alias: String::new(),
+            place,
+            kind,
+            value_prefix: "",
+        },
+    ) {
         Cell::Null => {}
         Cell::Text(text) if kind == Kind::Text => {
             let all: BTreeSet<String> = words(&text).into_iter().collect();
@@ -127,7 +148,8 @@ fn open_text(posting: &mut Vec<u8>, text: &str) {
 }
 
 fn cut(text: &str) -> &str {
-    text.get(..text.floor_char_boundary(TEXT_MAX)).unwrap_or(text)
+    text.get(..text.floor_char_boundary(TEXT_MAX))
+        .unwrap_or(text)
 }
 
 /// Whether a posting keeps the whole of a text.
@@ -224,13 +246,21 @@ pub(crate) fn of_number(name: &str, value: f64) -> Vec<u8> {
 pub(crate) fn sortable(value: f64) -> u64 {
     // A negative zero equals zero.
     let bits = (value + 0.0).to_bits();
-    if bits >> 63 == 1 { !bits } else { bits ^ (1 << 63) }
+    if bits >> 63 == 1 {
+        !bits
+    } else {
+        bits ^ (1 << 63)
+    }
 }
 
 /// The number that was made sortable.
 pub(crate) fn read_number(bytes: &[u8]) -> Option<f64> {
     let bits = u64::from_be_bytes(bytes.try_into().ok()?);
-    Some(f64::from_bits(if bits >> 63 == 0 { !bits } else { bits ^ (1 << 63) }))
+    Some(f64::from_bits(if bits >> 63 == 0 {
+        !bits
+    } else {
+        bits ^ (1 << 63)
+    }))
 }
 
 /// All times of an attribute begin with this.
@@ -265,12 +295,24 @@ mod tests {
     #[test]
     fn numbers_times_and_texts_sort_as_such() {
         let numbers = [f64::MIN, -2.5, -1.0, 0.0, 1e-300, 3.0, f64::MAX];
-        assert!(numbers.windows(2).all(|pair| of_number("n", pair[0]) < of_number("n", pair[1])));
+        assert!(
+            numbers
+                .windows(2)
+                .all(|pair| of_number("n", pair[0]) < of_number("n", pair[1]))
+        );
         assert_eq!(of_number("n", -0.0), of_number("n", 0.0));
         let times = [i64::MIN, -1, 0, 1, i64::MAX];
-        assert!(times.windows(2).all(|pair| of_time("t", pair[0]) < of_time("t", pair[1])));
+        assert!(
+            times
+                .windows(2)
+                .all(|pair| of_time("t", pair[0]) < of_time("t", pair[1]))
+        );
         let texts = ["", "\0", "\0\u{1}", "a", "a\0", "ab", "b"];
-        assert!(texts.windows(2).all(|pair| of_keyword("k", pair[0]) < of_keyword("k", pair[1])));
+        assert!(
+            texts
+                .windows(2)
+                .all(|pair| of_keyword("k", pair[0]) < of_keyword("k", pair[1]))
+        );
         assert!(of_keyword("k", "ab").starts_with(&of_keyword_prefix("k", "a")));
         assert!(!of_keyword("k", "ba").starts_with(&of_keyword_prefix("k", "a")));
     }
@@ -279,6 +321,9 @@ mod tests {
     fn long_texts_are_cut_between_letters() {
         let long = "ä".repeat(TEXT_MAX);
         assert!(!is_whole(&long));
-        assert_eq!(of_keyword("k", &long), of_keyword("k", &"ä".repeat(TEXT_MAX / 2)));
+        assert_eq!(
+            of_keyword("k", &long),
+            of_keyword("k", &"ä".repeat(TEXT_MAX / 2))
+        );
     }
 }

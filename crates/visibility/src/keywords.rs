@@ -324,7 +324,12 @@ pub fn find(word: &str) -> Option<&'static str> {
     if lowered == "rlike" {
         return Some("regexp");
     }
-    let lookup = |words: &[&'static str]| words.binary_search(&lowered.as_str()).ok().map(|at| words[at]);
+    let lookup = |words: &[&'static str]| {
+        words
+            .binary_search(&lowered.as_str())
+            .ok()
+            .map(|at| words[at])
+    };
     lookup(RESERVED).or_else(|| lookup(NAMES))
 }
 

@@ -15,13 +15,19 @@ const IGNORED: u8 = 3;
 /// The words of a text, in lower case. Everything but letters and digits parts them.
 #[must_use]
 pub fn words(text: &str) -> Vec<String> {
-    let parts = text.split(|letter| class(letter) == GAP).filter(|word| !word.is_empty());
+    let parts = text
+        .split(|letter| class(letter) == GAP)
+        .filter(|word| !word.is_empty());
     parts.map(lower_case).collect()
 }
 
 fn class(letter: char) -> u8 {
     if letter.is_ascii() {
-        return if letter.is_ascii_digit() { 1 } else { u8::from(letter.is_ascii_alphabetic()) * CASED };
+        return if letter.is_ascii_digit() {
+            1
+        } else {
+            u8::from(letter.is_ascii_alphabetic()) * CASED
+        };
     }
     let behind = CLASSES.partition_point(|(from, _)| *from <= letter as u32);
     behind.checked_sub(1).map_or(GAP, |at| CLASSES[at].1)
@@ -64,7 +70,8 @@ fn ends_word(word: &str, at: usize) -> bool {
     let is_cased = |letter: Option<char>| letter.is_some_and(|letter| class(letter) == CASED);
     let counts = |letter: &char| class(*letter) != IGNORED;
     let behind = at + '\u{3a3}'.len_utf8();
-    is_cased(word[..at].chars().rev().find(counts)) && !is_cased(word[behind..].chars().find(counts))
+    is_cased(word[..at].chars().rev().find(counts))
+        && !is_cased(word[behind..].chars().find(counts))
 }
 
 /// Where another class begins.
@@ -311,8 +318,14 @@ mod tests {
 
     #[test]
     fn texts_are_words_in_lower_case() {
-        assert_eq!(words("Order-17: Größe ÄÖ, 東京!"), ["order", "17", "größe", "äö", "東京"]);
-        assert_eq!(words("ΟΔΥΣΣΕΥΣ Σ ΣΑΣ1 İ"), ["οδυσσευς", "σ", "σας1", "i\u{307}"]);
+        assert_eq!(
+            words("Order-17: Größe ÄÖ, 東京!"),
+            ["order", "17", "größe", "äö", "東京"]
+        );
+        assert_eq!(
+            words("ΟΔΥΣΣΕΥΣ Σ ΣΑΣ1 İ"),
+            ["οδυσσευς", "σ", "σας1", "i\u{307}"]
+        );
         assert_eq!(words(" -- "), Vec::<String>::new());
     }
 
@@ -321,7 +334,11 @@ mod tests {
     fn the_table_never_changes() {
         let mut digest = 0xcbf2_9ce4_8422_2325_u64;
         for letter in (0..=0x10_ffff).filter_map(char::from_u32) {
-            for text in [format!("{letter}"), format!("aΣ{letter}"), format!("aΣ{letter}a")] {
+            for text in [
+                format!("{letter}"),
+                format!("aΣ{letter}"),
+                format!("aΣ{letter}a"),
+            ] {
                 for byte in words(&text).join(" ").bytes().chain([0]) {
                     digest = (digest ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
                 }

@@ -54,8 +54,8 @@ impl Token {
 }
 
 const SIGNS: [&str; 23] = [
-    "<=>", "->>", "<>", "<=", "<<", ">=", ">>", "!=", "->", "=", "<", ">", ",", ";", "(", ")", "+", "-", "*", "%", "^",
-    "~", "!",
+    "<=>", "->>", "<>", "<=", "<<", ">=", ">>", "!=", "->", "=", "<", ">", ",", ";", "(", ")", "+",
+    "-", "*", "%", "^", "~", "!",
 ];
 
 /// Reads tokens one after the other.
@@ -67,7 +67,11 @@ pub struct Lexer<'a> {
 
 impl<'a> Lexer<'a> {
     pub fn new(source: &'a str) -> Self {
-        Self { source: source.as_bytes(), at: 0, arguments: 0 }
+        Self {
+            source: source.as_bytes(),
+            at: 0,
+            arguments: 0,
+        }
     }
 
     fn peek(&self) -> Option<u8> {
@@ -101,7 +105,13 @@ impl<'a> Lexer<'a> {
             let start = self.at;
             if let Some((kind, text)) = self.scan() {
                 let near = !matches!(kind, Kind::End | Kind::Sign(_)) && !self.is_word_sign(start);
-                return Token { kind, text, start, end: self.at, near };
+                return Token {
+                    kind,
+                    text,
+                    start,
+                    end: self.at,
+                    near,
+                };
             }
         }
     }
@@ -113,15 +123,21 @@ impl<'a> Lexer<'a> {
 
     /// One token, or nothing for a comment.
     fn scan(&mut self) -> Option<(Kind, String)> {
-        let Some(first) = self.peek() else { return Some((Kind::End, String::new())) };
+        let Some(first) = self.peek() else {
+            return Some((Kind::End, String::new()));
+        };
         match first {
-            b'x' | b'X' if self.peek_second() == Some(b'\'') => Some(self.quoted_digits(|b| b.is_ascii_hexdigit(), 2)),
+            b'x' | b'X' if self.peek_second() == Some(b'\'') => {
+                Some(self.quoted_digits(|b| b.is_ascii_hexdigit(), 2))
+            }
             b'b' | b'B' if self.peek_second() == Some(b'\'') => {
                 Some(self.quoted_digits(|b| matches!(b, b'0' | b'1'), 1))
             }
             _ if is_letter(first) => Some(self.word()),
             b'0'..=b'9' => Some(self.number()),
-            b'.' if self.peek_second().is_some_and(|byte| byte.is_ascii_digit()) => Some(self.number()),
+            b'.' if self.peek_second().is_some_and(|byte| byte.is_ascii_digit()) => {
+                Some(self.number())
+            }
             b':' => Some(self.named_argument()),
             b'?' => {
                 self.at += 1;
@@ -156,7 +172,11 @@ impl<'a> Lexer<'a> {
             b'/' => Some("/"),
             _ => None,
         };
-        let found = single.or_else(|| SIGNS.into_iter().find(|sign| rest.starts_with(sign.as_bytes())));
+        let found = single.or_else(|| {
+            SIGNS
+                .into_iter()
+                .find(|sign| rest.starts_with(sign.as_bytes()))
+        });
         match found {
             Some(sign) => {
                 self.at += sign.len();
@@ -201,7 +221,11 @@ impl<'a> Lexer<'a> {
             }
         }
         // A letter cannot follow a number.
-        let kind = if self.peek().is_some_and(is_letter) { Kind::Bad } else { kind };
+        let kind = if self.peek().is_some_and(is_letter) {
+            Kind::Bad
+        } else {
+            kind
+        };
         (kind, self.slice(start, self.at))
     }
 
@@ -212,7 +236,11 @@ impl<'a> Lexer<'a> {
             return (Kind::Bad, text);
         }
         self.at += 1;
-        let kind = if text.len().is_multiple_of(multiple) { Kind::Other } else { Kind::Bad };
+        let kind = if text.len().is_multiple_of(multiple) {
+            Kind::Other
+        } else {
+            Kind::Bad
+        };
         (kind, text)
     }
 
@@ -227,7 +255,14 @@ impl<'a> Lexer<'a> {
             return (Kind::Bad, self.slice(start, self.at));
         }
         self.take(|byte| is_letter(byte) || byte.is_ascii_digit() || byte == b'.');
-        (if list { Kind::ListArgument } else { Kind::Argument }, self.slice(start, self.at))
+        (
+            if list {
+                Kind::ListArgument
+            } else {
+                Kind::Argument
+            },
+            self.slice(start, self.at),
+        )
     }
 
     /// A quoted string; a doubled quote is a quote, and a backslash escapes.
@@ -235,7 +270,9 @@ impl<'a> Lexer<'a> {
         let mut text = Vec::new();
         self.at += 1;
         let kind = loop {
-            let Some(byte) = self.peek() else { break Kind::Bad };
+            let Some(byte) = self.peek() else {
+                break Kind::Bad;
+            };
             self.at += 1;
             match (byte, self.peek()) {
                 (b'\\', None) => break Kind::Bad,
@@ -258,7 +295,9 @@ impl<'a> Lexer<'a> {
         let mut text = Vec::new();
         self.at += 1;
         let kind = loop {
-            let Some(byte) = self.peek() else { break Kind::Bad };
+            let Some(byte) = self.peek() else {
+                break Kind::Bad;
+            };
             self.at += 1;
             match (byte, self.peek()) {
                 (b'`', Some(b'`')) => {
@@ -283,7 +322,10 @@ impl<'a> Lexer<'a> {
 
     fn block_comment(&mut self) -> Option<(Kind, String)> {
         let start = self.at;
-        match self.source[start + 2..].windows(2).position(|pair| pair == b"*/") {
+        match self.source[start + 2..]
+            .windows(2)
+            .position(|pair| pair == b"*/")
+        {
             Some(length) => {
                 self.at = start + 2 + length + 2;
                 None

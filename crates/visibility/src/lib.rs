@@ -60,7 +60,10 @@ impl Query {
     ///
     /// # Errors
     /// Temporal's text for INVALID_ARGUMENT.
-    pub fn parse<T: Copy + Into<i32>>(filter: &str, custom: &BTreeMap<String, T>) -> Result<Self, String> {
+    pub fn parse<T: Copy + Into<i32>>(
+        filter: &str,
+        custom: &BTreeMap<String, T>,
+    ) -> Result<Self, String> {
         Self::read(filter, Converter::new(&kinds(custom)), false).map_err(in_words)
     }
 
@@ -68,16 +71,26 @@ impl Query {
     ///
     /// # Errors
     /// Temporal's text for INVALID_ARGUMENT.
-    pub fn parse_list<T: Copy + Into<i32>>(filter: &str, custom: &BTreeMap<String, T>) -> Result<Self, String> {
-        Self::read(filter, Converter::new(&kinds(custom)), true).and_then(Self::ungrouped).map_err(in_words)
+    pub fn parse_list<T: Copy + Into<i32>>(
+        filter: &str,
+        custom: &BTreeMap<String, T>,
+    ) -> Result<Self, String> {
+        Self::read(filter, Converter::new(&kinds(custom)), true)
+            .and_then(Self::ungrouped)
+            .map_err(in_words)
     }
 
     /// Reads a filter that only chooses rows.
     ///
     /// # Errors
     /// Temporal's text for INVALID_ARGUMENT.
-    pub fn parse_filter<T: Copy + Into<i32>>(filter: &str, custom: &BTreeMap<String, T>) -> Result<Self, String> {
-        Self::read(filter, Converter::new(&kinds(custom)), false).and_then(Self::ungrouped).map_err(in_words)
+    pub fn parse_filter<T: Copy + Into<i32>>(
+        filter: &str,
+        custom: &BTreeMap<String, T>,
+    ) -> Result<Self, String> {
+        Self::read(filter, Converter::new(&kinds(custom)), false)
+            .and_then(Self::ungrouped)
+            .map_err(in_words)
     }
 
     /// Reads the filter of a batch job that has begun. An older server may have accepted it, when values of any type were taken: it
@@ -85,20 +98,31 @@ impl Query {
     ///
     /// # Errors
     /// Temporal's text for INVALID_ARGUMENT.
-    pub fn parse_begun<T: Copy + Into<i32>>(filter: &str, custom: &BTreeMap<String, T>) -> Result<Self, String> {
-        Self::read(filter, Converter::lenient(&kinds(custom)), false).and_then(Self::ungrouped).map_err(in_words)
+    pub fn parse_begun<T: Copy + Into<i32>>(
+        filter: &str,
+        custom: &BTreeMap<String, T>,
+    ) -> Result<Self, String> {
+        Self::read(filter, Converter::lenient(&kinds(custom)), false)
+            .and_then(Self::ungrouped)
+            .map_err(in_words)
     }
 
     /// Reads a filter for schedules, which may name custom attributes, `ScheduleId` and what the server sets on schedules.
     ///
     /// # Errors
     /// Temporal's text for INVALID_ARGUMENT.
-    pub fn parse_schedules<T: Copy + Into<i32>>(filter: &str, custom: &BTreeMap<String, T>) -> Result<Self, String> {
+    pub fn parse_schedules<T: Copy + Into<i32>>(
+        filter: &str,
+        custom: &BTreeMap<String, T>,
+    ) -> Result<Self, String> {
         let malformed = |error| in_words(Refusal::Query(format!("malformed SQL query: {error}")));
         if let Some(filter) = grammar::parse(filter).map_err(malformed)?.filter {
             schedules::check(&filter, &kinds(custom))?;
         }
-        Ok(Self { hides_system: false, ..Self::parse_filter(filter, custom)? })
+        Ok(Self {
+            hides_system: false,
+            ..Self::parse_filter(filter, custom)?
+        })
     }
 
     /// Reads a filter for standalone Nexus operations, which may group if it `counts`.
@@ -110,9 +134,17 @@ impl Query {
         custom: &BTreeMap<String, T>,
         counts: bool,
     ) -> Result<Self, String> {
-        let query =
-            Self::read(filter, Converter::of_standalone(&kinds(custom), attributes::resolve_for_operations), false);
-        if counts { query } else { query.and_then(Self::ungrouped) }.map_err(in_words)
+        let query = Self::read(
+            filter,
+            Converter::of_standalone(&kinds(custom), attributes::resolve_for_operations),
+            false,
+        );
+        if counts {
+            query
+        } else {
+            query.and_then(Self::ungrouped)
+        }
+        .map_err(in_words)
     }
 
     /// Reads a filter for standalone activities, which may group by status if it `counts`.
@@ -124,12 +156,15 @@ impl Query {
         custom: &BTreeMap<String, T>,
         counts: bool,
     ) -> Result<Self, String> {
-        let query =
-            Self::read(filter, Converter::of_standalone(&kinds(custom), attributes::resolve_for_activities), false);
+        let query = Self::read(
+            filter,
+            Converter::of_standalone(&kinds(custom), attributes::resolve_for_activities),
+            false,
+        );
         let query = query.and_then(|query| match query.group_by() {
-            Some(name) if counts && name != "ExecutionStatus" => {
-                Err(refuse_group(&format!("is not supported for search attribute {name}")))
-            }
+            Some(name) if counts && name != "ExecutionStatus" => Err(refuse_group(&format!(
+                "is not supported for search attribute {name}"
+            ))),
             _ if counts => Ok(query),
             _ => query.ungrouped(),
         });
@@ -163,21 +198,43 @@ impl Query {
         if statement.has_limit {
             return Err(refuse_clause("LIMIT"));
         }
-        let condition = statement.filter.map(|filter| converter.condition(&filter)).transpose()?;
+        let condition = statement
+            .filter
+            .map(|filter| converter.condition(&filter))
+            .transpose()?;
         if statement.group_by.len() > 1 {
             return Err(refuse_group("supports only a single field"));
         }
-        let group_by = statement.group_by.first().map(|group| converter.attribute(group)).transpose()?;
+        let group_by = statement
+            .group_by
+            .first()
+            .map(|group| converter.attribute(group))
+            .transpose()?;
         let hides_system = !converter.names_division;
-        if let Some(group) = group_by.as_ref().filter(|group| group.kind != IndexedValueType::Keyword) {
-            return Err(refuse_group(&format!("is not supported for search attribute {}", group.alias)));
+        if let Some(group) = group_by
+            .as_ref()
+            .filter(|group| group.kind != IndexedValueType::Keyword)
+        {
+            return Err(refuse_group(&format!(
+                "is not supported for search attribute {}",
+                group.alias
+            )));
         }
         let order = converter.order(&statement.order_by)?;
-        Ok(Self { condition, group_by, order, hides_system })
+        Ok(Self {
+            condition,
+            group_by,
+            order,
+            hides_system,
+        })
     }
 
     fn ungrouped(self) -> Result<Self, Refusal> {
-        if self.group_by.is_some() { Err(refuse_clause("GROUP BY")) } else { Ok(self) }
+        if self.group_by.is_some() {
+            Err(refuse_clause("GROUP BY"))
+        } else {
+            Ok(self)
+        }
     }
 
     /// Whether the filter lets a row through. Rows of the system are hidden unless the filter names their division.
@@ -185,7 +242,9 @@ impl Query {
         if self.hides_system && has_division(row) {
             return false;
         }
-        self.condition.as_ref().is_none_or(|condition| condition.test(row) == Some(true))
+        self.condition
+            .as_ref()
+            .is_none_or(|condition| condition.test(row) == Some(true))
     }
 
     /// The order that the filter asks for by ORDER BY; none for the usual one.
@@ -195,7 +254,9 @@ impl Query {
 
     /// How an index is scanned that has this order, if there is one. Whether the plan scans it or sorts rows is another question.
     pub fn ordered_scan(&self) -> Option<OrderedScan> {
-        self.order.as_ref().and_then(|order| OrderedScan::of(order, self.condition.as_ref()))
+        self.order
+            .as_ref()
+            .and_then(|order| OrderedScan::of(order, self.condition.as_ref()))
     }
 
     /// The attribute to group a count by.
@@ -205,21 +266,38 @@ impl Query {
 
     /// The group of rows with a status, as [`Query::group_value`].
     pub fn status_group(status: i32) -> Payload {
-        keyword(&literal::status_name(WorkflowExecutionStatus::try_from(status).unwrap_or_default()))
+        keyword(&literal::status_name(
+            WorkflowExecutionStatus::try_from(status).unwrap_or_default(),
+        ))
     }
 
     /// The first sort key of a row's group in the answer: statuses come in the order of their numbers. Groups of equal rank are sorted by value.
     pub fn group_rank(&self, row: &VisibilityRecord) -> i32 {
-        if self.group_by.as_ref().is_some_and(|group| group.is_status()) { row.status } else { 0 }
+        if self
+            .group_by
+            .as_ref()
+            .is_some_and(|group| group.is_status())
+        {
+            row.status
+        } else {
+            0
+        }
     }
 
     /// The same for a group of which only the value is known.
     pub fn rank_of_group(&self, value: &Payload) -> i32 {
-        if !self.group_by.as_ref().is_some_and(|group| group.is_status()) {
+        if !self
+            .group_by
+            .as_ref()
+            .is_some_and(|group| group.is_status())
+        {
             return 0;
         }
-        let all = (0..i32::MAX).take_while(|status| WorkflowExecutionStatus::try_from(*status).is_ok());
-        all.into_iter().find(|status| Self::status_group(*status).data == value.data).unwrap_or(i32::MAX)
+        let all =
+            (0..i32::MAX).take_while(|status| WorkflowExecutionStatus::try_from(*status).is_ok());
+        all.into_iter()
+            .find(|status| Self::status_group(*status).data == value.data)
+            .unwrap_or(i32::MAX)
     }
 
     /// The group of a row, as a search attribute's payload; an empty keyword where the row has no value.
@@ -251,13 +329,23 @@ impl Query {
 
     /// What to add up if the filter asks for types and statuses only. Such a count needs no row: the shards keep counters for it.
     pub fn tally(&self) -> Option<Tally> {
-        if !self.hides_system || self.group_by.as_ref().is_some_and(|group| !group.is_status()) {
+        if !self.hides_system
+            || self
+                .group_by
+                .as_ref()
+                .is_some_and(|group| !group.is_status())
+        {
             return None;
         }
-        let Some(condition) = &self.condition else { return Some(Tally::default()) };
+        let Some(condition) = &self.condition else {
+            return Some(Tally::default());
+        };
         let (types, statuses) = fixed_columns::only_type_and_status(condition)?;
         let types: BTreeSet<String> = types.into_iter().map(str::to_string).collect();
-        types.iter().all(|name| index::is_whole(name)).then_some(Tally { types, statuses })
+        types
+            .iter()
+            .all(|name| index::is_whole(name))
+            .then_some(Tally { types, statuses })
     }
 
     /// Whether rows must be open or closed, if the filter says so.
@@ -278,7 +366,9 @@ pub struct Tally {
 impl Tally {
     /// Whether rows of a status count.
     pub fn counts(&self, status: i32) -> bool {
-        self.statuses.as_ref().is_none_or(|statuses| statuses.contains(&status))
+        self.statuses
+            .as_ref()
+            .is_none_or(|statuses| statuses.contains(&status))
     }
 
     /// The postings whose rows are those of the types asked for, with the status of each.
@@ -294,21 +384,35 @@ impl Tally {
 
 /// The order of rows in answers: open runs first, then the latest close, the latest start, and the run id.
 pub fn row_order(a: &VisibilityRecord, b: &VisibilityRecord) -> Ordering {
-    let close = |row: &VisibilityRecord| if row::is_closed(row) { row.close_ns } else { i64::MAX };
+    let close = |row: &VisibilityRecord| {
+        if row::is_closed(row) {
+            row.close_ns
+        } else {
+            i64::MAX
+        }
+    };
     let by_time = close(b).cmp(&close(a)).then(b.start_ns.cmp(&a.start_ns));
     by_time.then_with(|| a.run_id.cmp(&b.run_id))
 }
 
 fn has_division(row: &VisibilityRecord) -> bool {
-    let fields = row.search_attributes.as_ref().map(|all| &all.indexed_fields);
-    fields.and_then(|fields| fields.get(attributes::DIVISION)).is_some_and(|value| value.data.as_ref() != b"null")
+    let fields = row
+        .search_attributes
+        .as_ref()
+        .map(|all| &all.indexed_fields);
+    fields
+        .and_then(|fields| fields.get(attributes::DIVISION))
+        .is_some_and(|value| value.data.as_ref() != b"null")
 }
 
 fn keyword(text: &str) -> Payload {
     let metadata = [("encoding", "json/plain"), ("type", "Keyword")];
     let data = serde_json::Value::String(text.to_string()).to_string();
     Payload {
-        metadata: metadata.into_iter().map(|(key, value)| (key.to_string(), value.into())).collect(),
+        metadata: metadata
+            .into_iter()
+            .map(|(key, value)| (key.to_string(), value.into()))
+            .collect(),
         data: data.into(),
         ..Payload::default()
     }
@@ -316,7 +420,10 @@ fn keyword(text: &str) -> Payload {
 
 fn kinds<T: Copy + Into<i32>>(custom: &BTreeMap<String, T>) -> BTreeMap<String, IndexedValueType> {
     let kind = |value: T| IndexedValueType::try_from(value.into()).unwrap_or_default();
-    custom.iter().map(|(name, value)| (name.clone(), kind(*value))).collect()
+    custom
+        .iter()
+        .map(|(name, value)| (name.clone(), kind(*value)))
+        .collect()
 }
 
 fn in_words(refusal: Refusal) -> String {

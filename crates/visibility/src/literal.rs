@@ -30,7 +30,12 @@ impl Literal {
 /// A number without quotes; `None` for what is no number.
 pub fn number(text: &str) -> Option<Literal> {
     let int = text.parse().ok().map(Literal::Int);
-    int.or_else(|| text.parse().ok().filter(|value: &f64| value.is_finite()).map(Literal::Double))
+    int.or_else(|| {
+        text.parse()
+            .ok()
+            .filter(|value: &f64| value.is_finite())
+            .map(Literal::Double)
+    })
 }
 
 /// Nanoseconds to what visibility keeps of a time.
@@ -43,18 +48,34 @@ pub fn time(text: &str) -> Option<i64> {
     let bytes = text.as_bytes();
     let digits = |from: usize, to: usize| -> Option<i64> {
         let part = bytes.get(from..to)?;
-        part.iter().all(u8::is_ascii_digit).then(|| text.get(from..to)?.parse().ok())?
+        part.iter()
+            .all(u8::is_ascii_digit)
+            .then(|| text.get(from..to)?.parse().ok())?
     };
     let is = |at: usize, byte: u8| (bytes.get(at) == Some(&byte)).then_some(());
     for (at, byte) in [(4, b'-'), (7, b'-'), (10, b'T'), (13, b':'), (16, b':')] {
         is(at, byte)?;
     }
-    let day = Date::new(digits(0, 4)? as i16, digits(5, 7)? as i8, digits(8, 10)? as i8).ok()?;
-    let clock = Time::new(digits(11, 13)? as i8, digits(14, 16)? as i8, digits(17, 19)? as i8, 0).ok()?;
+    let day = Date::new(
+        digits(0, 4)? as i16,
+        digits(5, 7)? as i8,
+        digits(8, 10)? as i8,
+    )
+    .ok()?;
+    let clock = Time::new(
+        digits(11, 13)? as i8,
+        digits(14, 16)? as i8,
+        digits(17, 19)? as i8,
+        0,
+    )
+    .ok()?;
     let mut at = 19;
     let mut fraction = 0;
     if matches!(bytes.get(at), Some(b'.' | b',')) {
-        let length = bytes[at + 1..].iter().take_while(|byte| byte.is_ascii_digit()).count();
+        let length = bytes[at + 1..]
+            .iter()
+            .take_while(|byte| byte.is_ascii_digit())
+            .count();
         if length == 0 {
             return None;
         }
@@ -73,7 +94,9 @@ pub fn time(text: &str) -> Option<i64> {
         _ => return None,
     };
     let days = day.duration_since(date(1970, 1, 1)).as_secs();
-    let seconds = i64::from(clock.hour()) * 3_600 + i64::from(clock.minute()) * 60 + i64::from(clock.second());
+    let seconds = i64::from(clock.hour()) * 3_600
+        + i64::from(clock.minute()) * 60
+        + i64::from(clock.second());
     Some((days + seconds - offset) * 1_000_000 + fraction)
 }
 
@@ -102,7 +125,9 @@ fn units(text: &str) -> Option<i64> {
     while !rest.is_empty() {
         let length = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
         let (amount, tail) = rest.split_at(length);
-        let unit_length = tail.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(tail.len());
+        let unit_length = tail
+            .find(|c: char| c.is_ascii_digit() || c == '.')
+            .unwrap_or(tail.len());
         let (unit, tail) = tail.split_at(unit_length);
         let scale: i64 = match unit {
             "ns" => 1,
@@ -131,12 +156,21 @@ fn clock(text: &str) -> Result<i64, &'static str> {
     let mut next = |is_last: bool| -> Option<i64> {
         let part = parts.next()?.trim_start_matches(' ');
         let sign = usize::from(part.starts_with(['-', '+']));
-        let end = part[sign..].find(|c: char| !c.is_ascii_digit()).map_or(part.len(), |at| at + sign);
+        let end = part[sign..]
+            .find(|c: char| !c.is_ascii_digit())
+            .map_or(part.len(), |at| at + sign);
         // What follows the seconds is ignored.
-        if end < part.len() && !is_last { None } else { part[..end].parse().ok() }
+        if end < part.len() && !is_last {
+            None
+        } else {
+            part[..end].parse().ok()
+        }
     };
-    let (hours, minutes, seconds) =
-        (next(false).ok_or(INVALID)?, next(false).ok_or(INVALID)?, next(true).ok_or(INVALID)?);
+    let (hours, minutes, seconds) = (
+        next(false).ok_or(INVALID)?,
+        next(false).ok_or(INVALID)?,
+        next(true).ok_or(INVALID)?,
+    );
     if hours < 0 {
         return Err("invalid duration: hours must be positive number");
     }
@@ -146,20 +180,31 @@ fn clock(text: &str) -> Result<i64, &'static str> {
     if !(0..60).contains(&seconds) {
         return Err("invalid duration: seconds must be from 0 to 59");
     }
-    let total = hours.saturating_mul(3_600).saturating_add(minutes * 60 + seconds);
+    let total = hours
+        .saturating_mul(3_600)
+        .saturating_add(minutes * 60 + seconds);
     Ok(total.saturating_mul(1_000_000_000))
 }
 
 /// The short name of a status: `TimedOut`.
 pub fn status_name(status: Status) -> String {
     let long = status.as_str_name();
-    let words = long.strip_prefix("WORKFLOW_EXECUTION_STATUS_").unwrap_or(long).split('_');
-    words.map(|word| word[..1].to_string() + &word[1..].to_lowercase()).collect()
+    let words = long
+        .strip_prefix("WORKFLOW_EXECUTION_STATUS_")
+        .unwrap_or(long)
+        .split('_');
+    words
+        .map(|word| word[..1].to_string() + &word[1..].to_lowercase())
+        .collect()
 }
 
 /// A status by its short or its long name.
 pub fn status(text: &str) -> Option<Status> {
-    let short = || (0..=16).filter_map(|n| Status::try_from(n).ok()).find(|status| status_name(*status) == text);
+    let short = || {
+        (0..=16)
+            .filter_map(|n| Status::try_from(n).ok())
+            .find(|status| status_name(*status) == text)
+    };
     Status::from_str_name(text).or_else(short)
 }
 
@@ -170,9 +215,18 @@ mod tests {
     #[test]
     fn times_are_rfc_3339_and_nothing_else() {
         assert_eq!(time("1970-01-01T00:00:00Z"), Some(0));
-        assert_eq!(time("2011-03-04T07:06:07.5+02:00"), Some(1_299_215_167_500_000));
-        assert_eq!(time("2013-03-04T05:06:07.123456789Z"), Some(1_362_373_567_123_456));
-        assert_eq!(time("1969-12-31T23:59:59.999999-00:30"), Some(1_800_000_000 - 1));
+        assert_eq!(
+            time("2011-03-04T07:06:07.5+02:00"),
+            Some(1_299_215_167_500_000)
+        );
+        assert_eq!(
+            time("2013-03-04T05:06:07.123456789Z"),
+            Some(1_362_373_567_123_456)
+        );
+        assert_eq!(
+            time("1969-12-31T23:59:59.999999-00:30"),
+            Some(1_800_000_000 - 1)
+        );
         assert_eq!(time("9999-12-31T23:59:59Z"), Some(253_402_300_799_000_000));
         for wrong in [
             "2012-06-01",
@@ -214,14 +268,20 @@ mod tests {
         for wrong in ["1:00", "PT1H", "x", "", "-", "1h é", "é"] {
             assert_eq!(duration(wrong), Err("invalid duration"), "{wrong}");
         }
-        assert_eq!(duration("00:99:00"), Err("invalid duration: minutes must be from 0 to 59"));
+        assert_eq!(
+            duration("00:99:00"),
+            Err("invalid duration: minutes must be from 0 to 59")
+        );
     }
 
     #[test]
     fn statuses_have_two_names() {
         assert_eq!(status("TimedOut"), Some(Status::TimedOut));
         assert_eq!(status("ContinuedAsNew"), Some(Status::ContinuedAsNew));
-        assert_eq!(status("WORKFLOW_EXECUTION_STATUS_RUNNING"), Some(Status::Running));
+        assert_eq!(
+            status("WORKFLOW_EXECUTION_STATUS_RUNNING"),
+            Some(Status::Running)
+        );
         assert_eq!(status("running"), None);
         assert_eq!(status_name(Status::Unspecified), "Unspecified");
     }

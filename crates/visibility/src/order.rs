@@ -12,7 +12,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use mainstay_api::record::VisibilityRecord;
-use mainstay_api::temporal::enums::v1::{IndexedValueType as Kind, WorkflowExecutionStatus as Status};
+use mainstay_api::temporal::enums::v1::{
+    IndexedValueType as Kind, WorkflowExecutionStatus as Status,
+};
 use mainstay_base::limits::LIST_PAGE_SIZE_MAX;
 use prost::Message;
 
@@ -39,7 +41,11 @@ pub fn as_of(row: &VisibilityRecord, time_ns: i64) -> Cow<'_, VisibilityRecord> 
     if row.close_ns <= time_ns {
         return Cow::Borrowed(row);
     }
-    Cow::Owned(VisibilityRecord { close_ns: 0, status: Status::Running as i32, ..row.clone() })
+    Cow::Owned(VisibilityRecord {
+        close_ns: 0,
+        status: Status::Running as i32,
+        ..row.clone()
+    })
 }
 
 impl Order {
@@ -54,13 +60,17 @@ impl Order {
 
     /// The attribute that decides first, and whether it descends; and whether others follow.
     pub(crate) fn first(&self) -> Option<(&Attribute, bool, bool)> {
-        self.by.first().map(|(attribute, descends)| (attribute, *descends, self.by.len() > 1))
+        self.by
+            .first()
+            .map(|(attribute, descends)| (attribute, *descends, self.by.len() > 1))
     }
 
     /// What the filter calls the attribute that decides first.
     #[must_use]
     pub fn first_name(&self) -> &str {
-        self.by.first().map_or("", |(attribute, _)| attribute.alias.as_str())
+        self.by
+            .first()
+            .map_or("", |(attribute, _)| attribute.alias.as_str())
     }
 
     /// The place of a row as of a time: it comes before rows with greater keys. No two runs have the same.
@@ -72,7 +82,14 @@ impl Order {
             append(&mut key, cell(&row, attribute), *descends);
         }
         key.push(u8::from(is_closed(&row)));
-        key.extend((!sortable(if is_closed(&row) { row.close_ns } else { row.start_ns })).to_be_bytes());
+        key.extend(
+            (!sortable(if is_closed(&row) {
+                row.close_ns
+            } else {
+                row.start_ns
+            }))
+            .to_be_bytes(),
+        );
         key.extend(row.run_id.as_bytes());
         key
     }
@@ -82,7 +99,12 @@ impl fmt::Display for Order {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (number, (attribute, descends)) in self.by.iter().enumerate() {
             let comma = if number == 0 { "" } else { ", " };
-            write!(f, "{comma}{} {}", attribute.alias, if *descends { "descending" } else { "ascending" })?;
+            write!(
+                f,
+                "{comma}{} {}",
+                attribute.alias,
+                if *descends { "descending" } else { "ascending" }
+            )?;
         }
         Ok(())
     }
@@ -92,7 +114,9 @@ impl fmt::Display for Order {
 pub(crate) fn cell<'a>(row: &'a VisibilityRecord, attribute: &Attribute) -> Cell<'a> {
     match read(row, attribute) {
         Cell::Int(status) if attribute.is_status() => {
-            let status = i32::try_from(status).ok().and_then(|status| Status::try_from(status).ok());
+            let status = i32::try_from(status)
+                .ok()
+                .and_then(|status| Status::try_from(status).ok());
             Cell::Text(status_name(status.unwrap_or_default()).into())
         }
         Cell::Null if attribute.is_close_time() => Cell::Time(END_OF_TIME),
@@ -146,18 +170,32 @@ impl<'a> Best<'a> {
     /// The first `size` rows, at least one, whose keys as of a time are greater than `behind`.
     #[must_use]
     pub fn new(order: &'a Order, as_of_ns: i64, behind: &'a [u8], size: usize) -> Self {
-        Self { order, as_of_ns, behind, size: size.max(1), rows: BTreeMap::new(), bytes: 0 }
+        Self {
+            order,
+            as_of_ns,
+            behind,
+            size: size.max(1),
+            rows: BTreeMap::new(),
+            bytes: 0,
+        }
     }
 
     /// Takes a row into account.
     pub fn add(&mut self, row: VisibilityRecord) {
         let key = self.order.key(&row, self.as_of_ns);
-        let is_beyond = self.is_full() && self.rows.last_key_value().is_some_and(|(last, _)| key > *last);
+        let is_beyond = self.is_full()
+            && self
+                .rows
+                .last_key_value()
+                .is_some_and(|(last, _)| key > *last);
         if key.as_slice() <= self.behind || is_beyond {
             return;
         }
         self.bytes += row.encoded_len();
-        self.bytes -= self.rows.insert(key, row).map_or(0, |replaced| replaced.encoded_len());
+        self.bytes -= self
+            .rows
+            .insert(key, row)
+            .map_or(0, |replaced| replaced.encoded_len());
         // A page that has dropped a row stays full, so it takes none from behind that row.
         while let Some(last) = self.rows.last_key_value().map(|(_, row)| row.encoded_len())
             && (self.rows.len() > self.size || self.bytes - last > LIST_PAGE_SIZE_MAX)

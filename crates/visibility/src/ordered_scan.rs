@@ -11,7 +11,9 @@ use std::cmp::Ordering;
 use std::fmt;
 
 use mainstay_api::record::VisibilityRecord;
-use mainstay_api::temporal::enums::v1::{IndexedValueType as Kind, WorkflowExecutionStatus as Status};
+use mainstay_api::temporal::enums::v1::{
+    IndexedValueType as Kind, WorkflowExecutionStatus as Status,
+};
 
 use crate::attributes::{Attribute, Column, Place};
 use crate::condition::{Condition, END_OF_TIME};
@@ -68,13 +70,19 @@ impl OrderedScan {
     pub(crate) fn of(order: &Order, condition: Option<&Condition>) -> Option<Self> {
         let (attribute, descends, more) = order.first()?;
         let (by, prefix, has_rest) = match (&attribute.place, attribute.kind) {
-            (Place::Column(Column::WorkflowType), _) => (By::Type, index::of_type_prefix(""), false),
+            (Place::Column(Column::WorkflowType), _) => {
+                (By::Type, index::of_type_prefix(""), false)
+            }
             (Place::Column(Column::Status), _) => (By::Status, Vec::new(), false),
             (Place::Column(Column::StartTime), _) => (By::Start, index::of_starts(), false),
             (Place::Column(Column::CloseTime), _) => (By::Close, Vec::new(), false),
             (Place::Column(Column::WorkflowId), _) => (By::WorkflowId, Vec::new(), false),
-            (Place::Column(Column::ParentWorkflowId), _) => (By::Posting, index::of_parents(), true),
-            (Place::Attribute(name), Kind::Keyword) => (By::Posting, index::of_keyword_prefix(name, ""), true),
+            (Place::Column(Column::ParentWorkflowId), _) => {
+                (By::Posting, index::of_parents(), true)
+            }
+            (Place::Attribute(name), Kind::Keyword) => {
+                (By::Posting, index::of_keyword_prefix(name, ""), true)
+            }
             (Place::Attribute(name), Kind::Int | Kind::Double | Kind::Bool) => {
                 (By::Posting, index::of_numbers(name), true)
             }
@@ -82,8 +90,18 @@ impl OrderedScan {
             _ => return None,
         };
         let bounds = (prefix.clone(), prefix.clone());
-        let mut scan = Self { by, descends, bounds, prefix, attribute: attribute.clone(), has_rest, is_alone: !more };
-        condition.into_iter().for_each(|condition| scan.bound(condition));
+        let mut scan = Self {
+            by,
+            descends,
+            bounds,
+            prefix,
+            attribute: attribute.clone(),
+            has_rest,
+            is_alone: !more,
+        };
+        condition
+            .into_iter()
+            .for_each(|condition| scan.bound(condition));
         Some(scan)
     }
 
@@ -93,7 +111,10 @@ impl OrderedScan {
             return parts.iter().for_each(|part| self.bound(part));
         }
         let of = match condition {
-            Condition::IsNull { attribute, negated: false } if attribute.place == self.attribute.place => {
+            Condition::IsNull {
+                attribute,
+                negated: false,
+            } if attribute.place == self.attribute.place => {
                 // Only rows without a value match. No posting begins with this byte, so no group is between the bounds.
                 self.bounds.0 = vec![u8::MAX];
                 return;
@@ -102,7 +123,10 @@ impl OrderedScan {
             | Condition::In { attribute, .. }
             | Condition::Between { attribute, .. }
             | Condition::StartsWith { attribute, .. }
-            | Condition::IsNull { attribute, negated: true } => attribute,
+            | Condition::IsNull {
+                attribute,
+                negated: true,
+            } => attribute,
             _ => return,
         };
         if of.place != self.attribute.place {
@@ -114,7 +138,11 @@ impl OrderedScan {
             *first = std::mem::take(first).max(from);
             // The upper bound is a prefix, so of two that begin alike the longer one is narrower.
             if !last.starts_with(&to) {
-                *last = if to.starts_with(last) { to } else { std::mem::take(last).min(to) };
+                *last = if to.starts_with(last) {
+                    to
+                } else {
+                    std::mem::take(last).min(to)
+                };
             }
         }
     }
@@ -157,7 +185,9 @@ impl OrderedScan {
                     Cell::Null | Cell::List(_) => return None,
                 };
                 match (&self.attribute.place, literal) {
-                    (Place::Attribute(name), Literal::Double(value)) => index::of_number(name, value),
+                    (Place::Attribute(name), Literal::Double(value)) => {
+                        index::of_number(name, value)
+                    }
                     (_, literal) => match equal(&self.attribute, &literal, None)?.pop()? {
                         Point::Posting(posting) => posting,
                         _ => return None,
@@ -170,7 +200,9 @@ impl OrderedScan {
     /// Whether a group can be one of this scan. One that a client's page token names need not be.
     #[must_use]
     pub fn knows(&self, group: &Group) -> bool {
-        let Some(group) = group else { return self.has_rest };
+        let Some(group) = group else {
+            return self.has_rest;
+        };
         match self.by {
             By::Close => group.len() == 8,
             By::Start => group.len() == self.prefix.len() + 8 && group.starts_with(&self.prefix),
@@ -183,11 +215,15 @@ impl OrderedScan {
     /// Whether the rows of a group are in the order asked for.
     #[must_use]
     pub fn is_exact(&self, group: &Group) -> bool {
-        let Some(group) = group else { return self.is_alone };
+        let Some(group) = group else {
+            return self.is_alone;
+        };
         let value = group.get(self.prefix.len()..).unwrap_or_default();
         let is_whole = match (self.by, self.attribute.kind) {
             (By::Type, _) | (By::Posting, Kind::Keyword) => value.len() + LETTER_MAX < TEXT_MAX,
-            (By::Posting, Kind::Int) => index::read_number(value).is_some_and(|value| value.abs() < EXACT_FLOATS),
+            (By::Posting, Kind::Int) => {
+                index::read_number(value).is_some_and(|value| value.abs() < EXACT_FLOATS)
+            }
             _ => true,
         };
         self.is_alone && is_whole
@@ -213,26 +249,48 @@ impl OrderedScan {
     /// of other groups; the caller tells them apart by [`OrderedScan::group`].
     #[must_use]
     pub fn access(&self, group: &Group, is_closed: bool, as_of_ns: i64) -> (Access, Span) {
-        let Some(group) = group else { return (Access::Scan, Span::ALL) };
-        let postings = |postings: Vec<Vec<u8>>| Access::Points(postings.into_iter().map(Point::Posting).collect());
-        let late = Span { from_ns: as_of_ns.saturating_add(1), to_ns: i64::MAX };
-        let settled = Span { from_ns: i64::MIN, to_ns: as_of_ns };
+        let Some(group) = group else {
+            return (Access::Scan, Span::ALL);
+        };
+        let postings = |postings: Vec<Vec<u8>>| {
+            Access::Points(postings.into_iter().map(Point::Posting).collect())
+        };
+        let late = Span {
+            from_ns: as_of_ns.saturating_add(1),
+            to_ns: i64::MAX,
+        };
+        let settled = Span {
+            from_ns: i64::MIN,
+            to_ns: as_of_ns,
+        };
         match self.by {
             By::Start if !is_closed => (Access::Scan, start_of(group).map_or(Span::ALL, micro)),
             By::Posting | By::Start => (postings(vec![group.clone()]), Span::ALL),
             By::Type => {
                 let of_status = |status: i32| [group.as_slice(), &[status as u8]].concat();
-                (postings(every_status().into_iter().map(of_status).collect()), Span::ALL)
+                (
+                    postings(every_status().into_iter().map(of_status).collect()),
+                    Span::ALL,
+                )
             }
-            By::WorkflowId => {
-                (Access::Points(vec![Point::Workflow(String::from_utf8_lossy(group).into_owned())]), Span::ALL)
-            }
+            By::WorkflowId => (
+                Access::Points(vec![Point::Workflow(
+                    String::from_utf8_lossy(group).into_owned(),
+                )]),
+                Span::ALL,
+            ),
             By::Close if !is_closed => (Access::Scan, Span::ALL),
             By::Close => match close_of(group) {
                 Some(END_OF_TIME) | None => (Access::Scan, late),
                 Some(micros) => {
                     let Span { from_ns, to_ns } = micro(micros);
-                    (Access::Scan, Span { from_ns, to_ns: to_ns.min(as_of_ns) })
+                    (
+                        Access::Scan,
+                        Span {
+                            from_ns,
+                            to_ns: to_ns.min(as_of_ns),
+                        },
+                    )
                 }
             },
             By::Status => match status_of(group) {
@@ -252,8 +310,16 @@ impl OrderedScan {
     pub fn statuses(&self, is_closed: bool) -> Vec<Vec<u8>> {
         let open = [Status::Running as i32, Status::Paused as i32];
         let can_have = |status: &i32| *status == open[0] || open.contains(status) != is_closed;
-        let name = |status| Status::try_from(status).ok().map(|status| status_name(status).as_bytes().to_vec());
-        let mut names: Vec<Vec<u8>> = every_status().into_iter().filter(can_have).filter_map(name).collect();
+        let name = |status| {
+            Status::try_from(status)
+                .ok()
+                .map(|status| status_name(status).as_bytes().to_vec())
+        };
+        let mut names: Vec<Vec<u8>> = every_status()
+            .into_iter()
+            .filter(can_have)
+            .filter_map(name)
+            .collect();
         names.sort();
         if self.descends {
             names.reverse();
@@ -264,20 +330,34 @@ impl OrderedScan {
 
 impl fmt::Display for OrderedScan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let direction = if self.descends { "descending" } else { "ascending" };
-        write!(f, "index in order of {}, {direction},", self.attribute.alias)
+        let direction = if self.descends {
+            "descending"
+        } else {
+            "ascending"
+        };
+        write!(
+            f,
+            "index in order of {}, {direction},",
+            self.attribute.alias
+        )
     }
 }
 
 fn status_of(group: &[u8]) -> Option<Status> {
     let known = |status: &i32| Status::try_from(*status).ok();
-    every_status().iter().filter_map(known).find(|status| status_name(*status).as_bytes() == group)
+    every_status()
+        .iter()
+        .filter_map(known)
+        .find(|status| status_name(*status).as_bytes() == group)
 }
 
 /// A time's microsecond, in nanoseconds.
 fn micro(micros: i64) -> Span {
     let from_ns = micros.saturating_mul(1_000);
-    Span { from_ns, to_ns: from_ns.saturating_add(999) }
+    Span {
+        from_ns,
+        to_ns: from_ns.saturating_add(999),
+    }
 }
 
 /// The group of a close time in microseconds.

@@ -11,7 +11,9 @@
 
 use std::fmt;
 
-use mainstay_api::temporal::enums::v1::{IndexedValueType as Kind, WorkflowExecutionStatus as Status};
+use mainstay_api::temporal::enums::v1::{
+    IndexedValueType as Kind, WorkflowExecutionStatus as Status,
+};
 
 use crate::attributes::{Attribute, Column, Place};
 use crate::condition::{Comparison, Condition};
@@ -85,7 +87,10 @@ pub struct Span {
 
 impl Span {
     /// All of time.
-    pub const ALL: Self = Self { from_ns: i64::MIN, to_ns: i64::MAX };
+    pub const ALL: Self = Self {
+        from_ns: i64::MIN,
+        to_ns: i64::MAX,
+    };
 
     fn cut(&mut self, from_ns: i64, to_ns: i64) {
         self.from_ns = self.from_ns.max(from_ns);
@@ -125,7 +130,15 @@ impl Plan {
     #[must_use]
     pub fn scan(openness: Option<Openness>) -> Self {
         let what = String::new();
-        Self { access: Access::Scan, open: Span::ALL, closed: Span::ALL, openness, walk: None, what, brings: None }
+        Self {
+            access: Access::Scan,
+            open: Span::ALL,
+            closed: Span::ALL,
+            openness,
+            walk: None,
+            what,
+            brings: None,
+        }
     }
 
     /// The way to all rows in an order.
@@ -135,8 +148,10 @@ impl Plan {
         count: &mut dyn FnMut(&Access, usize) -> usize,
     ) -> Self {
         // Sorting is worth it up to SORTED_MAX rows, so candidates are counted that far.
-        let mut plan =
-            condition.map_or_else(|| Self::scan(None), |condition| Self::chosen(condition, Some(SORTED_MAX), count));
+        let mut plan = condition.map_or_else(
+            || Self::scan(None),
+            |condition| Self::chosen(condition, Some(SORTED_MAX), count),
+        );
         let is_small = plan.brings.is_some_and(|(_, more)| !more);
         if let Some(walk) = OrderedScan::of(order, condition).filter(|_| !is_small) {
             (plan.access, plan.walk, plan.brings) = (Access::Scan, Some(walk), None);
@@ -144,12 +159,19 @@ impl Plan {
         plan
     }
 
-    pub(crate) fn of(condition: &Condition, count: &mut dyn FnMut(&Access, usize) -> usize) -> Self {
+    pub(crate) fn of(
+        condition: &Condition,
+        count: &mut dyn FnMut(&Access, usize) -> usize,
+    ) -> Self {
         Self::chosen(condition, None, count)
     }
 
     /// Chooses the candidate that brings the fewest rows. `bound` says how far they are counted; without it, each kind has its own limit.
-    fn chosen(condition: &Condition, bound: Option<usize>, count: &mut dyn FnMut(&Access, usize) -> usize) -> Self {
+    fn chosen(
+        condition: &Condition,
+        bound: Option<usize>,
+        count: &mut dyn FnMut(&Access, usize) -> usize,
+    ) -> Self {
         let mut plan = Self::scan(fixed_columns::openness(condition));
         plan.bound(condition);
         let statuses = fixed_columns::statuses(condition);
@@ -157,13 +179,32 @@ impl Plan {
         // The postings of types name the status as well, so a candidate by status alone could only bring more rows.
         let is_narrower = found.iter().any(|candidate| candidate.has_status);
         // Running ones have no postings of their status.
-        let has_running = statuses.iter().flatten().any(|status| *status == Status::Running as i32);
+        let has_running = statuses
+            .iter()
+            .flatten()
+            .any(|status| *status == Status::Running as i32);
         let has_postings = plan.openness == Some(Openness::Closed) || !has_running;
         if let (Some(statuses), true, false) = (&statuses, has_postings, is_narrower) {
-            let points = statuses.iter().map(|status| Point::Posting(index::of_status(*status))).collect();
-            found.push(Candidate { access: Access::Points(points), what: names(statuses), has_status: true });
+            let points = statuses
+                .iter()
+                .map(|status| Point::Posting(index::of_status(*status)))
+                .collect();
+            found.push(Candidate {
+                access: Access::Points(points),
+                what: names(statuses),
+                has_status: true,
+            });
         }
-        if let ([Candidate { access: Access::Points(_), .. }], None) = (found.as_slice(), bound) {
+        if let (
+            [
+                Candidate {
+                    access: Access::Points(_),
+                    ..
+                },
+            ],
+            None,
+        ) = (found.as_slice(), bound)
+        {
             found.into_iter().for_each(|only| plan.take(only, None));
             return plan;
         }
@@ -192,9 +233,13 @@ impl Plan {
         if let Condition::And(parts) = condition {
             return parts.iter().for_each(|part| self.bound(part));
         }
-        let Some((attribute, from, to)) = times(condition) else { return };
+        let Some((attribute, from, to)) = times(condition) else {
+            return;
+        };
         let from_ns = from.map_or(i64::MIN, |micros| micros.saturating_mul(1_000));
-        let to_ns = to.map_or(i64::MAX, |micros| micros.saturating_mul(1_000).saturating_add(999));
+        let to_ns = to.map_or(i64::MAX, |micros| {
+            micros.saturating_mul(1_000).saturating_add(999)
+        });
         match attribute.place {
             Place::Column(Column::StartTime) => {
                 self.open.cut(from_ns, to_ns);
@@ -225,8 +270,16 @@ impl fmt::Display for Plan {
         }
         for (what, span) in [("start", self.open), ("close", self.closed)] {
             if span != Span::ALL {
-                let from = if span.from_ns == i64::MIN { "any".into() } else { span.from_ns.to_string() };
-                let to = if span.to_ns == i64::MAX { "any".into() } else { span.to_ns.to_string() };
+                let from = if span.from_ns == i64::MIN {
+                    "any".into()
+                } else {
+                    span.from_ns.to_string()
+                };
+                let to = if span.to_ns == i64::MAX {
+                    "any".into()
+                } else {
+                    span.to_ns.to_string()
+                };
                 write!(f, ", {what} {from} to {to} ns")?;
             }
         }
@@ -237,13 +290,20 @@ impl fmt::Display for Plan {
 /// The earliest and latest microsecond that a condition on a time lets through.
 pub(crate) fn times(condition: &Condition) -> Option<(&Attribute, Option<i64>, Option<i64>)> {
     match condition {
-        Condition::Compare { attribute, comparison, value: Literal::Time(time) } => {
+        Condition::Compare {
+            attribute,
+            comparison,
+            value: Literal::Time(time),
+        } => {
             let (from, to) = ends(*comparison, *time)?;
             Some((attribute, from, to))
         }
-        Condition::Between { attribute, negated: false, from: Literal::Time(from), to: Literal::Time(to) } => {
-            Some((attribute, Some(*from), Some(*to)))
-        }
+        Condition::Between {
+            attribute,
+            negated: false,
+            from: Literal::Time(from),
+            to: Literal::Time(to),
+        } => Some((attribute, Some(*from), Some(*to))),
         _ => None,
     }
 }
@@ -261,11 +321,16 @@ fn ends<T: Copy>(comparison: Comparison, value: T) -> Option<(Option<T>, Option<
 /// All candidates of a condition.
 fn candidates(condition: &Condition, statuses: Option<&[i32]>) -> Vec<Candidate> {
     match condition {
-        Condition::And(parts) => {
-            parts.iter().flat_map(|part| candidates(part, statuses)).take(CANDIDATES_MAX).collect()
-        }
+        Condition::And(parts) => parts
+            .iter()
+            .flat_map(|part| candidates(part, statuses))
+            .take(CANDIDATES_MAX)
+            .collect(),
         Condition::Or(parts) => either(parts, statuses).into_iter().collect(),
-        other => points(other, statuses).or_else(|| range(other)).into_iter().collect(),
+        other => points(other, statuses)
+            .or_else(|| range(other))
+            .into_iter()
+            .collect(),
     }
 }
 
@@ -285,21 +350,50 @@ fn either(parts: &[Condition], statuses: Option<&[i32]>) -> Option<Candidate> {
             return None;
         }
     }
-    Some(Candidate { access: Access::Points(all), what: what.join(" or "), has_status: false })
+    Some(Candidate {
+        access: Access::Points(all),
+        what: what.join(" or "),
+        has_status: false,
+    })
 }
 
 /// A condition that fixes an attribute to some values.
 fn points(condition: &Condition, statuses: Option<&[i32]>) -> Option<Candidate> {
     let (attribute, found) = match condition {
-        Condition::Holds { attribute, negated: false, any } => {
-            let Place::Attribute(name) = &attribute.place else { return None };
-            (attribute, any.iter().map(|value| Point::Posting(index::of_keyword(name, value))).collect())
+        Condition::Holds {
+            attribute,
+            negated: false,
+            any,
+        } => {
+            let Place::Attribute(name) = &attribute.place else {
+                return None;
+            };
+            (
+                attribute,
+                any.iter()
+                    .map(|value| Point::Posting(index::of_keyword(name, value)))
+                    .collect(),
+            )
         }
-        Condition::Mentions { attribute, negated: false, phrases } => {
-            let Place::Attribute(name) = &attribute.place else { return None };
-            let firsts = phrases.iter().filter_map(|phrase| phrase.iter().max_by_key(|word| word.len()));
+        Condition::Mentions {
+            attribute,
+            negated: false,
+            phrases,
+        } => {
+            let Place::Attribute(name) = &attribute.place else {
+                return None;
+            };
+            let firsts = phrases
+                .iter()
+                .filter_map(|phrase| phrase.iter().max_by_key(|word| word.len()));
             let words = firsts.map(|word| index::of_word(name, word));
-            (attribute, words.chain([index::of_many_words(name)]).map(Point::Posting).collect())
+            (
+                attribute,
+                words
+                    .chain([index::of_many_words(name)])
+                    .map(Point::Posting)
+                    .collect(),
+            )
         }
         other => {
             let (attribute, values) = fixed_columns::values(other)?;
@@ -317,31 +411,52 @@ fn points(condition: &Condition, statuses: Option<&[i32]>) -> Option<Candidate> 
     };
     let is_worth_it = !found.is_empty() && found.len() <= POINTS_MAX;
     let has_status = is_type && statuses.is_some();
-    is_worth_it.then_some(Candidate { access: Access::Points(found), what, has_status })
+    is_worth_it.then_some(Candidate {
+        access: Access::Points(found),
+        what,
+        has_status,
+    })
 }
 
 /// The points of one value; none if the index does not know it.
-pub(crate) fn equal(attribute: &Attribute, value: &Literal, statuses: Option<&[i32]>) -> Option<Vec<Point>> {
+pub(crate) fn equal(
+    attribute: &Attribute,
+    value: &Literal,
+    statuses: Option<&[i32]>,
+) -> Option<Vec<Point>> {
     let one = |posting| Some(vec![Point::Posting(posting)]);
     match (&attribute.place, attribute.kind, value) {
-        (Place::Column(Column::WorkflowId), _, Literal::Text(id)) => Some(vec![Point::Workflow(id.clone())]),
+        (Place::Column(Column::WorkflowId), _, Literal::Text(id)) => {
+            Some(vec![Point::Workflow(id.clone())])
+        }
         (Place::Column(Column::RunId), _, Literal::Text(id)) => Some(vec![Point::Run(id.clone())]),
         (Place::Column(Column::WorkflowType), _, Literal::Text(name)) => {
             let every = every_status();
             let of_type = |status: &i32| Point::Posting(index::of_type(name, *status));
             Some(statuses.unwrap_or(&every).iter().map(of_type).collect())
         }
-        (Place::Column(Column::ParentWorkflowId), _, Literal::Text(id)) => one(index::of_parent(id)),
+        (Place::Column(Column::ParentWorkflowId), _, Literal::Text(id)) => {
+            one(index::of_parent(id))
+        }
         // A workflow without a parent is its own root.
-        (Place::Column(Column::RootWorkflowId), _, Literal::Text(id)) => {
-            Some(vec![Point::Posting(index::of_root(id)), Point::Workflow(id.clone())])
+        (Place::Column(Column::RootWorkflowId), _, Literal::Text(id)) => Some(vec![
+            Point::Posting(index::of_root(id)),
+            Point::Workflow(id.clone()),
+        ]),
+        (Place::Attribute(name), Kind::Keyword, Literal::Text(text)) => {
+            one(index::of_keyword(name, text))
         }
-        (Place::Attribute(name), Kind::Keyword, Literal::Text(text)) => one(index::of_keyword(name, text)),
-        (Place::Attribute(name), Kind::Int | Kind::Double, Literal::Int(_) | Literal::Double(_)) => {
-            one(index::of_number(name, number(value)?))
+        (
+            Place::Attribute(name),
+            Kind::Int | Kind::Double,
+            Literal::Int(_) | Literal::Double(_),
+        ) => one(index::of_number(name, number(value)?)),
+        (Place::Attribute(name), Kind::Bool, Literal::Bool(value)) => {
+            one(index::of_number(name, f64::from(*value)))
         }
-        (Place::Attribute(name), Kind::Bool, Literal::Bool(value)) => one(index::of_number(name, f64::from(*value))),
-        (Place::Attribute(name), Kind::Datetime, Literal::Time(time)) => one(index::of_time(name, *time)),
+        (Place::Attribute(name), Kind::Datetime, Literal::Time(time)) => {
+            one(index::of_time(name, *time))
+        }
         _ => None,
     }
 }
@@ -349,7 +464,11 @@ pub(crate) fn equal(attribute: &Attribute, value: &Literal, statuses: Option<&[i
 /// A condition that bounds an attribute.
 pub(crate) fn range(condition: &Condition) -> Option<Candidate> {
     let (attribute, range) = match condition {
-        Condition::StartsWith { attribute, negated: false, prefix: Literal::Text(prefix) } if !prefix.is_empty() => {
+        Condition::StartsWith {
+            attribute,
+            negated: false,
+            prefix: Literal::Text(prefix),
+        } if !prefix.is_empty() => {
             let range = match &attribute.place {
                 Place::Column(Column::WorkflowId) => Range::WorkflowIds(prefix.clone()),
                 Place::Column(Column::WorkflowType) => begins(index::of_type_prefix(prefix)),
@@ -360,16 +479,27 @@ pub(crate) fn range(condition: &Condition) -> Option<Candidate> {
             };
             (attribute, range)
         }
-        Condition::Compare { attribute, comparison, value } => {
+        Condition::Compare {
+            attribute,
+            comparison,
+            value,
+        } => {
             let (from, to) = ends(*comparison, value)?;
             (attribute, between(attribute, from, to)?)
         }
-        Condition::Between { attribute, negated: false, from, to } => {
-            (attribute, between(attribute, Some(from), Some(to))?)
-        }
+        Condition::Between {
+            attribute,
+            negated: false,
+            from,
+            to,
+        } => (attribute, between(attribute, Some(from), Some(to))?),
         _ => return None,
     };
-    Some(Candidate { access: Access::Range(range), what: attribute.alias.clone(), has_status: false })
+    Some(Candidate {
+        access: Access::Range(range),
+        what: attribute.alias.clone(),
+        has_status: false,
+    })
 }
 
 fn begins(prefix: Vec<u8>) -> Range {
@@ -377,7 +507,9 @@ fn begins(prefix: Vec<u8>) -> Range {
 }
 
 fn between(attribute: &Attribute, from: Option<&Literal>, to: Option<&Literal>) -> Option<Range> {
-    let Place::Attribute(name) = &attribute.place else { return None };
+    let Place::Attribute(name) = &attribute.place else {
+        return None;
+    };
     let posting = |value: &Literal| match (attribute.kind, value) {
         (Kind::Int | Kind::Double, Literal::Int(_) | Literal::Double(_)) => {
             Some(index::of_number(name, number(value)?))
@@ -385,7 +517,11 @@ fn between(attribute: &Attribute, from: Option<&Literal>, to: Option<&Literal>) 
         (Kind::Datetime, Literal::Time(time)) => Some(index::of_time(name, *time)),
         _ => None,
     };
-    let all = if attribute.kind == Kind::Datetime { index::of_times(name) } else { index::of_numbers(name) };
+    let all = if attribute.kind == Kind::Datetime {
+        index::of_times(name)
+    } else {
+        index::of_numbers(name)
+    };
     let end = |value: Option<&Literal>| value.map_or(Some(all.clone()), posting);
     Some(Range::Postings(end(from)?, end(to)?))
 }
@@ -400,10 +536,16 @@ fn number(value: &Literal) -> Option<f64> {
 
 /// Every status that a run can have.
 pub(crate) fn every_status() -> Vec<i32> {
-    (1..).map_while(|number| Status::try_from(number).ok()).map(|status| status as i32).collect()
+    (1..)
+        .map_while(|number| Status::try_from(number).ok())
+        .map(|status| status as i32)
+        .collect()
 }
 
 fn names(statuses: &[i32]) -> String {
     let name = |status: &i32| status_name(Status::try_from(*status).unwrap_or_default());
-    format!("ExecutionStatus {}", statuses.iter().map(name).collect::<Vec<_>>().join(" or "))
+    format!(
+        "ExecutionStatus {}",
+        statuses.iter().map(name).collect::<Vec<_>>().join(" or ")
+    )
 }

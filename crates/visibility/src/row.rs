@@ -37,9 +37,16 @@ pub fn is_closed(row: &VisibilityRecord) -> bool {
 
 fn read_column<'a>(row: &'a VisibilityRecord, column: Column) -> Cell<'a> {
     let text = |text: &'a str| Cell::Text(Cow::Borrowed(text));
-    let optional = |value: &'a str| if value.is_empty() { Cell::Null } else { text(value) };
+    let optional = |value: &'a str| {
+        if value.is_empty() {
+            Cell::Null
+        } else {
+            text(value)
+        }
+    };
     let if_closed = |value: Cell<'a>| if is_closed(row) { value } else { Cell::Null };
-    let own_if_empty = |value: &'a str, own: &'a str| text(if value.is_empty() { own } else { value });
+    let own_if_empty =
+        |value: &'a str, own: &'a str| text(if value.is_empty() { own } else { value });
     match column {
         Column::WorkflowId => text(&row.workflow_id),
         Column::RunId => text(&row.run_id),
@@ -51,7 +58,9 @@ fn read_column<'a>(row: &'a VisibilityRecord, column: Column) -> Cell<'a> {
         Column::CloseTime => if_closed(Cell::Time(micros(row.close_ns))),
         Column::TaskQueue => text(&row.task_queue),
         Column::HistoryLength => if_closed(Cell::Int(row.history_length)),
-        Column::ExecutionDuration => if_closed(Cell::Int(row.close_ns.saturating_sub(row.execution_ns))),
+        Column::ExecutionDuration => {
+            if_closed(Cell::Int(row.close_ns.saturating_sub(row.execution_ns)))
+        }
         Column::StateTransitionCount => if_closed(Cell::Int(row.state_transition_count)),
         Column::HistorySizeBytes => if_closed(Cell::Int(row.history_size_bytes)),
         Column::ParentWorkflowId => optional(&row.parent_workflow_id),
@@ -63,12 +72,21 @@ fn read_column<'a>(row: &'a VisibilityRecord, column: Column) -> Cell<'a> {
 
 /// A search attribute; a value that does not fit its type counts as none.
 fn read_attribute(row: &VisibilityRecord, name: &str, kind: Kind) -> Cell<'static> {
-    let payload = row.search_attributes.as_ref().and_then(|all| all.indexed_fields.get(name));
-    let Some(payload) = payload else { return Cell::Null };
-    let Ok(value) = serde_json::from_slice::<Value>(&payload.data) else { return Cell::Null };
+    let payload = row
+        .search_attributes
+        .as_ref()
+        .and_then(|all| all.indexed_fields.get(name));
+    let Some(payload) = payload else {
+        return Cell::Null;
+    };
+    let Ok(value) = serde_json::from_slice::<Value>(&payload.data) else {
+        return Cell::Null;
+    };
     // A list of one stands for its element.
     let value = match value {
-        Value::Array(mut items) if kind != Kind::KeywordList && items.len() == 1 => items.pop().unwrap_or_default(),
+        Value::Array(mut items) if kind != Kind::KeywordList && items.len() == 1 => {
+            items.pop().unwrap_or_default()
+        }
         other => other,
     };
     cell(value, kind).unwrap_or(Cell::Null)
@@ -80,7 +98,11 @@ pub fn shown(mut attributes: SearchAttributes) -> SearchAttributes {
         if let Some(registered) = payload.metadata.remove(mainstay_api::INDEXED_TYPE) {
             payload.metadata.insert("type".into(), registered);
         }
-        if payload.data.first() != Some(&b'[') || payload.metadata.get("type").is_some_and(|kind| kind == "KeywordList")
+        if payload.data.first() != Some(&b'[')
+            || payload
+                .metadata
+                .get("type")
+                .is_some_and(|kind| kind == "KeywordList")
         {
             continue;
         }
@@ -97,9 +119,13 @@ fn cell(value: Value, kind: Kind) -> Option<Cell<'static>> {
     Some(match (kind, value) {
         (Kind::Keyword | Kind::Text, Value::String(text)) => Cell::Text(Cow::Owned(text)),
         (Kind::KeywordList, Value::String(text)) => Cell::List(vec![text]),
-        (Kind::KeywordList, Value::Array(items)) if !items.is_empty() => {
-            Cell::List(items.iter().filter_map(Value::as_str).map(str::to_string).collect())
-        }
+        (Kind::KeywordList, Value::Array(items)) if !items.is_empty() => Cell::List(
+            items
+                .iter()
+                .filter_map(Value::as_str)
+                .map(str::to_string)
+                .collect(),
+        ),
         (Kind::Int, Value::Number(number)) => Cell::Int(number.as_i64()?),
         (Kind::Double, Value::Number(number)) => Cell::Double(number.as_f64()?),
         (Kind::Bool, Value::Bool(value)) => Cell::Int(i64::from(value)),

@@ -20,7 +20,9 @@ pub fn check(ast: &Ast, custom: &BTreeMap<String, Kind>) -> Result<(), String> {
             Ast::Column(name) => name_is_known(name, ast, custom),
             _ => Ok(()),
         },
-        Ast::Is { subject: Ok(name), .. } => name_is_known(name, ast, custom),
+        Ast::Is {
+            subject: Ok(name), ..
+        } => name_is_known(name, ast, custom),
         _ => Ok(()),
     }
 }
@@ -33,8 +35,12 @@ fn name_is_known(name: &str, whole: &Ast, custom: &BTreeMap<String, Kind>) -> Re
              invalid search attribute: {name}",
             whole.show()
         )),
-        Some(attribute) if matches!(attribute.place, Place::Column(_)) && attribute.value_prefix.is_empty() => {
-            Err(format!("invalid query filter for schedules: cannot filter on \"{name}\""))
+        Some(attribute)
+            if matches!(attribute.place, Place::Column(_)) && attribute.value_prefix.is_empty() =>
+        {
+            Err(format!(
+                "invalid query filter for schedules: cannot filter on \"{name}\""
+            ))
         }
         Some(_) => Ok(()),
     }
@@ -47,12 +53,17 @@ mod tests {
     use crate::Query;
 
     fn refusal(filter: &str) -> String {
-        Query::parse_schedules::<i32>(filter, &BTreeMap::new()).err().unwrap_or_default()
+        Query::parse_schedules::<i32>(filter, &BTreeMap::new())
+            .err()
+            .unwrap_or_default()
     }
 
     #[test]
     fn attributes_of_workflows_are_refused() {
-        assert_eq!(refusal("ScheduleId = 'x' AND TemporalSchedulePaused = true"), "");
+        assert_eq!(
+            refusal("ScheduleId = 'x' AND TemporalSchedulePaused = true"),
+            ""
+        );
         assert_eq!(
             refusal("StartTime = 'x' AND ScheduleId = 'x'"),
             "invalid query filter for schedules: cannot filter on \"StartTime\""
@@ -62,6 +73,9 @@ mod tests {
             "invalid query: unable to convert filter expression: unable to convert left side of \
              \"NoSuchField = 1\": invalid search attribute: NoSuchField"
         );
-        assert_eq!(refusal("ScheduleId ="), "invalid query: malformed SQL query: syntax error at position 40");
+        assert_eq!(
+            refusal("ScheduleId ="),
+            "invalid query: malformed SQL query: syntax error at position 40"
+        );
     }
 }

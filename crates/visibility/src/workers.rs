@@ -35,7 +35,8 @@ impl WorkerQuery {
             return Ok(Self(None));
         }
         grammar::check_operators(filter)?;
-        let statement = grammar::parse_where(filter).map_err(|error| format!("malformed query: {error}"))?;
+        let statement =
+            grammar::parse_where(filter).map_err(|error| format!("malformed query: {error}"))?;
         if statement.has_limit {
             return Err("operation is not supported: 'limit' clause".into());
         }
@@ -44,7 +45,9 @@ impl WorkerQuery {
 
     /// Whether the filter lets a worker through.
     pub fn matches(&self, worker: &WorkerHeartbeat) -> bool {
-        self.0.as_ref().is_none_or(|filter| test(filter, worker).unwrap_or(false))
+        self.0
+            .as_ref()
+            .is_none_or(|filter| test(filter, worker).unwrap_or(false))
     }
 }
 
@@ -52,19 +55,36 @@ fn test(filter: &Ast, worker: &WorkerHeartbeat) -> Result<bool, Meaningless> {
     match filter {
         Ast::Paren(inner) => test(inner, worker),
         Ast::And(all) => {
-            let tests: Result<Vec<bool>, Meaningless> = all.iter().map(|one| test(one, worker)).collect();
+            let tests: Result<Vec<bool>, Meaningless> =
+                all.iter().map(|one| test(one, worker)).collect();
             Ok(tests?.into_iter().all(|yes| yes))
         }
         Ast::Or(any) => {
-            let tests: Result<Vec<bool>, Meaningless> = any.iter().map(|one| test(one, worker)).collect();
+            let tests: Result<Vec<bool>, Meaningless> =
+                any.iter().map(|one| test(one, worker)).collect();
             Ok(tests?.into_iter().any(|yes| yes))
         }
-        Ast::Compare { left, operator, right, .. } => compare(&field(left, worker)?, operator, right),
-        Ast::Range { left, negated: false, from, to } => {
-            let Field::Time(at) = field(left, worker)? else { return Err(Meaningless) };
+        Ast::Compare {
+            left,
+            operator,
+            right,
+            ..
+        } => compare(&field(left, worker)?, operator, right),
+        Ast::Range {
+            left,
+            negated: false,
+            from,
+            to,
+        } => {
+            let Field::Time(at) = field(left, worker)? else {
+                return Err(Meaningless);
+            };
             Ok(time(from)? <= at && at <= time(to)?)
         }
-        Ast::Is { subject: Ok(name), suffix: suffix @ ("is null" | "is not null") } => {
+        Ast::Is {
+            subject: Ok(name),
+            suffix: suffix @ ("is null" | "is not null"),
+        } => {
             let is_missing = match field(&Ast::Column(name.clone()), worker)? {
                 Field::Text(text) => text.is_empty(),
                 Field::Time(at) => at == 0,
@@ -76,7 +96,9 @@ fn test(filter: &Ast, worker: &WorkerHeartbeat) -> Result<bool, Meaningless> {
 }
 
 fn field(name: &Ast, worker: &WorkerHeartbeat) -> Result<Field, Meaningless> {
-    let Ast::Column(name) = name else { return Err(Meaningless) };
+    let Ast::Column(name) = name else {
+        return Err(Meaningless);
+    };
     let deployment = worker.deployment_version.clone().unwrap_or_default();
     let text = match name.as_str() {
         "WorkerInstanceKey" => worker.worker_instance_key.clone(),
@@ -101,11 +123,21 @@ fn status(worker: &WorkerHeartbeat) -> String {
         let (first, rest) = word.split_at(word.len().min(1));
         format!("{first}{}", rest.to_ascii_lowercase())
     };
-    worker.status().as_str_name().trim_start_matches("WORKER_STATUS_").split('_').map(word).collect()
+    worker
+        .status()
+        .as_str_name()
+        .trim_start_matches("WORKER_STATUS_")
+        .split('_')
+        .map(word)
+        .collect()
 }
 
 fn micros(at: Option<&Timestamp>) -> i64 {
-    at.map_or(0, |at| at.seconds.saturating_mul(1_000_000).saturating_add(i64::from(at.nanos / 1_000)))
+    at.map_or(0, |at| {
+        at.seconds
+            .saturating_mul(1_000_000)
+            .saturating_add(i64::from(at.nanos / 1_000))
+    })
 }
 
 fn time(value: &Ast) -> Result<i64, Meaningless> {
@@ -116,7 +148,9 @@ fn time(value: &Ast) -> Result<i64, Meaningless> {
 }
 
 fn compare(field: &Field, operator: &str, value: &Ast) -> Result<bool, Meaningless> {
-    let Ast::Value(_, text) = value else { return Err(Meaningless) };
+    let Ast::Value(_, text) = value else {
+        return Err(Meaningless);
+    };
     match (field, operator) {
         (Field::Text(_), _) if text.is_empty() => Err(Meaningless),
         (Field::Text(own), "=") => Ok(own == text),
@@ -149,7 +183,10 @@ mod tests {
             worker_identity: "me".into(),
             task_queue: "tq".into(),
             status: WorkerStatus::ShuttingDown as i32,
-            start_time: Some(Timestamp { seconds: 1_299_215_167, nanos: 0 }),
+            start_time: Some(Timestamp {
+                seconds: 1_299_215_167,
+                nanos: 0,
+            }),
             ..WorkerHeartbeat::default()
         };
         WorkerQuery::parse(filter).expect("reads").matches(&worker)
@@ -157,16 +194,31 @@ mod tests {
 
     #[test]
     fn names_and_operators() {
-        assert!(matches("") && matches("TaskQueue = 'tq' AND (WorkerIdentity = 'you' OR Status = 'ShuttingDown')"));
+        assert!(
+            matches("")
+                && matches(
+                    "TaskQueue = 'tq' AND (WorkerIdentity = 'you' OR Status = 'ShuttingDown')"
+                )
+        );
         assert!(matches("WorkerIdentity STARTS_WITH 'm'") && !matches("WorkerIdentity != 'me'"));
-        assert!(matches("StartTime BETWEEN '2000-01-01T00:00:00Z' AND '2020-01-01T00:00:00Z'"));
-        assert!(matches("HostName IS NULL AND HeartbeatTime IS NULL AND StartTime IS NOT NULL"));
+        assert!(matches(
+            "StartTime BETWEEN '2000-01-01T00:00:00Z' AND '2020-01-01T00:00:00Z'"
+        ));
+        assert!(matches(
+            "HostName IS NULL AND HeartbeatTime IS NULL AND StartTime IS NOT NULL"
+        ));
         assert!(!matches("StartTime < '2000-01-01T00:00:00Z'"));
     }
 
     #[test]
     fn what_means_nothing_finds_nothing() {
-        for filter in ["NoSuch = 1", "TaskQueue", "TaskQueue > 'a'", "NOT TaskQueue = 'x'", "SdkName = ''"] {
+        for filter in [
+            "NoSuch = 1",
+            "TaskQueue",
+            "TaskQueue > 'a'",
+            "NOT TaskQueue = 'x'",
+            "SdkName = ''",
+        ] {
             assert!(!matches(filter), "{filter}");
         }
         assert!(!matches("TaskQueue IN ('tq')"));
@@ -174,8 +226,18 @@ mod tests {
 
     #[test]
     fn what_cannot_be_read_is_an_error() {
-        let text = |filter| WorkerQuery::parse(filter).map(drop).expect_err("is refused");
-        assert_eq!(text("TaskQueue ="), "malformed query: syntax error at position 39");
-        assert_eq!(text("ORDER BY TaskQueue"), "malformed query: syntax error at position 33 near 'order'");
+        let text = |filter| {
+            WorkerQuery::parse(filter)
+                .map(drop)
+                .expect_err("is refused")
+        };
+        assert_eq!(
+            text("TaskQueue ="),
+            "malformed query: syntax error at position 39"
+        );
+        assert_eq!(
+            text("ORDER BY TaskQueue"),
+            "malformed query: syntax error at position 33 near 'order'"
+        );
     }
 }

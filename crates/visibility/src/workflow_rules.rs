@@ -41,19 +41,31 @@ const OF_WORKFLOW: &Names = &[
 /// # Errors
 /// Why it never does.
 pub fn condition_of(spec: &WorkflowRuleSpec) -> Result<RuleCondition, String> {
-    let Some(Trigger::ActivityStart(trigger)) = &spec.trigger else { return Err("it has no trigger".into()) };
+    let Some(Trigger::ActivityStart(trigger)) = &spec.trigger else {
+        return Err("it has no trigger".into());
+    };
     if spec.actions.iter().all(|action| action.variant.is_none()) {
         return Err("it has no action".into());
     }
-    let mut parts = vec![parse(&trigger.predicate, OF_ACTIVITY).map_err(|why| format!("predicate: {why}"))?];
+    let mut parts =
+        vec![parse(&trigger.predicate, OF_ACTIVITY).map_err(|why| format!("predicate: {why}"))?];
     if !spec.visibility_query.trim().is_empty() {
-        parts.push(parse(&spec.visibility_query, OF_WORKFLOW).map_err(|why| format!("visibility_query: {why}"))?);
+        parts.push(
+            parse(&spec.visibility_query, OF_WORKFLOW)
+                .map_err(|why| format!("visibility_query: {why}"))?,
+        );
     }
-    Ok(RuleCondition { steps: combined(parts, false) })
+    Ok(RuleCondition {
+        steps: combined(parts, false),
+    })
 }
 
 fn combined(parts: Vec<Vec<RuleStep>>, is_any: bool) -> Vec<RuleStep> {
-    let last = RuleStep { comparison: None, operands: parts.len() as u32, is_any };
+    let last = RuleStep {
+        comparison: None,
+        operands: parts.len() as u32,
+        is_any,
+    };
     parts.into_iter().flatten().chain([last]).collect()
 }
 
@@ -71,11 +83,25 @@ fn condition(ast: &Ast, names: &Names, depth: usize) -> Result<Vec<RuleStep>, St
     match ast {
         _ if depth > DEPTH_MAX => Err(format!("it is nested more than {DEPTH_MAX} levels deep")),
         Ast::Paren(inner) => condition(inner, names, depth),
-        Ast::And(parts) | Ast::Or(parts) => {
-            group(parts.iter().map(|part| condition(part, names, depth + 1)).collect(), matches!(ast, Ast::Or(_)))
-        }
-        Ast::Compare { left, operator, right, .. } => comparison(left, operator, right, names),
-        Ast::Range { left, negated, from, to } => {
+        Ast::And(parts) | Ast::Or(parts) => group(
+            parts
+                .iter()
+                .map(|part| condition(part, names, depth + 1))
+                .collect(),
+            matches!(ast, Ast::Or(_)),
+        ),
+        Ast::Compare {
+            left,
+            operator,
+            right,
+            ..
+        } => comparison(left, operator, right, names),
+        Ast::Range {
+            left,
+            negated,
+            from,
+            to,
+        } => {
             let [lower, upper] = if *negated { ["<", ">"] } else { [">=", "<="] };
             group(
                 [(lower, from), (upper, to)]
@@ -91,8 +117,16 @@ fn condition(ast: &Ast, names: &Names, depth: usize) -> Result<Vec<RuleStep>, St
 
 fn comparison(left: &Ast, sign: &str, right: &Ast, names: &Names) -> Result<Vec<RuleStep>, String> {
     let name = left.show();
-    let known = names.iter().find(|(known, ..)| matches!(left, Ast::Column(_)) && *known == name);
-    let all = || names.iter().map(|(name, ..)| *name).collect::<Vec<_>>().join(", ");
+    let known = names
+        .iter()
+        .find(|(known, ..)| matches!(left, Ast::Column(_)) && *known == name);
+    let all = || {
+        names
+            .iter()
+            .map(|(name, ..)| *name)
+            .collect::<Vec<_>>()
+            .join(", ")
+    };
     let (_, field, kind) = known.ok_or_else(|| format!("{name} is none of {}", all()))?;
     let (operator, is_negated) = match (sign, *kind == Kind::Text) {
         ("=" | "!=", _) => (Operator::Equal, sign == "!="),
@@ -103,11 +137,24 @@ fn comparison(left: &Ast, sign: &str, right: &Ast, names: &Names) -> Result<Vec<
     };
     let value = match (kind, right) {
         (Kind::Text, Ast::Value(Form::Text, text)) => Some((text.clone(), 0)),
-        (Kind::Number, Ast::Value(Form::Integer, text)) => text.parse().ok().map(|number| (String::new(), number)),
-        (Kind::Time, Ast::Value(Form::Text, text)) => literal::time(text).map(|micros| (String::new(), micros)),
+        (Kind::Number, Ast::Value(Form::Integer, text)) => {
+            text.parse().ok().map(|number| (String::new(), number))
+        }
+        (Kind::Time, Ast::Value(Form::Text, text)) => {
+            literal::time(text).map(|micros| (String::new(), micros))
+        }
         _ => None,
     };
     let (text, number) = value.ok_or_else(|| format!("{} is no value of {name}", right.show()))?;
-    let comparison = RuleComparison { field: *field as i32, operator: operator as i32, is_negated, text, number };
-    Ok(vec![RuleStep { comparison: Some(comparison), ..RuleStep::default() }])
+    let comparison = RuleComparison {
+        field: *field as i32,
+        operator: operator as i32,
+        is_negated,
+        text,
+        number,
+    };
+    Ok(vec![RuleStep {
+        comparison: Some(comparison),
+        ..RuleStep::default()
+    }])
 }

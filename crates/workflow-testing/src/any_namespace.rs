@@ -8,7 +8,9 @@ use futures_util::FutureExt;
 use mainstay_api::pb::google::rpc;
 use mainstay_api::temporal::enums::v1::IndexedValueType as Type;
 use mainstay_api::temporal::errordetails::v1::NamespaceNotFoundFailure;
-use mainstay_api::temporal::operatorservice::v1::{AddSearchAttributesRequest, RemoveSearchAttributesRequest};
+use mainstay_api::temporal::operatorservice::v1::{
+    AddSearchAttributesRequest, RemoveSearchAttributesRequest,
+};
 use mainstay_api::temporal::workflowservice::v1::RegisterNamespaceRequest;
 use mainstay_frontend::interceptor::{Interceptor, Next, RawCall, ReplyFuture};
 use prost::Message;
@@ -16,7 +18,10 @@ use tokio::sync::Mutex;
 use tonic::Status;
 
 /// Retention goes by real time, so a test's results outlast whatever it skips.
-const RETENTION: prost_types::Duration = prost_types::Duration { seconds: 86_400, nanos: 0 };
+const RETENTION: prost_types::Duration = prost_types::Duration {
+    seconds: 86_400,
+    nanos: 0,
+};
 
 /// They exist without being added.
 pub const BUILT_IN_ATTRIBUTES: [(&str, Type); 7] = [
@@ -44,7 +49,9 @@ impl Default for Namespaces {
     fn default() -> Self {
         Self {
             names: vec!["default".into()],
-            attributes: BUILT_IN_ATTRIBUTES.map(|(name, kind)| (name.into(), kind as i32)).into(),
+            attributes: BUILT_IN_ATTRIBUTES
+                .map(|(name, kind)| (name.into(), kind as i32))
+                .into(),
         }
     }
 }
@@ -67,7 +74,9 @@ impl AnyNamespace {
             };
             // Another call may have been first. If nobody was, the second refusal says what is missing.
             let _registered = self.register(request, &next).await;
-        } else if status.message().contains("has no mapping defined") && call.method != "RespondWorkflowTaskCompleted" {
+        } else if status.message().contains("has no mapping defined")
+            && call.method != "RespondWorkflowTaskCompleted"
+        {
             // Its namespace may be about to get its attributes.
             drop(self.0.lock().await);
         } else {
@@ -80,7 +89,10 @@ impl AnyNamespace {
         match call.method.as_str() {
             "RegisterNamespace" => self.register(call.request()?, next).await,
             "AddSearchAttributes" => {
-                let AddSearchAttributesRequest { namespace, search_attributes } = call.request()?;
+                let AddSearchAttributesRequest {
+                    namespace,
+                    search_attributes,
+                } = call.request()?;
                 if !namespace.is_empty() {
                     return add_attributes(&namespace, &search_attributes, next).await;
                 }
@@ -89,7 +101,9 @@ impl AnyNamespace {
                     // It may have been deleted.
                     add_attributes(name, &search_attributes, next)
                         .await
-                        .or_else(|status| unknown_namespace(&status).map(Bytes::from).ok_or(status))?;
+                        .or_else(|status| {
+                            unknown_namespace(&status).map(Bytes::from).ok_or(status)
+                        })?;
                 }
                 all.attributes.extend(search_attributes);
                 Ok(Bytes::new())
@@ -98,7 +112,11 @@ impl AnyNamespace {
         }
     }
 
-    async fn register(&self, request: RegisterNamespaceRequest, next: &Next) -> Result<Bytes, Status> {
+    async fn register(
+        &self,
+        request: RegisterNamespaceRequest,
+        next: &Next,
+    ) -> Result<Bytes, Status> {
         let mut all = self.0.lock().await;
         next.call::<()>("RegisterNamespace", &request).await?;
         all.names.push(request.namespace.clone());
@@ -107,7 +125,11 @@ impl AnyNamespace {
 }
 
 /// A test may use a built-in name for another type.
-async fn add_attributes(namespace: &str, attributes: &BTreeMap<String, i32>, next: &Next) -> Result<Bytes, Status> {
+async fn add_attributes(
+    namespace: &str,
+    attributes: &BTreeMap<String, i32>,
+    next: &Next,
+) -> Result<Bytes, Status> {
     let call = |method: &str, request: Vec<u8>| {
         next.forward(RawCall {
             service: "temporal.api.operatorservice.v1.OperatorService".into(),
@@ -116,18 +138,32 @@ async fn add_attributes(namespace: &str, attributes: &BTreeMap<String, i32>, nex
         })
     };
     for (name, kind) in BUILT_IN_ATTRIBUTES {
-        if attributes.get(name).is_some_and(|wanted| *wanted != kind as i32) {
-            let request =
-                RemoveSearchAttributesRequest { namespace: namespace.into(), search_attributes: vec![name.into()] };
+        if attributes
+            .get(name)
+            .is_some_and(|wanted| *wanted != kind as i32)
+        {
+            let request = RemoveSearchAttributesRequest {
+                namespace: namespace.into(),
+                search_attributes: vec![name.into()],
+            };
             call("RemoveSearchAttributes", request.encode_to_vec()).await?;
         }
     }
-    let request = AddSearchAttributesRequest { namespace: namespace.into(), search_attributes: attributes.clone() };
+    let request = AddSearchAttributesRequest {
+        namespace: namespace.into(),
+        search_attributes: attributes.clone(),
+    };
     call("AddSearchAttributes", request.encode_to_vec()).await
 }
 
 fn unknown_namespace(status: &Status) -> Option<String> {
     let details = rpc::Status::decode(status.details()).ok()?.details;
-    let detail = details.iter().find(|detail| detail.type_url.ends_with(".NamespaceNotFoundFailure"))?;
-    Some(NamespaceNotFoundFailure::decode(&*detail.value).ok()?.namespace)
+    let detail = details
+        .iter()
+        .find(|detail| detail.type_url.ends_with(".NamespaceNotFoundFailure"))?;
+    Some(
+        NamespaceNotFoundFailure::decode(&*detail.value)
+            .ok()?
+            .namespace,
+    )
 }

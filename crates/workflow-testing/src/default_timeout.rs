@@ -5,13 +5,17 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mainstay_api::temporal::workflowservice::v1::execute_multi_operation_request::operation::Operation;
 use mainstay_api::temporal::workflowservice::v1::{
-    ExecuteMultiOperationRequest, SignalWithStartWorkflowExecutionRequest, StartWorkflowExecutionRequest,
+    ExecuteMultiOperationRequest, SignalWithStartWorkflowExecutionRequest,
+    StartWorkflowExecutionRequest,
 };
 use mainstay_frontend::interceptor::{Interceptor, Next, RawCall, ReplyFuture};
 use prost::Message;
 use prost_types::Duration;
 
-const TEN_YEARS: Duration = Duration { seconds: 3_650 * 86_400, nanos: 0 };
+const TEN_YEARS: Duration = Duration {
+    seconds: 3_650 * 86_400,
+    nanos: 0,
+};
 
 /// Sets the execution timeout of starts that have none.
 #[derive(Debug)]
@@ -19,13 +23,19 @@ pub struct DefaultTimeout;
 
 impl Interceptor for DefaultTimeout {
     fn intercept(self: Arc<Self>, call: RawCall, next: Next) -> ReplyFuture {
-        next.forward(RawCall { message: with_timeout(&call).unwrap_or(call.message), ..call })
+        next.forward(RawCall {
+            message: with_timeout(&call).unwrap_or(call.message),
+            ..call
+        })
     }
 }
 
 fn with_timeout(call: &RawCall) -> Option<Bytes> {
-    let fill =
-        |timeout: &mut Option<Duration>| *timeout = timeout.filter(|it| *it != Duration::default()).or(Some(TEN_YEARS));
+    let fill = |timeout: &mut Option<Duration>| {
+        *timeout = timeout
+            .filter(|it| *it != Duration::default())
+            .or(Some(TEN_YEARS))
+    };
     let encoded = match call.workflow_method()? {
         "StartWorkflowExecution" => {
             let mut start: StartWorkflowExecutionRequest = call.request().ok()?;
@@ -39,7 +49,8 @@ fn with_timeout(call: &RawCall) -> Option<Bytes> {
         }
         "ExecuteMultiOperation" => {
             let mut both: ExecuteMultiOperationRequest = call.request().ok()?;
-            let Some(Operation::StartWorkflow(start)) = &mut both.operations.first_mut()?.operation else {
+            let Some(Operation::StartWorkflow(start)) = &mut both.operations.first_mut()?.operation
+            else {
                 return None;
             };
             fill(&mut start.workflow_execution_timeout);

@@ -28,10 +28,18 @@ impl Expected {
                 && !word.contains('\\')
                 && !known.contains(word)
         };
-        let ids = words(first).enumerate().filter(|(_, word)| is_id(word)).map(|(at, _)| at).collect();
-        let expected = Self { text: first.into(), ids };
+        let ids = words(first)
+            .enumerate()
+            .filter(|(_, word)| is_id(word))
+            .map(|(at, _)| at)
+            .collect();
+        let expected = Self {
+            text: first.into(),
+            ids,
+        };
         // An id alone leaves nothing to compare.
-        let has_more = words(first).any(|word| word.contains(char::is_alphanumeric) && !is_id(word));
+        let has_more =
+            words(first).any(|word| word.contains(char::is_alphanumeric) && !is_id(word));
         ((has_more || first == second) && expected.difference(second).is_none()).then_some(expected)
     }
 
@@ -39,8 +47,12 @@ impl Expected {
     #[must_use]
     pub fn difference(&self, actual: &str) -> Option<(String, String)> {
         let (mut got, mut wanted) = (words(actual), words(&self.text));
-        let pairs = std::iter::from_fn(|| Some((got.next(), wanted.next())).filter(|pair| *pair != (None, None)));
-        let (at, _) = pairs.enumerate().find(|(at, (got, wanted))| got != wanted && !self.ids.contains(at))?;
+        let pairs = std::iter::from_fn(|| {
+            Some((got.next(), wanted.next())).filter(|pair| *pair != (None, None))
+        });
+        let (at, _) = pairs
+            .enumerate()
+            .find(|(at, (got, wanted))| got != wanted && !self.ids.contains(at))?;
         Some((excerpt(actual, at), excerpt(&self.text, at)))
     }
 }
@@ -48,7 +60,11 @@ impl Expected {
 /// Excerpts of two texts around their first difference, if they have one.
 #[must_use]
 pub fn between(actual: &str, expected: &str) -> Option<(String, String)> {
-    Expected { text: expected.into(), ids: BTreeSet::new() }.difference(actual)
+    Expected {
+        text: expected.into(),
+        ids: BTreeSet::new(),
+    }
+    .difference(actual)
 }
 
 fn excerpt(text: &str, word: usize) -> String {
@@ -56,10 +72,19 @@ fn excerpt(text: &str, word: usize) -> String {
         return text.into();
     }
     let offset = |word| words(text).take(word).map(str::len).sum::<usize>();
-    let from = offset(word.saturating_sub(CONTEXT_WORDS)).max(offset(word).saturating_sub(SHOWN_CHARS / 2));
-    let (from, to) = (text.floor_char_boundary(from), text.floor_char_boundary(from + SHOWN_CHARS));
+    let from = offset(word.saturating_sub(CONTEXT_WORDS))
+        .max(offset(word).saturating_sub(SHOWN_CHARS / 2));
+    let (from, to) = (
+        text.floor_char_boundary(from),
+        text.floor_char_boundary(from + SHOWN_CHARS),
+    );
     let dots = |is_cut| if is_cut { "…" } else { "" };
-    format!("{}{}{}", dots(from > 0), &text[from..to], dots(to < text.len()))
+    format!(
+        "{}{}{}",
+        dots(from > 0),
+        &text[from..to],
+        dots(to < text.len())
+    )
 }
 
 #[cfg(test)]
@@ -68,20 +93,32 @@ mod tests {
 
     #[test]
     fn expected_ignores_ids_and_nothing_else() {
-        let expected = Expected::of(r#"{"id":"kq-zvab","n":20}"#, r#"{"id":"Xy_12q9","n":20}"#).expect("they agree");
+        let expected = Expected::of(r#"{"id":"kq-zvab","n":20}"#, r#"{"id":"Xy_12q9","n":20}"#)
+            .expect("they agree");
         assert_eq!(expected.difference(r#"{"id":"mmmmmmm","n":20}"#), None);
         assert!(expected.difference(r#"{"id":"mmmmmmm","n":40}"#).is_some());
-        for (first, second) in
-            [("[1234567]", "[7654321]"), ("apples cherries", "cherries apples"), ("abcdef", "ghijkl")]
-        {
+        for (first, second) in [
+            ("[1234567]", "[7654321]"),
+            ("apples cherries", "cherries apples"),
+            ("abcdef", "ghijkl"),
+        ] {
             assert!(Expected::of(first, second).is_none(), "{first}");
         }
     }
 
     #[test]
     fn excerpts_of_long_results_have_the_difference() {
-        let text = |total: u8| format!("{} total {total} {}", "größe ".repeat(200), "x ".repeat(200));
+        let text = |total: u8| {
+            format!(
+                "{} total {total} {}",
+                "größe ".repeat(200),
+                "x ".repeat(200)
+            )
+        };
         let (actual, expected) = between(&text(40), &text(20)).expect("they differ");
-        assert!(actual.contains("total 40") && expected.contains("total 20") && actual.len() < 130, "{actual}");
+        assert!(
+            actual.contains("total 40") && expected.contains("total 20") && actual.len() < 130,
+            "{actual}"
+        );
     }
 }

@@ -41,14 +41,27 @@ impl FileJournal {
     /// If the directory has none.
     pub fn open(directory: &Path) -> io::Result<(Plan, Self)> {
         let plan = serde_json::from_slice(&fs::read(directory.join(PLAN))?)?;
-        let started = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();
+        let started = SystemTime::UNIX_EPOCH
+            .elapsed()
+            .unwrap_or_default()
+            .as_nanos();
         let notes = directory.join(format!("{started:024}-{}.{NOTES}", std::process::id()));
-        Ok((plan, Self { directory: directory.into(), notes }))
+        Ok((
+            plan,
+            Self {
+                directory: directory.into(),
+                notes,
+            },
+        ))
     }
 }
 
 fn append(path: &Path, bytes: &[u8]) {
-    if let Err(error) = File::options().append(true).create(true).open(path).and_then(|mut file| file.write_all(bytes))
+    if let Err(error) = File::options()
+        .append(true)
+        .create(true)
+        .open(path)
+        .and_then(|mut file| file.write_all(bytes))
     {
         tracing::error!(component = "chaos", path = %path.display(), %error, "the journal cannot be written");
     }
@@ -59,17 +72,28 @@ fn history_file(directory: &Path, run_id: &str) -> PathBuf {
 }
 
 pub(crate) fn read_history(file: &Path) -> Option<History> {
-    History::new(RawHistory::decode(Bytes::from(fs::read(file).ok()?)).ok()?.events).ok()
+    History::new(
+        RawHistory::decode(Bytes::from(fs::read(file).ok()?))
+            .ok()?
+            .events,
+    )
+    .ok()
 }
 
 impl Journal for FileJournal {
     fn note(&self, note: &Note) {
-        append(&self.notes, (serde_json::to_string(note).unwrap_or_default() + "\n").as_bytes());
+        append(
+            &self.notes,
+            (serde_json::to_string(note).unwrap_or_default() + "\n").as_bytes(),
+        );
     }
 
     /// Encoded histories, one after the other, are one history.
     fn events(&self, run_id: &str, events: Vec<Bytes>) {
-        append(&history_file(&self.directory, run_id), &RawHistory { events }.encode_to_vec());
+        append(
+            &history_file(&self.directory, run_id),
+            &RawHistory { events }.encode_to_vec(),
+        );
     }
 }
 
@@ -94,7 +118,10 @@ pub struct Workflow {
 
 impl Workflow {
     pub(crate) fn events(&self) -> impl DoubleEndedIterator<Item = &Attributes> {
-        self.runs.iter().flat_map(History::events).filter_map(|event| event.attributes.as_ref())
+        self.runs
+            .iter()
+            .flat_map(History::events)
+            .filter_map(|event| event.attributes.as_ref())
     }
 }
 
@@ -115,7 +142,9 @@ impl Renamer {
     }
 
     fn apply(&self, name: &str) -> String {
-        self.families.get(family(name)).map_or_else(|| name.into(), |new| name.replacen(family(name), new, 1))
+        self.families
+            .get(family(name))
+            .map_or_else(|| name.into(), |new| name.replacen(family(name), new, 1))
     }
 }
 
@@ -135,33 +164,57 @@ impl Observation {
     /// # Errors
     /// If its files cannot be read.
     pub fn read(directory: &Path, mask: Option<&Mask>) -> io::Result<Self> {
-        let files = fs::read_dir(directory)?.map(|entry| Ok(entry?.path())).collect::<io::Result<BTreeSet<_>>>()?;
+        let files = fs::read_dir(directory)?
+            .map(|entry| Ok(entry?.path()))
+            .collect::<io::Result<BTreeSet<_>>>()?;
         let mut all = Self::default();
-        for file in files.iter().filter(|file| file.extension().is_some_and(|it| it == NOTES)) {
+        for file in files
+            .iter()
+            .filter(|file| file.extension().is_some_and(|it| it == NOTES))
+        {
             let mut workflows: BTreeMap<String, Workflow> = BTreeMap::new();
             let mut renamer = Renamer::default();
-            for note in
-                fs::read(file)?.split(|byte| *byte == b'\n').filter_map(|line| serde_json::from_slice(line).ok())
+            for note in fs::read(file)?
+                .split(|byte| *byte == b'\n')
+                .filter_map(|line| serde_json::from_slice(line).ok())
             {
                 match note {
                     Note::Fault(fault, site) => {
                         all.faults.push(fault.clone());
-                        workflows.entry(fault.workflow.clone()).or_default().faults.push((fault, site));
+                        workflows
+                            .entry(fault.workflow.clone())
+                            .or_default()
+                            .faults
+                            .push((fault, site));
                     }
-                    Note::Run { workflow, workflow_type, workflow_id, run_id, input } => {
+                    Note::Run {
+                        workflow,
+                        workflow_type,
+                        workflow_id,
+                        run_id,
+                        input,
+                    } => {
                         if let Some(mask) = mask {
                             renamer.add(&workflow, mask.name(&workflow_type, &workflow_id, &input));
                         }
                         let known = workflows.entry(workflow).or_default();
                         if known.workflow_id.is_empty() {
-                            (known.workflow_type, known.workflow_id, known.input) = (workflow_type, workflow_id, input);
+                            (known.workflow_type, known.workflow_id, known.input) =
+                                (workflow_type, workflow_id, input);
                         }
                         known.file = history_file(directory, &run_id);
                         known.runs.extend(read_history(&known.file));
                     }
-                    Note::TaskFailed { workflow, message, is_nondeterminism } => {
+                    Note::TaskFailed {
+                        workflow,
+                        message,
+                        is_nondeterminism,
+                    } => {
                         let failure = &mut workflows.entry(workflow).or_default().failure;
-                        if failure.as_ref().is_none_or(|(_, was)| is_nondeterminism && !was) {
+                        if failure
+                            .as_ref()
+                            .is_none_or(|(_, was)| is_nondeterminism && !was)
+                        {
                             *failure = Some((message, is_nondeterminism));
                         }
                     }
@@ -169,13 +222,17 @@ impl Observation {
             }
             for (name, workflow) in workflows {
                 let name = renamer.apply(&name);
-                let earlier = all.workflows.range((name.clone(), 0)..=(name.clone(), usize::MAX)).count();
+                let earlier = all
+                    .workflows
+                    .range((name.clone(), 0)..=(name.clone(), usize::MAX))
+                    .count();
                 all.workflows.insert((name, earlier), workflow);
             }
         }
         let mut known = BTreeSet::new();
         all.faults.retain(|fault| known.insert(fault.clone()));
-        all.faults.sort_by(|one, other| one.workflow.cmp(&other.workflow));
+        all.faults
+            .sort_by(|one, other| one.workflow.cmp(&other.workflow));
         Ok(all)
     }
 }

@@ -17,19 +17,44 @@ pub struct Case {
 /// A document with one suite.
 #[must_use]
 pub fn document(suite: &str, cases: &[Case]) -> String {
-    let (tests, failures) = (cases.len(), cases.iter().filter(|case| case.failure.is_some()).count());
-    let (suite, time) = (escaped(suite), cases.iter().map(|case| case.time).sum::<Duration>().as_secs_f64());
+    let (tests, failures) = (
+        cases.len(),
+        cases.iter().filter(|case| case.failure.is_some()).count(),
+    );
+    let (suite, time) = (
+        escaped(suite),
+        cases
+            .iter()
+            .map(|case| case.time)
+            .sum::<Duration>()
+            .as_secs_f64(),
+    );
     let mut xml = format!(
         "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuites>\n\
          <testsuite name=\"{suite}\" tests=\"{tests}\" failures=\"{failures}\" errors=\"0\" time=\"{time:.3}\">\n"
     );
-    for Case { name, time, failure } in cases {
-        let failure = failure
-            .as_ref()
-            .map(|(line, text)| format!("<failure message=\"{}\">{}</failure>", escaped(line), escaped(text)));
-        let (name, time, failure) = (escaped(name), time.as_secs_f64(), failure.unwrap_or_default());
-        let _ =
-            writeln!(xml, "<testcase classname=\"{suite}\" name=\"{name}\" time=\"{time:.3}\">{failure}</testcase>");
+    for Case {
+        name,
+        time,
+        failure,
+    } in cases
+    {
+        let failure = failure.as_ref().map(|(line, text)| {
+            format!(
+                "<failure message=\"{}\">{}</failure>",
+                escaped(line),
+                escaped(text)
+            )
+        });
+        let (name, time, failure) = (
+            escaped(name),
+            time.as_secs_f64(),
+            failure.unwrap_or_default(),
+        );
+        let _ = writeln!(
+            xml,
+            "<testcase classname=\"{suite}\" name=\"{name}\" time=\"{time:.3}\">{failure}</testcase>"
+        );
     }
     xml + "</testsuite>\n</testsuites>\n"
 }
@@ -42,7 +67,9 @@ fn escaped(text: &str) -> String {
         '>' => "&gt;".into(),
         '"' => "&quot;".into(),
         '\n' | '\t' => c.to_string(),
-        _ if c.is_control() || matches!(c, '\u{fffe}' | '\u{ffff}') => c.escape_unicode().to_string(),
+        _ if c.is_control() || matches!(c, '\u{fffe}' | '\u{ffff}') => {
+            c.escape_unicode().to_string()
+        }
         _ => c.to_string(),
     };
     text.chars().map(one).collect()
@@ -54,7 +81,11 @@ mod tests {
 
     #[test]
     fn users_text_stays_text() {
-        let case = Case { name: "<a>".into(), time: Duration::ZERO, failure: Some(("\"&".into(), "\u{1b}]]>".into())) };
+        let case = Case {
+            name: "<a>".into(),
+            time: Duration::ZERO,
+            failure: Some(("\"&".into(), "\u{1b}]]>".into())),
+        };
         let xml = document("s", &[case]);
         assert!(
             xml.contains(r#"name="&lt;a&gt;" time="0.000"><failure message="&quot;&amp;">\u{1b}]]&gt;</failure>"#),

@@ -3,13 +3,18 @@
 use mainstay_api::temporal::common::v1::{Payload, Payloads};
 
 fn encoding(payload: &Payload) -> &[u8] {
-    payload.metadata.get("encoding").map_or(b"", |encoding| encoding)
+    payload
+        .metadata
+        .get("encoding")
+        .map_or(b"", |encoding| encoding)
 }
 
 /// Whether equal values have equal bytes, which encrypted ones need not.
 #[must_use]
 pub fn is_plain(payloads: Option<&Payloads>) -> bool {
-    let is_plain = |payload: &Payload| encoding(payload).starts_with(b"json/") || encoding(payload) == b"binary/null";
+    let is_plain = |payload: &Payload| {
+        encoding(payload).starts_with(b"json/") || encoding(payload) == b"binary/null"
+    };
     payloads.iter().flat_map(|all| &all.payloads).all(is_plain)
 }
 
@@ -22,8 +27,20 @@ pub fn shown(payloads: Option<&Payloads>) -> String {
             json.to_string()
         }
         _ if encoding(payload) == b"binary/null" => "null".into(),
-        _ => format!("{} \"{}\"", encoding(payload).escape_ascii(), payload.data.escape_ascii()),
+        _ => format!(
+            "{} \"{}\"",
+            encoding(payload).escape_ascii(),
+            payload.data.escape_ascii()
+        ),
     };
-    let all: Vec<String> = payloads.iter().flat_map(|all| &all.payloads).map(one).collect();
-    if all.is_empty() { "null".into() } else { all.join(", ") }
+    let all: Vec<String> = payloads
+        .iter()
+        .flat_map(|all| &all.payloads)
+        .map(one)
+        .collect();
+    if all.is_empty() {
+        "null".into()
+    } else {
+        all.join(", ")
+    }
 }

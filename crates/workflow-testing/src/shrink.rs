@@ -13,20 +13,40 @@ pub trait Trial {
 }
 
 /// `workflow`: the name of the one with the symptom, if there is one. The faults are in their order, so halves keep workflows together.
-pub async fn shrink(mut faults: Vec<Fault>, workflow: Option<&str>, trial: &mut impl Trial) -> Vec<Fault> {
+pub async fn shrink(
+    mut faults: Vec<Fault>,
+    workflow: Option<&str>,
+    trial: &mut impl Trial,
+) -> Vec<Fault> {
     let _ended_early = search(&mut faults, workflow, trial).await;
     faults
 }
 
-async fn search(faults: &mut Vec<Fault>, workflow: Option<&str>, trial: &mut impl Trial) -> Option<()> {
+async fn search(
+    faults: &mut Vec<Fault>,
+    workflow: Option<&str>,
+    trial: &mut impl Trial,
+) -> Option<()> {
     if let Some(workflow) = workflow {
-        let own = faults.iter().filter(|fault| family(&fault.workflow) == family(workflow)).cloned().collect();
+        let own = faults
+            .iter()
+            .filter(|fault| family(&fault.workflow) == family(workflow))
+            .cloned()
+            .collect();
         adopt(faults, own, trial).await?;
     }
     // Most bugs need one kind, and the kind alone says much about a bug, should the time run out.
     loop {
-        let kinds = Vec::from_iter(faults.iter().map(|fault| fault.kind).collect::<BTreeSet<Kind>>());
-        let (one, other) = faults.iter().cloned().partition(|fault| kinds[..kinds.len() / 2].contains(&fault.kind));
+        let kinds = Vec::from_iter(
+            faults
+                .iter()
+                .map(|fault| fault.kind)
+                .collect::<BTreeSet<Kind>>(),
+        );
+        let (one, other) = faults
+            .iter()
+            .cloned()
+            .partition(|fault| kinds[..kinds.len() / 2].contains(&fault.kind));
         if !adopt(faults, one, trial).await? && !adopt(faults, other, trial).await? {
             break;
         }
@@ -42,7 +62,11 @@ async fn search(faults: &mut Vec<Fault>, workflow: Option<&str>, trial: &mut imp
             }
         }
         for chunk in chunks.iter().filter(|_| chunks.len() > 2) {
-            let rest = faults.iter().filter(|fault| !chunk.contains(fault)).cloned().collect();
+            let rest = faults
+                .iter()
+                .filter(|fault| !chunk.contains(fault))
+                .cloned()
+                .collect();
             if adopt(faults, rest, trial).await? {
                 parts = (parts - 1).max(2);
                 continue 'smaller;
@@ -59,7 +83,9 @@ async fn search(faults: &mut Vec<Fault>, workflow: Option<&str>, trial: &mut imp
 /// Workers' threads do not repeat. A set counts if it fails twice within three runs, so that what is reported fails again for its reader.
 async fn adopt(faults: &mut Vec<Fault>, fewer: Vec<Fault>, trial: &mut impl Trial) -> Option<bool> {
     let is_smaller = !fewer.is_empty() && fewer.len() < faults.len();
-    let fails = is_smaller && trial.shows(&fewer).await? && (trial.shows(&fewer).await? || trial.shows(&fewer).await?);
+    let fails = is_smaller
+        && trial.shows(&fewer).await?
+        && (trial.shows(&fewer).await? || trial.shows(&fewer).await?);
     if fails {
         trial.shrunk(fewer.len());
         *faults = fewer;
@@ -86,7 +112,12 @@ mod tests {
     }
 
     fn fault(number: usize) -> Fault {
-        Fault { workflow: format!("w{}", number / 10), kind: Kind::Late, place: number.to_string(), delay_ms: 0 }
+        Fault {
+            workflow: format!("w{}", number / 10),
+            kind: Kind::Late,
+            place: number.to_string(),
+            delay_ms: 0,
+        }
     }
 
     fn shrunk(needed: &[usize], workflow: Option<&str>, runs: usize) -> Option<Vec<Fault>> {
@@ -106,9 +137,15 @@ mod tests {
 
     #[test]
     fn shrinking_finds_the_kind_first() {
-        let all: Vec<Fault> =
-            (0..200).map(|number| Fault { kind: Kind::GENTLE[number % 4], ..fault(number) }).collect();
-        let left = shrink(all.clone(), None, &mut Needs(vec![all[78].clone()], 5)).now_or_never().unwrap_or_default();
+        let all: Vec<Fault> = (0..200)
+            .map(|number| Fault {
+                kind: Kind::GENTLE[number % 4],
+                ..fault(number)
+            })
+            .collect();
+        let left = shrink(all.clone(), None, &mut Needs(vec![all[78].clone()], 5))
+            .now_or_never()
+            .unwrap_or_default();
         assert!(left.len() == 50 && left.iter().all(|fault| fault.kind == Kind::Again));
     }
 

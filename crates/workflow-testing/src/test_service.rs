@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use mainstay_api::temporal::testservice::v1::{GetCurrentTimeResponse, SleepRequest, SleepUntilRequest};
+use mainstay_api::temporal::testservice::v1::{
+    GetCurrentTimeResponse, SleepRequest, SleepUntilRequest,
+};
 use mainstay_base::Timestamp;
 use mainstay_frontend::interceptor::{Interceptor, Next, RawCall, ReplyFuture};
 use mainstay_frontend::{Refusal, status_of};
@@ -25,7 +27,11 @@ impl std::fmt::Debug for TestService {
 
 impl Interceptor for TestService {
     fn intercept(self: Arc<Self>, call: RawCall, next: Next) -> ReplyFuture {
-        if call.service == SERVICE { self.answer(call).boxed() } else { next.forward(call) }
+        if call.service == SERVICE {
+            self.answer(call).boxed()
+        } else {
+            next.forward(call)
+        }
     }
 }
 
@@ -34,19 +40,35 @@ impl TestService {
         match call.method.as_str() {
             "LockTimeSkipping" => self.0.lock(),
             "UnlockTimeSkipping" => self.0.unlock(),
-            "Sleep" => self.sleep_until(self.end_of(call.request()?)?, false).await?,
-            "UnlockTimeSkippingWithSleep" => self.sleep_until(self.end_of(call.request()?)?, true).await?,
+            "Sleep" => {
+                self.sleep_until(self.end_of(call.request()?)?, false)
+                    .await?
+            }
+            "UnlockTimeSkippingWithSleep" => {
+                self.sleep_until(self.end_of(call.request()?)?, true)
+                    .await?
+            }
             "SleepUntil" => {
-                let end = call.request::<SleepUntilRequest>()?.timestamp.unwrap_or_default();
-                self.sleep_until(Timestamp::from_parts(end.seconds, end.nanos), false).await?;
+                let end = call
+                    .request::<SleepUntilRequest>()?
+                    .timestamp
+                    .unwrap_or_default();
+                self.sleep_until(Timestamp::from_parts(end.seconds, end.nanos), false)
+                    .await?;
             }
             "GetCurrentTime" => {
                 let (seconds, nanos) = self.0.now().to_parts();
-                return Ok(GetCurrentTimeResponse { time: Some(prost_types::Timestamp { seconds, nanos }) }
-                    .encode_to_vec()
-                    .into());
+                return Ok(GetCurrentTimeResponse {
+                    time: Some(prost_types::Timestamp { seconds, nanos }),
+                }
+                .encode_to_vec()
+                .into());
             }
-            other => return Err(Status::unimplemented(format!("unknown method {other} for service {SERVICE}"))),
+            other => {
+                return Err(Status::unimplemented(format!(
+                    "unknown method {other} for service {SERVICE}"
+                )));
+            }
         }
         Ok(Bytes::new())
     }
@@ -57,11 +79,17 @@ impl TestService {
         if ns < 0 {
             return Err(Status::invalid_argument("duration must not be negative"));
         }
-        Ok(Timestamp::from_nanos(self.0.now().as_nanos().saturating_add(ns)))
+        Ok(Timestamp::from_nanos(
+            self.0.now().as_nanos().saturating_add(ns),
+        ))
     }
 
     async fn sleep_until(&self, end: Timestamp, unlocked: bool) -> Result<(), Status> {
-        self.0.sleep_until(end, unlocked).map_err(refused)?.await.map_err(|_| Status::unavailable("the server stops"))
+        self.0
+            .sleep_until(end, unlocked)
+            .map_err(refused)?
+            .await
+            .map_err(|_| Status::unavailable("the server stops"))
     }
 }
 

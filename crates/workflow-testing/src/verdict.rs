@@ -53,28 +53,59 @@ struct Outcome {
 impl Outcome {
     fn of(workflow: &Workflow, mask: &Mask) -> Self {
         let (status, result) = match workflow.events().next_back() {
-            Some(A::WorkflowExecutionCompletedEventAttributes(a)) => (Some("completed"), shown(a.result.as_ref())),
-            Some(A::WorkflowExecutionFailedEventAttributes(a)) => {
-                (Some("failed"), a.failure.clone().unwrap_or_default().message)
+            Some(A::WorkflowExecutionCompletedEventAttributes(a)) => {
+                (Some("completed"), shown(a.result.as_ref()))
             }
-            Some(A::WorkflowExecutionCanceledEventAttributes(_)) => (Some("cancelled"), String::new()),
-            Some(A::WorkflowExecutionTimedOutEventAttributes(_)) => (Some("timed out"), String::new()),
-            Some(A::WorkflowExecutionTerminatedEventAttributes(_)) => (Some("terminated"), String::new()),
+            Some(A::WorkflowExecutionFailedEventAttributes(a)) => (
+                Some("failed"),
+                a.failure.clone().unwrap_or_default().message,
+            ),
+            Some(A::WorkflowExecutionCanceledEventAttributes(_)) => {
+                (Some("cancelled"), String::new())
+            }
+            Some(A::WorkflowExecutionTimedOutEventAttributes(_)) => {
+                (Some("timed out"), String::new())
+            }
+            Some(A::WorkflowExecutionTerminatedEventAttributes(_)) => {
+                (Some("terminated"), String::new())
+            }
             _ => (None, String::new()),
         };
-        let inputs = calls(workflow).iter().map(|call| mask.apply(call)).collect();
-        Self { status, result, inputs, updates: updates(workflow) }
+        let inputs = calls(workflow)
+            .iter()
+            .map(|call| mask.apply(call))
+            .collect();
+        Self {
+            status,
+            result,
+            inputs,
+            updates: updates(workflow),
+        }
     }
 }
 
 /// What a workflow was told from outside, in order.
 pub(crate) fn calls(workflow: &Workflow) -> Vec<String> {
-    let call = |name: &str, input| format!("{name} {}", if is_plain(input) { shown(input) } else { String::new() });
+    let call = |name: &str, input| {
+        format!(
+            "{name} {}",
+            if is_plain(input) {
+                shown(input)
+            } else {
+                String::new()
+            }
+        )
+    };
     let calls = workflow.events().filter_map(|event| match event {
-        A::WorkflowExecutionSignaledEventAttributes(a) => Some(call(&a.signal_name, a.input.as_ref())),
-        A::WorkflowExecutionUpdateAcceptedEventAttributes(a) => {
-            a.accepted_request.as_ref()?.input.as_ref().map(|input| call(&input.name, input.args.as_ref()))
+        A::WorkflowExecutionSignaledEventAttributes(a) => {
+            Some(call(&a.signal_name, a.input.as_ref()))
         }
+        A::WorkflowExecutionUpdateAcceptedEventAttributes(a) => a
+            .accepted_request
+            .as_ref()?
+            .input
+            .as_ref()
+            .map(|input| call(&input.name, input.args.as_ref())),
         A::WorkflowExecutionCancelRequestedEventAttributes(_) => Some("cancellation".into()),
         A::WorkflowExecutionTerminatedEventAttributes(_) => Some("termination".into()),
         _ => None,
@@ -87,7 +118,10 @@ fn updates(workflow: &Workflow) -> BTreeMap<usize, (String, String)> {
     let completed = workflow.events().filter_map(|event| match event {
         A::WorkflowExecutionUpdateAcceptedEventAttributes(a) => {
             count += 1;
-            accepted.insert(&a.protocol_instance_id, (count, &a.accepted_request.as_ref()?.input.as_ref()?.name));
+            accepted.insert(
+                &a.protocol_instance_id,
+                (count, &a.accepted_request.as_ref()?.input.as_ref()?.name),
+            );
             None
         }
         A::WorkflowExecutionUpdateCompletedEventAttributes(a) => {
@@ -115,29 +149,50 @@ struct Agreement {
 impl Agreement {
     fn of(one: Outcome, other: &Outcome) -> Option<Self> {
         let status = one.status.filter(|_| one.status == other.status);
-        let updates = one
-            .updates
-            .iter()
-            .filter_map(|(number, (_, result))| Some((*number, Expected::of(result, &other.updates.get(number)?.1)?)));
-        let (updates, result) = (updates.collect(), status.and_then(|_| Expected::of(&one.result, &other.result)));
-        (one.inputs == other.inputs).then_some(Self { inputs: one.inputs, status, result, updates })
+        let updates = one.updates.iter().filter_map(|(number, (_, result))| {
+            Some((
+                *number,
+                Expected::of(result, &other.updates.get(number)?.1)?,
+            ))
+        });
+        let (updates, result) = (
+            updates.collect(),
+            status.and_then(|_| Expected::of(&one.result, &other.result)),
+        );
+        (one.inputs == other.inputs).then_some(Self {
+            inputs: one.inputs,
+            status,
+            result,
+            updates,
+        })
     }
 
     fn symptom_of_end(&self, now: &Outcome, workflow: &Workflow) -> Option<(Symptom, String)> {
         let (result, calm_status) = (&now.result, self.status?);
         match now.status {
-            None => workflow
-                .runs
-                .last()?
-                .is_idle()
-                .then(|| (Symptom::LeftOpen, format!("left open; without faults it {calm_status}"))),
+            None => workflow.runs.last()?.is_idle().then(|| {
+                (
+                    Symptom::LeftOpen,
+                    format!("left open; without faults it {calm_status}"),
+                )
+            }),
             Some(status) if status != calm_status => {
-                let how = if result.is_empty() { String::new() } else { format!(" ({result})") };
-                Some((Symptom::Status, format!("differing status: {status}{how}, without faults {calm_status}")))
+                let how = if result.is_empty() {
+                    String::new()
+                } else {
+                    format!(" ({result})")
+                };
+                Some((
+                    Symptom::Status,
+                    format!("differing status: {status}{how}, without faults {calm_status}"),
+                ))
             }
             Some(_) => {
                 let (now, calm) = self.result.as_ref()?.difference(result)?;
-                Some((Symptom::Result, format!("differing result: {now}, without faults {calm}")))
+                Some((
+                    Symptom::Result,
+                    format!("differing result: {now}, without faults {calm}"),
+                ))
             }
         }
     }
@@ -147,7 +202,9 @@ impl Agreement {
             let (now, calm) = self.updates.get(number)?.difference(result)?;
             Some((
                 Symptom::Update,
-                format!("differing result of update {name} #{number}: {now}, without faults {calm}"),
+                format!(
+                    "differing result of update {name} #{number}: {now}, without faults {calm}"
+                ),
             ))
         })
     }
@@ -163,36 +220,71 @@ pub struct Baseline {
 impl Baseline {
     /// `may_differ`: the types whose outcomes are not compared.
     #[must_use]
-    pub fn of(first: &Observation, second: &Observation, may_differ: &BTreeSet<String>, mask: Mask) -> Self {
-        let compared = first.workflows.iter().filter(|(_, it)| !may_differ.contains(&it.workflow_type));
+    pub fn of(
+        first: &Observation,
+        second: &Observation,
+        may_differ: &BTreeSet<String>,
+        mask: Mask,
+    ) -> Self {
+        let compared = first
+            .workflows
+            .iter()
+            .filter(|(_, it)| !may_differ.contains(&it.workflow_type));
         let agreed = compared.filter_map(|(key, workflow)| {
             let other = Outcome::of(second.workflows.get(key)?, &mask);
-            Some((key.clone(), Agreement::of(Outcome::of(workflow, &mask), &other)?))
+            Some((
+                key.clone(),
+                Agreement::of(Outcome::of(workflow, &mask), &other)?,
+            ))
         });
-        Self { workflows: agreed.collect(), mask }
+        Self {
+            workflows: agreed.collect(),
+            mask,
+        }
     }
 
     /// How many results of a run are compared: of workflows, and of updates.
     #[must_use]
     pub fn compared(&self, run: &Observation) -> (usize, usize) {
-        let pairs = run.workflows.iter().filter_map(|(key, workflow)| self.pair(run, key, workflow));
+        let pairs = run
+            .workflows
+            .iter()
+            .filter_map(|(key, workflow)| self.pair(run, key, workflow));
         pairs.fold((0, 0), |(workflows, updates), (calm, now)| {
-            let own = now.updates.keys().filter(|number| calm.updates.contains_key(number)).count();
-            (workflows + usize::from(calm.result.is_some() && now.status.is_some()), updates + own)
+            let own = now
+                .updates
+                .keys()
+                .filter(|number| calm.updates.contains_key(number))
+                .count();
+            (
+                workflows + usize::from(calm.result.is_some() && now.status.is_some()),
+                updates + own,
+            )
         })
     }
 
     /// None if the workflow may end otherwise than without faults. After `fail` any may, since they can share data.
-    fn pair(&self, run: &Observation, key: &(String, usize), workflow: &Workflow) -> Option<(&Agreement, Outcome)> {
+    fn pair(
+        &self,
+        run: &Observation,
+        key: &(String, usize),
+        workflow: &Workflow,
+    ) -> Option<(&Agreement, Outcome)> {
         let (calm, now) = (self.workflows.get(key)?, Outcome::of(workflow, &self.mask));
-        (calm.inputs == now.inputs && run.faults.iter().all(|fault| fault.kind != Kind::Fail)).then_some((calm, now))
+        (calm.inputs == now.inputs && run.faults.iter().all(|fault| fault.kind != Kind::Fail))
+            .then_some((calm, now))
     }
 
     /// At most one for each family of workflows, the gravest first.
     #[must_use]
     pub fn findings(&self, run: &Observation) -> Vec<Finding> {
         let found = run.workflows.iter().filter_map(|(key, workflow)| {
-            self.symptom(run, key, workflow).map(|(symptom, text)| Finding { symptom, workflow: key.clone(), text })
+            self.symptom(run, key, workflow)
+                .map(|(symptom, text)| Finding {
+                    symptom,
+                    workflow: key.clone(),
+                    text,
+                })
         });
         let mut found: Vec<Finding> = found.collect();
         // A child has the longer name, and its result explains its parent's.
@@ -202,28 +294,49 @@ impl Baseline {
         found
     }
 
-    fn symptom(&self, run: &Observation, key: &(String, usize), workflow: &Workflow) -> Option<(Symptom, String)> {
+    fn symptom(
+        &self,
+        run: &Observation,
+        key: &(String, usize),
+        workflow: &Workflow,
+    ) -> Option<(Symptom, String)> {
         match &workflow.failure {
-            Some((message, true)) => return Some((Symptom::Nondeterminism, format!("non-determinism: {message}"))),
-            Some((message, false)) => return Some((Symptom::FailedTask, format!("failed workflow task: {message}"))),
+            Some((message, true)) => {
+                return Some((
+                    Symptom::Nondeterminism,
+                    format!("non-determinism: {message}"),
+                ));
+            }
+            Some((message, false)) => {
+                return Some((
+                    Symptom::FailedTask,
+                    format!("failed workflow task: {message}"),
+                ));
+            }
             None => {}
         }
         let (calm, now) = self.pair(run, key, workflow)?;
-        calm.symptom_of_end(&now, workflow).or_else(|| calm.symptom_of_updates(&now))
+        calm.symptom_of_end(&now, workflow)
+            .or_else(|| calm.symptom_of_updates(&now))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use mainstay_api::temporal::failure::v1::Failure;
-    use mainstay_api::temporal::history::v1::{HistoryEvent, WorkflowExecutionFailedEventAttributes};
+    use mainstay_api::temporal::history::v1::{
+        HistoryEvent, WorkflowExecutionFailedEventAttributes,
+    };
     use mainstay_histories::History;
     use prost::Message;
 
     use super::*;
 
     fn failed(message: &str) -> A {
-        let failure = Some(Failure { message: message.into(), ..Failure::default() });
+        let failure = Some(Failure {
+            message: message.into(),
+            ..Failure::default()
+        });
         A::WorkflowExecutionFailedEventAttributes(WorkflowExecutionFailedEventAttributes {
             failure,
             ..Default::default()
@@ -236,21 +349,47 @@ mod tests {
 
     /// One workflow of type `t` with these events after its start.
     fn run(events: &[A]) -> Observation {
-        let all = [A::WorkflowExecutionStartedEventAttributes(Default::default())].into_iter().chain(events.to_vec());
-        let all =
-            (1..).zip(all).map(|(event_id, it)| HistoryEvent { event_id, attributes: Some(it), ..Default::default() });
-        let runs = vec![History::new(all.map(|event| event.encode_to_vec().into()).collect()).expect("is a history")];
-        let workflow = Workflow { workflow_type: "t".into(), runs, ..Workflow::default() };
-        Observation { workflows: [(("w".into(), 0), workflow)].into(), ..Observation::default() }
+        let all = [A::WorkflowExecutionStartedEventAttributes(
+            Default::default(),
+        )]
+        .into_iter()
+        .chain(events.to_vec());
+        let all = (1..).zip(all).map(|(event_id, it)| HistoryEvent {
+            event_id,
+            attributes: Some(it),
+            ..Default::default()
+        });
+        let runs = vec![
+            History::new(all.map(|event| event.encode_to_vec().into()).collect())
+                .expect("is a history"),
+        ];
+        let workflow = Workflow {
+            workflow_type: "t".into(),
+            runs,
+            ..Workflow::default()
+        };
+        Observation {
+            workflows: [(("w".into(), 0), workflow)].into(),
+            ..Observation::default()
+        }
     }
 
     fn symptoms(baseline: &Baseline, run: &Observation) -> Vec<Symptom> {
-        baseline.findings(run).into_iter().map(|finding| finding.symptom).collect()
+        baseline
+            .findings(run)
+            .into_iter()
+            .map(|finding| finding.symptom)
+            .collect()
     }
 
     #[test]
     fn findings_name_another_outcome_unless_the_inputs_differ() {
-        let baseline = Baseline::of(&run(&[failed("a")]), &run(&[failed("a")]), &BTreeSet::new(), Mask::default());
+        let baseline = Baseline::of(
+            &run(&[failed("a")]),
+            &run(&[failed("a")]),
+            &BTreeSet::new(),
+            Mask::default(),
+        );
         assert_eq!(baseline.compared(&run(&[failed("a")])).0, 1);
         assert_eq!(symptoms(&baseline, &run(&[failed("a")])), []);
         assert_eq!(symptoms(&baseline, &run(&[failed("b")])), [Symptom::Result]);
@@ -261,17 +400,36 @@ mod tests {
 
     #[test]
     fn baseline_compares_only_the_status_if_results_vary_without_faults() {
-        let baseline = Baseline::of(&run(&[failed("a")]), &run(&[failed("b")]), &BTreeSet::new(), Mask::default());
-        assert_eq!((baseline.compared(&run(&[failed("a")])).0, symptoms(&baseline, &run(&[failed("c")]))), (0, vec![]));
+        let baseline = Baseline::of(
+            &run(&[failed("a")]),
+            &run(&[failed("b")]),
+            &BTreeSet::new(),
+            Mask::default(),
+        );
+        assert_eq!(
+            (
+                baseline.compared(&run(&[failed("a")])).0,
+                symptoms(&baseline, &run(&[failed("c")]))
+            ),
+            (0, vec![])
+        );
         assert_eq!(symptoms(&baseline, &run(&[completed()])), [Symptom::Status]);
     }
 
     #[test]
     fn may_differ_excuses_an_outcome_but_not_nondeterminism() {
-        let baseline = Baseline::of(&run(&[failed("a")]), &run(&[failed("a")]), &["t".into()].into(), Mask::default());
+        let baseline = Baseline::of(
+            &run(&[failed("a")]),
+            &run(&[failed("a")]),
+            &["t".into()].into(),
+            Mask::default(),
+        );
         let mut other = run(&[completed()]);
         assert_eq!(symptoms(&baseline, &other), []);
-        other.workflows.values_mut().for_each(|workflow| workflow.failure = Some(("mismatch".into(), true)));
+        other
+            .workflows
+            .values_mut()
+            .for_each(|workflow| workflow.failure = Some(("mismatch".into(), true)));
         assert_eq!(symptoms(&baseline, &other), [Symptom::Nondeterminism]);
     }
 }

@@ -41,12 +41,20 @@ impl Target for Crons {
     }
 
     fn seeds(&self) -> Vec<Vec<u8>> {
-        let seeds = ["* * * * *", "0 12 1-7 * MON", "@every 1h30m", "CRON_TZ=Europe/Berlin 30 2 * 3 *", "0 0 31 2 *"];
+        let seeds = [
+            "* * * * *",
+            "0 12 1-7 * MON",
+            "@every 1h30m",
+            "CRON_TZ=Europe/Berlin 30 2 * 3 *",
+            "0 0 31 2 *",
+        ];
         seeds.iter().map(|seed| seed.as_bytes().to_vec()).collect()
     }
 
     fn run(&mut self, input: &[u8]) -> Result<String, String> {
-        let Ok(text) = std::str::from_utf8(input) else { return Ok("no text".into()) };
+        let Ok(text) = std::str::from_utf8(input) else {
+            return Ok("no text".into());
+        };
         let cron = match CronSchedule::parse(text) {
             Ok(cron) => cron,
             Err(error) => return Ok(shape(&error.to_string())),
@@ -73,11 +81,21 @@ impl Target for Specs {
     }
 
     fn words(&self) -> &'static [&'static str] {
-        &["* * * * *", "@every 1s", "Europe/Berlin", "MON-FRI", "1-5/2", "0"]
+        &[
+            "* * * * *",
+            "@every 1s",
+            "Europe/Berlin",
+            "MON-FRI",
+            "1-5/2",
+            "0",
+        ]
     }
 
     fn seeds(&self) -> Vec<Vec<u8>> {
-        let cron = ScheduleSpec { cron_string: vec!["0 12 * * MON-FRI".into()], ..ScheduleSpec::default() };
+        let cron = ScheduleSpec {
+            cron_string: vec!["0 12 * * MON-FRI".into()],
+            ..ScheduleSpec::default()
+        };
         vec![Vec::new(), cron.encode_to_vec()]
     }
 
@@ -88,14 +106,20 @@ impl Target for Specs {
     }
 
     fn run(&mut self, input: &[u8]) -> Result<String, String> {
-        let Ok(mut spec) = ScheduleSpec::decode(input) else { return Ok("no spec".into()) };
+        let Ok(mut spec) = ScheduleSpec::decode(input) else {
+            return Ok("no spec".into());
+        };
         let compiled = Spec::compile(&spec);
         match canonical(&spec) {
             Err(error) if compiled.is_err() => return Ok(shape(&error.to_string())),
-            Err(error) => return Err(format!("a spec that compiles has no canonical form: {error}")),
+            Err(error) => {
+                return Err(format!(
+                    "a spec that compiles has no canonical form: {error}"
+                ));
+            }
             Ok(canonical_form) => {
-                let again =
-                    canonical(&canonical_form).map_err(|error| format!("its canonical form is wrong: {error}"))?;
+                let again = canonical(&canonical_form)
+                    .map_err(|error| format!("its canonical form is wrong: {error}"))?;
                 if again != canonical_form {
                     return Err("the canonical form has another canonical form".into());
                 }
@@ -108,7 +132,9 @@ impl Target for Specs {
         };
         let mut at = Timestamp::from_nanos(NOW * 1_000_000_000);
         for _ in 0..3 {
-            let Some(next) = compiled.next_after(at, 7) else { return Ok("never".into()) };
+            let Some(next) = compiled.next_after(at, 7) else {
+                return Ok("never".into());
+            };
             if next.nominal <= at {
                 return Err(format!("the time after {at:?} is {:?}", next.nominal));
             }

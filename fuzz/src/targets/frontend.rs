@@ -34,9 +34,17 @@ pub struct Requests {
 impl Default for Requests {
     fn default() -> Self {
         let generator = Generator::new();
-        let methods =
-            generator.methods().into_iter().map(|(path, request)| (path, request.clone(), boundary::routes(&request)));
-        Self { methods: methods.collect(), generator, server: None, inputs: 0, calls: 0 }
+        let methods = generator
+            .methods()
+            .into_iter()
+            .map(|(path, request)| (path, request.clone(), boundary::routes(&request)));
+        Self {
+            methods: methods.collect(),
+            generator,
+            server: None,
+            inputs: 0,
+            calls: 0,
+        }
     }
 }
 
@@ -46,12 +54,21 @@ impl Target for Requests {
     }
 
     fn words(&self) -> &'static [&'static str] {
-        &["default", "w1", "q", "UTC", "* * * * *", "ExecutionStatus = 'Running'"]
+        &[
+            "default",
+            "w1",
+            "q",
+            "UTC",
+            "* * * * *",
+            "ExecutionStatus = 'Running'",
+        ]
     }
 
     fn seeds(&self) -> Vec<Vec<u8>> {
         let mut prng = Prng::new(1);
-        (0..self.methods.len()).map(|number| self.input(&mut prng, number)).collect()
+        (0..self.methods.len())
+            .map(|number| self.input(&mut prng, number))
+            .collect()
     }
 
     fn generate(&mut self, prng: &mut Prng) -> Option<Vec<u8>> {
@@ -59,7 +76,9 @@ impl Target for Requests {
         for _ in 0..1 + prng.below(4) {
             // Of two, the one with more fields: commands and failures are where the depth is.
             let two = [(); 2].map(|()| prng.below(self.methods.len() as u64) as usize);
-            let number = two.into_iter().max_by_key(|number| self.methods[*number].2.len())?;
+            let number = two
+                .into_iter()
+                .max_by_key(|number| self.methods[*number].2.len())?;
             input.extend(self.input(prng, number));
         }
         Some(input)
@@ -72,7 +91,10 @@ impl Target for Requests {
         }
         let server = self.server.take().map_or_else(Server::start, Ok)?;
         let (mut answers, mut rest) = (Vec::new(), input);
-        while let Some((head, tail)) = rest.split_first_chunk::<4>().filter(|_| answers.len() < CALLS_MAX) {
+        while let Some((head, tail)) = rest
+            .split_first_chunk::<4>()
+            .filter(|_| answers.len() < CALLS_MAX)
+        {
             let len = usize::from(u16::from_be_bytes([head[2], head[3]])).min(tail.len());
             let (bytes, next) = tail.split_at(len);
             answers.push(self.call(&server, u16::from_be_bytes([head[0], head[1]]), bytes)?);
@@ -96,7 +118,10 @@ impl Requests {
         if choice & BOUNDARY != 0 && !routes.is_empty() {
             let mut prng = Prng::new(xxh3_128(bytes));
             let is_deep = prng.below(2) == 0 && routes.iter().any(boundary::is_deep);
-            let routes: Vec<&Route> = routes.iter().filter(|route| !is_deep || boundary::is_deep(route)).collect();
+            let routes: Vec<&Route> = routes
+                .iter()
+                .filter(|route| !is_deep || boundary::is_deep(route))
+                .collect();
             let route = routes[prng.below(routes.len() as u64) as usize];
             request = boundary::request(&mut prng, kind, route);
         }
@@ -105,15 +130,25 @@ impl Requests {
             request.extend(server.prepare(kind, self.calls)?);
         }
         let (status, _) = server.call(path, &request, false)?;
-        Ok(format!("{number} {:?} {}", status.code(), shape(status.message())))
+        Ok(format!(
+            "{number} {:?} {}",
+            status.code(),
+            shape(status.message())
+        ))
     }
 
     fn input(&self, prng: &mut Prng, number: usize) -> Vec<u8> {
         let kind = &self.methods[number].1;
         let (flags, request) = match prng.below(4) {
-            0 => (PREPARED | BOUNDARY, prng.below(u64::MAX).to_be_bytes().to_vec()),
+            0 => (
+                PREPARED | BOUNDARY,
+                prng.below(u64::MAX).to_be_bytes().to_vec(),
+            ),
             1 => (PREPARED, boundary::request(prng, kind, &[])),
-            other => (if other == 2 { PREPARED } else { 0 }, self.generator.message(prng, kind, 0).encode_to_vec()),
+            other => (
+                if other == 2 { PREPARED } else { 0 },
+                self.generator.message(prng, kind, 0).encode_to_vec(),
+            ),
         };
         let request = &request[..request.len().min(usize::from(u16::MAX))];
         let mut input = Vec::new();

@@ -36,19 +36,36 @@ pub struct Http {
 impl Default for Http {
     fn default() -> Self {
         let generator = Generator::new();
-        let kinds = generator.methods().into_iter().map(|(_, kind)| kind).collect();
-        Self { generator, kinds, routes: Vec::new(), served: None, inputs: 0 }
+        let kinds = generator
+            .methods()
+            .into_iter()
+            .map(|(_, kind)| kind)
+            .collect();
+        Self {
+            generator,
+            kinds,
+            routes: Vec::new(),
+            served: None,
+            inputs: 0,
+        }
     }
 }
 
 /// A request out of an input; none if HTTP itself would not let it in.
 fn request(input: &[u8]) -> Option<Request<Full<Bytes>>> {
-    let end = input.windows(2).position(|pair| pair == b"\n\n").unwrap_or(input.len());
+    let end = input
+        .windows(2)
+        .position(|pair| pair == b"\n\n")
+        .unwrap_or(input.len());
     let body = input.get(end + 2..).unwrap_or_default();
     let mut lines = input[..end].split(|byte| *byte == b'\n');
     let (verb, address) = split_at(lines.next()?, b' ')?;
-    let uri = Uri::try_from(address).ok().filter(|uri| uri.path().starts_with('/'))?;
-    let mut request = Request::builder().method(Method::from_bytes(verb).ok()?).uri(uri);
+    let uri = Uri::try_from(address)
+        .ok()
+        .filter(|uri| uri.path().starts_with('/'))?;
+    let mut request = Request::builder()
+        .method(Method::from_bytes(verb).ok()?)
+        .uri(uri);
     for line in lines {
         let (name, value) = split_at(line, b':')?;
         request = request.header(name, value.trim_ascii());
@@ -64,10 +81,16 @@ fn split_at(line: &[u8], at: u8) -> Option<(&[u8], &[u8])> {
 /// What no request may be answered with: a fault of the server, or JSON that is none.
 fn judge(status: StatusCode, body: &[u8], is_json: bool) -> Result<(), String> {
     if status == StatusCode::INTERNAL_SERVER_ERROR {
-        return Err(format!("answered {status}: {}", String::from_utf8_lossy(body)));
+        return Err(format!(
+            "answered {status}: {}",
+            String::from_utf8_lossy(body)
+        ));
     }
     if is_json && serde_json::from_slice::<serde::de::IgnoredAny>(body).is_err() {
-        return Err(format!("the answer is no JSON: {}", String::from_utf8_lossy(&body[..body.len().min(200)])));
+        return Err(format!(
+            "the answer is no JSON: {}",
+            String::from_utf8_lossy(&body[..body.len().min(200)])
+        ));
     }
     Ok(())
 }
@@ -83,17 +106,30 @@ impl Http {
         self.served.as_ref().ok_or_else(|| "no server".into())
     }
 
-    fn answer(&mut self, request: Request<Full<Bytes>>) -> Result<(StatusCode, Bytes, bool), String> {
+    fn answer(
+        &mut self,
+        request: Request<Full<Bytes>>,
+    ) -> Result<(StatusCode, Bytes, bool), String> {
         let (handler, server) = self.served()?;
         let work = async {
             let answer = handler.handle(request).await;
             let status = answer.status();
-            let kind = answer.headers().get("content-type").and_then(|kind| kind.to_str().ok());
+            let kind = answer
+                .headers()
+                .get("content-type")
+                .and_then(|kind| kind.to_str().ok());
             let is_json = kind.is_some_and(|kind| kind.starts_with("application/json"));
-            let body = answer.into_body().collect().await.map_err(|error| error.to_string())?.to_bytes();
+            let body = answer
+                .into_body()
+                .collect()
+                .await
+                .map_err(|error| error.to_string())?
+                .to_bytes();
             Ok((status, body, is_json))
         };
-        let answered = server.runtime.block_on(async { tokio::time::timeout(ANSWERS_WITHIN, work).await });
+        let answered = server
+            .runtime
+            .block_on(async { tokio::time::timeout(ANSWERS_WITHIN, work).await });
         answered.unwrap_or_else(|_| Err("there is no answer".into()))
     }
 
@@ -101,21 +137,33 @@ impl Http {
     fn learn(&mut self) -> Result<(), String> {
         let asked = request(b"GET /openapi.json\nhost: localhost\n\n").ok_or("no request")?;
         let (_, text, _) = self.answer(asked)?;
-        let document: serde_json::Value = serde_json::from_slice(&text).map_err(|error| error.to_string())?;
-        let paths = document.get("paths").and_then(serde_json::Value::as_object).ok_or("no paths")?;
+        let document: serde_json::Value =
+            serde_json::from_slice(&text).map_err(|error| error.to_string())?;
+        let paths = document
+            .get("paths")
+            .and_then(serde_json::Value::as_object)
+            .ok_or("no paths")?;
         let pairs = paths.iter().flat_map(|(path, verbs)| {
             let verbs = verbs.as_object().into_iter().flatten();
             verbs.map(move |(verb, _)| (verb.to_ascii_uppercase(), path.clone()))
         });
         self.routes = pairs.collect();
-        if self.routes.is_empty() { Err("no routes".into()) } else { Ok(()) }
+        if self.routes.is_empty() {
+            Err("no routes".into())
+        } else {
+            Ok(())
+        }
     }
 
     fn input(&self, prng: &mut Prng, number: usize) -> Vec<u8> {
         let (verb, template) = &self.routes[number];
         let mut path = String::new();
         for (at, piece) in template.split(['{', '}']).enumerate() {
-            path += if at % 2 == 0 { piece } else { value(prng, piece) };
+            path += if at % 2 == 0 {
+                piece
+            } else {
+                value(prng, piece)
+            };
         }
         if prng.below(2) == 0 {
             const QUERIES: [&str; 8] = [
@@ -132,7 +180,11 @@ impl Http {
         }
         let kind = &self.kinds[prng.below(self.kinds.len() as u64) as usize];
         let message = self.generator.message(prng, kind, 0);
-        let body = if verb == "GET" { String::new() } else { serde_json::to_string(&message).unwrap_or_default() };
+        let body = if verb == "GET" {
+            String::new()
+        } else {
+            serde_json::to_string(&message).unwrap_or_default()
+        };
         format!("{verb} {path}\n{HEADERS}\n\n{body}").into_bytes()
     }
 }
@@ -177,7 +229,9 @@ impl Target for Http {
             "POST /namespaces/default/workflows/w1\n{HEADERS}\n\n\
              {{\"workflowType\": {{\"name\": \"T\"}}, \"taskQueue\": {{\"name\": \"q\"}}, \"input\": [1]}}"
         );
-        let history = format!("GET /api/v1/namespaces/default/workflows/w1/history?waitNewEvent=false\n{HEADERS}\n\n");
+        let history = format!(
+            "GET /api/v1/namespaces/default/workflows/w1/history?waitNewEvent=false\n{HEADERS}\n\n"
+        );
         vec![start.into_bytes(), history.into_bytes()]
     }
 
@@ -194,10 +248,15 @@ impl Target for Http {
         if self.inputs > INPUTS {
             self.reset();
         }
-        let Some(request) = request(input) else { return Ok("no request".into()) };
+        let Some(request) = request(input) else {
+            return Ok("no request".into());
+        };
         let (status, body, is_json) = self.answer(request)?;
         judge(status, &body, is_json)?;
-        Ok(format!("{status} {}", shape(&String::from_utf8_lossy(&body[..body.len().min(80)]))))
+        Ok(format!(
+            "{status} {}",
+            shape(&String::from_utf8_lossy(&body[..body.len().min(80)]))
+        ))
     }
 
     fn reset(&mut self) {

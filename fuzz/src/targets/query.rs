@@ -67,7 +67,9 @@ impl Target for Filters {
     }
 
     fn run(&mut self, input: &[u8]) -> Result<String, String> {
-        let Ok(filter) = std::str::from_utf8(input) else { return Ok("no text".into()) };
+        let Ok(filter) = std::str::from_utf8(input) else {
+            return Ok("no text".into());
+        };
         let custom: BTreeMap<String, IndexedValueType> = [
             ("CustomInt".to_string(), IndexedValueType::Int),
             ("CustomTime".to_string(), IndexedValueType::Datetime),
@@ -81,12 +83,20 @@ impl Target for Filters {
         let answer = match Query::parse(filter, &custom) {
             Err(text) => text,
             Ok(query) => {
-                let row = VisibilityRecord { workflow_id: "a".into(), run_id: "r".into(), ..Default::default() };
+                let row = VisibilityRecord {
+                    workflow_id: "a".into(),
+                    run_id: "r".into(),
+                    ..Default::default()
+                };
                 let first = query.matches(&row);
                 if query.matches(&row) != first {
                     return Err("a filter answers one row twice otherwise".into());
                 }
-                let _ = (query.group_value(&row), query.status(), query.shows_system());
+                let _ = (
+                    query.group_value(&row),
+                    query.status(),
+                    query.shows_system(),
+                );
                 format!("{first} {:?}", query.group_by())
             }
         };

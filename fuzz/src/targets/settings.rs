@@ -93,7 +93,10 @@ pub struct Settings;
 
 /// A host that nobody has to be asked for.
 fn harmless(value: &str) -> bool {
-    value.chars().all(|c| c.is_ascii_digit() || ".:[]".contains(c)) || value.starts_with("localhost")
+    value
+        .chars()
+        .all(|c| c.is_ascii_digit() || ".:[]".contains(c))
+        || value.starts_with("localhost")
 }
 
 /// The arguments and variables of an input.
@@ -108,11 +111,13 @@ fn read(input: &[u8]) -> (Vec<String>, BTreeMap<String, String>) {
         }
         let (flag, value) = line.split_once('=').unwrap_or((line, line));
         let inline = HOSTS.contains(&flag) && value != line;
-        arguments.push(match (inline && !harmless(value), names_host && !harmless(line)) {
-            (true, _) => format!("{flag}=127.0.0.1"),
-            (_, true) => "127.0.0.1".into(),
-            _ => line.to_owned(),
-        });
+        arguments.push(
+            match (inline && !harmless(value), names_host && !harmless(line)) {
+                (true, _) => format!("{flag}=127.0.0.1"),
+                (_, true) => "127.0.0.1".into(),
+                _ => line.to_owned(),
+            },
+        );
         names_host = HOSTS.contains(&line);
     }
     (arguments, variables)
@@ -163,12 +168,16 @@ impl Target for Settings {
         let typed = mainstay_server::check(arguments);
         let set = mainstay_server::check_environment(|name| variables.get(name).cloned());
         let saved = mainstay_server::check_file(input);
-        for refusal in [&typed, &set, &saved].into_iter().filter_map(|answer| answer.as_ref().err()) {
+        for refusal in [&typed, &set, &saved]
+            .into_iter()
+            .filter_map(|answer| answer.as_ref().err())
+        {
             if refusal.trim().is_empty() {
                 return Err("it is refused without a word".into());
             }
         }
-        let [typed, set, saved] = [typed, set, saved].map(|answer| shape(&answer.err().unwrap_or_default()));
+        let [typed, set, saved] =
+            [typed, set, saved].map(|answer| shape(&answer.err().unwrap_or_default()));
         Ok(format!("{typed} {set} {saved}"))
     }
 }

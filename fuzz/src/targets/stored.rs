@@ -29,14 +29,22 @@ impl Target for Entries {
 
     fn seeds(&self) -> Vec<Vec<u8>> {
         let mut blank = vec![1];
-        blank.extend_from_slice(&[0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 9]);
+        blank.extend_from_slice(&[
+            0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 9,
+        ]);
         let kinds = [&[0][..], &[1, 7, 7], &[2, 0, 0, 0, 1]];
-        kinds.iter().map(|kind| [blank.as_slice(), kind].concat()).collect()
+        kinds
+            .iter()
+            .map(|kind| [blank.as_slice(), kind].concat())
+            .collect()
     }
 
     fn run(&mut self, input: &[u8]) -> Result<String, String> {
         let bytes = Bytes::copy_from_slice(input);
-        let answers: Vec<String> = parsers::all().iter().map(|(_, parse)| said(parse(bytes.clone()))).collect();
+        let answers: Vec<String> = parsers::all()
+            .iter()
+            .map(|(_, parse)| said(parse(bytes.clone())))
+            .collect();
         if let Ok(entry) = Entry::decode(input) {
             let _ = format!("{entry:?}");
         }
@@ -61,7 +69,9 @@ impl Target for Records {
     }
 
     fn run(&mut self, input: &[u8]) -> Result<String, String> {
-        let Some((number, value)) = input.split_first_chunk::<2>() else { return Ok("nothing".into()) };
+        let Some((number, value)) = input.split_first_chunk::<2>() else {
+            return Ok("nothing".into());
+        };
         let store = filled();
         let rows = rows(&store);
         let (key, _) = &rows[usize::from(u16::from_be_bytes(*number)) % rows.len()];
@@ -98,8 +108,19 @@ fn rows(store: &MemoryState) -> Vec<(Vec<u8>, Vec<u8>)> {
 fn filled() -> Arc<MemoryState> {
     let store = Arc::new(MemoryState::default());
     let shard = Shard::new(1, store.clone());
-    let namespace = NamespaceRecord { id: "n".into(), name: "default".into(), revision: 1, ..Default::default() };
-    let ops = [Op::PutNamespace(PutNamespace { namespace: Some(namespace) }), start(), signal()];
+    let namespace = NamespaceRecord {
+        id: "n".into(),
+        name: "default".into(),
+        revision: 1,
+        ..Default::default()
+    };
+    let ops = [
+        Op::PutNamespace(PutNamespace {
+            namespace: Some(namespace),
+        }),
+        start(),
+        signal(),
+    ];
     for (index, op) in (1..).zip(ops) {
         let _ = apply(&shard, index, op);
     }
@@ -107,7 +128,12 @@ fn filled() -> Arc<MemoryState> {
 }
 
 fn apply(shard: &Shard, index: u64, op: Op) -> Result<(), StorageError> {
-    let command = Command { namespace_id: "n".into(), workflow_id: "w".into(), op: Some(op), ..Default::default() };
+    let command = Command {
+        namespace_id: "n".into(),
+        workflow_id: "w".into(),
+        op: Some(op),
+        ..Default::default()
+    };
     let entry = Entry {
         now_ns: index as i64 * 1_000_000_000,
         seed_low: index,
@@ -115,7 +141,12 @@ fn apply(shard: &Shard, index: u64, op: Op) -> Result<(), StorageError> {
         command: Some(command),
         ..Entry::default()
     };
-    shard.apply(&[(index, entry.encode_to_vec().into())], Bytes::from_static(b"mark")).map(drop)
+    shard
+        .apply(
+            &[(index, entry.encode_to_vec().into())],
+            Bytes::from_static(b"mark"),
+        )
+        .map(drop)
 }
 
 fn start() -> Op {
@@ -123,7 +154,10 @@ fn start() -> Op {
         request: Some(api::StartWorkflowExecutionRequest {
             workflow_id: "w".into(),
             workflow_type: Some(WorkflowType { name: "t".into() }),
-            task_queue: Some(TaskQueue { name: "q".into(), ..TaskQueue::default() }),
+            task_queue: Some(TaskQueue {
+                name: "q".into(),
+                ..TaskQueue::default()
+            }),
             ..Default::default()
         }),
     })

@@ -15,8 +15,8 @@ use mainstay_consensus::{Config, DiskReserve, Error, Log, LogLimits, Peers};
 use mainstay_runtime::{AsyncRuntime, Instant, Runtime};
 use mainstay_sim_runtime::net::{self, Effect, Rule, RuleId};
 use mainstay_sim_runtime::{
-    Attach, Crash, Disk, FATAL, Handle, Listener, NodeHandle, Settings, SimInstant, SimRuntime, close_sockets, fatals,
-    run, set_disk_delay,
+    Attach, Crash, Disk, FATAL, Handle, Listener, NodeHandle, Settings, SimInstant, SimRuntime,
+    close_sockets, fatals, run, set_disk_delay,
 };
 
 #[path = "../../../crates/consensus/tests/common/ledger.rs"]
@@ -37,7 +37,10 @@ const PORT: u16 = 7234;
 ///
 /// # Panics
 /// If the test does.
-pub fn play<F: Future<Output = ()>>(seeds: RangeInclusive<u64>, test: impl Fn() -> F + Copy + Send + 'static) {
+pub fn play<F: Future<Output = ()>>(
+    seeds: RangeInclusive<u64>,
+    test: impl Fn() -> F + Copy + Send + 'static,
+) {
     play_with_stops(seeds, None, test);
 }
 
@@ -56,7 +59,11 @@ pub fn play_with_stops<F: Future<Output = ()>>(
             panic!("seed {seed}: {reason}");
         }
         let is_allowed = |reason: &str| words.is_some_and(|words| reason.contains(words));
-        assert!(outcome.fatals.iter().all(|fatal| is_allowed(&fatal.reason)), "seed {seed}: {:?}", outcome.fatals);
+        assert!(
+            outcome.fatals.iter().all(|fatal| is_allowed(&fatal.reason)),
+            "seed {seed}: {:?}",
+            outcome.fatals
+        );
     }
 }
 
@@ -152,11 +159,23 @@ impl Cluster {
         let founders = (1..=voters).map(|id| (id, String::new())).collect();
         let host = |id| {
             let process = Arc::default();
-            (id, Host { disk: Disk::new(), process, machine: None, founds: id <= voters })
+            (
+                id,
+                Host {
+                    disk: Disk::new(),
+                    process,
+                    machine: None,
+                    founds: id <= voters,
+                },
+            )
         };
         let hosts = (1..=nodes).map(host).collect();
-        let mut cluster =
-            Self { hosts, config: Config { founders, ..config }, isolated: BTreeMap::new(), running: BTreeMap::new() };
+        let mut cluster = Self {
+            hosts,
+            config: Config { founders, ..config },
+            isolated: BTreeMap::new(),
+            running: BTreeMap::new(),
+        };
         for id in 1..=voters {
             cluster.start(id).await;
         }
@@ -188,8 +207,11 @@ impl Cluster {
                 let (disk, process) = (host.disk.clone(), host.process.clone());
                 let init = move || run_process(id, nodes, disk.clone(), process.clone());
                 let handle = Handle::current();
-                let machine =
-                    handle.create_node().name(format!("node{id}")).init(init).restart_on_panic_matching(FATAL);
+                let machine = handle
+                    .create_node()
+                    .name(format!("node{id}"))
+                    .init(init)
+                    .restart_on_panic_matching(FATAL);
                 host.machine = Some(machine.build_at(address(id).ip()));
             }
         }
@@ -236,40 +258,73 @@ impl Cluster {
 
     /// Sets how many more bytes a running node stores of what its leader sends.
     pub fn set_room(&self, id: u64, bytes: u64) {
-        self.hosts[&id].process.disk_reserve.lock().expect("not poisoned").set(bytes);
+        self.hosts[&id]
+            .process
+            .disk_reserve
+            .lock()
+            .expect("not poisoned")
+            .set(bytes);
     }
 
     /// Whether a node has stopped itself.
     #[must_use]
     pub fn has_stopped(&self, id: u64) -> bool {
-        fatals().iter().any(|fatal| fatal.node == self.machine(id).id())
+        fatals()
+            .iter()
+            .any(|fatal| fatal.node == self.machine(id).id())
     }
 
     /// A node answers the others, and reaches none of them, until the rule is removed.
     #[must_use]
     pub fn mute(&self, id: u64) -> RuleId {
-        net::add_rule(Rule { from: Some(self.machine(id).id()), port: Some(PORT), ..Rule::all(Effect::Drop) })
+        net::add_rule(Rule {
+            from: Some(self.machine(id).id()),
+            port: Some(PORT),
+            ..Rule::all(Effect::Drop)
+        })
     }
 
     /// Cuts a node off from all others, or not any more. What was sent meanwhile is retransmitted then.
     pub fn isolate(&mut self, id: u64, cut: bool) {
-        self.isolated.remove(&id).into_iter().flatten().for_each(net::remove_rule);
+        self.isolated
+            .remove(&id)
+            .into_iter()
+            .flatten()
+            .for_each(net::remove_rule);
         if cut {
             let (node, all) = (Some(self.machine(id).id()), Rule::all(Effect::Drop));
-            self.isolated.insert(id, [Rule { from: node, ..all.clone() }, Rule { to: node, ..all }].map(net::add_rule));
+            self.isolated.insert(
+                id,
+                [
+                    Rule {
+                        from: node,
+                        ..all.clone()
+                    },
+                    Rule { to: node, ..all },
+                ]
+                .map(net::add_rule),
+            );
         }
     }
 
     /// From now on the packets from one node to another take so much longer.
     pub fn delay(&self, from: u64, to: u64, by: Duration) {
         let (from, to) = (Some(self.machine(from).id()), Some(self.machine(to).id()));
-        let _lasting = net::add_rule(Rule { from, to, ..Rule::all(Effect::Delay(by..by + Duration::from_millis(1))) });
+        let _lasting = net::add_rule(Rule {
+            from,
+            to,
+            ..Rule::all(Effect::Delay(by..by + Duration::from_millis(1)))
+        });
     }
 
     /// Freezes the process of a node, or resumes it.
     pub fn pause(&self, id: u64, is_paused: bool) {
         let (handle, machine) = (Handle::current(), self.machine(id).id());
-        if is_paused { handle.pause(machine) } else { handle.resume(machine) }
+        if is_paused {
+            handle.pause(machine)
+        } else {
+            handle.resume(machine)
+        }
     }
 
     /// From now on each operation of a node's disk takes so long.
@@ -291,9 +346,14 @@ impl Cluster {
     /// Waits until a node leads that is another than this.
     pub async fn leader_but(&self, not: u64) -> u64 {
         let leader = || {
-            let leads = self.running.iter().filter(|(id, group)| **id != not && group.leadership().leading);
+            let leads = self
+                .running
+                .iter()
+                .filter(|(id, group)| **id != not && group.leadership().leading);
             // An old leader may not have heard of the new one.
-            leads.max_by_key(|(_, group)| group.leadership().term).map(|(id, _)| *id)
+            leads
+                .max_by_key(|(_, group)| group.leadership().term)
+                .map(|(id, _)| *id)
         };
         until("nobody leads", || leader().is_some()).await;
         leader().expect("was just there")
@@ -306,7 +366,11 @@ impl Cluster {
     pub async fn propose(&self, data: &str) -> u64 {
         loop {
             let leader = self.leader().await;
-            match self.group(leader).propose(Bytes::from(data.to_owned())).await {
+            match self
+                .group(leader)
+                .propose(Bytes::from(data.to_owned()))
+                .await
+            {
                 Ok(index) => return index,
                 Err(Error::NotLeader { .. }) => sleep(Duration::from_millis(5)).await,
                 Err(error) => panic!("{error}"),
@@ -317,9 +381,13 @@ impl Cluster {
     /// Waits until all running nodes have the same rows, and answers these.
     pub async fn agree(&self) -> Vec<(u64, Bytes)> {
         let agreed = || {
-            let mut all = self.running.values().map(|group| (group.machine().all(), group.metrics().last));
+            let mut all = self
+                .running
+                .values()
+                .map(|group| (group.machine().all(), group.metrics().last));
             let (first, last) = all.next().expect("somebody runs");
-            all.all(|(rows, other)| rows == first && last == other).then_some(first)
+            all.all(|(rows, other)| rows == first && last == other)
+                .then_some(first)
         };
         until("the nodes do not agree", || agreed().is_some()).await;
         agreed().expect("was just so")
@@ -352,7 +420,9 @@ impl Client {
             while !own.0.load(Ordering::Relaxed) {
                 let group = &groups[target % groups.len()];
                 let data = Bytes::from(format!("{name}.{number}"));
-                match SimRuntime::timeout(Duration::from_millis(500), group.propose(data.clone())).await {
+                match SimRuntime::timeout(Duration::from_millis(500), group.propose(data.clone()))
+                    .await
+                {
                     Ok(Ok(index)) => {
                         ledger.acknowledged(index, data);
                         number += 1;
@@ -377,6 +447,9 @@ impl Client {
     /// Returns when it has ended.
     pub async fn stop(self) {
         self.stop.store(true, Ordering::Relaxed);
-        until("the client does not end", || self.ended.load(Ordering::Relaxed)).await;
+        until("the client does not end", || {
+            self.ended.load(Ordering::Relaxed)
+        })
+        .await;
     }
 }

@@ -20,15 +20,23 @@ pub const PARTNER: u8 = 90;
 #[must_use]
 pub fn payloads(text: &str) -> Option<Payloads> {
     let encoding = ("encoding".to_string(), Bytes::from_static(b"json/plain"));
-    let payload =
-        Payload { metadata: [encoding].into(), data: Bytes::from(format!("\"{text}\"")), ..Payload::default() };
-    Some(Payloads { payloads: vec![payload] })
+    let payload = Payload {
+        metadata: [encoding].into(),
+        data: Bytes::from(format!("\"{text}\"")),
+        ..Payload::default()
+    };
+    Some(Payloads {
+        payloads: vec![payload],
+    })
 }
 
 /// The text of [`payloads`].
 #[must_use]
 pub fn text(payloads: Option<&Payloads>) -> String {
-    let data = payloads.and_then(|all| all.payloads.first()).map(|first| first.data.clone()).unwrap_or_default();
+    let data = payloads
+        .and_then(|all| all.payloads.first())
+        .map(|first| first.data.clone())
+        .unwrap_or_default();
     String::from_utf8_lossy(&data).trim_matches('"').to_string()
 }
 
@@ -50,7 +58,9 @@ pub fn key_file() -> String {
 /// The key in that file.
 #[must_use]
 pub fn key() -> Option<Key> {
-    IS_ENCRYPTED.get().then(|| Key::read(key_file().as_ref()).expect("the working directory is in a checkout"))
+    IS_ENCRYPTED
+        .get()
+        .then(|| Key::read(key_file().as_ref()).expect("the working directory is in a checkout"))
 }
 
 /// The id of a workflow of the pool.

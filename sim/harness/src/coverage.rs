@@ -156,9 +156,16 @@ pub fn ends(fault: &'static str) {
 /// A capability is used.
 pub fn met(capability: &'static str) {
     COUNTER.with_borrow_mut(|counter| {
-        let lasting = if counter.lasting.is_empty() { vec!["none"] } else { counter.lasting.clone() };
+        let lasting = if counter.lasting.is_empty() {
+            vec!["none"]
+        } else {
+            counter.lasting.clone()
+        };
         for fault in lasting {
-            *counter.table.entry((fault.into(), capability.into())).or_default() += 1;
+            *counter
+                .table
+                .entry((fault.into(), capability.into()))
+                .or_default() += 1;
         }
     });
 }
@@ -183,9 +190,15 @@ pub fn show(table: &Table, faults: &[&str]) -> String {
     let mut columns: Vec<&str> = vec!["none"];
     columns.extend(faults);
     let met = table.keys().map(|(_, capability)| capability.as_str());
-    let others: BTreeSet<&str> = met.filter(|capability| !CAPABILITIES.contains(capability)).collect();
+    let others: BTreeSet<&str> = met
+        .filter(|capability| !CAPABILITIES.contains(capability))
+        .collect();
     let width = |name: &str| name.len().max(6) + 2;
-    let first = CAPABILITIES.iter().map(|name| name.len()).max().unwrap_or_default();
+    let first = CAPABILITIES
+        .iter()
+        .map(|name| name.len())
+        .max()
+        .unwrap_or_default();
     let mut text = format!("{:<first$}", "capability");
     for fault in &columns {
         text.push_str(&format!("{fault:>0$}", width(fault)));
@@ -193,7 +206,10 @@ pub fn show(table: &Table, faults: &[&str]) -> String {
     for capability in CAPABILITIES.iter().copied().chain(others) {
         text.push_str(&format!("\n{capability:<first$}"));
         for fault in &columns {
-            let count = table.get(&((*fault).to_string(), capability.to_string())).copied().unwrap_or_default();
+            let count = table
+                .get(&((*fault).to_string(), capability.to_string()))
+                .copied()
+                .unwrap_or_default();
             text.push_str(&format!("{count:>0$}", width(fault)));
         }
     }
@@ -211,11 +227,24 @@ mod tests {
         ends("pause");
         met("new-thing");
         let text = show(&take(), &["pause", "loss"]);
-        let line =
-            |name: &str| text.lines().find(|line| line.starts_with(name)).map(|line| line.split_whitespace().skip(1));
-        let counts = |name: &str| line(name).map(|counts| counts.map(String::from).collect::<Vec<_>>());
-        assert_eq!(counts("signal "), Some(vec!["0".to_string(), "1".into(), "0".into()]));
-        assert_eq!(counts("new-thing"), Some(vec!["1".to_string(), "0".into(), "0".into()]));
-        assert_eq!(counts("reset"), Some(vec!["0".to_string(), "0".into(), "0".into()]));
+        let line = |name: &str| {
+            text.lines()
+                .find(|line| line.starts_with(name))
+                .map(|line| line.split_whitespace().skip(1))
+        };
+        let counts =
+            |name: &str| line(name).map(|counts| counts.map(String::from).collect::<Vec<_>>());
+        assert_eq!(
+            counts("signal "),
+            Some(vec!["0".to_string(), "1".into(), "0".into()])
+        );
+        assert_eq!(
+            counts("new-thing"),
+            Some(vec!["1".to_string(), "0".into(), "0".into()])
+        );
+        assert_eq!(
+            counts("reset"),
+            Some(vec!["0".to_string(), "0".into(), "0".into()])
+        );
     }
 }

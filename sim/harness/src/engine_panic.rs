@@ -20,12 +20,15 @@ pub(crate) fn was_injected() -> bool {
 }
 
 pub(crate) fn has_struck(id: &str) -> bool {
-    STRUCK.get().is_some_and(|workflow| workflow_id(workflow) == id)
+    STRUCK
+        .get()
+        .is_some_and(|workflow| workflow_id(workflow) == id)
 }
 
 /// Whether an INTERNAL is the answer to a command that the bug has struck.
 pub(crate) fn explains(status: &Status) -> bool {
     let said = "failed to apply this command and discarded it";
     STRUCK.get().is_some()
-        && (status.message().contains(said) || String::from_utf8_lossy(status.details()).contains(said))
+        && (status.message().contains(said)
+            || String::from_utf8_lossy(status.details()).contains(said))
 }

@@ -7,7 +7,9 @@ use std::fmt;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use mainstay_api::temporal::enums::v1::{WorkflowExecutionStatus, WorkflowIdConflictPolicy, WorkflowIdReusePolicy};
+use mainstay_api::temporal::enums::v1::{
+    WorkflowExecutionStatus, WorkflowIdConflictPolicy, WorkflowIdReusePolicy,
+};
 use mainstay_sim_runtime::trace;
 
 /// A call that concerns one workflow id.
@@ -88,9 +90,15 @@ pub struct Entry {
 
 impl fmt::Display for Entry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let returned = self.returned.map_or("never".into(), |at| format!("{:.6}", at.as_secs_f64()));
+        let returned = self
+            .returned
+            .map_or("never".into(), |at| format!("{:.6}", at.as_secs_f64()));
         let invoked = self.invoked.as_secs_f64();
-        write!(f, "{} {invoked:.6}..{returned} {:?} -> {:?}", self.label, self.call, self.outcome)
+        write!(
+            f,
+            "{} {invoked:.6}..{returned} {:?} -> {:?}",
+            self.label, self.call, self.outcome
+        )
     }
 }
 
@@ -108,7 +116,14 @@ impl Journal {
         let mut entries = self.entries();
         let (label, workflow_id) = (label.into(), workflow_id.into());
         let invoked = trace::now();
-        entries.push(Entry { label, workflow_id, call, invoked, returned: None, outcome: Outcome::Unknown });
+        entries.push(Entry {
+            label,
+            workflow_id,
+            call,
+            invoked,
+            returned: None,
+            outcome: Outcome::Unknown,
+        });
         entries.len() - 1
     }
 

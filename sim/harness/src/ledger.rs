@@ -180,12 +180,16 @@ pub struct MadeSchedule {
 /// took a task, which readers of history are not told before (as in Temporal). No replay looks at either.
 #[must_use]
 pub fn as_shown(events: &[Bytes]) -> Vec<Bytes> {
-    events.iter().map(|event| HistoryEvent::decode(event.clone()).map_or(event.clone(), shown)).collect()
+    events
+        .iter()
+        .map(|event| HistoryEvent::decode(event.clone()).map_or(event.clone(), shown))
+        .collect()
 }
 
 fn shown(mut event: HistoryEvent) -> Bytes {
     event.task_id = 0;
-    if let Some(Attributes::WorkflowTaskStartedEventAttributes(started)) = event.attributes.as_mut() {
+    if let Some(Attributes::WorkflowTaskStartedEventAttributes(started)) = event.attributes.as_mut()
+    {
         started.identity.clear();
     }
     event.encode_to_vec().into()
@@ -194,12 +198,20 @@ fn shown(mut event: HistoryEvent) -> Bytes {
 /// The first event in which two histories differ.
 #[must_use]
 pub fn difference(one: &[Bytes], other: &[Bytes]) -> String {
-    let shown =
-        |event: &Bytes| HistoryEvent::decode(event.clone()).map(|event| format!("{event:?}")).unwrap_or_default();
+    let shown = |event: &Bytes| {
+        HistoryEvent::decode(event.clone())
+            .map(|event| format!("{event:?}"))
+            .unwrap_or_default()
+    };
     let mut pairs = one.iter().zip(other).enumerate();
     let differs = pairs.find(|(_, (one, other))| one != other);
     differs.map_or("one is shorter".into(), |(place, (one, other))| {
-        format!("event {} was {} and is {}", place + 1, shown(one), shown(other))
+        format!(
+            "event {} was {} and is {}",
+            place + 1,
+            shown(one),
+            shown(other)
+        )
     })
 }
 
@@ -217,7 +229,8 @@ impl Ledger {
     pub fn lasting(&self) -> Self {
         let now = self.promises();
         // Others left nothing that a backup could have.
-        let is_in_history = |update: &&ToldUpdate| !matches!(update.told, Told::Rejected | Told::PassedOver);
+        let is_in_history =
+            |update: &&ToldUpdate| !matches!(update.told, Told::Rejected | Told::PassedOver);
         Self(Mutex::new(Promises {
             seen: now.seen.clone(),
             starts: now.starts.clone(),
@@ -237,7 +250,10 @@ impl Ledger {
     pub fn allow(&self, old: &Self) {
         let (mut own, old) = (self.promises(), old.promises());
         for (id, made) in &old.schedules {
-            own.schedules.entry(id.clone()).or_insert(MadeSchedule { acknowledged: false, ..*made });
+            own.schedules.entry(id.clone()).or_insert(MadeSchedule {
+                acknowledged: false,
+                ..*made
+            });
         }
         for run in old.doomed.keys() {
             own.doomed.entry(run.clone()).or_insert(false);
@@ -260,7 +276,10 @@ impl Ledger {
         let common = seen.len().min(events.len());
         let stable = seen[..common] == events[..common];
         ensure(stable, Invariant::HistoryIsStable, || {
-            format!("the history of {execution:?} changed under a worker: {}", difference(seen, events))
+            format!(
+                "the history of {execution:?} changed under a worker: {}",
+                difference(seen, events)
+            )
         });
         if events.len() > seen.len() {
             *seen = events.to_vec();
@@ -272,7 +291,10 @@ impl Ledger {
     /// # Panics
     /// If one was given it before.
     pub fn activity_started(&self, execution: &WorkflowExecution, activity: &str, attempt: i32) {
-        let new = self.promises().starts.insert((execution.run_id.clone(), activity.into(), attempt));
+        let new =
+            self.promises()
+                .starts
+                .insert((execution.run_id.clone(), activity.into(), attempt));
         ensure(new, Invariant::SingleStart, || {
             format!("activity {activity} of {execution:?}: attempt {attempt} again")
         });
@@ -285,8 +307,13 @@ impl Ledger {
     pub fn fenced(&self, execution: &WorkflowExecution, task_token: &Bytes, polled: Duration) {
         let token = task_token.slice(task_token.len() - 16..);
         let mut promises = self.promises();
-        let given = promises.fencing_tokens.entry(execution.workflow_id.clone()).or_default();
-        let higher = given.iter().find(|(received, earlier)| *received <= polled && *earlier >= token);
+        let given = promises
+            .fencing_tokens
+            .entry(execution.workflow_id.clone())
+            .or_default();
+        let higher = given
+            .iter()
+            .find(|(received, earlier)| *received <= polled && *earlier >= token);
         ensure(higher.is_none(), Invariant::FencingTokensRise, || {
             format!("an activity of {execution:?} has the token {token:x} after {higher:x?}")
         });
@@ -294,28 +321,54 @@ impl Ledger {
     }
 
     /// Changes what is known of the attempt that this task is, unless a later one has begun.
-    pub fn note_attempt(&self, task: &PollActivityTaskQueueResponse, change: impl FnOnce(&mut Attempt)) {
-        let key = (task.workflow_execution.clone().unwrap_or_default().run_id, task.activity_id.clone());
-        self.promises().attempts.get_mut(&key).filter(|last| last.number == task.attempt).map(change);
+    pub fn note_attempt(
+        &self,
+        task: &PollActivityTaskQueueResponse,
+        change: impl FnOnce(&mut Attempt),
+    ) {
+        let key = (
+            task.workflow_execution.clone().unwrap_or_default().run_id,
+            task.activity_id.clone(),
+        );
+        self.promises()
+            .attempts
+            .get_mut(&key)
+            .filter(|last| last.number == task.attempt)
+            .map(change);
     }
 
     /// Whether a worker was given a later attempt than this task.
     pub fn has_later_attempt(&self, task: &PollActivityTaskQueueResponse) -> bool {
-        let key = (task.workflow_execution.clone().unwrap_or_default().run_id, task.activity_id.clone());
-        self.promises().attempts.get(&key).is_some_and(|last| last.number > task.attempt)
+        let key = (
+            task.workflow_execution.clone().unwrap_or_default().run_id,
+            task.activity_id.clone(),
+        );
+        self.promises()
+            .attempts
+            .get(&key)
+            .is_some_and(|last| last.number > task.attempt)
     }
 
     /// The completion of an activity was acknowledged.
     pub fn activity_completed(&self, execution: &WorkflowExecution, activity: &str, token: Bytes) {
         let mut promises = self.promises();
-        promises.activities.insert((execution.run_id.clone(), activity.into()));
+        promises
+            .activities
+            .insert((execution.run_id.clone(), activity.into()));
         promises.spent_activities.push(token);
     }
 
     /// The completion of a workflow task was acknowledged.
-    pub fn workflow_task_completed(&self, execution: &WorkflowExecution, started_event_id: i64, token: Bytes) {
+    pub fn workflow_task_completed(
+        &self,
+        execution: &WorkflowExecution,
+        started_event_id: i64,
+        token: Bytes,
+    ) {
         let mut promises = self.promises();
-        promises.workflow_tasks.insert((execution.run_id.clone(), started_event_id));
+        promises
+            .workflow_tasks
+            .insert((execution.run_id.clone(), started_event_id));
         promises.spent_tasks.push(token);
     }
 
@@ -323,14 +376,21 @@ impl Ledger {
     pub fn timer_wanted(&self, execution: &WorkflowExecution, timer: &str, span: Duration) {
         let due = trace::now() + span;
         // A first request may have been done although nobody heard of it.
-        self.promises().timers.entry((execution.run_id.clone(), timer.into())).or_insert(due);
+        self.promises()
+            .timers
+            .entry((execution.run_id.clone(), timer.into()))
+            .or_insert(due);
     }
 
     /// A drawn token of a workflow task, or of an activity, that was spent.
     #[must_use]
     pub fn spent(&self, activity: bool) -> Option<Bytes> {
         let promises = self.promises();
-        let tokens = if activity { &promises.spent_activities } else { &promises.spent_tasks };
+        let tokens = if activity {
+            &promises.spent_activities
+        } else {
+            &promises.spent_tasks
+        };
         (!tokens.is_empty()).then(|| tokens[draw(0..tokens.len() as u64) as usize].clone())
     }
 
@@ -346,6 +406,8 @@ impl Ledger {
 
     /// A signal was acknowledged.
     pub fn signaled(&self, workflow_id: &str, name: &str) {
-        self.promises().signals.insert((workflow_id.into(), name.into()));
+        self.promises()
+            .signals
+            .insert((workflow_id.into(), name.into()));
     }
 }

@@ -10,8 +10,8 @@ use clap::{Parser, Subcommand};
 use mainstay_sim::runner::batch::{self, Batch, Code};
 use mainstay_sim::runner::report::{self, Line};
 use mainstay_sim::runner::{
-    Seeds, What, api_coverage, baseline, costs, marks, minimize, mutation_test, name, output, page, scale_out, search,
-    shape, stored, subprocess,
+    Seeds, What, api_coverage, baseline, costs, marks, minimize, mutation_test, name, output, page,
+    scale_out, search, shape, stored, subprocess,
 };
 use mainstay_sim::{Kept, Mutant, Shape, coverage, fault, play, play_with, say};
 use mainstay_sim_runtime::{Handle, trace};
@@ -136,12 +136,21 @@ struct Case {
 
 impl Case {
     fn shape(&self) -> Result<Shape, stored::Error> {
-        let Some(path) = &self.shape else { return Ok(shape(self.what, self.seed.unwrap_or_default())) };
-        stored::read(path).map(|stored| Shape { seed: self.seed.unwrap_or(stored.seed), ..stored })
+        let Some(path) = &self.shape else {
+            return Ok(shape(self.what, self.seed.unwrap_or_default()));
+        };
+        stored::read(path).map(|stored| Shape {
+            seed: self.seed.unwrap_or(stored.seed),
+            ..stored
+        })
     }
 
     fn show(&self, line: &Line) {
-        if self.shape.is_some() { batch::show_result(line) } else { batch::show(self.what, line) }
+        if self.shape.is_some() {
+            batch::show_result(line)
+        } else {
+            batch::show(self.what, line)
+        }
     }
 }
 
@@ -151,15 +160,30 @@ fn refuse(error: impl std::fmt::Display) -> Code {
 }
 
 fn simulated_time(out: &mut Writer<'_>) -> fmt::Result {
-    if Handle::try_current().is_ok() { write!(out, "{:>14.6}", trace::now().as_secs_f64()) } else { Ok(()) }
+    if Handle::try_current().is_ok() {
+        write!(out, "{:>14.6}", trace::now().as_secs_f64())
+    } else {
+        Ok(())
+    }
 }
 
 fn main() -> ExitCode {
     let code = match Arguments::parse().task {
-        Task::Run { what, seeds, coverage, marks, api, junit } => {
-            run(what, seeds, [coverage, marks, api], junit.as_deref())
-        }
-        Task::Replay { case, quiet, page, logs, log } => {
+        Task::Run {
+            what,
+            seeds,
+            coverage,
+            marks,
+            api,
+            junit,
+        } => run(what, seeds, [coverage, marks, api], junit.as_deref()),
+        Task::Replay {
+            case,
+            quiet,
+            page,
+            logs,
+            log,
+        } => {
             if let Some(filter) = log {
                 tracing_subscriber::fmt()
                     .with_env_filter(EnvFilter::new(filter))
@@ -169,22 +193,38 @@ fn main() -> ExitCode {
             }
             replay(&case, quiet, (page.as_deref(), logs.as_deref()))
         }
-        Task::Search { corpus, what, seeds } => search::run(what, seeds, &corpus).unwrap_or_else(refuse),
+        Task::Search {
+            corpus,
+            what,
+            seeds,
+        } => search::run(what, seeds, &corpus).unwrap_or_else(refuse),
         Task::Minimize { case, save } => smaller(&case, save.as_deref()).unwrap_or_else(refuse),
         Task::Report { what, seeds, to } => written(what, seeds, &to),
         Task::Mutants { seeds, only } => mutation_test::hunt(seeds, only),
         Task::Costs { seed } => costs::run(seed),
         Task::Baseline(options) => baseline::run(&options).unwrap_or_else(refuse),
         Task::ScaleOut(sizes) => scale_out::run(&sizes),
-        Task::Subprocess { twice } => subprocess::serve(twice).map_or_else(refuse, |()| Code::Clean),
+        Task::Subprocess { twice } => {
+            subprocess::serve(twice).map_or_else(refuse, |()| Code::Clean)
+        }
     };
     ExitCode::from(code as u8)
 }
 
-fn run(what: What, seeds: Seeds, [coverage, reached, api]: [bool; 3], junit: Option<&Path>) -> Code {
+fn run(
+    what: What,
+    seeds: Seeds,
+    [coverage, reached, api]: [bool; 3],
+    junit: Option<&Path>,
+) -> Code {
     let write = |text: &str| {
-        let failed = |file: &Path, error| refuse(format!("{} cannot be written: {error}", file.display()));
-        junit.and_then(|file| std::fs::write(file, text).err().map(|error| failed(file, error)))
+        let failed =
+            |file: &Path, error| refuse(format!("{} cannot be written: {error}", file.display()));
+        junit.and_then(|file| {
+            std::fs::write(file, text)
+                .err()
+                .map(|error| failed(file, error))
+        })
     };
     // Said before an hour of work, not after it.
     if let Some(code) = write("") {
@@ -205,14 +245,19 @@ fn run(what: What, seeds: Seeds, [coverage, reached, api]: [bool; 3], junit: Opt
 
 fn written(what: What, seeds: Seeds, to: &Path) -> Code {
     // Said before an hour of work, not after it.
-    if let Err(error) = std::fs::create_dir_all(to).and_then(|()| std::fs::write(to.join("report.json"), "")) {
+    if let Err(error) =
+        std::fs::create_dir_all(to).and_then(|()| std::fs::write(to.join("report.json"), ""))
+    {
         eprintln!("{} cannot be written: {error}", to.display());
         return Code::Usage;
     }
     let batch = Batch::play(what, seeds);
     let scenario = name(&what.scenario);
     let files = [
-        ("report.json", report::json(&scenario, &batch.lines, &batch.coverage)),
+        (
+            "report.json",
+            report::json(&scenario, &batch.lines, &batch.coverage),
+        ),
         ("junit.xml", report::junit(&scenario, &batch.lines)),
         ("page.html", worst_page(what, &batch)),
     ];
@@ -227,11 +272,28 @@ fn written(what: What, seeds: Seeds, to: &Path) -> Code {
 
 /// The first run that failed, or else the first one, as a page.
 fn worst_page(what: What, batch: &Batch) -> String {
-    let failed = batch.lines.iter().find(|line| line.failure.is_some()).or(batch.lines.first());
-    let Some(line) = failed else { return String::new() };
-    let outcome = play_with(&shape(what, line.seed), false, Kept { messages: true, logs: false });
+    let failed = batch
+        .lines
+        .iter()
+        .find(|line| line.failure.is_some())
+        .or(batch.lines.first());
+    let Some(line) = failed else {
+        return String::new();
+    };
+    let outcome = play_with(
+        &shape(what, line.seed),
+        false,
+        Kept {
+            messages: true,
+            logs: false,
+        },
+    );
     let failure = outcome.result.as_ref().err().map(String::as_str);
-    page::page(&format!("{} seed {}", name(&what.scenario), line.seed), &outcome.trace, failure)
+    page::page(
+        &format!("{} seed {}", name(&what.scenario), line.seed),
+        &outcome.trace,
+        failure,
+    )
 }
 
 fn replay(case: &Case, quiet: bool, (file, logs): (Option<&Path>, Option<&Path>)) -> Code {
@@ -241,13 +303,30 @@ fn replay(case: &Case, quiet: bool, (file, logs): (Option<&Path>, Option<&Path>)
     };
     let (what, seed, began) = (case.what, shape.seed, Instant::now());
     if !quiet {
-        say!("{:?}", Shape { operations: Vec::new(), ..shape.clone() });
+        say!(
+            "{:?}",
+            Shape {
+                operations: Vec::new(),
+                ..shape.clone()
+            }
+        );
     }
-    let outcome = play_with(&shape, !quiet, Kept { messages: file.is_some(), logs: logs.is_some() });
+    let outcome = play_with(
+        &shape,
+        !quiet,
+        Kept {
+            messages: file.is_some(),
+            logs: logs.is_some(),
+        },
+    );
     for (knob, value) in outcome.knobs.iter().filter(|_| !quiet) {
         say!("knob {knob}: {value}");
     }
-    say!("trace {:032x}, {} bytes on wires", outcome.trace.hash, outcome.trace.bytes);
+    say!(
+        "trace {:032x}, {} bytes on wires",
+        outcome.trace.hash,
+        outcome.trace.bytes
+    );
     let line = Line::of(seed, &outcome, began.elapsed());
     case.show(&line);
     if let Some(file) = file {
@@ -275,7 +354,13 @@ fn smaller(case: &Case, save: Option<&Path>) -> Result<Code, stored::Error> {
     let seed = shape.seed;
     // Said before minutes of work, not after them.
     save.map_or(Ok(()), |file| stored::write(file, &shape))?;
-    let mut told = |shape: &Shape| say!("{} faults, {} operations", shape.faults.len(), shape.operations.len());
+    let mut told = |shape: &Shape| {
+        say!(
+            "{} faults, {} operations",
+            shape.faults.len(),
+            shape.operations.len()
+        )
+    };
     told(&shape);
     let Some(least) = minimize::minimize(&shape, &mut told) else {
         say!("seed {seed} does not fail");

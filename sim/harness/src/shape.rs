@@ -122,7 +122,10 @@ impl Default for Shape {
             chosen_knobs: BTreeMap::new(),
             probes: false,
             latency: Duration::from_millis(3),
-            habits: Habits { pollers: 1, ..Habits::default() },
+            habits: Habits {
+                pollers: 1,
+                ..Habits::default()
+            },
             clients: 1,
             rest: Duration::ZERO,
             faults: Vec::new(),
@@ -217,7 +220,13 @@ impl Shape {
     pub(crate) fn of(prng: &mut Prng, seed: u64, span: Duration) -> Self {
         let clients = 1 + prng.below(5);
         let workflows = 1 + prng.below(8);
-        let often = |prng: &mut Prng, most: u64| if prng.below(2) == 0 { 0 } else { prng.below(most) };
+        let often = |prng: &mut Prng, most: u64| {
+            if prng.below(2) == 0 {
+                0
+            } else {
+                prng.below(most)
+            }
+        };
         let habits = Habits {
             pollers: 1 + prng.below(4) as usize,
             forgets: often(prng, 50),
@@ -246,7 +255,13 @@ impl Shape {
     pub(crate) fn purge(&mut self, prng: &mut Prng) {
         let every = Duration::from_millis(500 + prng.below(6000));
         // Often none are left: only then does a purge that goes too far matter.
-        let mut entries = || if prng.below(2) == 0 { 0 } else { prng.below(60) };
+        let mut entries = || {
+            if prng.below(2) == 0 {
+                0
+            } else {
+                prng.below(60)
+            }
+        };
         let (keep, hold) = (entries(), entries());
         self.purges = Some(Purges { every, keep, hold });
     }
@@ -254,7 +269,11 @@ impl Shape {
     /// When the last fault is over.
     #[must_use]
     pub fn healed_at(&self) -> Duration {
-        self.faults.iter().map(|fault| fault.at + fault.lasts).max().unwrap_or_default()
+        self.faults
+            .iter()
+            .map(|fault| fault.at + fault.lasts)
+            .max()
+            .unwrap_or_default()
     }
 
     /// The same on more nodes.
@@ -280,7 +299,10 @@ impl Shape {
             });
             if prng.below(2) == 0 {
                 let fault = Fault::on_the_way(prng, nodes);
-                self.faults.push(Fault { at: at + Duration::from_micros(prng.below(3_000_000)), ..fault });
+                self.faults.push(Fault {
+                    at: at + Duration::from_micros(prng.below(3_000_000)),
+                    ..fault
+                });
             }
         }
         self.clients += 1;
@@ -290,16 +312,33 @@ impl Shape {
 
     /// Wall clocks differ by less than the servers promise to bear.
     pub(crate) fn clock(prng: &mut Prng) -> (i64, i64) {
-        (prng.below(400_000_000) as i64 - 200_000_000, prng.below(401) as i64 - 200)
+        (
+            prng.below(400_000_000) as i64 - 200_000_000,
+            prng.below(401) as i64 - 200,
+        )
     }
 
     /// What the simulated world is given.
     #[must_use]
     pub fn settings(&self, print: bool) -> Settings {
         let latency = Duration::from_micros(200)..self.latency;
-        let network = Conditions { latency, loss: self.loss, buffer_bytes: self.buffer_bytes, short_io: self.short_io };
-        let knobs = knob::Draw { seed: self.knobs.0, percent: self.knobs.1 };
-        Settings { print, network, knobs, patience: PATIENCE, ..Settings::new(self.seed) }
+        let network = Conditions {
+            latency,
+            loss: self.loss,
+            buffer_bytes: self.buffer_bytes,
+            short_io: self.short_io,
+        };
+        let knobs = knob::Draw {
+            seed: self.knobs.0,
+            percent: self.knobs.1,
+        };
+        Settings {
+            print,
+            network,
+            knobs,
+            patience: PATIENCE,
+            ..Settings::new(self.seed)
+        }
     }
 
     /// How long what was dated by a clock that was ahead may wait for its time.
@@ -311,8 +350,11 @@ impl Shape {
     /// How far the time may be behind while the earlier of two clocks decides: the jumps back, up to what the logs contradict.
     #[must_use]
     pub fn behind(&self) -> Duration {
-        let back = self.jumps().filter_map(|(_, millis)| u64::try_from(-millis).ok().map(Duration::from_millis));
-        back.sum::<Duration>().min(LOGS_CONTRADICT_FROM + self.healed_at())
+        let back = self
+            .jumps()
+            .filter_map(|(_, millis)| u64::try_from(-millis).ok().map(Duration::from_millis));
+        back.sum::<Duration>()
+            .min(LOGS_CONTRADICT_FROM + self.healed_at())
     }
 
     /// How far a wall clock may be ahead of true time at a start, beyond its usual distance: a node that starts after a
@@ -324,9 +366,14 @@ impl Shape {
 
     /// The sum of the clocks' jumps, each as large as `size` says, as far as the servers cannot tell that it is wrong.
     fn trusted(&self, size: impl Fn(i64) -> u64) -> Duration {
-        let (nodes, sizes): (BTreeSet<usize>, Vec<u64>) = self.jumps().map(|(node, by)| (node, size(by))).unzip();
+        let (nodes, sizes): (BTreeSet<usize>, Vec<u64>) =
+            self.jumps().map(|(node, by)| (node, size(by))).unzip();
         let sum = Duration::from_millis(sizes.iter().sum());
-        if self.clocks.len() - self.joiners >= 3 && nodes.len() == 1 { sum.min(CLOCKS_AGREE_WITHIN) } else { sum }
+        if self.clocks.len() - self.joiners >= 3 && nodes.len() == 1 {
+            sum.min(CLOCKS_AGREE_WITHIN)
+        } else {
+            sum
+        }
     }
 
     /// The node and the milliseconds of each jump of a clock.

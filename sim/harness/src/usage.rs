@@ -15,7 +15,9 @@ pub const ENTRY: &str = "mainstay.log.Entry";
 const DEPTH_MAX: usize = 12;
 
 /// How far a method or a field was used.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
+)]
 pub enum Use {
     Never,
     /// Only in calls that failed.
@@ -44,8 +46,10 @@ static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
         let item = schema.add_item(name.clone(), Some(&method.input()));
         schema.methods.insert(name.clone(), item);
     }
-    let entry =
-        METHODS["WhoAmI"].parent_pool().get_message_by_name("mainstay.log.v1.Entry").expect("entries are described");
+    let entry = METHODS["WhoAmI"]
+        .parent_pool()
+        .get_message_by_name("mainstay.log.v1.Entry")
+        .expect("entries are described");
     let item = schema.add_item(ENTRY.into(), Some(&entry));
     schema.methods.insert(ENTRY.into(), item);
     schema
@@ -59,7 +63,12 @@ impl Schema {
     fn add_item(&mut self, name: String, message: Option<&MessageDescriptor>) -> Item {
         self.names.push(name);
         let place = self.names.len() - 1;
-        (place, message.filter(|it| it.package_name() != "google.protobuf").map(|it| self.add_message(it)))
+        (
+            place,
+            message
+                .filter(|it| it.package_name() != "google.protobuf")
+                .map(|it| self.add_message(it)),
+        )
     }
 
     fn add_message(&mut self, message: &MessageDescriptor) -> usize {
@@ -68,7 +77,10 @@ impl Schema {
         if place == next {
             self.messages.push(BTreeMap::new());
             for field in message.fields() {
-                let name = field.full_name().trim_start_matches("temporal.api.").replace(".v1.", ".");
+                let name = field
+                    .full_name()
+                    .trim_start_matches("temporal.api.")
+                    .replace(".v1.", ".");
                 // What is inside operations is a test of the recorded logs.
                 let is_leaf = name.starts_with("mainstay.log.") && field.name() != "command";
                 let item = self.add_item(name, field.kind().as_message().filter(|_| !is_leaf));
@@ -97,14 +109,23 @@ impl Schema {
             } else {
                 skip_field(wire_type, number, &mut value, DecodeContext::default()).ok()?;
             }
-            fields.get(&number).and_then(|field| self.record(*field, content, depth + 1, how, usage));
+            fields
+                .get(&number)
+                .and_then(|field| self.record(*field, content, depth + 1, how, usage));
         }
         Some(())
     }
 
-    fn collect(&self, (place, message): Item, is_left_out: &dyn Fn(&str) -> bool, found: &mut BTreeSet<usize>) {
+    fn collect(
+        &self,
+        (place, message): Item,
+        is_left_out: &dyn Fn(&str) -> bool,
+        found: &mut BTreeSet<usize>,
+    ) {
         if !is_left_out(&self.names[place]) && found.insert(place) {
-            let fields = message.iter().flat_map(|message| self.messages[*message].values());
+            let fields = message
+                .iter()
+                .flat_map(|message| self.messages[*message].values());
             fields.for_each(|field| self.collect(*field, is_left_out, found));
         }
     }
@@ -119,7 +140,10 @@ pub fn names() -> &'static [String] {
 /// The places of all names but some, and but the fields that occur only inside those.
 pub fn all_but(is_left_out: &dyn Fn(&str) -> bool) -> BTreeSet<usize> {
     let mut found = BTreeSet::new();
-    SCHEMA.methods.values().for_each(|method| SCHEMA.collect(*method, is_left_out, &mut found));
+    SCHEMA
+        .methods
+        .values()
+        .for_each(|method| SCHEMA.collect(*method, is_left_out, &mut found));
     found
 }
 
@@ -131,7 +155,10 @@ pub(crate) fn begin() {
 pub(crate) fn record(method: &str, request: &[u8], how: Use) {
     USAGE.with_borrow_mut(|usage| {
         if !usage.is_empty() {
-            SCHEMA.methods.get(method).and_then(|method| SCHEMA.record(*method, request, 0, how, usage));
+            SCHEMA
+                .methods
+                .get(method)
+                .and_then(|method| SCHEMA.record(*method, request, 0, how, usage));
         }
     });
 }
@@ -150,21 +177,38 @@ mod tests {
 
     #[test]
     fn usage_has_the_best_outcome_of_each_field_that_was_set() {
-        let query = Some(WorkflowQuery { query_type: "a".into(), ..Default::default() });
-        let request = QueryWorkflowRequest { query, ..Default::default() };
+        let query = Some(WorkflowQuery {
+            query_type: "a".into(),
+            ..Default::default()
+        });
+        let request = QueryWorkflowRequest {
+            query,
+            ..Default::default()
+        };
         begin();
         record("QueryWorkflow", &request.encode_to_vec(), Use::Accepted);
         record(
             "QueryWorkflow",
-            &QueryWorkflowRequest { query_reject_condition: 1, ..request }.encode_to_vec(),
+            &QueryWorkflowRequest {
+                query_reject_condition: 1,
+                ..request
+            }
+            .encode_to_vec(),
             Use::Refused,
         );
-        let used = names().iter().map(String::as_str).zip(take()).filter(|(_, how)| *how != Use::Never);
+        let used = names()
+            .iter()
+            .map(String::as_str)
+            .zip(take())
+            .filter(|(_, how)| *how != Use::Never);
         let expected = [
             ("QueryWorkflow", Use::Accepted),
             ("workflowservice.QueryWorkflowRequest.query", Use::Accepted),
             ("query.WorkflowQuery.query_type", Use::Accepted),
-            ("workflowservice.QueryWorkflowRequest.query_reject_condition", Use::Refused),
+            (
+                "workflowservice.QueryWorkflowRequest.query_reject_condition",
+                Use::Refused,
+            ),
         ];
         assert_eq!(used.collect::<Vec<_>>(), expected);
     }

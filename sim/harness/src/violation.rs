@@ -211,7 +211,9 @@ pub fn ensure(holds: bool, invariant: Invariant, detail: impl FnOnce() -> String
 /// The invariant that a run's last words name, or `panic` for other ones.
 #[must_use]
 pub fn kind(reason: &str) -> &str {
-    let named = reason.strip_prefix('[').and_then(|rest| rest.split_once(']'));
+    let named = reason
+        .strip_prefix('[')
+        .and_then(|rest| rest.split_once(']'));
     match named {
         Some((name, _)) => name,
         None if reason.starts_with("no end after") => "over-time",

@@ -53,14 +53,20 @@ impl Archivers {
     /// The first of these entries of a group that is known to be a command.
     #[must_use]
     pub fn first_command(&self, group: u32, indexes: RangeInclusive<u64>) -> Option<u64> {
-        let next = lock(&self.commands).range((group, *indexes.start())..).next().copied();
-        next.filter(|(of, index)| *of == group && indexes.contains(index)).map(|(_, index)| index)
+        let next = lock(&self.commands)
+            .range((group, *indexes.start())..)
+            .next()
+            .copied();
+        next.filter(|(of, index)| *of == group && indexes.contains(index))
+            .map(|(_, index)| index)
     }
 
     /// Whether a group has discarded an entry up to this index, and logged its verdict behind it.
     #[must_use]
     pub fn lacks_verdict(&self, group: u32, index: u64) -> bool {
-        lock(&self.verdicts).range((group, 0)..=(group, index)).any(|(_, verdict)| *verdict > index)
+        lock(&self.verdicts)
+            .range((group, 0)..=(group, index))
+            .any(|(_, verdict)| *verdict > index)
     }
 
     /// For so long, a task that begins a restore point is not polled again, while its node runs on.
@@ -72,11 +78,23 @@ impl Archivers {
 
 /// Looks whether a standby was promoted. The future that it returns archives to this store, whatever address the operator
 /// gave, until it is dropped.
-pub(crate) async fn start(node: Node<SimRuntime>, store: Arc<dyn Store>, cluster: &Cluster) -> BoxFuture<'static, ()> {
+pub(crate) async fn start(
+    node: Node<SimRuntime>,
+    store: Arc<dyn Store>,
+    cluster: &Cluster,
+) -> BoxFuture<'static, ()> {
     let archivers = Arc::clone(&cluster.archivers);
-    let node = Arc::new(ObservedSource { node: Arc::new(node), archivers, bug: cluster.archivist_bug });
+    let node = Arc::new(ObservedSource {
+        node: Arc::new(node),
+        archivers,
+        bug: cluster.archivist_bug,
+    });
     let open_store = Arc::new(move |_: &str| Ok(Arc::clone(&store)));
-    let archiver = Archiver { node, open_store, schedule: draw_schedule() };
+    let archiver = Archiver {
+        node,
+        open_store,
+        schedule: draw_schedule(),
+    };
     archiver.check_at_start::<SimRuntime>().await;
     Box::pin(archiver.run::<SimRuntime>())
 }
@@ -101,26 +119,49 @@ struct ObservedSource {
 }
 
 impl ArchiveSource for ObservedSource {
-    fn log_part(&self, group: u32, after: Option<u64>, upto: u64) -> BoxFuture<'_, Result<Option<LogPart>, Error>> {
+    fn log_part(
+        &self,
+        group: u32,
+        after: Option<u64>,
+        upto: u64,
+    ) -> BoxFuture<'_, Result<Option<LogPart>, Error>> {
         let skips = self.bug == Some(ArchivistBug::SkipsEntries) && draw(0..5) == 0;
-        let after = after.map(|after| if skips && after + 1 < upto { after + 1 } else { after });
+        let after = after.map(|after| {
+            if skips && after + 1 < upto {
+                after + 1
+            } else {
+                after
+            }
+        });
         Box::pin(async move {
-            let Some(part) = self.node.log_part(group, after, upto).await? else { return Ok(None) };
+            let Some(part) = self.node.log_part(group, after, upto).await? else {
+                return Ok(None);
+            };
             let commands = rows(part.commands.clone()).expect("a log part can be read");
-            let index = |key: Vec<u8>| u64::from_be_bytes(key.try_into().expect("an index has eight bytes"));
+            let index = |key: Vec<u8>| {
+                u64::from_be_bytes(key.try_into().expect("an index has eight bytes"))
+            };
             for (key, command) in &commands {
                 for discarded in mainstay_shard::confirmed_by(command) {
-                    lock(&self.archivers.verdicts).entry((group, discarded)).or_insert(index(key.clone()));
+                    lock(&self.archivers.verdicts)
+                        .entry((group, discarded))
+                        .or_insert(index(key.clone()));
                 }
             }
-            lock(&self.archivers.commands).extend(commands.into_iter().map(|(key, _)| (group, index(key))));
+            lock(&self.archivers.commands)
+                .extend(commands.into_iter().map(|(key, _)| (group, index(key))));
             Ok(Some(part))
         })
     }
 
     fn note_archived(&self, upto: Option<Vec<u64>>) {
-        let ahead = if self.bug == Some(ArchivistBug::PurgesEarly) { 1_000 } else { 0 };
-        self.node.note_archived(upto.map(|upto| upto.into_iter().map(|index| index + ahead).collect()));
+        let ahead = if self.bug == Some(ArchivistBug::PurgesEarly) {
+            1_000
+        } else {
+            0
+        };
+        self.node
+            .note_archived(upto.map(|upto| upto.into_iter().map(|index| index + ahead).collect()));
     }
 
     fn cluster_id(&self) -> String {
@@ -135,7 +176,10 @@ impl ArchiveSource for ObservedSource {
         self.node.archive_to_write()
     }
 
-    fn put_archive(&self, record: ArchiveRecord) -> BoxFuture<'_, Result<Option<ArchiveRecord>, Error>> {
+    fn put_archive(
+        &self,
+        record: ArchiveRecord,
+    ) -> BoxFuture<'_, Result<Option<ArchiveRecord>, Error>> {
         self.node.put_archive(record)
     }
 

@@ -63,7 +63,11 @@ impl Cluster {
     /// A cluster of so many founders, at the newest feature level.
     #[must_use]
     pub fn new(size: u8, config: Config) -> Self {
-        let nexus = mainstay_nexus::Settings { has_standalone: true, has_system_endpoint: true, ..Default::default() };
+        let nexus = mainstay_nexus::Settings {
+            has_standalone: true,
+            has_system_endpoint: true,
+            ..Default::default()
+        };
         config.nexus.settings.set(Arc::new(nexus));
         let (machines, level) = (size, features::NEWEST);
         let mut overrides = mainstay_frontend::NamespaceOverrides::default();
@@ -87,7 +91,9 @@ impl Cluster {
 
     /// `--join`: both peer ports of every machine, as a DNS name would follow a node to its new address.
     pub(crate) fn join(&self) -> Vec<String> {
-        let of_port = |port| (1..=self.machines.max(self.size)).map(move |number| address(number, port).to_string());
+        let of_port = |port| {
+            (1..=self.machines.max(self.size)).map(move |number| address(number, port).to_string())
+        };
         PEER_PORTS.into_iter().flat_map(of_port).collect()
     }
 }

@@ -34,7 +34,14 @@ pub(crate) struct Directory {
 
 impl Directory {
     pub(crate) fn new(node_id: u64, release: Arc<Release>) -> Self {
-        Self { identity: Mutex::new(Identity { node_id, cluster: None }), release, clock_history: Arc::default() }
+        Self {
+            identity: Mutex::new(Identity {
+                node_id,
+                cluster: None,
+            }),
+            release,
+            clock_history: Arc::default(),
+        }
     }
 
     pub(crate) fn identity(&self) -> Identity {
@@ -50,18 +57,31 @@ impl Directory {
             ..MemberRecord::default()
         };
         let members = founding.members.iter().map(founder).collect();
-        lock(&self.identity).cluster = Some(Founding { members, ..founding.clone() });
+        lock(&self.identity).cluster = Some(Founding {
+            members,
+            ..founding.clone()
+        });
         self.release.begin_with(founding.level);
     }
 
     /// Replaces it with an empty one, in which the next process is this node.
     pub(crate) fn replace(&self, node_id: u64) {
-        self.restore(&SavedDirectory { identity: Identity { node_id, cluster: None }, ..SavedDirectory::default() });
+        self.restore(&SavedDirectory {
+            identity: Identity {
+                node_id,
+                cluster: None,
+            },
+            ..SavedDirectory::default()
+        });
     }
 
     pub(crate) fn save(&self) -> SavedDirectory {
         let clock_history = lock(&self.clock_history).clone();
-        SavedDirectory { identity: self.identity(), release: self.release.save(), clock_history }
+        SavedDirectory {
+            identity: self.identity(),
+            release: self.release.save(),
+            clock_history,
+        }
     }
 
     pub(crate) fn restore(&self, saved: &SavedDirectory) {

@@ -30,7 +30,11 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How other clusters reach the machines with these numbers.
 #[must_use]
 pub fn http_origin(machines: &RangeInclusive<u8>) -> String {
-    format!("http://machines-{}-{}:{HTTP_PORT}", machines.start(), machines.end())
+    format!(
+        "http://machines-{}-{}:{HTTP_PORT}",
+        machines.start(),
+        machines.end()
+    )
 }
 
 fn resolve(host: &str) -> Option<Vec<SocketAddr>> {
@@ -38,7 +42,11 @@ fn resolve(host: &str) -> Option<Vec<SocketAddr>> {
         return Some(vec![RECEIVER]);
     }
     let (first, last) = host.strip_prefix("machines-")?.split_once('-')?;
-    Some((first.parse().ok()?..=last.parse().ok()?).map(|number| address(number, HTTP_PORT)).collect())
+    Some(
+        (first.parse().ok()?..=last.parse().ok()?)
+            .map(|number| address(number, HTTP_PORT))
+            .collect(),
+    )
 }
 
 fn failed(error: impl ToString) -> HttpError {
@@ -52,15 +60,26 @@ pub struct Client;
 impl HttpClient for Client {
     fn send(&self, request: Request<Bytes>, body_size_max: usize) -> ResponseFuture<'_> {
         Box::pin(async move {
-            let mut addresses = request.uri().host().and_then(resolve).ok_or_else(|| failed("no such host"))?;
+            let mut addresses = request
+                .uri()
+                .host()
+                .and_then(resolve)
+                .ok_or_else(|| failed("no such host"))?;
             let first = jitter(0..addresses.len() as u64) as usize;
             addresses.rotate_left(first);
             for address in addresses {
-                if let Ok(Ok(stream)) = SimRuntime::timeout(CONNECT_TIMEOUT, SimRuntime::connect(address)).await {
-                    let handshake = hyper::client::conn::http2::handshake(HyperExecutor, TokioIo::new(stream));
+                if let Ok(Ok(stream)) =
+                    SimRuntime::timeout(CONNECT_TIMEOUT, SimRuntime::connect(address)).await
+                {
+                    let handshake =
+                        hyper::client::conn::http2::handshake(HyperExecutor, TokioIo::new(stream));
                     let (mut sender, connection) = handshake.await.map_err(failed)?;
                     drop(SimRuntime::spawn(connection));
-                    let (head, body) = sender.send_request(request.map(Full::new)).await.map_err(failed)?.into_parts();
+                    let (head, body) = sender
+                        .send_request(request.map(Full::new))
+                        .await
+                        .map_err(failed)?
+                        .into_parts();
                     let body = body.collect().await.map_err(failed)?.to_bytes();
                     return if body.len() > body_size_max {
                         Err(HttpError::TooLarge)
@@ -79,7 +98,12 @@ struct Body(Incoming);
 
 impl mainstay_frontend::LazyBody for Body {
     async fn read(self, size_max: usize) -> Result<Option<Bytes>, String> {
-        let body = self.0.collect().await.map_err(|error| error.to_string())?.to_bytes();
+        let body = self
+            .0
+            .collect()
+            .await
+            .map_err(|error| error.to_string())?
+            .to_bytes();
         Ok(Some(body).filter(|body| body.len() <= size_max))
     }
 }
@@ -87,15 +111,25 @@ impl mainstay_frontend::LazyBody for Body {
 /// Serves the routes of Nexus for ever.
 pub(crate) async fn serve(mut listener: Listener, router: Router<SimRuntime, Node<SimRuntime>>) {
     loop {
-        let Ok((stream, _)) = SimRuntime::accept(&mut listener).await else { continue };
+        let Ok((stream, _)) = SimRuntime::accept(&mut listener).await else {
+            continue;
+        };
         let router = router.clone();
         let service = hyper::service::service_fn(move |request: Request<Incoming>| {
             let (router, (head, body)) = (router.clone(), request.into_parts());
             let route = Route::of(head.uri.path()).expect("clusters call only the routes of Nexus");
-            async move { Ok::<_, Infallible>(router.handle_nexus(route, head, Body(body)).await.map(Full::new)) }
+            async move {
+                Ok::<_, Infallible>(
+                    router
+                        .handle_nexus(route, head, Body(body))
+                        .await
+                        .map(Full::new),
+                )
+            }
         });
         drop(SimRuntime::spawn(
-            hyper::server::conn::http2::Builder::new(HyperExecutor).serve_connection(TokioIo::new(stream), service),
+            hyper::server::conn::http2::Builder::new(HyperExecutor)
+                .serve_connection(TokioIo::new(stream), service),
         ));
     }
 }

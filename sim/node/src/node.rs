@@ -33,7 +33,10 @@ struct Current(Arc<Mutex<Arc<Termination>>>);
 
 impl Current {
     fn get(&self) -> Arc<Termination> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
     }
 
     fn begin(&self) -> Arc<Termination> {
@@ -73,7 +76,10 @@ impl SimNode {
             number,
             cluster: cluster.clone(),
             disk: disk.clone(),
-            directory: Directory::new(number.into(), Release::new(cluster.level, cluster.forgets_locks)),
+            directory: Directory::new(
+                number.into(),
+                Release::new(cluster.level, cluster.forgets_locks),
+            ),
             has_moved: AtomicBool::new(false),
             has_started: false.into(),
             auditor: Mutex::default(),
@@ -83,11 +89,25 @@ impl SimNode {
         let (own_machine, own_termination) = (machine.clone(), termination.clone());
         let start = move || process::run(own_machine.clone(), own_termination.begin());
         let world = Handle::current();
-        let handle =
-            world.create_node().name(&name).restart_on_panic_matching(FATAL).init(start).build_at(address.ip());
+        let handle = world
+            .create_node()
+            .name(&name)
+            .restart_on_panic_matching(FATAL)
+            .init(start)
+            .build_at(address.ip());
         set_clock(handle.id(), clock.0, clock.1);
         let (up, clock, disks_lost) = (Cell::new(true), Cell::new(clock), Cell::new(0));
-        Self { name, handle, disk, address, up, clock, disks_lost, termination, machine }
+        Self {
+            name,
+            handle,
+            disk,
+            address,
+            up,
+            clock,
+            disks_lost,
+            termination,
+            machine,
+        }
     }
 
     /// Kills the process; the disk loses what the draw says. Its tasks are gone after the next pause of the caller.
@@ -114,7 +134,9 @@ impl SimNode {
         self.crash(Crash::Power);
         self.disk.lose();
         self.disks_lost.set(self.disks_lost.get() + 1);
-        self.machine.directory.replace(u64::from(self.machine.number) + 100 * self.disks_lost.get());
+        self.machine
+            .directory
+            .replace(u64::from(self.machine.number) + 100 * self.disks_lost.get());
     }
 
     /// A copy of its data directory, except for the stores, which are in [`Self::disk`].
@@ -125,7 +147,10 @@ impl SimNode {
 
     /// Puts such a copy back, with the node id that it has. The process must be dead.
     pub fn restore_directory(&self, saved: &SavedDirectory) {
-        assert!(!self.is_up(), "a directory is put back only while no process uses it");
+        assert!(
+            !self.is_up(),
+            "a directory is put back only while no process uses it"
+        );
         trace::event(format!("{}: an old copy of its directory", self.name));
         self.machine.directory.restore(saved);
     }
@@ -145,12 +170,19 @@ impl SimNode {
     /// The cluster that its directory names. None until it has founded or joined one, and for a single node.
     #[must_use]
     pub fn cluster_id(&self) -> Option<String> {
-        self.machine.directory.identity().cluster.map(|cluster| cluster.cluster_id)
+        self.machine
+            .directory
+            .identity()
+            .cluster
+            .map(|cluster| cluster.cluster_id)
     }
 
     /// Puts another release in place, which the next process runs: one that knows levels up to this one.
     pub fn install(&self, newest: u32) {
-        trace::event(format!("{}: a release that knows level {newest}", self.name));
+        trace::event(format!(
+            "{}: a release that knows level {newest}",
+            self.name
+        ));
         self.machine.directory.release.install(newest);
     }
 
@@ -191,7 +223,10 @@ impl SimNode {
         let (auditor, audit) = oneshot::channel();
         *lock(&self.machine.auditor) = Some(auditor);
         self.machine.audit_asked.notify_one();
-        SimRuntime::timeout(Duration::from_millis(1), audit).await.ok()?.ok()
+        SimRuntime::timeout(Duration::from_millis(1), audit)
+            .await
+            .ok()?
+            .ok()
     }
 
     /// Lets the process freeze, as a stopped virtual machine does.

@@ -14,8 +14,8 @@ use mainstay_chaos::{Chaos, Kind, Plan};
 use mainstay_consensus::Salvage;
 
 use mainstay_node::{
-    ClusterContext, Config, DRAIN_WITHIN, FeatureLevel, JoinConfig, JoinError, MemoryAudit, NexusConfig, Node,
-    StartError, Stores, salvage_state,
+    ClusterContext, Config, DRAIN_WITHIN, FeatureLevel, JoinConfig, JoinError, MemoryAudit,
+    NexusConfig, Node, StartError, Stores, salvage_state,
 };
 use mainstay_runtime::{AsyncRuntime, Runtime, Select2, select2};
 use mainstay_sim_runtime::{Disk, Listener, SimRuntime, close_sockets, metrics, trace};
@@ -88,9 +88,14 @@ pub(crate) async fn run(machine: Arc<Machine>, termination: Arc<Termination>) {
     settings.overrides = machine.cluster.overrides.clone();
     let moving: BoxFuture<'_, ()> = match machine.cluster.archival.clone() {
         Some(store) => {
-            let archival = Arc::new(Archival::new(Arc::new(node.clone()), Arc::new(move |_| Ok(Arc::clone(&store)))));
-            (settings.archival, settings.retention_min) =
-                (Some(archival.clone() as _), Some(std::time::Duration::ZERO).into());
+            let archival = Arc::new(Archival::new(
+                Arc::new(node.clone()),
+                Arc::new(move |_| Ok(Arc::clone(&store))),
+            ));
+            (settings.archival, settings.retention_min) = (
+                Some(archival.clone() as _),
+                Some(std::time::Duration::ZERO).into(),
+            );
             Box::pin(archival.run::<SimRuntime>())
         }
         None => Box::pin(pending()),
@@ -100,17 +105,27 @@ pub(crate) async fn run(machine: Arc<Machine>, termination: Arc<Termination>) {
         let mut plan = Plan::of_seed(seed);
         // Only one process knows where it has suggested continue-as-new.
         plan.kinds.remove(&Kind::Suggest);
-        settings.interceptors.push(Arc::new(Chaos::<SimRuntime>::new(plan, None)));
+        settings
+            .interceptors
+            .push(Arc::new(Chaos::<SimRuntime>::new(plan, None)));
         settings.interceptors.push(observer);
     }
-    machine.cluster.preparation.iter().for_each(|prepare| prepare(&node, &mut settings));
+    machine
+        .cluster
+        .preparation
+        .iter()
+        .for_each(|prepare| prepare(&node, &mut settings));
     let stop = termination.asked.notified();
     let router = mainstay_frontend::Router::new(node.clone(), settings);
     let beside = select2(
         select2(select2(archiving, moving), machine.answer_audits(&node)),
         Box::pin(http::serve(http_listener, router.clone())),
     );
-    select2(mainstay_frontend::serve_router::<SimRuntime, _>(listener, router, stop), beside).await;
+    select2(
+        mainstay_frontend::serve_router::<SimRuntime, _>(listener, router, stop),
+        beside,
+    )
+    .await;
     node.shut_down().await;
     termination.done.notify_one();
 }
@@ -118,7 +133,10 @@ pub(crate) async fn run(machine: Arc<Machine>, termination: Arc<Termination>) {
 impl Machine {
     /// Where the next process listens for other nodes.
     pub(crate) fn peer_address(&self) -> SocketAddr {
-        address(self.number, PEER_PORTS[usize::from(self.has_moved.load(Ordering::Relaxed))])
+        address(
+            self.number,
+            PEER_PORTS[usize::from(self.has_moved.load(Ordering::Relaxed))],
+        )
     }
 
     async fn answer_audits(&self, node: &Node<SimRuntime>) {
@@ -155,7 +173,10 @@ impl Machine {
         }
     }
 
-    async fn join(self: &Arc<Self>, config: Config) -> Result<(Config, ClusterContext<SimRuntime>), JoinError> {
+    async fn join(
+        self: &Arc<Self>,
+        config: Config,
+    ) -> Result<(Config, ClusterContext<SimRuntime>), JoinError> {
         let (identity, peer_address) = (self.directory.identity(), self.peer_address());
         // A greeting that still waits for the disk must write nothing once its process counts as exited.
         let running = Arc::new(Arc::clone(self));
@@ -167,12 +188,19 @@ impl Machine {
             name: format!("node{}", self.number),
             peer_address: peer_address.to_string(),
             address: address(self.number, PORT).to_string(),
-            join: if skips_greetings { Vec::new() } else { self.cluster.join() },
+            join: if skips_greetings {
+                Vec::new()
+            } else {
+                self.cluster.join()
+            },
             expect: self.cluster.size.into(),
             agreed: identity.cluster,
             keep: Box::new(move |founding| {
                 let machine = machine.upgrade().ok_or("the process has exited")?;
-                trace::event(format!("node{}: agrees to cluster {}", machine.number, founding.cluster_id));
+                trace::event(format!(
+                    "node{}: agrees to cluster {}",
+                    machine.number, founding.cluster_id
+                ));
                 machine.directory.keep(founding);
                 Ok(())
             }),
@@ -191,20 +219,32 @@ impl Machine {
             }
         };
         Config {
-            level: Arc::new(FeatureLevel::new("0.1.0", release.newest(), level, release.clone())),
+            level: Arc::new(FeatureLevel::new(
+                "0.1.0",
+                release.newest(),
+                level,
+                release.clone(),
+            )),
             clock_history: self.directory.clock_history.clone(),
             archive: Arc::default(),
             awaits_promotion_check: self.cluster.archive.is_some(),
             nexus: self.nexus(),
             // Not those of the template, which all processes would share.
             resources: mainstay_node::Resources::default(),
-            budget: Budget { max_bytes: None, reserve_bytes: RESERVE_BYTES },
+            budget: Budget {
+                max_bytes: None,
+                reserve_bytes: RESERVE_BYTES,
+            },
             ..self.cluster.config.clone()
         }
     }
 
     fn nexus(&self) -> NexusConfig {
-        let machines = if self.cluster.size == 1 { self.number..=self.number } else { 1..=self.cluster.machines };
+        let machines = if self.cluster.size == 1 {
+            self.number..=self.number
+        } else {
+            1..=self.cluster.machines
+        };
         NexusConfig {
             settings: self.cluster.config.nexus.settings.clone(),
             http_client: Some(Arc::new(http::Client)),
@@ -214,9 +254,16 @@ impl Machine {
 
     fn salvage(&self, shards: u32) {
         let ((log, old), new) = (self.disk.open(), Arc::<MemoryState>::default());
-        let from = Salvage { node: self.directory.identity().node_id, log: &*log, old: &*old };
+        let from = Salvage {
+            node: self.directory.identity().node_id,
+            log: &*log,
+            old: &*old,
+        };
         match salvage_state(&from, &(new.clone() as Arc<dyn StateStore>), shards) {
-            Ok(quarantined) => trace::event(format!("node{}: salvages its state but for {quarantined:?}", self.number)),
+            Ok(quarantined) => trace::event(format!(
+                "node{}: salvages its state but for {quarantined:?}",
+                self.number
+            )),
             Err(StorageError::Io(error)) => SimRuntime::fatal(&error),
             Err(error) => panic!("node{} cannot salvage its state: {error}", self.number),
         }
@@ -226,13 +273,18 @@ impl Machine {
     fn open_stores(&self, config: &Config) -> Stores {
         let (log, state) = self.disk.open();
         match &self.cluster.around {
-            Some(around) => Stores { log: around.log(log), state: around.state(state, config.level.newest()) },
+            Some(around) => Stores {
+                log: around.log(log),
+                state: around.state(state, config.level.newest()),
+            },
             None => Stores { log, state },
         }
     }
 
     fn started(&self, node: Result<Node<SimRuntime>, StartError>) -> Node<SimRuntime> {
-        node.unwrap_or_else(|error| SimRuntime::fatal(&format!("node{} did not start: {error}", self.number)))
+        node.unwrap_or_else(|error| {
+            SimRuntime::fatal(&format!("node{} did not start: {error}", self.number))
+        })
     }
 
     /// A process that follows another at once finds its sockets not closed yet: the tasks of the old one end when they

@@ -31,8 +31,18 @@ pub struct Release {
 
 impl Release {
     pub(crate) fn new(newest: u32, lies: bool) -> Arc<Self> {
-        let (newest, locked, held) = (AtomicU32::new(newest), AtomicU32::new(0), AtomicBool::new(false));
-        Arc::new(Self { newest, locked, held, has_changed: AtomicBool::new(false), lies })
+        let (newest, locked, held) = (
+            AtomicU32::new(newest),
+            AtomicU32::new(0),
+            AtomicBool::new(false),
+        );
+        Arc::new(Self {
+            newest,
+            locked,
+            held,
+            has_changed: AtomicBool::new(false),
+            lies,
+        })
     }
 
     pub(crate) fn newest(&self) -> u32 {
@@ -48,7 +58,10 @@ impl Release {
     }
 
     pub(crate) fn save(&self) -> ReleaseFiles {
-        ReleaseFiles { locked: self.locked.load(Ordering::Relaxed), held: self.held.load(Ordering::Relaxed) }
+        ReleaseFiles {
+            locked: self.locked.load(Ordering::Relaxed),
+            held: self.held.load(Ordering::Relaxed),
+        }
     }
 
     pub(crate) fn restore(&self, files: ReleaseFiles) {
@@ -63,7 +76,9 @@ impl Release {
 
     /// The level of the data directory, if the installed release may open it.
     pub(crate) fn open(&self, level_if_new: u32) -> Result<u32, String> {
-        let _new = self.locked.compare_exchange(0, level_if_new, Ordering::Relaxed, Ordering::Relaxed);
+        let _new =
+            self.locked
+                .compare_exchange(0, level_if_new, Ordering::Relaxed, Ordering::Relaxed);
         let level = self.locked.load(Ordering::Relaxed);
         if level > self.newest() {
             return Err(format!(

@@ -17,7 +17,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use mainstay_storage::{
-    LogBounds, LogOp, LogStore, MemoryLog, MemoryState, StateBatch, StateStore, StateView, StorageError, Usage, Visit,
+    LogBounds, LogOp, LogStore, MemoryLog, MemoryState, StateBatch, StateStore, StateView,
+    StorageError, Usage, Visit,
 };
 
 use crate::metrics::DiskOperation;
@@ -80,8 +81,15 @@ pub struct DiskImage(Media);
 impl Media {
     /// All that the system was given, as after a crash of the process.
     fn copy(&self) -> Self {
-        let (log, state) = (self.log.after_crash(self.log.unsynced()), self.state.after_crash(0));
-        Self { log: Arc::new(log), state: Arc::new(state), ..self.clone() }
+        let (log, state) = (
+            self.log.after_crash(self.log.unsynced()),
+            self.state.after_crash(0),
+        );
+        Self {
+            log: Arc::new(log),
+            state: Arc::new(state),
+            ..self.clone()
+        }
     }
 }
 
@@ -118,7 +126,11 @@ impl Disk {
     /// The process dies in the middle of the `operations`-th write or sync from now. None: it does not. Returns
     /// whether an earlier trap was still set.
     pub fn set_trap(&self, operations: Option<u64>, crash: Crash) -> bool {
-        std::mem::replace(&mut self.inner().trap, operations.map(|operations| (operations, crash))).is_some()
+        std::mem::replace(
+            &mut self.inner().trap,
+            operations.map(|operations| (operations, crash)),
+        )
+        .is_some()
     }
 
     /// The `operations`-th operation from now fails with an I/O error. None: it does not.
@@ -136,7 +148,14 @@ impl Disk {
     pub fn damage_log(&self, groups: u32) -> bool {
         let media = self.inner().media.clone();
         let group = draw(0..u64::from(groups)) as u32;
-        let Ok(LogBounds { first: Some(first), last: Some(last), .. }) = media.log.bounds(group) else { return false };
+        let Ok(LogBounds {
+            first: Some(first),
+            last: Some(last),
+            ..
+        }) = media.log.bounds(group)
+        else {
+            return false;
+        };
         let index = draw(first..last + 1);
         trace::event(format!("disk: entry {index} of group {group} is damaged"));
         HAS_FAILED.set(true);
@@ -163,10 +182,17 @@ impl Disk {
     /// until the state is replaced.
     pub fn damage_block(&self, from: Option<Vec<u8>>) {
         let keys = self.keys();
-        let from = from.or_else(|| keys.get(draw(0..keys.len() as u64 + 1) as usize).cloned()).unwrap_or_default();
-        let to =
-            keys.into_iter().filter(|key| *key > from).nth(draw(0..20) as usize).unwrap_or_else(|| END_OF_KEYS.into());
-        trace::event(format!("disk: the block from {from:02x?} to {to:02x?} is damaged"));
+        let from = from
+            .or_else(|| keys.get(draw(0..keys.len() as u64 + 1) as usize).cloned())
+            .unwrap_or_default();
+        let to = keys
+            .into_iter()
+            .filter(|key| *key > from)
+            .nth(draw(0..20) as usize)
+            .unwrap_or_else(|| END_OF_KEYS.into());
+        trace::event(format!(
+            "disk: the block from {from:02x?} to {to:02x?} is damaged"
+        ));
         HAS_FAILED.set(true);
         self.inner().media.damaged_block = Some(from..to);
     }
@@ -180,7 +206,12 @@ impl Disk {
     /// A new state takes the place of the damaged one, for the stores that are opened from now on.
     pub fn replace_state(&self, state: Arc<MemoryState>) {
         let mut inner = self.inner();
-        inner.media = Media { state, damaged_rows: BTreeSet::new(), damaged_block: None, ..inner.media.clone() };
+        inner.media = Media {
+            state,
+            damaged_rows: BTreeSet::new(),
+            damaged_block: None,
+            ..inner.media.clone()
+        };
     }
 
     fn keys(&self) -> Vec<Vec<u8>> {
@@ -222,9 +253,21 @@ impl Disk {
         let mut inner = self.inner();
         inner.owner += 1;
         inner.open = true;
-        let fence = Fence { disk: self.clone(), me: inner.owner };
-        let log = Owned { store: inner.media.log.clone(), fence: fence.clone() };
-        (Arc::new(log), Arc::new(Owned { store: inner.media.state.clone(), fence }))
+        let fence = Fence {
+            disk: self.clone(),
+            me: inner.owner,
+        };
+        let log = Owned {
+            store: inner.media.log.clone(),
+            fence: fence.clone(),
+        };
+        (
+            Arc::new(log),
+            Arc::new(Owned {
+                store: inner.media.state.clone(),
+                fence,
+            }),
+        )
     }
 
     /// Takes the stores from their process and forgets what it had not made durable, as far as the draw says.
@@ -242,7 +285,9 @@ impl Disk {
             Crash::Power => draw_kept(log, 0),
         };
         let state_kept = draw_kept(state, state);
-        trace::event(format!("disk: {crash:?} crash keeps {log_kept}/{log} log, {state_kept}/{state} state batches"));
+        trace::event(format!(
+            "disk: {crash:?} crash keeps {log_kept}/{log} log, {state_kept}/{state} state batches"
+        ));
         media.log.crash_keeping(log_kept);
         media.state.crash_keeping(state_kept);
     }
@@ -265,7 +310,10 @@ impl Disk {
     #[must_use]
     pub fn state(&self) -> Arc<dyn StateStore> {
         let inner = self.inner();
-        inner.live_state.clone().map_or_else(|| inner.media.state.clone() as Arc<dyn StateStore>, |live| live.0)
+        inner.live_state.clone().map_or_else(
+            || inner.media.state.clone() as Arc<dyn StateStore>,
+            |live| live.0,
+        )
     }
 
     /// The stored rows, below the caches of a process and without faults.
@@ -293,7 +341,9 @@ impl Fence {
         operation.note();
         let mut inner = self.disk.inner();
         if inner.owner != self.me {
-            return Err(StorageError::Io("the process that opened this store is dead".into()));
+            return Err(StorageError::Io(
+                "the process that opened this store is dead".into(),
+            ));
         }
         if let Some(left) = inner.failure.as_mut() {
             *left = left.saturating_sub(1);
@@ -323,7 +373,9 @@ impl Fence {
                 _ => inner.trap.take(),
             }
         };
-        let Some((_, crash)) = sprung else { return operation() };
+        let Some((_, crash)) = sprung else {
+            return operation();
+        };
         if draw(0..2) == 0 {
             let _ = operation();
         }
@@ -335,19 +387,31 @@ impl Fence {
     /// Refuses what does not fit.
     fn admit(&self, bytes: u64) -> Result<(), StorageError> {
         // The sizes are summed up only when they matter.
-        let Some(capacity) = self.disk.inner().capacity else { return Ok(()) };
+        let Some(capacity) = self.disk.inner().capacity else {
+            return Ok(());
+        };
         let (log, state) = self.disk.used();
         let used = log + state;
         if used + bytes <= capacity {
             return Ok(());
         }
-        Err(StorageError::Full { used, wanted: bytes, room: capacity.saturating_sub(used) })
+        Err(StorageError::Full {
+            used,
+            wanted: bytes,
+            room: capacity.saturating_sub(used),
+        })
     }
 
     fn usage(&self, own: Usage) -> Usage {
-        let Some(capacity) = self.disk.inner().capacity else { return own };
+        let Some(capacity) = self.disk.inner().capacity else {
+            return own;
+        };
         let (log, state) = self.disk.used();
-        Usage { used: own.used, available: capacity.saturating_sub(log + state), for_compaction: 0 }
+        Usage {
+            used: own.used,
+            available: capacity.saturating_sub(log + state),
+            for_compaction: 0,
+        }
     }
 
     /// The keys that a scan visits must be whole.
@@ -355,9 +419,15 @@ impl Fence {
         let inner = self.disk.inner();
         let block = inner.media.damaged_block.as_ref();
         if block.is_some_and(|block| from < block.end.as_slice() && block.start.as_slice() < to)
-            || inner.media.damaged_rows.iter().any(|key| from <= key.as_slice() && key.as_slice() < to)
+            || inner
+                .media
+                .damaged_rows
+                .iter()
+                .any(|key| from <= key.as_slice() && key.as_slice() < to)
         {
-            return Err(StorageError::Corrupt("checksum of a block of the state".into()));
+            return Err(StorageError::Corrupt(
+                "checksum of a block of the state".into(),
+            ));
         }
         Ok(())
     }
@@ -368,7 +438,9 @@ impl Fence {
         if block.is_some_and(|block| block.start.as_slice() <= key && key < block.end.as_slice())
             || !inner.media.damaged_rows.is_empty() && inner.media.damaged_rows.contains(key)
         {
-            return Err(StorageError::Corrupt("checksum of a block of the state".into()));
+            return Err(StorageError::Corrupt(
+                "checksum of a block of the state".into(),
+            ));
         }
         Ok(())
     }
@@ -409,12 +481,15 @@ struct Viewed<'a> {
 impl LogStore for Owned<MemoryLog> {
     fn write(&self, ops: &[LogOp]) -> Result<(), StorageError> {
         self.fence.admit(ops.iter().map(LogOp::size).sum())?;
-        self.fence.change(DiskOperation::LogWrite, || self.store.write(ops))
+        self.fence
+            .change(DiskOperation::LogWrite, || self.store.write(ops))
     }
 
     fn sync(&self) -> Result<(), StorageError> {
         let lies = self.fence.disk.inner().lies;
-        self.fence.change(DiskOperation::LogSync, || if lies { Ok(()) } else { self.store.sync() })
+        self.fence.change(DiskOperation::LogSync, || {
+            if lies { Ok(()) } else { self.store.sync() }
+        })
     }
 
     fn scan(
@@ -430,7 +505,13 @@ impl LogStore for Owned<MemoryLog> {
             met = damaged.contains(&(group, index));
             !met && visit(index, entry)
         })?;
-        if met { Err(StorageError::Corrupt("checksum of a block of the log".into())) } else { Ok(()) }
+        if met {
+            Err(StorageError::Corrupt(
+                "checksum of a block of the log".into(),
+            ))
+        } else {
+            Ok(())
+        }
     }
 
     fn bounds(&self, group: u32) -> Result<LogBounds, StorageError> {
@@ -477,11 +558,13 @@ impl StateView for Owned<MemoryState> {
 impl StateStore for Owned<MemoryState> {
     fn write(&self, batch: StateBatch) -> Result<(), StorageError> {
         self.fence.admit(batch.size())?;
-        self.fence.change(DiskOperation::StateWrite, || self.store.write(batch))
+        self.fence
+            .change(DiskOperation::StateWrite, || self.store.write(batch))
     }
 
     fn flush(&self) -> Result<(), StorageError> {
-        self.fence.change(DiskOperation::Flush, || self.store.flush())
+        self.fence
+            .change(DiskOperation::Flush, || self.store.flush())
     }
 
     fn get_persisted(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
@@ -490,7 +573,10 @@ impl StateStore for Owned<MemoryState> {
     }
 
     fn view(&self) -> Box<dyn StateView + '_> {
-        Box::new(Viewed { view: self.store.view(), fence: self.fence.clone() })
+        Box::new(Viewed {
+            view: self.store.view(),
+            fence: self.fence.clone(),
+        })
     }
 
     fn reclaim(&self) -> Result<(), StorageError> {
@@ -499,7 +585,10 @@ impl StateStore for Owned<MemoryState> {
 
     fn export(&self) -> Result<Box<dyn StateView>, StorageError> {
         self.fence.check(DiskOperation::Export)?;
-        Ok(Box::new(Viewed { view: self.store.export()?, fence: self.fence.clone() }))
+        Ok(Box::new(Viewed {
+            view: self.store.export()?,
+            fence: self.fence.clone(),
+        }))
     }
 
     fn usage(&self) -> Result<Usage, StorageError> {
@@ -512,5 +601,9 @@ impl StateStore for Owned<MemoryState> {
 /// would hardly ever give: the shortest log, the newest state.
 fn draw_kept(batches: usize, worst: usize) -> usize {
     let drawn = draw(0..3 * (batches as u64 + 1)) as usize;
-    if drawn <= batches { worst } else { drawn % (batches + 1) }
+    if drawn <= batches {
+        worst
+    } else {
+        drawn % (batches + 1)
+    }
 }

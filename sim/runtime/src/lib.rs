@@ -5,7 +5,9 @@
 //! simulated (nodes, workers, checks) is not known here.
 
 #[cfg(not(madsim))]
-compile_error!("RUSTFLAGS replaces the flags of .cargo/config.toml, so it must contain `--cfg madsim`");
+compile_error!(
+    "RUSTFLAGS replaces the flags of .cargo/config.toml, so it must contain `--cfg madsim`"
+);
 
 mod disk;
 pub mod http;
@@ -27,7 +29,8 @@ pub use net::{Attach, Listener, Stream, close_sockets};
 pub use runtime::{Rng, SimRuntime};
 pub use time::{Elapsed, SimInstant, Sleep, Timeout};
 pub use world::{
-    FATAL, Fatal, Outcome, Settings, draw, draw_span, fatals, hang_disk, jitter, run, set_clock, set_disk_delay,
+    FATAL, Fatal, Outcome, Settings, draw, draw_span, fatals, hang_disk, jitter, run, set_clock,
+    set_disk_delay,
 };
 
 pub use madsim::runtime::{Handle, NodeHandle};

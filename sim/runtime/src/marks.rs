@@ -23,7 +23,9 @@ pub fn break_at(mark: &str, action: impl FnMut(NodeId) -> bool + 'static) {
 
 fn reached(name: &'static str) {
     COUNTS.with_borrow_mut(|counts| *counts.entry(name).or_default() += 1);
-    BREAKPOINTS.with_borrow_mut(|all| all.retain_mut(|(mark, action)| mark != name || !action(madsim::plugin::node())));
+    BREAKPOINTS.with_borrow_mut(|all| {
+        all.retain_mut(|(mark, action)| mark != name || !action(madsim::plugin::node()))
+    });
 }
 
 /// Whether this run has reached a mark.

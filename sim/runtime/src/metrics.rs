@@ -5,7 +5,10 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use mainstay_base::sync::lock;
-use metrics::{Counter, CounterFn, Gauge, GaugeFn, Histogram, HistogramFn, Key, KeyName, Metadata, SharedString, Unit};
+use metrics::{
+    Counter, CounterFn, Gauge, GaugeFn, Histogram, HistogramFn, Key, KeyName, Metadata,
+    SharedString, Unit,
+};
 
 use crate::{NodeId, world};
 
@@ -78,7 +81,11 @@ impl DiskOperation {
 
 /// The calling machine's metrics begin anew.
 pub fn begin_process() {
-    PROCESSES.with_borrow_mut(|all| all.entry(madsim::plugin::node()).or_default().push(Process::new()));
+    PROCESSES.with_borrow_mut(|all| {
+        all.entry(madsim::plugin::node())
+            .or_default()
+            .push(Process::new())
+    });
 }
 
 /// How often the tasks of all machines were polled.
@@ -100,7 +107,13 @@ impl Scrape {
     /// Of the processes that these machines run now.
     #[must_use]
     pub fn of(machines: &[NodeId]) -> Self {
-        PROCESSES.with_borrow(|all| Self::read(machines.iter().filter_map(|machine| all.get(machine)?.last())))
+        PROCESSES.with_borrow(|all| {
+            Self::read(
+                machines
+                    .iter()
+                    .filter_map(|machine| all.get(machine)?.last()),
+            )
+        })
     }
 
     /// Of every process since the run began.
@@ -110,24 +123,46 @@ impl Scrape {
     }
 
     fn read<'a>(processes: impl Iterator<Item = &'a Process>) -> Self {
-        Self(processes.flatten().map(|(key, series)| (key.clone(), *lock(&series.0))).collect())
+        Self(
+            processes
+                .flatten()
+                .map(|(key, series)| (key.clone(), *lock(&series.0)))
+                .collect(),
+        )
     }
 
     /// Adds up the series of `name,label=value,…`. With `#` before its name a histogram gives its count. None if there is no such series.
     #[must_use]
     pub fn get(&self, selector: &str) -> Option<f64> {
         let (name, labels) = selector.split_once(',').unwrap_or((selector, ""));
-        let (name, is_count) = name.strip_prefix('#').map_or((name, false), |name| (name, true));
-        let labels: Vec<_> = labels.split(',').filter_map(|label| label.split_once('=')).collect();
-        let has_labels = |key: &Key| labels.iter().all(|label| key.labels().any(|it| (it.key(), it.value()) == *label));
-        let selected = self.0.iter().filter(|(key, _)| key.name() == name && has_labels(key));
-        selected.map(|(_, it)| if is_count { it.count } else { it.value }).reduce(|sum, value| sum + value)
+        let (name, is_count) = name
+            .strip_prefix('#')
+            .map_or((name, false), |name| (name, true));
+        let labels: Vec<_> = labels
+            .split(',')
+            .filter_map(|label| label.split_once('='))
+            .collect();
+        let has_labels = |key: &Key| {
+            labels
+                .iter()
+                .all(|label| key.labels().any(|it| (it.key(), it.value()) == *label))
+        };
+        let selected = self
+            .0
+            .iter()
+            .filter(|(key, _)| key.name() == name && has_labels(key));
+        selected
+            .map(|(_, it)| if is_count { it.count } else { it.value })
+            .reduce(|sum, value| sum + value)
     }
 
     /// The same for selectors that are joined by ` + `. A missing series counts as 0.
     #[must_use]
     pub fn sum(&self, selectors: &str) -> f64 {
-        selectors.split(" + ").filter_map(|selector| self.get(selector)).sum()
+        selectors
+            .split(" + ")
+            .filter_map(|selector| self.get(selector))
+            .sum()
     }
 }
 
@@ -183,8 +218,12 @@ fn series(key: &Key) -> Arc<Series> {
         return Arc::default();
     }
     PROCESSES.with_borrow_mut(|all| {
-        let process = all.get_mut(&madsim::plugin::node()).and_then(|processes| processes.last_mut());
-        process.map(|process| Arc::clone(process.entry(key.clone()).or_default())).unwrap_or_default()
+        let process = all
+            .get_mut(&madsim::plugin::node())
+            .and_then(|processes| processes.last_mut());
+        process
+            .map(|process| Arc::clone(process.entry(key.clone()).or_default()))
+            .unwrap_or_default()
     })
 }
 

@@ -74,11 +74,20 @@ impl AsyncRuntime for SimRuntime {
     }
 
     fn timeout<R, F: Future<Output = R> + OptionalSend>(span: Duration, future: F) -> Timeout<F> {
-        Timeout { future, sleep: Sleep::of(span) }
+        Timeout {
+            future,
+            sleep: Sleep::of(span),
+        }
     }
 
-    fn timeout_at<R, F: Future<Output = R> + OptionalSend>(deadline: SimInstant, future: F) -> Timeout<F> {
-        Timeout { future, sleep: Sleep::until(deadline) }
+    fn timeout_at<R, F: Future<Output = R> + OptionalSend>(
+        deadline: SimInstant,
+        future: F,
+    ) -> Timeout<F> {
+        Timeout {
+            future,
+            sleep: Sleep::until(deadline),
+        }
     }
 
     fn is_panic(error: &Self::JoinError) -> bool {

@@ -24,30 +24,47 @@ thread_local! {
 
 /// Call it before anything reads a clock.
 pub fn begin(seed: u64) {
-    SCRIPT.set(Some(Script { seed, machine: None, prng: Prng::new(seed.into()) }));
+    SCRIPT.set(Some(Script {
+        seed,
+        machine: None,
+        prng: Prng::new(seed.into()),
+    }));
 }
 
 /// This machine follows the script, if the run has one.
 pub fn assign(machine: NodeId) {
-    SCRIPT.with_borrow_mut(|script| script.iter_mut().for_each(|script| script.machine = Some(machine)));
+    SCRIPT.with_borrow_mut(|script| {
+        script
+            .iter_mut()
+            .for_each(|script| script.machine = Some(machine))
+    });
 }
 
 /// What is drawn next depends only on this number, and not on how much was drawn before.
 pub fn seek(step: u64) {
     SCRIPT.with_borrow_mut(|script| {
-        script.iter_mut().for_each(|script| script.prng = Prng::new(u128::from(step) << 64 | u128::from(script.seed)));
+        script.iter_mut().for_each(|script| {
+            script.prng = Prng::new(u128::from(step) << 64 | u128::from(script.seed))
+        });
     });
 }
 
 /// A setting of a server: drawn, but the same in all scripted runs.
 #[must_use]
 pub fn setting(range: Range<u64>) -> u64 {
-    if epoch().is_some() { range.start.midpoint(range.end) } else { crate::draw(range) }
+    if epoch().is_some() {
+        range.start.midpoint(range.end)
+    } else {
+        crate::draw(range)
+    }
 }
 
 pub(crate) fn next() -> Option<u64> {
     SCRIPT.with_borrow_mut(|script| {
-        script.as_mut().filter(|script| script.machine == Some(madsim::plugin::node())).map(|it| it.prng.next_u64())
+        script
+            .as_mut()
+            .filter(|script| script.machine == Some(madsim::plugin::node()))
+            .map(|it| it.prng.next_u64())
     })
 }
 

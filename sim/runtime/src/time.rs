@@ -86,11 +86,18 @@ struct Alarm(Mutex<Option<Waker>>);
 
 impl Alarm {
     fn set(&self, waker: Option<Waker>) -> Option<Waker> {
-        std::mem::replace(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner), waker)
+        std::mem::replace(
+            &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner),
+            waker,
+        )
     }
 
     fn wakes(&self, waker: &Waker) -> bool {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).as_ref().is_some_and(|own| own.will_wake(waker))
+        self.0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .as_ref()
+            .is_some_and(|own| own.will_wake(waker))
     }
 }
 
@@ -105,7 +112,10 @@ impl Wake for Alarm {
 impl Sleep {
     /// A span of the current node's clock from now.
     pub fn of(span: Duration) -> Self {
-        Self { inner: madsim::time::sleep(true_span(span)), armed: None }
+        Self {
+            inner: madsim::time::sleep(true_span(span)),
+            armed: None,
+        }
     }
 
     /// To a moment of the current node's clock.

@@ -76,7 +76,11 @@ struct Messages {
 impl Messages {
     fn take(&mut self, at: Duration, local: SocketAddr, peer: SocketAddr, way: Way, bytes: usize) {
         match way {
-            Way::Written => self.under_way.entry((local, peer)).or_default().push_back((at, bytes)),
+            Way::Written => self
+                .under_way
+                .entry((local, peer))
+                .or_default()
+                .push_back((at, bytes)),
             Way::Closed => {}
             Way::Read if self.read.len() < MESSAGES_MAX => {
                 let queue = self.under_way.entry((peer, local)).or_default();
@@ -89,7 +93,13 @@ impl Messages {
                         queue.pop_front();
                     }
                 }
-                self.read.push(Message { sent, received: at, from: peer.ip(), to: local.ip(), bytes });
+                self.read.push(Message {
+                    sent,
+                    received: at,
+                    from: peer.ip(),
+                    to: local.ip(),
+                    bytes,
+                });
             }
             Way::Read => {}
         }
@@ -108,7 +118,10 @@ pub fn now() -> Duration {
 
 /// Records a named event.
 pub fn event(what: impl Into<String>) {
-    let event = Event { at: now(), what: what.into() };
+    let event = Event {
+        at: now(),
+        what: what.into(),
+    };
     RECORDER.with_borrow_mut(|recorder| {
         recorder.hasher.update(&event.at.as_nanos().to_le_bytes());
         recorder.hasher.update(event.what.as_bytes());
@@ -152,12 +165,24 @@ pub(crate) fn wire(local: SocketAddr, peer: SocketAddr, way: Way, bytes: &[u8]) 
 
 /// Begins an empty trace; with `print`, events are shown as they happen, and with `messages`, what travels is kept.
 pub(crate) fn begin(print: bool, messages: bool) {
-    RECORDER.set(Recorder { print, messages: messages.then(Messages::default), ..Recorder::default() });
+    RECORDER.set(Recorder {
+        print,
+        messages: messages.then(Messages::default),
+        ..Recorder::default()
+    });
 }
 
 /// Ends the trace.
 pub(crate) fn end() -> Trace {
     let recorder = RECORDER.take();
-    let messages = recorder.messages.map(|messages| messages.read).unwrap_or_default();
-    Trace { hash: recorder.hasher.digest128(), bytes: recorder.bytes, events: recorder.events, messages }
+    let messages = recorder
+        .messages
+        .map(|messages| messages.read)
+        .unwrap_or_default();
+    Trace {
+        hash: recorder.hasher.digest128(),
+        bytes: recorder.bytes,
+        events: recorder.events,
+        messages,
+    }
 }

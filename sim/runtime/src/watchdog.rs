@@ -25,7 +25,11 @@ pub(crate) fn receive<T>(
 
 fn run_queue_delay(statistics: &Path) -> Option<Duration> {
     let text = std::fs::read_to_string(statistics).ok()?;
-    text.split_whitespace().nth(1)?.parse().ok().map(Duration::from_nanos)
+    text.split_whitespace()
+        .nth(1)?
+        .parse()
+        .ok()
+        .map(Duration::from_nanos)
 }
 
 #[cfg(test)]
@@ -38,8 +42,12 @@ mod tests {
     fn only_waiting_for_a_cpu_extends_the_timeout() {
         let (sender, receiver) = channel();
         let timeout = Duration::from_millis(1);
-        assert_eq!(receive(&receiver, timeout, None), Err(RecvTimeoutError::Timeout));
-        let statistics = std::env::temp_dir().join(format!("mainstay-schedstat-{}", std::process::id()));
+        assert_eq!(
+            receive(&receiver, timeout, None),
+            Err(RecvTimeoutError::Timeout)
+        );
+        let statistics =
+            std::env::temp_dir().join(format!("mainstay-schedstat-{}", std::process::id()));
         std::fs::write(&statistics, "5 600000000000 7\n").expect("is written");
         std::thread::spawn(move || {
             std::thread::sleep(50 * timeout);

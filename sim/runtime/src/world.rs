@@ -125,13 +125,23 @@ pub fn jitter(range: Range<u64>) -> u64 {
 /// A span of time out of the run's seed, in `range`.
 #[must_use]
 pub fn draw_span(range: &Range<Duration>) -> Duration {
-    Duration::from_nanos(jitter(range.start.as_nanos() as u64..range.end.as_nanos() as u64))
+    Duration::from_nanos(jitter(
+        range.start.as_nanos() as u64..range.end.as_nanos() as u64,
+    ))
 }
 
 /// Sets a node's clocks: the wall clock's distance from true time, and the rate of both against it. The rate must not
 /// change while the node runs.
 pub fn set_clock(node: NodeId, offset_nanos: i64, drift_ppm: i64) {
-    WORLD.with_borrow_mut(|world| world.clocks.insert(node, Clock { offset_nanos, drift_ppm }));
+    WORLD.with_borrow_mut(|world| {
+        world.clocks.insert(
+            node,
+            Clock {
+                offset_nanos,
+                drift_ppm,
+            },
+        )
+    });
 }
 
 /// Nodes that stopped themselves so far.
@@ -149,13 +159,22 @@ pub fn set_disk_delay(node: NodeId, delay: Range<Duration>) {
 pub fn hang_disk(node: NodeId, hangs: bool) {
     WORLD.with_borrow_mut(|world| {
         let faults = world.hung_disks.entry(node).or_default();
-        *faults = if hangs { *faults + 1 } else { faults.saturating_sub(1) };
+        *faults = if hangs {
+            *faults + 1
+        } else {
+            faults.saturating_sub(1)
+        };
     });
 }
 
 pub(crate) fn is_disk_hung() -> bool {
     let node = madsim::plugin::node();
-    WORLD.with_borrow(|world| world.hung_disks.get(&node).is_some_and(|faults| *faults > 0))
+    WORLD.with_borrow(|world| {
+        world
+            .hung_disks
+            .get(&node)
+            .is_some_and(|faults| *faults > 0)
+    })
 }
 
 /// Whether madsim's own code runs, on behalf of no node. It tells that only by a panic.
@@ -173,7 +192,9 @@ pub(crate) fn is_between_tasks() -> bool {
 
 fn clock() -> Clock {
     let node = madsim::plugin::node();
-    WORLD.with_borrow(|world| world.clocks.get(&node).copied()).unwrap_or_default()
+    WORLD
+        .with_borrow(|world| world.clocks.get(&node).copied())
+        .unwrap_or_default()
 }
 
 pub(crate) fn drift_ppm() -> i64 {
@@ -184,22 +205,35 @@ pub(crate) fn wall_clock() -> Timestamp {
     let clock = clock();
     let time = madsim::time::TimeHandle::current();
     let drift = time.elapsed().as_nanos() as i128 * i128::from(clock.drift_ppm) / 1_000_000;
-    let drawn = || time.now_time().duration_since(std::time::SystemTime::UNIX_EPOCH).unwrap_or_default();
+    let drawn = || {
+        time.now_time()
+            .duration_since(std::time::SystemTime::UNIX_EPOCH)
+            .unwrap_or_default()
+    };
     let since_epoch = script::epoch().map_or_else(drawn, |epoch| epoch + time.elapsed());
-    Timestamp::from_nanos((since_epoch.as_nanos() as i128 + i128::from(clock.offset_nanos) + drift) as i64)
+    Timestamp::from_nanos(
+        (since_epoch.as_nanos() as i128 + i128::from(clock.offset_nanos) + drift) as i64,
+    )
 }
 
 pub(crate) fn disk_delay() -> Duration {
     let node = madsim::plugin::node();
     let usual = Duration::from_micros(200)..Duration::from_millis(2);
-    let range = WORLD.with_borrow(|world| world.disk_delays.get(&node).cloned()).unwrap_or(usual);
+    let range = WORLD
+        .with_borrow(|world| world.disk_delays.get(&node).cloned())
+        .unwrap_or(usual);
     draw_span(&range)
 }
 
 pub(crate) fn fatal(reason: &str) -> ! {
     let node = madsim::plugin::node();
     trace::event(format!("node {node} stops itself: {reason}"));
-    WORLD.with_borrow_mut(|world| world.fatals.push(Fatal { node, reason: reason.into() }));
+    WORLD.with_borrow_mut(|world| {
+        world.fatals.push(Fatal {
+            node,
+            reason: reason.into(),
+        })
+    });
     panic!("{FATAL}: {reason}")
 }
 
@@ -244,24 +278,38 @@ where
     });
     let failed = |reason: String| Outcome {
         result: Err(reason),
-        trace: Trace { hash: 0, bytes: 0, events: Vec::new(), messages: Vec::new() },
+        trace: Trace {
+            hash: 0,
+            bytes: 0,
+            events: Vec::new(),
+            messages: Vec::new(),
+        },
         fatals: Vec::new(),
         simulated: Duration::ZERO,
         marks: marks::Counts::new(),
         knobs: BTreeMap::new(),
     };
-    match watchdog::receive(&receiver, settings.patience, statistics.recv().ok().flatten().as_deref()) {
+    match watchdog::receive(
+        &receiver,
+        settings.patience,
+        statistics.recv().ok().flatten().as_deref(),
+    ) {
         Ok(outcome) => {
             let _ = thread.join();
             outcome
         }
         // The thread goes on: only the end of the process can stop it.
-        Err(RecvTimeoutError::Timeout) => failed(format!("no end after {:?} of real time", settings.patience)),
+        Err(RecvTimeoutError::Timeout) => {
+            failed(format!("no end after {:?} of real time", settings.patience))
+        }
         Err(RecvTimeoutError::Disconnected) => failed("the run's thread died".into()),
     }
 }
 
-fn run_here<T, F: Future<Output = T>>(settings: &Settings, scenario: impl FnOnce() -> F) -> Outcome<T> {
+fn run_here<T, F: Future<Output = T>>(
+    settings: &Settings,
+    scenario: impl FnOnce() -> F,
+) -> Outcome<T> {
     net::reset(settings.network.clone());
     knob::set(settings.knobs);
     marks::begin();
@@ -276,8 +324,9 @@ fn run_here<T, F: Future<Output = T>>(settings: &Settings, scenario: impl FnOnce
             (answer, trace::now())
         })
     };
-    let ended =
-        metrics::with_local_recorder(&crate::metrics::Recorder, || std::panic::catch_unwind(AssertUnwindSafe(run)));
+    let ended = metrics::with_local_recorder(&crate::metrics::Recorder, || {
+        std::panic::catch_unwind(AssertUnwindSafe(run))
+    });
     let (trace, marks, knobs) = (trace::end(), marks::end(), knob::changed());
     // In the world, since sockets and timers that are dropped say so there.
     let clean = || runtime.block_on(async { tasks::end_all() });
@@ -285,13 +334,29 @@ fn run_here<T, F: Future<Output = T>>(settings: &Settings, scenario: impl FnOnce
     net::reset(Conditions::default());
     let world = WORLD.take();
     match ended {
-        Ok((answer, simulated)) => Outcome { result: Ok(answer), trace, fatals: world.fatals, simulated, marks, knobs },
+        Ok((answer, simulated)) => Outcome {
+            result: Ok(answer),
+            trace,
+            fatals: world.fatals,
+            simulated,
+            marks,
+            knobs,
+        },
         Err(_) => {
             // Its tasks may panic again when dropped.
             std::mem::forget(runtime);
             let simulated = trace.events.last().map_or(Duration::ZERO, |event| event.at);
-            let reason = world.panic.unwrap_or_else(|| "a panic without a message".into());
-            Outcome { result: Err(reason), trace, fatals: world.fatals, simulated, marks, knobs }
+            let reason = world
+                .panic
+                .unwrap_or_else(|| "a panic without a message".into());
+            Outcome {
+                result: Err(reason),
+                trace,
+                fatals: world.fatals,
+                simulated,
+                marks,
+                knobs,
+            }
         }
     }
 }

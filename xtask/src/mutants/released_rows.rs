@@ -21,21 +21,41 @@ pub struct Recordings {
 
 impl Recordings {
     pub fn new(simulator: &Path) -> Self {
-        Self { simulator: simulator.into(), by_seed: SEEDS.map(|seed| (seed, OnceLock::new())).collect() }
+        Self {
+            simulator: simulator.into(),
+            by_seed: SEEDS.map(|seed| (seed, OnceLock::new())).collect(),
+        }
     }
 
-    pub fn play(&self, mutant: Option<&str>, seed: u64, limit: Duration) -> Result<(Ending, Duration), Failure> {
-        let folder = self.simulator.with_file_name("old-level-logs").join(seed.to_string());
-        let recording = match self.by_seed[&seed].get_or_init(|| Recording::make(&self.simulator, seed, &folder)) {
+    pub fn play(
+        &self,
+        mutant: Option<&str>,
+        seed: u64,
+        limit: Duration,
+    ) -> Result<(Ending, Duration), Failure> {
+        let folder = self
+            .simulator
+            .with_file_name("old-level-logs")
+            .join(seed.to_string());
+        let recording = match self.by_seed[&seed]
+            .get_or_init(|| Recording::make(&self.simulator, seed, &folder))
+        {
             Ok(recording) => recording,
             Err(failure) => return Ok((Ending::Failed(failure.clone()), Duration::ZERO)),
         };
-        let mut apply = Command::new(self.simulator.with_file_name("examples").join(released::LOG_DIGESTS));
-        simulator::run(apply.args(&recording.logs), mutant, limit, |code, printed| {
-            match recording.difference(printed) {
+        let mut apply = Command::new(
+            self.simulator
+                .with_file_name("examples")
+                .join(released::LOG_DIGESTS),
+        );
+        simulator::run(
+            apply.args(&recording.logs),
+            mutant,
+            limit,
+            |code, printed| match recording.difference(printed) {
                 Some(_) => Ok(Ending::Failed(INVARIANT.into())),
                 None => simulator::ending(code, printed),
-            }
-        })
+            },
+        )
     }
 }

@@ -23,19 +23,37 @@ pub fn draw(
     seed: &str,
     errors: impl Fn(&[Mutant]) -> Result<Option<String>, Failure>,
 ) -> Result<Vec<Mutant>, Failure> {
-    crate::run(&mut without_rocksdb(&Profile::Dev.arguments("mainstay-mutator")))?;
+    crate::run(&mut without_rocksdb(
+        &Profile::Dev.arguments("mainstay-mutator"),
+    ))?;
     let mut mutator = Command::new(Profile::Dev.directory().join("mainstay-mutator"));
-    mutator.args([&(count + count / 5 + 5).to_string(), seed]).stderr(Stdio::inherit());
-    mutator.args(PURE.iter().chain(SIMULATED).map(|name| format!("crates/{name}/src/lib.rs")));
-    let listed = mutator.output().ok().filter(|it| it.status.success()).ok_or("mainstay-mutator has failed")?;
+    mutator
+        .args([&(count + count / 5 + 5).to_string(), seed])
+        .stderr(Stdio::inherit());
+    mutator.args(
+        PURE.iter()
+            .chain(SIMULATED)
+            .map(|name| format!("crates/{name}/src/lib.rs")),
+    );
+    let listed = mutator
+        .output()
+        .ok()
+        .filter(|it| it.status.success())
+        .ok_or("mainstay-mutator has failed")?;
     let mut mutants = catalog::parse(&String::from_utf8_lossy(&listed.stdout))?;
     while let Some(messages) = errors(&mutants)? {
-        let blamed: Vec<String> = messages.lines().filter_map(|line| blame(line, &mutants)).collect();
+        let blamed: Vec<String> = messages
+            .lines()
+            .filter_map(|line| blame(line, &mutants))
+            .collect();
         if blamed.is_empty() {
             return Err(format!("the mutated sources do not compile:\n{messages}"));
         }
         mutants.retain(|mutant| !blamed.contains(&mutant.name));
-        eprintln!("xtask: left out, since they do not compile: {}", blamed.join(" "));
+        eprintln!(
+            "xtask: left out, since they do not compile: {}",
+            blamed.join(" ")
+        );
     }
     mutants.truncate(count);
     Ok(mutants)
@@ -45,16 +63,25 @@ pub fn draw(
 fn blame(message: &str, mutants: &[Mutant]) -> Option<String> {
     let place = |text: &str| {
         let mut parts = text.split(':');
-        Some((parts.next()?.to_owned(), parts.next()?.parse::<usize>().ok()?))
+        Some((
+            parts.next()?.to_owned(),
+            parts.next()?.parse::<usize>().ok()?,
+        ))
     };
     let (file, line) = place(message.split_once(": error")?.0)?;
     let in_file = mutants.iter().filter(|mutant| mutant.file == file);
-    Some(in_file.min_by_key(|mutant| place(&mutant.description).map(|(_, own)| own.abs_diff(line)))?.name.clone())
+    Some(
+        in_file
+            .min_by_key(|mutant| place(&mutant.description).map(|(_, own)| own.abs_diff(line)))?
+            .name
+            .clone(),
+    )
 }
 
 pub fn read(file: &Path) -> Result<Vec<Mutant>, Failure> {
     let text = fs::read_to_string(file).map_err(|error| error.to_string());
-    text.and_then(|text| catalog::parse(&text)).map_err(|problem| format!("{}: {problem}", file.display()))
+    text.and_then(|text| catalog::parse(&text))
+        .map_err(|problem| format!("{}: {problem}", file.display()))
 }
 
 pub fn write(file: &Path, mutants: &[Mutant]) -> Result<(), Failure> {
@@ -64,9 +91,13 @@ pub fn write(file: &Path, mutants: &[Mutant]) -> Result<(), Failure> {
 
 /// A stored sample is not adapted when the code changes.
 pub fn still_fits(mutant: &Mutant) -> bool {
-    let fits = fs::read_to_string(&mutant.file).is_ok_and(|source| schemata::site(&source, mutant).is_ok());
+    let fits = fs::read_to_string(&mutant.file)
+        .is_ok_and(|source| schemata::site(&source, mutant).is_ok());
     if !fits {
-        eprintln!("xtask: {} is left out: {} has changed", mutant.name, mutant.file);
+        eprintln!(
+            "xtask: {} is left out: {} has changed",
+            mutant.name, mutant.file
+        );
     }
     fits
 }
@@ -75,12 +106,19 @@ pub fn still_fits(mutant: &Mutant) -> bool {
 pub fn score(mutants: &[Mutant]) -> Result<String, Failure> {
     let mut counts = [0; CLASSES.len()];
     for Mutant { name, result, .. } in mutants {
-        let class = CLASSES.iter().position(|class| result.split(':').next() == Some(class));
-        counts[class.ok_or_else(|| format!("{name}: result must begin with one of {CLASSES:?}, got {result:?}"))?] += 1;
+        let class = CLASSES
+            .iter()
+            .position(|class| result.split(':').next() == Some(class));
+        counts[class.ok_or_else(|| {
+            format!("{name}: result must begin with one of {CLASSES:?}, got {result:?}")
+        })?] += 1;
     }
     let [found, survived, no_effect, only_cost, gaps] = counts;
     let percent = 100 * found / (mutants.len() - no_effect).max(1);
-    let by_baseline = mutants.iter().filter(|mutant| mutant.result.contains(BY_BASELINE)).count();
+    let by_baseline = mutants
+        .iter()
+        .filter(|mutant| mutant.result.contains(BY_BASELINE))
+        .count();
     let line = format!(
         "{found} found ({by_baseline} by the baseline), {gaps} gaps, {only_cost} only cost, {survived} not classified: {percent} %; {no_effect} without effect are left out"
     );
@@ -97,8 +135,12 @@ mod tests {
 
     #[test]
     fn score_leaves_out_only_mutants_without_effect() {
-        let with =
-            |result: &str| score(&[FOUND, result].map(|result| Mutant { result: result.into(), ..Mutant::default() }));
+        let with = |result: &str| {
+            score(&[FOUND, result].map(|result| Mutant {
+                result: result.into(),
+                ..Mutant::default()
+            }))
+        };
         assert!(with("no effect: checked twice").is_ok_and(|line| line.contains("100 %")));
         assert!(with(SURVIVED).is_ok_and(|line| line.contains("50 %")));
         assert!(with("only cost").is_err() && with("gap").is_err());
@@ -113,7 +155,10 @@ mod tests {
             file: file.into(),
             ..Mutant::default()
         });
-        assert_eq!(blame("a.rs:45:3: error[E0308]: mismatched types", &mutants), Some("50".into()));
+        assert_eq!(
+            blame("a.rs:45:3: error[E0308]: mismatched types", &mutants),
+            Some("50".into())
+        );
         assert_eq!(blame("a.rs:45:3: warning: unused", &mutants), None);
     }
 }

@@ -46,7 +46,11 @@ pub struct Search<'a> {
 
 impl<'a> Search<'a> {
     pub fn new(play: &'a Play<'a>, seeds: Range<u64>) -> Self {
-        Self { play, controls: seeds.map(|seed| (seed, OnceLock::new())).collect(), played: Mutex::default() }
+        Self {
+            play,
+            controls: seeds.map(|seed| (seed, OnceLock::new())).collect(),
+            played: Mutex::default(),
+        }
     }
 
     pub fn seeds(&self) -> impl Iterator<Item = u64> + Send {
@@ -54,14 +58,23 @@ impl<'a> Search<'a> {
     }
 
     /// Goes on from an earlier verdict, until all its searches have used so much CPU time.
-    pub fn decide(&self, mutant: &str, mut verdict: Verdict, budget: Duration) -> Result<Verdict, Failure> {
+    pub fn decide(
+        &self,
+        mutant: &str,
+        mut verdict: Verdict,
+        budget: Duration,
+    ) -> Result<Verdict, Failure> {
         let played = || self.played.lock().unwrap_or_else(PoisonError::into_inner);
         for seed in self.order(mutant) {
             if verdict.cpu >= budget {
                 break;
             }
-            let Ending::Clean(control) = self.control(seed)? else { continue };
-            if !control.reached.iter().any(|reached| reached == mutant) || played().contains(&(mutant.into(), seed)) {
+            let Ending::Clean(control) = self.control(seed)? else {
+                continue;
+            };
+            if !control.reached.iter().any(|reached| reached == mutant)
+                || played().contains(&(mutant.into(), seed))
+            {
                 continue;
             }
             let limit = RUN_MAX.min(budget - verdict.cpu);
@@ -80,8 +93,16 @@ impl<'a> Search<'a> {
                 Ending::Failed(invariant) => invariant,
             };
             // A busy machine may have held it up.
-            if invariant != OVER_TIME || !matches!((self.play)(Some(mutant), seed, RUN_MAX)?.0, Ending::Clean(_)) {
-                return Ok(Verdict { found: Some((seed, invariant)), ..verdict });
+            if invariant != OVER_TIME
+                || !matches!(
+                    (self.play)(Some(mutant), seed, RUN_MAX)?.0,
+                    Ending::Clean(_)
+                )
+            {
+                return Ok(Verdict {
+                    found: Some((seed, invariant)),
+                    ..verdict
+                });
             }
         }
         Ok(verdict)
@@ -89,23 +110,31 @@ impl<'a> Search<'a> {
 
     /// The CPU time after which a run of this seed counts as one that never ends.
     fn time_of_hang(&self, seed: u64) -> Duration {
-        let control = self.controls[&seed].get().and_then(|played| played.as_ref().ok());
-        control.map_or(RUN_MAX, |(_, cpu)| (*cpu * SLOWDOWN_MAX).clamp(HANG_MIN, RUN_MAX))
+        let control = self.controls[&seed]
+            .get()
+            .and_then(|played| played.as_ref().ok());
+        control.map_or(RUN_MAX, |(_, cpu)| {
+            (*cpu * SLOWDOWN_MAX).clamp(HANG_MIN, RUN_MAX)
+        })
     }
 
     /// Most seeds reach a guard, and few need it. Those that are known to come first. Among equals, every other seed is the one that
     /// executes the mutant most often for its cost; the others keep their order, which mixes the scenarios.
     fn order(&self, mutant: &str) -> Vec<u64> {
         let rate = |seed: &u64, line: &str| match self.controls[seed].get() {
-            Some(Ok((Ending::Clean(trace), cpu))) => match trace.reached.iter().filter(|it| *it == line).count() {
-                0 => 0,
-                times => 1 + (1_000_000 << (2 * times)) / (1 + cpu.as_millis()),
-            },
+            Some(Ok((Ending::Clean(trace), cpu))) => {
+                match trace.reached.iter().filter(|it| *it == line).count() {
+                    0 => 0,
+                    times => 1 + (1_000_000 << (2 * times)) / (1 + cpu.as_millis()),
+                }
+            }
             _ => 0,
         };
         let differs = format!("{mutant}{DIFFERS}");
-        let (first, rest): (Vec<u64>, Vec<u64>) = self.seeds().partition(|seed| rate(seed, &differs) > 0);
-        let (second, third): (Vec<u64>, Vec<u64>) = rest.into_iter().partition(|seed| rate(seed, mutant) > 0);
+        let (first, rest): (Vec<u64>, Vec<u64>) =
+            self.seeds().partition(|seed| rate(seed, &differs) > 0);
+        let (second, third): (Vec<u64>, Vec<u64>) =
+            rest.into_iter().partition(|seed| rate(seed, mutant) > 0);
         let mut order = Vec::new();
         for (seeds, line) in [(first, differs.as_str()), (second, mutant), (third, mutant)] {
             let mut by_rate = seeds.clone();
@@ -127,7 +156,11 @@ impl<'a> Search<'a> {
             }
             Ok((ending, cpu))
         };
-        self.controls[&seed].get_or_init(play).as_ref().map(|(ending, _)| ending).map_err(Clone::clone)
+        self.controls[&seed]
+            .get_or_init(play)
+            .as_ref()
+            .map(|(ending, _)| ending)
+            .map_err(Clone::clone)
     }
 }
 
@@ -139,49 +172,94 @@ mod tests {
     const RUN: Duration = Duration::from_secs(2);
 
     fn reaching(mutants: &[&str]) -> Ending {
-        Ending::Clean(Trace { reached: mutants.iter().map(|name| (*name).into()).collect(), ..Trace::default() })
+        Ending::Clean(Trace {
+            reached: mutants.iter().map(|name| (*name).into()).collect(),
+            ..Trace::default()
+        })
     }
 
     #[test]
     fn a_seed_counts_only_if_it_is_clean_without_the_mutant_and_reaches_it() {
         let controls = Mutex::new(Vec::new());
         let play = |mutant: Option<&str>, seed: u64, _: Duration| {
-            controls.lock().expect("locked").extend(mutant.is_none().then_some(seed));
+            controls
+                .lock()
+                .expect("locked")
+                .extend(mutant.is_none().then_some(seed));
             let ending = match (seed, mutant) {
                 (2, _) | (4, Some("bug")) => Ending::Failed("lost".into()),
                 (3, None) => reaching(&["harmless"]),
-                (3, _) => Ending::Clean(Trace { hash: "another".into(), ..Trace::default() }),
+                (3, _) => Ending::Clean(Trace {
+                    hash: "another".into(),
+                    ..Trace::default()
+                }),
                 _ => reaching(&["bug", "harmless"]),
             };
             Ok((ending, RUN))
         };
         let search = Search::new(&play, 1..20);
         let decide = |mutant| search.decide(mutant, Verdict::default(), 10 * RUN);
-        assert_eq!(decide("bug"), Ok(Verdict { found: Some((4, "lost".into())), cpu: 2 * RUN, clean: 1, changed: 0 }));
-        assert_eq!(decide("harmless"), Ok(Verdict { found: None, cpu: 10 * RUN, clean: 10, changed: 1 }));
-        assert_eq!(decide("harmless").map(|verdict| verdict.clean), Ok(8), "the others");
+        assert_eq!(
+            decide("bug"),
+            Ok(Verdict {
+                found: Some((4, "lost".into())),
+                cpu: 2 * RUN,
+                clean: 1,
+                changed: 0
+            })
+        );
+        assert_eq!(
+            decide("harmless"),
+            Ok(Verdict {
+                found: None,
+                cpu: 10 * RUN,
+                clean: 10,
+                changed: 1
+            })
+        );
+        assert_eq!(
+            decide("harmless").map(|verdict| verdict.clean),
+            Ok(8),
+            "the others"
+        );
         assert_eq!(decide("unreached"), Ok(Verdict::default()));
-        assert_eq!(*controls.lock().expect("locked"), Vec::from_iter(1..20), "each once");
+        assert_eq!(
+            *controls.lock().expect("locked"),
+            Vec::from_iter(1..20),
+            "each once"
+        );
     }
 
     #[test]
     fn order_of_seeds_begins_where_a_condition_differs_or_is_frequent() {
         let play = |_: Option<&str>, seed: u64, _: Duration| {
-            let lines: [&[&str]; 4] = [&["bug"], &["bug"], &["bug", "bug differs"], &["bug", "bug"]];
+            let lines: [&[&str]; 4] =
+                [&["bug"], &["bug"], &["bug", "bug differs"], &["bug", "bug"]];
             Ok((reaching(lines[seed as usize - 1]), RUN))
         };
         let search = Search::new(&play, 1..5);
         (1..5).for_each(|seed| _ = search.control(seed));
-        assert_eq!([search.order("bug"), search.order("other")], [[3, 4, 1, 2], [1, 2, 3, 4]]);
+        assert_eq!(
+            [search.order("bug"), search.order("other")],
+            [[3, 4, 1, 2], [1, 2, 3, 4]]
+        );
     }
 
     #[test]
     fn a_run_that_never_ends_counts_and_one_that_the_budget_ends_does_not() {
         let play = |mutant: Option<&str>, _: u64, limit: Duration| {
-            Ok(if mutant.is_some() { (Ending::Killed, limit) } else { (reaching(&["spins"]), RUN) })
+            Ok(if mutant.is_some() {
+                (Ending::Killed, limit)
+            } else {
+                (reaching(&["spins"]), RUN)
+            })
         };
-        let found =
-            |budget| Search::new(&play, 1..20).decide("spins", Verdict::default(), budget).expect("decided").found;
+        let found = |budget| {
+            Search::new(&play, 1..20)
+                .decide("spins", Verdict::default(), budget)
+                .expect("decided")
+                .found
+        };
         assert_eq!(found(2 * RUN_MAX), Some((1, NEVER_ENDS.into())));
         assert_eq!(found(RUN_MAX / 2), None);
     }
@@ -189,10 +267,18 @@ mod tests {
     #[test]
     fn a_short_run_that_never_ends_counts_in_a_small_budget() {
         let play = |mutant: Option<&str>, _: u64, limit: Duration| {
-            Ok(if mutant.is_some() { (Ending::Killed, limit) } else { (reaching(&["spins"]), RUN / 100) })
+            Ok(if mutant.is_some() {
+                (Ending::Killed, limit)
+            } else {
+                (reaching(&["spins"]), RUN / 100)
+            })
         };
-        let found =
-            |budget| Search::new(&play, 1..20).decide("spins", Verdict::default(), budget).expect("decided").found;
+        let found = |budget| {
+            Search::new(&play, 1..20)
+                .decide("spins", Verdict::default(), budget)
+                .expect("decided")
+                .found
+        };
         assert_eq!(found(HANG_MIN), Some((1, NEVER_ENDS.into())));
         assert_eq!(found(HANG_MIN / 2), None);
     }

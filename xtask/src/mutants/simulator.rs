@@ -43,7 +43,10 @@ pub fn arguments(seed: u64) -> String {
         _ if seed.is_multiple_of(5) => (seed / 5, "conformance"),
         // Few runs of `swarm` have these, and much code depends on them.
         _ if seed % 25 == 4 => (seed, "archive"),
-        _ if seed % 25 == 7 => (seed, ["engine-bug", "lost-majority", "access", "backup"][(seed / 25 % 4) as usize]),
+        _ if seed % 25 == 7 => (
+            seed,
+            ["engine-bug", "lost-majority", "access", "backup"][(seed / 25 % 4) as usize],
+        ),
         _ => (seed, "swarm"),
     };
     // Not `run`, whose child process would be neither measured nor ended.
@@ -51,20 +54,49 @@ pub fn arguments(seed: u64) -> String {
 }
 
 /// Plays a seed with at most so much CPU time, and says how much it took.
-pub fn play(binary: &Path, mutant: Option<&str>, seed: u64, limit: Duration) -> Result<(Ending, Duration), Failure> {
-    run(Command::new(binary).args(arguments(seed).split(' ')), mutant, limit, ending)
+pub fn play(
+    binary: &Path,
+    mutant: Option<&str>,
+    seed: u64,
+    limit: Duration,
+) -> Result<(Ending, Duration), Failure> {
+    run(
+        Command::new(binary).args(arguments(seed).split(' ')),
+        mutant,
+        limit,
+        ending,
+    )
 }
 
 /// The names of the baseline's cases.
 pub fn cases(binary: &Path) -> Result<Vec<String>, Failure> {
-    let listed = Command::new(binary).args(["baseline", "--list"]).stderr(Stdio::inherit()).output();
-    let listed = listed.ok().filter(|it| it.status.success()).ok_or("the simulator does not list its baseline")?;
-    Ok(String::from_utf8_lossy(&listed.stdout).lines().map(str::to_owned).collect())
+    let listed = Command::new(binary)
+        .args(["baseline", "--list"])
+        .stderr(Stdio::inherit())
+        .output();
+    let listed = listed
+        .ok()
+        .filter(|it| it.status.success())
+        .ok_or("the simulator does not list its baseline")?;
+    Ok(String::from_utf8_lossy(&listed.stdout)
+        .lines()
+        .map(str::to_owned)
+        .collect())
 }
 
 /// Compares one of them with its recording.
-pub fn check(binary: &Path, mutant: Option<&str>, case: &str, limit: Duration) -> Result<(Ending, Duration), Failure> {
-    run(Command::new(binary).args(["baseline", case]), mutant, limit, ending)
+pub fn check(
+    binary: &Path,
+    mutant: Option<&str>,
+    case: &str,
+    limit: Duration,
+) -> Result<(Ending, Duration), Failure> {
+    run(
+        Command::new(binary).args(["baseline", case]),
+        mutant,
+        limit,
+        ending,
+    )
 }
 
 /// The same for any program with mutants. `ending` gets its exit code and its output.
@@ -76,12 +108,17 @@ pub fn run(
 ) -> Result<(Ending, Duration), Failure> {
     let program = command.get_program().to_owned();
     let failed = |error| format!("{}: {error}", program.display());
-    command.env(VARIABLE, mutant.unwrap_or_default()).stdout(Stdio::piped()).stderr(Stdio::null());
+    command
+        .env(VARIABLE, mutant.unwrap_or_default())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null());
     let (began, mut child) = (Instant::now(), command.spawn().map_err(failed)?);
     let mut output = child.stdout.take().ok_or("the simulator has no output")?;
     let reader = thread::spawn(move || {
         let mut bytes = Vec::new();
-        output.read_to_end(&mut bytes).map(|_| String::from_utf8_lossy(&bytes).into_owned())
+        output
+            .read_to_end(&mut bytes)
+            .map(|_| String::from_utf8_lossy(&bytes).into_owned())
     });
     loop {
         // The system forgets a child's times when it is waited for.
@@ -100,12 +137,24 @@ pub fn run(
 
 /// The simulator prints `seed 7 FAILED at 1.500 s: [never-early] …`; a panic has no name in brackets.
 pub fn ending(code: Option<i32>, printed: &str) -> Result<Ending, Failure> {
-    let reason = printed.lines().find_map(|line| line.split_once(" FAILED at ")?.1.split_once(" s: "));
-    let invariant = reason.and_then(|(_, reason)| reason.strip_prefix('[')?.split_once(']')).map(|(name, _)| name);
+    let reason = printed
+        .lines()
+        .find_map(|line| line.split_once(" FAILED at ")?.1.split_once(" s: "));
+    let invariant = reason
+        .and_then(|(_, reason)| reason.strip_prefix('[')?.split_once(']'))
+        .map(|(name, _)| name);
     match code {
         Some(0) => {
-            let after = |start| printed.lines().filter_map(move |line| line.strip_prefix(start)).map(str::to_owned);
-            Ok(Ending::Clean(Trace { hash: after("trace ").collect(), reached: after(REACHED).collect() }))
+            let after = |start| {
+                printed
+                    .lines()
+                    .filter_map(move |line| line.strip_prefix(start))
+                    .map(str::to_owned)
+            };
+            Ok(Ending::Clean(Trace {
+                hash: after("trace ").collect(),
+                reached: after(REACHED).collect(),
+            }))
         }
         Some(USAGE_ERROR) => Err("the simulator refuses the arguments that play one seed".into()),
         Some(4) => Ok(Ending::Failed(OVER_TIME.into())),
@@ -121,10 +170,22 @@ mod tests {
     #[test]
     fn the_exit_code_and_the_failing_line_say_how_a_run_ended() {
         let failed = |name: &str| Ok(Ending::Failed(name.into()));
-        let trace = Trace { hash: "1f".into(), reached: vec!["a".into()] };
-        assert_eq!(ending(Some(0), "reached mutant a\ntrace 1f\nseed 7 ok"), Ok(Ending::Clean(trace)));
-        assert_eq!(ending(Some(1), "seed 7 FAILED at 1.500 s: [never-early] a [timer]"), failed("never-early"));
-        assert_eq!(ending(Some(1), "seed 7 FAILED at 1.500 s: index [3] out of bounds"), failed("panic"));
+        let trace = Trace {
+            hash: "1f".into(),
+            reached: vec!["a".into()],
+        };
+        assert_eq!(
+            ending(Some(0), "reached mutant a\ntrace 1f\nseed 7 ok"),
+            Ok(Ending::Clean(trace))
+        );
+        assert_eq!(
+            ending(Some(1), "seed 7 FAILED at 1.500 s: [never-early] a [timer]"),
+            failed("never-early")
+        );
+        assert_eq!(
+            ending(Some(1), "seed 7 FAILED at 1.500 s: index [3] out of bounds"),
+            failed("panic")
+        );
         assert_eq!(ending(Some(4), ""), failed(OVER_TIME));
         assert_eq!(ending(None, ""), failed("signal"));
         assert!(ending(Some(2), "").is_err());

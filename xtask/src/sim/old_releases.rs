@@ -33,23 +33,47 @@ impl Recording {
         let failed = |error| format!("{}: {error}", folder.display());
         let _absent = fs::remove_dir_all(folder);
         fs::create_dir_all(folder).map_err(failed)?;
-        let scenario =
-            if seed.is_multiple_of(2) { format!("conformance --level {LATEST_LEVEL}") } else { "old-level".into() };
-        let arguments = format!("replay {} --scenario {scenario} --quiet --logs", seed.div_ceil(2));
-        output(Command::new(simulator).args(arguments.split(' ')).arg(folder))?;
-        let mut logs: Vec<PathBuf> = fs::read_dir(folder).map_err(failed)?.flatten().map(|file| file.path()).collect();
+        let scenario = if seed.is_multiple_of(2) {
+            format!("conformance --level {LATEST_LEVEL}")
+        } else {
+            "old-level".into()
+        };
+        let arguments = format!(
+            "replay {} --scenario {scenario} --quiet --logs",
+            seed.div_ceil(2)
+        );
+        output(
+            Command::new(simulator)
+                .args(arguments.split(' '))
+                .arg(folder),
+        )?;
+        let mut logs: Vec<PathBuf> = fs::read_dir(folder)
+            .map_err(failed)?
+            .flatten()
+            .map(|file| file.path())
+            .collect();
         for log in logs.clone() {
-            let variant = folder.join(format!("disturbed-{}", log.file_name().unwrap_or_default().display()));
-            fs::read(&log).and_then(|bytes| fs::write(&variant, disturbed(&bytes, seed))).map_err(failed)?;
+            let variant = folder.join(format!(
+                "disturbed-{}",
+                log.file_name().unwrap_or_default().display()
+            ));
+            fs::read(&log)
+                .and_then(|bytes| fs::write(&variant, disturbed(&bytes, seed)))
+                .map_err(failed)?;
             logs.push(variant);
         }
-        Ok(Self { digests: output(Command::new(old).args(&logs))?, logs })
+        Ok(Self {
+            digests: output(Command::new(old).args(&logs))?,
+            logs,
+        })
     }
 
     /// The first of the release's digests that another state machine has not printed.
     pub fn difference(&self, printed: &str) -> Option<&str> {
         let mut printed = printed.lines();
-        self.digests.lines().find(|digest| !printed.any(|line| line == *digest))
+        self.digests
+            .lines()
+            .find(|digest| !printed.any(|line| line == *digest))
     }
 }
 
@@ -57,8 +81,12 @@ impl Recording {
 fn disturbed(mut log: &[u8], seed: u64) -> Vec<u8> {
     let mut entries = Vec::new();
     while let Some((head, _)) = log.split_first_chunk::<ENTRY_HEAD_BYTES>() {
-        let length = head[INDEX_BYTES..].iter().fold(0, |length, byte| length << 8 | usize::from(*byte));
-        let Some((entry, rest)) = log.split_at_checked(ENTRY_HEAD_BYTES + length) else { break };
+        let length = head[INDEX_BYTES..]
+            .iter()
+            .fold(0, |length, byte| length << 8 | usize::from(*byte));
+        let Some((entry, rest)) = log.split_at_checked(ENTRY_HEAD_BYTES + length) else {
+            break;
+        };
         entries.push(entry);
         log = rest;
     }
@@ -75,7 +103,12 @@ fn disturbed(mut log: &[u8], seed: u64) -> Vec<u8> {
             _ => Some((at, entry)),
         }
     };
-    let mut moved: Vec<(usize, &[u8])> = entries.iter().copied().enumerate().filter_map(place).collect();
+    let mut moved: Vec<(usize, &[u8])> = entries
+        .iter()
+        .copied()
+        .enumerate()
+        .filter_map(place)
+        .collect();
     moved.sort_by_key(|(at, _)| *at);
     entries
         .iter()
@@ -85,16 +118,32 @@ fn disturbed(mut log: &[u8], seed: u64) -> Vec<u8> {
 }
 
 pub fn compare(seeds: u64) -> Result<(), Failure> {
-    run(&mut without_rocksdb(&["build", "--workspace", "--example", released::LOG_DIGESTS]))?;
-    let (new, simulator) = (Profile::Dev.directory().join("examples").join(released::LOG_DIGESTS), super::build()?);
+    run(&mut without_rocksdb(&[
+        "build",
+        "--workspace",
+        "--example",
+        released::LOG_DIGESTS,
+    ]))?;
+    let (new, simulator) = (
+        Profile::Dev
+            .directory()
+            .join("examples")
+            .join(released::LOG_DIGESTS),
+        super::build()?,
+    );
     let (mut compared, mut differences) = (0, Vec::new());
     for seed in 1..=seeds {
-        let folder = build_directory().join("old-level-logs").join(seed.to_string());
+        let folder = build_directory()
+            .join("old-level-logs")
+            .join(seed.to_string());
         let recording = Recording::make(&simulator, seed, &folder)?;
         compared += recording.digests.lines().count();
         match recording.difference(&output(Command::new(&new).args(&recording.logs))?) {
-            Some(line) => differences.push(format!("the latest release makes other rows of {line}")),
-            None => fs::remove_dir_all(&folder).map_err(|error| format!("{}: {error}", folder.display()))?,
+            Some(line) => {
+                differences.push(format!("the latest release makes other rows of {line}"))
+            }
+            None => fs::remove_dir_all(&folder)
+                .map_err(|error| format!("{}: {error}", folder.display()))?,
         }
     }
     if !differences.is_empty() {
@@ -105,9 +154,14 @@ pub fn compare(seeds: u64) -> Result<(), Failure> {
 }
 
 fn output(command: &mut Command) -> Result<String, Failure> {
-    let output =
-        command.stderr(Stdio::inherit()).output().ok().filter(|it| it.status.success() && !it.stdout.is_empty());
-    output.map(|it| String::from_utf8_lossy(&it.stdout).into_owned()).ok_or(format!("{command:?} has failed"))
+    let output = command
+        .stderr(Stdio::inherit())
+        .output()
+        .ok()
+        .filter(|it| it.status.success() && !it.stdout.is_empty());
+    output
+        .map(|it| String::from_utf8_lossy(&it.stdout).into_owned())
+        .ok_or(format!("{command:?} has failed"))
 }
 
 #[cfg(test)]
@@ -116,17 +170,29 @@ mod tests {
 
     #[test]
     fn disturbed_log_keeps_the_indexes_in_order_and_most_entries() {
-        let log: Vec<u8> = (0..200_u8).flat_map(|it| [0, 0, 0, 0, 0, 0, 0, it, 0, 0, 0, 1, it]).collect();
+        let log: Vec<u8> = (0..200_u8)
+            .flat_map(|it| [0, 0, 0, 0, 0, 0, 0, it, 0, 0, 0, 1, it])
+            .collect();
         let changed = disturbed(&log, 1);
-        let (indexes, entries): (Vec<u8>, Vec<u8>) = changed.chunks(13).map(|entry| (entry[7], entry[12])).unzip();
-        assert!((170..200).contains(&entries.len()) && indexes.iter().copied().eq(0..entries.len() as u8));
+        let (indexes, entries): (Vec<u8>, Vec<u8>) = changed
+            .chunks(13)
+            .map(|entry| (entry[7], entry[12]))
+            .unzip();
+        assert!(
+            (170..200).contains(&entries.len())
+                && indexes.iter().copied().eq(0..entries.len() as u8)
+        );
         assert!(entries[..UNDISTURBED].is_sorted() && !entries.is_sorted());
     }
 
     #[test]
     fn difference_is_the_first_digest_that_is_wrong_or_missing() {
-        let recording = Recording { logs: Vec::new(), digests: "1: a\n2: b\n".into() };
-        let found = ["1: a\nother\n2: b", "1: c\n2: b", "1: a"].map(|printed| recording.difference(printed));
+        let recording = Recording {
+            logs: Vec::new(),
+            digests: "1: a\n2: b\n".into(),
+        };
+        let found = ["1: a\nother\n2: b", "1: c\n2: b", "1: a"]
+            .map(|printed| recording.difference(printed));
         assert_eq!(found, [None, Some("1: a"), Some("2: b")]);
     }
 }

@@ -3,7 +3,15 @@
 use super::rust::{Token, tokens, without_tests};
 use super::tree::Tree;
 
-const CRATES: [&str; 7] = ["backup", "consensus", "engine", "frontend", "matching", "node", "shard"];
+const CRATES: [&str; 7] = [
+    "backup",
+    "consensus",
+    "engine",
+    "frontend",
+    "matching",
+    "node",
+    "shard",
+];
 /// Files, or single constants in them.
 const EXEMPT: &[&str] = &[
     // Clients are promised it, and oracles hold the server to it.
@@ -34,16 +42,25 @@ const EXEMPT: &[&str] = &[
 
 pub fn check(tree: &Tree, offences: &mut Vec<String>) {
     for folder in CRATES.map(|name| format!("crates/{name}/src/")) {
-        for (path, text) in tree.below(&folder, ".rs").filter(|(path, _)| !path.ends_with("/tests.rs")) {
+        for (path, text) in tree
+            .below(&folder, ".rs")
+            .filter(|(path, _)| !path.ends_with("/tests.rs"))
+        {
             let file = path.trim_start_matches("crates/");
-            for statement in without_tests(&tokens(text)).split(|token| [";", "{", "}"].contains(&token.text)) {
+            for statement in
+                without_tests(&tokens(text)).split(|token| [";", "{", "}"].contains(&token.text))
+            {
                 let is_literal = |words: &&[Token<'_>]| {
                     words[0].text == "Duration"
                         && words[2].text.starts_with("from_")
                         && words[4].text.starts_with(char::is_numeric)
                 };
-                let Some(literal) = statement.windows(5).find(is_literal) else { continue };
-                let is_fine = |word: &str| word == "Knob" || EXEMPT.contains(&format!("{file} {word}").as_str());
+                let Some(literal) = statement.windows(5).find(is_literal) else {
+                    continue;
+                };
+                let is_fine = |word: &str| {
+                    word == "Knob" || EXEMPT.contains(&format!("{file} {word}").as_str())
+                };
                 if !EXEMPT.contains(&file) && !statement.iter().any(|token| is_fine(token.text)) {
                     offences.push(format!(
                         "{path}:{}: a constant duration; use `Knob::near` or `Knob::new`",
@@ -64,12 +81,18 @@ mod tests {
         for (text, expected) in [
             ("const A: Duration = Duration::from_secs(1);", 1),
             ("fn f() { sleep(Duration::from_millis(5)) }", 1),
-            ("const A: Knob<Duration> = Knob::near(NAME, Duration::from_secs(1));", 0),
+            (
+                "const A: Knob<Duration> = Knob::near(NAME, Duration::from_secs(1));",
+                0,
+            ),
             ("const LEASE: Duration = Duration::from_secs(1);", 0),
             ("sleep(Duration::from_secs(given));", 0),
         ] {
             let mut offences = Vec::new();
-            check(&Tree::from([("crates/node/src/metadata/access.rs", text)]), &mut offences);
+            check(
+                &Tree::from([("crates/node/src/metadata/access.rs", text)]),
+                &mut offences,
+            );
             assert_eq!(offences.len(), expected, "{text}");
         }
     }

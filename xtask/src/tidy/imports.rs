@@ -14,29 +14,62 @@ const ROOTS: [&str; 2] = ["lib", "main"];
 type Uses<'a> = BTreeMap<(&'a str, &'a str), String>;
 
 pub fn check(rules: &Crate, tree: &Tree, offences: &mut Vec<String>) {
-    let parent = if rules.name.contains('/') { "" } else { "crates/" };
+    let parent = if rules.name.contains('/') {
+        ""
+    } else {
+        "crates/"
+    };
     let source = format!("{parent}{}/src/", rules.name);
-    let modules: BTreeSet<&str> = tree.below(&source, ".rs").map(|(path, _)| top_module(&source, path)).collect();
-    let steps: Vec<Vec<&str>> = rules.order.split('→').map(|step| step.split_whitespace().collect()).collect();
+    let modules: BTreeSet<&str> = tree
+        .below(&source, ".rs")
+        .map(|(path, _)| top_module(&source, path))
+        .collect();
+    let steps: Vec<Vec<&str>> = rules
+        .order
+        .split('→')
+        .map(|step| step.split_whitespace().collect())
+        .collect();
     let place = |module: &str| steps.iter().position(|step| step.contains(&module));
 
-    for module in modules.iter().filter(|module| !ROOTS.contains(module) && place(module).is_none()) {
-        offences
-            .push(format!("{source}{module}: the module has no place in the order; say in {TABLE} whom it may use"));
+    for module in modules
+        .iter()
+        .filter(|module| !ROOTS.contains(module) && place(module).is_none())
+    {
+        offences.push(format!(
+            "{source}{module}: the module has no place in the order; say in {TABLE} whom it may use"
+        ));
     }
-    for module in steps.iter().flatten().filter(|module| !modules.contains(*module)) {
-        offences.push(format!("{TABLE}: the order of {} names {module}, which is not there; take it out", rules.name));
+    for module in steps
+        .iter()
+        .flatten()
+        .filter(|module| !modules.contains(*module))
+    {
+        offences.push(format!(
+            "{TABLE}: the order of {} names {module}, which is not there; take it out",
+            rules.name
+        ));
     }
 
     let uses = uses(&source, tree, &modules);
     let mut free = Vec::new();
     for ((from, to), seen) in &uses {
-        let (Some(left), Some(right)) = (place(from), place(to)) else { continue };
-        if rules.circles.iter().any(|(circle, _)| has(circle, from) && has(circle, to)) {
+        let (Some(left), Some(right)) = (place(from), place(to)) else {
+            continue;
+        };
+        if rules
+            .circles
+            .iter()
+            .any(|(circle, _)| has(circle, from) && has(circle, to))
+        {
             continue;
         }
         free.push((*from, *to));
-        if left >= right && !rules.more.iter().any(|(who, whom, _)| who == from && whom == to) {
+        if left >= right
+            && !rules
+                .more
+                .iter()
+                .any(|(who, whom, _)| who == from && whom == to)
+        {
             offences.push(format!(
                 "{seen}: {from} uses {to}, and the order of {} does not let it; move what both need to a module that both may use, \
                  or have the caller pass it in",
@@ -50,8 +83,14 @@ pub fn check(rules: &Crate, tree: &Tree, offences: &mut Vec<String>) {
             circle.join(", ")
         ));
     }
-    for (who, whom, _) in rules.more.iter().filter(|(who, whom, _)| !uses.contains_key(&(*who, *whom))) {
-        offences.push(format!("{TABLE}: {who} no longer uses {whom}; take that exception out"));
+    for (who, whom, _) in rules
+        .more
+        .iter()
+        .filter(|(who, whom, _)| !uses.contains_key(&(*who, *whom)))
+    {
+        offences.push(format!(
+            "{TABLE}: {who} no longer uses {whom}; take that exception out"
+        ));
     }
 }
 
@@ -62,17 +101,26 @@ fn has(words: &str, word: &str) -> bool {
 /// The module directly below `src`, be it a folder or a file.
 fn top_module<'a>(source: &str, path: &'a str) -> &'a str {
     let inside = path.strip_prefix(source).unwrap_or(path);
-    inside.split('/').next().unwrap_or_default().trim_end_matches(".rs")
+    inside
+        .split('/')
+        .next()
+        .unwrap_or_default()
+        .trim_end_matches(".rs")
 }
 
 /// The module that a file is, as segments behind `crate`.
 fn module_of<'a>(source: &str, path: &'a str) -> Vec<&'a str> {
-    let inside = path.strip_prefix(source).unwrap_or(path).trim_end_matches(".rs");
+    let inside = path
+        .strip_prefix(source)
+        .unwrap_or(path)
+        .trim_end_matches(".rs");
     inside.split('/').filter(|part| *part != "mod").collect()
 }
 
 fn uses<'a>(source: &str, tree: &'a Tree, modules: &BTreeSet<&'a str>) -> Uses<'a> {
-    let roots = ROOTS.iter().filter_map(|root| tree.text(&format!("{source}{root}.rs")));
+    let roots = ROOTS
+        .iter()
+        .filter_map(|root| tree.text(&format!("{source}{root}.rs")));
     let exported: BTreeMap<String, &str> = roots.flat_map(|root| exported(root, modules)).collect();
     let mut found = Uses::new();
     for (path, text) in tree.below(source, ".rs") {
@@ -82,11 +130,19 @@ fn uses<'a>(source: &str, tree: &'a Tree, modules: &BTreeSet<&'a str>) -> Uses<'
             continue;
         }
         for named in paths(&without_tests(&tokens(text))) {
-            let Some(first) = first_segment(&module, &named) else { continue };
-            let Some(to) = modules.get(first).or_else(|| exported.get(first)).filter(|to| **to != from) else {
+            let Some(first) = first_segment(&module, &named) else {
                 continue;
             };
-            found.entry((from, to)).or_insert_with(|| format!("{path}:{}", named.line));
+            let Some(to) = modules
+                .get(first)
+                .or_else(|| exported.get(first))
+                .filter(|to| **to != from)
+            else {
+                continue;
+            };
+            found
+                .entry((from, to))
+                .or_insert_with(|| format!("{path}:{}", named.line));
         }
     }
     found
@@ -94,23 +150,35 @@ fn uses<'a>(source: &str, tree: &'a Tree, modules: &BTreeSet<&'a str>) -> Uses<'
 
 /// The names that a root imports or re-exports, and from which module.
 fn exported<'a>(root: &str, modules: &BTreeSet<&'a str>) -> BTreeMap<String, &'a str> {
-    let found = paths(&without_tests(&tokens(root))).into_iter().filter_map(|named| {
-        let mut segments = named.segments.iter().filter(|part| !matches!(**part, "crate" | "self"));
-        let module = modules.get(*segments.next()?)?;
-        Some(((*segments.next_back()?).to_owned(), *module))
-    });
+    let found = paths(&without_tests(&tokens(root)))
+        .into_iter()
+        .filter_map(|named| {
+            let mut segments = named
+                .segments
+                .iter()
+                .filter(|part| !matches!(**part, "crate" | "self"));
+            let module = modules.get(*segments.next()?)?;
+            Some(((*segments.next_back()?).to_owned(), *module))
+        });
     found.collect()
 }
 
 /// What stands directly behind `crate`, however the path is written; none for what is not of this crate.
 fn first_segment<'a>(module: &[&'a str], named: &Named<'a>) -> Option<&'a str> {
-    let ups = named.segments.iter().filter(|part| **part == "super").count();
+    let ups = named
+        .segments
+        .iter()
+        .filter(|part| **part == "super")
+        .count();
     let base = match *named.segments.first()? {
         "crate" => 0,
         "self" | "super" => module.len().checked_sub(ups)?,
         _ => return None,
     };
-    let rest = named.segments.iter().filter(|part| !matches!(**part, "crate" | "self" | "super"));
+    let rest = named
+        .segments
+        .iter()
+        .filter(|part| !matches!(**part, "crate" | "self" | "super"));
     module[..base].iter().chain(rest).next().copied()
 }
 
@@ -149,8 +217,14 @@ mod tests {
     fn with_cellar(text: &str) -> Vec<String> {
         found([
             ("crates/house/src/lib.rs", "pub use attic::Roof; mod attic;"),
-            ("crates/house/src/attic.rs", "use crate::{hall::stairs, cellar};"),
-            ("crates/house/src/hall/mod.rs", "fn f() { crate::kitchen::eat() }"),
+            (
+                "crates/house/src/attic.rs",
+                "use crate::{hall::stairs, cellar};",
+            ),
+            (
+                "crates/house/src/hall/mod.rs",
+                "fn f() { crate::kitchen::eat() }",
+            ),
             ("crates/house/src/kitchen.rs", "use super::cellar::Wine;"),
             ("crates/house/src/cellar/shelf.rs", text),
         ])
@@ -158,8 +232,14 @@ mod tests {
 
     #[test]
     fn a_module_uses_those_to_its_right() {
-        assert_eq!(with_cellar("use super::door; use super::super::cellar::x; use crate::Error;"), [""; 0]);
-        assert_eq!(with_cellar("#[cfg(test)] mod tests { use crate::attic; }"), [""; 0]);
+        assert_eq!(
+            with_cellar("use super::door; use super::super::cellar::x; use crate::Error;"),
+            [""; 0]
+        );
+        assert_eq!(
+            with_cellar("#[cfg(test)] mod tests { use crate::attic; }"),
+            [""; 0]
+        );
     }
 
     #[test]
@@ -172,8 +252,14 @@ mod tests {
         ];
         for way in ways {
             let offences = with_cellar(way);
-            assert!(offences[0].contains("cellar/shelf.rs:1: cellar uses attic"), "{way}: {offences:?}");
-            assert!(offences[1].contains("circle: attic, cellar"), "{way}: {offences:?}");
+            assert!(
+                offences[0].contains("cellar/shelf.rs:1: cellar uses attic"),
+                "{way}: {offences:?}"
+            );
+            assert!(
+                offences[1].contains("circle: attic, cellar"),
+                "{way}: {offences:?}"
+            );
         }
     }
 
@@ -181,7 +267,10 @@ mod tests {
     fn the_root_of_a_binary_may_use_all_and_hides_no_cycle() {
         let with_cellar = |text| {
             found([
-                ("crates/house/src/main.rs", "use attic::Roof; fn main() { crate::hall::enter() }"),
+                (
+                    "crates/house/src/main.rs",
+                    "use attic::Roof; fn main() { crate::hall::enter() }",
+                ),
                 ("crates/house/src/attic.rs", "use crate::cellar;"),
                 ("crates/house/src/hall.rs", "use crate::kitchen;"),
                 ("crates/house/src/kitchen.rs", ""),
@@ -190,21 +279,36 @@ mod tests {
         };
         assert_eq!(with_cellar("use crate::Failure;"), [""; 0]);
         let offences = with_cellar("use crate::Roof;");
-        assert!(offences[0].contains("cellar uses attic") && offences[1].contains("circle"), "{offences:?}");
+        assert!(
+            offences[0].contains("cellar uses attic") && offences[1].contains("circle"),
+            "{offences:?}"
+        );
     }
 
     #[test]
     fn a_cycle_in_the_simulator_is_found() {
-        let rules = CRATES.iter().find(|rules| rules.name == "sim/harness").expect("the harness has an order");
+        let rules = CRATES
+            .iter()
+            .find(|rules| rules.name == "sim/harness")
+            .expect("the harness has an order");
         let tree = Tree::from([
             ("sim/harness/src/world/mod.rs", "use crate::oracle::slots;"),
-            ("sim/harness/src/oracle/slots.rs", "use crate::world::World;"),
+            (
+                "sim/harness/src/oracle/slots.rs",
+                "use crate::world::World;",
+            ),
         ]);
         let mut offences = Vec::new();
         check(rules, &tree, &mut offences);
         let has = |text: &str| offences.iter().any(|offence| offence.contains(text));
-        assert!(has("sim/harness/src/oracle/slots.rs:1: oracle uses world"), "{offences:?}");
-        assert!(has("circle: oracle, world") && !has("world uses oracle"), "{offences:?}");
+        assert!(
+            has("sim/harness/src/oracle/slots.rs:1: oracle uses world"),
+            "{offences:?}"
+        );
+        assert!(
+            has("circle: oracle, world") && !has("world uses oracle"),
+            "{offences:?}"
+        );
     }
 
     #[test]
@@ -216,8 +320,17 @@ mod tests {
             ("crates/house/src/garage.rs", ""),
             ("crates/house/src/lib.rs", ""),
         ]);
-        assert!(offences[0].contains("garage: the module has no place"), "{offences:?}");
-        assert!(offences[1].contains("names cellar, which is not there"), "{offences:?}");
-        assert!(offences[2].contains("hall no longer uses kitchen"), "{offences:?}");
+        assert!(
+            offences[0].contains("garage: the module has no place"),
+            "{offences:?}"
+        );
+        assert!(
+            offences[1].contains("names cellar, which is not there"),
+            "{offences:?}"
+        );
+        assert!(
+            offences[2].contains("hall no longer uses kitchen"),
+            "{offences:?}"
+        );
     }
 }

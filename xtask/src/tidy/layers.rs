@@ -19,7 +19,15 @@ pub const PURE: &[&str] = &[
     "shard",
 ];
 /// They reach time, network, disk and tasks through the trait of `runtime`, so the simulator can run them.
-pub const SIMULATED: &[&str] = &["runtime", "consensus", "node", "backup", "frontend", "chaos", "migration"];
+pub const SIMULATED: &[&str] = &[
+    "runtime",
+    "consensus",
+    "node",
+    "backup",
+    "frontend",
+    "chaos",
+    "migration",
+];
 /// They use the operating system, tokio or native libraries directly.
 const HOST: &[&str] = &[
     "toolchain",
@@ -48,13 +56,20 @@ const GROUPS: [&[&str]; 5] = [PURE, SIMULATED, HOST, BINARY, TESTS_ONLY];
 
 /// Checks what crates need to be built; their tests may use whatever helps.
 pub fn check(tree: &Tree, offences: &mut Vec<String>) {
-    let order: BTreeMap<&str, usize> =
-        GROUPS.into_iter().flatten().enumerate().map(|(place, name)| (*name, place)).collect();
+    let order: BTreeMap<&str, usize> = GROUPS
+        .into_iter()
+        .flatten()
+        .enumerate()
+        .map(|(place, name)| (*name, place))
+        .collect();
     for (path, manifest) in tree.below("crates/", "/Cargo.toml") {
-        let Some(name) = path.split('/').nth(1) else { continue };
+        let Some(name) = path.split('/').nth(1) else {
+            continue;
+        };
         let Some(place) = order.get(name) else {
-            offences
-                .push(format!("{path}: the crate {name} is in no group; add it to one in xtask/src/tidy/layers.rs"));
+            offences.push(format!(
+                "{path}: the crate {name} is in no group; add it to one in xtask/src/tidy/layers.rs"
+            ));
             continue;
         };
         for needed in needed(manifest) {
@@ -90,22 +105,32 @@ mod tests {
 
     fn found(manifest: &str) -> Vec<String> {
         let mut offences = Vec::new();
-        check(&Tree::from([("crates/engine/Cargo.toml", manifest)]), &mut offences);
+        check(
+            &Tree::from([("crates/engine/Cargo.toml", manifest)]),
+            &mut offences,
+        );
         offences
     }
 
     #[test]
     fn a_crate_uses_those_below_it() {
         assert_eq!(
-            found("[dependencies]\nmainstay-base.workspace = true\nmainstay-calendar = { path = \"x\" }"),
+            found(
+                "[dependencies]\nmainstay-base.workspace = true\nmainstay-calendar = { path = \"x\" }"
+            ),
             [""; 0]
         );
-        assert_eq!(found("[dev-dependencies]\nmainstay-node.workspace = true"), [""; 0]);
-        let wrong =
-            found("[dependencies]\nbytes = \"1\"\nmainstay-node.workspace = true\n[build-dependencies.mainstay-shard]");
+        assert_eq!(
+            found("[dev-dependencies]\nmainstay-node.workspace = true"),
+            [""; 0]
+        );
+        let wrong = found(
+            "[dependencies]\nbytes = \"1\"\nmainstay-node.workspace = true\n[build-dependencies.mainstay-shard]",
+        );
         assert_eq!(wrong.len(), 2, "{wrong:?}");
         assert!(
-            wrong[0].contains("engine depends on node") && wrong[1].contains("engine depends on shard"),
+            wrong[0].contains("engine depends on node")
+                && wrong[1].contains("engine depends on shard"),
             "{wrong:?}"
         );
     }
@@ -114,8 +139,14 @@ mod tests {
     fn a_simulated_crate_uses_no_host_crate() {
         let mut offences = Vec::new();
         let manifest = "[dependencies]\nmainstay-storage-rocksdb.workspace = true";
-        check(&Tree::from([("crates/node/Cargo.toml", manifest)]), &mut offences);
-        assert!(offences[0].contains("node depends on storage-rocksdb"), "{offences:?}");
+        check(
+            &Tree::from([("crates/node/Cargo.toml", manifest)]),
+            &mut offences,
+        );
+        assert!(
+            offences[0].contains("node depends on storage-rocksdb"),
+            "{offences:?}"
+        );
     }
 
     #[test]

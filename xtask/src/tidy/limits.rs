@@ -9,33 +9,55 @@ const SETTINGS: &str = "crates/server/src/serve/dynamic_config/keys.rs";
 
 pub fn check(tree: &Tree, offences: &mut Vec<String>) {
     let page = tree.text(PAGE).unwrap_or_default();
-    for (number, line) in (1..).zip(page.lines()).filter(|(_, line)| line.contains("<!--")) {
-        offences.extend(check_row(tree, line).err().map(|offence| format!("{PAGE}:{number}: {offence}")));
+    for (number, line) in (1..)
+        .zip(page.lines())
+        .filter(|(_, line)| line.contains("<!--"))
+    {
+        offences.extend(
+            check_row(tree, line)
+                .err()
+                .map(|offence| format!("{PAGE}:{number}: {offence}")),
+        );
     }
     let shared = tree.text(&format!("crates/{SHARED}")).unwrap_or_default();
-    let names = shared.lines().filter_map(|line| line.strip_prefix("pub const ")?.split(':').next());
+    let names = shared
+        .lines()
+        .filter_map(|line| line.strip_prefix("pub const ")?.split(':').next());
     let missing = names.filter(|name| !page.contains(&format!("<!-- {name} -->")));
     offences.extend(missing.map(|name| format!("{PAGE} has no row for {name}; add one")));
 }
 
 fn check_row(tree: &Tree, row: &str) -> Result<(), String> {
     let cells: Vec<&str> = row.split('|').map(str::trim).collect();
-    let [_, _, value, setting, beyond, ..] = cells[..] else { return Err("a row has four cells".into()) };
-    let named =
-        beyond.split_once("<!-- ").and_then(|(_, rest)| rest.strip_suffix(" -->")).ok_or("the comment ends the row")?;
+    let [_, _, value, setting, beyond, ..] = cells[..] else {
+        return Err("a row has four cells".into());
+    };
+    let named = beyond
+        .split_once("<!-- ")
+        .and_then(|(_, rest)| rest.strip_suffix(" -->"))
+        .ok_or("the comment ends the row")?;
     let (file, name) = named.split_once(' ').unwrap_or((SHARED, named));
     let source = tree.text(&format!("crates/{file}")).unwrap_or_default();
-    let actual = constant(source, name).ok_or_else(|| format!("crates/{file} has no constant {name}"))?;
+    let actual =
+        constant(source, name).ok_or_else(|| format!("crates/{file} has no constant {name}"))?;
     if amount(value) != Some(actual) {
         return Err(format!("it says {value}, and {name} is {actual}"));
     }
     let settings = tree.text(SETTINGS).unwrap_or_default();
-    if let Some(unknown) = quoted(setting).find(|setting| !settings.contains(&format!("\"{setting}\""))) {
+    if let Some(unknown) =
+        quoted(setting).find(|setting| !settings.contains(&format!("\"{setting}\"")))
+    {
         return Err(format!("there is no setting {unknown}"));
     }
     // `…` stands for what is filled in.
-    let mut words = quoted(beyond).flat_map(|text| text.split('…')).map(str::trim);
-    match words.find(|words| !tree.below("crates/", ".rs").any(|(_, source)| source.contains(words))) {
+    let mut words = quoted(beyond)
+        .flat_map(|text| text.split('…'))
+        .map(str::trim);
+    match words.find(|words| {
+        !tree
+            .below("crates/", ".rs")
+            .any(|(_, source)| source.contains(words))
+    }) {
         Some(words) => Err(format!("no message says `{words}`")),
         None => Ok(()),
     }
@@ -48,7 +70,13 @@ fn quoted(cell: &str) -> impl Iterator<Item = &str> {
 /// The value of a constant that is a number, a shifted one, or another constant.
 fn constant(source: &str, name: &str) -> Option<u64> {
     let (_, rest) = source.split_once(&format!("const {name}: "))?;
-    let expression = rest.split_once(" = ")?.1.split(';').next()?.split(" as ").next()?;
+    let expression = rest
+        .split_once(" = ")?
+        .1
+        .split(';')
+        .next()?
+        .split(" as ")
+        .next()?;
     let number = |text: &str| text.replace('_', "").parse::<u64>().ok();
     match expression.split_once(" << ") {
         Some((value, shift)) => Some(number(value)? << number(shift)?),
@@ -59,7 +87,10 @@ fn constant(source: &str, name: &str) -> Option<u64> {
 /// `10,000`, `4 MiB`, `1,000 bytes`.
 fn amount(text: &str) -> Option<u64> {
     let (number, unit) = text.split_once(' ').unwrap_or((text, ""));
-    let shift = [("KiB", 10), ("MiB", 20)].iter().find(|(name, _)| *name == unit).map_or(0, |(_, shift)| *shift);
+    let shift = [("KiB", 10), ("MiB", 20)]
+        .iter()
+        .find(|(name, _)| *name == unit)
+        .map_or(0, |(_, shift)| *shift);
     Some(number.replace(',', "").parse::<u64>().ok()? << shift)
 }
 
@@ -70,8 +101,13 @@ mod tests {
     #[test]
     fn a_wrong_value_setting_or_message_and_a_missing_row_are_found() {
         let offences = |row: &str| {
-            let source = "pub const A_MAX: usize = 4 << 20;\nconst TEXT: &str = \"it has {n} bytes\";";
-            let tree = Tree::from([(PAGE, row), ("crates/base/src/limits.rs", source), (SETTINGS, "\"limit.a\"")]);
+            let source =
+                "pub const A_MAX: usize = 4 << 20;\nconst TEXT: &str = \"it has {n} bytes\";";
+            let tree = Tree::from([
+                (PAGE, row),
+                ("crates/base/src/limits.rs", source),
+                (SETTINGS, "\"limit.a\""),
+            ]);
             let mut offences = Vec::new();
             check(&tree, &mut offences);
             offences.join("\n")

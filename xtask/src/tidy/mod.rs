@@ -28,9 +28,15 @@ pub fn check() -> Result<(), Failure> {
     platform::check(&tree, &mut offences);
     durations::check(&tree, &mut offences);
     layers::check(&tree, &mut offences);
-    modules::CRATES.iter().for_each(|rules| imports::check(rules, &tree, &mut offences));
+    modules::CRATES
+        .iter()
+        .for_each(|rules| imports::check(rules, &tree, &mut offences));
     documents::check(&tree, &mut offences);
     limits::check(&tree, &mut offences);
     offences.extend(crate::mutants::check_sites(Path::new(".")).err());
-    if offences.is_empty() { Ok(()) } else { Err(format!("tidy found:\n  {}", offences.join("\n  "))) }
+    if offences.is_empty() {
+        Ok(())
+    } else {
+        Err(format!("tidy found:\n  {}", offences.join("\n  ")))
+    }
 }

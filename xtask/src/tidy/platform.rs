@@ -14,12 +14,21 @@ const ALLOWED: [&str; 6] = [
 const OF_LINUX: [&str; 4] = ["\"/proc", "\"/sys", "os::linux", "prctl"];
 
 pub fn check(tree: &Tree, offences: &mut Vec<String>) {
-    let sources = tree.below("", ".rs").filter(|(path, _)| path.contains("/src/"));
-    for (path, text) in sources.filter(|(path, _)| !ALLOWED.iter().any(|allowed| path.starts_with(allowed))) {
-        let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+    let sources = tree
+        .below("", ".rs")
+        .filter(|(path, _)| path.contains("/src/"));
+    for (path, text) in
+        sources.filter(|(path, _)| !ALLOWED.iter().any(|allowed| path.starts_with(allowed)))
+    {
+        let code = text
+            .split("#[cfg(test)]\nmod tests {")
+            .next()
+            .unwrap_or_default();
         for (number, line) in (1..).zip(code.lines()) {
             if let Some(word) = OF_LINUX.iter().find(|word| line.contains(**word)) {
-                offences.push(format!("{path}:{number}: {word} exists only on Linux; ask the crate `platform`"));
+                offences.push(format!(
+                    "{path}:{number}: {word} exists only on Linux; ask the crate `platform`"
+                ));
             }
         }
     }
@@ -31,9 +40,15 @@ mod tests {
 
     #[test]
     fn proc_is_refused_outside_platform_modules() {
-        for (path, expected) in [("crates/ops/src/process.rs", 1), ("crates/platform/src/linux/mod.rs", 0)] {
+        for (path, expected) in [
+            ("crates/ops/src/process.rs", 1),
+            ("crates/platform/src/linux/mod.rs", 0),
+        ] {
             let mut offences = Vec::new();
-            check(&Tree::from([(path, "fs::read(\"/proc/self/stat\");")]), &mut offences);
+            check(
+                &Tree::from([(path, "fs::read(\"/proc/self/stat\");")]),
+                &mut offences,
+            );
             assert_eq!(offences.len(), expected, "{path}");
         }
     }

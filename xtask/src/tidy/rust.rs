@@ -23,7 +23,9 @@ pub fn tokens(source: &str) -> Vec<Token<'_>> {
     let (mut found, mut at, mut line) = (Vec::new(), 0, 1);
     while let Some(first) = source[at..].chars().next() {
         let rest = &source[at..];
-        let skipped = comment(rest).or_else(|| string(rest)).or_else(|| quote(rest));
+        let skipped = comment(rest)
+            .or_else(|| string(rest))
+            .or_else(|| quote(rest));
         let length = match skipped {
             Some(length) => length,
             None if is_part(first) => rest.find(|c| !is_part(c)).unwrap_or(rest.len()),
@@ -31,7 +33,10 @@ pub fn tokens(source: &str) -> Vec<Token<'_>> {
             None => first.len_utf8(),
         };
         if skipped.is_none() && !first.is_whitespace() {
-            found.push(Token { text: &rest[..length], line });
+            found.push(Token {
+                text: &rest[..length],
+                line,
+            });
         }
         line += rest[..length].matches('\n').count();
         at += length;
@@ -105,8 +110,8 @@ pub fn without_tests<'a>(tokens: &[Token<'a>]) -> Vec<Token<'a>> {
     const MARK: [&str; 7] = ["#", "[", "cfg", "(", "test", ")", "]"];
     let (mut kept, mut at) = (Vec::new(), 0);
     while at < tokens.len() {
-        let is_marked =
-            tokens.len() >= at + MARK.len() && (0..MARK.len()).all(|next| tokens[at + next].text == MARK[next]);
+        let is_marked = tokens.len() >= at + MARK.len()
+            && (0..MARK.len()).all(|next| tokens[at + next].text == MARK[next]);
         if is_marked {
             at += item_length(&tokens[at..]);
         } else {
@@ -146,7 +151,9 @@ pub fn paths<'a>(tokens: &[Token<'a>]) -> Vec<Named<'a>> {
             "crate" | "super" | "self" if next == "::" => {
                 let (line, mut segments) = (tokens[at].line, vec![tokens[at].text]);
                 while tokens.get(at + 1).is_some_and(|token| token.text == "::")
-                    && tokens.get(at + 2).is_some_and(|token| token.text.starts_with(is_part))
+                    && tokens
+                        .get(at + 2)
+                        .is_some_and(|token| token.text.starts_with(is_part))
                 {
                     segments.push(tokens[at + 2].text);
                     at += 2;
@@ -161,13 +168,21 @@ pub fn paths<'a>(tokens: &[Token<'a>]) -> Vec<Named<'a>> {
 }
 
 /// Reads one tree of a `use`, up to the `,`, `}` or `;` behind it.
-fn use_tree<'a>(tokens: &[Token<'a>], at: &mut usize, before: &[&'a str], found: &mut Vec<Named<'a>>) {
+fn use_tree<'a>(
+    tokens: &[Token<'a>],
+    at: &mut usize,
+    before: &[&'a str],
+    found: &mut Vec<Named<'a>>,
+) {
     let mut segments = before.to_vec();
     let line = tokens.get(*at).map_or(0, |token| token.line);
     while let Some(token) = tokens.get(*at) {
         match token.text {
             "{" => {
-                while tokens.get(*at).is_some_and(|token| token.text != "}" && token.text != ";") {
+                while tokens
+                    .get(*at)
+                    .is_some_and(|token| token.text != "}" && token.text != ";")
+                {
                     *at += 1;
                     use_tree(tokens, at, &segments, found);
                 }
@@ -194,13 +209,25 @@ mod tests {
     use super::*;
 
     fn named(source: &str) -> Vec<String> {
-        paths(&without_tests(&tokens(source))).iter().map(|path| path.segments.join("::")).collect()
+        paths(&without_tests(&tokens(source)))
+            .iter()
+            .map(|path| path.segments.join("::"))
+            .collect()
     }
 
     #[test]
     fn groups_are_read_name_by_name() {
         let source = "use crate::{Failure, a::{self, B as C}, d::*};\npub use super::e;";
-        assert_eq!(named(source), ["crate::Failure", "crate::a::self", "crate::a::B", "crate::d::*", "super::e"]);
+        assert_eq!(
+            named(source),
+            [
+                "crate::Failure",
+                "crate::a::self",
+                "crate::a::B",
+                "crate::d::*",
+                "super::e"
+            ]
+        );
     }
 
     #[test]

@@ -19,7 +19,9 @@ const RUNTIMES: [&str; 5] = ["R", "Rt", "TokioRuntime", "tokio", "task"];
 
 pub fn check(tree: &Tree, offences: &mut Vec<String>) {
     let files = FOLDERS.iter().flat_map(|folder| tree.below(folder, ".rs"));
-    for (path, text) in files.filter(|(path, text)| !path.ends_with("/tests.rs") && text.contains("::spawn")) {
+    for (path, text) in
+        files.filter(|(path, text)| !path.ends_with("/tests.rs") && text.contains("::spawn"))
+    {
         for call in without_tests(&tokens(text)).windows(3) {
             if RUNTIMES.contains(&call[0].text) && call[1].text == "::" && call[2].text == "spawn" {
                 offences.push(format!(
@@ -39,10 +41,26 @@ mod tests {
     fn spawn_is_refused_in_a_node_unless_it_is_supervised_or_in_a_test() {
         for (path, text, expected) in [
             ("crates/node/src/start.rs", "drop(R::spawn(timers()));", 1),
-            ("crates/server/src/serve/mod.rs", "tokio::spawn(reload());", 1),
-            ("crates/node/src/start.rs", "R::spawn_supervised(\"timers\", timers());", 0),
-            ("crates/node/src/start.rs", "#[cfg(test)] mod tests { fn f() { R::spawn(g()); } }", 0),
-            ("crates/load-generator/src/load.rs", "tokio::spawn(client());", 0),
+            (
+                "crates/server/src/serve/mod.rs",
+                "tokio::spawn(reload());",
+                1,
+            ),
+            (
+                "crates/node/src/start.rs",
+                "R::spawn_supervised(\"timers\", timers());",
+                0,
+            ),
+            (
+                "crates/node/src/start.rs",
+                "#[cfg(test)] mod tests { fn f() { R::spawn(g()); } }",
+                0,
+            ),
+            (
+                "crates/load-generator/src/load.rs",
+                "tokio::spawn(client());",
+                0,
+            ),
         ] {
             let mut offences = Vec::new();
             check(&Tree::from([(path, text)]), &mut offences);

@@ -7,7 +7,13 @@ use std::path::Path;
 use crate::Failure;
 
 /// Folders that hold nothing of ours.
-const SKIPPED: [&str; 5] = ["target", "node_modules", "__pycache__", ".git", ".ruff_cache"];
+const SKIPPED: [&str; 5] = [
+    "target",
+    "node_modules",
+    "__pycache__",
+    ".git",
+    ".ruff_cache",
+];
 const READ: [&str; 3] = ["rs", "md", "toml"];
 
 /// Paths from the top of the repository, with `/`; the text is empty for files that no rule reads.
@@ -21,13 +27,23 @@ impl Tree {
     }
 
     pub fn files(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.0.iter().map(|(path, text)| (path.as_str(), text.as_str()))
+        self.0
+            .iter()
+            .map(|(path, text)| (path.as_str(), text.as_str()))
     }
 
     /// The files with this ending below a folder, whose name ends in `/`.
-    pub fn below<'a, 'b>(&'a self, folder: &'b str, ending: &'b str) -> impl Iterator<Item = (&'a str, &'a str)> {
-        let from = self.0.range(folder.to_owned()..).take_while(move |(path, _)| path.starts_with(folder));
-        from.filter(move |(path, _)| path.ends_with(ending)).map(|(path, text)| (path.as_str(), text.as_str()))
+    pub fn below<'a, 'b>(
+        &'a self,
+        folder: &'b str,
+        ending: &'b str,
+    ) -> impl Iterator<Item = (&'a str, &'a str)> {
+        let from = self
+            .0
+            .range(folder.to_owned()..)
+            .take_while(move |(path, _)| path.starts_with(folder));
+        from.filter(move |(path, _)| path.ends_with(ending))
+            .map(|(path, text)| (path.as_str(), text.as_str()))
     }
 
     pub fn text(&self, path: &str) -> Option<&str> {
@@ -44,7 +60,12 @@ impl Tree {
 #[cfg(test)]
 impl<const N: usize> From<[(&str, &str); N]> for Tree {
     fn from(files: [(&str, &str); N]) -> Self {
-        Self(files.into_iter().map(|(path, text)| (path.to_owned(), text.to_owned())).collect())
+        Self(
+            files
+                .into_iter()
+                .map(|(path, text)| (path.to_owned(), text.to_owned()))
+                .collect(),
+        )
     }
 }
 
@@ -59,8 +80,14 @@ fn walk(folder: &Path, prefix: &str, files: &mut BTreeMap<String, String>) -> Re
                 walk(&entry.path(), &format!("{path}/"), files)?;
             }
         } else {
-            let is_read = name.rsplit_once('.').is_some_and(|(_, ending)| READ.contains(&ending));
-            let text = if is_read { fs::read_to_string(entry.path()).map_err(failed)? } else { String::new() };
+            let is_read = name
+                .rsplit_once('.')
+                .is_some_and(|(_, ending)| READ.contains(&ending));
+            let text = if is_read {
+                fs::read_to_string(entry.path()).map_err(failed)?
+            } else {
+                String::new()
+            };
             files.insert(path, text);
         }
     }

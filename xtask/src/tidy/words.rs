@@ -26,17 +26,26 @@ fn examine(path: &str, text: &str, offences: &mut Vec<String>) {
         offences.push(format!("{path}: only storage-rocksdb names RocksDB"));
     }
     if crate_name == "ui"
-        && ["mainstay_node", "mainstay_frontend", "mainstay_engine"].iter().any(|below| names(text, below))
+        && ["mainstay_node", "mainstay_frontend", "mainstay_engine"]
+            .iter()
+            .any(|below| names(text, below))
     {
-        offences.push(format!("{path}: the web interface is a client; it knows the API alone"));
+        offences.push(format!(
+            "{path}: the web interface is a client; it knows the API alone"
+        ));
     }
     if text.contains("cfg(madsim)") {
-        offences.push(format!("{path}: production code does not know the simulator"));
+        offences.push(format!(
+            "{path}: production code does not know the simulator"
+        ));
     }
     if !PURE.contains(&crate_name) && crate_name != ROCKSDB {
         return;
     }
-    for (number, line) in (1..).zip(text.lines()).filter(|(_, line)| !line.trim_start().starts_with("//")) {
+    for (number, line) in (1..)
+        .zip(text.lines())
+        .filter(|(_, line)| !line.trim_start().starts_with("//"))
+    {
         for (word, instead) in BANNED_IN_PURE.iter().filter(|(word, _)| names(line, word)) {
             offences.push(format!("{path}:{number}: `{word}`: {instead}"));
         }
@@ -46,7 +55,8 @@ fn examine(path: &str, text: &str, offences: &mut Vec<String>) {
 /// Whether a text has this word, not as the end of a longer one.
 fn names(text: &str, word: &str) -> bool {
     let is_part = |c: char| c.is_alphanumeric() || c == '_';
-    text.match_indices(word).any(|(at, _)| !text[..at].ends_with(is_part))
+    text.match_indices(word)
+        .any(|(at, _)| !text[..at].ends_with(is_part))
 }
 
 #[cfg(test)]
@@ -61,18 +71,40 @@ mod tests {
 
     #[test]
     fn a_clock_in_a_pure_crate_is_found_and_elsewhere_is_not() {
-        assert_eq!(found("crates/server/src/main.rs", "let t = Instant::now();"), 0);
+        assert_eq!(
+            found("crates/server/src/main.rs", "let t = Instant::now();"),
+            0
+        );
         for name in ["engine", "access", "deployments", "storage-rocksdb"] {
-            assert_eq!(found(&format!("crates/{name}/src/lib.rs"), "let t = Instant::now();"), 1, "{name}");
+            assert_eq!(
+                found(
+                    &format!("crates/{name}/src/lib.rs"),
+                    "let t = Instant::now();"
+                ),
+                1,
+                "{name}"
+            );
         }
-        assert_eq!(found("crates/engine/src/lib.rs", "let t = Operand::One;"), 0);
+        assert_eq!(
+            found("crates/engine/src/lib.rs", "let t = Operand::One;"),
+            0
+        );
     }
 
     #[test]
     fn each_crate_names_what_it_may() {
-        assert_eq!(found("crates/server/src/stores.rs", "use mainstay_storage_rocksdb::RocksLog;"), 0);
+        assert_eq!(
+            found(
+                "crates/server/src/stores.rs",
+                "use mainstay_storage_rocksdb::RocksLog;"
+            ),
+            0
+        );
         assert_eq!(found("crates/node/src/lib.rs", "use rocksdb::DB;"), 1);
         assert_eq!(found("crates/ui/src/lib.rs", "use mainstay_node::Node;"), 1);
-        assert_eq!(found("crates/node/src/lib.rs", &["#[", "cfg(madsim)]"].concat()), 1);
+        assert_eq!(
+            found("crates/node/src/lib.rs", &["#[", "cfg(madsim)]"].concat()),
+            1
+        );
     }
 }

@@ -6,23 +6,31 @@ use serde_json::{Map, Value};
 pub type Claims = Map<String, Value>;
 
 /// Claims that users can often set themselves, each with the claim that says whether the provider has verified it.
-pub const VERIFIABLE_CLAIMS: [(&str, &str); 2] =
-    [("email", "email_verified"), ("phone_number", "phone_number_verified")];
+pub const VERIFIABLE_CLAIMS: [(&str, &str); 2] = [
+    ("email", "email_verified"),
+    ("phone_number", "phone_number_verified"),
+];
 
 /// A claim by its name, or by a path with dots: `realm_access.roles`. Names may have dots themselves, as
 /// `https://example.com/roles`.
 #[must_use]
 pub fn claim<'a>(claims: &'a Claims, path: &str) -> Option<&'a Value> {
     claims.get(path).or_else(|| {
-        let splits = path.match_indices('.').map(|(at, _)| (&path[..at], &path[at + 1..]));
-        splits.into_iter().find_map(|(name, rest)| claim(claims.get(name)?.as_object()?, rest))
+        let splits = path
+            .match_indices('.')
+            .map(|(at, _)| (&path[..at], &path[at + 1..]));
+        splits
+            .into_iter()
+            .find_map(|(name, rest)| claim(claims.get(name)?.as_object()?, rest))
     })
 }
 
 /// Why a claim does not count, if the provider says that it has not verified it.
 #[must_use]
 pub fn why_unverified(claims: &Claims, name: &str) -> Option<String> {
-    let (_, flag) = VERIFIABLE_CLAIMS.iter().find(|(verifiable, _)| *verifiable == name)?;
+    let (_, flag) = VERIFIABLE_CLAIMS
+        .iter()
+        .find(|(verifiable, _)| *verifiable == name)?;
     let is_false = match claims.get(*flag)? {
         Value::Bool(truth) => !truth,
         // Amazon Cognito and Apple send strings.
@@ -35,7 +43,9 @@ pub fn why_unverified(claims: &Claims, name: &str) -> Option<String> {
 /// Why a claim is missing, if the provider says that it has left it out: a distributed claim of OpenID Connect.
 #[must_use]
 pub fn why_omitted(claims: &Claims, name: &str) -> Option<String> {
-    let is_distributed = claims.get("_claim_names").is_some_and(|names| names.get(name).is_some());
+    let is_distributed = claims
+        .get("_claim_names")
+        .is_some_and(|names| names.get(name).is_some());
     let has_groups = name == "groups" && claims.get("hasgroups") == Some(&Value::Bool(true));
     ((is_distributed || has_groups) && claim(claims, name).is_none()).then(|| {
         format!(

@@ -61,7 +61,9 @@ struct OneOrMany<T>(Vec<T>);
 
 impl<'de, T: Deserialize<'de>> Deserialize<'de> for OneOrMany<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(OneOrManyVisitor(PhantomData)).map(Self)
+        deserializer
+            .deserialize_any(OneOrManyVisitor(PhantomData))
+            .map(Self)
     }
 }
 
@@ -94,13 +96,21 @@ pub(super) fn read(text: &str, read_duration: DurationParser) -> Result<Rules, R
         text: error.message().lines().collect::<Vec<_>>().join("; "),
     })?;
     let jwt = read_jwt(file.jwt, &line, read_duration)?;
-    let rules = file.rule.into_iter().map(|rule| read_rule(rule, text, &line)).collect::<Result<_, _>>()?;
+    let rules = file
+        .rule
+        .into_iter()
+        .map(|rule| read_rule(rule, text, &line))
+        .collect::<Result<_, _>>()?;
     Ok(Rules { jwt, rules })
 }
 
 type Line<'a> = &'a dyn Fn(usize) -> usize;
 
-fn read_jwt(raw: Jwt, line: Line<'_>, read_duration: DurationParser) -> Result<JwtSettings, RuleError> {
+fn read_jwt(
+    raw: Jwt,
+    line: Line<'_>,
+    read_duration: DurationParser,
+) -> Result<JwtSettings, RuleError> {
     let mut read = JwtSettings::default();
     let mut place = |name, text: Option<Spanned<String>>| {
         let text = text?;
@@ -114,32 +124,51 @@ fn read_jwt(raw: Jwt, line: Line<'_>, read_duration: DurationParser) -> Result<J
     let ca = place("ca", raw.ca).map(PathBuf::from);
     let refresh = refresh.map(|text| {
         let wrong = format!("refresh {text:?} is not a duration; write it as 10m or 1h");
-        read_duration(&text).ok_or(RuleError { line: read.lines["refresh"], text: wrong })
+        read_duration(&text).ok_or(RuleError {
+            line: read.lines["refresh"],
+            text: wrong,
+        })
     });
     if let Some(issuer) = raw.issuer {
         let line = line(issuer.span().start);
         read.issuers = issuer.into_inner().0;
         if read.issuers.is_empty() || read.issuers.iter().any(String::is_empty) {
-            return Err(RuleError { line, text: "issuer is empty; write the iss claim of your tokens".into() });
+            return Err(RuleError {
+                line,
+                text: "issuer is empty; write the iss claim of your tokens".into(),
+            });
         }
     }
     for source in raw.key_sources {
         let line = line(source.span().start);
         read.lines.entry("key_sources").or_insert(line);
         let source = source.into_inner();
-        if !["https:", "http:", "file:"].iter().any(|scheme| source.starts_with(scheme)) {
+        if !["https:", "http:", "file:"]
+            .iter()
+            .any(|scheme| source.starts_with(scheme))
+        {
             let text = format!("the key source {source:?} must begin with https:, http: or file:");
             return Err(RuleError { line, text });
         }
         read.key_sources.push(source);
     }
-    Ok(JwtSettings { audience, permissions_claim, permissions_regex, refresh: refresh.transpose()?, ca, ..read })
+    Ok(JwtSettings {
+        audience,
+        permissions_claim,
+        permissions_regex,
+        refresh: refresh.transpose()?,
+        ca,
+        ..read
+    })
 }
 
 fn read_rule(raw: RawRule, file: &str, line: Line<'_>) -> Result<Rule, RuleError> {
     let at = raw.when.span();
     let when_line = line(at.start);
-    let text = file.get(at).unwrap_or_default().trim_matches(['{', '}', ' ']);
+    let text = file
+        .get(at)
+        .unwrap_or_default()
+        .trim_matches(['{', '}', ' ']);
     let text = text.lines().map(str::trim).collect::<Vec<_>>().join(" ");
     let wrong = |line| move |text| RuleError { line, text };
     let when = read_conditions(raw.when.into_inner().0).map_err(wrong(when_line))?;
@@ -152,14 +181,22 @@ fn read_rule(raw: RawRule, file: &str, line: Line<'_>) -> Result<Rule, RuleError
         }
     }
     if grants.is_empty() {
-        return Err(wrong(grant_line)("the rule grants nothing; write grant = [\"NAMESPACE:ROLE\"]".to_owned()));
+        return Err(wrong(grant_line)(
+            "the rule grants nothing; write grant = [\"NAMESPACE:ROLE\"]".to_owned(),
+        ));
     }
-    Ok(Rule { line: when_line, text, when, grants })
+    Ok(Rule {
+        line: when_line,
+        text,
+        when,
+        grants,
+    })
 }
 
 const NO_CONDITION: &str = "the rule has no condition; write when = { claim = \"groups\", has = \"NAME\" }, \
                             or when = { certificate = \"URI\" }; any certificate is { certificate = \"*\" }";
-const MIXED_CONDITIONS: &str = "a rule cannot match both a claim and a certificate; write two rules";
+const MIXED_CONDITIONS: &str =
+    "a rule cannot match both a claim and a certificate; write two rules";
 
 /// Joins conditions that must all hold.
 fn read_conditions(list: Vec<When>) -> Result<Condition, String> {
@@ -197,12 +234,18 @@ fn read_when(when: When) -> Result<Condition, String> {
         (None, Some(text), None) => {
             let pattern = Pattern::parse(&text)?;
             if pattern.has_star() {
-                return Err(format!("has = {text:?} matches literally; write matches = {text:?} for a pattern"));
+                return Err(format!(
+                    "has = {text:?} matches literally; write matches = {text:?} for a pattern"
+                ));
             }
             Test::Has(pattern)
         }
         (None, None, Some(text)) => Test::Matches(Pattern::parse(&text)?),
-        _ => return Err(format!("the claim {path:?} needs one of equals, has and matches")),
+        _ => {
+            return Err(format!(
+                "the claim {path:?} needs one of equals, has and matches"
+            ));
+        }
     };
     Ok(Condition::Claims(vec![(path, test)]))
 }
@@ -212,7 +255,9 @@ fn read_value(value: toml::Value) -> Result<Value, String> {
         toml::Value::String(text) => Ok(Value::String(text)),
         toml::Value::Integer(number) => Ok(Value::from(number)),
         toml::Value::Boolean(truth) => Ok(Value::Bool(truth)),
-        other => Err(format!("equals compares with a string, an integer, true or false, not with {other}")),
+        other => Err(format!(
+            "equals compares with a string, an integer, true or false, not with {other}"
+        )),
     }
 }
 
@@ -235,9 +280,15 @@ fn read_fields(when: &When) -> Result<Vec<(Field, Pattern)>, String> {
     if let Some(text) = &when.dns_name {
         // DNS names are case-insensitive. A capture matches one label, because the owner of b.example can also get a
         // certificate for a.b.example.
-        fields.push((Field::DnsName, Pattern::parse(text)?.in_lower_case().separated_by('.')));
+        fields.push((
+            Field::DnsName,
+            Pattern::parse(text)?.in_lower_case().separated_by('.'),
+        ));
     }
-    for (field, text) in [(Field::CommonName, &when.common_name), (Field::Organisation, &when.organisation)] {
+    for (field, text) in [
+        (Field::CommonName, &when.common_name),
+        (Field::Organisation, &when.organisation),
+    ] {
         if let Some(text) = text {
             fields.push((field, Pattern::parse(text)?));
         }
@@ -255,15 +306,29 @@ fn check_grant(grant: &str, when: &Condition) -> Result<(), String> {
             });
             patterns.flat_map(Pattern::names).collect()
         }
-        Condition::Certificate(all) => all.iter().flat_map(|(_, pattern)| pattern.names()).collect(),
+        Condition::Certificate(all) => all
+            .iter()
+            .flat_map(|(_, pattern)| pattern.names())
+            .collect(),
     };
-    if grant.rsplit(':').next().is_some_and(|role| role.contains('{')) {
-        return Err(format!("the role of {grant:?} must be written out: read, worker, write or admin"));
+    if grant
+        .rsplit(':')
+        .next()
+        .is_some_and(|role| role.contains('{'))
+    {
+        return Err(format!(
+            "the role of {grant:?} must be written out: read, worker, write or admin"
+        ));
     }
-    let example: Captures = known.iter().map(|name| ((*name).to_owned(), "a".to_owned())).collect();
+    let example: Captures = known
+        .iter()
+        .map(|name| ((*name).to_owned(), "a".to_owned()))
+        .collect();
     let example = fill(grant, &example);
     if example.contains(['{', '}']) {
-        return Err(format!("{grant:?} has a name in braces that the condition above does not have"));
+        return Err(format!(
+            "{grant:?} has a name in braces that the condition above does not have"
+        ));
     }
     example.parse::<Grant>().map(drop)
 }

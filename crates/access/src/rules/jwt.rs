@@ -30,8 +30,13 @@ pub struct JwtSettings {
 /// Parses a duration; `None` if the text is not one.
 pub type DurationParser = fn(&str) -> Option<Duration>;
 
-const UNITS: [(&str, i64); 5] =
-    [("ms", 1_000_000), ("s", 1_000_000_000), ("m", 60_000_000_000), ("h", 3_600_000_000_000), ("d", NANOS_PER_DAY)];
+const UNITS: [(&str, i64); 5] = [
+    ("ms", 1_000_000),
+    ("s", 1_000_000_000),
+    ("m", 60_000_000_000),
+    ("h", 3_600_000_000_000),
+    ("d", NANOS_PER_DAY),
+];
 
 /// Parses a duration such as `30s`, `10m` or `1h30m`.
 #[must_use]
@@ -40,7 +45,9 @@ pub fn read_span(text: &str) -> Option<Duration> {
     while !rest.is_empty() {
         let digits = rest.find(|c: char| !c.is_ascii_digit())?;
         let (number, after) = rest.split_at(digits);
-        let end = after.find(|c: char| c.is_ascii_digit()).unwrap_or(after.len());
+        let end = after
+            .find(|c: char| c.is_ascii_digit())
+            .unwrap_or(after.len());
         let (unit, after) = after.split_at(end);
         let (_, length) = UNITS.iter().find(|(name, _)| *name == unit)?;
         nanos = nanos.checked_add(number.parse::<i64>().ok()?.checked_mul(*length)?)?;
@@ -55,10 +62,29 @@ mod tests {
 
     #[test]
     fn spans_are_read() {
-        for (text, seconds) in [("30s", 30), ("10m", 600), ("1h30m", 5_400), ("1h0m0s", 3_600), ("90d", 7_776_000)] {
-            assert_eq!(read_span(text), Some(Duration::from_secs(seconds)), "{text}");
+        for (text, seconds) in [
+            ("30s", 30),
+            ("10m", 600),
+            ("1h30m", 5_400),
+            ("1h0m0s", 3_600),
+            ("90d", 7_776_000),
+        ] {
+            assert_eq!(
+                read_span(text),
+                Some(Duration::from_secs(seconds)),
+                "{text}"
+            );
         }
-        for wrong in ["", "10", "m", "10 m", "-1s", "1w", "99999999999999999999s", "9999999999d"] {
+        for wrong in [
+            "",
+            "10",
+            "m",
+            "10 m",
+            "-1s",
+            "1w",
+            "99999999999999999999s",
+            "9999999999d",
+        ] {
             assert_eq!(read_span(wrong), None, "{wrong}");
         }
     }

@@ -45,8 +45,11 @@ grant = ["public:read"]
 
 /// The lines of the rules that apply, and what they give together.
 fn told(verdicts: &[Verdict<'_>]) -> String {
-    let lines: Vec<String> =
-        verdicts.iter().filter(|verdict| verdict.applies).map(|verdict| verdict.line.to_string()).collect();
+    let lines: Vec<String> = verdicts
+        .iter()
+        .filter(|verdict| verdict.applies)
+        .map(|verdict| verdict.line.to_string())
+        .collect();
     let grants: Vec<String> = sum(verdicts).iter().map(ToString::to_string).collect();
     format!("{} > {}", lines.join(" "), grants.join(" "))
 }
@@ -56,23 +59,46 @@ fn claims_give_roles() {
     let rules = Rules::parse(RULES).unwrap();
     for (claims, expected) in [
         (json!({}), " > "),
-        (json!({"groups": ["x", "payments-oncall"]}), "8 > payments-*:write cluster:read"),
-        (json!({"groups": "payments-oncall"}), "8 > payments-*:write cluster:read"),
+        (
+            json!({"groups": ["x", "payments-oncall"]}),
+            "8 > payments-*:write cluster:read",
+        ),
+        (
+            json!({"groups": "payments-oncall"}),
+            "8 > payments-*:write cluster:read",
+        ),
         (json!({"groups": "payments-oncall x"}), " > "),
         (json!({"groups": ["payments-oncall-2", 7, null]}), " > "),
         (json!({"groups": {"payments-oncall": true}}), " > "),
-        (json!({"groups": ["team/a", "team/b"]}), "12 > a:write a-*:read b:write b-*:read"),
+        (
+            json!({"groups": ["team/a", "team/b"]}),
+            "12 > a:write a-*:read b:write b-*:read",
+        ),
         // A captured value is always the name of one namespace, whatever it contains.
-        (json!({"groups": ["team/*", "team/a:admin", "team/a b", "team/"]}), " > "),
+        (
+            json!({"groups": ["team/*", "team/a:admin", "team/a b", "team/"]}),
+            " > ",
+        ),
         (json!({"groups": ["team/cluster"]}), "12 > cluster-*:read"),
-        (json!({"groups": ["team/temporal-system"]}), "12 > temporal-system-*:read"),
-        (json!({"realm_access": {"roles": ["other", "mainstay-x"]}}), "16 > *:read"),
+        (
+            json!({"groups": ["team/temporal-system"]}),
+            "12 > temporal-system-*:read",
+        ),
+        (
+            json!({"realm_access": {"roles": ["other", "mainstay-x"]}}),
+            "16 > *:read",
+        ),
         (json!({"realm_access.roles": "mainstay-"}), "16 > *:read"),
         (json!({"realm_access": "mainstay-x"}), " > "),
-        (json!({"https://id.example/admin": true}), "20 > cluster:admin"),
+        (
+            json!({"https://id.example/admin": true}),
+            "20 > cluster:admin",
+        ),
         (json!({"https://id.example/admin": "true"}), " > "),
     ] {
-        let Value::Object(map) = &claims else { panic!("{claims}") };
+        let Value::Object(map) = &claims else {
+            panic!("{claims}")
+        };
         assert_eq!(told(&rules.explain_claims(map)), expected, "{claims}");
     }
 }
@@ -81,7 +107,13 @@ fn claims_give_roles() {
 fn outcome(when: &str, grant: &str, claims: &Value) -> String {
     let rules = Rules::parse(&format!("[[rule]]\nwhen = {when}\ngrant = [{grant:?}]")).unwrap();
     let verdict = rules.explain_claims(claims.as_object().unwrap()).remove(0);
-    verdict.grants.iter().map(ToString::to_string).chain(verdict.remarks).collect::<Vec<_>>().join(" ")
+    verdict
+        .grants
+        .iter()
+        .map(ToString::to_string)
+        .chain(verdict.remarks)
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 #[test]
@@ -93,7 +125,11 @@ fn only_scopes_are_split_into_words() {
         ("scp", "write", "read write", "a:read"),
     ] {
         let when = format!("{{ claim = {name:?}, has = {has:?} }}");
-        assert_eq!(outcome(&when, "a:read", &json!({name: value})), expected, "{name} {value}");
+        assert_eq!(
+            outcome(&when, "a:read", &json!({name: value})),
+            expected,
+            "{name} {value}"
+        );
     }
 }
 
@@ -109,8 +145,22 @@ fn an_unverified_address_gives_no_role() {
         (json!("False"), ignored),
     ] {
         let claims = json!({"email": "ada@example.com", "email_verified": verified});
-        assert_eq!(outcome(r#"{ claim = "email", matches = "*@example.com" }"#, "a:read", &claims), expected);
-        assert_eq!(outcome(r#"{ claim = "email", equals = "eve@example.com" }"#, "a:read", &claims), "");
+        assert_eq!(
+            outcome(
+                r#"{ claim = "email", matches = "*@example.com" }"#,
+                "a:read",
+                &claims
+            ),
+            expected
+        );
+        assert_eq!(
+            outcome(
+                r#"{ claim = "email", equals = "eve@example.com" }"#,
+                "a:read",
+                &claims
+            ),
+            ""
+        );
     }
 }
 
@@ -123,19 +173,35 @@ fn every_condition_of_a_list_must_hold() {
     ]"#;
     let given = |claims| outcome(when, "{ns}:admin, shared:read", &claims);
     let groups = ["team/a", "team/b"];
-    assert_eq!(given(json!({"tid": "acme", "groups": groups, "roles": ["b-lead", "c-lead"]})), "b:admin shared:read");
-    assert_eq!(given(json!({"tid": "other", "groups": groups, "roles": ["b-lead"]})), "");
+    assert_eq!(
+        given(json!({"tid": "acme", "groups": groups, "roles": ["b-lead", "c-lead"]})),
+        "b:admin shared:read"
+    );
+    assert_eq!(
+        given(json!({"tid": "other", "groups": groups, "roles": ["b-lead"]})),
+        ""
+    );
     assert_eq!(given(json!({"tid": "acme", "groups": groups})), "");
-    let overage = given(json!({"tid": "acme", "_claim_names": {"groups": "src1"}, "roles": ["b-lead"]}));
-    assert!(overage.starts_with("the identity provider left the claim groups out"), "{overage}");
+    let overage =
+        given(json!({"tid": "acme", "_claim_names": {"groups": "src1"}, "roles": ["b-lead"]}));
+    assert!(
+        overage.starts_with("the identity provider left the claim groups out"),
+        "{overage}"
+    );
 }
 
 #[test]
 fn organisation_has_two_spellings() {
     let rules = Rules::parse(&RULES.replace("organisation", "organization")).unwrap();
-    let holder =
-        Certificate { common_name: "a-batch".into(), organisations: vec!["Payments".into()], ..Certificate::default() };
-    assert_eq!(told(&rules.explain_certificate(&holder)), "32 36 > payments:write a:read public:read");
+    let holder = Certificate {
+        common_name: "a-batch".into(),
+        organisations: vec!["Payments".into()],
+        ..Certificate::default()
+    };
+    assert_eq!(
+        told(&rules.explain_certificate(&holder)),
+        "32 36 > payments:write a:read public:read"
+    );
 }
 
 #[test]
@@ -149,24 +215,57 @@ fn certificates_give_roles() {
         ..Certificate::default()
     };
     for (subject, expected) in [
-        (certificate("spiffe://prod/ns/billing/sa/worker", "", "", ""), "24 36 > billing:worker public:read"),
-        (certificate("spiffe://prod/ns/a/b/sa/worker", "", "", ""), "36 > public:read"),
-        (certificate("spiffe://test/ns/billing/sa/worker", "", "", ""), "36 > public:read"),
-        (certificate("spiffe://prod/ns/cluster/sa/worker", "", "", ""), "24 36 > public:read"),
-        (certificate("", "Billing.workers.EXAMPLE", "", ""), "28 36 > billing:worker public:read"),
-        (certificate("", "a.b.workers.example", "", ""), "36 > public:read"),
-        (certificate("", "", "a-batch", "Payments"), "32 36 > payments:write a:read public:read"),
+        (
+            certificate("spiffe://prod/ns/billing/sa/worker", "", "", ""),
+            "24 36 > billing:worker public:read",
+        ),
+        (
+            certificate("spiffe://prod/ns/a/b/sa/worker", "", "", ""),
+            "36 > public:read",
+        ),
+        (
+            certificate("spiffe://test/ns/billing/sa/worker", "", "", ""),
+            "36 > public:read",
+        ),
+        (
+            certificate("spiffe://prod/ns/cluster/sa/worker", "", "", ""),
+            "24 36 > public:read",
+        ),
+        (
+            certificate("", "Billing.workers.EXAMPLE", "", ""),
+            "28 36 > billing:worker public:read",
+        ),
+        (
+            certificate("", "a.b.workers.example", "", ""),
+            "36 > public:read",
+        ),
+        (
+            certificate("", "", "a-batch", "Payments"),
+            "32 36 > payments:write a:read public:read",
+        ),
         (certificate("", "", "a-batch", "Others"), "36 > public:read"),
-        (certificate("", "", "payments-oncall", "Payments"), "36 > public:read"),
+        (
+            certificate("", "", "payments-oncall", "Payments"),
+            "36 > public:read",
+        ),
     ] {
-        assert_eq!(told(&rules.explain_certificate(&subject)), expected, "{subject:?}");
+        assert_eq!(
+            told(&rules.explain_certificate(&subject)),
+            expected,
+            "{subject:?}"
+        );
     }
     let cluster = certificate("spiffe://prod/ns/cluster/sa/worker", "", "", "");
-    let remarks: Vec<String> =
-        rules.explain_certificate(&cluster).into_iter().flat_map(|verdict| verdict.remarks).collect();
+    let remarks: Vec<String> = rules
+        .explain_certificate(&cluster)
+        .into_iter()
+        .flat_map(|verdict| verdict.remarks)
+        .collect();
     assert_eq!(
         remarks,
-        ["{ns}:worker would be cluster:worker, which means the whole cluster and not a namespace, so it is ignored"]
+        [
+            "{ns}:worker would be cluster:worker, which means the whole cluster and not a namespace, so it is ignored"
+        ]
     );
 }
 
@@ -175,21 +274,37 @@ fn a_verdict_quotes_its_condition() {
     let rules = Rules::parse(RULES).unwrap();
     let verdicts = rules.explain_claims(&Claims::new());
     assert_eq!(verdicts.len(), 8);
-    assert_eq!((verdicts[0].line, verdicts[0].when), (8, r#"claim = "groups", has = "payments-oncall""#));
+    assert_eq!(
+        (verdicts[0].line, verdicts[0].when),
+        (8, r#"claim = "groups", has = "payments-oncall""#)
+    );
 }
 
 #[test]
 fn jwt_settings_are_parsed() {
     let jwt = Rules::parse(RULES).unwrap().jwt;
-    assert_eq!(jwt.key_sources, ["https://login.example/keys", "file:///etc/keys.json"]);
-    assert_eq!((jwt.audience.as_deref(), jwt.lines["audience"]), (Some("mainstay"), 4));
+    assert_eq!(
+        jwt.key_sources,
+        ["https://login.example/keys", "file:///etc/keys.json"]
+    );
+    assert_eq!(
+        (jwt.audience.as_deref(), jwt.lines["audience"]),
+        (Some("mainstay"), 4)
+    );
     assert_eq!(jwt.refresh, Some(mainstay_base::Duration::from_secs(300)));
-    assert!(Rules::parse("").unwrap().explain_claims(&Claims::new()).is_empty());
+    assert!(
+        Rules::parse("")
+            .unwrap()
+            .explain_claims(&Claims::new())
+            .is_empty()
+    );
 }
 
 #[test]
 fn an_error_has_its_line_and_a_fix() {
-    let rule = |when: &str, grant: &str| format!("# A comment.\n[[rule]]\nwhen = {{ {when} }}\ngrant = [{grant}]\n");
+    let rule = |when: &str, grant: &str| {
+        format!("# A comment.\n[[rule]]\nwhen = {{ {when} }}\ngrant = [{grant}]\n")
+    };
     let any = r#"certificate = "*""#;
     for (text, expected) in [
         ("[[rules]]\n".to_owned(), "line 1: unknown field `rules`, expected `jwt` or `rule`"),

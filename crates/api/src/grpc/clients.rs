@@ -45,8 +45,13 @@ impl<A: RpcMessage> Future for UnaryCall<'_, A> {
     type Output = Result<Response<A>, Status>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let (metadata, message, extensions) = ready!(self.get_mut().0.as_mut().poll(context))?.into_parts();
-        Poll::Ready(Ok(Response::from_parts(metadata, A::from_bytes(message)?, extensions)))
+        let (metadata, message, extensions) =
+            ready!(self.get_mut().0.as_mut().poll(context))?.into_parts();
+        Poll::Ready(Ok(Response::from_parts(
+            metadata,
+            A::from_bytes(message)?,
+            extensions,
+        )))
     }
 }
 
@@ -56,13 +61,25 @@ pub(crate) fn unary<'a, A>(
     request: Request<impl RpcMessage>,
 ) -> UnaryCall<'a, A> {
     let (metadata, extensions, message) = request.into_parts();
-    UnaryCall(send(grpc, path, Request::from_parts(metadata, extensions, Frame::of(&message))), PhantomData)
+    UnaryCall(
+        send(
+            grpc,
+            path,
+            Request::from_parts(metadata, extensions, Frame::of(&message)),
+        ),
+        PhantomData,
+    )
 }
 
-fn send<'a>(grpc: &'a mut Grpc<impl Transport>, path: &'static str, request: Request<Frame>) -> Call<'a, Bytes> {
+fn send<'a>(
+    grpc: &'a mut Grpc<impl Transport>,
+    path: &'static str,
+    request: Request<Frame>,
+) -> Call<'a, Bytes> {
     Box::pin(async move {
         grpc.ready().await.map_err(not_ready)?;
-        grpc.unary(request, PathAndQuery::from_static(path), BytesCodec).await
+        grpc.unary(request, PathAndQuery::from_static(path), BytesCodec)
+            .await
     })
 }
 
@@ -73,7 +90,8 @@ pub(crate) fn server_streaming<'a, A: NamedMessage + 'static>(
 ) -> StreamingCall<'a, A> {
     Box::pin(async move {
         grpc.ready().await.map_err(not_ready)?;
-        grpc.server_streaming(request, PathAndQuery::from_static(path), Codec::default()).await
+        grpc.server_streaming(request, PathAndQuery::from_static(path), Codec::default())
+            .await
     })
 }
 

@@ -78,7 +78,8 @@ impl Frame {
     /// If the header cannot hold its length.
     pub fn into_bytes(mut self) -> Result<Bytes, Status> {
         let length = u32::try_from(self.message().len());
-        let length = length.map_err(|_| Status::resource_exhausted("a gRPC message must be smaller than 4 GiB"))?;
+        let length = length
+            .map_err(|_| Status::resource_exhausted("a gRPC message must be smaller than 4 GiB"))?;
         self.0[1..HEADER_BYTES].copy_from_slice(&length.to_be_bytes());
         Ok(self.0.into())
     }

@@ -20,7 +20,9 @@ impl<E, D> Default for Codec<E, D> {
     }
 }
 
-impl<E: Message + Send + 'static, D: NamedMessage + Send + 'static> tonic::codec::Codec for Codec<E, D> {
+impl<E: Message + Send + 'static, D: NamedMessage + Send + 'static> tonic::codec::Codec
+    for Codec<E, D>
+{
     type Encode = E;
     type Decode = D;
     type Encoder = ProstEncoder<E>;
@@ -40,7 +42,9 @@ impl<E, D: NamedMessage> Decoder for Codec<E, D> {
     type Error = Status;
 
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<D>, Status> {
-        decode_request(buffer.copy_to_bytes(buffer.remaining())).map(Some).map_err(Status::from)
+        decode_request(buffer.copy_to_bytes(buffer.remaining()))
+            .map(Some)
+            .map_err(Status::from)
     }
 }
 

@@ -33,13 +33,18 @@ impl ExternalPayloads {
 
     fn add(&mut self, schema: &Schema, message: &[u8], depth: usize) {
         for raw in fields(message).filter(|_| depth < DEPTH_MAX) {
-            let Some((_, field)) = schema.field(raw.number) else { continue };
+            let Some((_, field)) = schema.field(raw.number) else {
+                continue;
+            };
             match field.message() {
                 Some(_) if field.name == REFERENCES => {
-                    let size = ExternalPayloadDetails::decode(raw.content).map_or(0, |details| details.size_bytes);
+                    let size = ExternalPayloadDetails::decode(raw.content)
+                        .map_or(0, |details| details.size_bytes);
                     (self.count, self.bytes) = (self.count + 1, self.bytes.saturating_add(size));
                 }
-                Some(inner) if inner.name != "SearchAttributes" => self.add(inner, raw.content, depth + 1),
+                Some(inner) if inner.name != "SearchAttributes" => {
+                    self.add(inner, raw.content, depth + 1)
+                }
                 _ => {}
             }
         }

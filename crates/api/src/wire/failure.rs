@@ -32,7 +32,10 @@ pub fn omission(count: u64) -> Failure {
 /// How many failures the one with this message stands for. A parent wraps its child's failure, so a chain is shortened again and again.
 #[must_use]
 pub fn omitted_by(message: &str) -> u64 {
-    message.strip_suffix(OMITTED).and_then(|count| count.parse().ok()).unwrap_or(1)
+    message
+        .strip_suffix(OMITTED)
+        .and_then(|count| count.parse().ok())
+        .unwrap_or(1)
 }
 
 /// One failure of a chain.
@@ -48,7 +51,12 @@ pub(super) struct Link<'a> {
 
 impl<'a> Link<'a> {
     fn of(encoded: &'a [u8]) -> Self {
-        let mut link = Self { encoded, own: [encoded, &[]], message: &[], cause: None };
+        let mut link = Self {
+            encoded,
+            own: [encoded, &[]],
+            message: &[],
+            cause: None,
+        };
         for field in fields(encoded).filter(|field| field.wire_type == WireType::LengthDelimited) {
             match field.number {
                 MESSAGE => link.message = field.content,
@@ -74,7 +82,8 @@ pub(super) struct Chain<'a> {
 impl<'a> Chain<'a> {
     /// Keeps all failures of a chain of at most `depth_max`, and [`OUTERMOST_KEPT`] and the root cause of a longer one.
     pub(super) fn of(failure: &'a [u8], depth_max: usize) -> Self {
-        let links = || std::iter::successors(Some(Link::of(failure)), |link| link.cause.map(Link::of));
+        let links =
+            || std::iter::successors(Some(Link::of(failure)), |link| link.cause.map(Link::of));
         let mut kept: Vec<Link<'a>> = links().take(depth_max + 1).collect();
         if kept.len() <= depth_max {
             return Self { kept, omitted: 0 };
@@ -83,25 +92,36 @@ impl<'a> Chain<'a> {
         let mut omitted = 0_u64;
         for link in links().skip(OUTERMOST_KEPT) {
             match link.cause {
-                Some(_) => omitted = omitted.saturating_add(str::from_utf8(link.message).map_or(1, omitted_by)),
+                Some(_) => {
+                    omitted =
+                        omitted.saturating_add(str::from_utf8(link.message).map_or(1, omitted_by))
+                }
                 None => kept.push(link),
             }
         }
         // A client can write any number into a message.
-        Self { kept, omitted: omitted.max(1) }
+        Self {
+            kept,
+            omitted: omitted.max(1),
+        }
     }
 
     /// The encoded chain, if it was shortened.
     pub(super) fn shortened(&self) -> Option<Vec<u8>> {
         let (root, outer) = self.kept.split_last().filter(|_| self.omitted > 0)?;
         let omission = omission(self.omitted).encode_to_vec();
-        let parts: Vec<[&[u8]; 2]> = outer.iter().map(|link| link.own).chain([[&omission[..], &[]]]).collect();
+        let parts: Vec<[&[u8]; 2]> = outer
+            .iter()
+            .map(|link| link.own)
+            .chain([[&omission[..], &[]]])
+            .collect();
         // The length of each failure's cause, innermost first.
         let mut lengths = Vec::with_capacity(parts.len());
         let mut length = root.encoded.len();
         for [before, after] in parts.iter().rev() {
             lengths.push(length);
-            length += before.len() + after.len() + key_len(CAUSE) + encoded_len_varint(length as u64);
+            length +=
+                before.len() + after.len() + key_len(CAUSE) + encoded_len_varint(length as u64);
         }
         let mut out = Vec::with_capacity(length);
         for ([before, after], length) in parts.iter().zip(lengths.into_iter().rev()) {

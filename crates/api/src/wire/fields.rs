@@ -32,8 +32,17 @@ pub(super) fn fields(message: &[u8]) -> impl Iterator<Item = RawField<'_>> {
         };
         let (value, after) = rest.split_at_checked(length)?;
         rest = after;
-        let content = if wire_type == WireType::LengthDelimited { value } else { &[] };
-        Some(RawField { number, wire_type, content, span: start..message.len() - rest.len() })
+        let content = if wire_type == WireType::LengthDelimited {
+            value
+        } else {
+            &[]
+        };
+        Some(RawField {
+            number,
+            wire_type,
+            content,
+            span: start..message.len() - rest.len(),
+        })
     })
 }
 

@@ -33,7 +33,10 @@ use schema::Schema;
 /// inline workflow task: 6 levels above the failure, and 4 below it for the metadata of its details.
 const READABLE_DEPTH_MAX: usize = 90;
 
-const _: () = assert!(FAILURE_DEPTH_MAX + 16 < READABLE_DEPTH_MAX, "entries, peer messages and SDKs add levels");
+const _: () = assert!(
+    FAILURE_DEPTH_MAX + 16 < READABLE_DEPTH_MAX,
+    "entries, peer messages and SDKs add levels"
+);
 
 /// A message whose type is known by name, so that it can be found in the schema.
 pub trait NamedMessage: Message + Name + Default {}
@@ -67,7 +70,10 @@ pub fn decode_limited<M: NamedMessage>(bytes: Bytes) -> Result<M, RequestError> 
     decode_within(Schema::of::<M>(), bytes)
 }
 
-fn decode_within<M: NamedMessage>(schema: Option<&'static Schema>, bytes: Bytes) -> Result<M, RequestError> {
+fn decode_within<M: NamedMessage>(
+    schema: Option<&'static Schema>,
+    bytes: Bytes,
+) -> Result<M, RequestError> {
     let shortened = match schema {
         Some(schema) => Scan::of_request().message(schema, &bytes)?,
         None => None,
@@ -101,5 +107,9 @@ pub fn readable_event(event: Bytes) -> Bytes {
 
 /// The message with its chains of more than `depth_max` failures shortened. None if it has no such chain.
 fn shorten<M: Name>(bytes: &[u8], depth_max: usize) -> Option<Bytes> {
-    Scan::of_stored(depth_max).message(Schema::of::<M>()?, bytes).ok().flatten().map(Bytes::from)
+    Scan::of_stored(depth_max)
+        .message(Schema::of::<M>()?, bytes)
+        .ok()
+        .flatten()
+        .map(Bytes::from)
 }

@@ -3,7 +3,8 @@
 //! `Failure.cause` is walked in a loop. The schema's other cycles, such as the failures of Nexus, are refused beyond [`NESTING_MAX`].
 
 use mainstay_base::limits::{
-    FAILURE_DEPTH_MAX, LONG_REPEATED_MAX, NESTING_MAX, REPEATED_MAX, REQUEST_ELEMENTS_MAX, STRING_SIZE_MAX,
+    FAILURE_DEPTH_MAX, LONG_REPEATED_MAX, NESTING_MAX, REPEATED_MAX, REQUEST_ELEMENTS_MAX,
+    STRING_SIZE_MAX,
 };
 use prost::encoding::WireType;
 
@@ -29,7 +30,11 @@ const VALUE: u32 = 2;
 /// How many elements the repeated field of this name may have.
 #[must_use]
 pub fn repeated_max(field: &str) -> usize {
-    if LONG_REPEATED.contains(&field) { LONG_REPEATED_MAX } else { REPEATED_MAX }
+    if LONG_REPEATED.contains(&field) {
+        LONG_REPEATED_MAX
+    } else {
+        REPEATED_MAX
+    }
 }
 
 /// A limit that a request exceeds.
@@ -45,7 +50,9 @@ pub struct Violation {
 enum Problem {
     #[error("has more than {0} elements, which is the limit")]
     Repeated(usize),
-    #[error("exceeds the limit of {REQUEST_ELEMENTS_MAX} elements in all repeated fields and maps of a request")]
+    #[error(
+        "exceeds the limit of {REQUEST_ELEMENTS_MAX} elements in all repeated fields and maps of a request"
+    )]
     Elements,
     #[error("has {0} bytes, and the limit is {STRING_SIZE_MAX}")]
     String(usize),
@@ -61,7 +68,10 @@ enum Problem {
 
 impl From<Problem> for Violation {
     fn from(problem: Problem) -> Self {
-        Self { path: Vec::new(), problem }
+        Self {
+            path: Vec::new(),
+            problem,
+        }
     }
 }
 
@@ -80,26 +90,48 @@ pub(super) struct Scan {
 
 impl Scan {
     pub(super) fn of_request() -> Self {
-        Self { depth_max: FAILURE_DEPTH_MAX, checks_counts: true, checks_strings: true, elements: 0, nesting: 0 }
+        Self {
+            depth_max: FAILURE_DEPTH_MAX,
+            checks_counts: true,
+            checks_strings: true,
+            elements: 0,
+            nesting: 0,
+        }
     }
 
     /// Enforces no limit: what is stored stays readable.
     pub(super) fn of_stored(depth_max: usize) -> Self {
-        Self { depth_max, checks_counts: false, checks_strings: false, elements: 0, nesting: 0 }
+        Self {
+            depth_max,
+            checks_counts: false,
+            checks_strings: false,
+            elements: 0,
+            nesting: 0,
+        }
     }
 
     pub(super) fn message(&mut self, schema: &Schema, bytes: &[u8]) -> Rewritten {
         if !schema.holds_failure {
-            return if self.checks_counts { self.fields(schema, bytes, |_, field| field.message()) } else { Ok(None) };
+            return if self.checks_counts {
+                self.fields(schema, bytes, |_, field| field.message())
+            } else {
+                Ok(None)
+            };
         }
         if schema.is("temporal.api.failure.v1", "Failure") {
             self.failure(schema, bytes)
         } else if schema.is("google.protobuf", "Any") {
             let packed = packed_in(bytes);
-            self.fields(schema, bytes, |number, _| packed.filter(|_| number == VALUE))
+            self.fields(schema, bytes, |number, _| {
+                packed.filter(|_| number == VALUE)
+            })
         } else if schema.is("temporal.api.history.v1", "HistoryEvent") {
             // Imported events were stored once, and are decoded one at a time.
-            let mut own = Self { elements: 0, checks_strings: false, ..*self };
+            let mut own = Self {
+                elements: 0,
+                checks_strings: false,
+                ..*self
+            };
             own.fields(schema, bytes, |_, field| field.message())
         } else {
             self.fields(schema, bytes, |_, field| field.message())
@@ -109,7 +141,9 @@ impl Scan {
     fn failure(&mut self, schema: &Schema, bytes: &[u8]) -> Rewritten {
         let chain = Chain::of(bytes, self.depth_max);
         for link in &chain.kept {
-            self.fields(schema, link.encoded, |number, field| field.message().filter(|_| number != CAUSE))?;
+            self.fields(schema, link.encoded, |number, field| {
+                field.message().filter(|_| number != CAUSE)
+            })?;
         }
         Ok(chain.shortened())
     }
@@ -128,17 +162,24 @@ impl Scan {
                 return Err(Problem::Group.into());
             }
             // A decoder skips unknown fields.
-            let Some((at, field)) = schema.field(raw.number) else { continue };
+            let Some((at, field)) = schema.field(raw.number) else {
+                continue;
+            };
             let within = |mut violation: Violation| {
-                if violation.path.first() != Some(&field.name) || violation.problem != Problem::Nesting {
+                if violation.path.first() != Some(&field.name)
+                    || violation.problem != Problem::Nesting
+                {
                     violation.path.insert(0, field.name);
                 }
                 violation
             };
             if let Some(count) = counts.get_mut(at).filter(|_| self.checks_counts) {
-                self.check(field, &raw, count).map_err(|problem| within(problem.into()))?;
+                self.check(field, &raw, count)
+                    .map_err(|problem| within(problem.into()))?;
             }
-            let Some(inner) = inner(raw.number, field) else { continue };
+            let Some(inner) = inner(raw.number, field) else {
+                continue;
+            };
             if self.nesting == NESTING_MAX {
                 return Err(within(Problem::Nesting.into()));
             }
@@ -168,25 +209,45 @@ impl Scan {
         }
         let elements = match (field.kind, raw.wire_type) {
             // Packed: each varint ends with a byte below 128.
-            (Kind::Number, WireType::LengthDelimited) => raw.content.iter().filter(|byte| **byte < 0x80).count(),
+            (Kind::Number, WireType::LengthDelimited) => {
+                raw.content.iter().filter(|byte| **byte < 0x80).count()
+            }
             _ => 1,
         };
         let total = usize::from(*count) + elements;
         *count = u16::try_from(total).unwrap_or(u16::MAX);
         if !field.is_repeated {
-            return if total > 1 && matches!(field.kind, Kind::Message(_)) { Err(Problem::Duplicate) } else { Ok(()) };
+            return if total > 1 && matches!(field.kind, Kind::Message(_)) {
+                Err(Problem::Duplicate)
+            } else {
+                Ok(())
+            };
         }
         if total > REPEATED_MAX && total > repeated_max(field.name) {
             return Err(Problem::Repeated(repeated_max(field.name)));
         }
         self.elements += elements;
-        if self.elements > REQUEST_ELEMENTS_MAX { Err(Problem::Elements) } else { Ok(()) }
+        if self.elements > REQUEST_ELEMENTS_MAX {
+            Err(Problem::Elements)
+        } else {
+            Ok(())
+        }
     }
 }
 
 /// The type of what an `Any` holds, if the server decodes that.
 fn packed_in(any: &[u8]) -> Option<&'static Schema> {
-    let url = str::from_utf8(fields(any).filter(|field| field.number == TYPE_URL).last()?.content).ok()?;
-    let name = url.rsplit('/').next()?.strip_prefix(UPDATE_PACKAGE)?.strip_prefix('.')?;
+    let url = str::from_utf8(
+        fields(any)
+            .filter(|field| field.number == TYPE_URL)
+            .last()?
+            .content,
+    )
+    .ok()?;
+    let name = url
+        .rsplit('/')
+        .next()?
+        .strip_prefix(UPDATE_PACKAGE)?
+        .strip_prefix('.')?;
     Schema::named(UPDATE_PACKAGE, name).filter(|_| UPDATE_ANSWERS.contains(&name))
 }

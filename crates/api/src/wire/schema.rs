@@ -55,7 +55,9 @@ impl Schema {
     }
 
     pub(super) fn named(package: &str, name: &str) -> Option<&'static Self> {
-        let at = MESSAGES.binary_search_by(|schema| (schema.package, schema.name).cmp(&(package, name))).ok()?;
+        let at = MESSAGES
+            .binary_search_by(|schema| (schema.package, schema.name).cmp(&(package, name)))
+            .ok()?;
         MESSAGES.get(at)
     }
 
@@ -65,7 +67,10 @@ impl Schema {
 
     /// The field with this number, and its place among the fields.
     pub(super) fn field(&self, number: u32) -> Option<(usize, &'static Field)> {
-        let at = self.fields.binary_search_by_key(&number, |field| field.number).ok()?;
+        let at = self
+            .fields
+            .binary_search_by_key(&number, |field| field.number)
+            .ok()?;
         Some((at, self.fields.get(at)?))
     }
 

@@ -54,7 +54,10 @@ impl Page {
     fn add(&mut self, position: ListPosition, row: VisibilityRecord, size: usize) {
         self.bytes += row.encoded_len();
         let duplicate = self.rows.insert(position, row);
-        sometimes!(duplicate.is_some(), "archival: duplicate run dropped from a list");
+        sometimes!(
+            duplicate.is_some(),
+            "archival: duplicate run dropped from a list"
+        );
         self.bytes -= duplicate.map_or(0, |row| row.encoded_len());
         while self.rows.len() > 1 && (self.rows.len() > size || self.bytes > LIST_PAGE_SIZE_MAX) {
             self.bytes -= self.rows.pop_last().map_or(0, |(_, row)| row.encoded_len());
@@ -76,8 +79,11 @@ impl Location {
         after: Option<ListPosition>,
     ) -> Result<(Vec<VisibilityRecord>, Option<ListPosition>), Problem> {
         let span = query.plan(&mut |_, _| 0).closed;
-        let after = after.into_iter().fold(ListPosition::before(span.to_ns), Ord::max);
-        let (mut page, mut read, days) = (Page::default(), 0, day_of(span.from_ns)..=day_of(after.0.0));
+        let after = after
+            .into_iter()
+            .fold(ListPosition::before(span.to_ns), Ord::max);
+        let (mut page, mut read, days) =
+            (Page::default(), 0, day_of(span.from_ns)..=day_of(after.0.0));
         'days: for day in self.days(folder).await? {
             if !days.contains(&day) {
                 continue;

@@ -20,7 +20,8 @@ use crate::{Key, Problem};
 
 const MARK: &str = "mainstay-archival";
 /// A reader downloads a whole batch for one history.
-pub(super) const BATCH_BYTES: Knob<usize> = Knob::new("archival: bytes of a batch", 4 << 20, &[1, 4 << 10]);
+pub(super) const BATCH_BYTES: Knob<usize> =
+    Knob::new("archival: bytes of a batch", 4 << 20, &[1, 4 << 10]);
 const BLOCK_BYTES: usize = 1 << 20;
 /// Characters of a namespace's name that its folder shows.
 const SHOWN_MAX: usize = 64;
@@ -49,18 +50,29 @@ impl NamespaceFolder {
     /// Of this namespace.
     #[must_use]
     pub fn of(namespace: &NamespaceRecord) -> Self {
-        Self(format!("{}/{}", folder_of_name(&namespace.name), namespace.id))
+        Self(format!(
+            "{}/{}",
+            folder_of_name(&namespace.name),
+            namespace.id
+        ))
     }
 }
 
 fn folder_of_name(name: &str) -> String {
-    let shown: String = name.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).take(SHOWN_MAX).collect();
+    let shown: String = name
+        .chars()
+        .map(|c| if c.is_ascii_alphanumeric() { c } else { '-' })
+        .take(SHOWN_MAX)
+        .collect();
     format!("{shown}-{:016x}", xxh3_64(name.as_bytes()))
 }
 
 /// The day of a time in UTC, such as `2026-12-18`.
 pub(super) fn day_of(nanos: i64) -> String {
-    rfc3339(Timestamp::from_nanos(nanos.max(0))).chars().take(10).collect()
+    rfc3339(Timestamp::from_nanos(nanos.max(0)))
+        .chars()
+        .take(10)
+        .collect()
 }
 
 /// Runs that were archived together.
@@ -77,8 +89,16 @@ impl Batch {
     pub(super) fn among(entries: &[ListEntry]) -> Vec<Self> {
         let batch = |entry: &ListEntry| {
             let stem = entry.name.strip_suffix(".rows")?;
-            let mut times = stem.rsplit('/').next()?.split('_').map(|time| time.parse().ok());
-            Some(Self { stem: stem.to_owned(), last_close_ns: times.next()??, first_close_ns: times.next()?? })
+            let mut times = stem
+                .rsplit('/')
+                .next()?
+                .split('_')
+                .map(|time| time.parse().ok());
+            Some(Self {
+                stem: stem.to_owned(),
+                last_close_ns: times.next()??,
+                first_close_ns: times.next()??,
+            })
         };
         entries.iter().rev().filter_map(batch).collect()
     }
@@ -98,7 +118,9 @@ impl Location {
     /// Marks an empty location, or checks the key of one that is in use.
     pub(super) async fn prepare(&self) -> Result<(), Problem> {
         let entries = self.entries("").await?;
-        if entries.iter().all(|entry| entry.name != MARK) && entries.iter().any(|entry| entry.bytes.is_some()) {
+        if entries.iter().all(|entry| entry.name != MARK)
+            && entries.iter().any(|entry| entry.bytes.is_some())
+        {
             return Err(Problem::OtherFiles(self.path("")));
         }
         self.create(&self.pack(MARK.into(), Vec::new())?).await
@@ -122,21 +144,32 @@ impl Location {
     /// If the store is unreachable.
     pub async fn folders(&self, name: &str) -> Result<Vec<NamespaceFolder>, Problem> {
         let entries = self.entries(&folder_of_name(name)).await?.into_iter();
-        Ok(entries.filter(|entry| entry.bytes.is_none()).map(|entry| NamespaceFolder(entry.name)).collect())
+        Ok(entries
+            .filter(|entry| entry.bytes.is_none())
+            .map(|entry| NamespaceFolder(entry.name))
+            .collect())
     }
 
     /// The last type of every search attribute that a namespace had when it archived runs.
     ///
     /// # Errors
     /// If the store is unreachable, or an object is damaged.
-    pub async fn attributes(&self, folder: &NamespaceFolder) -> Result<BTreeMap<String, i32>, Problem> {
+    pub async fn attributes(
+        &self,
+        folder: &NamespaceFolder,
+    ) -> Result<BTreeMap<String, i32>, Problem> {
         let (mut types, mut seen) = (BTreeMap::new(), BTreeSet::new());
         for entry in self.entries(&folder.0).await?.iter().rev() {
-            let hash = entry.name.strip_suffix(".attributes").and_then(|stem| stem.rsplit('.').next());
+            let hash = entry
+                .name
+                .strip_suffix(".attributes")
+                .and_then(|stem| stem.rsplit('.').next());
             if hash.is_some_and(|hash| seen.insert(hash.to_owned())) {
                 for (name, kind) in self.read(folder, &entry.name).await?.0 {
                     let kind = kind.first().copied().map(i32::from).unwrap_or_default();
-                    types.entry(String::from_utf8_lossy(&name).into_owned()).or_insert(kind);
+                    types
+                        .entry(String::from_utf8_lossy(&name).into_owned())
+                        .or_insert(kind);
                 }
             }
         }
@@ -145,36 +178,69 @@ impl Location {
 
     /// The days on which archived runs have closed, the last first.
     pub(super) async fn days(&self, folder: &NamespaceFolder) -> Result<Vec<String>, Problem> {
-        let folders = self.entries(&folder.0).await?.into_iter().rev().filter(|entry| entry.bytes.is_none());
-        Ok(folders.filter_map(|entry| Some(entry.name.rsplit_once('/')?.1.to_owned())).collect())
+        let folders = self
+            .entries(&folder.0)
+            .await?
+            .into_iter()
+            .rev()
+            .filter(|entry| entry.bytes.is_none());
+        Ok(folders
+            .filter_map(|entry| Some(entry.name.rsplit_once('/')?.1.to_owned()))
+            .collect())
     }
 
     pub(super) async fn entries(&self, folder: &str) -> Result<Vec<ListEntry>, Problem> {
-        self.store.list(folder).await.map_err(|error| error.at(self.path(folder)))
+        self.store
+            .list(folder)
+            .await
+            .map_err(|error| error.at(self.path(folder)))
     }
 
     /// The objects of some runs, in the order in which they must be created. CPU-intensive.
-    pub(super) fn pack_runs(&self, runs: Vec<ExpiredRun>, random: u64) -> Result<Vec<Upload>, Problem> {
+    pub(super) fn pack_runs(
+        &self,
+        runs: Vec<ExpiredRun>,
+        random: u64,
+    ) -> Result<Vec<Upload>, Problem> {
         let mut by_day: BTreeMap<String, Vec<ExpiredRun>> = BTreeMap::new();
         for run in runs {
-            let day = format!("{}/{}", NamespaceFolder::of(&run.namespace).0, day_of(run.row.close_ns));
+            let day = format!(
+                "{}/{}",
+                NamespaceFolder::of(&run.namespace).0,
+                day_of(run.row.close_ns)
+            );
             by_day.entry(day).or_default().push(run);
         }
         let mut uploads = Vec::new();
         for (day, mut runs) in by_day {
             runs.sort_by_key(|run| run.row.close_ns);
-            let Some((first, last)) = runs.first().zip(runs.last()) else { continue };
-            let stem = format!("{day}/{:019}_{:019}_{random:016x}", last.row.close_ns, first.row.close_ns);
+            let Some((first, last)) = runs.first().zip(runs.last()) else {
+                continue;
+            };
+            let stem = format!(
+                "{day}/{:019}_{:019}_{random:016x}",
+                last.row.close_ns, first.row.close_ns
+            );
             let types = &last.namespace.search_attributes;
             if !types.is_empty() {
-                let name = format!("{day}.{:016x}.attributes", xxh3_64(format!("{types:?}").as_bytes()));
-                let pairs = types.iter().map(|(name, kind)| (name.clone().into_bytes(), vec![*kind as u8].into()));
+                let name = format!(
+                    "{day}.{:016x}.attributes",
+                    xxh3_64(format!("{types:?}").as_bytes())
+                );
+                let pairs = types
+                    .iter()
+                    .map(|(name, kind)| (name.clone().into_bytes(), vec![*kind as u8].into()));
                 uploads.push(self.pack(name, pairs.collect())?);
             }
             let (mut histories, mut rows) = (Vec::new(), Vec::new());
             for ExpiredRun { row, history, .. } in runs {
                 // Each event is a pair, so that no block has to hold a whole history.
-                histories.extend(history.events.into_iter().map(|event| (row.run_id.clone().into_bytes(), event)));
+                histories.extend(
+                    history
+                        .events
+                        .into_iter()
+                        .map(|event| (row.run_id.clone().into_bytes(), event)),
+                );
                 rows.push((row.run_id.clone().into_bytes(), row.encode_to_vec().into()));
             }
             uploads.push(self.pack(format!("{stem}.histories"), histories)?);
@@ -188,12 +254,18 @@ impl Location {
         for (number, (key, value)) in (1..).zip(pairs) {
             put_row(&mut rows, &key, &value);
             if rows.len() >= BLOCK_BYTES || number == count {
-                blocks.push(Block { group: 0, rows: rows.split().freeze() });
+                blocks.push(Block {
+                    group: 0,
+                    rows: rows.split().freeze(),
+                });
             }
         }
         let header = Header { name };
         let (content, _) = object::write(&header, features::ARCHIVAL, &blocks, self.key.as_ref())?;
-        Ok(Upload { name: header.name, content })
+        Ok(Upload {
+            name: header.name,
+            content,
+        })
     }
 
     fn unpack(&self, name: &str, content: &Bytes) -> Result<Pairs, Problem> {
@@ -209,7 +281,10 @@ impl Location {
     }
 
     async fn download(&self, name: &str) -> Result<Option<Bytes>, Problem> {
-        self.store.read(name).await.map_err(|error| error.at(self.path(name)))
+        self.store
+            .read(name)
+            .await
+            .map_err(|error| error.at(self.path(name)))
     }
 
     /// The content of an object, which counts as in use until the second value is dropped. Empty if it has expired.
@@ -220,8 +295,17 @@ impl Location {
     ) -> Result<(Pairs, impl Sized + use<>), Problem> {
         let usual = self.memory.reserve(&folder.0, 2 * BATCH_BYTES.get()).await;
         let content = self.download(name).await?;
-        let pairs = content.map(|content| self.unpack(name, &content)).transpose()?.unwrap_or_default();
-        let held = self.memory.force(&folder.0, pairs.iter().map(|(key, value)| key.len() + value.len()).sum());
+        let pairs = content
+            .map(|content| self.unpack(name, &content))
+            .transpose()?
+            .unwrap_or_default();
+        let held = self.memory.force(
+            &folder.0,
+            pairs
+                .iter()
+                .map(|(key, value)| key.len() + value.len())
+                .sum(),
+        );
         drop(usual);
         Ok((pairs, held))
     }

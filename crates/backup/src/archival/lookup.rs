@@ -22,7 +22,9 @@ fn fingerprint(run_id: &[u8]) -> [u8; 4] {
 /// The time in a UUID of version 7.
 fn start_ns(run_id: &str) -> Option<i64> {
     let millis = run_id.get(..15)?.strip_suffix("-7")?.replace('-', "");
-    i64::from_str_radix(&millis, 16).ok()?.checked_mul(1_000_000)
+    i64::from_str_radix(&millis, 16)
+        .ok()?
+        .checked_mul(1_000_000)
 }
 
 impl Location {
@@ -38,7 +40,10 @@ impl Location {
     ) -> Result<Option<Vec<Bytes>>, Problem> {
         let mut damage = None;
         let mut days = self.days(folder).await?;
-        let (last, start) = (days.first().cloned(), day_of(start_ns(run_id).unwrap_or(i64::MAX)));
+        let (last, start) = (
+            days.first().cloned(),
+            day_of(start_ns(run_id).unwrap_or(i64::MAX)),
+        );
         let since_start = days.partition_point(|day| *day >= start);
         days[..since_start].reverse();
         for day in days {
@@ -56,16 +61,27 @@ impl Location {
                     }
                     read => read?,
                 };
-                let row =
-                    rows.iter().find(|(id, _)| id == run_id.as_bytes()).map(|(_, row)| self.decode_row(&name, row));
+                let row = rows
+                    .iter()
+                    .find(|(id, _)| id == run_id.as_bytes())
+                    .map(|(_, row)| self.decode_row(&name, row));
                 if !indexed.contains(stem.as_bytes()) && !rows.is_empty() {
-                    index.push((stem.clone().into_bytes(), rows.iter().flat_map(|(id, _)| fingerprint(id)).collect()));
+                    index.push((
+                        stem.clone().into_bytes(),
+                        rows.iter().flat_map(|(id, _)| fingerprint(id)).collect(),
+                    ));
                 }
                 drop((rows, memory));
-                if row.transpose()?.is_some_and(|row| row.workflow_id == workflow_id) {
+                if row
+                    .transpose()?
+                    .is_some_and(|row| row.workflow_id == workflow_id)
+                {
                     let (all, _memory) = self.read(folder, &format!("{stem}.histories")).await?;
-                    let events: Vec<_> =
-                        all.into_iter().filter(|(id, _)| id == run_id.as_bytes()).map(|it| it.1).collect();
+                    let events: Vec<_> = all
+                        .into_iter()
+                        .filter(|(id, _)| id == run_id.as_bytes())
+                        .map(|it| it.1)
+                        .collect();
                     if !events.is_empty() {
                         return Ok(Some(events));
                     }
@@ -96,7 +112,12 @@ impl Location {
                 && let Ok((index, _memory)) = self.read(folder, &entry.name).await
             {
                 for (stem, runs) in index {
-                    if runs.as_chunks().0.contains(&wanted) { &mut with } else { &mut without }.insert(stem);
+                    if runs.as_chunks().0.contains(&wanted) {
+                        &mut with
+                    } else {
+                        &mut without
+                    }
+                    .insert(stem);
                 }
             }
         }

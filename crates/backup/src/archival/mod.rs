@@ -43,8 +43,14 @@ impl Archival {
     }
 
     fn open(&self, record: &ArchivalRecord) -> Result<Location, Problem> {
-        let key = (!record.key_file.is_empty()).then(|| Key::read(record.key_file.as_ref())).transpose()?;
-        Ok(Location::new((self.open_store)(&record.address)?, key, self.node.memory()))
+        let key = (!record.key_file.is_empty())
+            .then(|| Key::read(record.key_file.as_ref()))
+            .transpose()?;
+        Ok(Location::new(
+            (self.open_store)(&record.address)?,
+            key,
+            self.node.memory(),
+        ))
     }
 
     fn location(&self) -> Result<Location, Problem> {

@@ -9,7 +9,9 @@ use mainstay_api::wire::readable_event;
 use mainstay_base::{Knob, RunId};
 use mainstay_engine::Error;
 use mainstay_node::execution_info;
-use mainstay_node::service::{ArchivalService, HistoryPage, HistoryPosition, HistoryQuery, ListPage, Namespace};
+use mainstay_node::service::{
+    ArchivalService, HistoryPage, HistoryPosition, HistoryQuery, ListPage, Namespace,
+};
 use mainstay_visibility::Query;
 
 use super::{Archival, ListPosition, NamespaceFolder};
@@ -45,7 +47,9 @@ impl ArchivalService for Archival {
                 return self.node.put_archival(ArchivalRecord::default()).await;
             }
             if record.address.len().max(record.key_file.len()) > ADDRESS_MAX {
-                return Err(Error::invalid(format!("address and key_file must be at most {ADDRESS_MAX} bytes each")));
+                return Err(Error::invalid(format!(
+                    "address and key_file must be at most {ADDRESS_MAX} bytes each"
+                )));
             }
             if !(1..=EVERY_MAX_S).contains(&record.every_s) {
                 return Err(Error::invalid(format!(
@@ -53,14 +57,21 @@ impl ArchivalService for Archival {
                     record.every_s
                 )));
             }
-            if let Some(other) = self.node.current_archival_record().await?.filter(|it| it.address != record.address) {
+            if let Some(other) = self
+                .node
+                .current_archival_record()
+                .await?
+                .filter(|it| it.address != record.address)
+            {
                 return Err(Error::FailedPrecondition(format!(
                     "histories are archived to {}; end that first: mainstay archival stop",
                     other.address
                 )));
             }
             let prepared = async { self.open(&record)?.prepare().await };
-            prepared.await.map_err(|problem| Error::FailedPrecondition(problem.to_string()))?;
+            prepared
+                .await
+                .map_err(|problem| Error::FailedPrecondition(problem.to_string()))?;
             self.node.put_archival(record).await
         })
     }
@@ -77,12 +88,18 @@ impl ArchivalService for Archival {
             if after.is_none() && !token.is_empty() {
                 return Err(Error::invalid("Invalid NextPageToken."));
             }
-            let (location, folder) = (self.checked_location().await?, NamespaceFolder::of(&namespace));
+            let (location, folder) = (
+                self.checked_location().await?,
+                NamespaceFolder::of(&namespace),
+            );
             // An attribute may have been removed since.
             let mut types = location.attributes(&folder).await.map_err(refusal)?;
             types.extend(namespace.search_attributes.clone());
             let query = Query::parse_filter(&filter, &types).map_err(Error::InvalidArgument)?;
-            let (rows, next) = location.list(&folder, &query, size, after).await.map_err(refusal)?;
+            let (rows, next) = location
+                .list(&folder, &query, size, after)
+                .await
+                .map_err(refusal)?;
             Ok(ListPage {
                 executions: rows.into_iter().map(execution_info).collect(),
                 next_page_token: next.map(|next| next.token()).unwrap_or_default().into(),
@@ -90,17 +107,39 @@ impl ArchivalService for Archival {
         })
     }
 
-    fn history(&self, namespace: Namespace, query: HistoryQuery) -> BoxFuture<'_, Result<Option<HistoryPage>, Error>> {
+    fn history(
+        &self,
+        namespace: Namespace,
+        query: HistoryQuery,
+    ) -> BoxFuture<'_, Result<Option<HistoryPage>, Error>> {
         Box::pin(async move {
-            let Ok(run) = query.execution.run_id.parse::<RunId>() else { return Ok(None) };
+            let Ok(run) = query.execution.run_id.parse::<RunId>() else {
+                return Ok(None);
+            };
             if self.node.current_archival_record().await?.is_none() {
                 return Ok(None);
             }
-            let (location, folder) = (self.checked_location().await?, NamespaceFolder::of(&namespace));
-            let found = location.history(&folder, &query.execution.workflow_id, &run.to_string()).await;
-            let Some(all) = found.map_err(refusal)? else { return Ok(None) };
-            let first = query.position.map_or(0, |position| usize::try_from(position.event_id - 1).unwrap_or_default());
-            let (first, count) = (if query.close_event_only { all.len() - 1 } else { first }, all.len());
+            let (location, folder) = (
+                self.checked_location().await?,
+                NamespaceFolder::of(&namespace),
+            );
+            let found = location
+                .history(&folder, &query.execution.workflow_id, &run.to_string())
+                .await;
+            let Some(all) = found.map_err(refusal)? else {
+                return Ok(None);
+            };
+            let first = query.position.map_or(0, |position| {
+                usize::try_from(position.event_id - 1).unwrap_or_default()
+            });
+            let (first, count) = (
+                if query.close_event_only {
+                    all.len() - 1
+                } else {
+                    first
+                },
+                all.len(),
+            );
             let (mut events, mut bytes) = (Vec::new(), 0);
             for event in all.into_iter().skip(first) {
                 bytes += event.len();
@@ -111,7 +150,10 @@ impl ArchivalService for Archival {
             }
             let end = first + events.len();
             let next = (end < count).then(|| HistoryPosition::page(run, end as i64 + 1, 0));
-            Ok(Some(HistoryPage { history: RawHistory { events }, next }))
+            Ok(Some(HistoryPage {
+                history: RawHistory { events },
+                next,
+            }))
         })
     }
 }

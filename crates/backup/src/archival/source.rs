@@ -28,7 +28,8 @@ pub trait ArchivalSource: Send + Sync {
         bytes_max: usize,
     ) -> Result<ExpiredRuns, Error>;
     /// Deletes runs that are archived.
-    fn delete_expired(&self, group: u32, timers: Vec<TimerRow>) -> BoxFuture<'_, Result<(), Error>>;
+    fn delete_expired(&self, group: u32, timers: Vec<TimerRow>)
+    -> BoxFuture<'_, Result<(), Error>>;
     /// Records the backlog.
     fn note_archival(&self, backlog: ArchivalBacklog);
     /// The share of memory for objects.
@@ -66,7 +67,11 @@ impl<R: Runtime> ArchivalSource for Node<R> {
         Node::expired_runs(self, group, after, until_ns, bytes_max)
     }
 
-    fn delete_expired(&self, group: u32, timers: Vec<TimerRow>) -> BoxFuture<'_, Result<(), Error>> {
+    fn delete_expired(
+        &self,
+        group: u32,
+        timers: Vec<TimerRow>,
+    ) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(Node::delete_expired(self, group, timers))
     }
 

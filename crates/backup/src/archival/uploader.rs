@@ -18,13 +18,20 @@ const RETRY_AFTER: Knob<Duration> = Knob::near("archival: retry after", Duration
 /// An upload that takes longer is reported.
 const SLOW_AFTER: Knob<Duration> = Knob::near("archival: slow after", Duration::from_secs(10));
 /// So is a round that takes longer than this and than the interval of rounds.
-const LONG_AFTER: Knob<Duration> =
-    Knob::new("archival: long after", Duration::from_secs(600), &[Duration::from_secs(10)]);
+const LONG_AFTER: Knob<Duration> = Knob::new(
+    "archival: long after",
+    Duration::from_secs(600),
+    &[Duration::from_secs(10)],
+);
 
 impl Archival {
     /// Archives the shards that this node leads, until the future is dropped.
     pub async fn run<R: Runtime>(self: Arc<Self>) {
-        let (mut known, mut next, mut backlog) = ((Vec::new(), None), R::Instant::now(), ArchivalBacklog::default());
+        let (mut known, mut next, mut backlog) = (
+            (Vec::new(), None),
+            R::Instant::now(),
+            ArchivalBacklog::default(),
+        );
         loop {
             R::sleep(LOOK_EVERY.get()).await;
             let current = (self.node.archiving_shards(), self.node.archival_record());
@@ -32,12 +39,18 @@ impl Archival {
                 continue;
             }
             known = current;
-            let every = known.1.as_ref().map_or(RETRY_AFTER.get(), |record| Duration::from_secs(record.every_s));
+            let every = known.1.as_ref().map_or(RETRY_AFTER.get(), |record| {
+                Duration::from_secs(record.every_s)
+            });
             let (begun, mut left) = (R::Instant::now(), ArchivalBacklog::default());
             next = begun + every;
             for group in known.0.clone() {
                 let long_at = begun + every.max(LONG_AFTER.get());
-                if self.archive_shard::<R>(group, long_at, &mut backlog, &mut left).await.is_none() {
+                if self
+                    .archive_shard::<R>(group, long_at, &mut backlog, &mut left)
+                    .await
+                    .is_none()
+                {
                     next = next.min(R::Instant::now() + RETRY_AFTER.get());
                 }
             }
@@ -58,9 +71,17 @@ impl Archival {
         let (until_ns, mut after) = (self.node.retention_time().as_nanos(), None);
         while self.node.archiving_shards().contains(&group) {
             let own = Arc::clone(self);
-            let read = R::disk(move || own.node.expired_runs(group, after.as_ref(), until_ns, BATCH_BYTES.get()));
+            let read = R::disk(move || {
+                own.node
+                    .expired_runs(group, after.as_ref(), until_ns, BATCH_BYTES.get())
+            });
             // A shard that cannot be read or written is reported elsewhere.
-            let ExpiredRuns { runs, timers, last, unreadable } = read.await.ok()?;
+            let ExpiredRuns {
+                runs,
+                timers,
+                last,
+                unreadable,
+            } = read.await.ok()?;
             left.problem = left.problem.take().or(unreadable);
             let Some(oldest) = timers.first() else { break };
             shown.oldest_due_ns = Some(oldest.due_ns);
@@ -73,14 +94,19 @@ impl Archival {
                 Either::Left((ended, _)) => ended.inspect(|()| shown.problem = None),
                 Either::Right(((), upload)) => {
                     let seconds = SLOW_AFTER.get().as_secs();
-                    shown.problem = Some(format!("the object store is slow: an upload takes more than {seconds} s"));
+                    shown.problem = Some(format!(
+                        "the object store is slow: an upload takes more than {seconds} s"
+                    ));
                     self.node.note_archival(shown.clone());
                     upload.await
                 }
             };
             if let Err(problem) = uploaded {
                 let oldest_due_ns = Some(oldest.due_ns.min(left.oldest_due_ns.unwrap_or(i64::MAX)));
-                *left = ArchivalBacklog { oldest_due_ns, problem: Some(problem.to_string()) };
+                *left = ArchivalBacklog {
+                    oldest_due_ns,
+                    problem: Some(problem.to_string()),
+                };
                 return None;
             }
             sometimes!("archival: runs uploaded but not yet deleted");
@@ -96,7 +122,11 @@ impl Archival {
             return Ok(());
         }
         let location = self.location()?;
-        let bytes: usize = runs.iter().flat_map(|run| &run.history.events).map(bytes::Bytes::len).sum();
+        let bytes: usize = runs
+            .iter()
+            .flat_map(|run| &run.history.events)
+            .map(bytes::Bytes::len)
+            .sum();
         let _memory = location.memory.force("", bytes);
         location.check().await?;
         let (packer, random) = (location.clone(), R::random() as u64);

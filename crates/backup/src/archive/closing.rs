@@ -18,7 +18,10 @@ impl Archive {
     /// # Errors
     /// If the store is unreachable, or the object was not written with the archive's key.
     pub async fn successor(&self) -> Result<Option<String>, Problem> {
-        let closed = self.read::<End>(CLOSED).await?.filter(|part| part.content.cluster == self.cluster);
+        let closed = self
+            .read::<End>(CLOSED)
+            .await?
+            .filter(|part| part.content.cluster == self.cluster);
         Ok(closed.and_then(|part| part.content.successor))
     }
 
@@ -29,7 +32,11 @@ impl Archive {
     pub async fn open_clusters(store: Arc<dyn Store>) -> Result<Vec<String>, Problem> {
         let mut open = Vec::new();
         for cluster in Self::of(Arc::clone(&store), "", None).clusters().await? {
-            if Self::of(Arc::clone(&store), &cluster, None).successor().await?.is_none() {
+            if Self::of(Arc::clone(&store), &cluster, None)
+                .successor()
+                .await?
+                .is_none()
+            {
                 open.push(cluster);
             }
         }
@@ -46,9 +53,18 @@ impl Archive {
 
     /// Copies the closing part to where the primary looks.
     pub(crate) async fn publish_closing(&self, part: Upload) -> Result<(), Problem> {
-        if self.create(&Upload { name: CLOSED.into(), ..part }).await? {
+        if self
+            .create(&Upload {
+                name: CLOSED.into(),
+                ..part
+            })
+            .await?
+        {
             return Ok(());
         }
-        Err(Problem::damaged(&self.path(&self.name(CLOSED)), "it is not the last part of the log"))
+        Err(Problem::damaged(
+            &self.path(&self.name(CLOSED)),
+            "it is not the last part of the log",
+        ))
     }
 }

@@ -56,8 +56,14 @@ impl Archive {
     /// If the archive cannot be read, or needs a key.
     pub async fn copy_pairs(&self) -> Result<Vec<CopyPair>, Problem> {
         let mut copies = self.copies().await?;
-        if let (Some(key), None) = (copies.iter().find_map(|copy| copy.key_name.as_ref()), self.key()) {
-            return Err(Problem::NeedsKey { path: self.path(self.cluster()), key: key.clone() });
+        if let (Some(key), None) = (
+            copies.iter().find_map(|copy| copy.key_name.as_ref()),
+            self.key(),
+        ) {
+            return Err(Problem::NeedsKey {
+                path: self.path(self.cluster()),
+                key: key.clone(),
+            });
         }
         // Clocks of two nodes differ, but logs only grow.
         copies.sort_by_key(|copy| (copy.unbroken_since, copy.groups.values().sum::<u64>()));
@@ -66,7 +72,11 @@ impl Archive {
             if from.unbroken_since == to.unbroken_since
                 && let Some(last) = self.part_that_reaches(to).await?
             {
-                pairs.push(CopyPair { from: from.clone(), to: to.clone(), last });
+                pairs.push(CopyPair {
+                    from: from.clone(),
+                    to: to.clone(),
+                    last,
+                });
             }
         }
         Ok(pairs)
@@ -104,14 +114,26 @@ impl Archive {
         for pair in pairs {
             // Where the log has led to the copy, its rows are there already.
             let (is_there, before) = (there == Some(&pair.from.name), done);
-            if let Err(problem) =
-                self.follow(pair, &replay, is_there, &Verdicts::default(), &mut done, &mut report).await
+            if let Err(problem) = self
+                .follow(
+                    pair,
+                    &replay,
+                    is_there,
+                    &Verdicts::default(),
+                    &mut done,
+                    &mut report,
+                )
+                .await
             {
-                let verdicts = Verdicts::read(self, &pair.from, pair.last).await.ok_or(problem)?;
+                let verdicts = Verdicts::read(self, &pair.from, pair.last)
+                    .await
+                    .ok_or(problem)?;
                 done = before;
-                self.follow(pair, &replay, false, &verdicts, &mut done, &mut report).await?;
+                self.follow(pair, &replay, false, &verdicts, &mut done, &mut report)
+                    .await?;
             }
-            self.compare_rows(pair, &replay.state, &mut done, &mut report).await?;
+            self.compare_rows(pair, &replay.state, &mut done, &mut report)
+                .await?;
             done.copies += 1;
             there = Some(&pair.to.name);
         }
@@ -148,12 +170,16 @@ impl Archive {
             if commands.is_empty() {
                 return Ok(());
             }
-            replay.apply(group, commands, verdicts.of(group)).map_err(|error| match error {
-                StorageError::Corrupt(reason) => {
-                    self.differs(pair, group, &format!("a command cannot be applied ({reason})"))
-                }
-                error => error.into(),
-            })?;
+            replay
+                .apply(group, commands, verdicts.of(group))
+                .map_err(|error| match error {
+                    StorageError::Corrupt(reason) => self.differs(
+                        pair,
+                        group,
+                        &format!("a command cannot be applied ({reason})"),
+                    ),
+                    error => error.into(),
+                })?;
             done.commands += commands.len() as u64;
             report(*done).await;
             Ok(())
@@ -173,24 +199,37 @@ impl Archive {
         let shard = |group| Shard::new(group, Arc::clone(state));
         let found = |group, difference: Option<(Vec<u8>, Difference)>| match difference {
             None => Ok(()),
-            Some((key, difference)) => Err(self.differs(pair, group, &difference.of(kind_of_row(&key)))),
+            Some((key, difference)) => {
+                Err(self.differs(pair, group, &difference.of(kind_of_row(&key))))
+            }
         };
         // Up to where each group was compared.
         let mut reached: BTreeMap<u32, Vec<u8>> = BTreeMap::new();
         read_rows(self, &pair.to, async |group, rows| {
             let (state, from, _, position) = shard(group).range();
             let from = reached.remove(&group).unwrap_or(from);
-            let Some((last, _)) = rows.last() else { return Ok(()) };
+            let Some((last, _)) = rows.last() else {
+                return Ok(());
+            };
             // The first key after the last.
             let next = [last.as_slice(), &[0]].concat();
-            found(group, difference(&*state, (&from, &next), &position, &rows)?)?;
+            found(
+                group,
+                difference(&*state, (&from, &next), &position, &rows)?,
+            )?;
             reached.insert(group, next);
             done.rows += rows.len() as u64;
             report(*done).await;
             Ok(())
         })
         .await?;
-        for group in pair.from.groups.keys().chain(pair.to.groups.keys()).filter_map(|group| group.parse().ok()) {
+        for group in pair
+            .from
+            .groups
+            .keys()
+            .chain(pair.to.groups.keys())
+            .filter_map(|group| group.parse().ok())
+        {
             let (state, from, to, position) = shard(group).range();
             let from = reached.get(&group).unwrap_or(&from);
             found(group, difference(&*state, (from, &to), &position, &[])?)?;
@@ -199,7 +238,11 @@ impl Archive {
     }
 
     fn differs(&self, pair: &CopyPair, group: u32, what: &str) -> Problem {
-        let shard = if group == METADATA_GROUP { "the metadata".into() } else { format!("shard {group}") };
+        let shard = if group == METADATA_GROUP {
+            "the metadata".into()
+        } else {
+            format!("shard {group}")
+        };
         Problem::Differs {
             path: self.path(self.cluster()),
             from_ns: pair.from.taken_ns,
@@ -228,18 +271,29 @@ fn difference(
     position: &[u8],
     expected: &[(Vec<u8>, Bytes)],
 ) -> Result<Option<(Vec<u8>, Difference)>, StorageError> {
-    let mut expected = expected.iter().filter(|(key, _)| key != position).peekable();
+    let mut expected = expected
+        .iter()
+        .filter(|(key, _)| key != position)
+        .peekable();
     let mut found = None;
     state.scan(from, to, &mut |key, value| {
         if key == position {
             return true;
         }
         found = match expected.next() {
-            Some((wanted, content)) if wanted == key => (content != value).then(|| (key.to_vec(), Difference::Changed)),
-            Some((wanted, _)) if wanted.as_slice() < key => Some((wanted.clone(), Difference::Missing)),
+            Some((wanted, content)) if wanted == key => {
+                (content != value).then(|| (key.to_vec(), Difference::Changed))
+            }
+            Some((wanted, _)) if wanted.as_slice() < key => {
+                Some((wanted.clone(), Difference::Missing))
+            }
             _ => Some((key.to_vec(), Difference::Surplus)),
         };
         found.is_none()
     })?;
-    Ok(found.or_else(|| expected.next().map(|(key, _)| (key.clone(), Difference::Missing))))
+    Ok(found.or_else(|| {
+        expected
+            .next()
+            .map(|(key, _)| (key.clone(), Difference::Missing))
+    }))
 }

@@ -76,10 +76,20 @@ impl CopyWriter {
             replicas: point.replicas,
             after: end.number,
             unbroken_since: end.unbroken_since,
-            groups: point.groups.iter().map(|group| (group.group.to_string(), group.applied)).collect(),
+            groups: point
+                .groups
+                .iter()
+                .map(|group| (group.group.to_string(), group.applied))
+                .collect(),
             ..Copy::default()
         };
-        Self { copy, level: point.level, blocks: Vec::new(), filled: 0, is_whole: false }
+        Self {
+            copy,
+            level: point.level,
+            blocks: Vec::new(),
+            filled: 0,
+            is_whole: false,
+        }
     }
 
     /// Takes the next part of the rows.
@@ -90,7 +100,10 @@ impl CopyWriter {
         } else {
             self.filled += part.rows.len();
             self.copy.unpacked += part.rows.len() as u64;
-            self.blocks.push(Block { group: part.group, rows: part.rows });
+            self.blocks.push(Block {
+                group: part.group,
+                rows: part.rows,
+            });
         }
     }
 
@@ -113,12 +126,24 @@ impl CopyWriter {
     pub fn pack(&mut self, archive: &Archive) -> Result<Upload, Problem> {
         assert!(!self.blocks.is_empty(), "an object of a copy has rows");
         let number = self.copy.parts.len() as u64 + 1;
-        let part = Part { cluster: self.copy.cluster.clone(), copy: self.copy.name.clone(), number };
-        let (content, sum) = object::write(&part, self.level, &std::mem::take(&mut self.blocks), archive.key())?;
+        let part = Part {
+            cluster: self.copy.cluster.clone(),
+            copy: self.copy.name.clone(),
+            number,
+        };
+        let (content, sum) = object::write(
+            &part,
+            self.level,
+            &std::mem::take(&mut self.blocks),
+            archive.key(),
+        )?;
         self.filled = 0;
         self.copy.parts.push(sum);
         self.copy.bytes += content.len() as u64;
-        Ok(Upload { name: self.copy.part(number), content })
+        Ok(Upload {
+            name: self.copy.part(number),
+            content,
+        })
     }
 
     /// Makes the object that completes the copy, once all others are there.
@@ -126,10 +151,22 @@ impl CopyWriter {
     /// # Errors
     /// If it cannot be encrypted.
     pub fn complete(self, archive: &Archive) -> Result<(Upload, Copy), Problem> {
-        assert!(self.is_whole, "a copy is completed only after its last rows");
-        assert!(self.blocks.is_empty(), "all rows are in objects before a copy is completed");
+        assert!(
+            self.is_whole,
+            "a copy is completed only after its last rows"
+        );
+        assert!(
+            self.blocks.is_empty(),
+            "all rows are in objects before a copy is completed"
+        );
         let (content, _) = object::write(&self.copy, self.level, &[], archive.key())?;
-        Ok((Upload { name: self.copy.object(COMPLETE), content }, self.copy))
+        Ok((
+            Upload {
+                name: self.copy.object(COMPLETE),
+                content,
+            },
+            self.copy,
+        ))
     }
 }
 
@@ -137,7 +174,9 @@ impl Copy {
     /// Whether the log up to there has all that this copy has. Parts behind a copy may be of earlier restore points,
     /// which had waited for the store.
     pub(crate) fn is_reached_by(&self, end: &End) -> bool {
-        self.groups.iter().all(|(group, upto)| group.parse().ok().and_then(|group| end.upto(group)) >= Some(*upto))
+        self.groups.iter().all(|(group, upto)| {
+            group.parse().ok().and_then(|group| end.upto(group)) >= Some(*upto)
+        })
     }
 
     fn object(&self, name: &str) -> String {
@@ -163,14 +202,23 @@ impl Archive {
     pub async fn copies(&self) -> Result<Vec<Copy>, Problem> {
         let mut copies = Vec::new();
         for folder in self.list("copies").await? {
-            let Some(name) = folder.name.rsplit('/').next() else { continue };
+            let Some(name) = folder.name.rsplit('/').next() else {
+                continue;
+            };
             let object = format!("copies/{name}/{COMPLETE}");
             if let Some(found) = self.read::<Copy>(&object).await? {
                 if found.content.name != name || found.content.cluster != self.cluster() {
-                    return Err(Problem::damaged(&self.path(&self.name(&object)), "it is that of another copy"));
+                    return Err(Problem::damaged(
+                        &self.path(&self.name(&object)),
+                        "it is that of another copy",
+                    ));
                 }
                 let key_name = found.sealed.map(|sealed| sealed.key);
-                copies.push(Copy { level: found.level, key_name, ..found.content });
+                copies.push(Copy {
+                    level: found.level,
+                    key_name,
+                    ..found.content
+                });
             }
         }
         copies.sort_by_key(|copy| (copy.after, copy.taken_ns));
@@ -184,15 +232,28 @@ impl Archive {
 
     /// The blocks of a part of a copy, which is the one that was written. Without the key of an encrypted one: none,
     /// and only its checksum was compared.
-    pub(super) async fn part_of_copy(&self, copy: &Copy, number: u64) -> Result<Vec<Block>, Problem> {
+    pub(super) async fn part_of_copy(
+        &self,
+        copy: &Copy,
+        number: u64,
+    ) -> Result<Vec<Block>, Problem> {
         let path = self.path_of_part_of_copy(copy, number);
-        let part: Object<Part> =
-            self.read(&copy.part(number)).await?.ok_or_else(|| Problem::damaged(&path, "it is missing"))?;
-        let sum = usize::try_from(number - 1).ok().and_then(|place| copy.parts.get(place));
-        if Some(&part.sum) != sum || part.content.copy != copy.name || part.content.number != number {
+        let part: Object<Part> = self
+            .read(&copy.part(number))
+            .await?
+            .ok_or_else(|| Problem::damaged(&path, "it is missing"))?;
+        let sum = usize::try_from(number - 1)
+            .ok()
+            .and_then(|place| copy.parts.get(place));
+        if Some(&part.sum) != sum || part.content.copy != copy.name || part.content.number != number
+        {
             return Err(Problem::damaged(&path, "it is another part of the archive"));
         }
-        if part.sealed.is_some() && self.key().is_none() { Ok(Vec::new()) } else { part.blocks(&path, self.key()) }
+        if part.sealed.is_some() && self.key().is_none() {
+            Ok(Vec::new())
+        } else {
+            part.blocks(&path, self.key())
+        }
     }
 
     /// Removes a copy. It does not count any more as soon as this begins.
@@ -200,8 +261,17 @@ impl Archive {
         let complete = self.name(&format!("copies/{folder}/{COMPLETE}"));
         self.delete(&complete).await?;
         // A store that acknowledges a delete and loses it would be left with a copy that counts and has no rows.
-        if self.store.size(&complete).await.map_err(|error| self.failed(&complete, &error))?.is_some() {
-            return Err(self.failed(&complete, &StoreError::Failed("it was deleted, and is still there".into())));
+        if self
+            .store
+            .size(&complete)
+            .await
+            .map_err(|error| self.failed(&complete, &error))?
+            .is_some()
+        {
+            return Err(self.failed(
+                &complete,
+                &StoreError::Failed("it was deleted, and is still there".into()),
+            ));
         }
         for part in self.list(&format!("copies/{folder}")).await? {
             self.delete(&part.name).await?;

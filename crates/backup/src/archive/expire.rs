@@ -47,18 +47,35 @@ impl Archive {
     }
 
     /// Finds what [`Archive::expire`] removes, and changes nothing. None: there is no complete copy.
-    pub(crate) async fn plan_expiry(&self, keep_from_ns: i64, now_ns: i64) -> Result<Option<Expiry>, Problem> {
+    pub(crate) async fn plan_expiry(
+        &self,
+        keep_from_ns: i64,
+        now_ns: i64,
+    ) -> Result<Option<Expiry>, Problem> {
         let copies = self.copies().await?;
-        let Some(first) = copies.iter().rfind(|copy| copy.taken_ns <= keep_from_ns).or(copies.first()) else {
+        let Some(first) = copies
+            .iter()
+            .rfind(|copy| copy.taken_ns <= keep_from_ns)
+            .or(copies.first())
+        else {
             return Ok(None);
         };
         let complete: BTreeSet<&str> = copies.iter().map(|copy| copy.name.as_str()).collect();
-        let old: BTreeSet<&str> =
-            copies.iter().filter(|copy| copy.taken_ns < first.taken_ns).map(|copy| copy.name.as_str()).collect();
+        let old: BTreeSet<&str> = copies
+            .iter()
+            .filter(|copy| copy.taken_ns < first.taken_ns)
+            .map(|copy| copy.name.as_str())
+            .collect();
         let abandoned = series::name(now_ns.saturating_sub(ABANDONED_AFTER_NS));
-        let mut expiry = Expiry { copies: Vec::new(), first_part: first.after, first_ns: first.taken_ns };
+        let mut expiry = Expiry {
+            copies: Vec::new(),
+            first_part: first.after,
+            first_ns: first.taken_ns,
+        };
         for folder in self.list("copies").await? {
-            let Some(name) = folder.name.rsplit('/').next() else { continue };
+            let Some(name) = folder.name.rsplit('/').next() else {
+                continue;
+            };
             // Names sort chronologically.
             if old.contains(name) || (!complete.contains(name) && name < abandoned.as_str()) {
                 expiry.copies.push(name.to_owned());
@@ -72,8 +89,18 @@ impl Archive {
         for folder in &expiry.copies {
             self.remove_copy(folder).await?;
         }
-        let (copies, parts) = (expiry.copies.len() as u64, self.remove_parts_before(expiry.first_part).await?);
-        sometimes!(copies > 0 && parts > 0, "archive: a full copy and its log expired");
-        Ok(ExpiryStats { copies, parts, first_ns: Some(expiry.first_ns) })
+        let (copies, parts) = (
+            expiry.copies.len() as u64,
+            self.remove_parts_before(expiry.first_part).await?,
+        );
+        sometimes!(
+            copies > 0 && parts > 0,
+            "archive: a full copy and its log expired"
+        );
+        Ok(ExpiryStats {
+            copies,
+            parts,
+            first_ns: Some(expiry.first_ns),
+        })
     }
 }

@@ -77,7 +77,11 @@ impl End {
     /// no commands: it claims the number, so that whoever begins another one does not take it for the same.
     #[must_use]
     pub fn begin(cluster: &str, number: u64, groups: impl IntoIterator<Item = (u32, u64)>) -> Next {
-        let groups = groups.into_iter().map(|(group, upto)| Group { group, upto, ..Group::default() });
+        let groups = groups.into_iter().map(|(group, upto)| Group {
+            group,
+            upto,
+            ..Group::default()
+        });
         let end = Self {
             cluster: cluster.to_owned(),
             number: number + 1,
@@ -85,13 +89,20 @@ impl End {
             groups: groups.collect(),
             ..Self::default()
         };
-        Next { end, blocks: Vec::new(), bytes: 0 }
+        Next {
+            end,
+            blocks: Vec::new(),
+            bytes: 0,
+        }
     }
 
     /// How far a group is archived. None: not at all.
     #[must_use]
     pub fn upto(&self, group: u32) -> Option<u64> {
-        self.groups.iter().find(|known| known.group == group).map(|known| known.upto)
+        self.groups
+            .iter()
+            .find(|known| known.group == group)
+            .map(|known| known.upto)
     }
 
     /// Begins the next part.
@@ -104,7 +115,11 @@ impl End {
             is_fenced: false,
             ..self.clone()
         };
-        Next { end, blocks: Vec::new(), bytes: 0 }
+        Next {
+            end,
+            blocks: Vec::new(),
+            bytes: 0,
+        }
     }
 }
 
@@ -114,18 +129,39 @@ impl Next {
     /// # Errors
     /// If they cannot be read, or do not lie in order between the archived position and `upto`.
     pub fn add(&mut self, group: u32, upto: u64, commands: bytes::Bytes) -> Result<(), Problem> {
-        let block = Block { group, rows: commands };
+        let block = Block {
+            group,
+            rows: commands,
+        };
         let mut commands = block.commands("the server's log".as_ref())?;
         let archived = self.end.upto(group).unwrap_or_default();
         // Positions only rise. An error rather than an assertion, since the commands may come from another node.
-        let positions = [archived].into_iter().chain(commands.iter().map(|(index, _)| *index));
+        let positions = [archived]
+            .into_iter()
+            .chain(commands.iter().map(|(index, _)| *index));
         if !positions.clone().is_sorted_by(|one, next| one < next) || positions.max() > Some(upto) {
             return Err(Problem::Incomplete("its log entries are out of order"));
         }
         let last = commands.pop();
-        let place = self.end.groups.iter().position(|known| known.group >= group).unwrap_or(self.end.groups.len());
-        if self.end.groups.get(place).is_none_or(|known| known.group != group) {
-            self.end.groups.insert(place, Group { group, ..Group::default() });
+        let place = self
+            .end
+            .groups
+            .iter()
+            .position(|known| known.group >= group)
+            .unwrap_or(self.end.groups.len());
+        if self
+            .end
+            .groups
+            .get(place)
+            .is_none_or(|known| known.group != group)
+        {
+            self.end.groups.insert(
+                place,
+                Group {
+                    group,
+                    ..Group::default()
+                },
+            );
         }
         if let Some(known) = self.end.groups.get_mut(place) {
             known.upto = upto;
@@ -137,7 +173,11 @@ impl Next {
             self.bytes += block.rows.len();
             self.blocks.push(block);
         }
-        assert_eq!(self.end.upto(group), Some(upto), "a group has one position in a part");
+        assert_eq!(
+            self.end.upto(group),
+            Some(upto),
+            "a group has one position in a part"
+        );
         Ok(())
     }
 
@@ -169,7 +209,9 @@ impl Archive {
     /// # Errors
     /// If it cannot be read.
     pub async fn end(&self) -> Result<Option<End>, Problem> {
-        let Some(last) = self.last_number().await? else { return Ok(None) };
+        let Some(last) = self.last_number().await? else {
+            return Ok(None);
+        };
         Ok(Some(self.part(last).await?.end()))
     }
 
@@ -190,33 +232,61 @@ impl Archive {
     ///
     /// # Errors
     /// If it cannot be encrypted.
-    pub fn pack(&self, next: Next, taken_ns: i64, is_complete: bool, level: u32) -> Result<(Upload, End), Problem> {
+    pub fn pack(
+        &self,
+        next: Next,
+        taken_ns: i64,
+        is_complete: bool,
+        level: u32,
+    ) -> Result<(Upload, End), Problem> {
         debug_assert!(
-            next.blocks.iter().all(|block| next.end.upto(block.group).is_some()),
+            next.blocks
+                .iter()
+                .all(|block| next.end.upto(block.group).is_some()),
             "a part records the position of every group that it has commands of"
         );
         // Clocks of two nodes differ; the log's time never runs back.
         let taken_ns = taken_ns.max(next.end.taken_ns);
-        let end = End { taken_ns, is_complete, ..next.end };
+        let end = End {
+            taken_ns,
+            is_complete,
+            ..next.end
+        };
         let (content, sum) = object::write(&end, level, &next.blocks, self.key())?;
-        Ok((Upload { name: name(end.number), content }, End { sum, ..end }))
+        Ok((
+            Upload {
+                name: name(end.number),
+                content,
+            },
+            End { sum, ..end },
+        ))
     }
 
     /// A part of the log.
     pub(crate) async fn part(&self, number: u64) -> Result<Object<End>, Problem> {
         let path = self.path_of_part(number);
-        let (part, _) =
-            self.part_of_any_level(number).await?.ok_or_else(|| Problem::damaged(&path, "it is missing"))?;
+        let (part, _) = self
+            .part_of_any_level(number)
+            .await?
+            .ok_or_else(|| Problem::damaged(&path, "it is missing"))?;
         if part.level > features::NEWEST {
-            return Err(Problem::TooNew { path, release: part.release });
+            return Err(Problem::TooNew {
+                path,
+                release: part.release,
+            });
         }
         Ok(part)
     }
 
     /// A part that this release may not be able to apply, and its bytes. None: it does not exist.
-    pub(crate) async fn part_of_any_level(&self, number: u64) -> Result<Option<(Object<End>, Upload)>, Problem> {
+    pub(crate) async fn part_of_any_level(
+        &self,
+        number: u64,
+    ) -> Result<Option<(Object<End>, Upload)>, Problem> {
         let (name, path) = (name(number), self.path_of_part(number));
-        let Some(content) = self.download(&name).await? else { return Ok(None) };
+        let Some(content) = self.download(&name).await? else {
+            return Ok(None);
+        };
         let part = object::read_up_to_level::<End>(&path, &content, self.key(), u32::MAX)?;
         if part.content.number != number || part.content.cluster != self.cluster {
             return Err(Problem::damaged(&path, "it is another part of the archive"));
@@ -235,10 +305,19 @@ impl Archive {
     /// If the request to the object store fails.
     pub async fn parts_from(&self, first: u64) -> Result<BTreeMap<u64, u64>, Problem> {
         let mut parts = BTreeMap::new();
-        for folder in self.list("log").await?.iter().filter_map(number).filter(|folder| *folder >= first / FOLDER.get())
+        for folder in self
+            .list("log")
+            .await?
+            .iter()
+            .filter_map(number)
+            .filter(|folder| *folder >= first / FOLDER.get())
         {
             let found = self.list(&format!("log/{folder:06}")).await?;
-            parts.extend(found.iter().filter_map(|part| Some((number(part)?, part.bytes?))));
+            parts.extend(
+                found
+                    .iter()
+                    .filter_map(|part| Some((number(part)?, part.bytes?))),
+            );
         }
         Ok(parts.split_off(&first))
     }
@@ -246,7 +325,12 @@ impl Archive {
     /// Removes the parts before a number.
     pub(crate) async fn remove_parts_before(&self, first: u64) -> Result<u64, Problem> {
         let mut removed = 0;
-        for part in self.parts_from(0).await?.into_keys().filter(|part| *part < first) {
+        for part in self
+            .parts_from(0)
+            .await?
+            .into_keys()
+            .filter(|part| *part < first)
+        {
             self.delete(&self.name(&name(part))).await?;
             removed += 1;
         }
@@ -258,6 +342,10 @@ impl Object<End> {
     /// Where the log ends with this part.
     pub(crate) fn end(&self) -> End {
         let key_name = self.sealed.as_ref().map(|sealed| sealed.key.clone());
-        End { sum: self.sum.clone(), key_name, ..self.content.clone() }
+        End {
+            sum: self.sum.clone(),
+            key_name,
+            ..self.content.clone()
+        }
     }
 }

@@ -21,12 +21,21 @@ const SEARCHED_MAX: usize = 100;
 /// Whether a directory holds an archive.
 #[must_use]
 pub fn is_in_directory(directory: &Path) -> bool {
-    let is_cluster = |entry: fs::DirEntry| FOLDERS.iter().all(|folder| entry.path().join(folder).is_dir());
-    directory.join(MARK).exists() || fs::read_dir(directory).is_ok_and(|entries| entries.flatten().any(is_cluster))
+    let is_cluster = |entry: fs::DirEntry| {
+        FOLDERS
+            .iter()
+            .all(|folder| entry.path().join(folder).is_dir())
+    };
+    directory.join(MARK).exists()
+        || fs::read_dir(directory).is_ok_and(|entries| entries.flatten().any(is_cluster))
 }
 
 fn folders(entries: Vec<ListEntry>) -> Vec<String> {
-    entries.into_iter().filter(|entry| entry.bytes.is_none()).map(|entry| entry.name).collect()
+    entries
+        .into_iter()
+        .filter(|entry| entry.bytes.is_none())
+        .map(|entry| entry.name)
+        .collect()
 }
 
 impl Archive {
@@ -35,32 +44,53 @@ impl Archive {
     /// # Errors
     /// If the request to the object store fails.
     pub async fn is_marked(&self) -> Result<bool, Problem> {
-        Ok(self.store.size(MARK).await.map_err(|error| self.failed(MARK, &error))?.is_some())
+        Ok(self
+            .store
+            .size(MARK)
+            .await
+            .map_err(|error| self.failed(MARK, &error))?
+            .is_some())
     }
 
     /// An unmounted network share leaves an empty directory, which would accept every object and hide it once the share
     /// is mounted again.
     pub(super) async fn check_mounted(&self) -> Result<(), Problem> {
-        if self.is_marked().await? { Ok(()) } else { self.mark_again().await }
+        if self.is_marked().await? {
+            Ok(())
+        } else {
+            self.mark_again().await
+        }
     }
 
     /// The clusters that have an archive at this location.
     pub(super) async fn clusters(&self) -> Result<Vec<String>, Problem> {
         // Not by its size: only the response to a read says why it failed.
-        let is_marked = self.store.read(MARK).await.map_err(|error| self.failed("", &error))?.is_some();
+        let is_marked = self
+            .store
+            .read(MARK)
+            .await
+            .map_err(|error| self.failed("", &error))?
+            .is_some();
         let found = folders(self.entries("").await?);
         if is_marked {
             return Ok(found);
         }
         let clusters = self.clusters_among(found).await?;
-        if clusters.is_empty() { Err(Problem::NoArchive(self.path(""))) } else { Ok(clusters) }
+        if clusters.is_empty() {
+            Err(Problem::NoArchive(self.path("")))
+        } else {
+            Ok(clusters)
+        }
     }
 
     async fn clusters_among(&self, candidates: Vec<String>) -> Result<Vec<String>, Problem> {
         let mut clusters = Vec::new();
         for candidate in candidates.into_iter().take(SEARCHED_MAX) {
             let inside = folders(self.entries(&candidate).await?);
-            if FOLDERS.iter().all(|folder| inside.contains(&format!("{candidate}/{folder}"))) {
+            if FOLDERS
+                .iter()
+                .all(|folder| inside.contains(&format!("{candidate}/{folder}")))
+            {
                 clusters.push(candidate);
             }
         }
@@ -79,7 +109,11 @@ impl Archive {
     /// Creates the marker again if this cluster can still be restored. That takes a full copy and the log part before
     /// it, which uploads that were in flight when a share was unmounted cannot both have left.
     pub(super) async fn mark_again(&self) -> Result<(), Problem> {
-        let copy = self.copies().await?.pop().ok_or_else(|| Problem::NoArchive(self.path("")))?;
+        let copy = self
+            .copies()
+            .await?
+            .pop()
+            .ok_or_else(|| Problem::NoArchive(self.path("")))?;
         if !self.parts_from(copy.after).await?.contains_key(&copy.after) {
             return Err(Problem::NoArchive(self.path("")));
         }
@@ -100,6 +134,9 @@ impl Archive {
     }
 
     async fn entries(&self, folder: &str) -> Result<Vec<ListEntry>, Problem> {
-        self.store.list(folder).await.map_err(|error| self.failed(folder, &error))
+        self.store
+            .list(folder)
+            .await
+            .map_err(|error| self.failed(folder, &error))
     }
 }

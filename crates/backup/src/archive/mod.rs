@@ -56,7 +56,11 @@ use marker::MARK_TEXT;
 use object::Object;
 
 /// Objects are about this large.
-const PART_BYTES: Knob<usize> = Knob::new("archive: bytes of an object", 16 << 20, &[4 << 10, 32 << 10]);
+const PART_BYTES: Knob<usize> = Knob::new(
+    "archive: bytes of an object",
+    16 << 20,
+    &[4 << 10, 32 << 10],
+);
 /// Objects that are read concurrently.
 const READ_AHEAD: Knob<usize> = Knob::new("archive: objects that are read ahead", 4, &[1, 2]);
 
@@ -87,7 +91,11 @@ impl Archive {
     /// The archive of a cluster, without a request to the store.
     #[must_use]
     pub fn of(store: Arc<dyn Store>, cluster: &str, key: Option<Key>) -> Self {
-        Self { store, cluster: cluster.to_owned(), key: key.map(Arc::new) }
+        Self {
+            store,
+            cluster: cluster.to_owned(),
+            key: key.map(Arc::new),
+        }
     }
 
     /// Opens the archive of a cluster to write to it. Makes it if it `is_new`. Returns also the copies that it has, and
@@ -128,10 +136,16 @@ impl Archive {
         let last_key = end.as_ref().and_then(|end| end.key_name.as_ref());
         let key_name = last_key.or(copies.last().and_then(|copy| copy.key_name.as_ref()));
         if let (Some(key), None) = (key_name, archive.key()) {
-            return Err(Problem::NeedsKey { path: archive.path(""), key: key.clone() });
+            return Err(Problem::NeedsKey {
+                path: archive.path(""),
+                key: key.clone(),
+            });
         }
         // One archive has one spelling of its key, however each node's file has it.
-        let key = key_name.and_then(|name| archive.key()?.named(name)).map(Arc::new).or_else(|| archive.key.clone());
+        let key = key_name
+            .and_then(|name| archive.key()?.named(name))
+            .map(Arc::new)
+            .or_else(|| archive.key.clone());
         Ok((Self { key, ..archive }, copies, end))
     }
 
@@ -139,7 +153,11 @@ impl Archive {
     ///
     /// # Errors
     /// If there is none, or if it must be said whose.
-    pub async fn find(store: Arc<dyn Store>, cluster: Option<&str>, key: Option<Key>) -> Result<Self, Problem> {
+    pub async fn find(
+        store: Arc<dyn Store>,
+        cluster: Option<&str>,
+        key: Option<Key>,
+    ) -> Result<Self, Problem> {
         let archive = Self::of(store, "", key);
         let clusters = archive.clusters().await?;
         let cluster = match (cluster, clusters.as_slice()) {
@@ -148,9 +166,15 @@ impl Archive {
             (None, _) => None,
         };
         match cluster {
-            Some(cluster) => Ok(Self { cluster: cluster.clone(), ..archive.clone() }),
+            Some(cluster) => Ok(Self {
+                cluster: cluster.clone(),
+                ..archive.clone()
+            }),
             None if clusters.is_empty() => Err(Problem::NoCopy(archive.path(""))),
-            None => Err(Problem::WhichCluster { path: archive.path(""), clusters: clusters.join(", ") }),
+            None => Err(Problem::WhichCluster {
+                path: archive.path(""),
+                clusters: clusters.join(", "),
+            }),
         }
     }
 
@@ -183,18 +207,29 @@ impl Archive {
     /// What there is of this cluster in a folder.
     async fn list(&self, folder: &str) -> Result<Vec<ListEntry>, Problem> {
         let folder = self.name(folder);
-        self.store.list(&folder).await.map_err(|error| self.failed(&folder, &error))
+        self.store
+            .list(&folder)
+            .await
+            .map_err(|error| self.failed(&folder, &error))
     }
 
     /// Reads an object of this cluster. None: it does not exist.
-    pub(crate) async fn read<T: DeserializeOwned>(&self, name: &str) -> Result<Option<Object<T>>, Problem> {
+    pub(crate) async fn read<T: DeserializeOwned>(
+        &self,
+        name: &str,
+    ) -> Result<Option<Object<T>>, Problem> {
         let content = self.download(name).await?;
-        content.map(|content| object::read(&self.path(&self.name(name)), &content, self.key())).transpose()
+        content
+            .map(|content| object::read(&self.path(&self.name(name)), &content, self.key()))
+            .transpose()
     }
 
     async fn download(&self, name: &str) -> Result<Option<Bytes>, Problem> {
         let name = self.name(name);
-        self.store.read(&name).await.map_err(|error| self.failed(&name, &error))
+        self.store
+            .read(&name)
+            .await
+            .map_err(|error| self.failed(&name, &error))
     }
 
     /// Creates an object. Returns false if there is another one of that name. If it fails, it may be there anyway; the
@@ -215,7 +250,8 @@ impl Archive {
         match self.store.create(&name, content.clone()).await {
             // After a lost response the retry finds our own object.
             Err(StoreError::Exists) => {
-                let is_ours = self.store.read(&name).await.map_err(failed)?.as_ref() == Some(content);
+                let is_ours =
+                    self.store.read(&name).await.map_err(failed)?.as_ref() == Some(content);
                 sometimes!(is_ours, "archive: a retried upload found its own object");
                 return Ok(is_ours);
             }
@@ -232,6 +268,9 @@ impl Archive {
     }
 
     async fn delete(&self, name: &str) -> Result<(), Problem> {
-        self.store.delete(name).await.map_err(|error| self.failed(name, &error))
+        self.store
+            .delete(name)
+            .await
+            .map_err(|error| self.failed(name, &error))
     }
 }

@@ -93,28 +93,46 @@ pub fn write(
         sealed,
         content,
     };
-    let mut text = toml::to_string(&head).map_err(|_| Problem::Incomplete("cannot serialise the object's header"))?;
+    let mut text = toml::to_string(&head)
+        .map_err(|_| Problem::Incomplete("cannot serialise the object's header"))?;
     if let Some(cipher) = &cipher {
         text = format!("{SIGNED}{}\n{text}", cipher.sign(&text));
     }
-    let mut body = Vec::with_capacity(text.len() + 1 + blocks.iter().map(|block| block.rows.len() / 2).sum::<usize>());
+    let mut body = Vec::with_capacity(
+        text.len()
+            + 1
+            + blocks
+                .iter()
+                .map(|block| block.rows.len() / 2)
+                .sum::<usize>(),
+    );
     body.put_slice(text.as_bytes());
     body.put_u8(0);
     for (number, Block { group, rows }) in (0..).zip(blocks) {
         let plain = [&group.to_be_bytes()[..], rows].concat();
-        let mut block = write::pack(&plain).map_err(|_| Problem::Incomplete("a part is too large"))?;
+        let mut block =
+            write::pack(&plain).map_err(|_| Problem::Incomplete("a part is too large"))?;
         if let Some(cipher) = &cipher {
             cipher.encrypt(NO_GROUP, number, &mut block)?;
         }
-        body.put_u32(u32::try_from(block.len()).map_err(|_| Problem::Incomplete("a part is too large"))?);
+        body.put_u32(
+            u32::try_from(block.len()).map_err(|_| Problem::Incomplete("a part is too large"))?,
+        );
         body.put_slice(&block);
     }
     let sum = checksum(xxh3_64(&body));
-    Ok(([format!("{HEAD}{sum}\n").as_bytes(), &body].concat().into(), sum))
+    Ok((
+        [format!("{HEAD}{sum}\n").as_bytes(), &body].concat().into(),
+        sum,
+    ))
 }
 
 /// Reads what an object is. `path` names it in messages.
-pub fn read<T: DeserializeOwned>(path: &Path, object: &Bytes, key: Option<&Key>) -> Result<Object<T>, Problem> {
+pub fn read<T: DeserializeOwned>(
+    path: &Path,
+    object: &Bytes,
+    key: Option<&Key>,
+) -> Result<Object<T>, Problem> {
     read_up_to_level(path, object, key, features::NEWEST)
 }
 
@@ -126,31 +144,65 @@ pub fn read_up_to_level<T: DeserializeOwned>(
     newest: u32,
 ) -> Result<Object<T>, Problem> {
     let damaged = |reason: &str| Problem::damaged(path, reason);
-    let end = object.iter().position(|byte| *byte == b'\n').ok_or_else(|| damaged("its checksum is wrong"))?;
+    let end = object
+        .iter()
+        .position(|byte| *byte == b'\n')
+        .ok_or_else(|| damaged("its checksum is wrong"))?;
     let body = object.slice(end + 1..);
     let sum = checksum(xxh3_64(&body));
     if object.slice(..end) != format!("{HEAD}{sum}") {
         return Err(damaged("its checksum is wrong"));
     }
-    let end = body.iter().position(|byte| *byte == 0).ok_or_else(|| damaged("it ends too early"))?;
+    let end = body
+        .iter()
+        .position(|byte| *byte == 0)
+        .ok_or_else(|| damaged("it ends too early"))?;
     let text = std::str::from_utf8(&body[..end]).map_err(|_| damaged("it is not valid UTF-8"))?;
     let unreadable = |error: toml::de::Error| Problem::damaged(path, error.message().to_owned());
-    let Version { format, release, level } = toml::from_str(text).map_err(unreadable)?;
+    let Version {
+        format,
+        release,
+        level,
+    } = toml::from_str(text).map_err(unreadable)?;
     if format > FORMAT || level > newest {
-        return Err(Problem::TooNew { path: path.to_owned(), release });
+        return Err(Problem::TooNew {
+            path: path.to_owned(),
+            release,
+        });
     }
-    let Head { blocks: count, sealed, content, .. } = toml::from_str(text).map_err(unreadable)?;
+    let Head {
+        blocks: count,
+        sealed,
+        content,
+        ..
+    } = toml::from_str(text).map_err(unreadable)?;
     if let Some(cipher) = cipher_of(path, sealed.as_ref(), key)? {
-        let signed = text.strip_prefix(SIGNED).and_then(|text| text.split_once('\n'));
+        let signed = text
+            .strip_prefix(SIGNED)
+            .and_then(|text| text.split_once('\n'));
         if signed.is_none_or(|(signature, text)| cipher.sign(text) != signature) {
-            return Err(damaged("its signature is invalid, so it was modified without the key"));
+            return Err(damaged(
+                "its signature is invalid, so it was modified without the key",
+            ));
         }
     }
-    Ok(Object { content, level, release, sum, sealed, count, blocks: body.slice(end + 1..) })
+    Ok(Object {
+        content,
+        level,
+        release,
+        sum,
+        sealed,
+        count,
+        blocks: body.slice(end + 1..),
+    })
 }
 
 /// The keys of an object, if it has some and its key was given.
-fn cipher_of(path: &Path, sealed: Option<&KeyInfo>, key: Option<&Key>) -> Result<Option<Cipher>, Problem> {
+fn cipher_of(
+    path: &Path,
+    sealed: Option<&KeyInfo>,
+    key: Option<&Key>,
+) -> Result<Option<Cipher>, Problem> {
     match (sealed, key) {
         (_, None) => Ok(None),
         (None, Some(_)) => Err(Problem::NotSealed(path.to_owned())),
@@ -163,7 +215,10 @@ impl<T> Object<T> {
     pub fn blocks(&self, path: &Path, key: Option<&Key>) -> Result<Vec<Block>, Problem> {
         let cipher = cipher_of(path, self.sealed.as_ref(), key)?;
         if let (Some(sealed), None) = (&self.sealed, &cipher) {
-            return Err(Problem::NeedsKey { path: path.to_owned(), key: sealed.key.clone() });
+            return Err(Problem::NeedsKey {
+                path: path.to_owned(),
+                key: sealed.key.clone(),
+            });
         }
         let damaged = || Problem::damaged(path, "a part of it cannot be read");
         let (mut rest, mut blocks) = (self.blocks.clone(), Vec::new());
@@ -175,11 +230,22 @@ impl<T> Object<T> {
                 Some(cipher) => cipher.decrypt(NO_GROUP, blocks.len() as u64, block),
                 None => Some(block),
             };
-            let plain = Bytes::from(block.and_then(|block| write::unpack(&block, BLOCK_MAX)).ok_or_else(damaged)?);
+            let plain = Bytes::from(
+                block
+                    .and_then(|block| write::unpack(&block, BLOCK_MAX))
+                    .ok_or_else(damaged)?,
+            );
             let group = u32::from_be_bytes(*plain.first_chunk().ok_or_else(damaged)?);
-            blocks.push(Block { group, rows: plain.slice(4..) });
+            blocks.push(Block {
+                group,
+                rows: plain.slice(4..),
+            });
         }
-        if blocks.len() as u64 == self.count { Ok(blocks) } else { Err(damaged()) }
+        if blocks.len() as u64 == self.count {
+            Ok(blocks)
+        } else {
+            Err(damaged())
+        }
     }
 }
 
@@ -191,7 +257,9 @@ impl Block {
 
     /// Its commands with their indexes.
     pub fn commands(&self, path: &Path) -> Result<Vec<(u64, Bytes)>, Problem> {
-        let index = |(key, command): (Vec<u8>, Bytes)| Some((u64::from_be_bytes(key.try_into().ok()?), command));
+        let index = |(key, command): (Vec<u8>, Bytes)| {
+            Some((u64::from_be_bytes(key.try_into().ok()?), command))
+        };
         let commands: Option<Vec<_>> = self.pairs(path)?.into_iter().map(index).collect();
         commands.ok_or_else(|| Problem::damaged(path, "a part of it cannot be read"))
     }

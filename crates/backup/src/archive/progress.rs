@@ -31,7 +31,10 @@ pub struct Progress {
 
 impl Progress {
     pub(super) fn new(point: &RestorePoint) -> Self {
-        Self { copy: point.copy.name.clone(), ..Self::default() }
+        Self {
+            copy: point.copy.name.clone(),
+            ..Self::default()
+        }
     }
 
     /// What an unfinished restore has left in a state, if a restore to this point can resume from it.
@@ -39,7 +42,10 @@ impl Progress {
     pub fn toward(point: &RestorePoint, state: &dyn StateView) -> Option<Self> {
         let row = state.get(KEY).ok()??;
         let found: Self = toml::from_str(str::from_utf8(&row).ok()?).ok()?;
-        let applied = found.log_part.as_ref().map_or(point.copy.after, |(number, _)| *number);
+        let applied = found
+            .log_part
+            .as_ref()
+            .map_or(point.copy.after, |(number, _)| *number);
         let is_past = applied + u64::from(found.is_inside_part) > point.last;
         (found.copy == point.copy.name && !is_past).then_some(found)
     }

@@ -16,7 +16,11 @@ use super::{Archive, Copy, End, Group, Progress, READ_AHEAD};
 use crate::Problem;
 
 /// Commands that are applied together, as in a server.
-pub(crate) const BATCH: Knob<usize> = Knob::new("archive: commands that a restore applies together", 256, &[1, 3]);
+pub(crate) const BATCH: Knob<usize> = Knob::new(
+    "archive: commands that a restore applies together",
+    256,
+    &[1, 3],
+);
 
 /// A consistent state of the whole cluster that an archive can restore.
 #[derive(Clone, Debug)]
@@ -41,19 +45,29 @@ impl Archive {
     pub async fn restore_point(&self, at_ns: Option<i64>) -> Result<RestorePoint, Problem> {
         let at_ns = at_ns.unwrap_or(i64::MAX);
         let copies = self.copies().await?;
-        let first = copies.first().ok_or_else(|| Problem::NoCopy(self.path(self.cluster())))?;
+        let first = copies
+            .first()
+            .ok_or_else(|| Problem::NoCopy(self.path(self.cluster())))?;
         let Some(copy) = copies.iter().rfind(|copy| copy.taken_ns <= at_ns) else {
-            return Err(Problem::TooEarly { first_ns: first.taken_ns });
+            return Err(Problem::TooEarly {
+                first_ns: first.taken_ns,
+            });
         };
         if let (Some(key), None) = (&copy.key_name, self.key()) {
-            return Err(Problem::NeedsKey { path: self.path(self.cluster()), key: key.clone() });
+            return Err(Problem::NeedsKey {
+                path: self.path(self.cluster()),
+                key: key.clone(),
+            });
         }
         let parts: Vec<u64> = self.parts_from(copy.after + 1).await?.into_keys().collect();
         // Binary search: times rise with the part numbers.
         let (mut reached, mut beyond) = (0, parts.len());
         while reached < beyond {
             let middle = usize::midpoint(reached, beyond);
-            let part = self.part(parts.get(middle).copied().unwrap_or_default()).await?.content;
+            let part = self
+                .part(parts.get(middle).copied().unwrap_or_default())
+                .await?
+                .content;
             if part.unbroken_since == copy.unbroken_since && part.taken_ns <= at_ns {
                 reached = middle + 1;
             } else {
@@ -61,17 +75,29 @@ impl Archive {
             }
         }
         let newest = parts.last().copied().unwrap_or(copy.after);
-        let mut point =
-            RestorePoint { copy: copy.clone(), last: copy.after, taken_ns: copy.taken_ns, level: copy.level, newest };
+        let mut point = RestorePoint {
+            copy: copy.clone(),
+            last: copy.after,
+            taken_ns: copy.taken_ns,
+            level: copy.level,
+            newest,
+        };
         for last in parts.iter().take(reached).rev() {
             let part = self.part(*last).await?;
             if !copy.is_reached_by(&part.content) {
-                sometimes!("archive: a restore found log parts that are older than their full copy");
+                sometimes!(
+                    "archive: a restore found log parts that are older than their full copy"
+                );
                 break;
             }
             if part.content.is_complete {
                 let taken_ns = part.content.taken_ns.max(copy.taken_ns);
-                point = RestorePoint { last: *last, taken_ns, level: part.level, ..point };
+                point = RestorePoint {
+                    last: *last,
+                    taken_ns,
+                    level: part.level,
+                    ..point
+                };
                 break;
             }
         }
@@ -80,11 +106,23 @@ impl Archive {
             && at_ns > point.taken_ns
             && at_ns != i64::MAX
         {
-            let later = copies.iter().find(|later| later.taken_ns > at_ns).map(|later| later.taken_ns);
-            return Err(Problem::Gap { from_ns: point.taken_ns, to_ns: later });
+            let later = copies
+                .iter()
+                .find(|later| later.taken_ns > at_ns)
+                .map(|later| later.taken_ns);
+            return Err(Problem::Gap {
+                from_ns: point.taken_ns,
+                to_ns: later,
+            });
         }
-        assert!((copy.after..=newest).contains(&point.last), "a restore point is between its copy and the last part");
-        assert!(point.taken_ns >= copy.taken_ns, "a restore point is not older than its full copy");
+        assert!(
+            (copy.after..=newest).contains(&point.last),
+            "a restore point is between its copy and the last part"
+        );
+        assert!(
+            point.taken_ns >= copy.taken_ns,
+            "a restore point is not older than its full copy"
+        );
         Ok(point)
     }
 }
@@ -96,7 +134,11 @@ impl Archive {
 /// # Errors
 /// If the archive cannot be read, or the stores cannot be written. Unless [`Problem::is_interruption`], they are then
 /// of no use.
-pub async fn replay(archive: &Archive, point: &RestorePoint, first: FirstNode<'_>) -> Result<u64, Problem> {
+pub async fn replay(
+    archive: &Archive,
+    point: &RestorePoint,
+    first: FirstNode<'_>,
+) -> Result<u64, Problem> {
     let (copy, rows) = (&point.copy, Replay::new(Arc::clone(&first.state)));
     let (end, applied) = match replay_log(archive, point, &rows, &Verdicts::default()).await {
         Ok(replayed) => replayed,
@@ -105,13 +147,17 @@ pub async fn replay(archive: &Archive, point: &RestorePoint, first: FirstNode<'_
             return Err(problem);
         }
         Err(problem) => {
-            let verdicts = Verdicts::read(archive, copy, point.newest).await.ok_or(problem)?;
+            let verdicts = Verdicts::read(archive, copy, point.newest)
+                .await
+                .ok_or(problem)?;
             rows.clear()?;
             replay_log(archive, point, &rows, &verdicts).await?
         }
     };
     Progress::remove(&*first.state)?;
-    end.groups.iter().try_for_each(|group| rows.shard(group.group).settle(false))?;
+    end.groups
+        .iter()
+        .try_for_each(|group| rows.shard(group.group).settle(false))?;
     let of = RestoredRecord {
         cluster_id: copy.cluster.clone(),
         taken_ns: point.taken_ns,
@@ -124,12 +170,20 @@ pub async fn replay(archive: &Archive, point: &RestorePoint, first: FirstNode<'_
 }
 
 /// Begins the groups of the new cluster behind their settled rows, and makes all of it durable.
-pub(crate) fn begin_groups(first: FirstNode<'_>, groups: &[Group], mut of: RestoredRecord) -> Result<(), Problem> {
+pub(crate) fn begin_groups(
+    first: FirstNode<'_>,
+    groups: &[Group],
+    mut of: RestoredRecord,
+) -> Result<(), Problem> {
     for group in groups {
         // A leader's clock may have been ahead of that which dated the restore point.
-        of.taken_ns = of.taken_ns.max(Shard::new(group.group, Arc::clone(&first.state)).now()?);
+        of.taken_ns = of
+            .taken_ns
+            .max(Shard::new(group.group, Arc::clone(&first.state)).now()?);
     }
-    groups.iter().try_for_each(|group| first.begin(group.group, group.upto, &of))?;
+    groups
+        .iter()
+        .try_for_each(|group| first.begin(group.group, group.upto, &of))?;
     Ok(first.finish()?)
 }
 
@@ -144,7 +198,13 @@ async fn replay_log(
     let (copy, state) = (&point.copy, &*replay.state);
     let mut progress = Progress::toward(point, state).unwrap_or_else(|| Progress::new(point));
     // The next restore begins without verdicts, so it must not resume a replay that had some.
-    let record = |progress: &Progress| if verdicts.0.is_empty() { progress.write(state) } else { Ok(()) };
+    let record = |progress: &Progress| {
+        if verdicts.0.is_empty() {
+            progress.write(state)
+        } else {
+            Ok(())
+        }
+    };
 
     // Rows can be written twice, so the record stays while the next object is taken.
     let take = async |_: u32, rows: Vec<(Vec<u8>, Bytes)>| Ok::<_, Problem>(replay.take(rows)?);
@@ -156,11 +216,14 @@ async fn replay_log(
 
     let begin = match &progress.log_part {
         None => end_of_copy(archive, copy).await?,
-        Some((number, sum)) => {
-            Some(archive.part(*number).await?.end()).filter(|end| end.sum == *sum).ok_or_else(|| {
-                Problem::damaged(&archive.path_of_part(*number), "it has changed since the restore began")
-            })?
-        }
+        Some((number, sum)) => Some(archive.part(*number).await?.end())
+            .filter(|end| end.sum == *sum)
+            .ok_or_else(|| {
+                Problem::damaged(
+                    &archive.path_of_part(*number),
+                    "it has changed since the restore began",
+                )
+            })?,
     };
     let (applied, progress) = (AtomicU64::new(progress.commands), Mutex::new(progress));
     let apply = async |group: u32, commands: &[(u64, Bytes)]| {
@@ -255,10 +318,18 @@ pub(super) async fn read_log(
 
 /// How far all groups are in a full copy.
 pub(crate) async fn end_of_copy(archive: &Archive, copy: &Copy) -> Result<End, Problem> {
-    let of_copy =
-        |(group, upto): (&String, &u64)| Some(Group { group: group.parse().ok()?, upto: *upto, ..Group::default() });
+    let of_copy = |(group, upto): (&String, &u64)| {
+        Some(Group {
+            group: group.parse().ok()?,
+            upto: *upto,
+            ..Group::default()
+        })
+    };
     let groups = copy.groups.iter().filter_map(of_copy).collect();
-    Ok(End { groups, ..archive.part(copy.after).await?.end() })
+    Ok(End {
+        groups,
+        ..archive.part(copy.after).await?.end()
+    })
 }
 
 /// The same as [`read_log`] from a later part on. `reached` gets the end of each part whose commands were all applied.
@@ -270,11 +341,16 @@ async fn read_log_after(
     mut apply: impl AsyncFnMut(u32, &[(u64, Bytes)]) -> Result<(), Problem>,
     mut reached: impl FnMut(&End) -> Result<(), Problem>,
 ) -> Result<End, Problem> {
-    let mut parts = stream::iter(end.number + 1..=last).map(|number| archive.part(number)).buffered(READ_AHEAD.get());
+    let mut parts = stream::iter(end.number + 1..=last)
+        .map(|number| archive.part(number))
+        .buffered(READ_AHEAD.get());
     while let Some(part) = parts.try_next().await? {
         let path = archive.path_of_part(part.content.number);
         if part.content.previous != end.sum {
-            return Err(Problem::damaged(&path, "it does not follow the part before"));
+            return Err(Problem::damaged(
+                &path,
+                "it does not follow the part before",
+            ));
         }
         for block in part.blocks(&path, archive.key())? {
             let mut commands = block.commands(&path)?;

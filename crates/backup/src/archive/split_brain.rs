@@ -37,26 +37,50 @@ impl Archive {
     ///
     /// # Errors
     /// If the archive cannot be read.
-    pub async fn check_split_brain(&self, own: &str, last_part: u64) -> Result<SplitBrainCheck, Problem> {
+    pub async fn check_split_brain(
+        &self,
+        own: &str,
+        last_part: u64,
+    ) -> Result<SplitBrainCheck, Problem> {
         let mut check = SplitBrainCheck::default();
         match self.end().await? {
-            Some(End { successor: Some(cluster), .. }) => {
-                check.known.extend((cluster != own).then_some(ConflictingCluster { cluster, worked_ns: None }));
+            Some(End {
+                successor: Some(cluster),
+                ..
+            }) => {
+                check
+                    .known
+                    .extend((cluster != own).then_some(ConflictingCluster {
+                        cluster,
+                        worked_ns: None,
+                    }));
             }
             Some(end) if end.number > last_part => {
-                check.known.push(ConflictingCluster { cluster: end.cluster, worked_ns: Some(end.taken_ns) });
+                check.known.push(ConflictingCluster {
+                    cluster: end.cluster,
+                    worked_ns: Some(end.taken_ns),
+                });
             }
             _ => {}
         }
         loop {
             let name = self.name(&note(check.noted + 1));
-            let read = self.store.read(&name).await.map_err(|error| self.failed(&name, &error))?;
-            let Some(content) = read else { return Ok(check) };
+            let read = self
+                .store
+                .read(&name)
+                .await
+                .map_err(|error| self.failed(&name, &error))?;
+            let Some(content) = read else {
+                return Ok(check);
+            };
             check.noted += 1;
             match String::from_utf8_lossy(&content).trim() {
                 cluster if cluster == own => check.has_own = true,
                 cluster if check.known.iter().any(|known| known.cluster == cluster) => {}
-                cluster => check.known.push(ConflictingCluster { cluster: cluster.to_owned(), worked_ns: None }),
+                cluster => check.known.push(ConflictingCluster {
+                    cluster: cluster.to_owned(),
+                    worked_ns: None,
+                }),
             }
         }
     }
@@ -66,7 +90,10 @@ impl Archive {
     /// # Errors
     /// If the request to the object store fails.
     pub async fn note_release(&self, own: &str, seen: &SplitBrainCheck) -> Result<bool, Problem> {
-        let upload = Upload { name: note(seen.noted + 1), content: format!("{own}\n").into() };
+        let upload = Upload {
+            name: note(seen.noted + 1),
+            content: format!("{own}\n").into(),
+        };
         Ok(seen.has_own || self.create(&upload).await?)
     }
 }

@@ -46,7 +46,8 @@ pub trait Store: Send + Sync {
     fn address(&self) -> &str;
 
     /// Creates an object, atomically and durably, unless it exists.
-    fn create<'a>(&'a self, name: &'a str, content: Bytes) -> BoxFuture<'a, Result<(), StoreError>>;
+    fn create<'a>(&'a self, name: &'a str, content: Bytes)
+    -> BoxFuture<'a, Result<(), StoreError>>;
 
     /// The content of an object. None: it does not exist.
     fn read<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<Bytes>, StoreError>>;

@@ -21,19 +21,29 @@ impl Archive {
         let mut spans: Vec<Span> = Vec::new();
         for (place, copy) in copies.iter().enumerate() {
             let mut later = copies.iter().skip(place + 1);
-            let next = later.clone().next().filter(|next| next.unbroken_since == copy.unbroken_since);
+            let next = later
+                .clone()
+                .next()
+                .filter(|next| next.unbroken_since == copy.unbroken_since);
             let is_broken = end.is_some_and(|end| end.unbroken_since != copy.unbroken_since);
             let to_ns = match next {
                 Some(next) if !is_broken => next.taken_ns,
                 // A log may break before it has come up to its last copy.
                 _ => {
-                    self.last_restore_point(copy, later.find(|later| later.unbroken_since != copy.unbroken_since), end)
-                        .await?
+                    self.last_restore_point(
+                        copy,
+                        later.find(|later| later.unbroken_since != copy.unbroken_since),
+                        end,
+                    )
+                    .await?
                 }
             };
             match spans.last_mut().filter(|last| last.to_ns >= copy.taken_ns) {
                 Some(last) => last.to_ns = last.to_ns.max(to_ns),
-                None => spans.push(Span { from_ns: copy.taken_ns, to_ns }),
+                None => spans.push(Span {
+                    from_ns: copy.taken_ns,
+                    to_ns,
+                }),
             }
         }
         Ok(spans)
@@ -41,7 +51,12 @@ impl Archive {
 
     /// The last restore point that is reached from a copy, whose unbroken log ends before that of `next` begins, or
     /// goes on to the end.
-    async fn last_restore_point(&self, copy: &Copy, next: Option<&Copy>, end: Option<&End>) -> Result<i64, Problem> {
+    async fn last_restore_point(
+        &self,
+        copy: &Copy,
+        next: Option<&Copy>,
+        end: Option<&End>,
+    ) -> Result<i64, Problem> {
         let mut last = match (next, end) {
             (Some(next), _) => next.unbroken_since.saturating_sub(1),
             (None, Some(end)) => end.number,

@@ -28,15 +28,22 @@ impl Archive {
     pub async fn verify(&self) -> Result<ArchiveSummary, Problem> {
         let copies = self.copies().await?;
         for copy in &copies {
-            let parts = stream::iter(1..=copy.parts.len() as u64).map(|number| self.part_of_copy(copy, number));
-            parts.buffered(READ_AHEAD.get()).try_for_each(async |_| Ok(())).await?;
+            let parts = stream::iter(1..=copy.parts.len() as u64)
+                .map(|number| self.part_of_copy(copy, number));
+            parts
+                .buffered(READ_AHEAD.get())
+                .try_for_each(async |_| Ok(()))
+                .await?;
         }
         let first = copies.first().map_or(1, |copy| copy.after);
         let parts = self.parts_from(first).await?;
         let last = parts.keys().next_back().copied().unwrap_or_default();
         let mut before = None;
-        let mut is_opened = self.key().is_some() || copies.iter().all(|copy| copy.key_name.is_none());
-        let mut read = stream::iter(first..=last).map(|number| self.part(number)).buffered(READ_AHEAD.get());
+        let mut is_opened =
+            self.key().is_some() || copies.iter().all(|copy| copy.key_name.is_none());
+        let mut read = stream::iter(first..=last)
+            .map(|number| self.part(number))
+            .buffered(READ_AHEAD.get());
         while let Some(part) = read.try_next().await? {
             let path = self.path_of_part(part.content.number);
             if part.sealed.is_none() || self.key().is_some() {
@@ -45,8 +52,15 @@ impl Archive {
                 is_opened = false;
             }
             let begins = part.content.unbroken_since == part.content.number;
-            if !begins && before.as_ref().is_some_and(|sum| *sum != part.content.previous) {
-                return Err(Problem::damaged(&path, "it does not follow the part before"));
+            if !begins
+                && before
+                    .as_ref()
+                    .is_some_and(|sum| *sum != part.content.previous)
+            {
+                return Err(Problem::damaged(
+                    &path,
+                    "it does not follow the part before",
+                ));
             }
             before = Some(part.sum);
         }

@@ -20,7 +20,9 @@ pub enum ArchiverError {
          of it runs elsewhere. End this archive and begin another one elsewhere: mainstay backup stop"
     )]
     Diverged(u32),
-    #[error("the archive of this cluster was closed by the promotion of cluster {0}; choose another location")]
+    #[error(
+        "the archive of this cluster was closed by the promotion of cluster {0}; choose another location"
+    )]
     Closed(String),
     #[error("the replica of shard {0} here is behind")]
     ReplicaBehind(u32),

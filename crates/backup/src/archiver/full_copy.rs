@@ -16,7 +16,11 @@ use super::{ArchiveSource, Archiver, Schedule};
 use crate::archive::{Archive, Copy, CopyWriter, End, Upload};
 
 /// The rate limit of a copy, so that it does not add to the latency of calls.
-const BYTES_PER_SECOND: Knob<u64> = Knob::new("archive: bytes per second of a full copy", 64 << 20, &[256 << 10]);
+const BYTES_PER_SECOND: Knob<u64> = Knob::new(
+    "archive: bytes per second of a full copy",
+    64 << 20,
+    &[256 << 10],
+);
 /// The checkpoint occupies the node's disk until it is read, so an unreachable store is retried only a few times.
 const TRIES: u32 = 4;
 
@@ -31,7 +35,9 @@ impl FullCopy {
     pub async fn ask(node: &dyn ArchiveSource) -> Result<Self, ArchiverError> {
         let mut parts = node.back_up().await?;
         match parts.next().await {
-            Some(Ok(BackupPart { point: Some(point), .. })) => Ok(Self { point, parts }),
+            Some(Ok(BackupPart {
+                point: Some(point), ..
+            })) => Ok(Self { point, parts }),
             Some(Err(error)) => Err(error.into()),
             _ => Err(ArchiverError::NoRows),
         }
@@ -67,11 +73,17 @@ impl FullCopy {
             create::<R>(&archive, &packed, &schedule).await?;
             written += packed.bytes();
             reporter.copied(written);
-            R::sleep_until(begun + Duration::from_secs_f64(read as f64 / BYTES_PER_SECOND.get() as f64)).await;
+            R::sleep_until(
+                begun + Duration::from_secs_f64(read as f64 / BYTES_PER_SECOND.get() as f64),
+            )
+            .await;
         }
         let (packed, copy) = writer.complete(&archive)?;
         create::<R>(&archive, &packed, &schedule).await?;
-        let backup = BackupRecord { taken_ns: copy.taken_ns, bytes: copy.bytes };
+        let backup = BackupRecord {
+            taken_ns: copy.taken_ns,
+            bytes: copy.bytes,
+        };
         if let Err(error) = node.report_backup(backup).await {
             tracing::info!(component = "archive", %error, "the cluster does not count the full copy");
         }
@@ -79,7 +91,11 @@ impl FullCopy {
     }
 }
 
-async fn create<R: Runtime>(archive: &Archive, packed: &Upload, schedule: &Schedule) -> Result<(), ArchiverError> {
+async fn create<R: Runtime>(
+    archive: &Archive,
+    packed: &Upload,
+    schedule: &Schedule,
+) -> Result<(), ArchiverError> {
     let mut tries = 1;
     loop {
         match archive.create(packed).await {

@@ -17,9 +17,16 @@ use super::task::Task;
 use crate::archive::{Archive, Copy, End, ExpiryStats, Next};
 
 /// A shorter log replays quickly, and is no reason for a full copy.
-const LOG_BYTES_MIN: Knob<u64> = Knob::new("archive: bytes of log that make a full copy due", 64 << 20, &[32 << 10]);
+const LOG_BYTES_MIN: Knob<u64> = Knob::new(
+    "archive: bytes of log that make a full copy due",
+    64 << 20,
+    &[32 << 10],
+);
 /// How long this node may take to apply what others have.
-const APPLY_WITHIN: Knob<Duration> = Knob::near("backup archiver log upload: apply within", Duration::from_secs(30));
+const APPLY_WITHIN: Knob<Duration> = Knob::near(
+    "backup archiver log upload: apply within",
+    Duration::from_secs(30),
+);
 
 /// How the upload of a restore point ended.
 enum UploadOutcome {
@@ -90,7 +97,13 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
         loop {
             self.poll_expiry().await;
             self.poll_copy().await?;
-            let Some(point) = self.points.next::<R>(self.archiver.schedule.poll_every * 2).await else { continue };
+            let Some(point) = self
+                .points
+                .next::<R>(self.archiver.schedule.poll_every * 2)
+                .await
+            else {
+                continue;
+            };
             match self.upload(&point).await? {
                 UploadOutcome::Complete => self.points.mark_uploaded(),
                 UploadOutcome::LogPurged => {
@@ -114,14 +127,22 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
         let point = restore_points::first::<R>(&*self.archiver.node).await?;
         self.points.begin_at(&point);
         let number = self.end.as_ref().map_or(0, |end| end.number);
-        let groups = point.groups.iter().map(|group| (group.group, group.applied));
+        let groups = point
+            .groups
+            .iter()
+            .map(|group| (group.group, group.applied));
         let first = End::begin(&point.cluster_id, number, groups);
         self.put(first, &point, true).await.map(drop)
     }
 
     fn copy(&mut self, rows: FullCopy) {
         let Some(end) = self.end.clone() else { return };
-        let copy = rows.copy::<R>(self.archiver.clone(), self.archive.clone(), end, self.reporter.clone());
+        let copy = rows.copy::<R>(
+            self.archiver.clone(),
+            self.archive.clone(),
+            end,
+            self.reporter.clone(),
+        );
         self.copying = Some(Task::spawn::<R>(copy));
     }
 
@@ -131,7 +152,11 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
             self.copying = None;
             match ended {
                 Ok(copy) => {
-                    tracing::info!(component = "archive", bytes = copy.bytes, "completed a full copy");
+                    tracing::info!(
+                        component = "archive",
+                        bytes = copy.bytes,
+                        "completed a full copy"
+                    );
                     self.log_bytes = 0;
                     self.reporter.copy_succeeded();
                     self.copies.push(copy);
@@ -145,7 +170,8 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
                 Err(reason) => self.copy_later(&reason),
             }
         }
-        if self.copying.is_none() && self.copy_is_due() && R::Instant::now() >= self.copy_not_before {
+        if self.copying.is_none() && self.copy_is_due() && R::Instant::now() >= self.copy_not_before
+        {
             match FullCopy::ask(&*self.archiver.node).await {
                 Ok(rows) => self.copy(rows),
                 Err(reason) => self.copy_later(&reason),
@@ -158,15 +184,23 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
         sometimes!("archive: a full copy failed");
         self.copy_not_before = R::Instant::now() + self.archiver.schedule.copy_again_after();
         self.reporter.copied(0);
-        self.reporter.copy_problem(format!("there is no new full copy, and the next attempt is in a minute: {reason}"));
+        self.reporter.copy_problem(format!(
+            "there is no new full copy, and the next attempt is in a minute: {reason}"
+        ));
     }
 
     fn copy_is_due(&self) -> bool {
         let unbroken_since = self.end.as_ref().map(|end| end.unbroken_since);
-        let Some(copy) = self.copies.last().filter(|copy| Some(copy.unbroken_since) == unbroken_since) else {
+        let Some(copy) = self
+            .copies
+            .last()
+            .filter(|copy| Some(copy.unbroken_since) == unbroken_since)
+        else {
             return true;
         };
-        let age = Duration::from_nanos(u64::try_from(R::wall_clock().as_nanos() - copy.taken_ns).unwrap_or_default());
+        let age = Duration::from_nanos(
+            u64::try_from(R::wall_clock().as_nanos() - copy.taken_ns).unwrap_or_default(),
+        );
         let schedule = &self.archiver.schedule;
         (age > schedule.copy_every && self.log_bytes > schedule.unchanged_bytes)
             || self.log_bytes > LOG_BYTES_MIN.get().max(copy.bytes / 2)
@@ -174,21 +208,35 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
 
     /// Uploads the log up to a restore point.
     async fn upload(&mut self, point: &BackupPoint) -> Result<UploadOutcome, ArchiverError> {
-        let Some(mut next) = self.end.as_ref().map(End::next) else { return Ok(UploadOutcome::LogPurged) };
+        let Some(mut next) = self.end.as_ref().map(End::next) else {
+            return Ok(UploadOutcome::LogPurged);
+        };
         for group in &point.groups {
             let mut after = self.end.as_ref().and_then(|end| end.upto(group.group));
             sometimes!(after.is_none(), "archive: the log of a new shard began");
             let mut until = R::Instant::now() + APPLY_WITHIN.get();
             while after.is_none_or(|after| after < group.applied) {
-                let part = self.archiver.node.log_part(group.group, after, group.applied).await?;
-                let Some(part) = part else { return Ok(UploadOutcome::LogPurged) };
+                let part = self
+                    .archiver
+                    .node
+                    .log_part(group.group, after, group.applied)
+                    .await?;
+                let Some(part) = part else {
+                    return Ok(UploadOutcome::LogPurged);
+                };
                 if Some(part.upto) == after {
                     sometimes!("archive: the upload waited for the local replica");
                     if R::Instant::now() > until {
                         return Err(ArchiverError::ReplicaBehind(group.group));
                     }
-                    R::sleep(Knob::near("backup archiver log upload: wait in upload", Duration::from_millis(20)).get())
-                        .await;
+                    R::sleep(
+                        Knob::near(
+                            "backup archiver log upload: wait in upload",
+                            Duration::from_millis(20),
+                        )
+                        .get(),
+                    )
+                    .await;
                     continue;
                 }
                 until = R::Instant::now() + APPLY_WITHIN.get();
@@ -205,13 +253,28 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
     }
 
     /// Uploads the next part of the log, retrying for as long as it takes. Returns the new end of the archive.
-    async fn put(&mut self, mut next: Next, point: &BackupPoint, is_complete: bool) -> Result<End, ArchiverError> {
-        let BackupPoint { taken_ns, level, .. } = *point;
-        let fence = point.fence.clone().filter(|_| is_complete).unwrap_or_default();
+    async fn put(
+        &mut self,
+        mut next: Next,
+        point: &BackupPoint,
+        is_complete: bool,
+    ) -> Result<End, ArchiverError> {
+        let BackupPoint {
+            taken_ns, level, ..
+        } = *point;
+        let fence = point
+            .fence
+            .clone()
+            .filter(|_| is_complete)
+            .unwrap_or_default();
         next.end.is_fenced = fence.phase() == Phase::Fenced;
         let archive = self.archive.clone();
-        let (packed, end) = R::disk(move || archive.pack(next, taken_ns, is_complete, level)).await?;
-        let mut backoff = Backoff::new(self.archiver.schedule.backoff, self.archiver.schedule.backoff_max());
+        let (packed, end) =
+            R::disk(move || archive.pack(next, taken_ns, is_complete, level)).await?;
+        let mut backoff = Backoff::new(
+            self.archiver.schedule.backoff,
+            self.archiver.schedule.backoff_max(),
+        );
         loop {
             match self.archive.create(&packed).await {
                 Ok(true) => break,
@@ -229,20 +292,36 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
         self.reached(end.clone());
         if end.is_fenced {
             self.reporter.fenced(fence.epoch);
-        } else if fence.phase() == Phase::Lifting && self.archiver.node.fence().epoch <= fence.epoch {
+        } else if fence.phase() == Phase::Lifting && self.archiver.node.fence().epoch <= fence.epoch
+        {
             // The archive no longer ends at a fenced restore point, so no standby takes itself for complete.
             sometimes!("fence: about to be lifted");
-            self.archiver.node.replace_fence(fence.epoch, FenceRecord::default()).await?;
+            self.archiver
+                .node
+                .replace_fence(fence.epoch, FenceRecord::default())
+                .await?;
         }
         Ok(end)
     }
 
     /// Records how far the archive reaches, which lets the node purge its log up to there.
     fn reached(&mut self, end: End) {
-        let last = end.groups.iter().map(|group| group.group).max().unwrap_or_default();
-        self.archiver.node.note_archived(Some((0..=last).map(|group| end.upto(group).unwrap_or_default()).collect()));
+        let last = end
+            .groups
+            .iter()
+            .map(|group| group.group)
+            .max()
+            .unwrap_or_default();
+        self.archiver.node.note_archived(Some(
+            (0..=last)
+                .map(|group| end.upto(group).unwrap_or_default())
+                .collect(),
+        ));
         if end.is_complete {
-            let leading = self.copies.last().filter(|copy| copy.unbroken_since == end.unbroken_since);
+            let leading = self
+                .copies
+                .last()
+                .filter(|copy| copy.unbroken_since == end.unbroken_since);
             // A new copy may be younger than the end of the log. One cannot restore to a time before it.
             let until_ns = leading.map_or(end.taken_ns, |copy| copy.taken_ns.max(end.taken_ns));
             self.reporter.reaches(until_ns, leading.is_some());
@@ -251,13 +330,16 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
     }
 
     async fn report_spans(&self) -> Result<(), ArchiverError> {
-        self.reporter.spans(&self.archive.spans(&self.copies, self.end.as_ref()).await?);
+        self.reporter
+            .spans(&self.archive.spans(&self.copies, self.end.as_ref()).await?);
         Ok(())
     }
 
     /// Takes note of an expiry that has ended, and begins one that had to wait for it.
     async fn poll_expiry(&mut self) {
-        let Some(ended) = self.expiring.as_mut().and_then(Task::try_join) else { return };
+        let Some(ended) = self.expiring.as_mut().and_then(Task::try_join) else {
+            return;
+        };
         self.expiring = None;
         if let Err(reason) = ended {
             warn_of_expiry(&reason);
@@ -272,7 +354,9 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
     /// progress, which could be taken for an abandoned one.
     async fn begin_expiry(&mut self) {
         let is_idle = self.expiring.is_none() && self.copying.is_none();
-        let Some(keep) = self.keep.filter(|_| self.is_expiry_due && is_idle) else { return };
+        let Some(keep) = self.keep.filter(|_| self.is_expiry_due && is_idle) else {
+            return;
+        };
         self.is_expiry_due = false;
         let now = self.archiver.node.retention_time().as_nanos();
         let from = now.saturating_sub(i64::try_from(keep.as_nanos()).unwrap_or(i64::MAX));
@@ -281,7 +365,9 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
                 // From now on neither are their times promised, nor their log parts read.
                 self.copies.retain(|copy| copy.taken_ns >= expiry.first_ns);
                 let archive = self.archive.clone();
-                self.expiring = Some(Task::spawn::<R>(async move { Ok(archive.remove(expiry).await?) }));
+                self.expiring = Some(Task::spawn::<R>(async move {
+                    Ok(archive.remove(expiry).await?)
+                }));
             }
             Ok(None) => {}
             Err(problem) => warn_of_expiry(&problem.into()),
@@ -290,7 +376,9 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
 
     /// Counts the expired copies again that could not be deleted, since they can still be restored.
     async fn recall_copies(&mut self) {
-        let Ok(mut copies) = self.archive.copies().await else { return };
+        let Ok(mut copies) = self.archive.copies().await else {
+            return;
+        };
         let first = self.copies.first().map(|copy| (copy.after, copy.taken_ns));
         copies.retain(|copy| Some((copy.after, copy.taken_ns)) < first);
         copies.append(&mut self.copies);

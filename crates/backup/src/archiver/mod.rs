@@ -37,7 +37,8 @@ use restore_points::RestorePoints;
 use status::StatusReporter;
 
 /// How long a replica may take to have what the archive has.
-const CATCH_UP_WITHIN: Knob<Duration> = Knob::near("backup archiver: catch up within", Duration::from_secs(10));
+const CATCH_UP_WITHIN: Knob<Duration> =
+    Knob::near("backup archiver: catch up within", Duration::from_secs(10));
 
 /// Opens the object store at an address, without a request to it.
 pub type OpenStore = Arc<dyn Fn(&str) -> Result<Arc<dyn Store>, Problem> + Send + Sync>;
@@ -56,7 +57,12 @@ pub struct Archiver {
 impl Archiver {
     /// Archives the cluster whenever this node is to do it, until the future is dropped.
     pub async fn run<R: Runtime>(self) {
-        join3(self.archive_while_leader::<R>(), self.watch_for_promotion::<R>(), preflight::watch::<R>(&self)).await;
+        join3(
+            self.archive_while_leader::<R>(),
+            self.watch_for_promotion::<R>(),
+            preflight::watch::<R>(&self),
+        )
+        .await;
     }
 
     async fn archive_while_leader<R: Runtime>(&self) {
@@ -83,7 +89,9 @@ impl Archiver {
 
     /// The current settings of an archive, if this node is still to write it.
     fn still_to_write(&self, begun: &ArchiveRecord) -> Option<ArchiveRecord> {
-        self.node.archive_to_write().filter(|now| now.begun_ns == begun.begun_ns)
+        self.node
+            .archive_to_write()
+            .filter(|now| now.begun_ns == begun.begun_ns)
     }
 
     /// Returns when this node is no longer the archiver, or the archive was stopped or replaced.
@@ -94,8 +102,13 @@ impl Archiver {
     }
 
     /// Opens an archive's store and reads its key, without a request to the store.
-    fn store_and_key(&self, record: &ArchiveRecord) -> Result<(Arc<dyn Store>, Option<Key>), Problem> {
-        let key = (!record.key_file.is_empty()).then(|| Key::read(Path::new(&record.key_file))).transpose()?;
+    fn store_and_key(
+        &self,
+        record: &ArchiveRecord,
+    ) -> Result<(Arc<dyn Store>, Option<Key>), Problem> {
+        let key = (!record.key_file.is_empty())
+            .then(|| Key::read(Path::new(&record.key_file)))
+            .transpose()?;
         Ok(((self.open_store)(&record.address)?, key))
     }
 
@@ -107,9 +120,12 @@ impl Archiver {
     ) -> Result<(), ArchiverError> {
         let epoch = self.node.fence().epoch;
         // An earlier attempt may have opened it.
-        let Some(record) = self.still_to_write(begun) else { return Ok(()) };
+        let Some(record) = self.still_to_write(begun) else {
+            return Ok(());
+        };
         let (store, key) = self.store_and_key(&record)?;
-        let (archive, copies, end) = Archive::open(store, &self.node.cluster_id(), key, !record.is_open).await?;
+        let (archive, copies, end) =
+            Archive::open(store, &self.node.cluster_id(), key, !record.is_open).await?;
         if let Some(successor) = end.as_ref().and_then(|end| end.successor.clone()) {
             if record.is_open {
                 self.supersede(epoch, successor.clone()).await?;
@@ -117,17 +133,36 @@ impl Archiver {
             return Err(ArchiverError::Closed(successor));
         }
         if let Some(end) = &end {
-            sometimes!(!end.is_complete, "archive: continued in the middle of a restore point");
+            sometimes!(
+                !end.is_complete,
+                "archive: continued in the middle of a restore point"
+            );
             self.check_not_diverged::<R>(end).await?;
         }
         if !record.is_open {
-            self.node.put_archive(ArchiveRecord { is_open: true, ..record.clone() }).await?;
+            self.node
+                .put_archive(ArchiveRecord {
+                    is_open: true,
+                    ..record.clone()
+                })
+                .await?;
         }
         let points = Arc::new(RestorePoints::default());
         let keep = (record.keep_s > 0).then(|| Duration::from_secs(record.keep_s));
-        let every =
-            if record.every_s == 0 { self.schedule.restore_point_every } else { Duration::from_secs(record.every_s) };
-        let uploader = LogUploader::<R>::new(self, archive, copies, end, keep, reporter.clone(), points.clone());
+        let every = if record.every_s == 0 {
+            self.schedule.restore_point_every
+        } else {
+            Duration::from_secs(record.every_s)
+        };
+        let uploader = LogUploader::<R>::new(
+            self,
+            archive,
+            copies,
+            end,
+            keep,
+            reporter.clone(),
+            points.clone(),
+        );
         match select2(uploader.run(), points.run::<R>(self, every, reporter)).await {
             Select2::First(ended) => ended,
             Select2::Second(()) => Ok(()),
@@ -140,7 +175,10 @@ impl Archiver {
         let until = R::Instant::now() + CATCH_UP_WITHIN.get();
         let is_behind = |ends: &[u64]| {
             let place = |group: u32| ends.get(group as usize).copied().unwrap_or_default();
-            end.groups.iter().find(|known| place(known.group) < known.upto).map(|known| known.group)
+            end.groups
+                .iter()
+                .find(|known| place(known.group) < known.upto)
+                .map(|known| known.group)
         };
         while let Some(group) = is_behind(&self.node.log_ends()) {
             if R::Instant::now() > until {
@@ -149,12 +187,21 @@ impl Archiver {
             R::sleep(self.schedule.poll_every).await;
         }
         for known in &end.groups {
-            let Some(before) = known.last.checked_sub(1) else { continue };
-            let part = self.node.log_part(known.group, Some(before), known.last).await?;
+            let Some(before) = known.last.checked_sub(1) else {
+                continue;
+            };
+            let part = self
+                .node
+                .log_part(known.group, Some(before), known.last)
+                .await?;
             // It may be purged, or not applied yet.
-            let Some(part) = part.filter(|part| !part.commands.is_empty()) else { continue };
+            let Some(part) = part.filter(|part| !part.commands.is_empty()) else {
+                continue;
+            };
             sometimes!("archive: the last archived command was compared with the log");
-            let command = mainstay_consensus::rows(part.commands).ok().and_then(|mut rows| rows.pop());
+            let command = mainstay_consensus::rows(part.commands)
+                .ok()
+                .and_then(|mut rows| rows.pop());
             if command.is_some_and(|(_, command)| checksum_of(&command) != known.xxh3) {
                 return Err(ArchiverError::Diverged(known.group));
             }

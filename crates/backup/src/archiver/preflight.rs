@@ -35,7 +35,11 @@ impl Denial {
         match found {
             Some(denied @ Problem::Denied { .. }) => {
                 let first = known.as_ref().map_or(now, |denial| denial.first);
-                let denial = known.insert(Self { reason: denied.to_string(), first, last: now });
+                let denial = known.insert(Self {
+                    reason: denied.to_string(),
+                    first,
+                    last: now,
+                });
                 (!is_archiver || now >= first + delay).then(|| denial.reason.clone())
             }
             Some(problem) => Some(problem.to_string()),
@@ -61,9 +65,18 @@ pub async fn watch<R: Runtime>(archiver: &Archiver) {
         };
         let (now, delay) = (R::Instant::now() - begun, schedule.all_checked_within());
         denial = denial.filter(|_| record.is_some());
-        let error = Denial::weigh(&mut denial, found, node.archive_to_write().is_some(), now, delay);
-        let pause =
-            if error.is_some() || denial.is_some() { schedule.reopen_after() } else { schedule.preflight_every };
+        let error = Denial::weigh(
+            &mut denial,
+            found,
+            node.archive_to_write().is_some(),
+            now,
+            delay,
+        );
+        let pause = if error.is_some() || denial.is_some() {
+            schedule.reopen_after()
+        } else {
+            schedule.preflight_every
+        };
         node.note_archive_preflight_error(error);
         let changed = async {
             while current() == record {
@@ -80,11 +93,19 @@ async fn find(archiver: &Archiver, record: &ArchiveRecord) -> Option<Problem> {
         Err(problem) => return Some(problem),
     };
     let cluster = archiver.node.cluster_id();
-    let read = async { Archive::find(store, Some(&cluster), key).await?.copies().await };
+    let read = async {
+        Archive::find(store, Some(&cluster), key)
+            .await?
+            .copies()
+            .await
+    };
     // The first one is a directory that this machine has for itself, as when a share is not mounted.
-    read.await
-        .err()
-        .filter(|problem| matches!(problem, Problem::NoArchive(_) | Problem::OtherKey { .. } | Problem::Denied { .. }))
+    read.await.err().filter(|problem| {
+        matches!(
+            problem,
+            Problem::NoArchive(_) | Problem::OtherKey { .. } | Problem::Denied { .. }
+        )
+    })
 }
 
 #[cfg(test)]
@@ -95,7 +116,10 @@ mod tests {
     fn reported<const N: usize>(is_archiver: bool, checks: [(u64, bool); N]) -> [bool; N] {
         let mut known = None;
         checks.map(|(second, is_denied)| {
-            let found = is_denied.then(|| Problem::Denied { path: "s3://b".into(), reason: "no".into() });
+            let found = is_denied.then(|| Problem::Denied {
+                path: "s3://b".into(),
+                reason: "no".into(),
+            });
             let (now, delay) = (Duration::from_secs(second), Duration::from_secs(70));
             Denial::weigh(&mut known, found, is_archiver, now, delay).is_some()
         })
@@ -103,8 +127,22 @@ mod tests {
 
     #[test]
     fn the_archiver_reports_a_denial_last_and_withdraws_it_first() {
-        let checks = [(0, false), (10, true), (79, true), (80, true), (85, false), (150, false), (155, true)];
-        assert_eq!(reported(true, checks), [false, false, false, true, false, false, false]);
-        assert_eq!(reported(false, checks), [false, true, true, true, true, false, true]);
+        let checks = [
+            (0, false),
+            (10, true),
+            (79, true),
+            (80, true),
+            (85, false),
+            (150, false),
+            (155, true),
+        ];
+        assert_eq!(
+            reported(true, checks),
+            [false, false, false, true, false, false, false]
+        );
+        assert_eq!(
+            reported(false, checks),
+            [false, true, true, true, true, false, true]
+        );
     }
 }

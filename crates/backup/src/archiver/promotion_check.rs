@@ -11,9 +11,13 @@ use super::Archiver;
 use crate::Problem;
 use crate::archive::Archive;
 
-const LOOK_EVERY: Knob<Duration> = Knob::near("backup promotion check: look every", Duration::from_secs(2));
+const LOOK_EVERY: Knob<Duration> =
+    Knob::near("backup promotion check: look every", Duration::from_secs(2));
 /// After that a node works anyway, or an outage of the object store would be one of the cluster.
-const ANSWER_WITHIN: Knob<Duration> = Knob::near("backup promotion check: answer within", Duration::from_secs(5));
+const ANSWER_WITHIN: Knob<Duration> = Knob::near(
+    "backup promotion check: answer within",
+    Duration::from_secs(5),
+);
 
 impl Archiver {
     /// Ends the hold of a starting node, unless a standby was promoted. Then [`Archiver::run`] does, behind the fence.
@@ -58,15 +62,31 @@ impl Archiver {
     /// The promoted cluster, unless the fence names it already.
     async fn successor(&self) -> Result<Option<String>, Problem> {
         let is_known = self.node.fence().phase() == Phase::Superseded;
-        let Some(record) = self.node.archive_record().filter(|it| it.is_open && !is_known) else { return Ok(None) };
+        let Some(record) = self
+            .node
+            .archive_record()
+            .filter(|it| it.is_open && !is_known)
+        else {
+            return Ok(None);
+        };
         let (store, key) = self.store_and_key(&record)?;
-        Archive::of(store, &self.node.cluster_id(), key).successor().await
+        Archive::of(store, &self.node.cluster_id(), key)
+            .successor()
+            .await
     }
 
     /// `epoch`: of the fence before the archive was read. An operator may have released the cluster since.
     pub(super) async fn supersede(&self, epoch: u64, successor: String) -> Result<(), Error> {
-        tracing::warn!(component = "archive", successor, "a standby was promoted, so this cluster fences itself");
-        let fence = FenceRecord { phase: Phase::Superseded as i32, successor, ..FenceRecord::default() };
+        tracing::warn!(
+            component = "archive",
+            successor,
+            "a standby was promoted, so this cluster fences itself"
+        );
+        let fence = FenceRecord {
+            phase: Phase::Superseded as i32,
+            successor,
+            ..FenceRecord::default()
+        };
         self.node.replace_fence(epoch, fence).await
     }
 }

@@ -17,12 +17,18 @@ use super::status::StatusReporter;
 use super::{ArchiveSource, Archiver};
 
 /// The pause after the first restore point of a log has failed.
-const FIRST_AGAIN_AFTER: Knob<Duration> =
-    Knob::near("backup archiver restore points: first again after", Duration::from_millis(200));
+const FIRST_AGAIN_AFTER: Knob<Duration> = Knob::near(
+    "backup archiver restore points: first again after",
+    Duration::from_millis(200),
+);
 /// This many failures in a row are reported.
 const TRIES: u32 = 5;
 /// A day of restore points. If the store is unreachable for longer, every second one is dropped.
-const WAITING_MAX: Knob<usize> = Knob::new("archive: restore points that wait for their upload", 8640, &[2, 8]);
+const WAITING_MAX: Knob<usize> = Knob::new(
+    "archive: restore points that wait for their upload",
+    8640,
+    &[2, 8],
+);
 
 #[derive(Default)]
 pub struct RestorePoints {
@@ -70,7 +76,12 @@ pub async fn first<R: Runtime>(node: &dyn ArchiveSource) -> Result<BackupPoint, 
 
 impl RestorePoints {
     /// Creates restore points forever.
-    pub async fn run<R: Runtime>(&self, archiver: &Archiver, every: Duration, reporter: &StatusReporter) {
+    pub async fn run<R: Runtime>(
+        &self,
+        archiver: &Archiver,
+        every: Duration,
+        reporter: &StatusReporter,
+    ) {
         let Archiver { node, schedule, .. } = archiver;
         let (mut failures, mut epoch) = (0, 0);
         loop {
@@ -156,7 +167,10 @@ mod tests {
     use super::*;
 
     fn point(taken_ns: i64) -> BackupPoint {
-        BackupPoint { taken_ns, ..BackupPoint::default() }
+        BackupPoint {
+            taken_ns,
+            ..BackupPoint::default()
+        }
     }
 
     #[test]
@@ -165,10 +179,18 @@ mod tests {
         assert_eq!(points.oldest(), None);
         (0..=WAITING_MAX.get() as i64).for_each(|time| points.add(point(time)));
         assert_eq!(points.oldest(), Some(point(0)));
-        assert_eq!(points.oldest(), Some(point(0)), "it waits until it is uploaded");
+        assert_eq!(
+            points.oldest(),
+            Some(point(0)),
+            "it waits until it is uploaded"
+        );
         points.mark_uploaded();
         assert_eq!(points.oldest(), Some(point(2)));
-        assert_eq!(lock(&points.waiting).back(), Some(&point(WAITING_MAX.get() as i64)), "the last one is there");
+        assert_eq!(
+            lock(&points.waiting).back(),
+            Some(&point(WAITING_MAX.get() as i64)),
+            "the last one is there"
+        );
         points.begin_at(&point(9));
         assert_eq!(points.oldest(), None);
     }

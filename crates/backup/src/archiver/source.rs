@@ -19,7 +19,10 @@ pub trait ArchiveSource: Send + Sync {
     /// The archive's settings, if this node is the one to write it now.
     fn archive_to_write(&self) -> Option<ArchiveRecord>;
     /// Changes the archive's settings.
-    fn put_archive(&self, record: ArchiveRecord) -> BoxFuture<'_, Result<Option<ArchiveRecord>, Error>>;
+    fn put_archive(
+        &self,
+        record: ArchiveRecord,
+    ) -> BoxFuture<'_, Result<Option<ArchiveRecord>, Error>>;
     /// Where the archiver's status goes.
     fn archive_note(&self) -> ArchiveNote;
     /// Records why this node could not write the archive.
@@ -43,7 +46,12 @@ pub trait ArchiveSource: Send + Sync {
     /// The last entry of each group.
     fn log_ends(&self) -> Vec<u64>;
     /// A part of a group's log. None: it is purged.
-    fn log_part(&self, group: u32, after: Option<u64>, upto: u64) -> BoxFuture<'_, Result<Option<LogPart>, Error>>;
+    fn log_part(
+        &self,
+        group: u32,
+        after: Option<u64>,
+        upto: u64,
+    ) -> BoxFuture<'_, Result<Option<LogPart>, Error>>;
     /// All rows of the cluster, as of one restore point.
     fn back_up(&self) -> BoxFuture<'_, Result<BackupParts, Error>>;
     /// Records that a full copy is complete.
@@ -63,7 +71,10 @@ impl<R: Runtime> ArchiveSource for Node<R> {
         Node::archive_to_write(self)
     }
 
-    fn put_archive(&self, record: ArchiveRecord) -> BoxFuture<'_, Result<Option<ArchiveRecord>, Error>> {
+    fn put_archive(
+        &self,
+        record: ArchiveRecord,
+    ) -> BoxFuture<'_, Result<Option<ArchiveRecord>, Error>> {
         Box::pin(Service::put_archive(self, record))
     }
 
@@ -111,7 +122,12 @@ impl<R: Runtime> ArchiveSource for Node<R> {
         Node::log_ends(self)
     }
 
-    fn log_part(&self, group: u32, after: Option<u64>, upto: u64) -> BoxFuture<'_, Result<Option<LogPart>, Error>> {
+    fn log_part(
+        &self,
+        group: u32,
+        after: Option<u64>,
+        upto: u64,
+    ) -> BoxFuture<'_, Result<Option<LogPart>, Error>> {
         Box::pin(Node::log_part(self, group, after, upto))
     }
 

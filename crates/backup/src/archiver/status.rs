@@ -25,11 +25,21 @@ impl StatusReporter {
     pub fn new(node: &dyn ArchiveSource, record: &ArchiveRecord) -> Arc<Self> {
         let status = node.archive_note();
         let mut known = lock(&status);
-        if known.as_ref().is_none_or(|known| known.begun_ns != record.begun_ns) {
-            *known = Some(ArchiveStatus { begun_ns: record.begun_ns, ..ArchiveStatus::default() });
+        if known
+            .as_ref()
+            .is_none_or(|known| known.begun_ns != record.begun_ns)
+        {
+            *known = Some(ArchiveStatus {
+                begun_ns: record.begun_ns,
+                ..ArchiveStatus::default()
+            });
         }
         drop(known);
-        Arc::new(Self { status, of_copy: Mutex::default(), is_reached: AtomicBool::new(false) })
+        Arc::new(Self {
+            status,
+            of_copy: Mutex::default(),
+            is_reached: AtomicBool::new(false),
+        })
     }
 
     fn change(&self, change: impl FnOnce(&mut ArchiveStatus)) {
@@ -97,7 +107,13 @@ impl StatusReporter {
 
     /// The time ranges that can be restored.
     pub fn spans(&self, spans: &[Span]) {
-        let spans = spans.iter().map(|span| ArchivedSpan { from_ns: span.from_ns, to_ns: span.to_ns }).collect();
+        let spans = spans
+            .iter()
+            .map(|span| ArchivedSpan {
+                from_ns: span.from_ns,
+                to_ns: span.to_ns,
+            })
+            .collect();
         self.change(|status| status.spans = spans);
     }
 

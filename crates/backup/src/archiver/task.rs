@@ -13,7 +13,9 @@ pub struct Task<T> {
 }
 
 impl<T: Send + 'static> Task<T> {
-    pub fn spawn<R: Runtime>(work: impl Future<Output = Result<T, ArchiverError>> + Send + 'static) -> Self {
+    pub fn spawn<R: Runtime>(
+        work: impl Future<Output = Result<T, ArchiverError>> + Send + 'static,
+    ) -> Self {
         let (sender, outcome) = oneshot::channel();
         let (work, abort) = abortable(work);
         R::spawn_supervised("archive upkeep", async move {

@@ -54,23 +54,47 @@ impl Standby {
     /// The number and checksum of the last part that it has.
     pub(super) fn last_part(&self) -> (u64, &str) {
         let (number, sum) = &self.position.part;
-        self.backlog.end.as_ref().map_or((*number, sum), |end| (end.number, &end.sum))
+        self.backlog
+            .end
+            .as_ref()
+            .map_or((*number, sum), |end| (end.number, &end.sum))
     }
 
     /// Loads the newest full copy, or the rest of the one that it has begun.
     pub(super) async fn load_copy<R: Runtime>(&mut self) -> Result<(), StandbyError> {
-        let Self { archive, rows, position, .. } = self;
-        let (mut copies, end) = (archive.copies().await?, archive.end().await?.unwrap_or_default());
+        let Self {
+            archive,
+            rows,
+            position,
+            ..
+        } = self;
+        let (mut copies, end) = (
+            archive.copies().await?,
+            archive.end().await?.unwrap_or_default(),
+        );
         copies.retain(|copy| copy.unbroken_since == end.unbroken_since);
-        let copy = copies.iter().find(|copy| copy.name == position.copy.name).or(copies.last());
+        let copy = copies
+            .iter()
+            .find(|copy| copy.name == position.copy.name)
+            .or(copies.last());
         let copy = copy.ok_or_else(|| Problem::NoCopy(archive.path(archive.cluster())))?;
         if let (Some(key), None) = (&copy.key_name, archive.key()) {
-            return Err(Problem::NeedsKey { path: archive.path(archive.cluster()), key: key.clone() }.into());
+            return Err(Problem::NeedsKey {
+                path: archive.path(archive.cluster()),
+                key: key.clone(),
+            }
+            .into());
         }
         if copy.name != position.copy.name {
             // A part of a copy that has expired is of no use, not even for a promotion.
             rows.clear()?;
-            *position = Position { copy: Copy { parts: Vec::new(), ..copy.clone() }, ..Position::default() };
+            *position = Position {
+                copy: Copy {
+                    parts: Vec::new(),
+                    ..copy.clone()
+                },
+                ..Position::default()
+            };
         }
         let target = rows.clone();
         let take = move |_: u32, taken: Vec<(Vec<u8>, Bytes)>| {
@@ -84,7 +108,11 @@ impl Standby {
         .await?;
         let end = end_of_copy(archive, copy).await?;
         (position.part, position.level) = ((end.number, end.sum.clone()), copy.level);
-        position.point = Some(End { taken_ns: copy.taken_ns, is_fenced: false, ..end });
+        position.point = Some(End {
+            taken_ns: copy.taken_ns,
+            is_fenced: false,
+            ..end
+        });
         position.write(&*rows.state)?;
         self.flush::<R>().await?;
         self.report();
@@ -93,7 +121,8 @@ impl Standby {
 
     pub(super) async fn read_spool(&mut self) -> Result<(), StandbyError> {
         while self.position.point.is_some()
-            && let Some((part, stored)) = self.spool.part_of_any_level(self.last_part().0 + 1).await?
+            && let Some((part, stored)) =
+                self.spool.part_of_any_level(self.last_part().0 + 1).await?
         {
             self.check(&part)?;
             self.enqueue(&part, stored.bytes());
@@ -105,7 +134,8 @@ impl Standby {
     pub(super) async fn download(&mut self, lists: bool) -> Result<bool, StandbyError> {
         let mut listed = None;
         let limit = BACKLOG_BYTES_MAX.min(self.backlog.bytes + STEP_BYTES.get());
-        while self.backlog.bytes < limit || !(self.backlog.has_restore_point() || self.backlog.later_release.is_some())
+        while self.backlog.bytes < limit
+            || !(self.backlog.has_restore_point() || self.backlog.later_release.is_some())
         {
             let last = self.last_part().0;
             if let Some((part, stored)) = self.archive.part_of_any_level(last + 1).await? {
@@ -126,7 +156,10 @@ impl Standby {
 
     /// Checks that a part is the next one and can be read, and notes its verdicts.
     fn check(&mut self, part: &Object<End>) -> Result<(), StandbyError> {
-        let ((last, sum), path) = (self.last_part(), self.archive.path_of_part(part.content.number));
+        let ((last, sum), path) = (
+            self.last_part(),
+            self.archive.path_of_part(part.content.number),
+        );
         if part.content.unbroken_since != self.position.copy.unbroken_since {
             sometimes!("standby: the log has a gap");
             return Err(StandbyError::Gap(last));
@@ -135,7 +168,9 @@ impl Standby {
             return Err(Problem::damaged(&path, "it does not follow the part before").into());
         }
         for block in part.blocks(&path, self.archive.key())? {
-            self.backlog.verdicts.add(block.group, &block.commands(&path)?);
+            self.backlog
+                .verdicts
+                .add(block.group, &block.commands(&path)?);
         }
         Ok(())
     }
@@ -145,7 +180,10 @@ impl Standby {
         if part.level > features::NEWEST {
             backlog.later_release = Some(part.release.clone());
         }
-        backlog.parts.push_back((bytes, part.content.is_complete && backlog.later_release.is_none()));
+        backlog.parts.push_back((
+            bytes,
+            part.content.is_complete && backlog.later_release.is_none(),
+        ));
         backlog.bytes += bytes;
         backlog.end = Some(part.end());
         self.report();

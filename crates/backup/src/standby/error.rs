@@ -33,10 +33,14 @@ pub enum StandbyError {
     #[error("a promotion of this standby has begun; finish it: mainstay standby promote")]
     PromotionBegun,
     /// The rows are not of this archive.
-    #[error("this standby has the data of cluster {0}; add --cluster {0}, or choose a new directory")]
+    #[error(
+        "this standby has the data of cluster {0}; add --cluster {0}, or choose a new directory"
+    )]
     OtherCluster(String),
     /// It has no restore point.
-    #[error("this standby has not loaded its full copy yet; run mainstay standby follow until it has")]
+    #[error(
+        "this standby has not loaded its full copy yet; run mainstay standby follow until it has"
+    )]
     NotLoaded,
     /// A planned promotion finds no fence.
     #[error(
@@ -59,7 +63,10 @@ impl StandbyError {
         matches!(
             self,
             Self::Archive(
-                Problem::Store(_) | Problem::NeedsKey { .. } | Problem::OtherKey { .. } | Problem::NotSealed(_)
+                Problem::Store(_)
+                    | Problem::NeedsKey { .. }
+                    | Problem::OtherKey { .. }
+                    | Problem::NotSealed(_)
             )
         )
     }

@@ -27,10 +27,17 @@ use position::Position;
 
 const POLL_EVERY: Knob<Duration> = Knob::near("standby: poll every", Duration::from_millis(500));
 /// How often an idle standby lists the log. Only that tells an expired part from one that is not written yet.
-const LIST_EVERY: Knob<Duration> = Knob::new("standby: list every", Duration::from_secs(30), &[Duration::from_secs(2)]);
+const LIST_EVERY: Knob<Duration> = Knob::new(
+    "standby: list every",
+    Duration::from_secs(30),
+    &[Duration::from_secs(2)],
+);
 /// What was applied since the last flush is applied again after a crash.
-const FLUSH_EVERY: Knob<Duration> =
-    Knob::new("standby: flush every", Duration::from_secs(15), &[Duration::from_millis(500), Duration::from_secs(3)]);
+const FLUSH_EVERY: Knob<Duration> = Knob::new(
+    "standby: flush every",
+    Duration::from_secs(15),
+    &[Duration::from_millis(500), Duration::from_secs(3)],
+);
 
 /// How far a standby is. Times are in nanoseconds since 1970.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -63,13 +70,24 @@ impl Standby {
     ///
     /// # Errors
     /// If they cannot be read.
-    pub async fn open(archive: Archive, spool: Arc<dyn Store>, rows: Replay) -> Result<Self, StandbyError> {
+    pub async fn open(
+        archive: Archive,
+        spool: Arc<dyn Store>,
+        rows: Replay,
+    ) -> Result<Self, StandbyError> {
         let spool = Archive::of(spool, archive.cluster(), archive.key().cloned());
         let position = Position::read(&*rows.state)?;
         if position.point.is_some() && position.copy.cluster != archive.cluster() {
             return Err(StandbyError::OtherCluster(position.copy.cluster));
         }
-        let mut standby = Self { archive, spool, rows, position, backlog: Backlog::default(), status: Arc::default() };
+        let mut standby = Self {
+            archive,
+            spool,
+            rows,
+            position,
+            backlog: Backlog::default(),
+            status: Arc::default(),
+        };
         standby.read_spool().await?;
         standby.report();
         Ok(standby)
@@ -88,7 +106,8 @@ impl Standby {
             Ok(_) => return StandbyError::PromotionBegun,
             Err(problem) => return problem.into(),
         }
-        let (mut list_at, mut flush_at) = (R::Instant::now(), R::Instant::now() + FLUSH_EVERY.get());
+        let (mut list_at, mut flush_at) =
+            (R::Instant::now(), R::Instant::now() + FLUSH_EVERY.get());
         let mut flushed = 0;
         loop {
             let begun = R::Instant::now();
@@ -103,9 +122,10 @@ impl Standby {
                 (flushed, flush_at) = (self.position.part.0, R::Instant::now() + FLUSH_EVERY.get());
             }
             let problem = stepped.as_ref().err().map(ToString::to_string);
-            if let (None, Some(problem)) =
-                (std::mem::replace(&mut lock(&self.status).problem, problem.clone()), problem)
-            {
+            if let (None, Some(problem)) = (
+                std::mem::replace(&mut lock(&self.status).problem, problem.clone()),
+                problem,
+            ) {
                 tracing::warn!(component = "standby", "{problem}");
             }
             match stepped {
@@ -142,7 +162,9 @@ impl Standby {
     pub async fn flush<R: Runtime>(&self) -> Result<(), StandbyError> {
         let state = Arc::clone(&self.rows.state);
         R::disk(move || state.flush()).await?;
-        self.spool.remove_parts_before(self.position.part.0 + 1).await?;
+        self.spool
+            .remove_parts_before(self.position.part.0 + 1)
+            .await?;
         Ok(())
     }
 

@@ -26,14 +26,22 @@ pub(super) struct Position {
 
 impl Position {
     pub(super) fn read(state: &dyn StateStore) -> Result<Self, StorageError> {
-        let Some(row) = state.get(KEY)? else { return Ok(Self::default()) };
-        toml::from_str(&String::from_utf8_lossy(&row))
-            .map_err(|error| StorageError::Corrupt(format!("the standby's position: {}", error.message())))
+        let Some(row) = state.get(KEY)? else {
+            return Ok(Self::default());
+        };
+        toml::from_str(&String::from_utf8_lossy(&row)).map_err(|error| {
+            StorageError::Corrupt(format!("the standby's position: {}", error.message()))
+        })
     }
 
     pub(super) fn write(&self, state: &dyn StateStore) -> Result<(), StorageError> {
         let mut batch = StateBatch::new();
-        batch.put(KEY, toml::to_string(self).map_err(|error| StorageError::Io(error.to_string()))?.into_bytes());
+        batch.put(
+            KEY,
+            toml::to_string(self)
+                .map_err(|error| StorageError::Io(error.to_string()))?
+                .into_bytes(),
+        );
         state.write(batch)
     }
 

@@ -76,7 +76,12 @@ impl Standby {
         };
         let (groups, is_lossless) = (&promotion.point.groups, promotion.is_lossless);
         let shards = groups.iter().map(|group| self.rows.shard(group.group));
-        in_parallel::<R>(shards.map(|shard| Box::new(move || Ok(shard.settle(is_lossless)?)) as _).collect()).await?;
+        in_parallel::<R>(
+            shards
+                .map(|shard| Box::new(move || Ok(shard.settle(is_lossless)?)) as _)
+                .collect(),
+        )
+        .await?;
         Position::remove(&*self.rows.state)?;
         let of = RestoredRecord {
             cluster_id: self.archive.cluster().to_owned(),
@@ -86,7 +91,15 @@ impl Standby {
             is_lossless,
             ..RestoredRecord::default()
         };
-        begin_groups(FirstNode { node, log, state: Arc::clone(&self.rows.state) }, groups, of)?;
+        begin_groups(
+            FirstNode {
+                node,
+                log,
+                state: Arc::clone(&self.rows.state),
+            },
+            groups,
+            of,
+        )?;
         Ok(promotion)
     }
 
@@ -97,29 +110,57 @@ impl Standby {
     /// Returns the record that the spool has under this name then: the first one that was stored.
     async fn store(&self, name: &str, promotion: &Promotion) -> Result<Promotion, Problem> {
         let (content, _) = object::write(promotion, features::FENCING, &[], self.spool.key())?;
-        self.spool.put(&Upload { name: name.into(), content }).await?;
-        Ok(self.spool.read(name).await?.ok_or_else(|| Problem::Lost(self.spool.path(name)))?.content)
+        self.spool
+            .put(&Upload {
+                name: name.into(),
+                content,
+            })
+            .await?;
+        Ok(self
+            .spool
+            .read(name)
+            .await?
+            .ok_or_else(|| Problem::Lost(self.spool.path(name)))?
+            .content)
     }
 
     async fn decide<R: Runtime>(&mut self, mode: PromotionMode) -> Result<Promotion, StandbyError> {
         self.point()?;
         let cluster_id = RunId::from_random(R::random()).to_string();
-        let mut promotion = self.store(BEGUN, &Promotion { cluster_id, ..Promotion::default() }).await?;
+        let mut promotion = self
+            .store(
+                BEGUN,
+                &Promotion {
+                    cluster_id,
+                    ..Promotion::default()
+                },
+            )
+            .await?;
         if mode != PromotionMode::WithoutArchive {
             promotion.is_closed = self.close::<R>(mode, &promotion.cluster_id).await?;
         }
         promotion.warnings.extend(self.catch_up::<R>(mode).await?);
         promotion.point = self.point()?.clone();
-        let Position { copy, level, forced, .. } = &self.position;
+        let Position {
+            copy,
+            level,
+            forced,
+            ..
+        } = &self.position;
         promotion.warnings.extend(forced.clone());
-        (promotion.level, promotion.shards, promotion.replicas) = (*level, copy.shards, copy.replicas);
-        promotion.is_lossless = promotion.point.is_fenced && promotion.is_closed && promotion.warnings.is_empty();
+        (promotion.level, promotion.shards, promotion.replicas) =
+            (*level, copy.shards, copy.replicas);
+        promotion.is_lossless =
+            promotion.point.is_fenced && promotion.is_closed && promotion.warnings.is_empty();
         promotion.archive_end = self.last_part().0;
         for group in &promotion.point.groups {
             let discarded = self.rows.shard(group.group).discards()?.unconfirmed;
-            promotion
-                .incomplete_workflows
-                .extend(discarded.into_iter().flat_map(|it| it.entities).map(|it| it.workflow_id));
+            promotion.incomplete_workflows.extend(
+                discarded
+                    .into_iter()
+                    .flat_map(|it| it.entities)
+                    .map(|it| it.workflow_id),
+            );
         }
         self.flush::<R>().await?;
         Ok(self.store(DECIDED, &promotion).await?)
@@ -130,12 +171,21 @@ impl Standby {
     }
 
     /// Closes the archive. False if the primary's feature level has no fence.
-    async fn close<R: Runtime>(&mut self, mode: PromotionMode, cluster_id: &str) -> Result<bool, StandbyError> {
+    async fn close<R: Runtime>(
+        &mut self,
+        mode: PromotionMode,
+        cluster_id: &str,
+    ) -> Result<bool, StandbyError> {
         loop {
             let number = self.archive.last_number().await?.unwrap_or_default();
             let found = self.archive.part_of_any_level(number).await?;
             let (last, stored) = found.ok_or_else(|| Problem::NoArchive(self.archive.path("")))?;
-            if let Some(successor) = last.content.successor.clone().filter(|successor| successor != cluster_id) {
+            if let Some(successor) = last
+                .content
+                .successor
+                .clone()
+                .filter(|successor| successor != cluster_id)
+            {
                 sometimes!("standby: another one was promoted first");
                 return Err(StandbyError::Closed(successor));
             }
@@ -158,20 +208,31 @@ impl Standby {
     }
 
     /// Applies all restore points that it can get. Returns why it lacks some, if the mode allows that.
-    async fn catch_up<R: Runtime>(&mut self, mode: PromotionMode) -> Result<Option<String>, StandbyError> {
+    async fn catch_up<R: Runtime>(
+        &mut self,
+        mode: PromotionMode,
+    ) -> Result<Option<String>, StandbyError> {
         let accepts_loss = mode != PromotionMode::Planned;
         loop {
-            let downloaded = if mode == PromotionMode::WithoutArchive { Ok(true) } else { self.download(true).await };
+            let downloaded = if mode == PromotionMode::WithoutArchive {
+                Ok(true)
+            } else {
+                self.download(true).await
+            };
             let mut applied = self.apply::<R>().await;
             if let (Err(StandbyError::Stalled(group, reason)), true) = (&applied, accepts_loss) {
                 sometimes!("standby: promoted past an entry that fails");
-                self.position.forced =
-                    Some(format!("shard {group} was not replayed as the primary applied it: {reason}"));
+                self.position.forced = Some(format!(
+                    "shard {group} was not replayed as the primary applied it: {reason}"
+                ));
                 self.position.write(&*self.rows.state)?;
                 applied = self.apply::<R>().await;
             }
             // A part of a later release begins no restore point here. Any other failure may have left half of one.
-            if !matches!(applied, Ok(()) | Err(StandbyError::Archive(Problem::TooNew { .. }))) {
+            if !matches!(
+                applied,
+                Ok(()) | Err(StandbyError::Archive(Problem::TooNew { .. }))
+            ) {
                 return applied.map(|()| None);
             }
             let reason = match applied.and(downloaded) {
@@ -180,15 +241,17 @@ impl Standby {
                     self.flush::<R>().await?;
                     continue;
                 }
-                Err(StandbyError::Gap(last)) if accepts_loss => format!("its log has a gap after part {last}"),
-                Err(StandbyError::Archive(problem @ (Problem::TooNew { .. } | Problem::Damaged { .. })))
-                    if accepts_loss =>
-                {
-                    problem.to_string()
+                Err(StandbyError::Gap(last)) if accepts_loss => {
+                    format!("its log has a gap after part {last}")
                 }
+                Err(StandbyError::Archive(
+                    problem @ (Problem::TooNew { .. } | Problem::Damaged { .. }),
+                )) if accepts_loss => problem.to_string(),
                 Err(error) => return Err(error),
             };
-            return Ok(Some(format!("the archive has later restore points, but {reason}")));
+            return Ok(Some(format!(
+                "the archive has later restore points, but {reason}"
+            )));
         }
     }
 }

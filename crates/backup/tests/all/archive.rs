@@ -12,8 +12,8 @@ use mainstay_api::temporal::common::v1::WorkflowType;
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflowservice::v1::StartWorkflowExecutionRequest;
 use mainstay_backup::archive::{
-    Archive, ConflictingCluster, CopyWriter, End, ListEntry, MARK, Progress, ReplayStats, Span, Store, StoreError,
-    replay,
+    Archive, ConflictingCluster, CopyWriter, End, ListEntry, MARK, Progress, ReplayStats, Span,
+    Store, StoreError, replay,
 };
 use mainstay_backup::{Key, Problem};
 use mainstay_consensus::read_part;
@@ -54,7 +54,11 @@ impl Store for Fake {
         "fake://"
     }
 
-    fn create<'a>(&'a self, name: &'a str, content: Bytes) -> BoxFuture<'a, Result<(), StoreError>> {
+    fn create<'a>(
+        &'a self,
+        name: &'a str,
+        content: Bytes,
+    ) -> BoxFuture<'a, Result<(), StoreError>> {
         Box::pin(async move {
             let mut objects = self.objects()?;
             if objects.contains_key(name) && !self.replaces.load(Ordering::Relaxed) {
@@ -78,21 +82,35 @@ impl Store for Fake {
     }
 
     fn size<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<u64>, StoreError>> {
-        Box::pin(async move { Ok(self.objects()?.get(name).map(|content| content.len() as u64)) })
+        Box::pin(async move {
+            Ok(self
+                .objects()?
+                .get(name)
+                .map(|content| content.len() as u64))
+        })
     }
 
     fn list<'a>(&'a self, folder: &'a str) -> BoxFuture<'a, Result<Vec<ListEntry>, StoreError>> {
         Box::pin(async move {
             let mut found = BTreeMap::new();
-            let prefix = if folder.is_empty() { String::new() } else { format!("{folder}/") };
+            let prefix = if folder.is_empty() {
+                String::new()
+            } else {
+                format!("{folder}/")
+            };
             for (name, content) in self.objects()?.iter() {
-                let Some(rest) = name.strip_prefix(&prefix) else { continue };
+                let Some(rest) = name.strip_prefix(&prefix) else {
+                    continue;
+                };
                 match rest.split_once('/') {
                     Some((inner, _)) => found.insert(format!("{prefix}{inner}"), None),
                     None => found.insert(name.clone(), Some(content.len() as u64)),
                 };
             }
-            Ok(found.into_iter().map(|(name, bytes)| ListEntry { name, bytes }).collect())
+            Ok(found
+                .into_iter()
+                .map(|(name, bytes)| ListEntry { name, bytes })
+                .collect())
         })
     }
 
@@ -113,7 +131,11 @@ struct Old {
 
 impl Old {
     fn new() -> Self {
-        Self { state: Arc::default(), log: MemoryState::default(), last: 0 }
+        Self {
+            state: Arc::default(),
+            log: MemoryState::default(),
+            last: 0,
+        }
     }
 
     fn shard(&self) -> Shard {
@@ -125,18 +147,28 @@ impl Old {
         let request = StartWorkflowExecutionRequest {
             workflow_id: workflow_id.into(),
             workflow_type: Some(WorkflowType { name: "t".into() }),
-            task_queue: Some(TaskQueue { name: "q".into(), ..TaskQueue::default() }),
+            task_queue: Some(TaskQueue {
+                name: "q".into(),
+                ..TaskQueue::default()
+            }),
             request_id: format!("r{index}"),
             ..StartWorkflowExecutionRequest::default()
         };
         let command = Command {
             namespace_id: "n".into(),
             workflow_id: request.workflow_id.clone(),
-            op: Some(Op::StartWorkflow(StartWorkflow { request: Some(request) })),
+            op: Some(Op::StartWorkflow(StartWorkflow {
+                request: Some(request),
+            })),
             ..Command::default()
         };
-        let entry =
-            Entry { now_ns: index as i64, seed_low: index, version: 2, command: Some(command), ..Entry::default() };
+        let entry = Entry {
+            now_ns: index as i64,
+            seed_low: index,
+            version: 2,
+            command: Some(command),
+            ..Entry::default()
+        };
         entry.encode_to_vec().into()
     }
 
@@ -146,7 +178,9 @@ impl Old {
             let bytes = Self::entry(index, &format!("w{index}"));
             // The position is the node's own, whatever it says.
             let position = Bytes::copy_from_slice(&index.to_be_bytes());
-            self.shard().apply(&[(index, bytes.clone())], position).expect("applies");
+            self.shard()
+                .apply(&[(index, bytes.clone())], position)
+                .expect("applies");
             let mut batch = StateBatch::new();
             batch.put(index.to_be_bytes(), bytes);
             self.log.write(batch).expect("writes");
@@ -155,7 +189,10 @@ impl Old {
     }
 
     fn point(&self, taken_ns: i64) -> BackupPoint {
-        let groups = vec![BackupGroup { group: 1, applied: self.last }];
+        let groups = vec![BackupGroup {
+            group: 1,
+            applied: self.last,
+        }];
         BackupPoint {
             cluster_id: CLUSTER.into(),
             level: 2,
@@ -171,19 +208,29 @@ impl Old {
     async fn deliver(&self, archive: &Archive, end: &End, taken_ns: i64) -> End {
         let mut next = end.next();
         let from = (end.upto(1).expect("is archived") + 1).to_be_bytes();
-        let (commands, _) =
-            read_part(&self.log, &from, &(self.last + 1).to_be_bytes()).expect("reads").expect("has some");
+        let (commands, _) = read_part(&self.log, &from, &(self.last + 1).to_be_bytes())
+            .expect("reads")
+            .expect("has some");
         next.add(1, self.last, commands).expect("reads");
         let (upload, end) = archive.pack(next, taken_ns, true, 2).expect("packs");
         assert!(archive.create(&upload).await.expect("stores"));
-        assert!(archive.create(&upload).await.expect("stores"), "an answer that was lost can be asked for again");
+        assert!(
+            archive.create(&upload).await.expect("stores"),
+            "an answer that was lost can be asked for again"
+        );
         end
     }
 
     /// Begins an unbroken log, and with it a full copy.
     async fn begin(&self, archive: &Archive, number: u64, taken_ns: i64) -> End {
-        let (upload, end) =
-            archive.pack(End::begin(CLUSTER, number, [(1, self.last)]), taken_ns, true, 2).expect("packs");
+        let (upload, end) = archive
+            .pack(
+                End::begin(CLUSTER, number, [(1, self.last)]),
+                taken_ns,
+                true,
+                2,
+            )
+            .expect("packs");
         assert!(archive.create(&upload).await.expect("stores"));
         self.copy(archive, &end, taken_ns).await;
         end
@@ -193,13 +240,23 @@ impl Old {
         let mut writer = CopyWriter::new(&self.point(taken_ns), end, taken_ns as u64);
         let (_, mut from, to, _) = self.shard().range();
         while let Some((rows, next)) = read_part(&*self.state, &from, &to).expect("reads") {
-            writer.take(BackupPart { point: None, group: 1, rows });
+            writer.take(BackupPart {
+                point: None,
+                group: 1,
+                rows,
+            });
             from = next;
         }
         writer.take(BackupPart::default());
         assert!(writer.is_full() && writer.is_whole());
-        archive.create(&writer.pack(archive).expect("packs")).await.expect("stores");
-        archive.create(&writer.complete(archive).expect("packs").0).await.expect("stores");
+        archive
+            .create(&writer.pack(archive).expect("packs"))
+            .await
+            .expect("stores");
+        archive
+            .create(&writer.complete(archive).expect("packs").0)
+            .await
+            .expect("stores");
     }
 }
 
@@ -219,7 +276,16 @@ fn key_of(secret: &str) -> Key {
 async fn restored(archive: &Archive, at_ns: Option<i64>) -> Result<usize, Problem> {
     let point = archive.restore_point(at_ns).await?;
     let (log, state) = (MemoryLog::default(), Arc::<MemoryState>::default());
-    replay(archive, &point, FirstNode { node: 9, log: &log, state: state.clone() }).await?;
+    replay(
+        archive,
+        &point,
+        FirstNode {
+            node: 9,
+            log: &log,
+            state: state.clone(),
+        },
+    )
+    .await?;
     state.crash();
     let shard = Shard::new(1, state);
     let applied = mainstay_consensus::applied_index(shard.applied()?.expect("is there"))?;
@@ -251,15 +317,39 @@ async fn every_restore_point_is_recovered_from_copy_and_log() {
         old.grow(20);
         old.deliver(&archive, &before, 400).await;
 
-        for (at_ns, count) in [(100, 10), (199, 10), (200, 12), (301, 15), (349, 15), (350, 17), (400, 20), (9_000, 20)]
-        {
-            assert_eq!(restored(&archive, Some(at_ns)).await.expect("restores"), count, "at {at_ns}");
+        for (at_ns, count) in [
+            (100, 10),
+            (199, 10),
+            (200, 12),
+            (301, 15),
+            (349, 15),
+            (350, 17),
+            (400, 20),
+            (9_000, 20),
+        ] {
+            assert_eq!(
+                restored(&archive, Some(at_ns)).await.expect("restores"),
+                count,
+                "at {at_ns}"
+            );
         }
         assert_eq!(restored(&archive, None).await.expect("restores"), 20);
-        assert!(matches!(archive.restore_point(Some(99)).await, Err(Problem::TooEarly { first_ns: 100 })));
+        assert!(matches!(
+            archive.restore_point(Some(99)).await,
+            Err(Problem::TooEarly { first_ns: 100 })
+        ));
         let verified = archive.verify().await.expect("is whole");
-        assert_eq!(verified.spans, [Span { from_ns: 100, to_ns: 400 }]);
-        assert_eq!((verified.copies, verified.parts, verified.is_opened), (2, 4, true));
+        assert_eq!(
+            verified.spans,
+            [Span {
+                from_ns: 100,
+                to_ns: 400
+            }]
+        );
+        assert_eq!(
+            (verified.copies, verified.parts, verified.is_opened),
+            (2, 4, true)
+        );
 
         // Whoever opens it next goes on there.
         let (again, end) = open(&store, secret.as_deref()).await.expect("opens");
@@ -270,8 +360,18 @@ async fn every_restore_point_is_recovered_from_copy_and_log() {
         let expired = archive.expire(360, 1_000).await.expect("expires");
         assert_eq!((expired.copies, expired.first_ns), (1, Some(350)));
         assert_eq!(restored(&archive, Some(400)).await.expect("restores"), 20);
-        assert_eq!(archive.verify().await.expect("is whole").spans, [Span { from_ns: 350, to_ns: 500 }]);
-        assert_eq!(archive.expire(9_000, 9_000).await.expect("expires").copies, 0, "one copy stays");
+        assert_eq!(
+            archive.verify().await.expect("is whole").spans,
+            [Span {
+                from_ns: 350,
+                to_ns: 500
+            }]
+        );
+        assert_eq!(
+            archive.expire(9_000, 9_000).await.expect("expires").copies,
+            0,
+            "one copy stays"
+        );
     }
 }
 
@@ -279,10 +379,11 @@ async fn every_restore_point_is_recovered_from_copy_and_log() {
 fn durable_rows(state: &MemoryState) -> Vec<(Vec<u8>, Vec<u8>)> {
     state.crash();
     let mut rows = Vec::new();
-    let scanned = mainstay_storage::StateView::scan(state, &[], &[u8::MAX; 4], &mut |key, value| {
-        rows.push((key.to_vec(), value.to_vec()));
-        true
-    });
+    let scanned =
+        mainstay_storage::StateView::scan(state, &[], &[u8::MAX; 4], &mut |key, value| {
+            rows.push((key.to_vec(), value.to_vec()));
+            true
+        });
     scanned.expect("reads");
     rows
 }
@@ -292,7 +393,9 @@ async fn a_restore_that_is_interrupted_at_any_object_resumes_to_the_same_rows() 
     let (store, mut old) = (Arc::<Fake>::default(), Old::new());
     let (archive, _) = open(&store, None).await.expect("opens");
     old.grow(10);
-    let (upload, mut end) = archive.pack(End::begin(CLUSTER, 0, [(1, 10)]), 100, true, 2).expect("packs");
+    let (upload, mut end) = archive
+        .pack(End::begin(CLUSTER, 0, [(1, 10)]), 100, true, 2)
+        .expect("packs");
     archive.create(&upload).await.expect("stores");
     // A copy of two objects.
     let mut writer = CopyWriter::new(&old.point(100), &end, 1);
@@ -301,12 +404,24 @@ async fn a_restore_that_is_interrupted_at_any_object_resumes_to_the_same_rows() 
     let all = durable_rows(&old.state);
     let middle = &all[all.len() / 2].0;
     for (from, to) in [(&from, middle), (middle, &to)] {
-        let (rows, _) = read_part(&*old.state, from, to).expect("reads").expect("has some");
-        writer.take(BackupPart { point: None, group: 1, rows });
-        archive.create(&writer.pack(&archive).expect("packs")).await.expect("stores");
+        let (rows, _) = read_part(&*old.state, from, to)
+            .expect("reads")
+            .expect("has some");
+        writer.take(BackupPart {
+            point: None,
+            group: 1,
+            rows,
+        });
+        archive
+            .create(&writer.pack(&archive).expect("packs"))
+            .await
+            .expect("stores");
     }
     writer.take(BackupPart::default());
-    archive.create(&writer.complete(&archive).expect("packs").0).await.expect("stores");
+    archive
+        .create(&writer.complete(&archive).expect("packs").0)
+        .await
+        .expect("stores");
     for (upto, taken_ns) in [(12, 200), (15, 300), (19, 400)] {
         old.grow(upto);
         end = old.deliver(&archive, &end, taken_ns).await;
@@ -316,24 +431,50 @@ async fn a_restore_that_is_interrupted_at_any_object_resumes_to_the_same_rows() 
     let restore = async |state: &Arc<MemoryState>, withheld: &str| {
         *store.withheld.lock().expect("nobody panicked") = withheld.into();
         store.read.lock().expect("nobody panicked").clear();
-        let first = FirstNode { node: 9, log: &MemoryLog::default(), state: state.clone() };
+        let first = FirstNode {
+            node: 9,
+            log: &MemoryLog::default(),
+            state: state.clone(),
+        };
         let commands = replay(&archive, &point, first).await;
-        (commands, store.read.lock().expect("nobody panicked").clone())
+        (
+            commands,
+            store.read.lock().expect("nobody panicked").clone(),
+        )
     };
     let whole = Arc::<MemoryState>::default();
     let (commands, objects) = restore(&whole, "").await;
-    assert_eq!((commands.expect("restores"), objects.len()), (9, 6), "{objects:?}");
-    assert!(Progress::toward(&point, &*whole).is_none(), "a finished restore leaves no record");
+    assert_eq!(
+        (commands.expect("restores"), objects.len()),
+        (9, 6),
+        "{objects:?}"
+    );
+    assert!(
+        Progress::toward(&point, &*whole).is_none(),
+        "a finished restore leaves no record"
+    );
 
     for (at, withheld) in objects.iter().enumerate().skip(1) {
         let state = Arc::<MemoryState>::default();
-        assert!(restore(&state, withheld).await.0.is_err_and(|problem| problem.is_interruption()));
+        assert!(
+            restore(&state, withheld)
+                .await
+                .0
+                .is_err_and(|problem| problem.is_interruption())
+        );
         state.crash();
         assert!(Progress::toward(&point, &*state).is_some(), "{withheld}");
-        assert_eq!(Progress::toward(&earlier, &*state).is_some(), at < 5, "commands cannot be taken back");
+        assert_eq!(
+            Progress::toward(&earlier, &*state).is_some(),
+            at < 5,
+            "commands cannot be taken back"
+        );
         let mut other = point.clone();
         other.copy.name.push('x');
-        assert!(Progress::toward(&other, &*state).is_none(), "it is of another full copy");
+        assert!(
+            Progress::toward(&other, &*state).is_none(),
+            "it is of another full copy"
+        );
 
         let (commands, again) = restore(&state, "").await;
         assert_eq!(commands.expect("resumes"), 9);
@@ -353,17 +494,40 @@ async fn a_gap_is_reported_and_never_crossed() {
     let end = old.deliver(&archive, &end, 200).await;
     old.grow(9);
     // This one was killed before its copy was complete.
-    let (upload, lost) = archive.pack(End::begin(CLUSTER, end.number, [(1, 9)]), 300, true, 2).expect("packs");
+    let (upload, lost) = archive
+        .pack(End::begin(CLUSTER, end.number, [(1, 9)]), 300, true, 2)
+        .expect("packs");
     assert!(archive.create(&upload).await.expect("stores"));
     old.grow(11);
     let lost = old.deliver(&archive, &lost, 350).await;
     old.grow(12);
     old.begin(&archive, lost.number, 400).await;
     let spans = archive.verify().await.expect("is whole").spans;
-    assert_eq!(spans, [Span { from_ns: 100, to_ns: 200 }, Span { from_ns: 400, to_ns: 400 }]);
+    assert_eq!(
+        spans,
+        [
+            Span {
+                from_ns: 100,
+                to_ns: 200
+            },
+            Span {
+                from_ns: 400,
+                to_ns: 400
+            }
+        ]
+    );
     for at_ns in [201, 300, 360, 399] {
         let gap = archive.restore_point(Some(at_ns)).await;
-        assert!(matches!(gap, Err(Problem::Gap { from_ns: 200, to_ns: Some(400) })), "at {at_ns}: {gap:?}");
+        assert!(
+            matches!(
+                gap,
+                Err(Problem::Gap {
+                    from_ns: 200,
+                    to_ns: Some(400)
+                })
+            ),
+            "at {at_ns}: {gap:?}"
+        );
     }
     assert_eq!(restored(&archive, Some(200)).await.expect("restores"), 5);
     assert_eq!(restored(&archive, Some(400)).await.expect("restores"), 12);
@@ -387,36 +551,80 @@ async fn of_two_writers_one_succeeds() {
 async fn faulty_object_stores_are_detected() {
     let store = Arc::<Fake>::default();
     store.replaces.store(true, Ordering::Relaxed);
-    assert!(matches!(open(&store, None).await, Err(Problem::Replaces(_))));
-    assert!(store.objects().expect("is there").is_empty(), "nothing stays");
+    assert!(matches!(
+        open(&store, None).await,
+        Err(Problem::Replaces(_))
+    ));
+    assert!(
+        store.objects().expect("is there").is_empty(),
+        "nothing stays"
+    );
     store.replaces.store(false, Ordering::Relaxed);
     let (archive, _) = open(&store, None).await.expect("opens");
-    let (upload, _) = archive.pack(End::begin(CLUSTER, 0, [(1, 9)]), 300, true, 2).expect("packs");
+    let (upload, _) = archive
+        .pack(End::begin(CLUSTER, 0, [(1, 9)]), 300, true, 2)
+        .expect("packs");
     store.loses.store(true, Ordering::Relaxed);
-    assert!(matches!(archive.create(&upload).await, Err(Problem::Lost(_))));
+    assert!(matches!(
+        archive.create(&upload).await,
+        Err(Problem::Lost(_))
+    ));
     store.loses.store(false, Ordering::Relaxed);
     store.is_away.store(true, Ordering::Relaxed);
-    assert!(archive.create(&upload).await.is_err_and(|problem| problem.to_string().contains("it is away")));
+    assert!(
+        archive
+            .create(&upload)
+            .await
+            .is_err_and(|problem| problem.to_string().contains("it is away"))
+    );
     store.is_away.store(false, Ordering::Relaxed);
     let mounted = std::mem::take(&mut *store.objects().expect("is there"));
-    assert!(matches!(archive.create(&upload).await, Err(Problem::NoArchive(_))));
-    assert!(store.objects().expect("is there").is_empty(), "nothing is written where a share was");
+    assert!(matches!(
+        archive.create(&upload).await,
+        Err(Problem::NoArchive(_))
+    ));
+    assert!(
+        store.objects().expect("is there").is_empty(),
+        "nothing is written where a share was"
+    );
     *store.objects().expect("is there") = mounted;
     assert!(archive.create(&upload).await.expect("is there again"));
 
     let other = Arc::<Fake>::default();
-    other.objects().expect("is there").insert("notes".into(), Bytes::new());
-    assert!(matches!(Archive::open(other.clone(), CLUSTER, None, true).await, Err(Problem::OtherFiles(_))));
-    assert!(matches!(Archive::open(other.clone(), CLUSTER, None, false).await, Err(Problem::NoArchive(_))));
-    assert!(matches!(Archive::find(other.clone(), None, None).await, Err(Problem::NoArchive(_))));
-    assert_eq!(other.objects().expect("is there").len(), 1, "nothing was written");
+    other
+        .objects()
+        .expect("is there")
+        .insert("notes".into(), Bytes::new());
+    assert!(matches!(
+        Archive::open(other.clone(), CLUSTER, None, true).await,
+        Err(Problem::OtherFiles(_))
+    ));
+    assert!(matches!(
+        Archive::open(other.clone(), CLUSTER, None, false).await,
+        Err(Problem::NoArchive(_))
+    ));
+    assert!(matches!(
+        Archive::find(other.clone(), None, None).await,
+        Err(Problem::NoArchive(_))
+    ));
+    assert_eq!(
+        other.objects().expect("is there").len(),
+        1,
+        "nothing was written"
+    );
 }
 
 #[tokio::test]
 async fn a_lost_marker_is_written_again_only_beside_what_can_be_restored() {
     let (store, mut old) = (Arc::<Fake>::default(), Old::new());
     let (archive, _) = open(&store, None).await.expect("opens");
-    let lose = |name: &str| store.objects().expect("is there").remove(name).expect("was there");
+    let lose = |name: &str| {
+        store
+            .objects()
+            .expect("is there")
+            .remove(name)
+            .expect("was there")
+    };
     old.grow(3);
     let end = old.begin(&archive, 0, 100).await;
     lose(MARK);
@@ -427,15 +635,24 @@ async fn a_lost_marker_is_written_again_only_beside_what_can_be_restored() {
     lose(MARK);
     lose("old/log/000000/000000001");
     let (upload, _) = archive.pack(end.next(), 300, true, 2).expect("packs");
-    assert!(matches!(archive.create(&upload).await, Err(Problem::NoArchive(_))));
-    assert!(matches!(open(&store, None).await, Err(Problem::NoArchive(_))));
+    assert!(matches!(
+        archive.create(&upload).await,
+        Err(Problem::NoArchive(_))
+    ));
+    assert!(matches!(
+        open(&store, None).await,
+        Err(Problem::NoArchive(_))
+    ));
 }
 
 #[tokio::test]
 async fn an_archive_that_has_only_begun_asks_for_no_cluster() {
     let store = Arc::<Fake>::default();
     open(&store, None).await.expect("opens");
-    assert!(matches!(Archive::find(store, None, None).await, Err(Problem::NoCopy(_))));
+    assert!(matches!(
+        Archive::find(store, None, None).await,
+        Err(Problem::NoCopy(_))
+    ));
 }
 
 #[tokio::test]
@@ -446,28 +663,57 @@ async fn damage_and_wrong_keys_are_named() {
     let end = old.begin(&archive, 0, 100).await;
     old.grow(5);
     old.deliver(&archive, &end, 200).await;
-    assert!(matches!(open(&store, None).await, Err(Problem::NeedsKey { .. })));
-    assert!(matches!(open(&store, Some(&"x".repeat(32))).await, Err(Problem::OtherKey { .. })));
-    let without = Archive::find(store.clone(), None, None).await.expect("is one");
+    assert!(matches!(
+        open(&store, None).await,
+        Err(Problem::NeedsKey { .. })
+    ));
+    assert!(matches!(
+        open(&store, Some(&"x".repeat(32))).await,
+        Err(Problem::OtherKey { .. })
+    ));
+    let without = Archive::find(store.clone(), None, None)
+        .await
+        .expect("is one");
     assert!(!without.verify().await.expect("has its checksums").is_opened);
-    assert!(matches!(without.restore_point(None).await, Err(Problem::NeedsKey { .. })));
+    assert!(matches!(
+        without.restore_point(None).await,
+        Err(Problem::NeedsKey { .. })
+    ));
 
-    let names: Vec<String> =
-        store.objects().expect("is there").keys().filter(|name| name.starts_with(CLUSTER)).cloned().collect();
+    let names: Vec<String> = store
+        .objects()
+        .expect("is there")
+        .keys()
+        .filter(|name| name.starts_with(CLUSTER))
+        .cloned()
+        .collect();
     assert_eq!(names.len(), 4);
     for name in names {
-        let content = store.objects().expect("is there").remove(&name).expect("is there");
+        let content = store
+            .objects()
+            .expect("is there")
+            .remove(&name)
+            .expect("is there");
         // That a copy was completed, or that the log went on, nobody else knows.
         if !name.ends_with("complete") && !name.ends_with('2') {
             let missing = archive.verify().await;
-            assert!(matches!(missing, Err(Problem::Damaged { .. })), "{name}: {missing:?}");
+            assert!(
+                matches!(missing, Err(Problem::Damaged { .. })),
+                "{name}: {missing:?}"
+            );
         }
         for place in [5, 40, content.len() / 2, content.len() - 1] {
             let mut changed = content.to_vec();
             changed[place] ^= 1;
-            store.objects().expect("is there").insert(name.clone(), changed.into());
+            store
+                .objects()
+                .expect("is there")
+                .insert(name.clone(), changed.into());
             let damaged = archive.verify().await;
-            assert!(matches!(damaged, Err(Problem::Damaged { .. })), "{name} at {place}: {damaged:?}");
+            assert!(
+                matches!(damaged, Err(Problem::Damaged { .. })),
+                "{name} at {place}: {damaged:?}"
+            );
         }
         store.objects().expect("is there").insert(name, content);
     }
@@ -478,8 +724,16 @@ async fn damage_and_wrong_keys_are_named() {
 async fn compared(archive: &Archive) -> Result<ReplayStats, Problem> {
     let stretches = archive.copy_pairs().await?;
     let mut told = ReplayStats::default();
-    let done = archive.compare(&stretches, Arc::<MemoryState>::default(), async |now| told = now).await?;
-    assert_eq!((told.commands, told.rows), (done.commands, done.rows), "whoever waits hears of it");
+    let done = archive
+        .compare(&stretches, Arc::<MemoryState>::default(), async |now| {
+            told = now
+        })
+        .await?;
+    assert_eq!(
+        (told.commands, told.rows),
+        (done.commands, done.rows),
+        "whoever waits hears of it"
+    );
     Ok(done)
 }
 
@@ -489,7 +743,10 @@ async fn each_full_copy_proves_the_one_before() {
     let (archive, _) = open(&store, Some(&secret)).await.expect("opens");
     old.grow(10);
     let mut end = old.begin(&archive, 0, 100).await;
-    assert!(archive.copy_pairs().await.expect("reads").is_empty(), "one copy proves nothing");
+    assert!(
+        archive.copy_pairs().await.expect("reads").is_empty(),
+        "one copy proves nothing"
+    );
     for upto in [15, 30] {
         old.grow(upto);
         end = old.deliver(&archive, &end, 100 * upto as i64).await;
@@ -517,7 +774,10 @@ async fn each_full_copy_proves_the_one_before() {
     let done = compared(&archive).await.expect("is right");
     assert_eq!((done.copies, done.commands), (3, 27));
     let without = Archive::find(store, None, None).await.expect("is one");
-    assert!(matches!(without.copy_pairs().await, Err(Problem::NeedsKey { .. })));
+    assert!(matches!(
+        without.copy_pairs().await,
+        Err(Problem::NeedsKey { .. })
+    ));
 }
 
 #[tokio::test]
@@ -541,8 +801,14 @@ async fn a_command_that_is_not_the_one_that_was_applied_is_found() {
         let end = old.deliver(&archive, &end, 200).await;
         old.copy(&archive, &end, 300).await;
         archive.verify().await.expect("its checksums are right");
-        let sentence = compared(&archive).await.expect_err("it is another one").to_string();
-        assert!(sentence.contains("in shard 1, ") && sentence.contains(how), "{sentence}");
+        let sentence = compared(&archive)
+            .await
+            .expect_err("it is another one")
+            .to_string();
+        assert!(
+            sentence.contains("in shard 1, ") && sentence.contains(how),
+            "{sentence}"
+        );
         assert!(
             !sentence.contains("w13") && !sentence.contains("somebody"),
             "it tells nothing of what rows hold: {sentence}"
@@ -557,17 +823,52 @@ async fn of_two_concurrent_releases_the_second_sees_the_first() {
     old.grow(2);
     let end = old.begin(&archive, 0, 10).await;
     let last = archive.restore_point(None).await.expect("has one").newest;
-    let without_key = Archive::find(store.clone(), None, None).await.expect("is there");
-    let look = async |own| without_key.check_split_brain(own, last).await.expect("reads");
+    let without_key = Archive::find(store.clone(), None, None)
+        .await
+        .expect("is there");
+    let look = async |own| {
+        without_key
+            .check_split_brain(own, last)
+            .await
+            .expect("reads")
+    };
     let (of_one, of_two) = (look("one").await, look("two").await);
     assert_eq!((of_one.known.len(), of_two.known.len()), (0, 0));
-    assert!(without_key.note_release("one", &of_one).await.expect("stores"));
-    assert!(!without_key.note_release("two", &of_two).await.expect("answers"));
-    assert!(without_key.note_release("one", &look("one").await).await.expect("answers"), "it can be repeated");
-    assert_eq!(look("two").await.known, [ConflictingCluster { cluster: "one".into(), worked_ns: None }]);
+    assert!(
+        without_key
+            .note_release("one", &of_one)
+            .await
+            .expect("stores")
+    );
+    assert!(
+        !without_key
+            .note_release("two", &of_two)
+            .await
+            .expect("answers")
+    );
+    assert!(
+        without_key
+            .note_release("one", &look("one").await)
+            .await
+            .expect("answers"),
+        "it can be repeated"
+    );
+    assert_eq!(
+        look("two").await.known,
+        [ConflictingCluster {
+            cluster: "one".into(),
+            worked_ns: None
+        }]
+    );
     old.grow(3);
     old.deliver(&archive, &end, 20).await;
-    assert_eq!(look("one").await.known, [ConflictingCluster { cluster: CLUSTER.into(), worked_ns: Some(20) }]);
+    assert_eq!(
+        look("one").await.known,
+        [ConflictingCluster {
+            cluster: CLUSTER.into(),
+            worked_ns: Some(20)
+        }]
+    );
     archive.expire(i64::MAX, 30).await.expect("removes");
     assert_eq!(look("two").await.known.len(), 2, "notes do not expire");
 }
@@ -582,7 +883,10 @@ async fn restore_points_continue_after_a_clock_that_was_a_day_ahead() {
     for (count, taken_ns) in [(2, 20), (3, DAY), (4, 40)] {
         old.grow(count);
         end = old.deliver(&archive, &end, taken_ns).await;
-        assert_eq!(restored(&archive, None).await.expect("restores"), count as usize);
+        assert_eq!(
+            restored(&archive, None).await.expect("restores"),
+            count as usize
+        );
     }
     old.grow(5);
     old.copy(&archive, &end, 50).await;
@@ -601,10 +905,22 @@ async fn a_copy_in_progress_does_not_expire() {
     old.grow(2);
     let end = old.deliver(&archive, &end, 20).await;
     old.copy(&archive, &end, 2_000_000_000).await;
-    let last = store.objects().expect("is there").keys().rfind(|name| name.ends_with("complete")).cloned();
+    let last = store
+        .objects()
+        .expect("is there")
+        .keys()
+        .rfind(|name| name.ends_with("complete"))
+        .cloned();
     let last = last.expect("is written last");
-    let complete = store.objects().expect("is there").remove(&last).expect("is there");
-    archive.expire(i64::MAX, 3_000_000_000).await.expect("removes");
+    let complete = store
+        .objects()
+        .expect("is there")
+        .remove(&last)
+        .expect("is there");
+    archive
+        .expire(i64::MAX, 3_000_000_000)
+        .await
+        .expect("removes");
     store.objects().expect("is there").insert(last, complete);
     assert_eq!(archive.verify().await.expect("is whole").copies, 2);
 }
@@ -615,11 +931,28 @@ async fn an_archive_of_a_later_release_is_refused_and_left_alone() {
     let (archive, _) = open(&store, None).await.expect("opens");
     old.grow(1);
     let end = old.begin(&archive, 0, 10).await;
-    archive.create(&archive.pack(end.next(), 20, true, u32::MAX).expect("packs").0).await.expect("stores");
+    archive
+        .create(
+            &archive
+                .pack(end.next(), 20, true, u32::MAX)
+                .expect("packs")
+                .0,
+        )
+        .await
+        .expect("stores");
     let before = store.objects().expect("is there").clone();
-    assert!(matches!(restored(&archive, None).await, Err(Problem::TooNew { .. })));
-    assert!(matches!(archive.verify().await, Err(Problem::TooNew { .. })));
-    assert!(matches!(open(&store, None).await, Err(Problem::TooNew { .. })));
+    assert!(matches!(
+        restored(&archive, None).await,
+        Err(Problem::TooNew { .. })
+    ));
+    assert!(matches!(
+        archive.verify().await,
+        Err(Problem::TooNew { .. })
+    ));
+    assert!(matches!(
+        open(&store, None).await,
+        Err(Problem::TooNew { .. })
+    ));
     assert_eq!(*store.objects().expect("is there"), before);
 }
 
@@ -635,7 +968,11 @@ async fn a_copy_that_is_ahead_of_the_log_goes_on_behind_its_own_entries() {
     old.grow(17);
     old.copy(&archive, &begun, 300).await;
     for (at_ns, count) in [(Some(299), 12), (Some(300), 17), (None, 17)] {
-        assert_eq!(restored(&archive, at_ns).await.expect("restores"), count, "at {at_ns:?}");
+        assert_eq!(
+            restored(&archive, at_ns).await.expect("restores"),
+            count,
+            "at {at_ns:?}"
+        );
     }
 }
 
@@ -651,9 +988,16 @@ async fn no_time_is_promised_between_a_broken_log_and_its_last_copy() {
     old.copy(&archive, &end, 300).await;
     old.grow(20);
     old.begin(&archive, end.number, 400).await;
-    let spans = [(100, 200), (300, 300), (400, 400)].map(|(from_ns, to_ns)| Span { from_ns, to_ns });
+    let spans =
+        [(100, 200), (300, 300), (400, 400)].map(|(from_ns, to_ns)| Span { from_ns, to_ns });
     assert_eq!(archive.verify().await.expect("is whole").spans, spans);
-    assert!(matches!(archive.restore_point(Some(250)).await, Err(Problem::Gap { from_ns: 200, to_ns: Some(300) })));
+    assert!(matches!(
+        archive.restore_point(Some(250)).await,
+        Err(Problem::Gap {
+            from_ns: 200,
+            to_ns: Some(300)
+        })
+    ));
     assert_eq!(restored(&archive, Some(300)).await.expect("restores"), 17);
 }
 
@@ -666,11 +1010,16 @@ fn archived_positions_only_rise() {
             batch.put(index.to_be_bytes().to_vec(), "command");
         }
         log.write(batch).expect("writes");
-        let commands = read_part(&log, &[0], &[1]).expect("reads").map(|(commands, _)| commands);
+        let commands = read_part(&log, &[0], &[1])
+            .expect("reads")
+            .map(|(commands, _)| commands);
         End::begin(CLUSTER, 0, [(1, 5)]).add(1, upto, commands.unwrap_or_default())
     };
     assert!(add(8, &[6, 8]).is_ok() && add(5, &[]).is_ok());
     for refused in [add(4, &[]), add(8, &[5, 6]), add(8, &[6, 9])] {
-        assert!(matches!(refused, Err(Problem::Incomplete(_))), "{refused:?}");
+        assert!(
+            matches!(refused, Err(Problem::Incomplete(_))),
+            "{refused:?}"
+        );
     }
 }

@@ -25,7 +25,11 @@ impl<R: Runtime, M: Machine> Group<R, M> {
     ///
     /// # Errors
     /// If they cannot be read.
-    pub async fn log_part(&self, after: Option<u64>, upto: u64) -> Result<Option<LogPart>, StorageError> {
+    pub async fn log_part(
+        &self,
+        after: Option<u64>,
+        upto: u64,
+    ) -> Result<Option<LogPart>, StorageError> {
         let log = self.0.log.clone();
         // What is applied is committed: nothing takes its place any more.
         let upto = upto.min(self.metrics().applied.unwrap_or_default());
@@ -39,7 +43,10 @@ fn read(log: &GroupLog, after: Option<u64>, upto: u64) -> Result<Option<LogPart>
     while next <= upto && out.len() < PART_BYTES.get() {
         let entries = log.read_chunk(next..upto + 1, PART_BYTES.get() - out.len())?;
         // What is purged is left out.
-        if entries.first().is_none_or(|first| first.log_id.index != next) {
+        if entries
+            .first()
+            .is_none_or(|first| first.log_id.index != next)
+        {
             return Ok(None);
         }
         for entry in entries {
@@ -55,5 +62,8 @@ fn read(log: &GroupLog, after: Option<u64>, upto: u64) -> Result<Option<LogPart>
             }
         }
     }
-    Ok(Some(LogPart { upto: next.saturating_sub(1), commands: out.freeze() }))
+    Ok(Some(LogPart {
+        upto: next.saturating_sub(1),
+        commands: out.freeze(),
+    }))
 }

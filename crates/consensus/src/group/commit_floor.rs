@@ -30,15 +30,28 @@ use crate::wire::types::{LeaderId, LogId};
 use crate::wire::vote_limit::VOTE_WITHIN;
 
 /// Votes wait so long for a node that is silent: about as long as a replica that starts waits for a leader anyway.
-const ASK_WITHIN: Knob<Duration> = Knob::near("consensus group commit floor: ask within", Duration::from_millis(1_500));
-const PASS_ON_WITHIN: Knob<Duration> =
-    Knob::near("consensus group commit floor: pass on within", Duration::from_millis(700));
+const ASK_WITHIN: Knob<Duration> = Knob::near(
+    "consensus group commit floor: ask within",
+    Duration::from_millis(1_500),
+);
+const PASS_ON_WITHIN: Knob<Duration> = Knob::near(
+    "consensus group commit floor: pass on within",
+    Duration::from_millis(700),
+);
 /// How long a replica waits, over all rounds, for nodes that run and do not answer. One may hang in its start for ever.
-const WAIT_MAX: Knob<Duration> = Knob::near("consensus group commit floor: wait max", Duration::from_millis(3_500));
-const RETRY_AFTER: Knob<Duration> = Knob::near("consensus group commit floor: retry after", Duration::from_millis(100));
+const WAIT_MAX: Knob<Duration> = Knob::near(
+    "consensus group commit floor: wait max",
+    Duration::from_millis(3_500),
+);
+const RETRY_AFTER: Knob<Duration> = Knob::near(
+    "consensus group commit floor: retry after",
+    Duration::from_millis(100),
+);
 
 const _: () = assert!(
-    WAIT_MAX.production().as_millis() + RETRY_AFTER.production().as_millis() + ASK_WITHIN.production().as_millis()
+    WAIT_MAX.production().as_millis()
+        + RETRY_AFTER.production().as_millis()
+        + ASK_WITHIN.production().as_millis()
         < VOTE_WITHIN.production().as_millis(),
     "a candidate would give up a vote that waits for a round"
 );
@@ -80,16 +93,29 @@ impl CommitFloor {
     }
 
     /// Begins a round if a node has yet to answer: once for each caller, and for each candidacy of this replica (None).
-    pub fn ask_again<R: Runtime>(self: &Arc<Self>, peers: &Peers<R>, group: u32, caller: Option<LeaderId>) {
+    pub fn ask_again<R: Runtime>(
+        self: &Arc<Self>,
+        peers: &Peers<R>,
+        group: u32,
+        caller: Option<LeaderId>,
+    ) {
         let mut inquiry = lock(&self.inquiry);
-        let Some(inquiry) = inquiry.as_mut() else { return };
-        let is_complete = peers.nodes().iter().all(|node| inquiry.answered.contains(node));
+        let Some(inquiry) = inquiry.as_mut() else {
+            return;
+        };
+        let is_complete = peers
+            .nodes()
+            .iter()
+            .all(|node| inquiry.answered.contains(node));
         if is_complete || caller.is_some_and(|caller| !inquiry.callers.insert(caller)) {
             return;
         }
         inquiry.awaited.extend(caller.map(|caller| caller.node_id));
         if !std::mem::replace(&mut inquiry.is_asking, true) {
-            sometimes!(caller.is_some(), "election: commits asked for again when a candidate or leader calls");
+            sometimes!(
+                caller.is_some(),
+                "election: commits asked for again when a candidate or leader calls"
+            );
             let (floor, peers) = (Arc::clone(self), peers.clone());
             R::spawn_supervised("commit query", async move {
                 floor.round(&peers, group).await;
@@ -109,7 +135,10 @@ impl CommitFloor {
         let (mut answered, mut has_waited) = (BTreeSet::new(), false);
         loop {
             let mut starting = BTreeSet::new();
-            for (node, outcome) in self.learn(peers, nodes, question(group, true), ASK_WITHIN.get()).await {
+            for (node, outcome) in self
+                .learn(peers, nodes, question(group, true), ASK_WITHIN.get())
+                .await
+            {
                 match outcome {
                     Ok(()) => _ = answered.insert(node),
                     // A node listens before it has opened its groups, and a restart breaks its connections.
@@ -119,10 +148,13 @@ impl CommitFloor {
             }
             {
                 let mut inquiry = lock(&self.inquiry);
-                let Some(inquiry) = inquiry.as_mut() else { return };
+                let Some(inquiry) = inquiry.as_mut() else {
+                    return;
+                };
                 nodes = peers.nodes();
                 nodes.retain(|node| {
-                    !answered.contains(node) && (starting.contains(node) || inquiry.awaited.contains(node))
+                    !answered.contains(node)
+                        && (starting.contains(node) || inquiry.awaited.contains(node))
                 });
                 if nodes.is_empty() || inquiry.waited + begun.elapsed() >= WAIT_MAX.get() {
                     if has_waited {
@@ -134,21 +166,34 @@ impl CommitFloor {
                     return;
                 }
             }
-            sometimes!(!starting.is_empty(), "election: commits of a starting node awaited");
+            sometimes!(
+                !starting.is_empty(),
+                "election: commits of a starting node awaited"
+            );
             has_waited = true;
             R::sleep(RETRY_AFTER.get()).await;
         }
     }
 
     fn is_asking(&self) -> bool {
-        lock(&self.inquiry).as_ref().is_some_and(|inquiry| inquiry.is_asking)
+        lock(&self.inquiry)
+            .as_ref()
+            .is_some_and(|inquiry| inquiry.is_asking)
     }
 
     /// Asks the other nodes on behalf of one that starts: an old copy knows neither new members nor new addresses.
     pub async fn pass_on<R: Runtime>(&self, peers: &Peers<R>, group: u32, from: u64, asked: Bytes) {
-        if Input::raw(asked, "question for the committed entry").flag().unwrap_or_default() {
-            let others = peers.nodes().into_iter().filter(|node| *node != from).collect();
-            self.learn(peers, others, question(group, false), PASS_ON_WITHIN.get()).await;
+        if Input::raw(asked, "question for the committed entry")
+            .flag()
+            .unwrap_or_default()
+        {
+            let others = peers
+                .nodes()
+                .into_iter()
+                .filter(|node| *node != from)
+                .collect();
+            self.learn(peers, others, question(group, false), PASS_ON_WITHIN.get())
+                .await;
         }
     }
 
@@ -160,11 +205,23 @@ impl CommitFloor {
         question: Bytes,
         within: Duration,
     ) -> Vec<(u64, Result<(), PeerError>)> {
-        let asked: Vec<_> =
-            nodes.iter().map(|node| peers.call(*node, RAFT_SERVICE, question.clone(), within)).collect();
+        let asked: Vec<_> = nodes
+            .iter()
+            .map(|node| peers.call(*node, RAFT_SERVICE, question.clone(), within))
+            .collect();
         let answers = join_all(asked).await;
-        let raise = |answer| self.raise(Input::raw(answer, "committed entry").optional_log_id().unwrap_or_default());
-        nodes.into_iter().zip(answers).map(|(node, answer)| (node, answer.map(raise))).collect()
+        let raise = |answer| {
+            self.raise(
+                Input::raw(answer, "committed entry")
+                    .optional_log_id()
+                    .unwrap_or_default(),
+            )
+        };
+        nodes
+            .into_iter()
+            .zip(answers)
+            .map(|(node, answer)| (node, answer.map(raise)))
+            .collect()
     }
 
     pub fn forget(&self) {

@@ -22,7 +22,9 @@ pub(super) fn thinned<R: Runtime, T: Send>(
         if is_notice(&append) && !within.is_zero() {
             let mut due = pin!(R::sleep(within));
             while is_notice(&append) {
-                let Select2::First(Some(next)) = select2(appends.next(), due.as_mut()).await else { break };
+                let Select2::First(Some(next)) = select2(appends.next(), due.as_mut()).await else {
+                    break;
+                };
                 append = next;
             }
         }
@@ -40,13 +42,20 @@ mod tests {
     const LONG: Duration = Duration::from_secs(3_600);
 
     /// Negative numbers are notices.
-    fn sent(appends: impl Stream<Item = i32> + Send + Unpin, within: Duration) -> impl Stream<Item = i32> {
+    fn sent(
+        appends: impl Stream<Item = i32> + Send + Unpin,
+        within: Duration,
+    ) -> impl Stream<Item = i32> {
         thinned::<TokioRuntime, _>(appends, |append| *append < 0, within)
     }
 
     #[tokio::test]
     async fn entries_overtake_notices_and_the_last_of_a_stream_does_not_wait() {
-        let all = |within| sent(stream::iter([1, -1, 2, 3, -2, -3, 4, -4]), within).collect::<Vec<_>>().now_or_never();
+        let all = |within| {
+            sent(stream::iter([1, -1, 2, 3, -2, -3, 4, -4]), within)
+                .collect::<Vec<_>>()
+                .now_or_never()
+        };
         assert_eq!(all(LONG), Some(vec![1, 2, 3, 4, -4]));
         assert_eq!(all(Duration::ZERO), Some(vec![1, -1, 2, 3, -2, -3, 4, -4]));
     }
@@ -55,6 +64,9 @@ mod tests {
     async fn the_newest_notice_is_sent_when_nothing_follows() {
         let idle = || stream::iter([-1, -2]).chain(stream::pending());
         assert_eq!(pin!(sent(idle(), LONG)).next().now_or_never(), None);
-        assert_eq!(pin!(sent(idle(), Duration::from_millis(5))).next().await, Some(-2));
+        assert_eq!(
+            pin!(sent(idle(), Duration::from_millis(5))).next().await,
+            Some(-2)
+        );
     }
 }

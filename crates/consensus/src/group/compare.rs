@@ -17,8 +17,14 @@ use crate::wire::trace::Trace;
 use crate::wire::types::Command;
 use crate::{Error, Group, Machine};
 
-const ASK_WITHIN: Knob<Duration> = Knob::near("consensus group compare: ask within", Duration::from_secs(2));
-const LOOK_EVERY: Knob<Duration> = Knob::near("consensus group compare: look every", Duration::from_millis(100));
+const ASK_WITHIN: Knob<Duration> = Knob::near(
+    "consensus group compare: ask within",
+    Duration::from_secs(2),
+);
+const LOOK_EVERY: Knob<Duration> = Knob::near(
+    "consensus group compare: look every",
+    Duration::from_millis(100),
+);
 
 /// What a comparison of a group's replicas found.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -35,10 +41,19 @@ pub struct Comparison {
 
 /// The digest that more than half of the `members` have, if there is one.
 fn majority(digests: &BTreeMap<u64, u64>, members: usize) -> Option<u64> {
-    assert!(digests.len() <= members, "{} digests of {members} members", digests.len());
+    assert!(
+        digests.len() <= members,
+        "{} digests of {members} members",
+        digests.len()
+    );
     let mut counts: BTreeMap<u64, usize> = BTreeMap::new();
-    digests.values().for_each(|digest| *counts.entry(*digest).or_default() += 1);
-    counts.into_iter().find(|(_, count)| 2 * count > members).map(|(digest, _)| digest)
+    digests
+        .values()
+        .for_each(|digest| *counts.entry(*digest).or_default() += 1);
+    counts
+        .into_iter()
+        .find(|(_, count)| 2 * count > members)
+        .map(|(digest, _)| digest)
 }
 
 impl<R: Runtime, M: Machine> Group<R, M> {
@@ -54,7 +69,10 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         let all: BTreeSet<u64> = members.voters.union(&members.learners).copied().collect();
         let known = self.gather(index, &all, deadline).await;
         let most = majority(&known, all.len());
-        let mut found = Comparison { index, ..Comparison::default() };
+        let mut found = Comparison {
+            index,
+            ..Comparison::default()
+        };
         for node in all {
             match known.get(&node) {
                 None => drop(found.silent.insert(node)),
@@ -62,9 +80,18 @@ impl<R: Runtime, M: Machine> Group<R, M> {
                 Some(_) => drop(found.differ.insert(node)),
             }
         }
-        sometimes!(found.differ.is_empty() && found.silent.is_empty(), "digests: all replicas agree");
-        sometimes!(!found.silent.is_empty(), "digests: a replica did not answer");
-        debug_assert!(found.agree.is_disjoint(&found.differ), "a replica agrees or differs");
+        sometimes!(
+            found.differ.is_empty() && found.silent.is_empty(),
+            "digests: all replicas agree"
+        );
+        sometimes!(
+            !found.silent.is_empty(),
+            "digests: a replica did not answer"
+        );
+        debug_assert!(
+            found.agree.is_disjoint(&found.differ),
+            "a replica agrees or differs"
+        );
         debug_assert!(
             found.agree.len() + found.differ.len() >= known.len(),
             "who answered is judged, so that no damaged replica goes on"
@@ -83,10 +110,17 @@ impl<R: Runtime, M: Machine> Group<R, M> {
 
     async fn propose_checkpoint(&self) -> Result<u64, Error> {
         self.wake().await?;
-        match self.0.raft.client_write(Command(Bytes::new(), Trace::default())).await {
+        match self
+            .0
+            .raft
+            .client_write(Command(Bytes::new(), Trace::default()))
+            .await
+        {
             Ok(response) => Ok(response.log_id.index),
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to))) => {
-                Err(Error::NotLeader { leader: to.leader_id })
+                Err(Error::NotLeader {
+                    leader: to.leader_id,
+                })
             }
             Err(RaftError::APIError(_)) => Err(Error::Unknown),
             Err(RaftError::Fatal(fatal)) => Err(self.fatal(fatal)),
@@ -94,7 +128,12 @@ impl<R: Runtime, M: Machine> Group<R, M> {
     }
 
     /// The digests of these nodes at a checkpoint, as far as they are there in time.
-    async fn gather(&self, index: u64, nodes: &BTreeSet<u64>, deadline: R::Instant) -> BTreeMap<u64, u64> {
+    async fn gather(
+        &self,
+        index: u64,
+        nodes: &BTreeSet<u64>,
+        deadline: R::Instant,
+    ) -> BTreeMap<u64, u64> {
         let mut known = BTreeMap::new();
         loop {
             for node in nodes {
@@ -105,7 +144,12 @@ impl<R: Runtime, M: Machine> Group<R, M> {
                     self.0.digests.at(index)
                 } else if let Some(peers) = &self.0.peers {
                     let asked = peers
-                        .call(*node, RAFT_SERVICE, digests::question(self.0.log.id(), index), ASK_WITHIN.get())
+                        .call(
+                            *node,
+                            RAFT_SERVICE,
+                            digests::question(self.0.log.id(), index),
+                            ASK_WITHIN.get(),
+                        )
                         .await;
                     asked.ok().and_then(|answer| digests::read_answer(&answer))
                 } else {
@@ -127,8 +171,14 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             self.quarantine(&digests::differs(index));
         } else if let Some(peers) = &self.0.peers {
             // If it does not arrive, the next comparison finds the same.
-            let _told =
-                peers.call(node, RAFT_SERVICE, digests::mismatch(self.0.log.id(), index, most), ASK_WITHIN.get()).await;
+            let _told = peers
+                .call(
+                    node,
+                    RAFT_SERVICE,
+                    digests::mismatch(self.0.log.id(), index, most),
+                    ASK_WITHIN.get(),
+                )
+                .await;
         }
     }
 }

@@ -29,11 +29,23 @@ impl Confirmations {
     }
 
     /// Whether a majority of each set of voters has accepted `leader` in this term, in appends after `sequence`.
-    pub(crate) fn has_quorum(&self, voter_sets: &[BTreeSet<u64>], leader: u64, term: u64, sequence: u64) -> bool {
+    pub(crate) fn has_quorum(
+        &self,
+        voter_sets: &[BTreeSet<u64>],
+        leader: u64,
+        term: u64,
+        sequence: u64,
+    ) -> bool {
         let latest = lock(&self.latest);
-        let confirms =
-            |id: &&u64| **id == leader || latest.get(*id).is_some_and(|(of, last)| *of == term && *last > sequence);
-        voter_sets.iter().all(|voters| 2 * voters.iter().filter(confirms).count() > voters.len())
+        let confirms = |id: &&u64| {
+            **id == leader
+                || latest
+                    .get(*id)
+                    .is_some_and(|(of, last)| *of == term && *last > sequence)
+        };
+        voter_sets
+            .iter()
+            .all(|voters| 2 * voters.iter().filter(confirms).count() > voters.len())
     }
 }
 
@@ -43,15 +55,24 @@ mod tests {
 
     #[test]
     fn quorum_needs_later_appends_of_the_same_term_in_each_set() {
-        let (confirmations, joint) = (Confirmations::default(), [BTreeSet::from([1, 2, 3]), BTreeSet::from([1, 4, 5])]);
+        let (confirmations, joint) = (
+            Confirmations::default(),
+            [BTreeSet::from([1, 2, 3]), BTreeSet::from([1, 4, 5])],
+        );
         let [before, read, after] = [(); 3].map(|()| confirmations.next_sequence());
         confirmations.add(2, 7, before);
         assert!(!confirmations.has_quorum(&joint[..1], 1, 7, read));
         confirmations.add(2, 7, after);
         confirmations.add(2, 7, before);
         assert!(confirmations.has_quorum(&joint[..1], 1, 7, read));
-        assert!(!confirmations.has_quorum(&joint[..1], 1, 6, read), "the read index is of an earlier term");
-        assert!(!confirmations.has_quorum(&joint[..1], 9, 7, read), "a leader without a vote does not count");
+        assert!(
+            !confirmations.has_quorum(&joint[..1], 1, 6, read),
+            "the read index is of an earlier term"
+        );
+        assert!(
+            !confirmations.has_quorum(&joint[..1], 9, 7, read),
+            "a leader without a vote does not count"
+        );
         assert!(!confirmations.has_quorum(&joint, 1, 7, read));
         confirmations.add(5, 7, after);
         assert!(confirmations.has_quorum(&joint, 1, 7, read));

@@ -24,10 +24,16 @@ use crate::wire::types::{LeaderId, LogId};
 /// How the refusal of a diverged replica begins.
 const LOST: &str = Reason::WritesLost.text();
 /// A majority that refuses a leader has elected another by then. So a replica that still hears of it is in the minority.
-const STOP_AFTER: Knob<Duration> = Knob::near("consensus group divergence: stop after", Duration::from_secs(6));
+const STOP_AFTER: Knob<Duration> = Knob::near(
+    "consensus group divergence: stop after",
+    Duration::from_secs(6),
+);
 
 /// After a longer silence of that leader the time begins again: the network may have kept the majority from electing.
-const SILENCE_MAX: Knob<Duration> = Knob::near("consensus group divergence: silence max", Duration::from_secs(2));
+const SILENCE_MAX: Knob<Duration> = Knob::near(
+    "consensus group divergence: silence max",
+    Duration::from_secs(2),
+);
 
 /// The leader whose log contradicts an entry that is committed here.
 pub(crate) struct Divergence<R: Runtime>(Mutex<Option<RefusalStreak<R>>>);
@@ -57,7 +63,9 @@ impl<R: Runtime> Divergence<R> {
         };
         // A deposed leader may have anything. openraft refuses it.
         let is_current = vote.is_some_and(|vote| leader >= vote.leader_id);
-        let Some(committed) = committed.filter(|_| is_current) else { return Ok(()) };
+        let Some(committed) = committed.filter(|_| is_current) else {
+            return Ok(());
+        };
         let since = {
             let (mut known, now) = (lock(&self.0), R::Instant::now());
             let since = match known.as_ref().filter(|refused| refused.leader == leader) {
@@ -65,7 +73,11 @@ impl<R: Runtime> Divergence<R> {
                 None if named.all(|theirs| fit_one_log(committed, theirs)) => return Ok(()),
                 _ => now,
             };
-            *known = Some(RefusalStreak { leader, since, last: now });
+            *known = Some(RefusalStreak {
+                leader,
+                since,
+                last: now,
+            });
             since
         };
         let reason = format!(
@@ -94,7 +106,8 @@ fn fit_one_log(one: LogId, other: LogId) -> bool {
 
 /// As the leader: tells operators if a follower has refused an append for that reason.
 pub(crate) fn report<R: Runtime>(peers: &Peers<R>, group: u32, node: u64, error: &PeerError) {
-    if !matches!(error, PeerError::Refused(reason) if Reason::of(reason) == Some(Reason::WritesLost)) {
+    if !matches!(error, PeerError::Refused(reason) if Reason::of(reason) == Some(Reason::WritesLost))
+    {
         return;
     }
     metrics::divergences().increment(1);
@@ -111,7 +124,10 @@ mod tests {
 
     #[test]
     fn two_entries_fit_one_log_unless_their_order_differs() {
-        let at = |term, index| LogId { leader_id: LeaderId { term, node_id: 1 }, index };
+        let at = |term, index| LogId {
+            leader_id: LeaderId { term, node_id: 1 },
+            index,
+        };
         let fits = |term, index| fit_one_log(at(2, 10), at(term, index));
         assert!(fits(2, 10) && fits(2, 9) && fits(1, 9) && fits(2, 11) && fits(3, 11));
         assert!(!fits(3, 10) && !fits(1, 10) && !fits(3, 9) && !fits(1, 11));

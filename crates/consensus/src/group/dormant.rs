@@ -17,10 +17,17 @@ impl<R: Runtime, M: Machine> Group<R, M> {
     /// # Errors
     /// [`Error::Stopped`], or if the store fails.
     pub async fn make_dormant(&self) -> Result<(), Error> {
-        debug_assert!(self.0.peers.is_some(), "without peers nobody could give the state back");
+        debug_assert!(
+            self.0.peers.is_some(),
+            "without peers nobody could give the state back"
+        );
         self.0.quarantine.make_dormant();
         self.0.changes.notify();
-        let emptied = self.0.raft.with_state_machine(|applier| Box::pin(applier.make_dormant())).await;
+        let emptied = self
+            .0
+            .raft
+            .with_state_machine(|applier| Box::pin(applier.make_dormant()))
+            .await;
         emptied.map_err(|fatal| self.fatal(fatal))??;
         Ok(())
     }
@@ -33,7 +40,8 @@ impl<R: Runtime, M: Machine> Group<R, M> {
     /// Why the replica here is in quarantine, unless it only is dormant, or was so and waits for its state.
     #[must_use]
     pub fn fault(&self) -> Option<String> {
-        self.quarantined().filter(|reason| reason != NO_MEMBER && reason != ROWS_DELETED)
+        self.quarantined()
+            .filter(|reason| reason != NO_MEMBER && reason != ROWS_DELETED)
     }
 
     /// Whether the replica here is dormant.

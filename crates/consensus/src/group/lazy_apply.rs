@@ -26,18 +26,36 @@ struct State<I> {
 
 impl<I: Copy + Ord + std::ops::Add<Duration, Output = I>> ApplyPacer<I> {
     pub fn new(interval: Duration) -> Self {
-        Self { interval, state: Mutex::new(State { due: None, awaited: None }) }
+        Self {
+            interval,
+            state: Mutex::new(State {
+                due: None,
+                awaited: None,
+            }),
+        }
     }
 
     /// Whether an append that ends with the entry `last` passes its commit on.
-    pub fn passes(&self, now: I, has_entries: bool, last: Option<LogId>, commit: Option<LogId>) -> bool {
+    pub fn passes(
+        &self,
+        now: I,
+        has_entries: bool,
+        last: Option<LogId>,
+        commit: Option<LogId>,
+    ) -> bool {
         let mut state = lock(&self.state);
         // If all of its entries are committed, the leader has nothing more to tell.
-        let passes =
-            !has_entries || commit >= last || state.awaited.is_some() || state.due.is_none_or(|due| now >= due);
+        let passes = !has_entries
+            || commit >= last
+            || state.awaited.is_some()
+            || state.due.is_none_or(|due| now >= due);
         if passes {
             state.due = Some(now + self.interval);
-            let awaited = if has_entries { state.awaited } else { state.awaited.max(commit) };
+            let awaited = if has_entries {
+                state.awaited
+            } else {
+                state.awaited.max(commit)
+            };
             state.awaited = awaited.filter(|awaited| Some(*awaited) > last.min(commit));
         }
         passes
@@ -55,14 +73,18 @@ mod tests {
     fn commits_are_held_back_only_while_more_will_follow_and_nobody_waits() {
         let pacer = ApplyPacer::new(Duration::from_millis(100));
         let id = |index| Some(LogId::new(LeaderId::new(1, 1).to_committed(), index));
-        let passes =
-            |ms, has_entries, last, commit| pacer.passes(Duration::from_millis(ms), has_entries, id(last), id(commit));
+        let passes = |ms, has_entries, last, commit| {
+            pacer.passes(Duration::from_millis(ms), has_entries, id(last), id(commit))
+        };
         assert!(passes(0, true, 2, 1));
         assert!(!passes(99, true, 3, 2));
         assert!(passes(100, true, 4, 3), "it is due");
         assert!(passes(101, true, 5, 5), "no notice will follow");
         assert!(passes(102, false, 5, 7), "a heartbeat");
-        assert!(passes(103, true, 8, 7), "the entry that the heartbeat has named");
+        assert!(
+            passes(103, true, 8, 7),
+            "the entry that the heartbeat has named"
+        );
         assert!(!passes(104, true, 9, 8));
     }
 }

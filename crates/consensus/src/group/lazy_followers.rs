@@ -16,7 +16,10 @@ use openraft::type_config::alias::WatchReceiverOf;
 use crate::wire::types::Types;
 use crate::{CpuLoad, Log, Machine};
 
-const INTERVAL: Knob<Duration> = Knob::near("replication: interval of a lazy follower", Duration::from_millis(30));
+const INTERVAL: Knob<Duration> = Knob::near(
+    "replication: interval of a lazy follower",
+    Duration::from_millis(30),
+);
 /// Simulated CPUs are never busy.
 const ALWAYS: Knob<bool> = Knob::new("replication: lazy followers without load", false, &[true]);
 /// A follower whose append has left out more entries is catching up.
@@ -31,7 +34,10 @@ pub(crate) struct LazyFollowers<R: Runtime, M: Machine> {
 
 impl<R: Runtime, M: Machine> LazyFollowers<R, M> {
     pub(super) fn new(log: Log<R>) -> Self {
-        Self { log, metrics: OnceLock::new() }
+        Self {
+            log,
+            metrics: OnceLock::new(),
+        }
     }
 
     /// openraft has its metrics only once it has its network.
@@ -41,12 +47,29 @@ impl<R: Runtime, M: Machine> LazyFollowers<R, M> {
 
     /// How long a follower's next append waits, after one that ended at this index.
     pub(super) fn pause(&self, follower: u64, sent: u64) -> Option<Duration> {
-        let metrics =
-            self.metrics.get().filter(|_| self.log.cpu_load() >= CpuLoad::Busy || ALWAYS.get())?.borrow_watched();
-        let [voters] = metrics.membership_config.membership().get_joint_config().as_slice() else { return None };
+        let metrics = self
+            .metrics
+            .get()
+            .filter(|_| self.log.cpu_load() >= CpuLoad::Busy || ALWAYS.get())?
+            .borrow_watched();
+        let [voters] = metrics
+            .membership_config
+            .membership()
+            .get_joint_config()
+            .as_slice()
+        else {
+            return None;
+        };
         let replication = metrics.replication.as_ref()?;
-        let matched = |id: u64| replication.get(&id).copied().flatten().map(|matched| matched.index);
-        let is_lazy = metrics.last_log_index? <= sent + UNSENT_MAX && is_spare(voters, metrics.id, follower, matched);
+        let matched = |id: u64| {
+            replication
+                .get(&id)
+                .copied()
+                .flatten()
+                .map(|matched| matched.index)
+        };
+        let is_lazy = metrics.last_log_index? <= sent + UNSENT_MAX
+            && is_spare(voters, metrics.id, follower, matched);
         sometimes!(is_lazy, "replication: lazy follower");
         is_lazy.then(|| INTERVAL.get())
     }
@@ -54,11 +77,22 @@ impl<R: Runtime, M: Machine> LazyFollowers<R, M> {
 
 /// Whether the leader has a majority with voters that are not behind a follower, and come before it. The order begins after the
 /// leader's id, so its groups choose alike and share socket writes, and each node is needed by some leader.
-fn is_spare(voters: &BTreeSet<u64>, leader: u64, follower: u64, matched: impl Fn(u64) -> Option<u64>) -> bool {
-    let in_order = voters.range(leader..).chain(voters.range(..leader)).copied();
+fn is_spare(
+    voters: &BTreeSet<u64>,
+    leader: u64,
+    follower: u64,
+    matched: impl Fn(u64) -> Option<u64>,
+) -> bool {
+    let in_order = voters
+        .range(leader..)
+        .chain(voters.range(..leader))
+        .copied();
     let before = in_order.take_while(|id| *id != follower);
     voters.contains(&follower)
-        && before.filter(|id| *id == leader || matched(*id) >= matched(follower)).count() > voters.len() / 2
+        && before
+            .filter(|id| *id == leader || matched(*id) >= matched(follower))
+            .count()
+            > voters.len() / 2
 }
 
 #[cfg(test)]

@@ -14,11 +14,16 @@ use crate::wire::types::{Types, Vote};
 use crate::{Error, Group, Machine};
 
 /// How many entries the next leader may lack when the hand-over begins.
-const TRANSFER_LAG_MAX: Knob<u64> = Knob::new("leader transfer: entries that the target may lack", 1000, &[8]);
+const TRANSFER_LAG_MAX: Knob<u64> = Knob::new(
+    "leader transfer: entries that the target may lack",
+    1000,
+    &[8],
+);
 /// The group takes no proposals while these are sent.
 const TRANSFER_LAG_BYTES_MAX: u64 = 2 << 20;
 /// After this the transfer is tried all the same.
-const ASK_WITHIN: Knob<Duration> = Knob::near("leader transfer: ask within", Duration::from_millis(500));
+const ASK_WITHIN: Knob<Duration> =
+    Knob::near("leader transfer: ask within", Duration::from_millis(500));
 
 impl<R: Runtime, M: Machine> Group<R, M> {
     /// Hands leadership over to a voter. Returns when this node does not lead any more. Meanwhile proposals are refused
@@ -30,7 +35,9 @@ impl<R: Runtime, M: Machine> Group<R, M> {
     pub async fn transfer_leader(&self, to: u64) -> Result<(), Error> {
         let term = self.leadership().term;
         if !self.is_leader() {
-            return Err(Error::NotLeader { leader: self.leader() });
+            return Err(Error::NotLeader {
+                leader: self.leader(),
+            });
         }
         if self.0.node == to {
             return Ok(());
@@ -40,14 +47,22 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         }
         if self.is_quarantined_at(to).await {
             sometimes!("leader transfer: target has no usable state");
-            return Err(Error::Members(format!("the replica at node {to} is being rebuilt")));
+            return Err(Error::Members(format!(
+                "the replica at node {to} is being rebuilt"
+            )));
         }
         self.wake().await?;
-        let deadline =
-            R::Instant::now() + 2 * self.0.config.election.1 + ELECTION_SYNCS * self.0.node_log.syncs().take();
+        let deadline = R::Instant::now()
+            + 2 * self.0.config.election.1
+            + ELECTION_SYNCS * self.0.node_log.syncs().take();
         self.wait_for_lag(to, deadline).await?;
         self.0.quiescence.hand_over(term);
-        self.0.raft.trigger().transfer_leader(to).await.map_err(|fatal| self.fatal(fatal))?;
+        self.0
+            .raft
+            .trigger()
+            .transfer_leader(to)
+            .await
+            .map_err(|fatal| self.fatal(fatal))?;
         loop {
             let changed = self.leadership_changed();
             if !self.is_leader() || self.leadership().term != term {
@@ -57,7 +72,9 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             if let Select2::Second(()) = select2(changed, R::sleep_until(deadline)).await {
                 sometimes!("leader transfer: target did not take over in time");
                 self.step_down(term, to).await?;
-                return Err(Error::Members(format!("node {to} did not take over in time")));
+                return Err(Error::Members(format!(
+                    "node {to} did not take over in time"
+                )));
             }
         }
     }
@@ -65,9 +82,22 @@ impl<R: Runtime, M: Machine> Group<R, M> {
     /// A quarantined replica acknowledges entries, so its position does not tell, and a transfer that fails stops the group for seconds. It
     /// refuses every transfer. Other replicas accept and ignore one from term 0, in all releases.
     async fn is_quarantined_at(&self, node: u64) -> bool {
-        let Some(peers) = &self.0.peers else { return false };
-        let trial = TransferLeaderRequest::<Types<R, M::Reply>>::new(Vote::new(0, self.0.node), self.0.node, None);
-        let answer = peers.call(node, RAFT_SERVICE, rpc::transfer(self.0.log.id(), &trial), ASK_WITHIN.get()).await;
+        let Some(peers) = &self.0.peers else {
+            return false;
+        };
+        let trial = TransferLeaderRequest::<Types<R, M::Reply>>::new(
+            Vote::new(0, self.0.node),
+            self.0.node,
+            None,
+        );
+        let answer = peers
+            .call(
+                node,
+                RAFT_SERVICE,
+                rpc::transfer(self.0.log.id(), &trial),
+                ASK_WITHIN.get(),
+            )
+            .await;
         answer.is_ok_and(|answer| answer.first() == Some(&rpc::TRANSFER_REFUSED))
     }
 
@@ -76,7 +106,11 @@ impl<R: Runtime, M: Machine> Group<R, M> {
     /// have asked for makes this node a follower.
     async fn step_down(&self, term: u64, target: u64) -> Result<(), Error> {
         let last_log_id = self.0.log.tail().last();
-        let request = VoteRequest { vote: Vote::new(term + 1, target), last_log_id, leadership_transfer: true };
+        let request = VoteRequest {
+            vote: Vote::new(term + 1, target),
+            last_log_id,
+            leadership_transfer: true,
+        };
         match self.0.raft.vote(request).await {
             Err(RaftError::Fatal(fatal)) => Err(self.fatal(fatal)),
             Ok(_) | Err(RaftError::APIError(_)) => Ok(()),
@@ -91,17 +125,27 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             let last = positions.last.unwrap_or(0);
             let least = {
                 let tail = self.0.log.tail();
-                tail.sizes().cut_to(last, TRANSFER_LAG_BYTES_MAX).max(tail.purged().map_or(0, |purged| purged.index))
+                tail.sizes()
+                    .cut_to(last, TRANSFER_LAG_BYTES_MAX)
+                    .max(tail.purged().map_or(0, |purged| purged.index))
             };
             if matched >= Some(least.max(last.saturating_sub(TRANSFER_LAG_MAX.get()))) {
                 return Ok(());
             }
             if R::Instant::now() >= deadline {
                 sometimes!("leader transfer: target too far behind");
-                return Err(Error::Members(format!("node {node} is at {matched:?}, and the log at {last}")));
+                return Err(Error::Members(format!(
+                    "node {node} is at {matched:?}, and the log at {last}"
+                )));
             }
-            R::sleep(Knob::near("consensus group members: wait in wait for lag", Duration::from_millis(20)).get())
-                .await;
+            R::sleep(
+                Knob::near(
+                    "consensus group members: wait in wait for lag",
+                    Duration::from_millis(20),
+                )
+                .get(),
+            )
+            .await;
         }
     }
 }

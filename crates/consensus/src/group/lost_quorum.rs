@@ -13,7 +13,10 @@ use mainstay_runtime::{Instant, Runtime};
 use crate::{Group, Machine};
 
 /// Longer than a caller waits between two tries. It must end by itself, since a node that is not ready gets no calls.
-const REMEMBERED: Knob<Duration> = Knob::near("consensus group lost quorum: remembered", Duration::from_secs(2));
+const REMEMBERED: Knob<Duration> = Knob::near(
+    "consensus group lost quorum: remembered",
+    Duration::from_secs(2),
+);
 
 /// When a proposal or a read was last refused for lack of a quorum.
 pub(crate) struct LastRefusal<R: Runtime>(Mutex<Option<R::Instant>>);

@@ -54,13 +54,19 @@ impl<R: Runtime, M: Machine> Group<R, M> {
     /// # Errors
     /// [`Error::Stopped`].
     pub async fn stand_first(&self) -> Result<(), Error> {
-        let may_stand = || self.0.log.tail().vote().is_none() && self.members().voters.contains(&self.0.node);
+        let may_stand =
+            || self.0.log.tail().vote().is_none() && self.members().voters.contains(&self.0.node);
         if may_stand() {
             self.0.floor.until_known().await;
         }
         let last = self.0.log.tail().last();
         if may_stand() && self.0.floor.is_reached_by(last) {
-            self.0.raft.trigger().elect(true).await.map_err(|fatal| self.fatal(fatal))?;
+            self.0
+                .raft
+                .trigger()
+                .elect(true)
+                .await
+                .map_err(|fatal| self.fatal(fatal))?;
         }
         Ok(())
     }
@@ -77,8 +83,9 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         let receiver = self.0.raft.server_metrics();
         let metrics = receiver.borrow_watched();
         let term = metrics.vote.leader_id.term;
-        let leading =
-            metrics.state.is_leader() && self.0.changes.applied_term() == term && !self.0.quarantine.is_active();
+        let leading = metrics.state.is_leader()
+            && self.0.changes.applied_term() == term
+            && !self.0.quarantine.is_active();
         Leadership { term, leading }
     }
 
@@ -109,15 +116,34 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         let members = Members {
             voters: membership.voter_ids().collect(),
             learners: membership.learner_ids().collect(),
-            addresses: membership.nodes().map(|(id, address)| (*id, address.0.clone())).collect(),
+            addresses: membership
+                .nodes()
+                .map(|(id, address)| (*id, address.0.clone()))
+                .collect(),
             changing: membership.get_joint_config().len() > 1,
-            target: membership.get_joint_config().last().cloned().unwrap_or_default(),
+            target: membership
+                .get_joint_config()
+                .last()
+                .cloned()
+                .unwrap_or_default(),
         };
-        debug_assert!(members.voters.is_disjoint(&members.learners), "a member that votes is no learner");
-        debug_assert!(members.target.is_subset(&members.voters), "those who vote in the end vote already");
-        debug_assert!(members.changing || members.target == members.voters, "a change would begin that nobody ends");
         debug_assert!(
-            members.voters.iter().all(|voter| members.addresses.contains_key(voter)),
+            members.voters.is_disjoint(&members.learners),
+            "a member that votes is no learner"
+        );
+        debug_assert!(
+            members.target.is_subset(&members.voters),
+            "those who vote in the end vote already"
+        );
+        debug_assert!(
+            members.changing || members.target == members.voters,
+            "a change would begin that nobody ends"
+        );
+        debug_assert!(
+            members
+                .voters
+                .iter()
+                .all(|voter| members.addresses.contains_key(voter)),
             "nobody would know where to ask for a vote"
         );
         members
@@ -126,7 +152,14 @@ impl<R: Runtime, M: Machine> Group<R, M> {
     /// The sets of voters of which a decision needs a majority: two while voters are being changed.
     #[must_use]
     pub fn voter_sets(&self) -> Vec<BTreeSet<u64>> {
-        self.0.raft.server_metrics().borrow_watched().membership_config.membership().get_joint_config().clone()
+        self.0
+            .raft
+            .server_metrics()
+            .borrow_watched()
+            .membership_config
+            .membership()
+            .get_joint_config()
+            .clone()
     }
 
     /// How far the replicas got.
@@ -144,7 +177,9 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             committed: metrics.local_committed.map(|id| id.index),
             applied: metrics.last_applied.map(|id| id.index),
             durable,
-            peers: matched.map(|(id, matched)| (*id, matched.map(|id| id.index))).collect(),
+            peers: matched
+                .map(|(id, matched)| (*id, matched.map(|id| id.index)))
+                .collect(),
         })
     }
 
@@ -180,14 +215,21 @@ impl<R: Runtime, M: Machine> Group<R, M> {
     /// As [`Group::change_voters`].
     pub async fn remove_learners(&self, nodes: BTreeSet<u64>) -> Result<(), Error> {
         self.wake().await?;
-        self.changed(self.0.raft.change_membership(ChangeMembers::RemoveNodes(nodes), false).await)
+        self.changed(
+            self.0
+                .raft
+                .change_membership(ChangeMembers::RemoveNodes(nodes), false)
+                .await,
+        )
     }
 
     fn changed(&self, result: ChangeResult<Types<R, M::Reply>>) -> Result<(), Error> {
         match result {
             Ok(_) => Ok(()),
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to))) => {
-                Err(Error::NotLeader { leader: to.leader_id })
+                Err(Error::NotLeader {
+                    leader: to.leader_id,
+                })
             }
             Err(RaftError::APIError(ClientWriteError::LogEntryDiscarded(_))) => Err(Error::Unknown),
             Err(RaftError::APIError(error)) => Err(Error::Members(error.to_string())),

@@ -65,14 +65,21 @@ use write_barrier::BarrierState;
 type Handle<R, M> = Raft<Types<R, <M as Machine>::Reply>, Applier<R, M>>;
 
 /// How long a replica that lacks commits and knows no other member waits for a leader.
-const ALONE_AFTER: Knob<Duration> = Knob::near("consensus group: alone after", Duration::from_secs(30));
+const ALONE_AFTER: Knob<Duration> =
+    Knob::near("consensus group: alone after", Duration::from_secs(30));
 
 /// Bytes of one proposal: a message must hold it, and others of its kind.
 const PROPOSAL_BYTES_MAX: usize = 60 << 20;
 
-const _: () = assert!(mainstay_base::limits::ROW_SIZE_MAX < PROPOSAL_BYTES_MAX, "a split could not copy each row");
+const _: () = assert!(
+    mainstay_base::limits::ROW_SIZE_MAX < PROPOSAL_BYTES_MAX,
+    "a split could not copy each row"
+);
 
-const _: () = assert!(PROPOSAL_BYTES_MAX < BODY_BYTES_MAX, "an entry that no call can hold is never replicated");
+const _: () = assert!(
+    PROPOSAL_BYTES_MAX < BODY_BYTES_MAX,
+    "an entry that no call can hold is never replicated"
+);
 
 /// A group of which this node has a replica. Clones are handles of the same one.
 pub struct Group<R: Runtime, M: Machine>(pub(crate) Arc<Inner<R, M>>);
@@ -195,10 +202,11 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             skipped: None,
             _alive: Alive(alive.clone()),
         };
-        applier
-            .replay_committed()
-            .await
-            .map_err(|error| health.first().unwrap_or_else(|| StorageError::Corrupt(error.to_string())))?;
+        applier.replay_committed().await.map_err(|error| {
+            health
+                .first()
+                .unwrap_or_else(|| StorageError::Corrupt(error.to_string()))
+        })?;
         let confirmations = Arc::<Confirmations>::default();
         let (transfers, cut, sent) = (
             Arc::new(Transfers::new(config.snapshots.clone())),
@@ -223,7 +231,14 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             appends: config.appends.clone(),
         };
         let settings = Arc::new(config.for_openraft(id)?);
-        let raft = Raft::new(node_id, settings, network, Adapter::after_replay(group_log.clone()), applier).await;
+        let raft = Raft::new(
+            node_id,
+            settings,
+            network,
+            Adapter::after_replay(group_log.clone()),
+            applier,
+        )
+        .await;
         let raft = raft.map_err(|fatal| start_failure(&health, &fatal))?;
         lazy.observe(raft.metrics());
         let inner = Inner {
@@ -275,8 +290,12 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         };
         let node = inner.node;
         // Asked of openraft itself: what it publishes may not be there yet.
-        let members = inner.raft.with_raft_state(|state| state.membership_state.effective().membership().clone());
-        let members = members.await.map_err(|fatal| start_failure(inner.log.health(), &fatal))?;
+        let members = inner
+            .raft
+            .with_raft_state(|state| state.membership_state.effective().membership().clone());
+        let members = members
+            .await
+            .map_err(|fatal| start_failure(inner.log.health(), &fatal))?;
         if inner.config.asks_for_commits {
             // Also a new replica: the directory may be a copy from before the group was made.
             learn_addresses(peers, &members);
@@ -290,7 +309,10 @@ impl<R: Runtime, M: Machine> Group<R, M> {
                 inner.floor.stop_asking();
                 self.lead(node).await?;
             } else {
-                R::spawn_supervised("sole voter election", lead_if_left_alone(Arc::downgrade(&self.0)));
+                R::spawn_supervised(
+                    "sole voter election",
+                    lead_if_left_alone(Arc::downgrade(&self.0)),
+                );
             }
         }
         Router::of(peers).open(inner.log.id(), Arc::new(PeerCalls::of(inner)));
@@ -311,28 +333,44 @@ impl<R: Runtime, M: Machine> Group<R, M> {
                 let members = raft.metrics().borrow_watched().membership_config.clone();
                 if !members.voter_ids().any(|id| id == node_id) {
                     let voters: Vec<_> = members.voter_ids().collect();
-                    let reason =
-                        format!("group {} belongs to nodes {voters:?}, and this is node {node_id}", inner.log.id());
+                    let reason = format!(
+                        "group {} belongs to nodes {voters:?}, and this is node {node_id}",
+                        inner.log.id()
+                    );
                     return Err(StorageError::Corrupt(reason).into());
                 }
                 // Nothing else would begin an election: this group has no timer.
                 inner.meter.elections.increment(1);
-                raft.trigger().elect(false).await.map_err(|fatal| start_failure(inner.log.health(), &fatal))?;
+                raft.trigger()
+                    .elect(false)
+                    .await
+                    .map_err(|fatal| start_failure(inner.log.health(), &fatal))?;
             }
             Err(RaftError::Fatal(fatal)) => return Err(start_failure(inner.log.health(), &fatal)),
             Err(RaftError::APIError(error)) => return Err(Error::Settings(error.to_string())),
         }
         let leads = |metrics: &RaftMetrics<Types<R, M::Reply>>| {
             let applied = metrics.last_applied.map(|applied| applied.leader_id.term);
-            metrics.running_state.is_err() || (metrics.state.is_leader() && applied == Some(metrics.current_term))
+            metrics.running_state.is_err()
+                || (metrics.state.is_leader() && applied == Some(metrics.current_term))
         };
-        let metrics = raft.wait(None).metrics(leads, "to lead").await.map_err(|_| self.ended())?;
-        metrics.running_state.map_err(|fatal| start_failure(inner.log.health(), &fatal))
+        let metrics = raft
+            .wait(None)
+            .metrics(leads, "to lead")
+            .await
+            .map_err(|_| self.ended())?;
+        metrics
+            .running_state
+            .map_err(|fatal| start_failure(inner.log.health(), &fatal))
     }
 
     /// Why the group ended by itself.
     fn ended(&self) -> Error {
-        self.0.log.health().first().map_or(Error::Stopped, Error::Storage)
+        self.0
+            .log
+            .health()
+            .first()
+            .map_or(Error::Stopped, Error::Storage)
     }
 
     /// Replicates an entry and applies it; the reply of apply. If the caller goes away meanwhile, it may happen all the
@@ -353,19 +391,27 @@ impl<R: Runtime, M: Machine> Group<R, M> {
     pub async fn propose_in(&self, term: Option<u64>, data: Bytes) -> Result<M::Reply, Error> {
         let (bytes, begun) = (data.len(), R::Instant::now());
         let outcome = self.replicate(term, data).await;
-        self.0.meter.proposed(bytes, R::Instant::now() - begun, &outcome);
+        self.0
+            .meter
+            .proposed(bytes, R::Instant::now() - begun, &outcome);
         outcome
     }
 
     async fn replicate(&self, term: Option<u64>, data: Bytes) -> Result<M::Reply, Error> {
         let inner = &*self.0;
         if data.len() > PROPOSAL_BYTES_MAX {
-            return Err(Error::TooLarge { bytes: data.len(), limit: PROPOSAL_BYTES_MAX });
+            return Err(Error::TooLarge {
+                bytes: data.len(),
+                limit: PROPOSAL_BYTES_MAX,
+            });
         }
         let _pending = ProposalGuard::admit(inner, data.len())?;
         let (trace, _traced) = Trace::current();
         let written = if term.is_none() && self.should_batch() {
-            self.write_in_batch(Command(data, trace)).await.ok_or(Error::Unknown)?.map_err(RaftError::APIError)
+            self.write_in_batch(Command(data, trace))
+                .await
+                .ok_or(Error::Unknown)?
+                .map_err(RaftError::APIError)
         } else {
             let _in_flight = inner.barrier.begin_proposal().await;
             self.wake().await?;
@@ -373,8 +419,16 @@ impl<R: Runtime, M: Machine> Group<R, M> {
                 let (responder, outcome) = ProgressResponder::complete_only();
                 let write = inner.raft.write(Command(data, trace)).responder(responder);
                 // If the group has stopped, the responder is dropped.
-                let _sent = write.with_leader(LeaderId { term, node_id: inner.node }).await;
-                outcome.await.map_err(|_| Error::Unknown)?.map_err(RaftError::APIError)
+                let _sent = write
+                    .with_leader(LeaderId {
+                        term,
+                        node_id: inner.node,
+                    })
+                    .await;
+                outcome
+                    .await
+                    .map_err(|_| Error::Unknown)?
+                    .map_err(RaftError::APIError)
             } else {
                 inner.raft.client_write(Command(data, trace)).await
             }
@@ -391,7 +445,9 @@ impl<R: Runtime, M: Machine> Group<R, M> {
                 if to.leader_id.is_none() && self.is_leader() {
                     inner.last_refusal.note();
                 }
-                Err(Error::NotLeader { leader: to.leader_id })
+                Err(Error::NotLeader {
+                    leader: to.leader_id,
+                })
             }
             Err(RaftError::APIError(_)) => {
                 sometimes!("proposal: outcome unknown after a change of leader");
@@ -451,7 +507,9 @@ impl<R: Runtime, M: Machine> Group<R, M> {
     /// # Errors
     /// If it cannot be read.
     pub fn durable(&self) -> Result<Option<u64>, Error> {
-        Ok(read_position(self.0.machine.durable())?.applied.map(|applied| applied.index))
+        Ok(read_position(self.0.machine.durable())?
+            .applied
+            .map(|applied| applied.index))
     }
 
     /// How the group stands.
@@ -476,9 +534,13 @@ impl<R: Runtime, M: Machine> Group<R, M> {
 /// Lets the only member lead without the commits that it lacks, if no leader calls. Other nodes also remember the commits
 /// of a group with one replica, and cannot send them.
 async fn lead_if_left_alone<R: Runtime, M: Machine>(group: Weak<Inner<R, M>>) {
-    let Some(vote) = group.upgrade().map(|group| group.log.tail().vote()) else { return };
+    let Some(vote) = group.upgrade().map(|group| group.log.tail().vote()) else {
+        return;
+    };
     R::sleep(ALONE_AFTER.get()).await;
-    let Some(group) = group.upgrade().map(Group) else { return };
+    let Some(group) = group.upgrade().map(Group) else {
+        return;
+    };
     if group.is_single_node() && group.0.log.tail().vote() == vote {
         group.0.floor.stop_asking();
         group.0.floor.forget();
@@ -488,10 +550,16 @@ async fn lead_if_left_alone<R: Runtime, M: Machine>(group: Weak<Inner<R, M>>) {
 }
 
 /// The quarantine of a replica, as its last process left it.
-fn stored_quarantine<M: Machine>(group: u32, machine: &Arc<M>) -> Result<Arc<Quarantine>, StorageError> {
+fn stored_quarantine<M: Machine>(
+    group: u32,
+    machine: &Arc<M>,
+) -> Result<Arc<Quarantine>, StorageError> {
     let quarantine = Arc::<Quarantine>::default();
     let range = machine.range();
-    assert!(range.from <= range.mark && range.mark < range.to, "the applied position is a row of the state");
+    assert!(
+        range.from <= range.mark && range.mark < range.to,
+        "the applied position is a row of the state"
+    );
     if install::is_dormant(group, &range)? {
         sometimes!("replica: dormant after a restart");
         quarantine.make_dormant();
@@ -549,11 +617,15 @@ async fn watch<R: Runtime, M: Machine>(group: Weak<Inner<R, M>>) {
             }
             group.changes.notify();
         }
-        let Some(quarantine) = group.upgrade().map(|group| group.quarantine.clone()) else { return };
+        let Some(quarantine) = group.upgrade().map(|group| group.quarantine.clone()) else {
+            return;
+        };
         match select2(receiver.changed(), quarantine.begun()).await {
             Select2::First(Ok(())) => {}
             Select2::First(Err(_)) => return,
-            Select2::Second(()) => R::spawn_supervised("replica rebuild", rebuild::run(group.clone())),
+            Select2::Second(()) => {
+                R::spawn_supervised("replica rebuild", rebuild::run(group.clone()))
+            }
         }
     }
 }
@@ -608,11 +680,18 @@ impl<'a, R: Runtime, M: Machine> ProposalGuard<'a, R, M> {
         // Undone when dropped.
         let admitted = Self(inner, bytes);
         if pending >= inner.config.max_pending {
-            return Err(Error::Busy { pending, limit: inner.config.max_pending });
+            return Err(Error::Busy {
+                pending,
+                limit: inner.config.max_pending,
+            });
         }
         // One that is larger than the limit may go alone.
-        if pending_bytes > 0 && pending_bytes.saturating_add(bytes) > inner.config.max_pending_bytes {
-            return Err(Error::Busy { pending: pending_bytes, limit: inner.config.max_pending_bytes });
+        if pending_bytes > 0 && pending_bytes.saturating_add(bytes) > inner.config.max_pending_bytes
+        {
+            return Err(Error::Busy {
+                pending: pending_bytes,
+                limit: inner.config.max_pending_bytes,
+            });
         }
         Ok(admitted)
     }
@@ -622,6 +701,9 @@ impl<R: Runtime, M: Machine> Drop for ProposalGuard<'_, R, M> {
     fn drop(&mut self) {
         let pending = self.0.pending.fetch_sub(1, Ordering::Relaxed);
         let bytes = self.0.pending_bytes.fetch_sub(self.1, Ordering::Relaxed);
-        debug_assert!(pending > 0 && bytes >= self.1, "a proposal ended that was not counted");
+        debug_assert!(
+            pending > 0 && bytes >= self.1,
+            "a proposal ended that was not counted"
+        );
     }
 }

@@ -20,8 +20,9 @@ use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, StreamAppendResult,
-    TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
+    StreamAppendResult, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
 use openraft::{AnyError, OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 
@@ -44,7 +45,10 @@ const PIPELINE: Knob<usize> = Knob::new("replication: appends in flight", 8, &[2
 /// An append that is not answered in this time counts as lost, and its entries are sent again. A slow disk needs less,
 /// also if it has to store a new leader's vote before. Peers that are gone are noticed sooner, since their connection
 /// is silent.
-const APPEND_WITHIN: Knob<Duration> = Knob::near("consensus group network: append within", Duration::from_secs(6));
+const APPEND_WITHIN: Knob<Duration> = Knob::near(
+    "consensus group network: append within",
+    Duration::from_secs(6),
+);
 
 const _: () = assert!(
     3 * SYNC_MAX.production().as_millis() < APPEND_WITHIN.production().as_millis(),
@@ -53,7 +57,8 @@ const _: () = assert!(
 
 /// A large append gets a second more for each MiB. Otherwise a slow link would be sent it again and again.
 fn append_within(bytes: usize) -> Duration {
-    APPEND_WITHIN.get() + Duration::from_secs((bytes.saturating_sub(LARGE_FRAME_BYTES) >> 20) as u64)
+    APPEND_WITHIN.get()
+        + Duration::from_secs((bytes.saturating_sub(LARGE_FRAME_BYTES) >> 20) as u64)
 }
 
 /// Makes openraft's clients for the other members.
@@ -127,14 +132,19 @@ impl<R: Runtime> Default for LastSendTimes<R> {
 
 impl<R: Runtime> LastSendTimes<R> {
     fn now(&self, node: u64) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(node, R::Instant::now());
+        self.0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .insert(node, R::Instant::now());
     }
 
     /// When the last one of these nodes had its turn; none if one of them never had.
     pub fn to_all(&self, mut nodes: impl Iterator<Item = u64>) -> Option<R::Instant> {
         let sent = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let first = *sent.get(&nodes.next()?)?;
-        nodes.try_fold(first, |least, node| sent.get(&node).map(|at| least.min(*at)))
+        nodes.try_fold(first, |least, node| {
+            sent.get(&node).map(|at| least.min(*at))
+        })
     }
 }
 
@@ -220,7 +230,9 @@ impl<R: Runtime, M: Machine> RaftNetworkFactory<T<R, M>> for Network<R, M> {
 
 /// A failed call as openraft sees it: it waits before it tries an unreachable peer again, and not after another
 /// failure.
-pub(crate) fn failed<R: Runtime, P: Send + Sync + 'static>(error: &PeerError) -> RPCError<Types<R, P>> {
+pub(crate) fn failed<R: Runtime, P: Send + Sync + 'static>(
+    error: &PeerError,
+) -> RPCError<Types<R, P>> {
     let text = AnyError::error(error.to_string());
     match error {
         PeerError::TimedOut => RPCError::Network(NetworkError::new(&text)),
@@ -237,9 +249,13 @@ async fn call<R: Runtime>(
     within: Duration,
 ) -> Result<Bytes, PeerError> {
     match peers {
-        Some(peers) if peers.is_withdrawn() => Err(PeerError::Unreachable("this node is withdrawn".into())),
+        Some(peers) if peers.is_withdrawn() => {
+            Err(PeerError::Unreachable("this node is withdrawn".into()))
+        }
         Some(peers) => peers.call(node, RAFT_SERVICE, message, within).await,
-        None => Err(PeerError::Unreachable("the group has no way to peers".into())),
+        None => Err(PeerError::Unreachable(
+            "the group has no way to peers".into(),
+        )),
     }
 }
 
@@ -253,17 +269,29 @@ fn report_loss<R: Runtime>(peers: &Peers<R>, node: u64) {
 }
 
 /// An answer that cannot be read.
-fn garbled<R: Runtime, P: Send + Sync + 'static>(error: impl std::error::Error) -> RPCError<Types<R, P>> {
+fn garbled<R: Runtime, P: Send + Sync + 'static>(
+    error: impl std::error::Error,
+) -> RPCError<Types<R, P>> {
     RPCError::Network(NetworkError::new(&AnyError::error(error.to_string())))
 }
 
 impl<R: Runtime, M: Machine> Peer<R, M> {
     /// Waits for the memory of an append, and reads the entry of a placeholder. That stays if the follower is down or the entry is gone.
     async fn prepare(&self, entries: &mut Vec<LogEntry>) -> Option<Reservation> {
-        let Some(id) = entries.first().filter(|first| is_placeholder(first)).map(|first| first.log_id) else {
-            return self.appends.reserve_if_large(self.id, entries.iter().map(size).sum()).await;
+        let Some(id) = entries
+            .first()
+            .filter(|first| is_placeholder(first))
+            .map(|first| first.log_id)
+        else {
+            return self
+                .appends
+                .reserve_if_large(self.id, entries.iter().map(size).sum())
+                .await;
         };
-        let has_route = self.peers.as_ref().is_some_and(|peers| peers.has_route(self.id));
+        let has_route = self
+            .peers
+            .as_ref()
+            .is_some_and(|peers| peers.has_route(self.id));
         let (_, bytes) = self.log.tail().large.next(id.index).filter(|_| has_route)?;
         let memory = self.appends.reserve_if_large(self.id, bytes).await;
         match Box::pin(self.log.clone().load_chunk::<R>(id.index..id.index + 1)).await {
@@ -280,30 +308,50 @@ impl<R: Runtime, M: Machine> Peer<R, M> {
         request: AppendEntriesRequest<T<R, M>>,
     ) -> impl Future<Output = AppendOutcome<T<R, M>>> + Send + use<R, M> {
         let (peers, node, group) = (self.peers.clone(), self.id, self.group);
-        let (acknowledged, cut, sent) = (self.acknowledged.clone(), self.cut.clone(), self.sent.clone());
+        let (acknowledged, cut, sent) = (
+            self.acknowledged.clone(),
+            self.cut.clone(),
+            self.sent.clone(),
+        );
         let confirmations = self.confirmations.clone();
         async move {
             let mut append = Append::from(request);
-            if append.entries.first().is_some_and(|first| cut.is_due(first.log_id.index)) {
+            if append
+                .entries
+                .first()
+                .is_some_and(|first| cut.is_due(first.log_id.index))
+            {
                 sometimes!("replication: follower too far behind for the log");
                 let behind = format!("node {node} is too far behind and must take the whole state");
-                return Err(RPCError::Network(NetworkError::new(&AnyError::error(behind))));
+                return Err(RPCError::Network(NetworkError::new(&AnyError::error(
+                    behind,
+                ))));
             }
             if append.entries.iter().any(is_placeholder) {
                 sometimes!("replication: large entry not read for a follower");
-                return Err(failed(&PeerError::Unreachable(format!("node {node} is down, or its next entry is gone"))));
+                return Err(failed(&PeerError::Unreachable(format!(
+                    "node {node} is down, or its next entry is gone"
+                ))));
             }
-            let last = append.entries.last().map(|entry| entry.log_id).or(append.prev);
+            let last = append
+                .entries
+                .last()
+                .map(|entry| entry.log_id)
+                .or(append.prev);
             sent.now(node);
             // Asked before it is sent: an acknowledgement that comes meanwhile may be newer than the answer.
-            let must_match = append.prev.is_some_and(|prev| acknowledged.has(append.vote.leader_id, prev));
+            let must_match = append
+                .prev
+                .is_some_and(|prev| acknowledged.has(append.vote.leader_id, prev));
             let message = append.encode(group);
             measure!("append", message.len());
             drop(std::mem::take(&mut append.entries));
             let (within, sequence) = (append_within(message.len()), confirmations.next_sequence());
             let answer = call(peers.clone(), node, message, within).await;
             let answer = answer.map_err(|error| {
-                peers.iter().for_each(|peers| divergence::report(peers, group, node, &error));
+                peers
+                    .iter()
+                    .for_each(|peers| divergence::report(peers, group, node, &error));
                 failed(&error)
             })?;
             let reply = AppendReply::decode(answer).map_err(garbled)?;
@@ -330,7 +378,11 @@ impl<R: Runtime, M: Machine> Peer<R, M> {
                         sometimes!("replication: follower's log does not match");
                         Err(StreamAppendError::Conflict(prev))
                     }
-                    None => return Err(garbled(std::io::Error::other("a conflict before the first entry"))),
+                    None => {
+                        return Err(garbled(std::io::Error::other(
+                            "a conflict before the first entry",
+                        )));
+                    }
                 },
             })
         }
@@ -342,8 +394,9 @@ impl<R: Runtime, M: Machine> Peer<R, M> {
         request: VoteRequest<T<R, M>>,
     ) -> Result<VoteResponse<T<R, M>>, RPCError<T<R, M>>> {
         let message = rpc::vote(self.group, method, &request);
-        let answer =
-            call(self.peers.clone(), self.id, message, VOTE_WITHIN.get()).await.map_err(|error| failed(&error))?;
+        let answer = call(self.peers.clone(), self.id, message, VOTE_WITHIN.get())
+            .await
+            .map_err(|error| failed(&error))?;
         rpc::read_vote_answer(answer).map_err(garbled)
     }
 }
@@ -363,28 +416,46 @@ impl<R: Runtime, M: Machine> RaftNetworkV2<T<R, M>> for Peer<R, M> {
         &'s mut self,
         input: S,
         _: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult<T<R, M>>, RPCError<T<R, M>>>>, RPCError<T<R, M>>>>
+    ) -> BoxFuture<
+        's,
+        Result<
+            BoxStream<'s, Result<StreamAppendResult<T<R, M>>, RPCError<T<R, M>>>>,
+            RPCError<T<R, M>>,
+        >,
+    >
     where
         S: Stream<Item = AppendEntriesRequest<T<R, M>>> + OptionalSend + Unpin + 'static,
     {
         let peer = &*self;
         // After a follower has lost entries and got a snapshot, openraft's old stream asks for purged entries without end.
         // Ending it makes openraft go on behind the snapshot. A heartbeat may look the same, and is the last of its stream.
-        let input = Box::pin(stream::unfold(Some((input, None)), move |state| async move {
-            let (mut input, pause) = state?;
-            // openraft reads the log only when it is asked, so the next append has all that came meanwhile.
-            if let Some(pause) = pause {
-                R::sleep(pause).await;
-            }
-            let request = input.next().await?;
-            let is_stale = request.entries.is_empty() && request.prev_log_id < peer.log.tail().purged();
-            let pause = request.entries.last().and_then(|last| peer.lazy.pause(peer.id, last.log_id.index));
-            Some((request, (!is_stale).then_some((input, pause))))
-        }));
-        let input =
-            commit_notices::thinned::<R, _>(input, |request| request.entries.is_empty(), peer.tell_commits_within);
+        let input = Box::pin(stream::unfold(
+            Some((input, None)),
+            move |state| async move {
+                let (mut input, pause) = state?;
+                // openraft reads the log only when it is asked, so the next append has all that came meanwhile.
+                if let Some(pause) = pause {
+                    R::sleep(pause).await;
+                }
+                let request = input.next().await?;
+                let is_stale =
+                    request.entries.is_empty() && request.prev_log_id < peer.log.tail().purged();
+                let pause = request
+                    .entries
+                    .last()
+                    .and_then(|last| peer.lazy.pause(peer.id, last.log_id.index));
+                Some((request, (!is_stale).then_some((input, pause))))
+            },
+        ));
+        let input = commit_notices::thinned::<R, _>(
+            input,
+            |request| request.entries.is_empty(),
+            peer.tell_commits_within,
+        );
         // One after the other, so that they stay in order and nothing more is read while one waits.
-        let input = input.then(move |mut request| async move { (peer.prepare(&mut request.entries).await, request) });
+        let input = input.then(move |mut request| async move {
+            (peer.prepare(&mut request.entries).await, request)
+        });
         let send = move |(memory, request)| peer.append(request).inspect(move |_| drop(memory));
         let answers = input.map(send).buffered(PIPELINE.get());
         Box::pin(async move { Ok(Box::pin(answers) as BoxStream<'s, _>) })
@@ -427,12 +498,19 @@ impl<R: Runtime, M: Machine> RaftNetworkV2<T<R, M>> for Peer<R, M> {
             bytes_per_second: self.snapshot_bytes_per_second,
             transfer: R::random() as u64,
         };
-        match select2(cancel, outgoing.send(vote, snapshot.meta.last_log_id.map(|id| id.index))).await {
+        match select2(
+            cancel,
+            outgoing.send(vote, snapshot.meta.last_log_id.map(|id| id.index)),
+        )
+        .await
+        {
             Select2::First(closed) => Err(StreamingError::Closed(closed)),
             Select2::Second(Ok(vote)) => Ok(SnapshotResponse::new(vote)),
             Select2::Second(Err(error)) => {
                 sometimes!("snapshot: transfer failed at the sender");
-                Err(StreamingError::Unreachable(Unreachable::new(&AnyError::error(error.to_string()))))
+                Err(StreamingError::Unreachable(Unreachable::new(
+                    &AnyError::error(error.to_string()),
+                )))
             }
         }
     }
@@ -443,13 +521,15 @@ impl<R: Runtime, M: Machine> RaftNetworkV2<T<R, M>> for Peer<R, M> {
         _: RPCOption,
     ) -> Result<TransferLeaderResponse<T<R, M>>, RPCError<T<R, M>>> {
         let message = rpc::transfer(self.group, &request);
-        let answer =
-            call(self.peers.clone(), self.id, message, APPEND_WITHIN.get()).await.map_err(|error| failed(&error))?;
+        let answer = call(self.peers.clone(), self.id, message, APPEND_WITHIN.get())
+            .await
+            .map_err(|error| failed(&error))?;
         match answer.first() {
             Some(&rpc::TRANSFER_BEGUN) => Ok(Ok(())),
-            Some(_) => {
-                Ok(Err(TransferLeaderError::LogNotFlushed { expected: request.last_log_id().copied(), actual: None }))
-            }
+            Some(_) => Ok(Err(TransferLeaderError::LogNotFlushed {
+                expected: request.last_log_id().copied(),
+                actual: None,
+            })),
             None => Err(garbled(std::io::Error::other("an empty answer"))),
         }
     }

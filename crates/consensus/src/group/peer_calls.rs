@@ -37,19 +37,30 @@ use crate::timing::quiescence::Quiescence;
 use crate::timing::router::{Offer, Replica, SilentNode, refused};
 use crate::wire::codec::{AppliedPosition, Input};
 use crate::wire::rpc::{self, Append, AppendReply, Method};
-use crate::wire::types::{Data, LeaderId, LogId, Snapshot, SnapshotMeta, StagedSnapshot, Types, Vote};
+use crate::wire::types::{
+    Data, LeaderId, LogId, Snapshot, SnapshotMeta, StagedSnapshot, Types, Vote,
+};
 
 /// How long a replica in quarantine waits until it knows that the state it was sent is committed.
-const COMMITTED_WITHIN: Knob<Duration> =
-    Knob::near("consensus group peer calls: committed within", Duration::from_secs(10));
+const COMMITTED_WITHIN: Knob<Duration> = Knob::near(
+    "consensus group peer calls: committed within",
+    Duration::from_secs(10),
+);
 /// How long large messages of a leader's node excuse its silence. A node that sends them may still have stopped leading.
-const HEARTBEAT_DELAY_MAX: Knob<Duration> =
-    Knob::near("consensus group peer calls: heartbeat delay max", Duration::from_secs(30));
+const HEARTBEAT_DELAY_MAX: Knob<Duration> = Knob::near(
+    "consensus group peer calls: heartbeat delay max",
+    Duration::from_secs(30),
+);
 /// Before a snapshot that did not fit begins again, so that those of other groups get its space.
-const NO_ROOM_PAUSE: Knob<Duration> = Knob::near("consensus group peer calls: no room pause", Duration::from_secs(3));
+const NO_ROOM_PAUSE: Knob<Duration> = Knob::near(
+    "consensus group peer calls: no room pause",
+    Duration::from_secs(3),
+);
 /// How long the next leader waits for its own disk before it takes over.
-const DURABLE_WITHIN: Knob<Duration> =
-    Knob::near("consensus group peer calls: durable within", Duration::from_millis(2500));
+const DURABLE_WITHIN: Knob<Duration> = Knob::near(
+    "consensus group peer calls: durable within",
+    Duration::from_millis(2500),
+);
 
 const _: () = assert!(
     SYNC_MAX.production().as_millis() < DURABLE_WITHIN.production().as_millis(),
@@ -89,7 +100,18 @@ pub(crate) struct PeerCalls<R: Runtime, M: Machine> {
 
 impl<R: Runtime, M: Machine> Clone for PeerCalls<R, M> {
     fn clone(&self) -> Self {
-        let Self { group, raft, machine, changes, quiescence, quiesce_after, timeout, timer, incoming, .. } = self;
+        let Self {
+            group,
+            raft,
+            machine,
+            changes,
+            quiescence,
+            quiesce_after,
+            timeout,
+            timer,
+            incoming,
+            ..
+        } = self;
         Self {
             quarantine: self.quarantine.clone(),
             digests: self.digests.clone(),
@@ -162,25 +184,46 @@ impl<R: Runtime, M: Machine> Replica for PeerCalls<R, M> {
         let metrics = receiver.borrow_watched();
         let term = metrics.current_term;
         let last = metrics.last_log_index?;
-        let applied = metrics.last_applied.filter(|applied| applied.index == last)?;
+        let applied = metrics
+            .last_applied
+            .filter(|applied| applied.index == last)?;
         let settled = metrics.state.is_leader()
             && !self.quiescence.has_handed_over(term)
             && self.changes.applied_term() == term
             && metrics.membership_config == metrics.committed_membership_config;
         let matched = metrics.replication.as_ref()?;
-        let members: Vec<u64> =
-            metrics.membership_config.membership().nodes().map(|(id, _)| *id).filter(|id| *id != metrics.id).collect();
-        let all = members.iter().all(|id| matched.get(id).is_some_and(|matched| *matched == Some(applied)));
-        (settled && all && !members.is_empty()).then_some((Offer { group: self.group, term, last }, members))
+        let members: Vec<u64> = metrics
+            .membership_config
+            .membership()
+            .nodes()
+            .map(|(id, _)| *id)
+            .filter(|id| *id != metrics.id)
+            .collect();
+        let all = members.iter().all(|id| {
+            matched
+                .get(id)
+                .is_some_and(|matched| *matched == Some(applied))
+        });
+        (settled && all && !members.is_empty()).then_some((
+            Offer {
+                group: self.group,
+                term,
+                last,
+            },
+            members,
+        ))
     }
 
     fn settle(&self, offer: Offer, accepted: bool) {
-        let still_idle = self.quiesce_after.is_some_and(|after| self.quiescence.is_idle(after)) && {
-            let receiver = self.raft.metrics();
-            let metrics = receiver.borrow_watched();
-            let now = (metrics.current_term, metrics.last_log_index);
-            metrics.state.is_leader() && now == (offer.term, Some(offer.last))
-        };
+        let still_idle = self
+            .quiesce_after
+            .is_some_and(|after| self.quiescence.is_idle(after))
+            && {
+                let receiver = self.raft.metrics();
+                let metrics = receiver.borrow_watched();
+                let now = (metrics.current_term, metrics.last_log_index);
+                metrics.state.is_leader() && now == (offer.term, Some(offer.last))
+            };
         if accepted && still_idle {
             self.quiescence.begin();
         } else if self.quiescence.wake() {
@@ -195,7 +238,8 @@ impl<R: Runtime, M: Machine> Replica for PeerCalls<R, M> {
             let receiver = self.raft.metrics();
             let metrics = receiver.borrow_watched();
             let follows = metrics.vote.committed
-                && (metrics.vote.leader_id.node_id, metrics.vote.leader_id.term) == (from, offer.term);
+                && (metrics.vote.leader_id.node_id, metrics.vote.leader_id.term)
+                    == (from, offer.term);
             let applied = metrics.last_applied.map(|applied| applied.index);
             follows && metrics.last_log_index == Some(offer.last) && applied == Some(offer.last)
         };
@@ -229,31 +273,55 @@ impl<R: Runtime, M: Machine> Replica for PeerCalls<R, M> {
             let votes = members.voter_ids().any(|id| id == metrics.id);
             // A replica in quarantine lets all others stand first.
             let quarantined = self.quarantine.is_active();
-            let mut more = if quarantined { 4 * self.timeout.wait.1 } else { Duration::ZERO };
+            let mut more = if quarantined {
+                4 * self.timeout.wait.1
+            } else {
+                Duration::ZERO
+            };
             let electing = self.is_electing(&metrics.vote);
             if electing {
                 more += ELECTION_SYNCS * self.syncs.take();
             }
-            let lost = lost.iter().find(|(node, _)| *node == metrics.vote.leader_id.node_id && !electing);
+            let lost = lost
+                .iter()
+                .find(|(node, _)| *node == metrics.vote.leader_id.node_id && !electing);
             let past_lease = lost.and_then(|(_, silent)| silent.checked_sub(self.timeout.lease));
             let is_turn = |past| {
                 let leader = metrics.vote.leader_id.node_id;
                 elections::is_turn(self.group, metrics.id, leader, members.voter_ids(), past)
             };
             let quiesced = self.quiescence.is_quiesced();
-            if is_only_member(metrics.id, members) || members.nodes().next().is_none() || self.quarantine.is_dormant() {
+            if is_only_member(metrics.id, members)
+                || members.nodes().next().is_none()
+                || self.quarantine.is_dormant()
+            {
                 return false;
-            } else if votes && !quarantined && past_lease.is_some_and(is_turn) && self.timer.may_stand(self.timeout) {
+            } else if votes
+                && !quarantined
+                && past_lease.is_some_and(is_turn)
+                && self.timer.may_stand(self.timeout)
+            {
                 sometimes!("election: early candidacy for an unreachable leader");
                 Due::Election
             } else if quiesced {
                 return false;
             } else if metrics.state.is_leader() {
                 self.floor.stop_asking();
-                let peers = members.nodes().map(|(id, _)| *id).filter(|id| *id != metrics.id);
+                let peers = members
+                    .nodes()
+                    .map(|(id, _)| *id)
+                    .filter(|id| *id != metrics.id);
                 let sent = self.sent.to_all(peers);
-                if self.timer.owes_heartbeat(self.timeout, sent) { Due::Heartbeat } else { Due::Nothing }
-            } else if votes && self.timer.is_over(self.timeout, more + self.heartbeat_delay(&metrics.vote)) {
+                if self.timer.owes_heartbeat(self.timeout, sent) {
+                    Due::Heartbeat
+                } else {
+                    Due::Nothing
+                }
+            } else if votes
+                && self
+                    .timer
+                    .is_over(self.timeout, more + self.heartbeat_delay(&metrics.vote))
+            {
                 Due::Election
             } else {
                 Due::Nothing
@@ -303,7 +371,9 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
     /// How much longer the leader's heartbeats may take, because they wait behind a large message of its node.
     fn heartbeat_delay(&self, vote: &Vote) -> Duration {
         let peers = self.peers.as_ref().and_then(WeakPeers::upgrade);
-        match peers.is_some_and(|peers| peers.receives_large_call(vote.leader_id.node_id, self.timeout.lease)) {
+        match peers.is_some_and(|peers| {
+            peers.receives_large_call(vote.leader_id.node_id, self.timeout.lease)
+        }) {
             true => HEARTBEAT_DELAY_MAX.get(),
             false => Duration::ZERO,
         }
@@ -314,10 +384,12 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         // These fail only if the group has stopped.
         match due {
             Due::Nothing => {}
-            Due::Heartbeat => {
-                R::spawn_supervised("heartbeat trigger", async move { drop(raft.trigger().heartbeat().await) })
+            Due::Heartbeat => R::spawn_supervised("heartbeat trigger", async move {
+                drop(raft.trigger().heartbeat().await)
+            }),
+            Due::Election if !self.has_all_commits() => {
+                sometimes!("election: no candidacy without a committed entry")
             }
-            Due::Election if !self.has_all_commits() => sometimes!("election: no candidacy without a committed entry"),
             Due::Election => {
                 self.quiescence.wake();
                 self.ask_again(None);
@@ -335,11 +407,18 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
     /// Gives the call to openraft when it is first polled, so that openraft gets appends in the order in which they
     /// came.
     async fn append(self, append: Append, bytes: usize) -> Result<Bytes, String> {
-        if append.entries.last().is_some_and(|last| last.log_id.leader_id > append.vote.leader_id) {
+        if append
+            .entries
+            .last()
+            .is_some_and(|last| last.log_id.leader_id > append.vote.leader_id)
+        {
             return Err("an entry is of a later leader than the one that sends it".into());
         }
         let entries = append.entries.iter().map(|entry| entry.log_id);
-        self.check_leader(append.vote, append.prev.into_iter().chain(append.commit).chain(entries))?;
+        self.check_leader(
+            append.vote,
+            append.prev.into_iter().chain(append.commit).chain(entries),
+        )?;
         self.floor.raise(append.commit);
         // The leader counts as heard now, not when the call is answered: the answer may have to wait for the disk.
         if append.vote.leader_id >= self.current_vote().leader_id {
@@ -353,7 +432,11 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         let is_heartbeat = append.entries.is_empty();
         if !is_heartbeat && let Err(full) = self.disk_reserve.take(bytes) {
             // A new leader finds the end of this log by conflicts. Only then does it send the snapshot that makes room.
-            let probe = Append { entries: Vec::new(), commit: None, ..append };
+            let probe = Append {
+                entries: Vec::new(),
+                commit: None,
+                ..append
+            };
             return match self.raft.append_entries(probe.into()).await.map_err(said)? {
                 AppendEntriesResponse::Conflict => Ok(AppendReply::Conflict.encode()),
                 _ => Err(full),
@@ -363,10 +446,19 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         // next leader if this one turns out to have diverged.
         let may_match = {
             let tail = self.log.tail();
-            prev <= tail.last() || tail.committed().is_none_or(|own| self.confirmed.has(vote.leader_id, own))
+            prev <= tail.last()
+                || tail
+                    .committed()
+                    .is_none_or(|own| self.confirmed.has(vote.leader_id, own))
         };
-        let is_passed = may_match && self.pacer.passes(R::Instant::now(), !is_heartbeat, last, append.commit);
-        let append = Append { commit: append.commit.min(last).filter(|_| is_passed), ..append };
+        let is_passed = may_match
+            && self
+                .pacer
+                .passes(R::Instant::now(), !is_heartbeat, last, append.commit);
+        let append = Append {
+            commit: append.commit.min(last).filter(|_| is_passed),
+            ..append
+        };
         let mut answer = pin!(self.raft.append_entries(append.into()));
         // openraft answers a heartbeat only when everything before it is durable. On a slow disk under load, the leader
         // would give it up before that, and could answer no reads. But a heartbeat only asks whether this replica still
@@ -407,8 +499,13 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
 
     async fn vote(self, method: Method, body: Bytes) -> Result<Bytes, String> {
         let request = rpc::read_vote::<R, M::Reply>(body).map_err(said)?;
-        let refusal =
-            || Ok(rpc::vote_answer(&VoteResponse::<Types<R, M::Reply>>::new(self.current_vote(), None, false)));
+        let refusal = || {
+            Ok(rpc::vote_answer(&VoteResponse::<Types<R, M::Reply>>::new(
+                self.current_vote(),
+                None,
+                false,
+            )))
+        };
         self.ask_again(Some(request.vote.leader_id));
         self.floor.until_known().await;
         if self.quiescence.has_leader() && !request.leadership_transfer {
@@ -441,34 +538,56 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         if request.last_log_id().is_some() {
             self.timer.await_successor(self.syncs.take());
         }
-        if let Some(last) = request.last_log_id().filter(|_| *request.to_node_id() == me) {
+        if let Some(last) = request
+            .last_log_id()
+            .filter(|_| *request.to_node_id() == me)
+        {
             // openraft waits for this, too, but too short a time for a slow disk.
             let _late = R::timeout(DURABLE_WITHIN.get(), self.log.durable(last.index)).await;
             // Its election gets a whole timeout.
             self.timer.hear();
         }
-        let taken = self.raft.handle_transfer_leader(request).await.map_err(said)?;
+        let taken = self
+            .raft
+            .handle_transfer_leader(request)
+            .await
+            .map_err(said)?;
         sometimes!(taken.is_err(), "leader transfer: refused by the target");
-        let answer: &'static [u8] = if taken.is_ok() { &[rpc::TRANSFER_BEGUN] } else { &[rpc::TRANSFER_REFUSED] };
+        let answer: &'static [u8] = if taken.is_ok() {
+            &[rpc::TRANSFER_BEGUN]
+        } else {
+            &[rpc::TRANSFER_REFUSED]
+        };
         Ok(Bytes::from_static(answer))
     }
 
     /// Whether this replica voted for a node that is not known to lead yet. The vote may still be on its way to the
     /// disk, when openraft does not report it.
     fn is_electing(&self, told: &Vote) -> bool {
-        !told.committed || self.log.tail().vote().is_some_and(|held| held.leader_id > told.leader_id)
+        !told.committed
+            || self
+                .log
+                .tail()
+                .vote()
+                .is_some_and(|held| held.leader_id > told.leader_id)
     }
 
     /// Refuses a leader that may be deposed without this replica's remembering it, or whose log, of which these entries
     /// are, has diverged from the one here.
     fn check_leader(&self, vote: Vote, named: impl Iterator<Item = LogId>) -> Result<(), String> {
         // openraft tells a leader of a later vote, which deposes it.
-        let has_later_vote = self.log.tail().vote().is_some_and(|held| held.leader_id > vote.leader_id);
+        let has_later_vote = self
+            .log
+            .tail()
+            .vote()
+            .is_some_and(|held| held.leader_id > vote.leader_id);
         if !has_later_vote && !self.may_follow(vote.leader_id) {
             return Err("this replica has just started, and cannot rule out a later leader".into());
         }
         // Its commits are not those of this replica's side.
-        self.divergence.check(&self.log, vote.leader_id, named).inspect_err(|_| self.floor.forget())?;
+        self.divergence
+            .check(&self.log, vote.leader_id, named)
+            .inspect_err(|_| self.floor.forget())?;
         if !has_later_vote {
             self.floor.stop_asking();
         }
@@ -512,17 +631,29 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
     }
 
     async fn begin(self, from: u64, body: Bytes) -> Result<Bytes, String> {
-        let Begin { vote, transfer, position } = Begin::decode(body).map_err(said)?;
+        let Begin {
+            vote,
+            transfer,
+            position,
+        } = Begin::decode(body).map_err(said)?;
         let held = self.current_vote();
         if held > vote {
             return Ok(snapshot::answer(&held));
         }
         self.check_leader(vote, std::iter::empty())?;
         // Held while a state is being installed.
-        let mut incoming = self.incoming.try_lock().map_err(|_| "another state is being installed".to_owned())?;
-        sometimes!(incoming.is_some(), "snapshot: unfinished transfer replaced by another");
+        let mut incoming = self
+            .incoming
+            .try_lock()
+            .map_err(|_| "another state is being installed".to_owned())?;
+        sometimes!(
+            incoming.is_some(),
+            "snapshot: unfinished transfer replaced by another"
+        );
         *incoming = None;
-        self.write(install::discard(self.group)).await.map_err(said)?;
+        self.write(install::discard(self.group))
+            .await
+            .map_err(said)?;
         let snapshot = IncomingSnapshot::new(from, transfer, position).map_err(said)?;
         if let Err(full) = self.disk_reserve.take(0) {
             return self.delete_stale_rows(&snapshot).await.and(Err(full));
@@ -535,18 +666,27 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         let part = Part::decode(body).map_err(said)?;
         sometimes!(part.number == 1, "snapshot: second part received");
         let mut incoming = self.incoming.lock().await;
-        let known = incoming.as_mut().filter(|(known, _)| (known.from, known.transfer) == (from, part.transfer));
+        let known = incoming
+            .as_mut()
+            .filter(|(known, _)| (known.from, known.transfer) == (from, part.transfer));
         let (known, staged) = known.ok_or_else(|| "a part of another transfer".to_owned())?;
         if let Err(full) = staged.add(part.rows.len()) {
             self.delete_stale_rows(known).await?;
-            if incoming.take().is_some_and(|(_, staged)| !staged.is_empty()) {
-                self.write(install::discard(self.group)).await.map_err(said)?;
+            if incoming
+                .take()
+                .is_some_and(|(_, staged)| !staged.is_empty())
+            {
+                self.write(install::discard(self.group))
+                    .await
+                    .map_err(said)?;
                 self.disk_reserve.note_garbage();
             }
             R::sleep(NO_ROOM_PAUSE.get()).await;
             return Err(full);
         }
-        let batch = known.part(self.group, &self.machine.range(), part).map_err(said)?;
+        let batch = known
+            .part(self.group, &self.machine.range(), part)
+            .map_err(said)?;
         self.write(batch).await.map_err(said)?;
         Ok(snapshot::answer(&self.current_vote()))
     }
@@ -561,7 +701,10 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         sometimes!("snapshot: stale rows deleted to make room");
         self.quarantine.make_dormant();
         self.changes.notify();
-        let deleted = self.raft.with_state_machine(|applier| Box::pin(applier.make_dormant())).await;
+        let deleted = self
+            .raft
+            .with_state_machine(|applier| Box::pin(applier.make_dormant()))
+            .await;
         self.quarantine.end_dormancy();
         self.disk_reserve.note_garbage();
         deleted.map_err(said)?.map_err(said)
@@ -570,11 +713,16 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
     async fn end(self, from: u64, body: Bytes) -> Result<Bytes, String> {
         let end = End::decode(body).map_err(said)?;
         let mut incoming = self.incoming.lock().await;
-        let known = incoming.take().filter(|(known, _)| (known.from, known.transfer) == (from, end.transfer));
+        let known = incoming
+            .take()
+            .filter(|(known, _)| (known.from, known.transfer) == (from, end.transfer));
         let (known, _staged) = known.ok_or_else(|| "the end of another transfer".to_owned())?;
         let staged = known.end(&end).map_err(said)?;
         let position = known.position;
-        if position.applied.is_none_or(|applied| applied.leader_id > end.vote.leader_id) {
+        if position
+            .applied
+            .is_none_or(|applied| applied.leader_id > end.vote.leader_id)
+        {
             return Err("the state is not of this leader's log".into());
         }
         // The parts must be durable before anything relies on them.
@@ -583,7 +731,9 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         // Such a state is no snapshot for openraft: the log here may go beyond it, and would count as ending with it.
         if self.quarantine.has_requested(end.transfer) {
             if !self.quarantine.is_active() || self.quarantine.is_dormant() {
-                self.write(install::discard(self.group)).await.map_err(said)?;
+                self.write(install::discard(self.group))
+                    .await
+                    .map_err(said)?;
                 return Err("the state is not needed any more".into());
             }
             self.rebuild(staged, position).await?;
@@ -595,15 +745,32 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         if last > position.applied {
             sometimes!("snapshot: log has passed the state that arrives");
             let (prev_log_id, leader_commit) = (position.applied, position.applied);
-            let commit = AppendEntriesRequest { vote: end.vote, prev_log_id, entries: Vec::new(), leader_commit };
+            let commit = AppendEntriesRequest {
+                vote: end.vote,
+                prev_log_id,
+                entries: Vec::new(),
+                leader_commit,
+            };
             self.raft.append_entries(commit).await.map_err(said)?;
         }
 
-        let meta = SnapshotMeta { last_log_id: position.applied, last_membership: position.membership };
-        let accepted = Snapshot { meta, snapshot: Data::Staged(staged) };
-        let answer = self.raft.install_full_snapshot(end.vote, accepted).await.map_err(said)?;
+        let meta = SnapshotMeta {
+            last_log_id: position.applied,
+            last_membership: position.membership,
+        };
+        let accepted = Snapshot {
+            meta,
+            snapshot: Data::Staged(staged),
+        };
+        let answer = self
+            .raft
+            .install_full_snapshot(end.vote, accepted)
+            .await
+            .map_err(said)?;
         // If the state was not newer than the own one, openraft did not install it, and its parts are still there.
-        self.write(install::discard(self.group)).await.map_err(said)?;
+        self.write(install::discard(self.group))
+            .await
+            .map_err(said)?;
         self.disk_reserve.note_garbage();
         Ok(snapshot::answer(&answer.vote))
     }
@@ -611,29 +778,50 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
     /// As the leader: sends the state to a replica in quarantine, under the number that it asked for. Answers when the
     /// state is in place there.
     async fn send_state(self, from: u64, body: Bytes) -> Result<Bytes, String> {
-        let transfer = Input::raw(body, "request for a state").u64().map_err(said)?;
+        let transfer = Input::raw(body, "request for a state")
+            .u64()
+            .map_err(said)?;
         let vote = self.current_vote();
         let leads = self.raft.is_leader() && self.changes.applied_term() == vote.leader_id.term;
-        let peers = self.peers.as_ref().and_then(WeakPeers::upgrade).filter(|_| leads && !self.quarantine.is_active());
+        let peers = self
+            .peers
+            .as_ref()
+            .and_then(WeakPeers::upgrade)
+            .filter(|_| leads && !self.quarantine.is_active());
         let peers = peers.ok_or_else(|| "this node does not lead the group".to_owned())?;
         {
             let receiver = self.raft.metrics();
             let metrics = receiver.borrow_watched();
-            if !metrics.membership_config.membership().nodes().any(|(id, _)| *id == from) {
+            if !metrics
+                .membership_config
+                .membership()
+                .nodes()
+                .any(|(id, _)| *id == from)
+            {
                 return Err(format!("node {from} is no member of the group yet"));
             }
             // A state is installed when the log there has reached it, which a log that ends before this one begins never
             // does: openraft sends such a replica a snapshot, and this transfer would be in its way.
-            let matched = metrics.replication.as_ref().and_then(|matched| matched.get(&from)).and_then(Option::as_ref);
+            let matched = metrics
+                .replication
+                .as_ref()
+                .and_then(|matched| matched.get(&from))
+                .and_then(Option::as_ref);
             if matched < metrics.purged.as_ref() {
                 sometimes!("quarantine: log too far behind for a rebuild");
-                return Err(format!("the log here begins after that of node {from}, which gets a snapshot first"));
+                return Err(format!(
+                    "the log here begins after that of node {from}, which gets a snapshot first"
+                ));
             }
         }
         if self.transfers.has(from) {
             return Err("a state is on its way".into());
         }
-        let (machine, transfers, quarantine) = (self.machine.clone(), self.transfers.clone(), self.quarantine.clone());
+        let (machine, transfers, quarantine) = (
+            self.machine.clone(),
+            self.transfers.clone(),
+            self.quarantine.clone(),
+        );
         let bytes_per_second = self.snapshot_bytes_per_second;
         let outgoing = OutgoingSnapshot {
             group: self.group,
@@ -650,17 +838,38 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
     }
 
     /// Replaces the state of this replica by the one that it asked for.
-    async fn rebuild(&self, staged: StagedSnapshot, position: AppliedPosition) -> Result<(), String> {
+    async fn rebuild(
+        &self,
+        staged: StagedSnapshot,
+        position: AppliedPosition,
+    ) -> Result<(), String> {
         let wanted = position.applied.map(|applied| applied.index);
         let deadline = R::Instant::now() + COMMITTED_WITHIN.get();
         // A state must not be ahead of what this replica knows to be committed.
-        while self.raft.metrics().borrow_watched().last_applied.map(|applied| applied.index) < wanted {
+        while self
+            .raft
+            .metrics()
+            .borrow_watched()
+            .last_applied
+            .map(|applied| applied.index)
+            < wanted
+        {
             if R::Instant::now() >= deadline {
                 return Err("the log here is behind the state".into());
             }
-            R::sleep(Knob::near("consensus group peer calls: wait in rebuild", Duration::from_millis(20)).get()).await;
+            R::sleep(
+                Knob::near(
+                    "consensus group peer calls: wait in rebuild",
+                    Duration::from_millis(20),
+                )
+                .get(),
+            )
+            .await;
         }
-        let rebuilt = self.raft.with_state_machine(move |applier| Box::pin(applier.rebuild(staged, position))).await;
+        let rebuilt = self
+            .raft
+            .with_state_machine(move |applier| Box::pin(applier.rebuild(staged, position)))
+            .await;
         rebuilt.map_err(said)?.map_err(said)
     }
 

@@ -16,8 +16,11 @@ use crate::wire::types::{Command, Types};
 use crate::{CpuLoad, Group, Machine};
 
 /// A slow disk or link still has several batches in flight.
-const WAIT_MAX: Knob<Duration> =
-    Knob::new("proposals: wait for the batch before", Duration::from_millis(20), &[Duration::from_millis(2)]);
+const WAIT_MAX: Knob<Duration> = Knob::new(
+    "proposals: wait for the batch before",
+    Duration::from_millis(20),
+    &[Duration::from_millis(2)],
+);
 /// With fewer proposals under way, batches would be too small to pay for their task.
 const PENDING_MIN: usize = 4;
 /// Simulated CPUs are never contended.
@@ -54,7 +57,11 @@ impl<R: Runtime, M: Machine> NextBatch<R, M> {
 impl<R: Runtime, M: Machine> Batch<R, M> {
     fn new() -> Self {
         let (waiting, answered) = oneshot::channel();
-        Self { proposals: Vec::new(), waiting: Arc::new(waiting), answered }
+        Self {
+            proposals: Vec::new(),
+            waiting: Arc::new(waiting),
+            answered,
+        }
     }
 }
 
@@ -72,14 +79,17 @@ impl<R: Runtime, M: Machine> Group<R, M> {
 
     /// None if the outcome is unknown.
     pub(super) async fn write_in_batch(&self, command: Command) -> Option<Outcome<R, M>> {
-        let (command, (responder, outcome)) = (Arc::new(command), ProgressResponder::complete_only());
+        let (command, (responder, outcome)) =
+            (Arc::new(command), ProgressResponder::complete_only());
         let (is_first, _waiting) = {
             let mut next = lock(&self.0.next_batch.0);
             let is_first = next.is_none();
             let batch = next.get_or_insert_with(Batch::new);
             // While the group is stalled, callers time out and others come.
             if batch.proposals.len() >= 2 * Arc::strong_count(&batch.waiting) {
-                batch.proposals.retain(|(command, _)| command.strong_count() > 0);
+                batch
+                    .proposals
+                    .retain(|(command, _)| command.strong_count() > 0);
             }
             batch.proposals.push((Arc::downgrade(&command), responder));
             (is_first, Arc::clone(&batch.waiting))
@@ -91,16 +101,28 @@ impl<R: Runtime, M: Machine> Group<R, M> {
     }
 
     async fn send_batches(self) {
-        while let Some(Batch { proposals, waiting, answered }) = self.0.next_batch.take() {
+        while let Some(Batch {
+            proposals,
+            waiting,
+            answered,
+        }) = self.0.next_batch.take()
+        {
             sometimes!(proposals.len() > 1, "proposal: batched with others");
             let in_flight = self.0.barrier.begin_proposal().await;
             if self.wake().await.is_err() {
                 continue;
             }
             for (command, responder) in proposals {
-                let Some(command) = command.upgrade() else { continue };
+                let Some(command) = command.upgrade() else {
+                    continue;
+                };
                 // If the group has stopped, the responder is dropped.
-                let _sent = self.0.raft.write(Command::clone(&command)).responder(responder).await;
+                let _sent = self
+                    .0
+                    .raft
+                    .write(Command::clone(&command))
+                    .responder(responder)
+                    .await;
             }
             drop((in_flight, waiting));
             if self.is_busy() {

@@ -37,7 +37,12 @@ pub struct LogLimits {
 
 impl LogLimits {
     /// Only the number of entries counts.
-    pub const NONE: Self = Self { always: u64::MAX, for_peers: u64::MAX, for_recovery: u64::MAX, for_pins: u64::MAX };
+    pub const NONE: Self = Self {
+        always: u64::MAX,
+        for_peers: u64::MAX,
+        for_recovery: u64::MAX,
+        for_pins: u64::MAX,
+    };
 }
 
 impl<R: Runtime, M: Machine> Group<R, M> {
@@ -71,52 +76,107 @@ impl<R: Runtime, M: Machine> Group<R, M> {
     /// # Errors
     /// [`Error::Stopped`], or if the durable position cannot be read.
     pub async fn compact(&self, limits: LogLimits) -> Result<(), Error> {
-        let Inner { raft, machine, compacting, log, .. } = &*self.0;
+        let Inner {
+            raft,
+            machine,
+            compacting,
+            log,
+            ..
+        } = &*self.0;
         let _one = compacting.lock().await;
         log.clone().measure::<R>().await;
         let before = raft.metrics().borrow_watched().snapshot;
         if read_position(machine.durable())?.applied > before {
-            raft.trigger().snapshot().await.map_err(|_| Error::Stopped)?;
-            let made =
-                |metrics: &RaftMetrics<Types<R, M::Reply>>| metrics.running_state.is_err() || metrics.snapshot > before;
-            raft.wait(None).metrics(made, "a snapshot").await.map_err(|_| Error::Stopped)?;
+            raft.trigger()
+                .snapshot()
+                .await
+                .map_err(|_| Error::Stopped)?;
+            let made = |metrics: &RaftMetrics<Types<R, M::Reply>>| {
+                metrics.running_state.is_err() || metrics.snapshot > before
+            };
+            raft.wait(None)
+                .metrics(made, "a snapshot")
+                .await
+                .map_err(|_| Error::Stopped)?;
         }
         if let Some(upto) = self.not_needed(limits, before.map_or(0, |before| before.index)) {
-            let purged = raft.metrics().borrow_watched().purged.map_or(0, |purged| purged.index);
+            let purged = raft
+                .metrics()
+                .borrow_watched()
+                .purged
+                .map_or(0, |purged| purged.index);
             self.0.cut.ask(purged, upto);
-            raft.trigger().purge_log(upto).await.map_err(|_| Error::Stopped)?;
+            raft.trigger()
+                .purge_log(upto)
+                .await
+                .map_err(|_| Error::Stopped)?;
             // openraft answers in order. So when it answers this, the purge is in the log's queue, unless it must wait
             // for a peer.
-            raft.with_raft_state(|_| ()).await.map_err(|_| Error::Stopped)?;
+            raft.with_raft_state(|_| ())
+                .await
+                .map_err(|_| Error::Stopped)?;
         }
         Ok(())
     }
 
     /// The last index that nobody needs any more, if something can be purged. `previous`: the snapshot of the last compaction.
     fn not_needed(&self, limits: LogLimits, previous: u64) -> Option<u64> {
-        let Inner { raft, transfers, node, peers, pins, config, log, .. } = &*self.0;
+        let Inner {
+            raft,
+            transfers,
+            node,
+            peers,
+            pins,
+            config,
+            log,
+            ..
+        } = &*self.0;
         let receiver = raft.metrics();
         let metrics = receiver.borrow_watched();
         let snapshot = metrics.snapshot?.index;
-        let by_entries = |more: u64| snapshot.saturating_sub(config.keep_entries).saturating_sub(more);
+        let by_entries = |more: u64| {
+            snapshot
+                .saturating_sub(config.keep_entries)
+                .saturating_sub(more)
+        };
         let by_bytes = |last: u64, bytes: u64| log.tail().sizes().cut_to(last, bytes);
         let kept = by_entries(0).max(by_bytes(snapshot, limits.always));
-        let matched = metrics.replication.iter().flatten().filter(|(id, _)| *id != node);
-        let mut matched =
-            BTreeMap::from_iter(matched.map(|(id, matched)| (*id, matched.map_or(0, |matched| matched.index))));
+        let matched = metrics
+            .replication
+            .iter()
+            .flatten()
+            .filter(|(id, _)| *id != node);
+        let mut matched = BTreeMap::from_iter(
+            matched.map(|(id, matched)| (*id, matched.map_or(0, |matched| matched.index))),
+        );
         let wanted = matched.values().copied().min().unwrap_or(u64::MAX);
         // However large the newest entries are, a peer has the time between two compactions to get them.
-        let for_peers = wanted.max(by_entries(config.hold_entries)).max(by_bytes(previous, limits.for_peers));
-        let pinned = pins.iter().map(|pin| pin.load(Ordering::Relaxed)).min().unwrap_or(u64::MAX);
+        let for_peers = wanted
+            .max(by_entries(config.hold_entries))
+            .max(by_bytes(previous, limits.for_peers));
+        let pinned = pins
+            .iter()
+            .map(|pin| pin.load(Ordering::Relaxed))
+            .min()
+            .unwrap_or(u64::MAX);
         let for_pins = pinned.max(by_bytes(previous, limits.for_pins));
         // A receiver that is down does not catch up.
         matched.retain(|id, _| peers.as_ref().is_some_and(|peers| peers.has_route(*id)));
         let recovering = transfers.low_water_mark(&matched, kept).unwrap_or(u64::MAX);
         let for_recovery = recovering.max(by_bytes(previous, limits.for_recovery));
-        sometimes!(for_recovery < kept.min(for_peers), "log: purge held back for a snapshot's receiver");
+        sometimes!(
+            for_recovery < kept.min(for_peers),
+            "log: purge held back for a snapshot's receiver"
+        );
         let upto = kept.min(for_peers).min(for_pins).min(for_recovery);
-        assert!(upto <= snapshot, "the log was to be purged up to {upto}, and the state has {snapshot} durably");
-        sometimes!(wanted < kept && upto == wanted, "log: purge held back for a follower");
+        assert!(
+            upto <= snapshot,
+            "the log was to be purged up to {upto}, and the state has {snapshot} durably"
+        );
+        sometimes!(
+            wanted < kept && upto == wanted,
+            "log: purge held back for a follower"
+        );
         sometimes!(upto > by_entries(0), "log: purged for its bytes");
         (metrics.purged.map_or(0, |purged| purged.index) < upto).then_some(upto)
     }

@@ -35,12 +35,26 @@ impl<R: Runtime, M: Machine> Group<R, M> {
     pub async fn read_index(&self) -> Result<(), Error> {
         if self.is_single_node() {
             let leading = self.leadership().leading;
-            return if leading { Ok(()) } else { Err(Error::NotLeader { leader: self.leader() }) };
+            return if leading {
+                Ok(())
+            } else {
+                Err(Error::NotLeader {
+                    leader: self.leader(),
+                })
+            };
         }
         let (tell, told) = oneshot::channel();
         let start = {
-            let mut waiting = self.0.readers.0.lock().unwrap_or_else(PoisonError::into_inner);
-            debug_assert!(waiting.busy || waiting.next.is_empty(), "who came before waits, and nobody does a round");
+            let mut waiting = self
+                .0
+                .readers
+                .0
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner);
+            debug_assert!(
+                waiting.busy || waiting.next.is_empty(),
+                "who came before waits, and nobody does a round"
+            );
             waiting.next.push(tell);
             !std::mem::replace(&mut waiting.busy, true)
         };
@@ -56,7 +70,11 @@ impl<R: Runtime, M: Machine> Group<R, M> {
 async fn rounds<R: Runtime, M: Machine>(group: Arc<Inner<R, M>>) {
     loop {
         let readers = {
-            let mut waiting = group.readers.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut waiting = group
+                .readers
+                .0
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner);
             debug_assert!(waiting.busy, "one task does the rounds");
             waiting.busy = !waiting.next.is_empty();
             std::mem::take(&mut waiting.next)
@@ -72,7 +90,11 @@ async fn rounds<R: Runtime, M: Machine>(group: Arc<Inner<R, M>>) {
 }
 
 async fn round<R: Runtime, M: Machine>(group: &Group<R, M>) -> Result<(), Error> {
-    let Inner { confirmations, node, .. } = &*group.0;
+    let Inner {
+        confirmations,
+        node,
+        ..
+    } = &*group.0;
     let began = confirmations.next_sequence();
     loop {
         let term = ensure_linearizable(&group.0).await?;
@@ -88,7 +110,9 @@ async fn ensure_linearizable<R: Runtime, M: Machine>(group: &Inner<R, M>) -> Res
     match group.raft.ensure_linearizable(ReadPolicy::ReadIndex).await {
         Ok(read) => Ok(read.committed_leader_id().term),
         Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(to))) => {
-            Err(Error::NotLeader { leader: to.leader_id })
+            Err(Error::NotLeader {
+                leader: to.leader_id,
+            })
         }
         Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => {
             group.last_refusal.note();

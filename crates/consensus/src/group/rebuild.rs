@@ -26,10 +26,16 @@ use crate::wire::rpc::{self, Method};
 use crate::{Group, Machine};
 
 /// A failed attempt is repeated after this.
-const RETRY_AFTER: Knob<Duration> = Knob::near("consensus group rebuild: retry after", Duration::from_millis(500));
+const RETRY_AFTER: Knob<Duration> = Knob::near(
+    "consensus group rebuild: retry after",
+    Duration::from_millis(500),
+);
 /// The leader answers a request for its state when the state is in place.
-const REBUILD_WITHIN: Knob<Duration> =
-    Knob::new("consensus group rebuild: rebuild within", Duration::from_secs(600), &[Duration::from_secs(660)]);
+const REBUILD_WITHIN: Knob<Duration> = Knob::new(
+    "consensus group rebuild: rebuild within",
+    Duration::from_secs(600),
+    &[Duration::from_secs(660)],
+);
 
 const _: () = assert!(
     REBUILD_WITHIN.production().as_secs() >= INSTALL_WITHIN.production().as_secs(),
@@ -58,7 +64,11 @@ impl<R: Runtime, M: Machine> Group<R, M> {
     /// Why the replica here is in quarantine, if it is.
     #[must_use]
     pub fn quarantined(&self) -> Option<String> {
-        if self.0.quarantine.is_active() { self.0.quarantine.reason() } else { None }
+        if self.0.quarantine.is_active() {
+            self.0.quarantine.reason()
+        } else {
+            None
+        }
     }
 
     /// Hands leadership to the first voter that takes it.
@@ -75,12 +85,18 @@ impl<R: Runtime, M: Machine> Group<R, M> {
 pub(crate) async fn run<R: Runtime, M: Machine>(group: Weak<Inner<R, M>>) {
     let (mut kept, mut own) = (false, None);
     loop {
-        let Some(group) = group.upgrade().map(Group) else { return };
+        let Some(group) = group.upgrade().map(Group) else {
+            return;
+        };
         let rebuilds = &group.0.quarantine.rebuilds;
-        if *own.get_or_insert_with(|| rebuilds.fetch_add(1, Ordering::AcqRel) + 1) != rebuilds.load(Ordering::Acquire) {
+        if *own.get_or_insert_with(|| rebuilds.fetch_add(1, Ordering::AcqRel) + 1)
+            != rebuilds.load(Ordering::Acquire)
+        {
             return;
         }
-        let Some(reason) = group.quarantined().filter(|_| !group.is_dormant()) else { return };
+        let Some(reason) = group.quarantined().filter(|_| !group.is_dormant()) else {
+            return;
+        };
         sometimes!("quarantine: rebuild attempted");
         if group.is_single_node() {
             group.0.log.health().fatal(&reason);
@@ -102,7 +118,9 @@ pub(crate) async fn run<R: Runtime, M: Machine>(group: Weak<Inner<R, M>>) {
             let message = request(group.0.log.id(), transfer);
             drop(group);
             // If it fails it is tried again.
-            let _rebuilt = peers.call(leader, RAFT_SERVICE, message, REBUILD_WITHIN.get()).await;
+            let _rebuilt = peers
+                .call(leader, RAFT_SERVICE, message, REBUILD_WITHIN.get())
+                .await;
         }
         R::sleep(RETRY_AFTER.get()).await;
     }
@@ -116,7 +134,9 @@ async fn keep<R: Runtime, M: Machine>(group: &Group<R, M>, reason: &str) -> bool
     if !quarantine.is_active() {
         // It was rebuilt meanwhile.
         let (id, range) = (group.0.log.id(), group.0.machine.range());
-        return R::disk(move || install::delete_quarantine(id, &range)).await.is_ok();
+        return R::disk(move || install::delete_quarantine(id, &range))
+            .await
+            .is_ok();
     }
     kept.is_ok()
 }

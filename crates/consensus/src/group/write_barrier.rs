@@ -71,7 +71,11 @@ impl<R: Runtime> BarrierState<R> {
 
     fn lease(&self) -> MutexGuard<'_, Option<BarrierLease<R>>> {
         let hold = lock(&self.hold);
-        debug_assert_eq!(hold.is_some(), self.is_raised.load(Ordering::SeqCst), "proposers read only the flag");
+        debug_assert_eq!(
+            hold.is_some(),
+            self.is_raised.load(Ordering::SeqCst),
+            "proposers read only the flag"
+        );
         hold
     }
 
@@ -94,7 +98,10 @@ impl<R: Runtime> BarrierState<R> {
     async fn lifted(&self) {
         loop {
             let changed = self.changed.notified();
-            let Some((token, until)) = self.lease().as_ref().map(|hold| (hold.token, hold.until)) else { return };
+            let Some((token, until)) = self.lease().as_ref().map(|hold| (hold.token, hold.until))
+            else {
+                return;
+            };
             if R::Instant::now() >= until {
                 sometimes!("barrier: expired before it was lifted");
                 self.end(token);
@@ -107,7 +114,10 @@ impl<R: Runtime> BarrierState<R> {
     /// Raises a barrier, unless one is raised already.
     fn begin(&self, token: u64, term: u64, until: R::Instant) -> bool {
         let mut hold = self.lease();
-        if hold.as_ref().is_some_and(|hold| R::Instant::now() < hold.until) {
+        if hold
+            .as_ref()
+            .is_some_and(|hold| R::Instant::now() < hold.until)
+        {
             return false;
         }
         *hold = Some(BarrierLease { token, term, until });
@@ -127,7 +137,9 @@ impl<R: Runtime> BarrierState<R> {
     /// The term in which the barrier with this token was raised, if it has held until now.
     fn raised_since(&self, token: u64) -> Option<u64> {
         let hold = self.lease();
-        hold.as_ref().filter(|hold| hold.token == token && R::Instant::now() < hold.until).map(|hold| hold.term)
+        hold.as_ref()
+            .filter(|hold| hold.token == token && R::Instant::now() < hold.until)
+            .map(|hold| hold.term)
     }
 
     /// Returns when no proposal is in flight that a caller waits for.
@@ -153,12 +165,17 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         self.wake().await?;
         let Leadership { term, leading } = self.leadership();
         if !leading {
-            return Err(Error::NotLeader { leader: self.leader() });
+            return Err(Error::NotLeader {
+                leader: self.leader(),
+            });
         }
         let (token, until) = ((R::random() as u64).max(1), R::Instant::now() + within);
         let barrier = &self.0.barrier;
         if !barrier.begin(token, term, until) {
-            return Err(Error::Busy { pending: 1, limit: 1 });
+            return Err(Error::Busy {
+                pending: 1,
+                limit: 1,
+            });
         }
         let drained = match select2(self.all_applied(), R::sleep_until(until)).await {
             Select2::First(applied) => applied,
@@ -168,7 +185,10 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             barrier.end(token);
         }
         sometimes!(drained.is_ok(), "barrier: writes are held");
-        Ok(WriteBarrier { token, applied: drained? })
+        Ok(WriteBarrier {
+            token,
+            applied: drained?,
+        })
     }
 
     /// Returns when everything that was proposed is applied here: the last index of the log.
@@ -177,12 +197,20 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         // A caller that went away left an entry behind that nobody counts. openraft handles requests in order, so it
         // has that entry by now.
         let raft = &self.0.raft;
-        let last = raft.with_raft_state(|state| state.log_ids.last().map_or(0, |last| last.index)).await;
+        let last = raft
+            .with_raft_state(|state| state.log_ids.last().map_or(0, |last| last.index))
+            .await;
         let last = last.map_err(|_| Error::Stopped)?;
         let applied = |metrics: &RaftMetrics<Types<R, M::Reply>>| {
-            metrics.running_state.is_err() || metrics.last_applied.is_some_and(|applied| applied.index >= last)
+            metrics.running_state.is_err()
+                || metrics
+                    .last_applied
+                    .is_some_and(|applied| applied.index >= last)
         };
-        raft.wait(None).metrics(applied, "for a write barrier").await.map_err(|_| Error::Stopped)?;
+        raft.wait(None)
+            .metrics(applied, "for a write barrier")
+            .await
+            .map_err(|_| Error::Stopped)?;
         Ok(last)
     }
 

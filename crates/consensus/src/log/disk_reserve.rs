@@ -32,7 +32,9 @@ impl StagedBytes {
     /// Counts a part, or refuses it.
     pub fn add(&mut self, bytes: usize) -> Result<(), String> {
         self.reserve.take(bytes)?;
-        self.reserve.staged.fetch_add(bytes as u64, Ordering::Relaxed);
+        self.reserve
+            .staged
+            .fetch_add(bytes as u64, Ordering::Relaxed);
         self.bytes += bytes as u64;
         Ok(())
     }
@@ -50,14 +52,19 @@ impl Drop for StagedBytes {
 
 impl Default for DiskReserve {
     fn default() -> Self {
-        Self { left: AtomicI64::new(i64::MAX), staged: AtomicU64::new(0), has_garbage: AtomicBool::new(false) }
+        Self {
+            left: AtomicI64::new(i64::MAX),
+            staged: AtomicU64::new(0),
+            has_garbage: AtomicBool::new(false),
+        }
     }
 }
 
 impl DiskReserve {
     /// Sets the bytes that are left, after the disk was sampled.
     pub fn set(&self, bytes: u64) {
-        self.left.store(i64::try_from(bytes).unwrap_or(i64::MAX), Ordering::Relaxed);
+        self.left
+            .store(i64::try_from(bytes).unwrap_or(i64::MAX), Ordering::Relaxed);
     }
 
     /// What the snapshots that are arriving will write when they are installed. That must stay free.
@@ -79,7 +86,10 @@ impl DiskReserve {
     pub(crate) fn take(&self, bytes: usize) -> Result<(), String> {
         let wanted = i64::try_from(bytes.saturating_mul(2)).unwrap_or(i64::MAX);
         let less = |left: i64| (left > 0 && left >= wanted).then(|| left - wanted);
-        self.left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less).map(drop).map_err(|_| FULL.to_owned())
+        self.left
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, less)
+            .map(drop)
+            .map_err(|_| FULL.to_owned())
     }
 }
 
@@ -90,10 +100,18 @@ mod tests {
     #[test]
     fn what_is_taken_counts_until_the_disk_is_sampled_again() {
         let disk_reserve = DiskReserve::default();
-        assert_eq!(disk_reserve.take(1 << 40), Ok(()), "nothing is known of the disk");
+        assert_eq!(
+            disk_reserve.take(1 << 40),
+            Ok(()),
+            "nothing is known of the disk"
+        );
         disk_reserve.set(100);
         assert_eq!(
-            [disk_reserve.take(30), disk_reserve.take(30), disk_reserve.take(20)],
+            [
+                disk_reserve.take(30),
+                disk_reserve.take(30),
+                disk_reserve.take(20)
+            ],
             [Ok(()), Err(FULL.to_owned()), Ok(())]
         );
         assert!(disk_reserve.take(0).is_err(), "not even a state is begun");

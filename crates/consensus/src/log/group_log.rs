@@ -29,12 +29,15 @@ use crate::log::sizes::EntrySizes;
 use crate::log::spans;
 use crate::log::tail::Tail;
 use crate::wire::codec::{self, AppliedPosition};
-use crate::wire::types::{Address, LeaderId, LogEntry, LogId, Membership, Payload, Types, Vote, size};
+use crate::wire::types::{
+    Address, LeaderId, LogEntry, LogId, Membership, Payload, Types, Vote, size,
+};
 
 /// Entries read at once.
 const CHUNK: Knob<u64> = Knob::new("log: entries read at once", 256, &[3, 16]);
 /// A read ends with the entry that reaches so many bytes.
-const CHUNK_BYTES: Knob<usize> = Knob::new("replication: bytes of an append", 1 << 20, &[1_024, 8_192]);
+const CHUNK_BYTES: Knob<usize> =
+    Knob::new("replication: bytes of an append", 1 << 20, &[1_024, 8_192]);
 
 /// The log of one group, shared by the parts of openraft that use it.
 pub(crate) struct GroupLog {
@@ -70,14 +73,27 @@ impl GroupLog {
             )));
         }
         let last = match (bounds.first, bounds.last) {
-            (Some(_), Some(last)) => read_stored(&*store, id, last..last + 1, 0)?.pop().map(|entry| entry.log_id),
+            (Some(_), Some(last)) => read_stored(&*store, id, last..last + 1, 0)?
+                .pop()
+                .map(|entry| entry.log_id),
             _ => None,
         };
         let vote = store.vote(id)?.map(codec::read_vote).transpose()?;
         let committed = store.committed(id)?.map(codec::read_log_id).transpose()?;
         let tail = Mutex::new(Tail::new(purged, last, vote, committed));
-        let (position, progress, last_old) = (Mutex::default(), Notify::new(), last.map(|last| last.index));
-        Ok(Arc::new(Self { id, store, queue, health, tail, position, progress, last_old, old_reads }))
+        let (position, progress, last_old) =
+            (Mutex::default(), Notify::new(), last.map(|last| last.index));
+        Ok(Arc::new(Self {
+            id,
+            store,
+            queue,
+            health,
+            tail,
+            position,
+            progress,
+            last_old,
+            old_reads,
+        }))
     }
 
     pub fn id(&self) -> u32 {
@@ -110,24 +126,37 @@ impl GroupLog {
     }
 
     /// The first entries of a range that the log has: few enough to hold in memory, and at least one. May block.
-    pub fn read_chunk(&self, range: Range<u64>, wanted_bytes: usize) -> Result<Vec<LogEntry>, StorageError> {
+    pub fn read_chunk(
+        &self,
+        range: Range<u64>,
+        wanted_bytes: usize,
+    ) -> Result<Vec<LogEntry>, StorageError> {
         self.read(first_chunk(range), CHUNK_BYTES.get().min(wanted_bytes))
     }
 
     /// The same for a task: only what is in memory is read on its thread.
-    pub async fn load_chunk<R: Runtime>(self: Arc<Self>, range: Range<u64>) -> Result<Vec<LogEntry>, StorageError> {
+    pub async fn load_chunk<R: Runtime>(
+        self: Arc<Self>,
+        range: Range<u64>,
+    ) -> Result<Vec<LogEntry>, StorageError> {
         let parts = self.tail().read(first_chunk(range.clone()));
         if parts.stored.is_empty() {
             return Ok(within(parts.held, CHUNK_BYTES.get()));
         }
         drop(parts);
-        let _permit =
-            if Some(range.start) <= self.last_old { self.old_reads.clone().acquire_owned().await.ok() } else { None };
+        let _permit = if Some(range.start) <= self.last_old {
+            self.old_reads.clone().acquire_owned().await.ok()
+        } else {
+            None
+        };
         R::disk(move || self.read_chunk(range, usize::MAX)).await
     }
 
     /// The same for a follower. A large entry comes alone, as a [placeholder](super::large_entries).
-    async fn load_for_follower<R: Runtime>(self: Arc<Self>, range: Range<u64>) -> Result<Vec<LogEntry>, StorageError> {
+    async fn load_for_follower<R: Runtime>(
+        self: Arc<Self>,
+        range: Range<u64>,
+    ) -> Result<Vec<LogEntry>, StorageError> {
         let (large, removals) = {
             let tail = self.tail();
             (tail.large.next(range.start), tail.removals())
@@ -140,7 +169,10 @@ impl GroupLog {
         let mut entries = self.clone().load_chunk::<R>(range.start..end).await?;
         if Some(range.start) <= self.last_old {
             let mut tail = self.tail();
-            match entries.iter().position(|entry| tail.removals() == removals && tail.large.note(entry)) {
+            match entries
+                .iter()
+                .position(|entry| tail.removals() == removals && tail.large.note(entry))
+            {
                 Some(0) => return Ok(vec![placeholder(entries[0].log_id)]),
                 Some(large) => entries.truncate(large),
                 None => {}
@@ -177,7 +209,9 @@ impl GroupLog {
             sometimes!("log: entries read from the store behind the tail cache");
             let wanted = parts.stored.end - parts.stored.start;
             match read_stored(&*self.store, self.id, parts.stored, bytes_max) {
-                Ok(entries) if entries.iter().map(size).sum::<usize>() >= bytes_max => return Ok(entries),
+                Ok(entries) if entries.iter().map(size).sum::<usize>() >= bytes_max => {
+                    return Ok(entries);
+                }
                 Ok(mut entries) if entries.len() as u64 == wanted => {
                     entries.extend(parts.held);
                     debug_assert!(
@@ -189,8 +223,11 @@ impl GroupLog {
                 // Removed meanwhile, so look again.
                 _ if self.tail().removals() != parts.removals => {}
                 Ok(entries) => {
-                    let reason =
-                        format!("log of group {}: {} of {wanted} entries in {range:?}", self.id, entries.len());
+                    let reason = format!(
+                        "log of group {}: {} of {wanted} entries in {range:?}",
+                        self.id,
+                        entries.len()
+                    );
                     return Err(StorageError::Corrupt(reason));
                 }
                 Err(error) => return Err(error),
@@ -208,11 +245,19 @@ impl GroupLog {
         let slot = self.queue.slot(bytes).await?;
         let mut tail = self.tail();
         let (number, op) = change(&mut tail);
-        slot.send(Item { op: Some(op), group: Some((self.clone(), number)), done });
+        slot.send(Item {
+            op: Some(op),
+            group: Some((self.clone(), number)),
+            done,
+        });
         Ok(())
     }
 
-    async fn append(self: Arc<Self>, mut entries: Vec<LogEntry>, done: SyncWaiter) -> Result<(), StorageError> {
+    async fn append(
+        self: Arc<Self>,
+        mut entries: Vec<LogEntry>,
+        done: SyncWaiter,
+    ) -> Result<(), StorageError> {
         sometimes!(
             entries.iter().any(
                 |entry| matches!(&entry.payload, Payload::Membership(members) if members.get_joint_config().len() > 1)
@@ -225,8 +270,13 @@ impl GroupLog {
         };
         let bytes = entries.iter().map(size).sum();
         let encoded = entries.iter_mut().map(encode_and_share).collect();
-        let op = LogOp::Append { group: self.id, first, entries: encoded };
-        self.submit(bytes, done, |tail| (tail.append(entries), op)).await
+        let op = LogOp::Append {
+            group: self.id,
+            first,
+            entries: encoded,
+        };
+        self.submit(bytes, done, |tail| (tail.append(entries), op))
+            .await
     }
 
     /// Whether nothing was ever written here but perhaps a vote.
@@ -237,39 +287,82 @@ impl GroupLog {
 
     /// Writes the first entry of a new group, which is the same on all of its founders: so the group has members as
     /// soon as a majority of them runs, whoever is missing. Returns when it is durable.
-    pub async fn found(self: Arc<Self>, founders: &BTreeMap<u64, String>) -> Result<(), StorageError> {
-        let Some(first) = founders.keys().next() else { return Ok(()) };
-        assert!(self.is_new(), "group {} has a log and was to be founded", self.id);
-        let addresses: BTreeMap<_, _> = founders.iter().map(|(id, at)| (*id, Address(at.clone()))).collect();
+    pub async fn found(
+        self: Arc<Self>,
+        founders: &BTreeMap<u64, String>,
+    ) -> Result<(), StorageError> {
+        let Some(first) = founders.keys().next() else {
+            return Ok(());
+        };
+        assert!(
+            self.is_new(),
+            "group {} has a log and was to be founded",
+            self.id
+        );
+        let addresses: BTreeMap<_, _> = founders
+            .iter()
+            .map(|(id, at)| (*id, Address(at.clone())))
+            .collect();
         let members = Membership::new(vec![founders.keys().copied().collect()], addresses)
-            .map_err(|error| StorageError::Corrupt(format!("founders of group {}: {error}", self.id)))?;
+            .map_err(|error| {
+                StorageError::Corrupt(format!("founders of group {}: {error}", self.id))
+            })?;
         let log_id = LogId::new(LeaderId::new(0, *first).to_committed(), 0);
         let (tell, told) = oneshot::channel();
-        self.append(vec![LogEntry { log_id, payload: Payload::Membership(members) }], SyncWaiter::Signal(tell)).await?;
+        self.append(
+            vec![LogEntry {
+                log_id,
+                payload: Payload::Membership(members),
+            }],
+            SyncWaiter::Signal(tell),
+        )
+        .await?;
         told.await.map_err(|_| Queue::closed())
     }
 
     async fn save_vote(self: Arc<Self>, vote: Vote) -> Result<(), StorageError> {
-        let op = LogOp::Vote { group: self.id, value: codec::vote(&vote) };
+        let op = LogOp::Vote {
+            group: self.id,
+            value: codec::vote(&vote),
+        };
         let (tell, told) = oneshot::channel();
-        self.submit(0, SyncWaiter::Signal(tell), |tail| (tail.set_vote(vote), op)).await?;
+        self.submit(0, SyncWaiter::Signal(tell), |tail| {
+            (tail.set_vote(vote), op)
+        })
+        .await?;
         told.await.map_err(|_| Queue::closed())
     }
 
     async fn save_committed(self: Arc<Self>, committed: LogId) -> Result<(), StorageError> {
-        let op = LogOp::Committed { group: self.id, value: codec::log_id(&committed) };
+        let op = LogOp::Committed {
+            group: self.id,
+            value: codec::log_id(&committed),
+        };
         let slot = self.queue.slot(0).await?;
         let mut tail = self.tail();
         tail.set_committed(committed);
         // Nobody asks whether it is durable; and the writer may hold it for long, which must not keep the queue open.
-        slot.send(Item { op: Some(op), group: None, done: SyncWaiter::Lazy });
+        slot.send(Item {
+            op: Some(op),
+            group: None,
+            done: SyncWaiter::Lazy,
+        });
         Ok(())
     }
 
     async fn truncate_after(self: Arc<Self>, last: Option<LogId>) -> Result<(), StorageError> {
-        sometimes!(last < self.tail().last(), "log: conflicting entries truncated");
-        let op = LogOp::Truncate { group: self.id, from: last.map_or(0, |last| last.index + 1) };
-        self.submit(0, SyncWaiter::Nobody, |tail| (tail.truncate_after(last), op)).await
+        sometimes!(
+            last < self.tail().last(),
+            "log: conflicting entries truncated"
+        );
+        let op = LogOp::Truncate {
+            group: self.id,
+            from: last.map_or(0, |last| last.index + 1),
+        };
+        self.submit(0, SyncWaiter::Nobody, |tail| {
+            (tail.truncate_after(last), op)
+        })
+        .await
     }
 
     /// The log may be purged up to this position from now on.
@@ -283,8 +376,14 @@ impl GroupLog {
 
     pub async fn purge(self: Arc<Self>, upto: LogId) -> Result<(), StorageError> {
         let position = codec::position(&lock(&self.position));
-        let op = LogOp::Purge { group: self.id, upto: upto.index, mark: codec::log_id(&upto), position };
-        self.submit(0, SyncWaiter::Nobody, |tail| (tail.purge(upto), op)).await
+        let op = LogOp::Purge {
+            group: self.id,
+            upto: upto.index,
+            mark: codec::log_id(&upto),
+            position,
+        };
+        self.submit(0, SyncWaiter::Nobody, |tail| (tail.purge(upto), op))
+            .await
     }
 }
 
@@ -308,7 +407,10 @@ fn within(mut entries: Vec<LogEntry>, bytes_max: usize) -> Vec<LogEntry> {
         bytes += size(entry);
         bytes >= bytes_max
     }) {
-        sometimes!(last + 1 < entries.len(), "replication: append cut at its byte limit");
+        sometimes!(
+            last + 1 < entries.len(),
+            "replication: append cut at its byte limit"
+        );
         entries.truncate(last + 1);
     }
     entries
@@ -327,9 +429,9 @@ fn read_stored(
     store.scan(group, range, &mut |index, stored: Bytes| {
         let entry = codec::read_entry(stored).and_then(|entry| match entry.log_id.index {
             found if found == index && index == expected => Ok(entry),
-            found => {
-                Err(StorageError::Corrupt(format!("log of group {group}: entry {found} at {index}, not {expected}")))
-            }
+            found => Err(StorageError::Corrupt(format!(
+                "log of group {group}: entry {found} at {index}, not {expected}"
+            ))),
         });
         expected += 1;
         bytes += entry.as_ref().map_or(0, size);
@@ -352,13 +454,20 @@ pub(crate) struct Adapter<R, P> {
 
 impl<R, P> Adapter<R, P> {
     pub fn new(log: Arc<GroupLog>) -> Self {
-        Self { log, has_replayed: false, types: PhantomData }
+        Self {
+            log,
+            has_replayed: false,
+            types: PhantomData,
+        }
     }
 
     /// For a log whose committed entries are applied, or are to be skipped in a quarantine. Then openraft reads whole ranges only for their
     /// ids and members, and gets them without their commands. Apply and replication read in chunks.
     pub fn after_replay(log: Arc<GroupLog>) -> Self {
-        Self { has_replayed: true, ..Self::new(log) }
+        Self {
+            has_replayed: true,
+            ..Self::new(log)
+        }
     }
 
     fn checked<T>(&self, result: Result<T, StorageError>) -> Result<T, io::Error> {
@@ -388,10 +497,15 @@ impl<R: Runtime, P: Send + Sync + 'static> RaftLogReader<Types<R, P>> for Adapte
         let (mut range, mut entries) = (bounds(&range), Vec::new());
         loop {
             let chunk = self.checked(self.log.read(range.clone(), CHUNK_BYTES.get()))?;
-            let Some(last) = chunk.last() else { return Ok(entries) };
+            let Some(last) = chunk.last() else {
+                return Ok(entries);
+            };
             range.start = last.log_id.index + 1;
             entries.extend(chunk.into_iter().map(|entry| match entry.payload {
-                Payload::Normal(_) if self.has_replayed => LogEntry { payload: Payload::Blank, ..entry },
+                Payload::Normal(_) if self.has_replayed => LogEntry {
+                    payload: Payload::Blank,
+                    ..entry
+                },
                 _ => entry,
             }));
         }
@@ -401,30 +515,43 @@ impl<R: Runtime, P: Send + Sync + 'static> RaftLogReader<Types<R, P>> for Adapte
         Ok(self.log.tail().vote())
     }
 
-    async fn entries_stream<B>(&mut self, range: B) -> impl Stream<Item = Result<LogEntry, io::Error>> + OptionalSend
+    async fn entries_stream<B>(
+        &mut self,
+        range: B,
+    ) -> impl Stream<Item = Result<LogEntry, io::Error>> + OptionalSend
     where
         B: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         let log = self.log.clone();
         let start = (bounds(&range), VecDeque::new());
-        stream::try_unfold(start, move |(mut range, mut ready): (Range<u64>, VecDeque<LogEntry>)| {
-            let log = log.clone();
-            async move {
-                if ready.is_empty() && !range.is_empty() {
-                    let loaded = log.clone().load_chunk::<R>(range.clone()).await;
-                    ready = loaded.map_err(|error| log.health().failed(error))?.into();
-                    range.start = ready.back().map_or(range.end, |last| last.log_id.index + 1);
+        stream::try_unfold(
+            start,
+            move |(mut range, mut ready): (Range<u64>, VecDeque<LogEntry>)| {
+                let log = log.clone();
+                async move {
+                    if ready.is_empty() && !range.is_empty() {
+                        let loaded = log.clone().load_chunk::<R>(range.clone()).await;
+                        ready = loaded.map_err(|error| log.health().failed(error))?.into();
+                        range.start = ready.back().map_or(range.end, |last| last.log_id.index + 1);
+                    }
+                    Ok(ready.pop_front().map(|entry| (entry, (range, ready))))
                 }
-                Ok(ready.pop_front().map(|entry| (entry, (range, ready))))
-            }
-        })
+            },
+        )
     }
 
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<LogEntry>, io::Error> {
+    async fn limited_get_log_entries(
+        &mut self,
+        start: u64,
+        end: u64,
+    ) -> Result<Vec<LogEntry>, io::Error> {
         let entries = self.checked(self.log.clone().load_for_follower::<R>(start..end).await)?;
         // When a follower turns out to lack entries, openraft may purge what its old stream is still about to send. It
         // takes an empty result for a heartbeat, and `group::network` ends the stream.
-        if entries.first().is_some_and(|first| first.log_id.index != start) {
+        if entries
+            .first()
+            .is_some_and(|first| first.log_id.index != start)
+        {
             return Ok(Vec::new());
         }
         Ok(entries)
@@ -436,11 +563,17 @@ impl<R: Runtime, P: Send + Sync + 'static> RaftLogStorage<Types<R, P>> for Adapt
 
     async fn get_log_state(&mut self) -> Result<LogState<Types<R, P>>, io::Error> {
         let tail = self.log.tail();
-        Ok(LogState { last_purged_log_id: tail.purged(), last_log_id: tail.last() })
+        Ok(LogState {
+            last_purged_log_id: tail.purged(),
+            last_log_id: tail.last(),
+        })
     }
 
     async fn get_log_reader(&mut self) -> Self {
-        Self { log: self.log.clone(), ..*self }
+        Self {
+            log: self.log.clone(),
+            ..*self
+        }
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
@@ -458,7 +591,11 @@ impl<R: Runtime, P: Send + Sync + 'static> RaftLogStorage<Types<R, P>> for Adapt
         Ok(self.log.tail().committed())
     }
 
-    async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types<R, P>>) -> Result<(), io::Error>
+    async fn append<I>(
+        &mut self,
+        entries: I,
+        callback: IOFlushed<Types<R, P>>,
+    ) -> Result<(), io::Error>
     where
         I: IntoIterator<Item = LogEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
@@ -469,7 +606,12 @@ impl<R: Runtime, P: Send + Sync + 'static> RaftLogStorage<Types<R, P>> for Adapt
             drop(spans);
             callback.io_completed(Ok(()));
         };
-        self.checked(self.log.clone().append(entries, SyncWaiter::Call(Box::new(synced))).await)
+        self.checked(
+            self.log
+                .clone()
+                .append(entries, SyncWaiter::Call(Box::new(synced)))
+                .await,
+        )
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
@@ -487,13 +629,27 @@ mod tests {
 
     #[test]
     fn cached_entry_does_not_keep_the_buffer_in_which_it_arrived() {
-        let (buffer, store) = (Bytes::from(vec![7; 1 << 20]), Arc::new(mainstay_storage::MemoryLog::default()));
-        let ((queue, _writer), health) =
-            (Queue::new(), Arc::new(Health::new::<mainstay_runtime_tokio::TokioRuntime>(1)));
-        let log = GroupLog::open(1, store, queue, health, Arc::new(Semaphore::new(1))).expect("opens");
-        let payload = Payload::Normal(crate::wire::types::Command(buffer.slice(..9), Default::default()));
-        let entry = LogEntry { log_id: LogId::new(LeaderId::new(0, 1).to_committed(), 0), payload };
-        let appended = futures_util::FutureExt::now_or_never(log.clone().append(vec![entry], SyncWaiter::Nobody));
+        let (buffer, store) = (
+            Bytes::from(vec![7; 1 << 20]),
+            Arc::new(mainstay_storage::MemoryLog::default()),
+        );
+        let ((queue, _writer), health) = (
+            Queue::new(),
+            Arc::new(Health::new::<mainstay_runtime_tokio::TokioRuntime>(1)),
+        );
+        let log =
+            GroupLog::open(1, store, queue, health, Arc::new(Semaphore::new(1))).expect("opens");
+        let payload = Payload::Normal(crate::wire::types::Command(
+            buffer.slice(..9),
+            Default::default(),
+        ));
+        let entry = LogEntry {
+            log_id: LogId::new(LeaderId::new(0, 1).to_committed(), 0),
+            payload,
+        };
+        let appended = futures_util::FutureExt::now_or_never(
+            log.clone().append(vec![entry], SyncWaiter::Nobody),
+        );
         assert!(matches!(appended, Some(Ok(()))) && log.tail().bytes() >= 9);
         assert!(buffer.is_unique());
     }

@@ -18,7 +18,12 @@ pub(crate) struct Health {
 
 impl Health {
     pub fn new<R: Runtime>(group: u32) -> Self {
-        Self { group, serving: AtomicBool::new(false), first: Mutex::new(None), fatal: R::fatal }
+        Self {
+            group,
+            serving: AtomicBool::new(false),
+            first: Mutex::new(None),
+            fatal: R::fatal,
+        }
     }
 
     /// From now on a failure stops the node.
@@ -32,7 +37,10 @@ impl Health {
             self.fatal(&error.to_string());
         }
         let told = io::Error::other(error.to_string());
-        self.first.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(error);
+        self.first
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .get_or_insert(error);
         told
     }
 
@@ -43,6 +51,9 @@ impl Health {
 
     /// What failed first, if anything did.
     pub fn first(&self) -> Option<StorageError> {
-        self.first.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.first
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
     }
 }

@@ -10,8 +10,11 @@ use mainstay_base::Knob;
 
 use crate::wire::types::{Command, LogEntry, LogId, Payload, size};
 
-const LARGE_BYTES: Knob<usize> =
-    Knob::new("replication: bytes of an entry that is read late", 1 << 20, &[1_024, 8_192]);
+const LARGE_BYTES: Knob<usize> = Knob::new(
+    "replication: bytes of an entry that is read late",
+    1 << 20,
+    &[1_024, 8_192],
+);
 
 /// Known by its address, so that no command is taken for it.
 static PLACEHOLDER: [u8; 1] = [0xff];
@@ -23,9 +26,11 @@ pub(crate) struct LargeEntries(BTreeMap<u64, (LogId, usize)>);
 impl LargeEntries {
     /// Returns whether the entry is large.
     pub fn note(&mut self, entry: &LogEntry) -> bool {
-        let is_large = matches!(entry.payload, Payload::Normal(_)) && size(entry) > LARGE_BYTES.get();
+        let is_large =
+            matches!(entry.payload, Payload::Normal(_)) && size(entry) > LARGE_BYTES.get();
         if is_large {
-            self.0.insert(entry.log_id.index, (entry.log_id, size(entry)));
+            self.0
+                .insert(entry.log_id.index, (entry.log_id, size(entry)));
         }
         is_large
     }
@@ -41,7 +46,13 @@ impl LargeEntries {
 }
 
 pub(crate) fn placeholder(log_id: LogId) -> LogEntry {
-    LogEntry { log_id, payload: Payload::Normal(Command(Bytes::from_static(&PLACEHOLDER), Default::default())) }
+    LogEntry {
+        log_id,
+        payload: Payload::Normal(Command(
+            Bytes::from_static(&PLACEHOLDER),
+            Default::default(),
+        )),
+    }
 }
 
 pub(crate) fn is_placeholder(entry: &LogEntry) -> bool {

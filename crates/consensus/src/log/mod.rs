@@ -44,13 +44,20 @@ const BATCH_BYTES: u64 = 16 << 20;
 /// Concurrent reads of entries that an earlier process has left. Their sizes are not known before.
 const OLD_READS_MAX: usize = 4;
 /// The least time from one sync to the next while the CPUs are contended, and otherwise.
-const COMMIT_DELAY: Knob<Duration> = Knob::near("consensus log: commit delay", Duration::from_millis(4));
-const USUAL_COMMIT_DELAY: Knob<Duration> = Knob::new("log: commit delay", Duration::ZERO, &[COMMIT_DELAY.production()]);
+const COMMIT_DELAY: Knob<Duration> =
+    Knob::near("consensus log: commit delay", Duration::from_millis(4));
+const USUAL_COMMIT_DELAY: Knob<Duration> = Knob::new(
+    "log: commit delay",
+    Duration::ZERO,
+    &[COMMIT_DELAY.production()],
+);
 /// A lone client's write is brief if it is so small, and the last syncs took no longer.
 const BRIEF_BYTES: u64 = 64 << 10;
-const BRIEF_SYNC: Knob<Duration> = Knob::near("consensus log: brief sync", Duration::from_millis(1));
+const BRIEF_SYNC: Knob<Duration> =
+    Knob::near("consensus log: brief sync", Duration::from_millis(1));
 /// A disk that needs longer than this counts as stopped, not as slow: elections do not wait longer for it.
-pub(crate) const SYNC_MAX: Knob<Duration> = Knob::near("consensus log: sync max", Duration::from_millis(1500));
+pub(crate) const SYNC_MAX: Knob<Duration> =
+    Knob::near("consensus log: sync max", Duration::from_millis(1500));
 
 // A voter may wait for a sync that is under way, for that of another vote, and for its own.
 const _: () = assert!(
@@ -121,9 +128,20 @@ impl<R: Runtime> Log<R> {
     pub fn start(store: Arc<dyn LogStore>) -> Self {
         let (queue, receiver) = Queue::new();
         let (shared, syncs) = (Arc::<WriterStats>::default(), Arc::new(Syncs::new()));
-        R::spawn_supervised("log writer", Writer::new(store.clone(), receiver, shared.clone(), syncs.clone()).run());
+        R::spawn_supervised(
+            "log writer",
+            Writer::new(store.clone(), receiver, shared.clone(), syncs.clone()).run(),
+        );
         let old_reads = Arc::new(Semaphore::new(OLD_READS_MAX));
-        Self { store, queue, shared, syncs, disk_reserve: Arc::default(), old_reads, runtime: PhantomData }
+        Self {
+            store,
+            queue,
+            shared,
+            syncs,
+            disk_reserve: Arc::default(),
+            old_reads,
+            runtime: PhantomData,
+        }
     }
 
     /// Returns when everything queued before is durable.
@@ -168,7 +186,8 @@ impl<R: Runtime> Log<R> {
     /// How long the sync that is under way has taken, if one is.
     #[must_use]
     pub fn sync_under_way(&self) -> Option<Duration> {
-        self.syncs.with(|recent| recent.begun.map(|begun| begun.elapsed()))
+        self.syncs
+            .with(|recent| recent.begun.map(|begun| begun.elapsed()))
     }
 
     /// How long syncs take at present.
@@ -177,11 +196,19 @@ impl<R: Runtime> Log<R> {
     }
 
     /// Opens a group's log.
-    pub(crate) async fn open(&self, group: u32, health: Arc<Health>) -> Result<Arc<GroupLog>, StorageError> {
+    pub(crate) async fn open(
+        &self,
+        group: u32,
+        health: Arc<Health>,
+    ) -> Result<Arc<GroupLog>, StorageError> {
         // After a kill the store may hold what was never synced. It is synced before anything is applied from it; and
         // what an earlier run of the group in this process queued is written.
         self.barrier().await?;
-        let (store, queue, old_reads) = (self.store.clone(), self.queue.clone(), self.old_reads.clone());
+        let (store, queue, old_reads) = (
+            self.store.clone(),
+            self.queue.clone(),
+            self.old_reads.clone(),
+        );
         R::disk(move || GroupLog::open(group, store, queue, health, old_reads)).await
     }
 }
@@ -198,7 +225,10 @@ struct Recent<R: Runtime> {
 
 impl<R: Runtime> Syncs<R> {
     fn new() -> Self {
-        Self(Mutex::new(Recent { longest: Duration::ZERO, begun: None }))
+        Self(Mutex::new(Recent {
+            longest: Duration::ZERO,
+            begun: None,
+        }))
     }
 
     fn with<T>(&self, with: impl FnOnce(&mut Recent<R>) -> T) -> T {
@@ -218,7 +248,11 @@ impl<R: Runtime> Syncs<R> {
             recent.begun = None;
             // A disk that has hung and recovered is not slow. Without a leader no syncs follow that would show it.
             let has_hung = recent.longest > 2 * SYNC_MAX.get();
-            recent.longest = if has_hung { took } else { took.max(recent.longest - recent.longest / 8) };
+            recent.longest = if has_hung {
+                took
+            } else {
+                took.max(recent.longest - recent.longest / 8)
+            };
         });
     }
 
@@ -226,7 +260,10 @@ impl<R: Runtime> Syncs<R> {
     pub fn take(&self) -> Duration {
         self.with(|recent| {
             let under_way = recent.begun.map(|begun| R::Instant::now() - begun);
-            recent.longest.max(under_way.unwrap_or_default()).min(SYNC_MAX.get())
+            recent
+                .longest
+                .max(under_way.unwrap_or_default())
+                .min(SYNC_MAX.get())
         })
     }
 }
@@ -246,7 +283,13 @@ impl<R: Runtime> Writer<R> {
         shared: Arc<WriterStats>,
         syncs: Arc<Syncs<R>>,
     ) -> Self {
-        Self { store, receiver, shared, syncs, meter: LogMeter::new() }
+        Self {
+            store,
+            receiver,
+            shared,
+            syncs,
+            meter: LogMeter::new(),
+        }
     }
 
     async fn run(mut self) {
@@ -263,7 +306,8 @@ impl<R: Runtime> Writer<R> {
                 policy.record(awaited > 1);
                 let begun = R::Instant::now();
                 // In a cluster the appends to followers must leave during the sync.
-                let is_alone = !policy.should_yield() && !self.shared.has_peers.load(Ordering::Relaxed);
+                let is_alone =
+                    !policy.should_yield() && !self.shared.has_peers.load(Ordering::Relaxed);
                 self.write(std::mem::take(&mut batch), is_alone).await;
                 // A lone client would wait for nobody, and a full batch cannot grow.
                 if (2..BATCH_OPERATIONS.get()).contains(&awaited) {
@@ -275,7 +319,11 @@ impl<R: Runtime> Writer<R> {
 
     async fn delay_next_commit(&self, last: R::Instant) {
         let is_contended = *lock(&self.shared.cpu_load) == CpuLoad::Contended;
-        let delay = if is_contended { COMMIT_DELAY.get() } else { USUAL_COMMIT_DELAY.get() };
+        let delay = if is_contended {
+            COMMIT_DELAY.get()
+        } else {
+            USUAL_COMMIT_DELAY.get()
+        };
         if last.elapsed() < delay {
             sometimes!("log: commit delayed");
             R::sleep_until(last + delay).await;
@@ -296,9 +344,15 @@ impl<R: Runtime> Writer<R> {
     }
 
     async fn write(&self, mut batch: Vec<QueuedItem>, is_alone: bool) {
-        sometimes!(batch.len() >= BATCH_OPERATIONS.get(), "log: batch of writes is full");
+        sometimes!(
+            batch.len() >= BATCH_OPERATIONS.get(),
+            "log: batch of writes is full"
+        );
         assert!(!batch.is_empty(), "an empty batch was to be written");
-        let ops: Vec<LogOp> = batch.iter_mut().filter_map(|queued| queued.item.op.take()).collect();
+        let ops: Vec<LogOp> = batch
+            .iter_mut()
+            .filter_map(|queued| queued.item.op.take())
+            .collect();
         let (count, bytes) = (ops.len() as u64, ops.iter().map(LogOp::size).sum());
         self.shared.syncs.fetch_add(1, Ordering::Relaxed);
         self.shared.operations.fetch_add(count, Ordering::Relaxed);
@@ -314,7 +368,11 @@ impl<R: Runtime> Writer<R> {
             store.sync()
         };
         let is_brief = is_alone && bytes <= BRIEF_BYTES && self.syncs.take() <= BRIEF_SYNC.get();
-        let written = if is_brief { R::brief_disk(write).await } else { R::disk(write).await };
+        let written = if is_brief {
+            R::brief_disk(write).await
+        } else {
+            R::disk(write).await
+        };
         if let Err(error) = written {
             R::fatal(&format!("the log cannot be written: {error}"));
         }
@@ -322,7 +380,11 @@ impl<R: Runtime> Writer<R> {
         let took = R::Instant::now() - begun;
         self.syncs.end(took);
         self.meter.synced(count, bytes, took);
-        for QueuedItem { item: Item { group, done, .. }, room } in batch {
+        for QueuedItem {
+            item: Item { group, done, .. },
+            room,
+        } in batch
+        {
             if let Some((group, number)) = group {
                 group.done(number);
             }
@@ -337,8 +399,12 @@ fn keep_last_commits(batch: &mut Vec<QueuedItem>) {
     let mut seen = BTreeSet::new();
     let mut keep: Vec<bool> = Vec::with_capacity(batch.len());
     for queued in batch.iter().rev() {
-        let is_old = matches!(&queued.item.op, Some(LogOp::Committed { group, .. }) if !seen.insert(*group));
-        debug_assert!(!is_old || queued.item.is_lazy(), "somebody waits for it to be durable");
+        let is_old =
+            matches!(&queued.item.op, Some(LogOp::Committed { group, .. }) if !seen.insert(*group));
+        debug_assert!(
+            !is_old || queued.item.is_lazy(),
+            "somebody waits for it to be durable"
+        );
         keep.push(!is_old);
     }
     let mut keep = keep.into_iter().rev();

@@ -72,21 +72,35 @@ pub(crate) struct Slot<'a> {
 
 impl Slot<'_> {
     pub fn send(self, item: Item) {
-        self.permit.send(QueuedItem { item, room: self.room });
+        self.permit.send(QueuedItem {
+            item,
+            room: self.room,
+        });
     }
 }
 
 impl Queue {
     pub fn new() -> (Self, mpsc::Receiver<QueuedItem>) {
         let (sender, receiver) = mpsc::channel(OPERATIONS);
-        (Self { sender, room: Arc::new(Semaphore::new(UNITS as usize)) }, receiver)
+        (
+            Self {
+                sender,
+                room: Arc::new(Semaphore::new(UNITS as usize)),
+            },
+            receiver,
+        )
     }
 
     /// Waits for room.
     pub async fn slot(&self, bytes: usize) -> Result<Slot<'_>, StorageError> {
         // What is larger than the whole queue takes all of it.
         let units = u32::try_from(bytes / UNIT).unwrap_or(u32::MAX).min(UNITS);
-        let room = self.room.clone().acquire_many_owned(units).await.map_err(|_| Self::closed())?;
+        let room = self
+            .room
+            .clone()
+            .acquire_many_owned(units)
+            .await
+            .map_err(|_| Self::closed())?;
         let permit = self.sender.reserve().await.map_err(|_| Self::closed())?;
         Ok(Slot { permit, room })
     }
@@ -94,7 +108,11 @@ impl Queue {
     /// Returns when everything queued before is durable.
     pub async fn barrier(&self) -> Result<(), StorageError> {
         let (tell, told) = oneshot::channel();
-        self.slot(0).await?.send(Item { op: None, group: None, done: SyncWaiter::Signal(tell) });
+        self.slot(0).await?.send(Item {
+            op: None,
+            group: None,
+            done: SyncWaiter::Signal(tell),
+        });
         told.await.map_err(|_| Self::closed())
     }
 

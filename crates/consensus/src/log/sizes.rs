@@ -20,8 +20,18 @@ pub(crate) struct EntrySizes(BTreeMap<u64, Span>);
 impl EntrySizes {
     /// Counts an entry after all others.
     pub fn push(&mut self, index: u64, bytes: u64) {
-        match self.0.values_mut().next_back().filter(|span| span.bytes + bytes <= SPAN_BYTES.get()) {
-            Some(span) => *span = Span { last: index, bytes: span.bytes + bytes },
+        match self
+            .0
+            .values_mut()
+            .next_back()
+            .filter(|span| span.bytes + bytes <= SPAN_BYTES.get())
+        {
+            Some(span) => {
+                *span = Span {
+                    last: index,
+                    bytes: span.bytes + bytes,
+                }
+            }
             None => _ = self.0.insert(index, Span { last: index, bytes }),
         }
     }
@@ -46,7 +56,11 @@ impl EntrySizes {
 
     /// Forgets the entries up to this index.
     pub fn purge(&mut self, upto: u64) {
-        while let Some(first) = self.0.first_entry().filter(|first| first.get().last <= upto) {
+        while let Some(first) = self
+            .0
+            .first_entry()
+            .filter(|first| first.get().last <= upto)
+        {
             first.remove();
         }
     }
@@ -74,14 +88,19 @@ mod tests {
 
     fn of(first: u64, sizes: &[u64]) -> EntrySizes {
         let mut all = EntrySizes::default();
-        (first..).zip(sizes).for_each(|(index, bytes)| all.push(index, *bytes));
+        (first..)
+            .zip(sizes)
+            .for_each(|(index, bytes)| all.push(index, *bytes));
         all
     }
 
     #[test]
     fn cut_keeps_the_small_entries_after_a_large_one() {
         let sizes = of(1, &[10, MIB, 10, 10, MIB]);
-        assert_eq!([0, MIB, 2 * MIB, 3 * MIB].map(|bytes| sizes.cut_to(5, bytes)), [5, 4, 2, 0]);
+        assert_eq!(
+            [0, MIB, 2 * MIB, 3 * MIB].map(|bytes| sizes.cut_to(5, bytes)),
+            [5, 4, 2, 0]
+        );
         assert_eq!(sizes.cut_to(4, 100), 2);
     }
 

@@ -59,7 +59,12 @@ pub(crate) struct Tail {
 
 impl Tail {
     /// The tail of a log whose entries are all in the store.
-    pub fn new(purged: Option<LogId>, last: Option<LogId>, vote: Option<Vote>, committed: Option<LogId>) -> Self {
+    pub fn new(
+        purged: Option<LogId>,
+        last: Option<LogId>,
+        vote: Option<Vote>,
+        committed: Option<LogId>,
+    ) -> Self {
         Self {
             purged,
             last: last.max(purged),
@@ -110,7 +115,11 @@ impl Tail {
 
     pub fn set_vote(&mut self, vote: Vote) -> u64 {
         // A replica that forgot a vote could vote twice in one term.
-        assert!(self.vote.is_none_or(|held| held <= vote), "a vote went back from {:?} to {vote}", self.vote);
+        assert!(
+            self.vote.is_none_or(|held| held <= vote),
+            "a vote went back from {:?} to {vote}",
+            self.vote
+        );
         self.vote = Some(vote);
         self.accept()
     }
@@ -128,10 +137,20 @@ impl Tail {
         let number = self.accept();
         for entry in entries {
             let next = self.last.map_or(0, |last| last.index + 1);
-            assert!(entry.log_id.index == next, "entry {} was appended where {next} is next", entry.log_id);
-            assert!(self.last < Some(entry.log_id), "entry {} follows {:?}", entry.log_id, self.last);
+            assert!(
+                entry.log_id.index == next,
+                "entry {} was appended where {next} is next",
+                entry.log_id
+            );
+            assert!(
+                self.last < Some(entry.log_id),
+                "entry {} follows {:?}",
+                entry.log_id,
+                self.last
+            );
             debug_assert!(
-                self.vote.is_none_or(|vote| entry.log_id.leader_id <= vote.leader_id),
+                self.vote
+                    .is_none_or(|vote| entry.log_id.leader_id <= vote.leader_id),
                 "entry {} is of a leader that this replica does not follow yet, and could vote against",
                 entry.log_id
             );
@@ -147,14 +166,22 @@ impl Tail {
 
     /// Removes what follows `last`.
     pub fn truncate_after(&mut self, last: Option<LogId>) -> u64 {
-        assert!(last <= self.last, "the log ends at {:?} and was to be cut after {last:?}", self.last);
+        assert!(
+            last <= self.last,
+            "the log ends at {:?} and was to be cut after {last:?}",
+            self.last
+        );
         debug_assert!(
             last >= self.committed.min(self.last),
             "what is committed up to {:?} is never cut off",
             self.committed
         );
         let from = last.map_or(0, |last| last.index + 1);
-        while self.held.back().is_some_and(|held| held.entry.log_id.index >= from) {
+        while self
+            .held
+            .back()
+            .is_some_and(|held| held.entry.log_id.index >= from)
+        {
             self.forget_last();
         }
         self.last = last.max(self.purged);
@@ -167,7 +194,11 @@ impl Tail {
 
     /// Removes what is at or before `upto`.
     pub fn purge(&mut self, upto: LogId) -> u64 {
-        while self.held.front().is_some_and(|held| held.entry.log_id.index <= upto.index) {
+        while self
+            .held
+            .front()
+            .is_some_and(|held| held.entry.log_id.index <= upto.index)
+        {
             self.forget_first();
         }
         self.sizes.purge(upto.index);
@@ -187,10 +218,17 @@ impl Tail {
 
     /// Everything up to this number is durable.
     pub fn done(&mut self, number: u64) {
-        assert!(self.done < number && number <= self.accepted, "operation {number} is done after {}", self.done);
+        assert!(
+            self.done < number && number <= self.accepted,
+            "operation {number} is done after {}",
+            self.done
+        );
         self.done = number;
         while (self.held.len() > self.keep_entries || self.bytes > self.keep_bytes)
-            && self.held.front().is_some_and(|held| held.number <= self.done)
+            && self
+                .held
+                .front()
+                .is_some_and(|held| held.number <= self.done)
         {
             self.forget_first();
         }
@@ -198,17 +236,32 @@ impl Tail {
 
     /// What holds of the log between any two operations.
     fn check(&self) {
-        debug_assert!(self.purged <= self.last, "the log would end before it begins");
-        let Some((first, last)) = self.held.front().zip(self.held.back()) else { return };
+        debug_assert!(
+            self.purged <= self.last,
+            "the log would end before it begins"
+        );
+        let Some((first, last)) = self.held.front().zip(self.held.back()) else {
+            return;
+        };
         let (from, to) = (first.entry.log_id.index, last.entry.log_id.index);
         debug_assert_eq!(
             to - from + 1,
             self.held.len() as u64,
             "whoever reads would get an entry under another's index"
         );
-        debug_assert!(self.purged.is_none_or(|purged| purged.index < from), "what is purged would be read again");
-        debug_assert_eq!(Some(last.entry.log_id), self.last, "the next entry would not follow the last one");
-        debug_assert!(last.number <= self.accepted, "an entry would count as durable before it is written");
+        debug_assert!(
+            self.purged.is_none_or(|purged| purged.index < from),
+            "what is purged would be read again"
+        );
+        debug_assert_eq!(
+            Some(last.entry.log_id),
+            self.last,
+            "the next entry would not follow the last one"
+        );
+        debug_assert!(
+            last.number <= self.accepted,
+            "an entry would count as durable before it is written"
+        );
     }
 
     /// Whether the entry at this index, and so all before it, is durable here.
@@ -219,25 +272,52 @@ impl Tail {
         let Some(offset) = index.checked_sub(first) else {
             return true;
         };
-        let held = usize::try_from(offset).ok().and_then(|offset| self.held.get(offset));
+        let held = usize::try_from(offset)
+            .ok()
+            .and_then(|offset| self.held.get(offset));
         held.is_some_and(|held| held.number <= self.done)
     }
 
     /// Where the entries of a range are, as far as the log has them.
     pub fn read(&self, range: Range<u64>) -> Parts {
-        let first = self.purged.map_or(0, |purged| purged.index + 1).max(range.start);
-        let end = self.last.map_or(0, |last| last.index + 1).min(range.end).max(first);
-        let held_from = self.held.front().map_or(end, |held| held.entry.log_id.index).clamp(first, end);
-        let skip = self.held.front().map_or(0, |held| held_from.saturating_sub(held.entry.log_id.index));
-        let held = self.held.iter().skip(usize::try_from(skip).unwrap_or(usize::MAX));
+        let first = self
+            .purged
+            .map_or(0, |purged| purged.index + 1)
+            .max(range.start);
+        let end = self
+            .last
+            .map_or(0, |last| last.index + 1)
+            .min(range.end)
+            .max(first);
+        let held_from = self
+            .held
+            .front()
+            .map_or(end, |held| held.entry.log_id.index)
+            .clamp(first, end);
+        let skip = self
+            .held
+            .front()
+            .map_or(0, |held| held_from.saturating_sub(held.entry.log_id.index));
+        let held = self
+            .held
+            .iter()
+            .skip(usize::try_from(skip).unwrap_or(usize::MAX));
         let count = usize::try_from(end - held_from).unwrap_or(usize::MAX);
         let held: Vec<LogEntry> = held.take(count).map(|held| held.entry.clone()).collect();
         debug_assert!(
-            held.first().is_none_or(|first: &LogEntry| first.log_id.index == held_from),
+            held.first()
+                .is_none_or(|first: &LogEntry| first.log_id.index == held_from),
             "no entry is left out"
         );
-        debug_assert!(held_from + held.len() as u64 == end, "each entry is in the store or in memory");
-        Parts { stored: first..held_from, held, removals: self.removals }
+        debug_assert!(
+            held_from + held.len() as u64 == end,
+            "each entry is in the store or in memory"
+        );
+        Parts {
+            stored: first..held_from,
+            held,
+            removals: self.removals,
+        }
     }
 
     pub fn removals(&self) -> u64 {
@@ -256,7 +336,9 @@ impl Tail {
 
     pub fn measured(&mut self, sizes: EntrySizes) {
         self.sizes.prepend(sizes, self.unmeasured().end);
-        self.purged.iter().for_each(|purged| self.sizes.purge(purged.index));
+        self.purged
+            .iter()
+            .for_each(|purged| self.sizes.purge(purged.index));
     }
 
     fn accept(&mut self) -> u64 {
@@ -268,14 +350,22 @@ impl Tail {
         if let Some(held) = self.held.pop_front() {
             self.bytes -= size(&held.entry);
         }
-        debug_assert!(!self.held.is_empty() || self.bytes == 0, "{} bytes of no entries", self.bytes);
+        debug_assert!(
+            !self.held.is_empty() || self.bytes == 0,
+            "{} bytes of no entries",
+            self.bytes
+        );
     }
 
     fn forget_last(&mut self) {
         if let Some(held) = self.held.pop_back() {
             self.bytes -= size(&held.entry);
         }
-        debug_assert!(!self.held.is_empty() || self.bytes == 0, "{} bytes of no entries", self.bytes);
+        debug_assert!(
+            !self.held.is_empty() || self.bytes == 0,
+            "{} bytes of no entries",
+            self.bytes
+        );
     }
 }
 
@@ -315,7 +405,10 @@ mod tests {
     }
 
     fn id(term: u64, index: u64) -> LogId {
-        LogId { leader_id: LeaderId { term, node_id: 1 }, index }
+        LogId {
+            leader_id: LeaderId { term, node_id: 1 },
+            index,
+        }
     }
 
     /// A tail over a store, with a plain map that says what the log must be.
@@ -330,7 +423,11 @@ mod tests {
 
     impl World {
         fn last(&self) -> Option<LogId> {
-            self.model.values().next_back().map(|entry| entry.log_id).max(self.purged)
+            self.model
+                .values()
+                .next_back()
+                .map(|entry| entry.log_id)
+                .max(self.purged)
         }
 
         fn append(&mut self, count: u64) {
@@ -341,52 +438,89 @@ mod tests {
                 payload: Payload::Normal(Command(vec![7].into(), Default::default())),
             };
             let entries: Vec<_> = (first..first + count).map(entry).collect();
-            self.model.extend(entries.iter().map(|entry| (entry.log_id.index, entry.clone())));
+            self.model.extend(
+                entries
+                    .iter()
+                    .map(|entry| (entry.log_id.index, entry.clone())),
+            );
             let encoded = entries.iter().map(codec::entry).collect();
-            self.queue.push_back((self.tail.append(entries), LogOp::Append { group: 1, first, entries: encoded }));
+            self.queue.push_back((
+                self.tail.append(entries),
+                LogOp::Append {
+                    group: 1,
+                    first,
+                    entries: encoded,
+                },
+            ));
         }
 
         fn truncate(&mut self, count: u64) {
-            let Some((first, last)) = self.model.keys().next().zip(self.model.keys().next_back()) else { return };
+            let Some((first, last)) = self.model.keys().next().zip(self.model.keys().next_back())
+            else {
+                return;
+            };
             let from = (last + 1).saturating_sub(count).max(*first);
             self.model.split_off(&from);
             let keep = self.last().filter(|_| from > 0);
-            self.queue.push_back((self.tail.truncate_after(keep), LogOp::Truncate { group: 1, from }));
+            self.queue.push_back((
+                self.tail.truncate_after(keep),
+                LogOp::Truncate { group: 1, from },
+            ));
         }
 
         fn purge(&mut self, count: u64) {
-            let Some(upto) = self.model.values().take(usize::try_from(count).expect("small")).last() else { return };
+            let Some(upto) = self
+                .model
+                .values()
+                .take(usize::try_from(count).expect("small"))
+                .last()
+            else {
+                return;
+            };
             let upto = upto.log_id;
             self.model = self.model.split_off(&(upto.index + 1));
             self.purged = Some(upto);
-            let op =
-                LogOp::Purge { group: 1, upto: upto.index, mark: codec::log_id(&upto), position: bytes::Bytes::new() };
+            let op = LogOp::Purge {
+                group: 1,
+                upto: upto.index,
+                mark: codec::log_id(&upto),
+                position: bytes::Bytes::new(),
+            };
             self.queue.push_back((self.tail.purge(upto), op));
         }
 
         fn write(&mut self, count: usize) {
             for (number, op) in self.queue.drain(..count.min(self.queue.len())) {
-                self.store.write(&[op]).expect("follows from what was written");
+                self.store
+                    .write(&[op])
+                    .expect("follows from what was written");
                 self.tail.done(number);
             }
         }
 
         fn read(&self, range: Range<u64>) -> Vec<LogEntry> {
             let parts = self.tail.read(range);
-            let stored = self.store.entries(1, parts.stored.clone()).expect("memory is readable");
+            let stored = self
+                .store
+                .entries(1, parts.stored.clone())
+                .expect("memory is readable");
             assert_eq!(
                 stored.len() as u64,
                 parts.stored.end - parts.stored.start,
                 "the store has what the tail has not"
             );
-            let stored = stored.into_iter().map(|(_, entry)| codec::read_entry(entry).expect("was written"));
+            let stored = stored
+                .into_iter()
+                .map(|(_, entry)| codec::read_entry(entry).expect("was written"));
             stored.chain(parts.held).collect()
         }
 
         /// Whether all operations that concern this entry were written.
         fn written(&self, index: u64) -> bool {
             !self.queue.iter().any(|(_, op)| match op {
-                LogOp::Append { first, entries, .. } => (*first..first + entries.len() as u64).contains(&index),
+                LogOp::Append { first, entries, .. } => {
+                    (*first..first + entries.len() as u64).contains(&index)
+                }
                 _ => false,
             })
         }

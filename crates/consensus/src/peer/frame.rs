@@ -23,7 +23,10 @@ use super::Hello;
 pub(crate) const VERSION: u8 = 1;
 /// Bytes of one frame. Larger than any message that this crate makes.
 pub(crate) const FRAME_BYTES_MAX: usize = 128 << 20;
-const _: () = assert!(FRAME_BYTES_MAX <= u32::MAX as usize, "the length of a frame has four bytes");
+const _: () = assert!(
+    FRAME_BYTES_MAX <= u32::MAX as usize,
+    "the length of a frame has four bytes"
+);
 
 /// A frame of more bytes may take so long that those behind it are missed.
 pub(crate) const LARGE_FRAME_BYTES: usize = 4 << 20;
@@ -112,7 +115,10 @@ pub(crate) fn encode(frame: &Frame, out: &mut BytesMut) {
         Frame::Pong => out.put_u8(PONG),
     }
     let payload = &out[start + PREFIX..];
-    debug_assert!(payload.len() <= FRAME_BYTES_MAX, "the other side would end the connection, and the next one again");
+    debug_assert!(
+        payload.len() <= FRAME_BYTES_MAX,
+        "the other side would end the connection, and the next one again"
+    );
     let (length, checksum) = (payload.len() as u32, xxh3_64(payload) as u32);
     out[start..start + 4].copy_from_slice(&length.to_be_bytes());
     out[start + 4..start + PREFIX].copy_from_slice(&checksum.to_be_bytes());
@@ -123,7 +129,11 @@ fn bad(why: impl Into<String>) -> io::Error {
 }
 
 fn need(rest: &Bytes, bytes: usize) -> io::Result<()> {
-    if rest.len() < bytes { Err(bad("a frame is too short")) } else { Ok(()) }
+    if rest.len() < bytes {
+        Err(bad("a frame is too short"))
+    } else {
+        Ok(())
+    }
 }
 
 fn text(rest: Bytes) -> String {
@@ -134,30 +144,49 @@ fn decode(mut rest: Bytes) -> io::Result<Frame> {
     need(&rest, 2)?;
     let (version, kind) = (rest.get_u8(), rest.get_u8());
     if version != VERSION {
-        return Err(bad(format!("expected a frame of version {VERSION}, got {version}")));
+        return Err(bad(format!(
+            "expected a frame of version {VERSION}, got {version}"
+        )));
     }
     match kind {
         HELLO => {
             need(&rest, 24)?;
             let (from, to, incarnation) = (rest.get_u64(), rest.get_u64(), rest.get_u64());
-            Ok(Frame::Hello(Hello { from, to, incarnation, cluster: text(rest) }))
+            Ok(Frame::Hello(Hello {
+                from,
+                to,
+                incarnation,
+                cluster: text(rest),
+            }))
         }
         WELCOME => {
             need(&rest, 8)?;
-            Ok(Frame::Welcome { node: rest.get_u64() })
+            Ok(Frame::Welcome {
+                node: rest.get_u64(),
+            })
         }
         UNWELCOME => Ok(Frame::Unwelcome { reason: text(rest) }),
         CALL => {
             need(&rest, 10)?;
-            Ok(Frame::Call { id: rest.get_u64(), service: rest.get_u16(), body: rest })
+            Ok(Frame::Call {
+                id: rest.get_u64(),
+                service: rest.get_u16(),
+                body: rest,
+            })
         }
         ANSWER => {
             need(&rest, 8)?;
-            Ok(Frame::Answer { id: rest.get_u64(), body: rest })
+            Ok(Frame::Answer {
+                id: rest.get_u64(),
+                body: rest,
+            })
         }
         REFUSAL => {
             need(&rest, 8)?;
-            Ok(Frame::Refusal { id: rest.get_u64(), reason: text(rest) })
+            Ok(Frame::Refusal {
+                id: rest.get_u64(),
+                reason: text(rest),
+            })
         }
         CANCEL => {
             need(&rest, 8)?;
@@ -177,7 +206,9 @@ fn take(read: &mut BytesMut, limit: usize) -> io::Result<Option<Frame>> {
     let length = u32::from_be_bytes([prefix[0], prefix[1], prefix[2], prefix[3]]) as usize;
     let checksum = u32::from_be_bytes([prefix[4], prefix[5], prefix[6], prefix[7]]);
     if length > limit {
-        return Err(bad(format!("a frame must be at most {limit} bytes, got {length}")));
+        return Err(bad(format!(
+            "a frame must be at most {limit} bytes, got {length}"
+        )));
     }
     if read.len() < PREFIX + length {
         read.reserve(PREFIX + length - read.len());
@@ -204,7 +235,11 @@ pub(crate) struct FrameReader<S> {
 impl<S: AsyncRead + Unpin> FrameReader<S> {
     /// Of a stranger: only small frames are read.
     pub fn new(stream: S) -> Self {
-        Self { stream, limit: GREETING_BYTES_MAX, read: BytesMut::new() }
+        Self {
+            stream,
+            limit: GREETING_BYTES_MAX,
+            read: BytesMut::new(),
+        }
     }
 
     /// The other side is a node of the cluster: from now on all frames are read.
@@ -223,7 +258,11 @@ impl<S: AsyncRead + Unpin> FrameReader<S> {
             if let Some(frame) = take(&mut self.read, self.limit)? {
                 return Ok(frame);
             }
-            if self.read.first_chunk().is_some_and(|length| u32::from_be_bytes(*length) as usize > LARGE_FRAME_BYTES) {
+            if self
+                .read
+                .first_chunk()
+                .is_some_and(|length| u32::from_be_bytes(*length) as usize > LARGE_FRAME_BYTES)
+            {
                 progress();
             }
             // A frame whose length is known has its room. More would double its buffer.
@@ -231,7 +270,10 @@ impl<S: AsyncRead + Unpin> FrameReader<S> {
                 self.read.reserve(READ_BYTES.get());
             }
             if self.stream.read_buf(&mut self.read).await? == 0 {
-                return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the other side closed the connection"));
+                return Err(io::Error::new(
+                    io::ErrorKind::UnexpectedEof,
+                    "the other side closed the connection",
+                ));
             }
         }
     }
@@ -241,7 +283,14 @@ impl<S: AsyncRead + AsyncWrite> FrameReader<S> {
     /// The stream's two directions; what was read already stays with the first.
     pub fn split(self) -> (FrameReader<ReadHalf<S>>, WriteHalf<S>) {
         let (stream, writer) = tokio::io::split(self.stream);
-        (FrameReader { stream, limit: self.limit, read: self.read }, writer)
+        (
+            FrameReader {
+                stream,
+                limit: self.limit,
+                read: self.read,
+            },
+            writer,
+        )
     }
 
     pub fn stream(&mut self) -> &mut S {
@@ -259,14 +308,16 @@ mod tests {
         let body = proptest::collection::vec(any::<u8>(), 0..300).prop_map(Bytes::from);
         let hello = (any::<u64>(), any::<u64>(), any::<u64>(), "\\PC{0,20}");
         prop_oneof![
-            hello.prop_map(|(from, to, incarnation, cluster)| Frame::Hello(Hello { from, to, incarnation, cluster })),
+            hello.prop_map(|(from, to, incarnation, cluster)| Frame::Hello(Hello {
+                from,
+                to,
+                incarnation,
+                cluster
+            })),
             any::<u64>().prop_map(|node| Frame::Welcome { node }),
             "\\PC{0,20}".prop_map(|reason| Frame::Unwelcome { reason }),
-            (any::<u64>(), any::<u16>(), body.clone()).prop_map(|(id, service, body)| Frame::Call {
-                id,
-                service,
-                body
-            }),
+            (any::<u64>(), any::<u16>(), body.clone())
+                .prop_map(|(id, service, body)| Frame::Call { id, service, body }),
             (any::<u64>(), body).prop_map(|(id, body)| Frame::Answer { id, body }),
             (any::<u64>(), "\\PC{0,20}").prop_map(|(id, reason)| Frame::Refusal { id, reason }),
             any::<u64>().prop_map(|id| Frame::Cancel { id }),

@@ -19,9 +19,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use super::frame::{self, Frame, FrameReader};
 use super::{
-    BACKOFF_FIRST, BACKOFF_LAST, BODY_BYTES_MAX, CONNECT_WITHIN, Gate, Inner, PING_EVERY, PeerError, PeerResponse,
-    Peers, QUEUE_FRAMES, QUEUE_UNIT, QUEUE_UNITS, SILENCE_MAX, SILENT_AFTER, WAITS_MAX, WRITE_BYTES, calls_max,
-    is_wait, lock,
+    BACKOFF_FIRST, BACKOFF_LAST, BODY_BYTES_MAX, CONNECT_WITHIN, Gate, Inner, PING_EVERY,
+    PeerError, PeerResponse, Peers, QUEUE_FRAMES, QUEUE_UNIT, QUEUE_UNITS, SILENCE_MAX,
+    SILENT_AFTER, WAITS_MAX, WRITE_BYTES, calls_max, is_wait, lock,
 };
 use crate::metrics::PeerMeter;
 use crate::scheduling::let_others_run;
@@ -42,12 +42,20 @@ pub(crate) struct Outbox {
 impl Outbox {
     pub fn new() -> (Self, mpsc::Receiver<QueuedFrame>) {
         let (sender, receiver) = mpsc::channel(QUEUE_FRAMES.get());
-        (Self { sender, room: Arc::new(Semaphore::new(QUEUE_UNITS as usize)) }, receiver)
+        (
+            Self {
+                sender,
+                room: Arc::new(Semaphore::new(QUEUE_UNITS as usize)),
+            },
+            receiver,
+        )
     }
 
     /// Queues a frame: at the first poll if there is room, else when there is. False if nobody writes any more.
     pub async fn send(&self, frame: Frame, bytes: usize) -> bool {
-        let units = u32::try_from(bytes / QUEUE_UNIT).unwrap_or(QUEUE_UNITS).min(QUEUE_UNITS);
+        let units = u32::try_from(bytes / QUEUE_UNIT)
+            .unwrap_or(QUEUE_UNITS)
+            .min(QUEUE_UNITS);
         let room = match self.room.clone().try_acquire_many_owned(units) {
             Ok(room) => Some(room),
             Err(_) => self.room.clone().acquire_many_owned(units).await.ok(),
@@ -90,7 +98,11 @@ pub(crate) async fn write_queued<W: AsyncWrite + Unpin>(
                 frames += 1;
             }
             rooms.extend(room);
-            next = if buffer.len() < WRITE_BYTES.get() { queue.try_recv().ok() } else { None };
+            next = if buffer.len() < WRITE_BYTES.get() {
+                queue.try_recv().ok()
+            } else {
+                None
+            };
         }
         stream.write_all(&buffer).await?;
         stream.flush().await?;
@@ -105,7 +117,10 @@ pub(crate) async fn write_queued<W: AsyncWrite + Unpin>(
 }
 
 /// Writes one frame.
-pub(crate) async fn write_one<W: AsyncWrite + Unpin>(stream: &mut W, frame: &Frame) -> io::Result<()> {
+pub(crate) async fn write_one<W: AsyncWrite + Unpin>(
+    stream: &mut W,
+    frame: &Frame,
+) -> io::Result<()> {
     let mut buffer = BytesMut::new();
     frame::encode(frame, &mut buffer);
     stream.write_all(&buffer).await?;
@@ -204,7 +219,8 @@ impl<R: Runtime> Link<R> {
 
     /// Whether a call would probably get no answer.
     pub fn is_silent(&self) -> bool {
-        !matches!(&*lock(&self.state), State::Connected) || lock(&self.heard).elapsed() > SILENT_AFTER.get()
+        !matches!(&*lock(&self.state), State::Connected)
+            || lock(&self.heard).elapsed() > SILENT_AFTER.get()
     }
 
     /// Without the long polls that have a limit of their own.
@@ -212,9 +228,17 @@ impl<R: Runtime> Link<R> {
         self.under_way[0].load(Ordering::Relaxed)
     }
 
-    pub async fn call(&self, service: u16, body: Bytes, within: Duration) -> Result<Bytes, PeerError> {
+    pub async fn call(
+        &self,
+        service: u16,
+        body: Bytes,
+        within: Duration,
+    ) -> Result<Bytes, PeerError> {
         if body.len() > BODY_BYTES_MAX {
-            let reason = format!("a call must be at most {BODY_BYTES_MAX} bytes, got {}", body.len());
+            let reason = format!(
+                "a call must be at most {BODY_BYTES_MAX} bytes, got {}",
+                body.len()
+            );
             return Err(PeerError::Unreachable(reason));
         }
         if let State::Down(reason) = &*lock(&self.state) {
@@ -226,17 +250,28 @@ impl<R: Runtime> Link<R> {
             true => (&self.under_way[1], WAITS_MAX),
             false => (&self.under_way[0], calls_max(service)),
         };
-        let (is_full, call) = (under_way.fetch_add(1, Ordering::Relaxed) >= most, Call(self, id, under_way));
+        let (is_full, call) = (
+            under_way.fetch_add(1, Ordering::Relaxed) >= most,
+            Call(self, id, under_way),
+        );
         if is_full {
             sometimes!("peer: too many calls under way");
-            return Err(PeerError::Unreachable(format!("{most} calls of it are under way")));
+            return Err(PeerError::Unreachable(format!(
+                "{most} calls of it are under way"
+            )));
         }
         let other = lock(&self.waiting).insert(id, PendingCall { sent: false, tell });
-        assert!(other.is_none(), "two calls have the number {id}, and one would get the answer of the other");
+        assert!(
+            other.is_none(),
+            "two calls have the number {id}, and one would get the answer of the other"
+        );
         let bytes = body.len();
         let answered = async {
             // If nobody writes any more, the answer says why.
-            let _queued = self.outbox.send(Frame::Call { id, service, body }, bytes).await;
+            let _queued = self
+                .outbox
+                .send(Frame::Call { id, service, body }, bytes)
+                .await;
             told.await
         };
         match R::timeout(within, answered).await {
@@ -244,7 +279,9 @@ impl<R: Runtime> Link<R> {
             Ok(Err(_)) => Err(PeerError::Unreachable("the connection was closed".into())),
             Err(_) => {
                 // Taken out in the same step, so that it cannot be written after this answer.
-                let sent = lock(&self.waiting).remove(&call.1).is_none_or(|waiting| waiting.sent);
+                let sent = lock(&self.waiting)
+                    .remove(&call.1)
+                    .is_none_or(|waiting| waiting.sent);
                 if sent {
                     self.outbox.offer(Frame::Cancel { id });
                 }
@@ -306,7 +343,10 @@ impl<R: Runtime> Link<R> {
     ) -> String {
         // A caller that has gone may have been told that its call was not sent, so it must not be.
         let sent = |frame: &Frame| match frame {
-            Frame::Call { id, .. } => lock(&self.waiting).get_mut(id).map(|waiting| waiting.sent = true).is_some(),
+            Frame::Call { id, .. } => lock(&self.waiting)
+                .get_mut(id)
+                .map(|waiting| waiting.sent = true)
+                .is_some(),
             _ => true,
         };
         let write = write_queued(&mut writer, queue, sent);
@@ -322,23 +362,37 @@ impl<R: Runtime> Link<R> {
                 hear();
                 match frame {
                     Frame::Answer { id, body } => self.answer(id, Ok(body)),
-                    Frame::Refusal { id, reason } => self.answer(id, Err(PeerError::Refused(reason))),
+                    Frame::Refusal { id, reason } => {
+                        self.answer(id, Err(PeerError::Refused(reason)))
+                    }
                     Frame::Pong => {}
-                    _ => return Err(io::Error::new(io::ErrorKind::InvalidData, "a frame that is no answer")),
+                    _ => {
+                        return Err(io::Error::new(
+                            io::ErrorKind::InvalidData,
+                            "a frame that is no answer",
+                        ));
+                    }
                 }
             }
         };
         let talk = select2(write, read);
-        let watch = select2(self.closed.closed(), watch_silence::<R>(&self.heard, Some(&self.outbox)));
+        let watch = select2(
+            self.closed.closed(),
+            watch_silence::<R>(&self.heard, Some(&self.outbox)),
+        );
         let ended = select2(watch, talk).await;
         if let (Select2::Second(_), Some(peers)) = (&ended, peers.upgrade()) {
             peers.was_reset(self.node);
         }
         match ended {
             Select2::First(Select2::First(())) => "the connection was closed".into(),
-            Select2::First(Select2::Second(())) => format!("nothing was heard for {:?}", SILENCE_MAX.get()),
+            Select2::First(Select2::Second(())) => {
+                format!("nothing was heard for {:?}", SILENCE_MAX.get())
+            }
             Select2::Second(Select2::First(Ok(()))) => "the connection was closed".into(),
-            Select2::Second(Select2::First(Err(error)) | Select2::Second(Err::<(), _>(error))) => error.to_string(),
+            Select2::Second(Select2::First(Err(error)) | Select2::Second(Err::<(), _>(error))) => {
+                error.to_string()
+            }
             Select2::Second(Select2::Second(Ok(()))) => "the connection ended".into(),
         }
     }
@@ -355,7 +409,11 @@ impl<R: Runtime> Link<R> {
         while queue.try_recv().is_ok() {}
         for (_, PendingCall { sent, tell }) in std::mem::take(&mut *lock(&self.waiting)) {
             sometimes!(sent, "peer: call lost with its connection");
-            let error = if sent { PeerError::Lost(reason.into()) } else { PeerError::Unreachable(reason.into()) };
+            let error = if sent {
+                PeerError::Lost(reason.into())
+            } else {
+                PeerError::Unreachable(reason.into())
+            };
             let _gone = tell.send(Err(error));
         }
     }
@@ -370,15 +428,24 @@ struct PeerConnection<R: Runtime> {
 }
 
 /// Connects to an address, and greets the node there.
-async fn connect<R: Runtime>(peers: &Weak<Inner<R>>, address: &str, node: u64) -> Result<PeerConnection<R>, PeerError> {
+async fn connect<R: Runtime>(
+    peers: &Weak<Inner<R>>,
+    address: &str,
+    node: u64,
+) -> Result<PeerConnection<R>, PeerError> {
     let stops = || PeerError::Unreachable("this node stops".into());
-    let hello = peers.upgrade().map(|peers| peers.hello(node)).ok_or_else(stops)?;
+    let hello = peers
+        .upgrade()
+        .map(|peers| peers.hello(node))
+        .ok_or_else(stops)?;
     let greeted = async {
         let mut reader = FrameReader::new(dial::<R>(address).await?);
         write_one(reader.stream(), &Frame::Hello(hello)).await?;
         match reader.next().await? {
             Frame::Welcome { node: found } if node == 0 || found == node => Ok(Ok((reader, found))),
-            Frame::Welcome { node: found } => Err(io::Error::other(format!("node {found} is there, not node {node}"))),
+            Frame::Welcome { node: found } => Err(io::Error::other(format!(
+                "node {found} is there, not node {node}"
+            ))),
             Frame::Unwelcome { reason } => Ok(Err(reason)),
             _ => Err(io::Error::other("it does not greet")),
         }
@@ -389,7 +456,10 @@ async fn connect<R: Runtime>(peers: &Weak<Inner<R>>, address: &str, node: u64) -
         Ok(Err(error)) => return Err(PeerError::Unreachable(format!("{address}: {error}"))),
         Err(_) => {
             sometimes!("peer: connecting timed out");
-            return Err(PeerError::Unreachable(format!("{address}: no answer within {:?}", CONNECT_WITHIN.get())));
+            return Err(PeerError::Unreachable(format!(
+                "{address}: no answer within {:?}",
+                CONNECT_WITHIN.get()
+            )));
         }
     };
     let certificate = R::certificate(reader.stream());
@@ -402,7 +472,12 @@ async fn connect<R: Runtime>(peers: &Weak<Inner<R>>, address: &str, node: u64) -
     }
     reader.trust();
     let (reader, writer) = reader.split();
-    Ok(PeerConnection { reader, writer, node, certificate })
+    Ok(PeerConnection {
+        reader,
+        writer,
+        node,
+        certificate,
+    })
 }
 
 /// Tries the addresses that a name stands for, one after the other.
@@ -429,12 +504,31 @@ pub(super) async fn call_once<R: Runtime>(
     let deadline = R::Instant::now() + within;
     let connected = R::timeout_at(deadline, connect(&Arc::downgrade(peers), address, 0)).await;
     let late = || PeerError::Unreachable(format!("{address}: not connected in time"));
-    let PeerConnection { mut reader, mut writer, node, certificate } = connected.unwrap_or_else(|_| Err(late()))?;
+    let PeerConnection {
+        mut reader,
+        mut writer,
+        node,
+        certificate,
+    } = connected.unwrap_or_else(|_| Err(late()))?;
     let answered = async {
-        write_one(&mut writer, &Frame::Call { id: 0, service, body }).await?;
+        write_one(
+            &mut writer,
+            &Frame::Call {
+                id: 0,
+                service,
+                body,
+            },
+        )
+        .await?;
         loop {
             match reader.next().await? {
-                Frame::Answer { body, .. } => return Ok(Ok(PeerResponse { node, certificate, body })),
+                Frame::Answer { body, .. } => {
+                    return Ok(Ok(PeerResponse {
+                        node,
+                        certificate,
+                        body,
+                    }));
+                }
                 Frame::Refusal { reason, .. } => return Ok(Err(PeerError::Refused(reason))),
                 _ => {}
             }

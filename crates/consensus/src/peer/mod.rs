@@ -52,7 +52,11 @@ pub const CALL_SERVICE: u16 = 3;
 pub const WAIT_SERVICE: u16 = 4;
 
 /// Frames that wait to be written on one connection.
-const QUEUE_FRAMES: Knob<usize> = Knob::new("peer: frames in the queue of a connection", 1024, &[16, 128]);
+const QUEUE_FRAMES: Knob<usize> = Knob::new(
+    "peer: frames in the queue of a connection",
+    1024,
+    &[16, 128],
+);
 /// Bytes of them, in units of [`QUEUE_UNIT`].
 const QUEUE_UNITS: u32 = 64 << 10;
 const QUEUE_UNIT: usize = 1 << 10;
@@ -65,20 +69,29 @@ const WAITS_MAX: usize = 1 << 17;
 /// Connections to this node; more are closed at once. Other nodes make one each, and files are few.
 const CONNECTIONS_MAX: usize = 256;
 /// A connection must be made and greeted within this time.
-const CONNECT_WITHIN: Knob<Duration> = Knob::near("consensus peer: connect within", Duration::from_secs(2));
+const CONNECT_WITHIN: Knob<Duration> =
+    Knob::near("consensus peer: connect within", Duration::from_secs(2));
 /// Waits between attempts to connect.
-const BACKOFF_FIRST: Knob<Duration> = Knob::near("consensus peer: backoff first", Duration::from_millis(20));
-const BACKOFF_LAST: Knob<Duration> = Knob::near("consensus peer: backoff last", Duration::from_millis(500));
+const BACKOFF_FIRST: Knob<Duration> =
+    Knob::near("consensus peer: backoff first", Duration::from_millis(20));
+const BACKOFF_LAST: Knob<Duration> =
+    Knob::near("consensus peer: backoff last", Duration::from_millis(500));
 /// How often each side of a connection gives a sign of life.
-const PING_EVERY: Knob<Duration> = Knob::near("consensus peer: ping every", Duration::from_millis(500));
+const PING_EVERY: Knob<Duration> =
+    Knob::near("consensus peer: ping every", Duration::from_millis(500));
 /// How long a notice is shown.
-const NOTICE_FOR: Knob<Duration> =
-    Knob::new("consensus peer: notice for", Duration::from_secs(60), &[Duration::from_secs(10)]);
+const NOTICE_FOR: Knob<Duration> = Knob::new(
+    "consensus peer: notice for",
+    Duration::from_secs(60),
+    &[Duration::from_secs(10)],
+);
 const NOTICES_MAX: usize = 64;
 /// A link on which nothing was heard for so long has missed a sign of life, and a relay is looked for.
-const SILENT_AFTER: Knob<Duration> = Knob::near("consensus peer: silent after", Duration::from_secs(1));
+const SILENT_AFTER: Knob<Duration> =
+    Knob::near("consensus peer: silent after", Duration::from_secs(1));
 /// A connection on which nothing was heard for so long is closed.
-const SILENCE_MAX: Knob<Duration> = Knob::near("consensus peer: silence max", Duration::from_secs(3));
+const SILENCE_MAX: Knob<Duration> =
+    Knob::near("consensus peer: silence max", Duration::from_secs(3));
 
 const _: () = assert!(
     3 * PING_EVERY.production().as_millis() <= SILENCE_MAX.production().as_millis(),
@@ -91,7 +104,11 @@ fn is_wait(service: u16) -> bool {
 
 /// Raft has the last eighth of a connection to itself: calls that hang at a leader must not prevent the next election.
 fn calls_max(service: u16) -> usize {
-    if service & !relay::RELAYED == RAFT_SERVICE { CALLS_MAX.get() } else { CALLS_MAX.get() / 8 * 7 }
+    if service & !relay::RELAYED == RAFT_SERVICE {
+        CALLS_MAX.get()
+    } else {
+        CALLS_MAX.get() / 8 * 7
+    }
 }
 
 /// When a node was last heard of, in each direction. A firewall may close one and leave the other.
@@ -113,7 +130,12 @@ pub trait Handler: Send + Sync + 'static {
     fn handle(&self, from: u64, body: Bytes) -> ResponseFuture;
 
     /// As [`Handler::handle`], with the certificate that the node showed, if it did.
-    fn handle_proven(&self, from: u64, _: Option<&Arc<Certificate>>, body: Bytes) -> ResponseFuture {
+    fn handle_proven(
+        &self,
+        from: u64,
+        _: Option<&Arc<Certificate>>,
+        body: Bytes,
+    ) -> ResponseFuture {
         self.handle(from, body)
     }
 }
@@ -139,7 +161,9 @@ pub enum PeerError {
     #[error("no answer came in time; whether the call was carried out is not known")]
     TimedOut,
     /// The call was sent, and the connection broke: whether it happened is not known.
-    #[error("the connection broke before the answer came: {0}; whether the call was carried out is not known")]
+    #[error(
+        "the connection broke before the answer came: {0}; whether the call was carried out is not known"
+    )]
     Lost(String),
     /// The other node said no, in these words.
     #[error("{0}")]
@@ -228,7 +252,10 @@ pub(crate) struct WeakPeers<R: Runtime>(Weak<Inner<R>>);
 impl<R: Runtime> WeakPeers<R> {
     /// The peers, if they still are and were not stopped.
     pub fn upgrade(&self) -> Option<Peers<R>> {
-        self.0.upgrade().filter(|inner| !inner.stopped.is_closed()).map(Peers)
+        self.0
+            .upgrade()
+            .filter(|inner| !inner.stopped.is_closed())
+            .map(Peers)
     }
 }
 
@@ -277,7 +304,10 @@ impl<R: Runtime> Peers<R> {
     /// Keeps something for whoever answers calls here, for as long as the peers exist. Only one thing can be attached.
     pub(crate) fn attach(&self, what: Arc<dyn Any + Send + Sync>) {
         let attached = self.0.attached.set(what);
-        assert!(attached.is_ok(), "something was attached to the peers twice");
+        assert!(
+            attached.is_ok(),
+            "something was attached to the peers twice"
+        );
     }
 
     /// What was attached, if it is of this type.
@@ -313,7 +343,10 @@ impl<R: Runtime> Peers<R> {
             return;
         }
         let mut links = lock(&self.0.links);
-        if links.get(&node).is_some_and(|link| link.address() == address) {
+        if links
+            .get(&node)
+            .is_some_and(|link| link.address() == address)
+        {
             return;
         }
         let link = Link::start(Arc::downgrade(&self.0), node, address);
@@ -331,7 +364,11 @@ impl<R: Runtime> Peers<R> {
     /// Sets an address from a record, which may be stale. One from a greeting stays for as long as it may work.
     pub fn set_recorded_address(&self, node: u64, address: String) {
         let link = lock(&self.0.links).get(&node).cloned();
-        let is_greeted = |link: &Link<R>| lock(&self.0.greeted).get(&node).is_some_and(|it| it == link.address());
+        let is_greeted = |link: &Link<R>| {
+            lock(&self.0.greeted)
+                .get(&node)
+                .is_some_and(|it| it == link.address())
+        };
         if !link.is_some_and(|link| is_greeted(&link) && link.may_work()) {
             self.set_address(node, address);
         }
@@ -364,7 +401,9 @@ impl<R: Runtime> Peers<R> {
     /// Where a node is, as it was last set.
     #[must_use]
     pub fn address(&self, node: u64) -> Option<String> {
-        lock(&self.0.links).get(&node).map(|link| link.address().to_owned())
+        lock(&self.0.links)
+            .get(&node)
+            .map(|link| link.address().to_owned())
     }
 
     /// Closes the connection to a node and forgets where it is.
@@ -426,13 +465,26 @@ impl<R: Runtime> Peers<R> {
     ///
     /// # Errors
     /// See [`PeerError`].
-    pub async fn call(&self, node: u64, service: u16, body: Bytes, within: Duration) -> Result<Bytes, PeerError> {
-        mark::tell(|| Fact::Called { service, body: &body });
+    pub async fn call(
+        &self,
+        node: u64,
+        service: u16,
+        body: Bytes,
+        within: Duration,
+    ) -> Result<Bytes, PeerError> {
+        mark::tell(|| Fact::Called {
+            service,
+            body: &body,
+        });
         match self.route(node) {
             // In a box, or it would be part of the future of every call.
-            Some((relay, true)) => Box::pin(relay::call(&self.0, &relay, node, service, &body, within)).await,
+            Some((relay, true)) => {
+                Box::pin(relay::call(&self.0, &relay, node, service, &body, within)).await
+            }
             Some((link, false)) => link.call(service, body, within).await,
-            None => Err(PeerError::Unreachable(format!("the address of node {node} is not known"))),
+            None => Err(PeerError::Unreachable(format!(
+                "the address of node {node} is not known"
+            ))),
         }
     }
 
@@ -440,13 +492,18 @@ impl<R: Runtime> Peers<R> {
     /// leave a part of it to Raft and commands.
     #[must_use]
     pub fn percent_in_use(&self, node: u64) -> usize {
-        self.route(node).map_or(0, |(link, _)| 100 * link.calls_under_way() / CALLS_MAX.get())
+        self.route(node).map_or(0, |(link, _)| {
+            100 * link.calls_under_way() / CALLS_MAX.get()
+        })
     }
 
     /// The link that calls to a node take, and whether it is that of a relay.
     fn route(&self, node: u64) -> Option<(Arc<Link<R>>, bool)> {
         let link = lock(&self.0.links).get(&node).cloned()?;
-        let relay = lock(&self.0.relays).get(&node).copied().filter(|_| link.is_silent());
+        let relay = lock(&self.0.relays)
+            .get(&node)
+            .copied()
+            .filter(|_| link.is_silent());
         let relay = relay.and_then(|relay| lock(&self.0.links).get(&relay).cloned());
         Some(relay.map_or((link, false), |relay| (relay, true)))
     }
@@ -477,7 +534,10 @@ impl<R: Runtime> Peers<R> {
     #[must_use]
     pub fn contact(&self, node: u64) -> Contact<R::Instant> {
         let answered = lock(&self.0.answered).get(&node).copied();
-        Contact { answered, called: lock(&self.0.called).get(&node).copied() }
+        Contact {
+            answered,
+            called: lock(&self.0.called).get(&node).copied(),
+        }
     }
 
     /// How many connections to or from a node were reset or closed by the other side so far. Silence does not count.
@@ -488,7 +548,9 @@ impl<R: Runtime> Peers<R> {
 
     /// Whether a part of a large call arrived from a node within this time. Its other calls wait behind that one.
     pub(crate) fn receives_large_call(&self, node: u64, within: Duration) -> bool {
-        lock(&self.0.large_calls).get(&node).is_some_and(|at| at.elapsed() < within)
+        lock(&self.0.large_calls)
+            .get(&node)
+            .is_some_and(|at| at.elapsed() < within)
     }
 
     /// The nodes whose addresses are known.
@@ -525,7 +587,9 @@ impl<R: Runtime> Peers<R> {
     /// Whether the last attempt to connect to a node failed, so that calls to it are refused.
     #[must_use]
     pub fn is_unreachable(&self, node: u64) -> bool {
-        lock(&self.0.links).get(&node).is_some_and(|link| link.is_down())
+        lock(&self.0.links)
+            .get(&node)
+            .is_some_and(|link| link.is_down())
     }
 
     /// Whether a call to a node would be sent, directly or through a relay.
@@ -536,7 +600,9 @@ impl<R: Runtime> Peers<R> {
     /// Whether a node answers at the address that was last set for it.
     #[must_use]
     pub fn answers_at_its_address(&self, node: u64) -> bool {
-        lock(&self.0.links).get(&node).is_some_and(|link| !link.is_silent())
+        lock(&self.0.links)
+            .get(&node)
+            .is_some_and(|link| !link.is_silent())
     }
 
     /// Whether any node whose address is known is unreachable.
@@ -547,9 +613,14 @@ impl<R: Runtime> Peers<R> {
 
     /// Nodes that cannot be reached though they once could, and for how long nothing was heard of them.
     pub(crate) fn unreachable(&self) -> Vec<(u64, Duration)> {
-        let down: Vec<u64> =
-            lock(&self.0.links).iter().filter(|(_, link)| link.is_down()).map(|(node, _)| *node).collect();
-        down.into_iter().filter_map(|node| self.last_heard(node).map(|heard| (node, heard.elapsed()))).collect()
+        let down: Vec<u64> = lock(&self.0.links)
+            .iter()
+            .filter(|(_, link)| link.is_down())
+            .map(|(node, _)| *node)
+            .collect();
+        down.into_iter()
+            .filter_map(|node| self.last_heard(node).map(|heard| (node, heard.elapsed())))
+            .collect()
     }
 
     pub(crate) fn broken(&self) -> Arc<Notify> {
@@ -568,7 +639,12 @@ impl<R: Runtime> Peers<R> {
 impl<R: Runtime> Inner<R> {
     fn hello(&self, to: u64) -> Hello {
         let incarnation = self.incarnation.load(Ordering::Relaxed);
-        Hello { from: self.me, to, incarnation, cluster: lock(&self.cluster).clone() }
+        Hello {
+            from: self.me,
+            to,
+            incarnation,
+            cluster: lock(&self.cluster).clone(),
+        }
     }
 
     fn is_member(&self, hello: &Hello) -> bool {
@@ -582,16 +658,24 @@ impl<R: Runtime> Inner<R> {
 
     /// Whether a node may connect.
     fn admits(&self, hello: &Hello, certificate: Option<&Certificate>) -> Result<(), String> {
-        if let Some(reason) = lock(&self.banned).get(&hello.from).filter(|_| self.is_member(hello)) {
+        if let Some(reason) = lock(&self.banned)
+            .get(&hello.from)
+            .filter(|_| self.is_member(hello))
+        {
             return Err(reason.clone());
         }
-        certificate.map_or(Ok(()), |certificate| self.names.check(hello.from, certificate))?;
+        certificate.map_or(Ok(()), |certificate| {
+            self.names.check(hello.from, certificate)
+        })?;
         // A hello that names no node only asks who is here. That is allowed, and nothing else: see `GREETING_SERVICE`.
         if !self.is_member(hello) && hello.to != 0 {
             return Err(self.stranger(hello));
         }
         if hello.to != 0 && hello.to != self.me {
-            return Err(format!("node {} is meant, and this is node {}", hello.to, self.me));
+            return Err(format!(
+                "node {} is meant, and this is node {}",
+                hello.to, self.me
+            ));
         }
         if hello.from == self.me && self.me != 0 && hello.to != 0 {
             return Err(format!("this is node {} itself", self.me));

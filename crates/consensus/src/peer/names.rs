@@ -56,7 +56,9 @@ impl Names {
             ));
         }
         match known {
-            Some((name, host)) if !certificate.is_of_node(&name, &host) => Err(wrong_holder(certificate, &name, &host)),
+            Some((name, host)) if !certificate.is_of_node(&name, &host) => {
+                Err(wrong_holder(certificate, &name, &host))
+            }
             _ => {
                 self.note_use(node, certificate.fingerprint);
                 // After a renewal, others may hold this key without having shown it yet. It must count as shared, or
@@ -71,13 +73,18 @@ impl Names {
 
     /// Whether a node that is known by its id uses a key that was refused meanwhile.
     pub fn is_leaving(&self, node: u64, certificate: &Certificate) -> bool {
-        lock(&self.known).contains_key(&node) && lock(&self.refused).contains(&certificate.fingerprint)
+        lock(&self.known).contains_key(&node)
+            && lock(&self.refused).contains(&certificate.fingerprint)
     }
 
     /// The known nodes for which a certificate is valid.
     fn covered_by(&self, certificate: &Certificate) -> Vec<u64> {
         let known = lock(&self.known);
-        known.iter().filter(|(_, (name, host))| certificate.is_of_node(name, host)).map(|(node, _)| *node).collect()
+        known
+            .iter()
+            .filter(|(_, (name, host))| certificate.is_of_node(name, host))
+            .map(|(node, _)| *node)
+            .collect()
     }
 
     fn note_use(&self, node: u64, key: [u8; 32]) {
@@ -94,7 +101,12 @@ impl Names {
 
     /// The keys that a node used since this process runs.
     pub fn used(&self, node: u64) -> Vec<[u8; 32]> {
-        lock(&self.used).get(&node).into_iter().flatten().copied().collect()
+        lock(&self.used)
+            .get(&node)
+            .into_iter()
+            .flatten()
+            .copied()
+            .collect()
     }
 }
 
@@ -109,11 +121,20 @@ pub fn wrong_holder(certificate: &Certificate, name: &str, host: &str) -> String
 
 fn holder_of(certificate: &Certificate) -> String {
     let nodes: Vec<&str> = certificate.nodes().collect();
-    let hosts = || certificate.dns_names.iter().chain(&certificate.addresses).map(String::as_str);
+    let hosts = || {
+        certificate
+            .dns_names
+            .iter()
+            .chain(&certificate.addresses)
+            .map(String::as_str)
+    };
     match (nodes.is_empty(), hosts().next()) {
         (false, _) => nodes.join(" and "),
         (true, Some(_)) => hosts().collect::<Vec<_>>().join(", "),
-        (true, None) => format!("{:?}, which names no node and no host", certificate.common_name),
+        (true, None) => format!(
+            "{:?}, which names no node and no host",
+            certificate.common_name
+        ),
     }
 }
 
@@ -124,7 +145,11 @@ mod tests {
     use super::*;
 
     fn of(name: &str) -> Certificate {
-        Certificate { uris: vec![uri_of_node(name)], fingerprint: [name.len() as u8; 32], ..Certificate::default() }
+        Certificate {
+            uris: vec![uri_of_node(name)],
+            fingerprint: [name.len() as u8; 32],
+            ..Certificate::default()
+        }
     }
 
     #[test]
@@ -134,15 +159,26 @@ mod tests {
         names.set(1, "a", "a.example:7333");
         assert_eq!(names.check(1, &of("a")), Ok(()));
         assert_eq!(names.used(1), [[1; 32]]);
-        let by_host = Certificate { dns_names: vec!["a.example".into()], ..Certificate::default() };
+        let by_host = Certificate {
+            dns_names: vec!["a.example".into()],
+            ..Certificate::default()
+        };
         assert_eq!(names.check(1, &by_host), Ok(()));
         let refused = names.check(1, &of("bb")).expect_err("is another's");
-        assert!(refused.contains("node a at a.example shows a certificate of bb"), "{refused}");
+        assert!(
+            refused.contains("node a at a.example shows a certificate of bb"),
+            "{refused}"
+        );
         let changes = names.changes();
         names.set(1, "a", "a.example:7333");
         assert_eq!(names.changes(), changes, "nothing is new");
         names.refuse(BTreeSet::from([[1; 32]]));
-        assert!(names.changes() > changes && names.check(1, &of("a")).is_err_and(|reason| reason.contains("removed")));
+        assert!(
+            names.changes() > changes
+                && names
+                    .check(1, &of("a"))
+                    .is_err_and(|reason| reason.contains("removed"))
+        );
         assert!(names.check(9, &of("z")).is_err(), "under no id");
     }
 }

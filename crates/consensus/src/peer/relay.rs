@@ -26,8 +26,12 @@ const PROBE: u16 = 0;
 /// How many relays a call may pass. It also ends a call that circles while routes change.
 const RELAYS_MAX: u8 = 3;
 
-const PROBE_EVERY: Knob<Duration> = Knob::near("consensus peer relay: probe every", Duration::from_millis(300));
-const PROBE_WITHIN: Knob<Duration> = Knob::near("consensus peer relay: probe within", Duration::from_secs(1));
+const PROBE_EVERY: Knob<Duration> = Knob::near(
+    "consensus peer relay: probe every",
+    Duration::from_millis(300),
+);
+const PROBE_WITHIN: Knob<Duration> =
+    Knob::near("consensus peer relay: probe within", Duration::from_secs(1));
 
 /// The first byte of a relay's answer: what came of its own call. The answer or the reason follows.
 const ANSWERED: u8 = 0;
@@ -57,7 +61,12 @@ impl Header {
     fn take(body: &mut Bytes) -> Option<Self> {
         let (from, to) = (body.try_get_u64().ok()?, body.try_get_u64().ok()?);
         let within = Duration::from_millis(body.try_get_u64().ok()?);
-        Some(Self { from, to, within, relays: body.try_get_u8().ok()? })
+        Some(Self {
+            from,
+            to,
+            within,
+            relays: body.try_get_u8().ok()?,
+        })
     }
 }
 
@@ -70,7 +79,13 @@ pub(super) async fn call<R: Runtime>(
     body: &[u8],
     within: Duration,
 ) -> Result<Bytes, PeerError> {
-    let message = Header { from: inner.me, to, within, relays: 0 }.before(body);
+    let message = Header {
+        from: inner.me,
+        to,
+        within,
+        relays: 0,
+    }
+    .before(body);
     let mut answer = match relay.call(service | RELAYED, message, within).await {
         Err(PeerError::Refused(reason)) => Err(PeerError::Unreachable(reason)),
         answer => answer,
@@ -89,12 +104,22 @@ pub(super) async fn call<R: Runtime>(
 }
 
 /// Answers a relayed call that node `sender` has sent: as its relay, or as the node that it is for.
-pub(super) fn handle<R: Runtime>(inner: &Arc<Inner<R>>, sender: u64, service: u16, mut body: Bytes) -> ResponseFuture {
+pub(super) fn handle<R: Runtime>(
+    inner: &Arc<Inner<R>>,
+    sender: u64,
+    service: u16,
+    mut body: Bytes,
+) -> ResponseFuture {
     let refuse = |reason: String| -> ResponseFuture { Box::pin(async { Err(reason) }) };
     let Some(header) = Header::take(&mut body).filter(|_| service != GREETING_SERVICE) else {
         return refuse("a call that cannot be relayed".into());
     };
-    let Header { from, to, within, relays } = header;
+    let Header {
+        from,
+        to,
+        within,
+        relays,
+    } = header;
     if to == inner.me {
         if inner.is_banned(from) {
             return refuse(format!("node {from} was removed"));
@@ -106,13 +131,30 @@ pub(super) fn handle<R: Runtime>(inner: &Arc<Inner<R>>, sender: u64, service: u1
             None => refuse(format!("there is no service {service}")),
         };
     }
-    let working = |next: u64| Some((next, lock(&inner.links).get(&next).filter(|link| !link.is_silent())?.clone()));
-    let own_relay = lock(&inner.relays).get(&to).copied().filter(|next| ![from, sender].contains(next));
-    let route = working(to).or_else(|| working(own_relay?)).filter(|_| relays < RELAYS_MAX);
+    let working = |next: u64| {
+        Some((
+            next,
+            lock(&inner.links)
+                .get(&next)
+                .filter(|link| !link.is_silent())?
+                .clone(),
+        ))
+    };
+    let own_relay = lock(&inner.relays)
+        .get(&to)
+        .copied()
+        .filter(|next| ![from, sender].contains(next));
+    let route = working(to)
+        .or_else(|| working(own_relay?))
+        .filter(|_| relays < RELAYS_MAX);
     let Some((next, link)) = route else {
         return refuse(format!("node {} does not reach node {to} either", inner.me));
     };
-    let message = Header { relays: relays + 1, ..header }.before(&body);
+    let message = Header {
+        relays: relays + 1,
+        ..header
+    }
+    .before(&body);
     Box::pin(async move {
         let (outcome, rest) = match link.call(service | RELAYED, message, within).await {
             Ok(answer) if next != to => {
@@ -136,16 +178,26 @@ pub(crate) async fn run<R: Runtime>(peers: WeakPeers<R>) {
         R::sleep(PROBE_EVERY.get()).await;
         let Some(peers) = peers.upgrade() else { return };
         let links = lock(&peers.0.links).clone();
-        let (silent, working): (Vec<_>, Vec<_>) = links.into_iter().partition(|(_, link)| link.is_silent());
+        let (silent, working): (Vec<_>, Vec<_>) =
+            links.into_iter().partition(|(_, link)| link.is_silent());
         let found = join_all(silent.iter().map(|(to, _)| find(&peers.0, *to, &working))).await;
-        sometimes!(found.iter().any(Option::is_some), "peer: calls relayed around a lost link");
+        sometimes!(
+            found.iter().any(Option::is_some),
+            "peer: calls relayed around a lost link"
+        );
         *lock(&peers.0.relays) = found.into_iter().flatten().collect();
     }
 }
 
 /// The node and its relay: the first of the candidates that reaches it.
-async fn find<R: Runtime>(inner: &Inner<R>, to: u64, candidates: &[(u64, Arc<Link<R>>)]) -> Option<(u64, u64)> {
-    let probes = candidates.iter().map(|(_, link)| call(inner, link, to, PROBE, &[], PROBE_WITHIN.get()));
+async fn find<R: Runtime>(
+    inner: &Inner<R>,
+    to: u64,
+    candidates: &[(u64, Arc<Link<R>>)],
+) -> Option<(u64, u64)> {
+    let probes = candidates
+        .iter()
+        .map(|(_, link)| call(inner, link, to, PROBE, &[], PROBE_WITHIN.get()));
     let works = join_all(probes).await.iter().position(Result::is_ok)?;
     candidates.get(works).map(|(relay, _)| (to, *relay))
 }

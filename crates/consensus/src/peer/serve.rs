@@ -14,8 +14,8 @@ use super::frame::{Frame, FrameReader};
 use super::link::{Outbox, watch_silence, write_one, write_queued};
 use super::relay::{self, RELAYED};
 use super::{
-    BODY_BYTES_MAX, CALLS_MAX, CONNECT_WITHIN, CONNECTIONS_MAX, GREETING_SERVICE, Gate, Hello, Inner, PING_EVERY,
-    Peers, RAFT_SERVICE, ResponseFuture, WAITS_MAX, is_wait, lock,
+    BODY_BYTES_MAX, CALLS_MAX, CONNECT_WITHIN, CONNECTIONS_MAX, GREETING_SERVICE, Gate, Hello,
+    Inner, PING_EVERY, Peers, RAFT_SERVICE, ResponseFuture, WAITS_MAX, is_wait, lock,
 };
 
 /// Accepts connections until the peers are stopped.
@@ -47,7 +47,11 @@ async fn serve<R: Runtime>(peers: Peers<R>, stream: R::Stream, _place: OwnedSema
     };
     let certificate = R::certificate(reader.stream());
     let (mut reader, mut writer) = reader.split();
-    let caller = Caller { hello, certificate, checked: peers.0.names.changes() };
+    let caller = Caller {
+        hello,
+        certificate,
+        checked: peers.0.names.changes(),
+    };
     let admitted = peers.0.admits(&caller.hello, caller.certificate.as_deref());
     if let Err(reason) = &admitted
         && admitted == caller.is_proven(&peers.0)
@@ -57,10 +61,17 @@ async fn serve<R: Runtime>(peers: Peers<R>, stream: R::Stream, _place: OwnedSema
     }
     let inner = peers.0;
     if let Err(reason) = admitted {
-        let _gone = R::timeout(CONNECT_WITHIN.get(), write_one(&mut writer, &Frame::Unwelcome { reason })).await;
+        let _gone = R::timeout(
+            CONNECT_WITHIN.get(),
+            write_one(&mut writer, &Frame::Unwelcome { reason }),
+        )
+        .await;
         return;
     }
-    if write_one(&mut writer, &Frame::Welcome { node: inner.me }).await.is_err() {
+    if write_one(&mut writer, &Frame::Welcome { node: inner.me })
+        .await
+        .is_err()
+    {
         return;
     }
     if inner.is_member(&caller.hello) {
@@ -90,11 +101,15 @@ struct Caller {
 impl Caller {
     /// A member that is being removed tries to connect for a moment, which is nothing that operators must know.
     fn is_leaving<R: Runtime>(&self, inner: &Inner<R>) -> bool {
-        self.certificate.as_deref().is_some_and(|certificate| inner.names.is_leaving(self.hello.from, certificate))
+        self.certificate
+            .as_deref()
+            .is_some_and(|certificate| inner.names.is_leaving(self.hello.from, certificate))
     }
 
     fn is_proven<R: Runtime>(&self, inner: &Inner<R>) -> Result<(), String> {
-        self.certificate.as_deref().map_or(Ok(()), |certificate| inner.names.check(self.hello.from, certificate))
+        self.certificate.as_deref().map_or(Ok(()), |certificate| {
+            inner.names.check(self.hello.from, certificate)
+        })
     }
 }
 
@@ -127,7 +142,9 @@ async fn answer_calls<R: Runtime>(
             return Ok(());
         }
         let changes = inner.names.changes();
-        if std::mem::replace(&mut caller.checked, changes) != changes && caller.is_proven(inner).is_err() {
+        if std::mem::replace(&mut caller.checked, changes) != changes
+            && caller.is_proven(inner).is_err()
+        {
             return Ok(());
         }
         let hello = &caller.hello;
@@ -137,20 +154,30 @@ async fn answer_calls<R: Runtime>(
         match frame {
             Frame::Ping => outbox.offer(Frame::Pong),
             Frame::Cancel { id } => calls.cancel(id),
-            Frame::Call { id, service, .. } if service != GREETING_SERVICE && !inner.is_member(hello) => {
+            Frame::Call { id, service, .. }
+                if service != GREETING_SERVICE && !inner.is_member(hello) =>
+            {
                 let reason = inner.stranger(hello);
                 let _gone = outbox.send(Frame::Refusal { id, reason }, 0).await;
             }
             Frame::Call { id, service, body } => {
                 let limit = if is_wait(service) { &waits } else { &under_way };
-                let Ok(permit) = limit.clone().acquire_owned().await else { return Ok(()) };
+                let Ok(permit) = limit.clone().acquire_owned().await else {
+                    return Ok(());
+                };
                 let mut answer: ResponseFuture = match inner.handler(service) {
-                    _ if service & RELAYED != 0 => relay::handle(inner, hello.from, service & !RELAYED, body),
-                    Some(handler) => handler.handle_proven(hello.from, caller.certificate.as_ref(), body),
+                    _ if service & RELAYED != 0 => {
+                        relay::handle(inner, hello.from, service & !RELAYED, body)
+                    }
+                    Some(handler) => {
+                        handler.handle_proven(hello.from, caller.certificate.as_ref(), body)
+                    }
                     None => Box::pin(async move { Err(format!("there is no service {service}")) }),
                 };
                 // Polled once here, in the order of the calls; whoever polls it next is the one to be woken.
-                let first = answer.as_mut().poll(&mut Context::from_waker(Waker::noop()));
+                let first = answer
+                    .as_mut()
+                    .poll(&mut Context::from_waker(Waker::noop()));
                 let outbox = outbox.clone();
                 let call = calls.begin(id, service);
                 drop(R::spawn_for_request(async move {
@@ -166,15 +193,27 @@ async fn answer_calls<R: Runtime>(
                     };
                     let frame = match answer {
                         Ok(body) if body.len() <= BODY_BYTES_MAX => Frame::Answer { id, body },
-                        Ok(_) => Frame::Refusal { id, reason: "the answer is too large".into() },
+                        Ok(_) => Frame::Refusal {
+                            id,
+                            reason: "the answer is too large".into(),
+                        },
                         Err(reason) => Frame::Refusal { id, reason },
                     };
-                    let bytes = if let Frame::Answer { body, .. } = &frame { body.len() } else { 0 };
+                    let bytes = if let Frame::Answer { body, .. } = &frame {
+                        body.len()
+                    } else {
+                        0
+                    };
                     let _gone = outbox.send(frame, bytes).await;
                     drop((permit, call));
                 }));
             }
-            _ => return Err(io::Error::new(io::ErrorKind::InvalidData, "a frame that is no call")),
+            _ => {
+                return Err(io::Error::new(
+                    io::ErrorKind::InvalidData,
+                    "a frame that is no call",
+                ));
+            }
         }
     }
 }
@@ -197,7 +236,11 @@ impl Calls {
         if service & !RELAYED != RAFT_SERVICE {
             lock(&self.0).insert(id, gate.clone());
         }
-        CallGuard { calls: self.0.clone(), id, gate }
+        CallGuard {
+            calls: self.0.clone(),
+            id,
+            gate,
+        }
     }
 
     fn cancel(&self, id: u64) {

@@ -73,16 +73,26 @@ impl<R: Runtime, M: Machine> Applier<R, M> {
         let end = after(self.log.tail().committed());
         while after(self.position.applied) < end && !self.quarantine.is_active() {
             let next = after(self.position.applied);
-            let entries =
-                self.log.clone().load_chunk::<R>(next..end).await.map_err(|error| self.log.health().failed(error))?;
-            if entries.first().is_none_or(|first| first.log_id.index != next) {
+            let entries = self
+                .log
+                .clone()
+                .load_chunk::<R>(next..end)
+                .await
+                .map_err(|error| self.log.health().failed(error))?;
+            if entries
+                .first()
+                .is_none_or(|first| first.log_id.index != next)
+            {
                 return Err(io::Error::other(format!(
                     "the log of group {} lacks the committed entry {next}",
                     self.log.id()
                 )));
             }
             self.apply(futures_util::stream::iter(
-                entries.into_iter().map(|entry| Ok((entry, None))).collect::<Vec<_>>(),
+                entries
+                    .into_iter()
+                    .map(|entry| Ok((entry, None)))
+                    .collect::<Vec<_>>(),
             ))
             .await?;
         }
@@ -92,7 +102,11 @@ impl<R: Runtime, M: Machine> Applier<R, M> {
     }
 
     /// Applies entries. A replica in quarantine skips them, and applies them from its log when it is rebuilt.
-    async fn take(&mut self, entries: Vec<LogEntry>, waiting: Vec<Responder<R, M>>) -> Result<(), io::Error> {
+    async fn take(
+        &mut self,
+        entries: Vec<LogEntry>,
+        waiting: Vec<Responder<R, M>>,
+    ) -> Result<(), io::Error> {
         let Some(last) = entries.last().map(|entry| entry.log_id.index) else {
             return Ok(());
         };
@@ -110,7 +124,10 @@ impl<R: Runtime, M: Machine> Applier<R, M> {
             }
         } else {
             // What came of them is not known here.
-            waiting.into_iter().flatten().for_each(|waiting| waiting.send(None));
+            waiting
+                .into_iter()
+                .flatten()
+                .for_each(|waiting| waiting.send(None));
         }
         debug_assert!(
             self.skipped < Some(last),
@@ -125,15 +142,30 @@ impl<R: Runtime, M: Machine> Applier<R, M> {
         self.position.membership.membership().nodes().count() > 1
     }
 
-    async fn apply_batch(&mut self, entries: Vec<LogEntry>, waiting: Vec<Responder<R, M>>) -> Result<(), StorageError> {
-        let (Some(first), Some(last)) = (entries.first(), entries.last().map(|entry| entry.log_id)) else {
+    async fn apply_batch(
+        &mut self,
+        entries: Vec<LogEntry>,
+        waiting: Vec<Responder<R, M>>,
+    ) -> Result<(), StorageError> {
+        let (Some(first), Some(last)) = (entries.first(), entries.last().map(|entry| entry.log_id))
+        else {
             return Ok(());
         };
         let next = self.position.applied.map_or(0, |applied| applied.index + 1);
-        assert!(first.log_id.index == next, "entry {} was to be applied where {next} is next", first.log_id);
-        debug_assert!(waiting.is_empty() || waiting.len() == entries.len(), "each entry has its place for a reply");
+        assert!(
+            first.log_id.index == next,
+            "entry {} was to be applied where {next} is next",
+            first.log_id
+        );
+        debug_assert!(
+            waiting.is_empty() || waiting.len() == entries.len(),
+            "each entry has its place for a reply"
+        );
         self.log.durable(last.index).await;
-        debug_assert!(self.log.tail().last() >= Some(last), "after a power loss the state would be ahead of the log");
+        debug_assert!(
+            self.log.tail().last() >= Some(last),
+            "after a power loss the state would be ahead of the log"
+        );
         let _spans = spans::applies(&entries);
         let (mut rest, mut waiting) = (&entries[..], waiting.into_iter());
         loop {
@@ -155,16 +187,27 @@ impl<R: Runtime, M: Machine> Applier<R, M> {
         entries: &[LogEntry],
         waiting: &mut impl Iterator<Item = Responder<R, M>>,
     ) -> Result<usize, StorageError> {
-        let (commands, begun) = (entries.iter().map(to_machine).collect::<Vec<_>>(), R::Instant::now());
+        let (commands, begun) = (
+            entries.iter().map(to_machine).collect::<Vec<_>>(),
+            R::Instant::now(),
+        );
         let position_after = |count: usize| {
             let mut position = self.position.clone();
-            entries[..count].iter().for_each(|entry| advance(&mut position, entry));
+            entries[..count]
+                .iter()
+                .for_each(|entry| advance(&mut position, entry));
             position
         };
         sometimes!("apply: about to apply committed entries");
-        let replies = self.machine.apply(&commands, &|count| codec::position(&position_after(count)))?;
+        let replies = self
+            .machine
+            .apply(&commands, &|count| codec::position(&position_after(count)))?;
         let count = replies.len();
-        assert!((1..=entries.len()).contains(&count), "the machine applied {count} of {} entries", entries.len());
+        assert!(
+            (1..=entries.len()).contains(&count),
+            "the machine applied {count} of {} entries",
+            entries.len()
+        );
         let took = begun.elapsed();
         self.meter.applied(count, took);
         self.machine.was_busy(count, took);
@@ -172,7 +215,11 @@ impl<R: Runtime, M: Machine> Applier<R, M> {
         self.changes.applied(commands[count - 1].term);
         sometimes!("apply: applied but not yet answered");
         for (command, reply) in commands.iter().zip(replies) {
-            assert_eq!(command.data.is_some(), reply.is_some(), "exactly the commands have replies");
+            assert_eq!(
+                command.data.is_some(),
+                reply.is_some(),
+                "exactly the commands have replies"
+            );
             if let Some(waiting) = waiting.next().flatten() {
                 waiting.send(reply);
             }
@@ -182,9 +229,13 @@ impl<R: Runtime, M: Machine> Applier<R, M> {
 
     /// The durable applied position, if anything is durable.
     fn durable(&self) -> Result<Option<SnapshotMeta>, io::Error> {
-        let position = read_position(self.machine.durable()).map_err(|error| self.log.health().failed(error))?;
+        let position = read_position(self.machine.durable())
+            .map_err(|error| self.log.health().failed(error))?;
         self.log.note_position(&position);
-        let meta = |applied| SnapshotMeta { last_log_id: Some(applied), last_membership: position.membership };
+        let meta = |applied| SnapshotMeta {
+            last_log_id: Some(applied),
+            last_membership: position.membership,
+        };
         Ok(position.applied.map(meta))
     }
 
@@ -193,10 +244,14 @@ impl<R: Runtime, M: Machine> Applier<R, M> {
         // log.
         self.node_log.barrier().await?;
         self.changes.installs.fetch_add(1, Ordering::AcqRel);
-        let position = install::run::<R>(&self.log, &self.node_log, self.machine.range(), staged).await?;
+        let position =
+            install::run::<R>(&self.log, &self.node_log, self.machine.range(), staged).await?;
         self.changes.installs.fetch_add(1, Ordering::AcqRel);
         self.machine.replaced()?;
-        assert!(position.applied >= self.position.applied, "an install took back what was applied");
+        assert!(
+            position.applied >= self.position.applied,
+            "an install took back what was applied"
+        );
         if let Some(applied) = position.applied {
             self.changes.applied(applied.leader_id.term);
         }
@@ -209,11 +264,20 @@ impl<R: Runtime, M: Machine> Applier<R, M> {
 
     /// Replaces the state of this replica, which is in quarantine, by another replica's, and applies the later entries
     /// from the log here.
-    pub async fn rebuild(&mut self, staged: StagedSnapshot, new: AppliedPosition) -> Result<(), StorageError> {
-        let upto = self.skipped.max(self.position.applied.map(|applied| applied.index)).unwrap_or_default();
+    pub async fn rebuild(
+        &mut self,
+        staged: StagedSnapshot,
+        new: AppliedPosition,
+    ) -> Result<(), StorageError> {
+        let upto = self
+            .skipped
+            .max(self.position.applied.map(|applied| applied.index))
+            .unwrap_or_default();
         let from = new.applied.map(|applied| applied.index).unwrap_or_default();
         if !self.quarantine.is_active() || from > upto || new.applied < self.log.tail().purged() {
-            return Err(StorageError::Io(format!("a state at {from} does not fit to a log up to {upto}")));
+            return Err(StorageError::Io(format!(
+                "a state at {from} does not fit to a log up to {upto}"
+            )));
         }
         self.skipped = Some(upto);
         // Skipped entries were not waited for, and after a power loss the state must not be ahead of the log.
@@ -223,20 +287,30 @@ impl<R: Runtime, M: Machine> Applier<R, M> {
         self.changes.installs.fetch_add(1, Ordering::AcqRel);
         let installed = install::rebuild::<R>(self.log.id(), self.machine.range(), staged).await;
         self.changes.installs.fetch_add(1, Ordering::AcqRel);
-        self.position = installed.unwrap_or_else(|error| self.log.health().fatal(&error.to_string()));
+        self.position =
+            installed.unwrap_or_else(|error| self.log.health().fatal(&error.to_string()));
         self.machine.replaced()?;
-        self.changes.applied(self.position.applied.map_or(0, |applied| applied.leader_id.term));
+        self.changes.applied(
+            self.position
+                .applied
+                .map_or(0, |applied| applied.leader_id.term),
+        );
         let mut next = from + 1;
         while next <= upto {
             let entries = self.log.clone().load_chunk::<R>(next..upto + 1).await?;
             let lacks = || StorageError::Io(format!("the log no longer has entry {next}"));
-            entries.first().filter(|first| first.log_id.index == next).ok_or_else(lacks)?;
+            entries
+                .first()
+                .filter(|first| first.log_id.index == next)
+                .ok_or_else(lacks)?;
             next += entries.len() as u64;
             sometimes!("quarantine: skipped entries applied after a rebuild");
             self.apply_batch(entries, Vec::new()).await?;
         }
         debug_assert!(
-            self.position.applied.is_some_and(|applied| applied.index >= upto),
+            self.position
+                .applied
+                .is_some_and(|applied| applied.index >= upto),
             "all that was skipped is made up"
         );
         sometimes!("quarantine: replica rebuilt");
@@ -248,7 +322,10 @@ impl<R: Runtime, M: Machine> Applier<R, M> {
 
     /// Deletes the rows, but not the applied position. The replica is in quarantine.
     pub async fn make_dormant(&mut self) -> Result<(), StorageError> {
-        assert!(self.quarantine.is_active(), "a replica that serves was to lose its rows");
+        assert!(
+            self.quarantine.is_active(),
+            "a replica that serves was to lose its rows"
+        );
         let (group, range) = (self.log.id(), self.machine.range());
         R::disk(move || install::make_dormant(group, &range)).await?;
         self.machine.replaced()
@@ -257,7 +334,11 @@ impl<R: Runtime, M: Machine> Applier<R, M> {
     /// Begins to hash the rows as they are at a checkpoint. Returns as soon as they may change again.
     async fn checkpoint(&self, index: u64) {
         let (tell, told) = tokio::sync::oneshot::channel();
-        let (machine, digests, quarantine) = (self.machine.clone(), self.digests.clone(), self.quarantine.clone());
+        let (machine, digests, quarantine) = (
+            self.machine.clone(),
+            self.digests.clone(),
+            self.quarantine.clone(),
+        );
         let can_be_rebuilt = self.can_be_rebuilt();
         R::spawn_supervised("state digest", async move {
             let digest = R::disk(move || {
@@ -288,7 +369,9 @@ impl<R: Runtime, M: Machine> RaftStateMachine<Types<R, M::Reply>> for Applier<R,
 
     async fn apply<S>(&mut self, mut entries: S) -> Result<(), io::Error>
     where
-        S: Stream<Item = Result<EntryResponder<Types<R, M::Reply>>, io::Error>> + Unpin + OptionalSend,
+        S: Stream<Item = Result<EntryResponder<Types<R, M::Reply>>, io::Error>>
+            + Unpin
+            + OptionalSend,
     {
         let (mut batch, mut waiting, mut bytes) = (Vec::new(), Vec::new(), 0);
         while let Some((entry, responder)) = entries.try_next().await? {
@@ -299,7 +382,8 @@ impl<R: Runtime, M: Machine> RaftStateMachine<Types<R, M::Reply>> for Applier<R,
             waiting.push(responder);
             sometimes!(batch.len() == BATCH_ENTRIES.get(), "apply: batch is full");
             if checkpoint || batch.len() == BATCH_ENTRIES.get() || bytes >= BATCH_BYTES {
-                self.take(std::mem::take(&mut batch), std::mem::take(&mut waiting)).await?;
+                self.take(std::mem::take(&mut batch), std::mem::take(&mut waiting))
+                    .await?;
                 bytes = 0;
             }
             if checkpoint && !self.quarantine.is_active() {
@@ -310,7 +394,10 @@ impl<R: Runtime, M: Machine> RaftStateMachine<Types<R, M::Reply>> for Applier<R,
     }
 
     async fn try_create_snapshot_builder(&mut self, _force: bool) -> Option<Self::SnapshotBuilder> {
-        self.durable().ok().flatten().map(|meta| SnapshotMaker(Some(meta)))
+        self.durable()
+            .ok()
+            .flatten()
+            .map(|meta| SnapshotMaker(Some(meta)))
     }
 
     async fn get_snapshot_builder(&mut self) -> Self::SnapshotBuilder {
@@ -320,32 +407,53 @@ impl<R: Runtime, M: Machine> RaftStateMachine<Types<R, M::Reply>> for Applier<R,
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, data: Data) -> Result<(), io::Error> {
         // openraft refuses what is not newer than what it knows to be committed.
         let applied = self.position.applied;
-        assert!(meta.last_log_id >= applied, "an install went back from {applied:?} to {:?}", meta.last_log_id);
+        assert!(
+            meta.last_log_id >= applied,
+            "an install went back from {applied:?} to {:?}",
+            meta.last_log_id
+        );
         let Data::Staged(staged) = data else {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, "a snapshot of its own cannot be installed"));
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidInput,
+                "a snapshot of its own cannot be installed",
+            ));
         };
-        self.install(staged).await.map_err(|error| self.log.health().failed(error))
+        self.install(staged)
+            .await
+            .map_err(|error| self.log.health().failed(error))
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
-        Ok(self.durable()?.map(|meta| Snapshot { meta, snapshot: Data::Own }))
+        Ok(self.durable()?.map(|meta| Snapshot {
+            meta,
+            snapshot: Data::Own,
+        }))
     }
 }
 
 /// An entry as the machine gets it.
 pub(crate) fn to_machine(entry: &LogEntry) -> Entry {
     let data = match &entry.payload {
-        EntryPayload::Normal(command) => Some(command.0.clone()).filter(|data| !digests::is_checkpoint(data)),
+        EntryPayload::Normal(command) => {
+            Some(command.0.clone()).filter(|data| !digests::is_checkpoint(data))
+        }
         EntryPayload::Blank | EntryPayload::Membership(_) => None,
     };
-    Entry { index: entry.log_id.index, term: entry.log_id.leader_id.term, data }
+    Entry {
+        index: entry.log_id.index,
+        term: entry.log_id.leader_id.term,
+        data,
+    }
 }
 
 /// Moves an applied position past an entry, which may change the members.
 pub(crate) fn advance(position: &mut AppliedPosition, entry: &LogEntry) {
     position.applied = Some(entry.log_id);
     if let EntryPayload::Membership(members) = &entry.payload {
-        sometimes!(members.get_joint_config().len() > 1, "membership: joint configuration committed");
+        sometimes!(
+            members.get_joint_config().len() > 1,
+            "membership: joint configuration committed"
+        );
         position.membership = StoredMembership::new(Some(entry.log_id), members.clone());
     }
 }
@@ -358,7 +466,11 @@ impl<R: Runtime, P: Send + Sync + 'static> RaftSnapshotBuilder<Types<R, P>> for 
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
         let meta = self.0.clone();
-        let meta = meta.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "nothing is durable yet"))?;
-        Ok(Snapshot { meta, snapshot: Data::Own })
+        let meta =
+            meta.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "nothing is durable yet"))?;
+        Ok(Snapshot {
+            meta,
+            snapshot: Data::Own,
+        })
     }
 }

@@ -28,14 +28,21 @@ impl Digests {
     pub fn add(&self, index: u64, digest: u64) {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let other = known.insert(index, digest);
-        debug_assert!(other.is_none(), "the leader may have compared the rows as they were at another time");
+        debug_assert!(
+            other.is_none(),
+            "the leader may have compared the rows as they were at another time"
+        );
         while known.len() > KEPT {
             known.pop_first();
         }
     }
 
     pub fn at(&self, index: u64) -> Option<u64> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&index).copied()
+        self.0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .get(&index)
+            .copied()
     }
 }
 
@@ -75,7 +82,9 @@ pub(crate) fn differs(index: u64) -> String {
 
 /// The answer to a question: empty if the replica has no digest there, or not yet.
 pub(crate) fn answer(digest: Option<u64>) -> Bytes {
-    digest.map_or_else(Bytes::new, |digest| Bytes::copy_from_slice(&digest.to_be_bytes()))
+    digest.map_or_else(Bytes::new, |digest| {
+        Bytes::copy_from_slice(&digest.to_be_bytes())
+    })
 }
 
 pub(crate) fn read_answer(answer: &[u8]) -> Option<u64> {

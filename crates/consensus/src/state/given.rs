@@ -17,16 +17,37 @@ use crate::wire::types::{Address, LeaderId, LogId, Membership, StoredMembership}
 ///
 /// # Errors
 /// If the log cannot be written, or has the group already.
-pub fn begin_with_rows(log: &dyn LogStore, group: u32, index: u64, node: u64) -> Result<Bytes, StorageError> {
+pub fn begin_with_rows(
+    log: &dyn LogStore,
+    group: u32,
+    index: u64,
+    node: u64,
+) -> Result<Bytes, StorageError> {
     if log.bounds(group)?.last.is_some() {
-        return Err(StorageError::OutOfOrder { group, reason: "it has begun already".into() });
+        return Err(StorageError::OutOfOrder {
+            group,
+            reason: "it has begun already".into(),
+        });
     }
     // Before every term that can be led.
     let applied = LogId::new(LeaderId::new(0, node).to_committed(), index);
-    let members = Membership::new(vec![BTreeSet::from([node])], BTreeMap::from([(node, Address::default())]))
-        .map_err(|error| StorageError::Corrupt(format!("the first member of group {group}: {error}")))?;
+    let members = Membership::new(
+        vec![BTreeSet::from([node])],
+        BTreeMap::from([(node, Address::default())]),
+    )
+    .map_err(|error| {
+        StorageError::Corrupt(format!("the first member of group {group}: {error}"))
+    })?;
     let membership = StoredMembership::new(Some(applied), members);
-    let position = codec::position(&AppliedPosition { applied: Some(applied), membership });
-    log.write(&[LogOp::Purge { group, upto: index, mark: codec::log_id(&applied), position: position.clone() }])?;
+    let position = codec::position(&AppliedPosition {
+        applied: Some(applied),
+        membership,
+    });
+    log.write(&[LogOp::Purge {
+        group,
+        upto: index,
+        mark: codec::log_id(&applied),
+        position: position.clone(),
+    }])?;
     Ok(position)
 }

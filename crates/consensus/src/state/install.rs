@@ -63,13 +63,27 @@ fn corrupt(why: &str) -> StorageError {
 impl IncomingSnapshot {
     pub fn new(from: u64, transfer: u64, position: Bytes) -> Result<Self, StorageError> {
         let position = codec::read_position(position)?;
-        Ok(Self { from, transfer, position, next: 0, digest: Xxh3::new() })
+        Ok(Self {
+            from,
+            transfer,
+            position,
+            next: 0,
+            digest: Xxh3::new(),
+        })
     }
 
     /// Accepts the next part, and answers the batch that stores it.
-    pub fn part(&mut self, group: u32, range: &StateRange, part: Part) -> Result<StateBatch, StorageError> {
+    pub fn part(
+        &mut self,
+        group: u32,
+        range: &StateRange,
+        part: Part,
+    ) -> Result<StateBatch, StorageError> {
         if part.number != self.next {
-            return Err(corrupt(&format!("snapshot chunk out of order: expected {}, got {}", self.next, part.number)));
+            return Err(corrupt(&format!(
+                "snapshot chunk out of order: expected {}, got {}",
+                self.next, part.number
+            )));
         }
         let own = |(key, _): &(Vec<u8>, Bytes)| *key >= range.from && *key < range.to;
         if !snapshot::rows(part.rows.clone())?.iter().all(own) {
@@ -93,7 +107,10 @@ impl IncomingSnapshot {
 }
 
 /// Why the replica was in quarantine when the process ended, if it was.
-pub(crate) fn stored_quarantine(group: u32, range: &StateRange) -> Result<Option<String>, StorageError> {
+pub(crate) fn stored_quarantine(
+    group: u32,
+    range: &StateRange,
+) -> Result<Option<String>, StorageError> {
     let reason = range.store.get(&key(group, QUARANTINE, 0))?;
     let reason = reason.map(|reason| String::from_utf8_lossy(&reason).into_owned());
     // Nothing is wrong with such a replica: its state ends before the entry, and its log has the rest.
@@ -106,7 +123,11 @@ pub(crate) fn keys_of(group: u32) -> Range<Vec<u8>> {
 }
 
 /// Stores that the replica is in quarantine.
-pub(crate) fn store_quarantine(group: u32, range: &StateRange, reason: &str) -> Result<(), StorageError> {
+pub(crate) fn store_quarantine(
+    group: u32,
+    range: &StateRange,
+    reason: &str,
+) -> Result<(), StorageError> {
     let mut batch = StateBatch::new();
     batch.put(key(group, QUARANTINE, 0), reason.to_owned());
     range.store.write(batch)?;
@@ -152,23 +173,37 @@ pub fn is_being_replaced(view: &dyn StateView, group: u32) -> Result<bool, Stora
 }
 
 /// The install that a crash interrupted, if there is one.
-pub(crate) fn interrupted(group: u32, range: &StateRange) -> Result<Option<StagedSnapshot>, StorageError> {
+pub(crate) fn interrupted(
+    group: u32,
+    range: &StateRange,
+) -> Result<Option<StagedSnapshot>, StorageError> {
     let Some(parts) = range.store.get(&key(group, INSTALLING, 0))? else {
         return Ok(None);
     };
-    let parts = <[u8; 8]>::try_from(parts.as_ref()).map_err(|_| corrupt("the number of its parts is damaged"))?;
-    Ok(Some(StagedSnapshot { parts: u64::from_be_bytes(parts) }))
+    let parts = <[u8; 8]>::try_from(parts.as_ref())
+        .map_err(|_| corrupt("the number of its parts is damaged"))?;
+    Ok(Some(StagedSnapshot {
+        parts: u64::from_be_bytes(parts),
+    }))
 }
 
 /// Deletes the parts of an install that was never begun, if there are any.
 pub(crate) fn forget(group: u32, range: &StateRange) -> Result<(), StorageError> {
     let mut found = false;
-    range.store.scan(&key(group, PART, 0), &key(group, PART + 1, 0), &mut |_, _| {
-        found = true;
-        false
-    })?;
+    range.store.scan(
+        &key(group, PART, 0),
+        &key(group, PART + 1, 0),
+        &mut |_, _| {
+            found = true;
+            false
+        },
+    )?;
     sometimes!(found, "snapshot: staged parts discarded at the start");
-    if found { range.store.write(discard(group)) } else { Ok(()) }
+    if found {
+        range.store.write(discard(group))
+    } else {
+        Ok(())
+    }
 }
 
 /// Replaces the state of a replica in quarantine, and answers the new applied position. Unlike [`run`] it does not
@@ -203,25 +238,38 @@ pub(crate) async fn run<R: Runtime>(
     })
     .await?;
     let position = position(&range)?;
-    let applied = position.applied.ok_or_else(|| corrupt("nothing was applied to it"))?;
+    let applied = position
+        .applied
+        .ok_or_else(|| corrupt("nothing was applied to it"))?;
     log.note_position(&position);
     if log.tail().purged() < Some(applied) {
         log.clone().purge(applied).await?;
         node_log.barrier().await?;
     }
-    assert!(log.tail().purged() >= Some(applied), "a group does not start with a state that is ahead of its log");
+    assert!(
+        log.tail().purged() >= Some(applied),
+        "a group does not start with a state that is ahead of its log"
+    );
     R::disk(move || finish(group, &range)).await?;
     Ok(position)
 }
 
 /// The applied position of a state that was installed.
 fn position(range: &StateRange) -> Result<AppliedPosition, StorageError> {
-    codec::read_position(range.store.get(&range.mark)?.ok_or_else(|| corrupt("it has no applied position"))?)
+    codec::read_position(
+        range
+            .store
+            .get(&range.mark)?
+            .ok_or_else(|| corrupt("it has no applied position"))?,
+    )
 }
 
 /// Replaces the rows. After a crash before [`finish`], the install is done again.
 fn replace(group: u32, range: &StateRange, staged: &StagedSnapshot) -> Result<(), StorageError> {
-    assert!(range.to.as_slice() <= &SPACE[..], "the parts would be deleted with the old rows");
+    assert!(
+        range.to.as_slice() <= &SPACE[..],
+        "the parts would be deleted with the old rows"
+    );
     sometimes!("snapshot: install begins");
     let mut batch = StateBatch::new();
     let mut count = BytesMut::with_capacity(8);
@@ -231,7 +279,10 @@ fn replace(group: u32, range: &StateRange, staged: &StagedSnapshot) -> Result<()
     range.store.write(batch)?;
     let parts: Range<u64> = 0..staged.parts;
     for number in parts {
-        let part = range.store.get(&key(group, PART, number))?.ok_or_else(|| corrupt("a part is missing"))?;
+        let part = range
+            .store
+            .get(&key(group, PART, number))?
+            .ok_or_else(|| corrupt("a part is missing"))?;
         let mut batch = StateBatch::new();
         for (key, value) in snapshot::rows(part)? {
             batch.put(key, value);
@@ -264,13 +315,23 @@ mod tests {
     const PARTS: u64 = 4;
 
     fn range(store: &Arc<MemoryState>) -> StateRange {
-        StateRange { store: store.clone(), from: b"b".to_vec(), to: b"c".to_vec(), mark: b"b".to_vec() }
+        StateRange {
+            store: store.clone(),
+            from: b"b".to_vec(),
+            to: b"c".to_vec(),
+            mark: b"b".to_vec(),
+        }
     }
 
     fn part(number: u64, rows: &[(&str, &str)]) -> Part {
         let mut out = BytesMut::new();
-        rows.iter().for_each(|(key, value)| snapshot::put_row(&mut out, key.as_bytes(), value.as_bytes()));
-        Part { transfer: 1, number, rows: out.freeze() }
+        rows.iter()
+            .for_each(|(key, value)| snapshot::put_row(&mut out, key.as_bytes(), value.as_bytes()));
+        Part {
+            transfer: 1,
+            number,
+            rows: out.freeze(),
+        }
     }
 
     fn keys(store: &MemoryState) -> Vec<String> {
@@ -287,23 +348,45 @@ mod tests {
     fn staged() -> (Arc<MemoryState>, StagedSnapshot) {
         let store = Arc::<MemoryState>::default();
         let mut old = StateBatch::new();
-        ["a", "b1", "b9", "c"].into_iter().for_each(|key| old.put(key, "old"));
+        ["a", "b1", "b9", "c"]
+            .into_iter()
+            .for_each(|key| old.put(key, "old"));
         range(&store).store.write(old).expect("writes");
         let mut incoming =
-            IncomingSnapshot::new(2, 1, codec::position(&AppliedPosition::default())).expect("is a position");
+            IncomingSnapshot::new(2, 1, codec::position(&AppliedPosition::default()))
+                .expect("is a position");
         for number in 0..PARTS {
             let rows = format!("b{}", number + 2);
-            let batch = incoming.part(GROUP, &range(&store), part(number, &[(&rows, "new")])).expect("is next");
+            let batch = incoming
+                .part(GROUP, &range(&store), part(number, &[(&rows, "new")]))
+                .expect("is next");
             range(&store).store.write(batch).expect("writes");
         }
         let end = End {
-            vote: crate::wire::types::Vote { leader_id: LeaderId { term: 1, node_id: 2 }, committed: true },
+            vote: crate::wire::types::Vote {
+                leader_id: LeaderId {
+                    term: 1,
+                    node_id: 2,
+                },
+                committed: true,
+            },
             transfer: 1,
             parts: PARTS,
             digest: incoming.digest.digest(),
         };
-        let wrong = End { digest: 0, ..end.clone() };
-        assert!(incoming.end(&wrong).is_err() && incoming.end(&End { parts: 3, ..end.clone() }).is_err());
+        let wrong = End {
+            digest: 0,
+            ..end.clone()
+        };
+        assert!(
+            incoming.end(&wrong).is_err()
+                && incoming
+                    .end(&End {
+                        parts: 3,
+                        ..end.clone()
+                    })
+                    .is_err()
+        );
         let staged = incoming.end(&end).expect("is whole");
         range(&store).store.flush().expect("flushes");
         (store, staged)
@@ -337,15 +420,32 @@ mod tests {
     fn what_does_not_belong_is_refused() {
         let store = Arc::<MemoryState>::default();
         let mut incoming =
-            IncomingSnapshot::new(2, 1, codec::position(&AppliedPosition::default())).expect("is a position");
-        let cut = Part { rows: Bytes::from_static(b"\0\0\0\x09b"), ..part(0, &[]) };
+            IncomingSnapshot::new(2, 1, codec::position(&AppliedPosition::default()))
+                .expect("is a position");
+        let cut = Part {
+            rows: Bytes::from_static(b"\0\0\0\x09b"),
+            ..part(0, &[])
+        };
         let undecodable = snapshot::rows(cut.rows.clone()).err();
         let mut refusal = |part| incoming.part(GROUP, &range(&store), part).err();
-        assert_eq!(refusal(part(1, &[])), Some(corrupt("snapshot chunk out of order: expected 0, got 1")));
-        assert_eq!(refusal(part(0, &[("c", "another's")])), Some(corrupt("rows of another group")));
+        assert_eq!(
+            refusal(part(1, &[])),
+            Some(corrupt("snapshot chunk out of order: expected 0, got 1"))
+        );
+        assert_eq!(
+            refusal(part(0, &[("c", "another's")])),
+            Some(corrupt("rows of another group"))
+        );
         assert!(undecodable.is_some() && refusal(cut) == undecodable);
-        assert_eq!(refusal(part(0, &[("b1", "its own")])), None, "a refused chunk does not count");
+        assert_eq!(
+            refusal(part(0, &[("b1", "its own")])),
+            None,
+            "a refused chunk does not count"
+        );
         let position = IncomingSnapshot::new(2, 1, Bytes::from_static(b"no position")).err();
-        assert!(matches!(&position, Some(StorageError::Corrupt(why)) if why.contains("position")), "{position:?}");
+        assert!(
+            matches!(&position, Some(StorageError::Corrupt(why)) if why.contains("position")),
+            "{position:?}"
+        );
     }
 }

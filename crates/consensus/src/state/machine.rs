@@ -93,6 +93,8 @@ pub trait Machine: Send + Sync + 'static {
 }
 
 /// Reads the applied position that a machine answered.
-pub(crate) fn read_position(stored: Result<Option<Bytes>, StorageError>) -> Result<AppliedPosition, StorageError> {
+pub(crate) fn read_position(
+    stored: Result<Option<Bytes>, StorageError>,
+) -> Result<AppliedPosition, StorageError> {
     stored?.map_or(Ok(AppliedPosition::default()), codec::read_position)
 }

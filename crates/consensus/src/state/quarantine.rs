@@ -43,7 +43,11 @@ impl Quarantine {
     /// The flag and the reason change together, while this is held: a quarantine that begins as another one ends is not lost.
     fn lock(&self) -> MutexGuard<'_, State> {
         let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        debug_assert_eq!(self.is_active(), state.reason.is_some(), "a replica is in quarantine for a reason");
+        debug_assert_eq!(
+            self.is_active(),
+            state.reason.is_some(),
+            "a replica is in quarantine for a reason"
+        );
         state
     }
 
@@ -80,7 +84,10 @@ impl Quarantine {
     /// The node is no member any more: the replica stays in quarantine, and is not rebuilt.
     pub fn make_dormant(&self) {
         let mut state = self.lock();
-        *state = State { reason: Some(NO_MEMBER.to_owned()), dormant: true };
+        *state = State {
+            reason: Some(NO_MEMBER.to_owned()),
+            dormant: true,
+        };
         self.active.store(true, Ordering::Release);
     }
 
@@ -88,7 +95,10 @@ impl Quarantine {
     pub fn end_dormancy(&self) {
         let mut state = self.lock();
         if state.dormant {
-            *state = State { reason: Some(ROWS_DELETED.to_owned()), dormant: false };
+            *state = State {
+                reason: Some(ROWS_DELETED.to_owned()),
+                dormant: false,
+            };
             self.begun.notify_one();
         }
     }
@@ -99,7 +109,10 @@ impl Quarantine {
 
     /// The replica asks the leader for its state, under this number.
     pub fn expect(&self, transfer: u64) {
-        debug_assert!(self.is_active(), "only a replica in quarantine asks for a state");
+        debug_assert!(
+            self.is_active(),
+            "only a replica in quarantine asks for a state"
+        );
         let mut requested = lock(&self.requested);
         requested.truncate(REQUESTS_KEPT - 1);
         requested.push_front(transfer);

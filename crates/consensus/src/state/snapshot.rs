@@ -25,19 +25,32 @@ use crate::wire::rpc::{self, Method};
 use crate::wire::types::Vote;
 
 /// Bytes of rows in one part; a single row may be larger.
-pub(crate) const PART_BYTES: Knob<usize> = Knob::new("snapshot: bytes of a part", PART_BYTES_MAX, &[1_024, 16_384]);
+pub(crate) const PART_BYTES: Knob<usize> = Knob::new(
+    "snapshot: bytes of a part",
+    PART_BYTES_MAX,
+    &[1_024, 16_384],
+);
 const PART_BYTES_MAX: usize = 1 << 20;
 
-const _: () = assert!(PART_BYTES_MAX < BODY_BYTES_MAX / 2, "a call could not hold a part that ends with a large row");
+const _: () = assert!(
+    PART_BYTES_MAX < BODY_BYTES_MAX / 2,
+    "a call could not hold a part that ends with a large row"
+);
 /// What a transfer is assumed to hold: a view with its cache, and copies of a part.
 const TRANSFER_BYTES: usize = 16 << 20;
 /// A receiver that takes no entry for so many compactions is treated as any follower that is down.
 const STALLS_MAX: u32 = 4;
 /// A part that is not answered in this time has failed, and the transfer with it.
-const PART_WITHIN: Knob<Duration> = Knob::near("consensus state snapshot: part within", Duration::from_secs(20));
+const PART_WITHIN: Knob<Duration> = Knob::near(
+    "consensus state snapshot: part within",
+    Duration::from_secs(20),
+);
 /// The receiver installs all parts before it answers the last call.
-pub(crate) const INSTALL_WITHIN: Knob<Duration> =
-    Knob::new("consensus state snapshot: install within", Duration::from_secs(600), &[Duration::from_secs(40)]);
+pub(crate) const INSTALL_WITHIN: Knob<Duration> = Knob::new(
+    "consensus state snapshot: install within",
+    Duration::from_secs(600),
+    &[Duration::from_secs(40)],
+);
 
 /// Begins a transfer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -80,7 +93,11 @@ impl Begin {
 
     pub fn decode(body: Bytes) -> Result<Self, StorageError> {
         let mut input = Input::raw(body, "beginning of a snapshot");
-        Ok(Self { vote: input.vote()?, transfer: input.u64()?, position: input.rest() })
+        Ok(Self {
+            vote: input.vote()?,
+            transfer: input.u64()?,
+            position: input.rest(),
+        })
     }
 }
 
@@ -95,7 +112,11 @@ impl Part {
 
     pub fn decode(body: Bytes) -> Result<Self, StorageError> {
         let mut input = Input::raw(body, "part of a snapshot");
-        Ok(Self { transfer: input.u64()?, number: input.u64()?, rows: input.rest() })
+        Ok(Self {
+            transfer: input.u64()?,
+            number: input.u64()?,
+            rows: input.rest(),
+        })
     }
 }
 
@@ -111,7 +132,12 @@ impl End {
 
     pub fn decode(body: Bytes) -> Result<Self, StorageError> {
         let mut input = Input::raw(body, "end of a snapshot");
-        let end = Self { vote: input.vote()?, transfer: input.u64()?, parts: input.u64()?, digest: input.u64()? };
+        let end = Self {
+            vote: input.vote()?,
+            transfer: input.u64()?,
+            parts: input.u64()?,
+            digest: input.u64()?,
+        };
         input.end()?;
         Ok(end)
     }
@@ -148,7 +174,11 @@ pub fn rows(part: Bytes) -> Result<Vec<(Vec<u8>, Bytes)>, StorageError> {
 ///
 /// # Errors
 /// If they cannot be read.
-pub fn read_part(view: &dyn StateView, from: &[u8], to: &[u8]) -> Result<Option<(Bytes, Vec<u8>)>, StorageError> {
+pub fn read_part(
+    view: &dyn StateView,
+    from: &[u8],
+    to: &[u8],
+) -> Result<Option<(Bytes, Vec<u8>)>, StorageError> {
     let mut out = BytesMut::new();
     let mut last = Vec::new();
     view.scan(from, to, &mut |key, value| {
@@ -156,7 +186,10 @@ pub fn read_part(view: &dyn StateView, from: &[u8], to: &[u8]) -> Result<Option<
         last = key.to_vec();
         out.len() < PART_BYTES.get()
     })?;
-    debug_assert!(out.is_empty() || last.as_slice() >= from, "a part begins where the one before ended");
+    debug_assert!(
+        out.is_empty() || last.as_slice() >= from,
+        "a part begins where the one before ended"
+    );
     // The first key after the last.
     last.push(0);
     Ok((!out.is_empty()).then(|| (out.freeze(), last)))
@@ -180,11 +213,17 @@ struct Progress {
 
 impl Transfers {
     pub fn new(memory: Quota) -> Self {
-        Self { under_way: Mutex::default(), recovering: Mutex::default(), memory }
+        Self {
+            under_way: Mutex::default(),
+            recovering: Mutex::default(),
+            memory,
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<(u64, u64), u64>> {
-        self.under_way.lock().unwrap_or_else(PoisonError::into_inner)
+        self.under_way
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Adds a transfer, until what this answers is dropped. A node may get two at a time: one that openraft sends, and one that it asked for.
@@ -204,12 +243,22 @@ impl Transfers {
         let under_way = self.lock().values().min().copied();
         let mut recovering = lock(&self.recovering);
         recovering.retain(|node, progress| {
-            let Some(index) = matched.get(node).copied() else { return false };
-            progress.stalls = if index > progress.index { 0 } else { progress.stalls + 1 };
+            let Some(index) = matched.get(node).copied() else {
+                return false;
+            };
+            progress.stalls = if index > progress.index {
+                0
+            } else {
+                progress.stalls + 1
+            };
             progress.index = progress.index.max(index);
             progress.index < caught_up && progress.stalls <= STALLS_MAX
         });
-        recovering.values().map(|progress| progress.index).chain(under_way).min()
+        recovering
+            .values()
+            .map(|progress| progress.index)
+            .chain(under_way)
+            .min()
     }
 }
 
@@ -219,7 +268,10 @@ struct TransferGuard(Arc<Transfers>, (u64, u64));
 impl Drop for TransferGuard {
     fn drop(&mut self) {
         let registered = self.0.lock().remove(&self.1);
-        debug_assert!(registered.is_some(), "the log was purged though a receiver needs it");
+        debug_assert!(
+            registered.is_some(),
+            "the log was purged though a receiver needs it"
+        );
     }
 }
 
@@ -258,35 +310,73 @@ impl<R: Runtime, M: Machine> OutgoingSnapshot<R, M> {
         let (transfer, index) = (self.transfer, resumes_after.unwrap_or(u64::MAX));
         let _registered = self.transfers.register(self.node, transfer, index);
         // Few at a time also need less of the receiver's disk, and each ends before the log has passed it.
-        let _memory = self.transfers.memory.reserve(&self.node.to_string(), TRANSFER_BYTES).await;
+        let _memory = self
+            .transfers
+            .memory
+            .reserve(&self.node.to_string(), TRANSFER_BYTES)
+            .await;
         let range = self.machine.range();
         self.ensure_sound()?;
         let (view, position) = export::<R>(range.clone()).await?;
         let decoded: AppliedPosition = read_position(Ok(position.clone()))?;
         // The last entry may be of a later leader. The receiver would not accept it from the leader of this vote.
-        let applied = decoded.applied.filter(|applied| applied.leader_id <= vote.leader_id);
+        let applied = decoded
+            .applied
+            .filter(|applied| applied.leader_id <= vote.leader_id);
         let (Some(_), Some(position)) = (applied, position) else {
             return Err(TransferError::Unfit);
         };
-        let held = self.call(Begin { vote, transfer, position }.encode(self.group), PART_WITHIN.get()).await?;
+        let held = self
+            .call(
+                Begin {
+                    vote,
+                    transfer,
+                    position,
+                }
+                .encode(self.group),
+                PART_WITHIN.get(),
+            )
+            .await?;
         if held > vote {
             return Ok(held);
         }
         let (parts, digest) = self.send_rows(transfer, view, range).await?;
-        debug_assert!(parts > 0, "the applied position is a row of the state, so there is one");
+        debug_assert!(
+            parts > 0,
+            "the applied position is a row of the state, so there is one"
+        );
         self.ensure_sound()?;
-        let held = self.call(End { vote, transfer, parts, digest }.encode(self.group), INSTALL_WITHIN.get()).await?;
-        lock(&self.transfers.recovering).extend(resumes_after.map(|index| (self.node, Progress { index, stalls: 0 })));
+        let held = self
+            .call(
+                End {
+                    vote,
+                    transfer,
+                    parts,
+                    digest,
+                }
+                .encode(self.group),
+                INSTALL_WITHIN.get(),
+            )
+            .await?;
+        lock(&self.transfers.recovering)
+            .extend(resumes_after.map(|index| (self.node, Progress { index, stalls: 0 })));
         Ok(held)
     }
 
     /// A leader in quarantine only passes its log on. With its state, two replicas would be wrong and outvote the sound one.
     fn ensure_sound(&self) -> Result<(), TransferError> {
-        if self.quarantine.is_active() { Err(TransferError::Quarantined) } else { Ok(()) }
+        if self.quarantine.is_active() {
+            Err(TransferError::Quarantined)
+        } else {
+            Ok(())
+        }
     }
 
     async fn call(&self, message: Bytes, within: Duration) -> Result<Vote, TransferError> {
-        let answer = self.peers.call(self.node, RAFT_SERVICE, message, within).await?;
+        let answer = self
+            .peers
+            .call(self.node, RAFT_SERVICE, message, within)
+            .await?;
         Ok(codec::read_vote(answer)?)
     }
 
@@ -315,7 +405,16 @@ impl<R: Runtime, M: Machine> OutgoingSnapshot<R, M> {
             from = next;
             digest.update(&rows);
             sent += rows.len() as u64;
-            self.call(Part { transfer, number, rows }.encode(self.group), PART_WITHIN.get()).await?;
+            self.call(
+                Part {
+                    transfer,
+                    number,
+                    rows,
+                }
+                .encode(self.group),
+                PART_WITHIN.get(),
+            )
+            .await?;
             let due = Duration::from_secs_f64(sent as f64 / self.bytes_per_second.max(1) as f64);
             let elapsed = R::Instant::now() - begun;
             if due > elapsed {
@@ -327,7 +426,9 @@ impl<R: Runtime, M: Machine> OutgoingSnapshot<R, M> {
 }
 
 /// A view of the state, and its applied position.
-async fn export<R: Runtime>(range: StateRange) -> Result<(Box<dyn StateView>, Option<Bytes>), StorageError> {
+async fn export<R: Runtime>(
+    range: StateRange,
+) -> Result<(Box<dyn StateView>, Option<Bytes>), StorageError> {
     R::disk(move || {
         let view = range.store.export()?;
         let position = view.get(&range.mark)?;
@@ -346,8 +447,20 @@ mod tests {
         let sent = transfers.register(2, 10, 100);
         let asked = transfers.register(2, 11, 90);
         drop(asked);
-        assert_eq!((transfers.has(2), transfers.low_water_mark(&BTreeMap::new(), 0)), (true, Some(100)));
+        assert_eq!(
+            (
+                transfers.has(2),
+                transfers.low_water_mark(&BTreeMap::new(), 0)
+            ),
+            (true, Some(100))
+        );
         drop(sent);
-        assert_eq!((transfers.has(2), transfers.low_water_mark(&BTreeMap::new(), 0)), (false, None));
+        assert_eq!(
+            (
+                transfers.has(2),
+                transfers.low_water_mark(&BTreeMap::new(), 0)
+            ),
+            (false, None)
+        );
     }
 }

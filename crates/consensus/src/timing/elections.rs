@@ -23,13 +23,21 @@ use crate::peer::WeakPeers;
 use crate::timing::router::{Router, SilentNode};
 
 /// How often the groups are looked at while one of them is awake.
-const TICK: Knob<Duration> = Knob::near("consensus timing elections: tick", Duration::from_millis(40));
+const TICK: Knob<Duration> = Knob::near(
+    "consensus timing elections: tick",
+    Duration::from_millis(40),
+);
 /// The same while all are quiesced. Shorter than a lease, so that a group which wakes meanwhile sends its heartbeat in
 /// time.
-const TICK_QUIESCED: Knob<Duration> =
-    Knob::near("consensus timing elections: tick quiesced", Duration::from_millis(300));
+const TICK_QUIESCED: Knob<Duration> = Knob::near(
+    "consensus timing elections: tick quiesced",
+    Duration::from_millis(300),
+);
 /// Time for one follower to be elected, before the next one stands.
-const TURN: Knob<Duration> = Knob::near("consensus timing elections: turn", Duration::from_millis(200));
+const TURN: Knob<Duration> = Knob::near(
+    "consensus timing elections: turn",
+    Duration::from_millis(200),
+);
 
 const _: () = assert!(
     TICK.production().as_millis() < TURN.production().as_millis(),
@@ -41,7 +49,10 @@ const _: () = assert!(
 /// to spare. Who voted stands no earlier again, or no election would end on slow disks.
 pub(crate) const ELECTION_SYNCS: u32 = 5;
 /// A node that cannot be reached for longer than this gets no early election any more: there may be no majority.
-const GIVE_UP_AFTER: Knob<Duration> = Knob::near("consensus timing elections: give up after", Duration::from_secs(3));
+const GIVE_UP_AFTER: Knob<Duration> = Knob::near(
+    "consensus timing elections: give up after",
+    Duration::from_secs(3),
+);
 
 /// The times of a group's heartbeats and elections.
 #[derive(Clone, Copy, Debug)]
@@ -73,7 +84,13 @@ struct Times<R: Runtime> {
 impl<R: Runtime> HeartbeatTimer<R> {
     pub fn new() -> Self {
         let now = R::Instant::now();
-        Self(Mutex::new(Times { heard: now, sent: now, stood: None, wait: None, successor_due: now }))
+        Self(Mutex::new(Times {
+            heard: now,
+            sent: now,
+            stood: None,
+            wait: None,
+            successor_due: now,
+        }))
     }
 
     fn with<T>(&self, with: impl FnOnce(&mut Times<R>) -> T) -> T {
@@ -127,7 +144,10 @@ impl<R: Runtime> HeartbeatTimer<R> {
                 timeout.heartbeat < timeout.lease && least <= most,
                 "a leader is heard of before voters give it up"
             );
-            debug_assert!(TICK_QUIESCED.get() < timeout.lease, "a group that wakes would send its heartbeat too late");
+            debug_assert!(
+                TICK_QUIESCED.get() < timeout.lease,
+                "a group that wakes would send its heartbeat too late"
+            );
             debug_assert!(
                 timeout.lease + TURN.get() < GIVE_UP_AFTER.get(),
                 "nobody would stand early for a node that has ended"
@@ -136,7 +156,8 @@ impl<R: Runtime> HeartbeatTimer<R> {
             let draw = || least + Duration::from_nanos((R::random() % spread) as u64);
             let wait = *times.wait.get_or_insert_with(draw);
             let now = R::Instant::now();
-            let over = now - times.heard > timeout.lease + wait + more && now >= times.successor_due;
+            let over =
+                now - times.heard > timeout.lease + wait + more && now >= times.successor_due;
             if over {
                 times.stand(now, timeout);
             }
@@ -159,15 +180,24 @@ pub(crate) async fn run<R: Runtime>(weak: WeakPeers<R>) {
     loop {
         let Some(peers) = weak.upgrade() else { return };
         let (broken, stopped) = (peers.broken(), peers.stopping());
-        let lost: Vec<SilentNode> =
-            peers.unreachable().into_iter().filter(|(_, silent)| *silent < GIVE_UP_AFTER.get()).collect();
+        let lost: Vec<SilentNode> = peers
+            .unreachable()
+            .into_iter()
+            .filter(|(_, silent)| *silent < GIVE_UP_AFTER.get())
+            .collect();
         let mut awake = !lost.is_empty();
         for replica in Router::of(&peers).replicas() {
             awake |= replica.tick(&lost);
         }
         drop(peers);
-        let rest = R::sleep(if awake { TICK.get() } else { TICK_QUIESCED.get() });
-        if let Select2::First(()) = select2(stopped.closed(), select2(broken.notified(), rest)).await {
+        let rest = R::sleep(if awake {
+            TICK.get()
+        } else {
+            TICK_QUIESCED.get()
+        });
+        if let Select2::First(()) =
+            select2(stopped.closed(), select2(broken.notified(), rest)).await
+        {
             return;
         }
     }
@@ -182,7 +212,9 @@ pub(crate) fn is_turn(
     past_lease: Duration,
 ) -> bool {
     let able: Vec<u64> = voters.filter(|id| *id != leader).collect();
-    let Some(mine) = able.iter().position(|id| *id == me) else { return false };
+    let Some(mine) = able.iter().position(|id| *id == me) else {
+        return false;
+    };
     let turn = (mine + able.len() - group as usize % able.len()) % able.len();
     (past_lease.as_millis() / TURN.get().as_millis()) as usize % able.len() == turn
 }
@@ -193,10 +225,21 @@ mod tests {
 
     #[test]
     fn followers_take_turns_and_groups_begin_with_different_ones() {
-        let turn = |group, me, ms| is_turn(group, me, 7, [3, 5, 7].into_iter(), Duration::from_millis(ms));
+        let turn = |group, me, ms| {
+            is_turn(
+                group,
+                me,
+                7,
+                [3, 5, 7].into_iter(),
+                Duration::from_millis(ms),
+            )
+        };
         assert!(turn(0, 3, 0) && !turn(0, 5, 0));
         assert!(turn(0, 5, 210) && !turn(0, 3, 210));
         assert!(turn(1, 5, 0) && turn(1, 3, 210));
-        assert!(!turn(0, 7, 0) && !turn(0, 9, 0), "the leader itself, and a learner");
+        assert!(
+            !turn(0, 7, 0) && !turn(0, 9, 0),
+            "the leader itself, and a learner"
+        );
     }
 }

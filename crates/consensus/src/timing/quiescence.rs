@@ -28,17 +28,29 @@ use crate::wire::codec::{self, Input};
 use crate::wire::rpc::{self, Method};
 
 /// How often offers are made.
-const OFFER_EVERY: Knob<Duration> = Knob::near("consensus timing quiescence: offer every", Duration::from_millis(300));
+const OFFER_EVERY: Knob<Duration> = Knob::near(
+    "consensus timing quiescence: offer every",
+    Duration::from_millis(300),
+);
 /// An offer that is not answered in this time counts as refused.
-const OFFER_WITHIN: Knob<Duration> =
-    Knob::near("consensus timing quiescence: offer within", Duration::from_millis(400));
+const OFFER_WITHIN: Knob<Duration> = Knob::near(
+    "consensus timing quiescence: offer within",
+    Duration::from_millis(400),
+);
 /// A member wakes when no offer came for this time and up to [`WAKE_SPREAD`] longer. The spread keeps groups and
 /// members from standing for election all at one moment.
-const WAKE_AFTER: Knob<Duration> = Knob::near("consensus timing quiescence: wake after", Duration::from_millis(1000));
-const WAKE_SPREAD: Knob<Duration> = Knob::near("consensus timing quiescence: wake spread", Duration::from_millis(300));
+const WAKE_AFTER: Knob<Duration> = Knob::near(
+    "consensus timing quiescence: wake after",
+    Duration::from_millis(1000),
+);
+const WAKE_SPREAD: Knob<Duration> = Knob::near(
+    "consensus timing quiescence: wake spread",
+    Duration::from_millis(300),
+);
 
 const _: () = assert!(
-    OFFER_EVERY.production().as_millis() + OFFER_WITHIN.production().as_millis() < WAKE_AFTER.production().as_millis(),
+    OFFER_EVERY.production().as_millis() + OFFER_WITHIN.production().as_millis()
+        < WAKE_AFTER.production().as_millis(),
     "members would wake between two offers"
 );
 
@@ -57,12 +69,21 @@ struct State<R: Runtime> {
 
 impl<R: Runtime> Quiescence<R> {
     pub fn new() -> Self {
-        Self(Mutex::new(State { quiesced: false, active: R::Instant::now(), until: None, handed_over: None }))
+        Self(Mutex::new(State {
+            quiesced: false,
+            active: R::Instant::now(),
+            until: None,
+            handed_over: None,
+        }))
     }
 
     fn state<T>(&self, with: impl FnOnce(&mut State<R>) -> T) -> T {
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        debug_assert_eq!(state.quiesced, state.until.is_some(), "a replica sleeps only as long as offers come");
+        debug_assert_eq!(
+            state.quiesced,
+            state.until.is_some(),
+            "a replica sleeps only as long as offers come"
+        );
         with(&mut state)
     }
 
@@ -110,12 +131,16 @@ impl<R: Runtime> Quiescence<R> {
 
     /// Whether the replica is quiesced, and its leader's last offer still holds.
     pub fn has_leader(&self) -> bool {
-        self.state(|state| state.quiesced && state.until.is_some_and(|until| R::Instant::now() < until))
+        self.state(|state| {
+            state.quiesced && state.until.is_some_and(|until| R::Instant::now() < until)
+        })
     }
 
     /// Whether the replica is quiesced, and its leader's last offer has run out.
     pub fn has_lost_leader(&self) -> bool {
-        self.state(|state| state.quiesced && state.until.is_some_and(|until| R::Instant::now() >= until))
+        self.state(|state| {
+            state.quiesced && state.until.is_some_and(|until| R::Instant::now() >= until)
+        })
     }
 }
 
@@ -129,7 +154,9 @@ pub(crate) async fn run<R: Runtime>(peers: WeakPeers<R>) {
         for group in Router::of(&peers).replicas() {
             group.check_offers();
             if let Some((offer, members)) = group.offer() {
-                members.iter().for_each(|node| by_node.entry(*node).or_default().push(offer));
+                members
+                    .iter()
+                    .for_each(|node| by_node.entry(*node).or_default().push(offer));
                 made.push((group, offer, members));
             }
         }
@@ -139,10 +166,22 @@ pub(crate) async fn run<R: Runtime>(peers: WeakPeers<R>) {
             async move {
                 let answer = match peers.is_withdrawn() {
                     true => None,
-                    false => peers.call(node, RAFT_SERVICE, message, OFFER_WITHIN.get()).await.ok(),
+                    false => peers
+                        .call(node, RAFT_SERVICE, message, OFFER_WITHIN.get())
+                        .await
+                        .ok(),
                 };
-                let accepted = answer.and_then(|answer| decode_answer(answer).ok()).unwrap_or_default();
-                (node, offers.into_iter().zip(accepted).filter(|(_, accepted)| *accepted).map(|(offer, _)| offer.group))
+                let accepted = answer
+                    .and_then(|answer| decode_answer(answer).ok())
+                    .unwrap_or_default();
+                (
+                    node,
+                    offers
+                        .into_iter()
+                        .zip(accepted)
+                        .filter(|(_, accepted)| *accepted)
+                        .map(|(offer, _)| offer.group),
+                )
             }
         });
         let mut accepted: BTreeMap<u32, Vec<u64>> = BTreeMap::new();
@@ -151,7 +190,12 @@ pub(crate) async fn run<R: Runtime>(peers: WeakPeers<R>) {
         }
         for (group, offer, members) in made {
             let by = accepted.get(&offer.group);
-            group.settle(offer, members.iter().all(|member| by.is_some_and(|by| by.contains(member))));
+            group.settle(
+                offer,
+                members
+                    .iter()
+                    .all(|member| by.is_some_and(|by| by.contains(member))),
+            );
         }
     }
 }

@@ -61,7 +61,10 @@ impl<R: Runtime> Peers<R> {
     // groups.
     #[must_use]
     pub fn new(me: u64, cluster: String) -> Self {
-        let (peers, router) = (Self::without_services(me, cluster), Arc::<Router>::default());
+        let (peers, router) = (
+            Self::without_services(me, cluster),
+            Arc::<Router>::default(),
+        );
         peers.attach(router.clone());
         peers.register(RAFT_SERVICE, router);
         peers
@@ -81,7 +84,10 @@ impl Router {
     /// From now on calls reach the group.
     pub fn open(&self, group: u32, replica: Arc<dyn Replica>) {
         let known = self.lock().insert(group, replica);
-        assert!(known.is_none(), "group {group} has two replicas in one node");
+        assert!(
+            known.is_none(),
+            "group {group} has two replicas in one node"
+        );
     }
 
     /// From now on calls for the group are refused.
@@ -107,9 +113,15 @@ impl Router {
         let mut input = Input::raw(body, "offers to quiesce");
         let mut accepted = Vec::new();
         for _ in 0..input.count(20)? {
-            let offer = Offer { group: input.u32()?, term: input.u64()?, last: input.u64()? };
+            let offer = Offer {
+                group: input.u32()?,
+                term: input.u64()?,
+                last: input.u64()?,
+            };
             let replica = self.replica(offer.group);
-            accepted.push(u8::from(replica.is_some_and(|replica| replica.accepts(from, offer))));
+            accepted.push(u8::from(
+                replica.is_some_and(|replica| replica.accepts(from, offer)),
+            ));
         }
         input.end()?;
         Ok(accepted.into())
@@ -126,7 +138,9 @@ impl Handler for Router {
     fn handle(&self, from: u64, body: Bytes) -> ResponseFuture {
         match rpc::read_head(body) {
             Ok((_, Method::Quiesce, body)) => {
-                let answer = self.answer_offers(from, body).map_err(|error| error.to_string());
+                let answer = self
+                    .answer_offers(from, body)
+                    .map_err(|error| error.to_string());
                 Box::pin(async move { answer })
             }
             Ok((group, method, body)) => match self.replica(group) {

@@ -9,7 +9,9 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use mainstay_storage::StorageError;
 
 use crate::wire::trace::Trace;
-use crate::wire::types::{Address, Command, LeaderId, LogEntry, LogId, Membership, Payload, StoredMembership, Vote};
+use crate::wire::types::{
+    Address, Command, LeaderId, LogEntry, LogId, Membership, Payload, StoredMembership, Vote,
+};
 
 const VERSION: u8 = 1;
 
@@ -25,7 +27,11 @@ pub(crate) struct AppliedPosition {
 }
 
 pub(crate) fn entry(entry: &LogEntry) -> Bytes {
-    let data = if let Payload::Normal(command) = &entry.payload { command.0.len() } else { 0 };
+    let data = if let Payload::Normal(command) = &entry.payload {
+        command.0.len()
+    } else {
+        0
+    };
     let mut out = BytesMut::with_capacity(26 + data);
     put_entry(&mut out, entry);
     let stored = out.freeze();
@@ -71,7 +77,10 @@ pub(crate) fn vote(vote: &Vote) -> Bytes {
     out.put_u8(VERSION);
     put_vote(&mut out, vote);
     let stored = out.freeze();
-    debug_assert!(read_vote(stored.clone()).as_ref() == Ok(vote), "who forgets a vote could vote twice");
+    debug_assert!(
+        read_vote(stored.clone()).as_ref() == Ok(vote),
+        "who forgets a vote could vote twice"
+    );
     stored
 }
 
@@ -108,7 +117,10 @@ pub(crate) fn position(position: &AppliedPosition) -> Bytes {
     put_optional_log_id(&mut out, position.membership.log_id().as_ref());
     put_membership(&mut out, position.membership.membership());
     let stored = out.freeze();
-    debug_assert!(read_position(stored.clone()).as_ref() == Ok(position), "a state without its position is lost");
+    debug_assert!(
+        read_position(stored.clone()).as_ref() == Ok(position),
+        "a state without its position is lost"
+    );
     stored
 }
 
@@ -118,7 +130,10 @@ pub(crate) fn read_position(stored: Bytes) -> Result<AppliedPosition, StorageErr
     let members_at = input.optional_log_id()?;
     let membership = StoredMembership::new(members_at, input.membership()?);
     input.end()?;
-    Ok(AppliedPosition { applied, membership })
+    Ok(AppliedPosition {
+        applied,
+        membership,
+    })
 }
 
 /// A vote without a version of its own.
@@ -191,7 +206,11 @@ impl Input {
     }
 
     fn need(&self, bytes: usize) -> Result<(), StorageError> {
-        if self.rest.len() < bytes { Err(self.corrupt("too short")) } else { Ok(()) }
+        if self.rest.len() < bytes {
+            Err(self.corrupt("too short"))
+        } else {
+            Ok(())
+        }
     }
 
     pub fn u8(&mut self) -> Result<u8, StorageError> {
@@ -226,7 +245,10 @@ impl Input {
     }
 
     pub fn vote(&mut self) -> Result<Vote, StorageError> {
-        Ok(Vote { leader_id: self.leader()?, committed: self.flag()? })
+        Ok(Vote {
+            leader_id: self.leader()?,
+            committed: self.flag()?,
+        })
     }
 
     /// Bytes with their length before them.
@@ -236,29 +258,46 @@ impl Input {
     }
 
     fn leader(&mut self) -> Result<LeaderId, StorageError> {
-        Ok(LeaderId { term: self.u64()?, node_id: self.u64()? })
+        Ok(LeaderId {
+            term: self.u64()?,
+            node_id: self.u64()?,
+        })
     }
 
     fn log_id(&mut self) -> Result<LogId, StorageError> {
-        Ok(LogId { leader_id: self.leader()?, index: self.u64()? })
+        Ok(LogId {
+            leader_id: self.leader()?,
+            index: self.u64()?,
+        })
     }
 
     pub fn optional_log_id(&mut self) -> Result<Option<LogId>, StorageError> {
-        Ok(if self.flag()? { Some(self.log_id()?) } else { None })
+        Ok(if self.flag()? {
+            Some(self.log_id()?)
+        } else {
+            None
+        })
     }
 
     fn membership(&mut self) -> Result<Membership, StorageError> {
         let mut configs = Vec::new();
         for _ in 0..self.count(4)? {
             let voters = self.count(8)?;
-            configs.push((0..voters).map(|_| self.u64()).collect::<Result<BTreeSet<_>, _>>()?);
+            configs.push(
+                (0..voters)
+                    .map(|_| self.u64())
+                    .collect::<Result<BTreeSet<_>, _>>()?,
+            );
         }
         let mut nodes = BTreeMap::new();
         for _ in 0..self.count(12)? {
             let id = self.u64()?;
             let length = self.count(1)?;
             let address = String::from_utf8(self.rest.split_to(length).to_vec());
-            nodes.insert(id, Address(address.map_err(|_| self.corrupt("an address is not text"))?));
+            nodes.insert(
+                id,
+                Address(address.map_err(|_| self.corrupt("an address is not text"))?),
+            );
         }
         Membership::new(configs, nodes).map_err(|error| self.corrupt(&error.to_string()))
     }
@@ -272,7 +311,11 @@ impl Input {
     }
 
     pub fn end(&self) -> Result<(), StorageError> {
-        if self.rest.is_empty() { Ok(()) } else { Err(self.corrupt("too long")) }
+        if self.rest.is_empty() {
+            Ok(())
+        } else {
+            Err(self.corrupt("too long"))
+        }
     }
 }
 
@@ -284,34 +327,42 @@ mod tests {
     use super::*;
 
     fn log_ids() -> impl Strategy<Value = LogId> {
-        (any::<u64>(), any::<u64>(), any::<u64>())
-            .prop_map(|(term, node_id, index)| LogId { leader_id: LeaderId { term, node_id }, index })
+        (any::<u64>(), any::<u64>(), any::<u64>()).prop_map(|(term, node_id, index)| LogId {
+            leader_id: LeaderId { term, node_id },
+            index,
+        })
     }
 
     fn memberships() -> impl Strategy<Value = Membership> {
         let voters = vec(btree_set(0..20_u64, 1..4), 0..3);
-        (voters, btree_set(0..30_u64, 0..4), "\\PC{0,12}").prop_map(|(configs, learners, address)| {
-            let all = configs.iter().flatten().copied().chain(learners);
-            let nodes: BTreeMap<_, _> = all.map(|id| (id, Address(address.clone()))).collect();
-            Membership::new(configs, nodes).expect("every voter has an address")
-        })
+        (voters, btree_set(0..30_u64, 0..4), "\\PC{0,12}").prop_map(
+            |(configs, learners, address)| {
+                let all = configs.iter().flatten().copied().chain(learners);
+                let nodes: BTreeMap<_, _> = all.map(|id| (id, Address(address.clone()))).collect();
+                Membership::new(configs, nodes).expect("every voter has an address")
+            },
+        )
     }
 
     fn payloads() -> impl Strategy<Value = Payload> {
         prop_oneof![
             Just(Payload::Blank),
-            vec(any::<u8>(), 0..40).prop_map(|data| Payload::Normal(Command(data.into(), Trace::default()))),
+            vec(any::<u8>(), 0..40)
+                .prop_map(|data| Payload::Normal(Command(data.into(), Trace::default()))),
             memberships().prop_map(Payload::Membership),
         ]
     }
 
     fn positions() -> impl Strategy<Value = AppliedPosition> {
-        (prop::option::of(log_ids()), prop::option::of(log_ids()), memberships()).prop_map(
-            |(applied, members_at, membership)| AppliedPosition {
+        (
+            prop::option::of(log_ids()),
+            prop::option::of(log_ids()),
+            memberships(),
+        )
+            .prop_map(|(applied, members_at, membership)| AppliedPosition {
                 applied,
                 membership: StoredMembership::new(members_at, membership),
-            },
-        )
+            })
     }
 
     proptest! {

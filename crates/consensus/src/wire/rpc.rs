@@ -56,7 +56,12 @@ pub(crate) fn head(group: u32, method: Method, capacity: usize) -> BytesMut {
     let mut out = BytesMut::with_capacity(6 + capacity);
     out.put_u8(VERSION);
     debug_assert!(METHODS.contains(&method), "{method:?} has no number");
-    out.put_u8(METHODS.iter().position(|known| *known == method).unwrap_or_default() as u8);
+    out.put_u8(
+        METHODS
+            .iter()
+            .position(|known| *known == method)
+            .unwrap_or_default() as u8,
+    );
     out.put_u32(group);
     out
 }
@@ -118,32 +123,61 @@ impl Append {
         for _ in 0..count {
             let entry = codec::read_entry(input.sized()?)?;
             // The log relies on it, and another node's word is not enough.
-            if entry.log_id.index != next_index(before) || before.is_some_and(|before| before >= entry.log_id) {
+            if entry.log_id.index != next_index(before)
+                || before.is_some_and(|before| before >= entry.log_id)
+            {
                 return Err(input.corrupt(&format!("entry {} after {before:?}", entry.log_id)));
             }
             before = Some(entry.log_id);
             entries.push(entry);
         }
         input.end()?;
-        Ok(Self { vote, prev, commit, entries })
+        Ok(Self {
+            vote,
+            prev,
+            commit,
+            entries,
+        })
     }
 }
 
 impl<R: Runtime, P: Send + Sync + 'static> From<AppendEntriesRequest<Types<R, P>>> for Append {
     fn from(request: AppendEntriesRequest<Types<R, P>>) -> Self {
-        let AppendEntriesRequest { vote, prev_log_id, entries, leader_commit } = request;
+        let AppendEntriesRequest {
+            vote,
+            prev_log_id,
+            entries,
+            leader_commit,
+        } = request;
         debug_assert!(
-            entries.first().is_none_or(|first| first.log_id.index == next_index(prev_log_id)),
+            entries
+                .first()
+                .is_none_or(|first| first.log_id.index == next_index(prev_log_id)),
             "the receiver refuses entries that do not follow the one that they are said to follow"
         );
-        Self { vote, prev: prev_log_id, commit: leader_commit, entries }
+        Self {
+            vote,
+            prev: prev_log_id,
+            commit: leader_commit,
+            entries,
+        }
     }
 }
 
 impl<R: Runtime, P: Send + Sync + 'static> From<Append> for AppendEntriesRequest<Types<R, P>> {
     fn from(append: Append) -> Self {
-        let Append { vote, prev, commit, entries } = append;
-        Self { vote, prev_log_id: prev, entries, leader_commit: commit }
+        let Append {
+            vote,
+            prev,
+            commit,
+            entries,
+        } = append;
+        Self {
+            vote,
+            prev_log_id: prev,
+            entries,
+            leader_commit: commit,
+        }
     }
 }
 
@@ -194,7 +228,10 @@ pub(crate) fn vote<R: Runtime, P: Send + Sync + 'static>(
     method: Method,
     request: &VoteRequest<Types<R, P>>,
 ) -> Bytes {
-    debug_assert!(matches!(method, Method::Vote | Method::PreVote), "{method:?} has other fields");
+    debug_assert!(
+        matches!(method, Method::Vote | Method::PreVote),
+        "{method:?} has other fields"
+    );
     let mut out = head(group, method, 48);
     codec::put_vote(&mut out, &request.vote);
     codec::put_optional_log_id(&mut out, request.last_log_id.as_ref());
@@ -212,7 +249,9 @@ pub(crate) fn read_vote<R: Runtime, P: Send + Sync + 'static>(
     Ok(request)
 }
 
-pub(crate) fn vote_answer<R: Runtime, P: Send + Sync + 'static>(answer: &VoteResponse<Types<R, P>>) -> Bytes {
+pub(crate) fn vote_answer<R: Runtime, P: Send + Sync + 'static>(
+    answer: &VoteResponse<Types<R, P>>,
+) -> Bytes {
     let mut out = BytesMut::with_capacity(48);
     codec::put_vote(&mut out, &answer.vote);
     out.put_u8(answer.vote_granted.into());
@@ -227,7 +266,11 @@ pub(crate) fn read_vote_answer<R: Runtime, P: Send + Sync + 'static>(
     let (vote, granted) = (input.vote()?, input.flag()?);
     let last_log_id = input.optional_log_id()?;
     input.end()?;
-    Ok(VoteResponse { vote, vote_granted: granted, last_log_id })
+    Ok(VoteResponse {
+        vote,
+        vote_granted: granted,
+        last_log_id,
+    })
 }
 
 /// The answer of a node that takes over.
@@ -275,7 +318,10 @@ mod tests {
     }
 
     fn votes() -> impl Strategy<Value = Vote> {
-        (leaders(), any::<bool>()).prop_map(|(leader_id, committed)| Vote { leader_id, committed })
+        (leaders(), any::<bool>()).prop_map(|(leader_id, committed)| Vote {
+            leader_id,
+            committed,
+        })
     }
 
     fn entries() -> impl Strategy<Value = LogEntry> {
@@ -297,7 +343,8 @@ mod tests {
                 break;
             }
             entry.log_id.index = next_index(before);
-            entry.log_id.leader_id = before.map_or(entry.log_id.leader_id, |before| before.leader_id);
+            entry.log_id.leader_id =
+                before.map_or(entry.log_id.leader_id, |before| before.leader_id);
             before = Some(entry.log_id);
             placed.push(entry);
         }
@@ -306,19 +353,49 @@ mod tests {
 
     #[test]
     fn entries_with_a_gap_or_out_of_order_are_refused() {
-        let at = |term, index| LogId { leader_id: LeaderId { term, node_id: 1 }, index };
+        let at = |term, index| LogId {
+            leader_id: LeaderId { term, node_id: 1 },
+            index,
+        };
         let append = |prev, at: &[LogId]| {
-            let entries = at.iter().map(|log_id| LogEntry { log_id: *log_id, payload: Payload::Blank }).collect();
-            let vote = Vote { leader_id: LeaderId { term: 9, node_id: 1 }, committed: true };
-            let (_, _, body) = read_head(Append { vote, prev, commit: None, entries }.encode(1)).expect("is a call");
+            let entries = at
+                .iter()
+                .map(|log_id| LogEntry {
+                    log_id: *log_id,
+                    payload: Payload::Blank,
+                })
+                .collect();
+            let vote = Vote {
+                leader_id: LeaderId {
+                    term: 9,
+                    node_id: 1,
+                },
+                committed: true,
+            };
+            let (_, _, body) = read_head(
+                Append {
+                    vote,
+                    prev,
+                    commit: None,
+                    entries,
+                }
+                .encode(1),
+            )
+            .expect("is a call");
             Append::decode(body)
         };
         assert!(append(Some(at(2, 7)), &[at(2, 8), at(3, 9)]).is_ok());
         assert!(append(None, &[at(0, 0)]).is_ok());
         assert!(append(None, &[at(1, 1)]).is_err(), "the first is missing");
         assert!(append(Some(at(2, 7)), &[at(2, 9)]).is_err(), "a gap");
-        assert!(append(Some(at(2, 7)), &[at(2, 8), at(2, 8)]).is_err(), "the same twice");
-        assert!(append(Some(at(2, 7)), &[at(1, 8)]).is_err(), "of an earlier term");
+        assert!(
+            append(Some(at(2, 7)), &[at(2, 8), at(2, 8)]).is_err(),
+            "the same twice"
+        );
+        assert!(
+            append(Some(at(2, 7)), &[at(1, 8)]).is_err(),
+            "of an earlier term"
+        );
     }
 
     proptest! {

@@ -21,14 +21,20 @@ impl Trace {
     /// The span that is entered now, if it is one of a trace.
     pub fn current() -> (Self, TraceGuard) {
         let span = Span::current();
-        let traced = span.metadata().is_some_and(|metadata| metadata.target() == TARGET);
+        let traced = span
+            .metadata()
+            .is_some_and(|metadata| metadata.target() == TARGET);
         let trace = Self(traced.then(|| Arc::new(Mutex::new(Some(span)))));
         (trace.clone(), TraceGuard(trace))
     }
 
     /// The proposal's span, if it has not ended.
     pub fn parent(&self) -> Option<Span> {
-        self.0.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0
+            .as_ref()?
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
     }
 }
 

@@ -66,7 +66,12 @@ const OVERHEAD: usize = 64;
 
 /// Bytes that an entry takes, roughly.
 pub(crate) fn size(entry: &LogEntry) -> usize {
-    OVERHEAD + if let Payload::Normal(command) = &entry.payload { command.0.len() } else { 0 }
+    OVERHEAD
+        + if let Payload::Normal(command) = &entry.payload {
+            command.0.len()
+        } else {
+            0
+        }
 }
 
 /// openraft's type configuration for a runtime and a reply.

@@ -21,17 +21,24 @@ use mainstay_runtime::{AsyncRuntime, OptionalSend, Runtime};
 pub(crate) const VOTE_MARKER: Duration = Duration::from_millis(397);
 /// How long a vote may take: a voter may have to wait for a sync that is under way, for another vote, and then for this
 /// one.
-pub(crate) const VOTE_WITHIN: Knob<Duration> =
-    Knob::new("consensus wire vote limit: vote within", Duration::from_secs(6), &[Duration::from_secs(7)]);
+pub(crate) const VOTE_WITHIN: Knob<Duration> = Knob::new(
+    "consensus wire vote limit: vote within",
+    Duration::from_secs(6),
+    &[Duration::from_secs(7)],
+);
 
 /// What openraft takes for its heartbeat interval. Since its ticks are off, it uses it only as a time limit.
 pub(crate) const HEARTBEAT_MARKER: Duration = Duration::from_millis(199);
 /// The next heartbeat to a peer waits for this one, and must come before that peer's election timeout.
-const HEARTBEAT_WITHIN: Knob<Duration> =
-    Knob::near("consensus wire vote limit: heartbeat within", Duration::from_millis(700));
+const HEARTBEAT_WITHIN: Knob<Duration> = Knob::near(
+    "consensus wire vote limit: heartbeat within",
+    Duration::from_millis(700),
+);
 
-const _: () =
-    assert!(VOTE_MARKER.as_millis() < VOTE_WITHIN.production().as_millis(), "votes would get less time, not more");
+const _: () = assert!(
+    VOTE_MARKER.as_millis() < VOTE_WITHIN.production().as_millis(),
+    "votes would get less time, not more"
+);
 
 /// The runtime `R` with the longer limit.
 #[derive(Debug)]
@@ -66,7 +73,10 @@ impl<Rt: Runtime> AsyncRuntime for LongVotes<Rt> {
         Rt::sleep_until(deadline)
     }
 
-    fn timeout<R, F: Future<Output = R> + OptionalSend>(duration: Duration, future: F) -> Self::Timeout<R, F> {
+    fn timeout<R, F: Future<Output = R> + OptionalSend>(
+        duration: Duration,
+        future: F,
+    ) -> Self::Timeout<R, F> {
         let limit = match duration {
             VOTE_MARKER => VOTE_WITHIN.get(),
             HEARTBEAT_MARKER => HEARTBEAT_WITHIN.get(),
@@ -75,7 +85,10 @@ impl<Rt: Runtime> AsyncRuntime for LongVotes<Rt> {
         Rt::timeout(limit, future)
     }
 
-    fn timeout_at<R, F: Future<Output = R> + OptionalSend>(deadline: Self::Instant, future: F) -> Self::Timeout<R, F> {
+    fn timeout_at<R, F: Future<Output = R> + OptionalSend>(
+        deadline: Self::Instant,
+        future: F,
+    ) -> Self::Timeout<R, F> {
         Rt::timeout_at(deadline, future)
     }
 
@@ -124,13 +137,22 @@ mod tests {
     fn a_panic_in_a_raft_task_ends_the_process() {
         if std::env::var_os(CHILD).is_some() {
             return TokioRuntime::new(1).block_on(async {
-                drop(LongVotes::<TokioRuntime>::spawn(async { panic!("on purpose") }));
+                drop(LongVotes::<TokioRuntime>::spawn(async {
+                    panic!("on purpose")
+                }));
                 TokioRuntime::sleep(Duration::from_secs(10)).await;
             });
         }
         let mut child = Command::new(std::env::current_exe().expect("has a path"));
-        let ended = child.args(["--nocapture", "a_panic_in_a_raft_task"]).env(CHILD, "1").output().expect("starts");
+        let ended = child
+            .args(["--nocapture", "a_panic_in_a_raft_task"])
+            .env(CHILD, "1")
+            .output()
+            .expect("starts");
         let said = String::from_utf8_lossy(&ended.stderr);
-        assert!(!ended.status.success() && said.contains("fatal: the task `raft` panicked"), "{said}");
+        assert!(
+            !ended.status.success() && said.contains("fatal: the task `raft` panicked"),
+            "{said}"
+        );
     }
 }

@@ -27,14 +27,31 @@ struct Disks {
 }
 
 async fn start(disks: &Disks, power: &Arc<Power>) -> Vec<Group<TokioRuntime, Rows>> {
-    let store = Log { disk: disks.log.clone(), power: power.clone() };
+    let store = Log {
+        disk: disks.log.clone(),
+        power: power.clone(),
+    };
     let log = mainstay_consensus::Log::<TokioRuntime>::start(Arc::new(store));
     let mut groups = Vec::new();
     for group in 0..GROUPS {
-        let state = State { disk: disks.state.clone(), power: power.clone() };
+        let state = State {
+            disk: disks.state.clone(),
+            power: power.clone(),
+        };
         let machine = Rows::new(group, Arc::new(state));
-        let config = Config { keep_entries: 5, ..Config::default() };
-        let started = Group::start(group.into(), 1, log.clone(), Arc::new(machine), config, None).await;
+        let config = Config {
+            keep_entries: 5,
+            ..Config::default()
+        };
+        let started = Group::start(
+            group.into(),
+            1,
+            log.clone(),
+            Arc::new(machine),
+            config,
+            None,
+        )
+        .await;
         groups.push(started.expect("a crash leaves what a group can start from"));
     }
     groups
@@ -51,10 +68,15 @@ fn check(groups: &[Group<TokioRuntime, Rows>], acknowledged: &Acknowledged) -> R
                 return Err(format!("{data:?} happened at {before} and {index}"));
             }
         }
-        let of_group = acknowledged.iter().filter(|((of, _), _)| *of == group.machine().group);
+        let of_group = acknowledged
+            .iter()
+            .filter(|((of, _), _)| *of == group.machine().group);
         for ((_, index), data) in of_group {
             if rows.get(index) != Some(data) {
-                return Err(format!("{data:?} was acknowledged at {index}, where {:?} is", rows.get(index)));
+                return Err(format!(
+                    "{data:?} was acknowledged at {index}, where {:?} is",
+                    rows.get(index)
+                ));
             }
         }
     }
@@ -62,7 +84,12 @@ fn check(groups: &[Group<TokioRuntime, Rows>], acknowledged: &Acknowledged) -> R
 }
 
 /// Runs proposers until the power fails.
-async fn work(groups: &[Group<TokioRuntime, Rows>], power: &Arc<Power>, round: u32, acknowledged: &Acknowledged) {
+async fn work(
+    groups: &[Group<TokioRuntime, Rows>],
+    power: &Arc<Power>,
+    round: u32,
+    acknowledged: &Acknowledged,
+) {
     let mut tasks = Vec::new();
     for group in groups {
         for proposer in 0..PROPOSERS {
@@ -71,7 +98,9 @@ async fn work(groups: &[Group<TokioRuntime, Rows>], power: &Arc<Power>, round: u
                 let mut last = 0;
                 for count in 0.. {
                     let data = Bytes::from(format!("{round}.{proposer}.{count}"));
-                    let Ok(index) = group.propose(data.clone()).await else { return };
+                    let Ok(index) = group.propose(data.clone()).await else {
+                        return;
+                    };
                     if !power.is_on() {
                         return;
                     }
@@ -90,14 +119,24 @@ async fn work(groups: &[Group<TokioRuntime, Rows>], power: &Arc<Power>, round: u
 }
 
 /// Flushes, compacts and lets the store flush by itself, at random.
-async fn housekeeping(groups: &[Group<TokioRuntime, Rows>], disks: &Disks, power: &Power, random: &mut Prng) {
+async fn housekeeping(
+    groups: &[Group<TokioRuntime, Rows>],
+    disks: &Disks,
+    power: &Power,
+    random: &mut Prng,
+) {
     while power.is_on() {
         match random.below(3) {
-            0 => disks.state.flush_some(usize::try_from(random.below(20)).expect("small")),
+            0 => disks
+                .state
+                .flush_some(usize::try_from(random.below(20)).expect("small")),
             1 => disks.state.flush().expect("memory can be flushed"),
             _ => {
                 let group = usize::try_from(random.below(GROUPS.into())).expect("small");
-                groups[group].compact(LogLimits::NONE).await.expect("compacts");
+                groups[group]
+                    .compact(LogLimits::NONE)
+                    .await
+                    .expect("compacts");
             }
         }
         tokio::time::sleep(Duration::from_micros(random.below(800))).await;
@@ -116,7 +155,10 @@ fn nothing_acknowledged_is_lost() {
             break;
         }
         let power = Arc::<Power>::default();
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(2)
+            .enable_all()
+            .build();
         let runtime = runtime.expect("a runtime starts");
         let cut = {
             let (power, after) = (power.clone(), Duration::from_micros(random.below(60_000)));
@@ -135,7 +177,8 @@ fn nothing_acknowledged_is_lost() {
         let mut own = Prng::new(random.next_u64().into());
         runtime.block_on(async {
             let groups = start(&disks, &power).await;
-            is_purged = power.is_on() && groups.iter().all(|group| group.metrics().purged.is_some());
+            is_purged =
+                power.is_on() && groups.iter().all(|group| group.metrics().purged.is_some());
             let checked = check(&groups, &acknowledged);
             // Without power nothing more reached the disk, and so nothing is to be seen there.
             assert!(checked.is_ok() || !power.is_on(), "{checked:?}");
@@ -144,14 +187,21 @@ fn nothing_acknowledged_is_lost() {
         });
         cut.join().expect("the cutter ends");
         drop(runtime);
-        disks.log.crash_keeping(usize::try_from(random.below(3)).expect("small"));
-        disks.state.crash_keeping(usize::try_from(random.below(50)).expect("small"));
+        disks
+            .log
+            .crash_keeping(usize::try_from(random.below(3)).expect("small"));
+        disks
+            .state
+            .crash_keeping(usize::try_from(random.below(50)).expect("small"));
     }
     let runtime = tokio::runtime::Runtime::new().expect("a runtime starts");
     runtime.block_on(async {
         let groups = start(&disks, &Arc::default()).await;
         assert_eq!(check(&groups, &acknowledged), Ok(()));
-        assert!(groups.iter().all(|group| group.metrics().purged.is_some()), "the log was purged on the way");
+        assert!(
+            groups.iter().all(|group| group.metrics().purged.is_some()),
+            "the log was purged on the way"
+        );
     });
     let count = acknowledged.lock().expect("not poisoned").len();
     assert!(count > 100, "only {count} commands were acknowledged");

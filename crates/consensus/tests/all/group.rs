@@ -32,7 +32,10 @@ impl Disks {
 
 async fn propose(group: &Group<Rt, Rows>, count: u32) {
     for number in 0..count {
-        group.propose(Bytes::from(number.to_string())).await.expect("a leader accepts");
+        group
+            .propose(Bytes::from(number.to_string()))
+            .await
+            .expect("a leader accepts");
     }
 }
 
@@ -43,7 +46,11 @@ async fn what_was_proposed_is_applied_in_order_and_survives_a_stop() {
     propose(&group, 50).await;
     let rows = group.machine().all();
     assert_eq!(rows.len(), 50);
-    assert!(rows.iter().zip(0..).all(|((_, data), number)| data[..] == *number.to_string().as_bytes()));
+    assert!(
+        rows.iter()
+            .zip(0..)
+            .all(|((_, data), number)| data[..] == *number.to_string().as_bytes())
+    );
     assert!(group.is_leader());
     let term = group.metrics().term;
     group.stop().await;
@@ -52,7 +59,11 @@ async fn what_was_proposed_is_applied_in_order_and_survives_a_stop() {
 
     disks.state.crash();
     let group = disks.start(Config::default()).await.expect("starts again");
-    assert_eq!(group.machine().all(), rows, "the state is made again from the log");
+    assert_eq!(
+        group.machine().all(),
+        rows,
+        "the state is made again from the log"
+    );
     assert!(group.metrics().term > term);
     propose(&group, 1).await;
     assert_eq!(group.machine().all().len(), 51);
@@ -71,7 +82,10 @@ async fn a_start_after_two_terms_without_commands_works() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_compaction_purges_behind_what_is_durable_and_no_further() {
     let disks = Disks::default();
-    let config = Config { keep_entries: 10, ..Config::default() };
+    let config = Config {
+        keep_entries: 10,
+        ..Config::default()
+    };
     let group = disks.start(config.clone()).await.expect("starts");
     propose(&group, 300).await;
     group.compact(LogLimits::NONE).await.expect("compacts");
@@ -80,8 +94,14 @@ async fn a_compaction_purges_behind_what_is_durable_and_no_further() {
     let durable = group.durable().expect("reads").expect("is there");
     assert_eq!(
         Some(durable),
-        applied_index(disks.state.get_persisted(b"\x07m\0\0\0\0\0\0\0\0").expect("reads").expect("is there"))
-            .expect("is a position")
+        applied_index(
+            disks
+                .state
+                .get_persisted(b"\x07m\0\0\0\0\0\0\0\0")
+                .expect("reads")
+                .expect("is there")
+        )
+        .expect("is a position")
     );
     propose(&group, 100).await;
     group.compact(LogLimits::NONE).await.expect("compacts");
@@ -94,10 +114,16 @@ async fn a_compaction_purges_behind_what_is_durable_and_no_further() {
     }
     assert_eq!(group.metrics().purged, Some(durable - 10));
     group.stop().await;
-    assert_eq!(disks.log.bounds(7).expect("reads").purged, Some(durable - 10));
+    assert_eq!(
+        disks.log.bounds(7).expect("reads").purged,
+        Some(durable - 10)
+    );
 
     disks.state.crash();
-    let group = disks.start(config).await.expect("starts from the purged log");
+    let group = disks
+        .start(config)
+        .await
+        .expect("starts from the purged log");
     assert_eq!(group.machine().all().len(), 400);
     assert_eq!(group.metrics().snapshot, Some(durable));
 }
@@ -107,8 +133,13 @@ async fn a_crowd_of_proposals_shares_syncs_and_has_a_limit() {
     let disks = Disks::default();
     let log = Log::<Rt>::start(disks.log.clone());
     let machine = Arc::new(Rows::new(7, disks.state.clone()));
-    let config = Config { max_pending: 500, ..Config::default() };
-    let group = Group::start(7, 1, log.clone(), machine, config, None).await.expect("starts");
+    let config = Config {
+        max_pending: 500,
+        ..Config::default()
+    };
+    let group = Group::start(7, 1, log.clone(), machine, config, None)
+        .await
+        .expect("starts");
     let before = log.figures();
     let tasks: Vec<_> = (0..500)
         .map(|number| {
@@ -120,17 +151,32 @@ async fn a_crowd_of_proposals_shares_syncs_and_has_a_limit() {
         task.await.expect("does not panic").expect("is accepted");
     }
     assert_eq!(group.machine().all().len(), 500);
-    assert!(log.figures().syncs - before.syncs < 250, "{:?}", log.figures());
+    assert!(
+        log.figures().syncs - before.syncs < 250,
+        "{:?}",
+        log.figures()
+    );
 
-    let tight = Config { max_pending: 0, ..Config::default() };
+    let tight = Config {
+        max_pending: 0,
+        ..Config::default()
+    };
     group.stop().await;
     let group = disks.start(tight).await.expect("starts");
-    assert_eq!(group.propose(Bytes::new()).await, Err(Error::Busy { pending: 0, limit: 0 }));
+    assert_eq!(
+        group.propose(Bytes::new()).await,
+        Err(Error::Busy {
+            pending: 0,
+            limit: 0
+        })
+    );
 }
 
 fn corrupt<T>(result: Result<T, Error>, reason: &str) {
     match result {
-        Err(Error::Storage(StorageError::Corrupt(found))) => assert!(found.contains(reason), "{found}"),
+        Err(Error::Storage(StorageError::Corrupt(found))) => {
+            assert!(found.contains(reason), "{found}")
+        }
         Err(other) => panic!("another error: {other}"),
         Ok(_) => panic!("started"),
     }
@@ -139,18 +185,33 @@ fn corrupt<T>(result: Result<T, Error>, reason: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stores_that_do_not_belong_together_are_refused() {
     let disks = Disks::default();
-    let config = Config { keep_entries: 0, ..Config::default() };
+    let config = Config {
+        keep_entries: 0,
+        ..Config::default()
+    };
     let group = disks.start(config.clone()).await.expect("starts");
     propose(&group, 200).await;
     disks.state.flush().expect("flushes");
     group.compact(LogLimits::NONE).await.expect("compacts");
     group.stop().await;
 
-    let without_log = Disks { log: Arc::default(), state: disks.state.clone() };
+    let without_log = Disks {
+        log: Arc::default(),
+        state: disks.state.clone(),
+    };
     corrupt(without_log.start(config.clone()).await, "is the log lost");
-    let without_state = Disks { log: disks.log.clone(), state: Arc::default() };
-    corrupt(without_state.start(config.clone()).await, "is it an old copy");
-    corrupt(disks.start_as(2, config.clone()).await, "belongs to nodes [1]");
+    let without_state = Disks {
+        log: disks.log.clone(),
+        state: Arc::default(),
+    };
+    corrupt(
+        without_state.start(config.clone()).await,
+        "is it an old copy",
+    );
+    corrupt(
+        disks.start_as(2, config.clone()).await,
+        "belongs to nodes [1]",
+    );
     disks.start(config).await.expect("starts with both");
 }
 
@@ -161,7 +222,11 @@ async fn a_corrupt_log_is_refused() {
     propose(&group, 3).await;
     group.stop().await;
     let next = disks.log.bounds(7).expect("reads").last.expect("is there") + 1;
-    let garbage = LogOp::Append { group: 7, first: next, entries: vec![Bytes::from_static(b"\x01garbage")] };
+    let garbage = LogOp::Append {
+        group: 7,
+        first: next,
+        entries: vec![Bytes::from_static(b"\x01garbage")],
+    };
     disks.log.write(&[garbage]).expect("writes");
     corrupt(disks.start(Config::default()).await, "log entry: too short");
 }

@@ -39,7 +39,10 @@ async fn compare(cluster: &Cluster) -> (u64, Comparison) {
 async fn until_rebuilt(cluster: &Cluster, id: u64) {
     let begun = Instant::now();
     while let Some(reason) = cluster.group(id).quarantined() {
-        assert!(begun.elapsed() < WITHIN, "node {id} is still in quarantine: {reason}");
+        assert!(
+            begun.elapsed() < WITHIN,
+            "node {id} is still in quarantine: {reason}"
+        );
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
@@ -89,7 +92,10 @@ async fn a_quarantine_outlives_its_process() {
     tokio::time::sleep(Duration::from_millis(300)).await;
     cluster.kill_keeping(wrong, usize::MAX, usize::MAX).await;
     cluster.start(wrong).await;
-    assert!(cluster.group(wrong).quarantined().is_some(), "it is still in quarantine");
+    assert!(
+        cluster.group(wrong).quarantined().is_some(),
+        "it is still in quarantine"
+    );
     cluster.start(leader).await;
     cluster.start(other).await;
     until_rebuilt(&cluster, wrong).await;
@@ -99,14 +105,25 @@ async fn a_quarantine_outlives_its_process() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_in_quarantine_sends_nobody_its_state() {
-    let mut cluster = Cluster::of(3, 3, Config { keep_entries: 1, hold_entries: 1, ..Config::default() }).await;
+    let mut cluster = Cluster::of(
+        3,
+        3,
+        Config {
+            keep_entries: 1,
+            hold_entries: 1,
+            ..Config::default()
+        },
+    )
+    .await;
     cluster.propose("first").await;
     cluster.agree().await;
     let wrong = cluster.leader().await;
     let (other, behind) = (wrong % 3 + 1, (wrong + 1) % 3 + 1);
     cluster.kill(behind).await;
     for number in 0..30 {
-        cluster.propose(&format!("without {behind}: {number}")).await;
+        cluster
+            .propose(&format!("without {behind}: {number}"))
+            .await;
     }
     let sound = cluster.agree().await;
     let begun = Instant::now();

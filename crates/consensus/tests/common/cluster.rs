@@ -63,7 +63,14 @@ impl Cluster {
         let addresses: BTreeMap<u64, String> = (1..=nodes).map(|id| (id, free_address())).collect();
         let wires = Wires::between(&addresses).await;
         let disks = (1..=nodes).map(|id| (id, Disks::default())).collect();
-        Self { addresses, wires, disks, running: BTreeMap::new(), config, lost: BTreeSet::new() }
+        Self {
+            addresses,
+            wires,
+            disks,
+            running: BTreeMap::new(),
+            config,
+            lost: BTreeSet::new(),
+        }
     }
 
     /// Of so many machines the first ones run, and are the voters.
@@ -73,15 +80,25 @@ impl Cluster {
         for id in 1..=voters {
             cluster.start(id).await;
         }
-        cluster.running[&1].group.stand_first().await.expect("stands");
+        cluster.running[&1]
+            .group
+            .stand_first()
+            .await
+            .expect("stands");
         cluster
     }
 
     pub async fn start(&mut self, id: u64) {
         let power = Arc::<Power>::default();
         let disks = &self.disks[&id];
-        let log = NodeLog::<Rt>::start(Arc::new(Log { disk: disks.log.clone(), power: power.clone() }));
-        let state = State { disk: disks.state.clone(), power: power.clone() };
+        let log = NodeLog::<Rt>::start(Arc::new(Log {
+            disk: disks.log.clone(),
+            power: power.clone(),
+        }));
+        let state = State {
+            disk: disks.state.clone(),
+            power: power.clone(),
+        };
         let machine = Arc::new(Rows::new(GROUP, Arc::new(state)));
         let peers = Peers::new(id, "cluster".into());
         for other in self.addresses.keys().filter(|other| **other != id) {
@@ -94,7 +111,14 @@ impl Cluster {
             config.founders.clear();
         }
         let group = Group::start(GROUP.into(), id, log, machine, config, Some(peers.clone())).await;
-        self.running.insert(id, Running { group: group.expect("starts"), peers, power });
+        self.running.insert(
+            id,
+            Running {
+                group: group.expect("starts"),
+                peers,
+                power,
+            },
+        );
     }
 
     /// Kills a process at once: nothing more leaves it or reaches its disks, and what was not synced is lost.
@@ -104,13 +128,23 @@ impl Cluster {
 
     /// The same; of what was not synced some batches reached the disks all the same.
     pub async fn kill_keeping(&mut self, id: u64, log: usize, state: usize) {
-        let Running { group, peers, power } = self.running.remove(&id).expect("runs");
+        let Running {
+            group,
+            peers,
+            power,
+        } = self.running.remove(&id).expect("runs");
         // First its voice, then its memory: what it says is on its disks.
         peers.stop();
         power.cut();
         let disks = &self.disks[&id];
         let left = power.at_once(|| (disks.log.after_crash(log), disks.state.after_crash(state)));
-        self.disks.insert(id, Disks { log: Arc::new(left.0), state: Arc::new(left.1) });
+        self.disks.insert(
+            id,
+            Disks {
+                log: Arc::new(left.0),
+                state: Arc::new(left.1),
+            },
+        );
         group.stop().await;
         // Its listener is free when its task has ended.
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -131,10 +165,15 @@ impl Cluster {
     pub async fn leader_but(&self, not: u64) -> u64 {
         let begun = Instant::now();
         loop {
-            let leads = |(id, node): (&u64, &Running)| (*id != not && node.group.leadership().leading).then_some(*id);
+            let leads = |(id, node): (&u64, &Running)| {
+                (*id != not && node.group.leadership().leading).then_some(*id)
+            };
             // The one of the highest term, as an old leader may not have heard of the new one.
-            if let Some(id) =
-                self.running.iter().filter_map(leads).max_by_key(|id| self.running[id].group.leadership().term)
+            if let Some(id) = self
+                .running
+                .iter()
+                .filter_map(leads)
+                .max_by_key(|id| self.running[id].group.leadership().term)
             {
                 return id;
             }
@@ -151,7 +190,11 @@ impl Cluster {
     pub async fn propose(&self, data: &str) -> u64 {
         loop {
             let leader = self.leader().await;
-            match self.group(leader).propose(Bytes::from(data.to_owned())).await {
+            match self
+                .group(leader)
+                .propose(Bytes::from(data.to_owned()))
+                .await
+            {
                 Ok(index) => return index,
                 Err(Error::NotLeader { .. }) => tokio::time::sleep(Duration::from_millis(5)).await,
                 Err(error) => panic!("{error}"),
@@ -163,13 +206,20 @@ impl Cluster {
     pub async fn agree(&self) -> Vec<(u64, Bytes)> {
         let begun = Instant::now();
         loop {
-            let mut all = self.running.values().map(|node| (node.group.machine().all(), node.group.metrics().last));
+            let mut all = self
+                .running
+                .values()
+                .map(|node| (node.group.machine().all(), node.group.metrics().last));
             let (first, last) = all.next().expect("somebody runs");
             if all.all(|(rows, other)| rows == first && last == other) {
                 return first;
             }
             if begun.elapsed() > Duration::from_secs(30) {
-                let states: Vec<_> = self.running.iter().map(|(id, node)| (*id, node.group.metrics())).collect();
+                let states: Vec<_> = self
+                    .running
+                    .iter()
+                    .map(|(id, node)| (*id, node.group.metrics()))
+                    .collect();
                 panic!("the nodes do not agree: {states:#?}");
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -179,7 +229,8 @@ impl Cluster {
     /// Makes the state of all running nodes durable and purges their logs.
     pub async fn compact(&self) {
         for (id, node) in &self.running {
-            mainstay_storage::StateStore::flush(&*self.disks[id].state).expect("memory can be flushed");
+            mainstay_storage::StateStore::flush(&*self.disks[id].state)
+                .expect("memory can be flushed");
             node.group.compact(LogLimits::NONE).await.expect("compacts");
         }
     }
@@ -218,7 +269,11 @@ impl Client {
             while !own.load(std::sync::atomic::Ordering::Relaxed) {
                 let node: &Running = &nodes[target % nodes.len()];
                 let data = Bytes::from(format!("{name}.{number}"));
-                let proposed = tokio::time::timeout(Duration::from_millis(500), node.group.propose(data.clone())).await;
+                let proposed = tokio::time::timeout(
+                    Duration::from_millis(500),
+                    node.group.propose(data.clone()),
+                )
+                .await;
                 match proposed {
                     // A process without power tells nobody anything.
                     Ok(Ok(index)) if node.power.is_on() => {

@@ -21,9 +21,14 @@ impl Ledger {
 
     /// All that was acknowledged is in the rows where it was said to be, and nothing is there twice.
     pub fn check(&self, rows: &[(u64, Bytes)]) {
-        let by_index: BTreeMap<u64, &Bytes> = rows.iter().map(|(index, data)| (*index, data)).collect();
+        let by_index: BTreeMap<u64, &Bytes> =
+            rows.iter().map(|(index, data)| (*index, data)).collect();
         for (index, data) in &*self.0.lock().expect("not poisoned") {
-            assert_eq!(by_index.get(index), Some(&data), "what was acknowledged at {index}");
+            assert_eq!(
+                by_index.get(index),
+                Some(&data),
+                "what was acknowledged at {index}"
+            );
         }
         let distinct: BTreeSet<&Bytes> = rows.iter().map(|(_, data)| data).collect();
         assert_eq!(distinct.len(), rows.len(), "something happened twice");

@@ -16,7 +16,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mainstay_storage::{
-    LogBounds, LogOp, LogStore, MemoryLog, MemoryState, StateBatch, StateStore, StateView, StorageError, Usage, Visit,
+    LogBounds, LogOp, LogStore, MemoryLog, MemoryState, StateBatch, StateStore, StateView,
+    StorageError, Usage, Visit,
 };
 
 pub use rows::Rows;
@@ -33,7 +34,11 @@ pub struct Power {
 
 impl Default for Power {
     fn default() -> Self {
-        Self { on: AtomicBool::new(true), sync_takes: AtomicU64::new(0), moment: RwLock::default() }
+        Self {
+            on: AtomicBool::new(true),
+            sync_takes: AtomicU64::new(0),
+            moment: RwLock::default(),
+        }
     }
 }
 
@@ -86,11 +91,19 @@ impl StateView for State {
 
 impl StateStore for State {
     fn write(&self, batch: StateBatch) -> Result<(), StorageError> {
-        if self.power.is_on() { self.power.change(|| self.disk.write(batch)) } else { Ok(()) }
+        if self.power.is_on() {
+            self.power.change(|| self.disk.write(batch))
+        } else {
+            Ok(())
+        }
     }
 
     fn flush(&self) -> Result<(), StorageError> {
-        if self.power.is_on() { self.power.change(|| self.disk.flush()) } else { Ok(()) }
+        if self.power.is_on() {
+            self.power.change(|| self.disk.flush())
+        } else {
+            Ok(())
+        }
     }
 
     fn get_persisted(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
@@ -118,12 +131,22 @@ pub struct Log {
 
 impl LogStore for Log {
     fn write(&self, ops: &[LogOp]) -> Result<(), StorageError> {
-        if self.power.is_on() { self.power.change(|| self.disk.write(ops)) } else { Ok(()) }
+        if self.power.is_on() {
+            self.power.change(|| self.disk.write(ops))
+        } else {
+            Ok(())
+        }
     }
 
     fn sync(&self) -> Result<(), StorageError> {
-        std::thread::sleep(Duration::from_millis(self.power.sync_takes.load(Ordering::SeqCst)));
-        if self.power.is_on() { self.power.change(|| self.disk.sync()) } else { Ok(()) }
+        std::thread::sleep(Duration::from_millis(
+            self.power.sync_takes.load(Ordering::SeqCst),
+        ));
+        if self.power.is_on() {
+            self.power.change(|| self.disk.sync())
+        } else {
+            Ok(())
+        }
     }
 
     fn scan(

@@ -19,7 +19,11 @@ pub struct As<const NODE: u8>(Inner);
 
 /// The certificate of a node. Its key is its number.
 pub fn certificate(node: u8) -> Certificate {
-    Certificate { uris: vec![uri_of_node(&format!("node-{node}"))], fingerprint: [node; 32], ..Certificate::default() }
+    Certificate {
+        uris: vec![uri_of_node(&format!("node-{node}"))],
+        fingerprint: [node; 32],
+        ..Certificate::default()
+    }
 }
 
 /// A connection that begins with a byte from each side: whose certificate it shows.
@@ -32,13 +36,21 @@ async fn shake(mut stream: Stream, me: u8) -> io::Result<Proven> {
 }
 
 impl AsyncRead for Proven {
-    fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, to: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        to: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         Pin::new(&mut self.0).poll_read(context, to)
     }
 }
 
 impl AsyncWrite for Proven {
-    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.0).poll_write(context, bytes)
     }
 
@@ -126,11 +138,17 @@ impl<const NODE: u8> AsyncRuntime for As<NODE> {
         Inner::sleep_until(deadline)
     }
 
-    fn timeout<R, F: Future<Output = R> + OptionalSend>(duration: Duration, future: F) -> Self::Timeout<R, F> {
+    fn timeout<R, F: Future<Output = R> + OptionalSend>(
+        duration: Duration,
+        future: F,
+    ) -> Self::Timeout<R, F> {
         Inner::timeout(duration, future)
     }
 
-    fn timeout_at<R, F: Future<Output = R> + OptionalSend>(deadline: Self::Instant, future: F) -> Self::Timeout<R, F> {
+    fn timeout_at<R, F: Future<Output = R> + OptionalSend>(
+        deadline: Self::Instant,
+        future: F,
+    ) -> Self::Timeout<R, F> {
         Inner::timeout_at(deadline, future)
     }
 

@@ -27,11 +27,15 @@ impl Rows {
     /// All commands with their indexes.
     pub fn all(&self) -> Vec<(u64, Bytes)> {
         let mut rows = Vec::new();
-        let scanned = self.store.scan(&[self.group, ROW], &[self.group, ROW + 1], &mut |key, value| {
-            let index = key[2..].try_into().expect("eight bytes of index");
-            rows.push((u64::from_be_bytes(index), Bytes::copy_from_slice(value)));
-            true
-        });
+        let scanned = self.store.scan(
+            &[self.group, ROW],
+            &[self.group, ROW + 1],
+            &mut |key, value| {
+                let index = key[2..].try_into().expect("eight bytes of index");
+                rows.push((u64::from_be_bytes(index), Bytes::copy_from_slice(value)));
+                true
+            },
+        );
         scanned.expect("the store is readable");
         rows
     }
@@ -56,7 +60,8 @@ impl Machine for Rows {
         let (mut batch, mut replies) = (StateBatch::new(), Vec::new());
         // Not all of them, as a machine does whose entries write much.
         for Entry { index, data, .. } in entries.iter().take(7) {
-            data.iter().for_each(|data| batch.put(self.key(ROW, *index), data.clone()));
+            data.iter()
+                .for_each(|data| batch.put(self.key(ROW, *index), data.clone()));
             replies.push(data.as_ref().map(|_| *index));
         }
         batch.put(self.key(POSITION, 0), position_after(replies.len()));
@@ -79,13 +84,16 @@ impl Machine for Rows {
 
     fn digest(&self, taken: &mut dyn FnMut()) -> Result<u64, StorageError> {
         let mut rows = Vec::new();
-        self.store.scan(&[self.group], &[self.group + 1], &mut |key, value| {
-            rows.extend_from_slice(key);
-            rows.extend_from_slice(value);
-            true
-        })?;
+        self.store
+            .scan(&[self.group], &[self.group + 1], &mut |key, value| {
+                rows.extend_from_slice(key);
+                rows.extend_from_slice(value);
+                true
+            })?;
         taken();
-        Ok(rows.iter().fold(0, |sum, byte| u64::wrapping_add(sum, u64::from(*byte)).wrapping_mul(31)))
+        Ok(rows.iter().fold(0, |sum, byte| {
+            u64::wrapping_add(sum, u64::from(*byte)).wrapping_mul(31)
+        }))
     }
 
     fn replaced(&self) -> Result<(), StorageError> {

@@ -14,7 +14,11 @@ struct Wire {
     cut: Arc<AtomicBool>,
 }
 
-async fn pump(mut from: impl AsyncReadExt + Unpin, mut to: impl AsyncWriteExt + Unpin, cut: Arc<AtomicBool>) {
+async fn pump(
+    mut from: impl AsyncReadExt + Unpin,
+    mut to: impl AsyncWriteExt + Unpin,
+    cut: Arc<AtomicBool>,
+) {
     let mut buffer = vec![0; 64 << 10];
     while let Ok(count @ 1..) = from.read(&mut buffer).await {
         while cut.load(Ordering::Relaxed) {
@@ -29,7 +33,9 @@ async fn pump(mut from: impl AsyncReadExt + Unpin, mut to: impl AsyncWriteExt + 
 
 impl Wire {
     async fn to(target: String) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
+        let listener = TcpListener::bind("127.0.0.1:0")
+            .await
+            .expect("a port is free");
         let address = listener.local_addr().expect("is bound").to_string();
         let cut = Arc::<AtomicBool>::default();
         let own = cut.clone();
@@ -37,10 +43,16 @@ impl Wire {
             while let Ok((near, _)) = listener.accept().await {
                 let (target, cut) = (target.clone(), own.clone());
                 tokio::spawn(async move {
-                    let Ok(far) = TcpStream::connect(&target).await else { return };
+                    let Ok(far) = TcpStream::connect(&target).await else {
+                        return;
+                    };
                     let _ = (near.set_nodelay(true), far.set_nodelay(true));
-                    let ((near_in, near_out), (far_in, far_out)) = (near.into_split(), far.into_split());
-                    tokio::join!(pump(near_in, far_out, cut.clone()), pump(far_in, near_out, cut));
+                    let ((near_in, near_out), (far_in, far_out)) =
+                        (near.into_split(), far.into_split());
+                    tokio::join!(
+                        pump(near_in, far_out, cut.clone()),
+                        pump(far_in, near_out, cut)
+                    );
                 });
             }
         });

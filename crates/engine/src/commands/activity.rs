@@ -37,7 +37,11 @@ pub(super) fn schedule(
         size_of(a.input.as_ref()),
         "ScheduleActivityTaskCommandAttributes.Input",
     )?;
-    check_pending(c.run.record.activity_count, "activities", Cause::PendingActivitiesLimitExceeded)?;
+    check_pending(
+        c.run.record.activity_count,
+        "activities",
+        Cause::PendingActivitiesLimitExceeded,
+    )?;
     if activities::by_id(c.tx, c.run, &a.activity_id)?.is_some() {
         let text = format!(
             "invalid history builder state for action: add-activitytask-scheduled-event, ActivityID: {}",
@@ -45,7 +49,11 @@ pub(super) fn schedule(
         );
         return Err(Rejection::Bad(Cause::ScheduleActivityDuplicateId, text));
     }
-    let queue = a.task_queue.as_ref().map(|q| q.name.clone()).unwrap_or_default();
+    let queue = a
+        .task_queue
+        .as_ref()
+        .map(|q| q.name.clone())
+        .unwrap_or_default();
     let timeouts = timeouts(a).normalised(c.run.record.run_timeout_ns);
     let policy = retry::with_defaults(a.retry_policy.as_ref());
     #[allow(deprecated)]
@@ -65,7 +73,10 @@ pub(super) fn schedule(
         use_workflow_build_id: a.use_workflow_build_id && c.tx.has(features::FAITHFUL_DETAILS),
     };
     let mut activity = activities::scheduled(c.tx.now(), &attributes);
-    activity.scheduled_event_id = c.write(command, Attributes::ActivityTaskScheduledEventAttributes(attributes));
+    activity.scheduled_event_id = c.write(
+        command,
+        Attributes::ActivityTaskScheduledEventAttributes(attributes),
+    );
     let is_dispatch_paused = c.run.is_paused() && c.tx.has(features::TASKS_OBEY_OPERATORS);
     if a.request_eager_execution && !is_dispatch_paused && !claims::needs_queue(c.tx, &queue)? {
         c.eager.push(activity.scheduled_event_id);
@@ -85,14 +96,34 @@ pub(super) fn start_eager(
     request: &RespondWorkflowTaskCompletedRequest,
 ) -> CommandResult<Vec<ActivityTaskStarted>> {
     let mut all = Vec::with_capacity(scheduled.len());
-    let (instance_key, control_queue) = (&request.worker_instance_key, &request.worker_control_task_queue);
-    let taker = Taker { permit: None, instance_key, control_queue };
+    let (instance_key, control_queue) = (
+        &request.worker_instance_key,
+        &request.worker_control_task_queue,
+    );
+    let taker = Taker {
+        permit: None,
+        instance_key,
+        control_queue,
+    };
     for scheduled_event_id in scheduled {
-        let Some(mut activity) = activities::by_event(tx, run, scheduled_event_id)? else { continue };
+        let Some(mut activity) = activities::by_event(tx, run, scheduled_event_id)? else {
+            continue;
+        };
         let request_id = tx.prng.request_id().to_string();
-        let mut started = activities::start(tx, run, &mut activity, &request.identity, &request_id, taker)?;
+        let mut started = activities::start(
+            tx,
+            run,
+            &mut activity,
+            &request.identity,
+            &request_id,
+            taker,
+        )?;
         // What is not dispatched has no use for the workflow's priority. (Recorded.)
-        started.response.get_or_insert_default().priority.clone_from(&activity.priority);
+        started
+            .response
+            .get_or_insert_default()
+            .priority
+            .clone_from(&activity.priority);
         all.push(started);
     }
     Ok(all)
@@ -110,8 +141,16 @@ fn timeouts(a: &ScheduleActivityTaskCommandAttributes) -> Timeouts {
 fn validate(tx: &Transaction<'_>, a: &ScheduleActivityTaskCommandAttributes) -> CommandResult<()> {
     let described = ActivitySpec {
         id: &a.activity_id,
-        kind: a.activity_type.as_ref().map(|t| t.name.as_str()).unwrap_or_default(),
-        task_queue: a.task_queue.as_ref().map(|q| q.name.as_str()).unwrap_or_default(),
+        kind: a
+            .activity_type
+            .as_ref()
+            .map(|t| t.name.as_str())
+            .unwrap_or_default(),
+        task_queue: a
+            .task_queue
+            .as_ref()
+            .map(|q| q.name.as_str())
+            .unwrap_or_default(),
         retry_policy: a.retry_policy.as_ref(),
         priority: a.priority.as_ref(),
         timeouts: timeouts(a),
@@ -127,10 +166,14 @@ pub(super) fn request_cancel(
 ) -> CommandResult<()> {
     let bad = |text: String| Rejection::Bad(Cause::BadRequestCancelActivityAttributes, text);
     if scheduled_event_id == 0 {
-        return Err(bad("ScheduledEventId is not set on RequestCancelActivityTaskCommand.".into()));
+        return Err(bad(
+            "ScheduledEventId is not set on RequestCancelActivityTaskCommand.".into(),
+        ));
     }
     let found = activities::by_event(c.tx, c.run, scheduled_event_id)?;
-    let again = found.as_ref().is_some_and(|activity| activity.cancel_requested);
+    let again = found
+        .as_ref()
+        .is_some_and(|activity| activity.cancel_requested);
     if again || (found.is_none() && !c.run.has_buffered_close(c.tx, scheduled_event_id)?) {
         return Err(bad(format!(
             "invalid history builder state for action: add-activitytask-cancel-requested-event, ScheduledEventID: {scheduled_event_id}"
@@ -140,8 +183,13 @@ pub(super) fn request_cancel(
         scheduled_event_id,
         workflow_task_completed_event_id: c.completed_event_id,
     };
-    let event_id = c.write(command, Attributes::ActivityTaskCancelRequestedEventAttributes(attributes));
-    let Some(mut activity) = found else { return Ok(()) };
+    let event_id = c.write(
+        command,
+        Attributes::ActivityTaskCancelRequestedEventAttributes(attributes),
+    );
+    let Some(mut activity) = found else {
+        return Ok(());
+    };
     activity.cancel_requested = true;
     activity.cancel_requested_event_id = event_id;
     if activity.started_ns != 0 {
@@ -151,7 +199,10 @@ pub(super) fn request_cancel(
     }
     let details = json_payloads(NOT_STARTED);
     let attributes = activities::canceled_attributes(&activity, 0, Some(details), &c.identity);
-    c.run.buffer(c.tx, Attributes::ActivityTaskCanceledEventAttributes(attributes));
+    c.run.buffer(
+        c.tx,
+        Attributes::ActivityTaskCanceledEventAttributes(attributes),
+    );
     activities::forget(c.tx, c.run, activity);
     c.wake = true;
     Ok(())

@@ -13,7 +13,8 @@ use mainstay_api::temporal::history::v1::{
     ChildWorkflowExecutionCanceledEventAttributes, ChildWorkflowExecutionCompletedEventAttributes,
     ChildWorkflowExecutionFailedEventAttributes, WorkflowExecutionCanceledEventAttributes,
     WorkflowExecutionCompletedEventAttributes, WorkflowExecutionContinuedAsNewEventAttributes,
-    WorkflowExecutionFailedEventAttributes, WorkflowExecutionStartedEventAttributes as StartedAttributes,
+    WorkflowExecutionFailedEventAttributes,
+    WorkflowExecutionStartedEventAttributes as StartedAttributes,
 };
 use mainstay_base::{features, limits};
 
@@ -34,9 +35,18 @@ fn next_id(next: Option<&Successor>) -> String {
 }
 
 /// Closes the run: the next one begins, or the parent is told.
-fn close(c: &mut Completion<'_, '_>, status: Status, next: Option<Successor>, report: Close) -> CommandResult<()> {
+fn close(
+    c: &mut Completion<'_, '_>,
+    status: Status,
+    next: Option<Successor>,
+    report: Close,
+) -> CommandResult<()> {
     let Some(next) = next else {
-        return Ok(lifecycle::close(c.tx, c.run, RunClosure::last(status, report))?);
+        return Ok(lifecycle::close(
+            c.tx,
+            c.run,
+            RunClosure::last(status, report),
+        )?);
     };
     lifecycle::close(c.tx, c.run, RunClosure::followed(status))?;
     Ok(lifecycle::begin_successor(c.tx, c.run, next)?)
@@ -50,15 +60,25 @@ pub(super) fn complete(
     c.check_all_seen()?;
     // The cause is that of an activity, as with Temporal.
     let cause = Cause::BadScheduleActivityAttributes;
-    c.check_size(cause, size_of(a.result.as_ref()), "CompleteWorkflowExecutionCommandAttributes.Result")?;
+    c.check_size(
+        cause,
+        size_of(a.result.as_ref()),
+        "CompleteWorkflowExecutionCommandAttributes.Result",
+    )?;
     let next = lifecycle::after_cron(c.tx, c.run, a.result.clone(), None)?;
     let attributes = WorkflowExecutionCompletedEventAttributes {
         result: a.result.clone(),
         workflow_task_completed_event_id: c.completed_event_id,
         new_execution_run_id: next_id(next.as_ref()),
     };
-    c.write(command, Attributes::WorkflowExecutionCompletedEventAttributes(attributes));
-    let told = ChildWorkflowExecutionCompletedEventAttributes { result: a.result.clone(), ..Default::default() };
+    c.write(
+        command,
+        Attributes::WorkflowExecutionCompletedEventAttributes(attributes),
+    );
+    let told = ChildWorkflowExecutionCompletedEventAttributes {
+        result: a.result.clone(),
+        ..Default::default()
+    };
     close(c, Status::Completed, next, Close::Completed(told))
 }
 
@@ -70,9 +90,16 @@ pub(super) fn fail(
     c.check_all_seen()?;
     let cause = Cause::BadFailWorkflowExecutionAttributes;
     let Some(failure) = &a.failure else {
-        return Err(Rejection::Bad(cause, "Failure is not set on FailWorkflowExecutionCommand.".into()));
+        return Err(Rejection::Bad(
+            cause,
+            "Failure is not set on FailWorkflowExecutionCommand.".into(),
+        ));
     };
-    c.check_size(cause, size_of(Some(failure)), "FailWorkflowExecutionCommandAttributes.Failure")?;
+    c.check_size(
+        cause,
+        size_of(Some(failure)),
+        "FailWorkflowExecutionCommandAttributes.Failure",
+    )?;
     let (state, mut next) = lifecycle::after_failure(c.tx, c.run, failure)?;
     if let Some(next) = next.as_mut().filter(|_| state == RetryState::InProgress)
         && c.tx.has(features::FAITHFUL_SUCCESSORS)
@@ -86,7 +113,10 @@ pub(super) fn fail(
         workflow_task_completed_event_id: c.completed_event_id,
         new_execution_run_id: next_id(next.as_ref()),
     };
-    c.write(command, Attributes::WorkflowExecutionFailedEventAttributes(attributes));
+    c.write(
+        command,
+        Attributes::WorkflowExecutionFailedEventAttributes(attributes),
+    );
     let told = ChildWorkflowExecutionFailedEventAttributes {
         failure: Some(failure.clone()),
         retry_state: state as i32,
@@ -105,8 +135,14 @@ pub(super) fn cancel(
         workflow_task_completed_event_id: c.completed_event_id,
         details: a.details.clone(),
     };
-    c.write(command, Attributes::WorkflowExecutionCanceledEventAttributes(attributes));
-    let told = ChildWorkflowExecutionCanceledEventAttributes { details: a.details.clone(), ..Default::default() };
+    c.write(
+        command,
+        Attributes::WorkflowExecutionCanceledEventAttributes(attributes),
+    );
+    let told = ChildWorkflowExecutionCanceledEventAttributes {
+        details: a.details.clone(),
+        ..Default::default()
+    };
     close(c, Status::Canceled, None, Close::Canceled(told))
 }
 
@@ -127,12 +163,22 @@ pub(super) fn continue_as_new(
     };
     validate(c.tx, a, &kind, &queue)?;
     let cause = Cause::BadContinueAsNewAttributes;
-    c.check_size(cause, size_of(a.input.as_ref()), "ContinueAsNewWorkflowExecutionCommandAttributes. Input")?;
-    let (memo_size, memo_name) = (size_of(a.memo.as_ref()), "ContinueAsNewWorkflowExecutionCommandAttributes. Memo");
+    c.check_size(
+        cause,
+        size_of(a.input.as_ref()),
+        "ContinueAsNewWorkflowExecutionCommandAttributes. Input",
+    )?;
+    let (memo_size, memo_name) = (
+        size_of(a.memo.as_ref()),
+        "ContinueAsNewWorkflowExecutionCommandAttributes. Memo",
+    );
     c.check_size(cause, memo_size, memo_name)?;
     // Lists show memos, so they do not grow with payloads.
     if memo_size > limits::MEMO_SIZE_MAX {
-        return Err(Rejection::Fatal(cause, format!("{memo_name} exceeds size limit.")));
+        return Err(Rejection::Fatal(
+            cause,
+            format!("{memo_name} exceeds size limit."),
+        ));
     }
     let mut next = new_attributes(c, a, &kind, &queue)?;
     next.search_attributes = search_attributes.clone();
@@ -150,7 +196,12 @@ pub(super) fn continue_as_new(
     }
     let mut next = lifecycle::successor(c.tx, c.run, next, initiator, backoff)?;
     if c.tx.has(features::WORKFLOW_VERSIONS) {
-        inherited_version::continued(c.tx, c.run, &mut next.attributes, a.initial_versioning_behavior());
+        inherited_version::continued(
+            c.tx,
+            c.run,
+            &mut next.attributes,
+            a.initial_versioning_behavior(),
+        );
     }
     #[allow(deprecated)]
     let attributes = WorkflowExecutionContinuedAsNewEventAttributes {
@@ -170,19 +221,31 @@ pub(super) fn continue_as_new(
         search_attributes,
         ..WorkflowExecutionContinuedAsNewEventAttributes::default()
     };
-    c.write(command, Attributes::WorkflowExecutionContinuedAsNewEventAttributes(attributes));
+    c.write(
+        command,
+        Attributes::WorkflowExecutionContinuedAsNewEventAttributes(attributes),
+    );
     lifecycle::close(c.tx, c.run, RunClosure::followed(Status::ContinuedAsNew))?;
     Ok(lifecycle::begin_successor(c.tx, c.run, next)?)
 }
 
 /// Type and queue of the next run: as given, or as they are.
-fn names(c: &Completion<'_, '_>, a: &ContinueAsNewWorkflowExecutionCommandAttributes) -> (String, String) {
+fn names(
+    c: &Completion<'_, '_>,
+    a: &ContinueAsNewWorkflowExecutionCommandAttributes,
+) -> (String, String) {
     let or = |given: Option<&String>, own: &String| match given {
         Some(name) if !name.is_empty() => name.clone(),
         _ => own.clone(),
     };
-    let kind = or(a.workflow_type.as_ref().map(|t| &t.name), &c.run.record.workflow_type);
-    let queue = or(a.task_queue.as_ref().map(|q| &q.name), &c.run.record.task_queue);
+    let kind = or(
+        a.workflow_type.as_ref().map(|t| &t.name),
+        &c.run.record.workflow_type,
+    );
+    let queue = or(
+        a.task_queue.as_ref().map(|q| &q.name),
+        &c.run.record.task_queue,
+    );
     (kind, queue)
 }
 
@@ -193,8 +256,12 @@ fn validate(
     queue: &str,
 ) -> CommandResult<()> {
     let bad = |text: String| {
-        let place = format!("WorkflowType={kind} TaskQueue=name:\"{queue}\"  kind:TASK_QUEUE_KIND_NORMAL");
-        Rejection::Bad(Cause::BadContinueAsNewAttributes, format!("{text}. {place}"))
+        let place =
+            format!("WorkflowType={kind} TaskQueue=name:\"{queue}\"  kind:TASK_QUEUE_KIND_NORMAL");
+        Rejection::Bad(
+            Cause::BadContinueAsNewAttributes,
+            format!("{text}. {place}"),
+        )
     };
     let on = "ContinueAsNewWorkflowExecutionCommand";
     for (name, span) in [
@@ -210,7 +277,8 @@ fn validate(
         rules::check_retry_policy(policy)
             .map_err(|text| bad(format!("invalid WorkflowRetryPolicy on {on}: {text}")))?;
     }
-    activities::check_queue(tx, queue).map_err(|text| bad(format!("error validating {on} TaskQueue: {text}")))?;
+    activities::check_queue(tx, queue)
+        .map_err(|text| bad(format!("error validating {on} TaskQueue: {text}")))?;
     Ok(())
 }
 
@@ -231,13 +299,18 @@ fn new_attributes(
         given => start::task_timeout(c.tx, given, run_timeout),
     };
     Ok(StartedAttributes {
-        workflow_type: Some(mainstay_api::temporal::common::v1::WorkflowType { name: kind.to_string() }),
+        workflow_type: Some(mainstay_api::temporal::common::v1::WorkflowType {
+            name: kind.to_string(),
+        }),
         task_queue: normal_queue(queue),
         input: a.input.clone(),
         workflow_execution_timeout: own.workflow_execution_timeout,
         workflow_run_timeout: duration(run_timeout),
         workflow_task_timeout: duration(task_timeout),
-        retry_policy: a.retry_policy.as_ref().map(|policy| retry::with_defaults(Some(policy))),
+        retry_policy: a
+            .retry_policy
+            .as_ref()
+            .map(|policy| retry::with_defaults(Some(policy))),
         cron_schedule: a.cron_schedule.clone(),
         continued_failure: a.failure.clone(),
         last_completion_result: a.last_completion_result.clone(),

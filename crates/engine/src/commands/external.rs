@@ -31,25 +31,51 @@ pub(super) fn own_namespace(c: &Completion<'_, '_>, name: &str) -> CommandResult
 }
 
 #[allow(deprecated)]
-pub(super) fn signal(c: &mut Completion<'_, '_>, command: &Command, a: &SignalAttributes) -> CommandResult<()> {
+pub(super) fn signal(
+    c: &mut Completion<'_, '_>,
+    command: &Command,
+    a: &SignalAttributes,
+) -> CommandResult<()> {
     own_namespace(c, &a.namespace)?;
-    let bad = |text: String| Err(Rejection::Bad(Cause::BadSignalWorkflowExecutionAttributes, text));
+    let bad = |text: String| {
+        Err(Rejection::Bad(
+            Cause::BadSignalWorkflowExecutionAttributes,
+            text,
+        ))
+    };
     let execution = a.execution.clone().unwrap_or_default();
-    let (id, run, space, name) = (&execution.workflow_id, &execution.run_id, &a.namespace, &a.signal_name);
+    let (id, run, space, name) = (
+        &execution.workflow_id,
+        &execution.run_id,
+        &a.namespace,
+        &a.signal_name,
+    );
     if id.is_empty() {
-        return bad(format!("WorkflowId is not set on {SIGNAL}. Namespace={space} RunId={run} SignalName={name}"));
+        return bad(format!(
+            "WorkflowId is not set on {SIGNAL}. Namespace={space} RunId={run} SignalName={name}"
+        ));
     }
     if !run.is_empty() && run.parse::<RunId>().is_err() {
         let place = format!("WorkflowId={id} Namespace={space} RunId={run} SignalName={name}");
         return bad(format!("Invalid RunId set on {SIGNAL}. {place}"));
     }
     if name.is_empty() {
-        return bad(format!("SignalName is not set on {SIGNAL}. WorkflowId={id} Namespace={space} RunId={run}"));
+        return bad(format!(
+            "SignalName is not set on {SIGNAL}. WorkflowId={id} Namespace={space} RunId={run}"
+        ));
     }
     let pending = c.run.record.external_signal_count;
-    check_pending(pending, "signals to external workflows", Cause::PendingSignalsLimitExceeded)?;
+    check_pending(
+        pending,
+        "signals to external workflows",
+        Cause::PendingSignalsLimitExceeded,
+    )?;
     let cause = Cause::BadSignalWorkflowExecutionAttributes;
-    c.check_size(cause, size_of(a.input.as_ref()), "SignalExternalWorkflowExecutionCommandAttributes.Input")?;
+    c.check_size(
+        cause,
+        size_of(a.input.as_ref()),
+        "SignalExternalWorkflowExecutionCommandAttributes.Input",
+    )?;
     let attributes = SignalInitiated {
         workflow_task_completed_event_id: c.completed_event_id,
         namespace: a.namespace.clone(),
@@ -61,39 +87,65 @@ pub(super) fn signal(c: &mut Completion<'_, '_>, command: &Command, a: &SignalAt
         child_workflow_only: a.child_workflow_only,
         header: a.header.clone(),
     };
-    let event = Attributes::SignalExternalWorkflowExecutionInitiatedEventAttributes(attributes.clone());
+    let event =
+        Attributes::SignalExternalWorkflowExecutionInitiatedEventAttributes(attributes.clone());
     let initiated_event_id = c.write(command, event);
     external::send_signal(c.tx, c.run, initiated_event_id, &attributes);
     Ok(())
 }
 
 #[allow(deprecated)]
-pub(super) fn request_cancel(c: &mut Completion<'_, '_>, command: &Command, a: &CancelAttributes) -> CommandResult<()> {
+pub(super) fn request_cancel(
+    c: &mut Completion<'_, '_>,
+    command: &Command,
+    a: &CancelAttributes,
+) -> CommandResult<()> {
     own_namespace(c, &a.namespace)?;
-    let bad = |text: String| Err(Rejection::Bad(Cause::BadRequestCancelExternalWorkflowExecutionAttributes, text));
+    let bad = |text: String| {
+        Err(Rejection::Bad(
+            Cause::BadRequestCancelExternalWorkflowExecutionAttributes,
+            text,
+        ))
+    };
     let (id, run, space) = (&a.workflow_id, &a.run_id, &a.namespace);
     if id.is_empty() {
-        return bad(format!("WorkflowId is not set on {CANCEL}. Namespace={space} RunId={run}"));
+        return bad(format!(
+            "WorkflowId is not set on {CANCEL}. Namespace={space} RunId={run}"
+        ));
     }
     if !run.is_empty() && run.parse::<RunId>().is_err() {
-        return bad(format!("Invalid RunId set on {CANCEL}. WorkflowId={id} RunId={run} Namespace={space}"));
+        return bad(format!(
+            "Invalid RunId set on {CANCEL}. WorkflowId={id} RunId={run} Namespace={space}"
+        ));
     }
     if c.started_children.contains(id) {
-        let text = "Start and RequestCancel for child workflow is not allowed in same workflow task.";
-        return bad(format!("{text} WorkflowId={id} RunId={run} Namespace={space}"));
+        let text =
+            "Start and RequestCancel for child workflow is not allowed in same workflow task.";
+        return bad(format!(
+            "{text} WorkflowId={id} RunId={run} Namespace={space}"
+        ));
     }
     let pending = c.run.record.external_cancel_count;
-    check_pending(pending, "requests to cancel external workflows", Cause::PendingRequestCancelLimitExceeded)?;
+    check_pending(
+        pending,
+        "requests to cancel external workflows",
+        Cause::PendingRequestCancelLimitExceeded,
+    )?;
     let attributes = CancelInitiated {
         workflow_task_completed_event_id: c.completed_event_id,
         namespace: a.namespace.clone(),
         namespace_id: c.tx.entity.namespace_id.clone(),
-        workflow_execution: Some(WorkflowExecution { workflow_id: id.clone(), run_id: run.clone() }),
+        workflow_execution: Some(WorkflowExecution {
+            workflow_id: id.clone(),
+            run_id: run.clone(),
+        }),
         control: a.control.clone(),
         child_workflow_only: a.child_workflow_only,
         reason: a.reason.clone(),
     };
-    let event = Attributes::RequestCancelExternalWorkflowExecutionInitiatedEventAttributes(attributes.clone());
+    let event = Attributes::RequestCancelExternalWorkflowExecutionInitiatedEventAttributes(
+        attributes.clone(),
+    );
     let initiated_event_id = c.write(command, event);
     external::send_cancel(c.tx, c.run, initiated_event_id, &attributes);
     Ok(())

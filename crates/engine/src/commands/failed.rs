@@ -12,7 +12,10 @@ use crate::workflow::lifecycle::{self, Termination};
 use crate::{ApplyResult, empty};
 
 /// A worker reports that it cannot complete its task.
-pub(crate) fn fail_by_worker(tx: &mut Transaction<'_>, command: &log::FailWorkflowTask) -> ApplyResult<Reply> {
+pub(crate) fn fail_by_worker(
+    tx: &mut Transaction<'_>,
+    command: &log::FailWorkflowTask,
+) -> ApplyResult<Reply> {
     let (token, request) = (or_default(&command.token), or_default(&command.request));
     let mut run = Run::load_open(tx, &token.run_id)?;
     check_token(&run, &token)?;

@@ -27,7 +27,11 @@ pub(super) fn record(
         )));
     }
     let size = a.details.values().map(Message::encoded_len).sum();
-    c.check_size(Cause::BadRecordMarkerAttributes, size, "RecordMarkerCommandAttributes.Details")?;
+    c.check_size(
+        Cause::BadRecordMarkerAttributes,
+        size,
+        "RecordMarkerCommandAttributes.Details",
+    )?;
     let attributes = MarkerRecordedEventAttributes {
         marker_name: a.marker_name.clone(),
         details: a.details.clone(),
@@ -35,6 +39,9 @@ pub(super) fn record(
         header: a.header.clone(),
         failure: a.failure.clone(),
     };
-    c.write(command, Attributes::MarkerRecordedEventAttributes(attributes));
+    c.write(
+        command,
+        Attributes::MarkerRecordedEventAttributes(attributes),
+    );
     Ok(())
 }

@@ -23,7 +23,9 @@ use mainstay_api::camel;
 use mainstay_api::log::{self, Reply, TaskToken, WorkflowTaskCompleted, reply};
 use mainstay_api::record::WorkflowTaskRecord;
 use mainstay_api::temporal::command::v1::{Command, command::Attributes as A};
-use mainstay_api::temporal::enums::v1::{CommandType, TimeoutType, WorkflowTaskFailedCause as Cause};
+use mainstay_api::temporal::enums::v1::{
+    CommandType, TimeoutType, WorkflowTaskFailedCause as Cause,
+};
 use mainstay_api::temporal::failure::v1::{Failure, ServerFailureInfo, failure::FailureInfo};
 use mainstay_api::temporal::history::v1::WorkflowTaskCompletedEventAttributes;
 use mainstay_api::temporal::protocol::v1::Message;
@@ -116,7 +118,10 @@ impl Completion<'_, '_> {
         let mut event = NewEvent::from(attributes).with_metadata(command.user_metadata.clone());
         event.group_markers = command.event_group_markers.clone();
         let event_id = self.run.write(self.tx, event);
-        debug_assert!(event_id > self.completed_event_id, "the event would come before the completion that causes it");
+        debug_assert!(
+            event_id > self.completed_event_id,
+            "the event would come before the completion that causes it"
+        );
         event_id
     }
 
@@ -134,7 +139,10 @@ impl Completion<'_, '_> {
 }
 
 /// A worker completes its workflow task.
-pub(crate) fn complete(tx: &mut Transaction<'_>, command: &log::CompleteWorkflowTask) -> ApplyResult<Reply> {
+pub(crate) fn complete(
+    tx: &mut Transaction<'_>,
+    command: &log::CompleteWorkflowTask,
+) -> ApplyResult<Reply> {
     let (token, request) = (or_default(&command.token), or_default(&command.request));
     let mut run = Run::load(tx, &token.run_id)?;
     workflow_task::check_token(&run, &token)?;
@@ -153,8 +161,15 @@ pub(crate) fn complete(tx: &mut Transaction<'_>, command: &log::CompleteWorkflow
         Ok(CompletionSummary { size, .. }) if size > tx.context.limits.transaction_size_max() => {
             return too_large(tx, &token, size);
         }
-        Ok(CompletionSummary { completed, nothing_to_say, .. }) => {
-            let dropped = completed.response.as_ref().is_some_and(|r| r.reset_history_event_id != 0);
+        Ok(CompletionSummary {
+            completed,
+            nothing_to_say,
+            ..
+        }) => {
+            let dropped = completed
+                .response
+                .as_ref()
+                .is_some_and(|r| r.reset_history_event_id != 0);
             let over = run
                 .over_limit(tx.context.limits.history_size)
                 .filter(|_| run.is_open() && tx.has(features::LIMITS_SPARE_RECEIVERS));
@@ -200,7 +215,10 @@ fn too_large(tx: &mut Transaction<'_>, token: &TaskToken, size: usize) -> ApplyR
     terminate(tx, token, "Transaction size exceeds limit.")?;
     tx.keep();
     let max = tx.context.limits.transaction_size_max();
-    Err(Error::InvalidArgument(format!("transaction size of {size} bytes exceeds limit of {max} bytes")).into())
+    Err(Error::InvalidArgument(format!(
+        "transaction size of {size} bytes exceeds limit of {max} bytes"
+    ))
+    .into())
 }
 
 /// Fails the task because of a bad command. From attempt 2 on nothing is written: the task is left to time out.
@@ -212,9 +230,21 @@ fn reject(
     text: &str,
     fatal: bool,
 ) -> ApplyResult<Reply> {
-    let name = camel(cause.as_str_name().trim_start_matches("WORKFLOW_TASK_FAILED_CAUSE_"));
-    let message = if text.is_empty() { name } else { format!("{name}: {text}") };
-    let attempt = run.record.workflow_task.as_ref().map_or(1, |task| task.attempt);
+    let name = camel(
+        cause
+            .as_str_name()
+            .trim_start_matches("WORKFLOW_TASK_FAILED_CAUSE_"),
+    );
+    let message = if text.is_empty() {
+        name
+    } else {
+        format!("{name}: {text}")
+    };
+    let attempt = run
+        .record
+        .workflow_task
+        .as_ref()
+        .map_or(1, |task| task.attempt);
     if attempt > 1 && cause != Cause::UnhandledCommand && !fatal {
         return Err(Error::InvalidArgument(message).into());
     }
@@ -226,7 +256,11 @@ fn reject(
     workflow_task::fail(
         tx,
         &mut run,
-        TaskFailure { cause, failure: Some(failure), identity: request.identity.clone() },
+        TaskFailure {
+            cause,
+            failure: Some(failure),
+            identity: request.identity.clone(),
+        },
     );
     run.record.close_attempted = cause == Cause::UnhandledCommand;
     if fatal {
@@ -245,7 +279,9 @@ fn heartbeat_streak_over(
     run: &mut Run,
     request: &RespondWorkflowTaskCompletedRequest,
 ) -> bool {
-    let Some(task) = run.record.workflow_task.clone() else { return false };
+    let Some(task) = run.record.workflow_task.clone() else {
+        return false;
+    };
     let streak = tx.now().saturating_sub(task.original_scheduled_ns);
     if !request.force_create_new_workflow_task || streak <= HEARTBEAT_STREAK_MAX {
         return false;
@@ -279,14 +315,30 @@ fn apply(
     if update::leaves_no_trace(tx, run, &task, request)? {
         let reset_history_event_id = speculative::drop_completed(run, task);
         set_sticky(run, request);
-        let response = RespondWorkflowTaskCompletedResponse { reset_history_event_id, ..Default::default() };
+        let response = RespondWorkflowTaskCompletedResponse {
+            reset_history_event_id,
+            ..Default::default()
+        };
         updates::seen(run);
-        let completed = WorkflowTaskCompleted { response: Some(response), ..WorkflowTaskCompleted::default() };
-        return Ok(CompletionSummary { completed, size: 0, nothing_to_say: false });
+        let completed = WorkflowTaskCompleted {
+            response: Some(response),
+            ..WorkflowTaskCompleted::default()
+        };
+        return Ok(CompletionSummary {
+            completed,
+            size: 0,
+            nothing_to_say: false,
+        });
     }
     let wait = updates::wait_after(tx, run, &task)?;
     let target = task.target.clone();
-    workflow_task::write_start(tx, run, &mut task, &request.identity, worker_build::of_completion(request));
+    workflow_task::write_start(
+        tx,
+        run,
+        &mut task,
+        &request.identity,
+        worker_build::of_completion(request),
+    );
     let said = if tx.has(features::WORKFLOW_VERSIONS) {
         WorkerVersioning::of(request, &run.record)
     } else {
@@ -296,7 +348,11 @@ fn apply(
     run.record.next_task_attempt = 1;
     run.record.failed_tasks = 0;
     set_sticky(run, request);
-    let worker = Worker { said, stamp: request.worker_version_stamp.as_ref(), checksum: &request.binary_checksum };
+    let worker = Worker {
+        said,
+        stamp: request.worker_version_stamp.as_ref(),
+        checksum: &request.binary_checksum,
+    };
     let goes_elsewhere = worker_build::record(tx, run, worker, tx.now(), completed_event_id);
     run_version::updated(run, target.as_ref());
     run.record.last_completed_started_event_id = task.started_event_id;
@@ -334,7 +390,14 @@ fn apply(
         completion.position += 1;
     }
     update::take_rest(&mut completion)?;
-    let Completion { tx, run, mut wake, eager, quoted_bytes, .. } = completion;
+    let Completion {
+        tx,
+        run,
+        mut wake,
+        eager,
+        quoted_bytes,
+        ..
+    } = completion;
     let size = run.written_bytes().saturating_sub(quoted_bytes);
     // Updates alone make a task that a worker asks for with this completion a speculative one, and any other a normal one.
     wake |= (command.updates_wait || wait) && !request.return_new_workflow_task;
@@ -351,17 +414,32 @@ fn apply(
         workflow_task,
         activity_tasks: activity::start_eager(tx, run, eager, request)?,
     };
-    let size = if tx.has(features::LIMITS_SPARE_RECEIVERS) { size } else { run.written_bytes() };
-    Ok(CompletionSummary { completed, size, nothing_to_say })
+    let size = if tx.has(features::LIMITS_SPARE_RECEIVERS) {
+        size
+    } else {
+        run.written_bytes()
+    };
+    Ok(CompletionSummary {
+        completed,
+        size,
+        nothing_to_say,
+    })
 }
 
 /// A worker whose code the namespace has found bad may not decide anything.
 fn check_binary(tx: &Transaction<'_>, checksum: &str) -> CommandResult<()> {
-    let bad = tx.namespace()?.bad_binaries.as_ref().is_some_and(|all| all.binaries.contains_key(checksum));
+    let bad = tx
+        .namespace()?
+        .bad_binaries
+        .as_ref()
+        .is_some_and(|all| all.binaries.contains_key(checksum));
     if !bad {
         return Ok(());
     }
-    Err(Rejection::Bad(Cause::BadBinary, format!("binary {checksum} is marked as bad deployment")))
+    Err(Rejection::Bad(
+        Cause::BadBinary,
+        format!("binary {checksum} is marked as bad deployment"),
+    ))
 }
 
 fn write_completed(
@@ -371,7 +449,10 @@ fn write_completed(
     request: &RespondWorkflowTaskCompletedRequest,
     said: &WorkerVersioning,
 ) -> i64 {
-    debug_assert!(task.started_event_id > 0, "only a task that a worker has can be completed");
+    debug_assert!(
+        task.started_event_id > 0,
+        "only a task that a worker has can be completed"
+    );
     #[allow(deprecated)]
     let attributes = WorkflowTaskCompletedEventAttributes {
         scheduled_event_id: task.scheduled_event_id,
@@ -386,13 +467,20 @@ fn write_completed(
         worker_deployment_name: said.deployment_name.clone(),
         ..WorkflowTaskCompletedEventAttributes::default()
     };
-    run.write(tx, Attributes::WorkflowTaskCompletedEventAttributes(attributes))
+    run.write(
+        tx,
+        Attributes::WorkflowTaskCompletedEventAttributes(attributes),
+    )
 }
 
 fn set_sticky(run: &mut Run, request: &RespondWorkflowTaskCompletedRequest) {
     let attributes = request.sticky_attributes.as_ref();
-    let queue = attributes.and_then(|a| a.worker_task_queue.as_ref()).map(|q| q.name.clone()).unwrap_or_default();
-    run.record.sticky_timeout_ns = attributes.map_or(0, |a| nanos(a.schedule_to_start_timeout.as_ref()));
+    let queue = attributes
+        .and_then(|a| a.worker_task_queue.as_ref())
+        .map(|q| q.name.clone())
+        .unwrap_or_default();
+    run.record.sticky_timeout_ns =
+        attributes.map_or(0, |a| nanos(a.schedule_to_start_timeout.as_ref()));
     run.record.sticky_queue = queue;
 }
 
@@ -401,35 +489,47 @@ fn handle(completion: &mut Completion<'_, '_>, command: &Command) -> CommandResu
         (CommandType::ScheduleActivityTask, Some(A::ScheduleActivityTaskCommandAttributes(a))) => {
             activity::schedule(completion, command, a)
         }
-        (CommandType::RequestCancelActivityTask, Some(A::RequestCancelActivityTaskCommandAttributes(a))) => {
-            activity::request_cancel(completion, command, a.scheduled_event_id)
+        (
+            CommandType::RequestCancelActivityTask,
+            Some(A::RequestCancelActivityTaskCommandAttributes(a)),
+        ) => activity::request_cancel(completion, command, a.scheduled_event_id),
+        (CommandType::StartTimer, Some(A::StartTimerCommandAttributes(a))) => {
+            timer::start(completion, command, a)
         }
-        (CommandType::StartTimer, Some(A::StartTimerCommandAttributes(a))) => timer::start(completion, command, a),
-        (CommandType::CancelTimer, Some(A::CancelTimerCommandAttributes(a))) => timer::cancel(completion, command, a),
+        (CommandType::CancelTimer, Some(A::CancelTimerCommandAttributes(a))) => {
+            timer::cancel(completion, command, a)
+        }
         (CommandType::RecordMarker, Some(A::RecordMarkerCommandAttributes(a))) => {
             marker::record(completion, command, a)
         }
-        (CommandType::UpsertWorkflowSearchAttributes, Some(A::UpsertWorkflowSearchAttributesCommandAttributes(a))) => {
-            properties::upsert_search_attributes(completion, command, a)
-        }
-        (CommandType::ModifyWorkflowProperties, Some(A::ModifyWorkflowPropertiesCommandAttributes(a))) => {
-            properties::modify(completion, command, a)
-        }
-        (CommandType::CompleteWorkflowExecution, Some(A::CompleteWorkflowExecutionCommandAttributes(a))) => {
-            close::complete(completion, command, a)
-        }
-        (CommandType::FailWorkflowExecution, Some(A::FailWorkflowExecutionCommandAttributes(a))) => {
-            close::fail(completion, command, a)
-        }
-        (CommandType::CancelWorkflowExecution, Some(A::CancelWorkflowExecutionCommandAttributes(a))) => {
-            close::cancel(completion, command, a)
-        }
-        (CommandType::ContinueAsNewWorkflowExecution, Some(A::ContinueAsNewWorkflowExecutionCommandAttributes(a))) => {
-            close::continue_as_new(completion, command, a)
-        }
-        (CommandType::StartChildWorkflowExecution, Some(A::StartChildWorkflowExecutionCommandAttributes(a))) => {
-            child::start(completion, command, a)
-        }
+        (
+            CommandType::UpsertWorkflowSearchAttributes,
+            Some(A::UpsertWorkflowSearchAttributesCommandAttributes(a)),
+        ) => properties::upsert_search_attributes(completion, command, a),
+        (
+            CommandType::ModifyWorkflowProperties,
+            Some(A::ModifyWorkflowPropertiesCommandAttributes(a)),
+        ) => properties::modify(completion, command, a),
+        (
+            CommandType::CompleteWorkflowExecution,
+            Some(A::CompleteWorkflowExecutionCommandAttributes(a)),
+        ) => close::complete(completion, command, a),
+        (
+            CommandType::FailWorkflowExecution,
+            Some(A::FailWorkflowExecutionCommandAttributes(a)),
+        ) => close::fail(completion, command, a),
+        (
+            CommandType::CancelWorkflowExecution,
+            Some(A::CancelWorkflowExecutionCommandAttributes(a)),
+        ) => close::cancel(completion, command, a),
+        (
+            CommandType::ContinueAsNewWorkflowExecution,
+            Some(A::ContinueAsNewWorkflowExecutionCommandAttributes(a)),
+        ) => close::continue_as_new(completion, command, a),
+        (
+            CommandType::StartChildWorkflowExecution,
+            Some(A::StartChildWorkflowExecutionCommandAttributes(a)),
+        ) => child::start(completion, command, a),
         (
             CommandType::SignalExternalWorkflowExecution,
             Some(A::SignalExternalWorkflowExecutionCommandAttributes(a)),
@@ -441,20 +541,29 @@ fn handle(completion: &mut Completion<'_, '_>, command: &Command) -> CommandResu
         (CommandType::ProtocolMessage, Some(A::ProtocolMessageCommandAttributes(a))) => {
             update::take_named(completion, &a.message_id)
         }
-        (CommandType::ScheduleNexusOperation, Some(A::ScheduleNexusOperationCommandAttributes(_)))
-        | (CommandType::RequestCancelNexusOperation, Some(A::RequestCancelNexusOperationCommandAttributes(_)))
-            if !completion.tx.has(features::NEXUS) =>
-        {
-            let name = command.command_type().as_str_name().trim_start_matches("COMMAND_TYPE_");
+        (
+            CommandType::ScheduleNexusOperation,
+            Some(A::ScheduleNexusOperationCommandAttributes(_)),
+        )
+        | (
+            CommandType::RequestCancelNexusOperation,
+            Some(A::RequestCancelNexusOperationCommandAttributes(_)),
+        ) if !completion.tx.has(features::NEXUS) => {
+            let name = command
+                .command_type()
+                .as_str_name()
+                .trim_start_matches("COMMAND_TYPE_");
             let text = format!("the command {name} is not supported by this server");
             Err(Rejection::Refused(Error::Unimplemented(text)))
         }
-        (CommandType::ScheduleNexusOperation, Some(A::ScheduleNexusOperationCommandAttributes(a))) => {
-            nexus::schedule(completion, command, a)
-        }
-        (CommandType::RequestCancelNexusOperation, Some(A::RequestCancelNexusOperationCommandAttributes(a))) => {
-            nexus::request_cancel(completion, command, a.scheduled_event_id)
-        }
+        (
+            CommandType::ScheduleNexusOperation,
+            Some(A::ScheduleNexusOperationCommandAttributes(a)),
+        ) => nexus::schedule(completion, command, a),
+        (
+            CommandType::RequestCancelNexusOperation,
+            Some(A::RequestCancelNexusOperationCommandAttributes(a)),
+        ) => nexus::request_cancel(completion, command, a.scheduled_event_id),
         (kind, _) => Err(without_attributes(kind)),
     }
 }
@@ -484,8 +593,12 @@ fn without_attributes(kind: CommandType) -> Rejection {
         CommandType::Unspecified => Cause::UnhandledCommand,
     };
     let text = match kind {
-        CommandType::ScheduleNexusOperation => "empty ScheduleNexusOperationCommandAttributes".to_string(),
-        CommandType::RequestCancelNexusOperation => "empty CancelNexusOperationCommandAttributes".to_string(),
+        CommandType::ScheduleNexusOperation => {
+            "empty ScheduleNexusOperationCommandAttributes".to_string()
+        }
+        CommandType::RequestCancelNexusOperation => {
+            "empty CancelNexusOperationCommandAttributes".to_string()
+        }
         kind => {
             let name = sequence::name_of(kind);
             format!("{name}CommandAttributes is not set on {name}Command.")
@@ -510,15 +623,24 @@ fn next_task(
     if !run.is_open() || !(heartbeat || wake || run.record.buffered_count > 0) {
         return Ok(None);
     }
-    let streak_start = if heartbeat && request.commands.is_empty() { closed.original_scheduled_ns } else { 0 };
+    let streak_start = if heartbeat && request.commands.is_empty() {
+        closed.original_scheduled_ns
+    } else {
+        0
+    };
     if !request.return_new_workflow_task || run_version::is_in_transition(run) {
         workflow_task::schedule(tx, run, streak_start)?;
         return Ok(None);
     }
     workflow_task::schedule_undispatched(tx, run, streak_start)?;
     let worker = worker_build::of_completion(request);
-    let starter =
-        Starter { identity: &request.identity, request_id: INLINE_REQUEST_ID, sticky: true, worker, target: None };
+    let starter = Starter {
+        identity: &request.identity,
+        request_id: INLINE_REQUEST_ID,
+        sticky: true,
+        worker,
+        target: None,
+    };
     Ok(Some(workflow_task::start(tx, run, &starter)?))
 }
 
@@ -526,16 +648,26 @@ fn next_task(
 pub(crate) fn check_pending(count: i64, what: &str, cause: Cause) -> CommandResult<()> {
     let limit = limits::PENDING_MAX;
     if count >= limit as i64 {
-        let text = format!("the number of pending {what}, {count}, has reached the per-workflow limit of {limit}");
+        let text = format!(
+            "the number of pending {what}, {count}, has reached the per-workflow limit of {limit}"
+        );
         return Err(Rejection::Bad(cause, text));
     }
     Ok(())
 }
 
 /// A blob in a command over its limit ends the run.
-pub(crate) fn check_size(tx: &Transaction<'_>, cause: Cause, size: usize, what: &str) -> CommandResult<()> {
+pub(crate) fn check_size(
+    tx: &Transaction<'_>,
+    cause: Cause,
+    size: usize,
+    what: &str,
+) -> CommandResult<()> {
     if size as u64 > tx.context.limits.blob_size {
-        return Err(Rejection::Fatal(cause, format!("{what} exceeds size limit.")));
+        return Err(Rejection::Fatal(
+            cause,
+            format!("{what} exceeds size limit."),
+        ));
     }
     Ok(())
 }

@@ -1,7 +1,8 @@
 //! UpsertWorkflowSearchAttributes and ModifyWorkflowProperties: what lists show of a run, changed by itself.
 
 use mainstay_api::temporal::command::v1::{
-    Command, ModifyWorkflowPropertiesCommandAttributes, UpsertWorkflowSearchAttributesCommandAttributes,
+    Command, ModifyWorkflowPropertiesCommandAttributes,
+    UpsertWorkflowSearchAttributesCommandAttributes,
 };
 use mainstay_api::temporal::enums::v1::WorkflowTaskFailedCause as Cause;
 use mainstay_api::temporal::history::v1::{
@@ -32,7 +33,10 @@ pub(super) fn upsert_search_attributes(
         workflow_task_completed_event_id: c.completed_event_id,
         search_attributes: Some(typed),
     };
-    c.write(command, Attributes::UpsertWorkflowSearchAttributesEventAttributes(attributes));
+    c.write(
+        command,
+        Attributes::UpsertWorkflowSearchAttributesEventAttributes(attributes),
+    );
     Ok(())
 }
 
@@ -44,13 +48,19 @@ pub(super) fn modify(
     let upserted = a.upserted_memo.clone().unwrap_or_default();
     if upserted.fields.is_empty() {
         let text = "UpsertedMemo.Fields is not set on ModifyWorkflowPropertiesCommand.";
-        return Err(Rejection::Bad(Cause::BadModifyWorkflowPropertiesAttributes, text.into()));
+        return Err(Rejection::Bad(
+            Cause::BadModifyWorkflowPropertiesAttributes,
+            text.into(),
+        ));
     }
     let mut memo = c.run.details(c.tx).memo.clone();
     search_attributes::merge_memo(&mut memo, &upserted);
     if memo.as_ref().map_or(0, Message::encoded_len) > limits::MEMO_SIZE_MAX {
         let text = "ModifyWorkflowPropertiesCommandAttributes. Memo exceeds size limit.";
-        return Err(Rejection::Fatal(Cause::BadModifyWorkflowPropertiesAttributes, text.into()));
+        return Err(Rejection::Fatal(
+            Cause::BadModifyWorkflowPropertiesAttributes,
+            text.into(),
+        ));
     }
     c.run.details_mut(c.tx).memo = memo;
     c.run.mark_listed();
@@ -58,6 +68,9 @@ pub(super) fn modify(
         workflow_task_completed_event_id: c.completed_event_id,
         upserted_memo: a.upserted_memo.clone(),
     };
-    c.write(command, Attributes::WorkflowPropertiesModifiedEventAttributes(attributes));
+    c.write(
+        command,
+        Attributes::WorkflowPropertiesModifiedEventAttributes(attributes),
+    );
     Ok(())
 }

@@ -10,9 +10,9 @@ use crate::{ApplyResult, Error};
 /// # Errors
 /// A wrong list is refused without failing the task: a worker cannot have meant it.
 pub(super) fn check(commands: &[Command]) -> ApplyResult<()> {
-    let unknown = commands
-        .iter()
-        .find(|c| CommandType::try_from(c.command_type).map_or(true, |kind| kind == CommandType::Unspecified));
+    let unknown = commands.iter().find(|c| {
+        CommandType::try_from(c.command_type).map_or(true, |kind| kind == CommandType::Unspecified)
+    });
     if let Some(command) = unknown {
         let name = match command.command_type {
             0 => "Unspecified".to_string(),

@@ -1,9 +1,13 @@
 //! StartTimer and CancelTimer.
 
 use mainstay_api::record::UserTimerRecord;
-use mainstay_api::temporal::command::v1::{CancelTimerCommandAttributes, Command, StartTimerCommandAttributes};
+use mainstay_api::temporal::command::v1::{
+    CancelTimerCommandAttributes, Command, StartTimerCommandAttributes,
+};
 use mainstay_api::temporal::enums::v1::WorkflowTaskFailedCause as Cause;
-use mainstay_api::temporal::history::v1::{TimerCanceledEventAttributes, TimerStartedEventAttributes};
+use mainstay_api::temporal::history::v1::{
+    TimerCanceledEventAttributes, TimerStartedEventAttributes,
+};
 use mainstay_base::limits;
 
 use super::{CommandResult, Completion, Rejection};
@@ -20,15 +24,21 @@ pub(super) fn start(
     if a.timer_id.is_empty() {
         return Err(bad("TimerId is not set on StartTimerCommand.".into()));
     }
-    check_length(Cause::BadStartTimerAttributes, "StartTimerCommand", &a.timer_id)?;
+    check_length(
+        Cause::BadStartTimerAttributes,
+        "StartTimerCommand",
+        &a.timer_id,
+    )?;
     let span = nanos(a.start_to_fire_timeout.as_ref());
     if span < 0 {
         let text = "An invalid StartToFireTimeout is set on StartTimerCommand: negative duration.";
         return Err(bad(format!("{text} TimerId={}", a.timer_id)));
     }
     if timers::pending(c.tx, c.run, &a.timer_id)?.is_some() {
-        let text =
-            format!("invalid history builder state for action: add-timer-started-event, TimerID: {}", a.timer_id);
+        let text = format!(
+            "invalid history builder state for action: add-timer-started-event, TimerID: {}",
+            a.timer_id
+        );
         return Err(Rejection::Bad(Cause::StartTimerDuplicateId, text));
     }
     let attributes = TimerStartedEventAttributes {
@@ -38,7 +48,15 @@ pub(super) fn start(
     };
     let started_event_id = c.write(command, Attributes::TimerStartedEventAttributes(attributes));
     let due_ns = c.tx.now().saturating_add(span);
-    timers::add(c.tx, c.run, &UserTimerRecord { timer_id: a.timer_id.clone(), started_event_id, due_ns });
+    timers::add(
+        c.tx,
+        c.run,
+        &UserTimerRecord {
+            timer_id: a.timer_id.clone(),
+            started_event_id,
+            due_ns,
+        },
+    );
     Ok(())
 }
 
@@ -52,7 +70,11 @@ pub(super) fn cancel(
         let text = "TimerId is not set on CancelTimerCommand.";
         return Err(Rejection::Bad(Cause::BadCancelTimerAttributes, text.into()));
     }
-    check_length(Cause::BadCancelTimerAttributes, "CancelTimerCommand", &a.timer_id)?;
+    check_length(
+        Cause::BadCancelTimerAttributes,
+        "CancelTimerCommand",
+        &a.timer_id,
+    )?;
     let started_event_id = match timers::pending(c.tx, c.run, &a.timer_id)? {
         Some(pending) => {
             timers::remove_rows(c.tx, c.run, &pending);
@@ -60,10 +82,16 @@ pub(super) fn cancel(
             pending.started_event_id
         }
         None => {
-            let taken = c.run.take_buffered_fire(c.tx, &a.timer_id)?.ok_or_else(|| {
-                let text = "invalid history builder state for action: add-timer-canceled-event";
-                Rejection::Bad(Cause::BadCancelTimerAttributes, format!("{text}, TimerID: {}", a.timer_id))
-            })?;
+            let taken = c
+                .run
+                .take_buffered_fire(c.tx, &a.timer_id)?
+                .ok_or_else(|| {
+                    let text = "invalid history builder state for action: add-timer-canceled-event";
+                    Rejection::Bad(
+                        Cause::BadCancelTimerAttributes,
+                        format!("{text}, TimerID: {}", a.timer_id),
+                    )
+                })?;
             c.unseen &= c.run.record.buffered_count > 0;
             taken
         }
@@ -74,7 +102,10 @@ pub(super) fn cancel(
         workflow_task_completed_event_id: c.completed_event_id,
         identity: c.identity.clone(),
     };
-    c.write(command, Attributes::TimerCanceledEventAttributes(attributes));
+    c.write(
+        command,
+        Attributes::TimerCanceledEventAttributes(attributes),
+    );
     Ok(())
 }
 

@@ -63,16 +63,23 @@ fn name_of(c: &Completion<'_, '_>, state: &State) -> &'static str {
     match state {
         State::Accepted(_) if !tells_provisional => "Accepted",
         State::Completed(_) if !tells_provisional => "Completed",
-        State::Accepted(record) if record.accepted_event_id > c.completed_event_id => "ProvisionallyAccepted",
+        State::Accepted(record) if record.accepted_event_id > c.completed_event_id => {
+            "ProvisionallyAccepted"
+        }
         State::Accepted(_) => "Accepted",
-        State::Completed(record) if record.completed_event_id <= c.completed_event_id => "Completed",
+        State::Completed(record) if record.completed_event_id <= c.completed_event_id => {
+            "Completed"
+        }
         State::Completed(_) | State::Rejected => "ProvisionallyCompleted",
         State::Sent(_) | State::Unknown => "Sent",
     }
 }
 
 fn bad<T>(text: String) -> CommandResult<T> {
-    Err(Rejection::Bad(Cause::BadUpdateWorkflowExecutionMessage, text))
+    Err(Rejection::Bad(
+        Cause::BadUpdateWorkflowExecutionMessage,
+        text,
+    ))
 }
 
 /// The message that a command names.
@@ -81,7 +88,9 @@ pub(super) fn take_named(c: &mut Completion<'_, '_>, id: &str) -> CommandResult<
         return bad("MessageID is not set on ProtocolMessageCommand.".into());
     }
     let Some(at) = c.messages.iter().position(|message| message.id == id) else {
-        return bad(format!("ProtocolMessageCommand referenced absent message ID {id}"));
+        return bad(format!(
+            "ProtocolMessageCommand referenced absent message ID {id}"
+        ));
     };
     let message = c.messages.remove(at);
     take(c, &message)
@@ -103,14 +112,20 @@ fn take(c: &mut Completion<'_, '_>, message: &Message) -> CommandResult<()> {
     let state = state_of(c, id)?;
     match (body, state) {
         (Body::Acceptance(acceptance), State::Sent(record)) => {
-            let sent = c.sent.iter().find(|request| id_of(Some(request)) == id).cloned();
+            let sent = c
+                .sent
+                .iter()
+                .find(|request| id_of(Some(request)) == id)
+                .cloned();
             // What a reset brought back is in its Admitted event.
             let request = sent.filter(|_| record.admitted_event_id == 0);
             c.quoted_bytes += size_of(request.as_ref());
             accept(c, id, acceptance, request, record);
         }
         // The leader forgot it, the worker did not: the message brings it back.
-        (Body::Acceptance(mut acceptance), State::Unknown) if acceptance.accepted_request.is_some() => {
+        (Body::Acceptance(mut acceptance), State::Unknown)
+            if acceptance.accepted_request.is_some() =>
+        {
             let request = acceptance.accepted_request.take();
             c.quoted_bytes += size_of(request.as_ref());
             accept(c, id, acceptance, request, UpdateRecord::default());
@@ -135,7 +150,10 @@ fn take(c: &mut Completion<'_, '_>, message: &Message) -> CommandResult<()> {
         (body, state) => {
             let state = name_of(c, &state);
             let what = format!("invalid state transition attempted for Update {id}");
-            return bad(format!("{what}: received {} message while in state {state}", body.name()));
+            return bad(format!(
+                "{what}: received {} message while in state {state}",
+                body.name()
+            ));
         }
     }
     Ok(())
@@ -146,7 +164,12 @@ fn body_of(tx: &Transaction<'_>, message: &Message) -> CommandResult<Body> {
     let kind = any.type_url.rsplit('/').next().unwrap_or_default();
     let cause = Cause::BadUpdateWorkflowExecutionMessage;
     if !tx.has(features::LIMITS_SPARE_RECEIVERS) {
-        super::check_size(tx, cause, any.encoded_len(), &format!("Message type {kind}"))?;
+        super::check_size(
+            tx,
+            cause,
+            any.encoded_len(),
+            &format!("Message type {kind}"),
+        )?;
     }
     let value = any.value.as_slice();
     let decoded = match kind.strip_prefix(PACKAGE) {
@@ -155,7 +178,8 @@ fn body_of(tx: &Transaction<'_>, message: &Message) -> CommandResult<Body> {
         Some("Response") => Response::decode(value).map(Body::Response),
         _ => return bad(format!("unsupported protocol message {kind}")),
     };
-    let body = decoded.or_else(|error| bad(format!("message {} does not decode: {error}", message.id)))?;
+    let body =
+        decoded.or_else(|error| bad(format!("message {} does not decode: {error}", message.id)))?;
     // A worker may quote the request that it answers; its size is the sender's doing.
     let quoted = match &body {
         Body::Acceptance(acceptance) => size_of(acceptance.accepted_request.as_ref()),
@@ -176,7 +200,9 @@ fn state_of(c: &Completion<'_, '_>, id: &str) -> Result<State, Fault> {
         Some(record) if record.completed_event_id != 0 => State::Completed(record),
         Some(record) if record.accepted_event_id != 0 => State::Accepted(record),
         Some(record) => State::Sent(record),
-        None if c.sent.iter().any(|request| id_of(Some(request)) == id) => State::Sent(UpdateRecord::default()),
+        None if c.sent.iter().any(|request| id_of(Some(request)) == id) => {
+            State::Sent(UpdateRecord::default())
+        }
         None => State::Unknown,
     })
 }
@@ -188,19 +214,32 @@ fn accept(
     accepted_request: Option<Request>,
     mut record: UpdateRecord,
 ) {
-    debug_assert!(record.accepted_event_id == 0, "the worker would run the update twice when it replays");
-    accepted_request.iter().for_each(|request| update_callbacks::accepted(c.tx, c.run, id, request));
+    debug_assert!(
+        record.accepted_event_id == 0,
+        "the worker would run the update twice when it replays"
+    );
+    accepted_request
+        .iter()
+        .for_each(|request| update_callbacks::accepted(c.tx, c.run, id, request));
     // They lead back to the Nexus operation that has sent the update.
-    let links = accepted_request.iter().filter(|_| c.tx.has(features::NEXUS)).flat_map(|request| &request.links);
-    let links =
-        links.filter(|link| link.encoded_len() <= limits::LINK_SIZE_MAX).take(limits::LINKS_MAX).cloned().collect();
+    let links = accepted_request
+        .iter()
+        .filter(|_| c.tx.has(features::NEXUS))
+        .flat_map(|request| &request.links);
+    let links = links
+        .filter(|link| link.encoded_len() <= limits::LINK_SIZE_MAX)
+        .take(limits::LINKS_MAX)
+        .cloned()
+        .collect();
     let attributes = WorkflowExecutionUpdateAcceptedEventAttributes {
         protocol_instance_id: id.to_string(),
         accepted_request_message_id: acceptance.accepted_request_message_id,
         accepted_request_sequencing_event_id: acceptance.accepted_request_sequencing_event_id,
         accepted_request,
     };
-    let event = NewEvent::from(Attributes::WorkflowExecutionUpdateAcceptedEventAttributes(attributes));
+    let event = NewEvent::from(Attributes::WorkflowExecutionUpdateAcceptedEventAttributes(
+        attributes,
+    ));
     record.accepted_event_id = c.run.write(c.tx, event.with_links(links));
     if record.admitted_event_id == 0 {
         c.run.record.update_count += 1;
@@ -219,8 +258,10 @@ fn complete(c: &mut Completion<'_, '_>, id: &str, response: Response, mut record
         accepted_event_id: record.accepted_event_id,
         outcome: response.outcome,
     };
-    record.completed_event_id =
-        c.run.write(c.tx, Attributes::WorkflowExecutionUpdateCompletedEventAttributes(attributes));
+    record.completed_event_id = c.run.write(
+        c.tx,
+        Attributes::WorkflowExecutionUpdateCompletedEventAttributes(attributes),
+    );
     record.completed_batch_event_id = c.run.batch_event_id();
     c.run.record.open_update_count -= 1;
     put(c.tx, c.run, id, &record);
@@ -238,14 +279,18 @@ pub(super) fn leaves_no_trace(
         return Ok(false);
     }
     for message in &request.messages {
-        let accepted = find(tx, run, &message.protocol_instance_id)?.is_some_and(|known| known.accepted_event_id != 0);
+        let accepted = find(tx, run, &message.protocol_instance_id)?
+            .is_some_and(|known| known.accepted_event_id != 0);
         if accepted || !matches!(body_of(tx, message), Ok(Body::Rejection(_))) {
             return Ok(false);
         }
     }
     // Behind the last start comes its Completed event; what its commands added counts as new, as with Temporal.
     let new_events = task.scheduled_event_id - run.record.last_completed_started_event_id - 2;
-    let can_go_back = request.capabilities.as_ref().is_some_and(|c| c.discard_speculative_workflow_task_with_events);
+    let can_go_back = request
+        .capabilities
+        .as_ref()
+        .is_some_and(|c| c.discard_speculative_workflow_task_with_events);
     Ok(request.commands.is_empty()
         && !request.force_create_new_workflow_task
         && (new_events <= 0 || (can_go_back && new_events <= limits::SPECULATIVE_EVENTS_MAX)))

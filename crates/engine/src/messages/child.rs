@@ -9,8 +9,8 @@ use mainstay_api::record::{
 };
 use mainstay_api::temporal::common::v1::WorkflowExecution;
 use mainstay_api::temporal::enums::v1::{
-    ParentClosePolicy as Policy, StartChildWorkflowExecutionFailedCause as Cause, WorkflowIdConflictPolicy as Conflict,
-    WorkflowIdReusePolicy as Reuse,
+    ParentClosePolicy as Policy, StartChildWorkflowExecutionFailedCause as Cause,
+    WorkflowIdConflictPolicy as Conflict, WorkflowIdReusePolicy as Reuse,
 };
 
 use mainstay_base::features;
@@ -40,7 +40,9 @@ pub(crate) fn start(
         return Ok(failed(Cause::InvalidVersioningOverride));
     }
     match started(tx, message, start) {
-        Ok(run_id) => Ok(MessageOutcome { outcome: Some(Outcome::ChildStarted(ChildStarted { run_id })) }),
+        Ok(run_id) => Ok(MessageOutcome {
+            outcome: Some(Outcome::ChildStarted(ChildStarted { run_id })),
+        }),
         Err(Stop::Refused(Error::NamespaceNotFound(_))) => Ok(failed(Cause::NamespaceNotFound)),
         Err(Stop::Refused(_)) => Ok(failed(Cause::WorkflowAlreadyExists)),
         Err(broken) => Err(broken),
@@ -48,11 +50,17 @@ pub(crate) fn start(
 }
 
 fn failed(cause: Cause) -> MessageOutcome {
-    MessageOutcome { outcome: Some(Outcome::StartFailed(cause as i32)) }
+    MessageOutcome {
+        outcome: Some(Outcome::StartFailed(cause as i32)),
+    }
 }
 
 #[allow(deprecated)]
-fn started(tx: &mut Transaction<'_>, message: &EntityMessage, start: &StartChild) -> ApplyResult<String> {
+fn started(
+    tx: &mut Transaction<'_>,
+    message: &EntityMessage,
+    start: &StartChild,
+) -> ApplyResult<String> {
     tx.namespace()?;
     if let Some(run_id) = adopted(tx, message)? {
         return Ok(run_id);
@@ -81,12 +89,20 @@ fn started(tx: &mut Transaction<'_>, message: &EntityMessage, start: &StartChild
     });
     attributes.parent_initiated_event_id = message.initiated_event_id;
     attributes.root_workflow_execution = start.root.clone();
-    attributes.time_skipping_state_propagation = start.clock.filter(|_| tx.has(features::TIME_SKIPPING));
-    attributes.inherited_pinned_version.clone_from(&start.pinned_version);
-    attributes.inherited_auto_upgrade_info.clone_from(&start.upgrading_from);
+    attributes.time_skipping_state_propagation =
+        start.clock.filter(|_| tx.has(features::TIME_SKIPPING));
+    attributes
+        .inherited_pinned_version
+        .clone_from(&start.pinned_version);
+    attributes
+        .inherited_auto_upgrade_info
+        .clone_from(&start.upgrading_from);
     let mut run = start::create(tx, &request, id, attributes);
     run.record.awaits_parent = start.run_id.is_empty();
-    debug_assert!(run.record.workflow_task.is_none(), "the child could end before its parent knows that it began");
+    debug_assert!(
+        run.record.workflow_task.is_none(),
+        "the child could end before its parent knows that it began"
+    );
     run.make_current(tx);
     if !run.record.awaits_parent {
         workflow_task::wake(tx, &mut run)?;
@@ -98,8 +114,17 @@ fn started(tx: &mut Transaction<'_>, message: &EntityMessage, start: &StartChild
 /// A child that this parent has started and forgotten is the one that it asks for now, though the event that asks may be another one. Answers
 /// the first run of its chain.
 fn adopted(tx: &mut Transaction<'_>, message: &EntityMessage) -> ApplyResult<Option<String>> {
-    let Some(execution) = tx.execution()?.filter(|_| tx.has(features::LOST_MAJORITIES)) else { return Ok(None) };
-    let Some(run) = execution.current_run_id.parse().map_or(Ok(None), |id| Run::find(tx, id))? else {
+    let Some(execution) = tx
+        .execution()?
+        .filter(|_| tx.has(features::LOST_MAJORITIES))
+    else {
+        return Ok(None);
+    };
+    let Some(run) = execution
+        .current_run_id
+        .parse()
+        .map_or(Ok(None), |id| Run::find(tx, id))?
+    else {
         return Ok(None);
     };
     let details = run.details(tx);
@@ -116,7 +141,9 @@ fn adopted(tx: &mut Transaction<'_>, message: &EntityMessage) -> ApplyResult<Opt
 fn belong_to(tx: &mut Transaction<'_>, mut run: Run, message: &EntityMessage) -> ApplyResult<()> {
     let details = run.details_mut(tx);
     details.is_orphan = false;
-    details.parent_namespace_id.clone_from(&message.source_namespace_id);
+    details
+        .parent_namespace_id
+        .clone_from(&message.source_namespace_id);
     details.parent_run_id.clone_from(&message.source_run_id);
     details.parent_initiated_event_id = message.initiated_event_id;
     run.mark_listed();
@@ -125,30 +152,58 @@ fn belong_to(tx: &mut Transaction<'_>, mut run: Run, message: &EntityMessage) ->
 }
 
 /// A parent that goes on from a backup asks for a child that had started by then.
-pub(crate) fn asked(tx: &mut Transaction<'_>, message: &EntityMessage, ask: &AskChild) -> ApplyResult<MessageOutcome> {
+pub(crate) fn asked(
+    tx: &mut Transaction<'_>,
+    message: &EntityMessage,
+    ask: &AskChild,
+) -> ApplyResult<MessageOutcome> {
     let first_run_id = &ask.first_run_id;
-    let current = tx.execution()?.filter(|execution| execution.first_execution_run_id == *first_run_id);
-    let known = current.as_ref().map_or(first_run_id, |execution| &execution.current_run_id);
-    let Some(run) = known.parse().map_or(Ok(None), |id| Run::find(tx, id))? else { return Ok(done()) };
+    let current = tx
+        .execution()?
+        .filter(|execution| execution.first_execution_run_id == *first_run_id);
+    let known = current
+        .as_ref()
+        .map_or(first_run_id, |execution| &execution.current_run_id);
+    let Some(run) = known.parse().map_or(Ok(None), |id| Run::find(tx, id))? else {
+        return Ok(done());
+    };
     let last = report::last_of_chain(tx, run)?;
     if !last.record.is_child || last.details(tx).parent_workflow_id != message.source_workflow_id {
         return Ok(done());
     }
     belong_to(tx, last, message)?;
-    Ok(MessageOutcome { outcome: Some(Outcome::ChildStarted(ChildStarted { run_id: first_run_id.clone() })) })
+    Ok(MessageOutcome {
+        outcome: Some(Outcome::ChildStarted(ChildStarted {
+            run_id: first_run_id.clone(),
+        })),
+    })
 }
 
 /// The parent takes back a start. That comes before the start, which is never executed then, unless the parent has forgotten the answer.
-pub(crate) fn withdrawn(tx: &Transaction<'_>, message: &EntityMessage) -> ApplyResult<MessageOutcome> {
+pub(crate) fn withdrawn(
+    tx: &Transaction<'_>,
+    message: &EntityMessage,
+) -> ApplyResult<MessageOutcome> {
     let request_id = children::request_id(&message.source_run_id, message.initiated_event_id);
     let begun = requests::run_of(tx, Kind::Start, &request_id)?;
-    let started = |run: Run| Outcome::ChildStarted(ChildStarted { run_id: run.record.run_id });
-    Ok(begun.map_or_else(done, |run| MessageOutcome { outcome: Some(started(run)) }))
+    let started = |run: Run| {
+        Outcome::ChildStarted(ChildStarted {
+            run_id: run.record.run_id,
+        })
+    };
+    Ok(begun.map_or_else(done, |run| MessageOutcome {
+        outcome: Some(started(run)),
+    }))
 }
 
 /// The parent has recorded the start.
-pub(crate) fn release(tx: &mut Transaction<'_>, release: &ReleaseChild) -> ApplyResult<MessageOutcome> {
-    let Some(mut run) = open_run(tx, &release.run_id)? else { return Ok(done()) };
+pub(crate) fn release(
+    tx: &mut Transaction<'_>,
+    release: &ReleaseChild,
+) -> ApplyResult<MessageOutcome> {
+    let Some(mut run) = open_run(tx, &release.run_id)? else {
+        return Ok(done());
+    };
     if run.record.awaits_parent {
         run.record.awaits_parent = false;
         workflow_task::wake(tx, &mut run)?;
@@ -163,8 +218,11 @@ pub(crate) fn parent_closed(
     message: &EntityMessage,
     close: &CloseChild,
 ) -> ApplyResult<MessageOutcome> {
-    let Some(mut run) = open_run(tx, "")? else { return Ok(done()) };
-    let is_meant = close.first_run_id.is_empty() || run.details(tx).first_execution_run_id == close.first_run_id;
+    let Some(mut run) = open_run(tx, "")? else {
+        return Ok(done());
+    };
+    let is_meant = close.first_run_id.is_empty()
+        || run.details(tx).first_execution_run_id == close.first_run_id;
     if !is_meant || !is_child_of(tx, &run, message) {
         return Ok(done());
     }

@@ -1,6 +1,8 @@
 //! What a workflow does with a signal or a cancel request of another one.
 
-use mainstay_api::record::{CancelExternal, EntityMessage, MessageOutcome, SignalExternal, message_outcome::Outcome};
+use mainstay_api::record::{
+    CancelExternal, EntityMessage, MessageOutcome, SignalExternal, message_outcome::Outcome,
+};
 use mainstay_api::temporal::enums::v1::{
     CancelExternalWorkflowExecutionFailedCause as CancelCause,
     SignalExternalWorkflowExecutionFailedCause as SignalCause,
@@ -18,8 +20,8 @@ use crate::{ApplyResult, Stop};
 
 /// The run that is meant. A workflow cannot mean itself.
 fn target(tx: &Transaction<'_>, message: &EntityMessage, run_id: &str) -> ApplyResult<Option<Run>> {
-    let itself =
-        message.namespace_id == message.source_namespace_id && message.workflow_id == message.source_workflow_id;
+    let itself = message.namespace_id == message.source_namespace_id
+        && message.workflow_id == message.source_workflow_id;
     if itself {
         return Ok(None);
     }
@@ -35,9 +37,13 @@ pub(crate) fn signal(
     message: &EntityMessage,
     signal: &SignalExternal,
 ) -> ApplyResult<MessageOutcome> {
-    let failed = |cause: SignalCause| MessageOutcome { outcome: Some(Outcome::SignalFailed(cause as i32)) };
+    let failed = |cause: SignalCause| MessageOutcome {
+        outcome: Some(Outcome::SignalFailed(cause as i32)),
+    };
     let not_found = failed(SignalCause::ExternalWorkflowExecutionNotFound);
-    let Some(mut run) = target(tx, message, &signal.run_id)? else { return Ok(not_found) };
+    let Some(mut run) = target(tx, message, &signal.run_id)? else {
+        return Ok(not_found);
+    };
     if signals::taker(tx, &run, &signal.request_id, signal.run_id.is_empty())?.is_some() {
         return Ok(done());
     }
@@ -69,15 +75,20 @@ pub(crate) fn request_cancel(
     cancel: &CancelExternal,
 ) -> ApplyResult<MessageOutcome> {
     let cause = CancelCause::ExternalWorkflowExecutionNotFound as i32;
-    let not_found = MessageOutcome { outcome: Some(Outcome::CancelFailed(cause)) };
-    let Some(mut run) = target(tx, message, &cancel.run_id)? else { return Ok(not_found) };
+    let not_found = MessageOutcome {
+        outcome: Some(Outcome::CancelFailed(cause)),
+    };
+    let Some(mut run) = target(tx, message, &cancel.run_id)? else {
+        return Ok(not_found);
+    };
     if !run.is_open() {
         return Ok(done());
     }
     if cancel.child_workflow_only && !is_child_of(tx, &run, message) {
         return Ok(not_found);
     }
-    let request = CancelRequest::of_workflow(message, cancel.reason.clone(), cancel.request_id.clone());
+    let request =
+        CancelRequest::of_workflow(message, cancel.reason.clone(), cancel.request_id.clone());
     if cancellation::add_request(tx, &mut run, request)? {
         run.save(tx);
     }

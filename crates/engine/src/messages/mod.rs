@@ -37,24 +37,37 @@ use crate::workflow::{early_limits, time_skipping};
 use crate::{ApplyResult, Error, Stop, empty, reply_of, schedule};
 
 fn id(source_slot: u32, sequence: u64) -> ApplyResult<MessageId> {
-    let source_slot = u16::try_from(source_slot).map_err(|_| Error::invalid("there is no such slot"))?;
-    Ok(MessageId { source_slot, sequence })
+    let source_slot =
+        u16::try_from(source_slot).map_err(|_| Error::invalid("there is no such slot"))?;
+    Ok(MessageId {
+        source_slot,
+        sequence,
+    })
 }
 
 /// Messages to entities of this shard. Those that were executed before are answered as then.
-pub(crate) fn deliver(tx: &mut Transaction<'_>, command: &log::DeliverMessages) -> ApplyResult<Reply> {
+pub(crate) fn deliver(
+    tx: &mut Transaction<'_>,
+    command: &log::DeliverMessages,
+) -> ApplyResult<Reply> {
     let marks = raise_low_water_marks(tx, &command.floors)?;
     let mut outcomes = vec![done(); command.messages.len()];
     let mut new: BTreeMap<EntityKey, BTreeMap<MessageId, usize>> = BTreeMap::new();
     for (at, message) in command.messages.iter().enumerate() {
         let id = id(message.source_slot, message.sequence)?;
-        let lowest = marks.get(&id.source_slot).copied().unwrap_or(0).max(tx.low_water_mark(id.source_slot)?);
+        let lowest = marks
+            .get(&id.source_slot)
+            .copied()
+            .unwrap_or(0)
+            .max(tx.low_water_mark(id.source_slot)?);
         if let Some(outcome) = tx.outcome(id)?.filter(|_| id.sequence >= lowest) {
             sometimes!("messages: redelivery answered with the recorded outcome");
             outcomes[at] = outcome;
         } else if id.sequence >= lowest {
-            let entity =
-                EntityKey { namespace_id: message.namespace_id.clone(), workflow_id: message.workflow_id.clone() };
+            let entity = EntityKey {
+                namespace_id: message.namespace_id.clone(),
+                workflow_id: message.workflow_id.clone(),
+            };
             new.entry(entity).or_default().insert(id, at);
         }
     }
@@ -65,23 +78,37 @@ pub(crate) fn deliver(tx: &mut Transaction<'_>, command: &log::DeliverMessages) 
         let has_oldest = messages.values().any(|at| Some(*at) == oldest);
         if tx.has(features::PACED_WORK) && tx.written_bytes >= PACED_BYTES.get() && !has_oldest {
             sometimes!("messages: delivery cut at its byte limit");
-            messages.into_values().for_each(|at| outcomes[at] = MessageOutcome::default());
+            messages
+                .into_values()
+                .for_each(|at| outcomes[at] = MessageOutcome::default());
             continue;
         }
         for (id, at) in messages {
             let outcome = receive(tx, &command.messages[at])?;
-            mark::tell(|| Fact::Delivered { slot: id.source_slot, sequence: id.sequence });
+            mark::tell(|| Fact::Delivered {
+                slot: id.source_slot,
+                sequence: id.sequence,
+            });
             tx.put_outcome(id, outcome.clone());
             outcomes[at] = outcome;
         }
         early_limits::end_oversized(tx)?;
         time_skipping::skip_idle(tx)?;
     }
-    debug_assert_eq!(outcomes.len(), command.messages.len(), "an outcome is found by the place of its message");
-    Ok(reply_of(reply::Reply::MessageOutcomes(log::MessageOutcomes { outcomes })))
+    debug_assert_eq!(
+        outcomes.len(),
+        command.messages.len(),
+        "an outcome is found by the place of its message"
+    );
+    Ok(reply_of(reply::Reply::MessageOutcomes(
+        log::MessageOutcomes { outcomes },
+    )))
 }
 
-fn raise_low_water_marks(tx: &mut Transaction<'_>, marks: &[log::MessageFloor]) -> ApplyResult<BTreeMap<u16, u64>> {
+fn raise_low_water_marks(
+    tx: &mut Transaction<'_>,
+    marks: &[log::MessageFloor],
+) -> ApplyResult<BTreeMap<u16, u64>> {
     let mut raised = BTreeMap::new();
     for lowest in marks {
         let lowest = id(lowest.source_slot, lowest.sequence)?;
@@ -116,22 +143,34 @@ fn receive(tx: &mut Transaction<'_>, message: &EntityMessage) -> ApplyResult<Mes
 }
 
 /// Outcomes of messages that this shard sent. What is no longer in the outbox was acknowledged before.
-pub(crate) fn acknowledge(tx: &mut Transaction<'_>, command: &log::AcknowledgeMessages) -> ApplyResult<Reply> {
-    let mut settled: BTreeMap<EntityKey, BTreeMap<MessageId, (EntityMessage, MessageOutcome)>> = BTreeMap::new();
+pub(crate) fn acknowledge(
+    tx: &mut Transaction<'_>,
+    command: &log::AcknowledgeMessages,
+) -> ApplyResult<Reply> {
+    let mut settled: BTreeMap<EntityKey, BTreeMap<MessageId, (EntityMessage, MessageOutcome)>> =
+        BTreeMap::new();
     for acknowledged in &command.messages {
         let id = id(acknowledged.source_slot, acknowledged.sequence)?;
-        let Some(message) = tx.message(id)? else { continue };
+        let Some(message) = tx.message(id)? else {
+            continue;
+        };
         let source = EntityKey {
             namespace_id: message.source_namespace_id.clone(),
             workflow_id: message.source_workflow_id.clone(),
         };
         let outcome = acknowledged.outcome.clone().unwrap_or_default();
-        settled.entry(source).or_default().insert(id, (message, outcome));
+        settled
+            .entry(source)
+            .or_default()
+            .insert(id, (message, outcome));
     }
     for (source, messages) in settled {
         tx.switch(source);
         for (id, (message, outcome)) in messages {
-            mark::tell(|| Fact::Acknowledged { slot: id.source_slot, sequence: id.sequence });
+            mark::tell(|| Fact::Acknowledged {
+                slot: id.source_slot,
+                sequence: id.sequence,
+            });
             tx.remove_message(id);
             settle(tx, &message, &outcome)?;
         }
@@ -142,8 +181,14 @@ pub(crate) fn acknowledge(tx: &mut Transaction<'_>, command: &log::AcknowledgeMe
 }
 
 /// Tells the source what came of its message.
-fn settle(tx: &mut Transaction<'_>, message: &EntityMessage, outcome: &MessageOutcome) -> ApplyResult<()> {
-    let Some(outcome) = &outcome.outcome else { return Ok(()) };
+fn settle(
+    tx: &mut Transaction<'_>,
+    message: &EntityMessage,
+    outcome: &MessageOutcome,
+) -> ApplyResult<()> {
+    let Some(outcome) = &outcome.outcome else {
+        return Ok(());
+    };
     let settled = match &message.body {
         Some(Body::StartChild(start)) => children::start_answered(tx, message, start, outcome),
         Some(Body::WithdrawStart(withdrawn)) => {
@@ -151,8 +196,12 @@ fn settle(tx: &mut Transaction<'_>, message: &EntityMessage, outcome: &MessageOu
             Ok(())
         }
         Some(Body::AskChild(_)) => children::ask_answered(tx, message, outcome),
-        Some(Body::SignalExternal(signal)) => relations::external::signal_answered(tx, message, signal, outcome),
-        Some(Body::CancelExternal(cancel)) => relations::external::cancel_answered(tx, message, cancel, outcome),
+        Some(Body::SignalExternal(signal)) => {
+            relations::external::signal_answered(tx, message, signal, outcome)
+        }
+        Some(Body::CancelExternal(cancel)) => {
+            relations::external::cancel_answered(tx, message, cancel, outcome)
+        }
         Some(Body::StartScheduled(start)) => schedule::start_answered(tx, message, start, outcome),
         Some(Body::ReleaseChild(_) | Body::CloseChild(_) | Body::ChildClosed(_)) => Ok(()),
         Some(Body::StopScheduled(_) | Body::ScheduledClosed(_)) | None => Ok(()),

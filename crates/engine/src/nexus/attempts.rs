@@ -30,7 +30,10 @@ pub(crate) struct Call<'a> {
 impl Call<'_> {
     /// Has the leader make the next attempt.
     pub(crate) fn schedule(self, tx: &mut Transaction<'_>, attempts: &mut CallAttempts) {
-        debug_assert!(attempts.task_sequence == 0, "nobody would remove the task row that it has");
+        debug_assert!(
+            attempts.task_sequence == 0,
+            "nobody would remove the task row that it has"
+        );
         attempts.set_state(State::Scheduled);
         attempts.next_ns = 0;
         attempts.task_sequence = tx.next_task_sequence();
@@ -88,10 +91,18 @@ impl Call<'_> {
 }
 
 /// Refuses the result of an attempt that has one already, or that nobody waits for any more.
-pub(crate) fn check_awaited(attempts: Option<&CallAttempts>, report: &EndNexusAttempt) -> Result<(), Error> {
-    let is_awaited = attempts.is_some_and(|a| a.task_sequence != 0 && a.ended.saturating_add(1) == report.attempt);
+pub(crate) fn check_awaited(
+    attempts: Option<&CallAttempts>,
+    report: &EndNexusAttempt,
+) -> Result<(), Error> {
+    let is_awaited = attempts
+        .is_some_and(|a| a.task_sequence != 0 && a.ended.saturating_add(1) == report.attempt);
     sometimes!(!is_awaited, "nexus: result of a stale attempt refused");
-    if is_awaited { Ok(()) } else { Err(not_awaited()) }
+    if is_awaited {
+        Ok(())
+    } else {
+        Err(not_awaited())
+    }
 }
 
 pub(crate) fn malformed() -> Error {
@@ -115,8 +126,14 @@ fn shortened(failure: &Failure) -> Failure {
     }
     let own = |failure: &Failure| Failure {
         message: failure.message[..failure.message.floor_char_boundary(MESSAGE_SIZE_KEPT)].into(),
-        failure_info: failure.failure_info.clone().filter(|info| info.encoded_len() <= MESSAGE_SIZE_KEPT),
+        failure_info: failure
+            .failure_info
+            .clone()
+            .filter(|info| info.encoded_len() <= MESSAGE_SIZE_KEPT),
         ..Failure::default()
     };
-    Failure { cause: failure.cause.as_deref().map(|cause| Box::new(own(cause))), ..own(failure) }
+    Failure {
+        cause: failure.cause.as_deref().map(|cause| Box::new(own(cause))),
+        ..own(failure)
+    }
 }

@@ -27,13 +27,22 @@ pub const AFTER_DELETION_NS: i64 = 600 * NANOS_PER_SECOND;
 /// The scheme and authority of a callback's URL. Calls to one destination share a queue and a circuit breaker.
 #[must_use]
 pub fn destination(callback: Option<&Callback>) -> &str {
-    let Some(Variant::Nexus(nexus)) = callback.and_then(|callback| callback.variant.as_ref()) else { return "" };
+    let Some(Variant::Nexus(nexus)) = callback.and_then(|callback| callback.variant.as_ref())
+    else {
+        return "";
+    };
     let authority = nexus.url.find("://").map_or(0, |at| at + 3);
-    &nexus.url[..nexus.url[authority..].find(['/', '?', '#']).map_or(nexus.url.len(), |at| authority + at)]
+    &nexus.url[..nexus.url[authority..]
+        .find(['/', '?', '#'])
+        .map_or(nexus.url.len(), |at| authority + at)]
 }
 
 /// The records of callbacks that a start request has brought; the request's id if they were attached to a run that existed.
-pub(crate) fn records(callbacks: &[Callback], attached_request_id: &str, at_ns: i64) -> Vec<CallbackRecord> {
+pub(crate) fn records(
+    callbacks: &[Callback],
+    attached_request_id: &str,
+    at_ns: i64,
+) -> Vec<CallbackRecord> {
     let record = |callback: &Callback| CallbackRecord {
         callback: Some(callback.clone()),
         attached_request_id: attached_request_id.into(),
@@ -45,10 +54,15 @@ pub(crate) fn records(callbacks: &[Callback], attached_request_id: &str, at_ns: 
 
 /// Refuses more callbacks than a run may have.
 pub(crate) fn check_room(run: &Run, more: &[Callback]) -> Result<(), Error> {
-    let (count, bytes) = (run.record.callback_count as usize, run.record.callback_bytes as usize);
+    let (count, bytes) = (
+        run.record.callback_count as usize,
+        run.record.callback_bytes as usize,
+    );
     let limit = if count + more.len() > CALLBACKS_MAX {
         format!("{CALLBACKS_MAX} callbacks")
-    } else if bytes + more.iter().map(Message::encoded_len).sum::<usize>() > CALLBACK_BYTES_MAX && !more.is_empty() {
+    } else if bytes + more.iter().map(Message::encoded_len).sum::<usize>() > CALLBACK_BYTES_MAX
+        && !more.is_empty()
+    {
         format!("{CALLBACK_BYTES_MAX} bytes of callbacks")
     } else {
         return Ok(());
@@ -63,27 +77,51 @@ pub(crate) fn add(tx: &mut Transaction<'_>, run: &mut Run, records: Vec<Callback
     for record in records {
         run.record.callback_count += 1;
         run.record.callback_bytes += or_default(&record.callback).encoded_len() as i64;
-        put(tx, run, &CallbackRecord { id: run.record.callback_count, attempts: None, ..record });
+        put(
+            tx,
+            run,
+            &CallbackRecord {
+                id: run.record.callback_count,
+                attempts: None,
+                ..record
+            },
+        );
     }
 }
 
 /// The same for callbacks of other runs, of which several may have the same one.
-pub(crate) fn add_distinct(tx: &mut Transaction<'_>, run: &mut Run, mut records: Vec<CallbackRecord>) {
+pub(crate) fn add_distinct(
+    tx: &mut Transaction<'_>,
+    run: &mut Run,
+    mut records: Vec<CallbackRecord>,
+) {
     let mut seen = BTreeSet::new();
     records.retain(|record| {
-        let is_by_request =
-            !record.update_id.is_empty() && tx.has(mainstay_base::features::CALLBACKS_COME_WITH_UPDATES);
+        let is_by_request = !record.update_id.is_empty()
+            && tx.has(mainstay_base::features::CALLBACKS_COME_WITH_UPDATES);
         let request_id = is_by_request.then(|| record.attached_request_id.clone());
-        seen.insert((record.update_id.clone(), request_id, or_default(&record.callback).encode_to_vec()))
+        seen.insert((
+            record.update_id.clone(),
+            request_id,
+            or_default(&record.callback).encode_to_vec(),
+        ))
     });
     add(tx, run, records);
 }
 
 pub(crate) fn all(tx: &Transaction<'_>, run: &Run) -> Result<Vec<CallbackRecord>, Fault> {
-    if run.record.callback_count == 0 { Ok(Vec::new()) } else { tx.scan_records(Table::Callback, run.id) }
+    if run.record.callback_count == 0 {
+        Ok(Vec::new())
+    } else {
+        tx.scan_records(Table::Callback, run.id)
+    }
 }
 
-pub(crate) fn find(tx: &Transaction<'_>, run: &Run, id: i64) -> Result<Option<CallbackRecord>, Fault> {
+pub(crate) fn find(
+    tx: &Transaction<'_>,
+    run: &Run,
+    id: i64,
+) -> Result<Option<CallbackRecord>, Fault> {
     tx.get(&numbered(Table::Callback, run.id, id))
 }
 
@@ -92,17 +130,26 @@ pub(super) fn put(tx: &mut Transaction<'_>, run: &Run, record: &CallbackRecord) 
 }
 
 fn call<'a>(run_id: &'a str, id: i64, callback: Option<&'a Callback>) -> Call<'a> {
-    Call { kind: task_row::Kind::Callback, run_id, id, destination: destination(callback) }
+    Call {
+        kind: task_row::Kind::Callback,
+        run_id,
+        id,
+        destination: destination(callback),
+    }
 }
 
 /// Whether a callback is due, and neither accepted nor refused yet.
 pub(crate) fn is_under_way(record: &CallbackRecord) -> bool {
-    matches!(or_default(&record.attempts).state(), State::Scheduled | State::BackingOff)
+    matches!(
+        or_default(&record.attempts).state(),
+        State::Scheduled | State::BackingOff
+    )
 }
 
 /// What a callback waits for has ended.
 pub(crate) fn schedule(tx: &mut Transaction<'_>, run_id: &str, record: &mut CallbackRecord) {
-    call(run_id, record.id, record.callback.as_ref()).schedule(tx, record.attempts.get_or_insert_default());
+    call(run_id, record.id, record.callback.as_ref())
+        .schedule(tx, record.attempts.get_or_insert_default());
 }
 
 /// Takes the result of a call.
@@ -112,7 +159,11 @@ pub(crate) fn take_result(
     report: &EndNexusAttempt,
 ) -> ApplyResult<()> {
     attempts::check_awaited(record.attempts.as_ref(), report)?;
-    let (state, failure) = match report.result.as_ref().and_then(|result| result.result.as_ref()) {
+    let (state, failure) = match report
+        .result
+        .as_ref()
+        .and_then(|result| result.result.as_ref())
+    {
         Some(Outcome::Accepted(_)) => (State::Succeeded, None),
         Some(Outcome::Failed(failure)) => (State::Failed, Some(failure)),
         Some(Outcome::Retryable(failure)) => (State::BackingOff, Some(failure)),
@@ -122,14 +173,20 @@ pub(crate) fn take_result(
     call(&report.run_id, record.id, record.callback.as_ref()).end(tx, attempts, state, failure);
     if state == State::BackingOff {
         sometimes!("nexus: callback backs off");
-        tx.add_timer(tx.timer(&report.run_id, timer_row::Kind::Callback, record.id, attempts.next_ns));
+        tx.add_timer(tx.timer(
+            &report.run_id,
+            timer_row::Kind::Callback,
+            record.id,
+            attempts.next_ns,
+        ));
     }
     Ok(())
 }
 
 /// Schedules the next call if the backoff is over.
 pub(crate) fn retry_if_due(tx: &mut Transaction<'_>, run_id: &str, record: &mut CallbackRecord) {
-    call(run_id, record.id, record.callback.as_ref()).retry_if_due(tx, record.attempts.get_or_insert_default());
+    call(run_id, record.id, record.callback.as_ref())
+        .retry_if_due(tx, record.attempts.get_or_insert_default());
 }
 
 /// Removes what a callback has in the indexes of tasks and timers.
@@ -137,7 +194,12 @@ pub(crate) fn withdraw(tx: &mut Transaction<'_>, run_id: &str, record: CallbackR
     let mut attempts = record.attempts.unwrap_or_default();
     call(run_id, record.id, record.callback.as_ref()).withdraw(tx, &mut attempts);
     if attempts.next_ns != 0 {
-        tx.remove_timer(tx.timer(run_id, timer_row::Kind::Callback, record.id, attempts.next_ns));
+        tx.remove_timer(tx.timer(
+            run_id,
+            timer_row::Kind::Callback,
+            record.id,
+            attempts.next_ns,
+        ));
     }
 }
 
@@ -154,7 +216,10 @@ pub(crate) fn deliver_where(
     run: &mut Run,
     is_due: impl Fn(&CallbackRecord) -> bool,
 ) -> Result<(), Fault> {
-    for mut record in all(tx, run)?.into_iter().filter(|record| record.attempts.is_none() && is_due(record)) {
+    for mut record in all(tx, run)?
+        .into_iter()
+        .filter(|record| record.attempts.is_none() && is_due(record))
+    {
         schedule(tx, &run.record.run_id, &mut record);
         put(tx, run, &record);
         run.record.undelivered_callback_count += 1;
@@ -164,12 +229,19 @@ pub(crate) fn deliver_where(
 
 /// The workflow has ended with this run: its callbacks are due.
 pub(crate) fn deliver(tx: &mut Transaction<'_>, run: &mut Run) -> Result<(), Fault> {
-    debug_assert!(!run.is_open(), "a callback would read an event that is no end");
+    debug_assert!(
+        !run.is_open(),
+        "a callback would read an event that is no end"
+    );
     deliver_where(tx, run, |_| true)
 }
 
 /// The leader has called a callback.
-pub(crate) fn end_attempt(tx: &mut Transaction<'_>, run: &mut Run, report: &EndNexusAttempt) -> ApplyResult<()> {
+pub(crate) fn end_attempt(
+    tx: &mut Transaction<'_>,
+    run: &mut Run,
+    report: &EndNexusAttempt,
+) -> ApplyResult<()> {
     let mut record = find(tx, run, report.id)?.ok_or_else(attempts::not_awaited)?;
     take_result(tx, &mut record, report)?;
     run.record.undelivered_callback_count -= i64::from(!is_under_way(&record));
@@ -178,8 +250,14 @@ pub(crate) fn end_attempt(tx: &mut Transaction<'_>, run: &mut Run, report: &EndN
 }
 
 /// The backoff of a callback is over.
-pub(crate) fn timer_fired(tx: &mut Transaction<'_>, run: &Run, row: &TimerRow) -> Result<(), Fault> {
-    let Some(mut record) = find(tx, run, row.id)? else { return Ok(()) };
+pub(crate) fn timer_fired(
+    tx: &mut Transaction<'_>,
+    run: &Run,
+    row: &TimerRow,
+) -> Result<(), Fault> {
+    let Some(mut record) = find(tx, run, row.id)? else {
+        return Ok(());
+    };
     retry_if_due(tx, &run.record.run_id, &mut record);
     put(tx, run, &record);
     Ok(())
@@ -188,7 +266,9 @@ pub(crate) fn timer_fired(tx: &mut Transaction<'_>, run: &Run, row: &TimerRow) -
 /// The run is erased: removes what its callbacks have in the indexes of tasks and timers.
 pub(crate) fn drop_pending(tx: &mut Transaction<'_>, run: &Run) -> Result<(), Fault> {
     if run.record.undelivered_callback_count > 0 {
-        all(tx, run)?.into_iter().for_each(|record| withdraw(tx, &run.record.run_id, record));
+        all(tx, run)?
+            .into_iter()
+            .for_each(|record| withdraw(tx, &run.record.run_id, record));
     }
     Ok(())
 }

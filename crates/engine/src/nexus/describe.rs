@@ -2,12 +2,16 @@
 
 use mainstay_api::record::call_attempts::State;
 use mainstay_api::record::{CallAttempts, CallbackRecord, NexusOperationRecord};
-use mainstay_api::temporal::enums::v1::{CallbackState, NexusOperationCancellationState, PendingNexusOperationState};
+use mainstay_api::temporal::enums::v1::{
+    CallbackState, NexusOperationCancellationState, PendingNexusOperationState,
+};
 use mainstay_api::temporal::nexus::v1::NexusOperationExecutionInfo;
 use mainstay_api::temporal::workflow::v1::callback_info::{
     Trigger, UpdateWorkflowExecutionCompleted, WorkflowClosed, trigger::Variant,
 };
-use mainstay_api::temporal::workflow::v1::{CallbackInfo, NexusOperationCancellationInfo, PendingNexusOperationInfo};
+use mainstay_api::temporal::workflow::v1::{
+    CallbackInfo, NexusOperationCancellationInfo, PendingNexusOperationInfo,
+};
 use mainstay_api::temporal::workflowservice::v1::DescribeWorkflowExecutionResponse;
 use prost_types::Duration;
 
@@ -87,11 +91,15 @@ pub(crate) fn callback_info(record: CallbackRecord) -> CallbackInfo {
     let state = callback_state(&attempts);
     let trigger = match record.update_id {
         update_id if update_id.is_empty() => Variant::WorkflowClosed(WorkflowClosed {}),
-        update_id => Variant::UpdateWorkflowExecutionCompleted(UpdateWorkflowExecutionCompleted { update_id }),
+        update_id => Variant::UpdateWorkflowExecutionCompleted(UpdateWorkflowExecutionCompleted {
+            update_id,
+        }),
     };
     CallbackInfo {
         callback: record.callback,
-        trigger: Some(Trigger { variant: Some(trigger) }),
+        trigger: Some(Trigger {
+            variant: Some(trigger),
+        }),
         registration_time: time(record.registered_ns),
         state: state as i32,
         attempt: attempts.ended,
@@ -111,31 +119,67 @@ fn block(state: &mut i32, reason: &mut String, [scheduled, blocked]: [i32; 2]) {
     }
 }
 
-const OPERATION_STATES: [i32; 2] =
-    [PendingNexusOperationState::Scheduled as i32, PendingNexusOperationState::Blocked as i32];
-const CANCELLATION_STATES: [i32; 2] =
-    [NexusOperationCancellationState::Scheduled as i32, NexusOperationCancellationState::Blocked as i32];
+const OPERATION_STATES: [i32; 2] = [
+    PendingNexusOperationState::Scheduled as i32,
+    PendingNexusOperationState::Blocked as i32,
+];
+const CANCELLATION_STATES: [i32; 2] = [
+    NexusOperationCancellationState::Scheduled as i32,
+    NexusOperationCancellationState::Blocked as i32,
+];
 
 /// Marks the calls that wait for a circuit breaker, which only the leader's memory knows. `is_blocked` is asked about destinations.
-pub fn show_blocked(described: &mut DescribeWorkflowExecutionResponse, is_blocked: impl Fn(&str) -> bool) {
-    for operation in described.pending_nexus_operations.iter_mut().filter(|operation| is_blocked(&operation.endpoint)) {
-        block(&mut operation.state, &mut operation.blocked_reason, OPERATION_STATES);
+pub fn show_blocked(
+    described: &mut DescribeWorkflowExecutionResponse,
+    is_blocked: impl Fn(&str) -> bool,
+) {
+    for operation in described
+        .pending_nexus_operations
+        .iter_mut()
+        .filter(|operation| is_blocked(&operation.endpoint))
+    {
+        block(
+            &mut operation.state,
+            &mut operation.blocked_reason,
+            OPERATION_STATES,
+        );
         if let Some(cancellation) = &mut operation.cancellation_info {
-            block(&mut cancellation.state, &mut cancellation.blocked_reason, CANCELLATION_STATES);
+            block(
+                &mut cancellation.state,
+                &mut cancellation.blocked_reason,
+                CANCELLATION_STATES,
+            );
         }
     }
-    for callback in
-        described.callbacks.iter_mut().filter(|it| is_blocked(super::callbacks::destination(it.callback.as_ref())))
+    for callback in described
+        .callbacks
+        .iter_mut()
+        .filter(|it| is_blocked(super::callbacks::destination(it.callback.as_ref())))
     {
-        let states = [CallbackState::Scheduled as i32, CallbackState::Blocked as i32];
+        let states = [
+            CallbackState::Scheduled as i32,
+            CallbackState::Blocked as i32,
+        ];
         block(&mut callback.state, &mut callback.blocked_reason, states);
     }
 }
 
 /// The same for a standalone operation whose endpoint is blocked.
 pub fn show_blocked_standalone(operation: &mut NexusOperationExecutionInfo) {
-    block(&mut operation.state, &mut operation.blocked_reason, OPERATION_STATES);
-    if let Some(cancellation) = operation.cancellation_info.as_mut().filter(|_| operation.close_time.is_none()) {
-        block(&mut cancellation.state, &mut cancellation.blocked_reason, CANCELLATION_STATES);
+    block(
+        &mut operation.state,
+        &mut operation.blocked_reason,
+        OPERATION_STATES,
+    );
+    if let Some(cancellation) = operation
+        .cancellation_info
+        .as_mut()
+        .filter(|_| operation.close_time.is_none())
+    {
+        block(
+            &mut cancellation.state,
+            &mut cancellation.blocked_reason,
+            CANCELLATION_STATES,
+        );
     }
 }

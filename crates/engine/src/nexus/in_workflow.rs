@@ -5,13 +5,15 @@ use std::collections::BTreeMap;
 use mainstay_api::log::{CompleteNexusOperation, EndNexusAttempt};
 use mainstay_api::record::call_attempts::State;
 use mainstay_api::record::{CallAttempts, NexusCancellation, NexusOperationRecord, TimerRow};
-use mainstay_api::temporal::failure::v1::{Failure, NexusOperationFailureInfo, failure::FailureInfo};
+use mainstay_api::temporal::failure::v1::{
+    Failure, NexusOperationFailureInfo, failure::FailureInfo,
+};
 use mainstay_api::temporal::history::v1::{
     HistoryEvent, NexusOperationCancelRequestCompletedEventAttributes as CancelCompleted,
-    NexusOperationCancelRequestFailedEventAttributes as CancelFailed, NexusOperationCanceledEventAttributes,
-    NexusOperationCompletedEventAttributes, NexusOperationFailedEventAttributes,
-    NexusOperationScheduledEventAttributes, NexusOperationStartedEventAttributes,
-    NexusOperationTimedOutEventAttributes,
+    NexusOperationCancelRequestFailedEventAttributes as CancelFailed,
+    NexusOperationCanceledEventAttributes, NexusOperationCompletedEventAttributes,
+    NexusOperationFailedEventAttributes, NexusOperationScheduledEventAttributes,
+    NexusOperationStartedEventAttributes, NexusOperationTimedOutEventAttributes,
 };
 use mainstay_base::{RunId, sometimes};
 
@@ -27,7 +29,11 @@ use crate::tasks::workflow_task;
 use crate::{ApplyResult, Error};
 
 /// The operation that a Scheduled event describes.
-pub(crate) fn scheduled(event_id: i64, at_ns: i64, a: &NexusOperationScheduledEventAttributes) -> NexusOperationRecord {
+pub(crate) fn scheduled(
+    event_id: i64,
+    at_ns: i64,
+    a: &NexusOperationScheduledEventAttributes,
+) -> NexusOperationRecord {
     NexusOperationRecord {
         scheduled_event_id: event_id,
         endpoint: a.endpoint.clone(),
@@ -46,26 +52,44 @@ pub(crate) fn scheduled(event_id: i64, at_ns: i64, a: &NexusOperationScheduledEv
 }
 
 /// The pending operation with this Scheduled event.
-pub(crate) fn find(tx: &Transaction<'_>, run: RunId, event_id: i64) -> Result<Option<NexusOperationRecord>, Fault> {
+pub(crate) fn find(
+    tx: &Transaction<'_>,
+    run: RunId,
+    event_id: i64,
+) -> Result<Option<NexusOperationRecord>, Fault> {
     tx.get(&numbered(Table::NexusOperation, run, event_id))
 }
 
 /// All pending operations of a run, or those that it left behind when it closed.
 pub(crate) fn all(tx: &Transaction<'_>, run: &Run) -> Result<Vec<NexusOperationRecord>, Fault> {
-    if run.record.nexus_operation_count == 0 { Ok(Vec::new()) } else { tx.scan_records(Table::NexusOperation, run.id) }
+    if run.record.nexus_operation_count == 0 {
+        Ok(Vec::new())
+    } else {
+        tx.scan_records(Table::NexusOperation, run.id)
+    }
 }
 
 fn put(tx: &mut Transaction<'_>, run: &Run, record: &NexusOperationRecord) {
-    tx.put(numbered(Table::NexusOperation, run.id, record.scheduled_event_id), record);
+    tx.put(
+        numbered(Table::NexusOperation, run.id, record.scheduled_event_id),
+        record,
+    );
 }
 
 fn remove(tx: &mut Transaction<'_>, run: &mut Run, record: &NexusOperationRecord) {
-    tx.delete(numbered(Table::NexusOperation, run.id, record.scheduled_event_id));
+    tx.delete(numbered(
+        Table::NexusOperation,
+        run.id,
+        record.scheduled_event_id,
+    ));
     run.record.nexus_operation_count -= 1;
 }
 
 fn of<'a>(run: &'a Run, record: &'a mut NexusOperationRecord) -> Operation<'a> {
-    Operation { run_id: &run.record.run_id, record }
+    Operation {
+        run_id: &run.record.run_id,
+        record,
+    }
 }
 
 /// Adds a pending operation, and schedules its call.
@@ -76,14 +100,23 @@ pub(crate) fn add(tx: &mut Transaction<'_>, run: &mut Run, mut record: NexusOper
 }
 
 /// The workflow has asked to cancel an operation, with this event.
-pub(crate) fn request_cancel(tx: &mut Transaction<'_>, run: &Run, mut record: NexusOperationRecord, event_id: i64) {
+pub(crate) fn request_cancel(
+    tx: &mut Transaction<'_>,
+    run: &Run,
+    mut record: NexusOperationRecord,
+    event_id: i64,
+) {
     let cancellation = cancellation(event_id, tx.now());
     of(run, &mut record).request_cancel(tx, cancellation);
     put(tx, run, &record);
 }
 
 fn cancellation(requested_event_id: i64, requested_ns: i64) -> NexusCancellation {
-    NexusCancellation { requested_ns, requested_event_id, ..NexusCancellation::default() }
+    NexusCancellation {
+        requested_ns,
+        requested_event_id,
+        ..NexusCancellation::default()
+    }
 }
 
 /// The run closes: nobody is called for its operations any more. Their rows stay, since a closed run still shows them.
@@ -107,13 +140,23 @@ pub(crate) fn end_attempt(tx: &mut Transaction<'_>, report: &EndNexusAttempt) ->
 }
 
 /// A handler completes an operation. After a reset it is in the current run, where its request id tells it from another one with the same event.
-pub(crate) fn complete(tx: &mut Transaction<'_>, command: &CompleteNexusOperation) -> ApplyResult<()> {
+pub(crate) fn complete(
+    tx: &mut Transaction<'_>,
+    command: &CompleteNexusOperation,
+) -> ApplyResult<()> {
     let meant = or_default(&command.operation);
     let named = open_run(tx, &meant.run_id)?;
-    sometimes!(named.is_none(), "nexus: completion for a run that is closed");
-    let mut run = named.map_or_else(|| open_run(tx, ""), |run| Ok(Some(run)))?.ok_or_else(already_completed)?;
-    let found = find(tx, run.id, meant.scheduled_event_id)?.filter(|record| record.request_id == meant.request_id);
-    let mut record = found.ok_or_else(|| Error::not_found("operation not found: it has ended already"))?;
+    sometimes!(
+        named.is_none(),
+        "nexus: completion for a run that is closed"
+    );
+    let mut run = named
+        .map_or_else(|| open_run(tx, ""), |run| Ok(Some(run)))?
+        .ok_or_else(already_completed)?;
+    let found = find(tx, run.id, meant.scheduled_event_id)?
+        .filter(|record| record.request_id == meant.request_id);
+    let mut record =
+        found.ok_or_else(|| Error::not_found("operation not found: it has ended already"))?;
     let progress = of(&run, &mut record).complete(tx, &or_default(&command.completion))?;
     record_progress(tx, &mut run, record, progress);
     workflow_task::wake(tx, &mut run)?;
@@ -122,8 +165,13 @@ pub(crate) fn complete(tx: &mut Transaction<'_>, command: &CompleteNexusOperatio
 }
 
 /// An operation's timer is due; answers whether the workflow must be told.
-pub(crate) fn timer_fired(tx: &mut Transaction<'_>, run: &mut Run, row: &TimerRow) -> ApplyResult<bool> {
-    let Some(mut record) = find(tx, run.id, row.id)?.filter(|record| record.timer_ns == row.due_ns) else {
+pub(crate) fn timer_fired(
+    tx: &mut Transaction<'_>,
+    run: &mut Run,
+    row: &TimerRow,
+) -> ApplyResult<bool> {
+    let Some(mut record) = find(tx, run.id, row.id)?.filter(|record| record.timer_ns == row.due_ns)
+    else {
         return Ok(false);
     };
     let progress = of(run, &mut record).timer_fired(tx);
@@ -138,24 +186,33 @@ fn record_progress(
     mut record: NexusOperationRecord,
     progress: impl IntoIterator<Item = Progress>,
 ) -> bool {
-    let (scheduled_event_id, mut has_event, mut has_ended) = (record.scheduled_event_id, false, false);
+    let (scheduled_event_id, mut has_event, mut has_ended) =
+        (record.scheduled_event_id, false, false);
     for step in progress {
         has_event = true;
         match step {
             Progress::Started(links) => {
                 record.input = None;
-                let attributes = A::NexusOperationStartedEventAttributes(NexusOperationStartedEventAttributes {
-                    scheduled_event_id,
-                    operation_id: record.token.clone(),
-                    request_id: record.request_id.clone(),
-                    operation_token: record.token.clone(),
-                });
-                run.add_at(tx, NewEvent::from(attributes).with_links(links), record.started_ns);
+                let attributes =
+                    A::NexusOperationStartedEventAttributes(NexusOperationStartedEventAttributes {
+                        scheduled_event_id,
+                        operation_id: record.token.clone(),
+                        request_id: record.request_id.clone(),
+                        operation_token: record.token.clone(),
+                    });
+                run.add_at(
+                    tx,
+                    NewEvent::from(attributes).with_links(links),
+                    record.started_ns,
+                );
             }
             Progress::CancelAnswered(failure) => drop(run.add(tx, cancel_event(&record, failure))),
             Progress::Ended(end, links) => {
                 has_ended = true;
-                run.add(tx, NewEvent::from(end_event(&record, end)).with_links(links));
+                run.add(
+                    tx,
+                    NewEvent::from(end_event(&record, end)).with_links(links),
+                );
             }
         }
     }
@@ -188,26 +245,34 @@ fn cancel_event(record: &NexusOperationRecord, failure: Option<Failure>) -> A {
 fn end_event(record: &NexusOperationRecord, end: End) -> A {
     let (scheduled_event_id, request_id) = (record.scheduled_event_id, record.request_id.clone());
     match end {
-        End::Completed(result) => A::NexusOperationCompletedEventAttributes(NexusOperationCompletedEventAttributes {
-            scheduled_event_id,
-            result: Some(result),
-            request_id,
-        }),
-        End::Failed(cause) => A::NexusOperationFailedEventAttributes(NexusOperationFailedEventAttributes {
-            scheduled_event_id,
-            failure: wrapped(record, cause),
-            request_id,
-        }),
-        End::Canceled(cause) => A::NexusOperationCanceledEventAttributes(NexusOperationCanceledEventAttributes {
-            scheduled_event_id,
-            failure: wrapped(record, cause),
-            request_id,
-        }),
-        End::TimedOut(cause) => A::NexusOperationTimedOutEventAttributes(NexusOperationTimedOutEventAttributes {
-            scheduled_event_id,
-            failure: wrapped(record, cause),
-            request_id,
-        }),
+        End::Completed(result) => {
+            A::NexusOperationCompletedEventAttributes(NexusOperationCompletedEventAttributes {
+                scheduled_event_id,
+                result: Some(result),
+                request_id,
+            })
+        }
+        End::Failed(cause) => {
+            A::NexusOperationFailedEventAttributes(NexusOperationFailedEventAttributes {
+                scheduled_event_id,
+                failure: wrapped(record, cause),
+                request_id,
+            })
+        }
+        End::Canceled(cause) => {
+            A::NexusOperationCanceledEventAttributes(NexusOperationCanceledEventAttributes {
+                scheduled_event_id,
+                failure: wrapped(record, cause),
+                request_id,
+            })
+        }
+        End::TimedOut(cause) => {
+            A::NexusOperationTimedOutEventAttributes(NexusOperationTimedOutEventAttributes {
+                scheduled_event_id,
+                failure: wrapped(record, cause),
+                request_id,
+            })
+        }
     }
 }
 
@@ -230,9 +295,17 @@ fn wrapped(record: &NexusOperationRecord, cause: Failure) -> Option<Failure> {
 }
 
 /// Takes note of what an event of a history says about operations, which are by their Scheduled events.
-pub(crate) fn replay(pending: &mut BTreeMap<i64, NexusOperationRecord>, id: i64, at_ns: i64, attributes: &A) {
+pub(crate) fn replay(
+    pending: &mut BTreeMap<i64, NexusOperationRecord>,
+    id: i64,
+    at_ns: i64,
+    attributes: &A,
+) {
     let mut answer_cancel = |scheduled_event_id: i64, state: State| {
-        if let Some(cancellation) = pending.get_mut(&scheduled_event_id).and_then(|r| r.cancellation.as_mut()) {
+        if let Some(cancellation) = pending
+            .get_mut(&scheduled_event_id)
+            .and_then(|r| r.cancellation.as_mut())
+        {
             cancellation.attempts = Some(once(state, at_ns));
         }
     };
@@ -240,41 +313,77 @@ pub(crate) fn replay(pending: &mut BTreeMap<i64, NexusOperationRecord>, id: i64,
         A::NexusOperationCancelRequestCompletedEventAttributes(a) => {
             answer_cancel(a.scheduled_event_id, State::Succeeded)
         }
-        A::NexusOperationCancelRequestFailedEventAttributes(a) => answer_cancel(a.scheduled_event_id, State::Failed),
-        A::NexusOperationScheduledEventAttributes(a) => drop(pending.insert(id, scheduled(id, at_ns, a))),
+        A::NexusOperationCancelRequestFailedEventAttributes(a) => {
+            answer_cancel(a.scheduled_event_id, State::Failed)
+        }
+        A::NexusOperationScheduledEventAttributes(a) => {
+            drop(pending.insert(id, scheduled(id, at_ns, a)))
+        }
         A::NexusOperationStartedEventAttributes(a) => {
-            pending.get_mut(&a.scheduled_event_id).into_iter().for_each(|record| take_start(record, a, at_ns));
+            pending
+                .get_mut(&a.scheduled_event_id)
+                .into_iter()
+                .for_each(|record| take_start(record, a, at_ns));
         }
         A::NexusOperationCancelRequestedEventAttributes(a) => {
             if let Some(record) = pending.get_mut(&a.scheduled_event_id) {
                 record.cancellation = Some(cancellation(id, at_ns));
             }
         }
-        other => drop(event::nexus_close(other).map(|(scheduled_event_id, _)| pending.remove(&scheduled_event_id))),
+        other => drop(
+            event::nexus_close(other)
+                .map(|(scheduled_event_id, _)| pending.remove(&scheduled_event_id)),
+        ),
     }
 }
 
 fn once(state: State, at_ns: i64) -> CallAttempts {
-    CallAttempts { state: state as i32, ended: 1, last_ended_ns: at_ns, ..CallAttempts::default() }
+    CallAttempts {
+        state: state as i32,
+        ended: 1,
+        last_ended_ns: at_ns,
+        ..CallAttempts::default()
+    }
 }
 
 #[allow(deprecated)]
-fn take_start(record: &mut NexusOperationRecord, a: &NexusOperationStartedEventAttributes, at_ns: i64) {
-    record.token.clone_from(if a.operation_token.is_empty() { &a.operation_id } else { &a.operation_token });
+fn take_start(
+    record: &mut NexusOperationRecord,
+    a: &NexusOperationStartedEventAttributes,
+    at_ns: i64,
+) {
+    record.token.clone_from(if a.operation_token.is_empty() {
+        &a.operation_id
+    } else {
+        &a.operation_token
+    });
     (record.started_ns, record.input) = (at_ns.max(1), None);
     record.start = Some(once(State::Succeeded, at_ns));
 }
 
 /// After a reset: adds the start or the end of an operation again that came after the reset point, if the run waits for it.
-pub(crate) fn reapply(tx: &mut Transaction<'_>, run: &mut Run, event: HistoryEvent) -> Result<(), Fault> {
-    let Some(attributes) = event.attributes else { return Ok(()) };
+pub(crate) fn reapply(
+    tx: &mut Transaction<'_>,
+    run: &mut Run,
+    event: HistoryEvent,
+) -> Result<(), Fault> {
+    let Some(attributes) = event.attributes else {
+        return Ok(());
+    };
     let (start, meant) = match &attributes {
-        A::NexusOperationStartedEventAttributes(a) => (Some(a), Some((a.scheduled_event_id, a.request_id.as_str()))),
+        A::NexusOperationStartedEventAttributes(a) => {
+            (Some(a), Some((a.scheduled_event_id, a.request_id.as_str())))
+        }
         other => (None, event::nexus_close(other)),
     };
-    let Some((scheduled_event_id, request_id)) = meant else { return Ok(()) };
-    let found = find(tx, run.id, scheduled_event_id)?.filter(|record| record.request_id == request_id);
-    let Some(mut record) = found.filter(|record| start.is_none() || record.started_ns == 0) else { return Ok(()) };
+    let Some((scheduled_event_id, request_id)) = meant else {
+        return Ok(());
+    };
+    let found =
+        find(tx, run.id, scheduled_event_id)?.filter(|record| record.request_id == request_id);
+    let Some(mut record) = found.filter(|record| start.is_none() || record.started_ns == 0) else {
+        return Ok(());
+    };
     sometimes!("reset: event of a Nexus operation reapplied");
     of(run, &mut record).stop(tx);
     match start {

@@ -6,7 +6,9 @@
 use mainstay_api::log::nexus_result::Result as Outcome;
 use mainstay_api::log::{EndNexusAttempt, NexusCompletion};
 use mainstay_api::record::call_attempts::State;
-use mainstay_api::record::{CallAttempts, NexusCancellation, NexusOperationRecord, TimerRow, task_row, timer_row};
+use mainstay_api::record::{
+    CallAttempts, NexusCancellation, NexusOperationRecord, TimerRow, task_row, timer_row,
+};
 use mainstay_api::temporal::common::v1::{Link, Payload};
 use mainstay_api::temporal::enums::v1::TimeoutType;
 use mainstay_api::temporal::failure::v1::{Failure, TimeoutFailureInfo, failure::FailureInfo};
@@ -41,7 +43,10 @@ pub(crate) struct Operation<'a> {
 
 /// Cuts the time-outs that end at the start, or begin there, to the one of the whole operation.
 pub(crate) fn cap_timeouts(record: &mut NexusOperationRecord) {
-    for timeout in [&mut record.schedule_to_start_ns, &mut record.start_to_close_ns] {
+    for timeout in [
+        &mut record.schedule_to_start_ns,
+        &mut record.start_to_close_ns,
+    ] {
         if *timeout != 0 {
             *timeout = least(*timeout, record.schedule_to_close_ns);
         }
@@ -51,38 +56,76 @@ pub(crate) fn cap_timeouts(record: &mut NexusOperationRecord) {
 /// When an operation times out as it is now, and by which time-out.
 #[must_use]
 pub fn next_timeout(record: &NexusOperationRecord) -> Option<(i64, TimeoutType)> {
-    let whole = (deadline(record.scheduled_ns, record.schedule_to_close_ns), TimeoutType::ScheduleToClose);
+    let whole = (
+        deadline(record.scheduled_ns, record.schedule_to_close_ns),
+        TimeoutType::ScheduleToClose,
+    );
     let phase = match record.started_ns {
-        0 => (deadline(record.scheduled_ns, record.schedule_to_start_ns), TimeoutType::ScheduleToStart),
-        started_ns => (deadline(started_ns, record.start_to_close_ns), TimeoutType::StartToClose),
+        0 => (
+            deadline(record.scheduled_ns, record.schedule_to_start_ns),
+            TimeoutType::ScheduleToStart,
+        ),
+        started_ns => (
+            deadline(started_ns, record.start_to_close_ns),
+            TimeoutType::StartToClose,
+        ),
     };
-    [whole, phase].into_iter().filter(|(due_ns, _)| *due_ns != 0).min_by_key(|(due_ns, _)| *due_ns)
+    [whole, phase]
+        .into_iter()
+        .filter(|(due_ns, _)| *due_ns != 0)
+        .min_by_key(|(due_ns, _)| *due_ns)
 }
 
 fn timed_out(kind: TimeoutType) -> Failure {
-    let info = TimeoutFailureInfo { timeout_type: kind as i32, last_heartbeat_details: None };
+    let info = TimeoutFailureInfo {
+        timeout_type: kind as i32,
+        last_heartbeat_details: None,
+    };
     let failure_info = Some(FailureInfo::TimeoutFailureInfo(info));
-    Failure { message: "operation timed out".into(), failure_info, ..Failure::default() }
+    Failure {
+        message: "operation timed out".into(),
+        failure_info,
+        ..Failure::default()
+    }
 }
 
 impl Operation<'_> {
     /// The call that starts it, or the one that cancels it, with its attempts.
-    fn with_call(&mut self, kind: task_row::Kind, change: impl FnOnce(Call<'_>, &mut CallAttempts)) {
-        let NexusOperationRecord { scheduled_event_id, endpoint, start, cancellation, .. } = &mut *self.record;
+    fn with_call(
+        &mut self,
+        kind: task_row::Kind,
+        change: impl FnOnce(Call<'_>, &mut CallAttempts),
+    ) {
+        let NexusOperationRecord {
+            scheduled_event_id,
+            endpoint,
+            start,
+            cancellation,
+            ..
+        } = &mut *self.record;
         let attempts = if kind == task_row::Kind::NexusStart {
             Some(start)
         } else {
             cancellation.as_mut().map(|c| &mut c.attempts)
         };
         if let Some(attempts) = attempts {
-            let call = Call { kind, run_id: self.run_id, id: *scheduled_event_id, destination: endpoint };
+            let call = Call {
+                kind,
+                run_id: self.run_id,
+                id: *scheduled_event_id,
+                destination: endpoint,
+            };
             change(call, attempts.get_or_insert_default());
         }
     }
 
     /// Schedules the call that is due and has no task row: of a new operation, after its start, or after a reset.
     pub(crate) fn dispatch(&mut self, tx: &mut Transaction<'_>) {
-        let kind = if self.record.started_ns == 0 { task_row::Kind::NexusStart } else { task_row::Kind::NexusCancel };
+        let kind = if self.record.started_ns == 0 {
+            task_row::Kind::NexusStart
+        } else {
+            task_row::Kind::NexusCancel
+        };
         // As recorded: an operation without a service is never called, and times out.
         if !self.record.service.is_empty() {
             self.with_call(kind, |call, attempts| {
@@ -95,8 +138,15 @@ impl Operation<'_> {
     }
 
     /// The handler is asked once the operation has started.
-    pub(crate) fn request_cancel(&mut self, tx: &mut Transaction<'_>, cancellation: NexusCancellation) {
-        sometimes!(self.record.started_ns == 0, "nexus: cancellation waits for the start");
+    pub(crate) fn request_cancel(
+        &mut self,
+        tx: &mut Transaction<'_>,
+        cancellation: NexusCancellation,
+    ) {
+        sometimes!(
+            self.record.started_ns == 0,
+            "nexus: cancellation waits for the start"
+        );
         self.record.cancellation = Some(cancellation);
         self.dispatch(tx);
     }
@@ -113,7 +163,13 @@ impl Operation<'_> {
             attempts::check_awaited(self.record.start.as_ref(), report)?;
             self.end_start(tx, outcome, result.links)?
         } else {
-            attempts::check_awaited(self.record.cancellation.as_ref().and_then(|c| c.attempts.as_ref()), report)?;
+            attempts::check_awaited(
+                self.record
+                    .cancellation
+                    .as_ref()
+                    .and_then(|c| c.attempts.as_ref()),
+                report,
+            )?;
             self.end_cancel(tx, outcome)?
         };
         if matches!(progress, Some(Progress::Ended(..))) {
@@ -132,9 +188,14 @@ impl Operation<'_> {
     ) -> ApplyResult<Option<Progress>> {
         let (state, failure) = match &outcome {
             Outcome::Completed(_) | Outcome::Started(_) => (State::Succeeded, None),
-            Outcome::Failed(failure) | Outcome::Canceled(failure) => (State::Failed, Some(failure.clone())),
+            Outcome::Failed(failure) | Outcome::Canceled(failure) => {
+                (State::Failed, Some(failure.clone()))
+            }
             Outcome::Retryable(failure) => (State::BackingOff, Some(failure.clone())),
-            Outcome::TimedOut(kind) => (State::Failed, Some(timed_out((*kind).try_into().unwrap_or_default()))),
+            Outcome::TimedOut(kind) => (
+                State::Failed,
+                Some(timed_out((*kind).try_into().unwrap_or_default())),
+            ),
             Outcome::Accepted(_) => return Err(malformed().into()),
         };
         self.with_call(task_row::Kind::NexusStart, |call, attempts| {
@@ -146,7 +207,9 @@ impl Operation<'_> {
             }
         });
         let end = match outcome {
-            Outcome::Completed(result) => return Ok(Some(Progress::Ended(End::Completed(result), links))),
+            Outcome::Completed(result) => {
+                return Ok(Some(Progress::Ended(End::Completed(result), links)));
+            }
             Outcome::Started(token) => {
                 (self.record.token, self.record.started_ns) = (token, tx.now());
                 return Ok(Some(Progress::Started(links)));
@@ -159,15 +222,26 @@ impl Operation<'_> {
         Ok(Some(Progress::Ended(end, Vec::new())))
     }
 
-    fn end_cancel(&mut self, tx: &mut Transaction<'_>, outcome: Outcome) -> ApplyResult<Option<Progress>> {
+    fn end_cancel(
+        &mut self,
+        tx: &mut Transaction<'_>,
+        outcome: Outcome,
+    ) -> ApplyResult<Option<Progress>> {
         let (state, failure) = match outcome {
             Outcome::Accepted(_) => (State::Succeeded, None),
             Outcome::Failed(failure) => (State::Failed, Some(failure)),
-            Outcome::TimedOut(kind) => (State::Failed, Some(timed_out(kind.try_into().unwrap_or_default()))),
+            Outcome::TimedOut(kind) => (
+                State::Failed,
+                Some(timed_out(kind.try_into().unwrap_or_default())),
+            ),
             Outcome::Retryable(failure) => (State::BackingOff, Some(failure)),
-            Outcome::Completed(_) | Outcome::Started(_) | Outcome::Canceled(_) => return Err(malformed().into()),
+            Outcome::Completed(_) | Outcome::Started(_) | Outcome::Canceled(_) => {
+                return Err(malformed().into());
+            }
         };
-        self.with_call(task_row::Kind::NexusCancel, |call, attempts| call.end(tx, attempts, state, failure.as_ref()));
+        self.with_call(task_row::Kind::NexusCancel, |call, attempts| {
+            call.end(tx, attempts, state, failure.as_ref())
+        });
         Ok((state != State::BackingOff).then_some(Progress::CancelAnswered(failure)))
     }
 
@@ -199,7 +273,8 @@ impl Operation<'_> {
     /// Its timer has fired, and the row is gone.
     pub(crate) fn timer_fired(&mut self, tx: &mut Transaction<'_>) -> Option<Progress> {
         self.record.timer_ns = 0;
-        if let Some((_, kind)) = next_timeout(self.record).filter(|(due_ns, _)| *due_ns <= tx.now()) {
+        if let Some((_, kind)) = next_timeout(self.record).filter(|(due_ns, _)| *due_ns <= tx.now())
+        {
             sometimes!("nexus: operation timed out");
             self.stop(tx);
             return Some(Progress::Ended(End::TimedOut(timed_out(kind)), Vec::new()));
@@ -221,9 +296,19 @@ impl Operation<'_> {
 
     /// Sets its one timer: to the next time-out or the end of a backoff, whichever comes first.
     fn arm(&mut self, tx: &mut Transaction<'_>) {
-        let cancel = self.record.cancellation.as_ref().and_then(|c| c.attempts.as_ref());
-        let retries = [self.record.start.as_ref(), cancel].into_iter().flatten().map(|attempts| attempts.next_ns);
-        let due_ns = retries.fold(next_timeout(self.record).map_or(0, |(due_ns, _)| due_ns), least);
+        let cancel = self
+            .record
+            .cancellation
+            .as_ref()
+            .and_then(|c| c.attempts.as_ref());
+        let retries = [self.record.start.as_ref(), cancel]
+            .into_iter()
+            .flatten()
+            .map(|attempts| attempts.next_ns);
+        let due_ns = retries.fold(
+            next_timeout(self.record).map_or(0, |(due_ns, _)| due_ns),
+            least,
+        );
         self.set_timer(tx, due_ns);
     }
 
@@ -239,7 +324,11 @@ impl Operation<'_> {
 
     fn timer(&self, tx: &Transaction<'_>, due_ns: i64) -> TimerRow {
         let id = self.record.scheduled_event_id;
-        let kind = if id == 0 { timer_row::Kind::StandaloneOperation } else { timer_row::Kind::NexusOperation };
+        let kind = if id == 0 {
+            timer_row::Kind::StandaloneOperation
+        } else {
+            timer_row::Kind::NexusOperation
+        };
         tx.timer(self.run_id, kind, id, due_ns)
     }
 }

@@ -19,20 +19,34 @@ use crate::state::updates;
 use crate::{ApplyResult, Error, empty, failures};
 
 /// A callback that the update has already is not added again, so a repeated request changes nothing.
-pub(crate) fn attach(tx: &mut Transaction<'_>, command: &AttachUpdateCallbacks) -> ApplyResult<Reply> {
+pub(crate) fn attach(
+    tx: &mut Transaction<'_>,
+    command: &AttachUpdateCallbacks,
+) -> ApplyResult<Reply> {
     let mut run = Run::load(tx, &command.run_id)?;
     let id = &command.update_id;
     let update = updates::find(tx, &run, id)?.filter(|update| update.accepted_event_id != 0);
     let update = update.ok_or_else(|| Error::not_found(format!("update {id} was not accepted")))?;
     let mut known = callbacks::all(tx, &run)?;
-    known.retain(|it| it.attached_request_id == command.request_id || !tx.has(features::CALLBACKS_COME_WITH_UPDATES));
+    known.retain(|it| {
+        it.attached_request_id == command.request_id
+            || !tx.has(features::CALLBACKS_COME_WITH_UPDATES)
+    });
     let mut new = command.callbacks.clone();
-    new.retain(|callback| !known.iter().any(|it| it.update_id == *id && it.callback.as_ref() == Some(callback)));
+    new.retain(|callback| {
+        !known
+            .iter()
+            .any(|it| it.update_id == *id && it.callback.as_ref() == Some(callback))
+    });
     if new.is_empty() {
         return Ok(empty());
     }
-    if !run.is_open() && update.completed_event_id == 0 && !run.details(tx).reset_run_id.is_empty() {
-        return Err(Error::Unavailable("the workflow was reset meanwhile; send the update again".into()).into());
+    if !run.is_open() && update.completed_event_id == 0 && !run.details(tx).reset_run_id.is_empty()
+    {
+        return Err(Error::Unavailable(
+            "the workflow was reset meanwhile; send the update again".into(),
+        )
+        .into());
     }
     sometimes!("nexus: callback attached to an update");
     callbacks::check_room(&run, &new)?;
@@ -44,48 +58,112 @@ pub(crate) fn attach(tx: &mut Transaction<'_>, command: &AttachUpdateCallbacks) 
     Ok(empty())
 }
 
-fn add(tx: &mut Transaction<'_>, run: &mut Run, update_id: &str, request_id: &str, new: &[Callback]) {
+fn add(
+    tx: &mut Transaction<'_>,
+    run: &mut Run,
+    update_id: &str,
+    request_id: &str,
+    new: &[Callback],
+) {
     let records = callbacks::records(new, request_id, tx.now()).into_iter();
-    callbacks::add(tx, run, records.map(|record| CallbackRecord { update_id: update_id.into(), ..record }).collect());
+    callbacks::add(
+        tx,
+        run,
+        records
+            .map(|record| CallbackRecord {
+                update_id: update_id.into(),
+                ..record
+            })
+            .collect(),
+    );
 }
 
 /// A worker accepts an update, whose caller may be gone. If there is no room, [`attach`] tells the caller so.
-pub(crate) fn accepted(tx: &mut Transaction<'_>, run: &mut Run, update_id: &str, request: &Request) {
+pub(crate) fn accepted(
+    tx: &mut Transaction<'_>,
+    run: &mut Run,
+    update_id: &str,
+    request: &Request,
+) {
     if tx.has(features::CALLBACKS_COME_WITH_UPDATES)
         && callbacks::check_room(run, &request.completion_callbacks).is_ok()
     {
-        add(tx, run, update_id, &request.request_id, &request.completion_callbacks);
+        add(
+            tx,
+            run,
+            update_id,
+            &request.request_id,
+            &request.completion_callbacks,
+        );
     }
 }
 
 /// An update that was accepted before a reset ends without an event.
-pub(crate) fn fail(tx: &mut Transaction<'_>, run: &mut Run, update_id: &str, failure: &Failure) -> Result<(), Fault> {
+pub(crate) fn fail(
+    tx: &mut Transaction<'_>,
+    run: &mut Run,
+    update_id: &str,
+    failure: &Failure,
+) -> Result<(), Fault> {
     if !tx.has(features::CALLBACKS_COME_WITH_UPDATES) || update_id.is_empty() {
         return Ok(());
     }
     let is_small = prost::Message::encoded_len(failure) <= failures::KEPT_SIZE_MAX;
-    for record in callbacks::all(tx, run)?.into_iter().filter(|it| it.update_id == update_id && it.attempts.is_none()) {
-        let update_failure = Some(if is_small { failure.clone() } else { failures::truncated(failure) });
-        callbacks::put(tx, run, &CallbackRecord { update_failure, ..record });
+    for record in callbacks::all(tx, run)?
+        .into_iter()
+        .filter(|it| it.update_id == update_id && it.attempts.is_none())
+    {
+        let update_failure = Some(if is_small {
+            failure.clone()
+        } else {
+            failures::truncated(failure)
+        });
+        callbacks::put(
+            tx,
+            run,
+            &CallbackRecord {
+                update_failure,
+                ..record
+            },
+        );
     }
     completed(tx, run, update_id)
 }
 
 /// A reset has reapplied its events. Nothing would ever end the updates that it left out.
 pub(crate) fn fail_dropped(tx: &mut Transaction<'_>, run: &mut Run) -> Result<(), Fault> {
-    let ids: BTreeSet<String> = callbacks::all(tx, run)?.into_iter().map(|record| record.update_id).collect();
+    let ids: BTreeSet<String> = callbacks::all(tx, run)?
+        .into_iter()
+        .map(|record| record.update_id)
+        .collect();
     for id in ids {
         if updates::find(tx, run, &id)?.is_none() {
-            let message = "Workflow Update failed because the Workflow was reset without reapplying it.".into();
-            fail(tx, run, &id, &Failure { message, ..updates::closed_before_completion() })?;
+            let message =
+                "Workflow Update failed because the Workflow was reset without reapplying it."
+                    .into();
+            fail(
+                tx,
+                run,
+                &id,
+                &Failure {
+                    message,
+                    ..updates::closed_before_completion()
+                },
+            )?;
         }
     }
     Ok(())
 }
 
 /// An update has its outcome.
-pub(crate) fn completed(tx: &mut Transaction<'_>, run: &mut Run, update_id: &str) -> Result<(), Fault> {
-    callbacks::deliver_where(tx, run, |record| !update_id.is_empty() && record.update_id == update_id)
+pub(crate) fn completed(
+    tx: &mut Transaction<'_>,
+    run: &mut Run,
+    update_id: &str,
+) -> Result<(), Fault> {
+    callbacks::deliver_where(tx, run, |record| {
+        !update_id.is_empty() && record.update_id == update_id
+    })
 }
 
 /// A run closes, and the run that follows it has none of its updates.
@@ -95,8 +173,13 @@ pub(crate) fn abort(tx: &mut Transaction<'_>, run: &mut Run) -> Result<(), Fault
 
 /// A reset has given a run these callbacks. The updates of some may be complete in its history.
 pub(crate) fn settle(tx: &mut Transaction<'_>, run: &mut Run) -> Result<(), Fault> {
-    for record in callbacks::all(tx, run)?.into_iter().filter(|record| !record.update_id.is_empty()) {
-        if updates::find(tx, run, &record.update_id)?.is_some_and(|update| update.completed_event_id != 0) {
+    for record in callbacks::all(tx, run)?
+        .into_iter()
+        .filter(|record| !record.update_id.is_empty())
+    {
+        if updates::find(tx, run, &record.update_id)?
+            .is_some_and(|update| update.completed_event_id != 0)
+        {
             completed(tx, run, &record.update_id)?;
         }
     }

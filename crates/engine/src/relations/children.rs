@@ -11,8 +11,8 @@
 //! child ends that outlives its parent's run is kept beside that run, which may be reset to a moment at which it waited for the child.
 
 use mainstay_api::record::{
-    AskChild, ChildClosed, ChildRecord, CloseChild, EntityMessage, MessageOutcome, ReleaseChild, StartChild,
-    WithdrawStart, child_closed::Close, entity_message::Body, message_outcome::Outcome,
+    AskChild, ChildClosed, ChildRecord, CloseChild, EntityMessage, MessageOutcome, ReleaseChild,
+    StartChild, WithdrawStart, child_closed::Close, entity_message::Body, message_outcome::Outcome,
 };
 use mainstay_api::temporal::common::v1::{WorkflowExecution, WorkflowType};
 use mainstay_api::temporal::enums::v1::ParentClosePolicy as Policy;
@@ -44,13 +44,21 @@ pub fn row(run: RunId, initiated_event_id: i64) -> Row {
     numbered(Table::Child, run, initiated_event_id)
 }
 
-fn get(tx: &Transaction<'_>, run: &Run, initiated_event_id: i64) -> ApplyResult<Option<ChildRecord>> {
+fn get(
+    tx: &Transaction<'_>,
+    run: &Run,
+    initiated_event_id: i64,
+) -> ApplyResult<Option<ChildRecord>> {
     Ok(tx.get(&row(run.id, initiated_event_id))?)
 }
 
 /// The children of an open run. Most have none, and a scan costs more than a read.
 fn all(tx: &Transaction<'_>, run: &Run) -> Result<Vec<ChildRecord>, Fault> {
-    if run.record.child_count == 0 { Ok(Vec::new()) } else { tx.scan_records(Table::Child, run.id) }
+    if run.record.child_count == 0 {
+        Ok(Vec::new())
+    } else {
+        tx.scan_records(Table::Child, run.id)
+    }
 }
 
 fn put(tx: &mut Transaction<'_>, run: &Run, child: &ChildRecord) {
@@ -75,7 +83,10 @@ pub(crate) fn initiated(initiated_event_id: i64, a: &InitiatedAttributes) -> Chi
 
 /// Adds a child that is known to run.
 pub(crate) fn add(tx: &mut Transaction<'_>, run: &mut Run, child: &ChildRecord) {
-    debug_assert!(child.initiated_event_id > 0, "a child has an Initiated event");
+    debug_assert!(
+        child.initiated_event_id > 0,
+        "a child has an Initiated event"
+    );
     put(tx, run, child);
     run.record.child_count += 1;
 }
@@ -97,9 +108,20 @@ pub(crate) fn initiate(
 ) {
     let start = start_of(tx, run, initiated_event_id, a, user_metadata);
     let namespace_id = tx.entity.namespace_id.clone();
-    let to = Address { namespace_id: &namespace_id, workflow_id: &a.workflow_id, initiated_event_id };
+    let to = Address {
+        namespace_id: &namespace_id,
+        workflow_id: &a.workflow_id,
+        initiated_event_id,
+    };
     let sequence = outbox::send(tx, run, &to, Body::StartChild(start));
-    add(tx, run, &ChildRecord { sequence, ..initiated(initiated_event_id, a) });
+    add(
+        tx,
+        run,
+        &ChildRecord {
+            sequence,
+            ..initiated(initiated_event_id, a)
+        },
+    );
 }
 
 /// The start that an Initiated event asks for.
@@ -114,7 +136,10 @@ pub(crate) fn start_of(
     let version = if tx.has(features::WORKFLOW_VERSIONS) {
         inherited_version::of_child(tx, run, a)
     } else {
-        OfChild { versioning_override: a.versioning_override.clone(), ..OfChild::default() }
+        OfChild {
+            versioning_override: a.versioning_override.clone(),
+            ..OfChild::default()
+        }
     };
     let request = StartWorkflowExecutionRequest {
         namespace: a.namespace.clone(),
@@ -135,7 +160,10 @@ pub(crate) fn start_of(
         user_metadata,
         versioning_override: version.versioning_override,
         priority: merged_priority(run.record.priority.as_ref(), a.priority.as_ref()),
-        time_skipping_config: a.time_skipping_config.clone().filter(|_| run.record.clock.is_some()),
+        time_skipping_config: a
+            .time_skipping_config
+            .clone()
+            .filter(|_| run.record.clock.is_some()),
         ..StartWorkflowExecutionRequest::default()
     };
     StartChild {
@@ -149,7 +177,9 @@ pub(crate) fn start_of(
         pinned_version: version.pinned_version,
         upgrading_from: version.upgrading_from,
         is_version_absent: version.is_version_absent,
-        clock: a.time_skipping_state_propagation.filter(|_| run.record.clock.is_some()),
+        clock: a
+            .time_skipping_state_propagation
+            .filter(|_| run.record.clock.is_some()),
         run_id: String::new(),
     }
 }
@@ -167,11 +197,19 @@ pub(crate) fn start_answered(
             && tx.has(features::MESSAGES_OUTLIVE_RUNS)
         {
             sometimes!("child: started after its parent closed");
-            answer(tx, message, Body::ReleaseChild(ReleaseChild { run_id: started.run_id.clone() }));
+            answer(
+                tx,
+                message,
+                Body::ReleaseChild(ReleaseChild {
+                    run_id: started.run_id.clone(),
+                }),
+            );
         }
         return Ok(());
     };
-    let Some(mut child) = get(tx, &run, message.initiated_event_id)? else { return Ok(()) };
+    let Some(mut child) = get(tx, &run, message.initiated_event_id)? else {
+        return Ok(());
+    };
     if !child.run_id.is_empty() {
         // A child that was lost cannot begin again: for its parent, it has ended.
         if let Outcome::StartFailed(_) = outcome
@@ -184,7 +222,13 @@ pub(crate) fn start_answered(
     match outcome {
         Outcome::ChildStarted(started) => {
             record_start(tx, &mut run, &mut child, start, &started.run_id);
-            answer(tx, message, Body::ReleaseChild(ReleaseChild { run_id: started.run_id.clone() }));
+            answer(
+                tx,
+                message,
+                Body::ReleaseChild(ReleaseChild {
+                    run_id: started.run_id.clone(),
+                }),
+            );
         }
         Outcome::StartFailed(cause) => {
             sometimes!("child: start failed");
@@ -199,24 +243,57 @@ pub(crate) fn start_answered(
 
 /// For its parent, a child that is lost has ended.
 fn lose(tx: &mut Transaction<'_>, run: Run, child: ChildRecord) -> ApplyResult<()> {
-    let (run_id, close) = (child.run_id.clone(), Some(Close::Terminated(Default::default())));
-    tell(tx, run, child, &ChildClosed { run_id, close, ..ChildClosed::default() })
+    let (run_id, close) = (
+        child.run_id.clone(),
+        Some(Close::Terminated(Default::default())),
+    );
+    tell(
+        tx,
+        run,
+        child,
+        &ChildClosed {
+            run_id,
+            close,
+            ..ChildClosed::default()
+        },
+    )
 }
 
 /// Asks for a child that had started before this run went on from a backup.
 pub(crate) fn ask(tx: &mut Transaction<'_>, run: &Run, child: &ChildRecord) {
-    debug_assert!(!child.run_id.is_empty(), "nobody knows which child is meant");
-    let (namespace_id, initiated_event_id) = (tx.entity.namespace_id.clone(), child.initiated_event_id);
-    let to = Address { namespace_id: &namespace_id, workflow_id: &child.workflow_id, initiated_event_id };
-    outbox::send(tx, run, &to, Body::AskChild(AskChild { first_run_id: child.run_id.clone() }));
+    debug_assert!(
+        !child.run_id.is_empty(),
+        "nobody knows which child is meant"
+    );
+    let (namespace_id, initiated_event_id) =
+        (tx.entity.namespace_id.clone(), child.initiated_event_id);
+    let to = Address {
+        namespace_id: &namespace_id,
+        workflow_id: &child.workflow_id,
+        initiated_event_id,
+    };
+    outbox::send(
+        tx,
+        run,
+        &to,
+        Body::AskChild(AskChild {
+            first_run_id: child.run_id.clone(),
+        }),
+    );
 }
 
 /// A child that is there tells by itself how it ends.
-pub(crate) fn ask_answered(tx: &mut Transaction<'_>, message: &EntityMessage, outcome: &Outcome) -> ApplyResult<()> {
+pub(crate) fn ask_answered(
+    tx: &mut Transaction<'_>,
+    message: &EntityMessage,
+    outcome: &Outcome,
+) -> ApplyResult<()> {
     if matches!(outcome, Outcome::ChildStarted(_)) {
         return Ok(());
     }
-    let Some(run) = open_run(tx, &message.source_run_id)? else { return Ok(()) };
+    let Some(run) = open_run(tx, &message.source_run_id)? else {
+        return Ok(());
+    };
     match get(tx, &run, message.initiated_event_id)? {
         Some(child) => lose(tx, run, child),
         None => Ok(()),
@@ -225,7 +302,9 @@ pub(crate) fn ask_answered(tx: &mut Transaction<'_>, message: &EntityMessage, ou
 
 /// Sends something more to where a message went, in the name of the same run: that may be erased by now.
 fn answer(tx: &mut Transaction<'_>, message: &EntityMessage, body: Body) {
-    let from = Sender { run_id: &message.source_run_id };
+    let from = Sender {
+        run_id: &message.source_run_id,
+    };
     let to = Address {
         namespace_id: &message.namespace_id,
         workflow_id: &message.workflow_id,
@@ -234,8 +313,17 @@ fn answer(tx: &mut Transaction<'_>, message: &EntityMessage, body: Body) {
     outbox::send_from(tx, &from, &to, body);
 }
 
-fn record_start(tx: &mut Transaction<'_>, run: &mut Run, child: &mut ChildRecord, start: &StartChild, run_id: &str) {
-    debug_assert!(child.run_id.is_empty(), "the parent would see the child start twice");
+fn record_start(
+    tx: &mut Transaction<'_>,
+    run: &mut Run,
+    child: &mut ChildRecord,
+    start: &StartChild,
+    run_id: &str,
+) {
+    debug_assert!(
+        child.run_id.is_empty(),
+        "the parent would see the child start twice"
+    );
     let request = or_default(&start.request);
     let attributes = ChildWorkflowExecutionStartedEventAttributes {
         namespace: request.namespace.clone(),
@@ -250,36 +338,61 @@ fn record_start(tx: &mut Transaction<'_>, run: &mut Run, child: &mut ChildRecord
     };
     child.run_id = run_id.to_string();
     child.sequence = 0;
-    child.started_event_id = run.add(tx, Attributes::ChildWorkflowExecutionStartedEventAttributes(attributes)).id();
+    child.started_event_id = run
+        .add(
+            tx,
+            Attributes::ChildWorkflowExecutionStartedEventAttributes(attributes),
+        )
+        .id();
     put(tx, run, child);
 }
 
 /// The same event by what the parent knows of a child that it initiated.
-pub(crate) fn started_event(initiated_event_id: i64, a: &InitiatedAttributes, run_id: &str) -> Attributes {
-    let execution = WorkflowExecution { workflow_id: a.workflow_id.clone(), run_id: run_id.to_string() };
-    Attributes::ChildWorkflowExecutionStartedEventAttributes(ChildWorkflowExecutionStartedEventAttributes {
-        namespace: a.namespace.clone(),
-        namespace_id: a.namespace_id.clone(),
-        initiated_event_id,
-        workflow_execution: Some(execution),
-        workflow_type: a.workflow_type.clone(),
-        header: a.header.clone(),
-    })
+pub(crate) fn started_event(
+    initiated_event_id: i64,
+    a: &InitiatedAttributes,
+    run_id: &str,
+) -> Attributes {
+    let execution = WorkflowExecution {
+        workflow_id: a.workflow_id.clone(),
+        run_id: run_id.to_string(),
+    };
+    Attributes::ChildWorkflowExecutionStartedEventAttributes(
+        ChildWorkflowExecutionStartedEventAttributes {
+            namespace: a.namespace.clone(),
+            namespace_id: a.namespace_id.clone(),
+            initiated_event_id,
+            workflow_execution: Some(execution),
+            workflow_type: a.workflow_type.clone(),
+            header: a.header.clone(),
+        },
+    )
 }
 
 #[allow(deprecated)]
-fn record_failed_start(tx: &mut Transaction<'_>, run: &mut Run, child: &ChildRecord, start: &StartChild, cause: i32) {
+fn record_failed_start(
+    tx: &mut Transaction<'_>,
+    run: &mut Run,
+    child: &ChildRecord,
+    start: &StartChild,
+    cause: i32,
+) {
     let attributes = StartChildWorkflowExecutionFailedEventAttributes {
         namespace: or_default(&start.request).namespace.clone(),
         namespace_id: tx.entity.namespace_id.clone(),
         workflow_id: child.workflow_id.clone(),
-        workflow_type: Some(WorkflowType { name: child.workflow_type.clone() }),
+        workflow_type: Some(WorkflowType {
+            name: child.workflow_type.clone(),
+        }),
         cause,
         control: start.control.clone(),
         initiated_event_id: child.initiated_event_id,
         workflow_task_completed_event_id: 0,
     };
-    run.add(tx, Attributes::StartChildWorkflowExecutionFailedEventAttributes(attributes));
+    run.add(
+        tx,
+        Attributes::StartChildWorkflowExecutionFailedEventAttributes(attributes),
+    );
     forget(tx, run, child);
 }
 
@@ -292,10 +405,16 @@ pub(crate) fn closed(
 ) -> ApplyResult<MessageOutcome> {
     let mut run_id = closed.parent_run_id.clone();
     for _ in 0..RESETS_MAX {
-        let Some(run) = run_id.parse().map_or(Ok(None), |id| Run::find(tx, id))? else { break };
+        let Some(run) = run_id.parse().map_or(Ok(None), |id| Run::find(tx, id))? else {
+            break;
+        };
         let started_here = run.record.run_id == closed.parent_run_id;
         let is_meant = |child: &ChildRecord| {
-            let same = if child.run_id.is_empty() { started_here } else { child.run_id == closed.first_run_id };
+            let same = if child.run_id.is_empty() {
+                started_here
+            } else {
+                child.run_id == closed.first_run_id
+            };
             same && child.workflow_id == message.source_workflow_id
         };
         let child = get(tx, &run, message.initiated_event_id)?.filter(is_meant);
@@ -303,7 +422,14 @@ pub(crate) fn closed(
         match child {
             Some(child) if run.is_open() => tell(tx, run, child, closed)?,
             Some(child) if tx.has(features::MESSAGES_OUTLIVE_RUNS) => {
-                put(tx, &run, &ChildRecord { closed: Some(closed.clone()), ..child });
+                put(
+                    tx,
+                    &run,
+                    &ChildRecord {
+                        closed: Some(closed.clone()),
+                        ..child
+                    },
+                );
             }
             _ => {}
         }
@@ -312,10 +438,22 @@ pub(crate) fn closed(
 }
 
 /// Records a child's end in an open run.
-fn tell(tx: &mut Transaction<'_>, mut run: Run, mut child: ChildRecord, closed: &ChildClosed) -> ApplyResult<()> {
+fn tell(
+    tx: &mut Transaction<'_>,
+    mut run: Run,
+    mut child: ChildRecord,
+    closed: &ChildClosed,
+) -> ApplyResult<()> {
     if child.run_id.is_empty() {
-        let id = MessageId { source_slot: tx.slot(), sequence: child.sequence };
-        if let Some(EntityMessage { body: Some(Body::StartChild(start)), .. }) = tx.message(id)? {
+        let id = MessageId {
+            source_slot: tx.slot(),
+            sequence: child.sequence,
+        };
+        if let Some(EntityMessage {
+            body: Some(Body::StartChild(start)),
+            ..
+        }) = tx.message(id)?
+        {
             record_start(tx, &mut run, &mut child, &start, &closed.first_run_id);
         }
     }
@@ -330,9 +468,15 @@ fn tell(tx: &mut Transaction<'_>, mut run: Run, mut child: ChildRecord, closed: 
 }
 
 /// The children of a closed run that ended after it, by Initiated event.
-pub(crate) fn ended_since(tx: &Transaction<'_>, run: RunId) -> Result<Vec<(i64, ChildClosed)>, Fault> {
+pub(crate) fn ended_since(
+    tx: &Transaction<'_>,
+    run: RunId,
+) -> Result<Vec<(i64, ChildClosed)>, Fault> {
     let children = tx.scan_records::<ChildRecord>(Table::Child, run)?;
-    Ok(children.into_iter().filter_map(|child| Some((child.initiated_event_id, child.closed?))).collect())
+    Ok(children
+        .into_iter()
+        .filter_map(|child| Some((child.initiated_event_id, child.closed?)))
+        .collect())
 }
 
 /// The parent's event: what the child told, and what only the parent knows.
@@ -342,8 +486,13 @@ pub(crate) fn close_event(
     child: &ChildRecord,
     closed: &ChildClosed,
 ) -> Option<Attributes> {
-    let execution = WorkflowExecution { workflow_id: child.workflow_id.clone(), run_id: closed.run_id.clone() };
-    let kind = WorkflowType { name: child.workflow_type.clone() };
+    let execution = WorkflowExecution {
+        workflow_id: child.workflow_id.clone(),
+        run_id: closed.run_id.clone(),
+    };
+    let kind = WorkflowType {
+        name: child.workflow_type.clone(),
+    };
     macro_rules! filled {
         ($told:expr, $variant:ident) => {{
             let mut a = $told.clone();
@@ -385,7 +534,10 @@ pub(crate) fn leave(tx: &mut Transaction<'_>, run: &Run) -> ApplyResult<()> {
         }
         // As recorded, what this run has started under the same id before ends by the policy of a start that is not recorded.
         if !is_abandoned {
-            let close = CloseChild { first_run_id: child.run_id.clone(), policy: child.policy };
+            let close = CloseChild {
+                first_run_id: child.run_id.clone(),
+                policy: child.policy,
+            };
             outbox::send(tx, run, &to, Body::CloseChild(close));
         }
     }
@@ -409,9 +561,14 @@ pub(crate) fn withdraw_starts(tx: &mut Transaction<'_>, run: &Run) -> ApplyResul
 }
 
 fn withdraw(tx: &mut Transaction<'_>, run: &Run, child: &ChildRecord, to: &Address<'_>) {
-    debug_assert!(child.run_id.is_empty(), "the message that started the child is answered, and cannot be replaced");
+    debug_assert!(
+        child.run_id.is_empty(),
+        "the message that started the child is answered, and cannot be replaced"
+    );
     sometimes!("child: start withdrawn");
-    let withdrawn = WithdrawStart { policy: child.policy };
+    let withdrawn = WithdrawStart {
+        policy: child.policy,
+    };
     outbox::replace(tx, run, child.sequence, to, Body::WithdrawStart(withdrawn));
 }
 
@@ -422,17 +579,27 @@ pub(crate) fn withdrawal_answered(
     withdrawn: &WithdrawStart,
     outcome: &Outcome,
 ) {
-    let Outcome::ChildStarted(started) = outcome else { return };
+    let Outcome::ChildStarted(started) = outcome else {
+        return;
+    };
     let body = match withdrawn.policy() {
-        Policy::Abandon => Body::ReleaseChild(ReleaseChild { run_id: started.run_id.clone() }),
-        _ => Body::CloseChild(CloseChild { first_run_id: started.run_id.clone(), policy: withdrawn.policy }),
+        Policy::Abandon => Body::ReleaseChild(ReleaseChild {
+            run_id: started.run_id.clone(),
+        }),
+        _ => Body::CloseChild(CloseChild {
+            first_run_id: started.run_id.clone(),
+            policy: withdrawn.policy,
+        }),
     };
     answer(tx, message, body);
 }
 
 /// Tells the parent, if there is one, that the chain has ended.
 pub(crate) fn report(tx: &mut Transaction<'_>, run: &Run, close: Close) {
-    debug_assert!(!run.is_open(), "a parent would go on before its child has ended");
+    debug_assert!(
+        !run.is_open(),
+        "a parent would go on before its child has ended"
+    );
     if !run.record.is_child {
         return;
     }

@@ -3,11 +3,13 @@
 //! (Rules: docs/internals/temporal-semantics.md, "Signals" and "Children".)
 
 use mainstay_api::record::{
-    CancelExternal, EntityMessage, ExternalRecord, SignalExternal, entity_message::Body, message_outcome::Outcome,
+    CancelExternal, EntityMessage, ExternalRecord, SignalExternal, entity_message::Body,
+    message_outcome::Outcome,
 };
 use mainstay_api::temporal::common::v1::WorkflowExecution;
 use mainstay_api::temporal::history::v1::{
-    ExternalWorkflowExecutionCancelRequestedEventAttributes, ExternalWorkflowExecutionSignaledEventAttributes,
+    ExternalWorkflowExecutionCancelRequestedEventAttributes,
+    ExternalWorkflowExecutionSignaledEventAttributes,
     RequestCancelExternalWorkflowExecutionFailedEventAttributes,
     RequestCancelExternalWorkflowExecutionInitiatedEventAttributes as CancelInitiated,
     SignalExternalWorkflowExecutionFailedEventAttributes,
@@ -26,7 +28,12 @@ use crate::tasks::workflow_task;
 
 /// Sends the signal that an Initiated event describes.
 #[allow(deprecated)]
-pub(crate) fn send_signal(tx: &mut Transaction<'_>, run: &mut Run, initiated_event_id: i64, a: &SignalInitiated) {
+pub(crate) fn send_signal(
+    tx: &mut Transaction<'_>,
+    run: &mut Run,
+    initiated_event_id: i64,
+    a: &SignalInitiated,
+) {
     let execution = or_default(&a.workflow_execution);
     let signal = SignalExternal {
         run_id: execution.run_id.clone(),
@@ -37,12 +44,23 @@ pub(crate) fn send_signal(tx: &mut Transaction<'_>, run: &mut Run, initiated_eve
         control: a.control.clone(),
         child_workflow_only: a.child_workflow_only,
     };
-    send(tx, run, &execution.workflow_id, initiated_event_id, Body::SignalExternal(signal));
+    send(
+        tx,
+        run,
+        &execution.workflow_id,
+        initiated_event_id,
+        Body::SignalExternal(signal),
+    );
     run.record.external_signal_count += 1;
 }
 
 /// Sends the cancel request that an Initiated event describes.
-pub(crate) fn send_cancel(tx: &mut Transaction<'_>, run: &mut Run, initiated_event_id: i64, a: &CancelInitiated) {
+pub(crate) fn send_cancel(
+    tx: &mut Transaction<'_>,
+    run: &mut Run,
+    initiated_event_id: i64,
+    a: &CancelInitiated,
+) {
     let execution = or_default(&a.workflow_execution);
     let cancel = CancelExternal {
         run_id: execution.run_id.clone(),
@@ -50,32 +68,69 @@ pub(crate) fn send_cancel(tx: &mut Transaction<'_>, run: &mut Run, initiated_eve
         reason: a.reason.clone(),
         child_workflow_only: a.child_workflow_only,
     };
-    send(tx, run, &execution.workflow_id, initiated_event_id, Body::CancelExternal(cancel));
+    send(
+        tx,
+        run,
+        &execution.workflow_id,
+        initiated_event_id,
+        Body::CancelExternal(cancel),
+    );
     run.record.external_cancel_count += 1;
 }
 
-fn send(tx: &mut Transaction<'_>, run: &Run, workflow_id: &str, initiated_event_id: i64, body: Body) {
-    debug_assert!(initiated_event_id > 0, "the answer would be an event that answers none");
+fn send(
+    tx: &mut Transaction<'_>,
+    run: &Run,
+    workflow_id: &str,
+    initiated_event_id: i64,
+    body: Body,
+) {
+    debug_assert!(
+        initiated_event_id > 0,
+        "the answer would be an event that answers none"
+    );
     let cancel = matches!(body, Body::CancelExternal(_));
     let namespace_id = tx.entity.namespace_id.clone();
-    let to = Address { namespace_id: &namespace_id, workflow_id, initiated_event_id };
+    let to = Address {
+        namespace_id: &namespace_id,
+        workflow_id,
+        initiated_event_id,
+    };
     let sequence = outbox::send(tx, run, &to, body);
-    let pending = ExternalRecord { initiated_event_id, sequence, cancel };
-    tx.put(numbered(Table::External, run.id, initiated_event_id), &pending);
+    let pending = ExternalRecord {
+        initiated_event_id,
+        sequence,
+        cancel,
+    };
+    tx.put(
+        numbered(Table::External, run.id, initiated_event_id),
+        &pending,
+    );
 }
 
 /// A closing run no longer waits for outcomes. What it sent arrives all the same, unless a reset supersedes it: the new run sends again
 /// what it still means.
-pub(crate) fn drop_pending(tx: &mut Transaction<'_>, run: &mut Run, is_superseded: bool) -> ApplyResult<()> {
+pub(crate) fn drop_pending(
+    tx: &mut Transaction<'_>,
+    run: &mut Run,
+    is_superseded: bool,
+) -> ApplyResult<()> {
     // Most runs wait for nobody, and a scan costs more than a read.
     if run.record.external_signal_count == 0 && run.record.external_cancel_count == 0 {
         return Ok(());
     }
     for pending in tx.scan_records::<ExternalRecord>(Table::External, run.id)? {
         if is_superseded || !tx.has(features::MESSAGES_OUTLIVE_RUNS) {
-            tx.remove_message(MessageId { source_slot: tx.slot(), sequence: pending.sequence });
+            tx.remove_message(MessageId {
+                source_slot: tx.slot(),
+                sequence: pending.sequence,
+            });
         }
-        tx.delete(numbered(Table::External, run.id, pending.initiated_event_id));
+        tx.delete(numbered(
+            Table::External,
+            run.id,
+            pending.initiated_event_id,
+        ));
     }
     run.record.external_signal_count = 0;
     run.record.external_cancel_count = 0;
@@ -84,12 +139,19 @@ pub(crate) fn drop_pending(tx: &mut Transaction<'_>, run: &mut Run, is_supersede
 
 /// The run whose item was answered, if it still waits for that; the item is removed.
 fn answered(tx: &mut Transaction<'_>, message: &EntityMessage) -> ApplyResult<Option<Run>> {
-    let Some(mut run) = open_run(tx, &message.source_run_id)? else { return Ok(None) };
+    let Some(mut run) = open_run(tx, &message.source_run_id)? else {
+        return Ok(None);
+    };
     let row = numbered(Table::External, run.id, message.initiated_event_id);
-    let Some(pending) = tx.get::<ExternalRecord>(&row)? else { return Ok(None) };
+    let Some(pending) = tx.get::<ExternalRecord>(&row)? else {
+        return Ok(None);
+    };
     tx.delete(row);
-    let count =
-        if pending.cancel { &mut run.record.external_cancel_count } else { &mut run.record.external_signal_count };
+    let count = if pending.cancel {
+        &mut run.record.external_cancel_count
+    } else {
+        &mut run.record.external_signal_count
+    };
     *count -= 1;
     Ok(Some(run))
 }
@@ -108,9 +170,14 @@ pub(crate) fn signal_answered(
     signal: &SignalExternal,
     outcome: &Outcome,
 ) -> ApplyResult<()> {
-    let Some(run) = answered(tx, message)? else { return Ok(()) };
+    let Some(run) = answered(tx, message)? else {
+        return Ok(());
+    };
     let namespace = tx.namespace()?.name.clone();
-    let target = WorkflowExecution { workflow_id: message.workflow_id.clone(), run_id: signal.run_id.clone() };
+    let target = WorkflowExecution {
+        workflow_id: message.workflow_id.clone(),
+        run_id: signal.run_id.clone(),
+    };
     let attributes = if let Outcome::SignalFailed(cause) = outcome {
         Attributes::SignalExternalWorkflowExecutionFailedEventAttributes(
             SignalExternalWorkflowExecutionFailedEventAttributes {
@@ -124,13 +191,15 @@ pub(crate) fn signal_answered(
             },
         )
     } else {
-        Attributes::ExternalWorkflowExecutionSignaledEventAttributes(ExternalWorkflowExecutionSignaledEventAttributes {
-            initiated_event_id: message.initiated_event_id,
-            namespace,
-            namespace_id: message.namespace_id.clone(),
-            workflow_execution: Some(target),
-            control: signal.control.clone(),
-        })
+        Attributes::ExternalWorkflowExecutionSignaledEventAttributes(
+            ExternalWorkflowExecutionSignaledEventAttributes {
+                initiated_event_id: message.initiated_event_id,
+                namespace,
+                namespace_id: message.namespace_id.clone(),
+                workflow_execution: Some(target),
+                control: signal.control.clone(),
+            },
+        )
     };
     record(tx, run, attributes)
 }
@@ -141,9 +210,14 @@ pub(crate) fn cancel_answered(
     cancel: &CancelExternal,
     outcome: &Outcome,
 ) -> ApplyResult<()> {
-    let Some(run) = answered(tx, message)? else { return Ok(()) };
+    let Some(run) = answered(tx, message)? else {
+        return Ok(());
+    };
     let namespace = tx.namespace()?.name.clone();
-    let target = WorkflowExecution { workflow_id: message.workflow_id.clone(), run_id: cancel.run_id.clone() };
+    let target = WorkflowExecution {
+        workflow_id: message.workflow_id.clone(),
+        run_id: cancel.run_id.clone(),
+    };
     let attributes = if let Outcome::CancelFailed(cause) = outcome {
         Attributes::RequestCancelExternalWorkflowExecutionFailedEventAttributes(
             RequestCancelExternalWorkflowExecutionFailedEventAttributes {

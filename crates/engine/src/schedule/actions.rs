@@ -4,10 +4,12 @@
 //! action counts as running, so that no two overlap that must not. What closes after the schedule forgot it changes nothing.
 
 use mainstay_api::record::{
-    BufferedAction, RecentAction, RunningAction, ScheduleStop, ScheduledBy, ScheduledClosed, StartScheduled,
-    StartingAction, StopScheduled, entity_message::Body,
+    BufferedAction, RecentAction, RunningAction, ScheduleStop, ScheduledBy, ScheduledClosed,
+    StartScheduled, StartingAction, StopScheduled, entity_message::Body,
 };
-use mainstay_api::temporal::enums::v1::{WorkflowExecutionStatus as Status, WorkflowIdReusePolicy as Reuse};
+use mainstay_api::temporal::enums::v1::{
+    WorkflowExecutionStatus as Status, WorkflowIdReusePolicy as Reuse,
+};
 use mainstay_api::temporal::workflow::v1::NewWorkflowExecutionInfo;
 use mainstay_api::temporal::workflowservice::v1::StartWorkflowExecutionRequest;
 use mainstay_base::{Timestamp, features, limits, sometimes};
@@ -38,12 +40,20 @@ impl Schedule {
             let mut decision = overlap::decide(buffered, self.is_running(), self.overlap_policy());
             self.record.buffered = decision.kept;
             let room = self.room_for_starts(tx).min(decision.beside.len());
-            sometimes!(room < decision.beside.len(), "schedule: action waits for the window of starts");
+            sometimes!(
+                room < decision.beside.len(),
+                "schedule: action waits for the window of starts"
+            );
             self.record.buffered.extend(decision.beside.drain(room..));
             self.record.overlap_skipped += decision.skipped;
             let mut refused = false;
             let alone = decision.alone.into_iter().map(|action| (action, true));
-            for (action, tracked) in decision.beside.into_iter().map(|action| (action, false)).chain(alone) {
+            for (action, tracked) in decision
+                .beside
+                .into_iter()
+                .map(|action| (action, false))
+                .chain(alone)
+            {
                 if action.manual || self.take_action() {
                     self.start(tx, &action, tracked)?;
                 } else {
@@ -53,9 +63,13 @@ impl Schedule {
             self.stop_running(tx, decision.stop)?;
             // What was refused has left the buffer: another may take its place.
             if !refused {
-                let waits_for_none =
-                    !self.record.buffered.is_empty() && !self.is_running() && self.room_for_starts(tx) > 0;
-                debug_assert!(!waits_for_none, "an action would wait for the end of a workflow that does not run");
+                let waits_for_none = !self.record.buffered.is_empty()
+                    && !self.is_running()
+                    && self.room_for_starts(tx) > 0;
+                debug_assert!(
+                    !waits_for_none,
+                    "an action would wait for the end of a workflow that does not run"
+                );
                 return Ok(());
             }
         }
@@ -68,12 +82,15 @@ impl Schedule {
             return usize::MAX;
         }
         let bytes = self.workflow().map_or(0, Message::encoded_len);
-        (PACED_BYTES.get() / bytes.max(1)).clamp(1, STARTING_MAX).saturating_sub(self.record.starting.len())
+        (PACED_BYTES.get() / bytes.max(1))
+            .clamp(1, STARTING_MAX)
+            .saturating_sub(self.record.starting.len())
     }
 
     /// Whether a workflow runs that others may have to wait for, or is about to.
     fn is_running(&self) -> bool {
-        !self.record.running.is_empty() || self.record.starting.iter().any(|starting| starting.tracked)
+        !self.record.running.is_empty()
+            || self.record.starting.iter().any(|starting| starting.tracked)
     }
 
     /// The time that a trigger stands for, which its workflow's id is made from: now, or the first millisecond that no other action has.
@@ -85,10 +102,19 @@ impl Schedule {
         let second = now.as_nanos().div_euclid(SECOND);
         let r = &self.record;
         let buffered = r.buffered.iter().map(|action| action.nominal_ns);
-        let by_clock = self.acts_at(second).then_some(second.saturating_mul(SECOND));
-        let taken = buffered.chain(self.asked_for()).chain(by_clock).map(|nominal_ns| nominal_ns.div_euclid(MILLI));
-        let last = taken.filter(|milli| (first..first.saturating_add(AHEAD_MAX_MILLIS)).contains(milli)).max();
-        let free = last.map_or(now, |last| Timestamp::from_nanos(last.saturating_add(1).saturating_mul(MILLI)));
+        let by_clock = self
+            .acts_at(second)
+            .then_some(second.saturating_mul(SECOND));
+        let taken = buffered
+            .chain(self.asked_for())
+            .chain(by_clock)
+            .map(|nominal_ns| nominal_ns.div_euclid(MILLI));
+        let last = taken
+            .filter(|milli| (first..first.saturating_add(AHEAD_MAX_MILLIS)).contains(milli))
+            .max();
+        let free = last.map_or(now, |last| {
+            Timestamp::from_nanos(last.saturating_add(1).saturating_mul(MILLI))
+        });
         debug_assert!(free >= now, "a trigger would stand for a time before it");
         free
     }
@@ -108,9 +134,16 @@ impl Schedule {
     /// What an action's workflow id ends with: its second. Only a trigger stands for a time within a second; it has milliseconds too where
     /// another action has the second.
     fn id_suffix(&self, tx: &Transaction<'_>, nominal_ns: i64) -> String {
-        let (at, second) = (Timestamp::from_nanos(nominal_ns), nominal_ns.div_euclid(SECOND));
+        let (at, second) = (
+            Timestamp::from_nanos(nominal_ns),
+            nominal_ns.div_euclid(SECOND),
+        );
         let is_trigger = nominal_ns != second.saturating_mul(SECOND);
-        let is_taken = || self.asked_for().any(|known| known.div_euclid(SECOND) == second) || self.acts_at(second);
+        let is_taken = || {
+            self.asked_for()
+                .any(|known| known.div_euclid(SECOND) == second)
+                || self.acts_at(second)
+        };
         if is_trigger && tx.has(features::EVERY_SCHEDULED_TIME) && is_taken() {
             rfc3339_millis(at)
         } else {
@@ -129,9 +162,18 @@ impl Schedule {
         true
     }
 
-    fn start(&mut self, tx: &mut Transaction<'_>, action: &BufferedAction, tracked: bool) -> ApplyResult<()> {
-        let Some(workflow) = self.workflow().cloned() else { return Ok(()) };
-        tx.note_schedule(ScheduleNote::Acted { delay_ns: tx.now().saturating_sub(action.actual_ns) });
+    fn start(
+        &mut self,
+        tx: &mut Transaction<'_>,
+        action: &BufferedAction,
+        tracked: bool,
+    ) -> ApplyResult<()> {
+        let Some(workflow) = self.workflow().cloned() else {
+            return Ok(());
+        };
+        tx.note_schedule(ScheduleNote::Acted {
+            delay_ns: tx.now().saturating_sub(action.actual_ns),
+        });
         self.record.last_number += 1;
         let number = self.record.last_number;
         let request = self.request(tx, workflow, action, tracked)?;
@@ -144,13 +186,22 @@ impl Schedule {
         });
         let workflow_id = request.workflow_id.clone();
         let by = tracked.then(|| self.by(tx, number));
-        let start = StartScheduled { request: Some(request), by, number, run_id: String::new() };
+        let start = StartScheduled {
+            request: Some(request),
+            by,
+            number,
+            run_id: String::new(),
+        };
         self.send(tx, &workflow_id, Body::StartScheduled(start));
         Ok(())
     }
 
     fn by(&self, tx: &Transaction<'_>, number: i64) -> ScheduledBy {
-        ScheduledBy { entity_id: tx.entity.workflow_id.clone(), schedule_run_id: self.record.run_id.clone(), number }
+        ScheduledBy {
+            entity_id: tx.entity.workflow_id.clone(),
+            schedule_run_id: self.record.run_id.clone(),
+            number,
+        }
     }
 
     fn request(
@@ -163,13 +214,25 @@ impl Schedule {
         let nominal = rfc3339(Timestamp::from_nanos(action.nominal_ns));
         let mut attributes = workflow.search_attributes.unwrap_or_default();
         let own = [
-            ("TemporalScheduledStartTime", typed_json("Datetime", &quote(&nominal))),
-            ("TemporalScheduledById", typed_json("Keyword", &quote(&self.record.schedule_id))),
+            (
+                "TemporalScheduledStartTime",
+                typed_json("Datetime", &quote(&nominal)),
+            ),
+            (
+                "TemporalScheduledById",
+                typed_json("Keyword", &quote(&self.record.schedule_id)),
+            ),
         ];
-        attributes.indexed_fields.extend(own.map(|(name, value)| (name.to_string(), value)));
+        attributes
+            .indexed_fields
+            .extend(own.map(|(name, value)| (name.to_string(), value)));
         Ok(StartWorkflowExecutionRequest {
             namespace: tx.namespace()?.name.clone(),
-            workflow_id: format!("{}-{}", workflow.workflow_id, self.id_suffix(tx, action.nominal_ns)),
+            workflow_id: format!(
+                "{}-{}",
+                workflow.workflow_id,
+                self.id_suffix(tx, action.nominal_ns)
+            ),
             workflow_type: workflow.workflow_type,
             task_queue: workflow.task_queue,
             input: workflow.input,
@@ -194,7 +257,11 @@ impl Schedule {
     }
 
     fn identity(&self, tx: &Transaction<'_>) -> ApplyResult<String> {
-        Ok(format!("temporal-scheduler-{}-{}", tx.namespace()?.name, self.record.schedule_id))
+        Ok(format!(
+            "temporal-scheduler-{}-{}",
+            tx.namespace()?.name,
+            self.record.schedule_id
+        ))
     }
 
     fn stop_running(&mut self, tx: &mut Transaction<'_>, stop: ScheduleStop) -> ApplyResult<()> {
@@ -206,7 +273,11 @@ impl Schedule {
                 let (stop, identity) = (stop as i32, identity.clone());
                 told.push((
                     running.workflow_id.clone(),
-                    StopScheduled { first_run_id: running.run_id.clone(), stop, identity },
+                    StopScheduled {
+                        first_run_id: running.run_id.clone(),
+                        stop,
+                        identity,
+                    },
                 ));
             }
         }
@@ -218,7 +289,14 @@ impl Schedule {
 
     /// The answer to a start: the first run's id, or none if the workflow did not start, which drops the action.
     pub(super) fn start_answered(&mut self, now: i64, number: i64, run_id: Option<&str>) {
-        let Some(at) = self.record.starting.iter().position(|starting| starting.number == number) else { return };
+        let Some(at) = self
+            .record
+            .starting
+            .iter()
+            .position(|starting| starting.number == number)
+        else {
+            return;
+        };
         let starting = self.record.starting.remove(at);
         let Some(run_id) = run_id else { return };
         self.record.action_count += 1;
@@ -255,15 +333,30 @@ impl Schedule {
 
     /// An action's workflow closed.
     pub(super) fn closed(&mut self, number: i64, closed: &ScheduledClosed) {
-        let Some(at) = self.record.running.iter().position(|running| running.number == number) else {
+        let Some(at) = self
+            .record
+            .running
+            .iter()
+            .position(|running| running.number == number)
+        else {
             // A close may overtake the answer to the start.
-            if let Some(starting) = self.record.starting.iter_mut().find(|starting| starting.number == number) {
+            if let Some(starting) = self
+                .record
+                .starting
+                .iter_mut()
+                .find(|starting| starting.number == number)
+            {
                 starting.closed = Some(closed.clone());
             }
             return;
         };
         let running = self.record.running.remove(at);
-        if let Some(recent) = self.record.recent.iter_mut().find(|recent| recent.number == number) {
+        if let Some(recent) = self
+            .record
+            .recent
+            .iter_mut()
+            .find(|recent| recent.number == number)
+        {
             recent.status = closed.status;
         }
         match closed.status() {
@@ -280,12 +373,20 @@ impl Schedule {
         if closed.status() == Status::Failed {
             self.record.last_failure = closed.failure.clone();
         }
-        let pauses = self.definition.policies.as_ref().is_some_and(|policies| policies.pause_on_failure);
+        let pauses = self
+            .definition
+            .policies
+            .as_ref()
+            .is_some_and(|policies| policies.pause_on_failure);
         if !pauses || self.state().paused {
             return;
         }
         let note = if closed.status() == Status::Failed {
-            let message = closed.failure.as_ref().map(|failure| failure.message.as_str()).unwrap_or_default();
+            let message = closed
+                .failure
+                .as_ref()
+                .map(|failure| failure.message.as_str())
+                .unwrap_or_default();
             // The row keeps the failure itself as well, and lists show the note.
             let message = &message[..message.floor_char_boundary(limits::BLOB_SIZE_MAX)];
             format!("paused due to workflow failure: {workflow_id}: {message}")
@@ -298,20 +399,44 @@ impl Schedule {
 
 /// The workflow of an action that was started is missing: it begins again, as the same action, under the run id that is known.
 pub(crate) fn start_again(tx: &mut Transaction<'_>, number: i64) -> ApplyResult<()> {
-    let Some(mut schedule) = Schedule::find(tx)?.filter(|schedule| !schedule.is_closed()) else { return Ok(()) };
-    let known = schedule.record.recent.iter().find(|action| action.number == number).cloned();
-    let (Some(known), Some(workflow)) = (known, schedule.workflow().cloned()) else { return Ok(()) };
-    let tracked = schedule.record.running.iter().any(|action| action.number == number);
-    let action = BufferedAction { nominal_ns: known.nominal_ns, ..BufferedAction::default() };
+    let Some(mut schedule) = Schedule::find(tx)?.filter(|schedule| !schedule.is_closed()) else {
+        return Ok(());
+    };
+    let known = schedule
+        .record
+        .recent
+        .iter()
+        .find(|action| action.number == number)
+        .cloned();
+    let (Some(known), Some(workflow)) = (known, schedule.workflow().cloned()) else {
+        return Ok(());
+    };
+    let tracked = schedule
+        .record
+        .running
+        .iter()
+        .any(|action| action.number == number);
+    let action = BufferedAction {
+        nominal_ns: known.nominal_ns,
+        ..BufferedAction::default()
+    };
     // The request id is made of it. The schedule is not saved.
     schedule.record.last_number = number;
     let request = schedule.request(tx, workflow, &action, tracked)?;
-    let request = Some(StartWorkflowExecutionRequest { workflow_id: known.workflow_id.clone(), ..request });
+    let request = Some(StartWorkflowExecutionRequest {
+        workflow_id: known.workflow_id.clone(),
+        ..request
+    });
     let by = tracked.then(|| schedule.by(tx, number));
     schedule.send(
         tx,
         &known.workflow_id,
-        Body::StartScheduled(StartScheduled { request, by, number, run_id: known.run_id }),
+        Body::StartScheduled(StartScheduled {
+            request,
+            by,
+            number,
+            run_id: known.run_id,
+        }),
     );
     Ok(())
 }

@@ -24,9 +24,15 @@ const TIMES_MAX: usize = 2_000;
 const IDLE_NS: i64 = 7 * NANOS_PER_DAY;
 
 /// The timer row of a schedule fired. Times up to `missed_until_ns` are passed over.
-pub(crate) fn fire(tx: &mut Transaction<'_>, row: &TimerRow, missed_until_ns: i64) -> ApplyResult<Reply> {
+pub(crate) fn fire(
+    tx: &mut Transaction<'_>,
+    row: &TimerRow,
+    missed_until_ns: i64,
+) -> ApplyResult<Reply> {
     tx.remove_timer(row.clone());
-    let Some(mut schedule) = Schedule::find(tx)? else { return Ok(empty()) };
+    let Some(mut schedule) = Schedule::find(tx)? else {
+        return Ok(empty());
+    };
     if schedule.record.run_id != row.run_id || schedule.record.timer_ns != row.due_ns {
         return Ok(empty());
     }
@@ -52,16 +58,24 @@ impl Schedule {
         debug_assert!(!self.is_closed(), "a deleted schedule would act");
         let now = tx.now();
         let mut times_left = TIMES_MAX;
-        let before = (self.record.missed_catchup_window, self.record.buffer_dropped);
+        let before = (
+            self.record.missed_catchup_window,
+            self.record.buffer_dropped,
+        );
         self.pass_time(tx, &mut times_left);
         self.backfill(now, &mut times_left);
         let (missed, dropped) = before;
-        (missed..self.record.missed_catchup_window).for_each(|_| tx.note_schedule(ScheduleNote::MissedCatchupWindow));
-        (dropped..self.record.buffer_dropped).for_each(|_| tx.note_schedule(ScheduleNote::BufferOverrun));
+        (missed..self.record.missed_catchup_window)
+            .for_each(|_| tx.note_schedule(ScheduleNote::MissedCatchupWindow));
+        (dropped..self.record.buffer_dropped)
+            .for_each(|_| tx.note_schedule(ScheduleNote::BufferOverrun));
         self.work_off(tx)?;
         let due = self.next_look(tx);
         let hears = !self.record.starting.is_empty() || !self.record.running.is_empty();
-        debug_assert!(due != 0 || hears || self.state().paused, "nothing would ever wake the schedule");
+        debug_assert!(
+            due != 0 || hears || self.state().paused,
+            "nothing would ever wake the schedule"
+        );
         self.arm(tx, due);
         Ok(())
     }
@@ -99,7 +113,10 @@ impl Schedule {
     }
 
     pub(super) fn next_after(&self, after_ns: i64) -> Option<Occurrence> {
-        let next = self.spec.as_ref()?.next_after(Timestamp::from_nanos(after_ns), self.jitter_seed());
+        let next = self
+            .spec
+            .as_ref()?
+            .next_after(Timestamp::from_nanos(after_ns), self.jitter_seed());
         debug_assert!(
             next.is_none_or(|next| next.actual.as_nanos() > after_ns),
             "a time that has passed would come again"
@@ -112,7 +129,9 @@ impl Schedule {
         let now = tx.now();
         let catchup = self.catchup_ns();
         while *times_left > 0 && self.may_act() && !self.is_catching_up(tx) {
-            let next = self.next_after(self.record.processed_ns).filter(|next| next.actual.as_nanos() <= now);
+            let next = self
+                .next_after(self.record.processed_ns)
+                .filter(|next| next.actual.as_nanos() <= now);
             let Some(next) = next else { break };
             *times_left -= 1;
             self.record.processed_ns = next.actual.as_nanos();
@@ -130,8 +149,12 @@ impl Schedule {
 
     /// Whether further times must wait outside the buffer. It would drop them, although the policy lets all of them start.
     fn is_catching_up(&self, tx: &Transaction<'_>) -> bool {
-        let allows_all =
-            |action: &BufferedAction| matches!(action.overlap_policy(), Overlap::AllowAll | Overlap::Unspecified);
+        let allows_all = |action: &BufferedAction| {
+            matches!(
+                action.overlap_policy(),
+                Overlap::AllowAll | Overlap::Unspecified
+            )
+        };
         self.record.buffered.len() >= CATCH_UP_ROOM
             && tx.has(features::PACED_WORK)
             && self.overlap_policy() == Overlap::AllowAll
@@ -140,26 +163,41 @@ impl Schedule {
 
     /// Passes over the actions that were due by then.
     pub(super) fn skip_until(&mut self, tx: &Transaction<'_>, until_ns: i64) {
-        let after = if tx.has(features::JITTER_SURVIVES_CHANGES) { self.before_next_due(until_ns) } else { until_ns };
+        let after = if tx.has(features::JITTER_SURVIVES_CHANGES) {
+            self.before_next_due(until_ns)
+        } else {
+            until_ns
+        };
         self.record.processed_ns = self.record.processed_ns.max(after);
     }
 
     /// The time after which to look for the first action that is due after `now`. That is `now`, unless an action whose
     /// nominal time has passed still waits for its jitter. Only the last one can, since jitter ends before the next.
     pub(super) fn before_next_due(&self, now: i64) -> i64 {
-        let earliest = self.record.processed_ns.max(now.saturating_sub(self.jitter_ns()));
-        let last = self.last_between(earliest, now).filter(|(_, last)| last.actual.as_nanos() > now);
+        let earliest = self
+            .record
+            .processed_ns
+            .max(now.saturating_sub(self.jitter_ns()));
+        let last = self
+            .last_between(earliest, now)
+            .filter(|(_, last)| last.actual.as_nanos() > now);
         last.map_or(now, |(before_ns, _)| before_ns)
     }
 
     pub(super) fn jitter_ns(&self) -> i64 {
-        nanos(self.definition.spec.as_ref().and_then(|spec| spec.jitter.as_ref()))
+        nanos(
+            self.definition
+                .spec
+                .as_ref()
+                .and_then(|spec| spec.jitter.as_ref()),
+        )
     }
 
     /// The last action whose nominal time is in a span, and the second before that.
     pub(super) fn last_between(&self, after_ns: i64, until_ns: i64) -> Option<(i64, Occurrence)> {
         let passed = |second: i64| {
-            self.next_after(second.saturating_mul(SECOND)).filter(|next| next.nominal.as_nanos() <= until_ns)
+            self.next_after(second.saturating_mul(SECOND))
+                .filter(|next| next.nominal.as_nanos() <= until_ns)
         };
         let (mut low, mut high) = (after_ns.div_euclid(SECOND), until_ns.div_euclid(SECOND));
         if low >= high || passed(low).is_none() {
@@ -168,15 +206,22 @@ impl Schedule {
         // A binary search: the jitter may be as long as millions of intervals.
         while high - low > 1 {
             let middle = low + (high - low) / 2;
-            if passed(middle).is_some() { low = middle } else { high = middle }
+            if passed(middle).is_some() {
+                low = middle
+            } else {
+                high = middle
+            }
         }
         passed(low).map(|last| (low.saturating_mul(SECOND), last))
     }
 
     /// The nominal time of the action that is about to be taken: its time has come, and its jitter or its timer has not.
     pub(super) fn owed(&self, now: i64) -> Option<Timestamp> {
-        let next = self.next_after(self.record.processed_ns).filter(|_| self.may_act())?;
-        let is_owed = next.nominal.as_nanos() <= now && now.saturating_sub(next.actual.as_nanos()) <= self.catchup_ns();
+        let next = self
+            .next_after(self.record.processed_ns)
+            .filter(|_| self.may_act())?;
+        let is_owed = next.nominal.as_nanos() <= now
+            && now.saturating_sub(next.actual.as_nanos()) <= self.catchup_ns();
         is_owed.then_some(next.nominal)
     }
 
@@ -186,13 +231,26 @@ impl Schedule {
             if *times_left == 0 || self.record.buffered.len() >= BACKFILL_ROOM {
                 return;
             }
-            let (from, to) = (time_ns(request.start_time.as_ref()), time_ns(request.end_time.as_ref()));
+            let (from, to) = (
+                time_ns(request.start_time.as_ref()),
+                time_ns(request.end_time.as_ref()),
+            );
             let policy = request.overlap_policy();
-            match self.next_after(from).filter(|next| next.actual.as_nanos() <= to) {
+            match self
+                .next_after(from)
+                .filter(|next| next.actual.as_nanos() <= to)
+            {
                 Some(next) => {
                     *times_left -= 1;
                     let nominal = next.nominal;
-                    self.buffer(Occurrence { nominal, actual: Timestamp::from_nanos(now) }, policy, true);
+                    self.buffer(
+                        Occurrence {
+                            nominal,
+                            actual: Timestamp::from_nanos(now),
+                        },
+                        policy,
+                        true,
+                    );
                     self.record.backfills[0].start_time = time(next.actual.as_nanos());
                 }
                 None => drop(self.record.backfills.remove(0)),
@@ -217,7 +275,10 @@ impl Schedule {
     /// When there is something to do without a command or a message; 0 if never.
     fn next_look(&self, tx: &Transaction<'_>) -> i64 {
         let (now, awaits_answers) = (tx.now(), self.room_for_starts(tx) == 0);
-        if awaits_answers && self.next_after(self.record.processed_ns).is_some_and(|next| next.actual.as_nanos() <= now)
+        if awaits_answers
+            && self
+                .next_after(self.record.processed_ns)
+                .is_some_and(|next| next.actual.as_nanos() <= now)
         {
             return 0;
         }
@@ -230,17 +291,27 @@ impl Schedule {
         {
             return next.actual.as_nanos();
         }
-        if self.is_idle() { self.last_event_ns().saturating_add(IDLE_NS) } else { 0 }
+        if self.is_idle() {
+            self.last_event_ns().saturating_add(IDLE_NS)
+        } else {
+            0
+        }
     }
 
     /// Whether nothing happens here any more unless somebody asks for it.
     fn is_idle(&self) -> bool {
         let r = &self.record;
-        !self.state().paused && r.buffered.is_empty() && r.starting.is_empty() && r.running.is_empty()
+        !self.state().paused
+            && r.buffered.is_empty()
+            && r.starting.is_empty()
+            && r.running.is_empty()
     }
 
     fn last_event_ns(&self) -> i64 {
-        self.record.create_ns.max(self.record.update_ns).max(self.record.last_event_ns)
+        self.record
+            .create_ns
+            .max(self.record.update_ns)
+            .max(self.record.last_event_ns)
     }
 
     fn is_forgotten(&self, now: i64) -> bool {

@@ -2,9 +2,12 @@
 
 use mainstay_api::log::{Reply, reply};
 use mainstay_api::record::{ScheduleDefinition, ScheduleRecord};
-use mainstay_api::temporal::schedule::v1::{BackfillRequest, Schedule as Definition, SchedulePatch};
+use mainstay_api::temporal::schedule::v1::{
+    BackfillRequest, Schedule as Definition, SchedulePatch,
+};
 use mainstay_api::temporal::workflowservice::v1::{
-    CreateScheduleRequest, CreateScheduleResponse, DeleteScheduleRequest, PatchScheduleRequest, UpdateScheduleRequest,
+    CreateScheduleRequest, CreateScheduleResponse, DeleteScheduleRequest, PatchScheduleRequest,
+    UpdateScheduleRequest,
 };
 use mainstay_base::{Timestamp, features};
 use mainstay_calendar::{Occurrence, SpecError, canonical_at};
@@ -21,7 +24,10 @@ impl From<SpecError> for crate::Stop {
     }
 }
 
-pub(crate) fn create(tx: &mut Transaction<'_>, request: &CreateScheduleRequest) -> ApplyResult<Reply> {
+pub(crate) fn create(
+    tx: &mut Transaction<'_>,
+    request: &CreateScheduleRequest,
+) -> ApplyResult<Reply> {
     if let Some(existing) = Schedule::find(tx)? {
         if !existing.is_closed() {
             if existing.record.create_request_id == request.request_id {
@@ -61,7 +67,10 @@ pub(crate) fn create(tx: &mut Transaction<'_>, request: &CreateScheduleRequest) 
 
 /// Replaces spec, action, policies and state as a whole. An update with an old conflict token changes nothing and is answered
 /// as a success, as with Temporal.
-pub(crate) fn update(tx: &mut Transaction<'_>, request: &UpdateScheduleRequest) -> ApplyResult<Reply> {
+pub(crate) fn update(
+    tx: &mut Transaction<'_>,
+    request: &UpdateScheduleRequest,
+) -> ApplyResult<Reply> {
     let mut schedule = Schedule::load(tx)?;
     if !request.conflict_token.is_empty() && request.conflict_token != schedule.token() {
         return Ok(empty());
@@ -69,12 +78,21 @@ pub(crate) fn update(tx: &mut Transaction<'_>, request: &UpdateScheduleRequest) 
     if tx.has(features::JITTER_SURVIVES_CHANGES) && !requests::is_new(tx, &request.request_id)? {
         return Ok(empty());
     }
-    let owed = schedule.owed(tx.now()).filter(|_| tx.has(features::JITTER_SURVIVES_CHANGES));
+    let owed = schedule
+        .owed(tx.now())
+        .filter(|_| tx.has(features::JITTER_SURVIVES_CHANGES));
     let asked = request.schedule.clone().unwrap_or_default();
     let state = asked.state.clone().unwrap_or_default();
-    let (memo, attributes) = (schedule.definition.memo.take(), schedule.definition.search_attributes.take());
+    let (memo, attributes) = (
+        schedule.definition.memo.take(),
+        schedule.definition.search_attributes.take(),
+    );
     let definition = ScheduleDefinition {
-        memo: request.memo.clone().or(memo).filter(|memo| !memo.fields.is_empty()),
+        memo: request
+            .memo
+            .clone()
+            .or(memo)
+            .filter(|memo| !memo.fields.is_empty()),
         search_attributes: unless_empty(request.search_attributes.clone().or(attributes)),
         ..definition(tx, asked)?
     };
@@ -91,7 +109,10 @@ pub(crate) fn update(tx: &mut Transaction<'_>, request: &UpdateScheduleRequest) 
     Ok(empty())
 }
 
-pub(crate) fn patch(tx: &mut Transaction<'_>, request: &PatchScheduleRequest) -> ApplyResult<Reply> {
+pub(crate) fn patch(
+    tx: &mut Transaction<'_>,
+    request: &PatchScheduleRequest,
+) -> ApplyResult<Reply> {
     let mut schedule = Schedule::load(tx)?;
     if !requests::is_new(tx, &request.request_id)? {
         return Ok(empty());
@@ -114,7 +135,9 @@ pub(crate) fn delete(tx: &mut Transaction<'_>, _: &DeleteScheduleRequest) -> App
 
 /// Removes a schedule, if there is one, whatever its state.
 pub(crate) fn erase(tx: &mut Transaction<'_>) -> ApplyResult<()> {
-    let Some(schedule) = Schedule::find(tx)? else { return Ok(()) };
+    let Some(schedule) = Schedule::find(tx)? else {
+        return Ok(());
+    };
     if schedule.record.timer_ns != 0 {
         tx.remove_timer(schedule.timer(tx, schedule.record.timer_ns));
     }
@@ -134,14 +157,26 @@ impl Schedule {
         let now = Timestamp::from_nanos(tx.now());
         self.record.last_event_ns = tx.now();
         if let Some(trigger) = &patch.trigger_immediately {
-            let asked = trigger.scheduled_time.map(|at| Timestamp::from_parts(at.seconds, at.nanos));
+            let asked = trigger
+                .scheduled_time
+                .map(|at| Timestamp::from_parts(at.seconds, at.nanos));
             let nominal = asked.unwrap_or_else(|| self.time_of_trigger(tx, now));
-            self.buffer(Occurrence { nominal, actual: now }, trigger.overlap_policy(), true);
+            self.buffer(
+                Occurrence {
+                    nominal,
+                    actual: now,
+                },
+                trigger.overlap_policy(),
+                true,
+            );
         }
         for request in &patch.backfill_request {
             // Both ends of a backfill belong to it; what is kept is the time before its next.
             let start_time = time(time_ns(request.start_time.as_ref()).saturating_sub(1));
-            self.record.backfills.push(BackfillRequest { start_time, ..*request });
+            self.record.backfills.push(BackfillRequest {
+                start_time,
+                ..*request
+            });
         }
         if !patch.pause.is_empty() {
             self.set_paused(true, &patch.pause);
@@ -163,9 +198,15 @@ impl Schedule {
     }
 }
 
-pub(super) fn definition(tx: &Transaction<'_>, asked: Definition) -> ApplyResult<ScheduleDefinition> {
+pub(super) fn definition(
+    tx: &Transaction<'_>,
+    asked: Definition,
+) -> ApplyResult<ScheduleDefinition> {
     Ok(ScheduleDefinition {
-        spec: Some(canonical_at(tx.context.version, &asked.spec.unwrap_or_default())?),
+        spec: Some(canonical_at(
+            tx.context.version,
+            &asked.spec.unwrap_or_default(),
+        )?),
         action: asked.action,
         policies: asked.policies,
         ..ScheduleDefinition::default()
@@ -173,13 +214,18 @@ pub(super) fn definition(tx: &Transaction<'_>, asked: Definition) -> ApplyResult
 }
 
 fn created(schedule: &Schedule) -> Reply {
-    let response = CreateScheduleResponse { conflict_token: schedule.token().into() };
+    let response = CreateScheduleResponse {
+        conflict_token: schedule.token().into(),
+    };
     reply_of(reply::Reply::CreateSchedule(response))
 }
 
 fn already_exists(existing: &Schedule) -> Error {
     Error::AlreadyStarted {
-        message: format!("schedule \"{}\" is already registered", existing.record.schedule_id),
+        message: format!(
+            "schedule \"{}\" is already registered",
+            existing.record.schedule_id
+        ),
         // A schedule has no runs that a client could ask for.
         start_request_id: String::new(),
         run_id: String::new(),

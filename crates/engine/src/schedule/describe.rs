@@ -3,7 +3,8 @@
 use mainstay_api::record::RecentAction;
 use mainstay_api::temporal::common::v1::WorkflowExecution;
 use mainstay_api::temporal::schedule::v1::{
-    Schedule as Definition, ScheduleActionResult, ScheduleInfo, ScheduleListEntry, ScheduleListInfo, SchedulePolicies,
+    Schedule as Definition, ScheduleActionResult, ScheduleInfo, ScheduleListEntry,
+    ScheduleListInfo, SchedulePolicies,
 };
 use mainstay_api::temporal::workflowservice::v1::DescribeScheduleResponse;
 use mainstay_base::Timestamp;
@@ -39,7 +40,9 @@ pub fn describe(
 /// # Errors
 /// The outer error if the store fails; the inner one if there is no such schedule.
 pub fn is_starting(store: &dyn Store, entity: &EntityKey) -> Result<Result<bool, Error>, Fault> {
-    read(store, entity, |schedule| !schedule.record.starting.is_empty())
+    read(store, entity, |schedule| {
+        !schedule.record.starting.is_empty()
+    })
 }
 
 /// A schedule's entry in a list.
@@ -64,7 +67,9 @@ pub fn matching_times(
     from: Timestamp,
     to: Timestamp,
 ) -> Result<Result<Vec<ProtoTimestamp>, Error>, Fault> {
-    read(store, entity, |schedule| schedule.times(from.as_nanos(), to.as_nanos(), MATCHING_MAX))
+    read(store, entity, |schedule| {
+        schedule.times(from.as_nanos(), to.as_nanos(), MATCHING_MAX)
+    })
 }
 
 fn read<T>(
@@ -83,9 +88,15 @@ fn read<T>(
 
 fn find(tx: &Transaction<'_>) -> ApplyResult<Schedule> {
     match Schedule::find(tx)? {
-        Some(schedule) if schedule.is_closed() => Err(Error::not_found("schedule not found").into()),
+        Some(schedule) if schedule.is_closed() => {
+            Err(Error::not_found("schedule not found").into())
+        }
         Some(schedule) => Ok(schedule),
-        None => Err(Error::not_found(format!("workflow not found for ID: {}", tx.entity.workflow_id)).into()),
+        None => Err(Error::not_found(format!(
+            "workflow not found for ID: {}",
+            tx.entity.workflow_id
+        ))
+        .into()),
     }
 }
 
@@ -119,8 +130,14 @@ impl Schedule {
     #[allow(deprecated)]
     fn info(&self, now: i64) -> ScheduleInfo {
         let r = &self.record;
-        let running = r.running.iter().map(|action| execution(&action.workflow_id, &action.run_id));
-        let unreadable = self.spec.is_none().then(|| "the spec's time zone is not known here".to_string());
+        let running = r
+            .running
+            .iter()
+            .map(|action| execution(&action.workflow_id, &action.run_id));
+        let unreadable = self
+            .spec
+            .is_none()
+            .then(|| "the spec's time zone is not known here".to_string());
         ScheduleInfo {
             action_count: r.action_count,
             missed_catchup_window: r.missed_catchup_window,
@@ -143,10 +160,18 @@ impl Schedule {
         let recent = self.record.recent.len().saturating_sub(RECENT_LISTED);
         let info = ScheduleListInfo {
             spec,
-            workflow_type: self.workflow().and_then(|workflow| workflow.workflow_type.clone()),
+            workflow_type: self
+                .workflow()
+                .and_then(|workflow| workflow.workflow_type.clone()),
             notes: state.notes,
             paused: state.paused,
-            recent_actions: self.record.recent.iter().skip(recent).map(|action| self.result(action)).collect(),
+            recent_actions: self
+                .record
+                .recent
+                .iter()
+                .skip(recent)
+                .map(|action| self.result(action))
+                .collect(),
             future_action_times: self.future(now, FUTURE_LISTED),
             ..ScheduleListInfo::default()
         };
@@ -162,16 +187,26 @@ impl Schedule {
     fn future(&self, now: i64, most: usize) -> Vec<ProtoTimestamp> {
         let state = self.state();
         let remaining = usize::try_from(state.remaining_actions).unwrap_or(0);
-        let most = if state.limited_actions { most.min(remaining) } else { most };
+        let most = if state.limited_actions {
+            most.min(remaining)
+        } else {
+            most
+        };
         // An action whose timer is late is still to come. A migration relies on that.
-        let from = if self.may_act() { self.record.processed_ns } else { self.before_next_due(now) };
+        let from = if self.may_act() {
+            self.record.processed_ns
+        } else {
+            self.before_next_due(now)
+        };
         self.times(from, i64::MAX, most)
     }
 
     fn times(&self, from: i64, to: i64, most: usize) -> Vec<ProtoTimestamp> {
         let (mut times, mut after) = (Vec::new(), from);
         while times.len() < most
-            && let Some(next) = self.next_after(after).filter(|next| next.actual.as_nanos() <= to)
+            && let Some(next) = self
+                .next_after(after)
+                .filter(|next| next.actual.as_nanos() <= to)
         {
             after = next.actual.as_nanos();
             times.extend(time(after));
@@ -182,9 +217,15 @@ impl Schedule {
     /// The scheduled time includes the jitter. It is computed from today's spec, and is never after the action.
     fn result(&self, action: &RecentAction) -> ScheduleActionResult {
         let planned = self.next_after(action.nominal_ns.saturating_sub(1));
-        let planned = planned.filter(|it| it.nominal.as_nanos() == action.nominal_ns).map(|it| it.actual.as_nanos());
+        let planned = planned
+            .filter(|it| it.nominal.as_nanos() == action.nominal_ns)
+            .map(|it| it.actual.as_nanos());
         ScheduleActionResult {
-            schedule_time: time(planned.filter(|at| *at <= action.actual_ns).unwrap_or(action.nominal_ns)),
+            schedule_time: time(
+                planned
+                    .filter(|at| *at <= action.actual_ns)
+                    .unwrap_or(action.nominal_ns),
+            ),
             actual_time: time(action.actual_ns),
             start_workflow_result: Some(execution(&action.workflow_id, &action.run_id)),
             start_workflow_status: action.status,
@@ -193,5 +234,8 @@ impl Schedule {
 }
 
 fn execution(workflow_id: &str, run_id: &str) -> WorkflowExecution {
-    WorkflowExecution { workflow_id: workflow_id.to_string(), run_id: run_id.to_string() }
+    WorkflowExecution {
+        workflow_id: workflow_id.to_string(),
+        run_id: run_id.to_string(),
+    }
 }

@@ -3,11 +3,13 @@
 //! How a run tells its schedule that it closed is in `relations::schedule`.
 
 use mainstay_api::record::{
-    EntityMessage, MessageOutcome, ScheduleStop, ScheduledClosed, ScheduledStarted, StartScheduled, StopScheduled,
-    entity_message::Body, message_outcome::Outcome,
+    EntityMessage, MessageOutcome, ScheduleStop, ScheduledClosed, ScheduledStarted, StartScheduled,
+    StopScheduled, entity_message::Body, message_outcome::Outcome,
 };
 use mainstay_api::temporal::common::v1::WorkflowExecution;
-use mainstay_api::temporal::enums::v1::{WorkflowIdConflictPolicy as Conflict, WorkflowIdReusePolicy as Reuse};
+use mainstay_api::temporal::enums::v1::{
+    WorkflowIdConflictPolicy as Conflict, WorkflowIdReusePolicy as Reuse,
+};
 use mainstay_api::temporal::workflowservice::v1::{
     RequestCancelWorkflowExecutionRequest, TerminateWorkflowExecutionRequest,
 };
@@ -27,16 +29,28 @@ impl Schedule {
     /// Puts a message to a workflow into the outbox.
     pub(super) fn send(&self, tx: &mut Transaction<'_>, workflow_id: &str, body: Body) {
         let namespace_id = tx.entity.namespace_id.clone();
-        let to = Address { namespace_id: &namespace_id, workflow_id, initiated_event_id: 0 };
-        let from = Sender { run_id: &self.record.run_id };
+        let to = Address {
+            namespace_id: &namespace_id,
+            workflow_id,
+            initiated_event_id: 0,
+        };
+        let from = Sender {
+            run_id: &self.record.run_id,
+        };
         outbox::send_from(tx, &from, &to, body);
     }
 }
 
 /// At the workflow: begin.
-pub(crate) fn start_workflow(tx: &mut Transaction<'_>, message: &StartScheduled) -> ApplyResult<MessageOutcome> {
+pub(crate) fn start_workflow(
+    tx: &mut Transaction<'_>,
+    message: &StartScheduled,
+) -> ApplyResult<MessageOutcome> {
     let request = or_default(&message.request);
-    let policies = Policies { reuse: Reuse::AllowDuplicate, conflict: Conflict::Fail };
+    let policies = Policies {
+        reuse: Reuse::AllowDuplicate,
+        conflict: Conflict::Fail,
+    };
     let id = message.run_id.parse().unwrap_or_else(|_| tx.new_run_id());
     let run_id = match start::resolve(tx, &request.request_id, &policies) {
         Ok(StartDecision::Repeated(run, _)) => {
@@ -56,12 +70,20 @@ pub(crate) fn start_workflow(tx: &mut Transaction<'_>, message: &StartScheduled)
             id.to_string()
         }
     };
-    Ok(MessageOutcome { outcome: Some(Outcome::ScheduledStarted(ScheduledStarted { run_id })) })
+    Ok(MessageOutcome {
+        outcome: Some(Outcome::ScheduledStarted(ScheduledStarted { run_id })),
+    })
 }
 
 /// At the workflow: cancel or terminate it. The chain's current run is meant.
-pub(crate) fn stop_workflow(tx: &mut Transaction<'_>, message: &StopScheduled) -> ApplyResult<MessageOutcome> {
-    let execution = WorkflowExecution { workflow_id: tx.entity.workflow_id.clone(), run_id: String::new() };
+pub(crate) fn stop_workflow(
+    tx: &mut Transaction<'_>,
+    message: &StopScheduled,
+) -> ApplyResult<MessageOutcome> {
+    let execution = WorkflowExecution {
+        workflow_id: tx.entity.workflow_id.clone(),
+        run_id: String::new(),
+    };
     match message.stop() {
         ScheduleStop::Unspecified => {}
         ScheduleStop::Cancel => {
@@ -89,9 +111,14 @@ pub(crate) fn stop_workflow(tx: &mut Transaction<'_>, message: &StopScheduled) -
 }
 
 /// At the schedule: a workflow that it waits for closed.
-pub(crate) fn workflow_closed(tx: &mut Transaction<'_>, closed: &ScheduledClosed) -> ApplyResult<MessageOutcome> {
+pub(crate) fn workflow_closed(
+    tx: &mut Transaction<'_>,
+    closed: &ScheduledClosed,
+) -> ApplyResult<MessageOutcome> {
     let by = or_default(&closed.by);
-    let Some(mut schedule) = alive(tx, &by.schedule_run_id)? else { return Ok(done()) };
+    let Some(mut schedule) = alive(tx, &by.schedule_run_id)? else {
+        return Ok(done());
+    };
     schedule.closed(by.number, closed);
     schedule.go_on(tx)?;
     schedule.save(tx);
@@ -105,7 +132,9 @@ pub(crate) fn start_answered(
     start: &StartScheduled,
     outcome: &Outcome,
 ) -> ApplyResult<()> {
-    let Some(mut schedule) = alive(tx, &message.source_run_id)? else { return Ok(()) };
+    let Some(mut schedule) = alive(tx, &message.source_run_id)? else {
+        return Ok(());
+    };
     let run_id = match outcome {
         Outcome::ScheduledStarted(started) => Some(started.run_id.as_str()),
         _ => None,
@@ -121,5 +150,6 @@ pub(crate) fn start_answered(
 
 /// The schedule of the entity at hand, in the life that a message belongs to.
 fn alive(tx: &Transaction<'_>, run_id: &str) -> ApplyResult<Option<Schedule>> {
-    Ok(Schedule::find(tx)?.filter(|schedule| !schedule.is_closed() && schedule.record.run_id == run_id))
+    Ok(Schedule::find(tx)?
+        .filter(|schedule| !schedule.is_closed() && schedule.record.run_id == run_id))
 }

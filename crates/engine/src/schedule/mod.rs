@@ -33,7 +33,9 @@ use mainstay_api::record::{
     ListSpace, ScheduleDefinition, ScheduleRecord, TimerRow, VisibilityRecord, timer_row::Kind,
 };
 use mainstay_api::temporal::common::v1::SearchAttributes;
-use mainstay_api::temporal::enums::v1::{ScheduleOverlapPolicy as Overlap, WorkflowExecutionStatus};
+use mainstay_api::temporal::enums::v1::{
+    ScheduleOverlapPolicy as Overlap, WorkflowExecutionStatus,
+};
 use mainstay_api::temporal::schedule::v1::ScheduleState;
 use mainstay_api::temporal::workflow::v1::NewWorkflowExecutionInfo;
 use mainstay_base::RunId;
@@ -65,22 +67,42 @@ pub(crate) struct Schedule {
 }
 
 fn state_row() -> Row {
-    Row { table: Table::Schedule, run: None, id: Vec::new() }
+    Row {
+        table: Table::Schedule,
+        run: None,
+        id: Vec::new(),
+    }
 }
 
 fn definition_row() -> Row {
-    Row { table: Table::ScheduleDefinition, run: None, id: Vec::new() }
+    Row {
+        table: Table::ScheduleDefinition,
+        run: None,
+        id: Vec::new(),
+    }
 }
 
 impl Schedule {
     fn new(tx: &Transaction<'_>, record: ScheduleRecord, definition: ScheduleDefinition) -> Self {
-        let spec = Spec::compile_at(tx.context.version, &definition.spec.clone().unwrap_or_default()).ok();
-        Self { record, definition, spec, definition_changed: false, listed_changed: false }
+        let spec = Spec::compile_at(
+            tx.context.version,
+            &definition.spec.clone().unwrap_or_default(),
+        )
+        .ok();
+        Self {
+            record,
+            definition,
+            spec,
+            definition_changed: false,
+            listed_changed: false,
+        }
     }
 
     /// The schedule of the entity at hand, deleted or not.
     fn find(tx: &Transaction<'_>) -> ApplyResult<Option<Self>> {
-        let Some(record) = tx.get::<ScheduleRecord>(&state_row())? else { return Ok(None) };
+        let Some(record) = tx.get::<ScheduleRecord>(&state_row())? else {
+            return Ok(None);
+        };
         let definition = tx.get(&definition_row())?.unwrap_or_default();
         Ok(Some(Self::new(tx, record, definition)))
     }
@@ -88,8 +110,13 @@ impl Schedule {
     /// The schedule of the entity at hand, which must exist.
     fn load(tx: &Transaction<'_>) -> ApplyResult<Self> {
         let id = &tx.entity.workflow_id;
-        let found = Self::find(tx)?.ok_or_else(|| Error::not_found(format!("workflow not found for ID: {id}")))?;
-        if found.is_closed() { Err(already_completed().into()) } else { Ok(found) }
+        let found = Self::find(tx)?
+            .ok_or_else(|| Error::not_found(format!("workflow not found for ID: {id}")))?;
+        if found.is_closed() {
+            Err(already_completed().into())
+        } else {
+            Ok(found)
+        }
     }
 
     fn is_closed(&self) -> bool {
@@ -102,7 +129,11 @@ impl Schedule {
         }
         if self.listed_changed {
             let row = self.visibility(tx);
-            if self.is_closed() { tx.remove_visibility(row) } else { tx.put_visibility(row) }
+            if self.is_closed() {
+                tx.remove_visibility(row)
+            } else {
+                tx.put_visibility(row)
+            }
         }
         tx.put(state_row(), &self.record);
     }
@@ -131,21 +162,41 @@ impl Schedule {
     }
 
     fn overlap_policy(&self) -> Overlap {
-        match self.definition.policies.as_ref().map_or(Overlap::Unspecified, |policies| policies.overlap_policy()) {
+        match self
+            .definition
+            .policies
+            .as_ref()
+            .map_or(Overlap::Unspecified, |policies| policies.overlap_policy())
+        {
             Overlap::Unspecified => Overlap::Skip,
             policy => policy,
         }
     }
 
     fn catchup_ns(&self) -> i64 {
-        let window = self.definition.policies.as_ref().and_then(|policies| policies.catchup_window.as_ref());
-        window.map_or(CATCHUP_DEFAULT_NS, |window| nanos(Some(window)).max(CATCHUP_MIN_NS))
+        let window = self
+            .definition
+            .policies
+            .as_ref()
+            .and_then(|policies| policies.catchup_window.as_ref());
+        window.map_or(CATCHUP_DEFAULT_NS, |window| {
+            nanos(Some(window)).max(CATCHUP_MIN_NS)
+        })
     }
 
     /// Tells the jitter of this schedule from that of others.
     fn jitter_seed(&self) -> u64 {
-        let bytes = self.record.run_id.parse::<RunId>().map(RunId::to_bytes).unwrap_or_default();
-        bytes.iter().rev().take(8).fold(0, |seed, byte| seed << 8 | u64::from(*byte))
+        let bytes = self
+            .record
+            .run_id
+            .parse::<RunId>()
+            .map(RunId::to_bytes)
+            .unwrap_or_default();
+        bytes
+            .iter()
+            .rev()
+            .take(8)
+            .fold(0, |seed, byte| seed << 8 | u64::from(*byte))
     }
 
     fn timer(&self, tx: &Transaction<'_>, due_ns: i64) -> TimerRow {
@@ -161,9 +212,15 @@ impl Schedule {
 
     /// What filters see of the schedule. What a list shows is read from the schedule's rows.
     fn visibility(&self, tx: &Transaction<'_>) -> VisibilityRecord {
-        let mut attributes = self.definition.search_attributes.clone().unwrap_or_default();
+        let mut attributes = self
+            .definition
+            .search_attributes
+            .clone()
+            .unwrap_or_default();
         let paused = typed_json("Bool", &self.state().paused.to_string());
-        attributes.indexed_fields.insert("TemporalSchedulePaused".into(), paused);
+        attributes
+            .indexed_fields
+            .insert("TemporalSchedulePaused".into(), paused);
         search_attributes::put_division(&mut attributes, DIVISION);
         VisibilityRecord {
             namespace_id: tx.entity.namespace_id.clone(),

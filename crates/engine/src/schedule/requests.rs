@@ -24,7 +24,11 @@ impl prost::Name for Requests {
 }
 
 fn row() -> Row {
-    Row { table: Table::Schedule, run: None, id: b"requests".to_vec() }
+    Row {
+        table: Table::Schedule,
+        run: None,
+        id: b"requests".to_vec(),
+    }
 }
 
 /// Whether a request has not been carried out yet; it is remembered from here on. Requests without an id are always new.

@@ -48,7 +48,10 @@ pub(crate) fn operate(tx: &mut Transaction<'_>, command: &OperateActivities) -> 
     Ok(reply)
 }
 
-fn last_request<'a>(record: &'a mut StandaloneActivityRecord, operation: &Operation) -> &'a mut String {
+fn last_request<'a>(
+    record: &'a mut StandaloneActivityRecord,
+    operation: &Operation,
+) -> &'a mut String {
     match operation {
         Operation::Pause(_) => &mut record.pause_request_id,
         Operation::Unpause(_) => &mut record.unpause_request_id,
@@ -75,7 +78,10 @@ fn pause(tx: &mut Transaction<'_>, run: &mut ActivityRun) -> ApplyResult<()> {
     if !matches!(run.state(), State::Scheduled | State::Started) {
         return refuse(format!("activity is in non-pausable state {}", run.state()));
     }
-    run.activity.pause = Some(ActivityPause { time_ns: tx.now(), ..ActivityPause::default() });
+    run.activity.pause = Some(ActivityPause {
+        time_ns: tx.now(),
+        ..ActivityPause::default()
+    });
     withdraw(tx, &run.record, &mut run.activity);
     arm(tx, &run.record, &mut run.activity);
     Ok(())
@@ -90,7 +96,9 @@ fn unpause(tx: &mut Transaction<'_>, run: &mut ActivityRun, jitter_ns: i64) -> A
             let due_ns = jittered_now(tx, jitter_ns).max(run.activity.attempt_scheduled_ns);
             schedule(tx, run, due_ns);
         }
-        state @ State::Closed(_) => return refuse(format!("activity is in terminal state {state}")),
+        state @ State::Closed(_) => {
+            return refuse(format!("activity is in terminal state {state}"));
+        }
         state => return refuse(format!("activity is in non-unpausable state {state}")),
     }
     Ok(())
@@ -98,7 +106,9 @@ fn unpause(tx: &mut Transaction<'_>, run: &mut ActivityRun, jitter_ns: i64) -> A
 
 fn reset(tx: &mut Transaction<'_>, run: &mut ActivityRun, how: &Reset) -> ApplyResult<()> {
     match run.state() {
-        State::CancelRequested => return refuse("cannot reset an activity with a pending cancellation"),
+        State::CancelRequested => {
+            return refuse("cannot reset an activity with a pending cancellation");
+        }
         State::ResetRequested => return refuse("cannot reset an activity with a pending reset"),
         State::Closed(_) => return refuse("activity execution is not running"),
         State::Scheduled | State::Paused | State::Started | State::PauseRequested => {}
@@ -125,8 +135,15 @@ fn reset(tx: &mut Transaction<'_>, run: &mut ActivityRun, how: &Reset) -> ApplyR
 
 /// The options as they are now. Unlike those of a workflow's activity they include the final errors.
 fn options(run: &ActivityRun) -> ActivityOptions {
-    let (retry_policy, start_delay) = (run.activity.retry_policy.clone(), run.record.start_delay_ns.and_then(duration));
-    ActivityOptions { retry_policy, start_delay, ..activity_operations::options(&run.activity) }
+    let (retry_policy, start_delay) = (
+        run.activity.retry_policy.clone(),
+        run.record.start_delay_ns.and_then(duration),
+    );
+    ActivityOptions {
+        retry_policy,
+        start_delay,
+        ..activity_operations::options(&run.activity)
+    }
 }
 
 /// All but the start delay.
@@ -144,27 +161,46 @@ pub(super) fn restore_options(run: &mut ActivityRun) {
 }
 
 fn may_change_delay(tx: &Transaction<'_>, run: &ActivityRun) -> bool {
-    run.record.last_started_ns == 0 && (tx.now() < run.activity.scheduled_ns || run.activity.pause.is_some())
+    run.record.last_started_ns == 0
+        && (tx.now() < run.activity.scheduled_ns || run.activity.pause.is_some())
 }
 
 fn set_delay(run: &mut ActivityRun, options: &ActivityOptions) {
     run.record.start_delay_ns = options.start_delay.as_ref().map(|delay| nanos(Some(delay)));
-    run.activity.scheduled_ns = run.record.created_ns.saturating_add(run.record.start_delay_ns.unwrap_or(0).max(0));
+    run.activity.scheduled_ns = run
+        .record
+        .created_ns
+        .saturating_add(run.record.start_delay_ns.unwrap_or(0).max(0));
     run.activity.attempt_scheduled_ns = run.activity.scheduled_ns;
 }
 
 fn restore_delay(tx: &Transaction<'_>, run: &mut ActivityRun) {
     let may_restore = may_change_delay(tx, run)
         || (run.record.last_started_ns == 0 && tx.has(mainstay_base::features::FAITHFUL_TIMEOUTS));
-    if let Some(original) = run.activity.original_options.clone().filter(|_| may_restore) {
+    if let Some(original) = run
+        .activity
+        .original_options
+        .clone()
+        .filter(|_| may_restore)
+    {
         set_delay(run, &original);
     }
 }
 
 /// A change counts at once: for the deadlines of a running attempt, for a backoff, and for a task that waits.
-fn update_options(tx: &mut Transaction<'_>, run: &mut ActivityRun, how: &UpdateOptions) -> ApplyResult<()> {
-    if !matches!(run.state(), State::Scheduled | State::Paused | State::Started | State::PauseRequested) {
-        return refuse(format!("Cannot update options for activity in state {}", run.state()));
+fn update_options(
+    tx: &mut Transaction<'_>,
+    run: &mut ActivityRun,
+    how: &UpdateOptions,
+) -> ApplyResult<()> {
+    if !matches!(
+        run.state(),
+        State::Scheduled | State::Paused | State::Started | State::PauseRequested
+    ) {
+        return refuse(format!(
+            "Cannot update options for activity in state {}",
+            run.state()
+        ));
     }
     let (present, was_backing_off) = (options(run), is_backing_off(&run.record, &run.activity));
     // Its task row is in the queue of the old options.
@@ -173,15 +209,20 @@ fn update_options(tx: &mut Transaction<'_>, run: &mut ActivityRun, how: &UpdateO
         restore_delay(tx, run);
         restore_options(run);
     } else {
-        let (mask, mut wanted, mut merged) =
-            (Mask::of(how.mask.as_ref()), or_default(&how.options).into_owned(), present.clone());
+        let (mask, mut wanted, mut merged) = (
+            Mask::of(how.mask.as_ref()),
+            or_default(&how.options).into_owned(),
+            present.clone(),
+        );
         wanted.retry_policy.get_or_insert_default();
         merge(&mut merged, &wanted, &mask)?;
         merged.retry_policy = Some(retry::with_defaults(merged.retry_policy.as_ref()));
         let merged = adjusted(tx, &run.activity, merged)?;
         if mask.has("start_delay") {
             if !may_change_delay(tx, run) {
-                return refuse("cannot update start_delay: the first activity attempt has already been dispatched");
+                return refuse(
+                    "cannot update start_delay: the first activity attempt has already been dispatched",
+                );
             }
             set_delay(run, &wanted);
         }
@@ -193,16 +234,32 @@ fn update_options(tx: &mut Transaction<'_>, run: &mut ActivityRun, how: &UpdateO
         arm(tx, &run.record, &mut run.activity);
         return Ok(());
     }
-    let is_workers_choice = activity.last_failure.as_ref().and_then(retry::requested_delay).is_some();
-    let follows_policy = activity.attempt > 1 && !is_workers_choice && (was_backing_off || activity.pause.is_some());
+    let is_workers_choice = activity
+        .last_failure
+        .as_ref()
+        .and_then(retry::requested_delay)
+        .is_some();
+    let follows_policy =
+        activity.attempt > 1 && !is_workers_choice && (was_backing_off || activity.pause.is_some());
     let due_ns = if follows_policy {
         activity
             .last_attempt_complete_ns
-            .saturating_add(retry::interval(&or_default(&activity.retry_policy), activity.attempt - 1))
+            .saturating_add(retry::interval(
+                &or_default(&activity.retry_policy),
+                activity.attempt - 1,
+            ))
     } else {
         activity.attempt_scheduled_ns
     };
     // Schedule-to-start must not count from a time at which no worker could have the task.
-    schedule(tx, run, if was_backing_off { due_ns.max(tx.now()) } else { due_ns });
+    schedule(
+        tx,
+        run,
+        if was_backing_off {
+            due_ns.max(tx.now())
+        } else {
+            due_ns
+        },
+    );
     Ok(())
 }

@@ -3,7 +3,9 @@
 use std::fmt;
 
 use mainstay_api::record::{ActivityRecord, StandaloneActivityRecord};
-use mainstay_api::temporal::activity::v1::{ActivityExecutionOutcome, activity_execution_outcome::Value};
+use mainstay_api::temporal::activity::v1::{
+    ActivityExecutionOutcome, activity_execution_outcome::Value,
+};
 use mainstay_api::temporal::enums::v1::{ActivityExecutionStatus as Status, RetryState};
 use mainstay_base::{EntityKind, RunId};
 
@@ -23,10 +25,16 @@ pub fn row(run: RunId) -> Row {
 
 /// Whether a timer or a callback belongs to a standalone activity. Those of workflows have the same kinds, and pay no read for this.
 pub(crate) fn has_run(tx: &Transaction<'_>, run_id: &str) -> Result<bool, Fault> {
-    if !tx.entity.workflow_id.starts_with(EntityKind::Activity.prefix()) {
+    if !tx
+        .entity
+        .workflow_id
+        .starts_with(EntityKind::Activity.prefix())
+    {
         return Ok(false);
     }
-    run_id.parse().map_or(Ok(false), |id| Ok(tx.get_bytes(&row(id))?.is_some()))
+    run_id
+        .parse()
+        .map_or(Ok(false), |id| Ok(tx.get_bytes(&row(id))?.is_some()))
 }
 
 /// Reads a run, or the current one if `run_id` is empty.
@@ -44,7 +52,9 @@ pub fn read(
     };
     match inputs::read(&tx, &run.record.run_id, &run.activity) {
         // A reader has no snapshot, so the run may have been erased between its two rows.
-        Err(_) if tx.get_bytes(&row(run.id))?.is_none() => return Ok(Err(ACTIVITIES.not_found(&tx))),
+        Err(_) if tx.get_bytes(&row(run.id))?.is_none() => {
+            return Ok(Err(ACTIVITIES.not_found(&tx)));
+        }
         input => (run.activity.input, run.activity.input_row_bytes) = (input?, 0),
     }
     Ok(Ok(run.into_record()))
@@ -102,24 +112,47 @@ pub(super) struct ActivityRun {
 
 impl ActivityRun {
     /// Makes a new run the current one.
-    pub(super) fn begin(tx: &mut Transaction<'_>, record: StandaloneActivityRecord, activity: ActivityRecord) -> Self {
+    pub(super) fn begin(
+        tx: &mut Transaction<'_>,
+        record: StandaloneActivityRecord,
+        activity: ActivityRecord,
+    ) -> Self {
         let id = ACTIVITIES.begin(tx, &record.start_request_id);
-        Self { id, record: StandaloneActivityRecord { run_id: id.to_string(), ..record }, activity, listed: None }
+        Self {
+            id,
+            record: StandaloneActivityRecord {
+                run_id: id.to_string(),
+                ..record
+            },
+            activity,
+            listed: None,
+        }
     }
 
     /// A run, also a deleted one whose callbacks are under way; or the current one if `run_id` is empty.
     pub(super) fn find(tx: &Transaction<'_>, run_id: &str) -> Result<Option<Self>, Fault> {
-        let Some(id) = ACTIVITIES.resolve(tx, run_id)? else { return Ok(None) };
-        let Some(mut record) = tx.get::<StandaloneActivityRecord>(&row(id))? else { return Ok(None) };
+        let Some(id) = ACTIVITIES.resolve(tx, run_id)? else {
+            return Ok(None);
+        };
+        let Some(mut record) = tx.get::<StandaloneActivityRecord>(&row(id))? else {
+            return Ok(None);
+        };
         let activity = record.activity.take().unwrap_or_default();
-        let mut run = Self { id, record, activity, listed: None };
+        let mut run = Self {
+            id,
+            record,
+            activity,
+            listed: None,
+        };
         run.listed = Some(run.to_list());
         Ok(Some(run))
     }
 
     /// The run that a client or a worker means.
     pub(super) fn load(tx: &Transaction<'_>, run_id: &str) -> ApplyResult<Self> {
-        Ok(Self::find(tx, run_id)?.filter(|run| !run.record.is_deleted).ok_or_else(|| ACTIVITIES.not_found(tx))?)
+        Ok(Self::find(tx, run_id)?
+            .filter(|run| !run.record.is_deleted)
+            .ok_or_else(|| ACTIVITIES.not_found(tx))?)
     }
 
     pub(super) fn state(&self) -> State {
@@ -131,17 +164,32 @@ impl ActivityRun {
     }
 
     fn to_list(&self) -> (Status, i32) {
-        (shown::status(&self.record, &self.activity), failure_count::of(&self.activity))
+        (
+            shown::status(&self.record, &self.activity),
+            failure_count::of(&self.activity),
+        )
     }
 
     fn into_record(self) -> StandaloneActivityRecord {
-        StandaloneActivityRecord { activity: Some(self.activity), ..self.record }
+        StandaloneActivityRecord {
+            activity: Some(self.activity),
+            ..self.record
+        }
     }
 
     pub(super) fn save(mut self, tx: &mut Transaction<'_>) {
-        let ActivityRecord { task_sequence, started_ns, timer_ns, ref pause, .. } = self.activity;
+        let ActivityRecord {
+            task_sequence,
+            started_ns,
+            timer_ns,
+            ref pause,
+            ..
+        } = self.activity;
         let goes_on = task_sequence != 0 || started_ns != 0 || timer_ns != 0 || pause.is_some();
-        debug_assert!(goes_on || !self.is_open(), "an activity waits for nothing that will come");
+        debug_assert!(
+            goes_on || !self.is_open(),
+            "an activity waits for nothing that will come"
+        );
         self.record.transitions += 1;
         if self.listed != Some(self.to_list()) && !self.record.is_deleted {
             tx.put_visibility(shown::visibility(&tx.entity, &self.record, &self.activity));
@@ -165,7 +213,10 @@ impl ActivityRun {
         self.activity.started_ns = 0;
         self.record.set_status(status);
         self.record.close_ns = tx.now();
-        self.record.outcome = Some(ActivityExecutionOutcome { value: Some(value), retry_state: state as i32 });
+        self.record.outcome = Some(ActivityExecutionOutcome {
+            value: Some(value),
+            retry_state: state as i32,
+        });
         for callback in &mut self.record.callbacks {
             callbacks::schedule(tx, &self.record.run_id, callback);
         }
@@ -175,7 +226,12 @@ impl ActivityRun {
 
     /// Has the run erased after this time; 0 for never.
     pub(super) fn keep_for(&mut self, tx: &mut Transaction<'_>, span_ns: i64) {
-        ACTIVITIES.keep_for(tx, &self.record.run_id, &mut self.record.retention_timer_ns, span_ns);
+        ACTIVITIES.keep_for(
+            tx,
+            &self.record.run_id,
+            &mut self.record.retention_timer_ns,
+            span_ns,
+        );
     }
 
     /// No client finds the run any more, and its id is free.
@@ -183,7 +239,10 @@ impl ActivityRun {
         ACTIVITIES.unlink(
             tx,
             self.id,
-            self.record.attached_request_ids.iter().chain([&self.record.start_request_id]),
+            self.record
+                .attached_request_ids
+                .iter()
+                .chain([&self.record.start_request_id]),
         )?;
         tx.remove_visibility(shown::visibility(&tx.entity, &self.record, &self.activity));
         self.record.is_deleted = true;

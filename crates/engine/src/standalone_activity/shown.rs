@@ -1,12 +1,17 @@
 //! What descriptions and lists show of a standalone activity. A list row has the columns of a workflow.
 
-use mainstay_api::record::{ActivityRecord, CallbackRecord, ListSpace, StandaloneActivityRecord, VisibilityRecord};
+use mainstay_api::record::{
+    ActivityRecord, CallbackRecord, ListSpace, StandaloneActivityRecord, VisibilityRecord,
+};
 use mainstay_api::temporal::activity::v1::activity_execution_outcome::Value;
-use mainstay_api::temporal::activity::v1::{ActivityExecutionInfo, ActivityExecutionListInfo, CallbackInfo};
+use mainstay_api::temporal::activity::v1::{
+    ActivityExecutionInfo, ActivityExecutionListInfo, CallbackInfo,
+};
 use mainstay_api::temporal::callback::v1::CallbackInfo as Delivery;
 use mainstay_api::temporal::common::v1::{ActivityType, Link, link};
 use mainstay_api::temporal::enums::v1::{
-    ActivityExecutionStatus as Status, CallbackState, PendingActivityState, WorkflowExecutionStatus as Listed,
+    ActivityExecutionStatus as Status, CallbackState, PendingActivityState,
+    WorkflowExecutionStatus as Listed,
 };
 use mainstay_api::temporal::workflowservice::v1::DescribeActivityExecutionResponse;
 use mainstay_base::EntityKind;
@@ -30,12 +35,22 @@ const STATUSES: [(Status, Listed); 7] = [
 ];
 
 pub(super) fn status(record: &StandaloneActivityRecord, activity: &ActivityRecord) -> Status {
-    if State::of(record, activity) == State::Paused { Status::Paused } else { record.status() }
+    if State::of(record, activity) == State::Paused {
+        Status::Paused
+    } else {
+        record.status()
+    }
 }
 
 pub(super) fn link(namespace: &str, activity_id: &str, run_id: &str) -> Link {
-    let to = link::Activity { namespace: namespace.into(), activity_id: activity_id.into(), run_id: run_id.into() };
-    Link { variant: Some(link::Variant::Activity(to)) }
+    let to = link::Activity {
+        namespace: namespace.into(),
+        activity_id: activity_id.into(),
+        run_id: run_id.into(),
+    };
+    Link {
+        variant: Some(link::Variant::Activity(to)),
+    }
 }
 
 pub(super) fn visibility(
@@ -54,12 +69,19 @@ pub(super) fn visibility(
         run_id: record.run_id.clone(),
         workflow_type: activity.activity_type.clone(),
         task_queue: activity.task_queue.clone(),
-        status: STATUSES.iter().find(|(own, _)| *own == status).map_or(0, |(_, listed)| *listed as i32),
+        status: STATUSES
+            .iter()
+            .find(|(own, _)| *own == status)
+            .map_or(0, |(_, listed)| *listed as i32),
         start_ns: record.created_ns,
         execution_ns: activity.scheduled_ns,
         close_ns: record.close_ns,
         state_transition_count: if is_closed { record.transitions } else { 0 },
-        history_size_bytes: if is_closed { (record.encoded_len() + activity.encoded_len()) as i64 } else { 0 },
+        history_size_bytes: if is_closed {
+            (record.encoded_len() + activity.encoded_len()) as i64
+        } else {
+            0
+        },
         search_attributes,
         space: ListSpace::Activity as i32,
         ..VisibilityRecord::default()
@@ -71,9 +93,14 @@ pub(super) fn visibility(
 pub fn list_info(row: VisibilityRecord) -> ActivityExecutionListInfo {
     ActivityExecutionListInfo {
         activity_id: EntityKind::Activity.id_of(&row.workflow_id).into(),
-        status: STATUSES.iter().find(|(_, listed)| *listed == row.status()).map_or(0, |(own, _)| *own as i32),
+        status: STATUSES
+            .iter()
+            .find(|(_, listed)| *listed == row.status())
+            .map_or(0, |(own, _)| *own as i32),
         run_id: row.run_id,
-        activity_type: Some(ActivityType { name: row.workflow_type }),
+        activity_type: Some(ActivityType {
+            name: row.workflow_type,
+        }),
         schedule_time: time(row.start_ns),
         close_time: time(row.close_ns),
         search_attributes: Some(row.search_attributes.unwrap_or_default()),
@@ -107,7 +134,11 @@ pub fn description(
     let a = record.activity.take().unwrap_or_default();
     let (state, status) = (State::of(&record, &a), status(&record, &a));
     let waits = state == State::Scheduled && is_backing_off(&record, &a);
-    let last_failure = match record.outcome.as_ref().and_then(|outcome| outcome.value.as_ref()) {
+    let last_failure = match record
+        .outcome
+        .as_ref()
+        .and_then(|outcome| outcome.value.as_ref())
+    {
         _ if !shown.last_failure => None,
         Some(Value::Failure(failure)) if record.outcome_is_last_failure => Some(failure.clone()),
         _ => a.last_failure,
@@ -115,7 +146,9 @@ pub fn description(
     let info = ActivityExecutionInfo {
         activity_id: a.activity_id,
         run_id: record.run_id.clone(),
-        activity_type: Some(ActivityType { name: a.activity_type }),
+        activity_type: Some(ActivityType {
+            name: a.activity_type,
+        }),
         status: status as i32,
         run_state: run_state(state, a.pause.is_some()) as i32,
         task_queue: a.task_queue,
@@ -128,14 +161,18 @@ pub fn description(
         last_heartbeat_time: time(a.last_heartbeat_ns),
         last_started_time: time(record.last_started_ns),
         attempt: a.attempt,
-        execution_duration: duration(record.close_ns - record.created_ns).filter(|_| record.close_ns != 0),
+        execution_duration: duration(record.close_ns - record.created_ns)
+            .filter(|_| record.close_ns != 0),
         schedule_time: time(record.created_ns),
         expiration_time: time(deadline(a.scheduled_ns, a.schedule_to_close_ns)),
         close_time: time(record.close_ns),
         last_failure,
         last_worker_identity: a.last_worker_identity,
-        current_retry_interval: duration(a.attempt_scheduled_ns.saturating_sub(a.last_attempt_complete_ns))
-            .filter(|_| waits && a.attempt > 1),
+        current_retry_interval: duration(
+            a.attempt_scheduled_ns
+                .saturating_sub(a.last_attempt_complete_ns),
+        )
+        .filter(|_| waits && a.attempt > 1),
         last_attempt_complete_time: time(a.last_attempt_complete_ns),
         next_attempt_schedule_time: time(a.attempt_scheduled_ns).filter(|_| waits),
         last_deployment_version: a.last_version,
@@ -175,20 +212,28 @@ fn run_state(state: State, is_paused: bool) -> PendingActivityState {
         State::Started | State::PauseRequested | State::ResetRequested if is_paused => {
             PendingActivityState::PauseRequested
         }
-        State::Started | State::PauseRequested | State::ResetRequested => PendingActivityState::Started,
+        State::Started | State::PauseRequested | State::ResetRequested => {
+            PendingActivityState::Started
+        }
         State::Closed(_) => PendingActivityState::Unspecified,
     }
 }
 
 fn callback_info(record: CallbackRecord, blocked: &[i64]) -> CallbackInfo {
-    use mainstay_api::temporal::activity::v1::callback_info::{ActivityClosed, Trigger, trigger::Variant};
+    use mainstay_api::temporal::activity::v1::callback_info::{
+        ActivityClosed, Trigger, trigger::Variant,
+    };
     let attempts = record.attempts.unwrap_or_default();
     let state = callback_state(&attempts);
     let is_blocked = state == CallbackState::Scheduled && blocked.contains(&record.id);
     let info = Delivery {
         callback: record.callback,
         registration_time: time(record.registered_ns),
-        state: if is_blocked { CallbackState::Blocked } else { state } as i32,
+        state: if is_blocked {
+            CallbackState::Blocked
+        } else {
+            state
+        } as i32,
         attempt: attempts.ended,
         last_attempt_complete_time: time(attempts.last_ended_ns),
         last_attempt_failure: attempts.last_failure,
@@ -197,7 +242,9 @@ fn callback_info(record: CallbackRecord, blocked: &[i64]) -> CallbackInfo {
         request_id: String::new(),
     };
     CallbackInfo {
-        trigger: Some(Trigger { variant: Some(Variant::ActivityClosed(ActivityClosed {})) }),
+        trigger: Some(Trigger {
+            variant: Some(Variant::ActivityClosed(ActivityClosed {})),
+        }),
         info: Some(info),
     }
 }

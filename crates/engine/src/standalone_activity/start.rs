@@ -3,8 +3,12 @@
 use mainstay_api::log::{Reply, StartStandaloneActivity, reply};
 use mainstay_api::record::{ActivityRecord, CallbackRecord, StandaloneActivityRecord};
 use mainstay_api::temporal::common::v1::{Callback, Link};
-use mainstay_api::temporal::enums::v1::{ActivityExecutionStatus as Status, ActivityIdConflictPolicy as Conflict};
-use mainstay_api::temporal::workflowservice::v1::{StartActivityExecutionRequest, StartActivityExecutionResponse};
+use mainstay_api::temporal::enums::v1::{
+    ActivityExecutionStatus as Status, ActivityIdConflictPolicy as Conflict,
+};
+use mainstay_api::temporal::workflowservice::v1::{
+    StartActivityExecutionRequest, StartActivityExecutionResponse,
+};
 use mainstay_base::limits::{ACTIVITY_CALLBACKS_MAX, ACTIVITY_LINKS_MAX, CALLBACK_BYTES_MAX};
 use mainstay_base::sometimes;
 use prost::Message;
@@ -20,13 +24,22 @@ use crate::tasks::activity_options::{ActivitySpec, Timeouts};
 use crate::tasks::retry;
 use crate::{ApplyResult, Error, reply_of};
 
-pub(crate) fn start(tx: &mut Transaction<'_>, command: &StartStandaloneActivity) -> ApplyResult<Reply> {
+pub(crate) fn start(
+    tx: &mut Transaction<'_>,
+    command: &StartStandaloneActivity,
+) -> ApplyResult<Reply> {
     let request = or_default(&command.request);
     let activity = scheduled(tx, &request)?;
     let namespace = tx.namespace()?;
     let answer = |run_id: String, started| {
         let link = Some(shown::link(&namespace.name, &request.activity_id, &run_id));
-        reply_of(reply::Reply::StartStandaloneActivity(StartActivityExecutionResponse { run_id, started, link }))
+        reply_of(reply::Reply::StartStandaloneActivity(
+            StartActivityExecutionResponse {
+                run_id,
+                started,
+                link,
+            },
+        ))
     };
     if let Some(run) = ACTIVITIES.started_by(tx, &request.request_id)? {
         sometimes!("standalone activity: duplicate start answered");
@@ -41,9 +54,16 @@ pub(crate) fn start(tx: &mut Transaction<'_>, command: &StartStandaloneActivity)
         if current.is_open() && request.id_conflict_policy() == Conflict::UseExisting {
             return attach(tx, current, &request).map(|()| answer(run_id, false));
         }
-        if current.is_open() || !allows_reuse(request.id_reuse_policy, current.record.status() == Status::Completed) {
-            let (message, start_request_id) =
-                ("activity execution already started".into(), current.record.start_request_id);
+        if current.is_open()
+            || !allows_reuse(
+                request.id_reuse_policy,
+                current.record.status() == Status::Completed,
+            )
+        {
+            let (message, start_request_id) = (
+                "activity execution already started".into(),
+                current.record.start_request_id,
+            );
             return Err(Error::AlreadyStarted {
                 message,
                 start_request_id,
@@ -63,7 +83,12 @@ pub(crate) fn start(tx: &mut Transaction<'_>, command: &StartStandaloneActivity)
         user_metadata: request.user_metadata.clone(),
         ..StandaloneActivityRecord::default()
     };
-    add(tx, &mut record, &request.completion_callbacks, &request.links)?;
+    add(
+        tx,
+        &mut record,
+        &request.completion_callbacks,
+        &request.links,
+    )?;
     let mut run = ActivityRun::begin(tx, record, activity);
     let (run_id, due_ns) = (run.record.run_id.clone(), run.activity.scheduled_ns);
     schedule(tx, &mut run, due_ns);
@@ -71,7 +96,10 @@ pub(crate) fn start(tx: &mut Transaction<'_>, command: &StartStandaloneActivity)
     Ok(answer(run_id, true))
 }
 
-fn scheduled(tx: &Transaction<'_>, request: &StartActivityExecutionRequest) -> ApplyResult<ActivityRecord> {
+fn scheduled(
+    tx: &Transaction<'_>,
+    request: &StartActivityExecutionRequest,
+) -> ApplyResult<ActivityRecord> {
     let policy = retry::with_defaults(request.retry_policy.as_ref());
     let described = ActivitySpec {
         id: &request.activity_id,
@@ -92,7 +120,9 @@ fn scheduled(tx: &Transaction<'_>, request: &StartActivityExecutionRequest) -> A
         activity_id: request.activity_id.clone(),
         activity_type: described.kind.into(),
         task_queue: described.task_queue.into(),
-        scheduled_ns: tx.now().saturating_add(nanos(request.start_delay.as_ref()).max(0)),
+        scheduled_ns: tx
+            .now()
+            .saturating_add(nanos(request.start_delay.as_ref()).max(0)),
         attempt: 1,
         schedule_to_close_ns: timeouts.schedule_to_close,
         schedule_to_start_ns: timeouts.schedule_to_start,
@@ -107,10 +137,22 @@ fn scheduled(tx: &Transaction<'_>, request: &StartActivityExecutionRequest) -> A
 }
 
 /// Adds to an open run what a start's `on_conflict_options` ask for, once for each request id.
-fn attach(tx: &mut Transaction<'_>, mut run: ActivityRun, request: &StartActivityExecutionRequest) -> ApplyResult<()> {
+fn attach(
+    tx: &mut Transaction<'_>,
+    mut run: ActivityRun,
+    request: &StartActivityExecutionRequest,
+) -> ApplyResult<()> {
     let options = or_default(&request.on_conflict_options);
-    let callbacks = if options.attach_completion_callbacks { &request.completion_callbacks[..] } else { &[] };
-    let links = if options.attach_links { &request.links[..] } else { &[] };
+    let callbacks = if options.attach_completion_callbacks {
+        &request.completion_callbacks[..]
+    } else {
+        &[]
+    };
+    let links = if options.attach_links {
+        &request.links[..]
+    } else {
+        &[]
+    };
     let attached = &mut run.record.attached_request_ids;
     if (callbacks.is_empty() && links.is_empty()) || attached.contains(&request.request_id) {
         return Ok(());
@@ -129,13 +171,31 @@ fn add(
     more: &[Callback],
     links: &[Link],
 ) -> ApplyResult<()> {
-    check_room("callbacks", record.callbacks.len(), more.len(), ACTIVITY_CALLBACKS_MAX)?;
-    let bytes = record.callbacks.iter().flat_map(|it| &it.callback).map(Message::encoded_len).sum();
-    check_room("bytes of callbacks", bytes, more.iter().map(Message::encoded_len).sum(), CALLBACK_BYTES_MAX)?;
+    check_room(
+        "callbacks",
+        record.callbacks.len(),
+        more.len(),
+        ACTIVITY_CALLBACKS_MAX,
+    )?;
+    let bytes = record
+        .callbacks
+        .iter()
+        .flat_map(|it| &it.callback)
+        .map(Message::encoded_len)
+        .sum();
+    check_room(
+        "bytes of callbacks",
+        bytes,
+        more.iter().map(Message::encoded_len).sum(),
+        CALLBACK_BYTES_MAX,
+    )?;
     check_room("links", record.links.len(), links.len(), ACTIVITY_LINKS_MAX)?;
     record.links.extend_from_slice(links);
     for callback in callbacks::records(more, "", tx.now()) {
-        record.callbacks.push(CallbackRecord { id: record.callbacks.len() as i64 + 1, ..callback });
+        record.callbacks.push(CallbackRecord {
+            id: record.callbacks.len() as i64 + 1,
+            ..callback
+        });
     }
     Ok(())
 }

@@ -15,7 +15,9 @@ pub(crate) fn fire(tx: &mut Transaction<'_>, row: &TimerRow) -> ApplyResult<()> 
         return Ok(());
     }
     tx.remove_timer(row.clone());
-    let Some(mut run) = ActivityRun::find(tx, &row.run_id)? else { return Ok(()) };
+    let Some(mut run) = ActivityRun::find(tx, &row.run_id)? else {
+        return Ok(());
+    };
     match row.kind() {
         Kind::Retention if !run.is_open() => return Ok(run.erase(tx)?),
         Kind::Activity if run.activity.timer_ns == row.due_ns => {
@@ -24,7 +26,12 @@ pub(crate) fn fire(tx: &mut Transaction<'_>, row: &TimerRow) -> ApplyResult<()> 
             }
         }
         Kind::Callback => {
-            for callback in run.record.callbacks.iter_mut().filter(|callback| callback.id == row.id) {
+            for callback in run
+                .record
+                .callbacks
+                .iter_mut()
+                .filter(|callback| callback.id == row.id)
+            {
                 callbacks::retry_if_due(tx, &row.run_id, callback);
             }
         }

@@ -1,8 +1,12 @@
 //! The attempts of a standalone activity: what its worker reports, by token or by id, and what the server decides for it.
 
-use mainstay_api::log::{self, ActivityTarget, ActivityTaskStarted, Reply, activity_target::Target, reply};
+use mainstay_api::log::{
+    self, ActivityTarget, ActivityTaskStarted, Reply, activity_target::Target, reply,
+};
 use mainstay_api::temporal::activity::v1::activity_execution_outcome::Value;
-use mainstay_api::temporal::enums::v1::{ActivityExecutionStatus as Status, RetryState, TimeoutType};
+use mainstay_api::temporal::enums::v1::{
+    ActivityExecutionStatus as Status, RetryState, TimeoutType,
+};
 use mainstay_api::temporal::failure::v1::Failure;
 use mainstay_api::temporal::workflowservice::v1::RecordActivityTaskHeartbeatResponse;
 use mainstay_base::sometimes;
@@ -20,18 +24,36 @@ use crate::tasks::activities::endings::{self, FinalFailure, Lapse};
 use crate::{ApplyResult, Error, empty, reply_of};
 
 /// A poller takes the activity that its row offered.
-pub(crate) fn start_polled(tx: &mut Transaction<'_>, command: &log::StartActivityTask) -> ApplyResult<Reply> {
+pub(crate) fn start_polled(
+    tx: &mut Transaction<'_>,
+    command: &log::StartActivityTask,
+) -> ApplyResult<Reply> {
     let mut run = ActivityRun::load(tx, &command.run_id)?;
     match attempts::found_by(&run.activity, command) {
         TaskLookup::Offered if run.is_open() => {}
         TaskLookup::Started => return describe_started(tx, &run),
         TaskLookup::Offered | TaskLookup::Gone => return Err(ACTIVITIES.not_found(tx).into()),
     }
-    let (ActivityRun { record, activity, .. }, poll) = (&mut run, or_default(&command.poll));
+    let (
+        ActivityRun {
+            record, activity, ..
+        },
+        poll,
+    ) = (&mut run, or_default(&command.poll));
     claims::check(tx, activity, command.permit)?;
-    attempts::start(tx, record, activity, &poll.identity, &command.poll_request_id);
+    attempts::start(
+        tx,
+        record,
+        activity,
+        &poll.identity,
+        &command.poll_request_id,
+    );
     // Workers are told only of cancellations by workflows, as with Temporal.
-    let taker = Taker { permit: command.permit, instance_key: &poll.worker_instance_key, control_queue: "" };
+    let taker = Taker {
+        permit: command.permit,
+        instance_key: &poll.worker_instance_key,
+        control_queue: "",
+    };
     claims::take(tx, record, activity, taker, None)?;
     // After a reset the attempt's number is no longer unique, and the shard's time may not have moved.
     activity.started_event_id = record.transitions;
@@ -48,7 +70,11 @@ fn describe_started(tx: &Transaction<'_>, run: &ActivityRun) -> ApplyResult<Repl
     token.started_event_id = run.activity.started_event_id;
     response.scheduled_time = time(run.record.created_ns);
     response.activity_run_id.clone_from(&run.record.run_id);
-    let started = ActivityTaskStarted { token: Some(token), response: Some(Box::new(response)), skipped_ns: 0 };
+    let started = ActivityTaskStarted {
+        token: Some(token),
+        response: Some(Box::new(response)),
+        skipped_ns: 0,
+    };
     Ok(reply_of(reply::Reply::ActivityTaskStarted(started)))
 }
 
@@ -57,9 +83,13 @@ fn find(tx: &Transaction<'_>, target: Option<&ActivityTarget>) -> ApplyResult<Ac
     match target.and_then(|target| target.target.as_ref()) {
         Some(Target::Token(token)) => {
             let run = ActivityRun::load(tx, &token.run_id)?;
-            let is_current =
-                attempts::is_current(&run.activity, token) && run.activity.started_event_id == token.started_event_id;
-            if is_current { Ok(run) } else { Err(ACTIVITIES.not_found(tx).into()) }
+            let is_current = attempts::is_current(&run.activity, token)
+                && run.activity.started_event_id == token.started_event_id;
+            if is_current {
+                Ok(run)
+            } else {
+                Err(ACTIVITIES.not_found(tx).into())
+            }
         }
         Some(Target::ById(by_id)) => ActivityRun::load(tx, &by_id.run_id),
         None => Err(ACTIVITIES.not_found(tx).into()),
@@ -68,19 +98,28 @@ fn find(tx: &Transaction<'_>, target: Option<&ActivityTarget>) -> ApplyResult<Ac
 
 /// The same, if an attempt runs.
 fn running(tx: &Transaction<'_>, target: Option<&ActivityTarget>) -> ApplyResult<ActivityRun> {
-    Ok(Some(find(tx, target)?).filter(|run| run.activity.started_ns != 0).ok_or_else(|| ACTIVITIES.not_found(tx))?)
+    Ok(Some(find(tx, target)?)
+        .filter(|run| run.activity.started_ns != 0)
+        .ok_or_else(|| ACTIVITIES.not_found(tx))?)
 }
 
 /// By id it needs no attempt.
-pub(crate) fn complete(tx: &mut Transaction<'_>, command: &log::CompleteActivity) -> ApplyResult<Reply> {
+pub(crate) fn complete(
+    tx: &mut Transaction<'_>,
+    command: &log::CompleteActivity,
+) -> ApplyResult<Reply> {
     let mut run = find(tx, command.target.as_ref())?;
     if !run.is_open() {
-        return Err(Error::FailedPrecondition(format!("invalid transition from {}", run.state())).into());
+        return Err(
+            Error::FailedPrecondition(format!("invalid transition from {}", run.state())).into(),
+        );
     }
     if run.activity.started_ns == 0 {
         run.record.last_started_ns = tx.now();
     }
-    run.activity.last_worker_identity.clone_from(&command.identity);
+    run.activity
+        .last_worker_identity
+        .clone_from(&command.identity);
     run.activity.last_attempt_complete_ns = tx.now();
     let result = Value::Result(command.result.clone().unwrap_or_default());
     run.close(tx, Status::Completed, result, RetryState::Unspecified)?;
@@ -88,7 +127,10 @@ pub(crate) fn complete(tx: &mut Transaction<'_>, command: &log::CompleteActivity
     Ok(empty())
 }
 
-pub(crate) fn cancel(tx: &mut Transaction<'_>, command: &log::CancelActivity) -> ApplyResult<Reply> {
+pub(crate) fn cancel(
+    tx: &mut Transaction<'_>,
+    command: &log::CancelActivity,
+) -> ApplyResult<Reply> {
     let mut run = running(tx, command.target.as_ref())?;
     if !run.activity.cancel_requested {
         return Err(endings::not_asked_to_cancel().into());
@@ -98,7 +140,10 @@ pub(crate) fn cancel(tx: &mut Transaction<'_>, command: &log::CancelActivity) ->
     Ok(empty())
 }
 
-pub(crate) fn heartbeat(tx: &mut Transaction<'_>, command: &log::HeartbeatActivity) -> ApplyResult<Reply> {
+pub(crate) fn heartbeat(
+    tx: &mut Transaction<'_>,
+    command: &log::HeartbeatActivity,
+) -> ApplyResult<Reply> {
     let mut run = running(tx, command.target.as_ref())?;
     run.activity.heartbeat_details.clone_from(&command.details);
     count_heartbeat(tx, &mut run);
@@ -119,16 +164,24 @@ fn count_heartbeat(tx: &Transaction<'_>, run: &mut ActivityRun) {
 pub(crate) fn fail(tx: &mut Transaction<'_>, command: &log::FailActivity) -> ApplyResult<Reply> {
     let mut run = running(tx, command.target.as_ref())?;
     if command.last_heartbeat_details.is_some() {
-        run.activity.heartbeat_details.clone_from(&command.last_heartbeat_details);
+        run.activity
+            .heartbeat_details
+            .clone_from(&command.last_heartbeat_details);
         count_heartbeat(tx, &mut run);
     }
-    let unexplained =
-        || Failure { message: "activity task failed without failure details".into(), ..Failure::default() };
+    let unexplained = || Failure {
+        message: "activity task failed without failure details".into(),
+        ..Failure::default()
+    };
     let failure = command.failure.clone().unwrap_or_else(unexplained);
-    run.activity.last_worker_identity.clone_from(&command.identity);
+    run.activity
+        .last_worker_identity
+        .clone_from(&command.identity);
     run.activity.last_attempt_complete_ns = tx.now();
     take_pending_options(&mut run);
-    if let Some(FinalFailure { failure, state }) = endings::fail(tx, &run.record, &mut run.activity, failure) {
+    if let Some(FinalFailure { failure, state }) =
+        endings::fail(tx, &run.record, &mut run.activity, failure)
+    {
         run.record.outcome_is_last_failure = true;
         run.close(tx, Status::Failed, Value::Failure(failure), state)?;
     } else if command.failure.is_none() {
@@ -139,7 +192,10 @@ pub(crate) fn fail(tx: &mut Transaction<'_>, command: &log::FailActivity) -> App
 }
 
 /// The worker of the running attempt is lost.
-pub(crate) fn abandon(tx: &mut Transaction<'_>, command: &log::AbandonAttempt) -> ApplyResult<Reply> {
+pub(crate) fn abandon(
+    tx: &mut Transaction<'_>,
+    command: &log::AbandonAttempt,
+) -> ApplyResult<Reply> {
     let mut run = ActivityRun::load(tx, &command.run_id)?;
     if run.activity.worker_sequence != command.sequence {
         return Err(ACTIVITIES.not_found(tx).into());
@@ -149,12 +205,21 @@ pub(crate) fn abandon(tx: &mut Transaction<'_>, command: &log::AbandonAttempt) -
     Ok(empty())
 }
 
-pub(super) fn time_out(tx: &mut Transaction<'_>, run: &mut ActivityRun, lapse: Lapse) -> ApplyResult<()> {
-    let is_of_attempt = !matches!(lapse, Lapse::Deadline(TimeoutType::ScheduleToStart | TimeoutType::ScheduleToClose));
+pub(super) fn time_out(
+    tx: &mut Transaction<'_>,
+    run: &mut ActivityRun,
+    lapse: Lapse,
+) -> ApplyResult<()> {
+    let is_of_attempt = !matches!(
+        lapse,
+        Lapse::Deadline(TimeoutType::ScheduleToStart | TimeoutType::ScheduleToClose)
+    );
     if is_of_attempt {
         take_pending_options(run);
     }
-    let Some(FinalFailure { failure, state }) = endings::time_out(tx, &run.record, &mut run.activity, lapse) else {
+    let Some(FinalFailure { failure, state }) =
+        endings::time_out(tx, &run.record, &mut run.activity, lapse)
+    else {
         sometimes!("standalone activity: retried after a time-out");
         return Ok(());
     };

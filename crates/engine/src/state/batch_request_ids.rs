@@ -21,7 +21,10 @@ pub fn request_id(job: &BatchRecord, workflow_id: &str, run_id: &str) -> String 
     let mut bytes = RunId::from_random(hash).to_bytes();
     bytes[VERSION_AT] = (bytes[VERSION_AT] & 0x0f) | VERSION_OF_HASH;
     let id = RunId::from_bytes(bytes).to_string();
-    debug_assert!(run_of_reset(&id).is_some(), "a worker that comes by again would reset the target once more");
+    debug_assert!(
+        run_of_reset(&id).is_some(),
+        "a worker that comes by again would reset the target once more"
+    );
     id
 }
 

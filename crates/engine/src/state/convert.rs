@@ -20,15 +20,28 @@ pub(crate) fn least(a: i64, b: i64) -> i64 {
 
 /// A point `span` after `start`; none for a span of 0.
 pub(crate) fn deadline(start: i64, span: i64) -> i64 {
-    if span == 0 { 0 } else { start.saturating_add(span) }
+    if span == 0 {
+        0
+    } else {
+        start.saturating_add(span)
+    }
 }
 
 /// One payload that holds this JSON text.
 pub(crate) fn json_payloads(json: &str) -> Payloads {
-    debug_assert!(serde_json::from_str::<serde_json::Value>(json).is_ok(), "no SDK could decode {json}");
+    debug_assert!(
+        serde_json::from_str::<serde_json::Value>(json).is_ok(),
+        "no SDK could decode {json}"
+    );
     let metadata = [("encoding".to_string(), Bytes::from_static(b"json/plain"))].into();
     let data = Bytes::copy_from_slice(json.as_bytes());
-    Payloads { payloads: vec![Payload { metadata, data, ..Payload::default() }] }
+    Payloads {
+        payloads: vec![Payload {
+            metadata,
+            data,
+            ..Payload::default()
+        }],
+    }
 }
 
 /// A message that is kept encoded: nobody here looks into it.
@@ -38,12 +51,15 @@ pub(crate) fn encoded<M: Message>(message: Option<&M>) -> Option<Bytes> {
 
 /// A message that was kept encoded.
 pub(crate) fn decoded<M: Message + Default>(kept: Option<&Bytes>) -> Result<Option<M>, Fault> {
-    let decode =
-        |bytes: &Bytes| M::decode(bytes.clone()).map_err(|e| Fault(format!("a kept message does not decode: {e}")));
+    let decode = |bytes: &Bytes| {
+        M::decode(bytes.clone()).map_err(|e| Fault(format!("a kept message does not decode: {e}")))
+    };
     kept.map(decode).transpose()
 }
 
 /// A message's field, or its default: without copying what is there.
 pub(crate) fn or_default<M: Clone + Default>(field: &Option<M>) -> Cow<'_, M> {
-    field.as_ref().map_or_else(|| Cow::Owned(M::default()), Cow::Borrowed)
+    field
+        .as_ref()
+        .map_or_else(|| Cow::Owned(M::default()), Cow::Borrowed)
 }

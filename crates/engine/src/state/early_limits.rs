@@ -18,7 +18,8 @@ const COUNTED_DETAILS_SIZE_MIN: usize = 64 << 10;
 /// Why a run is too large, if it is.
 pub(crate) fn over_limit(run: &Run) -> Option<&'static str> {
     let is_over = run.record.buffered_bytes + run.record.large_details_bytes > STATE_SIZE_MAX;
-    run.over_limit(limits::HISTORY_SIZE_MAX).or(is_over.then_some("Workflow mutable state size exceeds limit."))
+    run.over_limit(limits::HISTORY_SIZE_MAX)
+        .or(is_over.then_some("Workflow mutable state size exceeds limit."))
 }
 
 /// Notes a run that is being saved, if it is too large.
@@ -30,12 +31,23 @@ pub(crate) fn check(tx: &mut Transaction<'_>, run: &Run) {
 
 /// Counts heartbeat details into the size of the run's state. Small ones are not counted, so that an ordinary heartbeat need not
 /// write the run. Answers whether the run changed.
-pub(crate) fn count_details(tx: &Transaction<'_>, run: &mut Run, activity: &mut ActivityRecord) -> bool {
+pub(crate) fn count_details(
+    tx: &Transaction<'_>,
+    run: &mut Run,
+    activity: &mut ActivityRecord,
+) -> bool {
     if tx.has(features::LIMITS_SPARE_RECEIVERS) {
         return false;
     }
-    let size = activity.heartbeat_details.as_ref().map_or(0, |details| details.encoded_len());
-    let counted = if size < COUNTED_DETAILS_SIZE_MIN { 0 } else { size as i64 };
+    let size = activity
+        .heartbeat_details
+        .as_ref()
+        .map_or(0, |details| details.encoded_len());
+    let counted = if size < COUNTED_DETAILS_SIZE_MIN {
+        0
+    } else {
+        size as i64
+    };
     let more = counted - activity.counted_bytes;
     activity.counted_bytes = counted;
     run.record.large_details_bytes += more;

@@ -24,7 +24,13 @@ pub(crate) struct NewEvent {
 
 impl From<Attributes> for NewEvent {
     fn from(attributes: Attributes) -> Self {
-        Self { attributes, user_metadata: None, links: Vec::new(), group_markers: Vec::new(), principal: None }
+        Self {
+            attributes,
+            user_metadata: None,
+            links: Vec::new(),
+            group_markers: Vec::new(),
+            principal: None,
+        }
     }
 }
 
@@ -46,9 +52,18 @@ impl NewEvent {
 
     /// Appends the event to an encoded history, without moving its attributes into a message first: a message is encoded as its
     /// parts one after the other. It can be done once. Answers the event's size.
-    pub(crate) fn append(&mut self, history: &mut Vec<u8>, event_id: i64, now_ns: i64, task_id: i64) -> usize {
+    pub(crate) fn append(
+        &mut self,
+        history: &mut Vec<u8>,
+        event_id: i64,
+        now_ns: i64,
+        task_id: i64,
+    ) -> usize {
         let kind = event_type(&self.attributes);
-        debug_assert!(kind != EventType::Unspecified, "no worker knows what an event without a type means");
+        debug_assert!(
+            kind != EventType::Unspecified,
+            "no worker knows what an event without a type means"
+        );
         let head = HistoryEvent {
             event_id,
             event_time: crate::state::convert::time(now_ns),
@@ -70,7 +85,11 @@ impl NewEvent {
         head.encode_raw(history);
         self.attributes.encode(history);
         tail.encode_raw(history);
-        debug_assert_eq!(history.len() - start, size, "no event behind this one could be read");
+        debug_assert_eq!(
+            history.len() - start,
+            size,
+            "no event behind this one could be read"
+        );
         size
     }
 
@@ -103,7 +122,11 @@ pub(crate) fn append(history: &mut Vec<u8>, event: &HistoryEvent) -> usize {
     begin(history, size);
     let start = history.len();
     event.encode_raw(history);
-    debug_assert_eq!(history.len() - start, size, "no event behind this one could be read");
+    debug_assert_eq!(
+        history.len() - start,
+        size,
+        "no event behind this one could be read"
+    );
     size
 }
 
@@ -137,15 +160,27 @@ pub(crate) fn event_type(attributes: &Attributes) -> EventType {
         A::WorkflowExecutionTimedOutEventAttributes(_) => EventType::WorkflowExecutionTimedOut,
         A::WorkflowExecutionCanceledEventAttributes(_) => EventType::WorkflowExecutionCanceled,
         A::WorkflowExecutionTerminatedEventAttributes(_) => EventType::WorkflowExecutionTerminated,
-        A::WorkflowExecutionContinuedAsNewEventAttributes(_) => EventType::WorkflowExecutionContinuedAsNew,
-        A::WorkflowExecutionCancelRequestedEventAttributes(_) => EventType::WorkflowExecutionCancelRequested,
+        A::WorkflowExecutionContinuedAsNewEventAttributes(_) => {
+            EventType::WorkflowExecutionContinuedAsNew
+        }
+        A::WorkflowExecutionCancelRequestedEventAttributes(_) => {
+            EventType::WorkflowExecutionCancelRequested
+        }
         A::WorkflowExecutionSignaledEventAttributes(_) => EventType::WorkflowExecutionSignaled,
-        A::WorkflowExecutionOptionsUpdatedEventAttributes(_) => EventType::WorkflowExecutionOptionsUpdated,
+        A::WorkflowExecutionOptionsUpdatedEventAttributes(_) => {
+            EventType::WorkflowExecutionOptionsUpdated
+        }
         A::WorkflowExecutionPausedEventAttributes(_) => EventType::WorkflowExecutionPaused,
         A::WorkflowExecutionUnpausedEventAttributes(_) => EventType::WorkflowExecutionUnpaused,
-        A::WorkflowExecutionUpdateAdmittedEventAttributes(_) => EventType::WorkflowExecutionUpdateAdmitted,
-        A::WorkflowExecutionUpdateAcceptedEventAttributes(_) => EventType::WorkflowExecutionUpdateAccepted,
-        A::WorkflowExecutionUpdateCompletedEventAttributes(_) => EventType::WorkflowExecutionUpdateCompleted,
+        A::WorkflowExecutionUpdateAdmittedEventAttributes(_) => {
+            EventType::WorkflowExecutionUpdateAdmitted
+        }
+        A::WorkflowExecutionUpdateAcceptedEventAttributes(_) => {
+            EventType::WorkflowExecutionUpdateAccepted
+        }
+        A::WorkflowExecutionUpdateCompletedEventAttributes(_) => {
+            EventType::WorkflowExecutionUpdateCompleted
+        }
         A::WorkflowTaskScheduledEventAttributes(_) => EventType::WorkflowTaskScheduled,
         A::WorkflowTaskStartedEventAttributes(_) => EventType::WorkflowTaskStarted,
         A::WorkflowTaskCompletedEventAttributes(_) => EventType::WorkflowTaskCompleted,
@@ -162,7 +197,9 @@ pub(crate) fn event_type(attributes: &Attributes) -> EventType {
         A::TimerFiredEventAttributes(_) => EventType::TimerFired,
         A::TimerCanceledEventAttributes(_) => EventType::TimerCanceled,
         A::MarkerRecordedEventAttributes(_) => EventType::MarkerRecorded,
-        A::UpsertWorkflowSearchAttributesEventAttributes(_) => EventType::UpsertWorkflowSearchAttributes,
+        A::UpsertWorkflowSearchAttributesEventAttributes(_) => {
+            EventType::UpsertWorkflowSearchAttributes
+        }
         A::WorkflowPropertiesModifiedEventAttributes(_) => EventType::WorkflowPropertiesModified,
         other => event_type_of_relative(other),
     }
@@ -172,19 +209,39 @@ pub(crate) fn event_type(attributes: &Attributes) -> EventType {
 fn event_type_of_relative(attributes: &Attributes) -> EventType {
     use Attributes as A;
     match attributes {
-        A::StartChildWorkflowExecutionInitiatedEventAttributes(_) => EventType::StartChildWorkflowExecutionInitiated,
-        A::StartChildWorkflowExecutionFailedEventAttributes(_) => EventType::StartChildWorkflowExecutionFailed,
-        A::ChildWorkflowExecutionStartedEventAttributes(_) => EventType::ChildWorkflowExecutionStarted,
-        A::ChildWorkflowExecutionCompletedEventAttributes(_) => EventType::ChildWorkflowExecutionCompleted,
-        A::ChildWorkflowExecutionFailedEventAttributes(_) => EventType::ChildWorkflowExecutionFailed,
-        A::ChildWorkflowExecutionCanceledEventAttributes(_) => EventType::ChildWorkflowExecutionCanceled,
-        A::ChildWorkflowExecutionTimedOutEventAttributes(_) => EventType::ChildWorkflowExecutionTimedOut,
-        A::ChildWorkflowExecutionTerminatedEventAttributes(_) => EventType::ChildWorkflowExecutionTerminated,
+        A::StartChildWorkflowExecutionInitiatedEventAttributes(_) => {
+            EventType::StartChildWorkflowExecutionInitiated
+        }
+        A::StartChildWorkflowExecutionFailedEventAttributes(_) => {
+            EventType::StartChildWorkflowExecutionFailed
+        }
+        A::ChildWorkflowExecutionStartedEventAttributes(_) => {
+            EventType::ChildWorkflowExecutionStarted
+        }
+        A::ChildWorkflowExecutionCompletedEventAttributes(_) => {
+            EventType::ChildWorkflowExecutionCompleted
+        }
+        A::ChildWorkflowExecutionFailedEventAttributes(_) => {
+            EventType::ChildWorkflowExecutionFailed
+        }
+        A::ChildWorkflowExecutionCanceledEventAttributes(_) => {
+            EventType::ChildWorkflowExecutionCanceled
+        }
+        A::ChildWorkflowExecutionTimedOutEventAttributes(_) => {
+            EventType::ChildWorkflowExecutionTimedOut
+        }
+        A::ChildWorkflowExecutionTerminatedEventAttributes(_) => {
+            EventType::ChildWorkflowExecutionTerminated
+        }
         A::SignalExternalWorkflowExecutionInitiatedEventAttributes(_) => {
             EventType::SignalExternalWorkflowExecutionInitiated
         }
-        A::SignalExternalWorkflowExecutionFailedEventAttributes(_) => EventType::SignalExternalWorkflowExecutionFailed,
-        A::ExternalWorkflowExecutionSignaledEventAttributes(_) => EventType::ExternalWorkflowExecutionSignaled,
+        A::SignalExternalWorkflowExecutionFailedEventAttributes(_) => {
+            EventType::SignalExternalWorkflowExecutionFailed
+        }
+        A::ExternalWorkflowExecutionSignaledEventAttributes(_) => {
+            EventType::ExternalWorkflowExecutionSignaled
+        }
         A::RequestCancelExternalWorkflowExecutionInitiatedEventAttributes(_) => {
             EventType::RequestCancelExternalWorkflowExecutionInitiated
         }
@@ -211,9 +268,15 @@ pub(crate) fn event_type_of_nexus(attributes: &Attributes) -> EventType {
         A::NexusOperationFailedEventAttributes(_) => EventType::NexusOperationFailed,
         A::NexusOperationCanceledEventAttributes(_) => EventType::NexusOperationCanceled,
         A::NexusOperationTimedOutEventAttributes(_) => EventType::NexusOperationTimedOut,
-        A::NexusOperationCancelRequestedEventAttributes(_) => EventType::NexusOperationCancelRequested,
-        A::NexusOperationCancelRequestCompletedEventAttributes(_) => EventType::NexusOperationCancelRequestCompleted,
-        A::NexusOperationCancelRequestFailedEventAttributes(_) => EventType::NexusOperationCancelRequestFailed,
+        A::NexusOperationCancelRequestedEventAttributes(_) => {
+            EventType::NexusOperationCancelRequested
+        }
+        A::NexusOperationCancelRequestCompletedEventAttributes(_) => {
+            EventType::NexusOperationCancelRequestCompleted
+        }
+        A::NexusOperationCancelRequestFailedEventAttributes(_) => {
+            EventType::NexusOperationCancelRequestFailed
+        }
         _ => EventType::Unspecified,
     }
 }
@@ -277,15 +340,33 @@ pub(crate) fn is_buffered(attributes: &Attributes) -> bool {
 pub(crate) fn item_close(attributes: &mut Attributes) -> Option<(i64, &mut i64)> {
     use Attributes as A;
     match attributes {
-        A::ActivityTaskCompletedEventAttributes(a) => Some((a.scheduled_event_id, &mut a.started_event_id)),
-        A::ActivityTaskFailedEventAttributes(a) => Some((a.scheduled_event_id, &mut a.started_event_id)),
-        A::ActivityTaskTimedOutEventAttributes(a) => Some((a.scheduled_event_id, &mut a.started_event_id)),
-        A::ActivityTaskCanceledEventAttributes(a) => Some((a.scheduled_event_id, &mut a.started_event_id)),
-        A::ChildWorkflowExecutionCompletedEventAttributes(a) => Some((a.initiated_event_id, &mut a.started_event_id)),
-        A::ChildWorkflowExecutionFailedEventAttributes(a) => Some((a.initiated_event_id, &mut a.started_event_id)),
-        A::ChildWorkflowExecutionCanceledEventAttributes(a) => Some((a.initiated_event_id, &mut a.started_event_id)),
-        A::ChildWorkflowExecutionTimedOutEventAttributes(a) => Some((a.initiated_event_id, &mut a.started_event_id)),
-        A::ChildWorkflowExecutionTerminatedEventAttributes(a) => Some((a.initiated_event_id, &mut a.started_event_id)),
+        A::ActivityTaskCompletedEventAttributes(a) => {
+            Some((a.scheduled_event_id, &mut a.started_event_id))
+        }
+        A::ActivityTaskFailedEventAttributes(a) => {
+            Some((a.scheduled_event_id, &mut a.started_event_id))
+        }
+        A::ActivityTaskTimedOutEventAttributes(a) => {
+            Some((a.scheduled_event_id, &mut a.started_event_id))
+        }
+        A::ActivityTaskCanceledEventAttributes(a) => {
+            Some((a.scheduled_event_id, &mut a.started_event_id))
+        }
+        A::ChildWorkflowExecutionCompletedEventAttributes(a) => {
+            Some((a.initiated_event_id, &mut a.started_event_id))
+        }
+        A::ChildWorkflowExecutionFailedEventAttributes(a) => {
+            Some((a.initiated_event_id, &mut a.started_event_id))
+        }
+        A::ChildWorkflowExecutionCanceledEventAttributes(a) => {
+            Some((a.initiated_event_id, &mut a.started_event_id))
+        }
+        A::ChildWorkflowExecutionTimedOutEventAttributes(a) => {
+            Some((a.initiated_event_id, &mut a.started_event_id))
+        }
+        A::ChildWorkflowExecutionTerminatedEventAttributes(a) => {
+            Some((a.initiated_event_id, &mut a.started_event_id))
+        }
         _ => None,
     }
 }
@@ -324,17 +405,28 @@ mod tests {
 
     #[test]
     fn both_ways_to_write_an_event_give_the_same() {
-        let attributes = TimerFiredEventAttributes { timer_id: "t".into(), started_event_id: 5 };
-        let metadata = UserMetadata { summary: Some(Payload::default()), ..UserMetadata::default() };
+        let attributes = TimerFiredEventAttributes {
+            timer_id: "t".into(),
+            started_event_id: 5,
+        };
+        let metadata = UserMetadata {
+            summary: Some(Payload::default()),
+            ..UserMetadata::default()
+        };
         let event = NewEvent::from(Attributes::TimerFiredEventAttributes(attributes))
             .with_metadata(Some(metadata))
             .with_links(vec![Link::default()])
-            .by(Some(&Principal { r#type: "key".into(), name: "billing".into() }));
+            .by(Some(&Principal {
+                r#type: "key".into(),
+                name: "billing".into(),
+            }));
         let mut history = Vec::new();
         let size = event.clone().append(&mut history, 7, 1_000_000_001, 9);
         let whole = event.into_event(7, 1_000_000_001, 9);
         assert_eq!(append(&mut history, &whole), size);
-        let events = RawHistory::decode(history.as_slice()).expect("decodes").events;
+        let events = RawHistory::decode(history.as_slice())
+            .expect("decodes")
+            .events;
         assert_eq!(events.len(), 2);
         for event in events {
             assert_eq!(HistoryEvent::decode(event).expect("decodes"), whole);

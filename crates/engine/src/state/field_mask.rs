@@ -8,7 +8,10 @@ pub(crate) struct Mask(Vec<String>);
 impl Mask {
     /// A mask's paths; the spelling of JSON (`taskQueue.name`) means the same as that of the proto files.
     pub(crate) fn of(mask: Option<&FieldMask>) -> Self {
-        Self(mask.map(|mask| mask.paths.iter().map(|path| snake(path)).collect()).unwrap_or_default())
+        Self(
+            mask.map(|mask| mask.paths.iter().map(|path| snake(path)).collect())
+                .unwrap_or_default(),
+        )
     }
 
     /// Whether the mask names exactly this field.
@@ -18,7 +21,10 @@ impl Mask {
 
     /// Whether the mask names this field or one inside it.
     pub(crate) fn has_under(&self, path: &str) -> bool {
-        self.0.iter().any(|own| own.strip_prefix(path).is_some_and(|rest| rest.is_empty() || rest.starts_with('.')))
+        self.0.iter().any(|own| {
+            own.strip_prefix(path)
+                .is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
+        })
     }
 }
 
@@ -39,7 +45,12 @@ mod tests {
 
     #[test]
     fn both_spellings_name_a_field() {
-        let mask = FieldMask { paths: vec!["taskQueue.name".into(), "retry_policy.maximum_attempts".into()] };
+        let mask = FieldMask {
+            paths: vec![
+                "taskQueue.name".into(),
+                "retry_policy.maximum_attempts".into(),
+            ],
+        };
         let mask = Mask::of(Some(&mask));
         assert!(mask.has("task_queue.name") && !mask.has("task_queue"));
         assert!(mask.has_under("retry_policy") && !mask.has_under("retry"));

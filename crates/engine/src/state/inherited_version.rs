@@ -4,13 +4,16 @@
 //! command. (Recorded of server 1.32.)
 
 use mainstay_api::record::RunVersioning;
-use mainstay_api::temporal::deployment::v1::{InheritedAutoUpgradeInfo, WorkerDeploymentVersion as Version};
+use mainstay_api::temporal::deployment::v1::{
+    InheritedAutoUpgradeInfo, WorkerDeploymentVersion as Version,
+};
 use mainstay_api::temporal::enums::v1::{
     ContinueAsNewInitiator as Initiator, ContinueAsNewVersioningBehavior as InitialBehavior,
     VersioningBehavior as Behavior,
 };
 use mainstay_api::temporal::history::v1::{
-    DeclinedTargetVersionUpgrade, StartChildWorkflowExecutionInitiatedEventAttributes as InitiatedAttributes,
+    DeclinedTargetVersionUpgrade,
+    StartChildWorkflowExecutionInitiatedEventAttributes as InitiatedAttributes,
     WorkflowExecutionStartedEventAttributes as StartedAttributes,
 };
 use mainstay_api::temporal::workflow::v1::VersioningOverride;
@@ -41,22 +44,36 @@ fn upgrading_from(
 }
 
 /// A run continues as new, `initial` being how its worker wants the next one to begin.
-pub(crate) fn continued(tx: &Transaction<'_>, run: &Run, next: &mut StartedAttributes, initial: InitialBehavior) {
-    let Some(v) = &run.record.versioning else { return };
+pub(crate) fn continued(
+    tx: &Transaction<'_>,
+    run: &Run,
+    next: &mut StartedAttributes,
+    initial: InitialBehavior,
+) {
+    let Some(v) = &run.record.versioning else {
+        return;
+    };
     let queue = or_default(&next.task_queue).name.clone();
     let is_kept = |kept: &&VersioningOverride| {
         matches!(kept.r#override, Some(Override::Pinned(_)))
             && named_by(kept).is_some_and(|own| is_in(tx, run, &queue, own))
     };
     next.versioning_override = v.versioning_override.as_ref().filter(is_kept).cloned();
-    let version = version(v).filter(|own| is_in(tx, run, &queue, own)).cloned();
+    let version = version(v)
+        .filter(|own| is_in(tx, run, &queue, own))
+        .cloned();
     match behavior(v) {
         Behavior::Pinned if initial == InitialBehavior::Unspecified => {
-            let declined = v.told.as_ref().or(v.declined.as_ref()).filter(|_| version.is_some());
-            next.declined_target_version_upgrade = declined.map(|target| DeclinedTargetVersionUpgrade {
-                deployment_version: target.version.clone(),
-                revision_number: target.revision,
-            });
+            let declined = v
+                .told
+                .as_ref()
+                .or(v.declined.as_ref())
+                .filter(|_| version.is_some());
+            next.declined_target_version_upgrade =
+                declined.map(|target| DeclinedTargetVersionUpgrade {
+                    deployment_version: target.version.clone(),
+                    revision_number: target.revision,
+                });
             next.inherited_pinned_version = version;
         }
         Behavior::Pinned | Behavior::AutoUpgrade => {
@@ -74,8 +91,11 @@ pub(crate) fn continued(tx: &Transaction<'_>, run: &Run, next: &mut StartedAttri
 pub(crate) fn repeated(run: &Run, next: &mut StartedAttributes, initiator: Initiator) {
     let had_pinned = next.inherited_pinned_version.take().is_some();
     (next.inherited_auto_upgrade_info, next.versioning_override) = (None, None);
-    let Some(v) = &run.record.versioning else { return };
-    let is_pinned = |kept: &&VersioningOverride| matches!(kept.r#override, Some(Override::Pinned(_)));
+    let Some(v) = &run.record.versioning else {
+        return;
+    };
+    let is_pinned =
+        |kept: &&VersioningOverride| matches!(kept.r#override, Some(Override::Pinned(_)));
     next.versioning_override = v.versioning_override.as_ref().filter(is_pinned).cloned();
     if initiator != Initiator::Retry {
         return;
@@ -83,7 +103,8 @@ pub(crate) fn repeated(run: &Run, next: &mut StartedAttributes, initiator: Initi
     match behavior(v) {
         Behavior::Pinned if had_pinned => next.inherited_pinned_version = version(v).cloned(),
         Behavior::AutoUpgrade => {
-            next.inherited_auto_upgrade_info = upgrading_from(v, version(v).cloned(), v.initial_behavior());
+            next.inherited_auto_upgrade_info =
+                upgrading_from(v, version(v).cloned(), v.initial_behavior());
         }
         Behavior::Pinned | Behavior::Unspecified => {}
     }
@@ -103,12 +124,22 @@ pub(crate) struct OfChild {
 pub(crate) fn of_child(tx: &Transaction<'_>, run: &Run, a: &InitiatedAttributes) -> OfChild {
     let queue = or_default(&a.task_queue).name.clone();
     if let Some(own) = &a.versioning_override {
-        let is_version_absent = named_by(own).is_some_and(|own| tx.is_version_in(&queue, own) == Some(false));
-        return OfChild { versioning_override: Some(own.clone()), is_version_absent, ..OfChild::default() };
+        let is_version_absent =
+            named_by(own).is_some_and(|own| tx.is_version_in(&queue, own) == Some(false));
+        return OfChild {
+            versioning_override: Some(own.clone()),
+            is_version_absent,
+            ..OfChild::default()
+        };
     }
-    let Some(v) = &run.record.versioning else { return OfChild::default() };
-    let is_kept = |kept: &&VersioningOverride| named_by(kept).is_some_and(|own| is_in(tx, run, &queue, own));
-    let version = version(v).filter(|own| is_in(tx, run, &queue, own)).cloned();
+    let Some(v) = &run.record.versioning else {
+        return OfChild::default();
+    };
+    let is_kept =
+        |kept: &&VersioningOverride| named_by(kept).is_some_and(|own| is_in(tx, run, &queue, own));
+    let version = version(v)
+        .filter(|own| is_in(tx, run, &queue, own))
+        .cloned();
     let behavior = behavior(v);
     OfChild {
         versioning_override: v.versioning_override.as_ref().filter(is_kept).cloned(),

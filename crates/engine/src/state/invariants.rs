@@ -15,11 +15,21 @@ pub(crate) fn check(tx: &Transaction<'_>, run: &Run) {
     let still = |holds: &dyn Fn(&Transaction<'_>, &Run) -> bool| stays(tx, run, holds);
     let record = |holds: &dyn Fn(&RunRecord) -> bool| still(&|_, run| holds(&run.record));
     // Limits, and whether anything is looked for at all, depend on them.
-    debug_assert!(still(&counters_equal_rows), "the counters of a run do not equal its rows");
-    debug_assert!(still(&no_activity_is_forgotten), "an activity waits for nothing that will come");
-    debug_assert!(still(&|_, run| run.is_open() == (run.record.close_ns == 0)), "lists show a run as what it is not");
     debug_assert!(
-        still(&|_, run| run.is_open() || (run.record.run_timer_ns == 0 && !run.record.first_task_backoff)),
+        still(&counters_equal_rows),
+        "the counters of a run do not equal its rows"
+    );
+    debug_assert!(
+        still(&no_activity_is_forgotten),
+        "an activity waits for nothing that will come"
+    );
+    debug_assert!(
+        still(&|_, run| run.is_open() == (run.record.close_ns == 0)),
+        "lists show a run as what it is not"
+    );
+    debug_assert!(
+        still(&|_, run| run.is_open()
+            || (run.record.run_timer_ns == 0 && !run.record.first_task_backoff)),
         "a run that has closed times out, or begins"
     );
     debug_assert!(
@@ -30,9 +40,14 @@ pub(crate) fn check(tx: &Transaction<'_>, run: &Run) {
         still(&|_, run| !run.is_open() || run.is_paused() == run.record.pause.is_some()),
         "nobody can end a pause that is not noted"
     );
-    debug_assert!(still(&task_goes_on), "no worker ever gets or ends the workflow task");
     debug_assert!(
-        still(&|_, run| run.record.buffered_count == 0 || run.task_started() || is_delayed(&run.record)),
+        still(&task_goes_on),
+        "no worker ever gets or ends the workflow task"
+    );
+    debug_assert!(
+        still(&|_, run| run.record.buffered_count == 0
+            || run.task_started()
+            || is_delayed(&run.record)),
         "events wait for the answer of a worker that has no task"
     );
     debug_assert!(
@@ -43,12 +58,18 @@ pub(crate) fn check(tx: &Transaction<'_>, run: &Run) {
         record(&|r| (0..=r.update_count).contains(&r.open_update_count)),
         "an update ends that was not accepted"
     );
-    debug_assert!(record(&|r| r.is_child || !r.awaits_parent), "a run waits for a parent that it does not have");
+    debug_assert!(
+        record(&|r| r.is_child || !r.awaits_parent),
+        "a run waits for a parent that it does not have"
+    );
     debug_assert!(
         record(&|r| r.last_completed_started_event_id < r.next_event_id),
         "a worker is sent the history from behind its end"
     );
-    debug_assert!(keeps_history(tx, run), "events are written over, or a run ends twice");
+    debug_assert!(
+        keeps_history(tx, run),
+        "events are written over, or a run ends twice"
+    );
 }
 
 /// Whether something holds of a run if it did before this entry: a damaged row is not the code's doing.
@@ -63,9 +84,12 @@ fn stays(tx: &Transaction<'_>, run: &Run, holds: &dyn Fn(&Transaction<'_>, &Run)
 
 /// Whether a run has all events that it had, and is closed as it was.
 fn keeps_history(tx: &Transaction<'_>, run: &Run) -> bool {
-    let Ok(Some(known)) = Run::find(&tx.before(), run.id) else { return true };
+    let Ok(Some(known)) = Run::find(&tx.before(), run.id) else {
+        return true;
+    };
     let ended = |run: &Run| (run.record.status, run.record.close_ns);
-    known.record.next_event_id <= run.record.next_event_id && (known.is_open() || ended(&known) == ended(run))
+    known.record.next_event_id <= run.record.next_event_id
+        && (known.is_open() || ended(&known) == ended(run))
 }
 
 /// Whether a run's first task waits for something else than a worker.
@@ -75,22 +99,43 @@ fn is_delayed(record: &RunRecord) -> bool {
 
 /// Whether the workflow task of an open run is offered, or is with a worker that has a limited time. A paused run offers none.
 fn task_goes_on(_: &Transaction<'_>, run: &Run) -> bool {
-    let Some(task) = run.record.workflow_task.as_ref().filter(|_| run.is_open()) else { return true };
-    if task.started_event_id == 0 { task.task_sequence != 0 && !run.is_paused() } else { task.timer_ns != 0 }
+    let Some(task) = run.record.workflow_task.as_ref().filter(|_| run.is_open()) else {
+        return true;
+    };
+    if task.started_event_id == 0 {
+        task.task_sequence != 0 && !run.is_paused()
+    } else {
+        task.timer_ns != 0
+    }
 }
 
 /// Whether each activity of a run that goes on is offered, or is with a worker, or has its next time, or is paused.
 fn no_activity_is_forgotten(tx: &Transaction<'_>, run: &Run) -> bool {
     let goes_on = |activity: ActivityRecord| {
-        activity.task_sequence != 0 || activity.started_ns != 0 || activity.timer_ns != 0 || activity.pause.is_some()
+        activity.task_sequence != 0
+            || activity.started_ns != 0
+            || activity.timer_ns != 0
+            || activity.pause.is_some()
     };
     let rests = !run.is_open() || run.is_paused() || run.record.activity_count == 0;
-    rests || tx.scan_records(Table::Activity, run.id).map_or(true, |all| all.into_iter().all(goes_on))
+    rests
+        || tx
+            .scan_records(Table::Activity, run.id)
+            .map_or(true, |all| all.into_iter().all(goes_on))
 }
 
 /// Whether something holds of a row that is being written, if it did of what is there.
-pub(crate) fn row_stays<M: NamedMessage>(tx: &Transaction<'_>, row: &Row, new: &M, holds: impl Fn(&M) -> bool) -> bool {
-    holds(new) || tx.before().get::<M>(row).map_or(true, |known| known.is_some_and(|known| !holds(&known)))
+pub(crate) fn row_stays<M: NamedMessage>(
+    tx: &Transaction<'_>,
+    row: &Row,
+    new: &M,
+    holds: impl Fn(&M) -> bool,
+) -> bool {
+    holds(new)
+        || tx
+            .before()
+            .get::<M>(row)
+            .map_or(true, |known| known.is_some_and(|known| !holds(&known)))
 }
 
 fn counters_equal_rows(tx: &Transaction<'_>, run: &Run) -> bool {
@@ -107,11 +152,16 @@ fn counters_equal_rows(tx: &Transaction<'_>, run: &Run) -> bool {
         (Table::NexusOperation, record.nexus_operation_count),
         (Table::Callback, record.callback_count),
     ];
-    counters.into_iter().all(|(table, count)| tx.scan(table, run.id).map_or(true, |rows| rows.len() as i64 == count))
+    counters.into_iter().all(|(table, count)| {
+        tx.scan(table, run.id)
+            .map_or(true, |rows| rows.len() as i64 == count)
+    })
 }
 
 /// Whether no row of a run is left.
 pub(crate) fn is_erased(tx: &Transaction<'_>, run: RunId) -> bool {
     let of_run = Table::ALL.iter().filter(|table| table.is_of_run());
-    of_run.into_iter().all(|table| tx.scan(*table, run).map_or(true, |rows| rows.is_empty()))
+    of_run
+        .into_iter()
+        .all(|table| tx.scan(*table, run).map_or(true, |rows| rows.is_empty()))
 }

@@ -1,6 +1,8 @@
 //! Messages to other entities, as their sender writes them: into the outbox of its shard. How they travel is in `messages`.
 
-use mainstay_api::record::{Done, EntityMessage, MessageOutcome, entity_message::Body, message_outcome::Outcome};
+use mainstay_api::record::{
+    Done, EntityMessage, MessageOutcome, entity_message::Body, message_outcome::Outcome,
+};
 use mainstay_api::temporal::common::v1::WorkflowExecution;
 
 use crate::state::run::Run;
@@ -37,8 +39,17 @@ pub(crate) fn send_from(tx: &mut Transaction<'_>, from: &Sender<'_>, to: &Addres
 }
 
 /// Takes a message of this run back: removes it if nobody can have seen it, else puts another in its place.
-pub(crate) fn replace(tx: &mut Transaction<'_>, run: &Run, sequence: u64, to: &Address<'_>, body: Body) {
-    let id = MessageId { source_slot: tx.slot(), sequence };
+pub(crate) fn replace(
+    tx: &mut Transaction<'_>,
+    run: &Run,
+    sequence: u64,
+    to: &Address<'_>,
+    body: Body,
+) {
+    let id = MessageId {
+        source_slot: tx.slot(),
+        sequence,
+    };
     if tx.is_own_message(id) {
         tx.remove_message(id);
     } else {
@@ -48,10 +59,18 @@ pub(crate) fn replace(tx: &mut Transaction<'_>, run: &Run, sequence: u64, to: &A
 }
 
 fn sender(run: &Run) -> Sender<'_> {
-    Sender { run_id: &run.record.run_id }
+    Sender {
+        run_id: &run.record.run_id,
+    }
 }
 
-fn message(tx: &Transaction<'_>, from: &Sender<'_>, id: MessageId, to: &Address<'_>, body: Body) -> EntityMessage {
+fn message(
+    tx: &Transaction<'_>,
+    from: &Sender<'_>,
+    id: MessageId,
+    to: &Address<'_>,
+    body: Body,
+) -> EntityMessage {
     EntityMessage {
         source_slot: u32::from(id.source_slot),
         sequence: id.sequence,
@@ -67,7 +86,9 @@ fn message(tx: &Transaction<'_>, from: &Sender<'_>, id: MessageId, to: &Address<
 
 /// The outcome that says nothing but that the message was executed.
 pub(crate) fn done() -> MessageOutcome {
-    MessageOutcome { outcome: Some(Outcome::Done(Done {})) }
+    MessageOutcome {
+        outcome: Some(Outcome::Done(Done {})),
+    }
 }
 
 /// The run of the entity at hand with this id, if it exists and is open.
@@ -92,5 +113,8 @@ pub(crate) fn is_child_of(tx: &Transaction<'_>, run: &Run, message: &EntityMessa
 
 /// The workflow that sent a message.
 pub(crate) fn sent_by(message: &EntityMessage) -> WorkflowExecution {
-    WorkflowExecution { workflow_id: message.source_workflow_id.clone(), run_id: message.source_run_id.clone() }
+    WorkflowExecution {
+        workflow_id: message.source_workflow_id.clone(),
+        run_id: message.source_run_id.clone(),
+    }
 }

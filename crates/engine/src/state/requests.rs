@@ -28,23 +28,37 @@ pub fn row_of_start(request_id: &str) -> Row {
 }
 
 fn row(kind: Kind, request_id: &[u8]) -> Row {
-    Row { table: Table::Request, run: None, id: [&[kind as u8], request_id].concat() }
+    Row {
+        table: Table::Request,
+        run: None,
+        id: [&[kind as u8], request_id].concat(),
+    }
 }
 
 /// Notes the run that does what was asked for.
 pub(crate) fn remember(tx: &mut Transaction<'_>, kind: Kind, request_id: &str, run: RunId) {
     if !request_id.is_empty() && tx.has(features::REQUESTS_PER_WORKFLOW) {
-        tx.put_bytes(row(kind, request_id.as_bytes()), run.to_bytes().to_vec().into());
+        tx.put_bytes(
+            row(kind, request_id.as_bytes()),
+            run.to_bytes().to_vec().into(),
+        );
     }
 }
 
 /// The run that did what was asked for, if that was ever asked and the run still exists.
-pub(crate) fn run_of(tx: &Transaction<'_>, kind: Kind, request_id: &str) -> Result<Option<Run>, Fault> {
+pub(crate) fn run_of(
+    tx: &Transaction<'_>,
+    kind: Kind,
+    request_id: &str,
+) -> Result<Option<Run>, Fault> {
     if request_id.is_empty() || !tx.has(features::REQUESTS_PER_WORKFLOW) {
         return Ok(None);
     }
-    let Some(id) = tx.get_bytes(&row(kind, request_id.as_bytes()))? else { return Ok(None) };
-    let id = <[u8; 16]>::try_from(id.as_ref()).map_err(|_| Fault("a stored request leads to no run".into()))?;
+    let Some(id) = tx.get_bytes(&row(kind, request_id.as_bytes()))? else {
+        return Ok(None);
+    };
+    let id = <[u8; 16]>::try_from(id.as_ref())
+        .map_err(|_| Fault("a stored request leads to no run".into()))?;
     Run::find(tx, RunId::from_bytes(id))
 }
 

@@ -10,7 +10,9 @@ use std::cell::OnceCell;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use mainstay_api::record::{ChildRecord, ExecutionRecord, RequestIdRecord, RunDetails, RunRecord, VisibilityRecord};
+use mainstay_api::record::{
+    ChildRecord, ExecutionRecord, RequestIdRecord, RunDetails, RunRecord, VisibilityRecord,
+};
 use mainstay_api::temporal::enums::v1::{EventType, WorkflowExecutionStatus};
 use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_api::wire::ExternalPayloads;
@@ -30,7 +32,8 @@ use crate::{ApplyResult, Error};
 /// What most batches fit into.
 const BATCH_SIZE: usize = 512;
 /// A batch of so many bytes takes no further event: with its last one, it fits into one message.
-pub(crate) const BATCH_SIZE_MAX: Knob<usize> = Knob::new("history: bytes of a batch", 1 << 20, &[128, 1_024]);
+pub(crate) const BATCH_SIZE_MAX: Knob<usize> =
+    Knob::new("history: bytes of a batch", 1 << 20, &[128, 1_024]);
 
 /// Where an event went.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,7 +70,10 @@ pub(crate) struct Run {
 
 impl Run {
     pub(crate) fn new(id: RunId, record: RunRecord, details: RunDetails) -> Self {
-        debug_assert!(record.run_id == id.to_string(), "tasks and timers would lead to another run");
+        debug_assert!(
+            record.run_id == id.to_string(),
+            "tasks and timers would lead to another run"
+        );
         debug_assert!(record.next_event_id == 1, "a history begins with event 1");
         let details = OnceCell::from(details);
         Self {
@@ -94,16 +100,24 @@ impl Run {
             run_id
         };
         let id: RunId = text.parse().map_err(|_| Error::invalid("Invalid RunId."))?;
-        let missing = || format!("workflow execution not found for workflow ID \"{workflow_id}\" and run ID \"{id}\"");
+        let missing = || {
+            format!(
+                "workflow execution not found for workflow ID \"{workflow_id}\" and run ID \"{id}\""
+            )
+        };
         Ok(Self::find(tx, id)?.ok_or_else(|| Error::not_found(missing()))?)
     }
 
     /// Loads a run, if there is one with this id.
     pub(crate) fn find(tx: &Transaction<'_>, id: RunId) -> Result<Option<Self>, Fault> {
-        let Some(record) = tx.run_record(id)? else { return Ok(None) };
+        let Some(record) = tx.run_record(id)? else {
+            return Ok(None);
+        };
         if !(1..i64::MAX / 2).contains(&record.next_event_id) {
             let next = record.next_event_id;
-            return Err(Fault(format!("run {id} is damaged: its next event would be number {next}")));
+            return Err(Fault(format!(
+                "run {id} is damaged: its next event would be number {next}"
+            )));
         }
         let mut run = Self {
             id,
@@ -127,7 +141,11 @@ impl Run {
     /// Loads a run that must be open.
     pub(crate) fn load_open(tx: &Transaction<'_>, run_id: &str) -> ApplyResult<Self> {
         let run = Self::load(tx, run_id)?;
-        if run.is_open() { Ok(run) } else { Err(already_completed().into()) }
+        if run.is_open() {
+            Ok(run)
+        } else {
+            Err(already_completed().into())
+        }
     }
 
     /// The run's details, which few transitions need; they are read on first use. If the read fails, the transaction notes it, and nothing of
@@ -149,7 +167,10 @@ impl Run {
     }
 
     pub(crate) fn is_open(&self) -> bool {
-        matches!(self.record.status(), WorkflowExecutionStatus::Running | WorkflowExecutionStatus::Paused)
+        matches!(
+            self.record.status(),
+            WorkflowExecutionStatus::Running | WorkflowExecutionStatus::Paused
+        )
     }
 
     /// Whether nothing of the run may be dispatched.
@@ -159,7 +180,10 @@ impl Run {
 
     /// Whether a workflow task is with a worker: then events from outside wait.
     pub(crate) fn task_started(&self) -> bool {
-        self.record.workflow_task.as_ref().is_some_and(|task| task.started_event_id != 0)
+        self.record
+            .workflow_task
+            .as_ref()
+            .is_some_and(|task| task.started_event_id != 0)
     }
 
     /// Notes that what lists show of the run has changed, so that saving writes it.
@@ -168,7 +192,11 @@ impl Run {
     }
 
     /// Adds an event to history, or to the buffer if it must wait.
-    pub(crate) fn add(&mut self, tx: &mut Transaction<'_>, event: impl Into<NewEvent>) -> EventPlacement {
+    pub(crate) fn add(
+        &mut self,
+        tx: &mut Transaction<'_>,
+        event: impl Into<NewEvent>,
+    ) -> EventPlacement {
         let now = tx.now();
         self.add_at(tx, event, now)
     }
@@ -196,8 +224,18 @@ impl Run {
 
     fn buffer_at(&mut self, tx: &mut Transaction<'_>, event: impl Into<NewEvent>, at_ns: i64) {
         let event = event.into();
-        debug_assert!(event::is_buffered(&event.attributes), "what commands cause is written in their order");
-        self.buffer_encoded(tx, event.by(tx.principal).into_event(0, at_ns, 0).encode_to_vec().into());
+        debug_assert!(
+            event::is_buffered(&event.attributes),
+            "what commands cause is written in their order"
+        );
+        self.buffer_encoded(
+            tx,
+            event
+                .by(tx.principal)
+                .into_event(0, at_ns, 0)
+                .encode_to_vec()
+                .into(),
+        );
     }
 
     /// Keeps an event until the buffer is flushed: an encoded one without an id.
@@ -215,17 +253,30 @@ impl Run {
     }
 
     /// Writes an event with the time at which it happened.
-    pub(crate) fn write_at(&mut self, tx: &Transaction<'_>, event: impl Into<NewEvent>, at_ns: i64) -> i64 {
+    pub(crate) fn write_at(
+        &mut self,
+        tx: &Transaction<'_>,
+        event: impl Into<NewEvent>,
+        at_ns: i64,
+    ) -> i64 {
         self.write_event(tx, event.into().by(tx.principal), at_ns)
     }
 
     /// Writes an event that a worker was shown before it was written. It stays as it was then, whoever has it written now.
-    pub(crate) fn write_foreseen(&mut self, tx: &Transaction<'_>, event: NewEvent, at_ns: i64) -> i64 {
+    pub(crate) fn write_foreseen(
+        &mut self,
+        tx: &Transaction<'_>,
+        event: NewEvent,
+        at_ns: i64,
+    ) -> i64 {
         self.write_event(tx, event, at_ns)
     }
 
     fn write_event(&mut self, tx: &Transaction<'_>, mut event: NewEvent, at_ns: i64) -> i64 {
-        debug_assert!(speculative::pending(self).is_none(), "an event would take a foreseen id");
+        debug_assert!(
+            speculative::pending(self).is_none(),
+            "an event would take a foreseen id"
+        );
         debug_assert!(self.is_open(), "the history of a closed run would go on");
         let (id, task_id) = (self.record.next_event_id, self.task_id(tx));
         self.append(tx, |batch| event.append(batch, id, at_ns, task_id))
@@ -233,7 +284,9 @@ impl Run {
 
     /// The first event of the batch that is being written.
     pub(crate) fn batch_event_id(&self) -> i64 {
-        self.batches.last().map_or(self.record.next_event_id, |(first, _)| *first)
+        self.batches
+            .last()
+            .map_or(self.record.next_event_id, |(first, _)| *first)
     }
 
     fn task_id(&self, tx: &Transaction<'_>) -> i64 {
@@ -247,7 +300,11 @@ impl Run {
     fn append(&mut self, tx: &Transaction<'_>, append: impl FnOnce(&mut Vec<u8>) -> usize) -> i64 {
         let id = self.record.next_event_id;
         self.record.next_event_id = id + 1;
-        let size_max = if tx.has(features::LIMITS_SPARE_RECEIVERS) { BATCH_SIZE_MAX.get() } else { usize::MAX };
+        let size_max = if tx.has(features::LIMITS_SPARE_RECEIVERS) {
+            BATCH_SIZE_MAX.get()
+        } else {
+            usize::MAX
+        };
         let full = |(_, batch): &(i64, Vec<u8>)| batch.len() >= size_max;
         sometimes!(
             self.open_batch && self.batches.last().is_some_and(full),
@@ -276,33 +333,51 @@ impl Run {
     /// Writes the buffered events into history: in order of arrival, but with closes of activities and children last, their Started ids filled in.
     /// Answers whether there were any.
     pub(crate) fn flush_buffer(&mut self, tx: &mut Transaction<'_>) -> Result<bool, Fault> {
-        debug_assert!(!self.task_started(), "a worker would not know events that come before its answer");
+        debug_assert!(
+            !self.task_started(),
+            "a worker would not know events that come before its answer"
+        );
         if self.record.buffered_count == 0 {
             return Ok(false);
         }
         let (mut first, mut last) = (Vec::new(), Vec::new());
         for (id, value) in tx.scan(Table::Buffered, self.id)? {
-            tx.delete(Row { table: Table::Buffered, run: Some(self.id), id });
+            tx.delete(Row {
+                table: Table::Buffered,
+                run: Some(self.id),
+                id,
+            });
             let mut event: HistoryEvent = decode(Table::Buffered, value)?;
             let closes = event
                 .attributes
                 .as_mut()
                 .is_some_and(|a| event::item_close(a).is_some() || event::nexus_close(a).is_some());
-            if closes { last.push(event) } else { first.push(event) }
+            if closes {
+                last.push(event)
+            } else {
+                first.push(event)
+            }
         }
-        sometimes!(!first.is_empty() && !last.is_empty(), "buffered events: closes written after other events");
+        sometimes!(
+            !first.is_empty() && !last.is_empty(),
+            "buffered events: closes written after other events"
+        );
         let mut started = BTreeMap::new();
         for mut event in first.into_iter().chain(last) {
             self.number(tx, &mut event, &mut started)?;
             // What came by itself is ascribed to whoever has it written. Temporal does so, too.
             event.principal = event.principal.or_else(|| tx.principal.cloned());
             let id = self.append(tx, |batch| event::append(batch, &event));
-            debug_assert_eq!(id, event.event_id, "the event would be looked for under another id");
+            debug_assert_eq!(
+                id, event.event_id,
+                "the event would be looked for under another id"
+            );
         }
         self.record.buffered_count = 0;
         self.record.buffered_bytes = 0;
         debug_assert!(
-            tx.scan(Table::Buffered, self.id).map_or(true, |left| left.is_empty()),
+            tx.scan(Table::Buffered, self.id)
+                .map_or(true, |left| left.is_empty()),
             "an event that stays in the buffer is written twice"
         );
         Ok(true)
@@ -326,16 +401,29 @@ impl Run {
                 started.insert(a.initiated_event_id, id);
                 let row = numbered(Table::Child, self.id, a.initiated_event_id);
                 if let Some(child) = tx.get::<ChildRecord>(&row)? {
-                    tx.put(row, &ChildRecord { started_event_id: id, ..child });
+                    tx.put(
+                        row,
+                        &ChildRecord {
+                            started_event_id: id,
+                            ..child
+                        },
+                    );
                 }
             }
-            Some(Attributes::WorkflowExecutionSignaledEventAttributes(a)) if !a.request_id.is_empty() => {
+            Some(Attributes::WorkflowExecutionSignaledEventAttributes(a))
+                if !a.request_id.is_empty() =>
+            {
                 self.remember_signal(tx, &a.request_id, id)?;
             }
             Some(Attributes::WorkflowExecutionOptionsUpdatedEventAttributes(a))
                 if !a.attached_request_id.is_empty() =>
             {
-                self.remember(tx, &a.attached_request_id, EventType::WorkflowExecutionOptionsUpdated, id);
+                self.remember(
+                    tx,
+                    &a.attached_request_id,
+                    EventType::WorkflowExecutionOptionsUpdated,
+                    id,
+                );
             }
             Some(attributes) => {
                 if let Some((scheduled, started_id)) = event::item_close(attributes)
@@ -350,8 +438,14 @@ impl Run {
     }
 
     /// Whether the close of this activity or child is in the buffer.
-    pub(crate) fn has_buffered_close(&self, tx: &Transaction<'_>, scheduled_event_id: i64) -> Result<bool, Fault> {
-        self.has_buffered(tx, |event| event::item_close(event).is_some_and(|(id, _)| id == scheduled_event_id))
+    pub(crate) fn has_buffered_close(
+        &self,
+        tx: &Transaction<'_>,
+        scheduled_event_id: i64,
+    ) -> Result<bool, Fault> {
+        self.has_buffered(tx, |event| {
+            event::item_close(event).is_some_and(|(id, _)| id == scheduled_event_id)
+        })
     }
 
     /// Whether such an event is in the buffer.
@@ -364,7 +458,10 @@ impl Run {
             return Ok(false);
         }
         let mut buffered = tx.scan_records::<HistoryEvent>(Table::Buffered, self.id)?;
-        Ok(buffered.iter_mut().filter_map(|event| event.attributes.as_mut()).any(is_wanted))
+        Ok(buffered
+            .iter_mut()
+            .filter_map(|event| event.attributes.as_mut())
+            .any(is_wanted))
     }
 
     /// Takes a timer's buffered TimerFired event out of the buffer; answers the id of its Started event.
@@ -382,7 +479,11 @@ impl Run {
             if let Some(Attributes::TimerFiredEventAttributes(a)) = event.attributes
                 && a.timer_id == timer_id
             {
-                tx.delete(Row { table: Table::Buffered, run: Some(self.id), id });
+                tx.delete(Row {
+                    table: Table::Buffered,
+                    run: Some(self.id),
+                    id,
+                });
                 self.record.buffered_count -= 1;
                 self.record.buffered_bytes -= size;
                 return Ok(Some(a.started_event_id));
@@ -395,7 +496,11 @@ impl Run {
     pub(crate) fn drop_buffer(&mut self, tx: &mut Transaction<'_>) -> Result<(), Fault> {
         if self.record.buffered_count > 0 {
             for (id, _) in tx.scan(Table::Buffered, self.id)? {
-                tx.delete(Row { table: Table::Buffered, run: Some(self.id), id });
+                tx.delete(Row {
+                    table: Table::Buffered,
+                    run: Some(self.id),
+                    id,
+                });
             }
         }
         self.record.buffered_count = 0;
@@ -404,12 +509,24 @@ impl Run {
     }
 
     /// What a request id that started the run, or was attached to it, caused.
-    pub(crate) fn seen(&self, tx: &Transaction<'_>, request_id: &str) -> Result<Option<RequestIdRecord>, Fault> {
-        if request_id.is_empty() { Ok(None) } else { tx.get(&named(Table::RequestId, self.id, request_id)) }
+    pub(crate) fn seen(
+        &self,
+        tx: &Transaction<'_>,
+        request_id: &str,
+    ) -> Result<Option<RequestIdRecord>, Fault> {
+        if request_id.is_empty() {
+            Ok(None)
+        } else {
+            tx.get(&named(Table::RequestId, self.id, request_id))
+        }
     }
 
     /// Whether a signal with this request id was accepted. Ids of signals are apart from those of starts: one may be used for both.
-    pub(crate) fn seen_signal(&self, tx: &Transaction<'_>, request_id: &str) -> Result<bool, Fault> {
+    pub(crate) fn seen_signal(
+        &self,
+        tx: &Transaction<'_>,
+        request_id: &str,
+    ) -> Result<bool, Fault> {
         let row = named(Table::SignalRequest, self.id, request_id);
         Ok(!request_id.is_empty() && tx.get_bytes(&row)?.is_some())
     }
@@ -421,23 +538,49 @@ impl Run {
         request_id: &str,
         event_id: i64,
     ) -> Result<(), Fault> {
-        self.remember(tx, request_id, EventType::WorkflowExecutionSignaled, event_id);
+        self.remember(
+            tx,
+            request_id,
+            EventType::WorkflowExecutionSignaled,
+            event_id,
+        );
         if event_id != 0
             && let Some(known) = self.seen(tx, request_id)?
         {
-            tx.put(named(Table::RequestId, self.id, request_id), &RequestIdRecord { event_id, ..known });
+            tx.put(
+                named(Table::RequestId, self.id, request_id),
+                &RequestIdRecord { event_id, ..known },
+            );
         }
         Ok(())
     }
 
-    pub(crate) fn remember(&self, tx: &mut Transaction<'_>, request_id: &str, event_type: EventType, event_id: i64) {
+    pub(crate) fn remember(
+        &self,
+        tx: &mut Transaction<'_>,
+        request_id: &str,
+        event_type: EventType,
+        event_id: i64,
+    ) {
         let signal = event_type == EventType::WorkflowExecutionSignaled;
-        let starts =
-            matches!(event_type, EventType::WorkflowExecutionStarted | EventType::WorkflowExecutionOptionsUpdated);
-        debug_assert!(signal || starts, "a repeated start would be answered with another request's event");
-        let table = if signal { Table::SignalRequest } else { Table::RequestId };
+        let starts = matches!(
+            event_type,
+            EventType::WorkflowExecutionStarted | EventType::WorkflowExecutionOptionsUpdated
+        );
+        debug_assert!(
+            signal || starts,
+            "a repeated start would be answered with another request's event"
+        );
+        let table = if signal {
+            Table::SignalRequest
+        } else {
+            Table::RequestId
+        };
         if !request_id.is_empty() {
-            let record = RequestIdRecord { event_type: event_type as i32, event_id };
+            let record = RequestIdRecord {
+                event_type: event_type as i32,
+                event_id,
+            };
             tx.put(named(table, self.id, request_id), &record);
         }
     }
@@ -455,7 +598,10 @@ impl Run {
         }
         invariants::check(tx, &self);
         for (first, batch) in std::mem::take(&mut self.batches) {
-            debug_assert!(first < self.record.next_event_id && !batch.is_empty(), "a batch holds events of the run");
+            debug_assert!(
+                first < self.record.next_event_id && !batch.is_empty(),
+                "a batch holds events of the run"
+            );
             tx.put_bytes(numbered(Table::History, self.id, first), batch.into());
         }
         if self.details_changed {
@@ -486,8 +632,10 @@ impl Run {
     /// Whether its history, with what is to come into it, has no room for signals.
     pub(crate) fn is_full(&self, tx: &Transaction<'_>) -> bool {
         tx.has(features::LIMITS_SPARE_RECEIVERS)
-            && (self.record.history_size_bytes + self.record.buffered_bytes > tx.context.limits.history_size
-                || self.record.next_event_id + self.record.buffered_count > limits::HISTORY_COUNT_MAX)
+            && (self.record.history_size_bytes + self.record.buffered_bytes
+                > tx.context.limits.history_size
+                || self.record.next_event_id + self.record.buffered_count
+                    > limits::HISTORY_COUNT_MAX)
     }
 
     /// Bytes of the events that this entry adds to history.
@@ -509,7 +657,11 @@ impl Run {
     /// What lists show of the run.
     pub(crate) fn into_visibility(mut self, tx: &Transaction<'_>) -> VisibilityRecord {
         self.details(tx);
-        listed_run(&tx.entity, self.record, self.details.take().unwrap_or_default())
+        listed_run(
+            &tx.entity,
+            self.record,
+            self.details.take().unwrap_or_default(),
+        )
     }
 }
 
@@ -526,15 +678,30 @@ pub(crate) fn count_event(tx: &Transaction<'_>, record: &mut RunRecord, event: &
 /// What lists show of a run.
 #[must_use]
 pub fn listed_run(entity: &EntityKey, run: RunRecord, mut details: RunDetails) -> VisibilityRecord {
-    let closed = !matches!(run.status(), WorkflowExecutionStatus::Running | WorkflowExecutionStatus::Paused);
+    let closed = !matches!(
+        run.status(),
+        WorkflowExecutionStatus::Running | WorkflowExecutionStatus::Paused
+    );
     if closed && run.external_payload_count > 0 {
-        let all = &mut details.search_attributes.get_or_insert_default().indexed_fields;
+        let all = &mut details
+            .search_attributes
+            .get_or_insert_default()
+            .indexed_fields;
         let number = |value: i64| search_attributes::typed_json("Int", &value.to_string());
-        all.insert(search_attributes::EXTERNAL_COUNT.into(), number(run.external_payload_count));
-        all.insert(search_attributes::EXTERNAL_BYTES.into(), number(run.external_payload_bytes));
+        all.insert(
+            search_attributes::EXTERNAL_COUNT.into(),
+            number(run.external_payload_count),
+        );
+        all.insert(
+            search_attributes::EXTERNAL_BYTES.into(),
+            number(run.external_payload_bytes),
+        );
     }
     if !closed {
-        search_attributes::show_activity_failures(&mut details.search_attributes, run.activity_failures);
+        search_attributes::show_activity_failures(
+            &mut details.search_attributes,
+            run.activity_failures,
+        );
     }
     VisibilityRecord {
         namespace_id: entity.namespace_id.clone(),
@@ -547,7 +714,11 @@ pub fn listed_run(entity: &EntityKey, run: RunRecord, mut details: RunDetails) -
         close_ns: run.close_ns,
         history_length: if closed { run.next_event_id - 1 } else { 0 },
         history_size_bytes: if closed { run.history_size_bytes } else { 0 },
-        state_transition_count: if closed { run.state_transition_count } else { 0 },
+        state_transition_count: if closed {
+            run.state_transition_count
+        } else {
+            0
+        },
         task_queue: run.task_queue,
         memo: details.memo,
         search_attributes: details.search_attributes,

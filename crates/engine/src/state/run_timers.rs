@@ -6,12 +6,20 @@ use crate::state::run::Run;
 use crate::state::transaction::Transaction;
 
 /// A row of the timer index that belongs to the run as a whole.
-pub(crate) fn timer(tx: &Transaction<'_>, run: &Run, kind: timer_row::Kind, due_ns: i64) -> TimerRow {
+pub(crate) fn timer(
+    tx: &Transaction<'_>,
+    run: &Run,
+    kind: timer_row::Kind,
+    due_ns: i64,
+) -> TimerRow {
     tx.timer(&run.record.run_id, kind, 0, due_ns)
 }
 
 pub(crate) fn arm_run_timer(tx: &mut Transaction<'_>, run: &mut Run) {
-    debug_assert!(run.record.run_timer_ns == 0, "nobody would remove the timer that it has");
+    debug_assert!(
+        run.record.run_timer_ns == 0,
+        "nobody would remove the timer that it has"
+    );
     let due = run.record.run_deadline_ns;
     if due != 0 {
         run.record.run_timer_ns = due;

@@ -4,10 +4,15 @@
 //! The first of these counts that there is: a *transition* to the version on which a task has started; an operator's *override*; what the
 //! worker said that completed the last task. A run without any of them is on no version. (Recorded of server 1.32.)
 
-use mainstay_api::record::{QueueTarget, RunRecord, RunVersioning, TaskVersioning, VersionTransition};
-use mainstay_api::temporal::deployment::v1::{WorkerDeploymentOptions, WorkerDeploymentVersion as Version};
+use mainstay_api::record::{
+    QueueTarget, RunRecord, RunVersioning, TaskVersioning, VersionTransition,
+};
+use mainstay_api::temporal::deployment::v1::{
+    WorkerDeploymentOptions, WorkerDeploymentVersion as Version,
+};
 use mainstay_api::temporal::enums::v1::{
-    ContinueAsNewVersioningBehavior as InitialBehavior, VersioningBehavior as Behavior, WorkerVersioningMode,
+    ContinueAsNewVersioningBehavior as InitialBehavior, VersioningBehavior as Behavior,
+    WorkerVersioningMode,
 };
 use mainstay_api::temporal::history::v1::{
     WorkflowExecutionStartedEventAttributes as StartedAttributes,
@@ -23,8 +28,12 @@ use crate::state::versioning;
 
 /// The version of a versioned worker; none if the worker is not versioned, whatever names it tells.
 pub(crate) fn of_worker(options: Option<&WorkerDeploymentOptions>) -> Option<Version> {
-    let versioned = options.filter(|options| options.worker_versioning_mode() == WorkerVersioningMode::Versioned)?;
-    Some(Version { deployment_name: versioned.deployment_name.clone(), build_id: versioned.build_id.clone() })
+    let versioned = options
+        .filter(|options| options.worker_versioning_mode() == WorkerVersioningMode::Versioned)?;
+    Some(Version {
+        deployment_name: versioned.deployment_name.clone(),
+        build_id: versioned.build_id.clone(),
+    })
 }
 
 /// The version that an override names, for good or for one task.
@@ -62,12 +71,19 @@ pub(crate) fn name_of(behavior: Behavior) -> &'static str {
 
 /// Whether a task has started on another version than the run's, and none has completed there.
 pub(crate) fn is_in_transition(run: &Run) -> bool {
-    run.record.versioning.as_ref().is_some_and(|v| v.transition.is_some())
+    run.record
+        .versioning
+        .as_ref()
+        .is_some_and(|v| v.transition.is_some())
 }
 
 /// How the run behaves now.
 pub(crate) fn behavior(v: &RunVersioning) -> Behavior {
-    if v.transition.is_some() { Behavior::AutoUpgrade } else { settled_behavior(v) }
+    if v.transition.is_some() {
+        Behavior::AutoUpgrade
+    } else {
+        settled_behavior(v)
+    }
 }
 
 /// The version that the run is on now.
@@ -80,18 +96,26 @@ pub(crate) fn version(v: &RunVersioning) -> Option<&Version> {
 
 /// How the run behaves, a transition aside: what lists show.
 pub(crate) fn settled_behavior(v: &RunVersioning) -> Behavior {
-    v.versioning_override.as_ref().map_or(v.behavior(), behavior_by)
+    v.versioning_override
+        .as_ref()
+        .map_or(v.behavior(), behavior_by)
 }
 
 /// The version that the run is on, a transition aside.
 pub(crate) fn settled_version(v: &RunVersioning) -> Option<&Version> {
-    let own = v.version.as_ref().filter(|_| settled_behavior(v) != Behavior::Unspecified);
+    let own = v
+        .version
+        .as_ref()
+        .filter(|_| settled_behavior(v) != Behavior::Unspecified);
     v.versioning_override.as_ref().and_then(named_by).or(own)
 }
 
 /// What the run's record says.
 pub(crate) fn of(record: &RunRecord) -> (Behavior, Option<&Version>) {
-    record.versioning.as_ref().map_or((Behavior::Unspecified, None), |v| (behavior(v), version(v)))
+    record
+        .versioning
+        .as_ref()
+        .map_or((Behavior::Unspecified, None), |v| (behavior(v), version(v)))
 }
 
 /// What the run's tasks say of the workers that may have them; none for a run that is on no version.
@@ -102,7 +126,11 @@ pub fn of_tasks(record: &RunRecord) -> Option<TaskVersioning> {
     let version = version(v).cloned();
     let tasks = TaskVersioning {
         pinned: behavior(v) == Behavior::Pinned,
-        revision: if version.is_some() { v.revision.max(v.updated_revision) } else { 0 },
+        revision: if version.is_some() {
+            v.revision.max(v.updated_revision)
+        } else {
+            0
+        },
         version,
         ramps: is_first && v.initial_behavior() == InitialBehavior::UseRampingVersion,
         target: None,
@@ -112,14 +140,20 @@ pub fn of_tasks(record: &RunRecord) -> Option<TaskVersioning> {
 
 /// What a run begins with: what its first event says that it inherited, and its override.
 pub(crate) fn begun(a: &StartedAttributes) -> Option<RunVersioning> {
-    let mut v = RunVersioning { versioning_override: a.versioning_override.clone(), ..RunVersioning::default() };
+    let mut v = RunVersioning {
+        versioning_override: a.versioning_override.clone(),
+        ..RunVersioning::default()
+    };
     if let Some(version) = &a.inherited_pinned_version {
         v.set_behavior(Behavior::Pinned);
         v.version = Some(version.clone());
         let declined = a.declined_target_version_upgrade.as_ref();
         v.declined = declined
             .filter(|_| !a.continued_execution_run_id.is_empty())
-            .map(|target| QueueTarget { version: target.deployment_version.clone(), revision: target.revision_number });
+            .map(|target| QueueTarget {
+                version: target.deployment_version.clone(),
+                revision: target.revision_number,
+            });
     }
     if let Some(from) = &a.inherited_auto_upgrade_info {
         v.set_behavior(Behavior::AutoUpgrade);
@@ -127,7 +161,9 @@ pub(crate) fn begun(a: &StartedAttributes) -> Option<RunVersioning> {
         v.revision = from.source_deployment_revision_number;
         v.initial_behavior = from.continue_as_new_initial_versioning_behavior;
     }
-    v.deployment_name = version(&v).map(|version| version.deployment_name.clone()).unwrap_or_default();
+    v.deployment_name = version(&v)
+        .map(|version| version.deployment_name.clone())
+        .unwrap_or_default();
     (v != RunVersioning::default()).then_some(v)
 }
 
@@ -144,13 +180,22 @@ impl WorkerVersioning {
         let options = request.deployment_options.as_ref();
         let version = of_worker(options);
         // SDKs on sdk-core answer a task without news, as after a pause, by themselves and name no behaviour. The code has not changed its mind.
-        let is_idle = request.versioning_behavior() == Behavior::Unspecified && request.commands.is_empty();
-        let is_pinned_here = |v: &RunVersioning| v.behavior() == Behavior::Pinned && v.version == version;
-        let stays_pinned = is_idle && version.is_some() && run.versioning.as_ref().is_some_and(is_pinned_here);
+        let is_idle =
+            request.versioning_behavior() == Behavior::Unspecified && request.commands.is_empty();
+        let is_pinned_here =
+            |v: &RunVersioning| v.behavior() == Behavior::Pinned && v.version == version;
+        let stays_pinned =
+            is_idle && version.is_some() && run.versioning.as_ref().is_some_and(is_pinned_here);
         Self {
             version,
-            behavior: if stays_pinned { Behavior::Pinned } else { request.versioning_behavior() },
-            deployment_name: options.map(|options| options.deployment_name.clone()).unwrap_or_default(),
+            behavior: if stays_pinned {
+                Behavior::Pinned
+            } else {
+                request.versioning_behavior()
+            },
+            deployment_name: options
+                .map(|options| options.deployment_name.clone())
+                .unwrap_or_default(),
         }
     }
 
@@ -175,12 +220,18 @@ pub(crate) fn complete(tx: &Transaction<'_>, run: &mut Run, said: &WorkerVersion
     }
     let before = of_tasks(&run.record);
     let v = run.record.versioning.get_or_insert_default();
-    let has_arrived = v.transition.as_ref().is_some_and(|transition| transition.to == said.version);
+    let has_arrived = v
+        .transition
+        .as_ref()
+        .is_some_and(|transition| transition.to == said.version);
     if has_arrived {
         v.transition = None;
     }
     v.behavior = said.behavior as i32;
-    v.version = said.version.clone().filter(|_| said.behavior != Behavior::Unspecified);
+    v.version = said
+        .version
+        .clone()
+        .filter(|_| said.behavior != Behavior::Unspecified);
     v.deployment_name.clone_from(&said.deployment_name);
     let is_done = |given: &VersioningOverride| {
         matches!(given.r#override, Some(Override::OneTime(_)))
@@ -210,7 +261,10 @@ pub(crate) fn updated(run: &mut Run, target: Option<&QueueTarget>) {
 /// a task completes there.
 pub(crate) fn begin_transition(run: &mut Run, to: Option<Version>, target: Option<&QueueTarget>) {
     let v = run.record.versioning.get_or_insert_default();
-    debug_assert!(behavior(v) != Behavior::Pinned, "a pinned run would leave its version");
+    debug_assert!(
+        behavior(v) != Behavior::Pinned,
+        "a pinned run would leave its version"
+    );
     debug_assert!(version(v) != to.as_ref(), "the run is there already");
     if to.is_none() {
         v.revision = 0;
@@ -234,7 +288,11 @@ pub(crate) fn set_override(run: &mut Run, given: Option<&VersioningOverride>) ->
             }
         }
         None => {
-            v.deployment_name = v.version.as_ref().map(|own| own.deployment_name.clone()).unwrap_or_default();
+            v.deployment_name = v
+                .version
+                .as_ref()
+                .map(|own| own.deployment_name.clone())
+                .unwrap_or_default();
         }
     }
     if (behavior(v), version(v)) != (behavior(&before), version(&before)) {
@@ -256,12 +314,18 @@ pub(crate) fn notice(v: &mut RunVersioning, target: Option<&QueueTarget>) {
         (v.told, v.declined) = (None, None);
         return;
     }
-    let Some(target) = target.filter(|_| behavior(v) == Behavior::Pinned) else { return };
+    let Some(target) = target.filter(|_| behavior(v) == Behavior::Pinned) else {
+        return;
+    };
     let revision = |seen: &Option<QueueTarget>| seen.as_ref().map_or(0, |seen| seen.revision);
     let is_older = target.revision < revision(&v.told).max(revision(&v.declined));
     if version(v) == target.version.as_ref() && !is_older {
         (v.told, v.declined) = (None, None);
-    } else if !is_older && v.declined.as_ref().is_none_or(|declined| target.revision > declined.revision) {
+    } else if !is_older
+        && v.declined
+            .as_ref()
+            .is_none_or(|declined| target.revision > declined.revision)
+    {
         (v.told, v.declined) = (Some(target.clone()), None);
     }
 }

@@ -92,32 +92,57 @@ fn type_of(name: &str, namespace: &NamespaceRecord) -> Result<Type, String> {
     if SYSTEM.iter().any(|(system, _)| *system == name) {
         return Err(format!("{name} attribute can't be set in SearchAttributes"));
     }
-    let predefined = PREDEFINED.iter().find(|(known, _)| *known == name).map(|(_, kind)| *kind);
-    let custom = || namespace.search_attributes.get(name).and_then(|kind| Type::try_from(*kind).ok());
-    predefined
-        .or_else(custom)
-        .ok_or_else(|| format!("Namespace {} has no mapping defined for search attribute {name}", namespace.name))
+    let predefined = PREDEFINED
+        .iter()
+        .find(|(known, _)| *known == name)
+        .map(|(_, kind)| *kind);
+    let custom = || {
+        namespace
+            .search_attributes
+            .get(name)
+            .and_then(|kind| Type::try_from(*kind).ok())
+    };
+    predefined.or_else(custom).ok_or_else(|| {
+        format!(
+            "Namespace {} has no mapping defined for search attribute {name}",
+            namespace.name
+        )
+    })
 }
 
 /// Checks a name and its value and adds the type to the value. Answers whether there is a value: null and an empty list are none.
 ///
 /// # Errors
 /// Temporal's text of the refusal.
-pub fn add_type(name: &str, value: &mut Payload, namespace: &NamespaceRecord, level: u32) -> Result<bool, String> {
+pub fn add_type(
+    name: &str,
+    value: &mut Payload,
+    namespace: &NamespaceRecord,
+    level: u32,
+) -> Result<bool, String> {
     let kind = type_of(name, namespace)?;
     let registered = type_name(kind);
-    let is_set = value::check(kind, value)
-        .map_err(|shown| format!("invalid value for search attribute {name} of type {registered}: {shown}"))?;
+    let is_set = value::check(kind, value).map_err(|shown| {
+        format!("invalid value for search attribute {name} of type {registered}: {shown}")
+    })?;
     let mut key = TYPE;
     if level >= features::CLIENT_ATTRIBUTE_TYPES {
         value.metadata.remove(mainstay_api::INDEXED_TYPE);
-        let mut others = (1..).map_while(|number| Type::try_from(number).ok()).filter(|other| *other != kind);
+        let mut others = (1..)
+            .map_while(|number| Type::try_from(number).ok())
+            .filter(|other| *other != kind);
         // Workflow code finds a value only under the type with which it was set.
-        if value.metadata.get(TYPE).is_some_and(|named| others.any(|other| named == type_name(other))) {
+        if value
+            .metadata
+            .get(TYPE)
+            .is_some_and(|named| others.any(|other| named == type_name(other)))
+        {
             key = mainstay_api::INDEXED_TYPE;
         }
     }
-    value.metadata.insert(key.into(), Bytes::from_static(registered.as_bytes()));
+    value
+        .metadata
+        .insert(key.into(), Bytes::from_static(registered.as_bytes()));
     Ok(is_set)
 }
 
@@ -153,7 +178,10 @@ fn is_removal(value: &Payload) -> bool {
 
 /// Sets what is given and removes what is null or an empty list.
 pub(crate) fn merge(tx: &Transaction<'_>, run: &mut Run, fields: &SearchAttributes) {
-    let all = run.details_mut(tx).search_attributes.get_or_insert_with(SearchAttributes::default);
+    let all = run
+        .details_mut(tx)
+        .search_attributes
+        .get_or_insert_with(SearchAttributes::default);
     for (name, value) in &fields.indexed_fields {
         if is_removal(value) {
             all.indexed_fields.remove(name);
@@ -182,7 +210,8 @@ pub(crate) fn merge_memo(into: &mut Option<Memo>, upserted: &Memo) {
 
 /// The memo with which a run begins: a null field is none.
 pub(crate) fn first_memo(tx: &Transaction<'_>, memo: Option<Memo>) -> Option<Memo> {
-    let mut memo = memo.filter(|memo| !memo.fields.is_empty() || !tx.has(features::FAITHFUL_TIMEOUTS))?;
+    let mut memo =
+        memo.filter(|memo| !memo.fields.is_empty() || !tx.has(features::FAITHFUL_TIMEOUTS))?;
     if !tx.has(features::FAITHFUL_DETAILS) || !memo.fields.values().any(is_null) {
         return Some(memo);
     }
@@ -195,27 +224,46 @@ pub(crate) fn first_memo(tx: &Transaction<'_>, memo: Option<Memo>) -> Option<Mem
 pub(crate) fn show_checksums(tx: &Transaction<'_>, run: &mut Run) {
     let details = run.details_mut(tx);
     let points = details.reset_points.iter().flat_map(|all| &all.points);
-    let checksums: Vec<String> =
-        points.map(|point| point.binary_checksum.clone()).filter(|it| !it.is_empty()).collect();
-    details.search_attributes.get_or_insert_default().indexed_fields.insert(CHECKSUMS.into(), keyword_list(&checksums));
+    let checksums: Vec<String> = points
+        .map(|point| point.binary_checksum.clone())
+        .filter(|it| !it.is_empty())
+        .collect();
+    details
+        .search_attributes
+        .get_or_insert_default()
+        .indexed_fields
+        .insert(CHECKSUMS.into(), keyword_list(&checksums));
     run.mark_listed();
 }
 
 /// Adds a worker's build to the list of builds that worked on the run.
 pub(crate) fn add_build_id(tx: &Transaction<'_>, run: &mut Run, build: &str) {
     let details = run.details(tx);
-    let unspecified = versioning::behavior(details.versioning_override.as_ref()) == VersioningBehavior::Unspecified;
-    let all = run.details_mut(tx).search_attributes.get_or_insert_with(SearchAttributes::default);
-    let present = all.indexed_fields.get(BUILD_IDS).map(|p| builds_in(tx, p)).unwrap_or_default();
+    let unspecified = versioning::behavior(details.versioning_override.as_ref())
+        == VersioningBehavior::Unspecified;
+    let all = run
+        .details_mut(tx)
+        .search_attributes
+        .get_or_insert_with(SearchAttributes::default);
+    let present = all
+        .indexed_fields
+        .get(BUILD_IDS)
+        .map(|p| builds_in(tx, p))
+        .unwrap_or_default();
     let mut list = present.clone();
     let own = (!build.is_empty()).then(|| format!("{UNVERSIONED}:{build}"));
-    for id in unspecified.then(|| UNVERSIONED.to_string()).into_iter().chain(own) {
+    for id in unspecified
+        .then(|| UNVERSIONED.to_string())
+        .into_iter()
+        .chain(own)
+    {
         if !list.contains(&id) {
             list.push(id);
         }
     }
     if list != present {
-        all.indexed_fields.insert(BUILD_IDS.into(), keyword_list(&list));
+        all.indexed_fields
+            .insert(BUILD_IDS.into(), keyword_list(&list));
         run.mark_listed();
     }
 }
@@ -224,8 +272,15 @@ pub(crate) fn add_build_id(tx: &Transaction<'_>, run: &mut Run, build: &str) {
 /// (`version_attributes`).
 pub(crate) fn show_versioning(tx: &Transaction<'_>, run: &mut Run) {
     let behavior = versioning::behavior(run.details(tx).versioning_override.as_ref());
-    let all = &mut run.details_mut(tx).search_attributes.get_or_insert_with(SearchAttributes::default).indexed_fields;
-    let mut builds = all.remove(BUILD_IDS).map(|p| builds_in(tx, &p)).unwrap_or_default();
+    let all = &mut run
+        .details_mut(tx)
+        .search_attributes
+        .get_or_insert_with(SearchAttributes::default)
+        .indexed_fields;
+    let mut builds = all
+        .remove(BUILD_IDS)
+        .map(|p| builds_in(tx, &p))
+        .unwrap_or_default();
     builds.retain(|build| build != UNVERSIONED);
     let shown = match behavior {
         VersioningBehavior::AutoUpgrade => Some("AutoUpgrade"),
@@ -256,7 +311,11 @@ pub(crate) fn set_problems(tx: &Transaction<'_>, run: &mut Run, problem: Option<
         return;
     }
     run.record.problems_reported = problem.is_some();
-    let all = &mut run.details_mut(tx).search_attributes.get_or_insert_with(SearchAttributes::default).indexed_fields;
+    let all = &mut run
+        .details_mut(tx)
+        .search_attributes
+        .get_or_insert_with(SearchAttributes::default)
+        .indexed_fields;
     let changed = match problem {
         Some((category, cause)) => {
             let list = keyword_list(&[format!("category={category}"), format!("cause={cause}")]);
@@ -272,20 +331,29 @@ pub(crate) fn set_problems(tx: &Transaction<'_>, run: &mut Run, problem: Option<
 /// Adds to a list row how often an activity has failed in a row, if it has.
 pub(crate) fn show_activity_failures(all: &mut Option<SearchAttributes>, failures: i32) {
     if failures > 0 {
-        all.get_or_insert_default()
-            .indexed_fields
-            .insert(ACTIVITY_FAILURES.into(), typed_json("Int", &failures.to_string()));
+        all.get_or_insert_default().indexed_fields.insert(
+            ACTIVITY_FAILURES.into(),
+            typed_json("Int", &failures.to_string()),
+        );
     }
 }
 
 /// Lists what is paused of the run.
 pub(crate) fn set_paused(tx: &Transaction<'_>, run: &mut Run, entries: &[String]) {
     let list = (!entries.is_empty()).then(|| keyword_list(entries));
-    let present = run.details(tx).search_attributes.as_ref().and_then(|all| all.indexed_fields.get(PAUSE_INFO));
+    let present = run
+        .details(tx)
+        .search_attributes
+        .as_ref()
+        .and_then(|all| all.indexed_fields.get(PAUSE_INFO));
     if present == list.as_ref() {
         return;
     }
-    let all = &mut run.details_mut(tx).search_attributes.get_or_insert_default().indexed_fields;
+    let all = &mut run
+        .details_mut(tx)
+        .search_attributes
+        .get_or_insert_default()
+        .indexed_fields;
     match list {
         Some(list) => all.insert(PAUSE_INFO.into(), list),
         None => all.remove(PAUSE_INFO),
@@ -297,21 +365,36 @@ pub(crate) fn set_paused(tx: &Transaction<'_>, run: &mut Run, entries: &[String]
 pub(crate) fn keyword_list(list: &[String]) -> Payload {
     let quoted: Vec<String> = list.iter().map(|id| quote(id)).collect();
     let payload = typed_json("KeywordList", &format!("[{}]", quoted.join(",")));
-    debug_assert_eq!(parse_json(&payload.data), list, "a list reads back as it was written");
+    debug_assert_eq!(
+        parse_json(&payload.data),
+        list,
+        "a list reads back as it was written"
+    );
     payload
 }
 
 /// A value as the server itself encodes it.
 pub(crate) fn typed_json(kind: &'static str, json: &str) -> Payload {
-    debug_assert!(serde_json::from_str::<serde_json::Value>(json).is_ok(), "no filter could compare {json}");
-    let metadata =
-        [(ENCODING.to_string(), Bytes::from_static(JSON)), (TYPE.to_string(), Bytes::from_static(kind.as_bytes()))];
-    Payload { metadata: metadata.into(), data: Bytes::copy_from_slice(json.as_bytes()), ..Payload::default() }
+    debug_assert!(
+        serde_json::from_str::<serde_json::Value>(json).is_ok(),
+        "no filter could compare {json}"
+    );
+    let metadata = [
+        (ENCODING.to_string(), Bytes::from_static(JSON)),
+        (TYPE.to_string(), Bytes::from_static(kind.as_bytes())),
+    ];
+    Payload {
+        metadata: metadata.into(),
+        data: Bytes::copy_from_slice(json.as_bytes()),
+        ..Payload::default()
+    }
 }
 
 /// Says that a row belongs to a part of the system, so that lists hide it unless they are asked for that part.
 pub(crate) fn put_division(attributes: &mut SearchAttributes, division: &str) {
-    attributes.indexed_fields.insert(DIVISION.into(), typed_json("Keyword", &quote(division)));
+    attributes
+        .indexed_fields
+        .insert(DIVISION.into(), typed_json("Keyword", &quote(division)));
 }
 
 /// A string as JSON. Not by `serde_json`, which writes `\n` where stored rows have `\u000a`: replicas must agree to the byte.
@@ -331,7 +414,11 @@ pub(crate) fn quote(text: &str) -> String {
 
 /// The builds in a list, which the server wrote or a client set.
 fn builds_in(tx: &Transaction<'_>, list: &Payload) -> Vec<String> {
-    if tx.has(features::BUILDS_READ_AS_JSON) { parse_json(&list.data) } else { parse_early(&list.data) }
+    if tx.has(features::BUILDS_READ_AS_JSON) {
+        parse_json(&list.data)
+    } else {
+        parse_early(&list.data)
+    }
 }
 
 pub(crate) fn parse_json(data: &[u8]) -> Vec<String> {
@@ -341,7 +428,8 @@ pub(crate) fn parse_json(data: &[u8]) -> Vec<String> {
 /// As level 1 reads a list: `\u000a` becomes the letters `u000a`. Never changed: old logs are applied with it for ever.
 fn parse_early(data: &[u8]) -> Vec<String> {
     let text = String::from_utf8_lossy(data);
-    let (mut items, mut current, mut inside, mut escaped) = (Vec::new(), String::new(), false, false);
+    let (mut items, mut current, mut inside, mut escaped) =
+        (Vec::new(), String::new(), false, false);
     for ch in text.chars() {
         match (inside, escaped, ch) {
             (true, true, c) => {
@@ -367,10 +455,16 @@ mod tests {
 
     #[test]
     fn a_build_is_read_as_it_was_written() {
-        let builds = ["unversioned:two\nlines".to_string(), "\"quoted\" \\ é".to_string()];
+        let builds = [
+            "unversioned:two\nlines".to_string(),
+            "\"quoted\" \\ é".to_string(),
+        ];
         let list = keyword_list(&builds);
         assert_eq!(parse_json(&list.data), builds);
-        assert_eq!(parse_early(&list.data), ["unversioned:twou000alines", "\"quoted\" \\ é"]);
+        assert_eq!(
+            parse_early(&list.data),
+            ["unversioned:twou000alines", "\"quoted\" \\ é"]
+        );
         assert_eq!(parse_json(br#"["caf\u00e9"]"#), ["café"]);
     }
 }

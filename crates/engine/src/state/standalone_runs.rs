@@ -44,27 +44,62 @@ const CURRENT: &str = "";
 
 impl StandaloneRuns {
     pub(crate) fn row(&self, run: RunId) -> Row {
-        Row { table: self.records, run: None, id: run.to_bytes().to_vec() }
+        Row {
+            table: self.records,
+            run: None,
+            id: run.to_bytes().to_vec(),
+        }
     }
 
     fn pointer(&self, request_id: &str) -> Row {
-        Row { table: self.pointers, run: None, id: request_id.as_bytes().to_vec() }
+        Row {
+            table: self.pointers,
+            run: None,
+            id: request_id.as_bytes().to_vec(),
+        }
     }
 
     fn follow(&self, tx: &Transaction<'_>, request_id: &str) -> Result<Option<RunId>, Fault> {
-        let Some(id) = tx.get_bytes(&self.pointer(request_id))? else { return Ok(None) };
-        let damaged = |_| Fault(format!("a pointer to an {}: expected 16 bytes, got {}", self.noun, id.len()));
-        Ok(Some(RunId::from_bytes(id.as_ref().try_into().map_err(damaged)?)))
+        let Some(id) = tx.get_bytes(&self.pointer(request_id))? else {
+            return Ok(None);
+        };
+        let damaged = |_| {
+            Fault(format!(
+                "a pointer to an {}: expected 16 bytes, got {}",
+                self.noun,
+                id.len()
+            ))
+        };
+        Ok(Some(RunId::from_bytes(
+            id.as_ref().try_into().map_err(damaged)?,
+        )))
     }
 
     /// The run that a caller means: the current one if `run_id` is empty.
-    pub(crate) fn resolve(&self, tx: &Transaction<'_>, run_id: &str) -> Result<Option<RunId>, Fault> {
-        if run_id.is_empty() { self.follow(tx, CURRENT) } else { Ok(run_id.parse().ok()) }
+    pub(crate) fn resolve(
+        &self,
+        tx: &Transaction<'_>,
+        run_id: &str,
+    ) -> Result<Option<RunId>, Fault> {
+        if run_id.is_empty() {
+            self.follow(tx, CURRENT)
+        } else {
+            Ok(run_id.parse().ok())
+        }
     }
 
     /// The run that an earlier attempt of this request has started.
-    pub(crate) fn started_by(&self, tx: &Transaction<'_>, request_id: &str) -> Result<Option<RunId>, Fault> {
-        let Some(run) = self.follow(tx, request_id)?.filter(|_| request_id != CURRENT) else { return Ok(None) };
+    pub(crate) fn started_by(
+        &self,
+        tx: &Transaction<'_>,
+        request_id: &str,
+    ) -> Result<Option<RunId>, Fault> {
+        let Some(run) = self
+            .follow(tx, request_id)?
+            .filter(|_| request_id != CURRENT)
+        else {
+            return Ok(None);
+        };
         Ok(tx.get_bytes(&self.row(run))?.map(|_| run))
     }
 
@@ -99,7 +134,13 @@ impl StandaloneRuns {
     }
 
     /// Has a run erased after `span_ns`, or never if that is 0. `due_ns` is where its record keeps the timer.
-    pub(crate) fn keep_for(&self, tx: &mut Transaction<'_>, run_id: &str, due_ns: &mut i64, span_ns: i64) {
+    pub(crate) fn keep_for(
+        &self,
+        tx: &mut Transaction<'_>,
+        run_id: &str,
+        due_ns: &mut i64,
+        span_ns: i64,
+    ) {
         if *due_ns != 0 {
             tx.remove_timer(tx.timer(run_id, self.retention, 0, std::mem::take(due_ns)));
         }
@@ -110,7 +151,11 @@ impl StandaloneRuns {
     }
 
     pub(crate) fn not_found(&self, tx: &Transaction<'_>) -> Error {
-        Error::not_found(format!("{} not found for ID: {}", self.noun, self.kind.id_of(&tx.entity.workflow_id)))
+        Error::not_found(format!(
+            "{} not found for ID: {}",
+            self.noun,
+            self.kind.id_of(&tx.entity.workflow_id)
+        ))
     }
 }
 

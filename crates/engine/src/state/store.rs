@@ -7,7 +7,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mainstay_api::log::{Command, TaskToken};
-use mainstay_api::record::{EntityMessage, MessageOutcome, NamespaceRecord, TaskRow, TimerRow, VisibilityRecord};
+use mainstay_api::record::{
+    EntityMessage, MessageOutcome, NamespaceRecord, TaskRow, TimerRow, VisibilityRecord,
+};
 use mainstay_base::{EntityKind, RunId};
 
 /// The key of a workflow execution: all its runs live in one shard under it.
@@ -23,19 +25,28 @@ impl EntityKey {
     /// The entity of this kind that users know by this id.
     #[must_use]
     pub fn new(kind: EntityKind, namespace_id: &str, id: &str) -> Self {
-        Self { namespace_id: namespace_id.to_owned(), workflow_id: kind.entity_id(id) }
+        Self {
+            namespace_id: namespace_id.to_owned(),
+            workflow_id: kind.entity_id(id),
+        }
     }
 
     /// The entity that a command is for.
     #[must_use]
     pub fn of(command: &Command) -> Self {
-        Self { namespace_id: command.namespace_id.clone(), workflow_id: command.workflow_id.clone() }
+        Self {
+            namespace_id: command.namespace_id.clone(),
+            workflow_id: command.workflow_id.clone(),
+        }
     }
 
     /// The entity whose workflow task or activity a task token stands for.
     #[must_use]
     pub fn of_token(token: &TaskToken) -> Self {
-        Self { namespace_id: token.namespace_id.clone(), workflow_id: token.workflow_id.clone() }
+        Self {
+            namespace_id: token.namespace_id.clone(),
+            workflow_id: token.workflow_id.clone(),
+        }
     }
 }
 
@@ -121,10 +132,18 @@ impl Table {
     pub fn is_of_run(self) -> bool {
         match self {
             Self::Run | Self::RunDetails | Self::History | Self::Buffered => true,
-            Self::Activity | Self::ActivityId | Self::ActivityInput | Self::UserTimer | Self::UserTimerEvent => true,
-            Self::Child | Self::External | Self::Update | Self::NexusOperation | Self::Callback => true,
+            Self::Activity
+            | Self::ActivityId
+            | Self::ActivityInput
+            | Self::UserTimer
+            | Self::UserTimerEvent => true,
+            Self::Child | Self::External | Self::Update | Self::NexusOperation | Self::Callback => {
+                true
+            }
             Self::StandaloneOperation | Self::StandaloneOperationRun => false,
-            Self::StandaloneActivity | Self::StandaloneActivityRun | Self::StandaloneActivityInput => false,
+            Self::StandaloneActivity
+            | Self::StandaloneActivityRun
+            | Self::StandaloneActivityInput => false,
             Self::RequestId | Self::SignalRequest => true,
             Self::Execution | Self::Request | Self::TaskQueueConfig => false,
             Self::Schedule | Self::ScheduleDefinition | Self::Batch | Self::BatchRequest => false,
@@ -245,7 +264,11 @@ impl Store for EmptyStore {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Change {
     /// Sets a row.
-    Put { entity: Arc<EntityKey>, row: Row, value: Bytes },
+    Put {
+        entity: Arc<EntityKey>,
+        row: Row,
+        value: Bytes,
+    },
     /// Removes a row, if it exists.
     Delete { entity: Arc<EntityKey>, row: Row },
     /// Makes a task dispatchable.

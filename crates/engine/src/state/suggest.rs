@@ -9,9 +9,22 @@ use mainstay_base::{Limits, limits};
 /// Why a run should continue as new whose next workflow task starts now; nothing if it should not.
 pub(crate) fn reasons(limits: &Limits, record: &RunRecord) -> Vec<i32> {
     let reasons = [
-        (record.history_size_bytes >= limits.history_size_suggest, Reason::HistorySizeTooLarge),
-        (record.next_event_id > limits.history_count_suggest, Reason::TooManyHistoryEvents),
-        (record.update_count >= limits::UPDATES_SUGGEST as i64, Reason::TooManyUpdates),
+        (
+            record.history_size_bytes >= limits.history_size_suggest,
+            Reason::HistorySizeTooLarge,
+        ),
+        (
+            record.next_event_id > limits.history_count_suggest,
+            Reason::TooManyHistoryEvents,
+        ),
+        (
+            record.update_count >= limits::UPDATES_SUGGEST as i64,
+            Reason::TooManyUpdates,
+        ),
     ];
-    reasons.into_iter().filter(|(given, _)| *given).map(|(_, reason)| reason as i32).collect()
+    reasons
+        .into_iter()
+        .filter(|(given, _)| *given)
+        .map(|(_, reason)| reason as i32)
+        .collect()
 }

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mainstay_api::log::{QueueVersion, SpeculativeTask};
 use mainstay_api::record::{
-    EntityMessage, ExecutionRecord, MessageOutcome, NamespaceRecord, RunDetails, RunRecord, TaskRow, TimerRow,
-    VisibilityRecord, timer_row,
+    EntityMessage, ExecutionRecord, MessageOutcome, NamespaceRecord, RunDetails, RunRecord,
+    TaskRow, TimerRow, VisibilityRecord, timer_row,
 };
 use mainstay_api::temporal::common::v1::Principal;
 use mainstay_api::temporal::deployment::v1::WorkerDeploymentVersion;
@@ -22,10 +22,16 @@ use crate::{Context, Error, Note, ScheduleNote, Stop};
 /// Sequences of tasks and messages are the entry's log index and a count within the entry.
 const SEQUENCE_BITS: u32 = 20;
 /// What one entry writes of work that the server makes for itself. Frozen, since rows depend on it.
-pub(crate) const PACED_BYTES: Knob<usize> = Knob::new("apply: bytes of paced work of an entry", 4 << 20, &[32 << 10]);
+pub(crate) const PACED_BYTES: Knob<usize> = Knob::new(
+    "apply: bytes of paced work of an entry",
+    4 << 20,
+    &[32 << 10],
+);
 
-const _: () =
-    assert!(2 * limits::PENDING_MAX < 1 << SEQUENCE_BITS, "a run that closes could have too many children to tell");
+const _: () = assert!(
+    2 * limits::PENDING_MAX < 1 << SEQUENCE_BITS,
+    "a run that closes could have too many children to tell"
+);
 
 /// As many as most entries make.
 const CHANGES: usize = 16;
@@ -100,9 +106,18 @@ impl<'a> Transaction<'a> {
     }
 
     /// Whether workers of a version poll a task queue, if the leader knew when it made the command.
-    pub(crate) fn is_version_in(&self, task_queue: &str, version: &WorkerDeploymentVersion) -> Option<bool> {
-        let asked = |known: &&QueueVersion| known.task_queue == task_queue && known.version.as_ref() == Some(version);
-        self.queue_versions.iter().find(asked).map(|known| known.is_there)
+    pub(crate) fn is_version_in(
+        &self,
+        task_queue: &str,
+        version: &WorkerDeploymentVersion,
+    ) -> Option<bool> {
+        let asked = |known: &&QueueVersion| {
+            known.task_queue == task_queue && known.version.as_ref() == Some(version)
+        };
+        self.queue_versions
+            .iter()
+            .find(asked)
+            .map(|known| known.is_there)
     }
 
     /// Keeps what was written even if the command is refused. Without this, a refused command leaves nothing.
@@ -135,14 +150,19 @@ impl<'a> Transaction<'a> {
 
     /// The entry's time in nanoseconds, by the clock of the run that was loaded or created last.
     pub(crate) fn now(&self) -> i64 {
-        self.context.now.as_nanos().saturating_add(self.skipped_ns.get())
+        self.context
+            .now
+            .as_nanos()
+            .saturating_add(self.skipped_ns.get())
     }
 
     /// Continues with the clock of a run. Handlers see its times alone: its timer rows are translated here.
     pub(crate) fn use_clock(&self, run_id: &str, skipped_ns: i64) {
         self.skipped_ns.set(skipped_ns);
         if skipped_ns != 0 {
-            self.skipped_by_run.borrow_mut().insert(run_id.to_owned(), skipped_ns);
+            self.skipped_by_run
+                .borrow_mut()
+                .insert(run_id.to_owned(), skipped_ns);
         }
     }
 
@@ -157,18 +177,26 @@ impl<'a> Transaction<'a> {
     }
 
     fn skipped_by(&self, run_id: &str) -> i64 {
-        self.skipped_by_run.borrow().get(run_id).copied().unwrap_or(0)
+        self.skipped_by_run
+            .borrow()
+            .get(run_id)
+            .copied()
+            .unwrap_or(0)
     }
 
     fn in_shard_time(&self, row: TimerRow) -> TimerRow {
-        TimerRow { due_ns: row.due_ns.saturating_sub(self.skipped_by(&row.run_id)), ..row }
+        TimerRow {
+            due_ns: row.due_ns.saturating_sub(self.skipped_by(&row.run_id)),
+            ..row
+        }
     }
 
     /// Forgets all that was written, so that the entry can be applied in another way.
     pub(crate) fn start_over(&mut self) {
         debug_assert!(!self.keeps, "what was to stay would be forgotten");
         let fault = self.fault.take();
-        let (speculative, queue_versions, principal) = (self.speculative, self.queue_versions, self.principal);
+        let (speculative, queue_versions, principal) =
+            (self.speculative, self.queue_versions, self.principal);
         *self = Self::new(self.context, self.store, Arc::clone(&self.entity));
         self.fault = RefCell::new(fault);
         self.speculative = speculative;
@@ -184,7 +212,10 @@ impl<'a> Transaction<'a> {
     /// Continues with another entity. What was written for the last one stays among the changes, but reads no longer see it.
     pub(crate) fn switch(&mut self, entity: EntityKey) {
         if entity != *self.entity {
-            debug_assert!(self.oversized.is_empty(), "a run that is too large would be looked for in another entity");
+            debug_assert!(
+                self.oversized.is_empty(),
+                "a run that is too large would be looked for in another entity"
+            );
             self.flush_rows();
             self.entity = Arc::new(entity);
         }
@@ -194,7 +225,11 @@ impl<'a> Transaction<'a> {
 
     /// Panics if a test asks for that, for the entity at hand.
     pub(crate) fn hit_failpoint(&self) {
-        assert!(self.store.failpoint() != Some(&self.entity.workflow_id), "{}", failpoint::PANIC);
+        assert!(
+            self.store.failpoint() != Some(&self.entity.workflow_id),
+            "{}",
+            failpoint::PANIC
+        );
     }
 
     /// All that was written, in order.
@@ -249,19 +284,31 @@ impl<'a> Transaction<'a> {
     }
 
     pub(crate) fn delete(&mut self, row: Row) {
-        debug_assert!(row.run.is_some() == row.table.is_of_run(), "there is no such row of {:?}", row.table);
+        debug_assert!(
+            row.run.is_some() == row.table.is_of_run(),
+            "there is no such row of {:?}",
+            row.table
+        );
         self.rows.insert(row, None);
     }
 
     /// All rows of a run's table, in order of id.
     pub(crate) fn scan(&self, table: Table, run: RunId) -> Result<Vec<(Vec<u8>, Bytes)>, Fault> {
         let mut found = BTreeMap::new();
-        self.store.scan(&self.entity, table, Some(run), &[], &mut |id, value| {
-            found.insert(id.to_vec(), value);
-            true
-        })?;
-        let from = Row { table, run: Some(run), id: Vec::new() };
-        let own = self.rows.range(from..).take_while(|(row, _)| row.table == table && row.run == Some(run));
+        self.store
+            .scan(&self.entity, table, Some(run), &[], &mut |id, value| {
+                found.insert(id.to_vec(), value);
+                true
+            })?;
+        let from = Row {
+            table,
+            run: Some(run),
+            id: Vec::new(),
+        };
+        let own = self
+            .rows
+            .range(from..)
+            .take_while(|(row, _)| row.table == table && row.run == Some(run));
         for (row, value) in own {
             match value {
                 Some(value) => found.insert(row.id.clone(), value.clone()),
@@ -271,16 +318,34 @@ impl<'a> Transaction<'a> {
         Ok(found.into_iter().collect())
     }
 
-    pub(crate) fn scan_records<M: NamedMessage>(&self, table: Table, run: RunId) -> Result<Vec<M>, Fault> {
-        self.scan(table, run)?.into_iter().map(|(_, value)| decode(table, value)).collect()
+    pub(crate) fn scan_records<M: NamedMessage>(
+        &self,
+        table: Table,
+        run: RunId,
+    ) -> Result<Vec<M>, Fault> {
+        self.scan(table, run)?
+            .into_iter()
+            .map(|(_, value)| decode(table, value))
+            .collect()
     }
 
     pub(crate) fn execution(&self) -> Result<Option<ExecutionRecord>, Fault> {
-        self.get(&Row { table: Table::Execution, run: None, id: Vec::new() })
+        self.get(&Row {
+            table: Table::Execution,
+            run: None,
+            id: Vec::new(),
+        })
     }
 
     pub(crate) fn put_execution(&mut self, record: &ExecutionRecord) {
-        self.put(Row { table: Table::Execution, run: None, id: Vec::new() }, record);
+        self.put(
+            Row {
+                table: Table::Execution,
+                run: None,
+                id: Vec::new(),
+            },
+            record,
+        );
     }
 
     pub(crate) fn run_record(&self, run: RunId) -> Result<Option<RunRecord>, Fault> {
@@ -294,11 +359,15 @@ impl<'a> Transaction<'a> {
 
     pub(crate) fn namespace(&self) -> Result<Arc<NamespaceRecord>, Stop> {
         let mut known = self.namespace.borrow_mut();
-        if let Some(record) = known.as_ref().filter(|record| record.id == self.entity.namespace_id) {
+        if let Some(record) = known
+            .as_ref()
+            .filter(|record| record.id == self.entity.namespace_id)
+        {
             return Ok(Arc::clone(record));
         }
         let found = self.store.namespace(&self.entity.namespace_id)?;
-        let record = found.ok_or_else(|| Error::NamespaceNotFound(self.entity.namespace_id.clone()))?;
+        let record =
+            found.ok_or_else(|| Error::NamespaceNotFound(self.entity.namespace_id.clone()))?;
         Ok(Arc::clone(known.insert(record)))
     }
 
@@ -311,7 +380,8 @@ impl<'a> Transaction<'a> {
     }
 
     pub(crate) fn has_timer(&self, row: &TimerRow) -> Result<bool, Fault> {
-        let translated = (self.skipped_by(&row.run_id) != 0).then(|| self.in_shard_time(row.clone()));
+        let translated =
+            (self.skipped_by(&row.run_id) != 0).then(|| self.in_shard_time(row.clone()));
         let row = translated.as_ref().unwrap_or(row);
         let last = self.changes.iter().rev().find_map(|change| match change {
             Change::AddTimer(other) if other == row => Some(true),
@@ -322,24 +392,50 @@ impl<'a> Transaction<'a> {
     }
 
     /// A row of the timer index for the entity at hand.
-    pub(crate) fn timer(&self, run_id: &str, kind: timer_row::Kind, id: i64, due_ns: i64) -> TimerRow {
-        let EntityKey { namespace_id, workflow_id } = EntityKey::clone(&self.entity);
-        TimerRow { due_ns, namespace_id, workflow_id, run_id: run_id.into(), kind: kind as i32, id }
+    pub(crate) fn timer(
+        &self,
+        run_id: &str,
+        kind: timer_row::Kind,
+        id: i64,
+        due_ns: i64,
+    ) -> TimerRow {
+        let EntityKey {
+            namespace_id,
+            workflow_id,
+        } = EntityKey::clone(&self.entity);
+        TimerRow {
+            due_ns,
+            namespace_id,
+            workflow_id,
+            run_id: run_id.into(),
+            kind: kind as i32,
+            id,
+        }
     }
 
     pub(crate) fn add_timer(&mut self, row: TimerRow) {
-        debug_assert!(self.is_at_hand(&row.namespace_id, &row.workflow_id), "a timer would fire for another entity");
+        debug_assert!(
+            self.is_at_hand(&row.namespace_id, &row.workflow_id),
+            "a timer would fire for another entity"
+        );
         self.changes.push(Change::AddTimer(self.in_shard_time(row)));
     }
 
     pub(crate) fn remove_timer(&mut self, row: TimerRow) {
-        debug_assert!(self.is_at_hand(&row.namespace_id, &row.workflow_id), "another entity would miss its time");
-        self.changes.push(Change::RemoveTimer(self.in_shard_time(row)));
+        debug_assert!(
+            self.is_at_hand(&row.namespace_id, &row.workflow_id),
+            "another entity would miss its time"
+        );
+        self.changes
+            .push(Change::RemoveTimer(self.in_shard_time(row)));
     }
 
     pub(crate) fn next_task_sequence(&mut self) -> u64 {
         self.tasks += 1;
-        debug_assert!(self.tasks >> SEQUENCE_BITS == 0, "the sequences of one entry would run into those of the next");
+        debug_assert!(
+            self.tasks >> SEQUENCE_BITS == 0,
+            "the sequences of one entry would run into those of the next"
+        );
         (self.context.log_index << SEQUENCE_BITS) + self.tasks
     }
 
@@ -350,7 +446,10 @@ impl<'a> Transaction<'a> {
     }
 
     pub(crate) fn add_task(&mut self, row: TaskRow) {
-        debug_assert!(self.is_own(row.sequence), "a task of another entry may have the sequence");
+        debug_assert!(
+            self.is_own(row.sequence),
+            "a task of another entry may have the sequence"
+        );
         debug_assert!(
             self.is_at_hand(&row.namespace_id, &row.workflow_id),
             "a worker would get another workflow's task"
@@ -360,10 +459,17 @@ impl<'a> Transaction<'a> {
 
     /// A row that this entry itself added was seen by nobody, and is as if it had never been.
     pub(crate) fn remove_task(&mut self, row: TaskRow) {
-        debug_assert!(self.is_at_hand(&row.namespace_id, &row.workflow_id), "another workflow would lose its task");
+        debug_assert!(
+            self.is_at_hand(&row.namespace_id, &row.workflow_id),
+            "another workflow would lose its task"
+        );
         let added = |change: &Change| matches!(change, Change::AddTask(own) if own.sequence == row.sequence);
         // The sequence tells whose it is, so that closing a run with many tasks does not look through its changes for each.
-        match self.is_own(row.sequence).then(|| self.changes.iter().rposition(added)).flatten() {
+        match self
+            .is_own(row.sequence)
+            .then(|| self.changes.iter().rposition(added))
+            .flatten()
+        {
             Some(at) => drop(self.changes.remove(at)),
             None => self.changes.push(Change::RemoveTask(row)),
         }
@@ -378,7 +484,8 @@ impl<'a> Transaction<'a> {
     pub(crate) fn added_tasks(&self) -> Vec<TaskRow> {
         let own = |change: &Change| match change {
             Change::AddTask(row)
-                if row.workflow_id == self.entity.workflow_id && row.namespace_id == self.entity.namespace_id =>
+                if row.workflow_id == self.entity.workflow_id
+                    && row.namespace_id == self.entity.namespace_id =>
             {
                 Some(row.clone())
             }
@@ -395,7 +502,10 @@ impl<'a> Transaction<'a> {
             "the sequences of one entry would run into those of the next"
         );
         let sequence = (self.context.log_index << SEQUENCE_BITS) + self.messages;
-        MessageId { source_slot: self.slot(), sequence }
+        MessageId {
+            source_slot: self.slot(),
+            sequence,
+        }
     }
 
     /// Whether what is written names the entity at hand.
@@ -419,7 +529,10 @@ impl<'a> Transaction<'a> {
     }
 
     pub(crate) fn put_message(&mut self, message: EntityMessage) {
-        debug_assert!(message.source_slot == u32::from(self.slot()), "an entity sends from its own slot");
+        debug_assert!(
+            message.source_slot == u32::from(self.slot()),
+            "an entity sends from its own slot"
+        );
         debug_assert!(
             self.is_at_hand(&message.source_namespace_id, &message.source_workflow_id),
             "another entity would hear what came of the message"
@@ -438,7 +551,10 @@ impl<'a> Transaction<'a> {
     }
 
     pub(crate) fn put_outcome(&mut self, id: MessageId, outcome: MessageOutcome) {
-        debug_assert!(outcome.outcome.is_some(), "the sender would take note of nothing");
+        debug_assert!(
+            outcome.outcome.is_some(),
+            "the sender would take note of nothing"
+        );
         self.changes.push(Change::PutOutcome(id, outcome));
     }
 
@@ -452,7 +568,10 @@ impl<'a> Transaction<'a> {
     }
 
     pub(crate) fn put_visibility(&mut self, record: VisibilityRecord) {
-        debug_assert!(record.namespace_id == self.entity.namespace_id, "another namespace would list it");
+        debug_assert!(
+            record.namespace_id == self.entity.namespace_id,
+            "another namespace would list it"
+        );
         self.changes.push(Change::PutVisibility(Box::new(record)));
     }
 
@@ -461,31 +580,52 @@ impl<'a> Transaction<'a> {
             record.namespace_id == self.entity.namespace_id,
             "another namespace would lose it from its lists"
         );
-        self.changes.push(Change::RemoveVisibility(Box::new(record)));
+        self.changes
+            .push(Change::RemoveVisibility(Box::new(record)));
     }
 }
 
 /// The row of a run's own record.
 pub(crate) fn run_row(run: RunId) -> Row {
-    Row { table: Table::Run, run: Some(run), id: Vec::new() }
+    Row {
+        table: Table::Run,
+        run: Some(run),
+        id: Vec::new(),
+    }
 }
 
 /// The row of a run's details.
 #[must_use]
 pub fn details_row(run: RunId) -> Row {
-    Row { table: Table::RunDetails, run: Some(run), id: Vec::new() }
+    Row {
+        table: Table::RunDetails,
+        run: Some(run),
+        id: Vec::new(),
+    }
 }
 
 /// A row whose id is a number that sorts as such.
 pub(crate) fn numbered(table: Table, run: RunId, id: i64) -> Row {
-    Row { table, run: Some(run), id: id.to_be_bytes().to_vec() }
+    Row {
+        table,
+        run: Some(run),
+        id: id.to_be_bytes().to_vec(),
+    }
 }
 
 /// A row whose id is a name.
 pub(crate) fn named(table: Table, run: RunId, id: &str) -> Row {
-    Row { table, run: Some(run), id: id.as_bytes().to_vec() }
+    Row {
+        table,
+        run: Some(run),
+        id: id.as_bytes().to_vec(),
+    }
 }
 
 pub(crate) fn decode<M: NamedMessage>(table: Table, bytes: Bytes) -> Result<M, Fault> {
-    decode_stored(bytes).map_err(|e| Fault(format!("a stored row of table {table:?} does not decode: {e}")))
+    decode_stored(bytes).map_err(|e| {
+        Fault(format!(
+            "a stored row of table {table:?} does not decode: {e}"
+        ))
+    })
 }

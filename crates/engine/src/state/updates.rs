@@ -23,16 +23,24 @@ use crate::state::transaction::{Transaction, named};
 
 /// The id of an update.
 pub(crate) fn id_of(request: Option<&Request>) -> &str {
-    request.and_then(|request| request.meta.as_ref()).map_or("", |meta| meta.update_id.as_str())
+    request
+        .and_then(|request| request.meta.as_ref())
+        .map_or("", |meta| meta.update_id.as_str())
 }
 
 /// The outcome of an accepted update whose run closed before the update completed.
 #[must_use]
 pub fn closed_before_completion() -> Failure {
     let r#type = "AcceptedUpdateCompletedWorkflow".into();
-    let info = ApplicationFailureInfo { r#type, non_retryable: true, ..ApplicationFailureInfo::default() };
+    let info = ApplicationFailureInfo {
+        r#type,
+        non_retryable: true,
+        ..ApplicationFailureInfo::default()
+    };
     Failure {
-        message: "Workflow Update failed because the Workflow completed before the Update completed.".into(),
+        message:
+            "Workflow Update failed because the Workflow completed before the Update completed."
+                .into(),
         source: "Server".into(),
         failure_info: Some(FailureInfo::ApplicationFailureInfo(info)),
         ..Failure::default()
@@ -46,7 +54,11 @@ pub fn row(run: RunId, id: &str) -> Row {
 }
 
 /// What history knows of an update.
-pub(crate) fn find(tx: &Transaction<'_>, run: &Run, id: &str) -> Result<Option<UpdateRecord>, Fault> {
+pub(crate) fn find(
+    tx: &Transaction<'_>,
+    run: &Run,
+    id: &str,
+) -> Result<Option<UpdateRecord>, Fault> {
     tx.get(&row(run.id, id))
 }
 
@@ -66,12 +78,24 @@ pub(crate) fn admit_again(
     if id.is_empty() || find(tx, run, id)?.is_some() {
         return Ok(());
     }
-    let attributes =
-        WorkflowExecutionUpdateAdmittedEventAttributes { request: request.cloned(), origin: Origin::Reapply as i32 };
-    let event = NewEvent::from(Attributes::WorkflowExecutionUpdateAdmittedEventAttributes(attributes));
+    let attributes = WorkflowExecutionUpdateAdmittedEventAttributes {
+        request: request.cloned(),
+        origin: Origin::Reapply as i32,
+    };
+    let event = NewEvent::from(Attributes::WorkflowExecutionUpdateAdmittedEventAttributes(
+        attributes,
+    ));
     let admitted_event_id = run.write(tx, event.with_links(links));
     run.record.update_count += 1;
-    put(tx, run, id, &UpdateRecord { admitted_event_id, ..UpdateRecord::default() });
+    put(
+        tx,
+        run,
+        id,
+        &UpdateRecord {
+            admitted_event_id,
+            ..UpdateRecord::default()
+        },
+    );
     run.record.set_brought_back(BroughtBack::Waiting);
     Ok(())
 }
@@ -93,10 +117,16 @@ pub(crate) fn wait_anew(run: &mut Run) -> bool {
 }
 
 /// Whether something that a reset brought back waits for the task after this one, which a worker completes.
-pub(crate) fn wait_after(tx: &Transaction<'_>, run: &Run, task: &WorkflowTaskRecord) -> Result<bool, Fault> {
+pub(crate) fn wait_after(
+    tx: &Transaction<'_>,
+    run: &Run,
+    task: &WorkflowTaskRecord,
+) -> Result<bool, Fault> {
     if run.record.brought_back() != BroughtBack::Waiting || task.speculative_id != 0 {
         return Ok(false);
     }
     let rows = tx.scan_records::<UpdateRecord>(Table::Update, run.id)?;
-    Ok(rows.iter().any(|update| update.admitted_event_id != 0 && update.accepted_event_id == 0))
+    Ok(rows
+        .iter()
+        .any(|update| update.admitted_event_id != 0 && update.accepted_event_id == 0))
 }

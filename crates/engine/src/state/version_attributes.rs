@@ -8,7 +8,9 @@ use mainstay_api::temporal::enums::v1::VersioningBehavior as Behavior;
 
 use crate::state::run::Run;
 use crate::state::run_version::{name_of, settled_behavior, settled_version};
-use crate::state::search_attributes::{BEHAVIOR, BUILD_IDS, UNVERSIONED, keyword_list, parse_json, quote, typed_json};
+use crate::state::search_attributes::{
+    BEHAVIOR, BUILD_IDS, UNVERSIONED, keyword_list, parse_json, quote, typed_json,
+};
 use crate::state::transaction::Transaction;
 
 const DEPLOYMENT: &str = "TemporalWorkerDeployment";
@@ -22,26 +24,49 @@ const LIST_BYTES_MAX: usize = 2 << 10;
 /// Shows a run's version as it is now. `used`: the version whose worker has just completed a task; `build`: what that worker says of its code
 /// beside its version.
 pub(crate) fn show(tx: &Transaction<'_>, run: &mut Run, used: Option<&Version>, build: &str) {
-    let before = run.details(tx).search_attributes.clone().unwrap_or_default();
+    let before = run
+        .details(tx)
+        .search_attributes
+        .clone()
+        .unwrap_or_default();
     let mut all = before.clone();
     let v = run.record.versioning.clone().unwrap_or_default();
     let (behavior, version) = (settled_behavior(&v), settled_version(&v));
     let name = version.map_or(&v.deployment_name, |version| &version.deployment_name);
-    let behavior_name = if behavior == Behavior::Unspecified { "" } else { name_of(behavior) };
+    let behavior_name = if behavior == Behavior::Unspecified {
+        ""
+    } else {
+        name_of(behavior)
+    };
     let version = version.map(text).unwrap_or_default();
-    for (attribute, value) in [(DEPLOYMENT, name.as_str()), (VERSION, &version), (BEHAVIOR, behavior_name)] {
-        set(&mut all, attribute, (!value.is_empty()).then(|| typed_json("Keyword", &quote(value))));
+    for (attribute, value) in [
+        (DEPLOYMENT, name.as_str()),
+        (VERSION, &version),
+        (BEHAVIOR, behavior_name),
+    ] {
+        set(
+            &mut all,
+            attribute,
+            (!value.is_empty()).then(|| typed_json("Keyword", &quote(value))),
+        );
     }
     let first = match behavior {
         Behavior::Unspecified => Some(UNVERSIONED.to_string()),
         Behavior::Pinned => Some(format!("{PINNED}{version}")),
         Behavior::AutoUpgrade => None,
     };
-    let others = list(&all, BUILD_IDS).into_iter().filter(|build| build != UNVERSIONED && !build.starts_with(PINNED));
+    let others = list(&all, BUILD_IDS)
+        .into_iter()
+        .filter(|build| build != UNVERSIONED && !build.starts_with(PINNED));
     let own = (!build.is_empty()).then(|| format!("{UNVERSIONED}:{build}"));
     let builds = distinct(others.chain(own));
     let kept = usize::from(first.is_some());
-    put_list(&mut all, BUILD_IDS, first.into_iter().chain(builds).collect(), kept);
+    put_list(
+        &mut all,
+        BUILD_IDS,
+        first.into_iter().chain(builds).collect(),
+        kept,
+    );
     if let Some(used) = used {
         let versions = list(&all, USED).into_iter().chain([text(used)]);
         put_list(&mut all, USED, distinct(versions), 0);
@@ -74,7 +99,10 @@ fn set(all: &mut SearchAttributes, name: &str, value: Option<Payload>) {
 }
 
 fn list(all: &SearchAttributes, name: &str) -> Vec<String> {
-    all.indexed_fields.get(name).map(|value| parse_json(&value.data)).unwrap_or_default()
+    all.indexed_fields
+        .get(name)
+        .map(|value| parse_json(&value.data))
+        .unwrap_or_default()
 }
 
 /// Sets a list. If it is too long its oldest items go, but not the first `kept` ones.

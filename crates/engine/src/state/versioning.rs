@@ -7,7 +7,9 @@
 use mainstay_api::temporal::deployment::v1::WorkerDeploymentVersion;
 use mainstay_api::temporal::enums::v1::VersioningBehavior;
 use mainstay_api::temporal::workflow::v1::VersioningOverride;
-use mainstay_api::temporal::workflow::v1::versioning_override::{Override, PinnedOverride, PinnedOverrideBehavior};
+use mainstay_api::temporal::workflow::v1::versioning_override::{
+    Override, PinnedOverride, PinnedOverrideBehavior,
+};
 
 /// The override in the newest fields alone.
 #[allow(deprecated)]
@@ -20,7 +22,10 @@ pub(crate) fn newest(given: &VersioningOverride) -> VersioningOverride {
         })),
         VersioningBehavior::Unspecified => None,
     };
-    VersioningOverride { r#override: given.r#override.clone().or_else(of_old), ..VersioningOverride::default() }
+    VersioningOverride {
+        r#override: given.r#override.clone().or_else(of_old),
+        ..VersioningOverride::default()
+    }
 }
 
 #[allow(deprecated)]
@@ -29,8 +34,16 @@ fn old_version(given: &VersioningOverride) -> Option<WorkerDeploymentVersion> {
         deployment_name: deployment_name.to_string(),
         build_id: build_id.to_string(),
     };
-    let text = given.pinned_version.split_once('.').map(|(name, build)| version(name, build));
-    text.or_else(|| given.deployment.as_ref().map(|old| version(&old.series_name, &old.build_id)))
+    let text = given
+        .pinned_version
+        .split_once('.')
+        .map(|(name, build)| version(name, build));
+    text.or_else(|| {
+        given
+            .deployment
+            .as_ref()
+            .map(|old| version(&old.series_name, &old.build_id))
+    })
 }
 
 /// A version in the old form, as one text.
@@ -43,7 +56,11 @@ pub(crate) fn in_one(version: &WorkerDeploymentVersion) -> String {
 pub(crate) fn shown(kept: &VersioningOverride) -> VersioningOverride {
     let mut all = kept.clone();
     all.set_behavior(behavior(Some(kept)));
-    if let Some(Override::Pinned(PinnedOverride { version: Some(version), .. })) = &kept.r#override {
+    if let Some(Override::Pinned(PinnedOverride {
+        version: Some(version),
+        ..
+    })) = &kept.r#override
+    {
         all.pinned_version = in_one(version);
     }
     all

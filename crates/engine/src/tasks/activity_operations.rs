@@ -9,8 +9,8 @@
 use std::collections::BTreeSet;
 
 use mainstay_api::log::{
-    OperateActivities, Reply, operate_activities as log, operate_activities::Operation, operate_activities::Which,
-    reply,
+    OperateActivities, Reply, operate_activities as log, operate_activities::Operation,
+    operate_activities::Which, reply,
 };
 use mainstay_api::record::{ActivityPause, ActivityRecord};
 use mainstay_api::temporal::activity::v1::ActivityOptions;
@@ -49,7 +49,11 @@ pub(crate) fn operate(tx: &mut Transaction<'_>, command: &OperateActivities) -> 
                 let options = update_options(tx, &run, &mut activity, how)?;
                 reply = reply_of(reply::Reply::ActivityOptions(options));
             }
-            None => return Err(Error::Unimplemented("this operation is of a newer version".into()).into()),
+            None => {
+                return Err(
+                    Error::Unimplemented("this operation is of a newer version".into()).into(),
+                );
+            }
         }
         shows |= activity.pause.is_some() != was_paused;
         activities::put(tx, &run, &activity);
@@ -64,7 +68,11 @@ pub(crate) fn operate(tx: &mut Transaction<'_>, command: &OperateActivities) -> 
 }
 
 /// The pending activities that a command names, at least one.
-fn chosen(tx: &Transaction<'_>, run: &Run, which: Option<&Which>) -> ApplyResult<Vec<ActivityRecord>> {
+fn chosen(
+    tx: &Transaction<'_>,
+    run: &Run,
+    which: Option<&Which>,
+) -> ApplyResult<Vec<ActivityRecord>> {
     let found = match which {
         Some(Which::Id(id)) => activities::by_id(tx, run, id)?.into_iter().collect(),
         Some(Which::Type(kind)) => {
@@ -75,15 +83,25 @@ fn chosen(tx: &Transaction<'_>, run: &Run, which: Option<&Which>) -> ApplyResult
         Some(Which::All(true)) => tx.scan_records(Table::Activity, run.id)?,
         Some(Which::All(false)) | None => Vec::new(),
     };
-    if found.is_empty() { Err(Error::not_found(NO_SUCH_ACTIVITY).into()) } else { Ok(found) }
+    if found.is_empty() {
+        Err(Error::not_found(NO_SUCH_ACTIVITY).into())
+    } else {
+        Ok(found)
+    }
 }
 
 /// Lists what is paused, the run or types of activities, in the run's search attributes.
 pub(crate) fn show_paused(tx: &Transaction<'_>, run: &mut Run) -> ApplyResult<()> {
     let all: Vec<ActivityRecord> = tx.scan_records(Table::Activity, run.id)?;
-    let kinds = all.iter().filter(|a| a.pause.is_some()).map(|a| a.activity_type.as_str());
+    let kinds = all
+        .iter()
+        .filter(|a| a.pause.is_some())
+        .map(|a| a.activity_type.as_str());
     let kinds: BTreeSet<&str> = kinds.collect();
-    let mut paused: Vec<String> = kinds.into_iter().map(|kind| format!("property:activityType={kind}")).collect();
+    let mut paused: Vec<String> = kinds
+        .into_iter()
+        .map(|kind| format!("property:activityType={kind}"))
+        .collect();
     if let Some(pause) = &run.record.pause {
         paused.push(format!("Workflow:{}", tx.entity.workflow_id));
         paused.push(format!("Reason:{}", pause.reason));
@@ -101,7 +119,11 @@ fn pause(
 ) -> ApplyResult<()> {
     if let Some(pause) = &activity.pause {
         let same = !how.request_id.is_empty() && pause.request_id == how.request_id;
-        return if same { Ok(()) } else { Err(Error::FailedPrecondition("activity is already paused".into()).into()) };
+        return if same {
+            Ok(())
+        } else {
+            Err(Error::FailedPrecondition("activity is already paused".into()).into())
+        };
     }
     activity.pause = Some(ActivityPause {
         time_ns: tx.now(),
@@ -170,13 +192,26 @@ fn reset(tx: &mut Transaction<'_>, run: &Run, activity: &mut ActivityRecord, how
 }
 
 /// Makes an attempt that nobody took dispatchable, now or at a random moment within `jitter`.
-fn dispatch_within(tx: &mut Transaction<'_>, run: &Run, activity: &mut ActivityRecord, jitter: i64) {
+fn dispatch_within(
+    tx: &mut Transaction<'_>,
+    run: &Run,
+    activity: &mut ActivityRecord,
+    jitter: i64,
+) {
     let wait = tx.prng.below(u64::try_from(jitter).unwrap_or(0)) as i64;
     dispatch_at(tx, run, activity, tx.now().saturating_add(wait));
 }
 
-pub(crate) fn dispatch_at(tx: &mut Transaction<'_>, run: &Run, activity: &mut ActivityRecord, at: i64) {
-    debug_assert!(activity.started_ns == 0, "an attempt that a worker has is never taken from it");
+pub(crate) fn dispatch_at(
+    tx: &mut Transaction<'_>,
+    run: &Run,
+    activity: &mut ActivityRecord,
+    at: i64,
+) {
+    debug_assert!(
+        activity.started_ns == 0,
+        "an attempt that a worker has is never taken from it"
+    );
     activities::withdraw(tx, run, activity);
     // It counts as dispatched anew; why its last attempt failed is not kept.
     activity.last_failure = None;
@@ -195,16 +230,29 @@ fn update_options(
     how: &log::UpdateOptions,
 ) -> ApplyResult<ActivityOptions> {
     let changed = if how.restore_original {
-        let mut original = activity.original_options.clone().unwrap_or_else(|| options(activity));
-        original.task_queue = original.task_queue.map(|queue| TaskQueue { kind: 0, ..queue });
+        let mut original = activity
+            .original_options
+            .clone()
+            .unwrap_or_else(|| options(activity));
+        original.task_queue = original
+            .task_queue
+            .map(|queue| TaskQueue { kind: 0, ..queue });
         original
     } else {
         let mut merged = options(activity);
-        merge(&mut merged, &or_default(&how.options), &Mask::of(how.mask.as_ref()))?;
+        merge(
+            &mut merged,
+            &or_default(&how.options),
+            &Mask::of(how.mask.as_ref()),
+        )?;
         adjusted(tx, activity, merged)?
     };
     activity.original_options.get_or_insert(options(activity));
-    let at = if activities::is_backing_off(run, activity) { activity.attempt_scheduled_ns } else { tx.now() };
+    let at = if activities::is_backing_off(run, activity) {
+        activity.attempt_scheduled_ns
+    } else {
+        tx.now()
+    };
     // Its task row is in the queue of the old options.
     activities::withdraw(tx, run, activity);
     set_options(activity, &changed);
@@ -214,7 +262,12 @@ fn update_options(
         // By the attempt to come, as with Temporal: one step longer than the first time, and also for one that waits for a
         // worker already.
         let interval = retry::interval(&or_default(&activity.retry_policy), activity.attempt);
-        dispatch_at(tx, run, activity, activity.last_attempt_complete_ns.saturating_add(interval));
+        dispatch_at(
+            tx,
+            run,
+            activity,
+            activity.last_attempt_complete_ns.saturating_add(interval),
+        );
     } else {
         dispatch_at(tx, run, activity, at);
     }
@@ -225,7 +278,11 @@ fn update_options(
 pub(crate) fn options(activity: &ActivityRecord) -> ActivityOptions {
     let queue = activity.task_queue.clone();
     ActivityOptions {
-        task_queue: Some(TaskQueue { name: queue, kind: TaskQueueKind::Normal as i32, ..TaskQueue::default() }),
+        task_queue: Some(TaskQueue {
+            name: queue,
+            kind: TaskQueueKind::Normal as i32,
+            ..TaskQueue::default()
+        }),
         schedule_to_close_timeout: duration(activity.schedule_to_close_ns),
         schedule_to_start_timeout: duration(activity.schedule_to_start_ns),
         start_to_close_timeout: duration(activity.start_to_close_ns),
@@ -238,40 +295,81 @@ pub(crate) fn options(activity: &ActivityRecord) -> ActivityOptions {
 
 /// A retry policy as descriptions and operators see it: which errors are final is not theirs to see or change.
 pub(crate) fn without_error_types(policy: RetryPolicy) -> RetryPolicy {
-    RetryPolicy { non_retryable_error_types: Vec::new(), ..policy }
+    RetryPolicy {
+        non_retryable_error_types: Vec::new(),
+        ..policy
+    }
 }
 
 pub(crate) fn set_options(activity: &mut ActivityRecord, options: &ActivityOptions) {
-    activity.task_queue.clone_from(&or_default(&options.task_queue).name);
+    activity
+        .task_queue
+        .clone_from(&or_default(&options.task_queue).name);
     activity.schedule_to_close_ns = nanos(options.schedule_to_close_timeout.as_ref());
     activity.schedule_to_start_ns = nanos(options.schedule_to_start_timeout.as_ref());
     activity.start_to_close_ns = nanos(options.start_to_close_timeout.as_ref());
     activity.heartbeat_ns = nanos(options.heartbeat_timeout.as_ref());
-    let final_errors = activity.retry_policy.take().unwrap_or_default().non_retryable_error_types;
+    let final_errors = activity
+        .retry_policy
+        .take()
+        .unwrap_or_default()
+        .non_retryable_error_types;
     let policy = options.retry_policy.clone();
-    activity.retry_policy = policy.map(|policy| RetryPolicy { non_retryable_error_types: final_errors, ..policy });
+    activity.retry_policy = policy.map(|policy| RetryPolicy {
+        non_retryable_error_types: final_errors,
+        ..policy
+    });
     activity.priority.clone_from(&options.priority);
 }
 
 /// Takes from `from` the fields that the mask names; other names mean nothing.
-pub(crate) fn merge(into: &mut ActivityOptions, from: &ActivityOptions, mask: &Mask) -> ApplyResult<()> {
+pub(crate) fn merge(
+    into: &mut ActivityOptions,
+    from: &ActivityOptions,
+    mask: &Mask,
+) -> ApplyResult<()> {
     let missing = |what: &str| Error::invalid(format!("{what} is not provided"));
     if mask.has("task_queue.name") || mask.has("task_queue") {
-        let queue = from.task_queue.as_ref().ok_or_else(|| missing("TaskQueue"))?;
-        into.task_queue.get_or_insert_default().name.clone_from(&queue.name);
+        let queue = from
+            .task_queue
+            .as_ref()
+            .ok_or_else(|| missing("TaskQueue"))?;
+        into.task_queue
+            .get_or_insert_default()
+            .name
+            .clone_from(&queue.name);
     }
     for (name, into, from) in [
-        ("schedule_to_close_timeout", &mut into.schedule_to_close_timeout, &from.schedule_to_close_timeout),
-        ("schedule_to_start_timeout", &mut into.schedule_to_start_timeout, &from.schedule_to_start_timeout),
-        ("start_to_close_timeout", &mut into.start_to_close_timeout, &from.start_to_close_timeout),
-        ("heartbeat_timeout", &mut into.heartbeat_timeout, &from.heartbeat_timeout),
+        (
+            "schedule_to_close_timeout",
+            &mut into.schedule_to_close_timeout,
+            &from.schedule_to_close_timeout,
+        ),
+        (
+            "schedule_to_start_timeout",
+            &mut into.schedule_to_start_timeout,
+            &from.schedule_to_start_timeout,
+        ),
+        (
+            "start_to_close_timeout",
+            &mut into.start_to_close_timeout,
+            &from.start_to_close_timeout,
+        ),
+        (
+            "heartbeat_timeout",
+            &mut into.heartbeat_timeout,
+            &from.heartbeat_timeout,
+        ),
     ] {
         if mask.has(name) {
             *into = *from;
         }
     }
     if mask.has_under("retry_policy") {
-        let from = from.retry_policy.as_ref().ok_or_else(|| missing("RetryPolicy"))?;
+        let from = from
+            .retry_policy
+            .as_ref()
+            .ok_or_else(|| missing("RetryPolicy"))?;
         merge_retry_policy(into.retry_policy.get_or_insert_default(), from, mask);
     }
     if mask.has_under("priority") {

@@ -35,7 +35,11 @@ impl Timeouts {
             t.schedule_to_start = least(t.schedule_to_start, run_timeout);
             t.start_to_close = least(t.start_to_close, run_timeout);
         }
-        t.heartbeat = if t.heartbeat == 0 { 0 } else { least(t.heartbeat, t.start_to_close) };
+        t.heartbeat = if t.heartbeat == 0 {
+            0
+        } else {
+            least(t.heartbeat, t.start_to_close)
+        };
         debug_assert!(
             t.schedule_to_close <= 0 || t.start_to_close <= t.schedule_to_close,
             "an attempt may take longer than its activity"
@@ -57,7 +61,11 @@ pub(crate) struct ActivitySpec<'a> {
 impl ActivitySpec<'_> {
     /// Refuses what cannot be, with Temporal's text.
     pub(crate) fn check(&self, tx: &Transaction<'_>) -> Result<(), String> {
-        let named = [("activityId", self.id), ("activityType", self.kind), ("taskQueue", self.task_queue)];
+        let named = [
+            ("activityId", self.id),
+            ("activityType", self.kind),
+            ("taskQueue", self.task_queue),
+        ];
         if let Some((what, _)) = named.iter().find(|(_, text)| text.is_empty()) {
             return Err(format!("{what} is not set"));
         }
@@ -67,7 +75,10 @@ impl ActivitySpec<'_> {
         for (what, text) in named {
             let length = text.chars().count();
             if length > limits::ID_LENGTH_MAX {
-                return Err(format!("{what} exceeds length limit. Length={length} Limit={}", limits::ID_LENGTH_MAX));
+                return Err(format!(
+                    "{what} exceeds length limit. Length={length} Limit={}",
+                    limits::ID_LENGTH_MAX
+                ));
             }
         }
         check_queue(tx, self.task_queue)?;
@@ -85,7 +96,10 @@ impl ActivitySpec<'_> {
         }
         if t.schedule_to_close == 0 && t.start_to_close == 0 {
             let text = "a valid StartToCloseTimeout or ScheduleToCloseTimeout must be set on the activity.";
-            return Err(format!("{text} ActivityId={} ActivityType={}", self.id, self.kind));
+            return Err(format!(
+                "{text} ActivityId={} ActivityType={}",
+                self.id, self.kind
+            ));
         }
         Ok(())
     }

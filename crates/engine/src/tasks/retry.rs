@@ -28,7 +28,8 @@ pub(crate) fn with_defaults(policy: Option<&RetryPolicy>) -> RetryPolicy {
         policy.backoff_coefficient = 2.0;
     }
     if nanos(policy.maximum_interval.as_ref()) == 0 {
-        policy.maximum_interval = duration(nanos(policy.initial_interval.as_ref()).saturating_mul(100));
+        policy.maximum_interval =
+            duration(nanos(policy.initial_interval.as_ref()).saturating_mul(100));
     }
     policy
 }
@@ -52,7 +53,8 @@ pub(crate) fn decide(attempt: &Attempt<'_>) -> Decision {
     if attempt.policy.maximum_attempts > 0 && attempt.attempt >= attempt.policy.maximum_attempts {
         return Decision::Stop(RetryState::MaximumAttemptsReached);
     }
-    let interval = requested_delay(attempt.failure).unwrap_or_else(|| interval(attempt.policy, attempt.attempt));
+    let interval = requested_delay(attempt.failure)
+        .unwrap_or_else(|| interval(attempt.policy, attempt.attempt));
     if attempt.expiration != 0 && attempt.now.saturating_add(interval) > attempt.expiration {
         return Decision::Stop(RetryState::Timeout);
     }
@@ -77,20 +79,27 @@ pub(crate) fn interval(policy: &RetryPolicy, attempt: i32) -> i64 {
 /// The wait that a worker has asked for instead of the policy's.
 pub(crate) fn requested_delay(failure: &Failure) -> Option<i64> {
     match &failure.failure_info {
-        Some(FailureInfo::ApplicationFailureInfo(info)) => {
-            info.next_retry_delay.as_ref().map(|delay| nanos(Some(delay)))
-        }
+        Some(FailureInfo::ApplicationFailureInfo(info)) => info
+            .next_retry_delay
+            .as_ref()
+            .map(|delay| nanos(Some(delay))),
         _ => None,
     }
 }
 
 pub(crate) fn is_retryable(failure: &Failure, non_retryable: &[String]) -> bool {
     match &failure.failure_info {
-        Some(FailureInfo::ApplicationFailureInfo(info)) => !info.non_retryable && !non_retryable.contains(&info.r#type),
+        Some(FailureInfo::ApplicationFailureInfo(info)) => {
+            !info.non_retryable && !non_retryable.contains(&info.r#type)
+        }
         Some(FailureInfo::TimeoutFailureInfo(info)) => {
-            let retryable = matches!(info.timeout_type(), TimeoutType::StartToClose | TimeoutType::Heartbeat);
+            let retryable = matches!(
+                info.timeout_type(),
+                TimeoutType::StartToClose | TimeoutType::Heartbeat
+            );
             let listed = |kind: &String| {
-                kind.strip_prefix(TIMEOUT_TYPE_PREFIX).and_then(timeout_of) == Some(info.timeout_type())
+                kind.strip_prefix(TIMEOUT_TYPE_PREFIX).and_then(timeout_of)
+                    == Some(info.timeout_type())
             };
             retryable && !non_retryable.iter().any(listed)
         }
@@ -107,7 +116,9 @@ mod tests {
     #[test]
     fn intervals_double_up_to_the_maximum() {
         let policy = with_defaults(None);
-        let seconds: Vec<i64> = (1..10).map(|attempt| interval(&policy, attempt) / SECOND).collect();
+        let seconds: Vec<i64> = (1..10)
+            .map(|attempt| interval(&policy, attempt) / SECOND)
+            .collect();
         assert_eq!(seconds, [1, 2, 4, 8, 16, 32, 64, 100, 100]);
         assert_eq!(interval(&policy, i32::MAX) / SECOND, 100);
     }
@@ -116,7 +127,13 @@ mod tests {
     fn a_retry_that_would_begin_after_the_expiration_is_not_made() {
         let failure = Failure::default();
         let policy = with_defaults(None);
-        let mut attempt = Attempt { policy: &policy, attempt: 1, now: 0, expiration: SECOND, failure: &failure };
+        let mut attempt = Attempt {
+            policy: &policy,
+            attempt: 1,
+            now: 0,
+            expiration: SECOND,
+            failure: &failure,
+        };
         assert_eq!(decide(&attempt), Decision::Retry(SECOND));
         attempt.expiration = SECOND - 1;
         assert_eq!(decide(&attempt), Decision::Stop(RetryState::Timeout));

@@ -28,7 +28,11 @@ pub fn schedule(record: &RunRecord, id: u64, now: Timestamp) -> Option<WorkflowT
     debug_assert!(id != 0, "0 stands for a task that is written");
     let ready = record.status() == Status::Running && record.workflow_task.is_none();
     let task = || workflow_task::new_task(record, time_of(record, now), 1);
-    ready.then(|| WorkflowTaskRecord { speculative_id: id, scheduled_event_id: record.next_event_id, ..task() })
+    ready.then(|| WorkflowTaskRecord {
+        speculative_id: id,
+        scheduled_event_id: record.next_event_id,
+        ..task()
+    })
 }
 
 fn time_of(record: &RunRecord, now: Timestamp) -> i64 {
@@ -57,11 +61,25 @@ pub fn start(
     now: Timestamp,
     limits: &Limits,
 ) -> WorkflowTaskStarted {
-    debug_assert!(task.speculative_id != 0 && task.started_event_id == 0, "two workers would have the task");
+    debug_assert!(
+        task.speculative_id != 0 && task.started_event_id == 0,
+        "two workers would have the task"
+    );
     task.left_sticky = task.sticky && !taker.sticky;
     task.started_event_id = task.scheduled_event_id + 1;
-    let Taker { identity, request_id, sticky, target } = *taker;
-    let starter = Starter { identity, request_id, sticky, worker: None, target };
+    let Taker {
+        identity,
+        request_id,
+        sticky,
+        target,
+    } = *taker;
+    let starter = Starter {
+        identity,
+        request_id,
+        sticky,
+        worker: None,
+        target,
+    };
     workflow_task::note_start(record, task, &starter, time_of(record, now), limits);
     if let Some(mut v) = record.versioning.clone() {
         run_version::notice(&mut v, target);
@@ -82,15 +100,24 @@ pub fn fits(record: &RunRecord, task: &WorkflowTaskRecord) -> bool {
 
 /// Puts the speculative task of a run into its record, if it fits: from then on it is the pending one.
 pub(crate) fn adopt(tx: &Transaction<'_>, record: &mut RunRecord) {
-    let held = tx.speculative.iter().find(|held| held.run_id == record.run_id);
-    if let Some(task) = held.and_then(|held| held.task.as_ref()).filter(|task| fits(record, task)) {
+    let held = tx
+        .speculative
+        .iter()
+        .find(|held| held.run_id == record.run_id);
+    if let Some(task) = held
+        .and_then(|held| held.task.as_ref())
+        .filter(|task| fits(record, task))
+    {
         record.workflow_task = Some(task.clone());
     }
 }
 
 /// The pending task, if it is speculative.
 pub(crate) fn pending(run: &Run) -> Option<&WorkflowTaskRecord> {
-    run.record.workflow_task.as_ref().filter(|task| task.speculative_id != 0)
+    run.record
+        .workflow_task
+        .as_ref()
+        .filter(|task| task.speculative_id != 0)
 }
 
 /// The task is over, or normal from now on: no command brings it back.
@@ -113,10 +140,17 @@ pub(crate) fn end(run: &mut Run, task: &mut WorkflowTaskRecord) {
 pub(crate) fn make_normal(tx: &mut Transaction<'_>, run: &mut Run) {
     let Some(task) = write(tx, run) else { return };
     let started = task.started_event_id != 0;
-    debug_assert!(task.speculative_id == 0, "the run would be saved without its task");
+    debug_assert!(
+        task.speculative_id == 0,
+        "the run would be saved without its task"
+    );
     sometimes!("speculative task: made normal");
     run.record.workflow_task = Some(task);
-    if started { workflow_task::arm_started(tx, run) } else { workflow_task::dispatch(tx, run) }
+    if started {
+        workflow_task::arm_started(tx, run)
+    } else {
+        workflow_task::dispatch(tx, run)
+    }
 }
 
 /// Writes what is foreseen of a speculative task, and takes it out of the run.
@@ -145,26 +179,42 @@ pub(crate) fn discard(run: &mut Run) {
 
 /// Ends a speculative task that drops without a trace. Answers the event that the worker goes back to.
 pub(crate) fn drop_completed(run: &mut Run, mut task: WorkflowTaskRecord) -> i64 {
-    debug_assert!(task.speculative_id != 0, "history has the events of any other task, which stay");
+    debug_assert!(
+        task.speculative_id != 0,
+        "history has the events of any other task, which stay"
+    );
     sometimes!("speculative task: dropped without events");
     end(run, &mut task);
     run.record.last_completed_started_event_id
 }
 
 /// The task was not started, or not completed, in time: that is written, and a normal task follows.
-pub(crate) fn time_out(tx: &mut Transaction<'_>, command: &log::TimeOutSpeculativeTask) -> ApplyResult<Reply> {
+pub(crate) fn time_out(
+    tx: &mut Transaction<'_>,
+    command: &log::TimeOutSpeculativeTask,
+) -> ApplyResult<Reply> {
     let mut run = Run::load_open(tx, &command.run_id)?;
     let due = |task: &WorkflowTaskRecord| {
-        task.speculative_id == command.speculative_id && (task.started_event_id != 0) == command.started
+        task.speculative_id == command.speculative_id
+            && (task.started_event_id != 0) == command.started
     };
     if !pending(&run).is_some_and(due) {
         return Ok(empty());
     }
-    let Some(task) = write(tx, &mut run) else { return Ok(empty()) };
+    let Some(task) = write(tx, &mut run) else {
+        return Ok(empty());
+    };
     let started = task.started_event_id != 0;
-    let kind = if started { TimeoutType::StartToClose } else { TimeoutType::ScheduleToStart };
+    let kind = if started {
+        TimeoutType::StartToClose
+    } else {
+        TimeoutType::ScheduleToStart
+    };
     sometimes!("speculative task: timed out");
-    tx.notes.push(Note::WorkflowTaskTimedOut { namespace_id: tx.entity.namespace_id.clone(), kind });
+    tx.notes.push(Note::WorkflowTaskTimedOut {
+        namespace_id: tx.entity.namespace_id.clone(),
+        kind,
+    });
     workflow_task::end_timed_out(tx, &mut run, &task, kind);
     workflow_task::wake(tx, &mut run)?;
     run.save(tx);

@@ -11,24 +11,38 @@ use crate::state::transaction::{Transaction, named, numbered};
 
 /// The timer is due; answers whether the workflow must be told.
 pub(crate) fn fired(tx: &mut Transaction<'_>, run: &mut Run, row: &TimerRow) -> ApplyResult<bool> {
-    let Some(name) = tx.get_bytes(&numbered(Table::UserTimerEvent, run.id, row.id))? else { return Ok(false) };
+    let Some(name) = tx.get_bytes(&numbered(Table::UserTimerEvent, run.id, row.id))? else {
+        return Ok(false);
+    };
     let timer_id = String::from_utf8_lossy(&name).into_owned();
-    let Some(pending) = pending(tx, run, &timer_id)? else { return Ok(false) };
+    let Some(pending) = pending(tx, run, &timer_id)? else {
+        return Ok(false);
+    };
     remove_rows(tx, run, &pending);
     run.record.timer_count -= 1;
-    let attributes = TimerFiredEventAttributes { timer_id, started_event_id: pending.started_event_id };
+    let attributes = TimerFiredEventAttributes {
+        timer_id,
+        started_event_id: pending.started_event_id,
+    };
     run.add(tx, Attributes::TimerFiredEventAttributes(attributes));
     Ok(true)
 }
 
 /// The pending user timer with this id.
-pub(crate) fn pending(tx: &Transaction<'_>, run: &Run, timer_id: &str) -> ApplyResult<Option<UserTimerRecord>> {
+pub(crate) fn pending(
+    tx: &Transaction<'_>,
+    run: &Run,
+    timer_id: &str,
+) -> ApplyResult<Option<UserTimerRecord>> {
     Ok(tx.get(&named(Table::UserTimer, run.id, timer_id))?)
 }
 
 /// Adds a pending user timer.
 pub(crate) fn add(tx: &mut Transaction<'_>, run: &mut Run, timer: &UserTimerRecord) {
-    debug_assert!(timer.started_event_id > 0 && !timer.timer_id.is_empty(), "a timer has an event and an id");
+    debug_assert!(
+        timer.started_event_id > 0 && !timer.timer_id.is_empty(),
+        "a timer has an event and an id"
+    );
     tx.put(named(Table::UserTimer, run.id, &timer.timer_id), timer);
     tx.put_bytes(
         numbered(Table::UserTimerEvent, run.id, timer.started_event_id),
@@ -42,9 +56,18 @@ pub(crate) fn add(tx: &mut Transaction<'_>, run: &mut Run, timer: &UserTimerReco
 pub(crate) fn remove_rows(tx: &mut Transaction<'_>, run: &Run, timer: &UserTimerRecord) {
     tx.remove_timer(row(tx, run, timer));
     tx.delete(named(Table::UserTimer, run.id, &timer.timer_id));
-    tx.delete(numbered(Table::UserTimerEvent, run.id, timer.started_event_id));
+    tx.delete(numbered(
+        Table::UserTimerEvent,
+        run.id,
+        timer.started_event_id,
+    ));
 }
 
 fn row(tx: &Transaction<'_>, run: &Run, timer: &UserTimerRecord) -> TimerRow {
-    tx.timer(&run.record.run_id, Kind::UserTimer, timer.started_event_id, timer.due_ns)
+    tx.timer(
+        &run.record.run_id,
+        Kind::UserTimer,
+        timer.started_event_id,
+        timer.due_ns,
+    )
 }

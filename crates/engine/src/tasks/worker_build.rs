@@ -7,7 +7,9 @@
 use mainstay_api::record::WorkerBuild;
 use mainstay_api::temporal::common::v1::WorkerVersionStamp;
 use mainstay_api::temporal::workflow::v1::{ResetPointInfo, ResetPoints};
-use mainstay_api::temporal::workflowservice::v1::{PollWorkflowTaskQueueRequest, RespondWorkflowTaskCompletedRequest};
+use mainstay_api::temporal::workflowservice::v1::{
+    PollWorkflowTaskQueueRequest, RespondWorkflowTaskCompletedRequest,
+};
 use mainstay_base::features;
 
 use crate::state::convert::time;
@@ -23,12 +25,17 @@ const RESET_POINTS_MAX: usize = 20;
 pub(crate) fn of_poll(poll: &PollWorkflowTaskQueueRequest) -> Option<WorkerVersionStamp> {
     let capabilities = poll.worker_version_capabilities.as_ref()?;
     let (build_id, use_versioning) = (capabilities.build_id.clone(), capabilities.use_versioning);
-    of_unversioned(Some(WorkerVersionStamp { build_id, use_versioning }))
+    of_unversioned(Some(WorkerVersionStamp {
+        build_id,
+        use_versioning,
+    }))
 }
 
 /// The same of the worker that completes a task.
 #[allow(deprecated)]
-pub(crate) fn of_completion(request: &RespondWorkflowTaskCompletedRequest) -> Option<WorkerVersionStamp> {
+pub(crate) fn of_completion(
+    request: &RespondWorkflowTaskCompletedRequest,
+) -> Option<WorkerVersionStamp> {
     of_unversioned(request.worker_version_stamp.clone())
 }
 
@@ -55,12 +62,22 @@ pub(crate) fn record(
     now: i64,
     completed_event_id: i64,
 ) -> bool {
-    let stamp = worker.stamp.map(|stamp| stamp.build_id.as_str()).unwrap_or_default();
+    let stamp = worker
+        .stamp
+        .map(|stamp| stamp.build_id.as_str())
+        .unwrap_or_default();
     let before = run.record.versioning.clone();
-    let goes_elsewhere = tx.has(features::WORKFLOW_VERSIONS) && run_version::complete(tx, run, &worker.said);
-    let deployed = worker.said.version.as_ref().filter(|_| tx.has(features::WORKFLOW_VERSIONS));
+    let goes_elsewhere =
+        tx.has(features::WORKFLOW_VERSIONS) && run_version::complete(tx, run, &worker.said);
+    let deployed = worker
+        .said
+        .version
+        .as_ref()
+        .filter(|_| tx.has(features::WORKFLOW_VERSIONS));
     let build = WorkerBuild {
-        build_id: deployed.map_or(stamp, |version| &version.build_id).to_string(),
+        build_id: deployed
+            .map_or(stamp, |version| &version.build_id)
+            .to_string(),
         checksum: worker.checksum.to_string(),
         is_deployed: deployed.is_some(),
     };
@@ -81,10 +98,23 @@ pub(crate) fn record(
 
 /// Remembers the first completion of each build, as a point to reset to.
 #[allow(deprecated)]
-fn add_reset_point(tx: &Transaction<'_>, run: &mut Run, build: &WorkerBuild, now: i64, completed_event_id: i64) {
+fn add_reset_point(
+    tx: &Transaction<'_>,
+    run: &mut Run,
+    build: &WorkerBuild,
+    now: i64,
+    completed_event_id: i64,
+) {
     let run_id = run.record.run_id.clone();
-    let points = &mut run.details_mut(tx).reset_points.get_or_insert_with(ResetPoints::default).points;
-    if points.iter().any(|p| p.build_id == build.build_id && p.binary_checksum == build.checksum) {
+    let points = &mut run
+        .details_mut(tx)
+        .reset_points
+        .get_or_insert_with(ResetPoints::default)
+        .points;
+    if points
+        .iter()
+        .any(|p| p.build_id == build.build_id && p.binary_checksum == build.checksum)
+    {
         return;
     }
     points.push(ResetPointInfo {

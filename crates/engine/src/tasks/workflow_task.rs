@@ -8,15 +8,17 @@
 
 use mainstay_api::camel;
 use mainstay_api::log::{self, Reply, TaskToken, WorkflowTaskStarted, reply, task_token};
-use mainstay_api::record::{QueueTarget, RunRecord, TaskRow, TimerRow, WorkflowTaskRecord, task_row, timer_row};
+use mainstay_api::record::{
+    QueueTarget, RunRecord, TaskRow, TimerRow, WorkflowTaskRecord, task_row, timer_row,
+};
 use mainstay_api::temporal::common::v1::{WorkerVersionStamp, WorkflowExecution, WorkflowType};
 use mainstay_api::temporal::enums::v1::{
     TaskQueueKind, TimeoutType, VersioningBehavior, WorkflowTaskFailedCause as Cause,
 };
 use mainstay_api::temporal::failure::v1::Failure;
 use mainstay_api::temporal::history::v1::{
-    WorkflowTaskFailedEventAttributes, WorkflowTaskScheduledEventAttributes, WorkflowTaskStartedEventAttributes,
-    WorkflowTaskTimedOutEventAttributes,
+    WorkflowTaskFailedEventAttributes, WorkflowTaskScheduledEventAttributes,
+    WorkflowTaskStartedEventAttributes, WorkflowTaskTimedOutEventAttributes,
 };
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflowservice::v1::PollWorkflowTaskQueueResponse;
@@ -50,11 +52,18 @@ const GROWTH_MAX: i64 = 600 * SECOND;
 /// After so many doublings the growth has reached its maximum; more could overflow.
 const DOUBLINGS_MAX: u32 = 10;
 
-const _: () = assert!(GROWTH_FIRST << DOUBLINGS_MAX >= GROWTH_MAX, "the time-out stops growing below its maximum");
+const _: () = assert!(
+    GROWTH_FIRST << DOUBLINGS_MAX >= GROWTH_MAX,
+    "the time-out stops growing below its maximum"
+);
 
 /// A normal task queue as events show it.
 pub(crate) fn normal_queue(name: &str) -> Option<TaskQueue> {
-    Some(TaskQueue { name: name.to_string(), kind: TaskQueueKind::Normal as i32, normal_name: String::new() })
+    Some(TaskQueue {
+        name: name.to_string(),
+        kind: TaskQueueKind::Normal as i32,
+        normal_name: String::new(),
+    })
 }
 
 /// Schedules a workflow task after an event from outside, unless one is pending or the run still waits for its first.
@@ -73,7 +82,12 @@ pub(crate) fn wake(tx: &mut Transaction<'_>, run: &mut Run) -> ApplyResult<()> {
 
 /// Ends a task that nobody has started, because the run is being paused: another one is scheduled when it goes on. (Recorded.)
 pub(crate) fn end_unstarted(tx: &mut Transaction<'_>, run: &mut Run) {
-    if run.record.workflow_task.as_ref().is_none_or(|task| task.started_event_id != 0) {
+    if run
+        .record
+        .workflow_task
+        .as_ref()
+        .is_none_or(|task| task.started_event_id != 0)
+    {
         return;
     }
     let Some(task) = take(tx, run) else { return };
@@ -86,22 +100,36 @@ pub(crate) fn end_unstarted(tx: &mut Transaction<'_>, run: &mut Run) {
             identity: HISTORY_SERVICE.into(),
             ..WorkflowTaskFailedEventAttributes::default()
         };
-        run.write(tx, Attributes::WorkflowTaskFailedEventAttributes(attributes));
+        run.write(
+            tx,
+            Attributes::WorkflowTaskFailedEventAttributes(attributes),
+        );
     }
     clear_sticky(run);
     run.record.next_task_attempt = 1;
 }
 
 /// Schedules a workflow task and makes it dispatchable. `streak_start` is the first scheduled time of a heartbeat streak, or 0.
-pub(crate) fn schedule(tx: &mut Transaction<'_>, run: &mut Run, streak_start: i64) -> ApplyResult<()> {
+pub(crate) fn schedule(
+    tx: &mut Transaction<'_>,
+    run: &mut Run,
+    streak_start: i64,
+) -> ApplyResult<()> {
     schedule_undispatched(tx, run, streak_start)?;
     dispatch(tx, run);
     Ok(())
 }
 
 /// Schedules a workflow task without a task row: the caller starts it in the same transition.
-pub(crate) fn schedule_undispatched(tx: &mut Transaction<'_>, run: &mut Run, streak_start: i64) -> ApplyResult<()> {
-    debug_assert!(run.record.workflow_task.is_none(), "a run has at most one workflow task");
+pub(crate) fn schedule_undispatched(
+    tx: &mut Transaction<'_>,
+    run: &mut Run,
+    streak_start: i64,
+) -> ApplyResult<()> {
+    debug_assert!(
+        run.record.workflow_task.is_none(),
+        "a run has at most one workflow task"
+    );
     if run.flush_buffer(tx)? && run.record.next_task_attempt > 1 {
         run.record.next_task_attempt = 1;
     }
@@ -122,7 +150,10 @@ pub(crate) fn schedule_undispatched(tx: &mut Transaction<'_>, run: &mut Run, str
 
 /// A task that is scheduled now, without an event id.
 pub(crate) fn new_task(record: &RunRecord, now: i64, attempt: i32) -> WorkflowTaskRecord {
-    debug_assert!(attempt > 0, "the first attempt is 1: its events are written, those of later ones foreseen");
+    debug_assert!(
+        attempt > 0,
+        "the first attempt is 1: its events are written, those of later ones foreseen"
+    );
     let sticky = !record.sticky_queue.is_empty();
     WorkflowTaskRecord {
         attempt,
@@ -137,7 +168,11 @@ pub(crate) fn new_task(record: &RunRecord, now: i64, attempt: i32) -> WorkflowTa
 
 /// The queue that a workflow task goes to if it is scheduled now.
 pub(crate) fn queue_of_next(record: &RunRecord) -> &str {
-    if record.sticky_queue.is_empty() { &record.task_queue } else { &record.sticky_queue }
+    if record.sticky_queue.is_empty() {
+        &record.task_queue
+    } else {
+        &record.sticky_queue
+    }
 }
 
 fn task_timeout(record: &RunRecord, attempt: i32) -> i64 {
@@ -146,7 +181,9 @@ fn task_timeout(record: &RunRecord, attempt: i32) -> i64 {
         return base;
     }
     sometimes!("workflow task: time-out grows after repeated failures");
-    let doublings = u32::try_from(attempt - GROWING_FROM_ATTEMPT).unwrap_or(0).min(DOUBLINGS_MAX);
+    let doublings = u32::try_from(attempt - GROWING_FROM_ATTEMPT)
+        .unwrap_or(0)
+        .min(DOUBLINGS_MAX);
     base.saturating_add((GROWTH_FIRST << doublings).min(GROWTH_MAX))
 }
 
@@ -160,15 +197,20 @@ pub(crate) fn scheduled_event(record: &RunRecord, task: &WorkflowTaskRecord) -> 
     } else {
         normal_queue(&record.task_queue)
     };
-    NewEvent::from(Attributes::WorkflowTaskScheduledEventAttributes(WorkflowTaskScheduledEventAttributes {
-        task_queue: queue,
-        start_to_close_timeout: duration(record.task_timeout_ns),
-        attempt: task.attempt,
-    }))
+    NewEvent::from(Attributes::WorkflowTaskScheduledEventAttributes(
+        WorkflowTaskScheduledEventAttributes {
+            task_queue: queue,
+            start_to_close_timeout: duration(record.task_timeout_ns),
+            attempt: task.attempt,
+        },
+    ))
 }
 
 /// `worker` is the code that takes the task, if that is known already.
-pub(crate) fn started_event(task: &WorkflowTaskRecord, worker: Option<WorkerVersionStamp>) -> NewEvent {
+pub(crate) fn started_event(
+    task: &WorkflowTaskRecord,
+    worker: Option<WorkerVersionStamp>,
+) -> NewEvent {
     #[allow(deprecated)]
     let attributes = WorkflowTaskStartedEventAttributes {
         scheduled_event_id: task.scheduled_event_id,
@@ -188,8 +230,13 @@ pub(crate) fn started_event(task: &WorkflowTaskRecord, worker: Option<WorkerVers
 pub(crate) fn dispatch(tx: &mut Transaction<'_>, run: &mut Run) {
     let sequence = tx.next_task_sequence();
     let due = tx.now().saturating_add(run.record.sticky_timeout_ns);
-    let Some(task) = run.record.workflow_task.as_mut() else { return };
-    debug_assert!(task.started_event_id == 0, "a second worker would get the task");
+    let Some(task) = run.record.workflow_task.as_mut() else {
+        return;
+    };
+    debug_assert!(
+        task.started_event_id == 0,
+        "a second worker would get the task"
+    );
     task.task_sequence = sequence;
     let sticky_timer = task.sticky && run.record.sticky_timeout_ns > 0;
     if sticky_timer {
@@ -205,7 +252,11 @@ pub(crate) fn dispatch(tx: &mut Transaction<'_>, run: &mut Run) {
 fn task_row(tx: &Transaction<'_>, run: &Run, task: &WorkflowTaskRecord) -> TaskRow {
     let priority = or_default(&run.record.priority);
     // A page of history is little more than one payload. A sticky task has only the newest events.
-    let history = run.record.history_size_bytes.unsigned_abs().min(tx.context.limits.blob_size);
+    let history = run
+        .record
+        .history_size_bytes
+        .unsigned_abs()
+        .min(tx.context.limits.blob_size);
     let is_large = history > LARGE_HISTORY_BYTES && !task.sticky && tx.has(features::PACED_WORK);
     TaskRow {
         payload_bytes: if is_large { history as u32 } else { 0 },
@@ -220,7 +271,11 @@ fn task_row(tx: &Transaction<'_>, run: &Run, task: &WorkflowTaskRecord) -> TaskR
         attempt: task.attempt,
         created_ns: tx.context.now.as_nanos(),
         sticky: task.sticky,
-        normal_queue: if task.sticky { run.record.task_queue.clone() } else { String::new() },
+        normal_queue: if task.sticky {
+            run.record.task_queue.clone()
+        } else {
+            String::new()
+        },
         priority: priority.priority_key,
         fairness_key: priority.fairness_key.clone(),
         fairness_weight: priority.fairness_weight,
@@ -288,14 +343,18 @@ pub fn is_gone(refusal: &Error) -> bool {
 }
 
 /// A poller takes the task that its row offered.
-pub(crate) fn start_polled(tx: &mut Transaction<'_>, command: &log::StartWorkflowTask) -> ApplyResult<Reply> {
+pub(crate) fn start_polled(
+    tx: &mut Transaction<'_>,
+    command: &log::StartWorkflowTask,
+) -> ApplyResult<Reply> {
     let mut run = Run::load_open(tx, &command.run_id)?;
     let task = run.record.workflow_task.as_ref().ok_or_else(gone)?;
     let poll = or_default(&command.poll);
     let queue = or_default(&poll.task_queue);
     let sticky_poll = queue.kind() == TaskQueueKind::Sticky;
     if task.started_event_id != 0 {
-        let same = !command.poll_request_id.is_empty() && task.poll_request_id == command.poll_request_id;
+        let same =
+            !command.poll_request_id.is_empty() && task.poll_request_id == command.poll_request_id;
         if !same {
             return Err(gone().into());
         }
@@ -310,8 +369,8 @@ pub(crate) fn start_polled(tx: &mut Transaction<'_>, command: &log::StartWorkflo
         return Err(gone().into());
     }
     let sticky_poll = sticky_poll && !is_stale_poll;
-    let version =
-        run_version::of_worker(poll.deployment_options.as_ref()).filter(|_| tx.has(features::WORKFLOW_VERSIONS));
+    let version = run_version::of_worker(poll.deployment_options.as_ref())
+        .filter(|_| tx.has(features::WORKFLOW_VERSIONS));
     let (behavior, own) = run_version::of(&run.record);
     let moves = tx.has(features::WORKFLOW_VERSIONS) && own != version.as_ref();
     if moves && behavior == VersioningBehavior::Pinned {
@@ -322,7 +381,13 @@ pub(crate) fn start_polled(tx: &mut Transaction<'_>, command: &log::StartWorkflo
     }
     let (identity, request_id) = (poll.identity.as_str(), command.poll_request_id.as_str());
     let (worker, target) = (worker_build::of_poll(&poll), command.target.as_ref());
-    let starter = Starter { identity, request_id, sticky: sticky_poll, worker, target };
+    let starter = Starter {
+        identity,
+        request_id,
+        sticky: sticky_poll,
+        worker,
+        target,
+    };
     let started = start(tx, &mut run, &starter)?;
     if moves {
         run_version::begin_transition(&mut run, version, target);
@@ -341,7 +406,10 @@ pub(crate) fn start(
     let Some(mut task) = run.record.workflow_task.take() else {
         return Err(gone().into());
     };
-    debug_assert!(task.started_event_id == 0, "two workers would have the task");
+    debug_assert!(
+        task.started_event_id == 0,
+        "two workers would have the task"
+    );
     remove_rows(tx, run, &task);
     if task.attempt > 1 && task.scheduled_event_id != run.record.next_event_id {
         sometimes!("workflow task: transient task made normal by new events");
@@ -353,7 +421,13 @@ pub(crate) fn start(
         run_version::notice(v, starter.target);
         task.target_changed = run_version::is_target_changed(v);
     }
-    note_start(&run.record, &mut task, starter, tx.now(), &tx.context.limits);
+    note_start(
+        &run.record,
+        &mut task,
+        starter,
+        tx.now(),
+        &tx.context.limits,
+    );
     updates::seen(run);
     if task.attempt == 1 {
         task.started_event_id = run.write(tx, started_event(&task, starter.worker.clone()));
@@ -384,18 +458,38 @@ pub(crate) fn note_start(
 
 /// Arms the time-out of the started task.
 pub(crate) fn arm_started(tx: &mut Transaction<'_>, run: &mut Run) {
-    let Some(task) = run.record.workflow_task.as_mut() else { return };
-    debug_assert!(task.started_event_id != 0, "a task that nobody has would count as not answered in time");
-    let shortest = if tx.has(features::FAITHFUL_TIMEOUTS) { limits::ATTEMPT_TIME_MIN_NS } else { 0 };
-    task.timer_ns = task.started_ns.saturating_add(task.timeout_ns.max(shortest));
+    let Some(task) = run.record.workflow_task.as_mut() else {
+        return;
+    };
+    debug_assert!(
+        task.started_event_id != 0,
+        "a task that nobody has would count as not answered in time"
+    );
+    let shortest = if tx.has(features::FAITHFUL_TIMEOUTS) {
+        limits::ATTEMPT_TIME_MIN_NS
+    } else {
+        0
+    };
+    task.timer_ns = task
+        .started_ns
+        .saturating_add(task.timeout_ns.max(shortest));
     let task = task.clone();
     tx.add_timer(timer_row(tx, run, &task));
 }
 
 /// What a worker is told of the started task.
-pub(crate) fn describe_started(tx: &Transaction<'_>, run: &Run, sticky: bool) -> WorkflowTaskStarted {
+pub(crate) fn describe_started(
+    tx: &Transaction<'_>,
+    run: &Run,
+    sticky: bool,
+) -> WorkflowTaskStarted {
     debug_assert!(run.task_started(), "the worker's answer would be refused");
-    describe_task(&tx.entity, &run.record, &or_default(&run.record.workflow_task), sticky)
+    describe_task(
+        &tx.entity,
+        &run.record,
+        &or_default(&run.record.workflow_task),
+        sticky,
+    )
 }
 
 /// What a worker is told of a started task of this run.
@@ -413,7 +507,9 @@ pub(crate) fn describe_task(
                 workflow_id: entity.workflow_id.clone(),
                 run_id: r.run_id.clone(),
             }),
-            workflow_type: Some(WorkflowType { name: r.workflow_type.clone() }),
+            workflow_type: Some(WorkflowType {
+                name: r.workflow_type.clone(),
+            }),
             previous_started_event_id: previous,
             started_event_id: task.started_event_id,
             attempt: task.attempt,
@@ -423,7 +519,11 @@ pub(crate) fn describe_task(
             ..PollWorkflowTaskQueueResponse::default()
         })),
         first_event_id: if sticky { previous + 1 } else { 1 },
-        next_event_id: if is_written(task) { task.started_event_id + 1 } else { r.next_event_id },
+        next_event_id: if is_written(task) {
+            task.started_event_id + 1
+        } else {
+            r.next_event_id
+        },
         unwritten_events: unwritten_events(r, task),
     }
 }
@@ -441,8 +541,13 @@ pub fn unwritten(record: &mainstay_api::record::RunRecord) -> Vec<bytes::Bytes> 
     }
     // An event that arrived before the task started makes it normal again; until then there is nothing to show.
     let foreseen = |task: &&WorkflowTaskRecord| task.scheduled_event_id == record.next_event_id;
-    let Some(task) = record.workflow_task.as_ref().filter(foreseen) else { return Vec::new() };
-    let task = WorkflowTaskRecord { identity: String::new(), ..task.clone() };
+    let Some(task) = record.workflow_task.as_ref().filter(foreseen) else {
+        return Vec::new();
+    };
+    let task = WorkflowTaskRecord {
+        identity: String::new(),
+        ..task.clone()
+    };
     unwritten_events(record, &task)
 }
 
@@ -450,10 +555,12 @@ fn unwritten_events(record: &RunRecord, task: &WorkflowTaskRecord) -> Vec<bytes:
     if is_written(task) {
         return Vec::new();
     }
-    let scheduled = scheduled_event(record, task).into_event(task.scheduled_event_id, task.scheduled_ns, 0);
+    let scheduled =
+        scheduled_event(record, task).into_event(task.scheduled_event_id, task.scheduled_ns, 0);
     let mut events = vec![scheduled.encode_to_vec().into()];
     if task.started_event_id != 0 {
-        let started = started_event(task, None).into_event(task.started_event_id, task.started_ns, 0);
+        let started =
+            started_event(task, None).into_event(task.started_event_id, task.started_ns, 0);
         events.push(started.encode_to_vec().into());
     }
     events
@@ -502,11 +609,19 @@ pub(crate) fn write_start(
     {
         run_version::notice(v, task.target.take().as_ref());
     }
-    sometimes!(task.speculative_id == 0, "workflow task: transient task written at its end");
+    sometimes!(
+        task.speculative_id == 0,
+        "workflow task: transient task written at its end"
+    );
     task.identity = identity.to_string();
-    task.scheduled_event_id = run.write_foreseen(tx, scheduled_event(&run.record, task), task.scheduled_ns);
+    task.scheduled_event_id =
+        run.write_foreseen(tx, scheduled_event(&run.record, task), task.scheduled_ns);
     task.started_event_id = run.write_foreseen(tx, started_event(task, worker), task.started_ns);
-    debug_assert_eq!(task.started_event_id, task.scheduled_event_id + 1, "the worker was shown other ids");
+    debug_assert_eq!(
+        task.started_event_id,
+        task.scheduled_event_id + 1,
+        "the worker was shown other ids"
+    );
     run.end_batch();
     speculative::end(run, task);
     // An update does not wait for a delayed start.
@@ -516,7 +631,9 @@ pub(crate) fn write_start(
 /// Offers the pending task anew, to workers of the version that the run is on now. One that somebody has started stays.
 pub(crate) fn reroute(tx: &mut Transaction<'_>, run: &mut Run) {
     clear_sticky(run);
-    let Some(mut task) = take_offered(tx, run) else { return };
+    let Some(mut task) = take_offered(tx, run) else {
+        return;
+    };
     task.sticky = false;
     task.task_queue.clone_from(&run.record.task_queue);
     run.record.workflow_task = Some(task);
@@ -525,15 +642,23 @@ pub(crate) fn reroute(tx: &mut Transaction<'_>, run: &mut Run) {
 
 /// Offers the pending task anew in the same queue, with the run's current priority.
 pub(crate) fn requeue(tx: &mut Transaction<'_>, run: &mut Run) {
-    let Some(task) = take_offered(tx, run) else { return };
+    let Some(task) = take_offered(tx, run) else {
+        return;
+    };
     run.record.workflow_task = Some(task);
     dispatch(tx, run);
 }
 
 fn take_offered(tx: &mut Transaction<'_>, run: &mut Run) -> Option<WorkflowTaskRecord> {
-    let task = run.record.workflow_task.take_if(|task| task.started_event_id == 0 && task.task_sequence != 0)?;
+    let task = run
+        .record
+        .workflow_task
+        .take_if(|task| task.started_event_id == 0 && task.task_sequence != 0)?;
     remove_rows(tx, run, &task);
-    Some(WorkflowTaskRecord { timer_ns: 0, ..task })
+    Some(WorkflowTaskRecord {
+        timer_ns: 0,
+        ..task
+    })
 }
 
 pub(crate) fn clear_sticky(run: &mut Run) {
@@ -550,8 +675,13 @@ pub(crate) struct TaskFailure {
 
 /// Fails the started task: the first failure of a streak is an event, the others only count.
 pub(crate) fn fail(tx: &mut Transaction<'_>, run: &mut Run, failure: TaskFailure) {
-    debug_assert!(run.task_started(), "history would tell of a failure where no worker had the task");
-    let Some(mut task) = take(tx, run) else { return };
+    debug_assert!(
+        run.task_started(),
+        "history would tell of a failure where no worker had the task"
+    );
+    let Some(mut task) = take(tx, run) else {
+        return;
+    };
     if task.attempt == 1 {
         write_start(tx, run, &mut task, &failure.identity, None);
         let attributes = WorkflowTaskFailedEventAttributes {
@@ -562,7 +692,10 @@ pub(crate) fn fail(tx: &mut Transaction<'_>, run: &mut Run, failure: TaskFailure
             identity: failure.identity,
             ..WorkflowTaskFailedEventAttributes::default()
         };
-        run.write(tx, Attributes::WorkflowTaskFailedEventAttributes(attributes));
+        run.write(
+            tx,
+            Attributes::WorkflowTaskFailedEventAttributes(attributes),
+        );
         run.record.set_last_task_failure(failure.cause);
     }
     count_failure(tx, run, &task);
@@ -584,7 +717,10 @@ fn count_failure(tx: &Transaction<'_>, run: &mut Run, task: &WorkflowTaskRecord)
 pub(crate) fn report(tx: &Transaction<'_>, run: &mut Run) {
     if run.record.failed_tasks >= REPORTED_FROM {
         let problem = match run.record.last_task_failure() {
-            Cause::Unspecified => ("WorkflowTaskTimedOut", "WorkflowTaskTimedOutCauseStartToClose".to_string()),
+            Cause::Unspecified => (
+                "WorkflowTaskTimedOut",
+                "WorkflowTaskTimedOutCauseStartToClose".to_string(),
+            ),
             cause => ("WorkflowTaskFailed", camel(cause.as_str_name())),
         };
         search_attributes::set_problems(tx, run, Some(problem));
@@ -592,7 +728,11 @@ pub(crate) fn report(tx: &Transaction<'_>, run: &mut Run) {
 }
 
 /// The task's timer fired: the sticky worker did not come, or the worker did not answer. Answers whether a new task is due.
-pub(crate) fn time_out(tx: &mut Transaction<'_>, run: &mut Run, row: &TimerRow) -> ApplyResult<bool> {
+pub(crate) fn time_out(
+    tx: &mut Transaction<'_>,
+    run: &mut Run,
+    row: &TimerRow,
+) -> ApplyResult<bool> {
     let armed = run
         .record
         .workflow_task
@@ -601,18 +741,32 @@ pub(crate) fn time_out(tx: &mut Transaction<'_>, run: &mut Run, row: &TimerRow) 
     if !armed {
         return Ok(false);
     }
-    let Some(task) = take(tx, run) else { return Ok(false) };
+    let Some(task) = take(tx, run) else {
+        return Ok(false);
+    };
     let started = task.started_event_id != 0;
-    let kind = if started { TimeoutType::StartToClose } else { TimeoutType::ScheduleToStart };
+    let kind = if started {
+        TimeoutType::StartToClose
+    } else {
+        TimeoutType::ScheduleToStart
+    };
     sometimes!(started, "workflow task: start-to-close time-out");
     sometimes!(!started, "workflow task: sticky schedule-to-start time-out");
-    tx.notes.push(Note::WorkflowTaskTimedOut { namespace_id: tx.entity.namespace_id.clone(), kind });
+    tx.notes.push(Note::WorkflowTaskTimedOut {
+        namespace_id: tx.entity.namespace_id.clone(),
+        kind,
+    });
     end_timed_out(tx, run, &task, kind);
     Ok(true)
 }
 
 /// Records a time-out, and what follows from it for the next task.
-pub(crate) fn end_timed_out(tx: &Transaction<'_>, run: &mut Run, task: &WorkflowTaskRecord, kind: TimeoutType) {
+pub(crate) fn end_timed_out(
+    tx: &Transaction<'_>,
+    run: &mut Run,
+    task: &WorkflowTaskRecord,
+    kind: TimeoutType,
+) {
     debug_assert!(
         (kind == TimeoutType::StartToClose) == (task.started_event_id != 0),
         "only a task that a worker had counts as failed"
@@ -626,7 +780,12 @@ pub(crate) fn end_timed_out(tx: &Transaction<'_>, run: &mut Run, task: &Workflow
 }
 
 /// Records that a task timed out; later attempts of a streak write nothing.
-pub(crate) fn write_time_out(tx: &Transaction<'_>, run: &mut Run, task: &WorkflowTaskRecord, kind: TimeoutType) {
+pub(crate) fn write_time_out(
+    tx: &Transaction<'_>,
+    run: &mut Run,
+    task: &WorkflowTaskRecord,
+    kind: TimeoutType,
+) {
     if task.attempt > 1 {
         return;
     }
@@ -635,14 +794,20 @@ pub(crate) fn write_time_out(tx: &Transaction<'_>, run: &mut Run, task: &Workflo
         started_event_id: task.started_event_id,
         timeout_type: kind as i32,
     };
-    run.write(tx, Attributes::WorkflowTaskTimedOutEventAttributes(attributes));
+    run.write(
+        tx,
+        Attributes::WorkflowTaskTimedOutEventAttributes(attributes),
+    );
     if kind == TimeoutType::StartToClose {
         run.record.set_last_task_failure(Cause::Unspecified);
     }
 }
 
 /// The worker has lost its cache: the next task goes to the normal queue.
-pub(crate) fn reset_sticky(tx: &mut Transaction<'_>, command: &log::ResetStickyTaskQueue) -> ApplyResult<Reply> {
+pub(crate) fn reset_sticky(
+    tx: &mut Transaction<'_>,
+    command: &log::ResetStickyTaskQueue,
+) -> ApplyResult<Reply> {
     let mut run = Run::load_open(tx, &command.run_id)?;
     clear_sticky(&mut run);
     run.save(tx);

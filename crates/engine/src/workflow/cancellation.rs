@@ -7,7 +7,8 @@ use mainstay_api::record::{EntityMessage, timer_row};
 use mainstay_api::temporal::common::v1::{Link, WorkflowExecution};
 use mainstay_api::temporal::history::v1::WorkflowExecutionCancelRequestedEventAttributes;
 use mainstay_api::temporal::workflowservice::v1::{
-    DeleteWorkflowExecutionRequest, RequestCancelWorkflowExecutionRequest, TerminateWorkflowExecutionRequest,
+    DeleteWorkflowExecutionRequest, RequestCancelWorkflowExecutionRequest,
+    TerminateWorkflowExecutionRequest,
 };
 use mainstay_base::features;
 
@@ -36,7 +37,14 @@ fn meant(
     first_execution_run_id: &str,
 ) -> ApplyResult<Run> {
     let run_id = execution.map_or("", |execution| execution.run_id.as_str());
-    let run = Run::load(tx, if first_execution_run_id.is_empty() { run_id } else { "" })?;
+    let run = Run::load(
+        tx,
+        if first_execution_run_id.is_empty() {
+            run_id
+        } else {
+            ""
+        },
+    )?;
     if run.is_open() {
         lifecycle::check_first_run(tx, &run, first_execution_run_id)?;
     }
@@ -49,7 +57,11 @@ pub(crate) fn request_cancel(
     tx: &mut Transaction<'_>,
     request: &RequestCancelWorkflowExecutionRequest,
 ) -> ApplyResult<Reply> {
-    let mut run = meant(tx, request.workflow_execution.as_ref(), &request.first_execution_run_id)?;
+    let mut run = meant(
+        tx,
+        request.workflow_execution.as_ref(),
+        &request.first_execution_run_id,
+    )?;
     if requests::run_of(tx, Kind::Cancel, &request.request_id)?.is_some() {
         return Ok(empty());
     }
@@ -59,7 +71,11 @@ pub(crate) fn request_cancel(
         ..WorkflowExecutionCancelRequestedEventAttributes::default()
     };
     let (request_id, links) = (request.request_id.clone(), request.links.clone());
-    let cancel = CancelRequest { attributes, request_id, links };
+    let cancel = CancelRequest {
+        attributes,
+        request_id,
+        links,
+    };
     if run.is_open() && add_request(tx, &mut run, cancel)? {
         requests::remember(tx, Kind::Cancel, &request.request_id, run.id);
         run.save(tx);
@@ -81,29 +97,46 @@ impl CancelRequest {
         let by_command = !request_id.is_empty();
         let attributes = WorkflowExecutionCancelRequestedEventAttributes {
             cause: reason,
-            external_initiated_event_id: if by_command { message.initiated_event_id } else { 0 },
+            external_initiated_event_id: if by_command {
+                message.initiated_event_id
+            } else {
+                0
+            },
             external_workflow_execution: Some(sent_by(message)),
             identity: HISTORY_SERVICE.into(),
         };
-        Self { attributes, request_id, links: Vec::new() }
+        Self {
+            attributes,
+            request_id,
+            links: Vec::new(),
+        }
     }
 }
 
 /// Adds a cancel request to an open run; answers false if there was one before. The caller saves.
-pub(crate) fn add_request(tx: &mut Transaction<'_>, run: &mut Run, request: CancelRequest) -> ApplyResult<bool> {
+pub(crate) fn add_request(
+    tx: &mut Transaction<'_>,
+    run: &mut Run,
+    request: CancelRequest,
+) -> ApplyResult<bool> {
     if run.record.cancel_requested {
         return Ok(false);
     }
     run.record.cancel_requested = true;
     run.details_mut(tx).cancel_request_id = request.request_id;
-    let event = NewEvent::from(Attributes::WorkflowExecutionCancelRequestedEventAttributes(request.attributes));
+    let event = NewEvent::from(Attributes::WorkflowExecutionCancelRequestedEventAttributes(
+        request.attributes,
+    ));
     run.add(tx, event.with_links(request.links));
     end_backoff(tx, run);
     workflow_task::wake(tx, run)?;
     Ok(true)
 }
 
-pub(crate) fn terminate(tx: &mut Transaction<'_>, request: &TerminateWorkflowExecutionRequest) -> ApplyResult<Reply> {
+pub(crate) fn terminate(
+    tx: &mut Transaction<'_>,
+    request: &TerminateWorkflowExecutionRequest,
+) -> ApplyResult<Reply> {
     let mut run = open_run(tx, request)?;
     lifecycle::terminate(tx, &mut run, termination(request))?;
     run.save(tx);
@@ -124,12 +157,26 @@ pub(crate) fn terminate_by_force(
 }
 
 fn open_run(tx: &Transaction<'_>, request: &TerminateWorkflowExecutionRequest) -> ApplyResult<Run> {
-    let run = meant(tx, request.workflow_execution.as_ref(), &request.first_execution_run_id)?;
-    if run.is_open() { Ok(run) } else { Err(already_completed().into()) }
+    let run = meant(
+        tx,
+        request.workflow_execution.as_ref(),
+        &request.first_execution_run_id,
+    )?;
+    if run.is_open() {
+        Ok(run)
+    } else {
+        Err(already_completed().into())
+    }
 }
 
 fn termination(request: &TerminateWorkflowExecutionRequest) -> Termination {
-    let or = |text: &str, default: &str| if text.is_empty() { default.to_string() } else { text.to_string() };
+    let or = |text: &str, default: &str| {
+        if text.is_empty() {
+            default.to_string()
+        } else {
+            text.to_string()
+        }
+    };
     Termination {
         reason: or(&request.reason, TERMINATE_REASON),
         details: request.details.clone(),
@@ -141,7 +188,10 @@ fn termination(request: &TerminateWorkflowExecutionRequest) -> Termination {
 
 /// A closed run is erased; an open one is terminated and then erased. Callbacks get some time first, or their callers would wait for ever. A
 /// second call does not wait for them.
-pub(crate) fn delete(tx: &mut Transaction<'_>, request: &DeleteWorkflowExecutionRequest) -> ApplyResult<Reply> {
+pub(crate) fn delete(
+    tx: &mut Transaction<'_>,
+    request: &DeleteWorkflowExecutionRequest,
+) -> ApplyResult<Reply> {
     let execution = or_default(&request.workflow_execution);
     let mut run = Run::load(tx, &execution.run_id)?;
     end(tx, &mut run)?;
@@ -157,11 +207,23 @@ pub(crate) fn delete(tx: &mut Transaction<'_>, request: &DeleteWorkflowExecution
 fn erase_after_callbacks(tx: &mut Transaction<'_>, run: &Run) -> ApplyResult<()> {
     let mut run = Run::load(tx, &run.record.run_id)?;
     if run.record.retention_timer_ns != 0 {
-        tx.remove_timer(timer(tx, &run, timer_row::Kind::Retention, run.record.retention_timer_ns));
+        tx.remove_timer(timer(
+            tx,
+            &run,
+            timer_row::Kind::Retention,
+            run.record.retention_timer_ns,
+        ));
     }
     run.record.is_deleted = true;
-    run.record.retention_timer_ns = tx.now().saturating_add(crate::nexus::callbacks::AFTER_DELETION_NS);
-    tx.add_timer(timer(tx, &run, timer_row::Kind::Retention, run.record.retention_timer_ns));
+    run.record.retention_timer_ns = tx
+        .now()
+        .saturating_add(crate::nexus::callbacks::AFTER_DELETION_NS);
+    tx.add_timer(timer(
+        tx,
+        &run,
+        timer_row::Kind::Retention,
+        run.record.retention_timer_ns,
+    ));
     run.save_uncounted(tx);
     Ok(())
 }
@@ -170,12 +232,17 @@ fn erase_after_callbacks(tx: &mut Transaction<'_>, run: &Run) -> ApplyResult<()>
 pub(crate) fn erase_runs(tx: &mut Transaction<'_>, command: &log::EraseRuns) -> ApplyResult<Reply> {
     let namespace_id = tx.entity.namespace_id.clone();
     for execution in &command.executions {
-        tx.switch(EntityKey { namespace_id: namespace_id.clone(), workflow_id: execution.workflow_id.clone() });
+        tx.switch(EntityKey {
+            namespace_id: namespace_id.clone(),
+            workflow_id: execution.workflow_id.clone(),
+        });
         let id = execution.run_id.parse().ok();
         if let Some(record) = id.map(|id| tx.run_record(id)).transpose()?.flatten() {
             let mut run = Run::load(tx, &record.run_id)?;
             end(tx, &mut run)?;
-            if run.record.undelivered_callback_count == 0 || !tx.has(features::CALLBACKS_OUTLIVE_NAMESPACES) {
+            if run.record.undelivered_callback_count == 0
+                || !tx.has(features::CALLBACKS_OUTLIVE_NAMESPACES)
+            {
                 erase(tx, &run)?;
             } else if !run.record.is_deleted {
                 erase_after_callbacks(tx, &run)?;
@@ -187,7 +254,11 @@ pub(crate) fn erase_runs(tx: &mut Transaction<'_>, command: &log::EraseRuns) -> 
 
 fn end(tx: &mut Transaction<'_>, run: &mut Run) -> ApplyResult<()> {
     if run.is_open() {
-        lifecycle::terminate(tx, run, Termination::by_history("Delete workflow execution"))?;
+        lifecycle::terminate(
+            tx,
+            run,
+            Termination::by_history("Delete workflow execution"),
+        )?;
         run.clone().save(tx);
     }
     Ok(())

@@ -6,7 +6,9 @@
 //! signals do not count, nor completions and failures of a task that is no longer current. Clients can see the difference, so it is the
 //! same here.
 
-use mainstay_api::log::{ActivityTarget, ForgetRun, Reply, TaskToken, activity_target::Target, command::Op};
+use mainstay_api::log::{
+    ActivityTarget, ForgetRun, Reply, TaskToken, activity_target::Target, command::Op,
+};
 use mainstay_api::record::{BroughtBack, RunRecord};
 use mainstay_api::temporal::common::v1::WorkflowExecution;
 use mainstay_api::temporal::enums::v1::ResourceExhaustedCause;
@@ -79,12 +81,19 @@ impl Call {
 #[must_use]
 pub fn closing() -> Error {
     let message = "workflow operation can not be applied because workflow is closing".into();
-    Error::ResourceExhausted { cause: ResourceExhaustedCause::BusyWorkflow, message }
+    Error::ResourceExhausted {
+        cause: ResourceExhaustedCause::BusyWorkflow,
+        message,
+    }
 }
 
 /// Refuses a signal to a run that tries to close again.
 pub(crate) fn refuse_signal(run: &Run) -> ApplyResult<()> {
-    if run.record.close_attempted && run.task_started() { Err(closing().into()) } else { Ok(()) }
+    if run.record.close_attempted && run.task_started() {
+        Err(closing().into())
+    } else {
+        Ok(())
+    }
 }
 
 /// Whether a refusal would change a run.
@@ -110,7 +119,9 @@ fn drop_memory(tx: &mut Transaction<'_>, mut run: Run, ends_chance: bool) {
 
 /// After a refused command: forgets of its run what Temporal would have forgotten, if it forgets for this refusal.
 pub(crate) fn forget(tx: &mut Transaction<'_>, op: &Op, refusal: &Error) -> Result<(), Fault> {
-    let Some((call, run_id)) = subject(op) else { return Ok(()) };
+    let Some((call, run_id)) = subject(op) else {
+        return Ok(());
+    };
     if !call.drops_memory(refusal) {
         return Ok(());
     }

@@ -5,20 +5,25 @@ use std::sync::Arc;
 
 use mainstay_api::log::SpeculativeTask;
 use mainstay_api::record::{
-    ActivityPause, ActivityRecord, ChildRecord, RequestIdRecord, RunVersioning, WorkerBuild, WorkflowTaskRecord,
+    ActivityPause, ActivityRecord, ChildRecord, RequestIdRecord, RunVersioning, WorkerBuild,
+    WorkflowTaskRecord,
 };
 use mainstay_api::temporal::activity::v1::ActivityOptions;
-use mainstay_api::temporal::common::v1::{ActivityType, WorkerVersionStamp, WorkflowExecution, WorkflowType};
-use mainstay_api::temporal::enums::v1::{EventType, PendingActivityState, PendingWorkflowTaskState};
+use mainstay_api::temporal::common::v1::{
+    ActivityType, WorkerVersionStamp, WorkflowExecution, WorkflowType,
+};
+use mainstay_api::temporal::enums::v1::{
+    EventType, PendingActivityState, PendingWorkflowTaskState,
+};
 use mainstay_api::temporal::history::v1::WorkflowExecutionStartedEventAttributes as StartedAttributes;
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflow::v1::pending_activity_info::{
     PauseInfo, pause_info::Manual, pause_info::PausedBy, pause_info::Rule,
 };
 use mainstay_api::temporal::workflow::v1::{
-    DeploymentVersionTransition, PendingActivityInfo, PendingChildExecutionInfo, PendingWorkflowTaskInfo,
-    RequestIdInfo, WorkflowExecutionConfig, WorkflowExecutionExtendedInfo, WorkflowExecutionInfo,
-    WorkflowExecutionPauseInfo, WorkflowExecutionVersioningInfo,
+    DeploymentVersionTransition, PendingActivityInfo, PendingChildExecutionInfo,
+    PendingWorkflowTaskInfo, RequestIdInfo, WorkflowExecutionConfig, WorkflowExecutionExtendedInfo,
+    WorkflowExecutionInfo, WorkflowExecutionPauseInfo, WorkflowExecutionVersioningInfo,
 };
 use mainstay_api::temporal::workflowservice::v1::DescribeWorkflowExecutionResponse;
 use mainstay_base::{RunId, Timestamp};
@@ -38,7 +43,10 @@ use crate::workflow::{lifecycle, time_skipping};
 use crate::{ApplyResult, Context, Error, Stop};
 
 /// The year 1: what Temporal shows for a run that never expires.
-const NEVER: ProtoTimestamp = ProtoTimestamp { seconds: -62_135_596_800, nanos: 0 };
+const NEVER: ProtoTimestamp = ProtoTimestamp {
+    seconds: -62_135_596_800,
+    nanos: 0,
+};
 
 /// Describes a run; an empty run id means the current one. `speculative` holds what the leader's memory adds to the rows.
 ///
@@ -51,7 +59,10 @@ pub fn describe(
     speculative: &[SpeculativeTask],
     now: Timestamp,
 ) -> Result<Result<DescribeWorkflowExecutionResponse, Error>, Fault> {
-    let context = Context { now, ..Context::of_reader() };
+    let context = Context {
+        now,
+        ..Context::of_reader()
+    };
     let mut tx = Transaction::new(context, store, Arc::new(entity.clone()));
     tx.speculative = speculative;
     let described = response(&tx, run_id);
@@ -82,8 +93,14 @@ fn response(tx: &Transaction<'_>, run_id: &str) -> ApplyResult<DescribeWorkflowE
         pending_children: children.into_iter().map(child_info).collect(),
         pending_workflow_task: run.record.workflow_task.as_ref().map(task_info),
         workflow_extended_info: Some(extended(tx, &run)?),
-        pending_nexus_operations: in_workflow::all(tx, &run)?.into_iter().map(operation_info).collect(),
-        callbacks: callbacks::all(tx, &run)?.into_iter().map(callback_info).collect(),
+        pending_nexus_operations: in_workflow::all(tx, &run)?
+            .into_iter()
+            .map(operation_info)
+            .collect(),
+        callbacks: callbacks::all(tx, &run)?
+            .into_iter()
+            .map(callback_info)
+            .collect(),
     })
 }
 
@@ -102,7 +119,10 @@ fn execution(workflow_id: &str, run_id: &str) -> Option<WorkflowExecution> {
     if workflow_id.is_empty() {
         return None;
     }
-    Some(WorkflowExecution { workflow_id: workflow_id.to_string(), run_id: run_id.to_string() })
+    Some(WorkflowExecution {
+        workflow_id: workflow_id.to_string(),
+        run_id: run_id.to_string(),
+    })
 }
 
 #[allow(deprecated)]
@@ -110,7 +130,9 @@ fn info(tx: &Transaction<'_>, run: &Run) -> WorkflowExecutionInfo {
     let (r, details) = (&run.record, run.details(tx));
     WorkflowExecutionInfo {
         execution: execution(&tx.entity.workflow_id, &r.run_id),
-        r#type: Some(WorkflowType { name: r.workflow_type.clone() }),
+        r#type: Some(WorkflowType {
+            name: r.workflow_type.clone(),
+        }),
         start_time: time(r.start_ns),
         close_time: time(r.close_ns),
         status: r.status,
@@ -127,18 +149,29 @@ fn info(tx: &Transaction<'_>, run: &Run) -> WorkflowExecutionInfo {
         history_size_bytes: r.history_size_bytes,
         external_payload_count: r.external_payload_count,
         external_payload_size_bytes: r.external_payload_bytes,
-        execution_duration: if r.close_ns == 0 { None } else { duration(r.close_ns - r.execution_ns) },
+        execution_duration: if r.close_ns == 0 {
+            None
+        } else {
+            duration(r.close_ns - r.execution_ns)
+        },
         root_execution: execution(&details.root_workflow_id, &details.root_run_id),
         first_run_id: details.first_execution_run_id.clone(),
         priority: r.priority.clone(),
         most_recent_worker_version_stamp: r.last_build.as_ref().and_then(stamp),
         versioning_info: r.versioning.as_ref().map(versioning_info).or_else(|| {
-            details.versioning_override.as_ref().map(|kept| WorkflowExecutionVersioningInfo {
-                versioning_override: Some(versioning::shown(kept)),
-                ..WorkflowExecutionVersioningInfo::default()
-            })
+            details
+                .versioning_override
+                .as_ref()
+                .map(|kept| WorkflowExecutionVersioningInfo {
+                    versioning_override: Some(versioning::shown(kept)),
+                    ..WorkflowExecutionVersioningInfo::default()
+                })
         }),
-        worker_deployment_name: r.versioning.as_ref().map(|v| v.deployment_name.clone()).unwrap_or_default(),
+        worker_deployment_name: r
+            .versioning
+            .as_ref()
+            .map(|v| v.deployment_name.clone())
+            .unwrap_or_default(),
         ..WorkflowExecutionInfo::default()
     }
 }
@@ -147,13 +180,23 @@ fn info(tx: &Transaction<'_>, run: &Run) -> WorkflowExecutionInfo {
 fn versioning_info(v: &RunVersioning) -> WorkflowExecutionVersioningInfo {
     WorkflowExecutionVersioningInfo {
         behavior: v.behavior,
-        version: v.version.as_ref().map(versioning::in_one).unwrap_or_default(),
+        version: v
+            .version
+            .as_ref()
+            .map(versioning::in_one)
+            .unwrap_or_default(),
         deployment_version: v.version.clone(),
         versioning_override: v.versioning_override.as_ref().map(versioning::shown),
-        version_transition: v.transition.as_ref().map(|transition| DeploymentVersionTransition {
-            version: transition.to.as_ref().map_or_else(|| NO_VERSION.to_string(), versioning::in_one),
-            deployment_version: transition.to.clone(),
-        }),
+        version_transition: v
+            .transition
+            .as_ref()
+            .map(|transition| DeploymentVersionTransition {
+                version: transition
+                    .to
+                    .as_ref()
+                    .map_or_else(|| NO_VERSION.to_string(), versioning::in_one),
+                deployment_version: transition.to.clone(),
+            }),
         revision_number: v.revision,
         continue_as_new_initial_versioning_behavior: v.initial_behavior,
         ..WorkflowExecutionVersioningInfo::default()
@@ -163,13 +206,19 @@ fn versioning_info(v: &RunVersioning) -> WorkflowExecutionVersioningInfo {
 /// Of the code that completed a workflow task last, if its worker said which. One of a deployment is shown with that.
 fn stamp(build: &WorkerBuild) -> Option<WorkerVersionStamp> {
     let build_id = build.build_id.clone();
-    (!build_id.is_empty() && !build.is_deployed)
-        .then(|| WorkerVersionStamp { build_id, ..WorkerVersionStamp::default() })
+    (!build_id.is_empty() && !build.is_deployed).then(|| WorkerVersionStamp {
+        build_id,
+        ..WorkerVersionStamp::default()
+    })
 }
 
 fn task_info(task: &WorkflowTaskRecord) -> PendingWorkflowTaskInfo {
     let started = task.started_event_id != 0;
-    let state = if started { PendingWorkflowTaskState::Started } else { PendingWorkflowTaskState::Scheduled };
+    let state = if started {
+        PendingWorkflowTaskState::Started
+    } else {
+        PendingWorkflowTaskState::Scheduled
+    };
     PendingWorkflowTaskInfo {
         state: state as i32,
         scheduled_time: time(task.scheduled_ns),
@@ -192,26 +241,46 @@ fn activity_info(run: &Run, a: &ActivityRecord) -> PendingActivityInfo {
     let backing_off = is_backing_off(run, a) && a.attempt_scheduled_ns > a.scheduled_ns;
     PendingActivityInfo {
         activity_id: a.activity_id.clone(),
-        activity_type: Some(ActivityType { name: a.activity_type.clone() }),
+        activity_type: Some(ActivityType {
+            name: a.activity_type.clone(),
+        }),
         state: state as i32,
         heartbeat_details: a.heartbeat_details.clone(),
         last_heartbeat_time: time(a.last_heartbeat_ns),
         last_started_time: time(a.started_ns),
         attempt: a.attempt,
-        maximum_attempts: a.retry_policy.as_ref().map_or(0, |policy| policy.maximum_attempts),
-        scheduled_time: time(if backing_off { a.attempt_scheduled_ns } else { a.scheduled_ns }),
+        maximum_attempts: a
+            .retry_policy
+            .as_ref()
+            .map_or(0, |policy| policy.maximum_attempts),
+        scheduled_time: time(if backing_off {
+            a.attempt_scheduled_ns
+        } else {
+            a.scheduled_ns
+        }),
         expiration_time: time(deadline(a.scheduled_ns, a.schedule_to_close_ns)),
         last_failure: a.last_failure.clone(),
         last_worker_identity: a.last_worker_identity.clone(),
-        last_worker_deployment_version: a.last_version.as_ref().map(versioning::in_one).unwrap_or_default(),
+        last_worker_deployment_version: a
+            .last_version
+            .as_ref()
+            .map(versioning::in_one)
+            .unwrap_or_default(),
         last_deployment_version: a.last_version.clone(),
         current_retry_interval: if backing_off {
-            duration(a.attempt_scheduled_ns.saturating_sub(a.last_attempt_complete_ns))
+            duration(
+                a.attempt_scheduled_ns
+                    .saturating_sub(a.last_attempt_complete_ns),
+            )
         } else {
             None
         },
         last_attempt_complete_time: time(a.last_attempt_complete_ns),
-        next_attempt_schedule_time: if backing_off { time(a.attempt_scheduled_ns) } else { None },
+        next_attempt_schedule_time: if backing_off {
+            time(a.attempt_scheduled_ns)
+        } else {
+            None
+        },
         activity_options: Some(ActivityOptions {
             task_queue: Some(TaskQueue {
                 name: a.task_queue.clone(),
@@ -237,9 +306,16 @@ fn pause_info(pause: &ActivityPause) -> PauseInfo {
     let (identity, reason) = (pause.identity.clone(), pause.reason.clone());
     let paused_by = match pause.rule_id.clone() {
         rule_id if rule_id.is_empty() => PausedBy::Manual(Manual { identity, reason }),
-        rule_id => PausedBy::Rule(Rule { rule_id, identity, reason }),
+        rule_id => PausedBy::Rule(Rule {
+            rule_id,
+            identity,
+            reason,
+        }),
     };
-    PauseInfo { pause_time: time(pause.time_ns), paused_by: Some(paused_by) }
+    PauseInfo {
+        pause_time: time(pause.time_ns),
+        paused_by: Some(paused_by),
+    }
 }
 
 fn child_info(child: ChildRecord) -> PendingChildExecutionInfo {
@@ -283,26 +359,51 @@ pub fn signal_request_ids(
     entity: &EntityKey,
     run: RunId,
 ) -> Result<BTreeMap<String, RequestIdInfo>, Fault> {
-    request_ids(&Transaction::new(Context::of_reader(), store, Arc::new(entity.clone())), Table::SignalRequest, run)
+    request_ids(
+        &Transaction::new(Context::of_reader(), store, Arc::new(entity.clone())),
+        Table::SignalRequest,
+        run,
+    )
 }
 
 /// The request ids that brought callbacks for updates.
-fn update_request_ids(tx: &Transaction<'_>, run: &Run) -> Result<BTreeMap<String, RequestIdInfo>, Fault> {
+fn update_request_ids(
+    tx: &Transaction<'_>,
+    run: &Run,
+) -> Result<BTreeMap<String, RequestIdInfo>, Fault> {
     let mut infos = BTreeMap::new();
-    for record in callbacks::all(tx, run)?.into_iter().filter(|it| !it.attached_request_id.is_empty()) {
+    for record in callbacks::all(tx, run)?
+        .into_iter()
+        .filter(|it| !it.attached_request_id.is_empty())
+    {
         let (kind, event_id) = match crate::state::updates::find(tx, run, &record.update_id)? {
-            Some(update) if update.admitted_event_id != 0 => {
-                (EventType::WorkflowExecutionUpdateAdmitted, update.admitted_event_id)
-            }
-            Some(update) => (EventType::WorkflowExecutionUpdateAccepted, update.accepted_event_id),
+            Some(update) if update.admitted_event_id != 0 => (
+                EventType::WorkflowExecutionUpdateAdmitted,
+                update.admitted_event_id,
+            ),
+            Some(update) => (
+                EventType::WorkflowExecutionUpdateAccepted,
+                update.accepted_event_id,
+            ),
             None => continue,
         };
-        infos.insert(record.attached_request_id, RequestIdInfo { event_type: kind as i32, event_id, buffered: false });
+        infos.insert(
+            record.attached_request_id,
+            RequestIdInfo {
+                event_type: kind as i32,
+                event_id,
+                buffered: false,
+            },
+        );
     }
     Ok(infos)
 }
 
-fn request_ids(tx: &Transaction<'_>, table: Table, run: RunId) -> Result<BTreeMap<String, RequestIdInfo>, Fault> {
+fn request_ids(
+    tx: &Transaction<'_>,
+    table: Table,
+    run: RunId,
+) -> Result<BTreeMap<String, RequestIdInfo>, Fault> {
     let mut infos = BTreeMap::new();
     for (id, value) in tx.scan(table, run)? {
         let seen: RequestIdRecord = decode(table, value)?;
@@ -310,7 +411,11 @@ fn request_ids(tx: &Transaction<'_>, table: Table, run: RunId) -> Result<BTreeMa
             continue;
         }
         let buffered = seen.event_id == 0;
-        let info = RequestIdInfo { event_type: seen.event_type, event_id: seen.event_id, buffered };
+        let info = RequestIdInfo {
+            event_type: seen.event_type,
+            event_id: seen.event_id,
+            buffered,
+        };
         infos.insert(String::from_utf8_lossy(&id).into_owned(), info);
     }
     Ok(infos)

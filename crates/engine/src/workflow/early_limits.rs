@@ -10,7 +10,9 @@ use crate::workflow::lifecycle::{self, Termination};
 pub(crate) fn end_oversized(tx: &mut Transaction<'_>) -> ApplyResult<()> {
     for id in std::mem::take(&mut tx.oversized) {
         let mut run = Run::load(tx, &id.to_string())?;
-        let Some(reason) = over_limit(&run).filter(|_| run.is_open()) else { continue };
+        let Some(reason) = over_limit(&run).filter(|_| run.is_open()) else {
+            continue;
+        };
         lifecycle::terminate(tx, &mut run, Termination::by_history(reason))?;
         run.save(tx);
     }

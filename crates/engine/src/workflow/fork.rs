@@ -23,7 +23,10 @@ pub(crate) fn shift_deadlines(tx: &Transaction<'_>, fork: &Fork, replayed: &mut 
     let record = &mut replayed.run.record;
     if record.execution_deadline_ns != 0 {
         record.execution_deadline_ns = record.execution_deadline_ns.saturating_add(shift_ns);
-        record.run_deadline_ns = least(deadline(record.start_ns, record.run_timeout_ns), record.execution_deadline_ns);
+        record.run_deadline_ns = least(
+            deadline(record.start_ns, record.run_timeout_ns),
+            record.execution_deadline_ns,
+        );
     }
 }
 
@@ -35,11 +38,17 @@ pub(crate) fn detach(
     replayed: &mut ReplayState,
 ) -> ApplyResult<()> {
     sometimes!("import: workflow forked");
-    let left_behind =
-        replayed.children.values().filter(|child| !fork.forked_children.contains(&child.initiated_event_id));
+    let left_behind = replayed
+        .children
+        .values()
+        .filter(|child| !fork.forked_children.contains(&child.initiated_event_id));
     for child in left_behind.cloned().collect::<Vec<_>>() {
         let close = Some(Close::Terminated(Default::default()));
-        let closed = ChildClosed { run_id: child.run_id, close, ..ChildClosed::default() };
+        let closed = ChildClosed {
+            run_id: child.run_id,
+            close,
+            ..ChildClosed::default()
+        };
         replayed.learn_end(tx, child.initiated_event_id, &closed)?;
     }
     if fork.is_paused && !replayed.run.is_paused() {
@@ -49,7 +58,10 @@ pub(crate) fn detach(
             request_id: command.request_id.clone(),
         };
         pause::take_paused(&mut replayed.run, tx.now(), &event);
-        replayed.run.write(tx, Attributes::WorkflowExecutionPausedEventAttributes(event));
+        replayed.run.write(
+            tx,
+            Attributes::WorkflowExecutionPausedEventAttributes(event),
+        );
     }
     Ok(())
 }

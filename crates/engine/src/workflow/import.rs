@@ -35,7 +35,8 @@ pub(crate) fn import(tx: &mut Transaction<'_>, command: &ImportWorkflow) -> Appl
     let id = tx.new_run_id();
     let mut replayed = replayed(tx, id, &past)?;
     let fork = command.fork.as_ref().filter(|_| tx.has(features::FORKS));
-    fork.into_iter().for_each(|fork| fork::shift_deadlines(tx, fork, &mut replayed));
+    fork.into_iter()
+        .for_each(|fork| fork::shift_deadlines(tx, fork, &mut replayed));
     check(tx, &replayed)?;
     supersede_open_run(tx, command, &mut replayed)?;
     replayed.run.use_clock(tx);
@@ -54,9 +55,14 @@ pub(crate) fn import(tx: &mut Transaction<'_>, command: &ImportWorkflow) -> Appl
     let children: Vec<ChildRecord> = replayed.children.values().cloned().collect();
     let mut run = reset::store(tx, replayed)?;
     run.make_current(tx);
-    children.iter().for_each(|child| children::ask(tx, &run, child));
+    children
+        .iter()
+        .for_each(|child| children::ask(tx, &run, child));
     workflow_task::wake(tx, &mut run)?;
-    debug_assert!(run.record.workflow_task.is_some() || run.is_paused(), "no worker would take up the new run");
+    debug_assert!(
+        run.record.workflow_task.is_some() || run.is_paused(),
+        "no worker would take up the new run"
+    );
     requests::remember(tx, Kind::Reset, &command.request_id, id);
     let details = run.details_mut(tx);
     details.reset_request_id.clone_from(&command.request_id);
@@ -68,7 +74,8 @@ pub(crate) fn import(tx: &mut Transaction<'_>, command: &ImportWorkflow) -> Appl
 /// The state at the end of that history, with what had arrived by then.
 pub(super) fn replayed(tx: &Transaction<'_>, id: RunId, past: &Past) -> ApplyResult<ReplayState> {
     // This reads no rows, so whatever is wrong is so with what was given.
-    let mut replayed = ReplayState::new(tx, id, &past.batches).map_err(|Fault(text)| Error::invalid(text))?;
+    let mut replayed =
+        ReplayState::new(tx, id, &past.batches).map_err(|Fault(text)| Error::invalid(text))?;
     for event in &past.waiting {
         let event: HistoryEvent = decode(Table::Buffered, event.clone())?;
         replayed.take(tx, event);
@@ -88,17 +95,29 @@ fn check(tx: &Transaction<'_>, replayed: &ReplayState) -> ApplyResult<()> {
     }
     let deadline = replayed.run.record.execution_deadline_ns;
     if deadline != 0 && deadline <= tx.now() {
-        let text = "the workflow would end at once: its execution timeout has passed since it was started";
+        let text =
+            "the workflow would end at once: its execution timeout has passed since it was started";
         return Err(Error::FailedPrecondition(text.into()).into());
     }
     check_ids(replayed)
 }
 
 pub(super) fn check_ids(replayed: &ReplayState) -> ApplyResult<()> {
-    let activities: BTreeSet<&str> = replayed.activities.values().map(|a| a.activity_id.as_str()).collect();
-    let timers: BTreeSet<&str> = replayed.timers.values().map(|timer| timer.timer_id.as_str()).collect();
+    let activities: BTreeSet<&str> = replayed
+        .activities
+        .values()
+        .map(|a| a.activity_id.as_str())
+        .collect();
+    let timers: BTreeSet<&str> = replayed
+        .timers
+        .values()
+        .map(|timer| timer.timer_id.as_str())
+        .collect();
     if activities.len() != replayed.activities.len() || timers.len() != replayed.timers.len() {
-        return Err(Error::invalid("a history is damaged: two activities or timers in it have one id").into());
+        return Err(Error::invalid(
+            "a history is damaged: two activities or timers in it have one id",
+        )
+        .into());
     }
     Ok(())
 }
@@ -106,25 +125,40 @@ pub(super) fn check_ids(replayed: &ReplayState) -> ApplyResult<()> {
 fn receiver(initiated: &PendingMessage) -> &str {
     match initiated {
         PendingMessage::Child(a, _) => &a.workflow_id,
-        PendingMessage::Signal(a) => a.workflow_execution.as_ref().map_or("", |execution| &execution.workflow_id),
-        PendingMessage::Cancel(a) => a.workflow_execution.as_ref().map_or("", |execution| &execution.workflow_id),
+        PendingMessage::Signal(a) => a
+            .workflow_execution
+            .as_ref()
+            .map_or("", |execution| &execution.workflow_id),
+        PendingMessage::Cancel(a) => a
+            .workflow_execution
+            .as_ref()
+            .map_or("", |execution| &execution.workflow_id),
     }
 }
 
 /// The run that is open now ends, if that is wanted. If it is what has become of the same workflow, its children live on and its parent hears
 /// nothing, as with a reset.
-fn supersede_open_run(tx: &mut Transaction<'_>, command: &ImportWorkflow, past: &mut ReplayState) -> ApplyResult<()> {
-    let Some(execution) = tx.execution()? else { return Ok(()) };
+fn supersede_open_run(
+    tx: &mut Transaction<'_>,
+    command: &ImportWorkflow,
+    past: &mut ReplayState,
+) -> ApplyResult<()> {
+    let Some(execution) = tx.execution()? else {
+        return Ok(());
+    };
     let mut current = Run::load(tx, &execution.current_run_id)?;
     if !current.is_open() {
         return Ok(());
     }
     if !command.terminate_running {
         let (workflow_id, run_id) = (&tx.entity.workflow_id, &execution.current_run_id);
-        let text = format!("workflow \"{workflow_id}\" is running, as run {run_id}; --terminate-running ends it first");
+        let text = format!(
+            "workflow \"{workflow_id}\" is running, as run {run_id}; --terminate-running ends it first"
+        );
         return Err(Error::FailedPrecondition(text).into());
     }
-    let by_reset = current.details(tx).first_execution_run_id == past.run.details(tx).first_execution_run_id;
+    let by_reset =
+        current.details(tx).first_execution_run_id == past.run.details(tx).first_execution_run_id;
     let how = Termination {
         reason: command.reason.clone(),
         details: None,

@@ -5,7 +5,9 @@
 
 use mainstay_api::RawHistory;
 use mainstay_api::record::{ActivityRecord, UserTimerRecord};
-use mainstay_api::record::{RunDetails, RunRecord, TaskRow, TimerRow, child_closed, task_row, timer_row};
+use mainstay_api::record::{
+    RunDetails, RunRecord, TaskRow, TimerRow, child_closed, task_row, timer_row,
+};
 use mainstay_api::temporal::common::v1::{Callback, Link};
 use mainstay_api::temporal::common::v1::{Payloads, WorkflowExecution};
 use mainstay_api::temporal::enums::v1::{
@@ -15,8 +17,8 @@ use mainstay_api::temporal::enums::v1::{
 use mainstay_api::temporal::failure::v1::{Failure, TimeoutFailureInfo, failure::FailureInfo};
 use mainstay_api::temporal::history::v1::{
     ChildWorkflowExecutionTimedOutEventAttributes, HistoryEvent,
-    WorkflowExecutionStartedEventAttributes as StartedAttributes, WorkflowExecutionTerminatedEventAttributes,
-    WorkflowExecutionTimedOutEventAttributes,
+    WorkflowExecutionStartedEventAttributes as StartedAttributes,
+    WorkflowExecutionTerminatedEventAttributes, WorkflowExecutionTimedOutEventAttributes,
 };
 use mainstay_api::temporal::sdk::v1::UserMetadata;
 use mainstay_base::time::NANOS_PER_SECOND as SECOND;
@@ -57,22 +59,40 @@ pub(crate) struct NewRun {
 
 /// Creates a run: its record, first event, deadlines. It has no workflow task yet.
 pub(crate) fn create(tx: &mut Transaction<'_>, new: NewRun) -> Run {
-    let NewRun { id, mut attributes, request_id, user_metadata, links, unused_callbacks } = new;
+    let NewRun {
+        id,
+        mut attributes,
+        request_id,
+        user_metadata,
+        links,
+        unused_callbacks,
+    } = new;
     attributes.workflow_id = tx.entity.workflow_id.clone();
     attributes.original_execution_run_id = id.to_string();
-    tx.use_clock(&attributes.original_execution_run_id, run_clock::inherited_ns(&attributes));
+    tx.use_clock(
+        &attributes.original_execution_run_id,
+        run_clock::inherited_ns(&attributes),
+    );
     let now = tx.now();
     if attributes.first_execution_run_id.is_empty() {
-        attributes.first_execution_run_id.clone_from(&attributes.original_execution_run_id);
+        attributes
+            .first_execution_run_id
+            .clone_from(&attributes.original_execution_run_id);
     }
     attributes.attempt = attributes.attempt.max(1);
     attributes.memo = search_attributes::first_memo(tx, attributes.memo);
     let backoff = nanos(attributes.first_workflow_task_backoff.as_ref());
-    debug_assert!(backoff >= 0, "lists would show a run that began before it was made");
+    debug_assert!(
+        backoff >= 0,
+        "lists would show a run that began before it was made"
+    );
     // A run that continues another shows only a wait that there is. (Recorded.)
     let shown = backoff > 0 || attributes.initiator != Initiator::Workflow as i32;
     attributes.first_workflow_task_backoff = if shown { duration(backoff) } else { None };
-    let record = RunRecord { clock: run_clock::begun(&attributes, now), ..record_of(id, &attributes, now, backoff) };
+    let record = RunRecord {
+        clock: run_clock::begun(&attributes, now),
+        ..record_of(id, &attributes, now, backoff)
+    };
     let mut details = details_of(tx, id, &attributes);
     details.start_request_id = request_id.clone();
     details.user_metadata = user_metadata.clone();
@@ -83,9 +103,15 @@ pub(crate) fn create(tx: &mut Transaction<'_>, new: NewRun) -> Run {
     let mut run = Run::new(id, record, details);
     begin_on_version(tx, &mut run, &attributes);
     if tx.has(features::NEXUS) {
-        callbacks::add(tx, &mut run, callbacks::records(&attributes.completion_callbacks, "", now));
+        callbacks::add(
+            tx,
+            &mut run,
+            callbacks::records(&attributes.completion_callbacks, "", now),
+        );
     }
-    let event = NewEvent::from(Attributes::WorkflowExecutionStartedEventAttributes(attributes));
+    let event = NewEvent::from(Attributes::WorkflowExecutionStartedEventAttributes(
+        attributes,
+    ));
     let first = run.write(tx, event.with_metadata(user_metadata).with_links(links));
     debug_assert_eq!(first, 1, "a history begins with the Started event");
     run.remember(tx, &request_id, EventType::WorkflowExecutionStarted, 1);
@@ -105,7 +131,12 @@ pub(crate) fn begin_on_version(tx: &Transaction<'_>, run: &mut Run, a: &StartedA
         return;
     }
     run.record.versioning = run_version::begun(a);
-    if run.record.versioning.as_ref().is_some_and(|v| run_version::behavior(v) != VersioningBehavior::Unspecified) {
+    if run
+        .record
+        .versioning
+        .as_ref()
+        .is_some_and(|v| run_version::behavior(v) != VersioningBehavior::Unspecified)
+    {
         version_attributes::show(tx, run, None, "");
     }
 }
@@ -115,7 +146,11 @@ pub(crate) fn record_of(id: RunId, a: &StartedAttributes, now: i64, backoff: i64
     let run_timeout = nanos(a.workflow_run_timeout.as_ref());
     let carried = time_ns(a.workflow_execution_expiration_time.as_ref());
     let start = now.saturating_add(backoff);
-    let execution_deadline = if carried == 0 { deadline(start, execution_timeout) } else { carried };
+    let execution_deadline = if carried == 0 {
+        deadline(start, execution_timeout)
+    } else {
+        carried
+    };
     RunRecord {
         run_id: id.to_string(),
         status: Status::Running as i32,
@@ -141,7 +176,10 @@ pub(crate) fn record_of(id: RunId, a: &StartedAttributes, now: i64, backoff: i64
 pub(crate) fn renew_deadlines(tx: &Transaction<'_>, record: &mut RunRecord, at_ns: i64) {
     if tx.has(features::RESETS_START_AFRESH) {
         record.execution_deadline_ns = deadline(at_ns, record.execution_timeout_ns);
-        record.run_deadline_ns = least(deadline(record.start_ns, record.run_timeout_ns), record.execution_deadline_ns);
+        record.run_deadline_ns = least(
+            deadline(record.start_ns, record.run_timeout_ns),
+            record.execution_deadline_ns,
+        );
     }
 }
 
@@ -150,7 +188,10 @@ pub(crate) fn details_of(tx: &Transaction<'_>, id: RunId, a: &StartedAttributes)
     let root = a
         .root_workflow_execution
         .clone()
-        .unwrap_or_else(|| WorkflowExecution { workflow_id: tx.entity.workflow_id.clone(), run_id: text.clone() });
+        .unwrap_or_else(|| WorkflowExecution {
+            workflow_id: tx.entity.workflow_id.clone(),
+            run_id: text.clone(),
+        });
     let parent = a.parent_workflow_execution.clone().unwrap_or_default();
     RunDetails {
         first_execution_run_id: a.first_execution_run_id.clone(),
@@ -185,19 +226,34 @@ pub(crate) struct RunClosure {
 impl RunClosure {
     /// The last run of its chain closes.
     pub(crate) fn last(status: Status, report: child_closed::Close) -> Self {
-        Self { status, report: Some(report), is_superseded: false }
+        Self {
+            status,
+            report: Some(report),
+            is_superseded: false,
+        }
     }
 
     /// Another run follows.
     pub(crate) fn followed(status: Status) -> Self {
-        Self { status, report: None, is_superseded: false }
+        Self {
+            status,
+            report: None,
+            is_superseded: false,
+        }
     }
 }
 
 /// Closes the run after its close event was written: pending items go, relatives are told, retention begins.
-pub(crate) fn close(tx: &mut Transaction<'_>, run: &mut Run, closing: RunClosure) -> ApplyResult<()> {
+pub(crate) fn close(
+    tx: &mut Transaction<'_>,
+    run: &mut Run,
+    closing: RunClosure,
+) -> ApplyResult<()> {
     debug_assert!(run.is_open(), "a run closes once");
-    debug_assert!(!run.task_started(), "a worker would answer for a run that is over");
+    debug_assert!(
+        !run.task_started(),
+        "a worker would answer for a run that is over"
+    );
     run.record.status = closing.status as i32;
     run.record.close_ns = tx.now();
     run.mark_listed();
@@ -216,14 +272,20 @@ pub(crate) fn close(tx: &mut Transaction<'_>, run: &mut Run, closing: RunClosure
         update_callbacks::abort(tx, run)?;
     }
     begin_retention(tx, run, tx.now())?;
-    let current = tx.execution()?.is_some_and(|e| e.current_run_id == run.record.run_id);
+    let current = tx
+        .execution()?
+        .is_some_and(|e| e.current_run_id == run.record.run_id);
     if current {
         run.make_current(tx);
     }
     Ok(())
 }
 
-pub(crate) fn begin_retention(tx: &mut Transaction<'_>, run: &mut Run, from_ns: i64) -> ApplyResult<()> {
+pub(crate) fn begin_retention(
+    tx: &mut Transaction<'_>,
+    run: &mut Run,
+    from_ns: i64,
+) -> ApplyResult<()> {
     let retention = tx.namespace()?.retention_ns;
     if retention > 0 {
         let due = from_ns.saturating_add(retention);
@@ -234,9 +296,15 @@ pub(crate) fn begin_retention(tx: &mut Transaction<'_>, run: &mut Run, from_ns: 
 }
 
 /// Removes all that would make the run go on.
-pub(crate) fn remove_tasks_and_timers(tx: &mut Transaction<'_>, run: &mut Run) -> Result<(), Fault> {
+pub(crate) fn remove_tasks_and_timers(
+    tx: &mut Transaction<'_>,
+    run: &mut Run,
+) -> Result<(), Fault> {
     workflow_task::withdraw(tx, run);
-    debug_assert!(!has_offered_task(tx, run), "a worker would get a task of a run that is over");
+    debug_assert!(
+        !has_offered_task(tx, run),
+        "a worker would get a task of a run that is over"
+    );
     end_backoff(tx, run);
     if run.record.run_timer_ns != 0 {
         let due = run.record.run_timer_ns;
@@ -252,7 +320,8 @@ pub(crate) fn remove_tasks_and_timers(tx: &mut Transaction<'_>, run: &mut Run) -
 
 /// Whether this entry offers a workflow task of a run.
 fn has_offered_task(tx: &Transaction<'_>, run: &Run) -> bool {
-    let is_its = |task: TaskRow| task.kind() == task_row::Kind::Workflow && task.run_id == run.record.run_id;
+    let is_its =
+        |task: TaskRow| task.kind() == task_row::Kind::Workflow && task.run_id == run.record.run_id;
     tx.added_tasks().into_iter().any(is_its)
 }
 
@@ -299,15 +368,31 @@ impl Termination {
 }
 
 /// Terminates an open run. A started workflow task fails first, so that what it held back becomes part of history.
-pub(crate) fn terminate(tx: &mut Transaction<'_>, run: &mut Run, how: Termination) -> ApplyResult<()> {
+pub(crate) fn terminate(
+    tx: &mut Transaction<'_>,
+    run: &mut Run,
+    how: Termination,
+) -> ApplyResult<()> {
     force_task_closed(tx, run)?;
-    let attributes =
-        WorkflowExecutionTerminatedEventAttributes { reason: how.reason, details: how.details, identity: how.identity };
-    let event = NewEvent::from(Attributes::WorkflowExecutionTerminatedEventAttributes(attributes));
+    let attributes = WorkflowExecutionTerminatedEventAttributes {
+        reason: how.reason,
+        details: how.details,
+        identity: how.identity,
+    };
+    let event = NewEvent::from(Attributes::WorkflowExecutionTerminatedEventAttributes(
+        attributes,
+    ));
     run.write(tx, event.with_links(how.links));
-    let mut closing = RunClosure::last(Status::Terminated, child_closed::Close::Terminated(Default::default()));
+    let mut closing = RunClosure::last(
+        Status::Terminated,
+        child_closed::Close::Terminated(Default::default()),
+    );
     if how.by_reset {
-        closing = RunClosure { report: None, is_superseded: true, ..closing };
+        closing = RunClosure {
+            report: None,
+            is_superseded: true,
+            ..closing
+        };
     }
     close(tx, run, closing)
 }
@@ -317,7 +402,15 @@ fn force_task_closed(tx: &mut Transaction<'_>, run: &mut Run) -> ApplyResult<()>
     if run.task_started() {
         sometimes!("workflow: closed while a worker has its task");
         let cause = WorkflowTaskFailedCause::ForceCloseCommand;
-        workflow_task::fail(tx, run, TaskFailure { cause, failure: None, identity: HISTORY_SERVICE.into() });
+        workflow_task::fail(
+            tx,
+            run,
+            TaskFailure {
+                cause,
+                failure: None,
+                identity: HISTORY_SERVICE.into(),
+            },
+        );
     }
     speculative::discard(run);
     run.flush_buffer(tx)?;
@@ -325,12 +418,21 @@ fn force_task_closed(tx: &mut Transaction<'_>, run: &mut Run) -> ApplyResult<()>
 }
 
 /// The attributes of the run's first event.
-pub(crate) fn started_attributes(tx: &Transaction<'_>, run: &Run) -> ApplyResult<StartedAttributes> {
+pub(crate) fn started_attributes(
+    tx: &Transaction<'_>,
+    run: &Run,
+) -> ApplyResult<StartedAttributes> {
     let fault = |what: &str| Fault(format!("run {}: {what}", run.id));
     let row = numbered(Table::History, run.id, 1);
-    let bytes = tx.get_bytes(&row)?.ok_or_else(|| fault("its first history batch is missing"))?;
+    let bytes = tx
+        .get_bytes(&row)?
+        .ok_or_else(|| fault("its first history batch is missing"))?;
     let batch: RawHistory = decode(Table::History, bytes)?;
-    let first = batch.events.into_iter().next().ok_or_else(|| fault("its first history batch is empty"))?;
+    let first = batch
+        .events
+        .into_iter()
+        .next()
+        .ok_or_else(|| fault("its first history batch is empty"))?;
     let event: HistoryEvent = decode(Table::History, first)?;
     match event.attributes {
         Some(Attributes::WorkflowExecutionStartedEventAttributes(attributes)) => Ok(attributes),
@@ -363,7 +465,9 @@ pub(crate) fn successor(
     let backoff = backoff.max(RUN_INTERVAL_MIN - lived).max(0);
     attributes.continued_execution_run_id = run.record.run_id.clone();
     if !tx.has(features::WORKFLOW_VERSIONS) {
-        attributes.versioning_override.clone_from(&run.details(tx).versioning_override);
+        attributes
+            .versioning_override
+            .clone_from(&run.details(tx).versioning_override);
     } else if initiator != Initiator::Workflow {
         inherited_version::repeated(run, &mut attributes, initiator);
     }
@@ -392,25 +496,40 @@ pub(crate) fn successor(
 /// The run's points to reset to last as long as the run: it has a successor, so its end is known.
 fn expire_reset_points(tx: &Transaction<'_>, run: &mut Run, expire_ns: i64) {
     let run_id = run.record.run_id.clone();
-    let points = run.details_mut(tx).reset_points.iter_mut().flat_map(|points| &mut points.points);
+    let points = run
+        .details_mut(tx)
+        .reset_points
+        .iter_mut()
+        .flat_map(|points| &mut points.points);
     for point in points.filter(|point| point.run_id == run_id) {
         point.expire_time = time(expire_ns);
     }
 }
 
 /// Each run of a cron schedule has an outcome of its own. Otherwise the last run's counts.
-fn pass_callbacks(tx: &mut Transaction<'_>, run: &mut Run, next: &mut StartedAttributes) -> Result<(), Fault> {
-    if next.initiator() == Initiator::CronSchedule && run.record.status() != Status::ContinuedAsNew {
+fn pass_callbacks(
+    tx: &mut Transaction<'_>,
+    run: &mut Run,
+    next: &mut StartedAttributes,
+) -> Result<(), Fault> {
+    if next.initiator() == Initiator::CronSchedule && run.record.status() != Status::ContinuedAsNew
+    {
         next.completion_callbacks.clear();
         return callbacks::deliver(tx, run);
     }
-    next.completion_callbacks =
-        callbacks::of_workflow(tx, run)?.into_iter().filter_map(|record| record.callback).collect();
+    next.completion_callbacks = callbacks::of_workflow(tx, run)?
+        .into_iter()
+        .filter_map(|record| record.callback)
+        .collect();
     Ok(())
 }
 
 /// Creates the follow-up run, makes it current, and schedules its first task unless that is delayed.
-pub(crate) fn begin_successor(tx: &mut Transaction<'_>, run: &mut Run, mut successor: Successor) -> ApplyResult<()> {
+pub(crate) fn begin_successor(
+    tx: &mut Transaction<'_>,
+    run: &mut Run,
+    mut successor: Successor,
+) -> ApplyResult<()> {
     if tx.has(features::NEXUS) {
         pass_callbacks(tx, run, &mut successor.attributes)?;
     }
@@ -423,7 +542,10 @@ pub(crate) fn begin_successor(tx: &mut Transaction<'_>, run: &mut Run, mut succe
         links: Vec::new(),
         unused_callbacks: run.details(tx).completion_callbacks.clone(),
     };
-    debug_assert!(successor.run_id != run.id, "the next run would take the place of this one");
+    debug_assert!(
+        successor.run_id != run.id,
+        "the next run would take the place of this one"
+    );
     debug_assert!(!run.is_open(), "two runs of the workflow would be open");
     run.details_mut(tx).successor_run_id = successor.run_id.to_string();
     let mut next = create(tx, new);
@@ -480,7 +602,8 @@ pub(crate) fn after_cron(
     if run.details(tx).cron_schedule.is_empty() {
         return Ok(None);
     }
-    let Some(backoff) = cron_backoff(tx, &run.details(tx).cron_schedule, run.record.execution_ns) else {
+    let Some(backoff) = cron_backoff(tx, &run.details(tx).cron_schedule, run.record.execution_ns)
+    else {
         return Ok(None);
     };
     let deadline = run.record.execution_deadline_ns;
@@ -493,13 +616,24 @@ pub(crate) fn after_cron(
         attributes.last_completion_result = result;
     }
     attributes.continued_failure = failure;
-    Ok(Some(successor(tx, run, attributes, Initiator::CronSchedule, backoff)?))
+    Ok(Some(successor(
+        tx,
+        run,
+        attributes,
+        Initiator::CronSchedule,
+        backoff,
+    )?))
 }
 
 /// Nanoseconds from now to the next time of a cron schedule, counted from when the previous execution was due.
 pub(crate) fn cron_backoff(tx: &Transaction<'_>, schedule: &str, due_ns: i64) -> Option<i64> {
-    let wait = mainstay_calendar::CronSchedule::parse_at(tx.context.version, schedule).ok()?.backoff(due_ns, tx.now());
-    debug_assert!(wait.is_none_or(|wait| wait >= 0), "the next run would begin before this one has ended");
+    let wait = mainstay_calendar::CronSchedule::parse_at(tx.context.version, schedule)
+        .ok()?
+        .backoff(due_ns, tx.now());
+    debug_assert!(
+        wait.is_none_or(|wait| wait >= 0),
+        "the next run would begin before this one has ended"
+    );
     wait
 }
 
@@ -511,24 +645,44 @@ pub(crate) fn time_out(tx: &mut Transaction<'_>, run: &mut Run, row: &TimerRow) 
     sometimes!("workflow: timed out");
     run.record.run_timer_ns = 0;
     force_task_closed(tx, run)?;
-    let by_execution = run.record.execution_deadline_ns != 0 && tx.now() >= run.record.execution_deadline_ns;
-    let (state, next) =
-        if by_execution { (RetryState::Timeout, None) } else { after_failure(tx, run, &run_timeout_failure())? };
+    let by_execution =
+        run.record.execution_deadline_ns != 0 && tx.now() >= run.record.execution_deadline_ns;
+    let (state, next) = if by_execution {
+        (RetryState::Timeout, None)
+    } else {
+        after_failure(tx, run, &run_timeout_failure())?
+    };
     let attributes = WorkflowExecutionTimedOutEventAttributes {
         retry_state: state as i32,
-        new_execution_run_id: next.as_ref().map(|n| n.run_id.to_string()).unwrap_or_default(),
+        new_execution_run_id: next
+            .as_ref()
+            .map(|n| n.run_id.to_string())
+            .unwrap_or_default(),
     };
-    run.write(tx, Attributes::WorkflowExecutionTimedOutEventAttributes(attributes));
+    run.write(
+        tx,
+        Attributes::WorkflowExecutionTimedOutEventAttributes(attributes),
+    );
     let Some(next) = next else {
-        let told = ChildWorkflowExecutionTimedOutEventAttributes { retry_state: state as i32, ..Default::default() };
-        return close(tx, run, RunClosure::last(Status::TimedOut, child_closed::Close::TimedOut(told)));
+        let told = ChildWorkflowExecutionTimedOutEventAttributes {
+            retry_state: state as i32,
+            ..Default::default()
+        };
+        return close(
+            tx,
+            run,
+            RunClosure::last(Status::TimedOut, child_closed::Close::TimedOut(told)),
+        );
     };
     close(tx, run, RunClosure::followed(Status::TimedOut))?;
     begin_successor(tx, run, next)
 }
 
 fn run_timeout_failure() -> Failure {
-    let info = TimeoutFailureInfo { timeout_type: TimeoutType::StartToClose as i32, last_heartbeat_details: None };
+    let info = TimeoutFailureInfo {
+        timeout_type: TimeoutType::StartToClose as i32,
+        last_heartbeat_details: None,
+    };
     Failure {
         message: "workflow timeout".into(),
         source: "Server".into(),
@@ -539,7 +693,10 @@ fn run_timeout_failure() -> Failure {
 
 /// Removes every trace of a closed run.
 pub(crate) fn erase(tx: &mut Transaction<'_>, run: &Run) -> ApplyResult<()> {
-    debug_assert!(!run.is_open(), "an open run has timers and tasks, which would be left");
+    debug_assert!(
+        !run.is_open(),
+        "an open run has timers and tasks, which would be left"
+    );
     erase_rows(tx, run)
 }
 
@@ -557,24 +714,48 @@ pub(crate) fn erase_rows(tx: &mut Transaction<'_>, run: &Run) -> ApplyResult<()>
                 Table::SignalRequest => requests::forget(tx, Kind::Signal, &id),
                 _ => {}
             }
-            tx.delete(Row { table, run: Some(run.id), id });
+            tx.delete(Row {
+                table,
+                run: Some(run.id),
+                id,
+            });
         }
     }
     if run.record.retention_timer_ns != 0 {
-        tx.remove_timer(timer(tx, run, timer_row::Kind::Retention, run.record.retention_timer_ns));
+        tx.remove_timer(timer(
+            tx,
+            run,
+            timer_row::Kind::Retention,
+            run.record.retention_timer_ns,
+        ));
     }
     tx.remove_visibility(listed);
-    let current = tx.execution()?.is_some_and(|e| e.current_run_id == run.record.run_id);
+    let current = tx
+        .execution()?
+        .is_some_and(|e| e.current_run_id == run.record.run_id);
     if current {
-        tx.delete(Row { table: Table::Execution, run: None, id: Vec::new() });
+        tx.delete(Row {
+            table: Table::Execution,
+            run: None,
+            id: Vec::new(),
+        });
     }
-    debug_assert!(invariants::is_erased(tx, run.id), "rows of an erased run would stay for ever");
+    debug_assert!(
+        invariants::is_erased(tx, run.id),
+        "rows of an erased run would stay for ever"
+    );
     Ok(())
 }
 
 /// Whether a conditional request means this run's chain.
-pub(crate) fn check_first_run(tx: &Transaction<'_>, run: &Run, first_execution_run_id: &str) -> ApplyResult<()> {
-    if first_execution_run_id.is_empty() || run.details(tx).first_execution_run_id == first_execution_run_id {
+pub(crate) fn check_first_run(
+    tx: &Transaction<'_>,
+    run: &Run,
+    first_execution_run_id: &str,
+) -> ApplyResult<()> {
+    if first_execution_run_id.is_empty()
+        || run.details(tx).first_execution_run_id == first_execution_run_id
+    {
         return Ok(());
     }
     Err(Error::not_found("workflow execution not found").into())

@@ -25,10 +25,19 @@ use crate::tasks::activity_operations::merge_priority;
 use crate::tasks::{activities, workflow_task};
 use crate::{ApplyResult, Error, reply_of};
 
-pub(crate) fn update(tx: &mut Transaction<'_>, request: &UpdateWorkflowExecutionOptionsRequest) -> ApplyResult<Reply> {
+pub(crate) fn update(
+    tx: &mut Transaction<'_>,
+    request: &UpdateWorkflowExecutionOptionsRequest,
+) -> ApplyResult<Reply> {
     let mut run = Run::load_open(tx, &or_default(&request.workflow_execution).run_id)?;
     let wanted = or_default(&request.workflow_execution_options);
-    let merged = apply(tx, &mut run, &wanted, request.update_mask.as_ref(), &request.identity)?;
+    let merged = apply(
+        tx,
+        &mut run,
+        &wanted,
+        request.update_mask.as_ref(),
+        &request.identity,
+    )?;
     run.save(tx);
     let response = UpdateWorkflowExecutionOptionsResponse {
         workflow_execution_options: Some(merged),
@@ -62,11 +71,15 @@ pub(crate) fn apply(
             let text = "error applying update_options: time_skipping_config doesn't support partial update";
             return Err(Error::invalid(text).into());
         }
-        merged.time_skipping_config = run_clock::with_defaults(tx, wanted.time_skipping_config.as_ref());
+        merged.time_skipping_config =
+            run_clock::with_defaults(tx, wanted.time_skipping_config.as_ref());
     }
     // Temporal compares the request as it came with what it stored without the deprecated fields, which the CLI sends too.
     let is_restated = mask.has("versioning_override")
-        && wanted.versioning_override.as_ref().is_some_and(|given| *given != versioning::newest(given));
+        && wanted
+            .versioning_override
+            .as_ref()
+            .is_some_and(|given| *given != versioning::newest(given));
     if merged == current && !(is_restated && tx.has(features::FAITHFUL_DETAILS)) {
         return Ok(merged);
     }
@@ -87,7 +100,10 @@ pub(crate) fn apply(
         run.details(tx).versioning_override == merged.versioning_override,
         "the caller would be told of an override that the run does not have"
     );
-    run.add(tx, Attributes::WorkflowExecutionOptionsUpdatedEventAttributes(event));
+    run.add(
+        tx,
+        Attributes::WorkflowExecutionOptionsUpdatedEventAttributes(event),
+    );
     if goes_elsewhere {
         workflow_task::reroute(tx, run);
         activities::hand_out_again(tx, run)?;
@@ -139,15 +155,24 @@ pub(crate) fn take(
 }
 
 /// Pinned without a version means: to the one that the run is pinned to already.
-fn fill_pinned(tx: &Transaction<'_>, run: &Run, wanted: Option<&mut VersioningOverride>) -> ApplyResult<()> {
-    let Some(Override::Pinned(pinned)) = wanted.and_then(|wanted| wanted.r#override.as_mut()) else { return Ok(()) };
+fn fill_pinned(
+    tx: &Transaction<'_>,
+    run: &Run,
+    wanted: Option<&mut VersioningOverride>,
+) -> ApplyResult<()> {
+    let Some(Override::Pinned(pinned)) = wanted.and_then(|wanted| wanted.r#override.as_mut())
+    else {
+        return Ok(());
+    };
     if pinned.version.is_some() {
         return Ok(());
     }
     let (behavior, version) = run_version::of(&run.record);
     if behavior != VersioningBehavior::Pinned {
         let (id, behavior) = (&tx.entity.workflow_id, run_version::name_of(behavior));
-        let why = format!("workflow with id {id} has behavior {behavior} and is not yet pinned to any version");
+        let why = format!(
+            "workflow with id {id} has behavior {behavior} and is not yet pinned to any version"
+        );
         let text = format!("must specify a specific pinned override version because {why}");
         return Err(Error::FailedPrecondition(text).into());
     }
@@ -156,7 +181,11 @@ fn fill_pinned(tx: &Transaction<'_>, run: &Run, wanted: Option<&mut VersioningOv
 }
 
 /// A version can only be pinned if its workers poll the run's task queue. At level 1 none is known.
-fn check_named(tx: &Transaction<'_>, run: &Run, wanted: Option<&VersioningOverride>) -> ApplyResult<()> {
+fn check_named(
+    tx: &Transaction<'_>,
+    run: &Run,
+    wanted: Option<&VersioningOverride>,
+) -> ApplyResult<()> {
     let queue = &run.record.task_queue;
     let version = match wanted.and_then(|wanted| wanted.r#override.as_ref()) {
         Some(Override::Pinned(pinned)) => or_default(&pinned.version),
@@ -166,7 +195,8 @@ fn check_named(tx: &Transaction<'_>, run: &Run, wanted: Option<&VersioningOverri
         _ => return Ok(()),
     };
     // The leader asks about the version that it saw the run on, and a task may have completed since.
-    let is_own = || tx.has(features::PINNING_IN_PLACE) && run_version::of(&run.record).1 == Some(&version);
+    let is_own =
+        || tx.has(features::PINNING_IN_PLACE) && run_version::of(&run.record).1 == Some(&version);
     if tx.is_version_in(queue, &version).unwrap_or_else(is_own) {
         return Ok(());
     }

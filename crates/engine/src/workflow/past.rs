@@ -8,7 +8,9 @@ use bytes::Bytes;
 use mainstay_api::RawHistory;
 use mainstay_api::temporal::common::v1::WorkflowExecution;
 use mainstay_api::temporal::enums::v1::{EventType, WorkflowTaskFailedCause as Cause};
-use mainstay_api::temporal::history::v1::{HistoryEvent, WorkflowExecutionStartedEventAttributes as StartedAttributes};
+use mainstay_api::temporal::history::v1::{
+    HistoryEvent, WorkflowExecutionStartedEventAttributes as StartedAttributes,
+};
 use mainstay_api::temporal::sdk::v1::UserMetadata;
 use mainstay_base::{features, limits};
 use prost::Message;
@@ -40,7 +42,10 @@ pub(crate) struct Past {
 impl Past {
     fn note_pending(&mut self, id: i64, attributes: &mut Attributes) {
         if let Attributes::ChildWorkflowExecutionStartedEventAttributes(a) = attributes {
-            self.children.insert(a.initiated_event_id, a.workflow_execution.clone().unwrap_or_default());
+            self.children.insert(
+                a.initiated_event_id,
+                a.workflow_execution.clone().unwrap_or_default(),
+            );
         } else if let Attributes::ActivityTaskStartedEventAttributes(a) = attributes {
             self.started_activities.insert(a.scheduled_event_id, id);
         } else if let Some((began, _)) = event::item_close(attributes) {
@@ -63,9 +68,16 @@ pub fn check(workflow_id: &str, events: &[Bytes]) -> Result<Vec<WorkflowExecutio
 
 /// An activity that has a Started event would get a second one, which no SDK replays.
 pub(crate) fn check_activities(past: &Past) -> Result<(), Error> {
-    if let Some(&started) = past.started_activities.values().min_by_key(|id| (**id == 0, **id)) {
+    if let Some(&started) = past
+        .started_activities
+        .values()
+        .min_by_key(|id| (**id == 0, **id))
+    {
         let (start, rest) = match started {
-            0 => ("a waiting event".to_owned(), "the waiting events".to_owned()),
+            0 => (
+                "a waiting event".to_owned(),
+                "the waiting events".to_owned(),
+            ),
             id => (format!("event {id}"), format!("the events from {id} on")),
         };
         return Err(refused(format!(
@@ -88,34 +100,59 @@ pub(crate) fn read(workflow_id: &str, events: &[Bytes], level: u32) -> Result<Pa
 }
 
 /// A copy may be closed, and can be reset to every event at which a workflow task is pending, as its original.
-pub(crate) fn read_any(workflow_id: &str, events: &[Bytes], level: u32, is_copy: bool) -> Result<Past, Error> {
+pub(crate) fn read_any(
+    workflow_id: &str,
+    events: &[Bytes],
+    level: u32,
+    is_copy: bool,
+) -> Result<Past, Error> {
     check_size(events)?;
     let mut past = Past::default();
     let (mut next, mut size, mut ends_batch, mut has_task) = (1, 0, true, false);
     for encoded in events {
         let event = HistoryEvent::decode(encoded.clone());
-        let event = event.map_err(|error| refused(format!("event {next} of the history cannot be read: {error}")))?;
+        let event = event.map_err(|error| {
+            refused(format!(
+                "event {next} of the history cannot be read: {error}"
+            ))
+        })?;
         let (id, kind) = (event.event_id, event.event_type);
         let is_known = |a: &Attributes| match a {
-            Attributes::WorkflowExecutionTimeSkippingTransitionedEventAttributes(_) => level >= features::TIME_SKIPPING,
-            _ => level >= features::NEXUS || event::event_type_of_nexus(a) == EventType::Unspecified,
+            Attributes::WorkflowExecutionTimeSkippingTransitionedEventAttributes(_) => {
+                level >= features::TIME_SKIPPING
+            }
+            _ => {
+                level >= features::NEXUS || event::event_type_of_nexus(a) == EventType::Unspecified
+            }
         };
-        let is_ignorable = event.worker_may_ignore && event.attributes.is_none() && level >= features::IGNORABLE_EVENTS;
-        let mut attributes = event.attributes.filter(|a| event::event_type(a) as i32 == kind && is_known(a));
+        let is_ignorable = event.worker_may_ignore
+            && event.attributes.is_none()
+            && level >= features::IGNORABLE_EVENTS;
+        let mut attributes = event
+            .attributes
+            .filter(|a| event::event_type(a) as i32 == kind && is_known(a));
         if attributes.is_none() && !is_ignorable {
             let name = EventType::try_from(kind).map_or("unknown", |kind| kind.as_str_name());
-            return Err(refused(format!("this server cannot go on from event {next} of the history, which is {name}")));
+            return Err(refused(format!(
+                "this server cannot go on from event {next} of the history, which is {name}"
+            )));
         }
-        attributes.iter_mut().for_each(|attributes| past.note_pending(id, attributes));
+        attributes
+            .iter_mut()
+            .for_each(|attributes| past.note_pending(id, attributes));
         if id == 0 && next > 1 && attributes.as_ref().is_some_and(event::is_buffered) {
             past.waiting.push(encoded.clone());
             continue;
         }
         if !past.waiting.is_empty() {
-            return Err(refused(format!("the history is not whole: it has event {id} behind one that waits")));
+            return Err(refused(format!(
+                "the history is not whole: it has event {id} behind one that waits"
+            )));
         }
         if id != next {
-            return Err(refused(format!("the history is not whole: it has event {id} where {next} should be")));
+            return Err(refused(format!(
+                "the history is not whole: it has event {id} where {next} should be"
+            )));
         }
         match attributes {
             Some(Attributes::WorkflowExecutionStartedEventAttributes(a)) if id == 1 => {
@@ -123,13 +160,23 @@ pub(crate) fn read_any(workflow_id: &str, events: &[Bytes], level: u32, is_copy:
                 past.run_id = a.original_execution_run_id;
                 past.user_metadata = event.user_metadata;
             }
-            _ if id == 1 => return Err(refused("the history is not whole: it does not begin with a workflow's start")),
-            Some(Attributes::WorkflowTaskFailedEventAttributes(a)) if a.cause() == Cause::ResetWorkflow => {
+            _ if id == 1 => {
+                return Err(refused(
+                    "the history is not whole: it does not begin with a workflow's start",
+                ));
+            }
+            Some(Attributes::WorkflowTaskFailedEventAttributes(a))
+                if a.cause() == Cause::ResetWorkflow =>
+            {
                 past.run_id = a.new_run_id;
             }
-            Some(ended) if event::ends_run(&ended) && is_copy && id == events.len() as i64 => past.close = Some(ended),
+            Some(ended) if event::ends_run(&ended) && is_copy && id == events.len() as i64 => {
+                past.close = Some(ended)
+            }
             Some(ended) if event::ends_run(&ended) => {
-                let text = format!("the workflow had ended by then, with event {id}: only one that was open can go on");
+                let text = format!(
+                    "the workflow had ended by then, with event {id}: only one that was open can go on"
+                );
                 return Err(refused(text));
             }
             _ => {}
@@ -142,7 +189,11 @@ pub(crate) fn read_any(workflow_id: &str, events: &[Bytes], level: u32, is_copy:
             batch.events.push(encoded.clone());
         }
         size += encoded.len();
-        ends_batch = [EventType::WorkflowTaskScheduled as i32, EventType::WorkflowTaskStarted as i32].contains(&kind);
+        ends_batch = [
+            EventType::WorkflowTaskScheduled as i32,
+            EventType::WorkflowTaskStarted as i32,
+        ]
+        .contains(&kind);
         past.has_worked |= ends_batch;
         has_task = (has_task || ends_batch) && kind != EventType::WorkflowTaskCompleted as i32;
         ends_batch |= is_copy && has_task;
@@ -162,11 +213,15 @@ fn check_size(events: &[Bytes]) -> Result<(), Error> {
     let (count, size) = (events.len(), events.iter().map(Bytes::len).sum::<usize>());
     if count as i64 > limits::HISTORY_COUNT_MAX {
         let max = limits::HISTORY_COUNT_MAX;
-        return Err(refused(format!("the history is too long: it has {count} events, and a workflow may have {max}")));
+        return Err(refused(format!(
+            "the history is too long: it has {count} events, and a workflow may have {max}"
+        )));
     }
     if size > limits::IMPORT_SIZE_MAX {
         let max = limits::IMPORT_SIZE_MAX;
-        return Err(refused(format!("the history is too large: it has {size} bytes, and {max} can be brought in")));
+        return Err(refused(format!(
+            "the history is too large: it has {size} bytes, and {max} can be brought in"
+        )));
     }
     Ok(())
 }
@@ -175,11 +230,15 @@ fn check_workflow(workflow_id: &str, started: &StartedAttributes) -> Result<(), 
     let is_there = |name: Option<&String>| name.is_some_and(|name| !name.is_empty());
     let (kind, queue) = (started.workflow_type.as_ref(), started.task_queue.as_ref());
     if !is_there(kind.map(|kind| &kind.name)) || !is_there(queue.map(|queue| &queue.name)) {
-        return Err(refused("the history is not whole: its first event names no workflow type or no task queue"));
+        return Err(refused(
+            "the history is not whole: its first event names no workflow type or no task queue",
+        ));
     }
     if started.workflow_id != workflow_id {
         let other = &started.workflow_id;
-        return Err(refused(format!("the history is of workflow \"{other}\", and not of \"{workflow_id}\"")));
+        return Err(refused(format!(
+            "the history is of workflow \"{other}\", and not of \"{workflow_id}\""
+        )));
     }
     Ok(())
 }

@@ -12,7 +12,9 @@ use mainstay_api::temporal::enums::v1::WorkflowExecutionStatus as Status;
 use mainstay_api::temporal::history::v1::{
     WorkflowExecutionPausedEventAttributes, WorkflowExecutionUnpausedEventAttributes,
 };
-use mainstay_api::temporal::workflowservice::v1::{PauseWorkflowExecutionRequest, UnpauseWorkflowExecutionRequest};
+use mainstay_api::temporal::workflowservice::v1::{
+    PauseWorkflowExecutionRequest, UnpauseWorkflowExecutionRequest,
+};
 use mainstay_base::features;
 
 use crate::state::event::Attributes;
@@ -22,12 +24,19 @@ use crate::state::transaction::Transaction;
 use crate::tasks::{activities, activity_operations, workflow_task};
 use crate::{ApplyResult, Error, empty};
 
-pub(crate) fn pause(tx: &mut Transaction<'_>, request: &PauseWorkflowExecutionRequest) -> ApplyResult<Reply> {
+pub(crate) fn pause(
+    tx: &mut Transaction<'_>,
+    request: &PauseWorkflowExecutionRequest,
+) -> ApplyResult<Reply> {
     let mut run = Run::load_open(tx, &request.run_id)?;
     if let Some(pause) = &run.record.pause {
         let same = !request.request_id.is_empty() && pause.request_id == request.request_id;
         let refused = || Error::FailedPrecondition("workflow is already paused.".into());
-        return if same { Ok(empty()) } else { Err(refused().into()) };
+        return if same {
+            Ok(empty())
+        } else {
+            Err(refused().into())
+        };
     }
     workflow_task::end_unstarted(tx, &mut run);
     let attributes = WorkflowExecutionPausedEventAttributes {
@@ -36,7 +45,10 @@ pub(crate) fn pause(tx: &mut Transaction<'_>, request: &PauseWorkflowExecutionRe
         request_id: request.request_id.clone(),
     };
     take_paused(&mut run, tx.now(), &attributes);
-    run.add(tx, Attributes::WorkflowExecutionPausedEventAttributes(attributes));
+    run.add(
+        tx,
+        Attributes::WorkflowExecutionPausedEventAttributes(attributes),
+    );
     each_unstarted(tx, &run, |tx, run, activity| {
         activities::withdraw(tx, run, activity);
         activities::arm(tx, run, activity);
@@ -44,7 +56,10 @@ pub(crate) fn pause(tx: &mut Transaction<'_>, request: &PauseWorkflowExecutionRe
     changed(tx, run)
 }
 
-pub(crate) fn unpause(tx: &mut Transaction<'_>, request: &UnpauseWorkflowExecutionRequest) -> ApplyResult<Reply> {
+pub(crate) fn unpause(
+    tx: &mut Transaction<'_>,
+    request: &UnpauseWorkflowExecutionRequest,
+) -> ApplyResult<Reply> {
     let mut run = Run::load_open(tx, &request.run_id)?;
     if run.record.pause.is_none() {
         return Err(Error::FailedPrecondition("workflow is not paused.".into()).into());
@@ -55,10 +70,16 @@ pub(crate) fn unpause(tx: &mut Transaction<'_>, request: &UnpauseWorkflowExecuti
         request_id: request.request_id.clone(),
     };
     take_unpaused(&mut run);
-    run.add(tx, Attributes::WorkflowExecutionUnpausedEventAttributes(attributes));
+    run.add(
+        tx,
+        Attributes::WorkflowExecutionUnpausedEventAttributes(attributes),
+    );
     each_unstarted(tx, &run, |tx, run, activity| {
         if activity.pause.is_none() {
-            let last_failure = activity.last_failure.take().filter(|_| tx.has(features::FAITHFUL_DETAILS));
+            let last_failure = activity
+                .last_failure
+                .take()
+                .filter(|_| tx.has(features::FAITHFUL_DETAILS));
             activity_operations::dispatch_at(tx, run, activity, activity.attempt_scheduled_ns);
             activity.last_failure = last_failure;
         }

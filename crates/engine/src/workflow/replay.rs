@@ -8,12 +8,13 @@ use std::collections::BTreeMap;
 
 use mainstay_api::RawHistory;
 use mainstay_api::record::{
-    ActivityRecord, CallbackRecord, ChildClosed, ChildRecord, NexusOperationRecord, RunRecord, UpdateRecord,
-    UserTimerRecord, WorkflowTaskRecord,
+    ActivityRecord, CallbackRecord, ChildClosed, ChildRecord, NexusOperationRecord, RunRecord,
+    UpdateRecord, UserTimerRecord, WorkflowTaskRecord,
 };
 use mainstay_api::temporal::enums::v1::{EventType, TimeoutType, WorkflowTaskFailedCause as Cause};
 use mainstay_api::temporal::history::v1::{
-    HistoryEvent, RequestCancelExternalWorkflowExecutionInitiatedEventAttributes as CancelInitiated,
+    HistoryEvent,
+    RequestCancelExternalWorkflowExecutionInitiatedEventAttributes as CancelInitiated,
     SignalExternalWorkflowExecutionInitiatedEventAttributes as SignalInitiated,
     StartChildWorkflowExecutionInitiatedEventAttributes as ChildInitiated,
     WorkflowExecutionStartedEventAttributes as StartedAttributes,
@@ -64,13 +65,20 @@ pub(crate) enum PendingMessage {
 
 impl ReplayState {
     /// The state of run `id` after these batches of events, each with the id of its first; the first of all begins a run.
-    pub(crate) fn new(tx: &Transaction<'_>, id: RunId, batches: &[(i64, RawHistory)]) -> Result<Self, Fault> {
-        let first: HistoryEvent = match batches.first().and_then(|(_, batch)| batch.events.first()) {
+    pub(crate) fn new(
+        tx: &Transaction<'_>,
+        id: RunId,
+        batches: &[(i64, RawHistory)],
+    ) -> Result<Self, Fault> {
+        let first: HistoryEvent = match batches.first().and_then(|(_, batch)| batch.events.first())
+        {
             Some(encoded) => decode(Table::History, encoded.clone())?,
             None => HistoryEvent::default(),
         };
         let Some(A::WorkflowExecutionStartedEventAttributes(started)) = first.attributes else {
-            return Err(Fault("a history does not begin with a Started event".into()));
+            return Err(Fault(
+                "a history does not begin with a Started event".into(),
+            ));
         };
         let mut made = Self {
             run: begun(tx, id, &started, time_ns(first.event_time.as_ref())),
@@ -81,7 +89,11 @@ impl ReplayState {
             request_ids: Vec::new(),
             updates: BTreeMap::new(),
             nexus_operations: BTreeMap::new(),
-            callbacks: callbacks::records(&started.completion_callbacks, "", time_ns(first.event_time.as_ref())),
+            callbacks: callbacks::records(
+                &started.completion_callbacks,
+                "",
+                time_ns(first.event_time.as_ref()),
+            ),
             batch_event_id: 1,
         };
         for (first, batch) in batches {
@@ -90,7 +102,9 @@ impl ReplayState {
                 let event: HistoryEvent = decode(Table::History, encoded.clone())?;
                 if event.event_id != made.run.record.next_event_id {
                     let (next, found) = (made.run.record.next_event_id, event.event_id);
-                    return Err(Fault(format!("a history is damaged: it has event {found} where {next} should be")));
+                    return Err(Fault(format!(
+                        "a history is damaged: it has event {found} where {next} should be"
+                    )));
                 }
                 made.run.record.next_event_id += 1;
                 count_event(tx, &mut made.run.record, encoded);
@@ -98,19 +112,23 @@ impl ReplayState {
             }
         }
         let r = &made.run.record;
-        let is_whole =
-            (0..=r.update_count).contains(&r.open_update_count) && r.last_completed_started_event_id < r.next_event_id;
+        let is_whole = (0..=r.update_count).contains(&r.open_update_count)
+            && r.last_completed_started_event_id < r.next_event_id;
         if is_whole {
             Ok(made)
         } else {
-            Err(Fault("a history is damaged: something in it ends that never began".into()))
+            Err(Fault(
+                "a history is damaged: something in it ends that never began".into(),
+            ))
         }
     }
 
     /// Takes note of what an event says. One without an id has arrived, and comes into history later.
     pub(crate) fn take(&mut self, tx: &Transaction<'_>, event: HistoryEvent) {
         let (id, at) = (event.event_id, time_ns(event.event_time.as_ref()));
-        let Some(mut attributes) = event.attributes else { return };
+        let Some(mut attributes) = event.attributes else {
+            return;
+        };
         if let Some((began, _)) = event::item_close(&mut attributes) {
             self.activities.remove(&began);
             self.children.remove(&began);
@@ -150,24 +168,34 @@ impl ReplayState {
                 record.set_last_task_failure(Cause::ResetWorkflow);
                 lifecycle::renew_deadlines(tx, record, at);
             }
-            A::WorkflowTaskFailedEventAttributes(a) if a.cause() == Cause::WorkflowPauseRequestedBeforeTaskStarted => {
+            A::WorkflowTaskFailedEventAttributes(a)
+                if a.cause() == Cause::WorkflowPauseRequestedBeforeTaskStarted =>
+            {
                 record.workflow_task = None;
             }
-            A::WorkflowTaskTimedOutEventAttributes(a) if a.timeout_type() == TimeoutType::ScheduleToStart => {
+            A::WorkflowTaskTimedOutEventAttributes(a)
+                if a.timeout_type() == TimeoutType::ScheduleToStart =>
+            {
                 record.workflow_task = None;
             }
-            failed @ (A::WorkflowTaskFailedEventAttributes(_) | A::WorkflowTaskTimedOutEventAttributes(_)) => {
+            failed @ (A::WorkflowTaskFailedEventAttributes(_)
+            | A::WorkflowTaskTimedOutEventAttributes(_)) => {
                 record.set_last_task_failure(match failed {
                     A::WorkflowTaskFailedEventAttributes(a) => a.cause(),
                     _ => Cause::Unspecified,
                 });
                 // The next attempt is pending, though no event tells of it.
-                record.workflow_task = Some(WorkflowTaskRecord { attempt: 1, scheduled_ns: at, ..Default::default() });
+                record.workflow_task = Some(WorkflowTaskRecord {
+                    attempt: 1,
+                    scheduled_ns: at,
+                    ..Default::default()
+                });
                 record.failed_tasks += 1;
             }
             A::StartChildWorkflowExecutionInitiatedEventAttributes(a) => {
                 self.children.insert(id, children::initiated(id, &a));
-                self.initiated.insert(id, PendingMessage::Child(Box::new(a), event.user_metadata));
+                self.initiated
+                    .insert(id, PendingMessage::Child(Box::new(a), event.user_metadata));
             }
             other => self.take_item(tx, id, at, other),
         }
@@ -181,23 +209,46 @@ impl ReplayState {
     /// Adds an event of the history that this one shares its beginning with, if it tells the outcome of something that this run waits for.
     pub(crate) fn learn(&mut self, tx: &Transaction<'_>, mut attributes: A) {
         if let Some((began, started)) = event::item_close(&mut attributes) {
-            let Some(child) = self.children.get(&began) else { return };
+            let Some(child) = self.children.get(&began) else {
+                return;
+            };
             *started = child.started_event_id;
-        } else if event::answers(&attributes).is_none_or(|initiated| !self.initiated.contains_key(&initiated)) {
+        } else if event::answers(&attributes)
+            .is_none_or(|initiated| !self.initiated.contains_key(&initiated))
+        {
             return;
         }
         let event_id = self.run.write(tx, attributes.clone());
-        self.take(tx, HistoryEvent { event_id, attributes: Some(attributes), ..HistoryEvent::default() });
+        self.take(
+            tx,
+            HistoryEvent {
+                event_id,
+                attributes: Some(attributes),
+                ..HistoryEvent::default()
+            },
+        );
     }
 
     /// Adds the end of a child that came to be known when that history was over.
-    pub(crate) fn learn_end(&mut self, tx: &Transaction<'_>, initiated: i64, closed: &ChildClosed) -> ApplyResult<()> {
+    pub(crate) fn learn_end(
+        &mut self,
+        tx: &Transaction<'_>,
+        initiated: i64,
+        closed: &ChildClosed,
+    ) -> ApplyResult<()> {
         if let Some(PendingMessage::Child(a, _)) = self.initiated.get(&initiated) {
             let started = children::started_event(initiated, a, &closed.first_run_id);
             self.learn(tx, started);
         }
-        let Some(child) = self.children.get(&initiated) else { return Ok(()) };
-        let event = children::close_event(&tx.namespace()?.name, &tx.entity.namespace_id, child, closed);
+        let Some(child) = self.children.get(&initiated) else {
+            return Ok(());
+        };
+        let event = children::close_event(
+            &tx.namespace()?.name,
+            &tx.entity.namespace_id,
+            child,
+            closed,
+        );
         if let Some(event) = event {
             self.learn(tx, event);
         }
@@ -220,7 +271,8 @@ impl ReplayState {
                 }
             }
             A::SignalExternalWorkflowExecutionInitiatedEventAttributes(a) => {
-                self.initiated.insert(id, PendingMessage::Signal(Box::new(a)));
+                self.initiated
+                    .insert(id, PendingMessage::Signal(Box::new(a)));
             }
             A::RequestCancelExternalWorkflowExecutionInitiatedEventAttributes(a) => {
                 self.initiated.insert(id, PendingMessage::Cancel(a));
@@ -245,7 +297,11 @@ impl ReplayState {
             }
             A::TimerStartedEventAttributes(a) => {
                 let due_ns = at.saturating_add(nanos(a.start_to_fire_timeout.as_ref()));
-                let timer = UserTimerRecord { timer_id: a.timer_id, started_event_id: id, due_ns };
+                let timer = UserTimerRecord {
+                    timer_id: a.timer_id,
+                    started_event_id: id,
+                    due_ns,
+                };
                 self.timers.insert(id, timer);
             }
             A::TimerFiredEventAttributes(a) => {
@@ -257,20 +313,31 @@ impl ReplayState {
             A::WorkflowExecutionSignaledEventAttributes(a) => {
                 record.signal_count += 1;
                 if tx.has(features::REQUESTS_PER_WORKFLOW) {
-                    self.request_ids.push((a.request_id, EventType::WorkflowExecutionSignaled, id));
+                    self.request_ids
+                        .push((a.request_id, EventType::WorkflowExecutionSignaled, id));
                 }
             }
             A::WorkflowExecutionCancelRequestedEventAttributes(_) => record.cancel_requested = true,
             A::WorkflowExecutionOptionsUpdatedEventAttributes(a) => {
-                self.callbacks.extend(callbacks::records(&a.attached_completion_callbacks, &a.attached_request_id, at));
+                self.callbacks.extend(callbacks::records(
+                    &a.attached_completion_callbacks,
+                    &a.attached_request_id,
+                    at,
+                ));
                 crate::workflow::options::take(tx, &mut self.run, &a, at);
-                self.request_ids.push((a.attached_request_id, EventType::WorkflowExecutionOptionsUpdated, id));
+                self.request_ids.push((
+                    a.attached_request_id,
+                    EventType::WorkflowExecutionOptionsUpdated,
+                    id,
+                ));
             }
             A::WorkflowExecutionTimeSkippingTransitionedEventAttributes(a) => {
                 run_clock::take_transition(record.clock.get_or_insert_default(), &a, at);
                 self.run.use_clock(tx);
             }
-            A::WorkflowExecutionPausedEventAttributes(a) => pause::take_paused(&mut self.run, at, &a),
+            A::WorkflowExecutionPausedEventAttributes(a) => {
+                pause::take_paused(&mut self.run, at, &a)
+            }
             A::WorkflowExecutionUnpausedEventAttributes(_) => pause::take_unpaused(&mut self.run),
             A::UpsertWorkflowSearchAttributesEventAttributes(a) => {
                 let fields = a.search_attributes.unwrap_or_default();
@@ -282,7 +349,9 @@ impl ReplayState {
             }
             A::WorkflowExecutionUpdateAdmittedEventAttributes(_)
             | A::WorkflowExecutionUpdateAcceptedEventAttributes(_)
-            | A::WorkflowExecutionUpdateCompletedEventAttributes(_) => self.take_update(id, attributes),
+            | A::WorkflowExecutionUpdateCompletedEventAttributes(_) => {
+                self.take_update(id, attributes)
+            }
             other => {
                 in_workflow::replay(&mut self.nexus_operations, id, at, &other);
                 self.take_relative(id, other);
@@ -298,11 +367,17 @@ impl ReplayState {
                 self.updates.entry(update_id).or_default().admitted_event_id = id;
             }
             A::WorkflowExecutionUpdateAcceptedEventAttributes(a) => {
-                self.updates.entry(a.protocol_instance_id).or_default().accepted_event_id = id;
+                self.updates
+                    .entry(a.protocol_instance_id)
+                    .or_default()
+                    .accepted_event_id = id;
                 record.open_update_count += 1;
             }
             A::WorkflowExecutionUpdateCompletedEventAttributes(a) => {
-                let known = self.updates.values_mut().find(|update| update.accepted_event_id == a.accepted_event_id);
+                let known = self
+                    .updates
+                    .values_mut()
+                    .find(|update| update.accepted_event_id == a.accepted_event_id);
                 if let Some(update) = known {
                     update.completed_event_id = id;
                     update.completed_batch_event_id = self.batch_event_id;
@@ -318,10 +393,18 @@ impl ReplayState {
 /// The run as its first event describes it, begun now: its time-out counts anew, that of the chain does not.
 fn begun(tx: &Transaction<'_>, id: RunId, started: &StartedAttributes, at_ns: i64) -> Run {
     let clock = run_clock::begun(started, at_ns).filter(|_| tx.has(features::TIME_SKIPPING));
-    tx.use_clock(&id.to_string(), clock.as_ref().map_or(0, |clock| clock.skipped_ns));
-    let record = RunRecord { clock, ..lifecycle::record_of(id, started, tx.now(), 0) };
+    tx.use_clock(
+        &id.to_string(),
+        clock.as_ref().map_or(0, |clock| clock.skipped_ns),
+    );
+    let record = RunRecord {
+        clock,
+        ..lifecycle::record_of(id, started, tx.now(), 0)
+    };
     let mut details = lifecycle::details_of(tx, id, started);
-    details.original_execution_run_id.clone_from(&started.original_execution_run_id);
+    details
+        .original_execution_run_id
+        .clone_from(&started.original_execution_run_id);
     let mut run = Run::new(id, record, details);
     lifecycle::begin_on_version(tx, &mut run, started);
     run

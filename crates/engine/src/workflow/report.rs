@@ -5,7 +5,8 @@ use mainstay_api::RawHistory;
 use mainstay_api::record::child_closed::Close;
 use mainstay_api::temporal::history::v1::{
     ChildWorkflowExecutionCanceledEventAttributes, ChildWorkflowExecutionCompletedEventAttributes,
-    ChildWorkflowExecutionFailedEventAttributes, ChildWorkflowExecutionTimedOutEventAttributes, HistoryEvent,
+    ChildWorkflowExecutionFailedEventAttributes, ChildWorkflowExecutionTimedOutEventAttributes,
+    HistoryEvent,
 };
 
 use crate::ApplyResult;
@@ -42,22 +43,36 @@ pub(crate) fn last_of_chain(tx: &Transaction<'_>, mut run: Run) -> ApplyResult<R
     let mut seen = std::collections::BTreeSet::from([run.id]);
     loop {
         let details = run.details(tx);
-        let next = if details.successor_run_id.is_empty() { &details.reset_run_id } else { &details.successor_run_id };
+        let next = if details.successor_run_id.is_empty() {
+            &details.reset_run_id
+        } else {
+            &details.successor_run_id
+        };
         let next = next.parse().map_or(Ok(None), |id| Run::find(tx, id))?;
-        let Some(next) = next.filter(|next| seen.insert(next.id)) else { return Ok(run) };
+        let Some(next) = next.filter(|next| seen.insert(next.id)) else {
+            return Ok(run);
+        };
         run = next;
     }
 }
 
 /// An event of a run that this entry did not write.
-pub(crate) fn event(tx: &Transaction<'_>, run: &Run, id: i64) -> Result<Option<HistoryEvent>, Fault> {
+pub(crate) fn event(
+    tx: &Transaction<'_>,
+    run: &Run,
+    id: i64,
+) -> Result<Option<HistoryEvent>, Fault> {
     // A batch is found by its first event.
     for first in (1..=id).rev() {
-        let Some(batch) = tx.get_bytes(&numbered(Table::History, run.id, first))? else { continue };
+        let Some(batch) = tx.get_bytes(&numbered(Table::History, run.id, first))? else {
+            continue;
+        };
         let batch: RawHistory = decode(Table::History, batch)?;
         let place = usize::try_from(id - first).unwrap_or_default();
         let event = batch.events.into_iter().nth(place);
-        return event.map(|encoded| decode(Table::History, encoded)).transpose();
+        return event
+            .map(|encoded| decode(Table::History, encoded))
+            .transpose();
     }
     Ok(None)
 }
@@ -66,20 +81,35 @@ pub(crate) fn event(tx: &Transaction<'_>, run: &Run, id: i64) -> Result<Option<H
 fn close_of(event: Attributes) -> Option<Close> {
     Some(match event {
         Attributes::WorkflowExecutionCompletedEventAttributes(a) => {
-            Close::Completed(ChildWorkflowExecutionCompletedEventAttributes { result: a.result, ..Default::default() })
+            Close::Completed(ChildWorkflowExecutionCompletedEventAttributes {
+                result: a.result,
+                ..Default::default()
+            })
         }
         Attributes::WorkflowExecutionFailedEventAttributes(a) => {
             let (failure, retry_state) = (a.failure, a.retry_state);
-            Close::Failed(ChildWorkflowExecutionFailedEventAttributes { failure, retry_state, ..Default::default() })
+            Close::Failed(ChildWorkflowExecutionFailedEventAttributes {
+                failure,
+                retry_state,
+                ..Default::default()
+            })
         }
         Attributes::WorkflowExecutionCanceledEventAttributes(a) => {
-            Close::Canceled(ChildWorkflowExecutionCanceledEventAttributes { details: a.details, ..Default::default() })
+            Close::Canceled(ChildWorkflowExecutionCanceledEventAttributes {
+                details: a.details,
+                ..Default::default()
+            })
         }
         Attributes::WorkflowExecutionTimedOutEventAttributes(a) => {
             let retry_state = a.retry_state;
-            Close::TimedOut(ChildWorkflowExecutionTimedOutEventAttributes { retry_state, ..Default::default() })
+            Close::TimedOut(ChildWorkflowExecutionTimedOutEventAttributes {
+                retry_state,
+                ..Default::default()
+            })
         }
-        Attributes::WorkflowExecutionTerminatedEventAttributes(_) => Close::Terminated(Default::default()),
+        Attributes::WorkflowExecutionTerminatedEventAttributes(_) => {
+            Close::Terminated(Default::default())
+        }
         _ => return None,
     })
 }

@@ -10,12 +10,17 @@ use mainstay_api::RawHistory;
 use mainstay_api::log::{Reply, reply};
 use mainstay_api::record::{BroughtBack, WorkflowTaskRecord};
 use mainstay_api::temporal::enums::v1::{
-    EventType, ResetReapplyExcludeType as Exclude, ResetReapplyType, WorkflowTaskFailedCause as Cause,
+    EventType, ResetReapplyExcludeType as Exclude, ResetReapplyType,
+    WorkflowTaskFailedCause as Cause,
 };
-use mainstay_api::temporal::failure::v1::{Failure, ResetWorkflowFailureInfo, failure::FailureInfo};
+use mainstay_api::temporal::failure::v1::{
+    Failure, ResetWorkflowFailureInfo, failure::FailureInfo,
+};
 use mainstay_api::temporal::history::v1::{HistoryEvent, WorkflowTaskFailedEventAttributes};
 use mainstay_api::temporal::workflow::v1::post_reset_operation::Variant;
-use mainstay_api::temporal::workflowservice::v1::{ResetWorkflowExecutionRequest, ResetWorkflowExecutionResponse};
+use mainstay_api::temporal::workflowservice::v1::{
+    ResetWorkflowExecutionRequest, ResetWorkflowExecutionResponse,
+};
 use mainstay_base::{RunId, features, sometimes};
 
 use crate::nexus::{callbacks, in_workflow, update_callbacks};
@@ -47,7 +52,10 @@ struct Prefix {
     batches: Vec<(i64, RawHistory)>,
 }
 
-pub(crate) fn reset(tx: &mut Transaction<'_>, request: &ResetWorkflowExecutionRequest) -> ApplyResult<Reply> {
+pub(crate) fn reset(
+    tx: &mut Transaction<'_>,
+    request: &ResetWorkflowExecutionRequest,
+) -> ApplyResult<Reply> {
     let execution = or_default(&request.workflow_execution);
     let named = run_of_reset(&request.request_id);
     if let Some(id) = named
@@ -72,10 +80,18 @@ pub(crate) fn reset(tx: &mut Transaction<'_>, request: &ResetWorkflowExecutionRe
     let base_id = base.id;
     inherit(tx, &base, &mut replayed.run, finish);
     lifecycle::renew_deadlines(tx, &mut replayed.run.record, tx.now());
-    replayed.callbacks.extend(callbacks::of_workflow(tx, &base)?);
+    replayed
+        .callbacks
+        .extend(callbacks::of_workflow(tx, &base)?);
     end_current(tx, &request.reason, &mut replayed)?;
     replayed.run.use_clock(tx);
-    fail_task(tx, &mut replayed.run, task, base_id.to_string(), &request.reason);
+    fail_task(
+        tx,
+        &mut replayed.run,
+        task,
+        base_id.to_string(),
+        &request.reason,
+    );
     catch_up(tx, &mut replayed, base_id)?;
     mark_reset(tx, base_id, id)?;
     for (first, batch) in &prefix.batches {
@@ -87,23 +103,33 @@ pub(crate) fn reset(tx: &mut Transaction<'_>, request: &ResetWorkflowExecutionRe
     operate(tx, &mut run, request)?;
     run.make_current(tx);
     workflow_task::wake(tx, &mut run)?;
-    debug_assert!(run.record.workflow_task.is_some() || run.is_paused(), "no worker would take up the new run");
+    debug_assert!(
+        run.record.workflow_task.is_some() || run.is_paused(),
+        "no worker would take up the new run"
+    );
     requests::remember(tx, Kind::Reset, &request.request_id, id);
     if tx.has(features::REQUESTS_PER_WORKFLOW) {
-        run.details_mut(tx).reset_request_id.clone_from(&request.request_id);
+        run.details_mut(tx)
+            .reset_request_id
+            .clone_from(&request.request_id);
     }
     run.save(tx);
     Ok(made(id))
 }
 
 pub(crate) fn made(id: RunId) -> Reply {
-    reply_of(reply::Reply::Reset(ResetWorkflowExecutionResponse { run_id: id.to_string() }))
+    reply_of(reply::Reply::Reset(ResetWorkflowExecutionResponse {
+        run_id: id.to_string(),
+    }))
 }
 
 /// The batches before the finish event, which must begin a batch.
 fn prefix(tx: &Transaction<'_>, base: &Run, finish: i64) -> ApplyResult<Prefix> {
     if finish <= 1 || finish >= base.record.next_event_id {
-        return Err(Error::invalid("Workflow task finish ID must be > 1 && <= workflow last event ID.").into());
+        return Err(Error::invalid(
+            "Workflow task finish ID must be > 1 && <= workflow last event ID.",
+        )
+        .into());
     }
     let mut batches = Vec::new();
     for (first, batch) in histories(tx, base.id)? {
@@ -113,9 +139,10 @@ fn prefix(tx: &Transaction<'_>, base: &Run, finish: i64) -> ApplyResult<Prefix> 
         if first + batch.events.len() as i64 > finish {
             let text = "StateRebuilder unable to Rebuild mutable state to event ID";
             let last = finish - 1;
-            return Err(
-                Error::invalid(format!("{text}: {last}, version: 0, this event must be at the boundary")).into()
-            );
+            return Err(Error::invalid(format!(
+                "{text}: {last}, version: 0, this event must be at the boundary"
+            ))
+            .into());
         }
         batches.push((first, batch));
     }
@@ -126,7 +153,9 @@ fn prefix(tx: &Transaction<'_>, base: &Run, finish: i64) -> ApplyResult<Prefix> 
 fn histories(tx: &Transaction<'_>, run: RunId) -> Result<Vec<(i64, RawHistory)>, Fault> {
     let mut batches = Vec::new();
     for (id, value) in tx.scan(Table::History, run)? {
-        let first = <[u8; 8]>::try_from(id.as_slice()).map(i64::from_be_bytes).unwrap_or_default();
+        let first = <[u8; 8]>::try_from(id.as_slice())
+            .map(i64::from_be_bytes)
+            .unwrap_or_default();
         batches.push((first, decode(Table::History, value)?));
     }
     Ok(batches)
@@ -137,14 +166,24 @@ fn inherit(tx: &Transaction<'_>, base: &Run, run: &mut Run, finish: i64) {
     let (from, details) = (base.details(tx), run.details_mut(tx));
     details.start_request_id.clone_from(&from.start_request_id);
     details.user_metadata.clone_from(&from.user_metadata);
-    details.completion_callbacks.clone_from(&from.completion_callbacks);
+    details
+        .completion_callbacks
+        .clone_from(&from.completion_callbacks);
     // Whoever waits for a child now: after an import or the loss of a majority, another run or event than its history names.
     details.parent_run_id.clone_from(&from.parent_run_id);
     details.parent_initiated_event_id = from.parent_initiated_event_id;
     details.is_orphan = from.is_orphan;
-    details.forks = from.forks.iter().copied().filter(|fork| *fork < finish).chain([finish]).collect();
+    details.forks = from
+        .forks
+        .iter()
+        .copied()
+        .filter(|fork| *fork < finish)
+        .chain([finish])
+        .collect();
     run.record.last_reset_ns = run.record.start_ns;
-    run.record.scheduled_by.clone_from(&base.record.scheduled_by);
+    run.record
+        .scheduled_by
+        .clone_from(&base.record.scheduled_by);
 }
 
 /// The current run is superseded, unless it was deleted.
@@ -176,11 +215,16 @@ pub(crate) fn pass_callbacks(
     superseded: &mut Run,
     next: &mut ReplayState,
 ) -> Result<(), Fault> {
-    if superseded.details(tx).first_execution_run_id != next.run.details(tx).first_execution_run_id {
+    if superseded.details(tx).first_execution_run_id != next.run.details(tx).first_execution_run_id
+    {
         return callbacks::deliver(tx, superseded);
     }
     // The callback of an update that has completed is under way already.
-    next.callbacks.extend(callbacks::all(tx, superseded)?.into_iter().filter(|record| record.attempts.is_none()));
+    next.callbacks.extend(
+        callbacks::all(tx, superseded)?
+            .into_iter()
+            .filter(|record| record.attempts.is_none()),
+    );
     Ok(())
 }
 
@@ -193,7 +237,15 @@ fn mark_reset(tx: &mut Transaction<'_>, base: RunId, id: RunId) -> ApplyResult<(
 
 /// Stores what was pending: activities are handed out anew, timers keep their time, unanswered messages are sent again.
 pub(crate) fn store(tx: &mut Transaction<'_>, replayed: ReplayState) -> ApplyResult<Run> {
-    let ReplayState { mut run, activities, timers, children, initiated, request_ids, .. } = replayed;
+    let ReplayState {
+        mut run,
+        activities,
+        timers,
+        children,
+        initiated,
+        request_ids,
+        ..
+    } = replayed;
     run.use_clock(tx);
     for (id, update) in replayed.updates {
         if update.admitted_event_id != 0 && update.accepted_event_id == 0 {
@@ -202,7 +254,12 @@ pub(crate) fn store(tx: &mut Transaction<'_>, replayed: ReplayState) -> ApplyRes
         updates::put(tx, &run, &id, &update);
     }
     let start_request_id = run.details(tx).start_request_id.clone();
-    run.remember(tx, &start_request_id, EventType::WorkflowExecutionStarted, 1);
+    run.remember(
+        tx,
+        &start_request_id,
+        EventType::WorkflowExecutionStarted,
+        1,
+    );
     for (request_id, kind, event_id) in request_ids {
         run.remember(tx, &request_id, kind, event_id);
     }
@@ -221,13 +278,18 @@ pub(crate) fn store(tx: &mut Transaction<'_>, replayed: ReplayState) -> ApplyRes
     }
     for (event_id, event) in initiated {
         match event {
-            PendingMessage::Child(a, metadata) => children::initiate(tx, &mut run, event_id, &a, metadata),
+            PendingMessage::Child(a, metadata) => {
+                children::initiate(tx, &mut run, event_id, &a, metadata)
+            }
             PendingMessage::Signal(a) => external::send_signal(tx, &mut run, event_id, &a),
             PendingMessage::Cancel(a) => external::send_cancel(tx, &mut run, event_id, &a),
         }
     }
     if tx.has(features::NEXUS) {
-        replayed.nexus_operations.into_values().for_each(|operation| in_workflow::add(tx, &mut run, operation));
+        replayed
+            .nexus_operations
+            .into_values()
+            .for_each(|operation| in_workflow::add(tx, &mut run, operation));
         callbacks::add_distinct(tx, &mut run, replayed.callbacks);
         update_callbacks::settle(tx, &mut run)?;
     }
@@ -259,7 +321,9 @@ pub(crate) fn fail_task(
     }
     let failure = Failure {
         message: reason.to_string(),
-        failure_info: Some(FailureInfo::ResetWorkflowFailureInfo(ResetWorkflowFailureInfo::default())),
+        failure_info: Some(FailureInfo::ResetWorkflowFailureInfo(
+            ResetWorkflowFailureInfo::default(),
+        )),
         ..Failure::default()
     };
     let attributes = WorkflowTaskFailedEventAttributes {
@@ -272,7 +336,10 @@ pub(crate) fn fail_task(
         new_run_id: run.record.run_id.clone(),
         ..WorkflowTaskFailedEventAttributes::default()
     };
-    run.write(tx, Attributes::WorkflowTaskFailedEventAttributes(attributes));
+    run.write(
+        tx,
+        Attributes::WorkflowTaskFailedEventAttributes(attributes),
+    );
     run.record.failed_tasks = run.record.failed_tasks.saturating_add(1);
     run.record.set_last_task_failure(Cause::ResetWorkflow);
     workflow_task::report(tx, run);
@@ -297,12 +364,22 @@ fn catch_up(tx: &Transaction<'_>, replayed: &mut ReplayState, base: RunId) -> Ap
 }
 
 /// Does to the new run what the request asks for besides.
-fn operate(tx: &mut Transaction<'_>, run: &mut Run, request: &ResetWorkflowExecutionRequest) -> ApplyResult<()> {
+fn operate(
+    tx: &mut Transaction<'_>,
+    run: &mut Run,
+    request: &ResetWorkflowExecutionRequest,
+) -> ApplyResult<()> {
     for operation in &request.post_reset_operations {
-        let Some(Variant::UpdateWorkflowOptions(update)) = &operation.variant else { continue };
+        let Some(Variant::UpdateWorkflowOptions(update)) = &operation.variant else {
+            continue;
+        };
         let wanted = or_default(&update.workflow_execution_options);
         // Temporal names nobody.
-        let identity = if tx.has(features::FAITHFUL_DETAILS) { "" } else { &request.identity };
+        let identity = if tx.has(features::FAITHFUL_DETAILS) {
+            ""
+        } else {
+            &request.identity
+        };
         options::apply(tx, run, &wanted, update.update_mask.as_ref(), identity)?;
     }
     Ok(())
@@ -333,10 +410,17 @@ fn reapply(
                     continue;
                 }
                 let event: HistoryEvent = decode(Table::History, encoded)?;
-                if let Some(Attributes::WorkflowExecutionContinuedAsNewEventAttributes(a)) = &event.attributes {
+                if let Some(Attributes::WorkflowExecutionContinuedAsNewEventAttributes(a)) =
+                    &event.attributes
+                {
                     source = a.new_execution_run_id.parse().ok();
                 }
-                match event.attributes.as_ref().map(event_type_of_nexus).unwrap_or_default() {
+                match event
+                    .attributes
+                    .as_ref()
+                    .map(event_type_of_nexus)
+                    .unwrap_or_default()
+                {
                     EventType::Unspecified => reapply_event(tx, run, event, &excludes)?,
                     _ if excludes.contains(&Exclude::Nexus) => {}
                     _ => in_workflow::reapply(tx, run, event)?,
@@ -357,32 +441,58 @@ fn reapply_event(
     event: HistoryEvent,
     excludes: &[Exclude],
 ) -> Result<(), Fault> {
-    let HistoryEvent { attributes: Some(mut attributes), links, user_metadata, .. } = event else { return Ok(()) };
+    let HistoryEvent {
+        attributes: Some(mut attributes),
+        links,
+        user_metadata,
+        ..
+    } = event
+    else {
+        return Ok(());
+    };
     let (request_id, kind) = match &mut attributes {
-        Attributes::WorkflowExecutionUpdateAdmittedEventAttributes(a) if !excludes.contains(&Exclude::Update) => {
+        Attributes::WorkflowExecutionUpdateAdmittedEventAttributes(a)
+            if !excludes.contains(&Exclude::Update) =>
+        {
             return updates::admit_again(tx, run, a.request.as_ref(), links);
         }
-        Attributes::WorkflowExecutionUpdateAcceptedEventAttributes(a) if !excludes.contains(&Exclude::Update) => {
+        Attributes::WorkflowExecutionUpdateAcceptedEventAttributes(a)
+            if !excludes.contains(&Exclude::Update) =>
+        {
             sometimes!("reset: update reapplied");
             return updates::admit_again(tx, run, a.accepted_request.as_ref(), links);
         }
-        Attributes::WorkflowExecutionSignaledEventAttributes(a) if !excludes.contains(&Exclude::Signal) => {
+        Attributes::WorkflowExecutionSignaledEventAttributes(a)
+            if !excludes.contains(&Exclude::Signal) =>
+        {
             sometimes!("reset: signal reapplied");
             run.record.signal_count += 1;
             // As recorded: who sent it is not said again.
             a.external_workflow_execution = None;
             let is_known = tx.has(features::REQUESTS_PER_WORKFLOW);
-            (if is_known { a.request_id.clone() } else { String::new() }, EventType::WorkflowExecutionSignaled)
+            (
+                if is_known {
+                    a.request_id.clone()
+                } else {
+                    String::new()
+                },
+                EventType::WorkflowExecutionSignaled,
+            )
         }
         Attributes::WorkflowExecutionOptionsUpdatedEventAttributes(a) => {
             if options::take(tx, run, a, tx.now()) {
                 activities::hand_out_again(tx, run)?;
             }
-            (a.attached_request_id.clone(), EventType::WorkflowExecutionOptionsUpdated)
+            (
+                a.attached_request_id.clone(),
+                EventType::WorkflowExecutionOptionsUpdated,
+            )
         }
         _ => return Ok(()),
     };
-    let new = NewEvent::from(attributes).with_links(links).with_metadata(user_metadata);
+    let new = NewEvent::from(attributes)
+        .with_links(links)
+        .with_metadata(user_metadata);
     let event_id = run.write(tx, new);
     run.remember(tx, &request_id, kind, event_id);
     Ok(())

@@ -7,13 +7,13 @@
 use mainstay_api::log::{Reply, reply};
 use mainstay_api::temporal::common::v1::{Header, Link, Payloads, WorkflowExecution};
 use mainstay_api::temporal::enums::v1::{
-    EventType, ResourceExhaustedCause, WorkflowIdConflictPolicy as Conflict, WorkflowIdReusePolicy as Reuse,
-    WorkflowTaskFailedCause,
+    EventType, ResourceExhaustedCause, WorkflowIdConflictPolicy as Conflict,
+    WorkflowIdReusePolicy as Reuse, WorkflowTaskFailedCause,
 };
 use mainstay_api::temporal::history::v1::WorkflowExecutionSignaledEventAttributes;
 use mainstay_api::temporal::workflowservice::v1::{
-    SignalWithStartWorkflowExecutionRequest, SignalWithStartWorkflowExecutionResponse, SignalWorkflowExecutionRequest,
-    SignalWorkflowExecutionResponse, StartWorkflowExecutionRequest,
+    SignalWithStartWorkflowExecutionRequest, SignalWithStartWorkflowExecutionResponse,
+    SignalWorkflowExecutionRequest, SignalWorkflowExecutionResponse, StartWorkflowExecutionRequest,
 };
 use mainstay_base::{RunId, features, limits, sometimes};
 
@@ -45,13 +45,19 @@ pub(crate) struct Signal {
     pub(crate) sender: Option<WorkflowExecution>,
 }
 
-pub(crate) fn signal(tx: &mut Transaction<'_>, request: &SignalWorkflowExecutionRequest) -> ApplyResult<Reply> {
+pub(crate) fn signal(
+    tx: &mut Transaction<'_>,
+    request: &SignalWorkflowExecutionRequest,
+) -> ApplyResult<Reply> {
     let execution = or_default(&request.workflow_execution);
     let mut run = Run::load(tx, &execution.run_id)?;
     let reply = |tx: &Transaction<'_>, run: &Run| {
-        let reference = request_reference(&request.request_id, EventType::WorkflowExecutionSignaled);
+        let reference =
+            request_reference(&request.request_id, EventType::WorkflowExecutionSignaled);
         let link = Some(event_link(tx, run, &request.namespace, reference));
-        reply_of(reply::Reply::SignalWorkflow(SignalWorkflowExecutionResponse { link }))
+        reply_of(reply::Reply::SignalWorkflow(
+            SignalWorkflowExecutionResponse { link },
+        ))
     };
     if let Some(taker) = taker(tx, &run, &request.request_id, execution.run_id.is_empty())? {
         sometimes!("signal: duplicate request ignored");
@@ -77,11 +83,20 @@ pub(crate) fn signal(tx: &mut Transaction<'_>, request: &SignalWorkflowExecution
 }
 
 /// The run that took the signal with this request id before: this one, or if `any`, another of the workflow.
-pub(crate) fn taker(tx: &Transaction<'_>, run: &Run, request_id: &str, any: bool) -> Result<Option<Run>, Fault> {
+pub(crate) fn taker(
+    tx: &Transaction<'_>,
+    run: &Run,
+    request_id: &str,
+    any: bool,
+) -> Result<Option<Run>, Fault> {
     if run.seen_signal(tx, request_id)? {
         return Ok(Some(run.clone()));
     }
-    if any { requests::run_of(tx, Kind::Signal, request_id) } else { Ok(None) }
+    if any {
+        requests::run_of(tx, Kind::Signal, request_id)
+    } else {
+        Ok(None)
+    }
 }
 
 /// Adds a signal of a client to an open run.
@@ -109,7 +124,9 @@ pub(crate) fn add(tx: &mut Transaction<'_>, run: &mut Run, signal: Signal) -> Ap
         external_workflow_execution: signal.sender,
         ..WorkflowExecutionSignaledEventAttributes::default()
     };
-    let event = NewEvent::from(Attributes::WorkflowExecutionSignaledEventAttributes(attributes));
+    let event = NewEvent::from(Attributes::WorkflowExecutionSignaledEventAttributes(
+        attributes,
+    ));
     let event_id = run.add(tx, event.with_links(signal.links)).id();
     run.remember_signal(tx, &request_id, event_id)?;
     requests::remember(tx, Kind::Signal, &request_id, run.id);
@@ -118,8 +135,13 @@ pub(crate) fn add(tx: &mut Transaction<'_>, run: &mut Run, signal: Signal) -> Ap
 
 /// Signals alone cannot bring a run to its end: they wait until it has continued as new.
 fn full() -> Error {
-    let message = "the workflow's history is full: signals are accepted again when it has continued as new".into();
-    Error::ResourceExhausted { cause: ResourceExhaustedCause::BusyWorkflow, message }
+    let message =
+        "the workflow's history is full: signals are accepted again when it has continued as new"
+            .into();
+    Error::ResourceExhausted {
+        cause: ResourceExhaustedCause::BusyWorkflow,
+        message,
+    }
 }
 
 /// A buffer over its limits fails the started task, so that a storm of events cannot keep a run from progressing.
@@ -130,7 +152,15 @@ fn relieve_buffer(tx: &mut Transaction<'_>, run: &mut Run) -> ApplyResult<()> {
         return Ok(());
     }
     let cause = WorkflowTaskFailedCause::ForceCloseCommand;
-    workflow_task::fail(tx, run, TaskFailure { cause, failure: None, identity: HISTORY_SERVICE.into() });
+    workflow_task::fail(
+        tx,
+        run,
+        TaskFailure {
+            cause,
+            failure: None,
+            identity: HISTORY_SERVICE.into(),
+        },
+    );
     run.flush_buffer(tx)?;
     workflow_task::wake(tx, run)
 }
@@ -148,7 +178,10 @@ pub(crate) fn signal_with_start(
         },
     };
     if policies.reuse == Reuse::TerminateIfRunning {
-        policies = Policies { reuse: Reuse::AllowDuplicate, conflict: Conflict::TerminateExisting };
+        policies = Policies {
+            reuse: Reuse::AllowDuplicate,
+            conflict: Conflict::TerminateExisting,
+        };
     }
     let mut started = true;
     let id = tx.new_run_id();
@@ -189,7 +222,12 @@ pub(crate) fn signal_with_start(
             "the request would lead to another event than its signal"
         );
         // One request id means both events; it is known as that of the start.
-        run.remember(tx, &request.request_id, EventType::WorkflowExecutionStarted, SIGNAL_OF_START_EVENT_ID);
+        run.remember(
+            tx,
+            &request.request_id,
+            EventType::WorkflowExecutionStarted,
+            SIGNAL_OF_START_EVENT_ID,
+        );
     }
     workflow_task::wake(tx, &mut run)?;
     let reply = answer(tx, &run, request, started);
@@ -202,7 +240,10 @@ fn taker_of_any(tx: &Transaction<'_>, request_id: &str) -> ApplyResult<Option<Ru
     if !tx.has(features::REQUESTS_PER_WORKFLOW) {
         return Ok(None);
     }
-    let current = tx.execution()?.map(|execution| Run::load(tx, &execution.current_run_id)).transpose()?;
+    let current = tx
+        .execution()?
+        .map(|execution| Run::load(tx, &execution.current_run_id))
+        .transpose()?;
     Ok(match &current {
         Some(run) => taker(tx, run, request_id, true)?,
         None => requests::run_of(tx, Kind::Signal, request_id)?,
@@ -218,7 +259,11 @@ fn has_start_delay(tx: &Transaction<'_>, run: &Run) -> bool {
     }
 }
 
-fn begin(tx: &mut Transaction<'_>, request: &SignalWithStartWorkflowExecutionRequest, id: RunId) -> Run {
+fn begin(
+    tx: &mut Transaction<'_>,
+    request: &SignalWithStartWorkflowExecutionRequest,
+    id: RunId,
+) -> Run {
     let start = StartWorkflowExecutionRequest {
         namespace: request.namespace.clone(),
         workflow_id: request.workflow_id.clone(),
@@ -248,12 +293,19 @@ fn begin(tx: &mut Transaction<'_>, request: &SignalWithStartWorkflowExecutionReq
     run
 }
 
-fn answer(tx: &Transaction<'_>, run: &Run, request: &SignalWithStartWorkflowExecutionRequest, started: bool) -> Reply {
+fn answer(
+    tx: &Transaction<'_>,
+    run: &Run,
+    request: &SignalWithStartWorkflowExecutionRequest,
+    started: bool,
+) -> Reply {
     let reference = request_reference(&request.request_id, EventType::WorkflowExecutionSignaled);
-    reply_of(reply::Reply::SignalWithStart(SignalWithStartWorkflowExecutionResponse {
-        run_id: run.record.run_id.clone(),
-        first_execution_run_id: run.details(tx).first_execution_run_id.clone(),
-        started,
-        signal_link: Some(event_link(tx, run, &request.namespace, reference)),
-    }))
+    reply_of(reply::Reply::SignalWithStart(
+        SignalWithStartWorkflowExecutionResponse {
+            run_id: run.record.run_id.clone(),
+            first_execution_run_id: run.details(tx).first_execution_run_id.clone(),
+            started,
+            signal_link: Some(event_link(tx, run, &request.namespace, reference)),
+        },
+    ))
 }

@@ -8,13 +8,17 @@ use mainstay_api::record::{ExecutionRecord, RequestIdRecord, WorkflowTaskRecord}
 use mainstay_api::temporal::common::v1::{Link, link};
 use mainstay_api::temporal::enums::v1::{ContinueAsNewInitiator as Initiator, TaskQueueKind};
 use mainstay_api::temporal::enums::v1::{
-    EventType, WorkflowExecutionStatus as Status, WorkflowIdConflictPolicy as Conflict, WorkflowIdReusePolicy as Reuse,
+    EventType, WorkflowExecutionStatus as Status, WorkflowIdConflictPolicy as Conflict,
+    WorkflowIdReusePolicy as Reuse,
 };
 use mainstay_api::temporal::history::v1::{
-    WorkflowExecutionOptionsUpdatedEventAttributes, WorkflowExecutionStartedEventAttributes as StartedAttributes,
+    WorkflowExecutionOptionsUpdatedEventAttributes,
+    WorkflowExecutionStartedEventAttributes as StartedAttributes,
 };
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
-use mainstay_api::temporal::workflowservice::v1::{StartWorkflowExecutionRequest, StartWorkflowExecutionResponse};
+use mainstay_api::temporal::workflowservice::v1::{
+    StartWorkflowExecutionRequest, StartWorkflowExecutionResponse,
+};
 
 use mainstay_base::{RunId, features, sometimes};
 
@@ -55,13 +59,21 @@ pub(crate) struct Policies {
 }
 
 #[allow(deprecated)]
-pub(crate) fn start_workflow(tx: &mut Transaction<'_>, command: &log::StartWorkflow) -> ApplyResult<Reply> {
+pub(crate) fn start_workflow(
+    tx: &mut Transaction<'_>,
+    command: &log::StartWorkflow,
+) -> ApplyResult<Reply> {
     let request = or_default(&command.request);
     let request: &StartWorkflowExecutionRequest = &request;
-    let mut policies =
-        Policies { reuse: request.workflow_id_reuse_policy(), conflict: request.workflow_id_conflict_policy() };
+    let mut policies = Policies {
+        reuse: request.workflow_id_reuse_policy(),
+        conflict: request.workflow_id_conflict_policy(),
+    };
     if policies.reuse == Reuse::TerminateIfRunning {
-        policies = Policies { reuse: Reuse::AllowDuplicate, conflict: Conflict::TerminateExisting };
+        policies = Policies {
+            reuse: Reuse::AllowDuplicate,
+            conflict: Conflict::TerminateExisting,
+        };
     }
     let id = tx.new_run_id();
     match resolve(tx, &request.request_id, &policies)? {
@@ -77,7 +89,13 @@ pub(crate) fn start_workflow(tx: &mut Transaction<'_>, command: &log::StartWorkf
     if eager {
         workflow_task::schedule_undispatched(tx, &mut run, 0)?;
         let (identity, request_id) = (request.identity.as_str(), request.request_id.as_str());
-        let starter = Starter { identity, request_id, sticky: false, worker: None, target: None };
+        let starter = Starter {
+            identity,
+            request_id,
+            sticky: false,
+            worker: None,
+            target: None,
+        };
         eager_task = Some(workflow_task::start(tx, &mut run, &starter)?);
         debug_assert!(
             run.record.workflow_task.as_ref().is_some_and(is_eager),
@@ -88,16 +106,25 @@ pub(crate) fn start_workflow(tx: &mut Transaction<'_>, command: &log::StartWorkf
         let begins = run.record.workflow_task.is_some() || run.record.first_task_backoff;
         debug_assert!(begins, "no worker would ever hear of the workflow");
     }
-    let mut reply = reply_of(reply::Reply::StartWorkflow(response(tx, &run, request, true, None)));
+    let mut reply = reply_of(reply::Reply::StartWorkflow(response(
+        tx, &run, request, true, None,
+    )));
     reply.eager_workflow_task = eager_task.map(Box::new);
     run.save(tx);
     Ok(reply)
 }
 
 /// Decides what an existing run means for a start.
-pub(crate) fn resolve(tx: &Transaction<'_>, request_id: &str, policies: &Policies) -> ApplyResult<StartDecision> {
+pub(crate) fn resolve(
+    tx: &Transaction<'_>,
+    request_id: &str,
+    policies: &Policies,
+) -> ApplyResult<StartDecision> {
     let execution = tx.execution()?;
-    let current = execution.as_ref().map(|execution| Run::load(tx, &execution.current_run_id)).transpose()?;
+    let current = execution
+        .as_ref()
+        .map(|execution| Run::load(tx, &execution.current_run_id))
+        .transpose()?;
     if let Some(run) = &current
         && let Some(seen) = run.seen(tx, request_id)?
     {
@@ -110,7 +137,9 @@ pub(crate) fn resolve(tx: &Transaction<'_>, request_id: &str, policies: &Policie
         sometimes!("start: duplicate request of an earlier run answered");
         return Ok(StartDecision::Repeated(Box::new(earlier), seen));
     }
-    let (Some(execution), Some(run)) = (execution, current) else { return Ok(StartDecision::Start) };
+    let (Some(execution), Some(run)) = (execution, current) else {
+        return Ok(StartDecision::Start);
+    };
     if run.is_open() {
         return match policies.conflict {
             Conflict::UseExisting => Ok(StartDecision::Use(Box::new(run))),
@@ -128,12 +157,21 @@ pub(crate) fn resolve(tx: &Transaction<'_>, request_id: &str, policies: &Policie
     Ok(StartDecision::Start)
 }
 
-fn check_reuse(tx: &Transaction<'_>, execution: &ExecutionRecord, status: Status, reuse: Reuse) -> ApplyResult<()> {
-    let failed = matches!(status, Status::Failed | Status::Canceled | Status::Terminated | Status::TimedOut);
+fn check_reuse(
+    tx: &Transaction<'_>,
+    execution: &ExecutionRecord,
+    status: Status,
+    reuse: Reuse,
+) -> ApplyResult<()> {
+    let failed = matches!(
+        status,
+        Status::Failed | Status::Canceled | Status::Terminated | Status::TimedOut
+    );
     let (how, rule) = match reuse {
-        Reuse::AllowDuplicateFailedOnly if !failed => {
-            ("finished successfully", "allow duplicate workflow Id if last run failed")
-        }
+        Reuse::AllowDuplicateFailedOnly if !failed => (
+            "finished successfully",
+            "allow duplicate workflow Id if last run failed",
+        ),
         Reuse::RejectDuplicate => ("finished", "reject duplicate workflow Id"),
         _ => return Ok(()),
     };
@@ -154,10 +192,16 @@ fn already_started(execution: &ExecutionRecord, message: String) -> Error {
 }
 
 /// Terminates the run that `successor` takes the place of.
-pub(crate) fn terminate_existing(tx: &mut Transaction<'_>, run: &mut Run, successor: RunId) -> ApplyResult<()> {
+pub(crate) fn terminate_existing(
+    tx: &mut Transaction<'_>,
+    run: &mut Run,
+    successor: RunId,
+) -> ApplyResult<()> {
     sometimes!("start: running workflow terminated by the conflict policy");
     let mut how = Termination::by_history("TerminateIfRunning WorkflowIdReusePolicy");
-    how.details = Some(json_payloads(&format!("\"terminated by new runID: {successor}\"")));
+    how.details = Some(json_payloads(&format!(
+        "\"terminated by new runID: {successor}\""
+    )));
     lifecycle::terminate(tx, run, how)?;
     run.clone().save(tx);
     Ok(())
@@ -182,21 +226,44 @@ pub(crate) fn attributes(
 ) -> StartedAttributes {
     tx.use_shard_clock();
     let backoff = backoff_of(tx, request);
-    let skipping = request.time_skipping_config.as_ref().filter(|_| tx.has(features::TIME_SKIPPING));
+    let skipping = request
+        .time_skipping_config
+        .as_ref()
+        .filter(|_| tx.has(features::TIME_SKIPPING));
     let execution = nanos(request.workflow_execution_timeout.as_ref());
-    let run_timeout = crate::state::convert::least(nanos(request.workflow_run_timeout.as_ref()), execution);
+    let run_timeout =
+        crate::state::convert::least(nanos(request.workflow_run_timeout.as_ref()), execution);
     let queue = request.task_queue.clone().unwrap_or_default();
     StartedAttributes {
         workflow_type: request.workflow_type.clone(),
-        task_queue: Some(TaskQueue { name: queue.name, kind: TaskQueueKind::Normal as i32, ..TaskQueue::default() }),
+        task_queue: Some(TaskQueue {
+            name: queue.name,
+            kind: TaskQueueKind::Normal as i32,
+            ..TaskQueue::default()
+        }),
         input: request.input.clone(),
         workflow_execution_timeout: request.workflow_execution_timeout,
-        workflow_run_timeout: if run_timeout == 0 { request.workflow_run_timeout } else { duration(run_timeout) },
-        workflow_task_timeout: duration(task_timeout(tx, nanos(request.workflow_task_timeout.as_ref()), run_timeout)),
+        workflow_run_timeout: if run_timeout == 0 {
+            request.workflow_run_timeout
+        } else {
+            duration(run_timeout)
+        },
+        workflow_task_timeout: duration(task_timeout(
+            tx,
+            nanos(request.workflow_task_timeout.as_ref()),
+            run_timeout,
+        )),
         identity: request.identity.clone(),
-        retry_policy: request.retry_policy.as_ref().map(|policy| retry::with_defaults(Some(policy))),
+        retry_policy: request
+            .retry_policy
+            .as_ref()
+            .map(|policy| retry::with_defaults(Some(policy))),
         cron_schedule: request.cron_schedule.clone(),
-        initiator: if request.cron_schedule.is_empty() { 0 } else { Initiator::CronSchedule as i32 },
+        initiator: if request.cron_schedule.is_empty() {
+            0
+        } else {
+            Initiator::CronSchedule as i32
+        },
         first_workflow_task_backoff: duration(backoff),
         memo: request.memo.clone(),
         search_attributes: request.search_attributes.clone(),
@@ -233,8 +300,16 @@ pub(crate) fn create(
 
 /// The time-out of workflow tasks: 10 s by default, at most 120 s, never longer than the run.
 pub(crate) fn task_timeout(tx: &Transaction<'_>, asked: i64, run_timeout: i64) -> i64 {
-    let asked = if asked == 0 { tx.context.limits.task_timeout_ns } else { asked };
-    let timeout = if asked == 0 { TASK_TIMEOUT_DEFAULT } else { asked.min(TASK_TIMEOUT_MAX) };
+    let asked = if asked == 0 {
+        tx.context.limits.task_timeout_ns
+    } else {
+        asked
+    };
+    let timeout = if asked == 0 {
+        TASK_TIMEOUT_DEFAULT
+    } else {
+        asked.min(TASK_TIMEOUT_MAX)
+    };
     crate::state::convert::least(timeout, run_timeout)
 }
 
@@ -252,27 +327,49 @@ fn is_eager(task: &WorkflowTaskRecord) -> bool {
 }
 
 /// The answer to a request id that the run knows: the start itself, or one that was attached.
-fn repeated(tx: &Transaction<'_>, run: Run, request: &StartWorkflowExecutionRequest, seen: RequestIdRecord) -> Reply {
+fn repeated(
+    tx: &Transaction<'_>,
+    run: Run,
+    request: &StartWorkflowExecutionRequest,
+    seen: RequestIdRecord,
+) -> Reply {
     let by_start = seen.event_type() == EventType::WorkflowExecutionStarted;
-    let reference = if by_start { None } else { Some(seen.event_type()) };
-    let mut reply = reply_of(reply::Reply::StartWorkflow(response(tx, &run, request, by_start, reference)));
+    let reference = if by_start {
+        None
+    } else {
+        Some(seen.event_type())
+    };
+    let mut reply = reply_of(reply::Reply::StartWorkflow(response(
+        tx, &run, request, by_start, reference,
+    )));
     // An eager start whose answer was lost gets its task again while that is still the first.
     if by_start
         && request.request_eager_execution
         && run.is_open()
         && run.record.workflow_task.as_ref().is_some_and(is_eager)
     {
-        reply.eager_workflow_task = Some(Box::new(workflow_task::describe_started(tx, &run, false)));
+        reply.eager_workflow_task =
+            Some(Box::new(workflow_task::describe_started(tx, &run, false)));
     }
     reply
 }
 
-fn use_existing(tx: &mut Transaction<'_>, mut run: Run, request: &StartWorkflowExecutionRequest) -> ApplyResult<Reply> {
+fn use_existing(
+    tx: &mut Transaction<'_>,
+    mut run: Run,
+    request: &StartWorkflowExecutionRequest,
+) -> ApplyResult<Reply> {
     let Some(options) = request.on_conflict_options.as_ref() else {
-        return Ok(reply_of(reply::Reply::StartWorkflow(response(tx, &run, request, false, None))));
+        return Ok(reply_of(reply::Reply::StartWorkflow(response(
+            tx, &run, request, false, None,
+        ))));
     };
     let attributes = WorkflowExecutionOptionsUpdatedEventAttributes {
-        attached_request_id: if options.attach_request_id { request.request_id.clone() } else { String::new() },
+        attached_request_id: if options.attach_request_id {
+            request.request_id.clone()
+        } else {
+            String::new()
+        },
         attached_completion_callbacks: if options.attach_completion_callbacks {
             request.completion_callbacks.clone()
         } else {
@@ -283,18 +380,38 @@ fn use_existing(tx: &mut Transaction<'_>, mut run: Run, request: &StartWorkflowE
     if tx.has(features::NEXUS) {
         let attached = &attributes.attached_completion_callbacks;
         callbacks::check_room(&run, attached)?;
-        sometimes!(!attached.is_empty(), "nexus: callback attached to a running workflow");
-        callbacks::add(tx, &mut run, callbacks::records(attached, &request.request_id, tx.now()));
+        sometimes!(
+            !attached.is_empty(),
+            "nexus: callback attached to a running workflow"
+        );
+        callbacks::add(
+            tx,
+            &mut run,
+            callbacks::records(attached, &request.request_id, tx.now()),
+        );
     }
-    let links = if options.attach_links { request.links.clone() } else { Vec::new() };
-    let event = NewEvent::from(Attributes::WorkflowExecutionOptionsUpdatedEventAttributes(attributes));
+    let links = if options.attach_links {
+        request.links.clone()
+    } else {
+        Vec::new()
+    };
+    let event = NewEvent::from(Attributes::WorkflowExecutionOptionsUpdatedEventAttributes(
+        attributes,
+    ));
     let event_id = run.add(tx, event.with_links(links)).id();
     if options.attach_request_id {
-        run.remember(tx, &request.request_id, EventType::WorkflowExecutionOptionsUpdated, event_id);
+        run.remember(
+            tx,
+            &request.request_id,
+            EventType::WorkflowExecutionOptionsUpdated,
+            event_id,
+        );
         requests::remember(tx, Kind::Start, &request.request_id, run.id);
     }
     let kind = Some(EventType::WorkflowExecutionOptionsUpdated);
-    let reply = reply_of(reply::Reply::StartWorkflow(response(tx, &run, request, false, kind)));
+    let reply = reply_of(reply::Reply::StartWorkflow(response(
+        tx, &run, request, false, kind,
+    )));
     run.save(tx);
     Ok(reply)
 }
@@ -322,14 +439,22 @@ fn response(
 
 /// A link to an event by its id.
 pub(crate) fn event_reference(event_id: i64, kind: EventType) -> link::workflow_event::Reference {
-    let reference = link::workflow_event::EventReference { event_id, event_type: kind as i32 };
+    let reference = link::workflow_event::EventReference {
+        event_id,
+        event_type: kind as i32,
+    };
     link::workflow_event::Reference::EventRef(reference)
 }
 
 /// A link to an event by the request that caused it.
-pub(crate) fn request_reference(request_id: &str, kind: EventType) -> link::workflow_event::Reference {
-    let reference =
-        link::workflow_event::RequestIdReference { request_id: request_id.to_string(), event_type: kind as i32 };
+pub(crate) fn request_reference(
+    request_id: &str,
+    kind: EventType,
+) -> link::workflow_event::Reference {
+    let reference = link::workflow_event::RequestIdReference {
+        request_id: request_id.to_string(),
+        event_type: kind as i32,
+    };
     link::workflow_event::Reference::RequestIdRef(reference)
 }
 
@@ -346,5 +471,7 @@ pub(crate) fn event_link(
         run_id: run.record.run_id.clone(),
         reference: Some(reference),
     };
-    Link { variant: Some(link::Variant::WorkflowEvent(event)) }
+    Link {
+        variant: Some(link::Variant::WorkflowEvent(event)),
+    }
 }

@@ -4,7 +4,9 @@ use mainstay_api::log::{FireTimers, command::Op};
 use mainstay_api::record::ScheduleRecord;
 use mainstay_api::temporal::common::v1::{Payload, Payloads};
 use mainstay_api::temporal::enums::v1::ScheduleOverlapPolicy::{self, AllowAll, BufferAll};
-use mainstay_api::temporal::schedule::v1::{BackfillRequest, SchedulePatch, schedule_action::Action};
+use mainstay_api::temporal::schedule::v1::{
+    BackfillRequest, SchedulePatch, schedule_action::Action,
+};
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_base::EntityKind::{Activity, Schedule};
 use mainstay_engine::{Table, standalone_activity};
@@ -16,22 +18,42 @@ use crate::{ids, schedules};
 const INTERVAL_NS: i64 = 10_000_000_000;
 
 fn payloads(bytes: usize) -> Option<Payloads> {
-    Some(Payloads { payloads: vec![Payload { data: vec![7; bytes].into(), ..Default::default() }] })
+    Some(Payloads {
+        payloads: vec![Payload {
+            data: vec![7; bytes].into(),
+            ..Default::default()
+        }],
+    })
 }
 
 fn create(machine: &mut Machine, id: &str, input_bytes: usize, backfilled: i64) {
     create_with(machine, id, input_bytes, backfilled, AllowAll);
 }
 
-fn create_with(machine: &mut Machine, id: &str, input_bytes: usize, backfilled: i64, policy: ScheduleOverlapPolicy) {
+fn create_with(
+    machine: &mut Machine,
+    id: &str,
+    input_bytes: usize,
+    backfilled: i64,
+    policy: ScheduleOverlapPolicy,
+) {
     let mut schedule = schedules::definition(policy, None, false);
-    let Action::StartWorkflow(workflow) = schedule.action.as_mut().unwrap().action.as_mut().unwrap();
+    let Action::StartWorkflow(workflow) =
+        schedule.action.as_mut().unwrap().action.as_mut().unwrap();
     workflow.workflow_id = id.into();
     (workflow.input, workflow.workflow_run_timeout) = (payloads(input_bytes), None);
-    let [start_time, end_time] =
-        [1, backfilled].map(|times| Some(prost_types::Timestamp { seconds: 10 * times, nanos: 0 }));
+    let [start_time, end_time] = [1, backfilled].map(|times| {
+        Some(prost_types::Timestamp {
+            seconds: 10 * times,
+            nanos: 0,
+        })
+    });
     let patch = SchedulePatch {
-        backfill_request: vec![BackfillRequest { start_time, end_time, overlap_policy: 0 }],
+        backfill_request: vec![BackfillRequest {
+            start_time,
+            end_time,
+            overlap_policy: 0,
+        }],
         ..Default::default()
     };
     let request = api::CreateScheduleRequest {
@@ -40,14 +62,33 @@ fn create_with(machine: &mut Machine, id: &str, input_bytes: usize, backfilled: 
         initial_patch: Some(patch),
         ..Default::default()
     };
-    machine.apply(&Schedule.entity_id(id), Op::CreateSchedule(request)).0.unwrap();
+    machine
+        .apply(&Schedule.entity_id(id), Op::CreateSchedule(request))
+        .0
+        .unwrap();
 }
 
 /// Proposes all due timers in one entry, the last entity's first. Returns whether there were any.
 fn fire(machine: &mut Machine) -> bool {
-    let rows: Vec<_> =
-        machine.store.timers.values().rev().filter(|row| row.due_ns <= machine.now_ns).cloned().collect();
-    !rows.is_empty() && machine.apply("", Op::FireTimers(FireTimers { rows, missed_until_ns: 0 })).0.is_ok()
+    let rows: Vec<_> = machine
+        .store
+        .timers
+        .values()
+        .rev()
+        .filter(|row| row.due_ns <= machine.now_ns)
+        .cloned()
+        .collect();
+    !rows.is_empty()
+        && machine
+            .apply(
+                "",
+                Op::FireTimers(FireTimers {
+                    rows,
+                    missed_until_ns: 0,
+                }),
+            )
+            .0
+            .is_ok()
 }
 
 /// Runs until nothing is left to do. Returns the most messages that waited, and the number of actions.
@@ -60,14 +101,23 @@ fn settle(machine: &mut Machine) -> (usize, i64) {
         machine.acknowledge(&messages, &outcomes);
         machine.now_ns += 1;
     }
-    let record: ScheduleRecord =
-        machine.store.record(&Machine::entity(&Schedule.entity_id("s")), Table::Schedule, None, &[]).unwrap();
+    let record: ScheduleRecord = machine
+        .store
+        .record(
+            &Machine::entity(&Schedule.entity_id("s")),
+            Table::Schedule,
+            None,
+            &[],
+        )
+        .unwrap();
     (most, record.action_count)
 }
 
 #[test]
 fn backfill_starts_every_time_within_a_window_of_bytes_and_starts() {
-    for (level, input_bytes, times, window) in [(4, 1_500_000, 9, 2), (4, 1, 600, 32), (3, 1, 100, 100)] {
+    for (level, input_bytes, times, window) in
+        [(4, 1_500_000, 9, 2), (4, 1, 600, 32), (3, 1, 100, 100)]
+    {
         let mut machine = Machine::at(level);
         create(&mut machine, "s", input_bytes, times);
         assert_eq!(settle(&mut machine), (window, times));
@@ -79,7 +129,10 @@ fn schedule_that_allows_all_drops_no_time_while_it_catches_up() {
     let mut machine = Machine::new();
     create(&mut machine, "s", 1, 0);
     machine.now_ns += 1_050 * INTERVAL_NS;
-    assert!(fire(&mut machine) && !fire(&mut machine), "no timer spins while the window is full");
+    assert!(
+        fire(&mut machine) && !fire(&mut machine),
+        "no timer spins while the window is full"
+    );
     assert_eq!(settle(&mut machine), (32, 1_050));
 }
 
@@ -89,9 +142,16 @@ fn timers_that_write_much_fire_over_several_entries_and_the_first_listed_in_each
     (0..10).for_each(|id| create(&mut machine, &id.to_string(), 1_500_000, 0));
     machine.now_ns += INTERVAL_NS;
     assert!(fire(&mut machine));
-    let mut senders: Vec<_> = machine.outbox().into_iter().map(|message| message.source_workflow_id).collect();
+    let mut senders: Vec<_> = machine
+        .outbox()
+        .into_iter()
+        .map(|message| message.source_workflow_id)
+        .collect();
     senders.sort();
-    assert_eq!(senders, ["0", "1", "2", "9"].map(|id| Schedule.entity_id(id)));
+    assert_eq!(
+        senders,
+        ["0", "1", "2", "9"].map(|id| Schedule.entity_id(id))
+    );
     while fire(&mut machine) {}
     assert_eq!(machine.store.messages.len(), 10);
 }
@@ -105,7 +165,13 @@ fn small_messages_that_cause_large_writes_are_delivered_over_several_entries() {
         machine.acknowledge(&[message], &outcomes);
     }
     for id in 0..10 {
-        machine.apply(&format!("{id}-1970-01-01T00:00:10Z"), Op::Terminate(Default::default())).0.unwrap();
+        machine
+            .apply(
+                &format!("{id}-1970-01-01T00:00:10Z"),
+                Op::Terminate(Default::default()),
+            )
+            .0
+            .unwrap();
     }
     let closings = machine.outbox();
     let starts = [(); 4].map(|()| {
@@ -118,24 +184,49 @@ fn small_messages_that_cause_large_writes_are_delivered_over_several_entries() {
 #[test]
 fn activity_input_of_level_3_moves_to_its_row_and_is_deleted_with_its_run() {
     let (mut machine, id) = (Machine::at(3), Activity.entity_id("x"));
-    let (mut start, entity) = (ids::start(Activity, "r", Default::default(), Default::default()), Machine::entity(&id));
+    let (mut start, entity) = (
+        ids::start(Activity, "r", Default::default(), Default::default()),
+        Machine::entity(&id),
+    );
     if let Op::StartStandaloneActivity(start) = &mut start {
         start.request.as_mut().unwrap().input = payloads(5_000);
     }
     let look = |machine: &Machine| {
-        let large =
-            machine.store.rows[&entity].iter().filter(|(_, value)| value.len() > 5_000).map(|(row, _)| row.table);
+        let large = machine.store.rows[&entity]
+            .iter()
+            .filter(|(_, value)| value.len() > 5_000)
+            .map(|(row, _)| row.table);
         (
             large.collect::<Vec<_>>(),
-            standalone_activity::read(&machine.store, &entity, "").unwrap().unwrap().activity.unwrap().input,
+            standalone_activity::read(&machine.store, &entity, "")
+                .unwrap()
+                .unwrap()
+                .activity
+                .unwrap()
+                .input,
         )
     };
     machine.apply(&id, start).0.unwrap();
     let (tables, input) = look(&machine);
     assert_eq!(tables, [Table::StandaloneActivity]);
     machine.level = 4;
-    machine.apply(&id, Op::TerminateStandaloneActivity(Default::default())).0.unwrap();
-    assert_eq!(look(&machine), (vec![Table::StandaloneActivityInput], input));
-    machine.apply(&id, Op::DeleteStandaloneActivity(Default::default())).0.unwrap();
-    assert!(machine.store.rows.get(&entity).is_none_or(|rows| rows.is_empty()));
+    machine
+        .apply(&id, Op::TerminateStandaloneActivity(Default::default()))
+        .0
+        .unwrap();
+    assert_eq!(
+        look(&machine),
+        (vec![Table::StandaloneActivityInput], input)
+    );
+    machine
+        .apply(&id, Op::DeleteStandaloneActivity(Default::default()))
+        .0
+        .unwrap();
+    assert!(
+        machine
+            .store
+            .rows
+            .get(&entity)
+            .is_none_or(|rows| rows.is_empty())
+    );
 }

@@ -21,7 +21,10 @@ fn folder(name: &str) -> PathBuf {
 }
 
 fn scripts(folder: &Path) -> Vec<PathBuf> {
-    let mut files: Vec<PathBuf> = fs::read_dir(folder).expect("the folder exists").map(|f| f.unwrap().path()).collect();
+    let mut files: Vec<PathBuf> = fs::read_dir(folder)
+        .expect("the folder exists")
+        .map(|f| f.unwrap().path())
+        .collect();
     files.sort();
     files
 }
@@ -42,10 +45,19 @@ fn golden_scripts_give_what_was_recorded() {
         if record {
             fs::write(file, &fresh).unwrap();
         } else {
-            wrong.push(format!("{}:\n{}", file.display(), difference(&recorded, &fresh)));
+            wrong.push(format!(
+                "{}:\n{}",
+                file.display(),
+                difference(&recorded, &fresh)
+            ));
         }
     }
-    assert!(wrong.is_empty(), "{} scripts differ:\n{}", wrong.len(), wrong.join("\n"));
+    assert!(
+        wrong.is_empty(),
+        "{} scripts differ:\n{}",
+        wrong.len(),
+        wrong.join("\n")
+    );
 }
 
 #[test]
@@ -55,10 +67,16 @@ fn the_first_level_is_what_the_first_release_does() {
     let mut wrong = Vec::new();
     // At that level no endpoint, callback, standalone operation, clock or fork reaches a log.
     let needs_level_3 = |file: &PathBuf| {
-        file.file_name()
-            .is_some_and(|name| ["nexus_", "clock_", "fork"].iter().any(|it| name.to_string_lossy().starts_with(it)))
+        file.file_name().is_some_and(|name| {
+            ["nexus_", "clock_", "fork"]
+                .iter()
+                .any(|it| name.to_string_lossy().starts_with(it))
+        })
     };
-    for file in scripts(&folder("golden")).into_iter().filter(|file| !needs_level_3(file)) {
+    for file in scripts(&folder("golden"))
+        .into_iter()
+        .filter(|file| !needs_level_3(file))
+    {
         let newest = fs::read_to_string(&file).unwrap();
         let fresh = support::script::run(features::FIRST, &newest);
         let file = early.join(file.file_name().expect("a script has a name"));
@@ -69,17 +87,28 @@ fn the_first_level_is_what_the_first_release_does() {
         if is_recording {
             fs::write(&file, &fresh).unwrap();
         } else {
-            wrong.push(format!("{}:\n{}", file.display(), difference(&recorded, &fresh)));
+            wrong.push(format!(
+                "{}:\n{}",
+                file.display(),
+                difference(&recorded, &fresh)
+            ));
         }
     }
-    assert!(wrong.is_empty(), "{} scripts differ:\n{}", wrong.len(), wrong.join("\n"));
+    assert!(
+        wrong.is_empty(),
+        "{} scripts differ:\n{}",
+        wrong.len(),
+        wrong.join("\n")
+    );
 }
 
 /// No event, command, or reason to fail a task is without a script. What this server does not have yet is named here.
 #[test]
 fn every_kind_has_a_script() {
     let files = scripts(&folder("golden")).into_iter();
-    let scripts: String = files.map(|file| fs::read_to_string(file).unwrap()).collect();
+    let scripts: String = files
+        .map(|file| fs::read_to_string(file).unwrap())
+        .collect();
     let words: BTreeSet<&str> = scripts.split_whitespace().collect();
     let causes: BTreeSet<&str> = scripts
         .lines()
@@ -100,8 +129,12 @@ fn every_kind_has_a_script() {
             missing.push(command.as_str_name());
         }
     }
-    for cause in (1..=EVENTS_END).filter_map(|number| WorkflowTaskFailedCause::try_from(number).ok()) {
-        if !causes.contains(format!("cause:{}", cause as i32).as_str()) && !NO_CAUSE_HERE.contains(&cause) {
+    for cause in
+        (1..=EVENTS_END).filter_map(|number| WorkflowTaskFailedCause::try_from(number).ok())
+    {
+        if !causes.contains(format!("cause:{}", cause as i32).as_str())
+            && !NO_CAUSE_HERE.contains(&cause)
+        {
             missing.push(cause.as_str_name());
         }
     }
@@ -147,6 +180,12 @@ const NO_CAUSE_HERE: [WorkflowTaskFailedCause; 19] = {
 fn difference(recorded: &str, fresh: &str) -> String {
     let pairs = recorded.lines().zip(fresh.lines()).enumerate();
     let changed = pairs.filter(|(_, (old, new))| old != new).take(5);
-    let lines: Vec<String> = changed.map(|(at, (old, new))| format!("{}: - {old}\n{0}: + {new}", at + 1)).collect();
-    if lines.is_empty() { "one is longer than the other".into() } else { lines.join("\n") }
+    let lines: Vec<String> = changed
+        .map(|(at, (old, new))| format!("{}: - {old}\n{0}: + {new}", at + 1))
+        .collect();
+    if lines.is_empty() {
+        "one is longer than the other".into()
+    } else {
+        lines.join("\n")
+    }
 }

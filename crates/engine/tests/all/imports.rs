@@ -7,7 +7,8 @@ use mainstay_api::temporal::enums::v1::EventType;
 use mainstay_api::temporal::history::v1::history_event::Attributes;
 use mainstay_api::temporal::history::v1::{
     ActivityPropertiesModifiedExternallyEventAttributes, ActivityTaskCompletedEventAttributes,
-    ActivityTaskStartedEventAttributes, HistoryEvent, WorkflowExecutionUpdateCompletedEventAttributes,
+    ActivityTaskStartedEventAttributes, HistoryEvent,
+    WorkflowExecutionUpdateCompletedEventAttributes,
 };
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflowservice::v1 as api;
@@ -23,11 +24,28 @@ fn history() -> Vec<Bytes> {
     let request = api::StartWorkflowExecutionRequest {
         workflow_id: "wf".into(),
         workflow_type: Some(WorkflowType { name: "T".into() }),
-        task_queue: Some(TaskQueue { name: "tq".into(), ..Default::default() }),
+        task_queue: Some(TaskQueue {
+            name: "tq".into(),
+            ..Default::default()
+        }),
         ..Default::default()
     };
-    machine.apply("wf", Op::StartWorkflow(log::StartWorkflow { request: Some(request) })).0.unwrap();
-    machine.apply("wf", Op::SignalWorkflow(api::SignalWorkflowExecutionRequest::default())).0.unwrap();
+    machine
+        .apply(
+            "wf",
+            Op::StartWorkflow(log::StartWorkflow {
+                request: Some(request),
+            }),
+        )
+        .0
+        .unwrap();
+    machine
+        .apply(
+            "wf",
+            Op::SignalWorkflow(api::SignalWorkflowExecutionRequest::default()),
+        )
+        .0
+        .unwrap();
     machine.store.events(&Machine::entity("wf"))
 }
 
@@ -45,10 +63,12 @@ fn each_mistake_is_named() {
     let early = changed(&signalled, |event| event.event_id = 0);
     let unknown = changed(&scheduled, |event| {
         let attributes = ActivityPropertiesModifiedExternallyEventAttributes::default();
-        event.attributes = Some(Attributes::ActivityPropertiesModifiedExternallyEventAttributes(attributes));
+        event.attributes =
+            Some(Attributes::ActivityPropertiesModifiedExternallyEventAttributes(attributes));
     });
     let nameless = changed(&started, |event| {
-        if let Some(Attributes::WorkflowExecutionStartedEventAttributes(a)) = &mut event.attributes {
+        if let Some(Attributes::WorkflowExecutionStartedEventAttributes(a)) = &mut event.attributes
+        {
             a.task_queue = None;
         }
     });
@@ -56,17 +76,49 @@ fn each_mistake_is_named() {
     let large: Bytes = [large.as_ref(), &vec![0; IMPORT_SIZE_MAX]].concat().into();
     for (workflow_id, events, reason) in [
         ("wf", vec![], "has no events"),
-        ("other", whole.clone(), "is of workflow \"wf\", and not of \"other\""),
+        (
+            "other",
+            whole.clone(),
+            "is of workflow \"wf\", and not of \"other\"",
+        ),
         ("wf", vec![started.clone()], "had not begun to work"),
-        ("wf", vec![scheduled.clone()], "has event 2 where 1 should be"),
-        ("wf", vec![started.clone(), signalled.clone()], "has event 3 where 2 should be"),
+        (
+            "wf",
+            vec![scheduled.clone()],
+            "has event 2 where 1 should be",
+        ),
+        (
+            "wf",
+            vec![started.clone(), signalled.clone()],
+            "has event 3 where 2 should be",
+        ),
         ("wf", vec![early.clone()], "has event 0 where 1 should be"),
-        ("wf", vec![started.clone(), early.clone(), scheduled.clone()], "has event 2 behind one that waits"),
-        ("wf", vec![started.clone(), unknown], "cannot go on from event 2"),
-        ("wf", vec![nameless], "names no workflow type or no task queue"),
-        ("wf", vec![started.clone(), Bytes::from_static(b"\xff")], "event 2 of the history cannot be read"),
+        (
+            "wf",
+            vec![started.clone(), early.clone(), scheduled.clone()],
+            "has event 2 behind one that waits",
+        ),
+        (
+            "wf",
+            vec![started.clone(), unknown],
+            "cannot go on from event 2",
+        ),
+        (
+            "wf",
+            vec![nameless],
+            "names no workflow type or no task queue",
+        ),
+        (
+            "wf",
+            vec![started.clone(), Bytes::from_static(b"\xff")],
+            "event 2 of the history cannot be read",
+        ),
         ("wf", vec![large], "is too large"),
-        ("wf", vec![started.clone(); HISTORY_COUNT_MAX as usize + 1], "is too long"),
+        (
+            "wf",
+            vec![started.clone(); HISTORY_COUNT_MAX as usize + 1],
+            "is too long",
+        ),
     ] {
         let refusal = check_past(workflow_id, &events).unwrap_err().to_string();
         assert!(refusal.contains(reason), "{refusal}");
@@ -82,17 +134,35 @@ fn each_mistake_is_named() {
 fn an_activity_that_starts_must_end() {
     let mut events = history();
     let event = |id: i64, kind: EventType, attributes: Attributes| -> Bytes {
-        let event =
-            HistoryEvent { event_id: id, event_type: kind as i32, attributes: Some(attributes), ..Default::default() };
+        let event = HistoryEvent {
+            event_id: id,
+            event_type: kind as i32,
+            attributes: Some(attributes),
+            ..Default::default()
+        };
         event.encode_to_vec().into()
     };
     let started = |id, scheduled_event_id| {
-        let a = ActivityTaskStartedEventAttributes { scheduled_event_id, ..Default::default() };
-        event(id, EventType::ActivityTaskStarted, Attributes::ActivityTaskStartedEventAttributes(a))
+        let a = ActivityTaskStartedEventAttributes {
+            scheduled_event_id,
+            ..Default::default()
+        };
+        event(
+            id,
+            EventType::ActivityTaskStarted,
+            Attributes::ActivityTaskStartedEventAttributes(a),
+        )
     };
     let completed = |id, scheduled_event_id| {
-        let a = ActivityTaskCompletedEventAttributes { scheduled_event_id, ..Default::default() };
-        event(id, EventType::ActivityTaskCompleted, Attributes::ActivityTaskCompletedEventAttributes(a))
+        let a = ActivityTaskCompletedEventAttributes {
+            scheduled_event_id,
+            ..Default::default()
+        };
+        event(
+            id,
+            EventType::ActivityTaskCompleted,
+            Attributes::ActivityTaskCompletedEventAttributes(a),
+        )
     };
     for (next, reason) in [
         (started(4, 1), Some("event 4 starts an activity")),
@@ -104,7 +174,9 @@ fn an_activity_that_starts_must_end() {
     ] {
         events.push(next);
         match (check_past("wf", &events), reason) {
-            (Err(refusal), Some(reason)) => assert!(refusal.to_string().contains(reason), "{refusal}"),
+            (Err(refusal), Some(reason)) => {
+                assert!(refusal.to_string().contains(reason), "{refusal}")
+            }
             (answer, reason) => assert_eq!((answer, reason), (Ok(Vec::new()), None)),
         }
     }
@@ -116,13 +188,23 @@ fn what_does_not_fit_together_changes_nothing() {
     let mut events = history();
     let completed = changed(&events[2], |event| {
         let completed = WorkflowExecutionUpdateCompletedEventAttributes::default();
-        event.attributes = Some(Attributes::WorkflowExecutionUpdateCompletedEventAttributes(completed));
+        event.attributes = Some(Attributes::WorkflowExecutionUpdateCompletedEventAttributes(
+            completed,
+        ));
         event.set_event_type(EventType::WorkflowExecutionUpdateCompleted);
     });
     events[2] = completed;
     let mut machine = Machine::new();
-    let import = log::ImportWorkflow { events, ..Default::default() };
+    let import = log::ImportWorkflow {
+        events,
+        ..Default::default()
+    };
     let (reply, changes) = machine.apply("wf", Op::ImportWorkflow(import));
-    assert!(reply.unwrap_err().to_string().contains("something in it ends that never began"));
+    assert!(
+        reply
+            .unwrap_err()
+            .to_string()
+            .contains("something in it ends that never began")
+    );
     assert!(changes.is_empty());
 }

@@ -14,7 +14,10 @@ use prost::Message;
 use crate::support::machine::Machine;
 
 fn somebody(name: &str) -> Option<Principal> {
-    (!name.is_empty()).then(|| Principal { r#type: "key".into(), name: name.into() })
+    (!name.is_empty()).then(|| Principal {
+        r#type: "key".into(),
+        name: name.into(),
+    })
 }
 
 /// Applies a command for somebody; an empty name for what the server does by itself.
@@ -24,14 +27,20 @@ fn apply(machine: &mut Machine, name: &str, op: Op) -> log::Reply {
 }
 
 fn signal(name: &str) -> Op {
-    Op::SignalWorkflow(api::SignalWorkflowExecutionRequest { signal_name: name.into(), ..Default::default() })
+    Op::SignalWorkflow(api::SignalWorkflowExecutionRequest {
+        signal_name: name.into(),
+        ..Default::default()
+    })
 }
 
 fn start(machine: &mut Machine, name: &str) -> WorkflowTaskStarted {
     let request = api::StartWorkflowExecutionRequest {
         workflow_id: "wf".into(),
         workflow_type: Some(WorkflowType { name: "T".into() }),
-        task_queue: Some(TaskQueue { name: "tq".into(), ..Default::default() }),
+        task_queue: Some(TaskQueue {
+            name: "tq".into(),
+            ..Default::default()
+        }),
         ..Default::default()
     };
     machine.reserved_polls = vec![ReservedPoll {
@@ -41,8 +50,14 @@ fn start(machine: &mut Machine, name: &str) -> WorkflowTaskStarted {
         principal: somebody("worker"),
         ..Default::default()
     }];
-    let start = Op::StartWorkflow(log::StartWorkflow { request: Some(request) });
-    match apply(machine, name, start).started_tasks.pop().and_then(|started| started.task) {
+    let start = Op::StartWorkflow(log::StartWorkflow {
+        request: Some(request),
+    });
+    match apply(machine, name, start)
+        .started_tasks
+        .pop()
+        .and_then(|started| started.task)
+    {
         Some(started_task::Task::WorkflowTask(task)) => task,
         other => panic!("{other:?}"),
     }
@@ -55,7 +70,14 @@ fn named(machine: &Machine) -> Vec<(EventType, String)> {
     let batches: Vec<(Vec<u8>, RawHistory)> = machine.store.records(&entity, Table::History, run);
     let events = batches.into_iter().flat_map(|(_, batch)| batch.events);
     let events = events.map(|event| HistoryEvent::decode(event).unwrap());
-    events.map(|event| (event.event_type(), event.principal.map(|by| by.name).unwrap_or_default())).collect()
+    events
+        .map(|event| {
+            (
+                event.event_type(),
+                event.principal.map(|by| by.name).unwrap_or_default(),
+            )
+        })
+        .collect()
 }
 
 fn history(level: u32) -> Vec<(EventType, String)> {
@@ -64,8 +86,15 @@ fn history(level: u32) -> Vec<(EventType, String)> {
     // The first two wait until the worker has answered.
     apply(&mut machine, "bob", signal("one"));
     apply(&mut machine, "", signal("two"));
-    let request = api::RespondWorkflowTaskCompletedRequest { identity: "worker".into(), ..Default::default() };
-    let complete = log::CompleteWorkflowTask { token: task.token, request: Some(request), ..Default::default() };
+    let request = api::RespondWorkflowTaskCompletedRequest {
+        identity: "worker".into(),
+        ..Default::default()
+    };
+    let complete = log::CompleteWorkflowTask {
+        token: task.token,
+        request: Some(request),
+        ..Default::default()
+    };
     apply(&mut machine, "worker", Op::CompleteWorkflowTask(complete));
     apply(&mut machine, "", signal("three"));
     named(&machine)
@@ -85,10 +114,17 @@ fn events_name_who_asked_for_them() {
         (E::WorkflowTaskScheduled, "worker"),
         (E::WorkflowExecutionSignaled, ""),
     ];
-    assert_eq!(history(features::PRINCIPALS), expected.map(|(kind, name)| (kind, name.to_string())));
+    assert_eq!(
+        history(features::PRINCIPALS),
+        expected.map(|(kind, name)| (kind, name.to_string()))
+    );
 }
 
 #[test]
 fn the_first_release_names_nobody() {
-    assert!(history(features::FIRST).iter().all(|(_, name)| name.is_empty()));
+    assert!(
+        history(features::FIRST)
+            .iter()
+            .all(|(_, name)| name.is_empty())
+    );
 }

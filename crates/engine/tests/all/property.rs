@@ -8,11 +8,14 @@ use crate::support;
 
 use mainstay_api::log::operate_activities::{self as op, Operation, Which};
 use mainstay_api::log::{
-    self, ActivityTarget, Reply, ReservedPoll, TaskToken, activity_target::Target, command::Op, reply, started_task,
+    self, ActivityTarget, Reply, ReservedPoll, TaskToken, activity_target::Target, command::Op,
+    reply, started_task,
 };
 use mainstay_api::record::{EntityMessage, TaskRow, task_row};
 use mainstay_api::temporal::activity::v1::ActivityOptions;
-use mainstay_api::temporal::common::v1::{Callback, Payload, Priority, RetryPolicy, WorkflowType, callback};
+use mainstay_api::temporal::common::v1::{
+    Callback, Payload, Priority, RetryPolicy, WorkflowType, callback,
+};
 use mainstay_api::temporal::enums::v1::{TaskQueueKind, WorkflowTaskFailedCause};
 use mainstay_api::temporal::failure::v1::{ApplicationFailureInfo, Failure, failure::FailureInfo};
 use mainstay_api::temporal::taskqueue::v1::{StickyExecutionAttributes, TaskQueue};
@@ -113,7 +116,15 @@ enum Step {
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let start = (0..4_i32, 0..3_i64, any::<bool>(), prop::bool::weighted(0.1), 0..20_i64, any::<bool>(), 0..3_usize);
+    let start = (
+        0..4_i32,
+        0..3_i64,
+        any::<bool>(),
+        prop::bool::weighted(0.1),
+        0..20_i64,
+        any::<bool>(),
+        0..3_usize,
+    );
     prop_oneof![
         2 => start.prop_map(|(conflict, delay, retry, cron, run_timeout, eager, callbacks)| Step::Start {
             conflict, delay, retry, cron, run_timeout, eager, callbacks,
@@ -183,8 +194,19 @@ impl Talk {
                 self.machine.speculate("wf");
             }
             Step::PollSpeculative { sticky } => self.poll_speculative(*sticky),
-            Step::Deliver { from, count, floors, acknowledge } => {
-                self.delivered = self.machine.outbox().into_iter().skip(*from).take(*count).collect();
+            Step::Deliver {
+                from,
+                count,
+                floors,
+                acknowledge,
+            } => {
+                self.delivered = self
+                    .machine
+                    .outbox()
+                    .into_iter()
+                    .skip(*from)
+                    .take(*count)
+                    .collect();
                 let (outcomes, _) = self.machine.deliver(self.delivered.clone(), *floors);
                 if *acknowledge {
                     self.machine.acknowledge(&self.delivered.clone(), &outcomes);
@@ -195,8 +217,17 @@ impl Talk {
             }
             Step::EndCall { how, late } => self.end_call(*how, *late),
             Step::CompleteOperation { which, how } => {
-                self.operations.extend(nexus::references(&self.machine.store, &Machine::entity("wf")));
-                if let Some(operation) = self.operations.iter().rev().nth(*which).or(self.operations.first()) {
+                self.operations.extend(nexus::references(
+                    &self.machine.store,
+                    &Machine::entity("wf"),
+                ));
+                if let Some(operation) = self
+                    .operations
+                    .iter()
+                    .rev()
+                    .nth(*which)
+                    .or(self.operations.first())
+                {
                     self.apply(nexus::complete(operation.clone(), result(*how)));
                 }
             }
@@ -219,7 +250,10 @@ impl Talk {
         let Some(row) = self.call.clone() else { return };
         let result = match (row.kind(), how) {
             (task_row::Kind::NexusStart, _) | (_, 1 | 3) => result(how),
-            _ => log::NexusResult { result: Some(log::nexus_result::Result::Accepted(true)), links: Vec::new() },
+            _ => log::NexusResult {
+                result: Some(log::nexus_result::Result::Accepted(true)),
+                links: Vec::new(),
+            },
         };
         self.apply_to(&row.workflow_id, nexus::end_attempt(&row, result));
     }
@@ -231,7 +265,9 @@ impl Talk {
     fn apply_to(&mut self, workflow_id: &str, op: Op) {
         if self.reserves {
             self.machine.reserved_polls =
-                [(false, "tq"), (false, "sticky"), (true, "tq"), (true, "tq")].map(|poll| self.waiting(poll)).to_vec();
+                [(false, "tq"), (false, "sticky"), (true, "tq"), (true, "tq")]
+                    .map(|poll| self.waiting(poll))
+                    .to_vec();
         }
         let (reply, _) = self.machine.apply(workflow_id, op);
         match reply {
@@ -254,8 +290,11 @@ impl Talk {
     }
 
     fn remember(&mut self, reply: Reply) {
-        let mut tasks: Vec<log::WorkflowTaskStarted> =
-            reply.eager_workflow_task.into_iter().map(|task| *task).collect();
+        let mut tasks: Vec<log::WorkflowTaskStarted> = reply
+            .eager_workflow_task
+            .into_iter()
+            .map(|task| *task)
+            .collect();
         for started in reply.started_tasks {
             match started.task {
                 Some(started_task::Task::WorkflowTask(task)) => tasks.push(task),
@@ -268,7 +307,11 @@ impl Talk {
             Some(reply::Reply::ActivityTaskStarted(task)) => self.activities.extend(task.token),
             Some(reply::Reply::WorkflowTaskCompleted(done)) => {
                 tasks.extend(done.workflow_task);
-                self.activities.extend(done.activity_tasks.into_iter().filter_map(|task| task.token));
+                self.activities.extend(
+                    done.activity_tasks
+                        .into_iter()
+                        .filter_map(|task| task.token),
+                );
             }
             _ => {}
         }
@@ -280,7 +323,9 @@ impl Talk {
     fn advance(&mut self, ms: i64) {
         let until = self.machine.now_ns + ms * 1_000_000;
         for _ in 0..200 {
-            let Some((due, rows)) = self.machine.next_due(until) else { break };
+            let Some((due, rows)) = self.machine.next_due(until) else {
+                break;
+            };
             let (reply, _) = self.machine.fire(due, rows);
             reply.expect("timers fire");
         }
@@ -288,15 +333,35 @@ impl Talk {
     }
 
     fn offered(&self, kind: task_row::Kind, name: &str) -> Option<TaskRow> {
-        let queued = self.machine.store.tasks.values().filter(|row| row.kind() == kind && row.task_queue == name);
-        queued.min_by_key(|row| self.sorts_tasks.then_some((&row.workflow_id, row.scheduled_event_id))).cloned()
+        let queued = self
+            .machine
+            .store
+            .tasks
+            .values()
+            .filter(|row| row.kind() == kind && row.task_queue == name);
+        queued
+            .min_by_key(|row| {
+                self.sorts_tasks
+                    .then_some((&row.workflow_id, row.scheduled_event_id))
+            })
+            .cloned()
     }
 
     fn poll(&mut self, name: &str) {
-        let Some(row) = self.offered(task_row::Kind::Workflow, name) else { return };
+        let Some(row) = self.offered(task_row::Kind::Workflow, name) else {
+            return;
+        };
         self.polls += 1;
-        let kind = if name == "sticky" { TaskQueueKind::Sticky } else { TaskQueueKind::Normal };
-        let task_queue = Some(TaskQueue { name: name.into(), kind: kind as i32, ..TaskQueue::default() });
+        let kind = if name == "sticky" {
+            TaskQueueKind::Sticky
+        } else {
+            TaskQueueKind::Normal
+        };
+        let task_queue = Some(TaskQueue {
+            name: name.into(),
+            kind: kind as i32,
+            ..TaskQueue::default()
+        });
         self.apply_to(
             &row.workflow_id,
             Op::StartWorkflowTask(log::StartWorkflowTask {
@@ -305,7 +370,10 @@ impl Talk {
                 attempt: row.attempt,
                 task_sequence: row.sequence,
                 poll_request_id: format!("poll-{}", self.polls),
-                poll: Some(api::PollWorkflowTaskQueueRequest { task_queue, ..Default::default() }),
+                poll: Some(api::PollWorkflowTaskQueueRequest {
+                    task_queue,
+                    ..Default::default()
+                }),
                 target: None,
             }),
         );
@@ -320,7 +388,9 @@ impl Talk {
     }
 
     fn poll_activity(&mut self) {
-        let Some(row) = self.offered(task_row::Kind::Activity, "tq") else { return };
+        let Some(row) = self.offered(task_row::Kind::Activity, "tq") else {
+            return;
+        };
         self.polls += 1;
         self.apply_to(
             &row.workflow_id,
@@ -339,7 +409,9 @@ impl Talk {
     fn op(&mut self, step: &Step) -> Op {
         let base = || Default::default();
         match step {
-            Step::Start { .. } => Op::StartWorkflow(log::StartWorkflow { request: Some(self.start_request(step)) }),
+            Step::Start { .. } => Op::StartWorkflow(log::StartWorkflow {
+                request: Some(self.start_request(step)),
+            }),
             Step::Signal { request } => Op::SignalWorkflow(api::SignalWorkflowExecutionRequest {
                 signal_name: "s".into(),
                 request_id: format!("signal-{request}"),
@@ -371,9 +443,13 @@ impl Talk {
                     ..Default::default()
                 }),
             }),
-            Step::Complete { commands, answers, heartbeat, inline, sticky } => {
-                self.completion(commands, answers, *heartbeat, *inline, *sticky)
-            }
+            Step::Complete {
+                commands,
+                answers,
+                heartbeat,
+                inline,
+                sticky,
+            } => self.completion(commands, answers, *heartbeat, *inline, *sticky),
             Step::TimeOutSpeculative => {
                 let held = self.machine.speculative.clone().unwrap_or_default();
                 let task = held.task.unwrap_or_default();
@@ -383,25 +459,45 @@ impl Talk {
                     started: task.started_event_id != 0,
                 })
             }
-            Step::Update | Step::PollSpeculative { .. } => Op::ResetSticky(log::ResetStickyTaskQueue::default()),
-            Step::CloseActivity { how, by_id, id, stale } => self.close_activity(*how, *by_id, *id, *stale),
-            Step::Pause { pause: true, request } => Op::PauseWorkflow(api::PauseWorkflowExecutionRequest {
+            Step::Update | Step::PollSpeculative { .. } => {
+                Op::ResetSticky(log::ResetStickyTaskQueue::default())
+            }
+            Step::CloseActivity {
+                how,
+                by_id,
+                id,
+                stale,
+            } => self.close_activity(*how, *by_id, *id, *stale),
+            Step::Pause {
+                pause: true,
+                request,
+            } => Op::PauseWorkflow(api::PauseWorkflowExecutionRequest {
                 request_id: format!("pause-{request}"),
                 ..Default::default()
             }),
-            Step::Pause { pause: false, request } => Op::UnpauseWorkflow(api::UnpauseWorkflowExecutionRequest {
+            Step::Pause {
+                pause: false,
+                request,
+            } => Op::UnpauseWorkflow(api::UnpauseWorkflowExecutionRequest {
                 request_id: format!("unpause-{request}"),
                 ..Default::default()
             }),
             Step::Operate { how, id, flags } => operate(*how, *id, *flags),
-            Step::Options { key } => Op::UpdateOptions(api::UpdateWorkflowExecutionOptionsRequest {
-                workflow_execution_options: Some(WorkflowExecutionOptions {
-                    priority: Some(Priority { priority_key: *key, ..Default::default() }),
+            Step::Options { key } => {
+                Op::UpdateOptions(api::UpdateWorkflowExecutionOptionsRequest {
+                    workflow_execution_options: Some(WorkflowExecutionOptions {
+                        priority: Some(Priority {
+                            priority_key: *key,
+                            ..Default::default()
+                        }),
+                        ..Default::default()
+                    }),
+                    update_mask: Some(FieldMask {
+                        paths: vec!["priority".into()],
+                    }),
                     ..Default::default()
-                }),
-                update_mask: Some(FieldMask { paths: vec!["priority".into()] }),
-                ..Default::default()
-            }),
+                })
+            }
             Step::ResetSticky
             | Step::Poll { .. }
             | Step::PollActivity
@@ -414,11 +510,26 @@ impl Talk {
     }
 
     fn start_request(&mut self, step: &Step) -> api::StartWorkflowExecutionRequest {
-        let Step::Start { conflict, delay, retry, cron, run_timeout, eager, callbacks } = step else {
+        let Step::Start {
+            conflict,
+            delay,
+            retry,
+            cron,
+            run_timeout,
+            eager,
+            callbacks,
+        } = step
+        else {
             return Default::default();
         };
-        let target = callback::Nexus { url: "http://caller/done".into(), ..Default::default() };
-        let callback = Callback { variant: Some(callback::Variant::Nexus(target)), links: Vec::new() };
+        let target = callback::Nexus {
+            url: "http://caller/done".into(),
+            ..Default::default()
+        };
+        let callback = Callback {
+            variant: Some(callback::Variant::Nexus(target)),
+            links: Vec::new(),
+        };
         self.polls += 1;
         api::StartWorkflowExecutionRequest {
             workflow_id: "wf".into(),
@@ -427,8 +538,15 @@ impl Talk {
             request_id: format!("start-{}", self.polls / 2),
             workflow_id_conflict_policy: *conflict,
             workflow_start_delay: if *cron { None } else { span(*delay) },
-            retry_policy: retry.then(|| RetryPolicy { maximum_attempts: 3, ..Default::default() }),
-            cron_schedule: if *cron { "@every 2s".into() } else { String::new() },
+            retry_policy: retry.then(|| RetryPolicy {
+                maximum_attempts: 3,
+                ..Default::default()
+            }),
+            cron_schedule: if *cron {
+                "@every 2s".into()
+            } else {
+                String::new()
+            },
             workflow_run_timeout: span(*run_timeout),
             request_eager_execution: *eager,
             completion_callbacks: vec![callback; *callbacks],
@@ -445,7 +563,9 @@ impl Talk {
         sticky: bool,
     ) -> Op {
         let words = ["accept", "accept-unknown", "reject", "respond"];
-        let message = |(id, how): &(u8, u8)| updates::message(words[usize::from(*how) % 4], &format!("u{id}"));
+        let message = |(id, how): &(u8, u8)| {
+            updates::message(words[usize::from(*how) % 4], &format!("u{id}"))
+        };
         let commands = orders.iter().map(make).collect();
         let sticky_attributes = sticky.then(|| StickyExecutionAttributes {
             worker_task_queue: queue("sticky"),
@@ -471,22 +591,54 @@ impl Talk {
 
     fn close_activity(&mut self, how: u8, by_id: bool, id: u8, stale: bool) -> Op {
         let target = if by_id {
-            Target::ById(log::ActivityById { activity_id: format!("a{id}"), ..Default::default() })
+            Target::ById(log::ActivityById {
+                activity_id: format!("a{id}"),
+                ..Default::default()
+            })
         } else {
-            let token = if stale { self.activities.first() } else { self.activities.last() };
+            let token = if stale {
+                self.activities.first()
+            } else {
+                self.activities.last()
+            };
             Target::Token(token.cloned().unwrap_or_default())
         };
-        let target = Some(ActivityTarget { target: Some(target) });
+        let target = Some(ActivityTarget {
+            target: Some(target),
+        });
         let failure = |non_retryable| {
-            let info = ApplicationFailureInfo { non_retryable, ..Default::default() };
-            Some(Failure { failure_info: Some(FailureInfo::ApplicationFailureInfo(info)), ..Default::default() })
+            let info = ApplicationFailureInfo {
+                non_retryable,
+                ..Default::default()
+            };
+            Some(Failure {
+                failure_info: Some(FailureInfo::ApplicationFailureInfo(info)),
+                ..Default::default()
+            })
         };
         match how {
-            0 => Op::CompleteActivity(log::CompleteActivity { target, ..Default::default() }),
-            1 => Op::FailActivity(log::FailActivity { target, failure: failure(false), ..Default::default() }),
-            2 => Op::FailActivity(log::FailActivity { target, failure: failure(true), ..Default::default() }),
-            3 => Op::CancelActivity(log::CancelActivity { target, ..Default::default() }),
-            _ => Op::HeartbeatActivity(log::HeartbeatActivity { target, ..Default::default() }),
+            0 => Op::CompleteActivity(log::CompleteActivity {
+                target,
+                ..Default::default()
+            }),
+            1 => Op::FailActivity(log::FailActivity {
+                target,
+                failure: failure(false),
+                ..Default::default()
+            }),
+            2 => Op::FailActivity(log::FailActivity {
+                target,
+                failure: failure(true),
+                ..Default::default()
+            }),
+            3 => Op::CancelActivity(log::CancelActivity {
+                target,
+                ..Default::default()
+            }),
+            _ => Op::HeartbeatActivity(log::HeartbeatActivity {
+                target,
+                ..Default::default()
+            }),
         }
     }
 }
@@ -501,7 +653,10 @@ fn result(how: u8) -> log::NexusResult {
         3 => Said::Retryable(Failure::default()),
         _ => Said::Started("token".into()),
     };
-    log::NexusResult { result: Some(result), links: Vec::new() }
+    log::NexusResult {
+        result: Some(result),
+        links: Vec::new(),
+    }
 }
 
 /// An operation on one activity, or on all.
@@ -510,7 +665,11 @@ fn operate(how: u8, id: u8, flags: u8) -> Op {
     let jitter_ns = if flag(2) { 1_500_000_000 } else { 0 };
     let operation = match how {
         0 => Operation::Pause(op::Pause::default()),
-        1 => Operation::Unpause(op::Unpause { reset_attempts: flag(0), reset_heartbeat: flag(1), jitter_ns }),
+        1 => Operation::Unpause(op::Unpause {
+            reset_attempts: flag(0),
+            reset_heartbeat: flag(1),
+            jitter_ns,
+        }),
         2 => Operation::Reset(op::Reset {
             reset_heartbeat: flag(0),
             keep_paused: flag(1),
@@ -525,14 +684,22 @@ fn operate(how: u8, id: u8, flags: u8) -> Op {
                 ..Default::default()
             }),
             mask: (how == 3).then(|| FieldMask {
-                paths: ["schedule_to_close_timeout", "start_to_close_timeout", "task_queue.name"]
-                    .map(Into::into)
-                    .into(),
+                paths: [
+                    "schedule_to_close_timeout",
+                    "start_to_close_timeout",
+                    "task_queue.name",
+                ]
+                .map(Into::into)
+                .into(),
             }),
             restore_original: how != 3,
         }),
     };
-    let which = if id == 3 { Which::All(true) } else { Which::Id(format!("a{id}")) };
+    let which = if id == 3 {
+        Which::All(true)
+    } else {
+        Which::Id(format!("a{id}"))
+    };
     Op::OperateActivities(log::OperateActivities {
         which: Some(which),
         operation: Some(operation),
@@ -556,7 +723,10 @@ fn talk(steps: &[Step], reserves: bool, check: bool) -> Result<Talk, TestCaseErr
         talk.take(step);
         if check {
             let problems = rebuild::check_all(&talk.machine.store);
-            prop_assert!(problems.is_empty(), "after step {at} {step:?}: {problems:#?}");
+            prop_assert!(
+                problems.is_empty(),
+                "after step {at} {step:?}: {problems:#?}"
+            );
         }
     }
     Ok(talk)

@@ -2,8 +2,8 @@
 
 use mainstay_api::RawHistory;
 use mainstay_api::log::{
-    self, ActivityTarget, ActivityTaskStarted, Reply, ReservedPoll, WorkflowTaskStarted, activity_target::Target,
-    command::Op, reply, started_task,
+    self, ActivityTarget, ActivityTaskStarted, Reply, ReservedPoll, WorkflowTaskStarted,
+    activity_target::Target, command::Op, reply, started_task,
 };
 use mainstay_api::record::task_row;
 use mainstay_api::temporal::command::v1::{self as commands, command::Attributes};
@@ -20,8 +20,16 @@ use crate::support::machine::Machine;
 const ACTIVITIES: usize = 3;
 
 fn queue(name: &str) -> Option<TaskQueue> {
-    let kind = if name == "sticky" { TaskQueueKind::Sticky } else { TaskQueueKind::Normal };
-    Some(TaskQueue { name: name.into(), kind: kind as i32, ..TaskQueue::default() })
+    let kind = if name == "sticky" {
+        TaskQueueKind::Sticky
+    } else {
+        TaskQueueKind::Normal
+    };
+    Some(TaskQueue {
+        name: name.into(),
+        kind: kind as i32,
+        ..TaskQueue::default()
+    })
 }
 
 /// A worker that is either given its tasks with their cause, or takes them in entries of their own.
@@ -55,23 +63,46 @@ impl Worker {
             let started = self.start(activity, name, request_id);
             return (reply, started);
         }
-        let seen = |change: &Change| matches!(change, Change::AddTask(row) if row.task_queue == name);
+        let seen =
+            |change: &Change| matches!(change, Change::AddTask(row) if row.task_queue == name);
         assert!(!changes.iter().any(seen), "a started task has no row");
         let started = reply.started_tasks.pop();
-        assert!(started.as_ref().is_none_or(|started| started.poll_request_id == request_id));
+        assert!(
+            started
+                .as_ref()
+                .is_none_or(|started| started.poll_request_id == request_id)
+        );
         (reply, started.and_then(|started| started.task))
     }
 
-    fn start(&mut self, activity: bool, name: &str, poll_request_id: String) -> Option<started_task::Task> {
-        let kind = if activity { task_row::Kind::Activity } else { task_row::Kind::Workflow };
+    fn start(
+        &mut self,
+        activity: bool,
+        name: &str,
+        poll_request_id: String,
+    ) -> Option<started_task::Task> {
+        let kind = if activity {
+            task_row::Kind::Activity
+        } else {
+            task_row::Kind::Workflow
+        };
         let mut rows = self.machine.store.tasks.values();
-        let row = rows.find(|row| row.kind() == kind && row.task_queue == name)?.clone();
+        let row = rows
+            .find(|row| row.kind() == kind && row.task_queue == name)?
+            .clone();
         let identity = "worker".to_string();
-        let (run_id, scheduled_event_id, attempt, task_sequence) =
-            (row.run_id, row.scheduled_event_id, row.attempt, row.sequence);
+        let (run_id, scheduled_event_id, attempt, task_sequence) = (
+            row.run_id,
+            row.scheduled_event_id,
+            row.attempt,
+            row.sequence,
+        );
         let op = if activity {
-            let poll =
-                Some(api::PollActivityTaskQueueRequest { identity, task_queue: queue(name), ..Default::default() });
+            let poll = Some(api::PollActivityTaskQueueRequest {
+                identity,
+                task_queue: queue(name),
+                ..Default::default()
+            });
             Op::StartActivityTask(log::StartActivityTask {
                 run_id,
                 scheduled_event_id,
@@ -82,8 +113,11 @@ impl Worker {
                 ..Default::default()
             })
         } else {
-            let poll =
-                Some(api::PollWorkflowTaskQueueRequest { identity, task_queue: queue(name), ..Default::default() });
+            let poll = Some(api::PollWorkflowTaskQueueRequest {
+                identity,
+                task_queue: queue(name),
+                ..Default::default()
+            });
             Op::StartWorkflowTask(log::StartWorkflowTask {
                 run_id,
                 scheduled_event_id,
@@ -102,13 +136,22 @@ impl Worker {
         }
     }
 
-    fn complete(&mut self, task: WorkflowTaskStarted, attributes: Attributes) -> Option<started_task::Task> {
+    fn complete(
+        &mut self,
+        task: WorkflowTaskStarted,
+        attributes: Attributes,
+    ) -> Option<started_task::Task> {
         let kind = match &attributes {
-            Attributes::ScheduleActivityTaskCommandAttributes(_) => CommandType::ScheduleActivityTask,
+            Attributes::ScheduleActivityTaskCommandAttributes(_) => {
+                CommandType::ScheduleActivityTask
+            }
             _ => CommandType::CompleteWorkflowExecution,
         };
-        let command =
-            commands::Command { command_type: kind as i32, attributes: Some(attributes), ..Default::default() };
+        let command = commands::Command {
+            command_type: kind as i32,
+            attributes: Some(attributes),
+            ..Default::default()
+        };
         let request = api::RespondWorkflowTaskCompletedRequest {
             identity: "worker".into(),
             commands: vec![command],
@@ -118,17 +161,27 @@ impl Worker {
             }),
             ..Default::default()
         };
-        let complete = log::CompleteWorkflowTask { token: task.token, request: Some(request), ..Default::default() };
+        let complete = log::CompleteWorkflowTask {
+            token: task.token,
+            request: Some(request),
+            ..Default::default()
+        };
         self.apply(Op::CompleteWorkflowTask(complete), true, "tq").1
     }
 
     fn history(&self) -> Vec<HistoryEvent> {
         let entity = Machine::entity("wf");
         let run = *self.machine.store.runs(&entity).first().unwrap();
-        let batches: Vec<(Vec<u8>, RawHistory)> = self.machine.store.records(&entity, Table::History, run);
+        let batches: Vec<(Vec<u8>, RawHistory)> =
+            self.machine.store.records(&entity, Table::History, run);
         let events = batches.into_iter().flat_map(|(_, batch)| batch.events);
         // The id of an event's transition differs, as it does in Temporal.
-        events.map(|event| HistoryEvent { task_id: 0, ..HistoryEvent::decode(event).unwrap() }).collect()
+        events
+            .map(|event| HistoryEvent {
+                task_id: 0,
+                ..HistoryEvent::decode(event).unwrap()
+            })
+            .collect()
     }
 }
 
@@ -147,7 +200,12 @@ fn activity(task: Option<started_task::Task>) -> ActivityTaskStarted {
 }
 
 fn sequence(rides: bool) -> Worker {
-    let mut worker = Worker { machine: Machine::new(), rides, polls: 0, entries: 0 };
+    let mut worker = Worker {
+        machine: Machine::new(),
+        rides,
+        polls: 0,
+        entries: 0,
+    };
     // From here on all task ids are varints of one length, so that the sizes of the histories can be compared.
     worker.machine.log_index = 1 << 10;
     let request = api::StartWorkflowExecutionRequest {
@@ -156,23 +214,48 @@ fn sequence(rides: bool) -> Worker {
         task_queue: queue("tq"),
         ..Default::default()
     };
-    let start = Op::StartWorkflow(log::StartWorkflow { request: Some(request) });
+    let start = Op::StartWorkflow(log::StartWorkflow {
+        request: Some(request),
+    });
     let mut task = workflow(worker.apply(start, false, "tq").1);
     for at in 0..ACTIVITIES {
         let schedule = commands::ScheduleActivityTaskCommandAttributes {
             activity_id: at.to_string(),
             activity_type: Some(ActivityType { name: "A".into() }),
             task_queue: queue("tq"),
-            start_to_close_timeout: Some(prost_types::Duration { seconds: 10, nanos: 0 }),
+            start_to_close_timeout: Some(prost_types::Duration {
+                seconds: 10,
+                nanos: 0,
+            }),
             ..Default::default()
         };
-        let started = activity(worker.complete(task, Attributes::ScheduleActivityTaskCommandAttributes(schedule)));
+        let started = activity(worker.complete(
+            task,
+            Attributes::ScheduleActivityTaskCommandAttributes(schedule),
+        ));
         let token = started.token.unwrap();
-        let next = (token.workflow_task_queue.clone(), token.workflow_task_sticky);
-        assert_eq!(next, ("sticky".to_string(), true), "the token names the queue of what follows");
-        let target = Some(ActivityTarget { target: Some(Target::Token(token)) });
-        let complete = log::CompleteActivity { target, identity: "worker".into(), ..Default::default() };
-        task = workflow(worker.apply(Op::CompleteActivity(complete), false, "sticky").1);
+        let next = (
+            token.workflow_task_queue.clone(),
+            token.workflow_task_sticky,
+        );
+        assert_eq!(
+            next,
+            ("sticky".to_string(), true),
+            "the token names the queue of what follows"
+        );
+        let target = Some(ActivityTarget {
+            target: Some(Target::Token(token)),
+        });
+        let complete = log::CompleteActivity {
+            target,
+            identity: "worker".into(),
+            ..Default::default()
+        };
+        task = workflow(
+            worker
+                .apply(Op::CompleteActivity(complete), false, "sticky")
+                .1,
+        );
     }
     let end = Attributes::CompleteWorkflowExecutionCommandAttributes(Default::default());
     assert!(worker.complete(task, end).is_none());
@@ -185,5 +268,8 @@ fn history_is_the_same_and_half_of_the_entries_are_spared() {
     assert_eq!(together.history(), apart.history());
     assert_eq!(together.entries as usize, 2 * ACTIVITIES + 2);
     assert_eq!(apart.entries as usize, 4 * ACTIVITIES + 3);
-    assert_eq!(together.machine.store.timers.len(), apart.machine.store.timers.len());
+    assert_eq!(
+        together.machine.store.timers.len(),
+        apart.machine.store.timers.len()
+    );
 }

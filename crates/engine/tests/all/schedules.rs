@@ -8,8 +8,8 @@ use mainstay_api::record::{EntityMessage, MessageOutcome, RunRecord, ScheduleRec
 use mainstay_api::temporal::common::v1::{WorkflowExecution, WorkflowType};
 use mainstay_api::temporal::enums::v1::ScheduleOverlapPolicy as Overlap;
 use mainstay_api::temporal::schedule::v1::{
-    BackfillRequest, IntervalSpec, Schedule, ScheduleAction, SchedulePatch, SchedulePolicies, ScheduleSpec,
-    ScheduleState, TriggerImmediatelyRequest, schedule_action::Action,
+    BackfillRequest, IntervalSpec, Schedule, ScheduleAction, SchedulePatch, SchedulePolicies,
+    ScheduleSpec, ScheduleState, TriggerImmediatelyRequest, schedule_action::Action,
 };
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflow::v1::NewWorkflowExecutionInfo;
@@ -74,17 +74,34 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 }
 
 pub fn definition(policy: Overlap, limit: Option<i64>, pauses: bool) -> Schedule {
-    let interval = Some(prost_types::Duration { seconds: 10, nanos: 0 });
+    let interval = Some(prost_types::Duration {
+        seconds: 10,
+        nanos: 0,
+    });
     let workflow = NewWorkflowExecutionInfo {
         workflow_id: "wf".into(),
         workflow_type: Some(WorkflowType { name: "T".into() }),
-        task_queue: Some(TaskQueue { name: "tq".into(), ..TaskQueue::default() }),
-        workflow_run_timeout: Some(prost_types::Duration { seconds: 45, nanos: 0 }),
+        task_queue: Some(TaskQueue {
+            name: "tq".into(),
+            ..TaskQueue::default()
+        }),
+        workflow_run_timeout: Some(prost_types::Duration {
+            seconds: 45,
+            nanos: 0,
+        }),
         ..NewWorkflowExecutionInfo::default()
     };
     Schedule {
-        spec: Some(ScheduleSpec { interval: vec![IntervalSpec { interval, phase: None }], ..ScheduleSpec::default() }),
-        action: Some(ScheduleAction { action: Some(Action::StartWorkflow(workflow)) }),
+        spec: Some(ScheduleSpec {
+            interval: vec![IntervalSpec {
+                interval,
+                phase: None,
+            }],
+            ..ScheduleSpec::default()
+        }),
+        action: Some(ScheduleAction {
+            action: Some(Action::StartWorkflow(workflow)),
+        }),
         policies: Some(SchedulePolicies {
             overlap_policy: policy as i32,
             pause_on_failure: pauses,
@@ -110,19 +127,32 @@ impl World {
     }
 
     fn patch(&mut self, patch: SchedulePatch) {
-        let request = api::PatchScheduleRequest { patch: Some(patch), ..api::PatchScheduleRequest::default() };
+        let request = api::PatchScheduleRequest {
+            patch: Some(patch),
+            ..api::PatchScheduleRequest::default()
+        };
         self.schedule(Op::PatchSchedule(request));
     }
 
     fn record(&self) -> Option<ScheduleRecord> {
-        self.machine.store.record(&Machine::entity(&EntityKind::Schedule.entity_id("s")), Table::Schedule, None, &[])
+        self.machine.store.record(
+            &Machine::entity(&EntityKind::Schedule.entity_id("s")),
+            Table::Schedule,
+            None,
+            &[],
+        )
     }
 
     fn open_runs(&self) -> Vec<(EntityKey, RunId)> {
         let store = &self.machine.store;
-        let runs = store.rows.keys().flat_map(|entity| store.runs(entity).into_iter().map(move |run| (entity, run)));
+        let runs = store
+            .rows
+            .keys()
+            .flat_map(|entity| store.runs(entity).into_iter().map(move |run| (entity, run)));
         let open = runs.filter(|(entity, run)| {
-            store.record::<RunRecord>(entity, Table::Run, Some(*run), &[]).is_some_and(|record| record.close_ns == 0)
+            store
+                .record::<RunRecord>(entity, Table::Run, Some(*run), &[])
+                .is_some_and(|record| record.close_ns == 0)
         });
         open.map(|(entity, run)| (entity.clone(), run)).collect()
     }
@@ -141,7 +171,8 @@ impl World {
         if messages.is_empty() {
             return false;
         }
-        let (outcomes, _): (Vec<MessageOutcome>, _) = self.machine.deliver(messages.clone(), acknowledges);
+        let (outcomes, _): (Vec<MessageOutcome>, _) =
+            self.machine.deliver(messages.clone(), acknowledges);
         if acknowledges {
             self.machine.acknowledge(&messages, &outcomes);
         }
@@ -149,13 +180,21 @@ impl World {
     }
 
     fn terminate_oldest(&mut self) -> bool {
-        let Some((entity, run)) = self.open_runs().into_iter().next() else { return false };
-        let execution = WorkflowExecution { workflow_id: entity.workflow_id.clone(), run_id: run.to_string() };
+        let Some((entity, run)) = self.open_runs().into_iter().next() else {
+            return false;
+        };
+        let execution = WorkflowExecution {
+            workflow_id: entity.workflow_id.clone(),
+            run_id: run.to_string(),
+        };
         let request = api::TerminateWorkflowExecutionRequest {
             workflow_execution: Some(execution),
             ..api::TerminateWorkflowExecutionRequest::default()
         };
-        self.machine.apply(&entity.workflow_id, Op::Terminate(request)).0.unwrap();
+        self.machine
+            .apply(&entity.workflow_id, Op::Terminate(request))
+            .0
+            .unwrap();
         true
     }
 
@@ -180,17 +219,31 @@ impl World {
             Step::Backfill(policy) => {
                 let at = |seconds: i64| Some(prost_types::Timestamp { seconds, nanos: 0 });
                 let begin = EPOCH_NS / SECOND - 1_000;
-                let request =
-                    BackfillRequest { start_time: at(begin), end_time: at(begin + 60), overlap_policy: *policy as i32 };
-                self.patch(SchedulePatch { backfill_request: vec![request], ..SchedulePatch::default() });
+                let request = BackfillRequest {
+                    start_time: at(begin),
+                    end_time: at(begin + 60),
+                    overlap_policy: *policy as i32,
+                };
+                self.patch(SchedulePatch {
+                    backfill_request: vec![request],
+                    ..SchedulePatch::default()
+                });
             }
-            Step::Pause(true) => self.patch(SchedulePatch { pause: "p".into(), ..SchedulePatch::default() }),
-            Step::Pause(false) => self.patch(SchedulePatch { unpause: "u".into(), ..SchedulePatch::default() }),
+            Step::Pause(true) => self.patch(SchedulePatch {
+                pause: "p".into(),
+                ..SchedulePatch::default()
+            }),
+            Step::Pause(false) => self.patch(SchedulePatch {
+                unpause: "u".into(),
+                ..SchedulePatch::default()
+            }),
             Step::Update(policy) => self.schedule(Op::UpdateSchedule(api::UpdateScheduleRequest {
                 schedule: Some(definition(*policy, None, false)),
                 ..api::UpdateScheduleRequest::default()
             })),
-            Step::Delete => self.schedule(Op::DeleteSchedule(api::DeleteScheduleRequest::default())),
+            Step::Delete => {
+                self.schedule(Op::DeleteSchedule(api::DeleteScheduleRequest::default()))
+            }
             Step::Advance(seconds) => self.advance(*seconds),
             Step::Deliver => drop(self.deliver(true)),
             Step::DeliverInVain => drop(self.deliver(false)),

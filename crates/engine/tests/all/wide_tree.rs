@@ -44,7 +44,12 @@ impl Tree {
             request_id: "start".into(),
             ..Default::default()
         };
-        self.apply("wf", Op::StartWorkflow(log::StartWorkflow { request: Some(request) }));
+        self.apply(
+            "wf",
+            Op::StartWorkflow(log::StartWorkflow {
+                request: Some(request),
+            }),
+        );
     }
 
     /// The next workflow task of a queue.
@@ -54,7 +59,10 @@ impl Tree {
             .filter(|row| row.kind() == task_row::Kind::Workflow && row.task_queue == name)
             .min_by_key(|r| r.sequence)?
             .clone();
-        let poll = api::PollWorkflowTaskQueueRequest { task_queue: queue(name), ..Default::default() };
+        let poll = api::PollWorkflowTaskQueueRequest {
+            task_queue: queue(name),
+            ..Default::default()
+        };
         let op = Op::StartWorkflowTask(log::StartWorkflowTask {
             run_id: row.run_id.clone(),
             scheduled_event_id: row.scheduled_event_id,
@@ -72,8 +80,15 @@ impl Tree {
 
     fn complete(&mut self, token: TaskToken, commands: Vec<Command>) {
         let workflow_id = token.workflow_id.clone();
-        let request = api::RespondWorkflowTaskCompletedRequest { commands, ..Default::default() };
-        let op = log::CompleteWorkflowTask { token: Some(token), request: Some(request), ..Default::default() };
+        let request = api::RespondWorkflowTaskCompletedRequest {
+            commands,
+            ..Default::default()
+        };
+        let op = log::CompleteWorkflowTask {
+            token: Some(token),
+            request: Some(request),
+            ..Default::default()
+        };
         self.apply(&workflow_id, Op::CompleteWorkflowTask(op));
     }
 
@@ -101,7 +116,10 @@ fn size(change: &Change) -> usize {
 }
 
 fn queue(name: &str) -> Option<TaskQueue> {
-    Some(TaskQueue { name: name.into(), ..TaskQueue::default() })
+    Some(TaskQueue {
+        name: name.into(),
+        ..TaskQueue::default()
+    })
 }
 
 fn child(number: usize) -> Command {
@@ -114,7 +132,9 @@ fn child(number: usize) -> Command {
     };
     Command {
         command_type: CommandType::StartChildWorkflowExecution as i32,
-        attributes: Some(Attributes::StartChildWorkflowExecutionCommandAttributes(attributes)),
+        attributes: Some(Attributes::StartChildWorkflowExecutionCommandAttributes(
+            attributes,
+        )),
         ..Command::default()
     }
 }
@@ -122,14 +142,19 @@ fn child(number: usize) -> Command {
 fn done() -> Command {
     Command {
         command_type: CommandType::CompleteWorkflowExecution as i32,
-        attributes: Some(Attributes::CompleteWorkflowExecutionCommandAttributes(Default::default())),
+        attributes: Some(Attributes::CompleteWorkflowExecutionCommandAttributes(
+            Default::default(),
+        )),
         ..Command::default()
     }
 }
 
 /// Bytes written for each of so many children, from their start to their parent's end.
 fn cost(children: usize) -> usize {
-    let mut tree = Tree { machine: Machine::new(), written: 0 };
+    let mut tree = Tree {
+        machine: Machine::new(),
+        written: 0,
+    };
     tree.start();
     let token = tree.poll("parent").expect("a first task");
     tree.complete(token, (0..children).map(child).collect());
@@ -141,7 +166,10 @@ fn cost(children: usize) -> usize {
     let token = tree.poll("parent").expect("the parent is told");
     tree.complete(token, vec![done()]);
     tree.deliver_all();
-    assert_eq!(rebuild::check_all(&tree.machine.store), Vec::<String>::new());
+    assert_eq!(
+        rebuild::check_all(&tree.machine.store),
+        Vec::<String>::new()
+    );
     assert!(tree.machine.store.messages.is_empty());
     tree.written / children
 }
@@ -149,5 +177,8 @@ fn cost(children: usize) -> usize {
 #[test]
 fn a_thousand_children_cost_what_a_hundred_do() {
     let (few, many) = (cost(100), cost(1_000));
-    assert!(many * 10 <= few * 11, "{many} bytes for each of 1,000 children, {few} for each of 100");
+    assert!(
+        many * 10 <= few * 11,
+        "{many} bytes for each of 1,000 children, {few} for each of 100"
+    );
 }

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use mainstay_api::log::{
-    AcknowledgeMessages, AcknowledgedMessage, Command, DeliverMessages, FireTimers, MessageFloor, QueueVersion, Reply,
-    ReservedPoll, SpeculativeTask, WorkflowTaskStarted, command::Op, reply,
+    AcknowledgeMessages, AcknowledgedMessage, Command, DeliverMessages, FireTimers, MessageFloor,
+    QueueVersion, Reply, ReservedPoll, SpeculativeTask, WorkflowTaskStarted, command::Op, reply,
 };
 use mainstay_api::record::{
-    EntityMessage, ExecutionRecord, MessageOutcome, NamespaceRecord, QueueTarget, RunRecord, TimerRow,
+    EntityMessage, ExecutionRecord, MessageOutcome, NamespaceRecord, QueueTarget, RunRecord,
+    TimerRow,
 };
 use mainstay_api::temporal::common::v1::Principal;
 use mainstay_api::temporal::enums::v1::{IndexedValueType, NamespaceState};
@@ -61,7 +62,10 @@ impl Machine {
             name: "ns".into(),
             state: NamespaceState::Registered as i32,
             retention_ns: RETENTION,
-            search_attributes: attributes.iter().map(|(name, kind)| ((*name).to_string(), *kind as i32)).collect(),
+            search_attributes: attributes
+                .iter()
+                .map(|(name, kind)| ((*name).to_string(), *kind as i32))
+                .collect(),
             ..NamespaceRecord::default()
         };
         let mut store = MemStore::default();
@@ -82,7 +86,10 @@ impl Machine {
     }
 
     pub fn entity(workflow_id: &str) -> EntityKey {
-        EntityKey { namespace_id: NAMESPACE.into(), workflow_id: workflow_id.into() }
+        EntityKey {
+            namespace_id: NAMESPACE.into(),
+            workflow_id: workflow_id.into(),
+        }
     }
 
     pub fn current(&self, workflow_id: &str) -> Option<RunRecord> {
@@ -94,10 +101,22 @@ impl Machine {
 
     /// Schedules a speculative task of the current run, as a leader does whose updates need one.
     pub fn speculate(&mut self, workflow_id: &str) -> bool {
-        let Some(record) = self.current(workflow_id).filter(|_| self.speculative.is_none()) else { return false };
+        let Some(record) = self
+            .current(workflow_id)
+            .filter(|_| self.speculative.is_none())
+        else {
+            return false;
+        };
         self.last_speculative_id += 1;
-        let task = speculative::schedule(&record, self.last_speculative_id, Timestamp::from_nanos(self.now_ns));
-        self.speculative = task.map(|task| SpeculativeTask { run_id: record.run_id, task: Some(task) });
+        let task = speculative::schedule(
+            &record,
+            self.last_speculative_id,
+            Timestamp::from_nanos(self.now_ns),
+        );
+        self.speculative = task.map(|task| SpeculativeTask {
+            run_id: record.run_id,
+            task: Some(task),
+        });
         self.speculative.is_some()
     }
 
@@ -109,17 +128,42 @@ impl Machine {
         sticky: bool,
     ) -> Option<WorkflowTaskStarted> {
         let record = self.current(workflow_id)?;
-        let task = self.speculative.as_mut()?.task.as_mut().filter(|task| task.started_event_id == 0)?;
-        let taker = Taker { identity: "worker", request_id, sticky, target: self.target.as_ref() };
+        let task = self
+            .speculative
+            .as_mut()?
+            .task
+            .as_mut()
+            .filter(|task| task.started_event_id == 0)?;
+        let taker = Taker {
+            identity: "worker",
+            request_id,
+            sticky,
+            target: self.target.as_ref(),
+        };
         let now = Timestamp::from_nanos(self.now_ns);
-        Some(speculative::start(&Self::entity(workflow_id), &record, task, &taker, now, &self.limits))
+        Some(speculative::start(
+            &Self::entity(workflow_id),
+            &record,
+            task,
+            &taker,
+            now,
+            &self.limits,
+        ))
     }
 
     /// Forgets the speculative task if the run has gone on without it.
     fn look(&mut self, workflow_id: &str) {
-        let Some(held) = &self.speculative else { return };
-        let record = self.current(workflow_id).filter(|record| record.run_id == held.run_id);
-        let fits = |record: RunRecord| held.task.as_ref().is_some_and(|task| speculative::fits(&record, task));
+        let Some(held) = &self.speculative else {
+            return;
+        };
+        let record = self
+            .current(workflow_id)
+            .filter(|record| record.run_id == held.run_id);
+        let fits = |record: RunRecord| {
+            held.task
+                .as_ref()
+                .is_some_and(|task| speculative::fits(&record, task))
+        };
         if !record.is_some_and(fits) {
             self.speculative = None;
         }
@@ -130,7 +174,8 @@ impl Machine {
         self.log_index += 1;
         let context = Context {
             now: Timestamp::from_nanos(self.now_ns),
-            seed: u128::from(self.log_index).wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835),
+            seed: u128::from(self.log_index)
+                .wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835),
             log_index: self.log_index,
             limits: self.limits,
             version: self.level,
@@ -146,7 +191,9 @@ impl Machine {
             queue_versions: self.queue_versions.clone(),
         };
         let outcome = apply(&context, &self.store, &command).expect("memory does not fail");
-        self.store.write(outcome.changes.clone()).expect("changes fit the store");
+        self.store
+            .write(outcome.changes.clone())
+            .expect("changes fit the store");
         if !workflow_id.is_empty() {
             self.look(workflow_id);
         }
@@ -155,33 +202,69 @@ impl Machine {
 
     /// The rows of the timer index that are due first, if that is before `until_ns`: one moment of one run.
     pub fn next_due(&self, until_ns: i64) -> Option<(i64, Vec<TimerRow>)> {
-        let first = self.store.timers.values().next().filter(|row| row.due_ns <= until_ns)?;
+        let first = self
+            .store
+            .timers
+            .values()
+            .next()
+            .filter(|row| row.due_ns <= until_ns)?;
         let same = |row: &&TimerRow| row.due_ns == first.due_ns && row.run_id == first.run_id;
-        Some((first.due_ns, self.store.timers.values().filter(same).cloned().collect()))
+        Some((
+            first.due_ns,
+            self.store.timers.values().filter(same).cloned().collect(),
+        ))
     }
 
     /// Fires rows of the timer index, moving the clock to them.
-    pub fn fire(&mut self, due_ns: i64, rows: Vec<TimerRow>) -> (Result<Reply, Error>, Vec<Change>) {
+    pub fn fire(
+        &mut self,
+        due_ns: i64,
+        rows: Vec<TimerRow>,
+    ) -> (Result<Reply, Error>, Vec<Change>) {
         self.now_ns = self.now_ns.max(due_ns);
-        let workflow_id = rows.first().map(|row| row.workflow_id.clone()).unwrap_or_default();
-        let (reply, changes) =
-            self.apply(&workflow_id, Op::FireTimers(FireTimers { rows: rows.clone(), ..FireTimers::default() }));
+        let workflow_id = rows
+            .first()
+            .map(|row| row.workflow_id.clone())
+            .unwrap_or_default();
+        let (reply, changes) = self.apply(
+            &workflow_id,
+            Op::FireTimers(FireTimers {
+                rows: rows.clone(),
+                ..FireTimers::default()
+            }),
+        );
         for row in &rows {
-            let armed = self.store.timers.contains_key(&super::store::timer_key(row));
+            let armed = self
+                .store
+                .timers
+                .contains_key(&super::store::timer_key(row));
             assert!(!armed, "a fired row stays in the index: {row:?}");
         }
         (reply, changes)
     }
 
     /// Delivers these messages, with low-water marks or without; answers the outcomes.
-    pub fn deliver(&mut self, messages: Vec<EntityMessage>, floors: bool) -> (Vec<MessageOutcome>, Vec<Change>) {
+    pub fn deliver(
+        &mut self,
+        messages: Vec<EntityMessage>,
+        floors: bool,
+    ) -> (Vec<MessageOutcome>, Vec<Change>) {
         let mut lowest: BTreeMap<u32, u64> = BTreeMap::new();
         for id in self.store.messages.keys().rev() {
             lowest.insert(u32::from(id.source_slot), id.sequence);
         }
         let floors = if floors { lowest } else { BTreeMap::new() };
-        let floors = floors.into_iter().map(|(source_slot, sequence)| MessageFloor { source_slot, sequence }).collect();
-        let (reply, changes) = self.apply("", Op::DeliverMessages(DeliverMessages { floors, messages }));
+        let floors = floors
+            .into_iter()
+            .map(|(source_slot, sequence)| MessageFloor {
+                source_slot,
+                sequence,
+            })
+            .collect();
+        let (reply, changes) = self.apply(
+            "",
+            Op::DeliverMessages(DeliverMessages { floors, messages }),
+        );
         match reply.expect("messages are delivered").reply {
             Some(reply::Reply::MessageOutcomes(answered)) => (answered.outcomes, changes),
             other => panic!("a delivery was answered with {other:?}"),
@@ -189,15 +272,29 @@ impl Machine {
     }
 
     /// Tells the sources of these messages what came of them.
-    pub fn acknowledge(&mut self, messages: &[EntityMessage], outcomes: &[MessageOutcome]) -> Vec<Change> {
-        let acknowledged = messages.iter().zip(outcomes).map(|(message, outcome)| AcknowledgedMessage {
-            source_slot: message.source_slot,
-            sequence: message.sequence,
-            outcome: Some(outcome.clone()),
-        });
-        let senders: Vec<String> = messages.iter().map(|message| message.source_workflow_id.clone()).collect();
+    pub fn acknowledge(
+        &mut self,
+        messages: &[EntityMessage],
+        outcomes: &[MessageOutcome],
+    ) -> Vec<Change> {
+        let acknowledged =
+            messages
+                .iter()
+                .zip(outcomes)
+                .map(|(message, outcome)| AcknowledgedMessage {
+                    source_slot: message.source_slot,
+                    sequence: message.sequence,
+                    outcome: Some(outcome.clone()),
+                });
+        let senders: Vec<String> = messages
+            .iter()
+            .map(|message| message.source_workflow_id.clone())
+            .collect();
         let messages = acknowledged.collect();
-        let (reply, changes) = self.apply("", Op::AcknowledgeMessages(AcknowledgeMessages { messages }));
+        let (reply, changes) = self.apply(
+            "",
+            Op::AcknowledgeMessages(AcknowledgeMessages { messages }),
+        );
         reply.expect("outcomes are accepted");
         senders.iter().for_each(|sender| self.look(sender));
         changes

@@ -1,5 +1,10 @@
 //! What the engine's tests share. Each test uses a part of it.
-#![allow(dead_code, missing_docs, clippy::unwrap_used, clippy::collapsible_match)]
+#![allow(
+    dead_code,
+    missing_docs,
+    clippy::unwrap_used,
+    clippy::collapsible_match
+)]
 
 mod activity_rows;
 pub mod machine;

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mainstay_api::RawHistory;
 use mainstay_api::record::{
-    EntityMessage, ExecutionRecord, MessageOutcome, NamespaceRecord, TaskRow, TimerRow, VisibilityRecord,
+    EntityMessage, ExecutionRecord, MessageOutcome, NamespaceRecord, TaskRow, TimerRow,
+    VisibilityRecord,
 };
 use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_base::RunId;
@@ -32,15 +33,30 @@ pub struct MemStore {
 }
 
 pub fn message_id(message: &EntityMessage) -> MessageId {
-    MessageId { source_slot: message.source_slot as u16, sequence: message.sequence }
+    MessageId {
+        source_slot: message.source_slot as u16,
+        sequence: message.sequence,
+    }
 }
 
 pub fn task_key(row: &TaskRow) -> TaskKey {
-    (row.kind, row.namespace_id.clone(), row.task_queue.clone(), row.sequence)
+    (
+        row.kind,
+        row.namespace_id.clone(),
+        row.task_queue.clone(),
+        row.sequence,
+    )
 }
 
 pub fn timer_key(row: &TimerRow) -> TimerKey {
-    (row.due_ns, row.namespace_id.clone(), row.workflow_id.clone(), row.run_id.clone(), row.kind, row.id)
+    (
+        row.due_ns,
+        row.namespace_id.clone(),
+        row.workflow_id.clone(),
+        row.run_id.clone(),
+        row.kind,
+        row.id,
+    )
 }
 
 impl MemStore {
@@ -49,7 +65,10 @@ impl MemStore {
         for change in changes {
             match change {
                 Change::Put { entity, row, value } => {
-                    self.rows.entry(EntityKey::clone(&entity)).or_default().insert(row, value);
+                    self.rows
+                        .entry(EntityKey::clone(&entity))
+                        .or_default()
+                        .insert(row, value);
                 }
                 Change::Delete { entity, row } => {
                     if let Some(rows) = self.rows.get_mut(entity.as_ref()) {
@@ -73,10 +92,14 @@ impl MemStore {
                     self.timers.remove(&timer_key(&row));
                 }
                 Change::PutVisibility(record) => {
-                    self.visibility.insert((record.namespace_id.clone(), record.run_id.clone()), *record);
+                    self.visibility.insert(
+                        (record.namespace_id.clone(), record.run_id.clone()),
+                        *record,
+                    );
                 }
                 Change::RemoveVisibility(record) => {
-                    self.visibility.remove(&(record.namespace_id, record.run_id));
+                    self.visibility
+                        .remove(&(record.namespace_id, record.run_id));
                 }
                 Change::RemoveNamespace(id) => drop(self.namespaces.remove(&id)),
                 Change::PutNamespace(record) => {
@@ -95,7 +118,8 @@ impl MemStore {
                 }
                 Change::RaiseLowWaterMark(floor) => {
                     self.floors.insert(floor.source_slot, floor.sequence);
-                    self.outcomes.retain(|id, _| id.source_slot != floor.source_slot || *id >= floor);
+                    self.outcomes
+                        .retain(|id, _| id.source_slot != floor.source_slot || *id >= floor);
                 }
             }
         }
@@ -110,42 +134,67 @@ impl MemStore {
         run: Option<RunId>,
         id: &[u8],
     ) -> Option<M> {
-        let row = Row { table, run, id: id.to_vec() };
+        let row = Row {
+            table,
+            run,
+            id: id.to_vec(),
+        };
         let value = self.rows.get(entity)?.get(&row)?.clone();
         Some(M::decode(value).expect("stored rows decode"))
     }
 
     /// All decoded rows of a run's table.
-    pub fn records<M: Message + Default>(&self, entity: &EntityKey, table: Table, run: RunId) -> Vec<(Vec<u8>, M)> {
+    pub fn records<M: Message + Default>(
+        &self,
+        entity: &EntityKey,
+        table: Table,
+        run: RunId,
+    ) -> Vec<(Vec<u8>, M)> {
         let mut found = Vec::new();
         let visit = &mut |id: &[u8], value: Bytes| {
             found.push((id.to_vec(), M::decode(value).expect("stored rows decode")));
             true
         };
-        self.scan(entity, table, Some(run), &[], visit).expect("memory does not fail");
+        self.scan(entity, table, Some(run), &[], visit)
+            .expect("memory does not fail");
         found
     }
 
     /// What a backup has of the history of a workflow's current run: its events, and those that are not in it yet.
     pub fn events(&self, entity: &EntityKey) -> Vec<Bytes> {
-        let execution: ExecutionRecord = self.record(entity, Table::Execution, None, &[]).expect("there is a workflow");
+        let execution: ExecutionRecord = self
+            .record(entity, Table::Execution, None, &[])
+            .expect("there is a workflow");
         let run = execution.current_run_id.parse().expect("a run id");
-        let batches = self.records::<RawHistory>(entity, Table::History, run).into_iter();
-        let waiting = self.records::<HistoryEvent>(entity, Table::Buffered, run).into_iter();
+        let batches = self
+            .records::<RawHistory>(entity, Table::History, run)
+            .into_iter();
+        let waiting = self
+            .records::<HistoryEvent>(entity, Table::Buffered, run)
+            .into_iter();
         let waiting = waiting.map(|(_, event)| event.encode_to_vec().into());
-        batches.flat_map(|(_, batch)| batch.events).chain(waiting).collect()
+        batches
+            .flat_map(|(_, batch)| batch.events)
+            .chain(waiting)
+            .collect()
     }
 
     /// The runs of an entity.
     pub fn runs(&self, entity: &EntityKey) -> BTreeSet<RunId> {
         let rows = self.rows.get(entity).into_iter().flat_map(BTreeMap::keys);
-        rows.filter(|row| row.table == Table::Run).filter_map(|row| row.run).collect()
+        rows.filter(|row| row.table == Table::Run)
+            .filter_map(|row| row.run)
+            .collect()
     }
 }
 
 impl Store for MemStore {
     fn get(&self, entity: &EntityKey, row: &Row) -> Result<Option<Bytes>, Fault> {
-        Ok(self.rows.get(entity).and_then(|rows| rows.get(row)).cloned())
+        Ok(self
+            .rows
+            .get(entity)
+            .and_then(|rows| rows.get(row))
+            .cloned())
     }
 
     fn scan(
@@ -156,8 +205,14 @@ impl Store for MemStore {
         from: &[u8],
         visit: &mut dyn FnMut(&[u8], Bytes) -> bool,
     ) -> Result<(), Fault> {
-        let Some(rows) = self.rows.get(entity) else { return Ok(()) };
-        let first = Row { table, run, id: from.to_vec() };
+        let Some(rows) = self.rows.get(entity) else {
+            return Ok(());
+        };
+        let first = Row {
+            table,
+            run,
+            id: from.to_vec(),
+        };
         for (row, value) in rows.range(first..) {
             if row.table != table || row.run != run || !visit(&row.id, value.clone()) {
                 break;

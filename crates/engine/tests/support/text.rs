@@ -17,7 +17,12 @@ pub struct Names {
 }
 
 /// Fields that only repeat what is known or differ without meaning.
-const HIDDEN: [&str; 4] = ["task_id", "version", "history_size_bytes", "state_transition_count"];
+const HIDDEN: [&str; 4] = [
+    "task_id",
+    "version",
+    "history_size_bytes",
+    "state_transition_count",
+];
 
 pub struct Texts {
     pool: DescriptorPool,
@@ -33,14 +38,21 @@ impl Names {
 
     /// The run with this short name.
     pub fn id(&self, name: &str) -> Option<String> {
-        self.runs.iter().find(|(_, n)| n.as_str() == name).map(|(id, _)| id.clone())
+        self.runs
+            .iter()
+            .find(|(_, n)| n.as_str() == name)
+            .map(|(id, _)| id.clone())
     }
 
     /// Text in which every UUID is a run's short name.
     pub fn shorten(&mut self, text: &str) -> String {
         let mut out = String::new();
         let mut rest = text;
-        while let Some(at) = rest.char_indices().map(|(i, _)| i).find(|i| is_uuid(&rest[*i..])) {
+        while let Some(at) = rest
+            .char_indices()
+            .map(|(i, _)| i)
+            .find(|i| is_uuid(&rest[*i..]))
+        {
             out.push_str(&rest[..at]);
             out.push_str(&self.run(&rest[at..at + 36]));
             rest = &rest[at + 36..];
@@ -61,18 +73,26 @@ fn is_uuid(text: &str) -> bool {
 
 impl Texts {
     pub fn new() -> Self {
-        static POOL: LazyLock<DescriptorPool> =
-            LazyLock::new(|| DescriptorPool::decode(DESCRIPTOR_SET).expect("own descriptors decode"));
-        Self { pool: POOL.clone(), names: Names::default() }
+        static POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {
+            DescriptorPool::decode(DESCRIPTOR_SET).expect("own descriptors decode")
+        });
+        Self {
+            pool: POOL.clone(),
+            names: Names::default(),
+        }
     }
 
     /// A message from text.
     pub fn parse<M: Message + Default>(&self, kind: &str, text: &str) -> M {
-        let descriptor = self.pool.get_message_by_name(kind).unwrap_or_else(|| panic!("no message {kind}"));
+        let descriptor = self
+            .pool
+            .get_message_by_name(kind)
+            .unwrap_or_else(|| panic!("no message {kind}"));
         let text = self.long(text);
         let message = DynamicMessage::parse_text_format(descriptor, &text)
             .unwrap_or_else(|e| panic!("{kind} does not parse: {e}\n{text}"));
-        M::decode(message.encode_to_vec().as_slice()).expect("a dynamic message decodes as the static one")
+        M::decode(message.encode_to_vec().as_slice())
+            .expect("a dynamic message decodes as the static one")
     }
 
     /// Spells durations (`: 5s`, `: 200ms`) and run names out.
@@ -81,7 +101,11 @@ impl Texts {
         for word in text.split(' ') {
             let number = |unit: &str| word.strip_suffix(unit).and_then(|n| n.parse::<i64>().ok());
             words.push(match (number("ms"), number("s")) {
-                (Some(n), _) => format!("{{ seconds: {} nanos: {} }}", n / 1000, n % 1000 * 1_000_000),
+                (Some(n), _) => format!(
+                    "{{ seconds: {} nanos: {} }}",
+                    n / 1000,
+                    n % 1000 * 1_000_000
+                ),
                 (None, Some(n)) => format!("{{ seconds: {n} }}"),
                 _ => match word.strip_prefix("@").and_then(|name| self.names.id(name)) {
                     Some(id) => format!("\"{id}\""),
@@ -94,8 +118,12 @@ impl Texts {
 
     /// A static message as text.
     pub fn show<M: Message>(&mut self, kind: &str, message: &M) -> String {
-        let descriptor = self.pool.get_message_by_name(kind).unwrap_or_else(|| panic!("no message {kind}"));
-        let dynamic = DynamicMessage::decode(descriptor, message.encode_to_vec().as_slice()).expect("decodes");
+        let descriptor = self
+            .pool
+            .get_message_by_name(kind)
+            .unwrap_or_else(|| panic!("no message {kind}"));
+        let dynamic = DynamicMessage::decode(descriptor, message.encode_to_vec().as_slice())
+            .expect("decodes");
         self.fields(&dynamic)
     }
 
@@ -106,7 +134,9 @@ impl Texts {
             if is_number && HIDDEN.contains(&field.name()) || field.name() == "event_time" {
                 continue;
             }
-            if matches!(field.name(), "event_id" | "event_type") && message.descriptor().name() == "HistoryEvent" {
+            if matches!(field.name(), "event_id" | "event_type")
+                && message.descriptor().name() == "HistoryEvent"
+            {
                 continue;
             }
             let of_event = field.name().ends_with("_event_attributes");
@@ -128,8 +158,10 @@ impl Texts {
                 format!("[{}]", items.join(", "))
             }
             Value::Map(entries) => {
-                let mut items: Vec<String> =
-                    entries.iter().map(|(key, item)| format!("{key:?}={}", self.value(item))).collect();
+                let mut items: Vec<String> = entries
+                    .iter()
+                    .map(|(key, item)| format!("{key:?}={}", self.value(item)))
+                    .collect();
                 items.sort();
                 format!("<{}>", items.join(", "))
             }
@@ -164,7 +196,11 @@ impl Texts {
 
 /// A span in seconds, or milliseconds if it has a fraction.
 pub fn span(ns: i64) -> String {
-    if ns % 1_000_000_000 == 0 { format!("{}s", ns / 1_000_000_000) } else { format!("{}ms", ns / 1_000_000) }
+    if ns % 1_000_000_000 == 0 {
+        format!("{}s", ns / 1_000_000_000)
+    } else {
+        format!("{}ms", ns / 1_000_000)
+    }
 }
 
 /// A time as the span since the script began.

@@ -2,7 +2,8 @@
 
 use mainstay_access::{Caller, CallerKind, Needs, Rights};
 use mainstay_api::admin::{
-    EndSessionsRequest, EndSessionsResponse, EnforceAccessRequest, EnforceAccessResponse, WhoAmIRequest, WhoAmIResponse,
+    EndSessionsRequest, EndSessionsResponse, EnforceAccessRequest, EnforceAccessResponse,
+    WhoAmIRequest, WhoAmIResponse,
 };
 use mainstay_api::log::{PutAccess, put_access::Row};
 use mainstay_api::record::{AccessRecord, EndedSessions};
@@ -21,7 +22,11 @@ const LOCKED_OUT: &str = "this would lock you out: you called without credential
     cluster:admin, or on the node's own machine with --data-dir";
 
 impl<R: Runtime, S: Service> Admin<R, S> {
-    pub(super) async fn who_am_i(&self, caller: &Caller, _: WhoAmIRequest) -> CallResult<WhoAmIResponse> {
+    pub(super) async fn who_am_i(
+        &self,
+        caller: &Caller,
+        _: WhoAmIRequest,
+    ) -> CallResult<WhoAmIResponse> {
         Ok(WhoAmIResponse {
             kind: caller.kind.name().into(),
             name: caller.name.clone(),
@@ -37,8 +42,13 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         request: EnforceAccessRequest,
     ) -> CallResult<EnforceAccessResponse> {
         let EnforceAccessRequest { enforce, dry_run } = request;
-        let may_come_back = caller.kind != CallerKind::Anonymous && caller.allows(Needs::Cluster(Rights::ADMIN), "");
-        let mut remarks = if enforce { self.anonymous_clients() } else { self.forced_auth_remark() };
+        let may_come_back = caller.kind != CallerKind::Anonymous
+            && caller.allows(Needs::Cluster(Rights::ADMIN), "");
+        let mut remarks = if enforce {
+            self.anonymous_clients()
+        } else {
+            self.forced_auth_remark()
+        };
         if dry_run {
             if enforce && !may_come_back {
                 remarks.push(format!("To begin, {LOCKED_OUT}."));
@@ -48,7 +58,8 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         if enforce && !may_come_back {
             return Err(precondition(LOCKED_OUT));
         }
-        self.change_settings(|settings| settings.enforced = enforce).await?;
+        self.change_settings(|settings| settings.enforced = enforce)
+            .await?;
         Ok(EnforceAccessResponse { remarks })
     }
 
@@ -66,7 +77,13 @@ impl<R: Runtime, S: Service> Admin<R, S> {
 
     fn forced_auth_remark(&self) -> Vec<String> {
         let asked = "This node's flags require authentication regardless of the cluster's setting.";
-        self.0.config.auth.is_required.then(|| asked.to_owned()).into_iter().collect()
+        self.0
+            .config
+            .auth
+            .is_required
+            .then(|| asked.to_owned())
+            .into_iter()
+            .collect()
     }
 
     pub(super) async fn end_sessions(
@@ -79,12 +96,16 @@ impl<R: Runtime, S: Service> Admin<R, S> {
             return Err(invalid("give the name of the user whose sessions to end"));
         }
         let now = R::wall_clock();
-        self.change_settings(|settings| end_sessions_of(&name, settings, now)).await?;
+        self.change_settings(|settings| end_sessions_of(&name, settings, now))
+            .await?;
         Ok(EndSessionsResponse {})
     }
 
     /// Read-modify-write of the cluster's access settings, retried on conflict.
-    pub(super) async fn change_settings(&self, change: impl Fn(&mut AccessRecord)) -> CallResult<()> {
+    pub(super) async fn change_settings(
+        &self,
+        change: impl Fn(&mut AccessRecord),
+    ) -> CallResult<()> {
         let mut tries = CHANGE_TRIES;
         loop {
             let mut settings = self.0.service.access().settings.clone();
@@ -94,7 +115,14 @@ impl<R: Runtime, S: Service> Admin<R, S> {
                 return Ok(());
             }
             tries -= 1;
-            match self.0.service.put_access(PutAccess { row: Some(Row::Access(settings)) }).await {
+            match self
+                .0
+                .service
+                .put_access(PutAccess {
+                    row: Some(Row::Access(settings)),
+                })
+                .await
+            {
                 Err(Error::Aborted(_)) if tries > 0 => {}
                 answer => return Ok(answer.map(drop)?),
             }
@@ -103,9 +131,15 @@ impl<R: Runtime, S: Service> Admin<R, S> {
 }
 
 fn end_sessions_of(name: &str, settings: &mut AccessRecord, now: Timestamp) {
-    let is_over = |ended: &EndedSessions| now - Timestamp::from_nanos(ended.before_ns) > SESSION_MAX;
-    settings.ended_sessions.retain(|ended| ended.name != name && !is_over(ended));
-    settings.ended_sessions.push(EndedSessions { name: name.into(), before_ns: now.as_nanos() });
+    let is_over =
+        |ended: &EndedSessions| now - Timestamp::from_nanos(ended.before_ns) > SESSION_MAX;
+    settings
+        .ended_sessions
+        .retain(|ended| ended.name != name && !is_over(ended));
+    settings.ended_sessions.push(EndedSessions {
+        name: name.into(),
+        before_ns: now.as_nanos(),
+    });
 }
 
 #[cfg(test)]
@@ -119,8 +153,13 @@ mod tests {
         for (name, hours) in [("a", 0), ("b", 10), ("a", 20)] {
             end_sessions_of(name, &mut settings, at(hours));
         }
-        let names =
-            |settings: &AccessRecord| settings.ended_sessions.iter().map(|e| e.name.clone()).collect::<Vec<_>>();
+        let names = |settings: &AccessRecord| {
+            settings
+                .ended_sessions
+                .iter()
+                .map(|e| e.name.clone())
+                .collect::<Vec<_>>()
+        };
         assert_eq!(names(&settings), ["b", "a"]);
         end_sessions_of("c", &mut settings, at(60));
         assert_eq!(names(&settings), ["a", "c"]);

@@ -3,9 +3,9 @@
 use futures_util::TryStreamExt;
 use mainstay_access::{Caller, methods};
 use mainstay_api::admin::{
-    CreateBackupRequest, FenceClusterRequest, FenceClusterResponse, PutArchivalRequest, PutArchivalResponse,
-    PutArchiveRequest, PutArchiveResponse, ReleaseClusterRequest, ReleaseClusterResponse, ReportBackupRequest,
-    ReportBackupResponse,
+    CreateBackupRequest, FenceClusterRequest, FenceClusterResponse, PutArchivalRequest,
+    PutArchivalResponse, PutArchiveRequest, PutArchiveResponse, ReleaseClusterRequest,
+    ReleaseClusterResponse, ReportBackupRequest, ReportBackupResponse,
 };
 use mainstay_api::grpc::{Frame, RpcMessage};
 use mainstay_node::Service;
@@ -20,7 +20,10 @@ use crate::status::{CallResult, Refusal, precondition, status_of};
 
 impl<R: Runtime, S: Service> Admin<R, S> {
     /// Answers as soon as there is a moment to back up. Its rows follow for as long as the caller takes them.
-    pub(crate) async fn send_backup(&self, request: EncodedRequest) -> Result<BoxStream<Frame>, Status> {
+    pub(crate) async fn send_backup(
+        &self,
+        request: EncodedRequest,
+    ) -> Result<BoxStream<Frame>, Status> {
         const POLICY: Policy = Policy::of(methods::ADMIN_SERVICE, "create_backup");
         let origin = CallOrigin::of(request.extensions());
         let request = CreateBackupRequest::from_bytes(request.into_inner())?;
@@ -28,9 +31,18 @@ impl<R: Runtime, S: Service> Admin<R, S> {
             Ok(()) => self.0.service.back_up().await.map_err(Refusal::from),
             Err(refusal) => Err(refusal),
         };
-        self.0.audit(&POLICY, &origin, &self.0.about(&request), begun.as_ref().err());
+        self.0.audit(
+            &POLICY,
+            &origin,
+            &self.0.about(&request),
+            begun.as_ref().err(),
+        );
         let parts = begun.map_err(|refusal| status_of(&refusal))?;
-        Ok(Box::pin(parts.map_ok(|part| Frame::of(&part)).map_err(|error| status_of(&error.into()))))
+        Ok(Box::pin(
+            parts
+                .map_ok(|part| Frame::of(&part))
+                .map_err(|error| status_of(&error.into())),
+        ))
     }
 
     pub(super) async fn report_backup(
@@ -38,12 +50,25 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         _: &Caller,
         request: ReportBackupRequest,
     ) -> CallResult<ReportBackupResponse> {
-        self.0.service.report_backup(request.backup.unwrap_or_default()).await?;
+        self.0
+            .service
+            .report_backup(request.backup.unwrap_or_default())
+            .await?;
         Ok(ReportBackupResponse {})
     }
 
-    pub(super) async fn put_archive(&self, _: &Caller, request: PutArchiveRequest) -> CallResult<PutArchiveResponse> {
-        Ok(PutArchiveResponse { archive: self.0.service.put_archive(request.archive.unwrap_or_default()).await? })
+    pub(super) async fn put_archive(
+        &self,
+        _: &Caller,
+        request: PutArchiveRequest,
+    ) -> CallResult<PutArchiveResponse> {
+        Ok(PutArchiveResponse {
+            archive: self
+                .0
+                .service
+                .put_archive(request.archive.unwrap_or_default())
+                .await?,
+        })
     }
 
     pub(super) async fn put_archival(
@@ -51,8 +76,15 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         _: &Caller,
         request: PutArchivalRequest,
     ) -> CallResult<PutArchivalResponse> {
-        let archival = self.0.config.archival.as_ref().ok_or_else(|| precondition("a test server has no archival"))?;
-        archival.configure(request.archival.unwrap_or_default()).await?;
+        let archival = self
+            .0
+            .config
+            .archival
+            .as_ref()
+            .ok_or_else(|| precondition("a test server has no archival"))?;
+        archival
+            .configure(request.archival.unwrap_or_default())
+            .await?;
         Ok(PutArchivalResponse {})
     }
 

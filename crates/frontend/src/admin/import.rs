@@ -23,8 +23,15 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         caller: &Caller,
         request: ImportWorkflowRequest,
     ) -> CallResult<ImportWorkflowResponse> {
-        let ImportWorkflowRequest { workflow_id, reason, identity, mut request_id, terminate_running, fork, .. } =
-            request;
+        let ImportWorkflowRequest {
+            workflow_id,
+            reason,
+            identity,
+            mut request_id,
+            terminate_running,
+            fork,
+            ..
+        } = request;
         let namespace = self.0.namespace_for_start(&request.namespace)?;
         validate::workflow_id(&workflow_id)?;
         validate::length("Reason", &reason)?;
@@ -40,25 +47,51 @@ impl<R: Runtime, S: Service> Admin<R, S> {
                 self.look_for_child(&namespace, child).await?;
             }
         }
-        let op = Op::ImportWorkflow(ImportWorkflow { events, reason, identity, request_id, terminate_running, fork });
+        let op = Op::ImportWorkflow(ImportWorkflow {
+            events,
+            reason,
+            identity,
+            request_id,
+            terminate_running,
+            fork,
+        });
         let signed = self.0.on_behalf_of(caller);
-        match signed.as_ref().unwrap_or(&self.0).execute(&namespace, &workflow_id, op).await?.reply {
-            Some(reply::Reply::Reset(made)) => Ok(ImportWorkflowResponse { run_id: made.run_id }),
+        match signed
+            .as_ref()
+            .unwrap_or(&self.0)
+            .execute(&namespace, &workflow_id, op)
+            .await?
+            .reply
+        {
+            Some(reply::Reply::Reset(made)) => Ok(ImportWorkflowResponse {
+                run_id: made.run_id,
+            }),
             other => unexpected(other),
         }
     }
 
     /// Refuses to go on without a child that has not ended by itself. Usually it was terminated with the workflow that
     /// is lost, and goes on from the same backup. `child` names its first run.
-    async fn look_for_child(&self, namespace: &Namespace, child: WorkflowExecution) -> CallResult<()> {
+    async fn look_for_child(
+        &self,
+        namespace: &Namespace,
+        child: WorkflowExecution,
+    ) -> CallResult<()> {
         let describe = |run_id: &str| {
-            let execution = WorkflowExecution { run_id: run_id.to_owned(), ..child.clone() };
+            let execution = WorkflowExecution {
+                run_id: run_id.to_owned(),
+                ..child.clone()
+            };
             self.0.service.describe(namespace.clone(), execution)
         };
-        let current = describe("").await.map(|found| found.workflow_execution_info.unwrap_or_default());
+        let current = describe("")
+            .await
+            .map(|found| found.workflow_execution_info.unwrap_or_default());
         let found = match current {
             Ok(info) if info.first_run_id == child.run_id => Ok(info),
-            Ok(_) => describe(&child.run_id).await.map(|found| found.workflow_execution_info.unwrap_or_default()),
+            Ok(_) => describe(&child.run_id)
+                .await
+                .map(|found| found.workflow_execution_info.unwrap_or_default()),
             Err(error) => Err(error),
         };
         match found.map(|info| info.status()) {
@@ -79,17 +112,34 @@ impl<R: Runtime, S: Service> Admin<R, S> {
 /// Rewrites what a first event says of its old cluster. It is done in the event, since a reset reads that again.
 pub(super) fn adapt_start(first: &mut Bytes, namespace: &Namespace) {
     // What is no start is refused with the rest of the history.
-    let Ok(mut event) = HistoryEvent::decode(first.clone()) else { return };
-    let Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) = &mut event.attributes else { return };
+    let Ok(mut event) = HistoryEvent::decode(first.clone()) else {
+        return;
+    };
+    let Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) = &mut event.attributes
+    else {
+        return;
+    };
     let before = started.clone();
     // Else the child would tell its end to a namespace that is gone, or in which the caller may do nothing.
-    if started.parent_workflow_execution.is_some() && started.parent_workflow_namespace_id != namespace.id {
-        started.parent_workflow_namespace.clone_from(&namespace.name);
-        started.parent_workflow_namespace_id.clone_from(&namespace.id);
+    if started.parent_workflow_execution.is_some()
+        && started.parent_workflow_namespace_id != namespace.id
+    {
+        started
+            .parent_workflow_namespace
+            .clone_from(&namespace.name);
+        started
+            .parent_workflow_namespace_id
+            .clone_from(&namespace.id);
     }
     // Routing revisions count from 1 here, and a run ignores all below its own.
-    started.inherited_auto_upgrade_info.iter_mut().for_each(|it| it.source_deployment_revision_number = 0);
-    started.declined_target_version_upgrade.iter_mut().for_each(|it| it.revision_number = 0);
+    started
+        .inherited_auto_upgrade_info
+        .iter_mut()
+        .for_each(|it| it.source_deployment_revision_number = 0);
+    started
+        .declined_target_version_upgrade
+        .iter_mut()
+        .for_each(|it| it.revision_number = 0);
     if *started != before {
         *first = event.encode_to_vec().into();
     }

@@ -2,8 +2,8 @@
 
 use mainstay_access::{ApiKey, Caller, Grant, split_grants};
 use mainstay_api::admin::{
-    CreateKeyRequest, CreateKeyResponse, ListKeysRequest, ListKeysResponse, RevokeKeyRequest, RevokeKeyResponse,
-    RotateKeyRequest, RotateKeyResponse,
+    CreateKeyRequest, CreateKeyResponse, ListKeysRequest, ListKeysResponse, RevokeKeyRequest,
+    RevokeKeyResponse, RotateKeyRequest, RotateKeyResponse,
 };
 use mainstay_api::log::{PutAccess, put_access::Row};
 use mainstay_api::record::{KeyRecord, KeySecret};
@@ -24,13 +24,26 @@ const CENTURY_S: u64 = 100 * 365 * 24 * 3600;
 pub(super) const CHANGE_TRIES: u32 = 10;
 
 impl<R: Runtime, S: Service> Admin<R, S> {
-    pub(super) async fn create_key(&self, caller: &Caller, request: CreateKeyRequest) -> CallResult<CreateKeyResponse> {
-        let CreateKeyRequest { name, grants, ttl_s, calls_per_second } = request;
+    pub(super) async fn create_key(
+        &self,
+        caller: &Caller,
+        request: CreateKeyRequest,
+    ) -> CallResult<CreateKeyResponse> {
+        let CreateKeyRequest {
+            name,
+            grants,
+            ttl_s,
+            calls_per_second,
+        } = request;
         check_name(&name)?;
         let grants = read_grants(&grants)?;
         may_grant(caller, &grants)?;
         let now = R::wall_clock();
-        let expires_ns = if ttl_s == 0 { 0 } else { later("the key's lifetime", now, ttl_s)?.as_nanos() };
+        let expires_ns = if ttl_s == 0 {
+            0
+        } else {
+            later("the key's lifetime", now, ttl_s)?.as_nanos()
+        };
         let key = ApiKey::new([R::random(), R::random(), R::random()]);
         let record = KeyRecord {
             id: key.id().into(),
@@ -44,41 +57,73 @@ impl<R: Runtime, S: Service> Admin<R, S> {
             ..KeyRecord::default()
         };
         let record = self.put_key(record).await?;
-        Ok(CreateKeyResponse { key: key.reveal(), record: Some(shown(record)) })
+        Ok(CreateKeyResponse {
+            key: key.reveal(),
+            record: Some(shown(record)),
+        })
     }
 
     /// Sorted by name, with revoked keys last.
-    pub(super) async fn list_keys(&self, caller: &Caller, _: ListKeysRequest) -> CallResult<ListKeysResponse> {
+    pub(super) async fn list_keys(
+        &self,
+        caller: &Caller,
+        _: ListKeysRequest,
+    ) -> CallResult<ListKeysResponse> {
         let access = self.0.service.newest_access().await?;
-        let keys = access.keys.values().filter(|record| may_grant(caller, &grants_of(record)).is_ok());
+        let keys = access
+            .keys
+            .values()
+            .filter(|record| may_grant(caller, &grants_of(record)).is_ok());
         let mut keys: Vec<KeyRecord> = keys.map(|record| shown((**record).clone())).collect();
-        keys.sort_by(|a, b| (a.revoked_ns != 0, &a.name, &a.id).cmp(&(b.revoked_ns != 0, &b.name, &b.id)));
+        keys.sort_by(|a, b| {
+            (a.revoked_ns != 0, &a.name, &a.id).cmp(&(b.revoked_ns != 0, &b.name, &b.id))
+        });
         Ok(ListKeysResponse { keys })
     }
 
-    pub(super) async fn rotate_key(&self, caller: &Caller, request: RotateKeyRequest) -> CallResult<RotateKeyResponse> {
+    pub(super) async fn rotate_key(
+        &self,
+        caller: &Caller,
+        request: RotateKeyRequest,
+    ) -> CallResult<RotateKeyResponse> {
         let now = R::wall_clock();
         let until = later("the overlap", now, request.overlap_s)?.as_nanos();
         let random = [R::random(), R::random()];
         let rotate = |record: &mut KeyRecord| {
             if let Some(end) = invalidity(record, now) {
-                return Err(precondition(format!("the API key {} {end}; create a new one", record.name)));
+                return Err(precondition(format!(
+                    "the API key {} {end}; create a new one",
+                    record.name
+                )));
             }
             let key = ApiKey::with_id(&record.id, random);
             for secret in &mut record.secrets {
-                secret.until_ns = if secret.until_ns == 0 { until } else { secret.until_ns.min(until) };
+                secret.until_ns = if secret.until_ns == 0 {
+                    until
+                } else {
+                    secret.until_ns.min(until)
+                };
             }
-            record.secrets.retain(|secret| secret.until_ns > now.as_nanos());
+            record
+                .secrets
+                .retain(|secret| secret.until_ns > now.as_nanos());
             record.secrets.insert(0, secret_of(&key));
             Ok(())
         };
         let record = self.change_key(caller, &request.key, rotate).await?;
         let key = ApiKey::with_id(&record.id, random);
-        Ok(RotateKeyResponse { key: key.reveal(), record: Some(shown(record)) })
+        Ok(RotateKeyResponse {
+            key: key.reveal(),
+            record: Some(shown(record)),
+        })
     }
 
     /// Idempotent: a key that is already revoked is unchanged.
-    pub(super) async fn revoke_key(&self, caller: &Caller, request: RevokeKeyRequest) -> CallResult<RevokeKeyResponse> {
+    pub(super) async fn revoke_key(
+        &self,
+        caller: &Caller,
+        request: RevokeKeyRequest,
+    ) -> CallResult<RevokeKeyResponse> {
         let now = R::wall_clock().as_nanos();
         let revoke = |record: &mut KeyRecord| {
             if record.revoked_ns == 0 {
@@ -88,7 +133,9 @@ impl<R: Runtime, S: Service> Admin<R, S> {
             Ok(())
         };
         let record = self.change_key(caller, &request.key, revoke).await?;
-        Ok(RevokeKeyResponse { record: Some(shown(record)) })
+        Ok(RevokeKeyResponse {
+            record: Some(shown(record)),
+        })
     }
 
     /// Read-modify-write of a key, given by name or id, retried on conflict.
@@ -119,9 +166,17 @@ impl<R: Runtime, S: Service> Admin<R, S> {
     /// Stores a key and returns the stored record.
     async fn put_key(&self, record: KeyRecord) -> CallResult<KeyRecord> {
         let id = record.id.clone();
-        let access = self.0.service.put_access(PutAccess { row: Some(Row::Key(record)) }).await?;
+        let access = self
+            .0
+            .service
+            .put_access(PutAccess {
+                row: Some(Row::Key(record)),
+            })
+            .await?;
         let stored = access.keys.get(&id).map(|record| record.as_ref().clone());
-        Ok(stored.ok_or_else(|| Error::Unavailable(format!("the API key {id} is not known here yet; try again")))?)
+        Ok(stored.ok_or_else(|| {
+            Error::Unavailable(format!("the API key {id} is not known here yet; try again"))
+        })?)
     }
 }
 
@@ -137,7 +192,12 @@ fn find_key(access: &Access, caller: &Caller, named: &str) -> CallResult<KeyReco
     };
     let found = access.keys.get(named).or_else(by_name);
     let found = found.filter(|record| may_grant(caller, &grants_of(record)).is_ok());
-    let missing = || not_found(format!("there is no API key {named:?} that {} may change", caller.name));
+    let missing = || {
+        not_found(format!(
+            "there is no API key {named:?} that {} may change",
+            caller.name
+        ))
+    };
     Ok(found.ok_or_else(missing)?.as_ref().clone())
 }
 
@@ -150,12 +210,18 @@ pub(super) fn signature(caller: &Caller) -> String {
 }
 
 fn secret_of(key: &ApiKey) -> KeySecret {
-    KeySecret { hash: key.hash().to_vec().into(), until_ns: 0 }
+    KeySecret {
+        hash: key.hash().to_vec().into(),
+        until_ns: 0,
+    }
 }
 
 /// The record without its secret hashes.
 fn shown(mut record: KeyRecord) -> KeyRecord {
-    record.secrets.iter_mut().for_each(|secret| secret.hash.clear());
+    record
+        .secrets
+        .iter_mut()
+        .for_each(|secret| secret.hash.clear());
     record
 }
 
@@ -164,7 +230,9 @@ fn check_name(name: &str) -> CallResult<()> {
     if (1..=NAME_LENGTH_MAX).contains(&name.len()) && name.bytes().all(is_good) {
         return Ok(());
     }
-    Err(invalid(format!("{name:?} is not a valid API key name: use 1 to 100 letters, digits, and -_.")))
+    Err(invalid(format!(
+        "{name:?} is not a valid API key name: use 1 to 100 letters, digits, and -_."
+    )))
 }
 
 fn read_grants(texts: &[String]) -> CallResult<Vec<Grant>> {
@@ -172,25 +240,45 @@ fn read_grants(texts: &[String]) -> CallResult<Vec<Grant>> {
         return Err(invalid("the API key needs a role, such as billing:worker"));
     }
     if texts.len() > GRANTS_MAX {
-        return Err(invalid(format!("the API key has {} roles; the limit is {GRANTS_MAX}", texts.len())));
+        return Err(invalid(format!(
+            "the API key has {} roles; the limit is {GRANTS_MAX}",
+            texts.len()
+        )));
     }
     if let Some(list) = texts.iter().find(|text| split_grants(text).len() > 1) {
-        return Err(invalid(format!("{list:?} is more than one grant; pass each one separately")));
+        return Err(invalid(format!(
+            "{list:?} is more than one grant; pass each one separately"
+        )));
     }
-    texts.iter().map(|text| text.parse().map_err(|error: String| invalid(error))).collect()
+    texts
+        .iter()
+        .map(|text| text.parse().map_err(|error: String| invalid(error)))
+        .collect()
 }
 
 /// The grants of a key. One that this release cannot parse counts as cluster admin, so only such an admin can manage
 /// the key.
 fn grants_of(record: &KeyRecord) -> Vec<Grant> {
-    let unknown = Grant { scope: mainstay_access::Scope::Cluster, role: mainstay_access::Role::Admin };
-    record.grants.iter().map(|grant| grant.parse().unwrap_or_else(|_| unknown.clone())).collect()
+    let unknown = Grant {
+        scope: mainstay_access::Scope::Cluster,
+        role: mainstay_access::Role::Admin,
+    };
+    record
+        .grants
+        .iter()
+        .map(|grant| grant.parse().unwrap_or_else(|_| unknown.clone()))
+        .collect()
 }
 
 fn may_grant(caller: &Caller, grants: &[Grant]) -> CallResult<()> {
-    let foreign = grants.iter().find(|grant| !caller.may_grant(std::slice::from_ref(*grant)));
+    let foreign = grants
+        .iter()
+        .find(|grant| !caller.may_grant(std::slice::from_ref(*grant)));
     foreign.map_or(Ok(()), |grant| {
-        let text = format!("{} cannot grant {grant}: that requires admin of its whole scope.", caller.name);
+        let text = format!(
+            "{} cannot grant {grant}: that requires admin of its whole scope.",
+            caller.name
+        );
         Err(Refusal::Denied(text))
     })
 }
@@ -199,7 +287,9 @@ fn may_grant(caller: &Caller, grants: &[Grant]) -> CallResult<()> {
 fn later(what: &str, now: Timestamp, seconds: u64) -> CallResult<Timestamp> {
     match i64::try_from(seconds) {
         Ok(span) if seconds <= CENTURY_S => Ok(now + Duration::from_secs(span)),
-        _ => Err(invalid(format!("{what} is {seconds} seconds, which is more than a hundred years"))),
+        _ => Err(invalid(format!(
+            "{what} is {seconds} seconds, which is more than a hundred years"
+        ))),
     }
 }
 
@@ -221,9 +311,14 @@ mod tests {
 
     #[test]
     fn only_a_cluster_admin_grants_an_unknown_role() {
-        let record = KeyRecord { grants: vec!["a:read".into(), "a:emperor".into()], ..KeyRecord::default() };
-        let admin =
-            |grant: &str| Caller { grants: vec![grant.parse().unwrap()], ..Caller::admin(CallerKind::Key, "somebody") };
+        let record = KeyRecord {
+            grants: vec!["a:read".into(), "a:emperor".into()],
+            ..KeyRecord::default()
+        };
+        let admin = |grant: &str| Caller {
+            grants: vec![grant.parse().unwrap()],
+            ..Caller::admin(CallerKind::Key, "somebody")
+        };
         assert!(may_grant(&admin("a:admin"), &grants_of(&record)).is_err());
         assert!(may_grant(&admin("cluster:admin"), &grants_of(&record)).is_ok());
     }

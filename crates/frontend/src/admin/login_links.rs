@@ -30,21 +30,44 @@ impl<R: Runtime, S: Service> Admin<R, S> {
             ));
         }
         if !self.0.requires_auth() {
-            return Ok(CreateLoginLinkResponse { address, ..CreateLoginLinkResponse::default() });
+            return Ok(CreateLoginLinkResponse {
+                address,
+                ..CreateLoginLinkResponse::default()
+            });
         }
-        let secret = [R::random(), R::random()].iter().fold(String::new(), |mut text, part: &u128| {
-            let _ = write!(text, "{part:032x}");
-            text
-        });
+        let secret =
+            [R::random(), R::random()]
+                .iter()
+                .fold(String::new(), |mut text, part: &u128| {
+                    let _ = write!(text, "{part:032x}");
+                    text
+                });
         let now = R::wall_clock();
-        let link = link_of(caller, &secret, now + Duration::from_secs(GOOD_FOR_S.cast_signed()));
-        self.change_settings(|settings| add(settings, &link, now)).await?;
-        if !self.0.service.access().settings.login_links.iter().any(|known| known.hash == link.hash) {
+        let link = link_of(
+            caller,
+            &secret,
+            now + Duration::from_secs(GOOD_FOR_S.cast_signed()),
+        );
+        self.change_settings(|settings| add(settings, &link, now))
+            .await?;
+        if !self
+            .0
+            .service
+            .access()
+            .settings
+            .login_links
+            .iter()
+            .any(|known| known.hash == link.hash)
+        {
             return Err(precondition(format!(
                 "{UNUSED_MAX} login links are still unused; use one, or wait {GOOD_FOR_S} seconds"
             )));
         }
-        Ok(CreateLoginLinkResponse { address, secret, ttl_s: GOOD_FOR_S })
+        Ok(CreateLoginLinkResponse {
+            address,
+            secret,
+            ttl_s: GOOD_FOR_S,
+        })
     }
 }
 
@@ -62,7 +85,9 @@ fn link_of(caller: &Caller, secret: &str, until: Timestamp) -> LoginLink {
 
 /// Drops expired links, and adds this one if there is room.
 fn add(settings: &mut AccessRecord, link: &LoginLink, now: Timestamp) {
-    settings.login_links.retain(|other| now < Timestamp::from_nanos(other.until_ns));
+    settings
+        .login_links
+        .retain(|other| now < Timestamp::from_nanos(other.until_ns));
     if settings.login_links.len() < UNUSED_MAX {
         settings.login_links.push(link.clone());
     }
@@ -80,13 +105,23 @@ mod tests {
         let at = |seconds: i64| Timestamp::from_parts(1_000_000 + seconds, 0);
         let mut settings = AccessRecord::default();
         for number in 0..150 {
-            add(&mut settings, &link_of(&root, &number.to_string(), at(10 + number)), at(0));
+            add(
+                &mut settings,
+                &link_of(&root, &number.to_string(), at(10 + number)),
+                at(0),
+            );
         }
         assert_eq!(settings.login_links.len(), UNUSED_MAX);
         add(&mut settings, &link_of(&root, "new", at(400)), at(59));
         assert_eq!(settings.login_links.len(), 51);
         let last = settings.login_links.last().unwrap();
-        assert_eq!((last.name.as_str(), last.grants.as_slice()), ("local:root", &["cluster:admin".to_owned()][..]));
-        assert!(!format!("{settings:?}").contains("\"new\""), "the secret is stored nowhere");
+        assert_eq!(
+            (last.name.as_str(), last.grants.as_slice()),
+            ("local:root", &["cluster:admin".to_owned()][..])
+        );
+        assert!(
+            !format!("{settings:?}").contains("\"new\""),
+            "the secret is stored nowhere"
+        );
     }
 }

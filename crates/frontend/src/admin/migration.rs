@@ -2,8 +2,8 @@
 
 use mainstay_access::Caller;
 use mainstay_api::admin::{
-    GetMigrationRequest, GetMigrationResponse, ImportCopyRequest, ImportCopyResponse, PutMigrationRequest,
-    PutMigrationResponse,
+    GetMigrationRequest, GetMigrationResponse, ImportCopyRequest, ImportCopyResponse,
+    PutMigrationRequest, PutMigrationResponse,
 };
 use mainstay_api::log::{ImportCopy, ScheduleCopy, command::Op, import_copy::Change};
 use mainstay_api::record::migration_record::Phase;
@@ -30,24 +30,49 @@ fn precondition(text: String) -> Refusal {
 }
 
 impl<R: Runtime, S: Service> Admin<R, S> {
-    pub(super) async fn get_migration(&self, _: &Caller, r: GetMigrationRequest) -> CallResult<GetMigrationResponse> {
+    pub(super) async fn get_migration(
+        &self,
+        _: &Caller,
+        r: GetMigrationRequest,
+    ) -> CallResult<GetMigrationResponse> {
         let namespace = self.migration_target(&r.namespace).await?;
         let is_occupied = self.is_occupied(&namespace).await?;
         let migration = namespace.migration.as_deref().cloned();
-        Ok(GetMigrationResponse { migration, namespace_id: namespace.id.clone(), is_occupied })
+        Ok(GetMigrationResponse {
+            migration,
+            namespace_id: namespace.id.clone(),
+            is_occupied,
+        })
     }
 
-    pub(super) async fn put_migration(&self, _: &Caller, r: PutMigrationRequest) -> CallResult<PutMigrationResponse> {
-        let (namespace, next) = (self.migration_target(&r.namespace).await?, r.migration.unwrap_or_default());
+    pub(super) async fn put_migration(
+        &self,
+        _: &Caller,
+        r: PutMigrationRequest,
+    ) -> CallResult<PutMigrationResponse> {
+        let (namespace, next) = (
+            self.migration_target(&r.namespace).await?,
+            r.migration.unwrap_or_default(),
+        );
         check_id(&namespace, &r.namespace_id)?;
         validate::at_most("migration", next.encoded_len(), "bytes", MIGRATION_SIZE_MAX)?;
-        if next.source_namespace_id.parse::<RunId>().is_err() || next.source_namespace_id == namespace.id {
-            return Err(invalid("source_namespace_id must be the UUID of another namespace"));
+        if next.source_namespace_id.parse::<RunId>().is_err()
+            || next.source_namespace_id == namespace.id
+        {
+            return Err(invalid(
+                "source_namespace_id must be the UUID of another namespace",
+            ));
         }
         if self.is_occupied(&namespace).await? {
-            return Err(precondition(format!("namespace {} must be empty", namespace.name)));
+            return Err(precondition(format!(
+                "namespace {} must be empty",
+                namespace.name
+            )));
         }
-        let stored = self.0.change_read_namespace(&namespace, |record| advance(record, &next)).await?;
+        let stored = self
+            .0
+            .change_read_namespace(&namespace, |record| advance(record, &next))
+            .await?;
         self.0.service.put_namespace_into_shards(stored).await?;
         Ok(PutMigrationResponse {})
     }
@@ -55,15 +80,28 @@ impl<R: Runtime, S: Service> Admin<R, S> {
     async fn migration_target(&self, name: &str) -> CallResult<Namespace> {
         self.0.service.catch_up_on_namespaces().await?;
         if self.0.service.feature_level() < features::MIGRATIONS {
-            return Err(precondition("migrations are available once all nodes of the cluster are upgraded".into()));
+            return Err(precondition(
+                "migrations are available once all nodes of the cluster are upgraded".into(),
+            ));
         }
         self.0.namespace(name)
     }
 
     async fn is_occupied(&self, namespace: &Namespace) -> CallResult<bool> {
-        for kind in [EntityKind::Workflow, EntityKind::Schedule, EntityKind::Activity, EntityKind::NexusOperation] {
+        for kind in [
+            EntityKind::Workflow,
+            EntityKind::Schedule,
+            EntityKind::Activity,
+            EntityKind::NexusOperation,
+        ] {
             if namespace.migration.is_none()
-                && self.0.service.count(kind, namespace.clone(), String::new()).await?.count > 0
+                && self
+                    .0
+                    .service
+                    .count(kind, namespace.clone(), String::new())
+                    .await?
+                    .count
+                    > 0
             {
                 return Ok(true);
             }
@@ -71,10 +109,18 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         Ok(false)
     }
 
-    pub(super) async fn import_copy(&self, _: &Caller, r: ImportCopyRequest) -> CallResult<ImportCopyResponse> {
+    pub(super) async fn import_copy(
+        &self,
+        _: &Caller,
+        r: ImportCopyRequest,
+    ) -> CallResult<ImportCopyResponse> {
         let (mut copy, mut entity) = (r.copy.unwrap_or_default(), r.workflow_id);
         let is_current = |known: &Namespace| {
-            known.id == r.namespace_id && known.migration.as_ref().is_some_and(|it| it.pass >= copy.pass)
+            known.id == r.namespace_id
+                && known
+                    .migration
+                    .as_ref()
+                    .is_some_and(|it| it.pass >= copy.pass)
         };
         let namespace = match self.0.namespace(&r.namespace).ok().filter(is_current) {
             Some(known) => known,
@@ -84,19 +130,27 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         match &mut copy.change {
             Some(Change::Run(run)) => {
                 validate::workflow_id(&entity)?;
-                run.events.iter_mut().take(1).for_each(|first| adapt_start(first, &namespace));
+                run.events
+                    .iter_mut()
+                    .take(1)
+                    .for_each(|first| adapt_start(first, &namespace));
                 mainstay_engine::check_copy(&entity, run)?;
             }
-            Some(Change::RemovedRunId(id)) => validate::workflow_id(&entity).and_then(|()| validate::run_id(id))?,
+            Some(Change::RemovedRunId(id)) => {
+                validate::workflow_id(&entity).and_then(|()| validate::run_id(id))?
+            }
             Some(Change::Schedule(copied)) => {
                 entity = EntityKind::Schedule.entity_id(&copied.schedule_id);
-                self.link_schedule(&namespace, copy.pass, &entity, copied).await?;
+                self.link_schedule(&namespace, copy.pass, &entity, copied)
+                    .await?;
             }
             Some(Change::ScheduledBy(_)) | None => {
                 return Err(invalid("copy must have run, removed_run_id or schedule"));
             }
         }
-        self.0.execute(&namespace, &entity, Op::ImportCopy(copy)).await?;
+        self.0
+            .execute(&namespace, &entity, Op::ImportCopy(copy))
+            .await?;
         Ok(ImportCopyResponse {})
     }
 
@@ -109,30 +163,71 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         copy: &mut ScheduleCopy,
     ) -> CallResult<()> {
         schedule::id(&copy.schedule_id)?;
-        copy.run_id = copy.run_id.parse::<RunId>().map_err(|_| invalid("run_id must be a UUID"))?.to_string();
-        validate::at_most("description", copy.description.len(), "bytes", GRPC_MESSAGE_SIZE_MAX)?;
+        copy.run_id = copy
+            .run_id
+            .parse::<RunId>()
+            .map_err(|_| invalid("run_id must be a UUID"))?
+            .to_string();
+        validate::at_most(
+            "description",
+            copy.description.len(),
+            "bytes",
+            GRPC_MESSAGE_SIZE_MAX,
+        )?;
         let mut shown = DescribeScheduleResponse::decode(copy.description.clone())
             .map_err(|error| invalid(format!("the description cannot be read: {error}")))?;
         let level = self.0.service.feature_level();
-        schedule::definition(shown.schedule.get_or_insert_default(), namespace, self.0.blobs(namespace), level)?;
+        schedule::definition(
+            shown.schedule.get_or_insert_default(),
+            namespace,
+            self.0.blobs(namespace),
+            level,
+        )?;
         sizes::memo(shown.memo.as_ref())?;
-        search_attributes::normalise(&mut shown.search_attributes, namespace, self.0.blobs(namespace))?;
+        search_attributes::normalise(
+            &mut shown.search_attributes,
+            namespace,
+            self.0.blobs(namespace),
+        )?;
         let info = shown.info.get_or_insert_default();
-        validate::at_most("the schedule", info.running_workflows.len(), "running workflows", RUNNING_WORKFLOWS_MAX)?;
+        validate::at_most(
+            "the schedule",
+            info.running_workflows.len(),
+            "running workflows",
+            RUNNING_WORKFLOWS_MAX,
+        )?;
         for WorkflowExecution { workflow_id, .. } in std::mem::take(&mut info.running_workflows) {
             validate::workflow_id(&workflow_id)?;
-            let current = WorkflowExecution { workflow_id: workflow_id.clone(), run_id: String::new() };
+            let current = WorkflowExecution {
+                workflow_id: workflow_id.clone(),
+                run_id: String::new(),
+            };
             let open = match self.0.service.describe(namespace.clone(), current).await {
                 Err(Error::NotFound(_)) => None,
-                described => described?.workflow_execution_info.filter(|run| run.close_time.is_none()),
+                described => described?
+                    .workflow_execution_info
+                    .filter(|run| run.close_time.is_none()),
             };
-            info.running_workflows.extend(open.map(|run| WorkflowExecution { workflow_id, run_id: run.first_run_id }));
+            info.running_workflows
+                .extend(open.map(|run| WorkflowExecution {
+                    workflow_id,
+                    run_id: run.first_run_id,
+                }));
         }
         for (index, running) in info.running_workflows.iter().enumerate() {
             let number = mainstay_engine::schedule::running_number(info, index);
-            let by = ScheduledBy { entity_id: entity.into(), schedule_run_id: copy.run_id.clone(), number };
-            let link = ImportCopy { pass, change: Some(Change::ScheduledBy(by)) };
-            self.0.execute(namespace, &running.workflow_id, Op::ImportCopy(link)).await?;
+            let by = ScheduledBy {
+                entity_id: entity.into(),
+                schedule_run_id: copy.run_id.clone(),
+                number,
+            };
+            let link = ImportCopy {
+                pass,
+                change: Some(Change::ScheduledBy(by)),
+            };
+            self.0
+                .execute(namespace, &running.workflow_id, Op::ImportCopy(link))
+                .await?;
         }
         copy.description = shown.encode_to_vec().into();
         Ok(())
@@ -150,7 +245,10 @@ fn check_id(namespace: &NamespaceRecord, id: &str) -> CallResult<()> {
 }
 
 fn advance(record: &mut NamespaceRecord, next: &MigrationRecord) -> CallResult<()> {
-    let last = record.migration.replace(Box::new(next.clone())).unwrap_or_default();
+    let last = record
+        .migration
+        .replace(Box::new(next.clone()))
+        .unwrap_or_default();
     if *last == *next {
         return Ok(());
     }
@@ -171,6 +269,10 @@ fn advance(record: &mut NamespaceRecord, next: &MigrationRecord) -> CallResult<(
     if is_allowed {
         Ok(())
     } else {
-        Err(precondition(format!("phase {:?} must not follow {:?}", next.phase(), last.phase())))
+        Err(precondition(format!(
+            "phase {:?} must not follow {:?}",
+            next.phase(),
+            last.phase()
+        )))
     }
 }

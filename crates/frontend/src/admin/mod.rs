@@ -36,7 +36,10 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         method: &Method<Self, Arc<Caller>>,
         request: EncodedRequest,
     ) -> Result<Frame, Status> {
-        let (origin, caller) = (CallOrigin::of(request.extensions()), caller_of(request.extensions()));
+        let (origin, caller) = (
+            CallOrigin::of(request.extensions()),
+            caller_of(request.extensions()),
+        );
         let request = (method.decode)(request.into_inner())?;
         let about = self.0.about(&*request);
         let answer = match self.0.authorize(&method.policy, &origin, &*request) {
@@ -44,22 +47,36 @@ impl<R: Runtime, S: Service> Admin<R, S> {
             Err(refusal) => Err(refusal),
         };
         let answer = match answer {
-            Err(Refusal::Error(Error::NamespaceNotFound(named))) => Err(self.0.confirm_unknown(named).await),
+            Err(Refusal::Error(Error::NamespaceNotFound(named))) => {
+                Err(self.0.confirm_unknown(named).await)
+            }
             answer => answer,
         };
-        self.0.audit(&method.policy, &origin, &about, answer.as_ref().err());
+        self.0
+            .audit(&method.policy, &origin, &about, answer.as_ref().err());
         answer.map_err(|refusal| status_of(&refusal))
     }
 
-    async fn get_cluster_status(&self, _: &Caller, _: GetClusterStatusRequest) -> CallResult<GetClusterStatusResponse> {
+    async fn get_cluster_status(
+        &self,
+        _: &Caller,
+        _: GetClusterStatusRequest,
+    ) -> CallResult<GetClusterStatusResponse> {
         let mut status = self.0.service.cluster_status().await;
         let asked = status.asked_node;
-        for member in status.nodes.iter_mut().filter_map(|node| node.member.as_mut()) {
+        for member in status
+            .nodes
+            .iter_mut()
+            .filter_map(|node| node.member.as_mut())
+        {
             // Programs read a release here, as the first one told it. What else nodes tell each other has a field of
             // its own.
             member.version = features::release_of(&member.version).to_owned();
         }
-        let members = status.nodes.iter_mut().filter_map(|node| node.member.as_mut());
+        let members = status
+            .nodes
+            .iter_mut()
+            .filter_map(|node| node.member.as_mut());
         // A node that is alone does not know where its clients find it.
         for own in members.filter(|member| member.node_id == asked && member.address.is_empty()) {
             own.address.clone_from(&self.0.config.address);
@@ -67,18 +84,39 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         Ok(status)
     }
 
-    async fn explain_query(&self, _: &Caller, request: ExplainQueryRequest) -> CallResult<ExplainQueryResponse> {
-        let ExplainQueryRequest { namespace: name, query } = request;
-        let namespace = self.0.service.namespace(&name).ok_or_else(|| self.0.service.no_namespace(&name))?;
+    async fn explain_query(
+        &self,
+        _: &Caller,
+        request: ExplainQueryRequest,
+    ) -> CallResult<ExplainQueryResponse> {
+        let ExplainQueryRequest {
+            namespace: name,
+            query,
+        } = request;
+        let namespace = self
+            .0
+            .service
+            .namespace(&name)
+            .ok_or_else(|| self.0.service.no_namespace(&name))?;
         let (list, count) = self.0.service.explain(namespace, query).await?;
         Ok(ExplainQueryResponse { list, count })
     }
 
-    async fn resume_workflow(&self, _: &Caller, request: ResumeWorkflowRequest) -> CallResult<ResumeWorkflowResponse> {
+    async fn resume_workflow(
+        &self,
+        _: &Caller,
+        request: ResumeWorkflowRequest,
+    ) -> CallResult<ResumeWorkflowResponse> {
         let namespace = self.0.namespace(&request.namespace)?;
         // Not `validate::workflow_id`: schedules and batch jobs are set aside, too, and their ids are reserved.
         validate::required("WorkflowId", &request.workflow_id)?;
-        self.0.execute(&namespace, &request.workflow_id, Op::ResumeWorkflow(log::Empty {})).await?;
+        self.0
+            .execute(
+                &namespace,
+                &request.workflow_id,
+                Op::ResumeWorkflow(log::Empty {}),
+            )
+            .await?;
         Ok(ResumeWorkflowResponse {})
     }
 
@@ -95,27 +133,54 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         _: &Caller,
         request: SetNexusCallersRequest,
     ) -> CallResult<SetNexusCallersResponse> {
-        self.0.set_endpoint_callers(request).await.map(|()| SetNexusCallersResponse {})
+        self.0
+            .set_endpoint_callers(request)
+            .await
+            .map(|()| SetNexusCallersResponse {})
     }
 
-    async fn change_member(&self, _: &Caller, request: ChangeMemberRequest) -> CallResult<ChangeMemberResponse> {
+    async fn change_member(
+        &self,
+        _: &Caller,
+        request: ChangeMemberRequest,
+    ) -> CallResult<ChangeMemberResponse> {
         Ok(self.0.service.change_member(request).await?)
     }
 
-    async fn split_shard(&self, _: &Caller, request: SplitShardRequest) -> CallResult<SplitShardResponse> {
+    async fn split_shard(
+        &self,
+        _: &Caller,
+        request: SplitShardRequest,
+    ) -> CallResult<SplitShardResponse> {
         Ok(self.0.service.split_shard(request).await?)
     }
 
-    async fn move_shard(&self, _: &Caller, request: MoveShardRequest) -> CallResult<MoveShardResponse> {
+    async fn move_shard(
+        &self,
+        _: &Caller,
+        request: MoveShardRequest,
+    ) -> CallResult<MoveShardResponse> {
         Ok(self.0.service.move_shard(request).await?)
     }
 
-    async fn upgrade_cluster(&self, _: &Caller, request: UpgradeClusterRequest) -> CallResult<UpgradeClusterResponse> {
-        Ok(UpgradeClusterResponse { level: self.0.service.upgrade_cluster(request.action()).await? })
+    async fn upgrade_cluster(
+        &self,
+        _: &Caller,
+        request: UpgradeClusterRequest,
+    ) -> CallResult<UpgradeClusterResponse> {
+        Ok(UpgradeClusterResponse {
+            level: self.0.service.upgrade_cluster(request.action()).await?,
+        })
     }
 
-    async fn check_cluster(&self, _: &Caller, _: CheckClusterRequest) -> CallResult<CheckClusterResponse> {
-        Ok(CheckClusterResponse { problems: self.0.service.check_cluster().await })
+    async fn check_cluster(
+        &self,
+        _: &Caller,
+        _: CheckClusterRequest,
+    ) -> CallResult<CheckClusterResponse> {
+        Ok(CheckClusterResponse {
+            problems: self.0.service.check_cluster().await,
+        })
     }
 }
 

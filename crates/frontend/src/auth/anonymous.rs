@@ -43,7 +43,12 @@ impl AnonymousCalls {
             for (namespace, tally) in namespaces.all() {
                 let ago = now - Timestamp::from_nanos(tally.last.load(Relaxed));
                 if ago < REPORT_WINDOW {
-                    all.push(sentence(address, &namespace, tally.calls.load(Relaxed), ago));
+                    all.push(sentence(
+                        address,
+                        &namespace,
+                        tally.calls.load(Relaxed),
+                        ago,
+                    ));
                 }
             }
         }
@@ -52,9 +57,20 @@ impl AnonymousCalls {
 }
 
 fn sentence(address: Option<IpAddr>, namespace: &str, calls: u64, ago: Duration) -> String {
-    let who = address.map_or_else(|| "A client at an unknown address".to_owned(), |address| address.to_string());
-    let target = if namespace.is_empty() { String::new() } else { format!(" in namespace {namespace}") };
-    let calls = if calls == 1 { "1 call".to_owned() } else { format!("{calls} calls") };
+    let who = address.map_or_else(
+        || "A client at an unknown address".to_owned(),
+        |address| address.to_string(),
+    );
+    let target = if namespace.is_empty() {
+        String::new()
+    } else {
+        format!(" in namespace {namespace}")
+    };
+    let calls = if calls == 1 {
+        "1 call".to_owned()
+    } else {
+        format!("{calls} calls")
+    };
     let minutes = ago.as_nanos().max(0) / Duration::from_secs(60).as_nanos();
     let last = match minutes {
         0 => "just now".to_owned(),

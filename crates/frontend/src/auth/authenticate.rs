@@ -33,7 +33,10 @@ use crate::workflow_service::Frontend;
 /// Brute-force throttling: failed authentications per second and address, with a burst of twice that. Further failures
 /// are delayed by `FAILURE_DELAY`.
 const FAILURES_PER_SECOND: u32 = 5;
-const FAILURE_DELAY: Knob<Duration> = Knob::near("frontend auth authenticate: failure delay", Duration::from_secs(1));
+const FAILURE_DELAY: Knob<Duration> = Knob::near(
+    "frontend auth authenticate: failure delay",
+    Duration::from_secs(1),
+);
 /// Operators call these to preview enforcement, so they are not reported as anonymous traffic.
 const PREVIEW_METHODS: [&str; 2] = ["EnforceAccess", "WhoAmI"];
 /// Rate limit for asking the cluster about keys that this node does not know.
@@ -84,17 +87,28 @@ impl AuthState {
 
     /// The rate limiter of a namespace, if a limit is set.
     pub(super) fn namespace_limiter(&self, name: &str) -> Option<Arc<RateLimiter>> {
-        let per_second = self.overrides.get(name).map_or_else(|| self.namespace_rps.get(), |own| own.rps);
+        let per_second = self
+            .overrides
+            .get(name)
+            .map_or_else(|| self.namespace_rps.get(), |own| own.rps);
         if per_second == 0 || name.is_empty() {
             return None;
         }
-        let rate = self.namespace_limiters.get(name, |_| RateLimiter::new(per_second));
+        let rate = self
+            .namespace_limiters
+            .get(name, |_| RateLimiter::new(per_second));
         rate.set(per_second);
         Some(rate)
     }
 
     /// Rate-limits reads of a namespace's worker deployments. `nodes` share the limit. False if it is exceeded.
-    pub(crate) fn may_read_deployments(&self, namespace: &str, per_second: u32, nodes: u32, now: Timestamp) -> bool {
+    pub(crate) fn may_read_deployments(
+        &self,
+        namespace: &str,
+        per_second: u32,
+        nodes: u32,
+        now: Timestamp,
+    ) -> bool {
         if per_second == 0 {
             return true;
         }
@@ -112,7 +126,11 @@ impl AuthState {
         let mut rates = lock(&self.key_limiters);
         // Drop the limiters that no cache entry refers to.
         rates.retain(|key_id, rate| key_id == id || Arc::strong_count(rate) > 1);
-        Some(Arc::clone(rates.entry(id.to_owned()).or_insert_with(|| Arc::new(RateLimiter::new(per_second)))))
+        Some(Arc::clone(
+            rates
+                .entry(id.to_owned())
+                .or_insert_with(|| Arc::new(RateLimiter::new(per_second))),
+        ))
     }
 }
 
@@ -140,7 +158,9 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         connection: Option<&ConnectionCache>,
     ) -> CallResult<()> {
         let now = R::wall_clock();
-        let client = connection.map(|connection| connection.client).or_else(|| request.extensions().get().copied());
+        let client = connection
+            .map(|connection| connection.client)
+            .or_else(|| request.extensions().get().copied());
         if self.config.auth.audit.is_some()
             && let Some(client) = client
         {
@@ -148,15 +168,24 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         }
         // Read the epochs first, so that a change during authentication wakes the waiting call.
         let epochs = policy::is_long_running(method).then(|| self.all_epochs());
-        let credentials = Credentials { may_be_stale: policy::is_diagnostic(method), ..Credentials::with(request) };
+        let credentials = Credentials {
+            may_be_stale: policy::is_diagnostic(method),
+            ..Credentials::with(request)
+        };
         let found = self.resolve(credentials, connection, now).await;
         match found {
             Ok(Some(Identity { caller, rate, .. })) => {
-                if rate.is_some_and(|rate| !rate.admits(policy::is_limited(method), self.service.living_nodes(), now)) {
+                if rate.is_some_and(|rate| {
+                    !rate.admits(policy::is_limited(method), self.service.living_nodes(), now)
+                }) {
                     return Err(rate_limit_exceeded(Some(&caller.name)));
                 }
                 if let Some(epochs) = epochs {
-                    let saved = SavedCredentials::new(Credentials::with(request), epochs, (now, caller.until));
+                    let saved = SavedCredentials::new(
+                        Credentials::with(request),
+                        epochs,
+                        (now, caller.until),
+                    );
                     request.extensions_mut().insert(Arc::new(saved));
                 }
                 request.extensions_mut().insert(caller);
@@ -183,12 +212,20 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                         "authentication is temporarily unavailable"
                     );
                 }
-                Err(Error::Unavailable(format!("authentication is temporarily unavailable: {reason}")).into())
+                Err(Error::Unavailable(format!(
+                    "authentication is temporarily unavailable: {reason}"
+                ))
+                .into())
             }
             Err(AuthError::Rejected(reason)) => {
                 let refusal = self.reject(service, method, request, client, &reason);
                 let address = client.map(|client| client.ip());
-                if !self.auth.failures.get(&address, |_| RateLimiter::new(FAILURES_PER_SECOND)).take(now) {
+                if !self
+                    .auth
+                    .failures
+                    .get(&address, |_| RateLimiter::new(FAILURES_PER_SECOND))
+                    .take(now)
+                {
                     R::sleep(FAILURE_DELAY.get()).await;
                 }
                 Err(refusal)
@@ -226,21 +263,30 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 Some(entry) => entry,
                 None => {
                     let entry = self.auth.cache.get(value, epochs, now)?;
-                    connection.into_iter().for_each(|connection| connection.put(&entry));
+                    connection
+                        .into_iter()
+                        .for_each(|connection| connection.put(&entry));
                     entry
                 }
             };
             return Some(self.resolution_of(&entry, credentials.may_be_stale));
         }
-        let (Some(authenticator), Some(certificate)) = (authenticator, credentials.certificate) else {
+        let (Some(authenticator), Some(certificate)) = (authenticator, credentials.certificate)
+        else {
             return Some(Ok(None));
         };
         let find = || authenticator.certificate(certificate).map(Arc::new);
         let caller = match connection {
-            Some(connection) => connection.certificate_caller(certificate, authenticator.epoch(), find),
+            Some(connection) => {
+                connection.certificate_caller(certificate, authenticator.epoch(), find)
+            }
             None => find(),
         };
-        Some(Ok(caller.map(|caller| Identity { caller, rate: None, is_from_cluster: false })))
+        Some(Ok(caller.map(|caller| Identity {
+            caller,
+            rate: None,
+            is_from_cluster: false,
+        })))
     }
 
     /// Checks a pre-authenticated caller's key for revocation, which its transport may not have noticed.
@@ -250,7 +296,11 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         {
             return Err(AuthError::Rejected(end));
         }
-        Ok(Some(Identity { caller: Arc::clone(caller), rate: None, is_from_cluster: false }))
+        Ok(Some(Identity {
+            caller: Arc::clone(caller),
+            rate: None,
+            is_from_cluster: false,
+        }))
     }
 
     /// The current epochs of API keys and of the authenticator.
@@ -260,17 +310,32 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
 
     /// The epochs that a cache entry for these credentials depends on. Tokens do not depend on API keys.
     fn epochs(&self, value: &[u8]) -> Epochs {
-        (if bearer::is_key(value) { self.service.access().epoch } else { 0 }, self.authenticator_epoch())
+        (
+            if bearer::is_key(value) {
+                self.service.access().epoch
+            } else {
+                0
+            },
+            self.authenticator_epoch(),
+        )
     }
 
     fn authenticator_epoch(&self) -> u64 {
-        self.config.auth.authenticator.as_ref().map_or(0, |authenticator| authenticator.epoch())
+        self.config
+            .auth
+            .authenticator
+            .as_ref()
+            .map_or(0, |authenticator| authenticator.epoch())
     }
 
     fn resolution_of(&self, entry: &CacheEntry, may_be_stale: bool) -> Resolution {
         match &entry.identity {
             Err(reason) => Err(AuthError::Rejected(reason.clone())),
-            Ok(identity) if identity.is_from_cluster && !may_be_stale && !self.service.is_access_current() => {
+            Ok(identity)
+                if identity.is_from_cluster
+                    && !may_be_stale
+                    && !self.service.is_access_current() =>
+            {
                 Err(AuthError::Unavailable(STALE_KEYS.into()))
             }
             Ok(identity) => Ok(Some(identity.clone())),
@@ -284,13 +349,20 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         connection: Option<&ConnectionCache>,
         now: Timestamp,
     ) -> Resolution {
-        let Some(value) = credentials.authorization else { return Ok(None) };
+        let Some(value) = credentials.authorization else {
+            return Ok(None);
+        };
         // Read the epochs first, so that a change during verification invalidates the entry.
         let (value, epochs) = (value.as_bytes(), self.epochs(value.as_bytes()));
         let found = match Bearer::of(value) {
-            Bearer::Key(text) => self.verify_api_key(text, credentials.may_be_stale, now).await,
+            Bearer::Key(text) => {
+                self.verify_api_key(text, credentials.may_be_stale, now)
+                    .await
+            }
             Bearer::Token(text) => self.verify_token(text, now).await,
-            Bearer::Other => Err(AuthError::Rejected("the authorization header is not \"Bearer TOKEN\"".into())),
+            Bearer::Other => Err(AuthError::Rejected(
+                "the authorization header is not \"Bearer TOKEN\"".into(),
+            )),
         };
         let identity = match &found {
             Ok(identity) => Ok(identity.clone()),
@@ -299,7 +371,9 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         };
         let entry = Arc::new(CacheEntry::new(value, epochs, now, identity));
         self.auth.cache.put(&entry, now);
-        connection.into_iter().for_each(|connection| connection.put(&entry));
+        connection
+            .into_iter()
+            .for_each(|connection| connection.put(&entry));
         found.map(Some)
     }
 
@@ -310,12 +384,21 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             ));
         };
         let caller = Arc::new(authenticator.token(text, now).await?);
-        Ok(Identity { caller, rate: None, is_from_cluster: false })
+        Ok(Identity {
+            caller,
+            rate: None,
+            is_from_cluster: false,
+        })
     }
 
-    async fn verify_api_key(&self, text: &str, may_be_stale: bool, now: Timestamp) -> Result<Identity, AuthError> {
-        let key =
-            ApiKey::parse(text).map_err(|problem| AuthError::Rejected(format!("malformed API key: {problem}")))?;
+    async fn verify_api_key(
+        &self,
+        text: &str,
+        may_be_stale: bool,
+        now: Timestamp,
+    ) -> Result<Identity, AuthError> {
+        let key = ApiKey::parse(text)
+            .map_err(|problem| AuthError::Rejected(format!("malformed API key: {problem}")))?;
         let mut found = self.look_up(&self.service.access(), &key, now);
         if let Err(KeyError::Unknown(_)) = found {
             // Bootstrap admin keys come from a file of this node and have no row in the cluster.
@@ -327,15 +410,22 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             // The key may be too new for this replica, so ask the leader. The rate limit keeps key guessing from
             // loading it.
             if !self.auth.unknown_keys.take(now) {
-                return Err(AuthError::Unavailable("too many attempts with unknown API keys".into()));
+                return Err(AuthError::Unavailable(
+                    "too many attempts with unknown API keys".into(),
+                ));
             }
-            let newest =
-                self.service.newest_access().await.map_err(|error| AuthError::Unavailable(error.to_string()))?;
+            let newest = self
+                .service
+                .newest_access()
+                .await
+                .map_err(|error| AuthError::Unavailable(error.to_string()))?;
             found = self.look_up(&newest, &key, now);
         }
         match found {
             Err(KeyError::Invalidated(reason)) => Err(AuthError::Rejected(reason)),
-            _ if !may_be_stale && !self.service.is_access_current() => Err(AuthError::Unavailable(STALE_KEYS.into())),
+            _ if !may_be_stale && !self.service.is_access_current() => {
+                Err(AuthError::Unavailable(STALE_KEYS.into()))
+            }
             Err(KeyError::Unknown(reason)) => Err(AuthError::Rejected(reason)),
             Ok(identity) => {
                 self.service.key_used(key.id());
@@ -349,7 +439,11 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let record = access.keys.get(key.id()).ok_or_else(unknown)?;
         let caller = Arc::new(bearer::verify_key(key, record, now)?);
         let rate = self.auth.key_limiter(key.id(), record.calls_per_second);
-        Ok(Identity { caller, rate, is_from_cluster: true })
+        Ok(Identity {
+            caller,
+            rate,
+            is_from_cluster: true,
+        })
     }
 
     /// Counts, logs and audits a failed authentication. The client does not learn the reason.
@@ -364,8 +458,16 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         count_failure(service, method);
         let now = R::wall_clock();
         if self.auth.logged.take(now) {
-            let from = address.map(|address| address.to_string()).unwrap_or_default();
-            tracing::warn!(component = "frontend", operation = method, from, reason, "authentication failed");
+            let from = address
+                .map(|address| address.to_string())
+                .unwrap_or_default();
+            tracing::warn!(
+                component = "frontend",
+                operation = method,
+                from,
+                reason,
+                "authentication failed"
+            );
         }
         if let Some(audit) = &self.config.auth.audit {
             audit.record(&AuditEvent {
@@ -373,7 +475,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 caller: None,
                 address,
                 method,
-                kind: policy::kind_of(methods::needs(service, method).unwrap_or(Needs::Nothing), method),
+                kind: policy::kind_of(
+                    methods::needs(service, method).unwrap_or(Needs::Nothing),
+                    method,
+                ),
                 namespace: named_namespace(request.headers()),
                 subject: "",
                 change: "",
@@ -397,22 +502,40 @@ fn count_failure(service: &str, method: &str) {
         Some("AdminService") => format!("Admin{method}"),
         _ => method.to_owned(),
     };
-    let labels = [("operation", operation), ("service_name", "frontend".into()), ("namespace", UNKNOWN.into())];
+    let labels = [
+        ("operation", operation),
+        ("service_name", "frontend".into()),
+        ("namespace", UNKNOWN.into()),
+    ];
     metrics::counter!("service_errors_unauthorized", &labels).increment(1);
 }
 
 /// The namespace in the request's header. It is available before decoding, and untrusted.
 pub(crate) fn named_namespace(headers: &HeaderMap) -> &str {
-    headers.get("temporal-namespace").and_then(|name| name.to_str().ok()).unwrap_or_default()
+    headers
+        .get("temporal-namespace")
+        .and_then(|name| name.to_str().ok())
+        .unwrap_or_default()
 }
 
 /// Why a request has no identity, for the log.
 fn why_anonymous(request: &Request<Body>) -> String {
     if let Some(certificate) = request.extensions().get::<Arc<Certificate>>() {
-        return format!("no rule gives a role to the certificate of {}", certificate.common_name);
+        return format!(
+            "no rule gives a role to the certificate of {}",
+            certificate.common_name
+        );
     }
-    let has_token = request.headers().get(AUTHORIZATION).is_some_and(|value| !bearer::is_empty(value.as_bytes()));
-    if has_token { "a token was sent, but no identity provider is configured" } else { "no credentials" }.into()
+    let has_token = request
+        .headers()
+        .get(AUTHORIZATION)
+        .is_some_and(|value| !bearer::is_empty(value.as_bytes()));
+    if has_token {
+        "a token was sent, but no identity provider is configured"
+    } else {
+        "no credentials"
+    }
+    .into()
 }
 
 /// The `authorization` header, if this server can verify it. Without an identity provider, foreign tokens are ignored:

@@ -32,7 +32,11 @@ pub(crate) struct CallOrigin {
 
 impl CallOrigin {
     pub(crate) fn of(extensions: &Extensions) -> Self {
-        Self { caller: extensions.get().cloned(), address: extensions.get().copied(), saved: extensions.get().cloned() }
+        Self {
+            caller: extensions.get().cloned(),
+            address: extensions.get().copied(),
+            saved: extensions.get().cloned(),
+        }
     }
 }
 
@@ -41,29 +45,55 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     ///
     /// # Errors
     /// If the caller lacks a role, the rate limit is exceeded, or an administrative change could not be audited.
-    pub(crate) fn authorize(&self, policy: &Policy, origin: &CallOrigin, request: &dyn AnyRequest) -> CallResult<()> {
+    pub(crate) fn authorize(
+        &self,
+        policy: &Policy,
+        origin: &CallOrigin,
+        request: &dyn AnyRequest,
+    ) -> CallResult<()> {
         if let Some(caller) = &origin.caller {
             self.check(policy, caller, request)?;
         }
-        let audit = self.config.auth.audit.as_ref().filter(|_| policy.is_administrative());
+        let audit = self
+            .config
+            .auth
+            .audit
+            .as_ref()
+            .filter(|_| policy.is_administrative());
         if let Some(write_error) = audit.and_then(|audit| audit.write_error()) {
             return Err(Error::Unavailable(format!(
                 "administrative changes are disabled while the audit log cannot be written: {write_error}"
             ))
             .into());
         }
-        let Some(rate) = self.auth.namespace_limiter(request.namespace()) else { return Ok(()) };
+        let Some(rate) = self.auth.namespace_limiter(request.namespace()) else {
+            return Ok(());
+        };
         let nodes = self.service.living_nodes();
-        if rate.admits(policy.is_limited, nodes, R::wall_clock()) { Ok(()) } else { Err(rate_limit_exceeded(None)) }
+        if rate.admits(policy.is_limited, nodes, R::wall_clock()) {
+            Ok(())
+        } else {
+            Err(rate_limit_exceeded(None))
+        }
     }
 
     /// The denial precedes any lookup whose result the caller would see, so a namespace in which it has no role is
     /// indistinguishable from a missing one.
     fn check(&self, policy: &Policy, caller: &Caller, request: &dyn AnyRequest) -> CallResult<()> {
         let needs = policy.needs;
-        let denied = |namespace: &str| Err(Refusal::Denied(caller.explain_denial(policy.method, needs, namespace)));
+        let denied = |namespace: &str| {
+            Err(Refusal::Denied(caller.explain_denial(
+                policy.method,
+                needs,
+                namespace,
+            )))
+        };
         let Needs::Namespace(any_of) = needs else {
-            return if caller.allows(needs, "") { Ok(()) } else { denied("") };
+            return if caller.allows(needs, "") {
+                Ok(())
+            } else {
+                denied("")
+            };
         };
         if caller.rights_in_cluster().intersects(any_of) {
             return Ok(());
@@ -77,13 +107,22 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             denied(if is_known { target.name } else { target.given })
         })?;
         // A request that names no namespace fails validation, which gives the better error.
-        if any || caller.allows_somewhere(needs) { Ok(()) } else { denied("") }
+        if any || caller.allows_somewhere(needs) {
+            Ok(())
+        } else {
+            denied("")
+        }
     }
 
     /// A frontend that records the caller as the principal of new history events. `None` for anonymous and read-only
     /// calls.
     pub(crate) fn with_principal(&self, policy: &Policy, origin: &CallOrigin) -> Option<Self> {
-        self.on_behalf_of(origin.caller.as_ref().filter(|_| policy.records_principal())?)
+        self.on_behalf_of(
+            origin
+                .caller
+                .as_ref()
+                .filter(|_| policy.records_principal())?,
+        )
     }
 
     /// A frontend that acts on behalf of `caller`; `None` if the caller is anonymous.
@@ -91,19 +130,34 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         if caller.kind == CallerKind::Anonymous {
             return None;
         }
-        let principal = Principal { r#type: caller.kind.name().into(), name: caller.name.clone() };
+        let principal = Principal {
+            r#type: caller.kind.name().into(),
+            name: caller.name.clone(),
+        };
         Some(self.with_service(self.service.on_behalf_of(&principal)))
     }
 
     /// What logs and the audit event say of a request. Only the latter has a subject.
     pub(crate) fn about(&self, request: &dyn AnyRequest) -> About {
-        let subject = if self.config.auth.audit.is_some() { Subject::of(request) } else { Subject::default() };
+        let subject = if self.config.auth.audit.is_some() {
+            Subject::of(request)
+        } else {
+            Subject::default()
+        };
         About::new(request, subject)
     }
 
     /// Emits the audit event of a finished call.
-    pub(crate) fn audit(&self, policy: &Policy, origin: &CallOrigin, about: &About, refusal: Option<&Refusal>) {
-        let Some(audit) = &self.config.auth.audit else { return };
+    pub(crate) fn audit(
+        &self,
+        policy: &Policy,
+        origin: &CallOrigin,
+        about: &About,
+        refusal: Option<&Refusal>,
+    ) {
+        let Some(audit) = &self.config.auth.audit else {
+            return;
+        };
         let text = refusal.map(|refusal| status_of(refusal).message().to_owned());
         let is_denied = matches!(refusal, Some(Refusal::Denied(_) | Refusal::Unauthorized));
         audit.record(&AuditEvent {
@@ -130,5 +184,9 @@ pub(super) fn rate_limit_exceeded(key: Option<&str>) -> Refusal {
     if let Some(key) = key {
         message += &format!(": the limit is that of the API key {key}");
     }
-    Error::ResourceExhausted { cause: ResourceExhaustedCause::RpsLimit, message }.into()
+    Error::ResourceExhausted {
+        cause: ResourceExhaustedCause::RpsLimit,
+        message,
+    }
+    .into()
 }

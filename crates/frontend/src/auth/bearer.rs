@@ -37,15 +37,23 @@ pub(super) fn is_empty(value: &[u8]) -> bool {
 pub(super) fn is_key(value: &[u8]) -> bool {
     let token = without_scheme(value);
     let mut readable = token[..token.len().min(16)].utf8_chunks();
-    readable.next().is_some_and(|first| is_api_key(first.valid()))
+    readable
+        .next()
+        .is_some_and(|first| is_api_key(first.valid()))
 }
 
 fn is_bearer(value: &[u8]) -> bool {
-    value.get(..BEARER.len()).is_some_and(|scheme| scheme.eq_ignore_ascii_case(BEARER))
+    value
+        .get(..BEARER.len())
+        .is_some_and(|scheme| scheme.eq_ignore_ascii_case(BEARER))
 }
 
 fn without_scheme(value: &[u8]) -> &[u8] {
-    if is_bearer(value) { value[BEARER.len()..].trim_ascii() } else { value.trim_ascii() }
+    if is_bearer(value) {
+        value[BEARER.len()..].trim_ascii()
+    } else {
+        value.trim_ascii()
+    }
 }
 
 /// Why an API key was rejected. The text goes to the log, not to the client.
@@ -58,27 +66,46 @@ pub(super) enum KeyError {
 }
 
 /// Verifies a key against its record and returns the caller that it identifies.
-pub(super) fn verify_key(key: &ApiKey, record: &KeyRecord, now: Timestamp) -> Result<Caller, KeyError> {
+pub(super) fn verify_key(
+    key: &ApiKey,
+    record: &KeyRecord,
+    now: Timestamp,
+) -> Result<Caller, KeyError> {
     let name = &record.name;
     if let Some(end) = invalidity(record, now) {
         return Err(KeyError::Invalidated(format!("the API key {name} {end}")));
     }
-    let secrets = record.secrets.iter().filter(|secret| key.matches(&secret.hash));
-    let Some(secret) = secrets.max_by_key(|secret| time(secret.until_ns).unwrap_or(Timestamp::from_nanos(i64::MAX)))
+    let secrets = record
+        .secrets
+        .iter()
+        .filter(|secret| key.matches(&secret.hash));
+    let Some(secret) = secrets
+        .max_by_key(|secret| time(secret.until_ns).unwrap_or(Timestamp::from_nanos(i64::MAX)))
     else {
-        return Err(KeyError::Unknown(format!("wrong secret for the API key {name}")));
+        return Err(KeyError::Unknown(format!(
+            "wrong secret for the API key {name}"
+        )));
     };
     let replaced_at = time(secret.until_ns);
     if replaced_at.is_some_and(|until| until <= now) {
-        return Err(KeyError::Invalidated(format!("the API key {name} was rotated, and this secret has expired")));
+        return Err(KeyError::Invalidated(format!(
+            "the API key {name} was rotated, and this secret has expired"
+        )));
     }
     Ok(Caller {
         kind: CallerKind::Key,
         name: name.clone(),
         key_id: record.id.clone(),
         // Roles that only a newer release knows grant nothing here.
-        grants: record.grants.iter().filter_map(|grant| grant.parse().ok()).collect(),
-        until: [time(record.expires_ns), replaced_at].into_iter().flatten().min(),
+        grants: record
+            .grants
+            .iter()
+            .filter_map(|grant| grant.parse().ok())
+            .collect(),
+        until: [time(record.expires_ns), replaced_at]
+            .into_iter()
+            .flatten()
+            .min(),
     })
 }
 
@@ -94,7 +121,9 @@ pub(crate) fn invalidity(record: &KeyRecord, now: Timestamp) -> Option<&'static 
     if record.revoked_ns != 0 {
         return Some("was revoked");
     }
-    time(record.expires_ns).is_some_and(|end| end <= now).then_some("has expired")
+    time(record.expires_ns)
+        .is_some_and(|end| end <= now)
+        .then_some("has expired")
 }
 
 /// A record's timestamp, where 0 means unset.
@@ -111,22 +140,36 @@ mod tests {
     #[test]
     fn api_keys_tokens_and_empty_headers_are_distinguished() {
         let key = ApiKey::new([1, 2, 3]).reveal();
-        for value in [format!("Bearer {key}"), format!("bearer  {key} "), key.clone()] {
+        for value in [
+            format!("Bearer {key}"),
+            format!("bearer  {key} "),
+            key.clone(),
+        ] {
             assert_eq!(Bearer::of(value.as_bytes()), Bearer::Key(&key), "{value}");
             assert!(is_key(value.as_bytes()) && !is_empty(value.as_bytes()));
         }
         assert_eq!(Bearer::of(b"Bearer eyJh.b.c"), Bearer::Token("eyJh.b.c"));
-        assert!(is_key(b"Bearer mainstay_x") && is_key("mainstay_\u{e9}\u{e9}\u{e9}\u{e9}".as_bytes()));
+        assert!(
+            is_key(b"Bearer mainstay_x") && is_key("mainstay_\u{e9}\u{e9}\u{e9}\u{e9}".as_bytes())
+        );
         assert!(!is_key(b"Bearer eyJhbGciOiJSUzI1NiIsImtpZCI6IjEifQ.b.c") && !is_key(b"x"));
-        assert_eq!([Bearer::of(b"Basic eyJh"), Bearer::of(b"Bearer \xff")], [Bearer::Other; 2]);
-        assert!(is_empty(b"") && is_empty(b"Bearer") && is_empty(b"Bearer ") && !is_empty(b"Bearer x"));
+        assert_eq!(
+            [Bearer::of(b"Basic eyJh"), Bearer::of(b"Bearer \xff")],
+            [Bearer::Other; 2]
+        );
+        assert!(
+            is_empty(b"") && is_empty(b"Bearer") && is_empty(b"Bearer ") && !is_empty(b"Bearer x")
+        );
     }
 
     #[test]
     fn a_key_is_valid_until_it_is_revoked_rotated_or_expired() {
         let at = |seconds: i64| Timestamp::from_parts(1_000_000 + seconds, 0);
         let (old, new) = (ApiKey::new([1, 2, 3]), ApiKey::new([4, 5, 3]));
-        let secret = |key: &ApiKey, until_ns| KeySecret { hash: key.hash().to_vec().into(), until_ns };
+        let secret = |key: &ApiKey, until_ns| KeySecret {
+            hash: key.hash().to_vec().into(),
+            until_ns,
+        };
         let record = KeyRecord {
             id: old.id().into(),
             name: "billing".into(),
@@ -136,18 +179,36 @@ mod tests {
             ..KeyRecord::default()
         };
         let invalid = |text: &str| Err(KeyError::Invalidated(text.into()));
-        let identity = |key: &ApiKey, record: &KeyRecord, seconds| verify_key(key, record, at(seconds));
+        let identity =
+            |key: &ApiKey, record: &KeyRecord, seconds| verify_key(key, record, at(seconds));
         let caller = identity(&new, &record, 0).unwrap();
-        assert_eq!((caller.name.as_str(), caller.until, caller.grants.len()), ("billing", Some(at(100)), 1));
+        assert_eq!(
+            (caller.name.as_str(), caller.until, caller.grants.len()),
+            ("billing", Some(at(100)), 1)
+        );
         assert_eq!(identity(&old, &record, 0).unwrap().until, Some(at(10)));
         assert_eq!(
             identity(&old, &record, 10),
             invalid("the API key billing was rotated, and this secret has expired")
         );
-        assert_eq!(identity(&new, &record, 100), invalid("the API key billing has expired"));
+        assert_eq!(
+            identity(&new, &record, 100),
+            invalid("the API key billing has expired")
+        );
         let foreign = identity(&ApiKey::new([9, 9, 3]), &record, 0);
-        assert_eq!(foreign, Err(KeyError::Unknown("wrong secret for the API key billing".into())));
-        let revoked = KeyRecord { revoked_ns: 1, ..record };
-        assert_eq!(identity(&new, &revoked, 0), invalid("the API key billing was revoked"));
+        assert_eq!(
+            foreign,
+            Err(KeyError::Unknown(
+                "wrong secret for the API key billing".into()
+            ))
+        );
+        let revoked = KeyRecord {
+            revoked_ns: 1,
+            ..record
+        };
+        assert_eq!(
+            identity(&new, &revoked, 0),
+            invalid("the API key billing was revoked")
+        );
     }
 }

@@ -23,11 +23,17 @@ const VALUE_BYTES_MAX: usize = 8 << 10;
 /// Lock stripes of each cache.
 const STRIPES: usize = 16;
 /// TTL of a successful authentication.
-pub(super) const ACCEPTED_TTL: Knob<Duration> =
-    Knob::new("frontend auth cache: accepted ttl", Duration::from_secs(300), &[Duration::from_secs(2)]);
+pub(super) const ACCEPTED_TTL: Knob<Duration> = Knob::new(
+    "frontend auth cache: accepted ttl",
+    Duration::from_secs(300),
+    &[Duration::from_secs(2)],
+);
 /// TTL of a rejection: short, so that a new key works at once.
-pub(super) const REJECTED_TTL: Knob<Duration> =
-    Knob::new("frontend auth cache: rejected ttl", Duration::from_secs(1), &[Duration::from_millis(100)]);
+pub(super) const REJECTED_TTL: Knob<Duration> = Knob::new(
+    "frontend auth cache: rejected ttl",
+    Duration::from_secs(1),
+    &[Duration::from_millis(100)],
+);
 
 /// The epoch of API keys and that of the authenticator.
 pub(super) type Epochs = (u64, u64);
@@ -55,28 +61,49 @@ pub(crate) struct CacheEntry {
 }
 
 impl CacheEntry {
-    pub(super) fn new(value: &[u8], epochs: Epochs, now: Timestamp, identity: Result<Identity, String>) -> Self {
+    pub(super) fn new(
+        value: &[u8],
+        epochs: Epochs,
+        now: Timestamp,
+        identity: Result<Identity, String>,
+    ) -> Self {
         let until = match &identity {
             // The verifier tolerates clock skew, so it may accept credentials shortly after their expiry.
             Ok(identity) => identity
                 .caller
                 .until
-                .map_or(now + ACCEPTED_TTL.get(), |until| until.max(now + REJECTED_TTL.get()))
+                .map_or(now + ACCEPTED_TTL.get(), |until| {
+                    until.max(now + REJECTED_TTL.get())
+                })
                 .min(now + ACCEPTED_TTL.get()),
             Err(_) => now + REJECTED_TTL.get(),
         };
-        Self { value: value.into(), epochs, since: now, until, identity }
+        Self {
+            value: value.into(),
+            epochs,
+            since: now,
+            until,
+            identity,
+        }
     }
 
     fn matches(&self, value: &[u8], epochs: Epochs, now: Timestamp) -> bool {
         // Setting the clock back invalidates the entry.
-        self.epochs == epochs && self.since <= now && now < self.until && constant_time_eq(&self.value, value)
+        self.epochs == epochs
+            && self.since <= now
+            && now < self.until
+            && constant_time_eq(&self.value, value)
     }
 }
 
 /// Constant-time comparison, against timing attacks.
 fn constant_time_eq(one: &[u8], other: &[u8]) -> bool {
-    one.len() == other.len() && one.iter().zip(other).fold(0, |differs, (a, b)| differs | (a ^ b)) == 0
+    one.len() == other.len()
+        && one
+            .iter()
+            .zip(other)
+            .fold(0, |differs, (a, b)| differs | (a ^ b))
+            == 0
 }
 
 /// The last credentials and client certificate of one connection.
@@ -97,11 +124,23 @@ struct CertificateEntry {
 
 impl ConnectionCache {
     pub(crate) fn new(client: SocketAddr) -> Self {
-        Self { client, credentials: Mutex::default(), certificate: Mutex::default() }
+        Self {
+            client,
+            credentials: Mutex::default(),
+            certificate: Mutex::default(),
+        }
     }
 
-    pub(super) fn get(&self, value: &[u8], epochs: Epochs, now: Timestamp) -> Option<Arc<CacheEntry>> {
-        lock(&self.credentials).as_ref().filter(|entry| entry.matches(value, epochs, now)).cloned()
+    pub(super) fn get(
+        &self,
+        value: &[u8],
+        epochs: Epochs,
+        now: Timestamp,
+    ) -> Option<Arc<CacheEntry>> {
+        lock(&self.credentials)
+            .as_ref()
+            .filter(|entry| entry.matches(value, epochs, now))
+            .cloned()
     }
 
     pub(super) fn put(&self, entry: &Arc<CacheEntry>) {
@@ -117,11 +156,18 @@ impl ConnectionCache {
         find: impl FnOnce() -> Option<Arc<Caller>>,
     ) -> Option<Arc<Caller>> {
         let mut cached = lock(&self.certificate);
-        if let Some(entry) = cached.as_ref().filter(|k| k.epoch == epoch && Arc::ptr_eq(&k.certificate, certificate)) {
+        if let Some(entry) = cached
+            .as_ref()
+            .filter(|k| k.epoch == epoch && Arc::ptr_eq(&k.certificate, certificate))
+        {
             return entry.caller.clone();
         }
         let caller = find();
-        *cached = Some(CertificateEntry { certificate: Arc::clone(certificate), epoch, caller: caller.clone() });
+        *cached = Some(CertificateEntry {
+            certificate: Arc::clone(certificate),
+            epoch,
+            caller: caller.clone(),
+        });
         caller
     }
 }
@@ -138,14 +184,28 @@ pub(super) struct SharedCache {
 
 impl SharedCache {
     pub(super) fn new(seed: u64) -> Self {
-        Self { seed, accepted: Default::default(), rejected: Default::default() }
+        Self {
+            seed,
+            accepted: Default::default(),
+            rejected: Default::default(),
+        }
     }
 
-    pub(super) fn get(&self, value: &[u8], epochs: Epochs, now: Timestamp) -> Option<Arc<CacheEntry>> {
+    pub(super) fn get(
+        &self,
+        value: &[u8],
+        epochs: Epochs,
+        now: Timestamp,
+    ) -> Option<Arc<CacheEntry>> {
         let hash = xxh3_64_with_seed(value, self.seed);
         let find = |stripes: &[Stripe; STRIPES]| {
-            let stripe = stripes[hash as usize % STRIPES].read().unwrap_or_else(PoisonError::into_inner);
-            stripe.get(&hash).filter(|entry| entry.matches(value, epochs, now)).cloned()
+            let stripe = stripes[hash as usize % STRIPES]
+                .read()
+                .unwrap_or_else(PoisonError::into_inner);
+            stripe
+                .get(&hash)
+                .filter(|entry| entry.matches(value, epochs, now))
+                .cloned()
         };
         find(&self.accepted).or_else(|| find(&self.rejected))
     }
@@ -154,10 +214,15 @@ impl SharedCache {
         if entry.value.len() > VALUE_BYTES_MAX {
             return;
         }
-        let (stripes, most) =
-            if entry.identity.is_ok() { (&self.accepted, ACCEPTED_MAX) } else { (&self.rejected, REJECTED_MAX) };
+        let (stripes, most) = if entry.identity.is_ok() {
+            (&self.accepted, ACCEPTED_MAX)
+        } else {
+            (&self.rejected, REJECTED_MAX)
+        };
         let hash = xxh3_64_with_seed(&entry.value, self.seed);
-        let mut stripe = stripes[hash as usize % STRIPES].write().unwrap_or_else(PoisonError::into_inner);
+        let mut stripe = stripes[hash as usize % STRIPES]
+            .write()
+            .unwrap_or_else(PoisonError::into_inner);
         if stripe.len() >= most / STRIPES {
             stripe.retain(|_, entry| now < entry.until);
             // The hashes are random, so this is random eviction.
@@ -180,26 +245,45 @@ mod tests {
     }
 
     fn identity(until: Option<Timestamp>) -> Result<Identity, String> {
-        let caller = Caller { until, ..Caller::admin(CallerKind::Key, "somebody") };
-        Ok(Identity { caller: Arc::new(caller), rate: None, is_from_cluster: true })
+        let caller = Caller {
+            until,
+            ..Caller::admin(CallerKind::Key, "somebody")
+        };
+        Ok(Identity {
+            caller: Arc::new(caller),
+            rate: None,
+            is_from_cluster: true,
+        })
     }
 
     #[test]
     fn an_entry_ends_with_its_epoch_its_credentials_or_its_ttl() {
-        let (cache, connection) = (SharedCache::new(7), ConnectionCache::new("127.0.0.1:1".parse().unwrap()));
+        let (cache, connection) = (
+            SharedCache::new(7),
+            ConnectionCache::new("127.0.0.1:1".parse().unwrap()),
+        );
         let keep = |value: &[u8], identity| {
             let entry = Arc::new(CacheEntry::new(value, (1, 1), at(0), identity));
             cache.put(&entry, at(0));
             connection.put(&entry);
         };
         let knows = |value: &[u8], epochs, seconds| {
-            let (shared, own) = (cache.get(value, epochs, at(seconds)), connection.get(value, epochs, at(seconds)));
+            let (shared, own) = (
+                cache.get(value, epochs, at(seconds)),
+                connection.get(value, epochs, at(seconds)),
+            );
             assert_eq!(shared.is_some(), own.is_some());
             shared.is_some()
         };
         keep(b"long", identity(None));
-        assert!(knows(b"long", (1, 1), 0) && knows(b"long", (1, 1), 299) && !knows(b"long", (1, 1), 300));
-        assert!(!knows(b"long", (2, 1), 0) && !knows(b"long", (1, 2), 0) && !knows(b"lond", (1, 1), 0));
+        assert!(
+            knows(b"long", (1, 1), 0)
+                && knows(b"long", (1, 1), 299)
+                && !knows(b"long", (1, 1), 300)
+        );
+        assert!(
+            !knows(b"long", (2, 1), 0) && !knows(b"long", (1, 2), 0) && !knows(b"lond", (1, 1), 0)
+        );
         assert!(!knows(b"long", (1, 1), -1), "the clock was set back");
         keep(b"short", identity(Some(at(10))));
         assert!(knows(b"short", (1, 1), 9) && !knows(b"short", (1, 1), 10));
@@ -211,14 +295,21 @@ mod tests {
     fn rejections_evict_no_valid_entry_and_the_cache_is_bounded() {
         let cache = SharedCache::new(7);
         let put = |value: String, identity| {
-            cache.put(&Arc::new(CacheEntry::new(value.as_bytes(), (0, 0), at(0), identity)), at(0))
+            cache.put(
+                &Arc::new(CacheEntry::new(value.as_bytes(), (0, 0), at(0), identity)),
+                at(0),
+            )
         };
         put("good".into(), identity(None));
         (0..5_000).for_each(|n| put(format!("wrong {n}"), Err(String::new())));
         assert!(cache.get(b"good", (0, 0), at(0)).is_some());
         (0..20_000).for_each(|n| put(format!("good {n}"), identity(None)));
-        let count =
-            |stripes: &[Stripe; STRIPES]| stripes.iter().map(|stripe| stripe.read().unwrap().len()).sum::<usize>();
+        let count = |stripes: &[Stripe; STRIPES]| {
+            stripes
+                .iter()
+                .map(|stripe| stripe.read().unwrap().len())
+                .sum::<usize>()
+        };
         assert!(count(&cache.accepted) <= ACCEPTED_MAX && count(&cache.rejected) <= REJECTED_MAX);
     }
 }

@@ -50,7 +50,9 @@ pub struct AuthConfig {
 
 impl fmt::Debug for AuthConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Callers").field("are_asked", &self.is_required).finish_non_exhaustive()
+        f.debug_struct("Callers")
+            .field("are_asked", &self.is_required)
+            .finish_non_exhaustive()
     }
 }
 

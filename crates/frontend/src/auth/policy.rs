@@ -23,11 +23,20 @@ const DIAGNOSTIC: [&str; 3] = ["CheckCluster", "GetClusterStatus", "ListClusters
 /// Name prefixes of workers' responses. They are charged to rate limits but never rejected: the work is already done.
 const WORKER_RESPONSES: [&str; 3] = ["Respond", "Record", "ShutdownWorker"];
 /// Name prefixes of methods that end something or change many workflows.
-const DESTRUCTIVE: [&str; 5] =
-    ["Delete", "ResetWorkflowExecution", "StartBatchOperation", "StopBatchOperation", "Terminate"];
+const DESTRUCTIVE: [&str; 5] = [
+    "Delete",
+    "ResetWorkflowExecution",
+    "StartBatchOperation",
+    "StopBatchOperation",
+    "Terminate",
+];
 /// Name prefixes of methods that decide which workers get tasks, or who may decide that.
-const ROUTING: [&str; 4] =
-    ["SetCurrentDeployment", "SetWorkerDeployment", "UpdateWorkerBuildIdCompatibility", "UpdateWorkerVersioningRules"];
+const ROUTING: [&str; 4] = [
+    "SetCurrentDeployment",
+    "SetWorkerDeployment",
+    "UpdateWorkerBuildIdCompatibility",
+    "UpdateWorkerVersioningRules",
+];
 
 /// The policy of one method.
 #[derive(Debug)]
@@ -43,8 +52,16 @@ pub(crate) struct Policy {
 impl Policy {
     /// The policy of a method, given by its snake-case name. A method without a row in the table does not compile.
     pub(crate) const fn of(table: Table, method: &str) -> Self {
-        let (needs, method) = (methods::needs_of(table, method), methods::name_of(table, method));
-        Self { method, needs, kind: kind_of(needs, method), is_limited: is_limited(method) }
+        let (needs, method) = (
+            methods::needs_of(table, method),
+            methods::name_of(table, method),
+        );
+        Self {
+            method,
+            needs,
+            kind: kind_of(needs, method),
+            is_limited: is_limited(method),
+        }
     }
 
     /// Whether it is an administrative change: of namespaces, keys or the cluster.
@@ -81,7 +98,9 @@ pub(super) const fn is_limited(method: &str) -> bool {
 /// Classifies a method. Key management needs only authentication here, but changes who may do what.
 pub(super) const fn kind_of(needs: Needs, method: &str) -> MethodKind {
     match needs {
-        _ if begins_with_any(method, &["ListKeys", "WhoAmI", "ServerReflectionInfo"]) => MethodKind::Read,
+        _ if begins_with_any(method, &["ListKeys", "WhoAmI", "ServerReflectionInfo"]) => {
+            MethodKind::Read
+        }
         Needs::Credentials => MethodKind::Change,
         Needs::Nothing | Needs::AnyRole => MethodKind::Read,
         Needs::Namespace(any_of) | Needs::Cluster(any_of) => {

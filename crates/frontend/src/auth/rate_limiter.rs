@@ -31,7 +31,11 @@ impl RateLimiter {
     /// A limiter whose burst is `seconds` worth of calls.
     pub(crate) fn with_burst(per_second: u32, seconds: i64) -> Self {
         let burst = seconds * NANOS_PER_SECOND;
-        Self { cost: AtomicI64::new(cost(per_second)), full_at: AtomicI64::new(0), burst }
+        Self {
+            cost: AtomicI64::new(cost(per_second)),
+            full_at: AtomicI64::new(0),
+            burst,
+        }
     }
 
     /// Changes the rate.
@@ -45,7 +49,10 @@ impl RateLimiter {
     /// Charges a call to a limit that `nodes` share, and returns whether it may proceed. Without `may_refuse` it always
     /// may.
     pub(crate) fn admits(&self, may_refuse: bool, nodes: u32, now: Timestamp) -> bool {
-        let cost = self.cost.load(Relaxed).saturating_mul(i64::from(nodes.max(1)));
+        let cost = self
+            .cost
+            .load(Relaxed)
+            .saturating_mul(i64::from(nodes.max(1)));
         if !may_refuse {
             self.count(cost, now);
         }
@@ -70,7 +77,12 @@ impl RateLimiter {
     /// long.
     fn count(&self, cost: i64, now: Timestamp) {
         let now = now.as_nanos();
-        let next = |full_at| Some(self.next(full_at, now, cost).min(now.saturating_add(self.tolerance(cost))));
+        let next = |full_at| {
+            Some(
+                self.next(full_at, now, cost)
+                    .min(now.saturating_add(self.tolerance(cost))),
+            )
+        };
         let _ = self.full_at.fetch_update(Relaxed, Relaxed, next);
     }
 
@@ -105,8 +117,15 @@ mod tests {
     fn a_burst_is_followed_by_the_steady_rate() {
         let rate = RateLimiter::new(10);
         let taken = |millis| (0..100).filter(|_| rate.take(at(millis))).count();
-        assert_eq!([taken(0), taken(0), taken(1_000), taken(1_100)], [20, 0, 10, 1]);
-        assert_eq!(taken(60_000), 20, "what was not used is not saved up for longer");
+        assert_eq!(
+            [taken(0), taken(0), taken(1_000), taken(1_100)],
+            [20, 0, 10, 1]
+        );
+        assert_eq!(
+            taken(60_000),
+            20,
+            "what was not used is not saved up for longer"
+        );
         assert_eq!(taken(0), 20, "the clock was set back");
         rate.set(20);
         assert_eq!(taken(1_000), 20, "the limit was raised");
@@ -125,11 +144,19 @@ mod tests {
     fn nodes_share_a_limit() {
         let at_each = |per_second, nodes| {
             let rate = RateLimiter::new(per_second);
-            let taken = |millis| (0..100).filter(|_| rate.admits(true, nodes, at(millis))).count();
+            let taken = |millis| {
+                (0..100)
+                    .filter(|_| rate.admits(true, nodes, at(millis)))
+                    .count()
+            };
             [taken(0), taken(1_000), taken(2_000), taken(3_000)]
         };
         assert_eq!(at_each(30, 1), [60, 30, 30, 30]);
         assert_eq!(at_each(30, 3), [20, 10, 10, 10]);
-        assert_eq!(at_each(1, 3), [1, 0, 0, 1], "a share of less than a call is one now and then");
+        assert_eq!(
+            at_each(1, 3),
+            [1, 0, 0, 1],
+            "a share of less than a call is one now and then"
+        );
     }
 }

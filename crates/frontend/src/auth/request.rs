@@ -83,5 +83,7 @@ pub(crate) fn valid_for(extensions: &Extensions) -> Duration {
 
 /// The time between two instants, or zero if `to` is not later.
 pub(super) fn span(from: Timestamp, to: Timestamp) -> Duration {
-    Duration::from_nanos(u64::try_from(to.as_nanos().saturating_sub(from.as_nanos())).unwrap_or_default())
+    Duration::from_nanos(
+        u64::try_from(to.as_nanos().saturating_sub(from.as_nanos())).unwrap_or_default(),
+    )
 }

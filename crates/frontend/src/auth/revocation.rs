@@ -16,13 +16,18 @@ use crate::log::About;
 use crate::workflow_service::Frontend;
 
 /// Retry interval while authentication is unavailable.
-const RETRY_INTERVAL: Knob<Duration> =
-    Knob::near("frontend auth revocation: retry interval", Duration::from_millis(500));
+const RETRY_INTERVAL: Knob<Duration> = Knob::near(
+    "frontend auth revocation: retry interval",
+    Duration::from_millis(500),
+);
 /// Delay after expiry, so that long polls return empty first instead of failing; see `request::valid_for`.
 const GRACE: Knob<Duration> = Knob::near("frontend auth revocation: grace", Duration::from_secs(1));
 /// No call waits this long, so later expiry needs no timer.
-const WAIT_MAX: Knob<Duration> =
-    Knob::new("frontend auth revocation: wait max", Duration::from_secs(3_600), &[Duration::from_secs(2)]);
+const WAIT_MAX: Knob<Duration> = Knob::new(
+    "frontend auth revocation: wait max",
+    Duration::from_secs(3_600),
+    &[Duration::from_secs(2)],
+);
 
 /// The caller is no longer authorized for its call.
 struct Revocation;
@@ -31,7 +36,9 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     /// Resolves when the caller of a long-running read loses its authorization. Never resolves for calls that change
     /// state.
     pub(crate) async fn until_revoked(&self, policy: &Policy, origin: &CallOrigin, about: &About) {
-        let Some(saved) = &origin.saved else { return pending().await };
+        let Some(saved) = &origin.saved else {
+            return pending().await;
+        };
         let (mut epochs, mut until) = (saved.epochs, saved.until);
         loop {
             self.until_changed(epochs, until).await;
@@ -53,7 +60,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             }
         };
         let end = async {
-            match until.map(|until| span(R::wall_clock(), until)).filter(|left| *left < WAIT_MAX.get()) {
+            match until
+                .map(|until| span(R::wall_clock(), until))
+                .filter(|left| *left < WAIT_MAX.get())
+            {
                 Some(left) => R::sleep(left + GRACE.get()).await,
                 None => pending().await,
             }
@@ -75,7 +85,11 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 Ok(Some(Identity { caller, .. })) => {
                     let may = caller.allows(policy.needs, about.namespace());
                     let is_good = caller.until.is_none_or(|until| now < until);
-                    return if may && is_good { Ok(caller.until) } else { Err(Revocation) };
+                    return if may && is_good {
+                        Ok(caller.until)
+                    } else {
+                        Err(Revocation)
+                    };
                 }
                 // A certificate that no longer matches a rule counts as no credentials.
                 Ok(None) if !self.requires_auth() => return Ok(None),

@@ -30,7 +30,11 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let mut any = false;
         let mut by_name = |name: &str| {
             any |= !name.is_empty();
-            if name.is_empty() { Ok(()) } else { show(Target { name, given: name }) }
+            if name.is_empty() {
+                Ok(())
+            } else {
+                show(Target { name, given: name })
+            }
         };
         by_name(request.namespace())?;
         if let Some(outer) = (request as &dyn Any).downcast_ref::<ExecuteMultiOperationRequest>() {
@@ -40,11 +44,17 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             [] => None,
             token => self.seal().namespace_of_task(token),
         };
-        for id in [in_token.as_deref().unwrap_or_default(), request.namespace_id()] {
+        for id in [
+            in_token.as_deref().unwrap_or_default(),
+            request.namespace_id(),
+        ] {
             if !id.is_empty() {
                 any = true;
                 let found = self.namespace_with_id(id);
-                show(Target { name: found.as_ref().map_or("", |namespace| &namespace.name), given: id })?;
+                show(Target {
+                    name: found.as_ref().map_or("", |namespace| &namespace.name),
+                    given: id,
+                })?;
             }
         }
         Ok(any)
@@ -52,8 +62,11 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
 }
 
 fn inner_namespaces(outer: &ExecuteMultiOperationRequest) -> impl Iterator<Item = &str> {
-    outer.operations.iter().filter_map(|operation| match operation.operation.as_ref()? {
-        Operation::StartWorkflow(start) => Some(start.namespace.as_str()),
-        Operation::UpdateWorkflow(update) => Some(update.namespace.as_str()),
-    })
+    outer
+        .operations
+        .iter()
+        .filter_map(|operation| match operation.operation.as_ref()? {
+            Operation::StartWorkflow(start) => Some(start.namespace.as_str()),
+            Operation::UpdateWorkflow(update) => Some(update.namespace.as_str()),
+        })
 }

@@ -28,17 +28,26 @@ pub(crate) fn start(request: &StartBatchOperationRequest, blobs: Blobs) -> CallR
     if request.job_id.len() > ID_LENGTH_MAX {
         return Err(invalid("WorkflowId exceeds length limit."));
     }
-    let kinds =
-        [!request.visibility_query.is_empty(), !request.executions.is_empty(), !request.target_executions.is_empty()];
+    let kinds = [
+        !request.visibility_query.is_empty(),
+        !request.executions.is_empty(),
+        !request.target_executions.is_empty(),
+    ];
     let named = kinds.into_iter().filter(|given| *given).count();
-    let Some(operation) = request.operation.as_ref().filter(|_| named > 0 && !request.reason.is_empty()) else {
+    let Some(operation) = request
+        .operation
+        .as_ref()
+        .filter(|_| named > 0 && !request.reason.is_empty())
+    else {
         return Err(invalid(
             "must provide required parameters: BatchType,Reason,Namespace, AND one of (Query OR Executions OR \
              TargetExecutions)",
         ));
     };
     if named > 1 {
-        return Err(invalid("visibility query, executions, and target executions are mutually exclusive"));
+        return Err(invalid(
+            "visibility query, executions, and target executions are mutually exclusive",
+        ));
     }
     Query::check_syntax_of_batch(&request.visibility_query)
         .map_err(|wrong| invalid(format!("invalid visibility query: {wrong}")))?;
@@ -49,14 +58,25 @@ pub(crate) fn start(request: &StartBatchOperationRequest, blobs: Blobs) -> CallR
 /// A target without a type is taken for a workflow.
 fn check_targets(targets: &[Execution], operation: &Operation) -> CallResult<()> {
     let wanted = target_type(Some(operation));
-    let fits = |kind| kind == wanted || (kind, wanted) == (ExecutionType::Unspecified, ExecutionType::Workflow);
-    let Some((index, target)) = targets.iter().enumerate().find(|(_, target)| !fits(target.r#type())) else {
+    let fits = |kind| {
+        kind == wanted || (kind, wanted) == (ExecutionType::Unspecified, ExecutionType::Workflow)
+    };
+    let Some((index, target)) = targets
+        .iter()
+        .enumerate()
+        .find(|(_, target)| !fits(target.r#type()))
+    else {
         return Ok(());
     };
-    let [kind, wanted] =
-        [target.r#type(), wanted].map(|kind| camel(kind.as_str_name().trim_start_matches("EXECUTION_TYPE_")));
-    let operation = format!("*workflowservice.StartBatchOperationRequest_{}Operation", name_of(operation));
-    Err(invalid(format!("target_executions[{index}] has type {kind}, but operation {operation} requires {wanted}")))
+    let [kind, wanted] = [target.r#type(), wanted]
+        .map(|kind| camel(kind.as_str_name().trim_start_matches("EXECUTION_TYPE_")));
+    let operation = format!(
+        "*workflowservice.StartBatchOperationRequest_{}Operation",
+        name_of(operation)
+    );
+    Err(invalid(format!(
+        "target_executions[{index}] has type {kind}, but operation {operation} requires {wanted}"
+    )))
 }
 
 fn name_of(operation: &Operation) -> &'static str {
@@ -80,7 +100,9 @@ fn check_operation(operation: &Operation, blobs: Blobs) -> CallResult<()> {
     match operation {
         Operation::TerminationOperation(o) => blobs.check(o.details.as_ref()),
         Operation::CancellationOperation(_) | Operation::DeletionOperation(_) => Ok(()),
-        Operation::SignalOperation(o) if o.signal.is_empty() => Err(invalid("must provide signal name")),
+        Operation::SignalOperation(o) if o.signal.is_empty() => {
+            Err(invalid("must provide signal name"))
+        }
         Operation::SignalOperation(o) => {
             blobs.check(o.input.as_ref())?;
             blobs.check(o.header.as_ref())
@@ -90,13 +112,18 @@ fn check_operation(operation: &Operation, blobs: Blobs) -> CallResult<()> {
             if o.workflow_execution_options.is_none() || o.update_mask.is_none() {
                 return Err(invalid("must provide UpdateOptions"));
             }
-            workflow_options::check(o.workflow_execution_options.as_ref(), o.update_mask.as_ref())
+            workflow_options::check(
+                o.workflow_execution_options.as_ref(),
+                o.update_mask.as_ref(),
+            )
         }
         Operation::UnpauseActivitiesOperation(o) => {
             use batch_operation_unpause_activities::Activity;
             match &o.activity {
                 None => Err(invalid("activity filter must be set")),
-                Some(Activity::Type(name)) if name.is_empty() => Err(invalid("activity type must be set")),
+                Some(Activity::Type(name)) if name.is_empty() => {
+                    Err(invalid("activity type must be set"))
+                }
                 Some(_) => Ok(()),
             }
         }
@@ -104,7 +131,9 @@ fn check_operation(operation: &Operation, blobs: Blobs) -> CallResult<()> {
             use batch_operation_reset_activities::Activity;
             match &o.activity {
                 None => Err(invalid("must provide ActivityType or MatchAll")),
-                Some(Activity::Type(name)) if name.is_empty() => Err(invalid("activity type must be set")),
+                Some(Activity::Type(name)) if name.is_empty() => {
+                    Err(invalid("activity type must be set"))
+                }
                 Some(_) => Ok(()),
             }
         }
@@ -112,16 +141,25 @@ fn check_operation(operation: &Operation, blobs: Blobs) -> CallResult<()> {
             use batch_operation_update_activity_options::Activity;
             let has_type = matches!(&o.activity, Some(Activity::Type(name)) if !name.is_empty());
             // The CLI sends options without anything in them along with everything.
-            let options = o.activity_options.as_ref().filter(|options| **options != ActivityOptions::default());
+            let options = o
+                .activity_options
+                .as_ref()
+                .filter(|options| **options != ActivityOptions::default());
             if o.restore_original && options.is_some() {
-                return Err(invalid("cannot set both activity options and restore original"));
+                return Err(invalid(
+                    "cannot set both activity options and restore original",
+                ));
             }
-            let changes = o.activity_options.is_some() && (has_type || o.activity == Some(Activity::MatchAll(true)));
+            let changes = o.activity_options.is_some()
+                && (has_type || o.activity == Some(Activity::MatchAll(true)));
             if !changes && !o.restore_original {
-                let text = "Either activity type must be set, or restore original should be set to true";
+                let text =
+                    "Either activity type must be set, or restore original should be set to true";
                 return Err(invalid(text));
             }
-            let Some(options) = options else { return Ok(()) };
+            let Some(options) = options else {
+                return Ok(());
+            };
             activity_options::warn_of_start_delay(options, o.update_mask.as_ref());
             let queue = options.task_queue.as_ref().map_or("", |queue| &queue.name);
             task_queue::unreserved(queue)?;

@@ -18,7 +18,11 @@ pub(crate) fn name(name: &str) -> CallResult<()> {
 
 /// The same for calls that have a text of their own for one that is missing.
 pub(crate) fn required_name(name: &str) -> CallResult<()> {
-    if name.is_empty() { Err(invalid("deployment name cannot be empty")) } else { self::name(name) }
+    if name.is_empty() {
+        Err(invalid("deployment name cannot be empty"))
+    } else {
+        self::name(name)
+    }
 }
 
 /// The version of a worker that polls a queue; none if the worker is not versioned.
@@ -26,12 +30,20 @@ pub(crate) fn worker(
     options: Option<&WorkerDeploymentOptions>,
     queue: Option<&TaskQueue>,
 ) -> CallResult<Option<Version>> {
-    let Some(version) = Version::of_worker(options) else { return Ok(None) };
+    let Some(version) = Version::of_worker(options) else {
+        return Ok(None);
+    };
     if version.deployment.is_empty() || version.build.is_empty() {
-        return Err(invalid("Deployment name and build id must be set together."));
+        return Err(invalid(
+            "Deployment name and build id must be set together.",
+        ));
     }
-    check_deployment(&version.deployment).and_then(|()| check_build(&version.build)).map_err(refuse)?;
-    if queue.is_some_and(|queue| queue.kind() == TaskQueueKind::Sticky && queue.normal_name.is_empty()) {
+    check_deployment(&version.deployment)
+        .and_then(|()| check_build(&version.build))
+        .map_err(refuse)?;
+    if queue
+        .is_some_and(|queue| queue.kind() == TaskQueueKind::Sticky && queue.normal_name.is_empty())
+    {
         return Err(invalid(
             "NormalName must be set on sticky queue when UseVersioning is true or DeploymentOptions are set.",
         ));
@@ -40,18 +52,25 @@ pub(crate) fn worker(
 }
 
 /// The version that a call is about: as a message, or as a text of the old form, which counts more.
-pub(crate) fn version(message: Option<&WorkerDeploymentVersion>, text: &str) -> CallResult<Version> {
+pub(crate) fn version(
+    message: Option<&WorkerDeploymentVersion>,
+    text: &str,
+) -> CallResult<Version> {
     if text == UNVERSIONED {
         return Err(refuse(NameProblem::Empty("WorkerDeploymentName")));
     }
     let text = match message.filter(|_| text.is_empty()).map(Version::of) {
-        Some(Some(version)) if !version.deployment.is_empty() && !version.build.is_empty() => return Ok(version),
+        Some(Some(version)) if !version.deployment.is_empty() && !version.build.is_empty() => {
+            return Ok(version);
+        }
         Some(Some(version)) => format!("{}.{}", version.deployment, version.build),
         _ if text.is_empty() => return Err(invalid("deployment version cannot be empty")),
         _ => text.to_owned(),
     };
     Version::of_old_string(&text).ok_or_else(|| {
-        invalid(format!("invalid version string \"{text}\", expected format is \"<deployment_name>.<build_id>\""))
+        invalid(format!(
+            "invalid version string \"{text}\", expected format is \"<deployment_name>.<build_id>\""
+        ))
     })
 }
 
@@ -80,18 +99,26 @@ pub(crate) fn routed_build(deployment: &str, build: &str, text: &str) -> CallRes
     let (named, build) = match text.split_once('.') {
         None => {
             let problem = "expected delimiter ':' or '.' not found";
-            return Err(invalid(format!("invalid version string: {problem} in version string {text}")));
+            return Err(invalid(format!(
+                "invalid version string: {problem} in version string {text}"
+            )));
         }
         Some(("", _)) => {
-            return Err(invalid(format!("invalid version string: deployment name is empty in version string {text}")));
+            return Err(invalid(format!(
+                "invalid version string: deployment name is empty in version string {text}"
+            )));
         }
         Some((_, "")) => {
-            return Err(invalid(format!("invalid version string: build id is empty in version string {text}")));
+            return Err(invalid(format!(
+                "invalid version string: build id is empty in version string {text}"
+            )));
         }
         Some(parts) => parts,
     };
     if named != deployment {
-        return Err(invalid(format!("invalid version string '{text}' does not match deployment name '{deployment}'")));
+        return Err(invalid(format!(
+            "invalid version string '{text}' does not match deployment name '{deployment}'"
+        )));
     }
     name(deployment)?;
     check_build(build).map_err(refuse)?;
@@ -104,19 +131,40 @@ mod tests {
     use crate::status::status_of;
 
     fn text<T>(answer: CallResult<T>) -> String {
-        answer.err().map(|refusal| status_of(&refusal).message().to_string()).unwrap_or_default()
+        answer
+            .err()
+            .map(|refusal| status_of(&refusal).message().to_string())
+            .unwrap_or_default()
     }
 
     #[test]
     fn the_old_text_counts_more_than_the_message() {
         let message = Version::new("d", "1").message();
         assert_eq!(version(Some(&message), "").unwrap(), Version::new("d", "1"));
-        assert_eq!(version(Some(&message), "e.2").unwrap(), Version::new("e", "2"));
-        assert_eq!(text(version(None, "")), "deployment version cannot be empty");
-        assert_eq!(text(version(Some(&WorkerDeploymentVersion::default()), "")), "deployment version cannot be empty");
-        let half = WorkerDeploymentVersion { build_id: "1".into(), ..WorkerDeploymentVersion::default() };
-        assert!(text(version(Some(&half), "")).starts_with("invalid version string \".1\", expected format"));
-        assert_eq!(text(version(None, UNVERSIONED)), "WorkerDeploymentName cannot be empty");
+        assert_eq!(
+            version(Some(&message), "e.2").unwrap(),
+            Version::new("e", "2")
+        );
+        assert_eq!(
+            text(version(None, "")),
+            "deployment version cannot be empty"
+        );
+        assert_eq!(
+            text(version(Some(&WorkerDeploymentVersion::default()), "")),
+            "deployment version cannot be empty"
+        );
+        let half = WorkerDeploymentVersion {
+            build_id: "1".into(),
+            ..WorkerDeploymentVersion::default()
+        };
+        assert!(
+            text(version(Some(&half), ""))
+                .starts_with("invalid version string \".1\", expected format")
+        );
+        assert_eq!(
+            text(version(None, UNVERSIONED)),
+            "WorkerDeploymentName cannot be empty"
+        );
     }
 
     #[test]
@@ -126,9 +174,18 @@ mod tests {
         assert_eq!(routed_build("d", "b.3", "").unwrap(), "b.3");
         assert_eq!(routed_build("d", "1", "d.2").unwrap(), "2");
         let refused = [
-            (["d", "", "other.1"], "invalid version string 'other.1' does not match deployment name 'd'"),
-            (["a.b", "1", ""], "invalid version string 'a.b.1' does not match deployment name 'a.b'"),
-            (["", "1", ""], "invalid version string: deployment name is empty in version string .1"),
+            (
+                ["d", "", "other.1"],
+                "invalid version string 'other.1' does not match deployment name 'd'",
+            ),
+            (
+                ["a.b", "1", ""],
+                "invalid version string 'a.b.1' does not match deployment name 'a.b'",
+            ),
+            (
+                ["", "1", ""],
+                "invalid version string: deployment name is empty in version string .1",
+            ),
             (["d", "__x", ""], "BuildID cannot start with '__'"),
             (["", "", ""], "deployment name cannot be empty"),
         ];

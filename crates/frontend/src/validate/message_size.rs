@@ -40,19 +40,28 @@ const ONE_PAYLOAD: [&str; 22] = [
     "UpdateWorkflowExecution",
 ];
 /// Those in which a worker cannot help sending two.
-const TWO_PAYLOADS: [&str; 3] =
-    ["RespondActivityTaskFailed", "RespondActivityTaskFailedById", "RespondWorkflowTaskCompleted"];
+const TWO_PAYLOADS: [&str; 3] = [
+    "RespondActivityTaskFailed",
+    "RespondActivityTaskFailedById",
+    "RespondWorkflowTaskCompleted",
+];
 
 impl Config {
     /// The limits that are set for a namespace.
     pub(crate) fn limits_of(&self, namespace: &str) -> Limits {
-        self.overrides.limits.get(namespace).unwrap_or_else(|| self.limits.get())
+        self.overrides
+            .limits
+            .get(namespace)
+            .unwrap_or_else(|| self.limits.get())
     }
 
     /// The largest sizes that any namespace has.
     fn largest_limits(&self) -> Limits {
         let server = self.limits.get();
-        self.overrides.limits.largest().map_or(server, |largest| server.or_larger(&largest))
+        self.overrides
+            .limits
+            .largest()
+            .map_or(server, |largest| server.or_larger(&largest))
     }
 }
 
@@ -108,5 +117,9 @@ pub(crate) fn check(config: &Config, method: &str, request: &dyn AnyRequest) -> 
     if size <= limit {
         return Ok(());
     }
-    Err(Error::ResourceExhausted { cause: ResourceExhaustedCause::Unspecified, message: too_large(size, limit) }.into())
+    Err(Error::ResourceExhausted {
+        cause: ResourceExhaustedCause::Unspecified,
+        message: too_large(size, limit),
+    }
+    .into())
 }

@@ -40,7 +40,9 @@ pub(crate) fn length(field: &str, value: &str) -> CallResult<()> {
 /// A size or a count that Temporal has no limit for. `unit`: what is counted.
 pub(crate) fn at_most(field: &str, amount: usize, unit: &str, limit: usize) -> CallResult<()> {
     if amount > limit {
-        return Err(invalid(format!("{field} has {amount} {unit}, and the limit is {limit}")));
+        return Err(invalid(format!(
+            "{field} has {amount} {unit}, and the limit is {limit}"
+        )));
     }
     Ok(())
 }
@@ -64,7 +66,9 @@ pub(crate) fn workflow_id(value: &str) -> CallResult<()> {
 /// The length of a workflow id, in bytes, also of one that is still to be made.
 pub(crate) fn workflow_id_length(length: usize) -> CallResult<()> {
     if length > ID_LENGTH_MAX {
-        return Err(invalid(format!("WorkflowId exceeds maximum allowed length ({length}/{ID_LENGTH_MAX})")));
+        return Err(invalid(format!(
+            "WorkflowId exceeds maximum allowed length ({length}/{ID_LENGTH_MAX})"
+        )));
     }
     Ok(())
 }
@@ -79,7 +83,9 @@ pub(crate) fn run_id(value: &str) -> CallResult<()> {
 
 /// Which execution a request means.
 pub(crate) fn execution(value: Option<&WorkflowExecution>) -> CallResult<WorkflowExecution> {
-    let Some(value) = value else { return Err(invalid("Execution is not set on request.")) };
+    let Some(value) = value else {
+        return Err(invalid("Execution is not set on request."));
+    };
     if value.workflow_id.is_empty() {
         return Err(invalid("WorkflowId is not set on request."));
     }
@@ -96,7 +102,9 @@ pub(crate) fn execution_by_id(value: Option<&WorkflowExecution>) -> CallResult<W
 pub(crate) fn loaded_execution(value: Option<&WorkflowExecution>) -> CallResult<WorkflowExecution> {
     let value = value.cloned().unwrap_or_default();
     if value.workflow_id.is_empty() {
-        return Err(invalid("Can't load workflow execution.  WorkflowId not set."));
+        return Err(invalid(
+            "Can't load workflow execution.  WorkflowId not set.",
+        ));
     }
     loaded_run_id(&value.run_id)?;
     Ok(value)
@@ -121,15 +129,27 @@ mod tests {
     use crate::status::status_of;
 
     fn text(answer: CallResult<()>) -> String {
-        answer.err().map(|refusal| status_of(&refusal).message().to_string()).unwrap_or_default()
+        answer
+            .err()
+            .map(|refusal| status_of(&refusal).message().to_string())
+            .unwrap_or_default()
     }
 
     #[test]
     fn ids_are_bounded_and_named() {
         let long = "x".repeat(1001);
-        assert_eq!(text(required("SignalName", "")), "SignalName is not set on request.");
-        assert_eq!(text(required("SignalName", &long)), "SignalName length exceeds limit.");
-        assert_eq!(text(workflow_id(&long)), "WorkflowId exceeds maximum allowed length (1001/1000)");
+        assert_eq!(
+            text(required("SignalName", "")),
+            "SignalName is not set on request."
+        );
+        assert_eq!(
+            text(required("SignalName", &long)),
+            "SignalName length exceeds limit."
+        );
+        assert_eq!(
+            text(workflow_id(&long)),
+            "WorkflowId exceeds maximum allowed length (1001/1000)"
+        );
         assert_eq!(text(workflow_id(&long[1..])), "");
         assert_eq!(text(run_id("not-a-uuid")), "Invalid RunId.");
         assert_eq!(text(run_id("")), "");
@@ -137,7 +157,13 @@ mod tests {
 
     #[test]
     fn a_missing_execution_and_a_missing_id_differ() {
-        assert_eq!(text(execution(None).map(drop)), "Execution is not set on request.");
-        assert_eq!(text(execution_by_id(None).map(drop)), "WorkflowId is not set on request.");
+        assert_eq!(
+            text(execution(None).map(drop)),
+            "Execution is not set on request."
+        );
+        assert_eq!(
+            text(execution_by_id(None).map(drop)),
+            "WorkflowId is not set on request."
+        );
     }
 }

@@ -17,25 +17,46 @@ use crate::validate::{self, callbacks, search_attributes, times};
 pub(crate) fn length(field: &str, value: &str) -> CallResult<()> {
     match value.len() {
         ..=ID_LENGTH_MAX => Ok(()),
-        length => Err(invalid(format!("{field} exceeds length limit. Length={length} Limit={ID_LENGTH_MAX}"))),
+        length => Err(invalid(format!(
+            "{field} exceeds length limit. Length={length} Limit={ID_LENGTH_MAX}"
+        ))),
     }
 }
 
 fn required(field: &str, value: &str) -> CallResult<()> {
-    if value.is_empty() { Err(invalid(format!("{field} is required"))) } else { length(field, value) }
+    if value.is_empty() {
+        Err(invalid(format!("{field} is required")))
+    } else {
+        length(field, value)
+    }
 }
 
 fn size(field: &str, payload: Option<&Payload>, limit: usize) -> CallResult<()> {
-    match payload.map(Message::encoded_len).filter(|size| *size > limit) {
-        Some(size) => Err(invalid(format!("{field} exceeds size limit. Length={size} Limit={limit}"))),
+    match payload
+        .map(Message::encoded_len)
+        .filter(|size| *size > limit)
+    {
+        Some(size) => Err(invalid(format!(
+            "{field} exceeds size limit. Length={size} Limit={limit}"
+        ))),
         None => Ok(()),
     }
 }
 
 pub(crate) fn user_metadata(metadata: Option<&UserMetadata>, blobs: Blobs) -> CallResult<()> {
-    let Some(metadata) = metadata else { return Ok(()) };
-    size("user_metadata.summary", metadata.summary.as_ref(), blobs.limits.summary_size as usize)?;
-    size("user_metadata.details", metadata.details.as_ref(), blobs.limits.details_size as usize)
+    let Some(metadata) = metadata else {
+        return Ok(());
+    };
+    size(
+        "user_metadata.summary",
+        metadata.summary.as_ref(),
+        blobs.limits.summary_size as usize,
+    )?;
+    size(
+        "user_metadata.details",
+        metadata.details.as_ref(),
+        blobs.limits.details_size as usize,
+    )
 }
 
 /// Which run of which operation a request means.
@@ -56,25 +77,38 @@ pub(crate) fn normalise_start(
     required("service", &r.service)?;
     required("operation", &r.operation)?;
     for (field, timeout) in [
-        ("schedule_to_close_timeout", &mut r.schedule_to_close_timeout),
-        ("schedule_to_start_timeout", &mut r.schedule_to_start_timeout),
+        (
+            "schedule_to_close_timeout",
+            &mut r.schedule_to_close_timeout,
+        ),
+        (
+            "schedule_to_start_timeout",
+            &mut r.schedule_to_start_timeout,
+        ),
         ("start_to_close_timeout", &mut r.start_to_close_timeout),
     ] {
         times::normalise(timeout).map_err(|why| invalid(format!("{field} is invalid: {why}")))?;
     }
     let longest = std::time::Duration::from_nanos(blobs.limits.operation_timeout_ns.unsigned_abs());
-    let asked: std::time::Duration = r.schedule_to_close_timeout.and_then(|it| it.try_into().ok()).unwrap_or_default();
+    let asked: std::time::Duration = r
+        .schedule_to_close_timeout
+        .and_then(|it| it.try_into().ok())
+        .unwrap_or_default();
     if !longest.is_zero() && (asked.is_zero() || asked > longest) {
         r.schedule_to_close_timeout = longest.try_into().ok();
     }
     size("input", r.input.as_ref(), blobs.size_max)?;
     r.nexus_header = rules::nexus_header(&r.nexus_header).map_err(|problem| match problem {
-        HeaderProblem::Disallowed(key) => invalid(format!("nexus_header contains a disallowed key: {key:?}")),
+        HeaderProblem::Disallowed(key) => {
+            invalid(format!("nexus_header contains a disallowed key: {key:?}"))
+        }
         HeaderProblem::TooLarge => invalid("nexus_header exceeds size limit"),
     })?;
     user_metadata(r.user_metadata.as_ref(), blobs)?;
     if !r.completion_callbacks.is_empty()
-        || r.on_conflict_options.as_ref().is_some_and(|options| options.encoded_len() > 0)
+        || r.on_conflict_options
+            .as_ref()
+            .is_some_and(|options| options.encoded_len() > 0)
     {
         let text = "completion_callbacks and on_conflict_options of a standalone Nexus operation are not supported";
         return Err(Error::Unimplemented(text.into()).into());

@@ -28,7 +28,10 @@ mod tests {
         };
         assert!(check(None).is_ok() && check(Some(&of(9, 64))).is_ok());
         assert!(check(Some(&of(-1, 0))).is_err() && check(Some(&of(1, 65))).is_err());
-        let weighing = |fairness_weight| Priority { fairness_weight, ..Priority::default() };
+        let weighing = |fairness_weight| Priority {
+            fairness_weight,
+            ..Priority::default()
+        };
         assert!(check(Some(&weighing(0.5))).is_ok() && check(Some(&weighing(-0.5))).is_err());
     }
 }

@@ -15,14 +15,19 @@ pub(crate) fn check(policy: Option<&mut RetryPolicy>) -> CallResult<()> {
     }
     interval("InitialInterval", &mut policy.initial_interval)?;
     // What is not a number is less than 1 too. The rule lets it pass, since logs may hold commands with it.
-    let coefficient = if policy.backoff_coefficient.is_nan() { -1.0 } else { policy.backoff_coefficient };
+    let coefficient = if policy.backoff_coefficient.is_nan() {
+        -1.0
+    } else {
+        policy.backoff_coefficient
+    };
     rules::check_backoff_coefficient(coefficient).map_err(invalid)?;
     interval("MaximumInterval", &mut policy.maximum_interval)?;
     rules::check_retry_bounds(policy).map_err(invalid)
 }
 
 fn interval(name: &str, value: &mut Option<Duration>) -> CallResult<()> {
-    times::normalise(value).map_err(|wrong| invalid(format!("invalid {name} set on retry policy: {wrong}")))
+    times::normalise(value)
+        .map_err(|wrong| invalid(format!("invalid {name} set on retry policy: {wrong}")))
 }
 
 #[cfg(test)]
@@ -31,30 +36,82 @@ mod tests {
     use crate::status::status_of;
 
     fn refusal(mut policy: RetryPolicy) -> String {
-        check(Some(&mut policy)).err().map(|r| status_of(&r).message().to_string()).unwrap_or_default()
+        check(Some(&mut policy))
+            .err()
+            .map(|r| status_of(&r).message().to_string())
+            .unwrap_or_default()
     }
 
     #[test]
     fn texts_are_temporals() {
         let second = |seconds| Some(Duration { seconds, nanos: 0 });
         let policy = RetryPolicy::default;
-        let negative = RetryPolicy { initial_interval: second(-1), ..policy() };
-        assert_eq!(refusal(negative), "invalid InitialInterval set on retry policy: negative duration");
-        let shrinking = RetryPolicy { initial_interval: second(5), maximum_interval: second(1), ..policy() };
-        assert_eq!(refusal(shrinking), "MaximumInterval cannot be less than InitialInterval on retry policy.");
-        let half = RetryPolicy { backoff_coefficient: 0.5, ..policy() };
-        assert_eq!(refusal(half), "BackoffCoefficient cannot be less than 1 on retry policy.");
-        let attempts = RetryPolicy { maximum_attempts: -1, ..policy() };
-        assert_eq!(refusal(attempts), "MaximumAttempts cannot be negative on retry policy.");
-        let unreal = RetryPolicy { backoff_coefficient: f64::NAN, ..policy() };
-        assert_eq!(refusal(unreal), "BackoffCoefficient cannot be less than 1 on retry policy.");
-        let late = RetryPolicy { maximum_interval: second(-1), backoff_coefficient: 0.5, ..policy() };
-        assert_eq!(refusal(late), "BackoffCoefficient cannot be less than 1 on retry policy.");
-        let huge = RetryPolicy { initial_interval: second(i64::MAX), maximum_interval: second(i64::MAX), ..policy() };
+        let negative = RetryPolicy {
+            initial_interval: second(-1),
+            ..policy()
+        };
+        assert_eq!(
+            refusal(negative),
+            "invalid InitialInterval set on retry policy: negative duration"
+        );
+        let shrinking = RetryPolicy {
+            initial_interval: second(5),
+            maximum_interval: second(1),
+            ..policy()
+        };
+        assert_eq!(
+            refusal(shrinking),
+            "MaximumInterval cannot be less than InitialInterval on retry policy."
+        );
+        let half = RetryPolicy {
+            backoff_coefficient: 0.5,
+            ..policy()
+        };
+        assert_eq!(
+            refusal(half),
+            "BackoffCoefficient cannot be less than 1 on retry policy."
+        );
+        let attempts = RetryPolicy {
+            maximum_attempts: -1,
+            ..policy()
+        };
+        assert_eq!(
+            refusal(attempts),
+            "MaximumAttempts cannot be negative on retry policy."
+        );
+        let unreal = RetryPolicy {
+            backoff_coefficient: f64::NAN,
+            ..policy()
+        };
+        assert_eq!(
+            refusal(unreal),
+            "BackoffCoefficient cannot be less than 1 on retry policy."
+        );
+        let late = RetryPolicy {
+            maximum_interval: second(-1),
+            backoff_coefficient: 0.5,
+            ..policy()
+        };
+        assert_eq!(
+            refusal(late),
+            "BackoffCoefficient cannot be less than 1 on retry policy."
+        );
+        let huge = RetryPolicy {
+            initial_interval: second(i64::MAX),
+            maximum_interval: second(i64::MAX),
+            ..policy()
+        };
         assert_eq!(refusal(huge), "");
-        let once = RetryPolicy { maximum_attempts: 1, initial_interval: second(-1), ..policy() };
+        let once = RetryPolicy {
+            maximum_attempts: 1,
+            initial_interval: second(-1),
+            ..policy()
+        };
         assert_eq!(refusal(once), "");
-        let kinds = RetryPolicy { non_retryable_error_types: vec!["TemporalTimeout:Bogus".into()], ..policy() };
+        let kinds = RetryPolicy {
+            non_retryable_error_types: vec!["TemporalTimeout:Bogus".into()],
+            ..policy()
+        };
         assert_eq!(refusal(kinds), "Invalid timeout type value: Bogus.");
         assert_eq!(refusal(policy()), "");
     }

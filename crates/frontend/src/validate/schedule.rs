@@ -11,7 +11,9 @@ use mainstay_engine::Error;
 
 use crate::status::{CallResult, Refusal, invalid};
 use crate::validate::sizes::{self, Blobs};
-use crate::validate::{at_most, search_attributes, start, task_queue, versioning, workflow_id_length};
+use crate::validate::{
+    at_most, search_attributes, start, task_queue, versioning, workflow_id_length,
+};
 
 const NOTES_LENGTH_MAX: usize = 1_000;
 /// What the time of an action adds to the workflow id.
@@ -20,7 +22,9 @@ const TIME_SUFFIX_LENGTH: usize = "-2009-11-10T23:00:00Z".len();
 /// A schedule's id. Texts speak of the workflow that a schedule is on other servers.
 pub(crate) fn id(schedule_id: &str) -> CallResult<()> {
     if schedule_id.is_empty() {
-        return Err(invalid("Can't load workflow execution. WorkflowId not set."));
+        return Err(invalid(
+            "Can't load workflow execution. WorkflowId not set.",
+        ));
     }
     workflow_id_length(EntityKind::Schedule.entity_id(schedule_id).len())
 }
@@ -35,13 +39,32 @@ pub(crate) fn definition(
     let spec = schedule.spec.clone().unwrap_or_default();
     #[allow(deprecated)]
     let excluded = spec.exclude_calendar.len() + spec.exclude_structured_calendar.len();
-    let rules = spec.cron_string.len() + spec.calendar.len() + spec.structured_calendar.len() + spec.interval.len();
-    at_most("schedule.spec", rules + excluded, "cron lines, calendars and intervals", SCHEDULE_RULES_MAX)?;
-    Spec::compile_at(level, &spec).map_err(|error| Refusal::from(Error::invalid(error.to_string())))?;
-    if schedule.state.as_ref().is_some_and(|state| state.remaining_actions < 0) {
-        return Err(invalid("Invalid schedule state: RemainingActions is negative"));
+    let rules = spec.cron_string.len()
+        + spec.calendar.len()
+        + spec.structured_calendar.len()
+        + spec.interval.len();
+    at_most(
+        "schedule.spec",
+        rules + excluded,
+        "cron lines, calendars and intervals",
+        SCHEDULE_RULES_MAX,
+    )?;
+    Spec::compile_at(level, &spec)
+        .map_err(|error| Refusal::from(Error::invalid(error.to_string())))?;
+    if schedule
+        .state
+        .as_ref()
+        .is_some_and(|state| state.remaining_actions < 0)
+    {
+        return Err(invalid(
+            "Invalid schedule state: RemainingActions is negative",
+        ));
     }
-    match schedule.action.as_mut().and_then(|action| action.action.as_mut()) {
+    match schedule
+        .action
+        .as_mut()
+        .and_then(|action| action.action.as_mut())
+    {
         Some(Action::StartWorkflow(workflow)) => action(workflow, namespace, blobs),
         None => Ok(()),
     }
@@ -49,16 +72,22 @@ pub(crate) fn definition(
 
 /// Whether there is something to do at all, as an update must say.
 pub(crate) fn has_action(schedule: Option<&Schedule>) -> CallResult<()> {
-    let action = schedule.and_then(|schedule| schedule.action.as_ref()).and_then(|action| action.action.as_ref());
+    let action = schedule
+        .and_then(|schedule| schedule.action.as_ref())
+        .and_then(|action| action.action.as_ref());
     match action {
         Some(Action::StartWorkflow(_)) => Ok(()),
-        None => Err(invalid("Only StartWorkflow action is supported for schedules")),
+        None => Err(invalid(
+            "Only StartWorkflow action is supported for schedules",
+        )),
     }
 }
 
 /// A patch that is given, and its notes.
 pub(crate) fn patch(patch: Option<&SchedulePatch>) -> CallResult<()> {
-    let Some(patch) = patch else { return Err(invalid("Patch is not set on request.")) };
+    let Some(patch) = patch else {
+        return Err(invalid("Patch is not set on request."));
+    };
     if patch.pause.len() > NOTES_LENGTH_MAX || patch.unpause.len() > NOTES_LENGTH_MAX {
         return Err(invalid("Schedule notes exceeds limit."));
     }
@@ -67,12 +96,24 @@ pub(crate) fn patch(patch: Option<&SchedulePatch>) -> CallResult<()> {
 
 /// The backfills of a patch, also of the one that comes with a new schedule.
 pub(crate) fn backfills(patch: &SchedulePatch) -> CallResult<()> {
-    at_most("backfill_request", patch.backfill_request.len(), "elements", SCHEDULE_RULES_MAX)
+    at_most(
+        "backfill_request",
+        patch.backfill_request.len(),
+        "elements",
+        SCHEDULE_RULES_MAX,
+    )
 }
 
-fn action(workflow: &mut NewWorkflowExecutionInfo, namespace: &NamespaceRecord, blobs: Blobs) -> CallResult<()> {
+fn action(
+    workflow: &mut NewWorkflowExecutionInfo,
+    namespace: &NamespaceRecord,
+    blobs: Blobs,
+) -> CallResult<()> {
     workflow_id_length(workflow.workflow_id.len() + TIME_SUFFIX_LENGTH)?;
-    start::workflow_type(workflow.workflow_type.as_ref(), "WorkflowType is not set on request.")?;
+    start::workflow_type(
+        workflow.workflow_type.as_ref(),
+        "WorkflowType is not set on request.",
+    )?;
     workflow.task_queue.get_or_insert_default();
     task_queue::normalise_target(&mut workflow.task_queue)?;
     versioning::at_start(workflow.versioning_override.as_ref())?;
@@ -81,12 +122,22 @@ fn action(workflow: &mut NewWorkflowExecutionInfo, namespace: &NamespaceRecord, 
         &mut workflow.workflow_run_timeout,
         &mut workflow.workflow_task_timeout,
     );
-    start::Timeouts { execution, run, task }.normalise()?;
+    start::Timeouts {
+        execution,
+        run,
+        task,
+    }
+    .normalise()?;
     if !workflow.cron_schedule.is_empty() {
         return Err(invalid("Scheduled workflow must not contain CronSchedule"));
     }
-    if !matches!(workflow.workflow_id_reuse_policy(), Reuse::Unspecified | Reuse::AllowDuplicate) {
-        return Err(invalid("Scheduled workflow must not contain WorkflowIDReusePolicy"));
+    if !matches!(
+        workflow.workflow_id_reuse_policy(),
+        Reuse::Unspecified | Reuse::AllowDuplicate
+    ) {
+        return Err(invalid(
+            "Scheduled workflow must not contain WorkflowIDReusePolicy",
+        ));
     }
     blobs.check(workflow.input.as_ref())?;
     blobs.check(workflow.header.as_ref())?;
@@ -105,54 +156,112 @@ mod tests {
     use crate::status::status_of;
 
     fn blobs() -> Blobs {
-        Blobs::new(mainstay_base::Limits { blob_size: 1 << 20, ..Default::default() }, mainstay_base::features::NEWEST)
+        Blobs::new(
+            mainstay_base::Limits {
+                blob_size: 1 << 20,
+                ..Default::default()
+            },
+            mainstay_base::features::NEWEST,
+        )
     }
 
     fn text(answer: CallResult<()>) -> String {
-        answer.err().map(|refusal| status_of(&refusal).message().to_string()).unwrap_or_default()
+        answer
+            .err()
+            .map(|refusal| status_of(&refusal).message().to_string())
+            .unwrap_or_default()
     }
 
     fn with(change: impl FnOnce(&mut NewWorkflowExecutionInfo)) -> String {
         let mut workflow = NewWorkflowExecutionInfo {
             workflow_id: "wf".into(),
             workflow_type: Some(WorkflowType { name: "T".into() }),
-            task_queue: Some(TaskQueue { name: "tq".into(), ..TaskQueue::default() }),
+            task_queue: Some(TaskQueue {
+                name: "tq".into(),
+                ..TaskQueue::default()
+            }),
             ..NewWorkflowExecutionInfo::default()
         };
         change(&mut workflow);
-        let action = Some(ScheduleAction { action: Some(Action::StartWorkflow(workflow)) });
-        let mut schedule = Schedule { action, ..Schedule::default() };
-        text(definition(&mut schedule, &NamespaceRecord::default(), blobs(), features::NEWEST))
+        let action = Some(ScheduleAction {
+            action: Some(Action::StartWorkflow(workflow)),
+        });
+        let mut schedule = Schedule {
+            action,
+            ..Schedule::default()
+        };
+        text(definition(
+            &mut schedule,
+            &NamespaceRecord::default(),
+            blobs(),
+            features::NEWEST,
+        ))
     }
 
     #[test]
     fn texts_are_the_reference_servers() {
         let long = "x".repeat(1001);
-        assert_eq!(text(id("")), "Can't load workflow execution. WorkflowId not set.");
-        assert_eq!(text(id(&long)), "WorkflowId exceeds maximum allowed length (1024/1000)");
+        assert_eq!(
+            text(id("")),
+            "Can't load workflow execution. WorkflowId not set."
+        );
+        assert_eq!(
+            text(id(&long)),
+            "WorkflowId exceeds maximum allowed length (1024/1000)"
+        );
         assert_eq!(with(|_| {}), "");
         assert_eq!(with(|w| w.workflow_id.clear()), "");
-        assert_eq!(with(|w| w.workflow_id = long.clone()), "WorkflowId exceeds maximum allowed length (1022/1000)");
-        assert_eq!(with(|w| w.workflow_type = None), "WorkflowType is not set on request.");
+        assert_eq!(
+            with(|w| w.workflow_id = long.clone()),
+            "WorkflowId exceeds maximum allowed length (1022/1000)"
+        );
+        assert_eq!(
+            with(|w| w.workflow_type = None),
+            "WorkflowType is not set on request."
+        );
         assert_eq!(with(|w| w.task_queue = None), "missing task queue name");
-        assert_eq!(with(|w| w.cron_schedule = "* * * * *".into()), "Scheduled workflow must not contain CronSchedule");
+        assert_eq!(
+            with(|w| w.cron_schedule = "* * * * *".into()),
+            "Scheduled workflow must not contain CronSchedule"
+        );
         assert_eq!(
             with(|w| w.set_workflow_id_reuse_policy(Reuse::RejectDuplicate)),
             "Scheduled workflow must not contain WorkflowIDReusePolicy"
         );
-        assert_eq!(with(|w| w.set_workflow_id_reuse_policy(Reuse::AllowDuplicate)), "");
+        assert_eq!(
+            with(|w| w.set_workflow_id_reuse_policy(Reuse::AllowDuplicate)),
+            ""
+        );
         assert_eq!(text(patch(None)), "Patch is not set on request.");
         assert_eq!(
-            text(patch(Some(&SchedulePatch { pause: long, ..SchedulePatch::default() }))),
+            text(patch(Some(&SchedulePatch {
+                pause: long,
+                ..SchedulePatch::default()
+            }))),
             "Schedule notes exceeds limit."
         );
     }
 
     #[test]
     fn a_negative_limit_is_refused() {
-        let state = ScheduleState { limited_actions: true, remaining_actions: -1, ..ScheduleState::default() };
-        let mut schedule = Schedule { state: Some(state), ..Schedule::default() };
-        let answer = definition(&mut schedule, &NamespaceRecord::default(), blobs(), features::NEWEST);
-        assert_eq!(text(answer), "Invalid schedule state: RemainingActions is negative");
+        let state = ScheduleState {
+            limited_actions: true,
+            remaining_actions: -1,
+            ..ScheduleState::default()
+        };
+        let mut schedule = Schedule {
+            state: Some(state),
+            ..Schedule::default()
+        };
+        let answer = definition(
+            &mut schedule,
+            &NamespaceRecord::default(),
+            blobs(),
+            features::NEWEST,
+        );
+        assert_eq!(
+            text(answer),
+            "Invalid schedule state: RemainingActions is negative"
+        );
     }
 }

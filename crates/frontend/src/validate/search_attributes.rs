@@ -17,12 +17,17 @@ pub(crate) fn normalise(
     blobs: Blobs,
 ) -> CallResult<()> {
     let Some(all) = attributes else { return Ok(()) };
-    let [count_max, size_max, total_max] =
-        [blobs.limits.attribute_count, blobs.limits.attribute_size, blobs.limits.attributes_size]
-            .map(|max| max as usize);
+    let [count_max, size_max, total_max] = [
+        blobs.limits.attribute_count,
+        blobs.limits.attribute_size,
+        blobs.limits.attributes_size,
+    ]
+    .map(|max| max as usize);
     let count = all.indexed_fields.len();
     if count > count_max {
-        return Err(invalid(format!("number of search attributes {count} exceeds limit {count_max}")));
+        return Err(invalid(format!(
+            "number of search attributes {count} exceeds limit {count_max}"
+        )));
     }
     let mut kept = BTreeMap::new();
     for (name, mut value) in std::mem::take(&mut all.indexed_fields) {
@@ -31,13 +36,21 @@ pub(crate) fn normalise(
         }
     }
     all.indexed_fields = kept;
-    if let Some((name, value)) = all.indexed_fields.iter().find(|(_, value)| value.data.len() > size_max) {
+    if let Some((name, value)) = all
+        .indexed_fields
+        .iter()
+        .find(|(_, value)| value.data.len() > size_max)
+    {
         let size = value.data.len();
-        return Err(invalid(format!("search attribute {name} value size {size} exceeds size limit {size_max}")));
+        return Err(invalid(format!(
+            "search attribute {name} value size {size} exceeds size limit {size_max}"
+        )));
     }
     let total = all.encoded_len();
     if total > total_max {
-        return Err(invalid(format!("total size of search attributes {total} exceeds size limit {total_max}")));
+        return Err(invalid(format!(
+            "total size of search attributes {total} exceeds size limit {total_max}"
+        )));
     }
     if all.indexed_fields.is_empty() {
         *attributes = None;
@@ -55,16 +68,33 @@ mod tests {
     use crate::status::status_of;
 
     fn set(name: &str, json: &str) -> Result<Option<SearchAttributes>, String> {
-        let kinds = [("I", Type::Int), ("K", Type::Keyword), ("L", Type::KeywordList), ("T", Type::Datetime)];
+        let kinds = [
+            ("I", Type::Int),
+            ("K", Type::Keyword),
+            ("L", Type::KeywordList),
+            ("T", Type::Datetime),
+        ];
         let namespace = NamespaceRecord {
             name: "ns".into(),
-            search_attributes: kinds.map(|(name, kind)| (name.to_string(), kind as i32)).into(),
+            search_attributes: kinds
+                .map(|(name, kind)| (name.to_string(), kind as i32))
+                .into(),
             ..NamespaceRecord::default()
         };
         let metadata = [("encoding".to_string(), Bytes::from_static(b"json/plain"))].into();
-        let value = Payload { metadata, data: json.as_bytes().to_vec().into(), ..Payload::default() };
-        let mut all = Some(SearchAttributes { indexed_fields: [(name.to_string(), value)].into() });
-        match normalise(&mut all, &namespace, Blobs::new(Default::default(), mainstay_base::features::NEWEST)) {
+        let value = Payload {
+            metadata,
+            data: json.as_bytes().to_vec().into(),
+            ..Payload::default()
+        };
+        let mut all = Some(SearchAttributes {
+            indexed_fields: [(name.to_string(), value)].into(),
+        });
+        match normalise(
+            &mut all,
+            &namespace,
+            Blobs::new(Default::default(), mainstay_base::features::NEWEST),
+        ) {
             Ok(()) => Ok(all),
             Err(refusal) => Err(status_of(&refusal).message().to_string()),
         }
@@ -74,19 +104,31 @@ mod tests {
     fn values_have_their_type() {
         let typed = set("I", "42").unwrap().unwrap();
         assert_eq!(typed.indexed_fields["I"].metadata["type"], "Int");
-        assert_eq!(set("I", "4.0").unwrap_err(), "invalid value for search attribute I of type Int: 4");
+        assert_eq!(
+            set("I", "4.0").unwrap_err(),
+            "invalid value for search attribute I of type Int: 4"
+        );
         assert_eq!(
             set("K", r#"["a","b"]"#).unwrap_err(),
             "invalid value for search attribute K of type Keyword: [a b]"
         );
         assert!(set("K", r#"["one"]"#).is_ok());
-        assert_eq!(set("L", "[1]").unwrap_err(), "invalid value for search attribute L of type KeywordList: [1]");
+        assert_eq!(
+            set("L", "[1]").unwrap_err(),
+            "invalid value for search attribute L of type KeywordList: [1]"
+        );
         assert_eq!(
             set("T", "\"yesterday\"").unwrap_err(),
             "invalid value for search attribute T of type Datetime: yesterday"
         );
-        assert_eq!(set("X", "1").unwrap_err(), "Namespace ns has no mapping defined for search attribute X");
-        assert_eq!(set("WorkflowId", "1").unwrap_err(), "WorkflowId attribute can't be set in SearchAttributes");
+        assert_eq!(
+            set("X", "1").unwrap_err(),
+            "Namespace ns has no mapping defined for search attribute X"
+        );
+        assert_eq!(
+            set("WorkflowId", "1").unwrap_err(),
+            "WorkflowId attribute can't be set in SearchAttributes"
+        );
     }
 
     #[test]
@@ -98,6 +140,9 @@ mod tests {
     #[test]
     fn sizes_are_bounded() {
         let long = format!("\"{}\"", "x".repeat(2100));
-        assert_eq!(set("K", &long).unwrap_err(), "search attribute K value size 2102 exceeds size limit 2048");
+        assert_eq!(
+            set("K", &long).unwrap_err(),
+            "search attribute K value size 2102 exceeds size limit 2048"
+        );
     }
 }

@@ -27,7 +27,12 @@ pub(crate) struct Blobs {
 impl Blobs {
     pub fn new(set: mainstay_base::Limits, level: u32) -> Self {
         let limits = set.at_level(level);
-        Self { size_max: limits.blob_size as usize, needs_level: limits.blob_size < set.blob_size, limits, level }
+        Self {
+            size_max: limits.blob_size as usize,
+            needs_level: limits.blob_size < set.blob_size,
+            limits,
+            level,
+        }
     }
 
     /// Whether a blob is over the limit.
@@ -39,7 +44,10 @@ impl Blobs {
     /// If a blob is over the limit.
     pub fn check<M: Message>(self, value: Option<&M>) -> CallResult<()> {
         match self.is_too_large(value) {
-            true if self.needs_level => Err(invalid(format!("{BLOB_TOO_LARGE} {}", message_size::needs_level()))),
+            true if self.needs_level => Err(invalid(format!(
+                "{BLOB_TOO_LARGE} {}",
+                message_size::needs_level()
+            ))),
             true => Err(invalid(BLOB_TOO_LARGE)),
             false => Ok(()),
         }
@@ -48,10 +56,15 @@ impl Blobs {
 
 /// A completion has room for two payloads, but one command has not: its event and its row get further ones later.
 pub(crate) fn commands(commands: &[Command]) -> CallResult<()> {
-    match commands.iter().map(Message::encoded_len).enumerate().find(|(_, size)| *size > COMMAND_SIZE_MAX) {
-        Some((at, size)) => {
-            Err(invalid(format!("commands[{at}] has {size} bytes, and the limit is {COMMAND_SIZE_MAX}")))
-        }
+    match commands
+        .iter()
+        .map(Message::encoded_len)
+        .enumerate()
+        .find(|(_, size)| *size > COMMAND_SIZE_MAX)
+    {
+        Some((at, size)) => Err(invalid(format!(
+            "commands[{at}] has {size} bytes, and the limit is {COMMAND_SIZE_MAX}"
+        ))),
         None => Ok(()),
     }
 }
@@ -67,12 +80,18 @@ pub(crate) fn memo(value: Option<&Memo>) -> CallResult<()> {
 /// Links, which each event repeats.
 pub(crate) fn links(value: &[Link]) -> CallResult<()> {
     if value.len() > LINKS_MAX {
-        let text = format!("cannot attach more than {LINKS_MAX} links per request, got {}", value.len());
+        let text = format!(
+            "cannot attach more than {LINKS_MAX} links per request, got {}",
+            value.len()
+        );
         return Err(invalid(text));
     }
     match value.iter().find(|link| link.encoded_len() > LINK_SIZE_MAX) {
         Some(link) => {
-            let text = format!("link exceeds allowed size of {LINK_SIZE_MAX}, got {}", link.encoded_len());
+            let text = format!(
+                "link exceeds allowed size of {LINK_SIZE_MAX}, got {}",
+                link.encoded_len()
+            );
             Err(invalid(text))
         }
         None => Ok(()),
@@ -81,7 +100,9 @@ pub(crate) fn links(value: &[Link]) -> CallResult<()> {
 
 /// The server's own failure in place of something that it cannot store.
 pub(crate) fn server_failure(message: &str, cause: Option<Failure>) -> Failure {
-    let info = ServerFailureInfo { non_retryable: true };
+    let info = ServerFailureInfo {
+        non_retryable: true,
+    };
     Failure {
         message: message.into(),
         cause: cause.map(Box::new),

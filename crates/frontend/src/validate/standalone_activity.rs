@@ -32,17 +32,23 @@ pub(crate) fn normalise_start(
     namespace: &NamespaceRecord,
     blobs: Blobs,
 ) -> CallResult<Option<SearchAttributes>> {
-    times::normalise(&mut r.start_delay).map_err(|why| invalid(format!("invalid StartDelay: {why}")))?;
+    times::normalise(&mut r.start_delay)
+        .map_err(|why| invalid(format!("invalid StartDelay: {why}")))?;
     task_queue::normalise_target(&mut r.task_queue)?;
     let named = [
         ("activityId", r.activity_id.as_str()),
-        ("activityType", r.activity_type.as_ref().map_or("", |kind| &kind.name)),
+        (
+            "activityType",
+            r.activity_type.as_ref().map_or("", |kind| &kind.name),
+        ),
     ];
     if let Some((field, _)) = named.iter().find(|(_, value)| value.is_empty()) {
         return Err(invalid(format!("{field} is not set")));
     }
     retry::check(r.retry_policy.as_mut())?;
-    named.iter().try_for_each(|(field, value)| length(field, value))?;
+    named
+        .iter()
+        .try_for_each(|(field, value)| length(field, value))?;
     for (field, timeout) in [
         ("ScheduleToCloseTimeout", &mut r.schedule_to_close_timeout),
         ("ScheduleToStartTimeout", &mut r.schedule_to_start_timeout),
@@ -61,10 +67,18 @@ pub(crate) fn normalise_start(
     search_attributes::normalise(&mut listed, namespace, blobs)?;
     // Those that mean "not set" have no limit of their own.
     blobs.check(r.search_attributes.as_ref())?;
-    ActivityIdReusePolicy::try_from(r.id_reuse_policy)
-        .map_err(|_| invalid(format!("unsupported ID reuse policy: {}", r.id_reuse_policy)))?;
-    ActivityIdConflictPolicy::try_from(r.id_conflict_policy)
-        .map_err(|_| invalid(format!("unsupported ID conflict policy: {}", r.id_conflict_policy)))?;
+    ActivityIdReusePolicy::try_from(r.id_reuse_policy).map_err(|_| {
+        invalid(format!(
+            "unsupported ID reuse policy: {}",
+            r.id_reuse_policy
+        ))
+    })?;
+    ActivityIdConflictPolicy::try_from(r.id_conflict_policy).map_err(|_| {
+        invalid(format!(
+            "unsupported ID conflict policy: {}",
+            r.id_conflict_policy
+        ))
+    })?;
     Ok(listed)
 }
 
@@ -75,16 +89,25 @@ pub(crate) fn normalise_attachments(
     service: &impl Service,
 ) -> CallResult<()> {
     if !has_callbacks && !r.completion_callbacks.is_empty() {
-        return Err(invalid("completion callbacks are not enabled for this namespace"));
+        return Err(invalid(
+            "completion callbacks are not enabled for this namespace",
+        ));
     }
-    if r.completion_callbacks.iter().any(|it| matches!(it.variant, Some(callback::Variant::Internal(_)))) {
-        return Err(invalid("unsupported callback variant: *common.Callback_Internal_"));
+    if r.completion_callbacks
+        .iter()
+        .any(|it| matches!(it.variant, Some(callback::Variant::Internal(_))))
+    {
+        return Err(invalid(
+            "unsupported callback variant: *common.Callback_Internal_",
+        ));
     }
     callbacks::normalise_all(&mut r.completion_callbacks, service)?;
     callbacks::links(&r.links)?;
     let options = r.on_conflict_options.unwrap_or_default();
     if options.attach_completion_callbacks && !options.attach_request_id {
-        return Err(invalid("on_conflict_options: attach_completion_callbacks requires attach_request_id to be set"));
+        return Err(invalid(
+            "on_conflict_options: attach_completion_callbacks requires attach_request_id to be set",
+        ));
     }
     if options.attach_request_id && r.completion_callbacks.is_empty() && r.links.is_empty() {
         return Err(invalid(

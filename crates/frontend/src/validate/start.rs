@@ -1,7 +1,9 @@
 //! What starts a workflow: StartWorkflowExecution, and the start inside SignalWithStart.
 
 use mainstay_api::temporal::common::v1::{RetryPolicy, WorkflowType};
-use mainstay_api::temporal::enums::v1::{WorkflowIdConflictPolicy as Conflict, WorkflowIdReusePolicy as Reuse};
+use mainstay_api::temporal::enums::v1::{
+    WorkflowIdConflictPolicy as Conflict, WorkflowIdReusePolicy as Reuse,
+};
 use mainstay_calendar::CronSchedule;
 use prost_types::Duration;
 
@@ -23,8 +25,11 @@ impl Timeouts<'_> {
             ("WorkflowTaskTimeout", self.task),
         ];
         for (name, value) in fields {
-            times::normalise(value)
-                .map_err(|wrong| invalid(format!("An invalid {name}Seconds is set on request. cause: {wrong}")))?;
+            times::normalise(value).map_err(|wrong| {
+                invalid(format!(
+                    "An invalid {name}Seconds is set on request. cause: {wrong}"
+                ))
+            })?;
         }
         Ok(())
     }
@@ -33,10 +38,15 @@ impl Timeouts<'_> {
 /// When the first task may come: by cron or after a delay, not both.
 pub(crate) fn delay(cron: &str, delay: &mut Option<Duration>) -> CallResult<()> {
     if !cron.is_empty() && times::is_set(delay.as_ref()) {
-        return Err(invalid("CronSchedule and WorkflowStartDelay may not be used together."));
+        return Err(invalid(
+            "CronSchedule and WorkflowStartDelay may not be used together.",
+        ));
     }
-    times::normalise(delay)
-        .map_err(|wrong| invalid(format!("An invalid WorkflowStartDelaySeconds is set on request. cause: {wrong}")))
+    times::normalise(delay).map_err(|wrong| {
+        invalid(format!(
+            "An invalid WorkflowStartDelaySeconds is set on request. cause: {wrong}"
+        ))
+    })
 }
 
 /// A cron expression, or none. It must be good at the feature level in force, with which the engine will read it.
@@ -44,7 +54,9 @@ pub(crate) fn cron(level: u32, text: &str) -> CallResult<()> {
     if text.is_empty() {
         return Ok(());
     }
-    CronSchedule::parse_at(level, text).map(drop).map_err(|error| invalid(error.in_short()))
+    CronSchedule::parse_at(level, text)
+        .map(drop)
+        .map_err(|error| invalid(error.in_short()))
 }
 
 /// A workflow type.
@@ -61,8 +73,9 @@ pub(crate) fn workflow_type(value: Option<&WorkflowType>, missing: &str) -> Call
 pub(crate) fn policies(reuse: Reuse, conflict: Conflict) -> CallResult<()> {
     let name = reuse.as_str_name();
     if reuse == Reuse::TerminateIfRunning && conflict != Conflict::Unspecified {
-        let text =
-            format!("Invalid WorkflowIDReusePolicy: {name} cannot be used together with a WorkflowIDConflictPolicy");
+        let text = format!(
+            "Invalid WorkflowIDReusePolicy: {name} cannot be used together with a WorkflowIDConflictPolicy"
+        );
         return Err(invalid(text));
     }
     if reuse == Reuse::RejectDuplicate && conflict == Conflict::TerminateExisting {

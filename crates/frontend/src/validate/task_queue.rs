@@ -14,7 +14,10 @@ const INTERNAL_CONTROLLER: &str = "temporal-sys-worker-controller-per-ns-tq";
 /// Checks a task queue and gives it a kind.
 pub(crate) fn normalise(queue: &mut Option<TaskQueue>) -> CallResult<()> {
     normalise_any(queue)?;
-    queue.iter().flat_map(|queue| [&queue.name, &queue.normal_name]).try_for_each(|name| unreserved(name))
+    queue
+        .iter()
+        .flat_map(|queue| [&queue.name, &queue.normal_name])
+        .try_for_each(|name| unreserved(name))
 }
 
 /// The same for a queue that a client sends work to. Polls are not checked so, as on Temporal: what is in such a queue can finish.
@@ -33,7 +36,9 @@ pub(crate) fn target_name(queue: &str) -> CallResult<()> {
 /// Refuses the queues of Temporal's own workers.
 pub(crate) fn not_internal(name: &str) -> CallResult<()> {
     if name.starts_with(INTERNAL_PREFIX) || name == INTERNAL_CONTROLLER {
-        return Err(invalid(format!("cannot use internal per-namespace task queue:{name}")));
+        return Err(invalid(format!(
+            "cannot use internal per-namespace task queue:{name}"
+        )));
     }
     Ok(())
 }
@@ -45,8 +50,13 @@ pub(crate) fn unreserved(name: &str) -> CallResult<()> {
 
 /// Whether a name is that of a queue's part (`/_sys/queue/1`); one that begins so and goes on otherwise is refused.
 pub(crate) fn is_partition(name: &str) -> CallResult<bool> {
-    let Some(rest) = name.strip_prefix(rules::RESERVED_QUEUE_PREFIX) else { return Ok(false) };
-    let number = rest.rsplit_once('/').filter(|(queue, _)| !queue.is_empty()).and_then(|(_, part)| part.parse().ok());
+    let Some(rest) = name.strip_prefix(rules::RESERVED_QUEUE_PREFIX) else {
+        return Ok(false);
+    };
+    let number = rest
+        .rsplit_once('/')
+        .filter(|(queue, _)| !queue.is_empty())
+        .and_then(|(_, part)| part.parse().ok());
     if number.is_some_and(|part: i64| part > 0) {
         return Ok(true);
     }
@@ -55,7 +65,9 @@ pub(crate) fn is_partition(name: &str) -> CallResult<bool> {
 
 /// The same for a queue that is only looked at: names of partitions are names too.
 pub(crate) fn normalise_any(queue: &mut Option<TaskQueue>) -> CallResult<()> {
-    let Some(queue) = queue else { return Err(invalid("taskQueue is not set")) };
+    let Some(queue) = queue else {
+        return Err(invalid("taskQueue is not set"));
+    };
     name(&queue.name)?;
     if queue.kind() == TaskQueueKind::Unspecified {
         queue.kind = TaskQueueKind::Normal as i32;
@@ -82,11 +94,26 @@ mod tests {
 
     #[test]
     fn partitions_have_a_queue_and_a_number() {
-        for (name, is_one) in [("q", false), ("/_sys", false), ("/_sys/q/1", true), ("/_sys/a/b/12", true)] {
+        for (name, is_one) in [
+            ("q", false),
+            ("/_sys", false),
+            ("/_sys/q/1", true),
+            ("/_sys/a/b/12", true),
+        ] {
             assert_eq!(is_partition(name), Ok(is_one), "{name}");
         }
-        for name in ["/_sys/", "/_sys/q", "/_sys//1", "/_sys/q/0", "/_sys/q/-1", "/_sys/q/v:1"] {
-            assert_eq!(is_partition(name), Err(invalid(format!("invalid task queue partition name {name}"))));
+        for name in [
+            "/_sys/",
+            "/_sys/q",
+            "/_sys//1",
+            "/_sys/q/0",
+            "/_sys/q/-1",
+            "/_sys/q/v:1",
+        ] {
+            assert_eq!(
+                is_partition(name),
+                Err(invalid(format!("invalid task queue partition name {name}")))
+            );
         }
     }
 }

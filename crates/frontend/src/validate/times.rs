@@ -13,11 +13,19 @@ const SECONDS_MAX: i64 = 100 * 365 * 24 * 3600;
 pub(crate) fn normalise(value: &mut Option<Duration>) -> Result<(), &'static str> {
     let Some(duration) = value else { return Ok(()) };
     if duration.seconds < 0 || duration.nanos < 0 {
-        let mixed = (duration.seconds > 0 && duration.nanos < 0) || (duration.seconds < 0 && duration.nanos > 0);
-        return Err(if mixed { "seconds and nanos have different signs" } else { "negative duration" });
+        let mixed = (duration.seconds > 0 && duration.nanos < 0)
+            || (duration.seconds < 0 && duration.nanos > 0);
+        return Err(if mixed {
+            "seconds and nanos have different signs"
+        } else {
+            "negative duration"
+        });
     }
     if duration.seconds >= SECONDS_MAX {
-        *duration = Duration { seconds: SECONDS_MAX, nanos: 0 };
+        *duration = Duration {
+            seconds: SECONDS_MAX,
+            nanos: 0,
+        };
     }
     if duration.nanos >= NANOS_PER_SECOND {
         duration.seconds += i64::from(duration.nanos / NANOS_PER_SECOND);
@@ -37,10 +45,25 @@ mod tests {
 
     #[test]
     fn negative_is_refused_and_huge_is_cut() {
-        assert_eq!(normalise(&mut Some(Duration { seconds: -1, nanos: 0 })), Err("negative duration"));
+        assert_eq!(
+            normalise(&mut Some(Duration {
+                seconds: -1,
+                nanos: 0
+            })),
+            Err("negative duration")
+        );
         assert_eq!(normalise(&mut None), Ok(()));
-        let mut huge = Some(Duration { seconds: i64::MAX, nanos: 5 });
+        let mut huge = Some(Duration {
+            seconds: i64::MAX,
+            nanos: 5,
+        });
         assert_eq!(normalise(&mut huge), Ok(()));
-        assert_eq!(huge, Some(Duration { seconds: SECONDS_MAX, nanos: 0 }));
+        assert_eq!(
+            huge,
+            Some(Duration {
+                seconds: SECONDS_MAX,
+                nanos: 0
+            })
+        );
     }
 }

@@ -7,9 +7,14 @@ use mainstay_api::temporal::workflowservice::v1::RespondWorkflowTaskCompletedReq
 use crate::status::{CallResult, precondition};
 
 /// One page of a completion has only some of the task's commands, so it must not complete the task.
-pub(crate) fn completion_pages(request: &RespondWorkflowTaskCompletedRequest, namespace: &str) -> CallResult<()> {
+pub(crate) fn completion_pages(
+    request: &RespondWorkflowTaskCompletedRequest,
+    namespace: &str,
+) -> CallResult<()> {
     if request.intermediate_page || request.page_number > 0 {
-        let text = format!("workflow task completion pagination is disabled for this namespace {namespace}");
+        let text = format!(
+            "workflow task completion pagination is disabled for this namespace {namespace}"
+        );
         return Err(precondition(text));
     }
     Ok(())

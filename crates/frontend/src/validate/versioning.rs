@@ -30,10 +30,14 @@ pub(crate) fn of_running(given: Option<&VersioningOverride>) -> CallResult<()> {
 /// Checks the build that a worker names in the form that came before deployments.
 pub(crate) fn named_build(build_id: &str, use_versioning: bool) -> CallResult<()> {
     if use_versioning && build_id.is_empty() {
-        return Err(invalid("WorkerVersionStamp must be present if UseVersioning is true."));
+        return Err(invalid(
+            "WorkerVersionStamp must be present if UseVersioning is true.",
+        ));
     }
     if build_id.len() > BUILD_ID_LENGTH_MAX {
-        return Err(invalid("Build ID exceeds configured limit.workerBuildIdSize, use a shorter build ID."));
+        return Err(invalid(
+            "Build ID exceeds configured limit.workerBuildIdSize, use a shorter build ID.",
+        ));
     }
     Ok(())
 }
@@ -45,10 +49,12 @@ pub(crate) fn completed(request: &RespondWorkflowTaskCompletedRequest) -> CallRe
         named_build(&stamp.build_id, stamp.use_versioning)?;
     }
     let options = request.deployment_options.as_ref();
-    match options.filter(|options| options.worker_versioning_mode() == WorkerVersioningMode::Versioned) {
-        Some(options) if options.deployment_name.is_empty() || options.build_id.is_empty() => {
-            Err(invalid("Deployment name and build id must be set together."))
-        }
+    match options
+        .filter(|options| options.worker_versioning_mode() == WorkerVersioningMode::Versioned)
+    {
+        Some(options) if options.deployment_name.is_empty() || options.build_id.is_empty() => Err(
+            invalid("Deployment name and build id must be set together."),
+        ),
         None if request.versioning_behavior() != VersioningBehavior::Unspecified => Err(invalid(
             "versioning behavior cannot be specified without deployment options being set with versioned mode",
         )),
@@ -65,9 +71,14 @@ mod tests {
 
     #[test]
     fn only_a_running_workflow_is_pinned_where_it_is() {
-        let pinned =
-            Override::Pinned(PinnedOverride { behavior: PinnedOverrideBehavior::Pinned as i32, version: None });
-        let given = VersioningOverride { r#override: Some(pinned), ..VersioningOverride::default() };
+        let pinned = Override::Pinned(PinnedOverride {
+            behavior: PinnedOverrideBehavior::Pinned as i32,
+            version: None,
+        });
+        let given = VersioningOverride {
+            r#override: Some(pinned),
+            ..VersioningOverride::default()
+        };
         assert!(of_running(Some(&given)).is_ok() && of_running(None).is_ok());
         assert!(at_start(Some(&given)).is_err() && at_start(None).is_ok());
         assert!(of_running(Some(&VersioningOverride::default())).is_err());

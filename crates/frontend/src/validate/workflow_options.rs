@@ -11,7 +11,10 @@ use crate::validate::{priority, versioning};
 const FIELDS: [&str; 3] = ["versioning_override", "priority", "time_skipping_config"];
 
 /// Checks options and their mask.
-pub(crate) fn check(options: Option<&WorkflowExecutionOptions>, mask: Option<&FieldMask>) -> CallResult<()> {
+pub(crate) fn check(
+    options: Option<&WorkflowExecutionOptions>,
+    mask: Option<&FieldMask>,
+) -> CallResult<()> {
     let options = options.ok_or_else(|| invalid("WorkflowExecutionOptions is required"))?;
     let mask = mask.ok_or_else(|| invalid("UpdateMask is required"))?;
     let known = |path: &str| FIELDS.contains(&path.split('.').next().unwrap_or_default());
@@ -28,9 +31,14 @@ pub(crate) fn check(options: Option<&WorkflowExecutionOptions>, mask: Option<&Fi
 pub(crate) fn after_reset(operations: &[PostResetOperation]) -> CallResult<()> {
     for operation in operations {
         let Some(Variant::UpdateWorkflowOptions(update)) = &operation.variant else {
-            return Err(invalid("unsupported post reset operation: *workflow.PostResetOperation_SignalWorkflow_"));
+            return Err(invalid(
+                "unsupported post reset operation: *workflow.PostResetOperation_SignalWorkflow_",
+            ));
         };
-        check(update.workflow_execution_options.as_ref(), update.update_mask.as_ref())?;
+        check(
+            update.workflow_execution_options.as_ref(),
+            update.update_mask.as_ref(),
+        )?;
     }
     Ok(())
 }

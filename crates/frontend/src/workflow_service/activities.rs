@@ -6,8 +6,8 @@
 use mainstay_api::log::command::Op;
 use mainstay_api::log::task_token::Kind;
 use mainstay_api::log::{
-    ActivityById, ActivityTarget, CancelActivity, CompleteActivity, FailActivity, HeartbeatActivity,
-    activity_target::Target, reply,
+    ActivityById, ActivityTarget, CancelActivity, CompleteActivity, FailActivity,
+    HeartbeatActivity, activity_target::Target, reply,
 };
 use mainstay_api::temporal::common::v1::{Payloads, WorkerVersionStamp};
 use mainstay_api::temporal::enums::v1::TaskQueueType;
@@ -47,25 +47,57 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let timeout = self.poll_timeout(call.budget, call.valid_for)?;
         validate::length("Identity", &request.identity)?;
         task_queue::normalise(&mut request.task_queue)?;
-        let worker = (request.deployment_options.as_ref(), request.worker_version_capabilities.as_ref());
-        self.register_worker(&namespace, worker, request.task_queue.as_ref(), TaskQueueType::Activity).await?;
-        self.normalise_worker(&namespace, &mut request.worker_instance_key, &mut request.worker_control_task_queue)?;
-        let task = self.poll(self.service.poll_activity_task(namespace, request, call.sdk, timeout)).await?;
-        Ok(task.map(|task| activity_with_token(self.seal(), self.service.released_ns(), task)).unwrap_or_default())
+        let worker = (
+            request.deployment_options.as_ref(),
+            request.worker_version_capabilities.as_ref(),
+        );
+        self.register_worker(
+            &namespace,
+            worker,
+            request.task_queue.as_ref(),
+            TaskQueueType::Activity,
+        )
+        .await?;
+        self.normalise_worker(
+            &namespace,
+            &mut request.worker_instance_key,
+            &mut request.worker_control_task_queue,
+        )?;
+        let task = self
+            .poll(
+                self.service
+                    .poll_activity_task(namespace, request, call.sdk, timeout),
+            )
+            .await?;
+        Ok(task
+            .map(|task| activity_with_token(self.seal(), self.service.released_ns(), task))
+            .unwrap_or_default())
     }
 
-    fn by_token(&self, namespace: &str, sealed: &[u8], identity: &str) -> CallResult<ActivityAddress> {
+    fn by_token(
+        &self,
+        namespace: &str,
+        sealed: &[u8],
+        identity: &str,
+    ) -> CallResult<ActivityAddress> {
         let (namespace, token) = self.namespace_of_token(namespace, sealed, Kind::ActivityTask)?;
         validate::length("Identity", identity)?;
         let workflow_id = token.workflow_id.clone();
         Ok(ActivityAddress {
             namespace,
             workflow_id,
-            target: Some(ActivityTarget { target: Some(Target::Token(token)) }),
+            target: Some(ActivityTarget {
+                target: Some(Target::Token(token)),
+            }),
         })
     }
 
-    fn by_id(&self, namespace: &str, execution: [&str; 3], identity: &str) -> CallResult<ActivityAddress> {
+    fn by_id(
+        &self,
+        namespace: &str,
+        execution: [&str; 3],
+        identity: &str,
+    ) -> CallResult<ActivityAddress> {
         let [workflow_id, run_id, activity_id] = execution;
         let namespace = self.namespace(namespace)?;
         if activity_id.is_empty() {
@@ -73,27 +105,66 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         }
         let is_standalone = workflow_id.is_empty();
         if is_standalone && self.service.feature_level() < features::STANDALONE_ACTIVITIES {
-            return Err(not_found(format!("activity not found for ID: {activity_id}")));
+            return Err(not_found(format!(
+                "activity not found for ID: {activity_id}"
+            )));
         }
         if is_standalone {
             validate::length("ActivityId", activity_id)?;
         }
         validate::length("Identity", identity)?;
         validate::run_id(run_id)?;
-        let by_id = ActivityById { run_id: run_id.into(), activity_id: activity_id.into(), is_standalone };
-        let target = Some(ActivityTarget { target: Some(Target::ById(by_id)) });
-        let workflow_id = if is_standalone { EntityKind::Activity.entity_id(activity_id) } else { workflow_id.into() };
-        Ok(ActivityAddress { namespace, workflow_id, target })
+        let by_id = ActivityById {
+            run_id: run_id.into(),
+            activity_id: activity_id.into(),
+            is_standalone,
+        };
+        let target = Some(ActivityTarget {
+            target: Some(Target::ById(by_id)),
+        });
+        let workflow_id = if is_standalone {
+            EntityKind::Activity.entity_id(activity_id)
+        } else {
+            workflow_id.into()
+        };
+        Ok(ActivityAddress {
+            namespace,
+            workflow_id,
+            target,
+        })
     }
 
-    async fn complete_activity(&self, meant: ActivityAddress, result: Option<Payloads>, by: Closer) -> CallResult<()> {
+    async fn complete_activity(
+        &self,
+        meant: ActivityAddress,
+        result: Option<Payloads>,
+        by: Closer,
+    ) -> CallResult<()> {
         let Closer { identity, worker } = by;
-        let ActivityAddress { namespace, workflow_id, target } = meant;
+        let ActivityAddress {
+            namespace,
+            workflow_id,
+            target,
+        } = meant;
         let op = if self.blobs(&namespace).is_too_large(result.as_ref()) {
-            let failure = Some(sizes::server_failure("Complete result exceeds size limit.", None));
-            Op::FailActivity(FailActivity { target, failure, identity, worker, ..FailActivity::default() })
+            let failure = Some(sizes::server_failure(
+                "Complete result exceeds size limit.",
+                None,
+            ));
+            Op::FailActivity(FailActivity {
+                target,
+                failure,
+                identity,
+                worker,
+                ..FailActivity::default()
+            })
         } else {
-            Op::CompleteActivity(CompleteActivity { target, result, identity, worker })
+            Op::CompleteActivity(CompleteActivity {
+                target,
+                result,
+                identity,
+                worker,
+            })
         };
         self.execute(&namespace, &workflow_id, op).await.map(drop)
     }
@@ -107,18 +178,37 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         by: Closer,
     ) -> CallResult<Vec<Failure>> {
         let Closer { identity, worker } = by;
-        let ActivityAddress { namespace, workflow_id, target } = meant;
+        let ActivityAddress {
+            namespace,
+            workflow_id,
+            target,
+        } = meant;
         let mut cut = Vec::new();
-        if self.blobs(&namespace).is_too_large(last_heartbeat_details.as_ref()) {
+        if self
+            .blobs(&namespace)
+            .is_too_large(last_heartbeat_details.as_ref())
+        {
             last_heartbeat_details = None;
-            cut.push(sizes::server_failure("Heartbeat details exceed size limit.", None));
+            cut.push(sizes::server_failure(
+                "Heartbeat details exceed size limit.",
+                None,
+            ));
         }
         if self.blobs(&namespace).is_too_large(failure.as_ref()) {
-            let cause = failure.take().as_ref().map(mainstay_engine::failures::truncated);
+            let cause = failure
+                .take()
+                .as_ref()
+                .map(mainstay_engine::failures::truncated);
             failure = Some(sizes::server_failure("Failure exceeds size limit.", cause));
             cut.extend(failure.clone());
         }
-        let op = Op::FailActivity(FailActivity { target, failure, last_heartbeat_details, identity, worker });
+        let op = Op::FailActivity(FailActivity {
+            target,
+            failure,
+            last_heartbeat_details,
+            identity,
+            worker,
+        });
         self.execute(&namespace, &workflow_id, op).await?;
         Ok(cut)
     }
@@ -129,12 +219,28 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         details: Option<Payloads>,
         identity: String,
     ) -> CallResult<()> {
-        let ActivityAddress { namespace, workflow_id, target } = meant;
+        let ActivityAddress {
+            namespace,
+            workflow_id,
+            target,
+        } = meant;
         let op = if self.blobs(&namespace).is_too_large(details.as_ref()) {
-            let failure = Some(sizes::server_failure("Cancel details exceed size limit.", None));
-            Op::FailActivity(FailActivity { target, failure, identity, ..FailActivity::default() })
+            let failure = Some(sizes::server_failure(
+                "Cancel details exceed size limit.",
+                None,
+            ));
+            Op::FailActivity(FailActivity {
+                target,
+                failure,
+                identity,
+                ..FailActivity::default()
+            })
         } else {
-            Op::CancelActivity(CancelActivity { target, details, identity })
+            Op::CancelActivity(CancelActivity {
+                target,
+                details,
+                identity,
+            })
         };
         self.execute(&namespace, &workflow_id, op).await.map(drop)
     }
@@ -145,14 +251,33 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         details: Option<Payloads>,
         identity: String,
     ) -> CallResult<RecordActivityTaskHeartbeatResponse> {
-        let ActivityAddress { namespace, workflow_id, target } = meant;
+        let ActivityAddress {
+            namespace,
+            workflow_id,
+            target,
+        } = meant;
         if self.blobs(&namespace).is_too_large(details.as_ref()) {
-            let failure = Some(sizes::server_failure("Heartbeat details exceed size limit.", None));
-            let op = Op::FailActivity(FailActivity { target, failure, identity, ..FailActivity::default() });
+            let failure = Some(sizes::server_failure(
+                "Heartbeat details exceed size limit.",
+                None,
+            ));
+            let op = Op::FailActivity(FailActivity {
+                target,
+                failure,
+                identity,
+                ..FailActivity::default()
+            });
             self.execute(&namespace, &workflow_id, op).await?;
-            return Ok(RecordActivityTaskHeartbeatResponse { cancel_requested: true, ..Default::default() });
+            return Ok(RecordActivityTaskHeartbeatResponse {
+                cancel_requested: true,
+                ..Default::default()
+            });
         }
-        let op = Op::HeartbeatActivity(HeartbeatActivity { target, details, identity });
+        let op = Op::HeartbeatActivity(HeartbeatActivity {
+            target,
+            details,
+            identity,
+        });
         match self.execute(&namespace, &workflow_id, op).await?.reply {
             Some(reply::Reply::Heartbeat(response)) => Ok(response),
             other => unexpected(other),
@@ -173,7 +298,11 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         call: Call<RecordActivityTaskHeartbeatByIdRequest>,
     ) -> CallResult<RecordActivityTaskHeartbeatByIdResponse> {
         let r = call.request;
-        let meant = self.by_id(&r.namespace, [&r.workflow_id, &r.run_id, &r.activity_id], &r.identity)?;
+        let meant = self.by_id(
+            &r.namespace,
+            [&r.workflow_id, &r.run_id, &r.activity_id],
+            &r.identity,
+        )?;
         let response = self.heartbeat(meant, r.details, r.identity).await?;
         Ok(RecordActivityTaskHeartbeatByIdResponse {
             cancel_requested: response.cancel_requested,
@@ -189,7 +318,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let r = call.request;
         let meant = self.by_token(&r.namespace, &r.task_token, &r.identity)?;
         #[allow(deprecated)]
-        let by = Closer { identity: r.identity, worker: r.worker_version };
+        let by = Closer {
+            identity: r.identity,
+            worker: r.worker_version,
+        };
         self.complete_activity(meant, r.result, by).await?;
         Ok(RespondActivityTaskCompletedResponse::default())
     }
@@ -199,8 +331,20 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         call: Call<RespondActivityTaskCompletedByIdRequest>,
     ) -> CallResult<RespondActivityTaskCompletedByIdResponse> {
         let r = call.request;
-        let meant = self.by_id(&r.namespace, [&r.workflow_id, &r.run_id, &r.activity_id], &r.identity)?;
-        self.complete_activity(meant, r.result, Closer { identity: r.identity, worker: None }).await?;
+        let meant = self.by_id(
+            &r.namespace,
+            [&r.workflow_id, &r.run_id, &r.activity_id],
+            &r.identity,
+        )?;
+        self.complete_activity(
+            meant,
+            r.result,
+            Closer {
+                identity: r.identity,
+                worker: None,
+            },
+        )
+        .await?;
         Ok(RespondActivityTaskCompletedByIdResponse::default())
     }
 
@@ -210,14 +354,26 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     ) -> CallResult<RespondActivityTaskFailedResponse> {
         let r = call.request;
         let meant = self.by_token(&r.namespace, &r.task_token, &r.identity)?;
-        let is_application =
-            |failure: &Failure| matches!(failure.failure_info, Some(FailureInfo::ApplicationFailureInfo(_)));
-        if r.failure.as_ref().is_some_and(|failure| !is_application(failure)) {
+        let is_application = |failure: &Failure| {
+            matches!(
+                failure.failure_info,
+                Some(FailureInfo::ApplicationFailureInfo(_))
+            )
+        };
+        if r.failure
+            .as_ref()
+            .is_some_and(|failure| !is_application(failure))
+        {
             return Err(invalid("Failure must have ApplicationFailureInfo."));
         }
         #[allow(deprecated)]
-        let by = Closer { identity: r.identity, worker: r.worker_version };
-        let failures = self.fail_activity(meant, r.failure, r.last_heartbeat_details, by).await?;
+        let by = Closer {
+            identity: r.identity,
+            worker: r.worker_version,
+        };
+        let failures = self
+            .fail_activity(meant, r.failure, r.last_heartbeat_details, by)
+            .await?;
         Ok(RespondActivityTaskFailedResponse { failures })
     }
 
@@ -226,9 +382,18 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         call: Call<RespondActivityTaskFailedByIdRequest>,
     ) -> CallResult<RespondActivityTaskFailedByIdResponse> {
         let r = call.request;
-        let meant = self.by_id(&r.namespace, [&r.workflow_id, &r.run_id, &r.activity_id], &r.identity)?;
-        let by = Closer { identity: r.identity, worker: None };
-        let failures = self.fail_activity(meant, r.failure, r.last_heartbeat_details, by).await?;
+        let meant = self.by_id(
+            &r.namespace,
+            [&r.workflow_id, &r.run_id, &r.activity_id],
+            &r.identity,
+        )?;
+        let by = Closer {
+            identity: r.identity,
+            worker: None,
+        };
+        let failures = self
+            .fail_activity(meant, r.failure, r.last_heartbeat_details, by)
+            .await?;
         Ok(RespondActivityTaskFailedByIdResponse { failures })
     }
 
@@ -247,7 +412,11 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         call: Call<RespondActivityTaskCanceledByIdRequest>,
     ) -> CallResult<RespondActivityTaskCanceledByIdResponse> {
         let r = call.request;
-        let meant = self.by_id(&r.namespace, [&r.workflow_id, &r.run_id, &r.activity_id], &r.identity)?;
+        let meant = self.by_id(
+            &r.namespace,
+            [&r.workflow_id, &r.run_id, &r.activity_id],
+            &r.identity,
+        )?;
         self.cancel_activity(meant, r.details, r.identity).await?;
         Ok(RespondActivityTaskCanceledByIdResponse::default())
     }

@@ -1,17 +1,20 @@
 //! What people do to pending activities: pause, unpause, reset, change of options; each by its older name, which can mean many
 //! activities of a workflow, and by its newer one, which means one. Both become one command.
 
-use mainstay_api::log::operate_activities::{Operation, Pause, Reset, Unpause, UpdateOptions, Which};
+use mainstay_api::log::operate_activities::{
+    Operation, Pause, Reset, Unpause, UpdateOptions, Which,
+};
 use mainstay_api::log::{OperateActivities, Reply, command::Op, reply};
 use mainstay_api::temporal::activity::v1::ActivityOptions;
 use mainstay_api::temporal::common::v1::WorkflowExecution;
 use mainstay_api::temporal::workflowservice::v1::{
-    PauseActivityExecutionRequest, PauseActivityExecutionResponse, PauseActivityRequest, PauseActivityResponse,
-    ResetActivityExecutionRequest, ResetActivityExecutionResponse, ResetActivityRequest, ResetActivityResponse,
-    UnpauseActivityExecutionRequest, UnpauseActivityExecutionResponse, UnpauseActivityRequest, UnpauseActivityResponse,
-    UpdateActivityExecutionOptionsRequest, UpdateActivityExecutionOptionsResponse, UpdateActivityOptionsRequest,
-    UpdateActivityOptionsResponse, pause_activity_request, reset_activity_request, unpause_activity_request,
-    update_activity_options_request,
+    PauseActivityExecutionRequest, PauseActivityExecutionResponse, PauseActivityRequest,
+    PauseActivityResponse, ResetActivityExecutionRequest, ResetActivityExecutionResponse,
+    ResetActivityRequest, ResetActivityResponse, UnpauseActivityExecutionRequest,
+    UnpauseActivityExecutionResponse, UnpauseActivityRequest, UnpauseActivityResponse,
+    UpdateActivityExecutionOptionsRequest, UpdateActivityExecutionOptionsResponse,
+    UpdateActivityOptionsRequest, UpdateActivityOptionsResponse, pause_activity_request,
+    reset_activity_request, unpause_activity_request, update_activity_options_request,
 };
 use mainstay_base::EntityKind;
 use mainstay_node::Service;
@@ -33,13 +36,22 @@ struct ActivitySelection {
 
 impl ActivitySelection {
     /// By the older names: of an execution, one activity, or all of a kind.
-    fn any(execution: Option<&WorkflowExecution>, which: Option<Which>, identity: String) -> CallResult<Self> {
+    fn any(
+        execution: Option<&WorkflowExecution>,
+        which: Option<Which>,
+        identity: String,
+    ) -> CallResult<Self> {
         let execution = execution.cloned().unwrap_or_default();
         validate::workflow_id(&execution.workflow_id)?;
         validate::loaded_run_id(&execution.run_id)?;
         validate::length("Identity", &identity)?;
         let none = || invalid("Either Activity.Id or Activity.Type should be set on request.");
-        Ok(Self { execution, which: which.ok_or_else(none)?, identity, request_id: None })
+        Ok(Self {
+            execution,
+            which: which.ok_or_else(none)?,
+            identity,
+            request_id: None,
+        })
     }
 
     /// By the newer names: one activity by its ids.
@@ -53,17 +65,33 @@ impl ActivitySelection {
         if workflow_id.is_empty() {
             standalone_activity::ids(&activity_id, &run_id)?;
             standalone_activity::change(&request_id, &identity)?;
-            let execution = WorkflowExecution { workflow_id: EntityKind::Activity.entity_id(&activity_id), run_id };
-            return Ok(Self { execution, which: Which::Id(activity_id), identity, request_id: Some(request_id) });
+            let execution = WorkflowExecution {
+                workflow_id: EntityKind::Activity.entity_id(&activity_id),
+                run_id,
+            };
+            return Ok(Self {
+                execution,
+                which: Which::Id(activity_id),
+                identity,
+                request_id: Some(request_id),
+            });
         }
         if activity_id.is_empty() {
             return Err(invalid("activity ID is required"));
         }
         validate::length("ActivityId", &activity_id)?;
         validate::run_id(&run_id).map_err(|_| invalid("invalid run id: must be a valid UUID"))?;
-        let execution = WorkflowExecution { workflow_id, run_id };
+        let execution = WorkflowExecution {
+            workflow_id,
+            run_id,
+        };
         validate::length("Identity", &identity)?;
-        Ok(Self { execution, which: Which::Id(activity_id), identity, request_id: None })
+        Ok(Self {
+            execution,
+            which: Which::Id(activity_id),
+            identity,
+            request_id: None,
+        })
     }
 }
 
@@ -80,7 +108,12 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         operation: Operation,
     ) -> CallResult<Reply> {
         let namespace = self.namespace(namespace)?;
-        let ActivitySelection { execution, which, identity, request_id } = meant?;
+        let ActivitySelection {
+            execution,
+            which,
+            identity,
+            request_id,
+        } = meant?;
         if request_id.is_some() {
             self.require_standalone_activities(&namespace)?;
         }
@@ -92,7 +125,12 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             is_standalone: request_id.is_some(),
             request_id: request_id.unwrap_or_default(),
         };
-        self.execute(&namespace, &execution.workflow_id, Op::OperateActivities(op)).await
+        self.execute(
+            &namespace,
+            &execution.workflow_id,
+            Op::OperateActivities(op),
+        )
+        .await
     }
 
     async fn update(
@@ -101,21 +139,32 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         meant: CallResult<ActivitySelection>,
         update: UpdateOptions,
     ) -> CallResult<ActivityOptions> {
-        match self.operate(namespace, meant, Operation::UpdateOptions(update)).await?.reply {
+        match self
+            .operate(namespace, meant, Operation::UpdateOptions(update))
+            .await?
+            .reply
+        {
             Some(reply::Reply::ActivityOptions(options)) => Ok(options),
             other => unexpected(other),
         }
     }
 
-    pub(super) async fn pause_activity(&self, call: Call<PauseActivityRequest>) -> CallResult<PauseActivityResponse> {
+    pub(super) async fn pause_activity(
+        &self,
+        call: Call<PauseActivityRequest>,
+    ) -> CallResult<PauseActivityResponse> {
         let r = call.request;
         let which = r.activity.map(|which| match which {
             pause_activity_request::Activity::Id(id) => Which::Id(id),
             pause_activity_request::Activity::Type(kind) => Which::Type(kind),
         });
         let meant = ActivitySelection::any(r.execution.as_ref(), which, r.identity);
-        let pause = Pause { reason: r.reason, request_id: r.request_id };
-        self.operate(&r.namespace, meant, Operation::Pause(pause)).await?;
+        let pause = Pause {
+            reason: r.reason,
+            request_id: r.request_id,
+        };
+        self.operate(&r.namespace, meant, Operation::Pause(pause))
+            .await?;
         Ok(PauseActivityResponse::default())
     }
 
@@ -124,9 +173,19 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         call: Call<PauseActivityExecutionRequest>,
     ) -> CallResult<PauseActivityExecutionResponse> {
         let r = call.request;
-        let meant = ActivitySelection::one(r.workflow_id, r.run_id, r.activity_id, r.identity, r.request_id.clone());
-        let pause = Pause { reason: r.reason, request_id: r.request_id };
-        self.operate(&r.namespace, meant, Operation::Pause(pause)).await?;
+        let meant = ActivitySelection::one(
+            r.workflow_id,
+            r.run_id,
+            r.activity_id,
+            r.identity,
+            r.request_id.clone(),
+        );
+        let pause = Pause {
+            reason: r.reason,
+            request_id: r.request_id,
+        };
+        self.operate(&r.namespace, meant, Operation::Pause(pause))
+            .await?;
         Ok(PauseActivityExecutionResponse::default())
     }
 
@@ -146,7 +205,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             reset_heartbeat: r.reset_heartbeat,
             jitter_ns: jitter(r.jitter)?,
         };
-        self.operate(&r.namespace, meant, Operation::Unpause(unpause)).await?;
+        self.operate(&r.namespace, meant, Operation::Unpause(unpause))
+            .await?;
         Ok(UnpauseActivityResponse::default())
     }
 
@@ -155,13 +215,26 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         call: Call<UnpauseActivityExecutionRequest>,
     ) -> CallResult<UnpauseActivityExecutionResponse> {
         let r = call.request;
-        let meant = ActivitySelection::one(r.workflow_id, r.run_id, r.activity_id, r.identity, r.request_id);
-        let unpause = Unpause { jitter_ns: jitter(r.jitter)?, ..Unpause::default() };
-        self.operate(&r.namespace, meant, Operation::Unpause(unpause)).await?;
+        let meant = ActivitySelection::one(
+            r.workflow_id,
+            r.run_id,
+            r.activity_id,
+            r.identity,
+            r.request_id,
+        );
+        let unpause = Unpause {
+            jitter_ns: jitter(r.jitter)?,
+            ..Unpause::default()
+        };
+        self.operate(&r.namespace, meant, Operation::Unpause(unpause))
+            .await?;
         Ok(UnpauseActivityExecutionResponse::default())
     }
 
-    pub(super) async fn reset_activity(&self, call: Call<ResetActivityRequest>) -> CallResult<ResetActivityResponse> {
+    pub(super) async fn reset_activity(
+        &self,
+        call: Call<ResetActivityRequest>,
+    ) -> CallResult<ResetActivityResponse> {
         let r = call.request;
         let which = r.activity.map(|which| match which {
             reset_activity_request::Activity::Id(id) => Which::Id(id),
@@ -175,7 +248,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             jitter_ns: jitter(r.jitter)?,
             restore_options: r.restore_original_options,
         };
-        self.operate(&r.namespace, meant, Operation::Reset(reset)).await?;
+        self.operate(&r.namespace, meant, Operation::Reset(reset))
+            .await?;
         Ok(ResetActivityResponse::default())
     }
 
@@ -184,14 +258,21 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         call: Call<ResetActivityExecutionRequest>,
     ) -> CallResult<ResetActivityExecutionResponse> {
         let r = call.request;
-        let meant = ActivitySelection::one(r.workflow_id, r.run_id, r.activity_id, r.identity, r.request_id);
+        let meant = ActivitySelection::one(
+            r.workflow_id,
+            r.run_id,
+            r.activity_id,
+            r.identity,
+            r.request_id,
+        );
         let reset = Reset {
             reset_heartbeat: r.reset_heartbeat,
             keep_paused: r.keep_paused,
             jitter_ns: jitter(r.jitter)?,
             restore_options: r.restore_original_options,
         };
-        self.operate(&r.namespace, meant, Operation::Reset(reset)).await?;
+        self.operate(&r.namespace, meant, Operation::Reset(reset))
+            .await?;
         Ok(ResetActivityExecutionResponse::default())
     }
 
@@ -206,11 +287,16 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             update_activity_options_request::Activity::MatchAll(all) => Which::All(all),
         });
         let meant = ActivitySelection::any(r.execution.as_ref(), which, r.identity);
-        let update =
-            UpdateOptions { options: r.activity_options, mask: r.update_mask, restore_original: r.restore_original };
+        let update = UpdateOptions {
+            options: r.activity_options,
+            mask: r.update_mask,
+            restore_original: r.restore_original,
+        };
         let meant = meant.and_then(|meant| activity_options::check(&update).map(|()| meant));
         let options = self.update(&r.namespace, meant, update).await?;
-        Ok(UpdateActivityOptionsResponse { activity_options: Some(options) })
+        Ok(UpdateActivityOptionsResponse {
+            activity_options: Some(options),
+        })
     }
 
     pub(super) async fn update_activity_execution_options(
@@ -218,12 +304,24 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         call: Call<UpdateActivityExecutionOptionsRequest>,
     ) -> CallResult<UpdateActivityExecutionOptionsResponse> {
         let r = call.request;
-        let meant = ActivitySelection::one(r.workflow_id, r.run_id, r.activity_id, r.identity, r.request_id);
-        let update =
-            UpdateOptions { options: r.activity_options, mask: r.update_mask, restore_original: r.restore_original };
-        let meant =
-            meant.and_then(|meant| activity_options::check_one(&update, meant.request_id.is_some()).map(|()| meant));
+        let meant = ActivitySelection::one(
+            r.workflow_id,
+            r.run_id,
+            r.activity_id,
+            r.identity,
+            r.request_id,
+        );
+        let update = UpdateOptions {
+            options: r.activity_options,
+            mask: r.update_mask,
+            restore_original: r.restore_original,
+        };
+        let meant = meant.and_then(|meant| {
+            activity_options::check_one(&update, meant.request_id.is_some()).map(|()| meant)
+        });
         let options = self.update(&r.namespace, meant, update).await?;
-        Ok(UpdateActivityExecutionOptionsResponse { activity_options: Some(options) })
+        Ok(UpdateActivityExecutionOptionsResponse {
+            activity_options: Some(options),
+        })
     }
 }

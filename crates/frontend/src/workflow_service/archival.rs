@@ -19,7 +19,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
 
     /// Where the runs of a namespace are, if it has ever archived some.
     pub(super) fn archival_of(&self, namespace: &NamespaceRecord) -> Option<&dyn ArchivalService> {
-        self.config.archival.as_deref().filter(|_| namespace.archival() != Unspecified)
+        self.config
+            .archival
+            .as_deref()
+            .filter(|_| namespace.archival() != Unspecified)
     }
 
     pub(super) async fn list_archived_workflow_executions(
@@ -29,12 +32,30 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let r = call.request;
         let namespace = self.namespace(&r.namespace)?;
         let Some(archival) = self.archival_of(&namespace) else {
-            let subject = if self.archival_address().is_some() { "Namespace" } else { "Cluster" };
-            return Err(invalid(format!("{subject} is not configured for visibility archival.")));
+            let subject = if self.archival_address().is_some() {
+                "Namespace"
+            } else {
+                "Cluster"
+            };
+            return Err(invalid(format!(
+                "{subject} is not configured for visibility archival."
+            )));
         };
-        let ListPage { executions, next_page_token } =
-            archival.list(namespace, r.query, page_size(r.page_size), r.next_page_token.to_vec()).await?;
-        Ok(ListArchivedWorkflowExecutionsResponse { executions, next_page_token })
+        let ListPage {
+            executions,
+            next_page_token,
+        } = archival
+            .list(
+                namespace,
+                r.query,
+                page_size(r.page_size),
+                r.next_page_token.to_vec(),
+            )
+            .await?;
+        Ok(ListArchivedWorkflowExecutionsResponse {
+            executions,
+            next_page_token,
+        })
     }
 }
 

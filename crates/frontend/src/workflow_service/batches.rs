@@ -47,7 +47,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         validate::required("JobId", &request.job_id)?;
         validate::required("Reason", &request.reason)?;
         let entity = EntityKind::BatchJob.entity_id(&request.job_id);
-        self.execute(&namespace, &entity, Op::StopBatch(request)).await?;
+        self.execute(&namespace, &entity, Op::StopBatch(request))
+            .await?;
         Ok(StopBatchOperationResponse::default())
     }
 
@@ -58,7 +59,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         validate::required("JobId", &request.job_id)?;
-        Ok(self.service.describe_batch(namespace, request.job_id).await?)
+        Ok(self
+            .service
+            .describe_batch(namespace, request.job_id)
+            .await?)
     }
 
     pub(super) async fn list_batch_operations(
@@ -70,8 +74,17 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let size = page_size(request.page_size);
         let page = self
             .service
-            .list_rows(EntityKind::BatchJob, namespace, EVERY_JOB.into(), size, request.next_page_token.into())
+            .list_rows(
+                EntityKind::BatchJob,
+                namespace,
+                EVERY_JOB.into(),
+                size,
+                request.next_page_token.into(),
+            )
             .await?;
-        Ok(ListBatchOperationsResponse { next_page_token: page.token.clone(), operation_info: entries(page)? })
+        Ok(ListBatchOperationsResponse {
+            next_page_token: page.token.clone(),
+            operation_info: entries(page)?,
+        })
     }
 }

@@ -48,58 +48,113 @@ pub(crate) struct Call<T> {
 
 impl Call<()> {
     fn new(metadata: &MetadataMap, extensions: &Extensions, request: &dyn Any) -> Self {
-        let client = metadata.get("client-name").and_then(|value| value.to_str().ok()).unwrap_or_default();
+        let client = metadata
+            .get("client-name")
+            .and_then(|value| value.to_str().ok())
+            .unwrap_or_default();
         Self {
             request: (),
             budget: Budget::of(metadata.as_ref()),
             skip_unwritten: CLIENTS_FOR_PEOPLE.contains(&client),
             follows_next_run: follow::is_known_to(metadata),
             may_leave_polls: releases::may_leave_polls(metadata),
-            sdk: if request.is::<PollActivityTaskQueueRequest>() { releases::sdk(metadata) } else { Sdk::default() },
+            sdk: if request.is::<PollActivityTaskQueueRequest>() {
+                releases::sdk(metadata)
+            } else {
+                Sdk::default()
+            },
             caller: extensions.get().cloned(),
             valid_for: valid_for(extensions),
         }
     }
 
     pub(super) fn with<T>(self, request: T) -> Call<T> {
-        let Self { request: (), budget, skip_unwritten, follows_next_run, may_leave_polls, sdk, caller, valid_for } =
-            self;
-        Call { request, budget, skip_unwritten, follows_next_run, may_leave_polls, sdk, caller, valid_for }
+        let Self {
+            request: (),
+            budget,
+            skip_unwritten,
+            follows_next_run,
+            may_leave_polls,
+            sdk,
+            caller,
+            valid_for,
+        } = self;
+        Call {
+            request,
+            budget,
+            skip_unwritten,
+            follows_next_run,
+            may_leave_polls,
+            sdk,
+            caller,
+            valid_for,
+        }
     }
 }
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
-    pub(crate) async fn call(&self, method: &Method<Self, Call<()>>, request: EncodedRequest) -> Result<Frame, Status> {
+    pub(crate) async fn call(
+        &self,
+        method: &Method<Self, Call<()>>,
+        request: EncodedRequest,
+    ) -> Result<Frame, Status> {
         let policy = &method.policy;
         // In a block, so that a long poll does not keep the headers.
         let (request, call, origin, span) = {
             let (metadata, extensions, message) = request.into_parts();
             let request = (method.decode)(message)?;
             let call = Call::new(&metadata, &extensions, &*request);
-            let span = trace::call::<R>(&self.traced, SERVICE, policy.method, metadata.as_ref(), &*request);
+            let span = trace::call::<R>(
+                &self.traced,
+                SERVICE,
+                policy.method,
+                metadata.as_ref(),
+                &*request,
+            );
             (request, call, CallOrigin::of(&extensions), span)
         };
-        let measured = self.calls.begin::<R, S>(&self.service, method.number, request.namespace(), call.budget);
+        let measured = self.calls.begin::<R, S>(
+            &self.service,
+            method.number,
+            request.namespace(),
+            call.budget,
+        );
         let about = self.about(&*request);
         let authorized = self.authorize(policy, &origin, &*request);
-        let enabled =
-            authorized.and_then(|()| self.config.switches_of(request.namespace()).disabled.check(policy.method));
-        let answer = match enabled.and_then(|()| message_size::check(&self.config, policy.method, &*request)) {
+        let enabled = authorized.and_then(|()| {
+            self.config
+                .switches_of(request.namespace())
+                .disabled
+                .check(policy.method)
+        });
+        let answer = match enabled
+            .and_then(|()| message_size::check(&self.config, policy.method, &*request))
+        {
             Ok(()) => {
                 let signed = self.with_principal(policy, &origin);
                 let handler = (method.handle)(signed.as_ref().unwrap_or(self), call, request);
-                let answer = either(handler.instrument(span.clone()), self.until_revoked(policy, &origin, &about));
+                let answer = either(
+                    handler.instrument(span.clone()),
+                    self.until_revoked(policy, &origin, &about),
+                );
                 answer.await.unwrap_or(Err(Refusal::Unauthorized))
             }
             Err(refusal) => Err(refusal),
         };
         let answer = match answer {
-            Err(Refusal::Error(Error::NamespaceNotFound(named))) => Err(self.confirm_unknown(named).await),
+            Err(Refusal::Error(Error::NamespaceNotFound(named))) => {
+                Err(self.confirm_unknown(named).await)
+            }
             answer => answer,
         };
         trace::ended(&span, &answer);
         let took = measured.end(&answer);
-        about.log(method.name, took, self.config.slow_call.get(), answer.as_ref().err());
+        about.log(
+            method.name,
+            took,
+            self.config.slow_call.get(),
+            answer.as_ref().err(),
+        );
         self.audit(policy, &origin, &about, answer.as_ref().err());
         answer.map_err(|refusal| status_of(&refusal))
     }

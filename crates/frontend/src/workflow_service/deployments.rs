@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use mainstay_api::log::change_deployment::Change;
 use mainstay_api::log::{
-    ChangeDeployment, DeleteBuild, DeploymentChanged, Empty, SetCurrentBuild, SetRampingBuild, UpdateBuildMetadata,
+    ChangeDeployment, DeleteBuild, DeploymentChanged, Empty, SetCurrentBuild, SetRampingBuild,
+    UpdateBuildMetadata,
 };
 use mainstay_api::record::DeploymentRecord;
 use mainstay_api::temporal::common::v1::WorkerVersionCapabilities;
@@ -15,7 +16,8 @@ use mainstay_api::temporal::workflowservice::v1::describe_worker_deployment_vers
 use mainstay_api::temporal::workflowservice::v1::set_worker_deployment_manager_request::NewManagerIdentity;
 use mainstay_api::temporal::workflowservice::v1::*;
 use mainstay_deployments::{
-    Refusal as Refused, Version, conflict_token, deployment_info, deployment_summary, old_string, version_info,
+    Refusal as Refused, Version, conflict_token, deployment_info, deployment_summary, old_string,
+    version_info,
 };
 use mainstay_engine::Error;
 use mainstay_node::service::{Namespace, Service};
@@ -47,21 +49,38 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         if self.config.deployments.get().enabled {
             return Ok(namespace);
         }
-        Err(Refusal::PermissionDenied("Worker Deployment Versions are disabled on this namespace.".into()))
+        Err(Refusal::PermissionDenied(
+            "Worker Deployment Versions are disabled on this namespace.".into(),
+        ))
     }
 
     /// The same of a call that describes deployments, of which there may be too many.
     fn namespace_to_describe(&self, name: &str) -> CallResult<Namespace> {
         let namespace = self.namespace_with_versions(name)?;
-        let (most, nodes) = (self.config.deployment_reads_of(&namespace.name), self.service.living_nodes());
-        if self.auth.may_read_deployments(name, most, nodes, R::wall_clock()) {
+        let (most, nodes) = (
+            self.config.deployment_reads_of(&namespace.name),
+            self.service.living_nodes(),
+        );
+        if self
+            .auth
+            .may_read_deployments(name, most, nodes, R::wall_clock())
+        {
             return Ok(namespace);
         }
-        let message = format!("Worker Deployment Read API rate limit exceeded for namespace \"{name}\"");
-        Err(Error::ResourceExhausted { cause: ResourceExhaustedCause::RpsLimit, message }.into())
+        let message =
+            format!("Worker Deployment Read API rate limit exceeded for namespace \"{name}\"");
+        Err(Error::ResourceExhausted {
+            cause: ResourceExhaustedCause::RpsLimit,
+            message,
+        }
+        .into())
     }
 
-    async fn deployment(&self, namespace: &Namespace, name: &str) -> CallResult<Arc<DeploymentRecord>> {
+    async fn deployment(
+        &self,
+        namespace: &Namespace,
+        name: &str,
+    ) -> CallResult<Arc<DeploymentRecord>> {
         let found = self.service.deployment(namespace, name).await?;
         found.ok_or_else(|| not_found(Refused::NoDeployment(name.into()).to_string()))
     }
@@ -73,7 +92,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         guards_queues: bool,
     ) -> CallResult<DeploymentChanged> {
         validate::length("Identity", &change.identity)?;
-        Ok(self.service.change_deployment(namespace, change, guards_queues).await?)
+        Ok(self
+            .service
+            .change_deployment(namespace, change, guards_queues)
+            .await?)
     }
 
     pub(super) async fn describe_worker_deployment(
@@ -82,7 +104,9 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     ) -> CallResult<DescribeWorkerDeploymentResponse> {
         let namespace = self.namespace_to_describe(&call.request.namespace)?;
         deployment::name(&call.request.deployment_name)?;
-        let found = self.deployment(&namespace, &call.request.deployment_name).await?;
+        let found = self
+            .deployment(&namespace, &call.request.deployment_name)
+            .await?;
         Ok(DescribeWorkerDeploymentResponse {
             conflict_token: conflict_token(&found).into(),
             worker_deployment_info: Some(deployment_info(&found)),
@@ -97,25 +121,42 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let request = call.request;
         let namespace = self.namespace_to_describe(&request.namespace)?;
         let named = deployment::version(request.deployment_version.as_ref(), &request.version)?;
-        let found = self.service.deployment(&namespace, &named.deployment).await?;
+        let found = self
+            .service
+            .deployment(&namespace, &named.deployment)
+            .await?;
         let version = found.as_ref().and_then(|found| {
-            let version = found.versions.iter().find(|version| version.build_id == named.build)?;
+            let version = found
+                .versions
+                .iter()
+                .find(|version| version.build_id == named.build)?;
             Some(version_info(found, version))
         });
         let info = version.ok_or_else(|| not_found(Refused::NoVersion.to_string()))?;
         let mut queues = Vec::with_capacity(info.task_queue_infos.len());
         for queue in &info.task_queue_infos {
-            let mut shown = VersionTaskQueue { name: queue.name.clone(), r#type: queue.r#type, ..Default::default() };
+            let mut shown = VersionTaskQueue {
+                name: queue.name.clone(),
+                r#type: queue.r#type,
+                ..Default::default()
+            };
             if request.report_task_queue_stats {
                 let asked = DescribeTaskQueueRequest {
                     namespace: request.namespace.clone(),
-                    task_queue: Some(TaskQueue { name: queue.name.clone(), ..TaskQueue::default() }),
+                    task_queue: Some(TaskQueue {
+                        name: queue.name.clone(),
+                        ..TaskQueue::default()
+                    }),
                     task_queue_type: queue.r#type,
                     report_stats: true,
                     ..DescribeTaskQueueRequest::default()
                 };
-                let described = self.service.version_backlog(Arc::clone(&namespace), &named, asked).await?;
-                (shown.stats, shown.stats_by_priority_key) = (described.stats, described.stats_by_priority_key);
+                let described = self
+                    .service
+                    .version_backlog(Arc::clone(&namespace), &named, asked)
+                    .await?;
+                (shown.stats, shown.stats_by_priority_key) =
+                    (described.stats, described.stats_by_priority_key);
             }
             queues.push(shown);
         }
@@ -140,10 +181,20 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         }
         let size = page_size(request.page_size);
         let last = all.get(size - 1).filter(|_| all.len() > size);
-        let next = last.map(|last| After { created_ns: last.created_ns, name: last.name.clone() });
+        let next = last.map(|last| After {
+            created_ns: last.created_ns,
+            name: last.name.clone(),
+        });
         Ok(ListWorkerDeploymentsResponse {
-            next_page_token: next.map(|after| self.seal().close(&after)).unwrap_or_default().into(),
-            worker_deployments: all.iter().take(size).map(|deployment| deployment_summary(deployment)).collect(),
+            next_page_token: next
+                .map(|after| self.seal().close(&after))
+                .unwrap_or_default()
+                .into(),
+            worker_deployments: all
+                .iter()
+                .take(size)
+                .map(|deployment| deployment_summary(deployment))
+                .collect(),
         })
     }
 
@@ -157,8 +208,15 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         if request.deployment_name.is_empty() {
             return Err(invalid("deployment name cannot be empty"));
         }
-        let build_id = deployment::routed_build(&request.deployment_name, &request.build_id, &request.version)?;
-        let set = SetCurrentBuild { may_be_new: request.allow_no_pollers, busy_queues: Vec::new() };
+        let build_id = deployment::routed_build(
+            &request.deployment_name,
+            &request.build_id,
+            &request.version,
+        )?;
+        let set = SetCurrentBuild {
+            may_be_new: request.allow_no_pollers,
+            busy_queues: Vec::new(),
+        };
         let change = ChangeDeployment {
             name: request.deployment_name.clone(),
             build_id,
@@ -167,7 +225,9 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             change: Some(Change::SetCurrent(set)),
             ..ChangeDeployment::default()
         };
-        let changed = self.change_deployment(namespace, change, !request.ignore_missing_task_queues).await?;
+        let changed = self
+            .change_deployment(namespace, change, !request.ignore_missing_task_queues)
+            .await?;
         let previous = previous_version(request.deployment_name, &changed);
         Ok(SetWorkerDeploymentCurrentVersionResponse {
             conflict_token: changed.conflict_token,
@@ -183,7 +243,11 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     ) -> CallResult<SetWorkerDeploymentRampingVersionResponse> {
         let request = call.request;
         let namespace = self.namespace_with_versions(&request.namespace)?;
-        let build_id = deployment::routed_build(&request.deployment_name, &request.build_id, &request.version)?;
+        let build_id = deployment::routed_build(
+            &request.deployment_name,
+            &request.build_id,
+            &request.version,
+        )?;
         let percentage = request.percentage;
         if !(0.0..=100.0).contains(&percentage) {
             return Err(invalid("Percentage must be between 0 and 100 (inclusive)"));
@@ -202,12 +266,18 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             change: Some(Change::SetRamping(set)),
             ..ChangeDeployment::default()
         };
-        let changed = self.change_deployment(namespace, change, !request.ignore_missing_task_queues).await?;
+        let changed = self
+            .change_deployment(namespace, change, !request.ignore_missing_task_queues)
+            .await?;
         let previous = previous_version(request.deployment_name, &changed);
         let had_ramp = changed.previous_build_id.is_some();
         Ok(SetWorkerDeploymentRampingVersionResponse {
             conflict_token: changed.conflict_token,
-            previous_version: if had_ramp { old_string(previous.as_ref()) } else { String::new() },
+            previous_version: if had_ramp {
+                old_string(previous.as_ref())
+            } else {
+                String::new()
+            },
             previous_deployment_version: previous.as_ref().map(Version::message),
             previous_percentage: changed.previous_percentage,
         })
@@ -261,7 +331,9 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             ..ChangeDeployment::default()
         };
         let changed = self.change_deployment(namespace, change, false).await?;
-        Ok(CreateWorkerDeploymentResponse { conflict_token: changed.conflict_token })
+        Ok(CreateWorkerDeploymentResponse {
+            conflict_token: changed.conflict_token,
+        })
     }
 
     pub(super) async fn create_worker_deployment_version(
@@ -298,9 +370,14 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let namespace = self.namespace(&request.namespace)?;
         let version = deployment::version(request.deployment_version.as_ref(), &request.version)?;
         if request.upsert_entries.is_empty() && request.remove_entries.is_empty() {
-            return Err(invalid("At least one of remove_entries or upsert_entries must be provided"));
+            return Err(invalid(
+                "At least one of remove_entries or upsert_entries must be provided",
+            ));
         }
-        let update = UpdateBuildMetadata { upserted: request.upsert_entries, removed: request.remove_entries };
+        let update = UpdateBuildMetadata {
+            upserted: request.upsert_entries,
+            removed: request.remove_entries,
+        };
         let change = ChangeDeployment {
             name: version.deployment,
             build_id: version.build,
@@ -309,7 +386,9 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             ..ChangeDeployment::default()
         };
         let changed = self.change_deployment(namespace, change, false).await?;
-        let metadata = Some(VersionMetadata { entries: changed.metadata });
+        let metadata = Some(VersionMetadata {
+            entries: changed.metadata,
+        });
         Ok(UpdateWorkerDeploymentVersionMetadataResponse { metadata })
     }
 
@@ -325,7 +404,9 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             name: version.deployment,
             build_id: version.build,
             identity: request.identity,
-            change: Some(Change::DeleteVersion(DeleteBuild { skips_drainage: request.skip_drainage })),
+            change: Some(Change::DeleteVersion(DeleteBuild {
+                skips_drainage: request.skip_drainage,
+            })),
             ..ChangeDeployment::default()
         };
         self.change_deployment(namespace, change, false).await?;
@@ -354,7 +435,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn register_worker(
         &self,
         namespace: &Namespace,
-        (options, older): (Option<&WorkerDeploymentOptions>, Option<&WorkerVersionCapabilities>),
+        (options, older): (
+            Option<&WorkerDeploymentOptions>,
+            Option<&WorkerVersionCapabilities>,
+        ),
         queue: Option<&TaskQueue>,
         queue_type: TaskQueueType,
     ) -> CallResult<()> {
@@ -362,16 +446,18 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             versioning::named_build(&older.build_id, older.use_versioning)?;
         }
         match (deployment::worker(options, queue)?, queue) {
-            (Some(version), Some(queue)) if queue.kind() != TaskQueueKind::Sticky => {
-                Ok(self.service.register_worker(namespace, &version, &queue.name, queue_type).await?)
-            }
+            (Some(version), Some(queue)) if queue.kind() != TaskQueueKind::Sticky => Ok(self
+                .service
+                .register_worker(namespace, &version, &queue.name, queue_type)
+                .await?),
             _ => Ok(()),
         }
     }
 
     fn first_deployments_are_gone<T>(&self, namespace: &str) -> CallResult<T> {
         self.namespace(namespace)?;
-        let text = "Deployments are deprecated and no longer supported, use Worker Deployments instead";
+        let text =
+            "Deployments are deprecated and no longer supported, use Worker Deployments instead";
         Err(Error::Unimplemented(text.into()).into())
     }
 
@@ -413,6 +499,9 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
 
 /// The version that had the role before. None for workers without one, also if nobody had the role.
 fn previous_version(deployment: String, changed: &DeploymentChanged) -> Option<Version> {
-    let build = changed.previous_build_id.as_ref().filter(|build| !build.is_empty())?;
+    let build = changed
+        .previous_build_id
+        .as_ref()
+        .filter(|build| !build.is_empty())?;
     Some(Version::new(deployment, build.clone()))
 }

@@ -2,8 +2,8 @@
 
 use mainstay_api::temporal::enums::v1::HistoryEventFilterType;
 use mainstay_api::temporal::workflowservice::v1::{
-    GetWorkflowExecutionHistoryRequest, GetWorkflowExecutionHistoryResponse, GetWorkflowExecutionHistoryReverseRequest,
-    GetWorkflowExecutionHistoryReverseResponse,
+    GetWorkflowExecutionHistoryRequest, GetWorkflowExecutionHistoryResponse,
+    GetWorkflowExecutionHistoryReverseRequest, GetWorkflowExecutionHistoryReverseResponse,
 };
 use mainstay_base::limits::HISTORY_PAGE_MAX;
 use mainstay_engine::Error;
@@ -25,12 +25,16 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         let mut execution = validate::execution(request.execution.as_ref())?;
-        let close_event_only = request.history_event_filter_type() == HistoryEventFilterType::CloseEvent;
+        let close_event_only =
+            request.history_event_filter_type() == HistoryEventFilterType::CloseEvent;
         let (seal, token) = (self.seal(), &request.next_page_token);
-        let position = match page_token::read(|it| self.open_token(it), token, &execution.run_id, false) {
-            Err(refusal) if close_event_only => Some(self.wait_again(token, &execution.run_id).ok_or(refusal)?),
-            read => read?,
-        };
+        let position =
+            match page_token::read(|it| self.open_token(it), token, &execution.run_id, false) {
+                Err(refusal) if close_event_only => {
+                    Some(self.wait_again(token, &execution.run_id).ok_or(refusal)?)
+                }
+                read => read?,
+            };
         if let Some(position) = &position {
             execution.run_id = position.run_id.clone();
         }
@@ -43,30 +47,51 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             close_event_only,
             reverse: false,
             skip_unwritten: call.skip_unwritten,
-            timeout: call.budget.within(self.config.history_timeout.min(call.valid_for)),
+            timeout: call
+                .budget
+                .within(self.config.history_timeout.min(call.valid_for)),
         };
         // Only by its run id, as on Temporal, so that a missing workflow costs no request to the object store.
-        let archival = self.archival_of(&namespace).filter(|_| !request.skip_archival && !run_id.is_empty());
+        let archival = self
+            .archival_of(&namespace)
+            .filter(|_| !request.skip_archival && !run_id.is_empty());
         let fallback = archival.map(|archival| archival.history(namespace.clone(), query.clone()));
         let read = self.service.history(namespace, query);
         let read = if request.wait_new_event {
             // Always with a token: an empty page without one would say that the history is over.
-            let beginning = || HistoryPosition { run_id, event_id: 1, wait: true, ..HistoryPosition::default() };
-            let empty = || HistoryPage { history: Default::default(), next: Some(position.unwrap_or_else(beginning)) };
+            let beginning = || HistoryPosition {
+                run_id,
+                event_id: 1,
+                wait: true,
+                ..HistoryPosition::default()
+            };
+            let empty = || HistoryPage {
+                history: Default::default(),
+                next: Some(position.unwrap_or_else(beginning)),
+            };
             self.closing.long_poll(read, empty).await
         } else if close_event_only {
-            self.closing.unless(read).await.unwrap_or_else(|| Err(stopping()))
+            self.closing
+                .unless(read)
+                .await
+                .unwrap_or_else(|| Err(stopping()))
         } else {
             read.await
         };
         let (mut page, archived) = match (read, fallback) {
-            (Err(missing @ Error::NotFound(_)), Some(fallback)) => (fallback.await?.ok_or(missing)?, true),
+            (Err(missing @ Error::NotFound(_)), Some(fallback)) => {
+                (fallback.await?.ok_or(missing)?, true)
+            }
             (read, _) => (read?, false),
         };
         if close_event_only && !call.follows_next_run {
             follow::as_continued(&mut page.history);
         }
-        let next = if close_event_only && !request.wait_new_event { None } else { page.next };
+        let next = if close_event_only && !request.wait_new_event {
+            None
+        } else {
+            page.next
+        };
         Ok(GetWorkflowExecutionHistoryResponse {
             history: Some(page.history),
             next_page_token: page_token::write(seal, next, false),
@@ -77,9 +102,16 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
 
     /// A wait for a result that began before a restore begins again. Pages cannot go on, since the history may differ now.
     fn wait_again(&self, token: &[u8], run_id: &str) -> Option<HistoryPosition> {
-        let read = |cluster: &String| page_token::read(|it| Seal::new(cluster).open(it), token, run_id, false).ok()?;
+        let read = |cluster: &String| {
+            page_token::read(|it| Seal::new(cluster).open(it), token, run_id, false).ok()?
+        };
         let HistoryPosition { run_id, .. } = self.service.restored_from().iter().find_map(read)?;
-        Some(HistoryPosition { run_id, event_id: 1, wait: true, ..HistoryPosition::default() })
+        Some(HistoryPosition {
+            run_id,
+            event_id: 1,
+            wait: true,
+            ..HistoryPosition::default()
+        })
     }
 
     pub(super) async fn get_workflow_execution_history_reverse(
@@ -111,5 +143,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
 }
 
 fn page_size(asked: i32) -> usize {
-    usize::try_from(asked).ok().filter(|size| (1..=HISTORY_PAGE_MAX).contains(size)).unwrap_or(HISTORY_PAGE_MAX)
+    usize::try_from(asked)
+        .ok()
+        .filter(|size| (1..=HISTORY_PAGE_MAX).contains(size))
+        .unwrap_or(HISTORY_PAGE_MAX)
 }

@@ -98,18 +98,36 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let traced = trace::Budget::new(config.traced_per_second);
         let auth = AuthState::new(&config, R::random() as u64);
         let nexus_calls = Calls::new(&nexus_http::OPERATIONS, "");
-        let common = Common { config, calls: Calls::new(NAMES, ""), nexus_calls, auth, closing, traced };
-        Self { service, common: Arc::new(common), runtime: PhantomData }
+        let common = Common {
+            config,
+            calls: Calls::new(NAMES, ""),
+            nexus_calls,
+            auth,
+            closing,
+            traced,
+        };
+        Self {
+            service,
+            common: Arc::new(common),
+            runtime: PhantomData,
+        }
     }
 
     /// The same frontend of another view of the node.
     pub(crate) fn with_service(&self, service: S) -> Self {
-        Self { service, common: Arc::clone(&self.common), runtime: PhantomData }
+        Self {
+            service,
+            common: Arc::clone(&self.common),
+            runtime: PhantomData,
+        }
     }
 
     /// How large payloads, headers and failures may be in a namespace.
     pub(crate) fn blobs(&self, namespace: &NamespaceRecord) -> Blobs {
-        Blobs::new(self.config.limits_of(&namespace.name), self.service.feature_level())
+        Blobs::new(
+            self.config.limits_of(&namespace.name),
+            self.service.feature_level(),
+        )
     }
 
     /// The features that are on in a namespace, and that all nodes know.
@@ -118,7 +136,11 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             .max(features::ACTIVITY_CONTROLS)
             .max(features::COMPLETION_PAGES)
             .max(features::TIME_SKIPPING);
-        if self.service.feature_level() < needed { Switches::NONE } else { self.config.switches_of(&namespace.name) }
+        if self.service.feature_level() < needed {
+            Switches::NONE
+        } else {
+            self.config.switches_of(&namespace.name)
+        }
     }
 
     /// Refuses a setting that an earlier release would not obey.
@@ -138,20 +160,31 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
 
     /// Opens a page or long poll token. Clients keep those through a planned switchover.
     pub(crate) fn open_token<M: prost::Message + Default>(&self, sealed: &[u8]) -> Option<M> {
-        self.seal().open(sealed).or_else(|| Seal::new(&self.service.switched_over_from()?).open(sealed))
+        self.seal()
+            .open(sealed)
+            .or_else(|| Seal::new(&self.service.switched_over_from()?).open(sealed))
     }
 
     /// The response for a namespace that this node does not know. SDKs do not retry NOT_FOUND, and workers stop on it, so
     /// a node that lags must not say it. In a box, since it is part of every call's future.
-    pub(crate) fn confirm_unknown(&self, named: String) -> Pin<Box<dyn Future<Output = Refusal> + Send + '_>> {
-        let is_known =
-            move |named: &str| self.service.namespace(named).or(self.service.namespace_by_id(named)).is_some();
+    pub(crate) fn confirm_unknown(
+        &self,
+        named: String,
+    ) -> Pin<Box<dyn Future<Output = Refusal> + Send + '_>> {
+        let is_known = move |named: &str| {
+            self.service
+                .namespace(named)
+                .or(self.service.namespace_by_id(named))
+                .is_some()
+        };
         Box::pin(async move {
             // If it is known, the refusal is of a shard or about a namespace that is deleted.
             let was_known = is_known(&named);
             Refusal::Error(match self.service.catch_up_on_namespaces().await {
                 Ok(()) if was_known || !is_known(&named) => Error::NamespaceNotFound(named),
-                Ok(()) => Error::Unavailable(format!("this node has just learned of namespace {named}; try again")),
+                Ok(()) => Error::Unavailable(format!(
+                    "this node has just learned of namespace {named}; try again"
+                )),
                 Err(error) => error,
             })
         })
@@ -159,7 +192,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
 
     /// The namespace that a request names, if it exists and is not deleted.
     pub(crate) fn namespace(&self, name: &str) -> CallResult<Namespace> {
-        self.namespace_in(name, &[NamespaceState::Registered, NamespaceState::Deprecated])
+        self.namespace_in(
+            name,
+            &[NamespaceState::Registered, NamespaceState::Deprecated],
+        )
     }
 
     /// The namespace, if new work may begin in it.
@@ -172,13 +208,19 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             return Err(invalid("Namespace is empty."));
         }
         validate::length("Namespace", name)?;
-        let found = self.namespace_by_name(name).ok_or_else(|| self.service.no_namespace(name))?;
+        let found = self
+            .namespace_by_name(name)
+            .ok_or_else(|| self.service.no_namespace(name))?;
         let state = found.state();
         // A record without a state is as good as registered.
         if state == NamespaceState::Unspecified || allowed.contains(&state) {
             return Ok(found);
         }
-        Err(Refusal::NamespaceInvalidState { namespace: name.into(), state, allowed: allowed.to_vec() })
+        Err(Refusal::NamespaceInvalidState {
+            namespace: name.into(),
+            state,
+            allowed: allowed.to_vec(),
+        })
     }
 
     /// The namespace and token of a request that carries a token; the token alone may name the namespace.
@@ -188,7 +230,11 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         sealed: &[u8],
         kind: Kind,
     ) -> CallResult<(Namespace, TaskToken)> {
-        let named = if name.is_empty() { None } else { Some(self.namespace(name)?) };
+        let named = if name.is_empty() {
+            None
+        } else {
+            Some(self.namespace(name)?)
+        };
         if let Some(namespace) = &named
             && let Some(token) = crate::token::of_source(sealed, kind, namespace)
         {
@@ -198,13 +244,18 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             // Only with the namespace's name, for which the caller's rights were checked.
             Err(refusal) if named.is_some() => {
                 let earlier = self.service.restored_from();
-                earlier.iter().find_map(|cluster| Seal::new(cluster).open_task(sealed, kind).ok()).ok_or(refusal)?
+                earlier
+                    .iter()
+                    .find_map(|cluster| Seal::new(cluster).open_task(sealed, kind).ok())
+                    .ok_or(refusal)?
             }
             opened => opened?,
         };
         let namespace = match named {
             Some(namespace) if namespace.id != token.namespace_id => {
-                return Err(invalid("Operation requested with a token from a different namespace."));
+                return Err(invalid(
+                    "Operation requested with a token from a different namespace.",
+                ));
             }
             Some(namespace) => namespace,
             None => {
@@ -216,7 +267,12 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     }
 
     /// Sends a command to the entity it concerns.
-    pub(crate) async fn execute(&self, namespace: &Namespace, workflow_id: &str, op: Op) -> CallResult<Reply> {
+    pub(crate) async fn execute(
+        &self,
+        namespace: &Namespace,
+        workflow_id: &str,
+        op: Op,
+    ) -> CallResult<Reply> {
         let command = Command {
             namespace_id: namespace.id.clone(),
             workflow_id: workflow_id.to_string(),
@@ -231,7 +287,9 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         &self,
         wait: impl Future<Output = Result<Option<T>, Error>>,
     ) -> impl Future<Output = CallResult<Option<T>>> {
-        self.closing.unless(wait).map(|ended| Ok(ended.transpose()?.flatten()))
+        self.closing
+            .unless(wait)
+            .map(|ended| Ok(ended.transpose()?.flatten()))
     }
 
     pub(crate) fn poll_timeout(&self, budget: Budget, valid_for: Duration) -> CallResult<Duration> {

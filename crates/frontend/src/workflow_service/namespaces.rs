@@ -8,11 +8,14 @@ use mainstay_api::temporal::namespace::v1::{
     NamespaceConfig, NamespaceInfo, UpdateNamespaceInfo,
     namespace_info::{Capabilities, Limits},
 };
-use mainstay_api::temporal::replication::v1::{ClusterReplicationConfig, NamespaceReplicationConfig};
+use mainstay_api::temporal::replication::v1::{
+    ClusterReplicationConfig, NamespaceReplicationConfig,
+};
 use mainstay_api::temporal::workflowservice::v1::{
-    DeprecateNamespaceRequest, DeprecateNamespaceResponse, DescribeNamespaceRequest, DescribeNamespaceResponse,
-    ListNamespacesRequest, ListNamespacesResponse, RegisterNamespaceRequest, RegisterNamespaceResponse,
-    UpdateNamespaceRequest, UpdateNamespaceResponse,
+    DeprecateNamespaceRequest, DeprecateNamespaceResponse, DescribeNamespaceRequest,
+    DescribeNamespaceResponse, ListNamespacesRequest, ListNamespacesResponse,
+    RegisterNamespaceRequest, RegisterNamespaceResponse, UpdateNamespaceRequest,
+    UpdateNamespaceResponse,
 };
 use mainstay_base::limits::{LIST_PAGE_SIZE_MAX, MEMO_SIZE_MAX, NAMESPACE_SIZE_MAX};
 use mainstay_base::time::NANOS_PER_SECOND as SECOND;
@@ -34,7 +37,8 @@ pub(crate) const CLUSTER: &str = "active";
 /// Name and id of the namespace that belongs to the server.
 pub(crate) const SYSTEM_NAMESPACE: &str = "temporal-system";
 const SYSTEM_NAMESPACE_ID: &str = "32049b68-7872-4094-8e63-d0dd59896a83";
-const RETENTION_MIN: Knob<i64> = Knob::new("namespace: shortest retention", 3600 * SECOND, &[SECOND]);
+const RETENTION_MIN: Knob<i64> =
+    Knob::new("namespace: shortest retention", 3600 * SECOND, &[SECOND]);
 /// Longer ones are cut to a hundred years.
 const RETENTION_MAX: i64 = 876_000 * 3600 * SECOND;
 /// The key of a namespace's data that has the attempts of silent workers retried. A node remembers a worker for five minutes.
@@ -45,8 +49,10 @@ const PAGE_SIZE_MAX: usize = 1_000;
 const DESCRIPTION_OVERHEAD: usize = 256;
 /// How often a change is tried when others change the same namespace, and how long it rests between.
 const CHANGE_TRIES: u32 = 20;
-const CHANGE_PAUSE: Knob<std::time::Duration> =
-    Knob::near("frontend workflow service namespaces: change pause", std::time::Duration::from_millis(20));
+const CHANGE_PAUSE: Knob<std::time::Duration> = Knob::near(
+    "frontend workflow service namespaces: change pause",
+    std::time::Duration::from_millis(20),
+);
 /// What Temporal says all pages of a completion may weigh, where there are no pages.
 const COMPLETION_SIZE_MAX: i64 = 40 << 20;
 
@@ -58,13 +64,18 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let r = call.request;
         name_is_set(&r.namespace)?;
         validate::length("Namespace", &r.namespace)?;
-        let retention_ns = retention(r.workflow_execution_retention_period.as_ref(), self.retention_min_ns())?;
+        let retention_ns = retention(
+            r.workflow_execution_retention_period.as_ref(),
+            self.retention_min_ns(),
+        )?;
         if r.is_global_namespace {
             return Err(invalid("Cannot register global namespace when not enabled"));
         }
         check_clusters(&r.active_cluster_name, &r.clusters)?;
-        let (mut base, states) =
-            (NamespaceRecord::default(), [r.history_archival_state(), r.visibility_archival_state()]);
+        let (mut base, states) = (
+            NamespaceRecord::default(),
+            [r.history_archival_state(), r.visibility_archival_state()],
+        );
         archival::update(
             &mut base,
             self.archival_address(),
@@ -72,7 +83,11 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             [&r.history_archival_uri, &r.visibility_archival_uri],
         )?;
         if self.namespace_by_name(&r.namespace).is_some() {
-            return Err(Error::NamespaceAlreadyExists(format!("Namespace \"{}\" already exists", r.namespace)).into());
+            return Err(Error::NamespaceAlreadyExists(format!(
+                "Namespace \"{}\" already exists",
+                r.namespace
+            ))
+            .into());
         }
         let record = NamespaceRecord {
             lost_worker_timeout_ns: self.lost_worker_timeout(&r.data)?.unwrap_or_default(),
@@ -100,11 +115,19 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             ("", "") => return Err(invalid("Namespace not set on request.")),
             ("", id) => (self.namespace_with_id(id), id),
             (name, "") => (self.namespace_by_name(name), name),
-            _ => return Err(invalid("GetNamespace operation failed. Both ID and Name specified in request.")),
+            _ => {
+                return Err(invalid(
+                    "GetNamespace operation failed. Both ID and Name specified in request.",
+                ));
+            }
         };
         let found = found.ok_or_else(|| self.service.no_namespace(asked))?;
         let mut described = self.describe(&found);
-        if let Some(able) = described.namespace_info.as_mut().and_then(|info| info.capabilities.as_mut()) {
+        if let Some(able) = described
+            .namespace_info
+            .as_mut()
+            .and_then(|info| info.capabilities.as_mut())
+        {
             able.worker_poll_complete_on_shutdown = call.may_leave_polls;
         }
         Ok(described)
@@ -116,17 +139,27 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         call: Call<ListNamespacesRequest>,
     ) -> CallResult<ListNamespacesResponse> {
         let r = call.request;
-        let all = r.namespace_filter.is_some_and(|filter| filter.include_deleted);
+        let all = r
+            .namespace_filter
+            .is_some_and(|filter| filter.include_deleted);
         let mut listed = self.service.namespaces();
-        if !listed.iter().any(|namespace| namespace.name == SYSTEM_NAMESPACE) {
+        if !listed
+            .iter()
+            .any(|namespace| namespace.name == SYSTEM_NAMESPACE)
+        {
             listed.push(system_namespace());
         }
-        listed.retain(|n| (all || n.state() != NamespaceState::Deleted) && n.name.as_bytes() > &r.next_page_token[..]);
+        listed.retain(|n| {
+            (all || n.state() != NamespaceState::Deleted)
+                && n.name.as_bytes() > &r.next_page_token[..]
+        });
         if let Some(caller) = &call.caller {
             listed.retain(|namespace| !caller.rights_in(&namespace.name).is_none());
         }
         listed.sort_by(|a, b| a.name.cmp(&b.name));
-        let size = usize::try_from(r.page_size).ok().filter(|size| (1..=PAGE_SIZE_MAX).contains(size));
+        let size = usize::try_from(r.page_size)
+            .ok()
+            .filter(|size| (1..=PAGE_SIZE_MAX).contains(size));
         let size = size.unwrap_or(PAGE_SIZE_MAX);
         let mut bytes = 0;
         let fits = |namespace: &&Namespace| {
@@ -136,9 +169,19 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let size = listed.iter().take(size).take_while(fits).count().max(1);
         let more = listed.len() > size;
         listed.truncate(size);
-        let next = listed.last().filter(|_| more).map(|last| last.name.clone().into_bytes()).unwrap_or_default();
-        let namespaces = listed.iter().map(|namespace| self.describe(namespace)).collect();
-        Ok(ListNamespacesResponse { namespaces, next_page_token: next.into() })
+        let next = listed
+            .last()
+            .filter(|_| more)
+            .map(|last| last.name.clone().into_bytes())
+            .unwrap_or_default();
+        let namespaces = listed
+            .iter()
+            .map(|namespace| self.describe(namespace))
+            .collect();
+        Ok(ListNamespacesResponse {
+            namespaces,
+            next_page_token: next.into(),
+        })
     }
 
     pub(super) async fn update_namespace(
@@ -147,26 +190,44 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     ) -> CallResult<UpdateNamespaceResponse> {
         let r = call.request;
         name_is_set(&r.namespace)?;
-        let timeout_ns = r.update_info.as_ref().map_or(Ok(None), |info| self.lost_worker_timeout(&info.data))?;
+        let timeout_ns = r
+            .update_info
+            .as_ref()
+            .map_or(Ok(None), |info| self.lost_worker_timeout(&info.data))?;
         let change = |record: &mut NamespaceRecord| {
             record.lost_worker_timeout_ns = timeout_ns.unwrap_or(record.lost_worker_timeout_ns);
             update(record, &r, R::wall_clock(), self.retention_min_ns())?;
-            let Some(config) = &r.config else { return Ok(()) };
-            let states = [config.history_archival_state(), config.visibility_archival_state()];
+            let Some(config) = &r.config else {
+                return Ok(());
+            };
+            let states = [
+                config.history_archival_state(),
+                config.visibility_archival_state(),
+            ];
             archival::update(
                 record,
                 self.archival_address(),
                 states,
-                [&config.history_archival_uri, &config.visibility_archival_uri],
+                [
+                    &config.history_archival_uri,
+                    &config.visibility_archival_uri,
+                ],
             )
         };
         let stored = self.change_namespace(&r.namespace, change).await?;
         if stored.archival() == ArchivalState::Enabled {
             // From the response on, no leader may delete a run that is not archived.
-            self.service.put_namespace_into_shards(stored.clone()).await?;
+            self.service
+                .put_namespace_into_shards(stored.clone())
+                .await?;
         }
-        let DescribeNamespaceResponse { namespace_info, config, replication_config, failover_version, .. } =
-            self.describe(&stored);
+        let DescribeNamespaceResponse {
+            namespace_info,
+            config,
+            replication_config,
+            failover_version,
+            ..
+        } = self.describe(&stored);
         Ok(UpdateNamespaceResponse {
             namespace_info,
             config,
@@ -191,8 +252,11 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     }
 
     fn retention_min_ns(&self) -> i64 {
-        let configured =
-            self.config.retention_min.get().map(|least| i64::try_from(least.as_nanos()).unwrap_or(i64::MAX));
+        let configured = self
+            .config
+            .retention_min
+            .get()
+            .map(|least| i64::try_from(least.as_nanos()).unwrap_or(i64::MAX));
         configured.map_or(RETENTION_MIN.get(), |least| least.max(SECOND))
     }
 
@@ -201,12 +265,16 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let nanos = match data.get(LOST_WORKER_TIMEOUT).map(|text| text.trim()) {
             None => return Ok(None),
             Some("" | "0" | "off") => return Ok(Some(0)),
-            Some(text) => parse_duration(text).ok().filter(|nanos| (SECOND..=LOST_WORKER_TIMEOUT_MAX).contains(nanos)),
+            Some(text) => parse_duration(text)
+                .ok()
+                .filter(|nanos| (SECOND..=LOST_WORKER_TIMEOUT_MAX).contains(nanos)),
         };
         self.require_activity_controls(LOST_WORKER_TIMEOUT)?;
-        nanos
-            .map(Some)
-            .ok_or_else(|| invalid(format!("{LOST_WORKER_TIMEOUT} must be between 1s and 4m, such as 30s, or off")))
+        nanos.map(Some).ok_or_else(|| {
+            invalid(format!(
+                "{LOST_WORKER_TIMEOUT} must be between 1s and 4m, such as 30s, or off"
+            ))
+        })
     }
 
     /// Reads, changes and writes a namespace.
@@ -217,7 +285,9 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     ) -> CallResult<Namespace> {
         // A stale record could look as if the change had been made already.
         self.service.catch_up_on_namespaces().await?;
-        let read = self.namespace_by_name(name).ok_or_else(|| self.service.no_namespace(name))?;
+        let read = self
+            .namespace_by_name(name)
+            .ok_or_else(|| self.service.no_namespace(name))?;
         self.change_read_namespace(&read, change).await
     }
 
@@ -248,13 +318,20 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 self.check_deletion(&found)?;
             }
             // One that an earlier release let grow can still be changed and deleted.
-            if record.state() != NamespaceState::Deleted && user_data_size(&record) > user_data_size(&found) {
+            if record.state() != NamespaceState::Deleted
+                && user_data_size(&record) > user_data_size(&found)
+            {
                 check_size(&record)?;
             }
             tries -= 1;
-            proposed = Some(NamespaceRecord { revision: record.revision + 1, ..record.clone() });
+            proposed = Some(NamespaceRecord {
+                revision: record.revision + 1,
+                ..record.clone()
+            });
             match self.service.put_namespace(record).await {
-                Err(Error::Unavailable(_) | Error::DiscardPending) if tries > 0 => R::sleep(CHANGE_PAUSE.get()).await,
+                Err(Error::Unavailable(_) | Error::DiscardPending) if tries > 0 => {
+                    R::sleep(CHANGE_PAUSE.get()).await
+                }
                 answer => return Ok(answer?),
             }
         }
@@ -264,9 +341,22 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     fn check_deletion(&self, namespace: &NamespaceRecord) -> CallResult<()> {
         let refusal = if namespace.name == SYSTEM_NAMESPACE {
             "unable to delete system namespace".into()
-        } else if let Some(it) = self.service.nexus_endpoints().from("").find(|it| it.namespace_id == namespace.id) {
-            format!("cannot delete a namespace that is a target of a Nexus endpoint {}", it.name)
-        } else if self.config.protected_namespaces.get().contains(&namespace.name) {
+        } else if let Some(it) = self
+            .service
+            .nexus_endpoints()
+            .from("")
+            .find(|it| it.namespace_id == namespace.id)
+        {
+            format!(
+                "cannot delete a namespace that is a target of a Nexus endpoint {}",
+                it.name
+            )
+        } else if self
+            .config
+            .protected_namespaces
+            .get()
+            .contains(&namespace.name)
+        {
             format!("namespace {} is protected from deletion", namespace.name)
         } else {
             return Ok(());
@@ -318,19 +408,34 @@ fn check_size(record: &NamespaceRecord) -> CallResult<()> {
 }
 
 fn name_is_set(name: &str) -> CallResult<()> {
-    if name.is_empty() { Err(invalid("Namespace not set on request.")) } else { Ok(()) }
+    if name.is_empty() {
+        Err(invalid("Namespace not set on request."))
+    } else {
+        Ok(())
+    }
 }
 
 fn retention(period: Option<&Duration>, min_ns: i64) -> CallResult<i64> {
-    let nanos = |d: &Duration| d.seconds.saturating_mul(SECOND).saturating_add(i64::from(d.nanos));
+    let nanos = |d: &Duration| {
+        d.seconds
+            .saturating_mul(SECOND)
+            .saturating_add(i64::from(d.nanos))
+    };
     let period = period.map(nanos).filter(|period| *period >= min_ns);
-    let period = period.ok_or_else(|| invalid("A valid retention period is not set on request."))?;
+    let period =
+        period.ok_or_else(|| invalid("A valid retention period is not set on request."))?;
     Ok(period.min(RETENTION_MAX))
 }
 
 fn check_clusters(active: &str, clusters: &[ClusterReplicationConfig]) -> CallResult<()> {
-    let named = clusters.iter().map(|cluster| cluster.cluster_name.as_str()).chain([active]);
-    match named.filter(|name| !name.is_empty()).find(|name| *name != CLUSTER) {
+    let named = clusters
+        .iter()
+        .map(|cluster| cluster.cluster_name.as_str())
+        .chain([active]);
+    match named
+        .filter(|name| !name.is_empty())
+        .find(|name| *name != CLUSTER)
+    {
         Some(name) => Err(invalid(format!("Invalid cluster name: {name}"))),
         None => Ok(()),
     }
@@ -342,11 +447,17 @@ fn update(
     now: Timestamp,
     retention_min_ns: i64,
 ) -> CallResult<()> {
-    let period = r.config.as_ref().and_then(|config| config.workflow_execution_retention_ttl);
+    let period = r
+        .config
+        .as_ref()
+        .and_then(|config| config.workflow_execution_retention_ttl);
     if period.is_some() {
         record.retention_ns = retention(period.as_ref(), retention_min_ns)?;
     }
-    if r.replication_config.as_ref().is_some_and(|replication| replication.state() == ReplicationState::Handover) {
+    if r.replication_config
+        .as_ref()
+        .is_some_and(|replication| replication.state() == ReplicationState::Handover)
+    {
         return Err(invalid("Handover can only be set for global namespace"));
     }
     if r.promote_namespace {
@@ -360,13 +471,23 @@ fn update(
     if let Some(info) = &r.update_info {
         update_info(record, info)?;
     }
-    let Some(config) = &r.config else { return Ok(()) };
+    let Some(config) = &r.config else {
+        return Ok(());
+    };
     update_aliases(record, &config.custom_search_attribute_aliases)
 }
 
 /// Given ones replace all others; one can be deleted by its checksum. (Recorded.)
-fn update_bad_binaries(record: &mut NamespaceRecord, r: &UpdateNamespaceRequest, now: Timestamp) -> CallResult<()> {
-    if let Some(given) = r.config.as_ref().and_then(|config| config.bad_binaries.as_ref()) {
+fn update_bad_binaries(
+    record: &mut NamespaceRecord,
+    r: &UpdateNamespaceRequest,
+    now: Timestamp,
+) -> CallResult<()> {
+    if let Some(given) = r
+        .config
+        .as_ref()
+        .and_then(|config| config.bad_binaries.as_ref())
+    {
         let (seconds, nanos) = now.to_parts();
         let mut binaries = given.clone();
         for info in binaries.binaries.values_mut() {
@@ -375,9 +496,14 @@ fn update_bad_binaries(record: &mut NamespaceRecord, r: &UpdateNamespaceRequest,
         record.bad_binaries = Some(binaries);
     }
     let checksum = &r.delete_bad_binary;
-    let known = record.bad_binaries.as_mut().and_then(|all| all.binaries.remove(checksum));
+    let known = record
+        .bad_binaries
+        .as_mut()
+        .and_then(|all| all.binaries.remove(checksum));
     if !checksum.is_empty() && known.is_none() {
-        return Err(invalid(format!("Bad binary checksum {checksum} doesn't exists.")));
+        return Err(invalid(format!(
+            "Bad binary checksum {checksum} doesn't exists."
+        )));
     }
     Ok(())
 }
@@ -406,10 +532,19 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     fn describe(&self, namespace: &NamespaceRecord) -> DescribeNamespaceResponse {
         let (nanos, switches) = (namespace.retention_ns, self.switches(namespace));
         let limits = self.config.limits_of(&namespace.name);
-        let retention = Duration { seconds: nanos / SECOND, nanos: (nanos % SECOND) as i32 };
-        let clusters = vec![ClusterReplicationConfig { cluster_name: CLUSTER.into(), ..Default::default() }];
+        let retention = Duration {
+            seconds: nanos / SECOND,
+            nanos: (nanos % SECOND) as i32,
+        };
+        let clusters = vec![ClusterReplicationConfig {
+            cluster_name: CLUSTER.into(),
+            ..Default::default()
+        }];
         let (archival, archival_uri) = match namespace.archival() {
-            ArchivalState::Enabled => (ArchivalState::Enabled, self.archival_address().unwrap_or_default()),
+            ArchivalState::Enabled => (
+                ArchivalState::Enabled,
+                self.archival_address().unwrap_or_default(),
+            ),
             _ => (ArchivalState::Disabled, String::new()),
         };
         DescribeNamespaceResponse {
@@ -477,11 +612,23 @@ mod tests {
     #[test]
     fn retention_has_a_least_and_is_cut_to_a_most() {
         let of = |hours: i64| {
-            retention(Some(&Duration { seconds: hours.saturating_mul(3600), nanos: 0 }), RETENTION_MIN.get())
+            retention(
+                Some(&Duration {
+                    seconds: hours.saturating_mul(3600),
+                    nanos: 0,
+                }),
+                RETENTION_MIN.get(),
+            )
         };
         let refused = Err(invalid("A valid retention period is not set on request."));
-        assert_eq!((retention(None, SECOND), of(0), of(-1)), (refused.clone(), refused.clone(), refused));
+        assert_eq!(
+            (retention(None, SECOND), of(0), of(-1)),
+            (refused.clone(), refused.clone(), refused)
+        );
         assert_eq!(of(1), Ok(3600 * SECOND));
-        assert_eq!((of(876_000), of(876_001), of(i64::MAX)), (Ok(RETENTION_MAX), Ok(RETENTION_MAX), Ok(RETENTION_MAX)));
+        assert_eq!(
+            (of(876_000), of(876_001), of(i64::MAX)),
+            (Ok(RETENTION_MAX), Ok(RETENTION_MAX), Ok(RETENTION_MAX))
+        );
     }
 }

@@ -22,13 +22,16 @@ use crate::validate::{self, nexus_operation};
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) fn has_standalone_operations(&self) -> bool {
-        self.service.nexus_settings().has_standalone && self.service.feature_level() >= features::NEXUS
+        self.service.nexus_settings().has_standalone
+            && self.service.feature_level() >= features::NEXUS
     }
 
     fn namespace_of_operations(&self, name: &str) -> CallResult<Namespace> {
         let namespace = self.namespace(name)?;
         if !self.has_standalone_operations() {
-            return Err(Error::Unimplemented("Standalone Nexus operation is disabled".into()).into());
+            return Err(
+                Error::Unimplemented("Standalone Nexus operation is disabled".into()).into(),
+            );
         }
         Ok(namespace)
     }
@@ -50,19 +53,28 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             )));
         }
         let entity_id = EntityKind::NexusOperation.entity_id(&request.operation_id);
-        let op =
-            Op::StartNexusOperation(StartNexusOperation { request: Some(request), endpoint_id: endpoint.id.clone() });
-        match self.execute(&namespace, &entity_id, op).await.map(|reply| reply.reply) {
+        let op = Op::StartNexusOperation(StartNexusOperation {
+            request: Some(request),
+            endpoint_id: endpoint.id.clone(),
+        });
+        match self
+            .execute(&namespace, &entity_id, op)
+            .await
+            .map(|reply| reply.reply)
+        {
             Ok(Some(reply::Reply::StartNexusOperation(response))) => Ok(response),
             Ok(other) => unexpected(other),
-            Err(Refusal::Error(Error::AlreadyStarted { message, start_request_id, run_id, .. })) => {
-                Err(Refusal::StandaloneAlreadyStarted {
-                    kind: EntityKind::NexusOperation,
-                    message,
-                    start_request_id,
-                    run_id,
-                })
-            }
+            Err(Refusal::Error(Error::AlreadyStarted {
+                message,
+                start_request_id,
+                run_id,
+                ..
+            })) => Err(Refusal::StandaloneAlreadyStarted {
+                kind: EntityKind::NexusOperation,
+                message,
+                start_request_id,
+                run_id,
+            }),
             Err(refusal) => Err(refusal),
         }
     }
@@ -76,7 +88,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     ) -> CallResult<NexusOperationRead> {
         let waits = read.awaits_close || read.awaits_start || read.after_transitions > 0;
         let wait = waits.then(|| budget.within(self.config.history_timeout.min(valid_for)));
-        self.standalone_read(wait, |timeout| self.service.read_nexus_operation(read, timeout)).await
+        self.standalone_read(wait, |timeout| {
+            self.service.read_nexus_operation(read, timeout)
+        })
+        .await
     }
 
     /// The long poll token is the read that waits for the next change.
@@ -95,22 +110,34 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         };
         if !request.long_poll_token.is_empty() {
             if read.run_id.is_empty() {
-                return Err(invalid("run_id is required when long_poll_token is provided"));
+                return Err(invalid(
+                    "run_id is required when long_poll_token is provided",
+                ));
             }
             let token = self.open_token::<ReadNexusOperation>(&request.long_poll_token);
             let token = token.filter(|token| token.run_id.eq_ignore_ascii_case(&read.run_id));
-            read.after_transitions = token.ok_or_else(|| invalid("invalid long poll token"))?.after_transitions;
+            read.after_transitions = token
+                .ok_or_else(|| invalid("invalid long poll token"))?
+                .after_transitions;
         }
         let operation_id = read.operation_id.clone();
-        let NexusOperationRead { record: Some(record), is_blocked } =
-            self.read_operation(read, call.budget, call.valid_for).await?
+        let NexusOperationRead {
+            record: Some(record),
+            is_blocked,
+        } = self
+            .read_operation(read, call.budget, call.valid_for)
+            .await?
         else {
             return Ok(DescribeNexusOperationExecutionResponse::default());
         };
         let mut info = standalone::execution_info(&operation_id, &record);
         if let (None, Some(began)) = (info.execution_duration, info.schedule_time) {
-            let running = R::wall_clock() - mainstay_base::Timestamp::from_parts(began.seconds, began.nanos);
-            info.execution_duration = std::time::Duration::from_nanos(running.as_nanos().max(0) as u64).try_into().ok();
+            let running =
+                R::wall_clock() - mainstay_base::Timestamp::from_parts(began.seconds, began.nanos);
+            info.execution_duration =
+                std::time::Duration::from_nanos(running.as_nanos().max(0) as u64)
+                    .try_into()
+                    .ok();
         }
         if is_blocked {
             outbound::show_blocked_standalone(&mut info);
@@ -120,11 +147,17 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             after_transitions: record.transitions,
             ..Default::default()
         };
-        let outcome = record.result.map(Described::Result).or(record.failure.map(Described::Failure));
+        let outcome = record
+            .result
+            .map(Described::Result)
+            .or(record.failure.map(Described::Failure));
         Ok(DescribeNexusOperationExecutionResponse {
             run_id: record.run_id,
             info: Some(info),
-            input: record.operation.and_then(|operation| operation.input).filter(|_| request.include_input),
+            input: record
+                .operation
+                .and_then(|operation| operation.input)
+                .filter(|_| request.include_input),
             outcome: outcome.filter(|_| request.include_outcome),
             long_poll_token: self.seal().close(&next).into(),
             completion_callbacks: Vec::new(),
@@ -136,7 +169,12 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         call: Call<PollNexusOperationExecutionRequest>,
     ) -> CallResult<PollNexusOperationExecutionResponse> {
         let awaits_start = call.request.wait_stage() == Stage::Started;
-        let PollNexusOperationExecutionRequest { namespace, operation_id, run_id, .. } = call.request;
+        let PollNexusOperationExecutionRequest {
+            namespace,
+            operation_id,
+            run_id,
+            ..
+        } = call.request;
         let namespace_id = self.namespace_of_operations(&namespace)?.id.clone();
         nexus_operation::ids(&operation_id, &run_id)?;
         let read = ReadNexusOperation {
@@ -147,14 +185,28 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             awaits_start,
             awaits_close: !awaits_start,
         };
-        let Some(record) = self.read_operation(read, call.budget, call.valid_for).await?.record else {
+        let Some(record) = self
+            .read_operation(read, call.budget, call.valid_for)
+            .await?
+            .record
+        else {
             return Ok(PollNexusOperationExecutionResponse::default());
         };
         Ok(PollNexusOperationExecutionResponse {
             run_id: record.run_id,
-            wait_stage: if record.close_ns == 0 { Stage::Started } else { Stage::Closed } as i32,
-            operation_token: record.operation.map(|operation| operation.token).unwrap_or_default(),
-            outcome: record.result.map(Polled::Result).or(record.failure.map(Polled::Failure)),
+            wait_stage: if record.close_ns == 0 {
+                Stage::Started
+            } else {
+                Stage::Closed
+            } as i32,
+            operation_token: record
+                .operation
+                .map(|operation| operation.token)
+                .unwrap_or_default(),
+            outcome: record
+                .result
+                .map(Polled::Result)
+                .or(record.failure.map(Polled::Failure)),
         })
     }
 
@@ -166,8 +218,12 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let namespace = self.namespace_of_operations(&r.namespace)?;
         nexus_operation::ids(&r.operation_id, &r.run_id)?;
         normalise_stop::<R>(&mut r.request_id, &r.identity, &r.reason)?;
-        self.execute(&namespace, &EntityKind::NexusOperation.entity_id(&r.operation_id), Op::CancelNexusOperation(r))
-            .await?;
+        self.execute(
+            &namespace,
+            &EntityKind::NexusOperation.entity_id(&r.operation_id),
+            Op::CancelNexusOperation(r),
+        )
+        .await?;
         Ok(RequestCancelNexusOperationExecutionResponse::default())
     }
 
@@ -195,8 +251,12 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let r = call.request;
         let namespace = self.namespace_of_operations(&r.namespace)?;
         nexus_operation::ids(&r.operation_id, &r.run_id)?;
-        self.execute(&namespace, &EntityKind::NexusOperation.entity_id(&r.operation_id), Op::DeleteNexusOperation(r))
-            .await?;
+        self.execute(
+            &namespace,
+            &EntityKind::NexusOperation.entity_id(&r.operation_id),
+            Op::DeleteNexusOperation(r),
+        )
+        .await?;
         Ok(DeleteNexusOperationExecutionResponse::default())
     }
 
@@ -207,7 +267,13 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let r = call.request;
         let namespace = self.namespace_of_operations(&r.namespace)?;
         let (rows, next_page_token) = self
-            .standalone_page(EntityKind::NexusOperation, namespace, r.query, r.page_size, r.next_page_token)
+            .standalone_page(
+                EntityKind::NexusOperation,
+                namespace,
+                r.query,
+                r.page_size,
+                r.next_page_token,
+            )
             .await?;
         Ok(ListNexusOperationExecutionsResponse {
             operations: rows.into_iter().map(standalone::list_info).collect(),
@@ -220,16 +286,32 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         call: Call<CountNexusOperationExecutionsRequest>,
     ) -> CallResult<CountNexusOperationExecutionsResponse> {
         let namespace = self.namespace_of_operations(&call.request.namespace)?;
-        let counted = self.service.count(EntityKind::NexusOperation, namespace, call.request.query).await?;
-        let groups =
-            counted.groups.into_iter().map(|it| AggregationGroup { group_values: it.group_values, count: it.count });
-        Ok(CountNexusOperationExecutionsResponse { count: counted.count, groups: groups.collect() })
+        let counted = self
+            .service
+            .count(EntityKind::NexusOperation, namespace, call.request.query)
+            .await?;
+        let groups = counted.groups.into_iter().map(|it| AggregationGroup {
+            group_values: it.group_values,
+            count: it.count,
+        });
+        Ok(CountNexusOperationExecutionsResponse {
+            count: counted.count,
+            groups: groups.collect(),
+        })
     }
 }
 
 /// What a cancellation and a termination have in common.
-fn normalise_stop<R: Runtime>(request_id: &mut String, identity: &str, reason: &str) -> CallResult<()> {
-    for (field, value) in [("request_id", request_id.as_str()), ("identity", identity), ("reason", reason)] {
+fn normalise_stop<R: Runtime>(
+    request_id: &mut String,
+    identity: &str,
+    reason: &str,
+) -> CallResult<()> {
+    for (field, value) in [
+        ("request_id", request_id.as_str()),
+        ("identity", identity),
+        ("reason", reason),
+    ] {
         nexus_operation::length(field, value)?;
     }
     validate::request_id::<R>(request_id)

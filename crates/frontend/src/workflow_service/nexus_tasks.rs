@@ -9,7 +9,8 @@ use mainstay_api::temporal::nexus::v1::start_operation_response::Variant as Star
 use mainstay_api::temporal::nexus::v1::{self as nexus, response::Variant};
 use mainstay_api::temporal::workflowservice::v1::{
     PollNexusTaskQueueRequest, PollNexusTaskQueueResponse, RespondNexusTaskCompletedRequest,
-    RespondNexusTaskCompletedResponse, RespondNexusTaskFailedRequest, RespondNexusTaskFailedResponse,
+    RespondNexusTaskCompletedResponse, RespondNexusTaskFailedRequest,
+    RespondNexusTaskFailedResponse,
 };
 use mainstay_nexus::{server, worker};
 use mainstay_node::service::{NexusTask, Service};
@@ -29,18 +30,38 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let namespace = self.namespace(&request.namespace)?;
         let timeout = self.poll_timeout(call.budget, call.valid_for)?;
         validate::length("Identity", &request.identity)?;
-        if request.task_queue.as_ref().is_some_and(|queue| queue.name.is_empty()) {
+        if request
+            .task_queue
+            .as_ref()
+            .is_some_and(|queue| queue.name.is_empty())
+        {
             request.task_queue = None;
         }
         task_queue::normalise(&mut request.task_queue)?;
-        self.record_heartbeats(&namespace, std::mem::take(&mut request.worker_heartbeat)).await?;
+        self.record_heartbeats(&namespace, std::mem::take(&mut request.worker_heartbeat))
+            .await?;
         // A control queue belongs to one worker, whatever its version.
-        if request.task_queue.as_ref().is_some_and(|queue| queue.kind() == TaskQueueKind::WorkerCommands) {
+        if request
+            .task_queue
+            .as_ref()
+            .is_some_and(|queue| queue.kind() == TaskQueueKind::WorkerCommands)
+        {
             request.deployment_options = None;
         }
-        let worker = (request.deployment_options.as_ref(), request.worker_version_capabilities.as_ref());
-        self.register_worker(&namespace, worker, request.task_queue.as_ref(), TaskQueueType::Nexus).await?;
-        let task = self.poll(self.service.poll_nexus_task(namespace, request, timeout)).await?;
+        let worker = (
+            request.deployment_options.as_ref(),
+            request.worker_version_capabilities.as_ref(),
+        );
+        self.register_worker(
+            &namespace,
+            worker,
+            request.task_queue.as_ref(),
+            TaskQueueType::Nexus,
+        )
+        .await?;
+        let task = self
+            .poll(self.service.poll_nexus_task(namespace, request, timeout))
+            .await?;
         let with_token = |NexusTask { token, response }| PollNexusTaskQueueResponse {
             task_token: self.seal().task(&token),
             ..response
@@ -53,12 +74,15 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         call: Call<RespondNexusTaskCompletedRequest>,
     ) -> CallResult<RespondNexusTaskCompletedResponse> {
         let request = call.request;
-        let (_, token) = self.namespace_of_token(&request.namespace, &request.task_token, Kind::NexusTask)?;
+        let (_, token) =
+            self.namespace_of_token(&request.namespace, &request.task_token, Kind::NexusTask)?;
         let response = request.response.unwrap_or_default();
         if let Some(Variant::StartOperation(start)) = &response.variant {
             check_start(start.variant.as_ref())?;
         }
-        self.service.answer_nexus_task(token, Reply::Response(response)).await?;
+        self.service
+            .answer_nexus_task(token, Reply::Response(response))
+            .await?;
         Ok(RespondNexusTaskCompletedResponse::default())
     }
 
@@ -68,15 +92,25 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         call: Call<RespondNexusTaskFailedRequest>,
     ) -> CallResult<RespondNexusTaskFailedResponse> {
         let request = call.request;
-        let (_, token) = self.namespace_of_token(&request.namespace, &request.task_token, Kind::NexusTask)?;
+        let (_, token) =
+            self.namespace_of_token(&request.namespace, &request.task_token, Kind::NexusTask)?;
         let reply = match (request.failure, request.error) {
-            (Some(failure), _) if matches!(failure.failure_info, Some(FailureInfo::NexusHandlerFailureInfo(_))) => {
+            (Some(failure), _)
+                if matches!(
+                    failure.failure_info,
+                    Some(FailureInfo::NexusHandlerFailureInfo(_))
+                ) =>
+            {
                 Reply::Failure(failure)
             }
             (Some(_), _) => {
-                return Err(invalid("request Failure must contain error or failure with NexusHandlerFailureInfo"));
+                return Err(invalid(
+                    "request Failure must contain error or failure with NexusHandlerFailureInfo",
+                ));
             }
-            (None, Some(error)) => check_details(error.failure.as_ref()).map(|()| Reply::Error(error))?,
+            (None, Some(error)) => {
+                check_details(error.failure.as_ref()).map(|()| Reply::Error(error))?
+            }
             (None, None) => return Err(invalid("request must contain error or failure")),
         };
         self.service.answer_nexus_task(token, reply).await?;
@@ -91,7 +125,9 @@ fn check_start(started: Option<&Started>) -> CallResult<()> {
         Some(Started::AsyncSuccess(begun)) if worker::token_of(begun).is_empty() => {
             Err(invalid("missing opration token in response"))
         }
-        Some(Started::AsyncSuccess(begun)) => server::check_token(worker::token_of(begun)).map_err(invalid),
+        Some(Started::AsyncSuccess(begun)) => {
+            server::check_token(worker::token_of(begun)).map_err(invalid)
+        }
         Some(Started::OperationError(error)) => check_details(error.failure.as_ref()),
         Some(Started::SyncSuccess(_) | Started::Failure(_)) | None => Ok(()),
     }

@@ -22,12 +22,22 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         if !self.config.workflow_pause_of(&namespace.name) {
-            let text = format!("workflow pause is not enabled for namespace: {}", namespace.name);
+            let text = format!(
+                "workflow pause is not enabled for namespace: {}",
+                namespace.name
+            );
             return Err(Error::Unimplemented(text).into());
         }
-        check(&request.workflow_id, &request.run_id, &request.reason, &request.request_id, &request.identity)?;
+        check(
+            &request.workflow_id,
+            &request.run_id,
+            &request.reason,
+            &request.request_id,
+            &request.identity,
+        )?;
         let workflow_id = request.workflow_id.clone();
-        self.execute(&namespace, &workflow_id, Op::PauseWorkflow(request)).await?;
+        self.execute(&namespace, &workflow_id, Op::PauseWorkflow(request))
+            .await?;
         Ok(PauseWorkflowExecutionResponse::default())
     }
 
@@ -37,17 +47,34 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     ) -> CallResult<UnpauseWorkflowExecutionResponse> {
         let request = call.request;
         let namespace = self.namespace(&request.namespace)?;
-        check(&request.workflow_id, &request.run_id, &request.reason, &request.request_id, &request.identity)?;
+        check(
+            &request.workflow_id,
+            &request.run_id,
+            &request.reason,
+            &request.request_id,
+            &request.identity,
+        )?;
         let workflow_id = request.workflow_id.clone();
-        self.execute(&namespace, &workflow_id, Op::UnpauseWorkflow(request)).await?;
+        self.execute(&namespace, &workflow_id, Op::UnpauseWorkflow(request))
+            .await?;
         Ok(UnpauseWorkflowExecutionResponse::default())
     }
 }
 
-fn check(workflow_id: &str, run_id: &str, reason: &str, request_id: &str, identity: &str) -> CallResult<()> {
+fn check(
+    workflow_id: &str,
+    run_id: &str,
+    reason: &str,
+    request_id: &str,
+    identity: &str,
+) -> CallResult<()> {
     validate::workflow_id(workflow_id)?;
     validate::run_id(run_id)?;
-    for (name, value) in [("reason", reason), ("request id", request_id), ("identity", identity)] {
+    for (name, value) in [
+        ("reason", reason),
+        ("request id", request_id),
+        ("identity", identity),
+    ] {
         if value.len() > ID_LENGTH_MAX {
             return Err(invalid(format!("{name} is too long.")));
         }

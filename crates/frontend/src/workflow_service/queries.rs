@@ -3,7 +3,8 @@
 use mainstay_api::log::task_token::Kind;
 use mainstay_api::temporal::enums::v1::QueryResultType;
 use mainstay_api::temporal::workflowservice::v1::{
-    QueryWorkflowRequest, QueryWorkflowResponse, RespondQueryTaskCompletedRequest, RespondQueryTaskCompletedResponse,
+    QueryWorkflowRequest, QueryWorkflowResponse, RespondQueryTaskCompletedRequest,
+    RespondQueryTaskCompletedResponse,
 };
 use mainstay_node::Service;
 use mainstay_runtime::Runtime;
@@ -14,11 +15,16 @@ use crate::status::{CallResult, invalid};
 use crate::validate::{self, sizes};
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
-    pub(super) async fn query_workflow(&self, call: Call<QueryWorkflowRequest>) -> CallResult<QueryWorkflowResponse> {
+    pub(super) async fn query_workflow(
+        &self,
+        call: Call<QueryWorkflowRequest>,
+    ) -> CallResult<QueryWorkflowResponse> {
         let mut request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         request.execution = Some(validate::execution_by_id(request.execution.as_ref())?);
-        let Some(query) = request.query.as_ref() else { return Err(invalid("WorkflowQuery is not set on request.")) };
+        let Some(query) = request.query.as_ref() else {
+            return Err(invalid("WorkflowQuery is not set on request."));
+        };
         validate::length("QueryType", &query.query_type)?;
         self.blobs(&namespace).check(query.query_args.as_ref())?;
         self.blobs(&namespace).check(query.header.as_ref())?;
@@ -36,10 +42,15 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     ) -> CallResult<RespondQueryTaskCompletedResponse> {
         let mut request = call.request;
         let sealed = std::mem::take(&mut request.task_token);
-        let (namespace, token) = self.namespace_of_token(&request.namespace, &sealed, Kind::QueryTask)?;
+        let (namespace, token) =
+            self.namespace_of_token(&request.namespace, &sealed, Kind::QueryTask)?;
         request.namespace = namespace.name.clone();
-        if self.blobs(&namespace).is_too_large(request.query_result.as_ref())
-            || self.blobs(&namespace).is_too_large(request.failure.as_ref())
+        if self
+            .blobs(&namespace)
+            .is_too_large(request.query_result.as_ref())
+            || self
+                .blobs(&namespace)
+                .is_too_large(request.failure.as_ref())
         {
             request.completed_type = QueryResultType::Failed as i32;
             request.query_result = None;

@@ -15,9 +15,16 @@ const WAIT_FOR_THEIR_POLLS: [(&str, &[&str]); 3] = [
 
 /// Whether a call's client may be told that the server ends the polls of workers that go.
 pub(super) fn may_leave_polls(headers: &MetadataMap) -> bool {
-    let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let header = |name: &str| {
+        headers
+            .get(name)
+            .and_then(|value| value.to_str().ok())
+            .unwrap_or_default()
+    };
     let (client, version) = (header("client-name"), header("client-version"));
-    !WAIT_FOR_THEIR_POLLS.iter().any(|(name, versions)| *name == client && versions.contains(&version))
+    !WAIT_FOR_THEIR_POLLS
+        .iter()
+        .any(|(name, versions)| *name == client && versions.contains(&version))
 }
 
 /// The SDK that the headers of a call name. Long names are cut, since an activity stores them.
@@ -31,7 +38,10 @@ pub(super) fn sdk(metadata: &MetadataMap) -> Sdk {
             .take(SDK_TEXT_MAX)
             .collect()
     };
-    Sdk { name: text("client-name"), version: text("client-version") }
+    Sdk {
+        name: text("client-name"),
+        version: text("client-version"),
+    }
 }
 
 #[cfg(test)]

@@ -23,7 +23,15 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         sizes::links(&request.links)?;
         self.blobs(&namespace).check(request.input.as_ref())?;
         self.blobs(&namespace).check(request.header.as_ref())?;
-        match self.execute(&namespace, &execution.workflow_id, Op::SignalWorkflow(request)).await?.reply {
+        match self
+            .execute(
+                &namespace,
+                &execution.workflow_id,
+                Op::SignalWorkflow(request),
+            )
+            .await?
+            .reply
+        {
             Some(reply::Reply::SignalWorkflow(response)) => Ok(response),
             other => unexpected(other),
         }
@@ -40,7 +48,12 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         validate::length("Identity", &request.identity)?;
         validate::request_id::<R>(&mut request.request_id)?;
         sizes::links(&request.links)?;
-        self.execute(&namespace, &execution.workflow_id, Op::RequestCancel(request)).await?;
+        self.execute(
+            &namespace,
+            &execution.workflow_id,
+            Op::RequestCancel(request),
+        )
+        .await?;
         Ok(RequestCancelWorkflowExecutionResponse::default())
     }
 
@@ -55,7 +68,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         validate::length("Identity", &request.identity)?;
         sizes::links(&request.links)?;
         self.blobs(&namespace).check(request.details.as_ref())?;
-        self.execute(&namespace, &execution.workflow_id, Op::Terminate(request)).await?;
+        self.execute(&namespace, &execution.workflow_id, Op::Terminate(request))
+            .await?;
         Ok(TerminateWorkflowExecutionResponse::default())
     }
 
@@ -66,7 +80,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         let execution = validate::execution(request.workflow_execution.as_ref())?;
-        self.execute(&namespace, &execution.workflow_id, Op::Delete(request)).await?;
+        self.execute(&namespace, &execution.workflow_id, Op::Delete(request))
+            .await?;
         Ok(DeleteWorkflowExecutionResponse::default())
     }
 
@@ -83,7 +98,11 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         workflow_options::after_reset(&request.post_reset_operations)?;
         self.check_skipping_after_reset(&namespace, &request.post_reset_operations)?;
         validate::length("RequestId", &request.request_id)?;
-        match self.execute(&namespace, &execution.workflow_id, Op::Reset(request)).await?.reply {
+        match self
+            .execute(&namespace, &execution.workflow_id, Op::Reset(request))
+            .await?
+            .reply
+        {
             Some(reply::Reply::Reset(response)) => Ok(response),
             other => unexpected(other),
         }
@@ -96,7 +115,9 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         let execution = validate::execution_by_id(request.execution.as_ref())?;
-        let op = Op::ResetSticky(ResetStickyTaskQueue { run_id: execution.run_id });
+        let op = Op::ResetSticky(ResetStickyTaskQueue {
+            run_id: execution.run_id,
+        });
         self.execute(&namespace, &execution.workflow_id, op).await?;
         Ok(ResetStickyTaskQueueResponse::default())
     }

@@ -21,13 +21,27 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         schedule::id(&request.schedule_id)?;
         validate::required("RequestId", &request.request_id)?;
         validate::length("Identity", &request.identity)?;
-        let (asked, level) = (request.schedule.get_or_insert_default(), self.service.feature_level());
+        let (asked, level) = (
+            request.schedule.get_or_insert_default(),
+            self.service.feature_level(),
+        );
         schedule::definition(asked, &namespace, self.blobs(&namespace), level)?;
-        request.initial_patch.as_ref().map_or(Ok(()), schedule::backfills)?;
+        request
+            .initial_patch
+            .as_ref()
+            .map_or(Ok(()), schedule::backfills)?;
         sizes::memo(request.memo.as_ref())?;
-        search_attributes::normalise(&mut request.search_attributes, &namespace, self.blobs(&namespace))?;
+        search_attributes::normalise(
+            &mut request.search_attributes,
+            &namespace,
+            self.blobs(&namespace),
+        )?;
         let entity = EntityKind::Schedule.entity_id(&request.schedule_id);
-        match self.execute(&namespace, &entity, Op::CreateSchedule(request)).await?.reply {
+        match self
+            .execute(&namespace, &entity, Op::CreateSchedule(request))
+            .await?
+            .reply
+        {
             Some(reply::Reply::CreateSchedule(response)) => Ok(response),
             other => unexpected(other),
         }
@@ -39,7 +53,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     ) -> CallResult<DescribeScheduleResponse> {
         let namespace = self.namespace(&call.request.namespace)?;
         schedule::id(&call.request.schedule_id)?;
-        Ok(self.service.describe_schedule(namespace, call.request.schedule_id).await?)
+        Ok(self
+            .service
+            .describe_schedule(namespace, call.request.schedule_id)
+            .await?)
     }
 
     pub(super) async fn update_schedule(
@@ -52,21 +69,32 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         validate::length("RequestId", &request.request_id)?;
         validate::length("Identity", &request.identity)?;
         schedule::has_action(request.schedule.as_ref())?;
-        let (asked, level) = (request.schedule.get_or_insert_default(), self.service.feature_level());
+        let (asked, level) = (
+            request.schedule.get_or_insert_default(),
+            self.service.feature_level(),
+        );
         schedule::definition(asked, &namespace, self.blobs(&namespace), level)?;
         sizes::memo(request.memo.as_ref())?;
         // Given and empty is more than not given: it clears them.
         let given = request.search_attributes.is_some();
-        search_attributes::normalise(&mut request.search_attributes, &namespace, self.blobs(&namespace))?;
+        search_attributes::normalise(
+            &mut request.search_attributes,
+            &namespace,
+            self.blobs(&namespace),
+        )?;
         if given {
             request.search_attributes.get_or_insert_default();
         }
         let entity = EntityKind::Schedule.entity_id(&request.schedule_id);
-        self.execute(&namespace, &entity, Op::UpdateSchedule(request)).await?;
+        self.execute(&namespace, &entity, Op::UpdateSchedule(request))
+            .await?;
         Ok(UpdateScheduleResponse::default())
     }
 
-    pub(super) async fn patch_schedule(&self, call: Call<PatchScheduleRequest>) -> CallResult<PatchScheduleResponse> {
+    pub(super) async fn patch_schedule(
+        &self,
+        call: Call<PatchScheduleRequest>,
+    ) -> CallResult<PatchScheduleResponse> {
         let request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         schedule::id(&request.schedule_id)?;
@@ -74,7 +102,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         validate::length("Identity", &request.identity)?;
         schedule::patch(request.patch.as_ref())?;
         let entity = EntityKind::Schedule.entity_id(&request.schedule_id);
-        self.execute(&namespace, &entity, Op::PatchSchedule(request)).await?;
+        self.execute(&namespace, &entity, Op::PatchSchedule(request))
+            .await?;
         Ok(PatchScheduleResponse::default())
     }
 
@@ -86,7 +115,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let namespace = self.namespace(&request.namespace)?;
         schedule::id(&request.schedule_id)?;
         let entity = EntityKind::Schedule.entity_id(&request.schedule_id);
-        self.execute(&namespace, &entity, Op::DeleteSchedule(request)).await?;
+        self.execute(&namespace, &entity, Op::DeleteSchedule(request))
+            .await?;
         Ok(DeleteScheduleResponse::default())
     }
 
@@ -101,19 +131,34 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             return Err(invalid("missing or invalid query"));
         };
         let time = |at: prost_types::Timestamp| Timestamp::from_parts(at.seconds, at.nanos);
-        let start_time = self.service.schedule_times(namespace, request.schedule_id, time(from), time(to)).await?;
+        let start_time = self
+            .service
+            .schedule_times(namespace, request.schedule_id, time(from), time(to))
+            .await?;
         Ok(ListScheduleMatchingTimesResponse { start_time })
     }
 
-    pub(super) async fn list_schedules(&self, call: Call<ListSchedulesRequest>) -> CallResult<ListSchedulesResponse> {
+    pub(super) async fn list_schedules(
+        &self,
+        call: Call<ListSchedulesRequest>,
+    ) -> CallResult<ListSchedulesResponse> {
         let request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         let size = page_size(request.maximum_page_size);
         let page = self
             .service
-            .list_rows(EntityKind::Schedule, namespace, request.query, size, request.next_page_token.to_vec())
+            .list_rows(
+                EntityKind::Schedule,
+                namespace,
+                request.query,
+                size,
+                request.next_page_token.to_vec(),
+            )
             .await?;
-        Ok(ListSchedulesResponse { next_page_token: page.token.clone(), schedules: entries(page)? })
+        Ok(ListSchedulesResponse {
+            next_page_token: page.token.clone(),
+            schedules: entries(page)?,
+        })
     }
 
     pub(super) async fn count_schedules(
@@ -121,7 +166,14 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         call: Call<CountSchedulesRequest>,
     ) -> CallResult<CountSchedulesResponse> {
         let namespace = self.namespace(&call.request.namespace)?;
-        let count = self.service.count(EntityKind::Schedule, namespace, call.request.query).await?.count;
-        Ok(CountSchedulesResponse { count, ..CountSchedulesResponse::default() })
+        let count = self
+            .service
+            .count(EntityKind::Schedule, namespace, call.request.query)
+            .await?
+            .count;
+        Ok(CountSchedulesResponse {
+            count,
+            ..CountSchedulesResponse::default()
+        })
     }
 }

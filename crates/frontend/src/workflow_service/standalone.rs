@@ -20,8 +20,15 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         wait: Option<Duration>,
         read: impl FnOnce(Duration) -> F,
     ) -> CallResult<T> {
-        let Some(wait) = wait else { return Ok(read(Duration::ZERO).await?) };
-        Ok(self.closing.unless(read(wait)).await.transpose()?.unwrap_or_default())
+        let Some(wait) = wait else {
+            return Ok(read(Duration::ZERO).await?);
+        };
+        Ok(self
+            .closing
+            .unless(read(wait))
+            .await
+            .transpose()?
+            .unwrap_or_default())
     }
 
     /// The rows of a page, with search attributes as clients see them, and the token of the next page.
@@ -33,7 +40,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         size: i32,
         token: Bytes,
     ) -> CallResult<(Vec<VisibilityRecord>, Bytes)> {
-        let page = self.service.list_rows(kind, namespace, filter, page_size(size), token.into()).await?;
+        let page = self
+            .service
+            .list_rows(kind, namespace, filter, page_size(size), token.into())
+            .await?;
         let mut rows: Vec<_> = page.rows.into_iter().filter_map(|read| read.row).collect();
         for row in &mut rows {
             row.search_attributes = row.search_attributes.take().map(mainstay_visibility::shown);

@@ -21,10 +21,14 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) fn require_standalone_activities(&self, namespace: &Namespace) -> CallResult<()> {
         let why = match (
             self.switches(namespace).standalone_activities,
-            self.config.switches_of(&namespace.name).standalone_activities,
+            self.config
+                .switches_of(&namespace.name)
+                .standalone_activities,
         ) {
             (true, _) => return Ok(()),
-            (false, true) => "Standalone activities are available once all nodes of the cluster are upgraded",
+            (false, true) => {
+                "Standalone activities are available once all nodes of the cluster are upgraded"
+            }
             (false, false) => "Standalone activity is disabled",
         };
         Err(Error::Unimplemented(why.into()).into())
@@ -32,7 +36,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
 
     fn namespace_of_activities(&self, name: &str) -> CallResult<Namespace> {
         let namespace = self.namespace(name)?;
-        self.require_standalone_activities(&namespace).map(|()| namespace)
+        self.require_standalone_activities(&namespace)
+            .map(|()| namespace)
     }
 
     pub(super) async fn start_activity_execution(
@@ -42,7 +47,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let mut request = call.request;
         let namespace = self.namespace_for_start(&request.namespace)?;
         self.require_standalone_activities(&namespace)?;
-        let listed_attributes = standalone_activity::normalise_start(&mut request, &namespace, self.blobs(&namespace))?;
+        let listed_attributes =
+            standalone_activity::normalise_start(&mut request, &namespace, self.blobs(&namespace))?;
         standalone_activity::normalise_attachments(
             &mut request,
             self.switches(&namespace).activity_callbacks,
@@ -50,22 +56,43 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         )?;
         validate::request_id::<R>(&mut request.request_id)?;
         let entity_id = EntityKind::Activity.entity_id(&request.activity_id);
-        let op = Op::StartStandaloneActivity(StartStandaloneActivity { request: Some(request), listed_attributes });
-        match self.execute(&namespace, &entity_id, op).await.map(|reply| reply.reply) {
+        let op = Op::StartStandaloneActivity(StartStandaloneActivity {
+            request: Some(request),
+            listed_attributes,
+        });
+        match self
+            .execute(&namespace, &entity_id, op)
+            .await
+            .map(|reply| reply.reply)
+        {
             Ok(Some(reply::Reply::StartStandaloneActivity(response))) => Ok(response),
             Ok(other) => unexpected(other),
-            Err(Refusal::Error(Error::AlreadyStarted { message, start_request_id, run_id, .. })) => {
-                Err(Refusal::StandaloneAlreadyStarted { kind: EntityKind::Activity, message, start_request_id, run_id })
-            }
+            Err(Refusal::Error(Error::AlreadyStarted {
+                message,
+                start_request_id,
+                run_id,
+                ..
+            })) => Err(Refusal::StandaloneAlreadyStarted {
+                kind: EntityKind::Activity,
+                message,
+                start_request_id,
+                run_id,
+            }),
             Err(refusal) => Err(refusal),
         }
     }
 
     /// Empty if the activity has not come far enough in time.
-    async fn read_activity(&self, read: ReadActivity, budget: Budget, valid_for: Duration) -> CallResult<ActivityRead> {
+    async fn read_activity(
+        &self,
+        read: ReadActivity,
+        budget: Budget,
+        valid_for: Duration,
+    ) -> CallResult<ActivityRead> {
         let waits = read.awaits_close || read.after_transitions > 0;
         let wait = waits.then(|| budget.within(self.config.history_timeout.min(valid_for)));
-        self.standalone_read(wait, |timeout| self.service.read_activity(read, timeout)).await
+        self.standalone_read(wait, |timeout| self.service.read_activity(read, timeout))
+            .await
     }
 
     /// The long poll token is the read that waits for the next change.
@@ -85,7 +112,9 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         };
         if !r.long_poll_token.is_empty() {
             if read.run_id.is_empty() {
-                return Err(invalid("run id is required when long poll token is provided"));
+                return Err(invalid(
+                    "run id is required when long poll token is provided",
+                ));
             }
             let token = self
                 .open_token::<ReadActivity>(&r.long_poll_token)
@@ -95,13 +124,20 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             }
             read.after_transitions = token.after_transitions;
         }
-        let ActivityRead { record: Some(record), blocked_callbacks } =
-            self.read_activity(read, call.budget, call.valid_for).await?
+        let ActivityRead {
+            record: Some(record),
+            blocked_callbacks,
+        } = self
+            .read_activity(read, call.budget, call.valid_for)
+            .await?
         else {
             return Ok(DescribeActivityExecutionResponse::default());
         };
-        let next =
-            ReadActivity { run_id: record.run_id.clone(), after_transitions: record.transitions, ..Default::default() };
+        let next = ReadActivity {
+            run_id: record.run_id.clone(),
+            after_transitions: record.transitions,
+            ..Default::default()
+        };
         let shown = DescribeOptions {
             outcome: r.include_outcome,
             heartbeat_details: r.include_heartbeat_details,
@@ -109,24 +145,46 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             blocked_callbacks: &blocked_callbacks,
         };
         let described = description(record, shown).map_err(unreadable)?;
-        Ok(DescribeActivityExecutionResponse { long_poll_token: self.seal().close(&next).into(), ..described })
+        Ok(DescribeActivityExecutionResponse {
+            long_poll_token: self.seal().close(&next).into(),
+            ..described
+        })
     }
 
     pub(super) async fn poll_activity_execution(
         &self,
         call: Call<PollActivityExecutionRequest>,
     ) -> CallResult<PollActivityExecutionResponse> {
-        let PollActivityExecutionRequest { namespace, activity_id, run_id } = call.request;
+        let PollActivityExecutionRequest {
+            namespace,
+            activity_id,
+            run_id,
+        } = call.request;
         let namespace_id = self.namespace_of_activities(&namespace)?.id.clone();
         standalone_activity::ids(&activity_id, &run_id)?;
-        let read = ReadActivity { namespace_id, activity_id, run_id, awaits_close: true, ..Default::default() };
-        let Some(record) = self.read_activity(read, call.budget, call.valid_for).await?.record else {
+        let read = ReadActivity {
+            namespace_id,
+            activity_id,
+            run_id,
+            awaits_close: true,
+            ..Default::default()
+        };
+        let Some(record) = self
+            .read_activity(read, call.budget, call.valid_for)
+            .await?
+            .record
+        else {
             return Ok(PollActivityExecutionResponse::default());
         };
-        let shown =
-            DescribeOptions { outcome: true, heartbeat_details: false, last_failure: false, blocked_callbacks: &[] };
-        let DescribeActivityExecutionResponse { run_id, outcome, .. } =
-            description(record, shown).map_err(unreadable)?;
+        let shown = DescribeOptions {
+            outcome: true,
+            heartbeat_details: false,
+            last_failure: false,
+            blocked_callbacks: &[],
+        };
+        let DescribeActivityExecutionResponse {
+            run_id, outcome, ..
+        } = description(record, shown).map_err(unreadable)?;
         Ok(PollActivityExecutionResponse { run_id, outcome })
     }
 
@@ -139,8 +197,12 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         standalone_activity::ids(&r.activity_id, &r.run_id)?;
         standalone_activity::change(&r.request_id, &r.identity)?;
         validate::request_id::<R>(&mut r.request_id)?;
-        self.execute(&namespace, &EntityKind::Activity.entity_id(&r.activity_id), Op::CancelStandaloneActivity(r))
-            .await?;
+        self.execute(
+            &namespace,
+            &EntityKind::Activity.entity_id(&r.activity_id),
+            Op::CancelStandaloneActivity(r),
+        )
+        .await?;
         Ok(RequestCancelActivityExecutionResponse::default())
     }
 
@@ -153,8 +215,12 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         standalone_activity::ids(&r.activity_id, &r.run_id)?;
         standalone_activity::change(&r.request_id, &r.identity)?;
         validate::request_id::<R>(&mut r.request_id)?;
-        self.execute(&namespace, &EntityKind::Activity.entity_id(&r.activity_id), Op::TerminateStandaloneActivity(r))
-            .await?;
+        self.execute(
+            &namespace,
+            &EntityKind::Activity.entity_id(&r.activity_id),
+            Op::TerminateStandaloneActivity(r),
+        )
+        .await?;
         Ok(TerminateActivityExecutionResponse::default())
     }
 
@@ -165,8 +231,12 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let r = call.request;
         let namespace = self.namespace_of_activities(&r.namespace)?;
         standalone_activity::ids(&r.activity_id, &r.run_id)?;
-        self.execute(&namespace, &EntityKind::Activity.entity_id(&r.activity_id), Op::DeleteStandaloneActivity(r))
-            .await?;
+        self.execute(
+            &namespace,
+            &EntityKind::Activity.entity_id(&r.activity_id),
+            Op::DeleteStandaloneActivity(r),
+        )
+        .await?;
         Ok(DeleteActivityExecutionResponse::default())
     }
 
@@ -176,10 +246,20 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     ) -> CallResult<ListActivityExecutionsResponse> {
         let r = call.request;
         let namespace = self.namespace_of_activities(&r.namespace)?;
-        let (rows, next_page_token) =
-            self.standalone_page(EntityKind::Activity, namespace, r.query, r.page_size, r.next_page_token).await?;
+        let (rows, next_page_token) = self
+            .standalone_page(
+                EntityKind::Activity,
+                namespace,
+                r.query,
+                r.page_size,
+                r.next_page_token,
+            )
+            .await?;
         Ok(ListActivityExecutionsResponse {
-            executions: rows.into_iter().map(mainstay_engine::standalone_activity::list_info).collect(),
+            executions: rows
+                .into_iter()
+                .map(mainstay_engine::standalone_activity::list_info)
+                .collect(),
             next_page_token,
         })
     }
@@ -189,10 +269,18 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         call: Call<CountActivityExecutionsRequest>,
     ) -> CallResult<CountActivityExecutionsResponse> {
         let namespace = self.namespace_of_activities(&call.request.namespace)?;
-        let counted = self.service.count(EntityKind::Activity, namespace, call.request.query).await?;
-        let groups =
-            counted.groups.into_iter().map(|it| AggregationGroup { group_values: it.group_values, count: it.count });
-        Ok(CountActivityExecutionsResponse { count: counted.count, groups: groups.collect() })
+        let counted = self
+            .service
+            .count(EntityKind::Activity, namespace, call.request.query)
+            .await?;
+        let groups = counted.groups.into_iter().map(|it| AggregationGroup {
+            group_values: it.group_values,
+            count: it.count,
+        });
+        Ok(CountActivityExecutionsResponse {
+            count: counted.count,
+            groups: groups.collect(),
+        })
     }
 }
 

@@ -4,8 +4,8 @@ use mainstay_api::log::{StartWorkflow, command::Op, reply};
 use mainstay_api::record::NamespaceRecord;
 use mainstay_api::temporal::enums::v1::WorkflowIdConflictPolicy as Conflict;
 use mainstay_api::temporal::workflowservice::v1::{
-    SignalWithStartWorkflowExecutionRequest, SignalWithStartWorkflowExecutionResponse, StartWorkflowExecutionRequest,
-    StartWorkflowExecutionResponse,
+    SignalWithStartWorkflowExecutionRequest, SignalWithStartWorkflowExecutionResponse,
+    StartWorkflowExecutionRequest, StartWorkflowExecutionResponse,
 };
 use mainstay_node::Service;
 use mainstay_runtime::Runtime;
@@ -14,7 +14,9 @@ use super::workflow_tasks::with_token;
 use super::{Call, Frontend, unexpected};
 use crate::status::{CallResult, invalid};
 use crate::validate::sizes::{self, Blobs};
-use crate::validate::{self, callbacks, priority, search_attributes, start, task_queue, versioning};
+use crate::validate::{
+    self, callbacks, priority, search_attributes, start, task_queue, versioning,
+};
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn start_workflow_execution(
@@ -23,11 +25,22 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     ) -> CallResult<StartWorkflowExecutionResponse> {
         let mut request = call.request;
         let namespace = self.namespace_for_start(&request.namespace)?;
-        normalise_start::<R>(&mut request, &namespace, self.blobs(&namespace), &self.service)?;
+        normalise_start::<R>(
+            &mut request,
+            &namespace,
+            self.blobs(&namespace),
+            &self.service,
+        )?;
         self.check_skipping(&namespace, request.time_skipping_config.as_ref())?;
         let workflow_id = request.workflow_id.clone();
-        request.request_eager_execution &= !self.config.switches_of(&namespace.name).disabled.eager_starts;
-        let op = Op::StartWorkflow(StartWorkflow { request: Some(request) });
+        request.request_eager_execution &= !self
+            .config
+            .switches_of(&namespace.name)
+            .disabled
+            .eager_starts;
+        let op = Op::StartWorkflow(StartWorkflow {
+            request: Some(request),
+        });
         let reply = self.execute(&namespace, &workflow_id, op).await?;
         let mut response = match reply.reply {
             Some(reply::Reply::StartWorkflow(response)) => response,
@@ -54,7 +67,11 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         )?;
         self.check_skipping(&namespace, request.time_skipping_config.as_ref())?;
         let workflow_id = request.workflow_id.clone();
-        match self.execute(&namespace, &workflow_id, Op::SignalWithStart(request)).await?.reply {
+        match self
+            .execute(&namespace, &workflow_id, Op::SignalWithStart(request))
+            .await?
+            .reply
+        {
             Some(reply::Reply::SignalWithStart(response)) => Ok(response),
             other => unexpected(other),
         }
@@ -71,14 +88,28 @@ pub(super) fn normalise_start<R: Runtime>(
     start::retry_policy(&mut r.retry_policy)?;
     start::delay(&r.cron_schedule, &mut r.workflow_start_delay)?;
     start::cron(service.feature_level(), &r.cron_schedule)?;
-    start::workflow_type(r.workflow_type.as_ref(), "WorkflowType is not set on request.")?;
+    start::workflow_type(
+        r.workflow_type.as_ref(),
+        "WorkflowType is not set on request.",
+    )?;
     task_queue::normalise_target(&mut r.task_queue)?;
-    let (execution, run, task) =
-        (&mut r.workflow_execution_timeout, &mut r.workflow_run_timeout, &mut r.workflow_task_timeout);
-    start::Timeouts { execution, run, task }.normalise()?;
+    let (execution, run, task) = (
+        &mut r.workflow_execution_timeout,
+        &mut r.workflow_run_timeout,
+        &mut r.workflow_task_timeout,
+    );
+    start::Timeouts {
+        execution,
+        run,
+        task,
+    }
+    .normalise()?;
     validate::length("Identity", &r.identity)?;
     validate::request_id::<R>(&mut r.request_id)?;
-    start::policies(r.workflow_id_reuse_policy(), r.workflow_id_conflict_policy())?;
+    start::policies(
+        r.workflow_id_reuse_policy(),
+        r.workflow_id_conflict_policy(),
+    )?;
     callbacks::normalise(r, service)?;
     blobs.check(r.input.as_ref())?;
     blobs.check(r.header.as_ref())?;
@@ -105,13 +136,26 @@ pub(super) fn normalise_signal_with_start<R: Runtime>(
     task_queue::normalise_target(&mut r.task_queue)?;
     validate::length("Identity", &r.identity)?;
     validate::request_id::<R>(&mut r.request_id)?;
-    let (execution, run, task) =
-        (&mut r.workflow_execution_timeout, &mut r.workflow_run_timeout, &mut r.workflow_task_timeout);
-    start::Timeouts { execution, run, task }.normalise()?;
-    start::policies(r.workflow_id_reuse_policy(), r.workflow_id_conflict_policy())?;
+    let (execution, run, task) = (
+        &mut r.workflow_execution_timeout,
+        &mut r.workflow_run_timeout,
+        &mut r.workflow_task_timeout,
+    );
+    start::Timeouts {
+        execution,
+        run,
+        task,
+    }
+    .normalise()?;
+    start::policies(
+        r.workflow_id_reuse_policy(),
+        r.workflow_id_conflict_policy(),
+    )?;
     if r.workflow_id_conflict_policy() == Conflict::Fail {
         let name = Conflict::Fail.as_str_name();
-        let text = format!("Invalid WorkflowIDConflictPolicy: {name} is not supported for this operation.");
+        let text = format!(
+            "Invalid WorkflowIDConflictPolicy: {name} is not supported for this operation."
+        );
         return Err(invalid(text));
     }
     start::retry_policy(&mut r.retry_policy)?;

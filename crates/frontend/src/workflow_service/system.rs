@@ -3,8 +3,9 @@
 use mainstay_api::temporal::enums::v1::IndexedValueType as Type;
 use mainstay_api::temporal::version::v1::{ReleaseInfo, VersionInfo};
 use mainstay_api::temporal::workflowservice::v1::{
-    GetClusterInfoRequest, GetClusterInfoResponse, GetSearchAttributesRequest, GetSearchAttributesResponse,
-    GetSystemInfoRequest, GetSystemInfoResponse, get_system_info_response::Capabilities,
+    GetClusterInfoRequest, GetClusterInfoResponse, GetSearchAttributesRequest,
+    GetSearchAttributesResponse, GetSystemInfoRequest, GetSystemInfoResponse,
+    get_system_info_response::Capabilities,
 };
 use mainstay_node::Service;
 use mainstay_runtime::Runtime;
@@ -30,7 +31,10 @@ const CLIENTS: [(&str, &str); 10] = [
 ];
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
-    pub(super) async fn get_system_info(&self, _: Call<GetSystemInfoRequest>) -> CallResult<GetSystemInfoResponse> {
+    pub(super) async fn get_system_info(
+        &self,
+        _: Call<GetSystemInfoRequest>,
+    ) -> CallResult<GetSystemInfoResponse> {
         let capabilities = Capabilities {
             signal_and_query_header: true,
             internal_error_differentiation: true,
@@ -46,16 +50,30 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             server_scaled_deployments: false,
             ..Capabilities::default()
         };
-        Ok(GetSystemInfoResponse { server_version: SERVER_VERSION.into(), capabilities: Some(capabilities) })
+        Ok(GetSystemInfoResponse {
+            server_version: SERVER_VERSION.into(),
+            capabilities: Some(capabilities),
+        })
     }
 
-    pub(super) async fn get_cluster_info(&self, _: Call<GetClusterInfoRequest>) -> CallResult<GetClusterInfoResponse> {
-        let current = Some(ReleaseInfo { version: SERVER_VERSION.into(), ..ReleaseInfo::default() });
+    pub(super) async fn get_cluster_info(
+        &self,
+        _: Call<GetClusterInfoRequest>,
+    ) -> CallResult<GetClusterInfoResponse> {
+        let current = Some(ReleaseInfo {
+            version: SERVER_VERSION.into(),
+            ..ReleaseInfo::default()
+        });
         Ok(GetClusterInfoResponse {
-            supported_clients: CLIENTS.map(|(name, versions)| (name.to_string(), versions.to_string())).into(),
+            supported_clients: CLIENTS
+                .map(|(name, versions)| (name.to_string(), versions.to_string()))
+                .into(),
             server_version: SERVER_VERSION.into(),
             cluster_id: self.service.cluster_id(),
-            version_info: Some(VersionInfo { current, ..VersionInfo::default() }),
+            version_info: Some(VersionInfo {
+                current,
+                ..VersionInfo::default()
+            }),
             cluster_name: super::namespaces::CLUSTER.into(),
             history_shard_count: self.config.shard_count,
             persistence_store: self.config.store_name.clone(),
@@ -69,8 +87,13 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         &self,
         _: Call<GetSearchAttributesRequest>,
     ) -> CallResult<GetSearchAttributesResponse> {
-        let named = SYSTEM.iter().chain(&PREDEFINED).map(|(name, kind)| (name.to_string(), *kind as i32));
+        let named = SYSTEM
+            .iter()
+            .chain(&PREDEFINED)
+            .map(|(name, kind)| (name.to_string(), *kind as i32));
         let columns = columns().map(|(name, kind): (String, Type)| (name, kind as i32));
-        Ok(GetSearchAttributesResponse { keys: named.chain(columns).collect() })
+        Ok(GetSearchAttributesResponse {
+            keys: named.chain(columns).collect(),
+        })
     }
 }

@@ -1,7 +1,9 @@
 //! Commands to the system endpoint of Nexus. Their input is a request, which is validated here as if a client had sent it.
 
 use mainstay_api::log::InvalidInput;
-use mainstay_api::temporal::command::v1::{Command, ScheduleNexusOperationCommandAttributes, command::Attributes};
+use mainstay_api::temporal::command::v1::{
+    Command, ScheduleNexusOperationCommandAttributes, command::Attributes,
+};
 use mainstay_base::features;
 use mainstay_engine::Error;
 use mainstay_nexus::system;
@@ -20,15 +22,18 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         commands: &mut [Command],
     ) -> CallResult<Vec<InvalidInput>> {
         for (command, given) in (0..).zip(commands) {
-            let Some(Attributes::ScheduleNexusOperationCommandAttributes(scheduled)) = &mut given.attributes else {
+            let Some(Attributes::ScheduleNexusOperationCommandAttributes(scheduled)) =
+                &mut given.attributes
+            else {
                 continue;
             };
             if scheduled.endpoint != system::ENDPOINT {
                 continue;
             }
-            if !self.service.nexus_settings().has_system_endpoint || self.service.feature_level() < features::NEXUS {
-                let text =
-                    "signal with start from a workflow is disabled; set history.enableSignalWithStartFromWorkflow";
+            if !self.service.nexus_settings().has_system_endpoint
+                || self.service.feature_level() < features::NEXUS
+            {
+                let text = "signal with start from a workflow is disabled; set history.enableSignalWithStartFromWorkflow";
                 return Err(Error::Unimplemented(text.into()).into());
             }
             if let Err(reason) = self.normalise_system_input(namespace, scheduled) {
@@ -45,21 +50,38 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     ) -> Result<(), String> {
         if !scheduled.nexus_header.is_empty() {
             let field = "ScheduleNexusOperationCommandAttributes.NexusHeader";
-            return Err(format!("{field} must be empty when using {} endpoint", system::ENDPOINT));
+            return Err(format!(
+                "{field} must be empty when using {} endpoint",
+                system::ENDPOINT
+            ));
         }
-        let mut request = system::read_input(&scheduled.service, &scheduled.operation, scheduled.input.as_ref())?;
+        let mut request = system::read_input(
+            &scheduled.service,
+            &scheduled.operation,
+            scheduled.input.as_ref(),
+        )?;
         if !request.namespace.is_empty() && request.namespace != namespace.name {
             let (given, own) = (&request.namespace, &namespace.name);
-            return Err(format!("Namespace in request {given:?} does not match namespace in context {own:?}"));
+            return Err(format!(
+                "Namespace in request {given:?} does not match namespace in context {own:?}"
+            ));
         }
-        for (field, is_set) in [("RequestID", !request.request_id.is_empty()), ("Links", !request.links.is_empty())] {
+        for (field, is_set) in [
+            ("RequestID", !request.request_id.is_empty()),
+            ("Links", !request.links.is_empty()),
+        ] {
             if is_set {
                 return Err(format!("{field} should not be set on the request"));
             }
         }
-        normalise_signal_with_start::<R>(&mut request, namespace, self.blobs(namespace), self.service.feature_level())
-            .and_then(|()| self.check_skipping(namespace, request.time_skipping_config.as_ref()))
-            .map_err(|refusal| status_of(&refusal).message().to_owned())?;
+        normalise_signal_with_start::<R>(
+            &mut request,
+            namespace,
+            self.blobs(namespace),
+            self.service.feature_level(),
+        )
+        .and_then(|()| self.check_skipping(namespace, request.time_skipping_config.as_ref()))
+        .map_err(|refusal| status_of(&refusal).message().to_owned())?;
         // It will be the operation's.
         request.request_id.clear();
         scheduled.input = Some(system::payload_of(&request));

@@ -33,9 +33,14 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         if is_enhanced {
             task_queue::unreserved(name)?;
         } else if task_queue::is_partition(name)? && request.report_stats {
-            return Err(invalid("DescribeTaskQueue stats are only supported for the root partition"));
+            return Err(invalid(
+                "DescribeTaskQueue stats are only supported for the root partition",
+            ));
         }
-        let sticky = request.task_queue.as_ref().is_some_and(|queue| queue.kind() == TaskQueueKind::Sticky);
+        let sticky = request
+            .task_queue
+            .as_ref()
+            .is_some_and(|queue| queue.kind() == TaskQueueKind::Sticky);
         if sticky && is_enhanced {
             let text = "Enhanced DescribeTaskQueue is not valid for a sticky queue, use api_mode=UNSPECIFIED or a normal queue.";
             return Err(invalid(text));
@@ -55,12 +60,20 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let namespace = self.namespace(&request.namespace)?;
         task_queue::normalise(&mut request.task_queue)?;
         let name = request.task_queue.unwrap_or_default().name;
-        let key = |part: u32| if part == 0 { name.clone() } else { format!("/_sys/{name}/{part}") };
+        let key = |part: u32| {
+            if part == 0 {
+                name.clone()
+            } else {
+                format!("/_sys/{name}/{part}")
+            }
+        };
         let partitions = |kind| -> Vec<TaskQueuePartitionMetadata> {
             let owner = self.service.queue_owner(&namespace, &name, kind);
             let owner_host_name = owner.unwrap_or_else(|| self.config.address.clone());
-            let partition =
-                |part| TaskQueuePartitionMetadata { key: key(part), owner_host_name: owner_host_name.clone() };
+            let partition = |part| TaskQueuePartitionMetadata {
+                key: key(part),
+                owner_host_name: owner_host_name.clone(),
+            };
             (0..PARTITIONS).map(partition).collect()
         };
         Ok(ListTaskQueuePartitionsResponse {
@@ -76,50 +89,83 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         check_config(&request)?;
-        Ok(self.service.configure_task_queue(namespace, request).await?)
+        Ok(self
+            .service
+            .configure_task_queue(namespace, request)
+            .await?)
     }
 }
 
 fn check_config(request: &UpdateTaskQueueConfigRequest) -> CallResult<()> {
     if request.task_queue_type() == TaskQueueType::Workflow {
         if request.update_queue_rate_limit.is_some() {
-            return Err(invalid("Setting rate limit on workflow task queues is not allowed."));
+            return Err(invalid(
+                "Setting rate limit on workflow task queues is not allowed.",
+            ));
         }
         // Taking one away is harmless.
-        if request.update_fairness_key_rate_limit_default.as_ref().is_some_and(|update| update.rate_limit.is_some()) {
-            return Err(invalid("Setting fairness key rate limit on workflow task queues is not allowed."));
+        if request
+            .update_fairness_key_rate_limit_default
+            .as_ref()
+            .is_some_and(|update| update.rate_limit.is_some())
+        {
+            return Err(invalid(
+                "Setting fairness key rate limit on workflow task queues is not allowed.",
+            ));
         }
     }
     if task_queue::is_partition(&request.task_queue)? {
         let name = &request.task_queue;
-        return Err(invalid(format!("task queue family name cannot have prefix /_sys/ {name}")));
+        return Err(invalid(format!(
+            "task queue family name cannot have prefix /_sys/ {name}"
+        )));
     }
     validate::length("TaskQueue", &request.task_queue)?;
     validate::length("Identity", &request.identity)?;
-    check_rate("UpdateQueueRateLimit", request.update_queue_rate_limit.as_ref())?;
-    check_rate("UpdateFairnessKeyRateLimitDefault", request.update_fairness_key_rate_limit_default.as_ref())?;
+    check_rate(
+        "UpdateQueueRateLimit",
+        request.update_queue_rate_limit.as_ref(),
+    )?;
+    check_rate(
+        "UpdateFairnessKeyRateLimitDefault",
+        request.update_fairness_key_rate_limit_default.as_ref(),
+    )?;
     for (key, weight) in &request.set_fairness_weight_overrides {
         priority::fairness_key(key)?;
         if *weight <= 0.0 || weight.is_nan() {
-            let text = format!("invalid fairness weight weight for key \"{key}\": must be greater than zero");
+            let text = format!(
+                "invalid fairness weight weight for key \"{key}\": must be greater than zero"
+            );
             return Err(invalid(text));
         }
         if request.unset_fairness_weight_overrides.contains(key) {
-            let text = format!("fairness weight override key \"{key}\" present in both set and unset lists");
+            let text = format!(
+                "fairness weight override key \"{key}\" present in both set and unset lists"
+            );
             return Err(invalid(text));
         }
     }
-    request.unset_fairness_weight_overrides.iter().try_for_each(|key| priority::fairness_key(key))
+    request
+        .unset_fairness_weight_overrides
+        .iter()
+        .try_for_each(|key| priority::fairness_key(key))
 }
 
 fn check_rate(what: &str, update: Option<&RateLimitUpdate>) -> CallResult<()> {
     let Some(update) = update else { return Ok(()) };
-    let rate = update.rate_limit.as_ref().map_or(0.0, |rate| rate.requests_per_second);
+    let rate = update
+        .rate_limit
+        .as_ref()
+        .map_or(0.0, |rate| rate.requests_per_second);
     if rate < 0.0 || rate.is_nan() {
-        return Err(invalid(format!("RequestsPerSecond for {what} rate limit must be non-negative.")));
+        return Err(invalid(format!(
+            "RequestsPerSecond for {what} rate limit must be non-negative."
+        )));
     }
     if update.reason.len() > REASON_MAX {
-        return Err(invalid(format!("{what}.Reason field too long (max {REASON_MAX} characters).")));
+        return Err(invalid(format!(
+            "{what}.Reason field too long (max {REASON_MAX} characters)."
+        )));
     }
     Ok(())
 }

@@ -25,7 +25,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         if self.switches(namespace).time_skipping {
             return Ok(());
         }
-        Err(Error::Unimplemented("The Time-Skipping feature is not enabled for namespace.".into()).into())
+        Err(
+            Error::Unimplemented("The Time-Skipping feature is not enabled for namespace.".into())
+                .into(),
+        )
     }
 
     /// With the feature off any configuration is refused, also an empty one, as by Temporal.
@@ -36,15 +39,24 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     ) -> CallResult<()> {
         let Some(config) = config else { return Ok(()) };
         self.require_time_skipping(namespace)?;
-        let Some(forward) = &config.fast_forward_config else { return Ok(()) };
+        let Some(forward) = &config.fast_forward_config else {
+            return Ok(());
+        };
         if !config.enabled {
-            return Err(invalid("time_skipping_config: cannot set fast_forward when enabled is false"));
+            return Err(invalid(
+                "time_skipping_config: cannot set fast_forward when enabled is false",
+            ));
         }
         if forward.id.is_empty() {
             return Err(invalid(NO_ID));
         }
-        if forward.duration.is_none_or(|it| it.seconds < 0 || it.nanos < 0 || (it.seconds, it.nanos) == (0, 0)) {
-            return Err(invalid("Time skipping config invalid: fast_forward duration must be positive"));
+        if forward
+            .duration
+            .is_none_or(|it| it.seconds < 0 || it.nanos < 0 || (it.seconds, it.nanos) == (0, 0))
+        {
+            return Err(invalid(
+                "Time skipping config invalid: fast_forward duration must be positive",
+            ));
         }
         validate::length("FastForwardId", &forward.id)
     }
@@ -54,7 +66,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         namespace: &NamespaceRecord,
         options: Option<&WorkflowExecutionOptions>,
     ) -> CallResult<()> {
-        self.check_skipping(namespace, options.and_then(|options| options.time_skipping_config.as_ref()))
+        self.check_skipping(
+            namespace,
+            options.and_then(|options| options.time_skipping_config.as_ref()),
+        )
     }
 
     pub(super) fn check_skipping_after_reset(
@@ -62,12 +77,14 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         namespace: &NamespaceRecord,
         operations: &[PostResetOperation],
     ) -> CallResult<()> {
-        operations.iter().try_for_each(|operation| match &operation.variant {
-            Some(Variant::UpdateWorkflowOptions(it)) => {
-                self.check_skipping_in(namespace, it.workflow_execution_options.as_ref())
-            }
-            _ => Ok(()),
-        })
+        operations
+            .iter()
+            .try_for_each(|operation| match &operation.variant {
+                Some(Variant::UpdateWorkflowOptions(it)) => {
+                    self.check_skipping_in(namespace, it.workflow_execution_options.as_ref())
+                }
+                _ => Ok(()),
+            })
     }
 
     pub(super) async fn poll_workflow_execution_time_skipping(
@@ -86,11 +103,16 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             execution,
             fast_forward_id: request.fast_forward_id,
         };
-        let timeout = call.budget.within(self.config.history_timeout.min(call.valid_for));
+        let timeout = call
+            .budget
+            .within(self.config.history_timeout.min(call.valid_for));
         let again = || PollWorkflowExecutionTimeSkippingResponse {
             fast_forward_polling_result: Polled::PollTimeout as i32,
             ..Default::default()
         };
-        Ok(self.closing.long_poll(self.service.await_fast_forward(asked, timeout), again).await?)
+        Ok(self
+            .closing
+            .long_poll(self.service.await_fast_forward(asked, timeout), again)
+            .await?)
     }
 }

@@ -9,11 +9,13 @@ use mainstay_api::temporal::enums::v1::UpdateWorkflowExecutionLifecycleStage as 
 use mainstay_api::temporal::update::v1::UpdateRef;
 use mainstay_api::temporal::update::v1::WaitPolicy;
 use mainstay_api::temporal::workflowservice::v1::execute_multi_operation_request::operation::Operation;
-use mainstay_api::temporal::workflowservice::v1::execute_multi_operation_response::{Response, response};
+use mainstay_api::temporal::workflowservice::v1::execute_multi_operation_response::{
+    Response, response,
+};
 use mainstay_api::temporal::workflowservice::v1::{
-    ExecuteMultiOperationRequest, ExecuteMultiOperationResponse, PollWorkflowExecutionUpdateRequest,
-    PollWorkflowExecutionUpdateResponse, StartWorkflowExecutionRequest, UpdateWorkflowExecutionRequest,
-    UpdateWorkflowExecutionResponse,
+    ExecuteMultiOperationRequest, ExecuteMultiOperationResponse,
+    PollWorkflowExecutionUpdateRequest, PollWorkflowExecutionUpdateResponse,
+    StartWorkflowExecutionRequest, UpdateWorkflowExecutionRequest, UpdateWorkflowExecutionResponse,
 };
 use mainstay_base::{RunId, features};
 use mainstay_engine::Error;
@@ -48,22 +50,47 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let attachment = self.callbacks_of(&namespace, &mut request)?;
         let attachment = self.unless_complete(&namespace, attachment, &request).await;
         let patience = self.patience(call.budget, call.valid_for);
-        let meta = request.request.as_ref().and_then(|update| update.meta.as_ref());
+        let meta = request
+            .request
+            .as_ref()
+            .and_then(|update| update.meta.as_ref());
         let update_id = meta.map(|meta| meta.update_id.clone()).unwrap_or_default();
-        let update_ref = Some(UpdateRef { workflow_execution: request.workflow_execution.clone(), update_id });
+        let update_ref = Some(UpdateRef {
+            workflow_execution: request.workflow_execution.clone(),
+            update_id,
+        });
         // Without a stage, which tells the caller to send the update again.
-        let empty = || UpdateWorkflowExecutionResponse { update_ref: update_ref.clone(), ..Default::default() };
-        let send = |request| self.closing.long_poll(self.service.update(namespace.clone(), request, patience), empty);
+        let empty = || UpdateWorkflowExecutionResponse {
+            update_ref: update_ref.clone(),
+            ..Default::default()
+        };
+        let send = |request| {
+            self.closing.long_poll(
+                self.service.update(namespace.clone(), request, patience),
+                empty,
+            )
+        };
         // Callbacks are attached before the wait for the outcome, which the caller may give up.
-        let second = attachment.as_ref().is_some_and(|it| it.awaits_outcome).then(|| request.clone());
+        let second = attachment
+            .as_ref()
+            .is_some_and(|it| it.awaits_outcome)
+            .then(|| request.clone());
         if second.is_some() {
-            request.wait_policy = Some(WaitPolicy { lifecycle_stage: Stage::Accepted as i32 });
+            request.wait_policy = Some(WaitPolicy {
+                lifecycle_stage: Stage::Accepted as i32,
+            });
         }
         let mut response = send(request).await?;
         self.attach(&namespace, attachment, &mut response).await?;
-        let Some(second) = second.filter(|_| response.stage() == Stage::Accepted) else { return Ok(response) };
+        let Some(second) = second.filter(|_| response.stage() == Stage::Accepted) else {
+            return Ok(response);
+        };
         let workflow_execution = response.update_ref.and_then(|it| it.workflow_execution);
-        let outcome = Box::pin(send(UpdateWorkflowExecutionRequest { workflow_execution, ..second })).await?;
+        let outcome = Box::pin(send(UpdateWorkflowExecutionRequest {
+            workflow_execution,
+            ..second
+        }))
+        .await?;
         Ok(outcome)
     }
 
@@ -76,11 +103,22 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let Some(reference) = request.update_ref.as_mut() else {
             return Err(invalid("UpdateRef is not set on request."));
         };
-        reference.workflow_execution = Some(validate::loaded_execution(reference.workflow_execution.as_ref())?);
+        reference.workflow_execution = Some(validate::loaded_execution(
+            reference.workflow_execution.as_ref(),
+        )?);
         let patience = self.patience(call.budget, call.valid_for);
         let update_ref = request.update_ref.clone();
-        let empty = || PollWorkflowExecutionUpdateResponse { update_ref, ..Default::default() };
-        Ok(self.closing.long_poll(self.service.poll_update(namespace, request, patience), empty).await?)
+        let empty = || PollWorkflowExecutionUpdateResponse {
+            update_ref,
+            ..Default::default()
+        };
+        Ok(self
+            .closing
+            .long_poll(
+                self.service.poll_update(namespace, request, patience),
+                empty,
+            )
+            .await?)
     }
 
     pub(super) async fn execute_multi_operation(
@@ -90,18 +128,29 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let namespace = self.namespace_for_start(&call.request.namespace)?;
         let (mut start, mut update) = start_and_update(call.request)?;
         start.namespace.clone_from(&namespace.name);
-        let begins = normalise_start_part::<R>(&mut start, &namespace, self.blobs(&namespace), &self.service)
-            .and_then(|()| self.check_skipping(&namespace, start.time_skipping_config.as_ref()))
-            .map(|()| start.workflow_id.clone());
+        let begins = normalise_start_part::<R>(
+            &mut start,
+            &namespace,
+            self.blobs(&namespace),
+            &self.service,
+        )
+        .and_then(|()| self.check_skipping(&namespace, start.time_skipping_config.as_ref()))
+        .map(|()| start.workflow_id.clone());
         let updates = normalise_update_part::<R>(&mut update, begins.as_ref().ok());
         let updates = updates.and_then(|()| self.callbacks_of(&namespace, &mut update));
         let part = |refused: Option<Refusal>| refused.map_or(Part::Aborted, Part::Refused);
         if begins.is_err() || updates.is_err() {
-            return Err(Refusal::MultiOperation(vec![part(begins.err()), part(updates.err())]));
+            return Err(Refusal::MultiOperation(vec![
+                part(begins.err()),
+                part(updates.err()),
+            ]));
         }
         let patience = self.patience(call.budget, call.valid_for);
         let attachment = self.unless_complete(&namespace, updates?, &update).await;
-        let ask = |limit| self.service.update_with_start(namespace.clone(), start.clone(), update.clone(), limit);
+        let ask = |limit| {
+            self.service
+                .update_with_start(namespace.clone(), start.clone(), update.clone(), limit)
+        };
         let is_late = self.closing.has_begun();
         let done = match self.closing.unless(ask(patience)).await {
             Some(done) => done,
@@ -111,14 +160,28 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         };
         let (started, mut updated) = match done {
             Ok(both) => both,
-            Err(MultiError::Start(error)) => return Err(parts(Part::Refused(error.into()), Part::Aborted)),
-            Err(MultiError::Update(error)) => return Err(parts(Part::Aborted, Part::Refused(error.into()))),
-            Err(MultiError::UpdateOfStarted(error)) => return Err(parts(Part::Done, Part::Refused(error.into()))),
+            Err(MultiError::Start(error)) => {
+                return Err(parts(Part::Refused(error.into()), Part::Aborted));
+            }
+            Err(MultiError::Update(error)) => {
+                return Err(parts(Part::Aborted, Part::Refused(error.into())));
+            }
+            Err(MultiError::UpdateOfStarted(error)) => {
+                return Err(parts(Part::Done, Part::Refused(error.into())));
+            }
             Err(MultiError::Whole(error)) => return Err(error.into()),
         };
         self.attach(&namespace, attachment, &mut updated).await?;
-        let responses = [response::Response::StartWorkflow(started), response::Response::UpdateWorkflow(updated)];
-        let responses = responses.into_iter().map(|one| Response { response: Some(one) }).collect();
+        let responses = [
+            response::Response::StartWorkflow(started),
+            response::Response::UpdateWorkflow(updated),
+        ];
+        let responses = responses
+            .into_iter()
+            .map(|one| Response {
+                response: Some(one),
+            })
+            .collect();
         Ok(ExecuteMultiOperationResponse { responses })
     }
 
@@ -128,8 +191,14 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         namespace: &NamespaceRecord,
         update: &mut UpdateWorkflowExecutionRequest,
     ) -> CallResult<Option<Attachment>> {
-        let awaits_outcome = update.wait_policy.is_some_and(|policy| policy.lifecycle_stage() == Stage::Completed);
-        let Some(request) = update.request.as_mut().filter(|request| !request.completion_callbacks.is_empty()) else {
+        let awaits_outcome = update
+            .wait_policy
+            .is_some_and(|policy| policy.lifecycle_stage() == Stage::Completed);
+        let Some(request) = update
+            .request
+            .as_mut()
+            .filter(|request| !request.completion_callbacks.is_empty())
+        else {
             return Ok(None);
         };
         if !self.switches(namespace).update_callbacks {
@@ -144,8 +213,17 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         if self.service.feature_level() >= features::CALLBACKS_COME_WITH_UPDATES {
             request.completion_callbacks.clone_from(&callbacks);
         }
-        let update_id = request.meta.as_ref().map(|meta| meta.update_id.clone()).unwrap_or_default();
-        Ok(Some(Attachment { callbacks, update_id, request_id: request.request_id.clone(), awaits_outcome }))
+        let update_id = request
+            .meta
+            .as_ref()
+            .map(|meta| meta.update_id.clone())
+            .unwrap_or_default();
+        Ok(Some(Attachment {
+            callbacks,
+            update_id,
+            request_id: request.request_id.clone(),
+            awaits_outcome,
+        }))
     }
 
     /// Who asks for the acceptance of an update that is complete already gets the outcome with the response, and no callback.
@@ -160,10 +238,18 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             workflow_execution: update.workflow_execution.clone(),
             update_id: attachment.update_id.clone(),
         });
-        let poll = PollWorkflowExecutionUpdateRequest { update_ref, ..Default::default() };
-        let known =
-            Box::pin(self.service.poll_update(namespace.clone(), poll, WaitLimit::of_server(Duration::ZERO))).await;
-        (attachment.awaits_outcome || !known.is_ok_and(|known| known.outcome.is_some())).then_some(attachment)
+        let poll = PollWorkflowExecutionUpdateRequest {
+            update_ref,
+            ..Default::default()
+        };
+        let known = Box::pin(self.service.poll_update(
+            namespace.clone(),
+            poll,
+            WaitLimit::of_server(Duration::ZERO),
+        ))
+        .await;
+        (attachment.awaits_outcome || !known.is_ok_and(|known| known.outcome.is_some()))
+            .then_some(attachment)
     }
 
     /// Attaches callbacks to an update that was accepted. If this fails, the caller sends the update again, which attaches them once.
@@ -173,19 +259,40 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         attachment: Option<Attachment>,
         response: &mut UpdateWorkflowExecutionResponse,
     ) -> CallResult<()> {
-        let Some(Attachment { callbacks, update_id, request_id, awaits_outcome }) =
-            attachment.filter(|_| response.stage() >= Stage::Accepted)
+        let Some(Attachment {
+            callbacks,
+            update_id,
+            request_id,
+            awaits_outcome,
+        }) = attachment.filter(|_| response.stage() >= Stage::Accepted)
         else {
             return Ok(());
         };
-        let execution = response.update_ref.clone().and_then(|it| it.workflow_execution).unwrap_or_default();
-        let attach = AttachUpdateCallbacks { run_id: execution.run_id, update_id, request_id, callbacks };
-        match Box::pin(self.execute(namespace, &execution.workflow_id, Op::AttachUpdateCallbacks(attach))).await {
+        let execution = response
+            .update_ref
+            .clone()
+            .and_then(|it| it.workflow_execution)
+            .unwrap_or_default();
+        let attach = AttachUpdateCallbacks {
+            run_id: execution.run_id,
+            update_id,
+            request_id,
+            callbacks,
+        };
+        match Box::pin(self.execute(
+            namespace,
+            &execution.workflow_id,
+            Op::AttachUpdateCallbacks(attach),
+        ))
+        .await
+        {
             // It was rejected.
             Err(Refusal::Error(Error::NotFound(_))) if response.stage() == Stage::Completed => {}
             Err(refusal) => return Err(refusal),
             // The callback brings the outcome, also that of an update which one task has accepted and completed.
-            Ok(_) if !awaits_outcome => (response.stage, response.outcome) = (Stage::Accepted as i32, None),
+            Ok(_) if !awaits_outcome => {
+                (response.stage, response.outcome) = (Stage::Accepted as i32, None)
+            }
             Ok(_) => {}
         }
         Ok(())
@@ -208,14 +315,28 @@ fn parts(start: Part, update: Part) -> Refusal {
 /// The one sequence of operations that there is.
 fn start_and_update(
     request: ExecuteMultiOperationRequest,
-) -> CallResult<(StartWorkflowExecutionRequest, UpdateWorkflowExecutionRequest)> {
-    let mut operations = request.operations.into_iter().map(|operation| operation.operation);
-    match (operations.next().flatten(), operations.next().flatten(), operations.next()) {
+) -> CallResult<(
+    StartWorkflowExecutionRequest,
+    UpdateWorkflowExecutionRequest,
+)> {
+    let mut operations = request
+        .operations
+        .into_iter()
+        .map(|operation| operation.operation);
+    match (
+        operations.next().flatten(),
+        operations.next().flatten(),
+        operations.next(),
+    ) {
         (Some(Operation::StartWorkflow(start)), Some(Operation::UpdateWorkflow(update)), None) => {
             let is_foreign = |named: &str| !named.is_empty() && named != request.namespace;
             let part = |named: &str| {
                 let text = "Operation namespace did not match request's namespace.";
-                if is_foreign(named) { Part::Refused(invalid(text)) } else { Part::Aborted }
+                if is_foreign(named) {
+                    Part::Refused(invalid(text))
+                } else {
+                    Part::Aborted
+                }
             };
             if is_foreign(&start.namespace) || is_foreign(&update.namespace) {
                 return Err(parts(part(&start.namespace), part(&update.namespace)));
@@ -259,21 +380,29 @@ fn normalise_update_part<R: Runtime>(
         return Err(invalid("RunId is not allowed."));
     }
     if started.is_some_and(|id| *id != execution.workflow_id) {
-        return Err(invalid("WorkflowId is not consistent with previous operation(s)."));
+        return Err(invalid(
+            "WorkflowId is not consistent with previous operation(s).",
+        ));
     }
     Ok(())
 }
 
 fn normalise_update<R: Runtime>(update: &mut UpdateWorkflowExecutionRequest) -> CallResult<()> {
-    update.workflow_execution = Some(validate::execution_by_id(update.workflow_execution.as_ref())?);
+    update.workflow_execution = Some(validate::execution_by_id(
+        update.workflow_execution.as_ref(),
+    )?);
     let request = update.request.get_or_insert_default();
-    let Some(meta) = request.meta.as_mut() else { return Err(invalid("Update meta is not set on request.")) };
+    let Some(meta) = request.meta.as_mut() else {
+        return Err(invalid("Update meta is not set on request."));
+    };
     validate::length("UpdateId", &meta.update_id)?;
     validate::length("Identity", &meta.identity)?;
     if meta.update_id.is_empty() {
         meta.update_id = RunId::from_random(R::random()).to_string();
     }
-    let Some(input) = request.input.as_ref() else { return Err(invalid("Update input is not set on request.")) };
+    let Some(input) = request.input.as_ref() else {
+        return Err(invalid("Update input is not set on request."));
+    };
     if input.name.is_empty() {
         return Err(invalid("Update name is not set on request."));
     }

@@ -2,8 +2,9 @@
 //! they are here, for good.
 
 use mainstay_api::temporal::workflowservice::v1::{
-    GetWorkerBuildIdCompatibilityRequest, GetWorkerBuildIdCompatibilityResponse, GetWorkerTaskReachabilityRequest,
-    GetWorkerTaskReachabilityResponse, GetWorkerVersioningRulesRequest, GetWorkerVersioningRulesResponse,
+    GetWorkerBuildIdCompatibilityRequest, GetWorkerBuildIdCompatibilityResponse,
+    GetWorkerTaskReachabilityRequest, GetWorkerTaskReachabilityResponse,
+    GetWorkerVersioningRulesRequest, GetWorkerVersioningRulesResponse,
     UpdateWorkerBuildIdCompatibilityRequest, UpdateWorkerBuildIdCompatibilityResponse,
     UpdateWorkerVersioningRulesRequest, UpdateWorkerVersioningRulesResponse,
 };
@@ -19,7 +20,9 @@ const RULES: &str = "v0.2 (Rules-based, deprecated)";
 impl<R: Runtime, S: Service> Frontend<R, S> {
     fn versioning_is_off<T>(&self, namespace: &str, which: &str) -> CallResult<T> {
         self.namespace(namespace)?;
-        Err(Refusal::PermissionDenied(format!("Worker versioning {which} is disabled on this namespace.")))
+        Err(Refusal::PermissionDenied(format!(
+            "Worker versioning {which} is disabled on this namespace."
+        )))
     }
 
     pub(super) async fn get_worker_build_id_compatibility(

@@ -20,9 +20,23 @@ use crate::status::{CallResult, invalid};
 const PAGE_SIZE_MAX: usize = 1_000;
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
-    async fn list(&self, namespace: &str, filter: String, page_size: i32, token: &[u8]) -> CallResult<ListPage> {
+    async fn list(
+        &self,
+        namespace: &str,
+        filter: String,
+        page_size: i32,
+        token: &[u8],
+    ) -> CallResult<ListPage> {
         let namespace = self.namespace(namespace)?;
-        Ok(self.service.list(namespace, filter, self::page_size(page_size), token.to_vec()).await?)
+        Ok(self
+            .service
+            .list(
+                namespace,
+                filter,
+                self::page_size(page_size),
+                token.to_vec(),
+            )
+            .await?)
     }
 
     pub(super) async fn list_workflow_executions(
@@ -30,7 +44,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         call: Call<ListWorkflowExecutionsRequest>,
     ) -> CallResult<ListWorkflowExecutionsResponse> {
         let r = call.request;
-        self.list(&r.namespace, r.query, r.page_size, &r.next_page_token).await
+        self.list(&r.namespace, r.query, r.page_size, &r.next_page_token)
+            .await
     }
 
     pub(super) async fn scan_workflow_executions(
@@ -38,9 +53,16 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         call: Call<ScanWorkflowExecutionsRequest>,
     ) -> CallResult<ScanWorkflowExecutionsResponse> {
         let r = call.request;
-        let ListPage { executions, next_page_token } =
-            self.list(&r.namespace, r.query, r.page_size, &r.next_page_token).await?;
-        Ok(ScanWorkflowExecutionsResponse { executions, next_page_token })
+        let ListPage {
+            executions,
+            next_page_token,
+        } = self
+            .list(&r.namespace, r.query, r.page_size, &r.next_page_token)
+            .await?;
+        Ok(ScanWorkflowExecutionsResponse {
+            executions,
+            next_page_token,
+        })
     }
 
     pub(super) async fn list_open_workflow_executions(
@@ -52,13 +74,30 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let mut terms = vec!["ExecutionStatus = 'Running'".to_string()];
         terms.extend(time_terms("StartTime", r.start_time_filter.as_ref())?);
         match &r.filters {
-            Some(OpenFilters::ExecutionFilter(filter)) => terms.push(equals("WorkflowId", &filter.workflow_id)),
-            Some(OpenFilters::TypeFilter(filter)) => terms.push(equals("WorkflowType", &filter.name)),
+            Some(OpenFilters::ExecutionFilter(filter)) => {
+                terms.push(equals("WorkflowId", &filter.workflow_id))
+            }
+            Some(OpenFilters::TypeFilter(filter)) => {
+                terms.push(equals("WorkflowType", &filter.name))
+            }
             None => {}
         }
-        let page = self.list(&r.namespace, terms.join(" AND "), r.maximum_page_size, &r.next_page_token).await?;
-        let ListPage { executions, next_page_token } = page;
-        Ok(ListOpenWorkflowExecutionsResponse { executions, next_page_token })
+        let page = self
+            .list(
+                &r.namespace,
+                terms.join(" AND "),
+                r.maximum_page_size,
+                &r.next_page_token,
+            )
+            .await?;
+        let ListPage {
+            executions,
+            next_page_token,
+        } = page;
+        Ok(ListOpenWorkflowExecutionsResponse {
+            executions,
+            next_page_token,
+        })
     }
 
     pub(super) async fn list_closed_workflow_executions(
@@ -70,20 +109,42 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let mut terms = vec!["ExecutionStatus != 'Running'".to_string()];
         terms.extend(time_terms("CloseTime", r.start_time_filter.as_ref())?);
         match &r.filters {
-            Some(ClosedFilters::ExecutionFilter(filter)) => terms.push(equals("WorkflowId", &filter.workflow_id)),
-            Some(ClosedFilters::TypeFilter(filter)) => terms.push(equals("WorkflowType", &filter.name)),
+            Some(ClosedFilters::ExecutionFilter(filter)) => {
+                terms.push(equals("WorkflowId", &filter.workflow_id))
+            }
+            Some(ClosedFilters::TypeFilter(filter)) => {
+                terms.push(equals("WorkflowType", &filter.name))
+            }
             Some(ClosedFilters::StatusFilter(filter)) => {
                 if matches!(filter.status(), RunStatus::Unspecified | RunStatus::Running) {
-                    return Err(invalid("StatusFilter must be specified and must be not Running."));
+                    return Err(invalid(
+                        "StatusFilter must be specified and must be not Running.",
+                    ));
                 }
-                let name = filter.status().as_str_name().trim_start_matches("WORKFLOW_EXECUTION_STATUS_");
+                let name = filter
+                    .status()
+                    .as_str_name()
+                    .trim_start_matches("WORKFLOW_EXECUTION_STATUS_");
                 terms.push(equals("ExecutionStatus", &camel(name)));
             }
             None => {}
         }
-        let page = self.list(&r.namespace, terms.join(" AND "), r.maximum_page_size, &r.next_page_token).await?;
-        let ListPage { executions, next_page_token } = page;
-        Ok(ListClosedWorkflowExecutionsResponse { executions, next_page_token })
+        let page = self
+            .list(
+                &r.namespace,
+                terms.join(" AND "),
+                r.maximum_page_size,
+                &r.next_page_token,
+            )
+            .await?;
+        let ListPage {
+            executions,
+            next_page_token,
+        } = page;
+        Ok(ListClosedWorkflowExecutionsResponse {
+            executions,
+            next_page_token,
+        })
     }
 
     pub(super) async fn count_workflow_executions(
@@ -91,37 +152,65 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         call: Call<CountWorkflowExecutionsRequest>,
     ) -> CallResult<CountWorkflowExecutionsResponse> {
         let namespace = self.namespace(&call.request.namespace)?;
-        Ok(self.service.count(EntityKind::Workflow, namespace, call.request.query).await?)
+        Ok(self
+            .service
+            .count(EntityKind::Workflow, namespace, call.request.query)
+            .await?)
     }
 }
 
 /// The entries of a list whose rows come with what clients see of them.
 pub(super) fn entries<M: prost::Message + Default>(page: RowsRead) -> Result<Vec<M>, Error> {
-    let entries: Result<_, _> = page.rows.into_iter().map(|row| M::decode(row.shown)).collect();
-    entries.map_err(|error| Error::Internal(format!("an entry of the list cannot be read: {error}")))
+    let entries: Result<_, _> = page
+        .rows
+        .into_iter()
+        .map(|row| M::decode(row.shown))
+        .collect();
+    entries
+        .map_err(|error| Error::Internal(format!("an entry of the list cannot be read: {error}")))
 }
 
 /// The size of a page: what was asked for, where that makes sense.
 pub(super) fn page_size(asked: i32) -> usize {
-    usize::try_from(asked).ok().filter(|size| (1..=PAGE_SIZE_MAX).contains(size)).unwrap_or(PAGE_SIZE_MAX)
+    usize::try_from(asked)
+        .ok()
+        .filter(|size| (1..=PAGE_SIZE_MAX).contains(size))
+        .unwrap_or(PAGE_SIZE_MAX)
 }
 
 /// The bounds of a time filter, as far as they are given.
 fn time_terms(field: &str, filter: Option<&StartTimeFilter>) -> CallResult<Vec<String>> {
-    let Some(filter) = filter else { return Ok(Vec::new()) };
-    let at = |time: Option<&prost_types::Timestamp>| time.map(|t| Timestamp::from_parts(t.seconds, t.nanos));
-    let (earliest, latest) = (at(filter.earliest_time.as_ref()), at(filter.latest_time.as_ref()));
+    let Some(filter) = filter else {
+        return Ok(Vec::new());
+    };
+    let at = |time: Option<&prost_types::Timestamp>| {
+        time.map(|t| Timestamp::from_parts(t.seconds, t.nanos))
+    };
+    let (earliest, latest) = (
+        at(filter.earliest_time.as_ref()),
+        at(filter.latest_time.as_ref()),
+    );
     if let (Some(earliest), Some(latest)) = (earliest, latest)
         && earliest > latest
     {
-        return Err(invalid("EarliestTime in StartTimeFilter should not be larger than LatestTime."));
+        return Err(invalid(
+            "EarliestTime in StartTimeFilter should not be larger than LatestTime.",
+        ));
     }
-    let term = |operator: &str, time: Timestamp| format!("{field} {operator} '{}'", rfc3339_nanos(time));
-    Ok(earliest.map(|time| term(">=", time)).into_iter().chain(latest.map(|time| term("<=", time))).collect())
+    let term =
+        |operator: &str, time: Timestamp| format!("{field} {operator} '{}'", rfc3339_nanos(time));
+    Ok(earliest
+        .map(|time| term(">=", time))
+        .into_iter()
+        .chain(latest.map(|time| term("<=", time)))
+        .collect())
 }
 
 fn equals(field: &str, value: &str) -> String {
-    format!("{field} = '{}'", value.replace('\\', "\\\\").replace('\'', "\\'"))
+    format!(
+        "{field} = '{}'",
+        value.replace('\\', "\\\\").replace('\'', "\\'")
+    )
 }
 
 #[cfg(test)]
@@ -130,6 +219,9 @@ mod tests {
 
     #[test]
     fn values_are_quoted() {
-        assert_eq!(equals("WorkflowId", r"it's \x"), r"WorkflowId = 'it\'s \\x'");
+        assert_eq!(
+            equals("WorkflowId", r"it's \x"),
+            r"WorkflowId = 'it\'s \\x'"
+        );
     }
 }

@@ -2,9 +2,9 @@
 
 use mainstay_api::temporal::worker::v1::WorkerHeartbeat;
 use mainstay_api::temporal::workflowservice::v1::{
-    CountWorkersRequest, CountWorkersResponse, DescribeWorkerRequest, DescribeWorkerResponse, ListWorkersRequest,
-    ListWorkersResponse, RecordWorkerHeartbeatRequest, RecordWorkerHeartbeatResponse, ShutdownWorkerRequest,
-    ShutdownWorkerResponse,
+    CountWorkersRequest, CountWorkersResponse, DescribeWorkerRequest, DescribeWorkerResponse,
+    ListWorkersRequest, ListWorkersResponse, RecordWorkerHeartbeatRequest,
+    RecordWorkerHeartbeatResponse, ShutdownWorkerRequest, ShutdownWorkerResponse,
 };
 use mainstay_base::limits::{ID_LENGTH_MAX, WORKER_HEARTBEAT_SIZE_MAX};
 use mainstay_node::service::{Namespace, Service};
@@ -23,12 +23,17 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let mut request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         // A refusal would leave the worker's polls waiting. Of its last heartbeat only this much is needed.
-        if let Some(heartbeat) =
-            request.worker_heartbeat.as_mut().filter(|it| it.encoded_len() > WORKER_HEARTBEAT_SIZE_MAX)
+        if let Some(heartbeat) = request
+            .worker_heartbeat
+            .as_mut()
+            .filter(|it| it.encoded_len() > WORKER_HEARTBEAT_SIZE_MAX)
         {
             let worker_instance_key = std::mem::take(&mut heartbeat.worker_instance_key);
-            *heartbeat =
-                WorkerHeartbeat { worker_instance_key, status: heartbeat.status, ..WorkerHeartbeat::default() };
+            *heartbeat = WorkerHeartbeat {
+                worker_instance_key,
+                status: heartbeat.status,
+                ..WorkerHeartbeat::default()
+            };
         }
         Ok(self.service.shutdown_worker(namespace, request).await?)
     }
@@ -55,7 +60,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         call: Call<RecordWorkerHeartbeatRequest>,
     ) -> CallResult<RecordWorkerHeartbeatResponse> {
         let namespace = self.namespace(&call.request.namespace)?;
-        self.record_heartbeats(&namespace, call.request.worker_heartbeat).await?;
+        self.record_heartbeats(&namespace, call.request.worker_heartbeat)
+            .await?;
         Ok(RecordWorkerHeartbeatResponse::default())
     }
 
@@ -65,9 +71,17 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         heartbeats: Vec<WorkerHeartbeat>,
     ) -> CallResult<()> {
         for heartbeat in &heartbeats {
-            validate::at_most("worker_heartbeat", heartbeat.encoded_len(), "bytes", WORKER_HEARTBEAT_SIZE_MAX)?;
+            validate::at_most(
+                "worker_heartbeat",
+                heartbeat.encoded_len(),
+                "bytes",
+                WORKER_HEARTBEAT_SIZE_MAX,
+            )?;
         }
-        Ok(self.service.record_workers(namespace.clone(), heartbeats).await?)
+        Ok(self
+            .service
+            .record_workers(namespace.clone(), heartbeats)
+            .await?)
     }
 
     pub(super) async fn describe_worker(
@@ -75,16 +89,27 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         call: Call<DescribeWorkerRequest>,
     ) -> CallResult<DescribeWorkerResponse> {
         let namespace = self.namespace(&call.request.namespace)?;
-        let info = self.service.describe_worker(namespace, call.request.worker_instance_key).await?;
-        Ok(DescribeWorkerResponse { worker_info: Some(info) })
+        let info = self
+            .service
+            .describe_worker(namespace, call.request.worker_instance_key)
+            .await?;
+        Ok(DescribeWorkerResponse {
+            worker_info: Some(info),
+        })
     }
 
-    pub(super) async fn list_workers(&self, call: Call<ListWorkersRequest>) -> CallResult<ListWorkersResponse> {
+    pub(super) async fn list_workers(
+        &self,
+        call: Call<ListWorkersRequest>,
+    ) -> CallResult<ListWorkersResponse> {
         let namespace = self.namespace(&call.request.namespace)?;
         Ok(self.service.list_workers(namespace, call.request).await?)
     }
 
-    pub(super) async fn count_workers(&self, call: Call<CountWorkersRequest>) -> CallResult<CountWorkersResponse> {
+    pub(super) async fn count_workers(
+        &self,
+        call: Call<CountWorkersRequest>,
+    ) -> CallResult<CountWorkersResponse> {
         let namespace = self.namespace(&call.request.namespace)?;
         let count = self.service.count_workers(namespace, call.request).await?;
         Ok(CountWorkersResponse { count })

@@ -18,10 +18,13 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     fn namespace_of_rules(&self, name: &str, method: &str) -> CallResult<Namespace> {
         let namespace = self.namespace(name)?;
         if !self.config.switches_of(name).workflow_rules {
-            let text = format!("method {method} not supported: set frontend.workflowRulesAPIsEnabled=true");
+            let text = format!(
+                "method {method} not supported: set frontend.workflowRulesAPIsEnabled=true"
+            );
             return Err(Error::Unimplemented(text).into());
         }
-        self.require_activity_controls("a workflow rule").map(|()| namespace)
+        self.require_activity_controls("a workflow rule")
+            .map(|()| namespace)
     }
 
     async fn change_rules(
@@ -41,7 +44,9 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     ) -> CallResult<CreateWorkflowRuleResponse> {
         let r = call.request;
         self.namespace_of_rules(&r.namespace, "CreateWorkflowRule")?;
-        let spec = r.spec.ok_or_else(|| invalid("Rule Specification is not set."))?;
+        let spec = r
+            .spec
+            .ok_or_else(|| invalid("Rule Specification is not set."))?;
         check_id(&spec.id)?;
         validate::at_most(
             "the workflow rule",
@@ -67,9 +72,16 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             created_by_identity: r.identity,
             description: r.description,
         });
-        let record = RuleRecord { rule: rule.clone(), condition: condition.ok() };
-        self.change_rules(&r.namespace, |namespace| add(namespace, &record)).await?;
-        Ok(CreateWorkflowRuleResponse { rule, job_id: String::new() })
+        let record = RuleRecord {
+            rule: rule.clone(),
+            condition: condition.ok(),
+        };
+        self.change_rules(&r.namespace, |namespace| add(namespace, &record))
+            .await?;
+        Ok(CreateWorkflowRuleResponse {
+            rule,
+            job_id: String::new(),
+        })
     }
 
     pub(super) async fn describe_workflow_rule(
@@ -78,7 +90,9 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     ) -> CallResult<DescribeWorkflowRuleResponse> {
         let namespace = self.namespace_of_rules(&call.request.namespace, "DescribeWorkflowRule")?;
         let at = position(&namespace, &call.request.rule_id)?;
-        Ok(DescribeWorkflowRuleResponse { rule: namespace.rules[at].rule.clone() })
+        Ok(DescribeWorkflowRuleResponse {
+            rule: namespace.rules[at].rule.clone(),
+        })
     }
 
     pub(super) async fn delete_workflow_rule(
@@ -99,8 +113,15 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         call: Call<ListWorkflowRulesRequest>,
     ) -> CallResult<ListWorkflowRulesResponse> {
         let namespace = self.namespace_of_rules(&call.request.namespace, "ListWorkflowRules")?;
-        let rules = namespace.rules.iter().filter_map(|record| record.rule.clone()).collect();
-        Ok(ListWorkflowRulesResponse { rules, ..Default::default() })
+        let rules = namespace
+            .rules
+            .iter()
+            .filter_map(|record| record.rule.clone())
+            .collect();
+        Ok(ListWorkflowRulesResponse {
+            rules,
+            ..Default::default()
+        })
     }
 }
 
@@ -118,7 +139,10 @@ fn spec_of(record: &RuleRecord) -> Option<&WorkflowRuleSpec> {
 
 fn position(namespace: &NamespaceRecord, id: &str) -> CallResult<usize> {
     check_id(id)?;
-    let found = namespace.rules.iter().position(|record| spec_of(record).is_some_and(|spec| spec.id == id));
+    let found = namespace
+        .rules
+        .iter()
+        .position(|record| spec_of(record).is_some_and(|spec| spec.id == id));
     found.ok_or_else(|| invalid("Workflow Rule with this ID not Found."))
 }
 
@@ -132,10 +156,17 @@ fn add(namespace: &mut NamespaceRecord, new: &RuleRecord) -> CallResult<()> {
         return Err(invalid("Workflow Rule with this ID already exists."));
     }
     if namespace.rules.len() >= WORKFLOW_RULES_MAX {
-        let expiry = |(at, record)| spec_of(record)?.expiration_time.map(|time| (time.seconds, time.nanos, at));
+        let expiry = |(at, record)| {
+            spec_of(record)?
+                .expiration_time
+                .map(|time| (time.seconds, time.nanos, at))
+        };
         let first = namespace.rules.iter().enumerate().filter_map(expiry).min();
-        let (.., at) =
-            first.ok_or_else(|| invalid(format!("Workflow Rule limit exceeded. Max: {WORKFLOW_RULES_MAX}")))?;
+        let (.., at) = first.ok_or_else(|| {
+            invalid(format!(
+                "Workflow Rule limit exceeded. Max: {WORKFLOW_RULES_MAX}"
+            ))
+        })?;
         namespace.rules.remove(at);
     }
     namespace.rules.push(new.clone());

@@ -1,13 +1,15 @@
 //! A worker's side of workflow tasks: poll, complete, fail.
 
-use mainstay_api::log::{ActivityTaskStarted, FailWorkflowTask, TaskToken, command::Op, task_token::Kind};
+use mainstay_api::log::{
+    ActivityTaskStarted, FailWorkflowTask, TaskToken, command::Op, task_token::Kind,
+};
 use mainstay_api::temporal::command::v1::command::Attributes;
 use mainstay_api::temporal::enums::v1::{QueryResultType, TaskQueueType};
 use mainstay_api::temporal::query::v1::WorkflowQueryResult;
 use mainstay_api::temporal::workflowservice::v1::{
     PollActivityTaskQueueResponse, PollWorkflowTaskQueueRequest, PollWorkflowTaskQueueResponse,
-    RespondWorkflowTaskCompletedRequest, RespondWorkflowTaskCompletedResponse, RespondWorkflowTaskFailedRequest,
-    RespondWorkflowTaskFailedResponse,
+    RespondWorkflowTaskCompletedRequest, RespondWorkflowTaskCompletedResponse,
+    RespondWorkflowTaskFailedRequest, RespondWorkflowTaskFailedResponse,
 };
 use mainstay_node::service::{Service, WorkflowTask};
 use mainstay_runtime::Runtime;
@@ -30,10 +32,23 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let timeout = self.poll_timeout(call.budget, call.valid_for)?;
         validate::length("Identity", &request.identity)?;
         task_queue::normalise(&mut request.task_queue)?;
-        let worker = (request.deployment_options.as_ref(), request.worker_version_capabilities.as_ref());
-        self.register_worker(&namespace, worker, request.task_queue.as_ref(), TaskQueueType::Workflow).await?;
-        let task = self.poll(self.service.poll_workflow_task(namespace, request, timeout)).await?;
-        Ok(task.map(|task| with_token(self.seal(), task)).unwrap_or_default())
+        let worker = (
+            request.deployment_options.as_ref(),
+            request.worker_version_capabilities.as_ref(),
+        );
+        self.register_worker(
+            &namespace,
+            worker,
+            request.task_queue.as_ref(),
+            TaskQueueType::Workflow,
+        )
+        .await?;
+        let task = self
+            .poll(self.service.poll_workflow_task(namespace, request, timeout))
+            .await?;
+        Ok(task
+            .map(|task| with_token(self.seal(), task))
+            .unwrap_or_default())
     }
 
     pub(super) async fn respond_workflow_task_completed(
@@ -42,7 +57,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     ) -> CallResult<RespondWorkflowTaskCompletedResponse> {
         let mut request = call.request;
         let sealed = std::mem::take(&mut request.task_token);
-        let (namespace, token) = self.namespace_of_token(&request.namespace, &sealed, Kind::WorkflowTask)?;
+        let (namespace, token) =
+            self.namespace_of_token(&request.namespace, &sealed, Kind::WorkflowTask)?;
         validate::length("Identity", &request.identity)?;
         validate::versioning::completed(&request)?;
         if !self.switches(&namespace).completion_pages {
@@ -51,25 +67,48 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             return Err(crate::status::invalid("page_number must not be negative"));
         }
         sizes::commands(&request.commands)?;
-        if self.config.switches_of(&namespace.name).disabled.eager_activities {
+        if self
+            .config
+            .switches_of(&namespace.name)
+            .disabled
+            .eager_activities
+        {
             for command in &mut request.commands {
-                if let Some(Attributes::ScheduleActivityTaskCommandAttributes(activity)) = &mut command.attributes {
+                if let Some(Attributes::ScheduleActivityTaskCommandAttributes(activity)) =
+                    &mut command.attributes
+                {
                     activity.request_eager_execution = false;
                 }
             }
         }
-        self.normalise_worker(&namespace, &mut request.worker_instance_key, &mut request.worker_control_task_queue)?;
+        self.normalise_worker(
+            &namespace,
+            &mut request.worker_instance_key,
+            &mut request.worker_control_task_queue,
+        )?;
         let invalid_inputs = self.normalise_system_commands(&namespace, &mut request.commands)?;
         request.namespace = namespace.name.clone();
         let blobs = self.blobs(&namespace);
-        request.query_results.values_mut().for_each(|result| bound_query_result(result, blobs));
-        let kinds: Vec<_> = request.commands.iter().map(|command| command.command_type()).collect();
+        request
+            .query_results
+            .values_mut()
+            .for_each(|result| bound_query_result(result, blobs));
+        let kinds: Vec<_> = request
+            .commands
+            .iter()
+            .map(|command| command.command_type())
+            .collect();
         let name = request.namespace.clone();
-        let completion = self.service.complete_workflow_task(namespace, token, request, invalid_inputs).await?;
+        let completion = self
+            .service
+            .complete_workflow_task(namespace, token, request, invalid_inputs)
+            .await?;
         self.calls.commands(&self.service, &name, &kinds);
         let seal = self.seal();
         let mut response = completion.response;
-        response.workflow_task = completion.workflow_task.map(|task| Box::new(with_token(seal, task)));
+        response.workflow_task = completion
+            .workflow_task
+            .map(|task| Box::new(with_token(seal, task)));
         response.activity_tasks = completion
             .activity_tasks
             .into_iter()
@@ -84,14 +123,24 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     ) -> CallResult<RespondWorkflowTaskFailedResponse> {
         let mut request = call.request;
         let sealed = std::mem::take(&mut request.task_token);
-        let (namespace, token) = self.namespace_of_token(&request.namespace, &sealed, Kind::WorkflowTask)?;
+        let (namespace, token) =
+            self.namespace_of_token(&request.namespace, &sealed, Kind::WorkflowTask)?;
         validate::length("Identity", &request.identity)?;
         request.namespace = namespace.name.clone();
-        if self.blobs(&namespace).is_too_large(request.failure.as_ref()) {
-            request.failure = request.failure.as_ref().map(mainstay_engine::failures::truncated);
+        if self
+            .blobs(&namespace)
+            .is_too_large(request.failure.as_ref())
+        {
+            request.failure = request
+                .failure
+                .as_ref()
+                .map(mainstay_engine::failures::truncated);
         }
         let workflow_id = token.workflow_id.clone();
-        let op = Op::FailWorkflowTask(FailWorkflowTask { token: Some(token), request: Some(request) });
+        let op = Op::FailWorkflowTask(FailWorkflowTask {
+            token: Some(token),
+            request: Some(request),
+        });
         self.execute(&namespace, &workflow_id, op).await?;
         Ok(RespondWorkflowTaskFailedResponse::default())
     }
@@ -110,7 +159,11 @@ fn bound_query_result(result: &mut WorkflowQueryResult, blobs: Blobs) {
 
 /// The answer to a poll, complete with what the worker sends back.
 pub(super) fn with_token(seal: Seal, task: WorkflowTask) -> PollWorkflowTaskQueueResponse {
-    let WorkflowTask { token, mut response, rest } = task;
+    let WorkflowTask {
+        token,
+        mut response,
+        rest,
+    } = task;
     response.task_token = seal.task(&token);
     response.next_page_token = page_token::write(seal, rest, false);
     response
@@ -123,8 +176,13 @@ pub(super) fn activity_with_token(
     task: ActivityTaskStarted,
 ) -> PollActivityTaskQueueResponse {
     let mut response = *task.response.unwrap_or_default();
-    let sealed =
-        |token: TaskToken| seal.activity(&token, released_ns, token.started_ns.saturating_sub(task.skipped_ns));
+    let sealed = |token: TaskToken| {
+        seal.activity(
+            &token,
+            released_ns,
+            token.started_ns.saturating_sub(task.skipped_ns),
+        )
+    };
     response.task_token = task.token.map(sealed).unwrap_or_default();
     response
 }

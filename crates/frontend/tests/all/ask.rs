@@ -24,7 +24,13 @@ pub type Server = Router<TokioRuntime, Fake>;
 
 /// A server that requires authentication.
 pub fn closed(node: &Fake) -> Server {
-    with(node, AuthConfig { is_required: true, ..AuthConfig::default() })
+    with(
+        node,
+        AuthConfig {
+            is_required: true,
+            ..AuthConfig::default()
+        },
+    )
 }
 
 /// A server that does not.
@@ -33,7 +39,13 @@ pub fn open(node: &Fake) -> Server {
 }
 
 pub fn with(node: &Fake, auth: AuthConfig) -> Server {
-    Router::new(node.clone(), Config { auth, ..Config::default() })
+    Router::new(
+        node.clone(),
+        Config {
+            auth,
+            ..Config::default()
+        },
+    )
 }
 
 /// The credentials of a call.
@@ -49,7 +61,10 @@ impl Who {
     /// A pre-authenticated caller with these roles.
     pub fn with(grants: &[&str]) -> Self {
         let grants = grants.iter().map(|grant| grant.parse().unwrap()).collect();
-        Self::Known(Caller { grants, ..Caller::admin(CallerKind::Local, "somebody") })
+        Self::Known(Caller {
+            grants,
+            ..Caller::admin(CallerKind::Local, "somebody")
+        })
     }
 }
 
@@ -72,7 +87,12 @@ pub async fn ask_patiently<A: Message + Default>(
     message: &impl Message,
 ) -> Result<A, Status> {
     let request = from(who, WORKFLOW, method).header("grpc-timeout", "60S");
-    read(server.handle(framed(request, message.encode_to_vec())).await).await
+    read(
+        server
+            .handle(framed(request, message.encode_to_vec()))
+            .await,
+    )
+    .await
 }
 
 /// Calls WhoAmI with two kinds of credentials.
@@ -88,12 +108,21 @@ pub async fn who_am_i(
     read(server.handle(framed(request, Vec::new())).await).await
 }
 
-pub async fn send(server: &Server, who: &Who, service: &str, method: &str, message: Vec<u8>) -> http::Response<Body> {
-    server.handle(framed(from(who, service, method), message)).await
+pub async fn send(
+    server: &Server,
+    who: &Who,
+    service: &str,
+    method: &str,
+    message: Vec<u8>,
+) -> http::Response<Body> {
+    server
+        .handle(framed(from(who, service, method), message))
+        .await
 }
 
 fn from(who: &Who, service: &str, method: &str) -> http::request::Builder {
-    let request = http::Request::post(format!("/{service}/{method}")).header("content-type", "application/grpc");
+    let request = http::Request::post(format!("/{service}/{method}"))
+        .header("content-type", "application/grpc");
     match who {
         Who::Nobody => request,
         Who::Key(key) => request.header("authorization", format!("Bearer {key}")),
@@ -106,11 +135,15 @@ fn framed(request: http::request::Builder, message: Vec<u8>) -> http::Request<Bo
     let mut frame = vec![0];
     frame.extend(u32::try_from(message.len()).unwrap().to_be_bytes());
     frame.extend(message);
-    request.body(Body::new(Full::new(Bytes::from(frame)))).unwrap()
+    request
+        .body(Body::new(Full::new(Bytes::from(frame))))
+        .unwrap()
 }
 
 async fn read<A: Message + Default>(answer: http::Response<Body>) -> Result<A, Status> {
-    if let Some(status) = Status::from_header_map(answer.headers()).filter(|status| status.code() != Code::Ok) {
+    if let Some(status) =
+        Status::from_header_map(answer.headers()).filter(|status| status.code() != Code::Ok)
+    {
         return Err(status);
     }
     let answer = answer.into_body().collect().await.unwrap().to_bytes();

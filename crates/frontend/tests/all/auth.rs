@@ -16,7 +16,10 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tonic::Code;
 
-use crate::ask::{ADMIN, OPERATOR, Server, WORKFLOW, Who, ask, ask_patiently, closed, open, refusal, who_am_i, with};
+use crate::ask::{
+    ADMIN, OPERATOR, Server, WORKFLOW, Who, ask, ask_patiently, closed, open, refusal, who_am_i,
+    with,
+};
 use crate::fake::Fake;
 
 const REFUSED: &str = "Request unauthorized.";
@@ -26,13 +29,26 @@ fn start(namespace: &str) -> StartWorkflowExecutionRequest {
         namespace: namespace.into(),
         workflow_id: "wf".into(),
         workflow_type: Some(WorkflowType { name: "T".into() }),
-        task_queue: Some(TaskQueue { name: "tq".into(), ..TaskQueue::default() }),
+        task_queue: Some(TaskQueue {
+            name: "tq".into(),
+            ..TaskQueue::default()
+        }),
         ..StartWorkflowExecutionRequest::default()
     }
 }
 
-async fn starts(server: &Server, who: &Who) -> Result<StartWorkflowExecutionResponse, tonic::Status> {
-    ask(server, who, WORKFLOW, "StartWorkflowExecution", &start("default")).await
+async fn starts(
+    server: &Server,
+    who: &Who,
+) -> Result<StartWorkflowExecutionResponse, tonic::Status> {
+    ask(
+        server,
+        who,
+        WORKFLOW,
+        "StartWorkflowExecution",
+        &start("default"),
+    )
+    .await
 }
 
 #[tokio::test]
@@ -44,40 +60,79 @@ async fn a_key_has_its_roles_until_it_is_revoked() {
     for _ in 0..3 {
         starts(&server, &who).await.unwrap();
     }
-    assert_eq!(node.used_keys().len(), 1, "a key that is known already costs nothing");
-    let signed: Vec<_> = node.commands().into_iter().map(|command| command.principal.unwrap()).collect();
-    assert_eq!((signed[2].r#type.as_str(), signed[2].name.as_str()), ("key", "billing"));
+    assert_eq!(
+        node.used_keys().len(),
+        1,
+        "a key that is known already costs nothing"
+    );
+    let signed: Vec<_> = node
+        .commands()
+        .into_iter()
+        .map(|command| command.principal.unwrap())
+        .collect();
+    assert_eq!(
+        (signed[2].r#type.as_str(), signed[2].name.as_str()),
+        ("key", "billing")
+    );
 
     let wrong = Who::Key(key.replace("mainstay_0", "mainstay_1"));
-    assert_eq!(refusal(starts(&server, &wrong).await), (Code::PermissionDenied, REFUSED.into()));
+    assert_eq!(
+        refusal(starts(&server, &wrong).await),
+        (Code::PermissionDenied, REFUSED.into())
+    );
     node.change_access(|access| {
         for record in access.keys.values_mut() {
             Arc::make_mut(record).revoked_ns = 1;
         }
     });
-    assert_eq!(refusal(starts(&server, &who).await), (Code::PermissionDenied, REFUSED.into()));
-    assert_eq!(refusal(starts(&open(&node), &who).await).1, REFUSED, "a wrong key is not replaced by none");
+    assert_eq!(
+        refusal(starts(&server, &who).await),
+        (Code::PermissionDenied, REFUSED.into())
+    );
+    assert_eq!(
+        refusal(starts(&open(&node), &who).await).1,
+        REFUSED,
+        "a wrong key is not replaced by none"
+    );
 }
 
 #[tokio::test]
 async fn a_denial_names_the_missing_role() {
     let node = Fake::new();
-    let (server, who) = (closed(&node), Who::Key(node.add_key("billing-workers", &["default:worker"])));
+    let (server, who) = (
+        closed(&node),
+        Who::Key(node.add_key("billing-workers", &["default:worker"])),
+    );
     let told = "Request unauthorized. billing-workers has worker in default; StartWorkflowExecution needs write.";
-    assert_eq!(refusal(starts(&server, &who).await), (Code::PermissionDenied, told.into()));
+    assert_eq!(
+        refusal(starts(&server, &who).await),
+        (Code::PermissionDenied, told.into())
+    );
 }
 
 #[tokio::test]
 async fn a_partitioned_node_gives_a_retryable_error() {
     let node = Fake::new();
-    let (server, who) = (closed(&node), Who::Key(node.add_key("a", &["default:write"])));
+    let (server, who) = (
+        closed(&node),
+        Who::Key(node.add_key("a", &["default:write"])),
+    );
     starts(&server, &who).await.unwrap();
     node.set_stale(true);
-    for who in [who.clone(), Who::Key(node.add_key("new", &["default:write"]))] {
+    for who in [
+        who.clone(),
+        Who::Key(node.add_key("new", &["default:write"])),
+    ] {
         let (code, text) = refusal(starts(&server, &who).await);
-        assert!(code == Code::Unavailable && text.starts_with("authentication is temporarily unavailable: "), "{text}");
+        assert!(
+            code == Code::Unavailable
+                && text.starts_with("authentication is temporarily unavailable: "),
+            "{text}"
+        );
         let info = GetSystemInfoRequest {};
-        ask::<GetSystemInfoResponse>(&server, &who, WORKFLOW, "GetSystemInfo", &info).await.unwrap();
+        ask::<GetSystemInfoResponse>(&server, &who, WORKFLOW, "GetSystemInfo", &info)
+            .await
+            .unwrap();
     }
     node.set_stale(false);
     starts(&server, &who).await.unwrap();
@@ -93,21 +148,49 @@ async fn a_hidden_namespace_looks_like_a_missing_one() {
             id: id.into(),
             ..DescribeNamespaceRequest::default()
         };
-        let told =
-            refusal(ask::<DescribeNamespaceResponse>(&server, &who, WORKFLOW, "DescribeNamespace", &request).await);
+        let told = refusal(
+            ask::<DescribeNamespaceResponse>(
+                &server,
+                &who,
+                WORKFLOW,
+                "DescribeNamespace",
+                &request,
+            )
+            .await,
+        );
         (told.0, told.1.replace(&format!("{namespace}{id}"), "X"))
     };
     assert_eq!(describe("default", "").await, describe("missing", "").await);
-    assert_eq!(describe("", "id-default").await, describe("", "id-missing").await);
+    assert_eq!(
+        describe("", "id-default").await,
+        describe("", "id-missing").await
+    );
     let delete = |id: &str| mainstay_api::temporal::operatorservice::v1::DeleteNamespaceRequest {
         namespace_id: id.into(),
         ..Default::default()
     };
     type Deleted = mainstay_api::temporal::operatorservice::v1::DeleteNamespaceResponse;
-    let told = refusal(ask::<Deleted>(&server, &who, OPERATOR, "DeleteNamespace", &delete("id-default")).await);
+    let told = refusal(
+        ask::<Deleted>(
+            &server,
+            &who,
+            OPERATOR,
+            "DeleteNamespace",
+            &delete("id-default"),
+        )
+        .await,
+    );
     assert_eq!(told.0, Code::PermissionDenied);
     let own = Who::with(&["default:admin"]);
-    ask::<Deleted>(&server, &own, OPERATOR, "DeleteNamespace", &delete("id-default")).await.unwrap();
+    ask::<Deleted>(
+        &server,
+        &own,
+        OPERATOR,
+        "DeleteNamespace",
+        &delete("id-default"),
+    )
+    .await
+    .unwrap();
 }
 
 #[tokio::test]
@@ -115,12 +198,26 @@ async fn lists_of_namespaces_have_those_in_which_one_has_a_role() {
     let server = closed(&Fake::new());
     let names = async |grants: &[&str]| {
         let request = ListNamespacesRequest::default();
-        let listed: Result<ListNamespacesResponse, _> =
-            ask(&server, &Who::with(grants), WORKFLOW, "ListNamespaces", &request).await;
-        listed.map(|all| all.namespaces.into_iter().map(|one| one.namespace_info.unwrap().name).collect::<Vec<_>>())
+        let listed: Result<ListNamespacesResponse, _> = ask(
+            &server,
+            &Who::with(grants),
+            WORKFLOW,
+            "ListNamespaces",
+            &request,
+        )
+        .await;
+        listed.map(|all| {
+            all.namespaces
+                .into_iter()
+                .map(|one| one.namespace_info.unwrap().name)
+                .collect::<Vec<_>>()
+        })
     };
     assert_eq!(names(&["default:worker"]).await.unwrap(), ["default"]);
-    assert_eq!(names(&["cluster:read"]).await.unwrap(), ["default", "temporal-system"]);
+    assert_eq!(
+        names(&["cluster:read"]).await.unwrap(),
+        ["default", "temporal-system"]
+    );
     assert!(names(&["other:admin"]).await.unwrap().is_empty());
     assert_eq!(names(&[]).await.unwrap_err().code(), Code::PermissionDenied);
 }
@@ -131,11 +228,20 @@ async fn the_namespace_in_a_task_token_is_authorized() {
     let server = closed(&node);
     let poll = PollActivityTaskQueueRequest {
         namespace: "default".into(),
-        task_queue: Some(TaskQueue { name: "tq".into(), ..TaskQueue::default() }),
+        task_queue: Some(TaskQueue {
+            name: "tq".into(),
+            ..TaskQueue::default()
+        }),
         ..PollActivityTaskQueueRequest::default()
     };
-    let task: PollActivityTaskQueueResponse =
-        ask_patiently(&server, &Who::with(&["default:worker"]), "PollActivityTaskQueue", &poll).await.unwrap();
+    let task: PollActivityTaskQueueResponse = ask_patiently(
+        &server,
+        &Who::with(&["default:worker"]),
+        "PollActivityTaskQueue",
+        &poll,
+    )
+    .await
+    .unwrap();
     for (grants, namespace, may) in [
         (["default:worker"], "", true),
         (["default:worker"], "default", true),
@@ -148,24 +254,42 @@ async fn the_namespace_in_a_task_token_is_authorized() {
             task_token: task.task_token.clone(),
             ..RespondActivityTaskCompletedRequest::default()
         };
-        let answer: Result<RespondActivityTaskCompletedResponse, _> =
-            ask(&server, &Who::with(&grants), WORKFLOW, "RespondActivityTaskCompleted", &request).await;
+        let answer: Result<RespondActivityTaskCompletedResponse, _> = ask(
+            &server,
+            &Who::with(&grants),
+            WORKFLOW,
+            "RespondActivityTaskCompleted",
+            &request,
+        )
+        .await;
         assert_eq!(answer.is_ok(), may, "{grants:?} {namespace}: {answer:?}");
         assert!(may || refusal(answer).0 == Code::PermissionDenied);
     }
 }
 
 /// A poll for tasks that never come, in a task of its own. Returns when it waits.
-async fn wait_for_tasks(node: &Fake, server: &Server, who: Who) -> JoinHandle<Result<bool, tonic::Status>> {
+async fn wait_for_tasks(
+    node: &Fake,
+    server: &Server,
+    who: Who,
+) -> JoinHandle<Result<bool, tonic::Status>> {
     let poll = PollWorkflowTaskQueueRequest {
         namespace: "default".into(),
-        task_queue: Some(TaskQueue { name: "idle".into(), ..TaskQueue::default() }),
+        task_queue: Some(TaskQueue {
+            name: "idle".into(),
+            ..TaskQueue::default()
+        }),
         ..PollWorkflowTaskQueueRequest::default()
     };
     let server = server.clone();
     let polled = tokio::spawn(async move {
-        let answer =
-            ask_patiently::<PollWorkflowTaskQueueResponse>(&server, &who, "PollWorkflowTaskQueue", &poll).await;
+        let answer = ask_patiently::<PollWorkflowTaskQueueResponse>(
+            &server,
+            &who,
+            "PollWorkflowTaskQueue",
+            &poll,
+        )
+        .await;
         answer.map(|task| task.task_token.is_empty())
     });
     while node.waiting() == 0 {
@@ -183,19 +307,29 @@ async fn assert_goes_on(node: &Fake, polled: &JoinHandle<Result<bool, tonic::Sta
 /// The refusal comes at once.
 async fn assert_refused(node: &Fake, polled: JoinHandle<Result<bool, tonic::Status>>) {
     let begun = Instant::now();
-    assert_eq!(refusal(polled.await.unwrap()), (Code::PermissionDenied, REFUSED.into()));
+    assert_eq!(
+        refusal(polled.await.unwrap()),
+        (Code::PermissionDenied, REFUSED.into())
+    );
     assert!(begun.elapsed() < Duration::from_secs(2) && node.waiting() == 0);
 }
 
 #[tokio::test]
 async fn a_poll_ends_with_its_key_and_not_with_another() {
     let node = Fake::new();
-    let (server, who) = (closed(&node), Who::Key(node.add_key("billing", &["default:worker"])));
+    let (server, who) = (
+        closed(&node),
+        Who::Key(node.add_key("billing", &["default:worker"])),
+    );
     let polled = wait_for_tasks(&node, &server, who).await;
     node.add_key("another", &["default:worker"]);
     assert_goes_on(&node, &polled).await;
     node.change_access(|access| {
-        for record in access.keys.values_mut().filter(|record| record.name == "billing") {
+        for record in access
+            .keys
+            .values_mut()
+            .filter(|record| record.name == "billing")
+        {
             Arc::make_mut(record).revoked_ns = 1;
         }
     });
@@ -205,9 +339,18 @@ async fn a_poll_ends_with_its_key_and_not_with_another() {
 #[tokio::test]
 async fn a_poll_ends_when_a_rule_takes_its_role_away() {
     let (node, login) = (Fake::new(), Arc::new(Login::default()));
-    let server =
-        with(&node, AuthConfig { is_required: true, authenticator: Some(login.clone()), ..AuthConfig::default() });
-    let carl = Arc::new(Certificate { common_name: "carl".into(), ..Certificate::default() });
+    let server = with(
+        &node,
+        AuthConfig {
+            is_required: true,
+            authenticator: Some(login.clone()),
+            ..AuthConfig::default()
+        },
+    );
+    let carl = Arc::new(Certificate {
+        common_name: "carl".into(),
+        ..Certificate::default()
+    });
     for who in [Who::Key("good".into()), Who::Shows(carl)] {
         login.change(|caller| caller.grants = vec!["default:worker".parse().unwrap()]);
         let polled = wait_for_tasks(&node, &server, who).await;
@@ -221,14 +364,26 @@ async fn a_poll_ends_when_a_rule_takes_its_role_away() {
 #[tokio::test]
 async fn a_poll_returns_empty_when_its_token_expires() {
     let (node, login) = (Fake::new(), Arc::new(Login::default()));
-    let server =
-        with(&node, AuthConfig { is_required: true, authenticator: Some(login.clone()), ..AuthConfig::default() });
-    login.change(|caller| caller.until = Some(TokioRuntime::wall_clock() + mainstay_base::Duration::from_secs(1)));
+    let server = with(
+        &node,
+        AuthConfig {
+            is_required: true,
+            authenticator: Some(login.clone()),
+            ..AuthConfig::default()
+        },
+    );
+    login.change(|caller| {
+        caller.until = Some(TokioRuntime::wall_clock() + mainstay_base::Duration::from_secs(1))
+    });
     let begun = Instant::now();
     let polled = wait_for_tasks(&node, &server, Who::Key("good".into())).await;
     // As if no task had come: the worker polls again, and has a new token by then.
     assert!(polled.await.unwrap().unwrap());
-    assert!(begun.elapsed() < Duration::from_secs(3), "{:?}", begun.elapsed());
+    assert!(
+        begun.elapsed() < Duration::from_secs(3),
+        "{:?}",
+        begun.elapsed()
+    );
 }
 
 /// An authenticator that accepts one token and every certificate. Their roles can change.
@@ -236,7 +391,10 @@ struct Login(watch::Sender<(u64, Caller)>);
 
 impl Default for Login {
     fn default() -> Self {
-        Self(watch::Sender::new((1, Caller::admin(CallerKind::Jwt, "anna"))))
+        Self(watch::Sender::new((
+            1,
+            Caller::admin(CallerKind::Jwt, "anna"),
+        )))
     }
 }
 
@@ -262,7 +420,11 @@ impl Authenticator for Login {
 
     fn certificate(&self, certificate: &Certificate) -> Option<Caller> {
         let (kind, name) = (CallerKind::Certificate, certificate.common_name.clone());
-        (!name.is_empty()).then(|| Caller { kind, name, ..self.0.borrow().1.clone() })
+        (!name.is_empty()).then(|| Caller {
+            kind,
+            name,
+            ..self.0.borrow().1.clone()
+        })
     }
 
     fn epoch(&self) -> u64 {
@@ -278,9 +440,21 @@ impl Authenticator for Login {
 async fn the_first_credentials_decide() {
     let node = Fake::new();
     let authenticator: Option<Arc<dyn Authenticator>> = Some(Arc::new(Login::default()));
-    let server = with(&node, AuthConfig { is_required: true, authenticator, ..AuthConfig::default() })
-        .of_connection("127.0.0.1:1".parse().unwrap());
-    let certificate = |name: &str| Arc::new(Certificate { common_name: name.into(), ..Certificate::default() });
+    let server = with(
+        &node,
+        AuthConfig {
+            is_required: true,
+            authenticator,
+            ..AuthConfig::default()
+        },
+    )
+    .of_connection("127.0.0.1:1".parse().unwrap());
+    let certificate = |name: &str| {
+        Arc::new(Certificate {
+            common_name: name.into(),
+            ..Certificate::default()
+        })
+    };
     for (token, common_name, known) in [
         (Some("Bearer good"), "", Ok("jwt:anna")),
         (Some("Bearer wrong"), "carl", Err(Code::PermissionDenied)),
@@ -293,13 +467,21 @@ async fn the_first_credentials_decide() {
     ] {
         for _ in 0..2 {
             let answer = who_am_i(&server, token, certificate(common_name)).await;
-            let answer = answer.map(|who| format!("{}:{}", who.kind, who.name)).map_err(|status| status.code());
+            let answer = answer
+                .map(|who| format!("{}:{}", who.kind, who.name))
+                .map_err(|status| status.code());
             assert_eq!(answer, known.map(str::to_owned), "{token:?} {common_name}");
         }
     }
     // Without an identity provider, foreign tokens are ignored.
-    starts(&open(&node), &Who::Key("anything".into())).await.unwrap();
-    assert!(starts(&closed(&node), &Who::Key("anything".into())).await.is_err());
+    starts(&open(&node), &Who::Key("anything".into()))
+        .await
+        .unwrap();
+    assert!(
+        starts(&closed(&node), &Who::Key("anything".into()))
+            .await
+            .is_err()
+    );
 }
 
 #[derive(Default)]
@@ -307,13 +489,21 @@ struct EventLog(Mutex<Vec<String>>);
 
 impl AuditSink for EventLog {
     fn record(&self, event: &AuditEvent<'_>) {
-        let AuditEvent { kind, method, namespace, subject, workflow_id, refusal, .. } = event;
+        let AuditEvent {
+            kind,
+            method,
+            namespace,
+            subject,
+            workflow_id,
+            refusal,
+            ..
+        } = event;
         let who = event.caller.map_or("?", |caller| &caller.name);
         assert!(event.at.as_nanos() > 0 && (event.failure.is_none() || *kind == MethodKind::Write));
-        self.0
-            .lock()
-            .unwrap()
-            .push(format!("{who} {kind:?} {method} {namespace}{subject} {workflow_id} {}", refusal.is_some()));
+        self.0.lock().unwrap().push(format!(
+            "{who} {kind:?} {method} {namespace}{subject} {workflow_id} {}",
+            refusal.is_some()
+        ));
     }
 }
 
@@ -321,11 +511,21 @@ impl AuditSink for EventLog {
 async fn the_audit_log_gets_allowed_and_denied_calls() {
     let node = Fake::new();
     let heard = Arc::new(EventLog::default());
-    let server = with(&node, AuthConfig { is_required: true, audit: Some(heard.clone()), ..AuthConfig::default() });
+    let server = with(
+        &node,
+        AuthConfig {
+            is_required: true,
+            audit: Some(heard.clone()),
+            ..AuthConfig::default()
+        },
+    );
     let who = Who::with(&["default:write"]);
     starts(&server, &who).await.unwrap();
     assert!(starts(&server, &Who::Nobody).await.is_err());
-    let execution = Some(WorkflowExecution { workflow_id: "wf".into(), run_id: String::new() });
+    let execution = Some(WorkflowExecution {
+        workflow_id: "wf".into(),
+        run_id: String::new(),
+    });
     let end = TerminateWorkflowExecutionRequest {
         namespace: "hidden".into(),
         workflow_execution: execution,
@@ -334,9 +534,20 @@ async fn the_audit_log_gets_allowed_and_denied_calls() {
     let ended: Result<TerminateWorkflowExecutionResponse, _> =
         ask(&server, &who, WORKFLOW, "TerminateWorkflowExecution", &end).await;
     assert!(ended.is_err());
-    let wanted =
-        CreateKeyRequest { name: "billing".into(), grants: vec!["a:read".into()], ..CreateKeyRequest::default() };
-    ask::<CreateKeyResponse>(&server, &Who::with(&["a:admin"]), ADMIN, "CreateKey", &wanted).await.unwrap();
+    let wanted = CreateKeyRequest {
+        name: "billing".into(),
+        grants: vec!["a:read".into()],
+        ..CreateKeyRequest::default()
+    };
+    ask::<CreateKeyResponse>(
+        &server,
+        &Who::with(&["a:admin"]),
+        ADMIN,
+        "CreateKey",
+        &wanted,
+    )
+    .await
+    .unwrap();
     assert_eq!(
         *heard.0.lock().unwrap(),
         [

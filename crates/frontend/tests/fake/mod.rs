@@ -9,12 +9,17 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use mainstay_access::ApiKey;
-use mainstay_api::admin::{GetClusterStatusResponse, NodeStatus, ReleaseClusterRequest, ReleaseClusterResponse};
+use mainstay_api::admin::{
+    GetClusterStatusResponse, NodeStatus, ReleaseClusterRequest, ReleaseClusterResponse,
+};
 use mainstay_api::log::put_access::Row;
-use mainstay_api::log::{self, ActivityTaskStarted, Command, Reply, TaskToken, command::Op, reply, task_token::Kind};
+use mainstay_api::log::{
+    self, ActivityTaskStarted, Command, Reply, TaskToken, command::Op, reply, task_token::Kind,
+};
 use mainstay_api::peer::RowsRead;
 use mainstay_api::record::{
-    ArchiveRecord, BackupRecord, DeploymentRecord, KeyRecord, KeySecret, MemberRecord, NamespaceRecord,
+    ArchiveRecord, BackupRecord, DeploymentRecord, KeyRecord, KeySecret, MemberRecord,
+    NamespaceRecord,
 };
 use mainstay_api::temporal::common::v1::{Principal, WorkflowExecution};
 use mainstay_api::temporal::enums::v1::{NamespaceState, ResourceExhaustedCause, TaskQueueType};
@@ -24,8 +29,9 @@ use mainstay_base::{EntityKind, Timestamp, features};
 use mainstay_deployments::Version;
 use mainstay_engine::Error;
 use mainstay_node::service::{
-    Access, BackupParts, HistoryPage, HistoryPosition, HistoryQuery, ListPage, MultiError, Namespace, PreDecodeWait,
-    Service, UpdatedWithStart, WaitLimit, WorkflowTask, WorkflowTaskCompletion,
+    Access, BackupParts, HistoryPage, HistoryPosition, HistoryQuery, ListPage, MultiError,
+    Namespace, PreDecodeWait, Service, UpdatedWithStart, WaitLimit, WorkflowTask,
+    WorkflowTaskCompletion,
 };
 use tokio::sync::watch;
 
@@ -73,7 +79,11 @@ impl Fake {
             state: NamespaceState::Registered as i32,
             ..NamespaceRecord::default()
         };
-        fake.0.namespaces.lock().unwrap().insert(record.name.clone(), record);
+        fake.0
+            .namespaces
+            .lock()
+            .unwrap()
+            .insert(record.name.clone(), record);
         fake
     }
 
@@ -109,12 +119,20 @@ impl Fake {
     }
 
     /// The same, with other fields as they are wanted.
-    pub fn add_key_as(&self, name: &str, grants: &[&str], change: impl FnOnce(&mut KeyRecord)) -> String {
+    pub fn add_key_as(
+        &self,
+        name: &str,
+        grants: &[&str],
+        change: impl FnOnce(&mut KeyRecord),
+    ) -> String {
         let key = ApiKey::new([7, 7, self.0.access.borrow().keys.len() as u128 + 1]);
         let mut record = KeyRecord {
             id: key.id().into(),
             name: name.into(),
-            secrets: vec![KeySecret { hash: key.hash().to_vec().into(), until_ns: 0 }],
+            secrets: vec![KeySecret {
+                hash: key.hash().to_vec().into(),
+                until_ns: 0,
+            }],
             grants: grants.iter().map(ToString::to_string).collect(),
             ..KeyRecord::default()
         };
@@ -180,7 +198,13 @@ impl Fake {
 
 impl Service for Fake {
     fn namespace(&self, name: &str) -> Option<Namespace> {
-        self.0.namespaces.lock().unwrap().get(name).cloned().map(Namespace::new)
+        self.0
+            .namespaces
+            .lock()
+            .unwrap()
+            .get(name)
+            .cloned()
+            .map(Namespace::new)
     }
 
     fn no_namespace(&self, named: &str) -> Error {
@@ -189,16 +213,29 @@ impl Service for Fake {
 
     async fn catch_up_on_namespaces(&self) -> Result<(), Error> {
         let unseen = self.0.unseen.lock().unwrap().take();
-        self.0.namespaces.lock().unwrap().extend(unseen.map(|record| (record.name.clone(), record)));
+        self.0
+            .namespaces
+            .lock()
+            .unwrap()
+            .extend(unseen.map(|record| (record.name.clone(), record)));
         Ok(())
     }
 
     fn namespace_by_id(&self, id: &str) -> Option<Namespace> {
-        self.namespaces().into_iter().find(|namespace| namespace.id == id)
+        self.namespaces()
+            .into_iter()
+            .find(|namespace| namespace.id == id)
     }
 
     fn namespaces(&self) -> Vec<Namespace> {
-        self.0.namespaces.lock().unwrap().values().cloned().map(Namespace::new).collect()
+        self.0
+            .namespaces
+            .lock()
+            .unwrap()
+            .values()
+            .cloned()
+            .map(Namespace::new)
+            .collect()
     }
 
     async fn put_namespace(&self, record: NamespaceRecord) -> Result<Namespace, Error> {
@@ -228,7 +265,12 @@ impl Service for Fake {
     }
 
     async fn access_after(&self, epoch: u64) {
-        let _ = self.0.access.subscribe().wait_for(|access| access.epoch > epoch).await;
+        let _ = self
+            .0
+            .access
+            .subscribe()
+            .wait_for(|access| access.epoch > epoch)
+            .await;
     }
 
     fn is_access_current(&self) -> bool {
@@ -245,12 +287,24 @@ impl Service for Fake {
 
     async fn put_access(&self, put: log::PutAccess) -> Result<Arc<Access>, Error> {
         let stored = |revision: u64, known: u64| {
-            if revision == known { Ok(known + 1) } else { Err(Error::Aborted("changed meanwhile".into())) }
+            if revision == known {
+                Ok(known + 1)
+            } else {
+                Err(Error::Aborted("changed meanwhile".into()))
+            }
         };
         match put.row.unwrap() {
             Row::Key(mut key) => {
-                key.revision = stored(key.revision, self.access().keys.get(&key.id).map_or(0, |key| key.revision))?;
-                self.change_access(|access| drop(access.keys.insert(key.id.clone(), Arc::new(key))));
+                key.revision = stored(
+                    key.revision,
+                    self.access()
+                        .keys
+                        .get(&key.id)
+                        .map_or(0, |key| key.revision),
+                )?;
+                self.change_access(|access| {
+                    drop(access.keys.insert(key.id.clone(), Arc::new(key)))
+                });
             }
             Row::Access(mut settings) => {
                 settings.revision = stored(settings.revision, self.access().settings.revision)?;
@@ -272,7 +326,11 @@ impl Service for Fake {
         Err(Error::Unimplemented("not faked".into()))
     }
 
-    async fn deployment(&self, _: &Namespace, _: &str) -> Result<Option<Arc<DeploymentRecord>>, Error> {
+    async fn deployment(
+        &self,
+        _: &Namespace,
+        _: &str,
+    ) -> Result<Option<Arc<DeploymentRecord>>, Error> {
         Ok(None)
     }
 
@@ -298,7 +356,13 @@ impl Service for Fake {
         Ok(Default::default())
     }
 
-    async fn register_worker(&self, _: &Namespace, _: &Version, _: &str, _: TaskQueueType) -> Result<(), Error> {
+    async fn register_worker(
+        &self,
+        _: &Namespace,
+        _: &Version,
+        _: &str,
+        _: TaskQueueType,
+    ) -> Result<(), Error> {
         Ok(())
     }
 
@@ -319,29 +383,48 @@ impl Service for Fake {
         Some(Box::pin(async move {
             self.0.waiting.fetch_add(1, Ordering::SeqCst);
             let _waiting = Waiting(self.0.clone());
-            let turn = tokio::time::timeout(timeout.mul_f64(0.8), is_crowded.wait_for(|is_so| !is_so)).await;
+            let turn =
+                tokio::time::timeout(timeout.mul_f64(0.8), is_crowded.wait_for(|is_so| !is_so))
+                    .await;
             let cause = ResourceExhaustedCause::SystemOverloaded;
-            turn.map(drop).map_err(|_| Error::ResourceExhausted { cause, message: "crowded".into() })
+            turn.map(drop).map_err(|_| Error::ResourceExhausted {
+                cause,
+                message: "crowded".into(),
+            })
         }))
     }
 
     async fn execute(&self, command: Command) -> Result<Reply, Error> {
         let answer = match command.op.as_ref().unwrap() {
-            Op::StartWorkflow(_) => reply::Reply::StartWorkflow(api::StartWorkflowExecutionResponse {
-                run_id: RUN.into(),
-                started: true,
-                ..Default::default()
-            }),
+            Op::StartWorkflow(_) => {
+                reply::Reply::StartWorkflow(api::StartWorkflowExecutionResponse {
+                    run_id: RUN.into(),
+                    started: true,
+                    ..Default::default()
+                })
+            }
             Op::SignalWorkflow(_) => reply::Reply::SignalWorkflow(Default::default()),
             Op::HeartbeatActivity(_) => reply::Reply::Heartbeat(Default::default()),
-            Op::Terminate(_) => return Err(Error::not_found("workflow execution already completed")),
+            Op::Terminate(_) => {
+                return Err(Error::not_found("workflow execution already completed"));
+            }
             _ => reply::Reply::Empty(log::Empty {}),
         };
-        self.0.commands.lock().unwrap().push(Command { principal: self.1.clone(), ..command });
-        Ok(Reply { reply: Some(answer), ..Reply::default() })
+        self.0.commands.lock().unwrap().push(Command {
+            principal: self.1.clone(),
+            ..command
+        });
+        Ok(Reply {
+            reply: Some(answer),
+            ..Reply::default()
+        })
     }
 
-    async fn complete_task(&self, _: Namespace, _: log::WorkflowTaskStarted) -> Result<WorkflowTask, Error> {
+    async fn complete_task(
+        &self,
+        _: Namespace,
+        _: log::WorkflowTaskStarted,
+    ) -> Result<WorkflowTask, Error> {
         Err(Error::Unimplemented("eager".into()))
     }
 
@@ -352,9 +435,17 @@ impl Service for Fake {
         timeout: Duration,
     ) -> Result<Option<WorkflowTask>, Error> {
         if request.task_queue.unwrap_or_default().name == "busy" {
-            let rest = HistoryPosition { run_id: RUN.into(), event_id: 9, ..HistoryPosition::default() };
+            let rest = HistoryPosition {
+                run_id: RUN.into(),
+                event_id: 9,
+                ..HistoryPosition::default()
+            };
             let token = Self::token(Kind::WorkflowTask);
-            return Ok(Some(WorkflowTask { token, response: Default::default(), rest: Some(rest) }));
+            return Ok(Some(WorkflowTask {
+                token,
+                response: Default::default(),
+                rest: Some(rest),
+            }));
         }
         let _waiting = self.wait();
         tokio::time::sleep(timeout).await;
@@ -369,7 +460,11 @@ impl Service for Fake {
         _: Duration,
     ) -> Result<Option<ActivityTaskStarted>, Error> {
         let token = Some(Self::token(Kind::ActivityTask));
-        Ok(Some(ActivityTaskStarted { skipped_ns: 0, token, response: Some(Default::default()) }))
+        Ok(Some(ActivityTaskStarted {
+            skipped_ns: 0,
+            token,
+            response: Some(Default::default()),
+        }))
     }
 
     async fn complete_workflow_task(
@@ -381,8 +476,15 @@ impl Service for Fake {
     ) -> Result<WorkflowTaskCompletion, Error> {
         assert!(request.task_token.is_empty());
         let response = Default::default();
-        let workflow_task = Some(WorkflowTask { token, response, rest: None });
-        Ok(WorkflowTaskCompletion { workflow_task, ..WorkflowTaskCompletion::default() })
+        let workflow_task = Some(WorkflowTask {
+            token,
+            response,
+            rest: None,
+        });
+        Ok(WorkflowTaskCompletion {
+            workflow_task,
+            ..WorkflowTaskCompletion::default()
+        })
     }
 
     async fn answer_query(
@@ -434,8 +536,15 @@ impl Service for Fake {
 
     async fn history(&self, _: Namespace, query: HistoryQuery) -> Result<HistoryPage, Error> {
         let event_id = query.position.map_or(1, |position| position.event_id);
-        let next = HistoryPosition { run_id: RUN.into(), event_id: event_id + 1, ..HistoryPosition::default() };
-        Ok(HistoryPage { next: (event_id < 3).then_some(next), ..HistoryPage::default() })
+        let next = HistoryPosition {
+            run_id: RUN.into(),
+            event_id: event_id + 1,
+            ..HistoryPosition::default()
+        };
+        Ok(HistoryPage {
+            next: (event_id < 3).then_some(next),
+            ..HistoryPage::default()
+        })
     }
 
     async fn describe(
@@ -446,12 +555,25 @@ impl Service for Fake {
         Ok(Default::default())
     }
 
-    async fn list(&self, _: Namespace, filter: String, _: usize, _: Vec<u8>) -> Result<ListPage, Error> {
+    async fn list(
+        &self,
+        _: Namespace,
+        filter: String,
+        _: usize,
+        _: Vec<u8>,
+    ) -> Result<ListPage, Error> {
         self.0.filters.lock().unwrap().push(filter);
         Ok(ListPage::default())
     }
 
-    async fn list_rows(&self, _: EntityKind, _: Namespace, _: String, _: usize, _: Vec<u8>) -> Result<RowsRead, Error> {
+    async fn list_rows(
+        &self,
+        _: EntityKind,
+        _: Namespace,
+        _: String,
+        _: usize,
+        _: Vec<u8>,
+    ) -> Result<RowsRead, Error> {
         Ok(Default::default())
     }
 
@@ -468,15 +590,27 @@ impl Service for Fake {
         Ok(Default::default())
     }
 
-    async fn start_batch(&self, _: Namespace, _: api::StartBatchOperationRequest) -> Result<(), Error> {
+    async fn start_batch(
+        &self,
+        _: Namespace,
+        _: api::StartBatchOperationRequest,
+    ) -> Result<(), Error> {
         Err(Error::Unimplemented("not faked".into()))
     }
 
-    async fn describe_batch(&self, _: Namespace, _: String) -> Result<api::DescribeBatchOperationResponse, Error> {
+    async fn describe_batch(
+        &self,
+        _: Namespace,
+        _: String,
+    ) -> Result<api::DescribeBatchOperationResponse, Error> {
         Err(Error::Unimplemented("not faked".into()))
     }
 
-    async fn describe_schedule(&self, _: Namespace, _: String) -> Result<api::DescribeScheduleResponse, Error> {
+    async fn describe_schedule(
+        &self,
+        _: Namespace,
+        _: String,
+    ) -> Result<api::DescribeScheduleResponse, Error> {
         Err(Error::Unimplemented("not faked".into()))
     }
 
@@ -522,7 +656,11 @@ impl Service for Fake {
         Ok(Default::default())
     }
 
-    async fn list_workers(&self, _: Namespace, _: api::ListWorkersRequest) -> Result<api::ListWorkersResponse, Error> {
+    async fn list_workers(
+        &self,
+        _: Namespace,
+        _: api::ListWorkersRequest,
+    ) -> Result<api::ListWorkersResponse, Error> {
         Ok(Default::default())
     }
 
@@ -571,7 +709,10 @@ impl Service for Fake {
         Err(Error::Unimplemented("not faked".into()))
     }
 
-    async fn release_cluster(&self, _: ReleaseClusterRequest) -> Result<ReleaseClusterResponse, Error> {
+    async fn release_cluster(
+        &self,
+        _: ReleaseClusterRequest,
+    ) -> Result<ReleaseClusterResponse, Error> {
         Err(Error::Unimplemented("not faked".into()))
     }
 
@@ -583,7 +724,10 @@ impl Service for Fake {
         &self,
         _: mainstay_api::peer::AwaitFastForward,
         _: Duration,
-    ) -> Result<mainstay_api::temporal::workflowservice::v1::PollWorkflowExecutionTimeSkippingResponse, Error> {
+    ) -> Result<
+        mainstay_api::temporal::workflowservice::v1::PollWorkflowExecutionTimeSkippingResponse,
+        Error,
+    > {
         Ok(Default::default())
     }
 
@@ -605,8 +749,17 @@ impl Service for Fake {
 
     async fn cluster_status(&self) -> GetClusterStatusResponse {
         let version = features::describe_binary("0.1.1", features::NEWEST);
-        let member = Some(MemberRecord { version, ..MemberRecord::default() });
-        let nodes = vec![NodeStatus { member, ..NodeStatus::default() }];
-        GetClusterStatusResponse { nodes, ..GetClusterStatusResponse::default() }
+        let member = Some(MemberRecord {
+            version,
+            ..MemberRecord::default()
+        });
+        let nodes = vec![NodeStatus {
+            member,
+            ..NodeStatus::default()
+        }];
+        GetClusterStatusResponse {
+            nodes,
+            ..GetClusterStatusResponse::default()
+        }
     }
 }

@@ -32,7 +32,11 @@ impl NexusService for Fake {
         Arc::default()
     }
 
-    async fn change_nexus_endpoint(&self, _: String, _: Change) -> Result<Option<NexusEndpointRecord>, Error> {
+    async fn change_nexus_endpoint(
+        &self,
+        _: String,
+        _: Change,
+    ) -> Result<Option<NexusEndpointRecord>, Error> {
         not_faked()
     }
 
@@ -60,14 +64,24 @@ impl NexusService for Fake {
     }
 
     async fn nexus_operation_of(&self, _: String) -> Result<NexusOperationReference, Refusal> {
-        Err(mainstay_nexus::server::bad_request("invalid callback token"))
+        Err(mainstay_nexus::server::bad_request(
+            "invalid callback token",
+        ))
     }
 
-    async fn complete_nexus_operation(&self, _: NexusOperationReference, _: NexusCompletion) -> Result<(), Error> {
+    async fn complete_nexus_operation(
+        &self,
+        _: NexusOperationReference,
+        _: NexusCompletion,
+    ) -> Result<(), Error> {
         not_faked()
     }
 
-    async fn read_nexus_operation(&self, _: ReadNexusOperation, _: Duration) -> Result<NexusOperationRead, Error> {
+    async fn read_nexus_operation(
+        &self,
+        _: ReadNexusOperation,
+        _: Duration,
+    ) -> Result<NexusOperationRead, Error> {
         not_faked()
     }
 }

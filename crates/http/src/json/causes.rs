@@ -12,12 +12,20 @@ const PARSED_MAX: usize = 80;
 /// `failure` is valid JSON.
 pub(super) fn shortened(failure: &str) -> Cow<'_, str> {
     let chain = chain(failure.as_bytes());
-    let (Some(cut), Some(root), true) = (chain.get(OUTERMOST_KEPT), chain.last(), chain.len() > PARSED_MAX) else {
+    let (Some(cut), Some(root), true) = (
+        chain.get(OUTERMOST_KEPT),
+        chain.last(),
+        chain.len() > PARSED_MAX,
+    ) else {
         return failure.into();
     };
     let omission = omission((chain.len() - OUTERMOST_KEPT - 1) as u64);
     let (message, source) = (omission.message, omission.source);
-    let (before, root, after) = (&failure[..cut.start], &failure[root.clone()], &failure[cut.end..]);
+    let (before, root, after) = (
+        &failure[..cut.start],
+        &failure[root.clone()],
+        &failure[cut.end..],
+    );
     format!(r#"{before}{{"message":"{message}","source":"{source}","serverFailureInfo":{{}},"cause":{root}}}{after}"#)
         .into()
 }
@@ -62,7 +70,11 @@ mod tests {
 
     fn nested(depth: usize) -> String {
         let link = r#"{"message":"cause","x":{"cause":{}},"stackTrace":"\"}{\\", "cause" : "#;
-        format!(r#"{}{{"message":"root"}}{}"#, link.repeat(depth - 1), r#","source":"s"}"#.repeat(depth - 1))
+        format!(
+            r#"{}{{"message":"root"}}{}"#,
+            link.repeat(depth - 1),
+            r#","source":"s"}"#.repeat(depth - 1)
+        )
     }
 
     #[test]
@@ -72,7 +84,10 @@ mod tests {
         let links: Vec<_> = std::iter::successors(Some(&tree), |link| link.get("cause")).collect();
         assert_eq!(links.len(), OUTERMOST_KEPT + 2);
         assert_eq!(links[OUTERMOST_KEPT - 1]["source"], "s");
-        assert_eq!(links[OUTERMOST_KEPT]["message"], "4937 causes omitted by the server");
+        assert_eq!(
+            links[OUTERMOST_KEPT]["message"],
+            "4937 causes omitted by the server"
+        );
         assert_eq!(links[OUTERMOST_KEPT + 1]["message"], "root");
     }
 }

@@ -10,7 +10,11 @@ use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visi
 /// The compact form of a JSON text. If it is an object, the key `without` is left out.
 pub(super) fn compact(text: &str, without: Option<&str>) -> serde_json::Result<Vec<u8>> {
     let mut out = Vec::with_capacity(text.len());
-    Writer { out: &mut out, without }.deserialize(&mut serde_json::Deserializer::from_str(text))?;
+    Writer {
+        out: &mut out,
+        without,
+    }
+    .deserialize(&mut serde_json::Deserializer::from_str(text))?;
     Ok(out)
 }
 
@@ -72,7 +76,13 @@ impl<'de> Visitor<'de> for Writer<'_> {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<(), A::Error> {
         self.out.push(b'[');
-        while elements.next_element_seed(Writer { out: self.out, without: None })?.is_some() {
+        while elements
+            .next_element_seed(Writer {
+                out: self.out,
+                without: None,
+            })?
+            .is_some()
+        {
             self.out.push(b',');
         }
         self.close(b']');
@@ -83,12 +93,22 @@ impl<'de> Visitor<'de> for Writer<'_> {
         let mut sorted = BTreeMap::new();
         while let Some(key) = entries.next_key::<String>()? {
             let mut value = Vec::new();
-            entries.next_value_seed(Writer { out: &mut value, without: None })?;
+            entries.next_value_seed(Writer {
+                out: &mut value,
+                without: None,
+            })?;
             sorted.insert(key, value);
         }
         self.out.push(b'{');
-        for (key, value) in sorted.into_iter().filter(|(key, _)| Some(key.as_str()) != self.without) {
-            Writer { out: self.out, without: None }.scalar(key)?;
+        for (key, value) in sorted
+            .into_iter()
+            .filter(|(key, _)| Some(key.as_str()) != self.without)
+        {
+            Writer {
+                out: self.out,
+                without: None,
+            }
+            .scalar(key)?;
             self.out.push(b':');
             self.out.extend(value);
             self.out.push(b',');
@@ -104,12 +124,20 @@ mod tests {
 
     #[test]
     fn it_prints_what_a_tree_would() {
-        for text in
-            [r#" { "b": [1, 2.50, -3, 1e3, {}, [], null], "a": "\u00e4\n,", "b ": {"z": 1, "z": true} } "#, "[ ]", "7"]
-        {
+        for text in [
+            r#" { "b": [1, 2.50, -3, 1e3, {}, [], null], "a": "\u00e4\n,", "b ": {"z": 1, "z": true} } "#,
+            "[ ]",
+            "7",
+        ] {
             let tree: serde_json::Value = serde_json::from_str(text).unwrap();
-            assert_eq!(String::from_utf8(compact(text, None).unwrap()).unwrap(), tree.to_string());
+            assert_eq!(
+                String::from_utf8(compact(text, None).unwrap()).unwrap(),
+                tree.to_string()
+            );
         }
-        assert_eq!(compact(r#"{"a":1,"b":{"a":2}}"#, Some("a")).unwrap(), br#"{"b":{"a":2}}"#);
+        assert_eq!(
+            compact(r#"{"a":1,"b":{"a":2}}"#, Some("a")).unwrap(),
+            br#"{"b":{"a":2}}"#
+        );
     }
 }

@@ -58,8 +58,7 @@ mod tests {
     #[test]
     fn text_in_quotes_is_left_alone() {
         let text = br#"{"a":[1, {"b\"{":"x, \\"} ],"c":{ },"d":[]}"#;
-        let expected =
-            "{\n  \"a\": [\n    1,\n    {\n      \"b\\\"{\": \"x, \\\\\"\n    }\n  ],\n  \"c\": {},\n  \"d\": []\n}";
+        let expected = "{\n  \"a\": [\n    1,\n    {\n      \"b\\\"{\": \"x, \\\\\"\n    }\n  ],\n  \"c\": {},\n  \"d\": []\n}";
         assert_eq!(String::from_utf8(indented(text)).unwrap(), expected);
     }
 }

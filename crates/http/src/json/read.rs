@@ -18,7 +18,11 @@ const BASE64_URL: GeneralPurpose = GeneralPurpose::new(&alphabet::URL_SAFE, LENI
 ///
 /// # Errors
 /// What is wrong with the text, as a sentence for its author.
-pub(crate) fn read(message: MessageDescriptor, text: &[u8], eager: bool) -> Result<DynamicMessage, String> {
+pub(crate) fn read(
+    message: MessageDescriptor,
+    text: &[u8],
+    eager: bool,
+) -> Result<DynamicMessage, String> {
     let value = tree::read(&message, text, eager)?;
     DynamicMessage::deserialize(message, value).map_err(|error| format!("invalid request: {error}"))
 }
@@ -26,7 +30,11 @@ pub(crate) fn read(message: MessageDescriptor, text: &[u8], eager: bool) -> Resu
 /// Bytes from base64 of either alphabet, with padding or without; none if it is not base64.
 pub(crate) fn from_base64(text: &str) -> Option<Bytes> {
     let url = text.contains(['-', '_']);
-    let decoded = if url { BASE64_URL.decode(text) } else { BASE64.decode(text) };
+    let decoded = if url {
+        BASE64_URL.decode(text)
+    } else {
+        BASE64.decode(text)
+    };
     decoded.ok().map(Bytes::from)
 }
 

@@ -49,32 +49,49 @@ pub(crate) fn read_recorded(
 }
 
 /// Values of the wrong shape stay as they are, for the deserializer to refuse.
-fn normalise_message(message: &MessageDescriptor, value: &mut Value, unknown: &mut UnknownNames) -> Result<(), String> {
+fn normalise_message(
+    message: &MessageDescriptor,
+    value: &mut Value,
+    unknown: &mut UnknownNames,
+) -> Result<(), String> {
     if shorthand::Kind::of(message) == Some(shorthand::Kind::Payload) && is_decoded(value) {
-        return Err("its payloads are decoded for reading; export the history with encoded payloads".into());
+        return Err(
+            "its payloads are decoded for reading; export the history with encoded payloads".into(),
+        );
     }
-    let Value::Object(object) = value else { return Ok(()) };
+    let Value::Object(object) = value else {
+        return Ok(());
+    };
     if message.full_name().starts_with("google.protobuf.") {
         return Ok(());
     }
-    let may_ignore =
-        ["workerMayIgnore", "worker_may_ignore"].iter().any(|key| object.get(*key) == Some(&Value::Bool(true)));
+    let may_ignore = ["workerMayIgnore", "worker_may_ignore"]
+        .iter()
+        .any(|key| object.get(*key) == Some(&Value::Bool(true)));
     for (key, mut value) in std::mem::take(object) {
-        let Some(field) = message.get_field_by_json_name(&key).or_else(|| message.get_field_by_name(&key)) else {
+        let Some(field) = message
+            .get_field_by_json_name(&key)
+            .or_else(|| message.get_field_by_name(&key))
+        else {
             unknown.add(&format!("{}.{key}", message.name()));
             continue;
         };
         match (field.kind(), &mut value) {
             (Kind::Message(entry), Value::Object(map)) if field.is_map() => {
                 let field = entry.map_entry_value_field();
-                map.values_mut().try_for_each(|value| normalise_value(&field, value, unknown))?;
+                map.values_mut()
+                    .try_for_each(|value| normalise_value(&field, value, unknown))?;
             }
             (_, Value::Array(list)) if field.is_list() => {
-                list.iter_mut().try_for_each(|value| normalise_value(&field, value, unknown))?;
+                list.iter_mut()
+                    .try_for_each(|value| normalise_value(&field, value, unknown))?;
             }
             (_, value) if may_ignore && field.full_name() == EVENT_TYPE => {
                 if normalise_value(&field, value, unknown).is_err() {
-                    unknown.add(&format!("HistoryEvent.eventType = {}", value.as_str().unwrap_or_default()));
+                    unknown.add(&format!(
+                        "HistoryEvent.eventType = {}",
+                        value.as_str().unwrap_or_default()
+                    ));
                     continue;
                 }
             }
@@ -85,16 +102,26 @@ fn normalise_message(message: &MessageDescriptor, value: &mut Value, unknown: &m
     Ok(())
 }
 
-fn normalise_value(field: &FieldDescriptor, value: &mut Value, unknown: &mut UnknownNames) -> Result<(), String> {
+fn normalise_value(
+    field: &FieldDescriptor,
+    value: &mut Value,
+    unknown: &mut UnknownNames,
+) -> Result<(), String> {
     match (field.kind(), value) {
         (Kind::Message(message), value) => normalise_message(&message, value, unknown)?,
         (Kind::Enum(values), Value::String(name)) if values.get_value_by_name(name).is_none() => {
             if let Some(known) = full_name(&values, name) {
                 *name = known;
             } else if field.full_name() == EVENT_TYPE {
-                return Err(format!("its type {name:.NAME_LENGTH_MAX$} is not known to this release"));
+                return Err(format!(
+                    "its type {name:.NAME_LENGTH_MAX$} is not known to this release"
+                ));
             } else {
-                unknown.add(&format!("{}.{} = {name}", field.parent_message().name(), field.json_name()));
+                unknown.add(&format!(
+                    "{}.{} = {name}",
+                    field.parent_message().name(),
+                    field.json_name()
+                ));
                 values.default_value().name().clone_into(name);
             }
         }
@@ -106,12 +133,21 @@ fn normalise_value(field: &FieldDescriptor, value: &mut Value, unknown: &mut Unk
 /// `TIMEOUT_TYPE_START_TO_CLOSE` for `StartToClose`.
 fn full_name(values: &EnumDescriptor, short: &str) -> Option<String> {
     fn letters(name: &str) -> impl Iterator<Item = u8> {
-        name.bytes().filter(|byte| *byte != b'_').map(|byte| byte.to_ascii_uppercase())
+        name.bytes()
+            .filter(|byte| *byte != b'_')
+            .map(|byte| byte.to_ascii_uppercase())
     }
     let default = values.default_value();
-    let prefix = default.name().strip_suffix("UNSPECIFIED").unwrap_or_default();
-    let is_meant = |name: &str| letters(name.strip_prefix(prefix).unwrap_or(name)).eq(letters(short));
-    values.values().find(|value| is_meant(value.name())).map(|value| value.name().to_owned())
+    let prefix = default
+        .name()
+        .strip_suffix("UNSPECIFIED")
+        .unwrap_or_default();
+    let is_meant =
+        |name: &str| letters(name.strip_prefix(prefix).unwrap_or(name)).eq(letters(short));
+    values
+        .values()
+        .find(|value| is_meant(value.name()))
+        .map(|value| value.name().to_owned())
 }
 
 /// Temporal's Web UI can download payloads as text. The name of an encoding happens to be valid base64, so they would
@@ -131,13 +167,24 @@ mod tests {
     fn every_enum_value_of_the_api_is_found_by_its_old_spelling() {
         let pool = DescriptorPool::decode(mainstay_api::DESCRIPTOR_SET).unwrap();
         let mut found = 0;
-        for values in pool.all_enums().filter(|values| values.package_name() == "temporal.api.enums.v1") {
+        for values in pool
+            .all_enums()
+            .filter(|values| values.package_name() == "temporal.api.enums.v1")
+        {
             let default = values.default_value();
-            let Some(prefix) = default.name().strip_suffix("UNSPECIFIED") else { continue };
+            let Some(prefix) = default.name().strip_suffix("UNSPECIFIED") else {
+                continue;
+            };
             for value in values.values() {
                 let words = value.name().trim_start_matches(prefix).split('_');
-                let old: String = words.map(|word| word[..1].to_owned() + &word[1..].to_lowercase()).collect();
-                assert_eq!(full_name(&values, &old).as_deref(), Some(value.name()), "{old}");
+                let old: String = words
+                    .map(|word| word[..1].to_owned() + &word[1..].to_lowercase())
+                    .collect();
+                assert_eq!(
+                    full_name(&values, &old).as_deref(),
+                    Some(value.name()),
+                    "{old}"
+                );
                 found += 1;
             }
         }

@@ -55,7 +55,9 @@ impl InlinePayload<'_> {
             Self::Text(text) => out.extend_from_slice(text.as_bytes()),
             Self::Object(object, kind) => {
                 // Writing into memory does not fail.
-                let Ok(kind) = serde_json::value::to_raw_value(kind) else { return };
+                let Ok(kind) = serde_json::value::to_raw_value(kind) else {
+                    return;
+                };
                 let mut object: Members<'_> = object.clone();
                 object.insert(MESSAGE_TYPE_KEY.into(), &kind);
                 let text = serde_json::to_string(&object).unwrap_or_default();
@@ -76,13 +78,24 @@ pub(super) fn inline(payload: &DynamicMessage) -> Option<InlinePayload<'_>> {
         }
     }
     let metadata = metadata?.as_map()?;
-    let value = |key: &str| metadata.get(&MapKey::String(key.into())).and_then(Field::as_bytes);
+    let value = |key: &str| {
+        metadata
+            .get(&MapKey::String(key.into()))
+            .and_then(Field::as_bytes)
+    };
     match (value(ENCODING)?.as_ref(), metadata.len()) {
         (NULL, 1) if data.is_empty() => Some(InlinePayload::Text("null")),
-        (PLAIN, 1) => Some(InlinePayload::Text(serde_json::from_slice::<&RawValue>(data).ok()?.get())),
+        (PLAIN, 1) => Some(InlinePayload::Text(
+            serde_json::from_slice::<&RawValue>(data).ok()?.get(),
+        )),
         (PROTOBUF, 2) => {
-            let kind = std::str::from_utf8(value(MESSAGE_TYPE)?).ok().filter(|kind| !kind.is_empty())?;
-            Some(InlinePayload::Object(serde_json::from_slice(data).ok()?, kind))
+            let kind = std::str::from_utf8(value(MESSAGE_TYPE)?)
+                .ok()
+                .filter(|kind| !kind.is_empty())?;
+            Some(InlinePayload::Object(
+                serde_json::from_slice(data).ok()?,
+                kind,
+            ))
         }
         _ => None,
     }
@@ -102,25 +115,40 @@ pub(super) fn expanded(value: &RawValue, eager: bool) -> serde_json::Result<Opti
     let mut kind = None;
     if text.starts_with('{') {
         let object: Members<'_> = serde_json::from_str(text)?;
-        if if eager { looks_like_payload(&object) } else { may_be_payload(&object) } {
+        if if eager {
+            looks_like_payload(&object)
+        } else {
+            may_be_payload(&object)
+        } {
             return Ok(None);
         }
-        kind = object.get(MESSAGE_TYPE_KEY).and_then(|kind| string(kind)).filter(|kind| !kind.is_empty());
+        kind = object
+            .get(MESSAGE_TYPE_KEY)
+            .and_then(|kind| string(kind))
+            .filter(|kind| !kind.is_empty());
     }
     let data = compact(text, kind.as_ref().map(|_| MESSAGE_TYPE_KEY))?;
     let metadata = match kind {
-        Some(kind) => json!({ENCODING: STANDARD.encode(PROTOBUF), MESSAGE_TYPE: STANDARD.encode(kind)}),
+        Some(kind) => {
+            json!({ENCODING: STANDARD.encode(PROTOBUF), MESSAGE_TYPE: STANDARD.encode(kind)})
+        }
         None => json!({ENCODING: STANDARD.encode(PLAIN)}),
     };
-    Ok(Some(json!({"metadata": metadata, "data": STANDARD.encode(data)})))
+    Ok(Some(
+        json!({"metadata": metadata, "data": STANDARD.encode(data)}),
+    ))
 }
 
 /// An object whose metadata name an encoding, whatever else it has.
 pub(super) fn has_encoding(value: &RawValue) -> bool {
     fn member<'a>(object: &'a RawValue, name: &str) -> Option<&'a RawValue> {
-        serde_json::from_str::<Members<'a>>(object.get()).ok()?.remove(name)
+        serde_json::from_str::<Members<'a>>(object.get())
+            .ok()?
+            .remove(name)
     }
-    member(value, "metadata").and_then(|metadata| member(metadata, ENCODING)).is_some()
+    member(value, "metadata")
+        .and_then(|metadata| member(metadata, ENCODING))
+        .is_some()
 }
 
 fn string(value: &RawValue) -> Option<String> {
@@ -129,14 +157,22 @@ fn string(value: &RawValue) -> Option<String> {
 
 /// An object of nothing but fields of a payload.
 fn may_be_payload(object: &Members<'_>) -> bool {
-    object.keys().all(|name| ["metadata", "data", "externalPayloads", "external_payloads"].contains(&name.as_str()))
+    object.keys().all(|name| {
+        ["metadata", "data", "externalPayloads", "external_payloads"].contains(&name.as_str())
+    })
 }
 
 /// An object of nothing but metadata with an encoding, and data unless the encoding needs none.
 fn looks_like_payload(object: &Members<'_>) -> bool {
-    let metadata = object.get("metadata").and_then(|metadata| serde_json::from_str::<Members<'_>>(metadata.get()).ok());
-    let Some(metadata) = metadata else { return false };
-    let Some(encoding) = metadata.get(ENCODING) else { return false };
+    let metadata = object
+        .get("metadata")
+        .and_then(|metadata| serde_json::from_str::<Members<'_>>(metadata.get()).ok());
+    let Some(metadata) = metadata else {
+        return false;
+    };
+    let Some(encoding) = metadata.get(ENCODING) else {
+        return false;
+    };
     let is_bytes = |value: &&RawValue| string(value).is_some_and(|text| is_base64(&text));
     metadata.values().all(is_bytes)
         && match object.get("data") {

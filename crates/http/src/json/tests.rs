@@ -1,22 +1,33 @@
 use mainstay_base::Prng;
 use prost::Message;
 use prost_reflect::{
-    DescriptorPool, DynamicMessage, EnumDescriptor, FieldDescriptor, Kind, MapKey, MessageDescriptor, Value,
+    DescriptorPool, DynamicMessage, EnumDescriptor, FieldDescriptor, Kind, MapKey,
+    MessageDescriptor, Value,
 };
 use serde_json::json;
 
 use super::*;
 use crate::Dialect;
 
-const CANONICAL: Dialect = Dialect { pretty: false, shorthand: false, reads_shorthand: false };
-const SHORT: Dialect = Dialect { pretty: false, shorthand: true, reads_shorthand: true };
+const CANONICAL: Dialect = Dialect {
+    pretty: false,
+    shorthand: false,
+    reads_shorthand: false,
+};
+const SHORT: Dialect = Dialect {
+    pretty: false,
+    shorthand: true,
+    reads_shorthand: true,
+};
 
 fn pool() -> DescriptorPool {
     DescriptorPool::decode(mainstay_api::DESCRIPTOR_SET).unwrap()
 }
 
 fn message(name: &str) -> MessageDescriptor {
-    pool().get_message_by_name(&format!("temporal.api.{name}")).unwrap()
+    pool()
+        .get_message_by_name(&format!("temporal.api.{name}"))
+        .unwrap()
 }
 
 /// Fills messages with anything that they can hold.
@@ -41,12 +52,14 @@ impl Filler {
             }
             "google.protobuf.Timestamp" | "google.protobuf.Duration" => {
                 let nanos = [0, 5_000_000, 7_000, 9][self.below(4) as usize];
-                message.set_field_by_name("seconds", Value::I64(self.below(250_000_000_000) as i64));
+                message
+                    .set_field_by_name("seconds", Value::I64(self.below(250_000_000_000) as i64));
                 message.set_field_by_name("nanos", Value::I32(nanos));
             }
             _ => {
                 for field in descriptor.fields() {
-                    let wanted = self.below(3) == 0 && (depth > 0 || !matches!(field.kind(), Kind::Message(_)));
+                    let wanted = self.below(3) == 0
+                        && (depth > 0 || !matches!(field.kind(), Kind::Message(_)));
                     if wanted {
                         let value = self.field(&field, depth.saturating_sub(1));
                         message.set_field(&field, value);
@@ -69,7 +82,11 @@ impl Filler {
             return Value::Map(entries.collect());
         }
         if field.is_list() {
-            return Value::List((0..count).map(|_| self.value(&field.kind(), depth)).collect());
+            return Value::List(
+                (0..count)
+                    .map(|_| self.value(&field.kind(), depth))
+                    .collect(),
+            );
         }
         self.value(&field.kind(), depth)
     }
@@ -83,8 +100,12 @@ impl Filler {
             Kind::Uint32 | Kind::Fixed32 => Value::U32(any as u32),
             Kind::Uint64 | Kind::Fixed64 => Value::U64(any),
             Kind::Float => Value::F32([0.25, f32::INFINITY, 1e-9, 0.1, 12.0][(any % 5) as usize]),
-            Kind::Double => Value::F64([0.25, f64::NEG_INFINITY, 1e300, 0.1, 12.0][(any % 5) as usize]),
-            Kind::String => Value::String(["", "é\n\"\\", "a", "\u{0}\u{2028}"][(any % 4) as usize].into()),
+            Kind::Double => {
+                Value::F64([0.25, f64::NEG_INFINITY, 1e300, 0.1, 12.0][(any % 5) as usize])
+            }
+            Kind::String => {
+                Value::String(["", "é\n\"\\", "a", "\u{0}\u{2028}"][(any % 4) as usize].into())
+            }
             Kind::Bytes => Value::Bytes(any.to_be_bytes()[..(any % 8) as usize].to_vec().into()),
             Kind::Enum(of) => Value::EnumNumber(number(of, any)),
             Kind::Message(message) => Value::Message(self.message(message, depth)),
@@ -95,26 +116,42 @@ impl Filler {
 /// Of a value, or sometimes of none.
 fn number(of: &EnumDescriptor, any: u64) -> i32 {
     let values: Vec<i32> = of.values().map(|value| value.number()).collect();
-    values.get(any as usize % (values.len() + 1)).copied().unwrap_or(99)
+    values
+        .get(any as usize % (values.len() + 1))
+        .copied()
+        .unwrap_or(99)
 }
 
 #[test]
 fn what_is_written_is_read_again() {
     let pool = pool();
     let mut filler = Filler(Prng::new(1));
-    for service in pool.services().filter(|service| service.package_name().starts_with("temporal.")) {
+    for service in pool
+        .services()
+        .filter(|service| service.package_name().starts_with("temporal."))
+    {
         for rpc in service.methods() {
             for descriptor in [rpc.input(), rpc.output()] {
                 for _ in 0..8 {
                     let message = filler.message(&descriptor, 4);
                     // Fields that are set to nothing are not set.
-                    let message =
-                        DynamicMessage::decode(descriptor.clone(), message.encode_to_vec().as_slice()).unwrap();
+                    let message = DynamicMessage::decode(
+                        descriptor.clone(),
+                        message.encode_to_vec().as_slice(),
+                    )
+                    .unwrap();
                     let text = write(&message, CANONICAL);
-                    let again = read(descriptor.clone(), &text, false)
-                        .unwrap_or_else(|error| panic!("{error}: {}", String::from_utf8_lossy(&text)));
+                    let again = read(descriptor.clone(), &text, false).unwrap_or_else(|error| {
+                        panic!("{error}: {}", String::from_utf8_lossy(&text))
+                    });
                     assert_eq!(again, message, "{}", String::from_utf8_lossy(&text));
-                    let pretty = write(&message, Dialect { pretty: true, ..CANONICAL });
+                    let pretty = write(
+                        &message,
+                        Dialect {
+                            pretty: true,
+                            ..CANONICAL
+                        },
+                    );
                     assert_eq!(read(descriptor.clone(), &pretty, false).unwrap(), message);
                     // Payloads of random metadata have no shorthand, and are told from it.
                     let short = write(&message, SHORT);
@@ -126,34 +163,66 @@ fn what_is_written_is_read_again() {
 }
 
 fn round(name: &str, text: &str, eager: bool, dialect: Dialect) -> String {
-    String::from_utf8(write(&read(message(name), text.as_bytes(), eager).unwrap(), dialect)).unwrap()
+    String::from_utf8(write(
+        &read(message(name), text.as_bytes(), eager).unwrap(),
+        dialect,
+    ))
+    .unwrap()
 }
 
 #[test]
 fn payloads_hold_json() {
     let texts = [
-        (r#"[1, "two", {"three": [null]}, 4.5]"#, r#"[1,"two",{"three":[null]},4.5]"#),
+        (
+            r#"[1, "two", {"three": [null]}, 4.5]"#,
+            r#"[1,"two",{"three":[null]},4.5]"#,
+        ),
         ("[null]", "[null]"),
         ("[]", "[]"),
-        (r#"[{"_protoMessageType": "a.B", "x": 1}]"#, r#"[{"_protoMessageType":"a.B","x":1}]"#),
-        (r#"[{"metadata": {"encoding": "anNvbi9wbGFpbg=="}, "data": "MQ=="}]"#, "[1]"),
-        (r#"{"payloads": [{"metadata": {"encoding": "anNvbi9wbGFpbg=="}, "data": "MQ=="}]}"#, "[1]"),
+        (
+            r#"[{"_protoMessageType": "a.B", "x": 1}]"#,
+            r#"[{"_protoMessageType":"a.B","x":1}]"#,
+        ),
+        (
+            r#"[{"metadata": {"encoding": "anNvbi9wbGFpbg=="}, "data": "MQ=="}]"#,
+            "[1]",
+        ),
+        (
+            r#"{"payloads": [{"metadata": {"encoding": "anNvbi9wbGFpbg=="}, "data": "MQ=="}]}"#,
+            "[1]",
+        ),
         // Not quite payloads: an encoding that is not base64, more than metadata and data, no data.
-        (r#"[{"metadata": {"encoding": "!"}, "data": "MQ=="}]"#, r#"[{"data":"MQ==","metadata":{"encoding":"!"}}]"#),
+        (
+            r#"[{"metadata": {"encoding": "!"}, "data": "MQ=="}]"#,
+            r#"[{"data":"MQ==","metadata":{"encoding":"!"}}]"#,
+        ),
         (
             r#"[{"metadata": {"encoding": "MQ=="}, "data": "MQ==", "more": 1}]"#,
             r#"[{"data":"MQ==","metadata":{"encoding":"MQ=="},"more":1}]"#,
         ),
-        (r#"[{"metadata": {"encoding": "MQ=="}}]"#, r#"[{"metadata":{"encoding":"MQ=="}}]"#),
-        (r#"[{"metadata": {"encoding": "YmluYXJ5L251bGw="}}]"#, "[null]"),
+        (
+            r#"[{"metadata": {"encoding": "MQ=="}}]"#,
+            r#"[{"metadata":{"encoding":"MQ=="}}]"#,
+        ),
+        (
+            r#"[{"metadata": {"encoding": "YmluYXJ5L251bGw="}}]"#,
+            "[null]",
+        ),
     ];
     for (given, shown) in texts {
-        assert_eq!(round("common.v1.Payloads", given, true, SHORT), shown, "{given}");
+        assert_eq!(
+            round("common.v1.Payloads", given, true, SHORT),
+            shown,
+            "{given}"
+        );
     }
     let plain = round("common.v1.Payloads", "[1, null]", true, CANONICAL);
     let expected = json!({"payloads": [{"metadata": {"encoding": "anNvbi9wbGFpbg=="}, "data": "MQ=="},
         {"metadata": {"encoding": "YmluYXJ5L251bGw="}}]});
-    assert_eq!(serde_json::from_str::<serde_json::Value>(&plain).unwrap(), expected);
+    assert_eq!(
+        serde_json::from_str::<serde_json::Value>(&plain).unwrap(),
+        expected
+    );
 }
 
 #[test]
@@ -168,7 +237,8 @@ fn what_has_no_shorthand_is_written_as_it_is() {
     ];
     for payload in odd {
         let text = json!({"payloads": [payload]}).to_string();
-        let shown: serde_json::Value = serde_json::from_str(&round("common.v1.Payloads", &text, false, SHORT)).unwrap();
+        let shown: serde_json::Value =
+            serde_json::from_str(&round("common.v1.Payloads", &text, false, SHORT)).unwrap();
         assert_eq!(shown, json!({"payloads": [payload]}));
     }
 }
@@ -179,10 +249,21 @@ fn shorthand_reaches_fields_maps_and_lists() {
         "userMetadata": {"summary": "short"}});
     let name = "workflowservice.v1.StartWorkflowExecutionRequest";
     let shown = round(name, &given.to_string(), true, SHORT);
-    assert_eq!(serde_json::from_str::<serde_json::Value>(&shown).unwrap(), given);
+    assert_eq!(
+        serde_json::from_str::<serde_json::Value>(&shown).unwrap(),
+        given
+    );
     // Where objects are payloads, other values are still what a payload holds.
-    let lenient = round(name, r#"{"input": ["x", {"a": 2}], "user_metadata": {"summary": 1}}"#, false, SHORT);
-    assert_eq!(lenient, r#"{"input":["x",{"a":2}],"userMetadata":{"summary":1}}"#);
+    let lenient = round(
+        name,
+        r#"{"input": ["x", {"a": 2}], "user_metadata": {"summary": 1}}"#,
+        false,
+        SHORT,
+    );
+    assert_eq!(
+        lenient,
+        r#"{"input":["x",{"a":2}],"userMetadata":{"summary":1}}"#
+    );
     assert!(read(message(name), br#"{"input": [{"data": 1}]}"#, false).is_err());
 }
 
@@ -213,7 +294,10 @@ fn details_of_errors_are_messages() {
         code: 5,
         message: "gone".into(),
         details: vec![
-            detail("temporal.api.errordetails.v1.NamespaceNotFoundFailure", &[0x0a, 1, b'n']),
+            detail(
+                "temporal.api.errordetails.v1.NamespaceNotFoundFailure",
+                &[0x0a, 1, b'n'],
+            ),
             detail("temporal.api.errordetails.v1.NotFoundFailure", &[]),
             detail("no.such.Type", b"x"),
             detail("temporal.api.errordetails.v1.NotFoundFailure", &[0xff]),

@@ -19,19 +19,44 @@ const ELEMENTS_OF_PAYLOAD: usize = 3;
 
 /// The canonical JSON of a message. `eager`: see [`crate::Dialect::reads_shorthand`].
 pub(super) fn read(message: &MessageDescriptor, text: &[u8], eager: bool) -> Result<Value, String> {
-    parse(message, text, &Reading { eager, ..Reading::default() })
+    parse(
+        message,
+        text,
+        &Reading {
+            eager,
+            ..Reading::default()
+        },
+    )
 }
 
 /// The same for a message from a file, whose payloads may have fields that this release does not know.
 pub(super) fn read_recorded(message: &MessageDescriptor, text: &[u8]) -> Result<Value, String> {
-    parse(message, text, &Reading { is_recorded: true, ..Reading::default() })
+    parse(
+        message,
+        text,
+        &Reading {
+            is_recorded: true,
+            ..Reading::default()
+        },
+    )
 }
 
 fn parse(message: &MessageDescriptor, text: &[u8], reading: &Reading) -> Result<Value, String> {
     let mut parser = serde_json::Deserializer::from_slice(text);
-    let root = Node { reading, shape: Shape::Message(message.clone()), field: "the request" };
-    let read = root.deserialize(&mut parser).and_then(|value| parser.end().map(|()| value));
-    read.map_err(|error| reading.exceeded.take().unwrap_or_else(|| format!("invalid JSON: {error}")))
+    let root = Node {
+        reading,
+        shape: Shape::Message(message.clone()),
+        field: "the request",
+    };
+    let read = root
+        .deserialize(&mut parser)
+        .and_then(|value| parser.end().map(|()| value));
+    read.map_err(|error| {
+        reading
+            .exceeded
+            .take()
+            .unwrap_or_else(|| format!("invalid JSON: {error}"))
+    })
 }
 
 /// The first elements of an array, unparsed: one more than `max` if it has more. None if it is no array.
@@ -52,7 +77,9 @@ pub(crate) fn elements(array: &RawValue, max: usize) -> Option<Vec<&RawValue>> {
             Ok(first)
         }
     }
-    serde_json::Deserializer::from_str(array.get()).deserialize_seq(First(max)).ok()
+    serde_json::Deserializer::from_str(array.get())
+        .deserialize_seq(First(max))
+        .ok()
 }
 
 /// What all nodes of one tree share.
@@ -80,7 +107,9 @@ enum Shape {
 impl Shape {
     fn of_kind(kind: Kind) -> Self {
         match kind {
-            Kind::Message(message) if !message.full_name().starts_with("google.protobuf.") => Self::Message(message),
+            Kind::Message(message) if !message.full_name().starts_with("google.protobuf.") => {
+                Self::Message(message)
+            }
             _ => Self::Plain,
         }
     }
@@ -91,7 +120,9 @@ impl Shape {
                 Self::Map(Self::of_kind(entry.map_entry_value_field().kind()).into())
             }
             kind if field.is_list() => Self::List(Self::of_kind(kind).into()),
-            Kind::Message(cause) if cause.full_name() == FAILURE && cause == *field.parent_message() => {
+            Kind::Message(cause)
+                if cause.full_name() == FAILURE && cause == *field.parent_message() =>
+            {
                 Self::Fields(cause)
             }
             kind => Self::of_kind(kind),
@@ -114,7 +145,9 @@ impl Node<'_> {
     }
 
     fn exceeds<E: Error>(&self, problem: &str) -> E {
-        self.reading.exceeded.replace(Some(format!("{} {problem}", self.field)));
+        self.reading
+            .exceeded
+            .replace(Some(format!("{} {problem}", self.field)));
         E::custom(problem)
     }
 
@@ -122,9 +155,9 @@ impl Node<'_> {
     fn count<E: Error>(&self, more: usize) -> Result<(), E> {
         self.reading.elements.update(|elements| elements + more);
         if self.reading.elements.get() > JSON_ELEMENTS_MAX {
-            return Err(
-                self.exceeds(&format!("exceeds the limit of {JSON_ELEMENTS_MAX} elements in the JSON of a request"))
-            );
+            return Err(self.exceeds(&format!(
+                "exceeds the limit of {JSON_ELEMENTS_MAX} elements in the JSON of a request"
+            )));
         }
         Ok(())
     }
@@ -139,7 +172,8 @@ impl Node<'_> {
     }
 
     fn parse<E: Error>(self, text: &str) -> Result<Value, E> {
-        self.deserialize(&mut serde_json::Deserializer::from_str(text)).map_err(E::custom)
+        self.deserialize(&mut serde_json::Deserializer::from_str(text))
+            .map_err(E::custom)
     }
 }
 
@@ -148,7 +182,9 @@ impl<'de> DeserializeSeed<'de> for Node<'_> {
 
     fn deserialize<D: Deserializer<'de>>(self, parser: D) -> Result<Value, D::Error> {
         match &self.shape {
-            Shape::Message(message) if shorthand::Kind::of(message) == Some(shorthand::Kind::Payload) => {
+            Shape::Message(message)
+                if shorthand::Kind::of(message) == Some(shorthand::Kind::Payload) =>
+            {
                 let raw = <&RawValue>::deserialize(parser)?;
                 if self.reading.is_recorded && shorthand::has_encoding(raw) {
                     return self.with(Shape::Plain).parse(raw.get());
@@ -160,7 +196,8 @@ impl<'de> DeserializeSeed<'de> for Node<'_> {
             }
             Shape::Message(message) if message.full_name() == FAILURE => {
                 let raw = <&RawValue>::deserialize(parser)?;
-                self.with(Shape::Fields(message.clone())).parse(&causes::shortened(raw.get()))
+                self.with(Shape::Fields(message.clone()))
+                    .parse(&causes::shortened(raw.get()))
             }
             _ => parser.deserialize_any(self),
         }
@@ -228,8 +265,12 @@ impl<'de> Visitor<'de> for Node<'_> {
     fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<Value, A::Error> {
         let shape = match &self.shape {
             Shape::List(shape) => Shape::clone(shape),
-            Shape::Message(message) if shorthand::Kind::of(message) == Some(shorthand::Kind::Payloads) => {
-                let list = message.get_field_by_name("payloads").map_or(Shape::Plain, |field| Shape::of_field(&field));
+            Shape::Message(message)
+                if shorthand::Kind::of(message) == Some(shorthand::Kind::Payloads) =>
+            {
+                let list = message
+                    .get_field_by_name("payloads")
+                    .map_or(Shape::Plain, |field| Shape::of_field(&field));
                 let mut payloads = json!({});
                 payloads["payloads"] = self.with(list).visit_seq(elements)?;
                 return Ok(payloads);
@@ -249,17 +290,23 @@ impl<'de> Visitor<'de> for Node<'_> {
         let mut object = Map::new();
         while let Some(key) = entries.next_key::<String>()? {
             let field = match &self.shape {
-                Shape::Message(message) | Shape::Fields(message) => {
-                    message.get_field_by_json_name(&key).or_else(|| message.get_field_by_name(&key))
-                }
+                Shape::Message(message) | Shape::Fields(message) => message
+                    .get_field_by_json_name(&key)
+                    .or_else(|| message.get_field_by_name(&key)),
                 _ => None,
             };
             let value = match (&field, &self.shape) {
                 (Some(field), _) => {
-                    let node = Node { reading: self.reading, shape: Shape::of_field(field), field: field.name() };
+                    let node = Node {
+                        reading: self.reading,
+                        shape: Shape::of_field(field),
+                        field: field.name(),
+                    };
                     entries.next_value_seed(Nullable(node))?
                 }
-                (None, Shape::Map(shape)) => entries.next_value_seed(self.with(Shape::clone(shape)))?,
+                (None, Shape::Map(shape)) => {
+                    entries.next_value_seed(self.with(Shape::clone(shape)))?
+                }
                 (None, _) => entries.next_value_seed(self.with(Shape::Plain))?,
             };
             if field.is_none() {

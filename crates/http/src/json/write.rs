@@ -20,9 +20,17 @@ const SECONDS: std::ops::RangeInclusive<i64> = -62_135_596_800..=253_402_300_799
 
 /// A message in a dialect.
 pub(crate) fn write(message: &DynamicMessage, dialect: Dialect) -> Vec<u8> {
-    let mut writer = Writer { out: Vec::new(), shorthand: dialect.shorthand, depth: 0 };
+    let mut writer = Writer {
+        out: Vec::new(),
+        shorthand: dialect.shorthand,
+        depth: 0,
+    };
     writer.message(message);
-    if dialect.pretty { indented(&writer.out) } else { writer.out }
+    if dialect.pretty {
+        indented(&writer.out)
+    } else {
+        writer.out
+    }
 }
 
 struct Writer {
@@ -75,9 +83,14 @@ impl Writer {
                 self.out.push(b']');
             }
             Value::Map(entries) => {
-                let Kind::Message(entry) = field.kind() else { return self.raw("{}") };
+                let Kind::Message(entry) = field.kind() else {
+                    return self.raw("{}");
+                };
                 let kind = entry.map_entry_value_field().kind();
-                let mut sorted: Vec<(String, &Value)> = entries.iter().map(|(key, value)| (name(key), value)).collect();
+                let mut sorted: Vec<(String, &Value)> = entries
+                    .iter()
+                    .map(|(key, value)| (name(key), value))
+                    .collect();
                 sorted.sort_by(|(one, _), (other, _)| one.cmp(other));
                 self.out.push(b'{');
                 for (at, (key, value)) in sorted.into_iter().enumerate() {
@@ -131,12 +144,18 @@ impl Writer {
                 let seconds = seconds.clamp(*SECONDS.start(), *SECONDS.end());
                 self.display(format_args!(
                     "\"{}\"",
-                    prost_types::Timestamp { seconds, nanos: nanos.clamp(0, 999_999_999) }
+                    prost_types::Timestamp {
+                        seconds,
+                        nanos: nanos.clamp(0, 999_999_999)
+                    }
                 ));
             }
             "Duration" => {
                 let (seconds, nanos) = time_of(message);
-                self.display(format_args!("\"{}\"", prost_types::Duration { seconds, nanos }));
+                self.display(format_args!(
+                    "\"{}\"",
+                    prost_types::Duration { seconds, nanos }
+                ));
             }
             "Any" => self.any(message),
             _ => {
@@ -153,7 +172,11 @@ impl Writer {
     fn any(&mut self, any: &DynamicMessage) {
         let (url, value) = (any.get_field_by_number(1), any.get_field_by_number(2));
         let url = url.as_deref().and_then(Value::as_str).unwrap_or_default();
-        let value = value.as_deref().and_then(Value::as_bytes).cloned().unwrap_or_default();
+        let value = value
+            .as_deref()
+            .and_then(Value::as_bytes)
+            .cloned()
+            .unwrap_or_default();
         if url.is_empty() && value.is_empty() {
             return self.raw("{}");
         }
@@ -183,13 +206,21 @@ impl Writer {
     fn shortly(&mut self, message: &DynamicMessage) -> bool {
         match shorthand::Kind::of(&message.descriptor()) {
             Some(shorthand::Kind::Payload) => {
-                let Some(held) = inline(message) else { return false };
+                let Some(held) = inline(message) else {
+                    return false;
+                };
                 held.write(&mut self.out);
             }
             Some(shorthand::Kind::Payloads) => {
                 let payloads = message.get_field_by_number(1);
-                let payloads = payloads.as_deref().and_then(Value::as_list).unwrap_or_default();
-                let held: Option<Vec<_>> = payloads.iter().map(|payload| inline(payload.as_message()?)).collect();
+                let payloads = payloads
+                    .as_deref()
+                    .and_then(Value::as_list)
+                    .unwrap_or_default();
+                let held: Option<Vec<_>> = payloads
+                    .iter()
+                    .map(|payload| inline(payload.as_message()?))
+                    .collect();
                 let Some(held) = held else { return false };
                 self.out.push(b'[');
                 for (at, held) in held.iter().enumerate() {
@@ -248,7 +279,11 @@ fn name(key: &MapKey) -> String {
 
 fn time_of(message: &DynamicMessage) -> (i64, i32) {
     let field = |number| message.get_field_by_number(number);
-    let seconds = field(1).and_then(|value| value.as_i64()).unwrap_or_default();
-    let nanos = field(2).and_then(|value| value.as_i32()).unwrap_or_default();
+    let seconds = field(1)
+        .and_then(|value| value.as_i64())
+        .unwrap_or_default();
+    let nanos = field(2)
+        .and_then(|value| value.as_i32())
+        .unwrap_or_default();
     (seconds, nanos)
 }

@@ -10,8 +10,10 @@ const HEADER: &str = "\
 # Method, path, RPC, and the body: `*` is the whole request, a name one field of it. Made from the google.api.http annotations:
 # UPDATE_ROUTES=1 cargo test -p mainstay-http routes_follow_the_annotations
 ";
-const SERVICES: [&str; 2] =
-    ["temporal.api.workflowservice.v1.WorkflowService", "temporal.api.operatorservice.v1.OperatorService"];
+const SERVICES: [&str; 2] = [
+    "temporal.api.workflowservice.v1.WorkflowService",
+    "temporal.api.operatorservice.v1.OperatorService",
+];
 
 fn pool() -> DescriptorPool {
     DescriptorPool::decode(mainstay_api::DESCRIPTOR_SET).unwrap()
@@ -19,14 +21,20 @@ fn pool() -> DescriptorPool {
 
 /// Asked for when the test runs: a build may be kept while its checkout moves.
 fn crate_folder() -> PathBuf {
-    std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo says where the crate is").into()
+    std::env::var_os("CARGO_MANIFEST_DIR")
+        .expect("cargo says where the crate is")
+        .into()
 }
 
 /// The table as the annotations have it.
 fn table() -> String {
-    let mut compiler = protox::Compiler::new([temporal::proto_directory().unwrap().join("api_upstream")]).unwrap();
+    let mut compiler =
+        protox::Compiler::new([temporal::proto_directory().unwrap().join("api_upstream")]).unwrap();
     compiler.include_imports(true);
-    let files = ["temporal/api/workflowservice/v1/service.proto", "temporal/api/operatorservice/v1/service.proto"];
+    let files = [
+        "temporal/api/workflowservice/v1/service.proto",
+        "temporal/api/operatorservice/v1/service.proto",
+    ];
     compiler.open_files(files).unwrap();
     let pool = DescriptorPool::decode(compiler.encode_file_descriptor_set().as_slice()).unwrap();
     let http = pool.get_extension_by_name("google.api.http").unwrap();
@@ -39,12 +47,28 @@ fn table() -> String {
             }
             let rule = options.get_extension(&http).as_message().unwrap().clone();
             let more = rule.get_field_by_name("additional_bindings").unwrap();
-            let more = more.as_list().unwrap().iter().map(|rule| rule.as_message().unwrap());
+            let more = more
+                .as_list()
+                .unwrap()
+                .iter()
+                .map(|rule| rule.as_message().unwrap());
             for rule in std::iter::once(&rule).chain(more) {
-                let text = |name: &str| rule.get_field_by_name(name).unwrap().as_str().unwrap().to_owned();
+                let text = |name: &str| {
+                    rule.get_field_by_name(name)
+                        .unwrap()
+                        .as_str()
+                        .unwrap()
+                        .to_owned()
+                };
                 let verbs = ["get", "post", "put", "delete", "patch"];
-                let verb = verbs.into_iter().find(|verb| rule.has_field_by_name(verb)).unwrap();
-                assert!(text("response_body").is_empty(), "part of an answer is not supported");
+                let verb = verbs
+                    .into_iter()
+                    .find(|verb| rule.has_field_by_name(verb))
+                    .unwrap();
+                assert!(
+                    text("response_body").is_empty(),
+                    "part of an answer is not supported"
+                );
                 let line = format!(
                     "{} {} {}.{} {}",
                     verb.to_uppercase(),
@@ -75,7 +99,11 @@ fn routes_follow_the_annotations() {
 fn every_line_is_a_route_that_finds_itself() {
     let pool = pool();
     let routes = Routes::new(&pool).unwrap();
-    let rpcs: BTreeSet<&str> = routes.all().iter().map(|route| route.rpc.full_name()).collect();
+    let rpcs: BTreeSet<&str> = routes
+        .all()
+        .iter()
+        .map(|route| route.rpc.full_name())
+        .collect();
     assert!(rpcs.len() >= 100, "{}", rpcs.len());
     for route in routes.all() {
         let found = routes.find(&route.verb, route.path).unwrap().unwrap();
@@ -105,9 +133,24 @@ fn literals_win_and_slashes_can_be_escaped() {
             "GetWorkflowExecutionHistory",
             strings(&["n", "a/b %"]),
         ),
-        (post.clone(), "/namespaces/n/workflows/w/signal/s", "SignalWorkflowExecution", strings(&["n", "w", "s"])),
-        (post.clone(), "/namespaces/n/workflows/w/pause", "PauseWorkflowExecution", strings(&["n", "w"])),
-        (post, "/namespaces/n/workers/heartbeat", "RecordWorkerHeartbeat", strings(&["n"])),
+        (
+            post.clone(),
+            "/namespaces/n/workflows/w/signal/s",
+            "SignalWorkflowExecution",
+            strings(&["n", "w", "s"]),
+        ),
+        (
+            post.clone(),
+            "/namespaces/n/workflows/w/pause",
+            "PauseWorkflowExecution",
+            strings(&["n", "w"]),
+        ),
+        (
+            post,
+            "/namespaces/n/workers/heartbeat",
+            "RecordWorkerHeartbeat",
+            strings(&["n"]),
+        ),
     ];
     for (verb, path, rpc, texts) in cases {
         assert_eq!(found(verb, path), Some((rpc.to_owned(), texts)), "{path}");
@@ -115,7 +158,13 @@ fn literals_win_and_slashes_can_be_escaped() {
     assert_eq!(found(Method::GET, "/nothing/here"), None);
     assert_eq!(found(Method::GET, "/"), None);
     assert_eq!(found(Method::GET, ""), None);
-    assert!(routes.find(&Method::GET, "/namespaces/n/workflows/%ff").is_err());
-    let wrong = routes.find(&Method::PUT, "/namespaces/n/workflows/w").unwrap_err();
+    assert!(
+        routes
+            .find(&Method::GET, "/namespaces/n/workflows/%ff")
+            .is_err()
+    );
+    let wrong = routes
+        .find(&Method::PUT, "/namespaces/n/workflows/w")
+        .unwrap_err();
     assert_eq!(wrong.message(), "Method Not Allowed");
 }

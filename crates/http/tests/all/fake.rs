@@ -31,7 +31,10 @@ pub struct Fake {
 impl Fake {
     /// Answers come in the order in which they were added; after the last, empty messages.
     pub fn answers(self, message: &impl Message) -> Self {
-        self.answers.lock().unwrap().push(Ok(message.encode_to_vec()));
+        self.answers
+            .lock()
+            .unwrap()
+            .push(Ok(message.encode_to_vec()));
         self
     }
 
@@ -47,7 +50,9 @@ impl Fake {
     /// The only call, decoded.
     pub fn asked<T: Message + Default>(&self) -> T {
         let calls = self.calls.lock().unwrap();
-        let [call] = &calls[..] else { panic!("{} calls", calls.len()) };
+        let [call] = &calls[..] else {
+            panic!("{} calls", calls.len())
+        };
         T::decode(call.message.clone()).unwrap()
     }
 }
@@ -57,12 +62,24 @@ impl Backend for Fake {
         let (head, body) = request.into_parts();
         let frame = body.collect().await.unwrap().to_bytes();
         assert_eq!(frame[0], 0);
-        assert_eq!(u32::from_be_bytes(frame[1..5].try_into().unwrap()) as usize, frame.len() - 5);
+        assert_eq!(
+            u32::from_be_bytes(frame[1..5].try_into().unwrap()) as usize,
+            frame.len() - 5
+        );
         let path = head.uri.path().into();
-        let call = Call { path, headers: head.headers, extensions: head.extensions, message: frame.slice(5..) };
+        let call = Call {
+            path,
+            headers: head.headers,
+            extensions: head.extensions,
+            message: frame.slice(5..),
+        };
         self.calls.lock().unwrap().push(call);
         let mut answers = self.answers.lock().unwrap();
-        let answer = if answers.is_empty() { Ok(Vec::new()) } else { answers.remove(0) };
+        let answer = if answers.is_empty() {
+            Ok(Vec::new())
+        } else {
+            answers.remove(0)
+        };
         match answer {
             Ok(message) => {
                 let mut frame = vec![0];
@@ -88,15 +105,29 @@ impl Answer {
     }
 }
 
-pub async fn send(handler: &Handler<Fake>, method: &str, path: &str, body: impl Into<Bytes>) -> Answer {
-    let request = Request::builder().method(method).uri(path).header("content-type", "application/json");
+pub async fn send(
+    handler: &Handler<Fake>,
+    method: &str,
+    path: &str,
+    body: impl Into<Bytes>,
+) -> Answer {
+    let request = Request::builder()
+        .method(method)
+        .uri(path)
+        .header("content-type", "application/json");
     send_request(handler, request.body(body.into()).unwrap()).await
 }
 
 pub async fn send_request(handler: &Handler<Fake>, request: Request<Bytes>) -> Answer {
     let (head, body) = request.into_parts();
-    let answer = handler.handle(Request::from_parts(head, Full::new(body))).await;
+    let answer = handler
+        .handle(Request::from_parts(head, Full::new(body)))
+        .await;
     let (head, body) = answer.into_parts();
     let text = body.collect().await.unwrap().to_bytes();
-    Answer { status: head.status.as_u16(), headers: head.headers, text: String::from_utf8(text.to_vec()).unwrap() }
+    Answer {
+        status: head.status.as_u16(),
+        headers: head.headers,
+        text: String::from_utf8(text.to_vec()).unwrap(),
+    }
 }

@@ -57,10 +57,18 @@ fn json() -> impl Strategy<Value = Value> {
         any::<bool>().prop_map(Value::from),
         any::<i64>().prop_map(Value::from),
         any::<f64>().prop_map(Value::from),
-        prop_oneof![".{0,8}", Just("anNvbi9wbGFpbg==".to_owned()), Just("10s".to_owned()), Just("1".to_owned())]
-            .prop_map(Value::from),
+        prop_oneof![
+            ".{0,8}",
+            Just("anNvbi9wbGFpbg==".to_owned()),
+            Just("10s".to_owned()),
+            Just("1".to_owned())
+        ]
+        .prop_map(Value::from),
     ];
-    let name = prop_oneof![proptest::sample::select(&NAMES[..]).prop_map(String::from), ".{0,4}"];
+    let name = prop_oneof![
+        proptest::sample::select(&NAMES[..]).prop_map(String::from),
+        ".{0,4}"
+    ];
     leaf.prop_recursive(6, 48, 6, move |inner| {
         prop_oneof![
             prop::collection::vec(inner.clone(), 0..4).prop_map(Value::from),
@@ -82,9 +90,17 @@ fn answered(method: &str, path: &str, query: &str, body: Bytes) -> Result<(), Te
     else {
         return Ok(());
     };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .build()
+        .unwrap();
     let answer = runtime.block_on(send_request(&HANDLER, request));
-    prop_assert!([200, 400, 404, 405].contains(&answer.status), "{}: {}", answer.status, answer.text);
+    prop_assert!(
+        [200, 400, 404, 405].contains(&answer.status),
+        "{}: {}",
+        answer.status,
+        answer.text
+    );
     serde_json::from_str::<Value>(&answer.text).unwrap();
     Ok(())
 }

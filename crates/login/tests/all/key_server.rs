@@ -49,7 +49,12 @@ impl KeyServer {
                 tokio::spawn(respond(stream, answer));
             }
         });
-        Self { url, answer, asked, task }
+        Self {
+            url,
+            answer,
+            asked,
+            task,
+        }
     }
 
     pub fn answer(&self, answer: Answer) {
@@ -74,9 +79,14 @@ async fn respond(mut stream: impl AsyncRead + AsyncWrite + Unpin, answer: Answer
         return;
     }
     let response = match answer {
-        Answer::Keys(text) => format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{text}", text.len()),
+        Answer::Keys(text) => format!(
+            "HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{text}",
+            text.len()
+        ),
         Answer::Status(status) => format!("HTTP/1.1 {status} X\r\ncontent-length: 0\r\n\r\n"),
-        Answer::Redirect(to) => format!("HTTP/1.1 302 Found\r\nlocation: {to}\r\ncontent-length: 0\r\n\r\n"),
+        Answer::Redirect(to) => {
+            format!("HTTP/1.1 302 Found\r\nlocation: {to}\r\ncontent-length: 0\r\n\r\n")
+        }
         Answer::Nothing => {
             // Until the other side gives up.
             let _ = stream.read(&mut request).await;

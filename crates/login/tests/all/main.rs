@@ -22,7 +22,11 @@ fn after(seconds: i64) -> Timestamp {
 /// An authenticator for these JWKS sources and the audience `mainstay`.
 fn login(sources: &[&str]) -> Login {
     let key_sources = sources.iter().map(|source| (*source).to_owned()).collect();
-    let jwt = JwtSettings { key_sources, audience: Some("mainstay".into()), ..JwtSettings::default() };
+    let jwt = JwtSettings {
+        key_sources,
+        audience: Some("mainstay".into()),
+        ..JwtSettings::default()
+    };
     Login::new(Rules::default(), &jwt).unwrap()
 }
 

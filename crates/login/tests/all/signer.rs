@@ -4,7 +4,8 @@ use aws_lc_rs::encoding::AsDer;
 use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::rsa::KeySize;
 use aws_lc_rs::signature::{
-    ECDSA_P256_SHA256_FIXED_SIGNING, ECDSA_P384_SHA384_FIXED_SIGNING, EcdsaKeyPair, Ed25519KeyPair, RsaKeyPair,
+    ECDSA_P256_SHA256_FIXED_SIGNING, ECDSA_P384_SHA384_FIXED_SIGNING, EcdsaKeyPair, Ed25519KeyPair,
+    RsaKeyPair,
 };
 use jsonwebtoken::jwk::Jwk;
 use jsonwebtoken::{Algorithm, EncodingKey, Header, encode};
@@ -24,14 +25,18 @@ impl Signer {
         let random = SystemRandom::new();
         let key = match algorithm {
             Algorithm::ES256 => {
-                let pair = EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &random).unwrap();
+                let pair = EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &random)
+                    .unwrap();
                 EncodingKey::from_ec_der(pair.as_ref())
             }
             Algorithm::ES384 => {
-                let pair = EcdsaKeyPair::generate_pkcs8(&ECDSA_P384_SHA384_FIXED_SIGNING, &random).unwrap();
+                let pair = EcdsaKeyPair::generate_pkcs8(&ECDSA_P384_SHA384_FIXED_SIGNING, &random)
+                    .unwrap();
                 EncodingKey::from_ec_der(pair.as_ref())
             }
-            Algorithm::EdDSA => EncodingKey::from_ed_der(Ed25519KeyPair::generate_pkcs8v1(&random).unwrap().as_ref()),
+            Algorithm::EdDSA => EncodingKey::from_ed_der(
+                Ed25519KeyPair::generate_pkcs8v1(&random).unwrap().as_ref(),
+            ),
             _ => {
                 let pair = RsaKeyPair::generate(KeySize::Rsa2048).unwrap();
                 let pkcs8: aws_lc_rs::encoding::Pkcs8V1Der<'_> = pair.as_der().unwrap();
@@ -39,12 +44,18 @@ impl Signer {
                 EncodingKey::from_rsa_der(&pkcs8.as_ref()[26..])
             }
         };
-        Self { name: name.to_owned(), key, algorithm }
+        Self {
+            name: name.to_owned(),
+            key,
+            algorithm,
+        }
     }
 
     /// The public key as a JWK.
     pub fn published(&self) -> Value {
-        let mut key = serde_json::to_value(Jwk::from_encoding_key(&self.key, self.algorithm).unwrap()).unwrap();
+        let mut key =
+            serde_json::to_value(Jwk::from_encoding_key(&self.key, self.algorithm).unwrap())
+                .unwrap();
         key["kid"] = json!(self.name);
         key["use"] = json!("sig");
         key
@@ -56,7 +67,10 @@ impl Signer {
     }
 
     pub fn sign_as(&self, key: Option<&str>, algorithm: Algorithm, claims: &Value) -> String {
-        let header = Header { kid: key.map(str::to_owned), ..Header::new(algorithm) };
+        let header = Header {
+            kid: key.map(str::to_owned),
+            ..Header::new(algorithm)
+        };
         encode(&header, &claims_with(claims), &self.key).unwrap()
     }
 }
@@ -64,7 +78,8 @@ impl Signer {
 /// Claims that are valid for an hour. `null` removes one.
 pub fn claims_with(more: &Value) -> Value {
     let end = NOW.as_nanos() / 1_000_000_000 + 3_600;
-    let mut all = json!({"sub": "ada", "aud": "mainstay", "exp": end, "permissions": ["billing:read"]});
+    let mut all =
+        json!({"sub": "ada", "aud": "mainstay", "exp": end, "permissions": ["billing:read"]});
     for (name, value) in more.as_object().unwrap() {
         match value {
             Value::Null => drop(all.as_object_mut().unwrap().remove(name)),

@@ -3,25 +3,49 @@
 use std::collections::BTreeMap;
 
 use mainstay_base::Timestamp;
-use mainstay_matching::{Concurrency, Event, Fairness, Limits, Matching, Output, Poller, QueueKey, QueueKind, Task};
+use mainstay_matching::{
+    Concurrency, Event, Fairness, Limits, Matching, Output, Poller, QueueKey, QueueKind, Task,
+};
 use proptest::prelude::*;
 
 const NOW: Timestamp = Timestamp::from_nanos(1);
 
 fn queue() -> QueueKey {
-    QueueKey { namespace_id: "n".into(), name: "q".into(), kind: QueueKind::Activity }
+    QueueKey {
+        namespace_id: "n".into(),
+        name: "q".into(),
+        kind: QueueKind::Activity,
+    }
 }
 
 fn offer(id: u64, key: u64, priority: i32) -> Event {
-    let fairness = Fairness { key, weight_thousandths: 1_000 };
+    let fairness = Fairness {
+        key,
+        weight_thousandths: 1_000,
+    };
     Event::Offer {
         queue: queue(),
-        task: Task { id, sequence: 0, priority, created: NOW, sticky: false, query: false, fairness, version: 0 },
+        task: Task {
+            id,
+            sequence: 0,
+            priority,
+            created: NOW,
+            sticky: false,
+            query: false,
+            fairness,
+            version: 0,
+        },
     }
 }
 
 fn poll(id: u64) -> Event {
-    Event::Poll { queue: queue(), poller: Poller { id, ..Poller::default() } }
+    Event::Poll {
+        queue: queue(),
+        poller: Poller {
+            id,
+            ..Poller::default()
+        },
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -34,7 +58,11 @@ enum Step {
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let limit = (1..6u32, prop::option::of(1..3u32), prop::bool::weighted(0.1));
+    let limit = (
+        1..6u32,
+        prop::option::of(1..3u32),
+        prop::bool::weighted(0.1),
+    );
     prop_oneof![
         4 => (0..4u64, 1..4i32).prop_map(|(key, priority)| Step::Offer { key, priority }),
         1 => (0..9usize).prop_map(Step::Retract),
@@ -46,7 +74,9 @@ fn step() -> impl Strategy<Value = Step> {
 
 fn has_permit(limit: Concurrency, running: &[u64], key: u64) -> bool {
     let of_key = running.iter().filter(|other| **other == key).count() as u32;
-    !limit.is_stopped && Some(running.len() as u32) < limit.total && limit.per_key.is_none_or(|most| of_key < most)
+    !limit.is_stopped
+        && Some(running.len() as u32) < limit.total
+        && limit.per_key.is_none_or(|most| of_key < most)
 }
 
 proptest! {
@@ -94,14 +124,35 @@ proptest! {
 #[test]
 fn keys_take_turns_at_a_single_permit() {
     let mut matching = Matching::new(Limits::default());
-    let limit = Some(Concurrency { total: Some(1), per_key: None, is_stopped: false });
-    matching.handle(Event::SetConcurrency { queue: queue(), limit, held: None }, NOW);
+    let limit = Some(Concurrency {
+        total: Some(1),
+        per_key: None,
+        is_stopped: false,
+    });
+    matching.handle(
+        Event::SetConcurrency {
+            queue: queue(),
+            limit,
+            held: None,
+        },
+        NOW,
+    );
     let key_of = |task: u64| 1 + task / 100;
-    (0..10).chain(100..110).for_each(|id| drop(matching.handle(offer(id, key_of(id), 3), NOW)));
+    (0..10)
+        .chain(100..110)
+        .for_each(|id| drop(matching.handle(offer(id, key_of(id), 3), NOW)));
     let mut keys = Vec::new();
     for id in 0..6 {
-        let [Output::Match { task, .. }] = matching.handle(poll(id), NOW)[..] else { panic!("a permit is free") };
-        matching.handle(Event::ReturnPermit { queue: queue(), key: key_of(task) }, NOW);
+        let [Output::Match { task, .. }] = matching.handle(poll(id), NOW)[..] else {
+            panic!("a permit is free")
+        };
+        matching.handle(
+            Event::ReturnPermit {
+                queue: queue(),
+                key: key_of(task),
+            },
+            NOW,
+        );
         keys.push(key_of(task));
     }
     assert_eq!(keys.iter().filter(|key| **key == 2).count(), 3, "{keys:?}");

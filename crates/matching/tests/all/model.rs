@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use mainstay_base::{Duration, Timestamp};
 use mainstay_matching::{
-    Event, Fairness, Limits, Matching, Output, Poller, QueueKey, QueueKind, Task, VersionKey, WorkerDeployment,
-    version_key,
+    Event, Fairness, Limits, Matching, Output, Poller, QueueKey, QueueKind, Task, VersionKey,
+    WorkerDeployment, version_key,
 };
 use proptest::prelude::*;
 
@@ -13,30 +13,64 @@ const QUEUES: u8 = 3;
 
 #[derive(Clone, Debug)]
 enum Step {
-    Offer { queue: u8, id: u8, priority: i32, created: u8, sticky: bool, query: bool, version: u8 },
+    Offer {
+        queue: u8,
+        id: u8,
+        priority: i32,
+        created: u8,
+        sticky: bool,
+        query: bool,
+        version: u8,
+    },
     Retract(u8),
-    Poll { queue: u8, id: u8, rate: Option<f64>, version: u8 },
+    Poll {
+        queue: u8,
+        id: u8,
+        rate: Option<f64>,
+        version: u8,
+    },
     EndPoll(u8),
     Unload(u8),
-    SetRate { queue: u8, pause: bool },
-    SetKeyRate { queue: u8, per_second: Option<f64> },
+    SetRate {
+        queue: u8,
+        pause: bool,
+    },
+    SetKeyRate {
+        queue: u8,
+        per_second: Option<f64>,
+    },
     Pass(u32),
 }
 
 fn step(rates: Vec<Option<f64>>) -> impl Strategy<Value = Step> {
     let queue = 0..QUEUES;
     let version = proptest::sample::select(vec![0, 0, 1, 2]);
-    let offer = (queue.clone(), any::<u8>(), 0..6, any::<u8>(), any::<bool>(), any::<bool>(), version.clone())
-        .prop_map(|(queue, id, priority, created, sticky, query, version)| Step::Offer {
-            queue,
-            id,
-            priority,
-            created,
-            sticky,
-            query,
-            version,
-        });
-    let poll = (queue.clone(), any::<u8>(), proptest::sample::select(rates), version);
+    let offer = (
+        queue.clone(),
+        any::<u8>(),
+        0..6,
+        any::<u8>(),
+        any::<bool>(),
+        any::<bool>(),
+        version.clone(),
+    )
+        .prop_map(
+            |(queue, id, priority, created, sticky, query, version)| Step::Offer {
+                queue,
+                id,
+                priority,
+                created,
+                sticky,
+                query,
+                version,
+            },
+        );
+    let poll = (
+        queue.clone(),
+        any::<u8>(),
+        proptest::sample::select(rates),
+        version,
+    );
     prop_oneof![
         6 => offer,
         2 => any::<u8>().prop_map(Step::Retract),
@@ -53,17 +87,37 @@ fn step(rates: Vec<Option<f64>>) -> impl Strategy<Value = Step> {
 }
 
 fn key(queue: u8) -> QueueKey {
-    let kind = if queue == 0 { QueueKind::Workflow } else { QueueKind::Activity };
-    QueueKey { namespace_id: "n".into(), name: format!("q{queue}"), kind }
+    let kind = if queue == 0 {
+        QueueKind::Workflow
+    } else {
+        QueueKind::Activity
+    };
+    QueueKey {
+        namespace_id: "n".into(),
+        name: format!("q{queue}"),
+        kind,
+    }
 }
 
 fn key_of_version(version: u8) -> VersionKey {
-    if version == 0 { 0 } else { version_key("d", &version.to_string()) }
+    if version == 0 {
+        0
+    } else {
+        version_key("d", &version.to_string())
+    }
 }
 
 fn event(step: &Step) -> Event {
     match *step {
-        Step::Offer { queue, id, priority, created, sticky, query, version } => {
+        Step::Offer {
+            queue,
+            id,
+            priority,
+            created,
+            sticky,
+            query,
+            version,
+        } => {
             let created = Timestamp::from_nanos(created as i64);
             Event::Offer {
                 queue: key(queue),
@@ -80,19 +134,42 @@ fn event(step: &Step) -> Event {
             }
         }
         Step::Retract(id) => Event::Retract { task: id as u64 },
-        Step::Poll { queue, id, rate, version } => {
+        Step::Poll {
+            queue,
+            id,
+            rate,
+            version,
+        } => {
             let identity = format!("w{}", id % 7);
-            let deployed =
-                WorkerDeployment { deployment: "d".into(), build: version.to_string(), is_versioned: version > 0 };
+            let deployed = WorkerDeployment {
+                deployment: "d".into(),
+                build: version.to_string(),
+                is_versioned: version > 0,
+            };
             let deployed = Some(deployed).filter(|_| id % 2 == 0 || version > 0);
-            let poller =
-                Poller { id: id as u64, identity, rate_per_second: rate, build_id: None, deployed, worker: None };
-            Event::Poll { queue: key(queue), poller }
+            let poller = Poller {
+                id: id as u64,
+                identity,
+                rate_per_second: rate,
+                build_id: None,
+                deployed,
+                worker: None,
+            };
+            Event::Poll {
+                queue: key(queue),
+                poller,
+            }
         }
         Step::EndPoll(id) => Event::EndPoll { poller: id as u64 },
         Step::Unload(queue) => Event::Unload { queue: key(queue) },
-        Step::SetRate { queue, pause } => Event::SetRate { queue: key(queue), per_second: pause.then_some(0.0) },
-        Step::SetKeyRate { queue, per_second } => Event::SetKeyRate { queue: key(queue), per_second },
+        Step::SetRate { queue, pause } => Event::SetRate {
+            queue: key(queue),
+            per_second: pause.then_some(0.0),
+        },
+        Step::SetKeyRate { queue, per_second } => Event::SetKeyRate {
+            queue: key(queue),
+            per_second,
+        },
         Step::Pass(_) => Event::Tick,
     }
 }
@@ -130,10 +207,13 @@ impl Naive {
             Event::Poll { queue, poller } => {
                 if !self.pollers.iter().any(|(_, id, _)| *id == poller.id) {
                     self.seen.insert(queue.clone(), now);
-                    let pause = queue.kind == QueueKind::Activity && poller.rate_per_second == Some(0.0);
+                    let pause =
+                        queue.kind == QueueKind::Activity && poller.rate_per_second == Some(0.0);
                     self.paused.insert(queue.clone(), pause);
                     let versioned = poller.deployed.filter(|deployed| deployed.is_versioned);
-                    let version = versioned.map_or(0, |deployed| version_key(&deployed.deployment, &deployed.build));
+                    let version = versioned.map_or(0, |deployed| {
+                        version_key(&deployed.deployment, &deployed.build)
+                    });
                     self.pollers.push((queue, poller.id, version));
                 }
             }
@@ -164,27 +244,53 @@ impl Naive {
 
     fn recent(&self, queue: &QueueKey, now: Timestamp) -> bool {
         let waits = self.pollers.iter().any(|(at, ..)| at == queue);
-        waits || self.seen.get(queue).is_some_and(|at| *at + Duration::from_secs(10) > now)
+        waits
+            || self
+                .seen
+                .get(queue)
+                .is_some_and(|at| *at + Duration::from_secs(10) > now)
     }
 
     fn rest(&mut self, now: Timestamp, out: &mut Vec<Output>) {
-        let place = |task: &Task| (if task.priority == 0 { 3 } else { task.priority }, task.created, task.id);
+        let place = |task: &Task| {
+            (
+                if task.priority == 0 { 3 } else { task.priority },
+                task.created,
+                task.id,
+            )
+        };
         self.tasks.sort_by_key(|(_, task)| place(task));
-        while let Some((t, p)) = self.tasks.iter().enumerate().find_map(|(t, (queue, task))| {
-            let paused =
-                [&self.paused, &self.paused_by_people, &self.paused_keys].iter().any(|p| p.get(queue) == Some(&true));
-            let fits =
-                |(at, _, version): &(QueueKey, u64, VersionKey)| at == queue && *version == task.version && !paused;
-            let p = self.pollers.iter().position(fits)?;
-            Some((t, p))
-        }) {
+        while let Some((t, p)) = self
+            .tasks
+            .iter()
+            .enumerate()
+            .find_map(|(t, (queue, task))| {
+                let paused = [&self.paused, &self.paused_by_people, &self.paused_keys]
+                    .iter()
+                    .any(|p| p.get(queue) == Some(&true));
+                let fits = |(at, _, version): &(QueueKey, u64, VersionKey)| {
+                    at == queue && *version == task.version && !paused
+                };
+                let p = self.pollers.iter().position(fits)?;
+                Some((t, p))
+            })
+        {
             let (queue, task) = self.tasks.remove(t);
             let (_, poller, _) = self.pollers.remove(p);
             self.seen.insert(queue, now);
-            out.push(Output::Match { task: task.id, poller });
+            out.push(Output::Match {
+                task: task.id,
+                poller,
+            });
         }
-        while let Some(t) = self.tasks.iter().position(|(queue, task)| task.sticky && !self.recent(queue, now)) {
-            out.push(Output::StickyUnavailable { task: self.tasks.remove(t).1.id });
+        while let Some(t) = self
+            .tasks
+            .iter()
+            .position(|(queue, task)| task.sticky && !self.recent(queue, now))
+        {
+            out.push(Output::StickyUnavailable {
+                task: self.tasks.remove(t).1.id,
+            });
         }
     }
 }

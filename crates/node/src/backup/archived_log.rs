@@ -29,8 +29,9 @@ impl<R: Runtime> Node<R> {
     /// The archive's settings, if this node is the one to write it now.
     #[must_use]
     pub fn archive_to_write(&self) -> Option<ArchiveRecord> {
-        let works =
-            self.state().leads(METADATA_GROUP) && self.fence().phase() != Phase::Superseded && !self.is_stopped();
+        let works = self.state().leads(METADATA_GROUP)
+            && self.fence().phase() != Phase::Superseded
+            && !self.is_stopped();
         self.archive_record().filter(|_| works)
     }
 
@@ -67,7 +68,11 @@ impl<R: Runtime> Node<R> {
     #[must_use]
     pub fn log_ends(&self) -> Vec<u64> {
         let end = |(number, group): (u32, &Group<R, _>)| {
-            if self.has_replica(number) { group.metrics().last.unwrap_or_default() } else { u64::MAX }
+            if self.has_replica(number) {
+                group.metrics().last.unwrap_or_default()
+            } else {
+                u64::MAX
+            }
         };
         (0..).zip(self.groups()).map(end).collect()
     }
@@ -76,18 +81,36 @@ impl<R: Runtime> Node<R> {
     ///
     /// # Errors
     /// If it cannot be read.
-    pub async fn log_part(&self, group: u32, after: Option<u64>, upto: u64) -> Result<Option<LogPart>, Error> {
+    pub async fn log_part(
+        &self,
+        group: u32,
+        after: Option<u64>,
+        upto: u64,
+    ) -> Result<Option<LogPart>, Error> {
         if self.has_replica(group) {
-            return self.group(group)?.log_part(after, upto).await.map_err(unreadable);
+            return self
+                .group(group)?
+                .log_part(after, upto)
+                .await
+                .map_err(unreadable);
         }
-        let request = peer::ReadLog { from: after.map_or(0, |after| after + 1), upto };
-        let read = leader_calls::at_leader(self, ReadLog { group, request }, Duration::ZERO).await?;
-        Ok((!read.is_purged).then_some(LogPart { upto: read.upto, commands: read.commands }))
+        let request = peer::ReadLog {
+            from: after.map_or(0, |after| after + 1),
+            upto,
+        };
+        let read =
+            leader_calls::at_leader(self, ReadLog { group, request }, Duration::ZERO).await?;
+        Ok((!read.is_purged).then_some(LogPart {
+            upto: read.upto,
+            commands: read.commands,
+        }))
     }
 
     /// Records why this node could not write the archive, such as a missing key. Another node is then preferred.
     pub fn note_archive_preflight_error(&self, preflight_error: Option<String>) {
-        self.state().log_retention.note_preflight_error(preflight_error);
+        self.state()
+            .log_retention
+            .note_preflight_error(preflight_error);
     }
 
     /// Records up to which entry each group is archived. `None`: this node no longer archives.
@@ -117,10 +140,21 @@ impl LeaderCall for ReadLog {
 
     async fn run<R: Runtime>(self, node: &Node<R>, _: Attempt) -> Result<peer::LogRead, Error> {
         let peer::ReadLog { from, upto } = self.request;
-        let part = node.group(self.group)?.log_part(from.checked_sub(1), upto).await.map_err(unreadable)?;
+        let part = node
+            .group(self.group)?
+            .log_part(from.checked_sub(1), upto)
+            .await
+            .map_err(unreadable)?;
         Ok(match part {
-            Some(LogPart { upto, commands }) => peer::LogRead { is_purged: false, upto, commands },
-            None => peer::LogRead { is_purged: true, ..peer::LogRead::default() },
+            Some(LogPart { upto, commands }) => peer::LogRead {
+                is_purged: false,
+                upto,
+                commands,
+            },
+            None => peer::LogRead {
+                is_purged: true,
+                ..peer::LogRead::default()
+            },
         })
     }
 }
@@ -129,23 +163,34 @@ impl LeaderCall for ReadLog {
 /// Until its archiver reports, that is the archive's beginning, so an archive that nobody can write looks as old as it
 /// is.
 pub(crate) fn archived_until<R: Runtime>(node: &Node<R>) -> i64 {
-    let noted = lock(&node.config().archive).as_ref().map_or(0, |note| note.complete_ns);
-    node.archive_to_write().map_or(0, |record| noted.max(record.begun_ns))
+    let noted = lock(&node.config().archive)
+        .as_ref()
+        .map_or(0, |note| note.complete_ns);
+    node.archive_to_write()
+        .map_or(0, |record| noted.max(record.begun_ns))
 }
 
 /// What is wrong with the archive, if a node says so.
 pub(crate) fn problem(note: Option<&ArchiveStatus>) -> Option<String> {
     let note = note.filter(|note| !note.problem.is_empty())?;
-    Some(format!("the archive: {}; more: mainstay backup status", note.problem))
+    Some(format!(
+        "the archive: {}; more: mainstay backup status",
+        note.problem
+    ))
 }
 
 /// Starts or stops continuous archiving. Returns the stored setting.
-pub(crate) async fn decide<R: Runtime>(node: &Node<R>, wanted: ArchiveRecord) -> Result<Option<ArchiveRecord>, Error> {
+pub(crate) async fn decide<R: Runtime>(
+    node: &Node<R>,
+    wanted: ArchiveRecord,
+) -> Result<Option<ArchiveRecord>, Error> {
     node.state().restored.ensure_known()?;
     restore_point::check_level(node)?;
     let now = node.archive_record();
     if wanted.address.len() > ADDRESS_MAX || wanted.key_file.len() > ADDRESS_MAX {
-        return Err(Error::invalid("the address of an archive and the path of its key have at most 2000 bytes each"));
+        return Err(Error::invalid(
+            "the address of an archive and the path of its key have at most 2000 bytes each",
+        ));
     }
     if wanted.every_s > EVERY_MAX_S {
         let got = wanted.every_s;
@@ -153,7 +198,9 @@ pub(crate) async fn decide<R: Runtime>(node: &Node<R>, wanted: ArchiveRecord) ->
             "the interval of restore points must be at most {EVERY_MAX_S} s, got {got} s"
         )));
     }
-    if let Some(now) = now.filter(|now| wanted.begun_ns == 0 && !wanted.address.is_empty() && !now.address.is_empty()) {
+    if let Some(now) = now
+        .filter(|now| wanted.begun_ns == 0 && !wanted.address.is_empty() && !now.address.is_empty())
+    {
         return Err(Error::FailedPrecondition(format!(
             "this cluster archives itself to {}; end that first: mainstay backup stop",
             now.address
@@ -164,7 +211,10 @@ pub(crate) async fn decide<R: Runtime>(node: &Node<R>, wanted: ArchiveRecord) ->
             "this cluster was restored and is held, so nothing changes in it; release it first: mainstay cluster release".into(),
         ));
     }
-    let command = Command { op: Some(Op::PutArchive(wanted)), ..Command::default() };
+    let command = Command {
+        op: Some(Op::PutArchive(wanted)),
+        ..Command::default()
+    };
     propose::propose(node, METADATA_GROUP, command).await?;
     Ok(node.archive_record())
 }

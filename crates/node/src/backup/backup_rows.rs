@@ -25,14 +25,18 @@ use crate::state::remote_checkpoints::LEASE;
 use crate::unreadable;
 
 /// How often the leases of remote checkpoints are renewed, so that none expires while other rows are read.
-const RENEW_EVERY: Knob<Duration> =
-    Knob::new("backup backup rows: renew every", Duration::from_secs(30), &[Duration::from_secs(1)]);
+const RENEW_EVERY: Knob<Duration> = Knob::new(
+    "backup backup rows: renew every",
+    Duration::from_secs(30),
+    &[Duration::from_secs(1)],
+);
 const _: () = assert!(
     3 * RENEW_EVERY.production().as_nanos() < LEASE.production().as_nanos() as u128,
     "a lease would expire in a short pause"
 );
 /// The timeout of calls to other nodes.
-const CALL_TIMEOUT: Knob<Duration> = Knob::near("backup backup rows: call timeout", Duration::from_secs(30));
+const CALL_TIMEOUT: Knob<Duration> =
+    Knob::near("backup backup rows: call timeout", Duration::from_secs(30));
 
 /// The node that has the checkpoint of a group without a usable replica here.
 pub(crate) struct RemoteSource {
@@ -53,7 +57,12 @@ pub(crate) struct Checkpoints<R: Runtime> {
 impl<R: Runtime> Checkpoints<R> {
     /// Begins with the checkpoint of this node's store. The caller adds the remote ones.
     pub(crate) fn new(local: Box<dyn StateView>) -> Self {
-        Self { local, remote: Vec::new(), backup: R::random() as u64, renewed: R::Instant::now() }
+        Self {
+            local,
+            remote: Vec::new(),
+            backup: R::random() as u64,
+            renewed: R::Instant::now(),
+        }
     }
 }
 
@@ -73,28 +82,56 @@ struct Cursor<R: Runtime> {
 }
 
 /// The restore point first, then all rows, then an empty part.
-pub(crate) fn parts<R: Runtime>(node: Node<R>, checkpoints: Checkpoints<R>, point: BackupPoint) -> BackupParts {
+pub(crate) fn parts<R: Runtime>(
+    node: Node<R>,
+    checkpoints: Checkpoints<R>,
+    point: BackupPoint,
+) -> BackupParts {
     let range = |group: &BackupGroup| {
         let (_, from, to, _) = node.shard(group.group).ok()?.range();
-        Some(Range { group: group.group, from, to })
+        Some(Range {
+            group: group.group,
+            from,
+            to,
+        })
     };
     let ranges = point.groups.iter().filter_map(range).collect();
-    let rows = stream::try_unfold(Cursor { node, checkpoints: Some(checkpoints), ranges }, next_part);
-    let first = BackupPart { point: Some(point), ..BackupPart::default() };
+    let rows = stream::try_unfold(
+        Cursor {
+            node,
+            checkpoints: Some(checkpoints),
+            ranges,
+        },
+        next_part,
+    );
+    let first = BackupPart {
+        point: Some(point),
+        ..BackupPart::default()
+    };
     Box::pin(stream::once(ready(Ok(first))).chain(rows))
 }
 
-async fn next_part<R: Runtime>(mut cursor: Cursor<R>) -> Result<Option<(BackupPart, Cursor<R>)>, Error> {
-    let Some(mut checkpoints) = cursor.checkpoints.take() else { return Ok(None) };
+async fn next_part<R: Runtime>(
+    mut cursor: Cursor<R>,
+) -> Result<Option<(BackupPart, Cursor<R>)>, Error> {
+    let Some(mut checkpoints) = cursor.checkpoints.take() else {
+        return Ok(None);
+    };
     while let Some(mut range) = cursor.ranges.pop_front() {
         // The checkpoint pins files that would be deleted otherwise.
         if full_disks::is_full(&cursor.node) {
             return Err(Error::ResourceExhausted {
                 cause: ResourceExhaustedCause::PersistenceStorageLimit,
-                message: "the server's disk is full, so the backup was aborted; free disk space first".into(),
+                message:
+                    "the server's disk is full, so the backup was aborted; free disk space first"
+                        .into(),
             });
         }
-        let source = checkpoints.remote.iter().find(|source| source.group == range.group).map(|source| source.node);
+        let source = checkpoints
+            .remote
+            .iter()
+            .find(|source| source.group == range.group)
+            .map(|source| source.node);
         let part = match source {
             Some(source) => read_remote(&cursor.node, source, checkpoints.backup, &range).await?,
             None => {
@@ -117,7 +154,14 @@ async fn next_part<R: Runtime>(mut cursor: Cursor<R>) -> Result<Option<(BackupPa
             range.from = next;
             cursor.ranges.push_front(range);
             cursor.checkpoints = Some(checkpoints);
-            return Ok(Some((BackupPart { point: None, group, rows }, cursor)));
+            return Ok(Some((
+                BackupPart {
+                    point: None,
+                    group,
+                    rows,
+                },
+                cursor,
+            )));
         }
     }
     // If a node cannot be reached, its lease expires.
@@ -134,18 +178,34 @@ async fn read_remote<R: Runtime>(
     backup: u64,
     range: &Range,
 ) -> Result<Option<(Bytes, Vec<u8>)>, Error> {
-    let request = ReadView { backup, group: range.group, from: range.from.clone().into() };
-    let ViewRows { rows, next } = call_source(node, source, "ReadView", call::Call::ReadView(request)).await?;
+    let request = ReadView {
+        backup,
+        group: range.group,
+        from: range.from.clone().into(),
+    };
+    let ViewRows { rows, next } =
+        call_source(node, source, "ReadView", call::Call::ReadView(request)).await?;
     Ok((!rows.is_empty()).then(|| (rows, next.into())))
 }
 
 /// Renews the leases of all remote checkpoints, or ends them.
-async fn renew_remote<R: Runtime>(node: &Node<R>, checkpoints: &Checkpoints<R>, ends: bool) -> Result<(), Error> {
-    let mut nodes: Vec<u64> = checkpoints.remote.iter().map(|source| source.node).collect();
+async fn renew_remote<R: Runtime>(
+    node: &Node<R>,
+    checkpoints: &Checkpoints<R>,
+    ends: bool,
+) -> Result<(), Error> {
+    let mut nodes: Vec<u64> = checkpoints
+        .remote
+        .iter()
+        .map(|source| source.node)
+        .collect();
     nodes.sort_unstable();
     nodes.dedup();
     for source in nodes {
-        let request = KeepView { backup: checkpoints.backup, ends };
+        let request = KeepView {
+            backup: checkpoints.backup,
+            ends,
+        };
         call_source::<R, ()>(node, source, "KeepView", call::Call::KeepView(request)).await?;
     }
     Ok(())
@@ -158,7 +218,18 @@ async fn call_source<R: Runtime, T: Wire>(
     call: call::Call,
 ) -> Result<T, Error> {
     let lost = |error: PeerError| {
-        Error::Unavailable(format!("a node that took part in the backup no longer responds ({error}); try again"))
+        Error::Unavailable(format!(
+            "a node that took part in the backup no longer responds ({error}); try again"
+        ))
     };
-    leader_calls::call_node(node, source, (name, Role::History), call, CALL_TIMEOUT.get()).await.map_err(lost)?.result()
+    leader_calls::call_node(
+        node,
+        source,
+        (name, Role::History),
+        call,
+        CALL_TIMEOUT.get(),
+    )
+    .await
+    .map_err(lost)?
+    .result()
 }

@@ -4,7 +4,9 @@
 
 use mainstay_api::RawHistory;
 use mainstay_api::log::{Command, FireTimers, command::Op};
-use mainstay_api::record::{ArchivalRecord, RunRecord, TimerRow, VisibilityRecord, timer_row::Kind};
+use mainstay_api::record::{
+    ArchivalRecord, RunRecord, TimerRow, VisibilityRecord, timer_row::Kind,
+};
 use mainstay_api::temporal::enums::v1::{ArchivalState, NamespaceState};
 use mainstay_base::{EntityKind, Knob, RunId};
 use mainstay_engine::{EntityKey, Error};
@@ -21,7 +23,8 @@ use crate::state::NodeState;
 use crate::state::archival::ArchivalBacklog;
 use crate::{groups, lock, unreadable};
 
-const DELETED_TOGETHER: Knob<usize> = Knob::new("archival: runs that an entry deletes", 128, &[1, 3]);
+const DELETED_TOGETHER: Knob<usize> =
+    Knob::new("archival: runs that an entry deletes", 128, &[1, 3]);
 
 /// A closed run as it is archived.
 #[derive(Clone, Debug)]
@@ -57,34 +60,70 @@ pub(crate) fn archiving_namespace(
         return Ok(None);
     }
     // A node that has just started may lead a shard which knows a later revision than its own metadata.
-    let in_shard = shard.read(|store| store.namespace(&row.namespace_id)).map_err(unreadable)?;
-    let newest = in_shard.into_iter().chain(state.registry.by_id(&row.namespace_id)).max_by_key(|it| it.revision);
-    let archiving =
-        newest.filter(|it| it.archival() == ArchivalState::Enabled && it.state() != NamespaceState::Deleted);
-    let is_activity =
-        || row.workflow_id.starts_with(EntityKind::Activity.prefix()) && matches!(run_of(shard, row), Ok(None));
+    let in_shard = shard
+        .read(|store| store.namespace(&row.namespace_id))
+        .map_err(unreadable)?;
+    let newest = in_shard
+        .into_iter()
+        .chain(state.registry.by_id(&row.namespace_id))
+        .max_by_key(|it| it.revision);
+    let archiving = newest.filter(|it| {
+        it.archival() == ArchivalState::Enabled && it.state() != NamespaceState::Deleted
+    });
+    let is_activity = || {
+        row.workflow_id.starts_with(EntityKind::Activity.prefix())
+            && matches!(run_of(shard, row), Ok(None))
+    };
     Ok(archiving.filter(|_| !is_activity()))
 }
 
-fn run_of(shard: &Shard, timer: &TimerRow) -> Result<Option<(EntityKey, RunId, RunRecord)>, StorageError> {
-    let entity = EntityKey { namespace_id: timer.namespace_id.clone(), workflow_id: timer.workflow_id.clone() };
-    let Ok(run) = timer.run_id.parse() else { return Ok(None) };
+fn run_of(
+    shard: &Shard,
+    timer: &TimerRow,
+) -> Result<Option<(EntityKey, RunId, RunRecord)>, StorageError> {
+    let entity = EntityKey {
+        namespace_id: timer.namespace_id.clone(),
+        workflow_id: timer.workflow_id.clone(),
+    };
+    let Ok(run) = timer.run_id.parse() else {
+        return Ok(None);
+    };
     Ok(shard.run(&entity, run)?.map(|record| (entity, run, record)))
 }
 
 /// None if there is nothing to archive.
-fn read(shard: &Shard, namespace: Namespace, timer: &TimerRow) -> Result<Option<ExpiredRun>, StorageError> {
-    let Some((entity, run, record)) = run_of(shard, timer)?.filter(|(.., it)| !it.is_deleted) else { return Ok(None) };
+fn read(
+    shard: &Shard,
+    namespace: Namespace,
+    timer: &TimerRow,
+) -> Result<Option<ExpiredRun>, StorageError> {
+    let Some((entity, run, record)) = run_of(shard, timer)?.filter(|(.., it)| !it.is_deleted)
+    else {
+        return Ok(None);
+    };
     let mut history = RawHistory::default();
-    shard.history(&entity, run, 1, record.next_event_id.max(1), false, &mut |(_, batch)| {
-        history.events.extend(batch.events);
-        true
-    })?;
+    shard.history(
+        &entity,
+        run,
+        1,
+        record.next_event_id.max(1),
+        false,
+        &mut |(_, batch)| {
+            history.events.extend(batch.events);
+            true
+        },
+    )?;
     let (expected, got) = (record.next_event_id - 1, history.events.len() as i64);
     match shard.list_row(&timer.namespace_id, &timer.run_id)? {
-        Some(row) if got == expected => Ok(Some(ExpiredRun { namespace, row, history })),
+        Some(row) if got == expected => Ok(Some(ExpiredRun {
+            namespace,
+            row,
+            history,
+        })),
         _ if run_of(shard, timer)?.is_none() => Ok(None),
-        _ => Err(StorageError::Corrupt(format!("expected a list row and {expected} events, got {got} events"))),
+        _ => Err(StorageError::Corrupt(format!(
+            "expected a list row and {expected} events, got {got} events"
+        ))),
     }
 }
 
@@ -114,7 +153,10 @@ impl<R: Runtime> Node<R> {
     /// # Errors
     /// If the metadata group is unavailable, or the feature level is too low.
     pub async fn put_archival(&self, record: ArchivalRecord) -> Result<(), Error> {
-        let command = Command { op: Some(Op::PutArchival(record)), ..Command::default() };
+        let command = Command {
+            op: Some(Op::PutArchival(record)),
+            ..Command::default()
+        };
         propose::propose(self, METADATA_GROUP, command).await?;
         reads::catch_up(self, METADATA_GROUP).await?;
         metadata::await_live_nodes(self).await;
@@ -125,8 +167,14 @@ impl<R: Runtime> Node<R> {
     #[must_use]
     pub fn archiving_shards(&self) -> Vec<u32> {
         let state = self.state();
-        let is_enabled = state.registry.all().iter().any(|it| it.archival() == ArchivalState::Enabled);
-        (1..self.group_count()).filter(|group| is_enabled && !state.restored.is_held() && state.leads(*group)).collect()
+        let is_enabled = state
+            .registry
+            .all()
+            .iter()
+            .any(|it| it.archival() == ArchivalState::Enabled);
+        (1..self.group_count())
+            .filter(|group| is_enabled && !state.restored.is_held() && state.leads(*group))
+            .collect()
     }
 
     /// Reads the runs that expired by `until_ns`, from the timer behind `after` on, until they have `bytes_max`. Blocks.
@@ -151,7 +199,9 @@ impl<R: Runtime> Node<R> {
             let is_wanted = after.map(order) < Some(order(&timer))
                 && serving.serves(slot_of_timer(&timer))
                 && isolated.has(&timer.namespace_id, &timer.workflow_id) == Ok(false);
-            let (true, Ok(Some(namespace))) = (is_wanted, archiving_namespace(self.state(), shard, &timer)) else {
+            let (true, Ok(Some(namespace))) =
+                (is_wanted, archiving_namespace(self.state(), shard, &timer))
+            else {
                 return true;
             };
             match read(shard, namespace, &timer) {
@@ -171,10 +221,17 @@ impl<R: Runtime> Node<R> {
             }
             found.last.is_none()
         };
-        shard.timers_from(after.map_or(i64::MIN, |row| row.due_ns), visit).map_err(unreadable)?;
+        shard
+            .timers_from(after.map_or(i64::MIN, |row| row.due_ns), visit)
+            .map_err(unreadable)?;
         // A replica that is being replaced lacks rows, and its runs would count as deleted.
-        let is_sound = before.is_some() && leadership() == before && !groups::is_quarantined(self, group);
-        Ok(if is_sound { found } else { ExpiredRuns::default() })
+        let is_sound =
+            before.is_some() && leadership() == before && !groups::is_quarantined(self, group);
+        Ok(if is_sound {
+            found
+        } else {
+            ExpiredRuns::default()
+        })
     }
 
     /// Fires retention timers whose runs are archived.
@@ -187,8 +244,20 @@ impl<R: Runtime> Node<R> {
             let (mut rows, mut before) = (chunk.to_vec(), usize::MAX);
             // An entry stops at its limit of written bytes.
             while (1..before).contains(&rows.len()) {
-                let op = Some(Op::FireTimers(FireTimers { rows: rows.clone(), ..FireTimers::default() }));
-                propose::propose_here(self, group, Command { op, ..Command::default() }, Proposal::default()).await?;
+                let op = Some(Op::FireTimers(FireTimers {
+                    rows: rows.clone(),
+                    ..FireTimers::default()
+                }));
+                propose::propose_here(
+                    self,
+                    group,
+                    Command {
+                        op,
+                        ..Command::default()
+                    },
+                    Proposal::default(),
+                )
+                .await?;
                 before = rows.len();
                 rows.retain(|row| matches!(run_of(shard, row), Ok(Some(_))));
             }

@@ -15,7 +15,8 @@ use crate::backup::write_barrier;
 use crate::node::Node;
 use crate::routing::{propose, reads};
 
-const LOOK_EVERY: Knob<Duration> = Knob::near("backup fence: look every", Duration::from_millis(500));
+const LOOK_EVERY: Knob<Duration> =
+    Knob::near("backup fence: look every", Duration::from_millis(500));
 const DRAIN_MAX_MS: u64 = 3_600_000;
 
 impl<R: Runtime> Node<R> {
@@ -28,7 +29,11 @@ impl<R: Runtime> Node<R> {
     /// What operators are told while the cluster is fenced.
     #[must_use]
     pub fn fence_notice(&self) -> Option<String> {
-        self.state().restored.active_fence().as_ref().map(mainstay_shard::describe_fence)
+        self.state()
+            .restored
+            .active_fence()
+            .as_ref()
+            .map(mainstay_shard::describe_fence)
     }
 
     /// Replaces the fence that has this epoch, and returns when this node knows of that.
@@ -36,7 +41,15 @@ impl<R: Runtime> Node<R> {
     /// # Errors
     /// If it has another epoch by now, or the metadata group is unavailable.
     pub async fn replace_fence(&self, epoch: u64, new: FenceRecord) -> Result<(), Error> {
-        put(self, METADATA_GROUP, FenceRecord { epoch: epoch + 1, ..new }).await?;
+        put(
+            self,
+            METADATA_GROUP,
+            FenceRecord {
+                epoch: epoch + 1,
+                ..new
+            },
+        )
+        .await?;
         reads::catch_up(self, METADATA_GROUP).await
     }
 
@@ -54,17 +67,31 @@ impl<R: Runtime> Node<R> {
 }
 
 async fn put<R: Runtime>(node: &Node<R>, group: u32, fence: FenceRecord) -> Result<(), Error> {
-    propose::propose(node, group, Command { op: Some(Op::PutFence(fence)), ..Command::default() }).await.map(drop)
+    propose::propose(
+        node,
+        group,
+        Command {
+            op: Some(Op::PutFence(fence)),
+            ..Command::default()
+        },
+    )
+    .await
+    .map(drop)
 }
 
 fn in_phase(phase: Phase) -> FenceRecord {
-    FenceRecord { phase: phase as i32, ..FenceRecord::default() }
+    FenceRecord {
+        phase: phase as i32,
+        ..FenceRecord::default()
+    }
 }
 
 /// Begins a planned fence. Idempotent.
 pub(crate) async fn begin<R: Runtime>(node: &Node<R>, drain_ms: u64) -> Result<(), Error> {
     if drain_ms > DRAIN_MAX_MS {
-        return Err(Error::invalid(format!("drain_ms must be at most {DRAIN_MAX_MS} (an hour), got {drain_ms}")));
+        return Err(Error::invalid(format!(
+            "drain_ms must be at most {DRAIN_MAX_MS} (an hour), got {drain_ms}"
+        )));
     }
     reads::catch_up(node, METADATA_GROUP).await?;
     let fence = node.fence();
@@ -90,12 +117,17 @@ pub(crate) async fn lift<R: Runtime>(
     fence: FenceRecord,
     request: &ReleaseClusterRequest,
 ) -> Result<(), Error> {
-    let is_at_once = request.force || (request.without_archive && fence.phase() != Phase::Superseded);
+    let is_at_once =
+        request.force || (request.without_archive && fence.phase() != Phase::Superseded);
     let next = match (fence.phase(), is_at_once) {
         (Phase::Open, _) | (Phase::Lifting, false) => return Ok(()),
         (Phase::Draining, _) | (_, true) => Phase::Open,
         (Phase::Fenced, false) => Phase::Lifting,
-        (Phase::Superseded, false) => return Err(Error::FailedPrecondition(mainstay_shard::describe_fence(&fence))),
+        (Phase::Superseded, false) => {
+            return Err(Error::FailedPrecondition(mainstay_shard::describe_fence(
+                &fence,
+            )));
+        }
     };
     node.replace_fence(fence.epoch, in_phase(next)).await
 }
@@ -122,9 +154,18 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
             sometimes!("fence: drain ends");
             let _fenced = node.replace_fence(epoch, in_phase(Phase::Fenced)).await;
         }
-        let lags = |group: u32| node.shard(group).is_ok_and(|shard| shard.fence().is_ok_and(|own| own.epoch < epoch));
-        let lagging = (1..node.group_count()).filter(|group| node.state().leads(*group) && lags(*group));
-        join_all(lagging.map(|group| put(&node, group, fence.clone())).collect::<Vec<_>>()).await;
+        let lags = |group: u32| {
+            node.shard(group)
+                .is_ok_and(|shard| shard.fence().is_ok_and(|own| own.epoch < epoch))
+        };
+        let lagging =
+            (1..node.group_count()).filter(|group| node.state().leads(*group) && lags(*group));
+        join_all(
+            lagging
+                .map(|group| put(&node, group, fence.clone()))
+                .collect::<Vec<_>>(),
+        )
+        .await;
         node.sleep_or_wake(LOOK_EVERY.get(), changed).await;
     }
 }

@@ -23,7 +23,8 @@ use crate::unreadable;
 /// How many schedules skip their missed actions at once. Each has an entry of its own, since its record may have megabytes.
 const SKIP_BATCH: usize = 256;
 /// The metadata group's leader knows of the release before this node may.
-const HEARD_WITHIN: Knob<Duration> = Knob::near("backup release: heard within", Duration::from_secs(2));
+const HEARD_WITHIN: Knob<Duration> =
+    Knob::near("backup release: heard within", Duration::from_secs(2));
 
 /// Counts what is due in a group and, if requested, has schedules skip their missed actions.
 #[derive(Clone)]
@@ -46,11 +47,13 @@ impl LeaderCall for CountDue {
 
     async fn run<R: Runtime>(self, node: &Node<R>, attempt: Attempt) -> Result<DueWork, Error> {
         // Frozen slots are in no shard's count, and their schedules could not skip.
-        let (placement, serving) = (node.state().slots.placement(), node.state().serving(attempt.group));
-        if placement
-            .under_way()
-            .is_some_and(|split| split.phase() == Phase::Copying && serving.has_left_to(split.target))
-        {
+        let (placement, serving) = (
+            node.state().slots.placement(),
+            node.state().serving(attempt.group),
+        );
+        if placement.under_way().is_some_and(|split| {
+            split.phase() == Phase::Copying && serving.has_left_to(split.target)
+        }) {
             return Err(Error::Unavailable(format!(
                 "shard {} is handing slots over in a split; try again",
                 attempt.group
@@ -60,11 +63,18 @@ impl LeaderCall for CountDue {
         if self.request.pass_over {
             for rows in schedules.chunks(SKIP_BATCH) {
                 let skip = |row: &TimerRow| {
-                    let fire = FireTimers { rows: vec![row.clone()], missed_until_ns: node.now().as_nanos() };
-                    let command = Command { op: Some(Op::FireTimers(fire)), ..Command::default() };
+                    let fire = FireTimers {
+                        rows: vec![row.clone()],
+                        missed_until_ns: node.now().as_nanos(),
+                    };
+                    let command = Command {
+                        op: Some(Op::FireTimers(fire)),
+                        ..Command::default()
+                    };
                     propose::propose_here(node, attempt.group, command, Proposal::default())
                 };
-                futures_util::future::try_join_all(rows.iter().map(skip).collect::<Vec<_>>()).await?;
+                futures_util::future::try_join_all(rows.iter().map(skip).collect::<Vec<_>>())
+                    .await?;
             }
         }
         Ok(due)
@@ -74,7 +84,11 @@ impl LeaderCall for CountDue {
 /// What is due in a group that this node leads, and the timers of schedules among it.
 fn due_now<R: Runtime>(node: &Node<R>, group: u32) -> Result<(DueWork, Vec<TimerRow>), Error> {
     let (mut due, mut schedules) = (DueWork::default(), Vec::new());
-    let (shard, serving, now_ns) = (node.shard(group)?, node.state().serving(group), node.now().as_nanos());
+    let (shard, serving, now_ns) = (
+        node.shard(group)?,
+        node.state().serving(group),
+        node.now().as_nanos(),
+    );
     let visit = &mut |row: TimerRow| {
         if row.due_ns > now_ns {
             return false;
@@ -99,8 +113,11 @@ async fn due_everywhere<R: Runtime>(node: &Node<R>, pass_over: bool) -> Result<D
     let mut all = DueWork::default();
     for group in 1..node.group_count() {
         let request = peer::CountDue { pass_over };
-        let DueWork { timers, schedules, closed } =
-            leader_calls::at_leader(node, CountDue { group, request }, Duration::ZERO).await?;
+        let DueWork {
+            timers,
+            schedules,
+            closed,
+        } = leader_calls::at_leader(node, CountDue { group, request }, Duration::ZERO).await?;
         all.timers += timers;
         all.schedules += schedules;
         all.closed += closed;
@@ -114,25 +131,39 @@ pub(crate) async fn release<R: Runtime>(
     request: &ReleaseClusterRequest,
 ) -> Result<ReleaseClusterResponse, Error> {
     node.state().restored.ensure_known()?;
-    let restored = || node.state().restored.record().map(|record| (*record).clone());
+    let restored = || {
+        node.state()
+            .restored
+            .record()
+            .map(|record| (*record).clone())
+    };
     reads::catch_up(node, METADATA_GROUP).await?;
     let known = node.fence();
     if known.epoch != 0 {
         if !request.dry_run {
             fence::lift(node, known, request).await?;
         }
-        return Ok(ReleaseClusterResponse { restored: restored(), due: None });
+        return Ok(ReleaseClusterResponse {
+            restored: restored(),
+            due: None,
+        });
     }
     let Some(record) = restored() else {
         let message = "this cluster was not restored from a backup: there is nothing to release";
         return Err(Error::FailedPrecondition(message.into()));
     };
     if record.released_ns != 0 {
-        return Ok(ReleaseClusterResponse { restored: Some(record), due: None });
+        return Ok(ReleaseClusterResponse {
+            restored: Some(record),
+            due: None,
+        });
     }
     let due = due_everywhere(node, false).await?;
     if request.dry_run {
-        return Ok(ReleaseClusterResponse { restored: Some(record), due: Some(due) });
+        return Ok(ReleaseClusterResponse {
+            restored: Some(record),
+            due: Some(due),
+        });
     }
     match request.missed() {
         MissedActions::Unspecified if due.schedules > 0 => {
@@ -147,8 +178,19 @@ pub(crate) async fn release<R: Runtime>(
         }
         MissedActions::Run | MissedActions::Unspecified => {}
     }
-    let command = Command { op: Some(Op::ReleaseCluster(Empty {})), ..Command::default() };
+    let command = Command {
+        op: Some(Op::ReleaseCluster(Empty {})),
+        ..Command::default()
+    };
     propose::propose(node, METADATA_GROUP, command).await?;
-    let _heard = node.within(R::Instant::now() + HEARD_WITHIN.get(), node.state().restored.released()).await;
-    Ok(ReleaseClusterResponse { restored: restored(), due: Some(due) })
+    let _heard = node
+        .within(
+            R::Instant::now() + HEARD_WITHIN.get(),
+            node.state().restored.released(),
+        )
+        .await;
+    Ok(ReleaseClusterResponse {
+        restored: restored(),
+        due: Some(due),
+    })
 }

@@ -37,12 +37,17 @@ pub(crate) fn position_in<R: Runtime>(
     group: u32,
 ) -> Result<(u64, i64), Error> {
     if is_being_replaced(checkpoint, group).map_err(unreadable)? {
-        return Err(Error::Aborted(format!("the replica of shard {group} is being replaced")));
+        return Err(Error::Aborted(format!(
+            "the replica of shard {group} is being replaced"
+        )));
     }
     let shard = node.shard(group)?;
     groups::ensure_confirmed(node, group, checkpoint)?;
     let (.., mark) = shard.range();
-    Ok((groups::applied_position(checkpoint.get(&mark)).map_err(unreadable)?, shard.now().map_err(unreadable)?))
+    Ok((
+        groups::applied_position(checkpoint.get(&mark)).map_err(unreadable)?,
+        shard.now().map_err(unreadable)?,
+    ))
 }
 
 /// Takes a checkpoint at a group's leader, or only prepares for it.
@@ -71,7 +76,11 @@ impl LeaderCall for CheckpointCall {
         }
         let checkpoint = get_or_take(node, self.request.backup).await?;
         let (applied, now_ns) = position_in(node, &*checkpoint, self.group)?;
-        Ok(ViewLent { node: node.id(), applied, now_ns })
+        Ok(ViewLent {
+            node: node.id(),
+            applied,
+            now_ns,
+        })
     }
 }
 
@@ -84,15 +93,23 @@ async fn get_or_take<R: Runtime>(node: &Node<R>, backup: u64) -> Result<Arc<dyn 
     }
     let checkpoint: Arc<dyn StateView> = Arc::from(take(node).await?);
     checkpoints.insert(backup, Arc::clone(&checkpoint), node.now());
-    R::spawn_supervised("checkpoint expiry", close_on_expiry(node.for_itself(), backup));
+    R::spawn_supervised(
+        "checkpoint expiry",
+        close_on_expiry(node.for_itself(), backup),
+    );
     Ok(checkpoint)
 }
 
 /// Closes a checkpoint when its lease expires, or the node stops.
 async fn close_on_expiry<R: Runtime>(node: Node<R>, backup: u64) {
-    while let Some(left) = node.state().remote_checkpoints.time_left(backup, node.now()).filter(|_| !node.is_stopped())
+    while let Some(left) = node
+        .state()
+        .remote_checkpoints
+        .time_left(backup, node.now())
+        .filter(|_| !node.is_stopped())
     {
-        node.sleep(Duration::from_nanos(left.as_nanos().unsigned_abs())).await;
+        node.sleep(Duration::from_nanos(left.as_nanos().unsigned_abs()))
+            .await;
     }
     close::<R>(node.state().remote_checkpoints.remove(backup)).await;
 }
@@ -103,16 +120,33 @@ async fn close<R: Runtime>(checkpoint: Option<Arc<dyn StateView>>) {
 }
 
 /// Reads the next rows of a group.
-pub(crate) async fn read<R: Runtime>(node: &Node<R>, request: &peer::ReadView) -> Result<ViewRows, Error> {
+pub(crate) async fn read<R: Runtime>(
+    node: &Node<R>,
+    request: &peer::ReadView,
+) -> Result<ViewRows, Error> {
     let checkpoint = leased(node, request.backup)?;
     let (_, begin, to, _) = node.shard(request.group)?.range();
-    let from = if request.from.is_empty() { begin } else { request.from.to_vec() };
-    let part = R::disk(move || read_part(&*checkpoint, &from, &to)).await.map_err(unreadable)?;
-    Ok(part.map_or_else(ViewRows::default, |(rows, next)| ViewRows { rows, next: next.into() }))
+    let from = if request.from.is_empty() {
+        begin
+    } else {
+        request.from.to_vec()
+    };
+    let part = R::disk(move || read_part(&*checkpoint, &from, &to))
+        .await
+        .map_err(unreadable)?;
+    Ok(
+        part.map_or_else(ViewRows::default, |(rows, next)| ViewRows {
+            rows,
+            next: next.into(),
+        }),
+    )
 }
 
 /// Renews the lease of a checkpoint, or closes it.
-pub(crate) async fn renew_or_close<R: Runtime>(node: &Node<R>, request: &peer::KeepView) -> Result<(), Error> {
+pub(crate) async fn renew_or_close<R: Runtime>(
+    node: &Node<R>,
+    request: &peer::KeepView,
+) -> Result<(), Error> {
     if request.ends {
         close::<R>(node.state().remote_checkpoints.remove(request.backup)).await;
         return Ok(());
@@ -121,6 +155,10 @@ pub(crate) async fn renew_or_close<R: Runtime>(node: &Node<R>, request: &peer::K
 }
 
 fn leased<R: Runtime>(node: &Node<R>, backup: u64) -> Result<Arc<dyn StateView>, Error> {
-    let lost = || Error::Aborted("a node that took part in the backup has restarted; try again".into());
-    node.state().remote_checkpoints.renew(backup, node.now()).ok_or_else(lost)
+    let lost =
+        || Error::Aborted("a node that took part in the backup has restarted; try again".into());
+    node.state()
+        .remote_checkpoints
+        .renew(backup, node.now())
+        .ok_or_else(lost)
 }

@@ -31,13 +31,20 @@ impl Replay {
     /// On these rows.
     #[must_use]
     pub fn new(state: Arc<dyn StateStore>) -> Self {
-        Self { state, failpoint: Failpoint::default() }
+        Self {
+            state,
+            failpoint: Failpoint::default(),
+        }
     }
 
     /// Adds the caches of a server to a store.
     #[must_use]
     pub fn cached(state: Arc<dyn StateStore>) -> Arc<dyn StateStore> {
-        let rows = Arc::new(RowCache::new(state, mainstay_shard::is_looked_up, RECENT_BYTES));
+        let rows = Arc::new(RowCache::new(
+            state,
+            mainstay_shard::is_looked_up,
+            RECENT_BYTES,
+        ));
         Arc::new(WriteBackCache::new(rows, DIRTY_BYTES, Box::new(drop)))
     }
 
@@ -53,7 +60,8 @@ impl Replay {
     /// If the store fails.
     pub fn take(&self, rows: Vec<(Vec<u8>, Bytes)>) -> Result<(), StorageError> {
         let mut batch = StateBatch::new();
-        rows.into_iter().for_each(|(key, value)| batch.put(key, value));
+        rows.into_iter()
+            .for_each(|(key, value)| batch.put(key, value));
         self.state.write(batch)
     }
 
@@ -72,7 +80,12 @@ impl Replay {
     ///
     /// # Errors
     /// If another entry fails, or the store does. Nothing of that entry is written.
-    pub fn apply(&self, group: u32, commands: &[(u64, Bytes)], discarded: BTreeSet<u64>) -> Result<(), StorageError> {
+    pub fn apply(
+        &self,
+        group: u32,
+        commands: &[(u64, Bytes)],
+        discarded: BTreeSet<u64>,
+    ) -> Result<(), StorageError> {
         apply(&self.shard(group).discarding(discarded).strict(), commands)
     }
 
@@ -80,22 +93,41 @@ impl Replay {
     ///
     /// # Errors
     /// If the store fails.
-    pub fn force(&self, group: u32, commands: &[(u64, Bytes)], discarded: BTreeSet<u64>) -> Result<(), StorageError> {
+    pub fn force(
+        &self,
+        group: u32,
+        commands: &[(u64, Bytes)],
+        discarded: BTreeSet<u64>,
+    ) -> Result<(), StorageError> {
         let shard = self.shard(group).discarding(discarded);
-        commands.iter().try_for_each(|command| match apply(&shard, std::slice::from_ref(command)) {
-            Err(StorageError::Corrupt(_)) if !confirmed_by(&command.1).is_empty() => Ok(()),
-            applied => applied,
-        })
+        commands.iter().try_for_each(
+            |command| match apply(&shard, std::slice::from_ref(command)) {
+                Err(StorageError::Corrupt(_)) if !confirmed_by(&command.1).is_empty() => Ok(()),
+                applied => applied,
+            },
+        )
     }
 }
 
 fn apply(shard: &Shard, all: &[(u64, Bytes)]) -> Result<(), StorageError> {
-    let position = shard.applied()?.and_then(|it| it.strip_prefix(POSITION)?.try_into().ok()).map(u64::from_be_bytes);
+    let position = shard
+        .applied()?
+        .and_then(|it| it.strip_prefix(POSITION)?.try_into().ok())
+        .map(u64::from_be_bytes);
     let mut commands = &all[all.partition_point(|(index, _)| Some(*index) <= position)..];
-    sometimes!(commands.len() < all.len(), "replay: resumed inside a log part");
+    sometimes!(
+        commands.len() < all.len(),
+        "replay: resumed inside a log part"
+    );
     while !commands.is_empty() {
-        let position_after = |count: usize| [POSITION, &commands[count - 1].0.to_be_bytes()].concat().into();
-        commands = &commands[shard.apply_first(commands, APPLY_BATCH_BYTES.get(), &position_after)?.len()..];
+        let position_after = |count: usize| {
+            [POSITION, &commands[count - 1].0.to_be_bytes()]
+                .concat()
+                .into()
+        };
+        commands = &commands[shard
+            .apply_first(commands, APPLY_BATCH_BYTES.get(), &position_after)?
+            .len()..];
     }
     Ok(())
 }

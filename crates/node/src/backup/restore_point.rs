@@ -35,11 +35,18 @@ use crate::unreadable;
 
 /// How long the barrier waits for the replicas on the node that takes the backup. A group whose replica still lags then
 /// is read from its leader.
-const CATCH_UP_WITHIN: Knob<Duration> = Knob::near("backup restore point: catch up within", Duration::from_millis(500));
+const CATCH_UP_WITHIN: Knob<Duration> = Knob::near(
+    "backup restore point: catch up within",
+    Duration::from_millis(500),
+);
 /// Attempts to take a restore point. A change of leaders fails one.
 const TRIES: u64 = 5;
-const RETRY_AFTER: Knob<Duration> = Knob::near("backup restore point: retry after", Duration::from_millis(300));
-const POLL_EVERY: Knob<Duration> = Knob::near("backup restore point: poll every", Duration::from_millis(2));
+const RETRY_AFTER: Knob<Duration> = Knob::near(
+    "backup restore point: retry after",
+    Duration::from_millis(300),
+);
+const POLL_EVERY: Knob<Duration> =
+    Knob::near("backup restore point: poll every", Duration::from_millis(2));
 /// The clock skew between two nodes that is tolerated.
 const CLOCK_SKEW_MAX_NS: i64 = 300_000_000_000;
 
@@ -50,11 +57,20 @@ pub(crate) fn last_backup<R: Runtime>(node: &Node<R>) -> Option<BackupRecord> {
 
 /// Records that a backup was written completely.
 pub(crate) async fn report<R: Runtime>(node: &Node<R>, backup: BackupRecord) -> Result<(), Error> {
-    if backup.taken_ns <= 0 || backup.taken_ns > node.now().as_nanos().saturating_add(CLOCK_SKEW_MAX_NS) {
-        return Err(Error::invalid("the time of the reported backup is not a restore point of this cluster"));
+    if backup.taken_ns <= 0
+        || backup.taken_ns > node.now().as_nanos().saturating_add(CLOCK_SKEW_MAX_NS)
+    {
+        return Err(Error::invalid(
+            "the time of the reported backup is not a restore point of this cluster",
+        ));
     }
-    let command = Command { op: Some(Op::ReportBackup(backup)), ..Command::default() };
-    propose::propose(node, METADATA_GROUP, command).await.map(|_| ())
+    let command = Command {
+        op: Some(Op::ReportBackup(backup)),
+        ..Command::default()
+    };
+    propose::propose(node, METADATA_GROUP, command)
+        .await
+        .map(|_| ())
 }
 
 /// Everything that the cluster holds, as of one restore point.
@@ -62,19 +78,34 @@ pub(crate) async fn back_up<R: Runtime>(node: &Node<R>) -> Result<BackupParts, E
     check(node)?;
     remote_checkpoints::prepare(node).await?;
     for group in (0..node.group_count()).filter(|group| !is_here(node, *group)) {
-        call_checkpoint(node, group, peer::LendView { backup: 0, prepare: true }).await?;
+        call_checkpoint(
+            node,
+            group,
+            peer::LendView {
+                backup: 0,
+                prepare: true,
+            },
+        )
+        .await?;
     }
     let mut reason = String::new();
     for attempt in 1..=TRIES {
         match try_checkpoints(node).await {
-            Ok((checkpoints, point)) => return Ok(backup_rows::parts(node.clone(), checkpoints, point)),
+            Ok((checkpoints, point)) => {
+                return Ok(backup_rows::parts(node.clone(), checkpoints, point));
+            }
             Err(error) => reason = error.to_string(),
         }
         // Jitter: two backups that began together would collide again.
-        let pause = RETRY_AFTER.get().mul_f64(1.0 + (R::random() % 100) as f64 / 50.0);
-        node.sleep(pause * u32::try_from(attempt).unwrap_or(1)).await;
+        let pause = RETRY_AFTER
+            .get()
+            .mul_f64(1.0 + (R::random() % 100) as f64 / 50.0);
+        node.sleep(pause * u32::try_from(attempt).unwrap_or(1))
+            .await;
     }
-    Err(Error::Unavailable(format!("the write barrier for a backup failed: {reason}; try again")))
+    Err(Error::Unavailable(format!(
+        "the write barrier for a backup failed: {reason}; try again"
+    )))
 }
 
 /// Whether this node has a replica of a group whose rows can be read.
@@ -84,7 +115,12 @@ fn is_here<R: Runtime>(node: &Node<R>, group: u32) -> bool {
 
 /// Waits until the local replica has caught up with the group's leader. False if that takes too long, as for one that
 /// has just been added.
-async fn catches_up<R: Runtime>(node: &Node<R>, group: u32, applied: u64, until: R::Instant) -> Result<bool, Error> {
+async fn catches_up<R: Runtime>(
+    node: &Node<R>,
+    group: u32,
+    applied: u64,
+    until: R::Instant,
+) -> Result<bool, Error> {
     while groups::applied_position(node.shard(group)?.applied()).map_err(unreadable)? < applied {
         if R::Instant::now() >= until || node.is_stopped() {
             return Ok(false);
@@ -119,15 +155,24 @@ fn check<R: Runtime>(node: &Node<R>) -> Result<(), Error> {
     let refuse = |message: String| Err(Error::FailedPrecondition(message));
     check_level(node)?;
     // An earlier release could not go on with the split on a single node.
-    if let Some(split) =
-        node.state().slots.placement().under_way().filter(|_| node.level().now() < features::AUTO_SCALING)
+    if let Some(split) = node
+        .state()
+        .slots
+        .placement()
+        .under_way()
+        .filter(|_| node.level().now() < features::AUTO_SCALING)
     {
-        return refuse(format!("shard {} is being split; create the backup when that is done", split.source));
+        return refuse(format!(
+            "shard {} is being split; create the backup when that is done",
+            split.source
+        ));
     }
     Ok(())
 }
 
-async fn try_checkpoints<R: Runtime>(node: &Node<R>) -> Result<(Checkpoints<R>, BackupPoint), Error> {
+async fn try_checkpoints<R: Runtime>(
+    node: &Node<R>,
+) -> Result<(Checkpoints<R>, BackupPoint), Error> {
     write_barrier::await_leaders(node).await?;
     let begun = R::Instant::now();
     let (barriers, failure) = write_barrier::raise(node).await;
@@ -141,7 +186,13 @@ async fn try_checkpoints<R: Runtime>(node: &Node<R>) -> Result<(Checkpoints<R>, 
     held?;
     check(node)?;
     let stood_still_ms = u64::try_from(paused.as_millis()).unwrap_or(u64::MAX);
-    Ok((checkpoints, BackupPoint { stood_still_ms, ..point }))
+    Ok((
+        checkpoints,
+        BackupPoint {
+            stood_still_ms,
+            ..point
+        },
+    ))
 }
 
 /// A restore point without its rows: only the log position of each group.
@@ -155,16 +206,36 @@ pub(crate) async fn log_positions<R: Runtime>(node: &Node<R>) -> Result<BackupPo
     failure.map_or(Ok(()), Err)?;
     let barriers = held?;
     let metadata = barriers.first().map_or(0, |(_, barrier)| barrier.applied);
-    if !catches_up(node, METADATA_GROUP, metadata, R::Instant::now() + CATCH_UP_WITHIN.get()).await? {
+    if !catches_up(
+        node,
+        METADATA_GROUP,
+        metadata,
+        R::Instant::now() + CATCH_UP_WITHIN.get(),
+    )
+    .await?
+    {
         return Err(Error::Aborted("this node is behind".into()));
     }
     ensure_all_groups(node, barriers.len())?;
-    let group = |(group, barrier): &(u32, StandsStill)| BackupGroup { group: *group, applied: barrier.applied };
+    let group = |(group, barrier): &(u32, StandsStill)| BackupGroup {
+        group: *group,
+        applied: barrier.applied,
+    };
     let groups = barriers.iter().map(group).collect();
     let stood_still_ms = u64::try_from(paused.as_millis()).unwrap_or(u64::MAX);
-    let fence = barriers.first().and_then(|(_, barrier)| barrier.fence.clone());
-    let fence = fence.filter(|fence| barriers.iter().all(|(_, barrier)| barrier.fence.as_ref() == Some(fence)));
-    Ok(BackupPoint { stood_still_ms, fence, ..point(node, taken_ns, groups) })
+    let fence = barriers
+        .first()
+        .and_then(|(_, barrier)| barrier.fence.clone());
+    let fence = fence.filter(|fence| {
+        barriers
+            .iter()
+            .all(|(_, barrier)| barrier.fence.as_ref() == Some(fence))
+    });
+    Ok(BackupPoint {
+        stood_still_ms,
+        fence,
+        ..point(node, taken_ns, groups)
+    })
 }
 
 /// Checkpoints of the whole cluster: a local one for the replicas that catch up with their barriers by `until`, and
@@ -176,7 +247,8 @@ async fn take_checkpoints<R: Runtime>(
 ) -> Result<(Checkpoints<R>, BackupPoint), Error> {
     let (mut here, mut elsewhere) = (Vec::new(), Vec::new());
     for (group, barrier) in barriers {
-        let is_usable = is_here(node, *group) && catches_up(node, *group, barrier.applied, until).await?;
+        let is_usable =
+            is_here(node, *group) && catches_up(node, *group, barrier.applied, until).await?;
         if is_usable {
             here.push(*group);
         } else if *group == METADATA_GROUP {
@@ -189,17 +261,35 @@ async fn take_checkpoints<R: Runtime>(
     let (mut groups, mut taken_ns) = (Vec::new(), node.now().as_nanos());
     for group in &here {
         let (applied, now_ns) = remote_checkpoints::position_in(node, &*checkpoints.local, *group)?;
-        groups.push(BackupGroup { group: *group, applied });
+        groups.push(BackupGroup {
+            group: *group,
+            applied,
+        });
         taken_ns = taken_ns.max(now_ns);
     }
     for (group, applied) in &elsewhere {
-        let remote =
-            call_checkpoint(node, *group, peer::LendView { backup: checkpoints.backup, prepare: false }).await?;
+        let remote = call_checkpoint(
+            node,
+            *group,
+            peer::LendView {
+                backup: checkpoints.backup,
+                prepare: false,
+            },
+        )
+        .await?;
         if remote.applied < *applied {
-            return Err(Error::Aborted(format!("shard {group} changed its leader meanwhile")));
+            return Err(Error::Aborted(format!(
+                "shard {group} changed its leader meanwhile"
+            )));
         }
-        checkpoints.remote.push(RemoteSource { group: *group, node: remote.node });
-        groups.push(BackupGroup { group: *group, applied: remote.applied });
+        checkpoints.remote.push(RemoteSource {
+            group: *group,
+            node: remote.node,
+        });
+        groups.push(BackupGroup {
+            group: *group,
+            applied: remote.applied,
+        });
         taken_ns = taken_ns.max(remote.now_ns);
     }
     groups.sort_by_key(|group| group.group);
@@ -211,13 +301,22 @@ async fn take_checkpoints<R: Runtime>(
 /// Fails if a split has added a group since the barriers were raised.
 fn ensure_all_groups<R: Runtime>(node: &Node<R>, barriers: usize) -> Result<(), Error> {
     check(node)?;
-    let placement = Placement::of(node.config().shards, &node.shard(METADATA_GROUP)?.splits().map_err(unreadable)?);
+    let placement = Placement::of(
+        node.config().shards,
+        &node.shard(METADATA_GROUP)?.splits().map_err(unreadable)?,
+    );
     if placement.shards() as usize + 1 != barriers {
         return Err(Error::Aborted("a split has just begun".into()));
     }
     let phase = placement.under_way().map(|split| split.phase());
-    sometimes!(phase == Some(Phase::Copying), "split: restore point while rows are copied");
-    sometimes!(phase == Some(Phase::Served), "split: restore point before rows are dropped");
+    sometimes!(
+        phase == Some(Phase::Copying),
+        "split: restore point while rows are copied"
+    );
+    sometimes!(
+        phase == Some(Phase::Served),
+        "split: restore point before rows are dropped"
+    );
     Ok(())
 }
 

@@ -11,7 +11,9 @@ use std::sync::Arc;
 use mainstay_api::record::ClusterRecord;
 use mainstay_base::features;
 use mainstay_consensus::{StateRange, offline};
-use mainstay_shard::{METADATA_GROUP, Placement, Reconciliation, RecoveredShard, Shard, is_torn, reconcile};
+use mainstay_shard::{
+    METADATA_GROUP, Placement, Reconciliation, RecoveredShard, Shard, is_torn, reconcile,
+};
 use mainstay_storage::{LogStore, StateStore, StorageError};
 
 use crate::group_opener::with_verdicts;
@@ -62,7 +64,11 @@ pub enum RecoveryError {
 
 /// A group's name in messages.
 fn name(group: u32) -> String {
-    if group == METADATA_GROUP { "the metadata group".into() } else { format!("shard {group}") }
+    if group == METADATA_GROUP {
+        "the metadata group".into()
+    } else {
+        format!("shard {group}")
+    }
 }
 
 /// The best surviving replica of one group.
@@ -90,7 +96,12 @@ pub struct SurvivingReplicas {
 #[must_use]
 pub fn range_of(shard: &Shard) -> StateRange {
     let (store, from, to, mark) = shard.range();
-    StateRange { store, from, to, mark }
+    StateRange {
+        store,
+        from,
+        to,
+        mark,
+    }
 }
 
 /// Applies to a shard what its log has beyond it, unless the replica is set aside.
@@ -103,7 +114,10 @@ pub fn follow_log(log: &dyn LogStore, shard: &Shard, group: u32) -> Result<(), S
     }
     let shard = with_verdicts(Shard::new(group, shard.range().0), log, group).inheriting(u64::MAX);
     offline::replay(log, group, shard.applied()?, &mut |entries, position| {
-        let commands: Vec<_> = entries.into_iter().filter_map(|entry| Some((entry.index, entry.data?))).collect();
+        let commands: Vec<_> = entries
+            .into_iter()
+            .filter_map(|entry| Some((entry.index, entry.data?)))
+            .collect();
         shard.apply(&commands, position).map(drop)
     })
 }
@@ -129,14 +143,23 @@ impl SurvivingReplicas {
             groups.push(ended);
             replicas.push(replica);
         }
-        Ok(Self { groups, replicas, level, placement })
+        Ok(Self {
+            groups,
+            replicas,
+            level,
+            placement,
+        })
     }
 
     /// Groups that have a majority among these nodes.
     #[must_use]
     pub fn alive(&self, nodes: &[u64]) -> usize {
         let is_alive = |replica: &&Replica| {
-            let there = replica.voters.iter().filter(|(id, _)| nodes.contains(id)).count();
+            let there = replica
+                .voters
+                .iter()
+                .filter(|(id, _)| nodes.contains(id))
+                .count();
             there * 2 > replica.voters.len()
         };
         self.replicas.iter().filter(is_alive).count()
@@ -147,7 +170,10 @@ impl SurvivingReplicas {
     /// # Errors
     /// If they cannot be read.
     pub fn members(&self) -> Result<ClusterRecord, StorageError> {
-        self.groups.first().map_or_else(|| Ok(ClusterRecord::default()), |metadata| metadata.shard.members())
+        self.groups.first().map_or_else(
+            || Ok(ClusterRecord::default()),
+            |metadata| metadata.shard.members(),
+        )
     }
 
     /// Makes the groups consistent with each other.
@@ -168,17 +194,31 @@ fn best(survivors: &[Survivor], group: u32) -> Result<(RecoveredShard, Replica),
         if stand.last.is_none() || found.is_some_and(|(best, _)| end <= best) {
             continue;
         }
-        match offline::set_aside(group, &range_of(&Shard::new(group, Arc::clone(&survivor.state))))? {
+        match offline::set_aside(
+            group,
+            &range_of(&Shard::new(group, Arc::clone(&survivor.state))),
+        )? {
             None => found = Some((end, index)),
             Some(reason) => why = format!(" ({reason})"),
         }
     }
-    let Some((index, survivor)) = found.and_then(|(_, index)| Some((index, survivors.get(index)?))) else {
+    let Some((index, survivor)) = found.and_then(|(_, index)| Some((index, survivors.get(index)?)))
+    else {
         return Err(RecoveryError::NoReplica { group, why });
     };
     let shard = Shard::new(group, Arc::clone(&survivor.state));
     follow_log(&*survivor.log, &shard, group)?;
     let applied = offline::applied(shard.applied()?)?;
-    let replica = Replica { survivor: index, voters: applied.voters, end_ns: shard.now()? };
-    Ok((RecoveredShard { shard, applied: applied.index.unwrap_or_default() }, replica))
+    let replica = Replica {
+        survivor: index,
+        voters: applied.voters,
+        end_ns: shard.now()?,
+    };
+    Ok((
+        RecoveredShard {
+            shard,
+            applied: applied.index.unwrap_or_default(),
+        },
+        replica,
+    ))
 }

@@ -19,9 +19,15 @@ use crate::state::slots::Place;
 use crate::{groups, unreadable};
 
 /// A barrier expires after this time, even if the node that asked for it has died.
-const EXPIRES_AFTER: Knob<Duration> = Knob::near("backup write barrier: expires after", Duration::from_secs(3));
+const EXPIRES_AFTER: Knob<Duration> = Knob::near(
+    "backup write barrier: expires after",
+    Duration::from_secs(3),
+);
 /// A verdict usually follows its discard within a round trip.
-const VERDICT_AFTER: Knob<Duration> = Knob::near("backup write barrier: verdict after", Duration::from_millis(5));
+const VERDICT_AFTER: Knob<Duration> = Knob::near(
+    "backup write barrier: verdict after",
+    Duration::from_millis(5),
+);
 const VERDICT_TRIES: u32 = 5;
 
 /// Raises the write barrier of a group or, with a token, confirms that it held and lifts it.
@@ -48,26 +54,41 @@ impl LeaderCall for BarrierCall {
         let (group, token) = (node.group(self.group)?, self.request.token);
         if token != 0 {
             return match group.lift_barrier(token).await {
-                Ok(true) => Ok(StandsStill { token, ..StandsStill::default() }),
+                Ok(true) => Ok(StandsStill {
+                    token,
+                    ..StandsStill::default()
+                }),
                 Ok(false) | Err(_) => {
                     sometimes!("barrier: did not hold until it was lifted");
-                    Err(Error::Aborted(format!("shard {} changed its leader meanwhile", self.group)))
+                    Err(Error::Aborted(format!(
+                        "shard {} changed its leader meanwhile",
+                        self.group
+                    )))
                 }
             };
         }
         let mut tries = 1;
         loop {
-            let WriteBarrier { token, applied } =
-                match group.raise_barrier(Duration::from_millis(self.request.for_ms)).await {
-                    Ok(barrier) => barrier,
-                    Err(GroupError::NotLeader { .. }) => return Err(Error::Moved),
-                    Err(GroupError::Busy { .. }) => return Err(Error::Aborted("another backup is in progress".into())),
-                    Err(error) => return Err(Error::Aborted(format!("shard {}: {error}", self.group))),
-                };
+            let WriteBarrier { token, applied } = match group
+                .raise_barrier(Duration::from_millis(self.request.for_ms))
+                .await
+            {
+                Ok(barrier) => barrier,
+                Err(GroupError::NotLeader { .. }) => return Err(Error::Moved),
+                Err(GroupError::Busy { .. }) => {
+                    return Err(Error::Aborted("another backup is in progress".into()));
+                }
+                Err(error) => return Err(Error::Aborted(format!("shard {}: {error}", self.group))),
+            };
             // A replay that ends between a discard and its verdict could not tell whether to apply the entry.
-            let Err(error) = groups::ensure_confirmed(node, self.group, &*node.0.stores.state) else {
+            let Err(error) = groups::ensure_confirmed(node, self.group, &*node.0.stores.state)
+            else {
                 let fence = node.shard(self.group)?.fence().map_err(unreadable)?;
-                return Ok(StandsStill { token, applied, fence: (fence.epoch != 0).then_some(fence) });
+                return Ok(StandsStill {
+                    token,
+                    applied,
+                    fence: (fence.epoch != 0).then_some(fence),
+                });
             };
             let _lifted = group.lift_barrier(token).await;
             if tries == VERDICT_TRIES {
@@ -81,7 +102,9 @@ impl LeaderCall for BarrierCall {
 
 /// Returns when every group has a leader with a majority. Behind their barriers the others would wait for one that has none.
 pub(crate) async fn await_leaders<R: Runtime>(node: &Node<R>) -> Result<(), Error> {
-    let asked: Vec<_> = (0..node.group_count()).map(|group| reads::committed_at_leader(node, group)).collect();
+    let asked: Vec<_> = (0..node.group_count())
+        .map(|group| reads::committed_at_leader(node, group))
+        .collect();
     try_join_all(asked).await.map(drop)
 }
 
@@ -101,7 +124,11 @@ fn stopping<T>(_: impl Sized) -> Result<T, Error> {
 pub(super) async fn raise<R: Runtime>(node: &Node<R>) -> (Barriers<R>, Option<Error>) {
     let spawn = |group| {
         let ((tell, told), (keep, kept)) = (oneshot::channel(), oneshot::channel());
-        (told, keep, R::spawn_for_request(hold(node.clone(), group, tell, kept)))
+        (
+            told,
+            keep,
+            R::spawn_for_request(hold(node.clone(), group, tell, kept)),
+        )
     };
     let (responses, keep, holders): (Vec<_>, _, _) = (0..node.group_count()).map(spawn).collect();
     let (mut raised, mut failure) = (Vec::new(), None);
@@ -111,7 +138,14 @@ pub(super) async fn raise<R: Runtime>(node: &Node<R>) -> (Barriers<R>, Option<Er
             Err(error) => failure = failure.or(Some(error)),
         }
     }
-    (Barriers { raised, holders, keep }, failure)
+    (
+        Barriers {
+            raised,
+            holders,
+            keep,
+        },
+        failure,
+    )
 }
 
 async fn hold<R: Runtime>(
@@ -123,11 +157,18 @@ async fn hold<R: Runtime>(
     let call = |token, for_ms| {
         leader_calls::at_leader(
             &node,
-            BarrierCall { group, request: peer::StandStill { token, for_ms } },
+            BarrierCall {
+                group,
+                request: peer::StandStill { token, for_ms },
+            },
             Duration::ZERO,
         )
     };
-    let raised = call(0, u64::try_from(EXPIRES_AFTER.get().as_millis()).unwrap_or_default()).await;
+    let raised = call(
+        0,
+        u64::try_from(EXPIRES_AFTER.get().as_millis()).unwrap_or_default(),
+    )
+    .await;
     let token = raised.as_ref().ok().map(|barrier| barrier.token);
     let _ = tell.send(raised);
     let Some(token) = token else { return Ok(()) };

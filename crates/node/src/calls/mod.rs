@@ -35,12 +35,20 @@ use crate::{groups, nexus, peer_messages};
 pub(crate) type ResponseFuture = Pin<Box<dyn Future<Output = Answer> + Send>>;
 
 /// Answers a call of another node.
-pub(crate) fn answer<R: Runtime>(node: Node<R>, attempt: Attempt, call: call::Call) -> ResponseFuture {
+pub(crate) fn answer<R: Runtime>(
+    node: Node<R>,
+    attempt: Attempt,
+    call: call::Call,
+) -> ResponseFuture {
     use call::Call as C;
     let group = attempt.group;
     match call {
         C::Execute(asked) => lead(node, attempt, Execute::of_peer(group, asked)),
-        C::ExecuteForPoll(asked) => lead(node, attempt, ExecuteForPoll(Execute::of_peer(group, asked))),
+        C::ExecuteForPoll(asked) => lead(
+            node,
+            attempt,
+            ExecuteForPoll(Execute::of_peer(group, asked)),
+        ),
         C::BeginWorkflowTask(begin) => lead(node, attempt, BeginWorkflowTask(begin)),
         C::BeginActivityTask(begin) => lead(node, attempt, BeginActivityTask(begin)),
         C::PutNamespace(record) => lead(node, attempt, StoreNamespace(record)),
@@ -49,10 +57,38 @@ pub(crate) fn answer<R: Runtime>(node: Node<R>, attempt: Attempt, call: call::Ca
         C::ReadRows(asked) => lead(node, attempt, ReadRows { group, asked }),
         C::CountRows(asked) => lead(node, attempt, CountRows { group, asked }),
         C::ResetPoint(asked) => lead(node, attempt, FindResetPoint(asked)),
-        C::StandStill(asked) => lead(node, attempt, BarrierCall { group, request: asked }),
-        C::CountDue(asked) => lead(node, attempt, CountDue { group, request: asked }),
-        C::ReadLog(asked) => lead(node, attempt, ReadLog { group, request: asked }),
-        C::LendView(asked) => lead(node, attempt, CheckpointCall { group, request: asked }),
+        C::StandStill(asked) => lead(
+            node,
+            attempt,
+            BarrierCall {
+                group,
+                request: asked,
+            },
+        ),
+        C::CountDue(asked) => lead(
+            node,
+            attempt,
+            CountDue {
+                group,
+                request: asked,
+            },
+        ),
+        C::ReadLog(asked) => lead(
+            node,
+            attempt,
+            ReadLog {
+                group,
+                request: asked,
+            },
+        ),
+        C::LendView(asked) => lead(
+            node,
+            attempt,
+            CheckpointCall {
+                group,
+                request: asked,
+            },
+        ),
 
         C::CompleteTask(started) => lead(node, attempt, started),
         C::CompleteWorkflowTask(asked) => lead(node, attempt, asked),
@@ -70,18 +106,32 @@ pub(crate) fn answer<R: Runtime>(node: Node<R>, attempt: Attempt, call: call::Ca
         C::ReadActivity(asked) => lead(node, attempt, asked),
         C::AwaitFastForward(asked) => lead(node, attempt, asked),
 
-        C::Poll(poll) => Box::pin(async move { own(node_calls::poll(&node, poll, attempt.time_left).await) }),
-        C::ChangeLevel(asked) => Box::pin(async move { own(node_calls::change_level(&node, asked).await) }),
-        // Earlier releases send these two in place of `AwaitMetadata`.
-        C::AwaitNamespace(record) => Box::pin(async move { own(namespaces::await_namespace(&node, &record).await) }),
-        C::AwaitAccess(put) => Box::pin(async move { own(access::await_access(&node, &put, attempt.time_left).await) }),
-        C::AwaitMetadata(asked) => {
-            Box::pin(async move { own(node_calls::await_metadata(&node, &asked, attempt.time_left).await) })
+        C::Poll(poll) => {
+            Box::pin(async move { own(node_calls::poll(&node, poll, attempt.time_left).await) })
         }
-        C::ReadView(asked) => Box::pin(async move { own(remote_checkpoints::read(&node, &asked).await) }),
-        C::KeepView(asked) => Box::pin(async move { own(remote_checkpoints::renew_or_close(&node, &asked).await) }),
+        C::ChangeLevel(asked) => {
+            Box::pin(async move { own(node_calls::change_level(&node, asked).await) })
+        }
+        // Earlier releases send these two in place of `AwaitMetadata`.
+        C::AwaitNamespace(record) => {
+            Box::pin(async move { own(namespaces::await_namespace(&node, &record).await) })
+        }
+        C::AwaitAccess(put) => {
+            Box::pin(async move { own(access::await_access(&node, &put, attempt.time_left).await) })
+        }
+        C::AwaitMetadata(asked) => Box::pin(async move {
+            own(node_calls::await_metadata(&node, &asked, attempt.time_left).await)
+        }),
+        C::ReadView(asked) => {
+            Box::pin(async move { own(remote_checkpoints::read(&node, &asked).await) })
+        }
+        C::KeepView(asked) => {
+            Box::pin(async move { own(remote_checkpoints::renew_or_close(&node, &asked).await) })
+        }
         C::PolledBuilds(asked) => at_once(Ok(node_calls::polled_builds(&node, &asked))),
-        C::DescribeQueue(asked) => Box::pin(async move { own(node_calls::describe_queue(&node, asked).await) }),
+        C::DescribeQueue(asked) => {
+            Box::pin(async move { own(node_calls::describe_queue(&node, asked).await) })
+        }
         C::Unload(queue) => {
             node_calls::unload(&node, queue);
             at_once(Ok(()))
@@ -102,7 +152,10 @@ pub(crate) fn answer<R: Runtime>(node: Node<R>, attempt: Attempt, call: call::Ca
         C::TakeSpeculative(take) => at_once(node_calls::take_speculative(&node, &take)),
         C::TakeNexusTask(take) => at_once(Ok(nexus::tasks::take_here(&node, &take.id))),
         C::AnswerNexusTask(answer) => at_once(nexus::tasks::answer_here(&node, answer)),
-        C::DescribePermits(queue) => at_once(Ok(node.state().dispatch.permit_usage(&peer_messages::own_queue(queue)))),
+        C::DescribePermits(queue) => at_once(Ok(node
+            .state()
+            .dispatch
+            .permit_usage(&peer_messages::own_queue(queue)))),
         C::WorkerHeartbeats(all) => {
             heartbeats::record_here(&node, all);
             at_once(Ok(()))
@@ -136,7 +189,12 @@ fn lead<R: Runtime, C: LeaderCall>(node: Node<R>, attempt: Attempt, call: C) -> 
             return peer_messages::not_leader(groups::known_leader(&node, attempt.group));
         }
         // Whatever waits at a node that stops would end with nothing, as if its time were up. The next leader goes on with it.
-        let result = match select2(node.stopping(), leader_calls::carry_out(&node, call, attempt)).await {
+        let result = match select2(
+            node.stopping(),
+            leader_calls::carry_out(&node, call, attempt),
+        )
+        .await
+        {
             Select2::First(()) => Err(Error::Moved),
             Select2::Second(result) => result,
         };

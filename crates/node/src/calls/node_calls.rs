@@ -22,18 +22,42 @@ use crate::routing::reads;
 use crate::service::WorkflowTask;
 
 /// Lets the poll of another node wait here, if this node owns the queue.
-pub(super) async fn poll<R: Runtime>(node: &Node<R>, poll: peer::Poll, within: Duration) -> Result<Given, Error> {
+pub(super) async fn poll<R: Runtime>(
+    node: &Node<R>,
+    poll: peer::Poll,
+    within: Duration,
+) -> Result<Given, Error> {
     let queue = peer_messages::own_queue(poll.queue.unwrap_or_default());
     let owners = node.state().dispatch.owners();
     if poll.epoch <= owners.epoch && !owners.is_mine(&queue) {
         return Err(Error::Moved);
     }
     let deployed = peer_messages::deployed(node.level().now(), poll.deployment_options.as_ref());
-    let peer::Poll { identity, rate_per_second, build_id, .. } = poll;
-    let poller = Poller { id: 0, identity, rate_per_second, build_id, deployed, worker: None };
-    let mut waiting = node.state().dispatch.poll(queue.clone(), poller, node.time());
-    match node.within(R::Instant::now() + within, waiting.matched()).await {
-        Some(Ok(Some(matched))) => Ok(Given { offer: Some(matched.offer(&queue, false, node.id())) }),
+    let peer::Poll {
+        identity,
+        rate_per_second,
+        build_id,
+        ..
+    } = poll;
+    let poller = Poller {
+        id: 0,
+        identity,
+        rate_per_second,
+        build_id,
+        deployed,
+        worker: None,
+    };
+    let mut waiting = node
+        .state()
+        .dispatch
+        .poll(queue.clone(), poller, node.time());
+    match node
+        .within(R::Instant::now() + within, waiting.matched())
+        .await
+    {
+        Some(Ok(Some(matched))) => Ok(Given {
+            offer: Some(matched.offer(&queue, false, node.id())),
+        }),
         Some(Err(moved)) => Err(moved),
         // The poll goes on at the next owner.
         None if node.is_stopped() => Err(Error::Moved),
@@ -47,15 +71,25 @@ pub(super) async fn await_metadata<R: Runtime>(
     asked: &peer::ReadIndex,
     within: Duration,
 ) -> Result<(), Error> {
-    let applied =
-        node.within(R::Instant::now() + within, reads::await_applied(node, METADATA_GROUP, asked.index)).await;
+    let applied = node
+        .within(
+            R::Instant::now() + within,
+            reads::await_applied(node, METADATA_GROUP, asked.index),
+        )
+        .await;
     let is_known = applied.transpose()?.unwrap_or_default();
-    if is_known { Ok(()) } else { Err(Error::Unavailable("this node is behind".into())) }
+    if is_known {
+        Ok(())
+    } else {
+        Err(Error::Unavailable("this node is behind".into()))
+    }
 }
 
 /// The builds of a deployment whose workers wait for tasks at this node or have polled it lately.
 pub(super) fn polled_builds<R: Runtime>(node: &Node<R>, asked: &peer::Named) -> peer::Names {
-    peer::Names { names: deployments::polled_builds_here(node, &asked.namespace_id, &asked.id) }
+    peer::Names {
+        names: deployments::polled_builds_here(node, &asked.namespace_id, &asked.id),
+    }
 }
 
 pub(super) async fn describe_queue<R: Runtime>(
@@ -70,7 +104,10 @@ pub(super) async fn describe_queue<R: Runtime>(
 pub(super) fn unload<R: Runtime>(node: &Node<R>, queue: Queue) {
     match peer_messages::worker_of_queue(&queue) {
         Some(worker) => node.state().leaving.went(worker, node.now()),
-        None => node.state().dispatch.unload(peer_messages::own_queue(queue), node.now()),
+        None => node
+            .state()
+            .dispatch
+            .unload(peer_messages::own_queue(queue), node.now()),
     }
 }
 
@@ -79,22 +116,40 @@ pub(super) fn note_full_disk<R: Runtime>(node: &Node<R>, of: u64) {
 }
 
 pub(super) fn has_poller<R: Runtime>(node: &Node<R>, queue: Queue) -> Flag {
-    let yes = node.state().dispatch.has_recent_poller(&peer_messages::own_queue(queue), node.now());
+    let yes = node
+        .state()
+        .dispatch
+        .has_recent_poller(&peer_messages::own_queue(queue), node.now());
     Flag { yes }
 }
 
 pub(super) fn is_rate_limited<R: Runtime>(node: &Node<R>, queue: Queue) -> Flag {
-    Flag { yes: node.state().dispatch.is_rate_limited(&peer_messages::own_queue(queue)) }
+    Flag {
+        yes: node
+            .state()
+            .dispatch
+            .is_rate_limited(&peer_messages::own_queue(queue)),
+    }
 }
 
-pub(super) fn worker_silence<R: Runtime>(node: &Node<R>, worker: &peer::Named) -> peer::WorkerSilence {
-    let last = node.state().workers.last_heartbeat(&worker.namespace_id, &worker.id);
-    peer::WorkerSilence { nanos: last.map(|last| (node.now() - last.at).as_nanos()) }
+pub(super) fn worker_silence<R: Runtime>(
+    node: &Node<R>,
+    worker: &peer::Named,
+) -> peer::WorkerSilence {
+    let last = node
+        .state()
+        .workers
+        .last_heartbeat(&worker.namespace_id, &worker.id);
+    peer::WorkerSilence {
+        nanos: last.map(|last| (node.now() - last.at).as_nanos()),
+    }
 }
 
 pub(super) fn forget_poller<R: Runtime>(node: &Node<R>, forget: peer::ForgetPoller) {
     let queue = peer_messages::own_queue(forget.queue.unwrap_or_default());
-    node.state().dispatch.forget_poller(&queue, &forget.identity, node.now());
+    node.state()
+        .dispatch
+        .forget_poller(&queue, &forget.identity, node.now());
 }
 
 /// Takes tasks for queues that this node owns, and learns which queries of this node lost their sticky worker.
@@ -107,16 +162,32 @@ pub(super) fn receive_offers<R: Runtime>(node: &Node<R>, offers: Offers) -> peer
         }
     }
     let (dispatch, now) = (&node.state().dispatch, node.now());
-    let of_rows = offers.offers.iter().filter(|offer| matches!(&offer.what, Some(What::Row(row)) if !row.sticky));
-    let mut queues = BTreeSet::from_iter(of_rows.filter_map(|offer| offer.queue.clone()).map(peer_messages::own_queue));
+    let of_rows = offers
+        .offers
+        .iter()
+        .filter(|offer| matches!(&offer.what, Some(What::Row(row)) if !row.sticky));
+    let mut queues = BTreeSet::from_iter(
+        of_rows
+            .filter_map(|offer| offer.queue.clone())
+            .map(peer_messages::own_queue),
+    );
     dispatch.receive(offers, now);
-    queues.retain(|queue| node.level().now() >= features::LOCAL_MATCHING && dispatch.grants_lease(queue, now));
-    peer::Leases { queues: queues.iter().map(peer_messages::queue).collect() }
+    queues.retain(|queue| {
+        node.level().now() >= features::LOCAL_MATCHING && dispatch.grants_lease(queue, now)
+    });
+    peer::Leases {
+        queues: queues.iter().map(peer_messages::queue).collect(),
+    }
 }
 
-pub(super) fn take_query<R: Runtime>(node: &Node<R>, take: &peer::TakeQuery) -> Result<Maybe<WorkflowTask>, Error> {
+pub(super) fn take_query<R: Runtime>(
+    node: &Node<R>,
+    take: &peer::TakeQuery,
+) -> Result<Maybe<WorkflowTask>, Error> {
     let pending = node.state().queries.find(&take.id);
-    let task = pending.map_or(Ok(None), |pending| workflow_task::query_task(node, &pending, take.sticky));
+    let task = pending.map_or(Ok(None), |pending| {
+        workflow_task::query_task(node, &pending, take.sticky)
+    });
     task.map(Maybe)
 }
 
@@ -128,7 +199,10 @@ pub(super) fn take_speculative<R: Runtime>(
 }
 
 /// Locks out older releases, or holds the feature level back.
-pub(super) async fn change_level<R: Runtime>(node: &Node<R>, asked: ChangeLevel) -> Result<(), Error> {
+pub(super) async fn change_level<R: Runtime>(
+    node: &Node<R>,
+    asked: ChangeLevel,
+) -> Result<(), Error> {
     match asked.change {
         Some(change) => upgrade::obey(node, change).await,
         None => Err(Error::Unimplemented("a call of a newer version".into())),

@@ -16,12 +16,18 @@ pub const RETENTION_GRACE: Duration = Duration::from_hours(24);
 /// A step of the clock beyond this is a jump. It is below the smallest offset of a time zone.
 const JUMP_MIN: Duration = Duration::from_mins(15);
 /// How often the history is saved while the clock runs normally.
-pub(crate) const SAVE_EVERY: Knob<Duration> =
-    Knob::new("clock jumps: save every", Duration::from_mins(5), &[Duration::from_secs(5)]);
+pub(crate) const SAVE_EVERY: Knob<Duration> = Knob::new(
+    "clock jumps: save every",
+    Duration::from_mins(5),
+    &[Duration::from_secs(5)],
+);
 /// Bounds the history of a machine that runs for minutes a day.
 const JUMPS_MAX: usize = 64;
 
-const _: () = assert!(SAVE_EVERY.production().as_secs() < JUMP_MIN.as_secs(), "a quick restart would look like a jump");
+const _: () = assert!(
+    SAVE_EVERY.production().as_secs() < JUMP_MIN.as_secs(),
+    "a quick restart would look like a jump"
+);
 
 /// What a node remembers about its wall clock from one start to the next.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -76,11 +82,19 @@ pub(crate) enum ClockStep {
 
 impl ClockHistory {
     /// Takes a reading, `elapsed` of uptime after the last. `is_unverified`: whether no other node can confirm it.
-    pub(crate) fn observe(&mut self, ns: i64, elapsed: Duration, is_unverified: impl FnOnce() -> bool) -> ClockStep {
+    pub(crate) fn observe(
+        &mut self,
+        ns: i64,
+        elapsed: Duration,
+        is_unverified: impl FnOnce() -> bool,
+    ) -> ClockStep {
         let from_ns = std::mem::replace(&mut self.last_ns, ns);
         self.jumps.retain_mut(|jump| {
             jump.uptime = jump.uptime.saturating_add(elapsed);
-            let is_undone = ns <= jump.from_ns.saturating_add(nanos(jump.uptime.saturating_add(JUMP_MIN)));
+            let is_undone = ns
+                <= jump
+                    .from_ns
+                    .saturating_add(nanos(jump.uptime.saturating_add(JUMP_MIN)));
             jump.uptime < RETENTION_GRACE && !is_undone
         });
         let step_ns = ns.saturating_sub(from_ns).saturating_sub(nanos(elapsed));
@@ -91,15 +105,25 @@ impl ClockHistory {
             return ClockStep::Normal;
         }
         // Merging the two newest only makes deletion later.
-        let merged = if self.jumps.len() >= JUMPS_MAX { self.jumps.pop() } else { None };
+        let merged = if self.jumps.len() >= JUMPS_MAX {
+            self.jumps.pop()
+        } else {
+            None
+        };
         let from_ns = merged.map_or(from_ns, |newest| newest.from_ns.min(from_ns));
-        self.jumps.push(ClockJump { from_ns, uptime: Duration::ZERO });
+        self.jumps.push(ClockJump {
+            from_ns,
+            uptime: Duration::ZERO,
+        });
         ClockStep::Forward(step_ns)
     }
 
     /// The latest time that is known to have passed.
     pub(crate) fn trusted_ns(&self) -> i64 {
-        self.jumps.iter().map(|jump| jump.from_ns).fold(self.last_ns, i64::min)
+        self.jumps
+            .iter()
+            .map(|jump| jump.from_ns)
+            .fold(self.last_ns, i64::min)
     }
 
     /// A sentence for operators while a grace period lasts.
@@ -121,12 +145,18 @@ mod tests {
     const START: i64 = 1_000 * HOUR;
 
     fn history() -> ClockHistory {
-        ClockHistory { last_ns: START, jumps: Vec::new() }
+        ClockHistory {
+            last_ns: START,
+            jumps: Vec::new(),
+        }
     }
 
     fn run(history: &mut ClockHistory, hours: u64) {
         let elapsed = Duration::from_hours(hours);
-        assert_eq!(history.observe(history.last_ns + nanos(elapsed), elapsed, || true), ClockStep::Normal);
+        assert_eq!(
+            history.observe(history.last_ns + nanos(elapsed), elapsed, || true),
+            ClockStep::Normal
+        );
     }
 
     fn jump(history: &mut ClockHistory, hours: i64) -> ClockStep {
@@ -139,9 +169,16 @@ mod tests {
         assert_eq!(jump(&mut history, 60), ClockStep::Forward(60 * HOUR));
         run(&mut history, 23);
         assert_eq!(history.trusted_ns(), START);
-        assert!(history.remark().is_some_and(|remark| remark.contains("for 1 more hours")));
+        assert!(
+            history
+                .remark()
+                .is_some_and(|remark| remark.contains("for 1 more hours"))
+        );
         run(&mut history, 1);
-        assert_eq!((history.trusted_ns(), history.remark()), (START + 84 * HOUR, None));
+        assert_eq!(
+            (history.trusted_ns(), history.remark()),
+            (START + 84 * HOUR, None)
+        );
     }
 
     #[test]
@@ -152,7 +189,10 @@ mod tests {
         assert_eq!(jump(&mut history, -30), ClockStep::Backward);
         assert_eq!(history.trusted_ns(), START, "it is still ahead");
         jump(&mut history, -30);
-        assert_eq!((history.trusted_ns(), history.remark()), (START + 2 * HOUR, None));
+        assert_eq!(
+            (history.trusted_ns(), history.remark()),
+            (START + 2 * HOUR, None)
+        );
     }
 
     #[test]
@@ -169,14 +209,23 @@ mod tests {
     fn the_history_is_bounded_and_still_gives_each_jump_its_grace_period() {
         let mut history = history();
         (0..200).for_each(|_| _ = jump(&mut history, 1));
-        assert_eq!((history.jumps.len(), history.trusted_ns()), (JUMPS_MAX, START));
+        assert_eq!(
+            (history.jumps.len(), history.trusted_ns()),
+            (JUMPS_MAX, START)
+        );
     }
 
     #[test]
     fn neither_a_first_start_nor_a_confirmed_time_is_a_jump() {
-        assert_eq!(ClockHistory::default().observe(START, Duration::ZERO, || true), ClockStep::Normal);
+        assert_eq!(
+            ClockHistory::default().observe(START, Duration::ZERO, || true),
+            ClockStep::Normal
+        );
         let mut history = history();
-        assert_eq!(history.observe(START + 60 * HOUR, Duration::ZERO, || false), ClockStep::Normal);
+        assert_eq!(
+            history.observe(START + 60 * HOUR, Duration::ZERO, || false),
+            ClockStep::Normal
+        );
         assert_eq!(history.trusted_ns(), START + 60 * HOUR);
     }
 }

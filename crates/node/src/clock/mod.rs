@@ -62,7 +62,8 @@ pub(crate) struct Reading<R: Runtime> {
 impl<R: Runtime> Reading<R> {
     /// What it has become by then.
     pub(crate) fn ns_at(&self, then: R::Instant) -> i64 {
-        self.ns.saturating_add(nanos(then.saturating_duration_since(self.at)))
+        self.ns
+            .saturating_add(nanos(then.saturating_duration_since(self.at)))
     }
 }
 
@@ -72,7 +73,9 @@ impl<R: Runtime> State<R> {
         match &self.source {
             Source::WallClock => wall_ns.saturating_add(self.skipped_ns),
             Source::Unchecked => self.last.ns_at(at),
-            Source::Cluster(theirs) if theirs.ns_at(at).abs_diff(wall_ns) > TOLERANCE_NS => theirs.ns_at(at),
+            Source::Cluster(theirs) if theirs.ns_at(at).abs_diff(wall_ns) > TOLERANCE_NS => {
+                theirs.ns_at(at)
+            }
             Source::Cluster(_) => wall_ns,
         }
     }
@@ -81,10 +84,20 @@ impl<R: Runtime> State<R> {
 impl<R: Runtime> Clock<R> {
     /// That of a single node starts with the wall clock. That of a member starts with the time in its logs, since it can only go forward.
     pub(crate) fn new(is_member: bool) -> Self {
-        let (ns, source) =
-            if is_member { (0, Source::Unchecked) } else { (R::wall_clock().as_nanos(), Source::WallClock) };
+        let (ns, source) = if is_member {
+            (0, Source::Unchecked)
+        } else {
+            (R::wall_clock().as_nanos(), Source::WallClock)
+        };
         Self {
-            state: Mutex::new(State { last: Reading { at: R::Instant::now(), ns }, source, skipped_ns: 0 }),
+            state: Mutex::new(State {
+                last: Reading {
+                    at: R::Instant::now(),
+                    ns,
+                },
+                source,
+                skipped_ns: 0,
+            }),
             checked: Notify::new(),
         }
     }
@@ -93,7 +106,11 @@ impl<R: Runtime> Clock<R> {
     pub(crate) fn now(&self) -> Timestamp {
         let mut state = lock(&self.state);
         let at = R::Instant::now();
-        let ns = step(state.last.ns, at.saturating_duration_since(state.last.at), state.target(at));
+        let ns = step(
+            state.last.ns,
+            at.saturating_duration_since(state.last.at),
+            state.target(at),
+        );
         state.last = Reading { at, ns };
         Timestamp::from_nanos(ns)
     }
@@ -105,7 +122,10 @@ impl<R: Runtime> Clock<R> {
         let at = R::Instant::now();
         let steady_ns = state.last.ns_at(at);
         if at_once {
-            state.last = Reading { at, ns: state.last.ns.max(state.target(at)) };
+            state.last = Reading {
+                at,
+                ns: state.last.ns.max(state.target(at)),
+            };
         }
         let step_ns = state.last.ns_at(at).saturating_sub(steady_ns).max(0);
         drop(state);
@@ -124,7 +144,9 @@ impl<R: Runtime> Clock<R> {
     /// How far the wall clock is from the cluster's time, in nanoseconds.
     pub(crate) fn wall_error_ns(&self) -> u64 {
         match &lock(&self.state).source {
-            Source::Cluster(theirs) => theirs.ns_at(R::Instant::now()).abs_diff(R::wall_clock().as_nanos()),
+            Source::Cluster(theirs) => theirs
+                .ns_at(R::Instant::now())
+                .abs_diff(R::wall_clock().as_nanos()),
             Source::WallClock | Source::Unchecked => 0,
         }
     }
@@ -132,12 +154,15 @@ impl<R: Runtime> Clock<R> {
     /// The wall clock, or the cluster's time if that differs. None until a member has asked the others.
     pub(crate) fn target_ns(&self) -> Option<i64> {
         let state = lock(&self.state);
-        (!matches!(state.source, Source::Unchecked)).then(|| state.target(R::Instant::now()) - state.skipped_ns)
+        (!matches!(state.source, Source::Unchecked))
+            .then(|| state.target(R::Instant::now()) - state.skipped_ns)
     }
 
     /// How far the time is ahead of its target, in nanoseconds.
     pub(crate) fn ahead_ns(&self) -> i64 {
-        self.now().as_nanos().saturating_sub(lock(&self.state).target(R::Instant::now()))
+        self.now()
+            .as_nanos()
+            .saturating_sub(lock(&self.state).target(R::Instant::now()))
     }
 
     /// The same clock for code that does not know the runtime.
@@ -208,6 +233,9 @@ mod tests {
 
     #[test]
     fn it_arrives() {
-        assert_eq!(after(10_000, 0, HOUR + 10_000 * SECOND), HOUR + 10_000 * SECOND);
+        assert_eq!(
+            after(10_000, 0, HOUR + 10_000 * SECOND),
+            HOUR + 10_000 * SECOND
+        );
     }
 }

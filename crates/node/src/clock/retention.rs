@@ -22,11 +22,19 @@ pub(crate) struct RetentionClock<R: Runtime> {
 
 impl<R: Runtime> RetentionClock<R> {
     pub(crate) fn new(history: ClockHistory) -> Self {
-        Self { history: Mutex::new((history, R::Instant::now())), must_save: Notify::new() }
+        Self {
+            history: Mutex::new((history, R::Instant::now())),
+            must_save: Notify::new(),
+        }
     }
 
     /// The time to delete by, given the log's time and that of the wall clock or the cluster.
-    pub(crate) fn time(&self, log_ns: i64, clock_ns: i64, is_unverified: impl FnOnce() -> bool) -> i64 {
+    pub(crate) fn time(
+        &self,
+        log_ns: i64,
+        clock_ns: i64,
+        is_unverified: impl FnOnce() -> bool,
+    ) -> i64 {
         let (history, last) = &mut *lock(&self.history);
         let now = R::Instant::now();
         let elapsed = now.saturating_duration_since(std::mem::replace(last, now));
@@ -45,7 +53,11 @@ impl<R: Runtime> RetentionClock<R> {
             self.must_save.notify_one();
         }
         let trusted_ns = history.trusted_ns();
-        if log_ns.saturating_sub(trusted_ns) > AHEAD_MAX_NS { trusted_ns } else { log_ns }
+        if log_ns.saturating_sub(trusted_ns) > AHEAD_MAX_NS {
+            trusted_ns
+        } else {
+            log_ns
+        }
     }
 
     pub(crate) fn history(&self) -> ClockHistory {

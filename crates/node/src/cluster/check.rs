@@ -20,7 +20,8 @@ use crate::routing::full_disks;
 const CLOCKS_APART_NS: i64 = 500_000_000;
 
 /// How long a group may have no leader while one hands over to the next.
-const HAND_OVER: Knob<Duration> = Knob::near("cluster check: hand over", Duration::from_millis(1_500));
+const HAND_OVER: Knob<Duration> =
+    Knob::near("cluster check: hand over", Duration::from_millis(1_500));
 
 const HELD: &str = "this cluster was restored from a backup and is held: no task, timer or schedule runs; mainstay cluster release --dry-run \
                     shows what is overdue, and mainstay cluster release resumes the work";
@@ -33,7 +34,11 @@ const BEHIND: u64 = 10_000;
 
 /// The problems of the cluster, as far as this node can tell. A single node has only its own.
 pub(crate) async fn check<R: Runtime>(node: &Node<R>) -> Vec<String> {
-    let restored = node.state().restored.record().filter(|record| record.released_ns == 0);
+    let restored = node
+        .state()
+        .restored
+        .record()
+        .filter(|record| record.released_ns == 0);
     let mut found: Vec<String> = restored.map(|_| HELD.to_owned()).into_iter().collect();
     found.extend(node.fence_notice());
     if node.is_single_node() {
@@ -57,7 +62,10 @@ pub(crate) async fn check<R: Runtime>(node: &Node<R>) -> Vec<String> {
 }
 
 /// What a restore leaves to do, for the status.
-pub(super) fn restore_remark<R: Runtime>(node: &Node<R>, status: &GetClusterStatusResponse) -> Option<String> {
+pub(super) fn restore_remark<R: Runtime>(
+    node: &Node<R>,
+    status: &GetClusterStatusResponse,
+) -> Option<String> {
     let record = node.state().restored.record()?;
     if record.released_ns == 0 {
         return Some(HELD.to_owned());
@@ -68,7 +76,11 @@ pub(super) fn restore_remark<R: Runtime>(node: &Node<R>, status: &GetClusterStat
 
 fn has_leaders(status: &GetClusterStatusResponse) -> bool {
     let all = status.nodes.iter().flat_map(|node| &node.groups);
-    let led: BTreeSet<u32> = all.clone().filter(|group| group.leads).map(|group| group.group).collect();
+    let led: BTreeSet<u32> = all
+        .clone()
+        .filter(|group| group.leads)
+        .map(|group| group.group)
+        .collect();
     all.into_iter().all(|group| led.contains(&group.group))
 }
 
@@ -82,7 +94,10 @@ fn problems(status: &GetClusterStatusResponse) -> Vec<String> {
     let nodes: Vec<NodeReport<'_>> = status
         .nodes
         .iter()
-        .map(|status| NodeReport { member: status.member.clone().unwrap_or_default(), status })
+        .map(|status| NodeReport {
+            member: status.member.clone().unwrap_or_default(),
+            status,
+        })
         .collect();
     let mut found = Vec::from_iter(readiness::lost_majority(status));
     let has_majority = found.is_empty();
@@ -96,15 +111,24 @@ fn problems(status: &GetClusterStatusResponse) -> Vec<String> {
             list(&unusable)
         ));
     }
-    found.extend(set_aside::problems(status.nodes.iter().flat_map(|node| &node.groups)));
+    found.extend(set_aside::problems(
+        status.nodes.iter().flat_map(|node| &node.groups),
+    ));
     of_groups(&nodes, status.replicas_per_shard as usize, &mut found);
     for node in &nodes {
         found.extend(archived_log::problem(node.status.archive.as_ref()));
         let (name, preflight_error) = (&node.member.name, &node.status.archive_hindrance);
         if !preflight_error.is_empty() {
-            found.push(format!("node {name} cannot write the archive: {preflight_error}"));
+            found.push(format!(
+                "node {name} cannot write the archive: {preflight_error}"
+            ));
         }
-        found.extend(node.status.notices.iter().map(|notice| format!("node {}: {notice}", node.member.name)));
+        found.extend(
+            node.status
+                .notices
+                .iter()
+                .map(|notice| format!("node {}: {notice}", node.member.name)),
+        );
     }
     found
 }
@@ -130,7 +154,10 @@ fn of_members(nodes: &[NodeReport<'_>], has_majority: bool, found: &mut Vec<Stri
             ));
         }
         if member.leaving {
-            found.push(format!("node {} is being removed and still has replicas or is not stopped", member.name));
+            found.push(format!(
+                "node {} is being removed and still has replicas or is not stopped",
+                member.name
+            ));
         }
         if member.drained {
             found.push(format!(
@@ -144,7 +171,10 @@ fn of_members(nodes: &[NodeReport<'_>], has_majority: bool, found: &mut Vec<Stri
     }
     if versions.len() > 1 {
         let versions: Vec<&str> = versions.into_iter().collect();
-        found.push(format!("nodes run different versions ({}); finish the rolling upgrade", versions.join(", ")));
+        found.push(format!(
+            "nodes run different versions ({}); finish the rolling upgrade",
+            versions.join(", ")
+        ));
     }
     let count = nodes.iter().filter(|node| !node.member.leaving).count();
     // A fourth or sixth node adds capacity, and takes nothing away.
@@ -157,12 +187,18 @@ fn of_members(nodes: &[NodeReport<'_>], has_majority: bool, found: &mut Vec<Stri
 
 fn of_clocks(nodes: &[NodeReport<'_>], found: &mut Vec<String>) {
     // Offsets are relative to the asked node, whose own offset is 0.
-    let offsets = nodes.iter().filter(|node| node.status.answers).map(|node| node.status.clock_ahead_ns);
+    let offsets = nodes
+        .iter()
+        .filter(|node| node.status.answers)
+        .map(|node| node.status.clock_ahead_ns);
     let (median, _) = clock_check::median(offsets.collect());
     for NodeReport { member, status } in nodes.iter().filter(|node| node.status.answers) {
         let off = status.clock_ahead_ns - median;
         if off.abs() > CLOCKS_APART_NS {
-            let (by, side) = (off.abs() / 1_000_000, if off > 0 { "ahead of" } else { "behind" });
+            let (by, side) = (
+                off.abs() / 1_000_000,
+                if off > 0 { "ahead of" } else { "behind" },
+            );
             found.push(format!(
                 "the clock of node {} is {by} ms {side} the others; set it, and let NTP or chrony keep it",
                 member.name
@@ -175,10 +211,16 @@ fn of_groups(nodes: &[NodeReport<'_>], wanted: usize, found: &mut Vec<String>) {
     let mut groups: BTreeMap<u32, Vec<(&str, &GroupStatus)>> = BTreeMap::new();
     for NodeReport { member, status } in nodes {
         for group in &status.groups {
-            groups.entry(group.group).or_default().push((&member.name, group));
+            groups
+                .entry(group.group)
+                .or_default()
+                .push((&member.name, group));
         }
     }
-    let serving = nodes.iter().filter(|node| node.status.answers && !node.member.leaving).count();
+    let serving = nodes
+        .iter()
+        .filter(|node| node.status.answers && !node.member.leaving)
+        .count();
     let (mut headless, mut thin) = (Vec::new(), Vec::new());
     for (number, replicas) in groups {
         let led = replicas.iter().find(|(_, group)| group.leads);
@@ -187,10 +229,18 @@ fn of_groups(nodes: &[NodeReport<'_>], wanted: usize, found: &mut Vec<String>) {
             Some((_, group)) if group.voters.len() < wanted.min(serving) => thin.push(number),
             Some(_) => {}
         }
-        let most = replicas.iter().map(|(_, group)| group.applied).max().unwrap_or_default();
+        let most = replicas
+            .iter()
+            .map(|(_, group)| group.applied)
+            .max()
+            .unwrap_or_default();
         for (name, group) in replicas {
             if !group.fenced.is_empty() {
-                found.push(format!("node {name} does not trust its replica of {}: {}", called(number), group.fenced));
+                found.push(format!(
+                    "node {name} does not trust its replica of {}: {}",
+                    called(number),
+                    group.fenced
+                ));
             } else if most - group.applied.min(most) > BEHIND {
                 found.push(format!(
                     "node {name} is {} entries behind in {}; it catches up by itself unless its disk or network is too slow",
@@ -208,18 +258,29 @@ fn of_groups(nodes: &[NodeReport<'_>], wanted: usize, found: &mut Vec<String>) {
         ));
     }
     if !thin.is_empty() {
-        found.push(format!("{} have fewer than {wanted} voters; wait for the new replicas to catch up", list(&thin)));
+        found.push(format!(
+            "{} have fewer than {wanted} voters; wait for the new replicas to catch up",
+            list(&thin)
+        ));
     }
 }
 
 fn called(group: u32) -> String {
-    if group == METADATA_GROUP { "the metadata group".into() } else { format!("shard {group}") }
+    if group == METADATA_GROUP {
+        "the metadata group".into()
+    } else {
+        format!("shard {group}")
+    }
 }
 
 /// The names of some groups. A long list is cut.
 fn list(groups: &[u32]) -> String {
     const SHOWN: usize = 5;
-    let mut names: Vec<String> = groups.iter().take(SHOWN).map(|group| called(*group)).collect();
+    let mut names: Vec<String> = groups
+        .iter()
+        .take(SHOWN)
+        .map(|group| called(*group))
+        .collect();
     if groups.len() > SHOWN {
         names.push(format!("{} more", groups.len() - SHOWN));
     }
@@ -233,50 +294,95 @@ mod tests {
     #[test]
     fn commands_know_the_remarks_of_a_restore() {
         use mainstay_base::Reason;
-        assert_eq!([HELD, UNPROTECTED].map(Reason::of), [Some(Reason::ClusterHeld), Some(Reason::AboutCluster)]);
+        assert_eq!(
+            [HELD, UNPROTECTED].map(Reason::of),
+            [Some(Reason::ClusterHeld), Some(Reason::AboutCluster)]
+        );
     }
 
     fn node(name: &str, answers: bool) -> NodeStatus {
-        let member = MemberRecord { name: name.into(), alive: answers, version: "1".into(), ..MemberRecord::default() };
+        let member = MemberRecord {
+            name: name.into(),
+            alive: answers,
+            version: "1".into(),
+            ..MemberRecord::default()
+        };
         let leads = name == "a";
-        let group = GroupStatus { group: 1, leads, voters: vec![1, 2, 3], applied: 20_000, ..GroupStatus::default() };
+        let group = GroupStatus {
+            group: 1,
+            leads,
+            voters: vec![1, 2, 3],
+            applied: 20_000,
+            ..GroupStatus::default()
+        };
         let groups = if answers { vec![group] } else { Vec::new() };
-        NodeStatus { member: Some(member), answers, groups, ..NodeStatus::default() }
+        NodeStatus {
+            member: Some(member),
+            answers,
+            groups,
+            ..NodeStatus::default()
+        }
     }
 
     fn found(nodes: Vec<NodeStatus>) -> String {
-        problems(&GetClusterStatusResponse { nodes, replicas_per_shard: 3, ..GetClusterStatusResponse::default() })
-            .join("\n")
+        problems(&GetClusterStatusResponse {
+            nodes,
+            replicas_per_shard: 3,
+            ..GetClusterStatusResponse::default()
+        })
+        .join("\n")
     }
 
     #[test]
     fn a_sound_cluster_has_no_problems() {
-        assert_eq!(found(vec![node("a", true), node("b", true), node("c", true)]), "");
+        assert_eq!(
+            found(vec![node("a", true), node("b", true), node("c", true)]),
+            ""
+        );
     }
 
     #[test]
     fn a_fourth_node_is_no_problem() {
-        assert_eq!(found(["a", "b", "c", "d"].map(|name| node(name, true)).to_vec()), "");
+        assert_eq!(
+            found(["a", "b", "c", "d"].map(|name| node(name, true)).to_vec()),
+            ""
+        );
     }
 
     #[test]
     fn what_takes_a_majority_is_not_advised_without_one() {
-        assert!(found(vec![node("a", true), node("b", false), node("c", true)]).contains("cluster remove b"));
+        assert!(
+            found(vec![node("a", true), node("b", false), node("c", true)])
+                .contains("cluster remove b")
+        );
         let lines = found(vec![node("a", true), node("b", false), node("c", false)]);
         assert!(lines.contains("node b does not answer"), "{lines}");
-        assert!(!lines.contains("cluster remove") && !lines.contains("empty directory"), "{lines}");
+        assert!(
+            !lines.contains("cluster remove") && !lines.contains("empty directory"),
+            "{lines}"
+        );
     }
 
     #[test]
     fn each_problem_has_its_sentence() {
         let three = || vec![node("a", true), node("b", true), node("c", true)];
-        assert!(found(vec![node("a", true), node("b", false), node("c", true)]).contains("node b does not answer"));
         assert!(
-            found(vec![node("a", true), node("b", false), node("c", false)]).starts_with("2 of 3 nodes do not answer")
+            found(vec![node("a", true), node("b", false), node("c", true)])
+                .contains("node b does not answer")
+        );
+        assert!(
+            found(vec![node("a", true), node("b", false), node("c", false)])
+                .starts_with("2 of 3 nodes do not answer")
         );
         assert!(found(vec![node("a", true), node("b", true)]).contains("2 nodes survive no more"));
-        assert!(found(vec![node("a", true), node("a", true), node("c", true)]).contains("2 nodes have the name a"));
-        assert!(found(vec![node("b", true), node("d", true), node("c", true)]).contains("no leader for shard 1"));
+        assert!(
+            found(vec![node("a", true), node("a", true), node("c", true)])
+                .contains("2 nodes have the name a")
+        );
+        assert!(
+            found(vec![node("b", true), node("d", true), node("c", true)])
+                .contains("no leader for shard 1")
+        );
         let mut late = three();
         late[1].clock_ahead_ns = -700_000_000;
         assert!(found(late).contains("node b is 700 ms behind the others"));
@@ -298,10 +404,19 @@ mod tests {
         (damaged[1].groups[0].fenced, damaged[2]) = ("damaged".into(), node("c", false));
         assert!(found(damaged).contains("no usable replica of shard 1"));
         let mut failing = three();
-        let workflow = mainstay_api::admin::SetAsideWorkflow { workflow_id: "a\x1b[2J".into(), ..Default::default() };
-        (failing[0].groups[0].set_aside, failing[0].groups[0].set_aside_count) = (vec![workflow], 3);
+        let workflow = mainstay_api::admin::SetAsideWorkflow {
+            workflow_id: "a\x1b[2J".into(),
+            ..Default::default()
+        };
+        (
+            failing[0].groups[0].set_aside,
+            failing[0].groups[0].set_aside_count,
+        ) = (vec![workflow], 3);
         let lines = found(failing);
-        assert!(lines.contains(r#"workflow "a\u{1b}[2J""#) && lines.contains("2 more workflows"), "{lines}");
+        assert!(
+            lines.contains(r#"workflow "a\u{1b}[2J""#) && lines.contains("2 more workflows"),
+            "{lines}"
+        );
         let mut refused = three();
         refused[0].notices.push("a stranger".into());
         assert!(found(refused).contains("node a: a stranger"));

@@ -30,22 +30,29 @@ use crate::node::Node;
 
 /// The service number at which nodes ask each other for their [`AgreedTime`]. Earlier releases refuse it.
 const SERVICE: u16 = 6;
-const ASK_WITHIN: Knob<Duration> = Knob::near("cluster clock check: ask within", Duration::from_secs(1));
+const ASK_WITHIN: Knob<Duration> =
+    Knob::near("cluster clock check: ask within", Duration::from_secs(1));
 
 /// A shard has no leader for up to its maximum after a majority is back.
 const BACKOFF: Knob<Backoff> = Knob::new(
     "cluster clock check: backoff",
     Backoff::new(Duration::from_millis(10), Duration::from_millis(200)),
-    &[Backoff::new(Duration::from_millis(5), Duration::from_millis(100))],
+    &[Backoff::new(
+        Duration::from_millis(5),
+        Duration::from_millis(100),
+    )],
 );
-const LOOK_EVERY: Knob<Duration> = Knob::near("cluster clock check: look every", Duration::from_secs(2));
+const LOOK_EVERY: Knob<Duration> =
+    Knob::near("cluster clock check: look every", Duration::from_secs(2));
 
 /// The last time that a majority agreed on, if this process has seen one. The monotonic clock carries it on.
 struct AgreedTime<R: Runtime>(Mutex<Option<Reading<R>>>);
 
 impl<R: Runtime> AgreedTime<R> {
     fn now_ns(&self) -> Option<i64> {
-        lock(&self.0).as_ref().map(|reading| reading.ns_at(R::Instant::now()))
+        lock(&self.0)
+            .as_ref()
+            .map(|reading| reading.ns_at(R::Instant::now()))
     }
 
     /// This node's, or else that of one of these.
@@ -53,17 +60,29 @@ impl<R: Runtime> AgreedTime<R> {
         let mut ns = self.now_ns();
         for id in others {
             if ns.is_none() {
-                let answer = node.peers()?.call(*id, SERVICE, Bytes::new(), ASK_WITHIN.get()).await;
-                ns = answer.ok().and_then(|answer| answer.as_ref().try_into().ok()).map(i64::from_be_bytes);
+                let answer = node
+                    .peers()?
+                    .call(*id, SERVICE, Bytes::new(), ASK_WITHIN.get())
+                    .await;
+                ns = answer
+                    .ok()
+                    .and_then(|answer| answer.as_ref().try_into().ok())
+                    .map(i64::from_be_bytes);
             }
         }
-        Some(Reading { at: R::Instant::now(), ns: ns? })
+        Some(Reading {
+            at: R::Instant::now(),
+            ns: ns?,
+        })
     }
 }
 
 impl<R: Runtime> Handler for AgreedTime<R> {
     fn handle(&self, _from: u64, _body: Bytes) -> ResponseFuture {
-        let answer = self.now_ns().map(|ns| Bytes::copy_from_slice(&ns.to_be_bytes())).unwrap_or_default();
+        let answer = self
+            .now_ns()
+            .map(|ns| Bytes::copy_from_slice(&ns.to_be_bytes()))
+            .unwrap_or_default();
         Box::pin(async { Ok(answer) })
     }
 }
@@ -79,20 +98,30 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
         let is_due = !is_agreed || node.0.clock.wall_error_ns() > TOLERANCE_NS / 2;
         if is_due && let Some((time, has_majority)) = compare(&node, &agreed).await {
             if has_majority {
-                *lock(&agreed.0) = Some(Reading { at: time.at, ns: time.ns });
+                *lock(&agreed.0) = Some(Reading {
+                    at: time.at,
+                    ns: time.ns,
+                });
             }
             // Until a majority has agreed, the clock may have been held back by one that is behind.
-            node.state().dispatch.clock_stepped(node.0.clock.set_cluster_time(time, !was_agreed));
+            node.state()
+                .dispatch
+                .clock_stepped(node.0.clock.set_cluster_time(time, !was_agreed));
             (was_agreed, is_agreed, retry) = (was_agreed || has_majority, has_majority, None);
         }
-        node.sleep(retry.as_mut().map_or(LOOK_EVERY.get(), Backoff::advance)).await;
+        node.sleep(retry.as_mut().map_or(LOOK_EVERY.get(), Backoff::advance))
+            .await;
     }
 }
 
 /// The median of the clocks that answer, and whether a majority agrees with it. None if fewer answer than could elect this node.
 async fn compare<R: Runtime>(node: &Node<R>, agreed: &AgreedTime<R>) -> Option<(Reading<R>, bool)> {
     let voters: Vec<BTreeSet<u64>> = node.groups().map(|group| group.members().voters).collect();
-    let needed = voters.iter().filter(|voters| voters.contains(&node.id())).map(|voters| voters.len() / 2 + 1).min();
+    let needed = voters
+        .iter()
+        .filter(|voters| voters.contains(&node.id()))
+        .map(|voters| voters.len() / 2 + 1)
+        .min();
     let is_voter = needed.is_some();
     // A node without a vote leads nothing, but needs the time for its task queues.
     let needed = needed.unwrap_or(2);
@@ -100,8 +129,19 @@ async fn compare<R: Runtime>(node: &Node<R>, agreed: &AgreedTime<R>) -> Option<(
     others.remove(&node.id());
     // A node that joins may know the voters of a shard before those of the metadata group, and must not be a majority by itself.
     let majority = (node.group(METADATA_GROUP).ok()?.members().voters.len() / 2 + 1).max(needed);
-    let ask =
-        async |node_id| (node_id, status::status_of(node, &MemberRecord { node_id, ..MemberRecord::default() }).await);
+    let ask = async |node_id| {
+        (
+            node_id,
+            status::status_of(
+                node,
+                &MemberRecord {
+                    node_id,
+                    ..MemberRecord::default()
+                },
+            )
+            .await,
+        )
+    };
     let all = others.len();
     let known = node.peers().into_iter().flat_map(Peers::nodes);
     let mut non_voters: Vec<u64> = known.filter(|id| !others.contains(id)).collect();
@@ -109,21 +149,36 @@ async fn compare<R: Runtime>(node: &Node<R>, agreed: &AgreedTime<R>) -> Option<(
     let (mut readings, mut answering): (Vec<Reading<R>>, Vec<u64>) = (Vec::new(), Vec::new());
     loop {
         let at = R::Instant::now();
-        let mut clocks: Vec<i64> =
-            readings.iter().map(|reading| reading.ns_at(at)).chain([R::wall_clock().as_nanos()]).collect();
+        let mut clocks: Vec<i64> = readings
+            .iter()
+            .map(|reading| reading.ns_at(at))
+            .chain([R::wall_clock().as_nanos()])
+            .collect();
         let (ns, agreeing) = median(clocks.clone());
-        let found = (readings.len() + 1 >= needed).then_some((Reading { at, ns }, agreeing >= majority));
-        if found.as_ref().is_some_and(|(_, has_majority)| *has_majority) {
+        let found =
+            (readings.len() + 1 >= needed).then_some((Reading { at, ns }, agreeing >= majority));
+        if found
+            .as_ref()
+            .is_some_and(|(_, has_majority)| *has_majority)
+        {
             return found;
         }
         // An answer counts as of its arrival, so a slow one is never ahead.
         match asked.next().await {
             Some((id, status)) if status.answers => {
-                readings.push(Reading { at: R::Instant::now(), ns: status.clock_ns });
+                readings.push(Reading {
+                    at: R::Instant::now(),
+                    ns: status.clock_ns,
+                });
                 answering.push(id);
             }
             Some(_) => {}
-            None if found.is_none() || is_voter && readings.len() >= all || agreeing > readings.len() => return found,
+            None if found.is_none()
+                || is_voter && readings.len() >= all
+                || agreeing > readings.len() =>
+            {
+                return found;
+            }
             None => {
                 if let Some(time) = agreed.here_or_at(node, &answering).await {
                     sometimes!("clock: an earlier agreement decides between two clocks");
@@ -133,7 +188,17 @@ async fn compare<R: Runtime>(node: &Node<R>, agreed: &AgreedTime<R>) -> Option<(
                     let log_ns = catch_up_with_logs(node)?;
                     clocks.retain(|clock| log_ns.saturating_sub(*clock) <= AHEAD_MAX_NS);
                     sometimes!(clocks.len() > 1, "clock: the earlier of two clocks decides");
-                    return if clocks.is_empty() { found } else { Some((Reading { at, ns: median(clocks).0 }, false)) };
+                    return if clocks.is_empty() {
+                        found
+                    } else {
+                        Some((
+                            Reading {
+                                at,
+                                ns: median(clocks).0,
+                            },
+                            false,
+                        ))
+                    };
                 }
                 asked.extend(non_voters.drain(..).map(ask));
             }
@@ -144,14 +209,20 @@ async fn compare<R: Runtime>(node: &Node<R>, agreed: &AgreedTime<R>) -> Option<(
 /// Moves the clock to the latest time in the logs here, and returns that if they have one. Without it, entries might be
 /// stamped a day too early: their timers would fire, and their retention end, as soon as the right time is known.
 fn catch_up_with_logs<R: Runtime>(node: &Node<R>) -> Option<i64> {
-    let log_ns = node.groups().filter_map(|group| group.machine().shard.now().ok()).max().unwrap_or_default();
+    let log_ns = node
+        .groups()
+        .filter_map(|group| group.machine().shard.now().ok())
+        .max()
+        .unwrap_or_default();
     if node.0.clock.target_ns().is_none() {
         node.has_seen(log_ns);
     }
     if log_ns == 0 {
         sometimes!("clock: new cluster waits for a majority that agrees");
         let sentence = "this new cluster waits because the clocks of its nodes disagree; set them, or start all nodes";
-        node.peers().into_iter().for_each(|peers| peers.note(sentence.into()));
+        node.peers()
+            .into_iter()
+            .for_each(|peers| peers.note(sentence.into()));
     }
     (log_ns > 0).then_some(log_ns)
 }
@@ -159,8 +230,17 @@ fn catch_up_with_logs<R: Runtime>(node: &Node<R>) -> Option<i64> {
 /// The lower median, and how many clocks agree with it.
 pub(super) fn median(mut clocks: Vec<i64>) -> (i64, usize) {
     clocks.sort_unstable();
-    let median = clocks.get(clocks.len().saturating_sub(1) / 2).copied().unwrap_or_default();
-    (median, clocks.iter().filter(|clock| clock.abs_diff(median) <= TOLERANCE_NS).count())
+    let median = clocks
+        .get(clocks.len().saturating_sub(1) / 2)
+        .copied()
+        .unwrap_or_default();
+    (
+        median,
+        clocks
+            .iter()
+            .filter(|clock| clock.abs_diff(median) <= TOLERANCE_NS)
+            .count(),
+    )
 }
 
 /// A sentence for operators if a wrong clock has left its time in the log.

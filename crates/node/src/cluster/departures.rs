@@ -15,7 +15,10 @@ use crate::node::Node;
 use crate::state::cluster::has_lost_disk;
 
 /// How long a node that an operator has removed gets to answer. That is enough for a reboot.
-const GIVE_UP_AFTER: Knob<Duration> = Knob::near("cluster departures: give up after", Duration::from_secs(300));
+const GIVE_UP_AFTER: Knob<Duration> = Knob::near(
+    "cluster departures: give up after",
+    Duration::from_secs(300),
+);
 
 /// Since when voters have not answered, by group and node.
 pub(super) struct Departures<R: Runtime>(BTreeMap<(u32, u64), R::Instant>);
@@ -35,29 +38,49 @@ impl<R: Runtime> Departures<R> {
         cluster: &ClusterRecord,
         mut voters: BTreeSet<u64>,
     ) {
-        let Ok(group) = node.group(number) else { return };
+        let Ok(group) = node.group(number) else {
+            return;
+        };
         let members = group.members();
         if !members.changing {
             // It hands over first, if need be to a voter that comes now.
             voters.insert(node.id());
         }
         let is_change = members.changing || voters != members.voters;
-        if is_change && self.are_safe(node, number, cluster, &members.voters - &voters).await {
+        if is_change
+            && self
+                .are_safe(node, number, cluster, &members.voters - &voters)
+                .await
+        {
             let _changed = group.change_voters(voters).await;
         }
     }
 
-    async fn are_safe(&mut self, node: &Node<R>, group: u32, cluster: &ClusterRecord, voters: BTreeSet<u64>) -> bool {
+    async fn are_safe(
+        &mut self,
+        node: &Node<R>,
+        group: u32,
+        cluster: &ClusterRecord,
+        voters: BTreeSet<u64>,
+    ) -> bool {
         let member = |id: u64| cluster.members.iter().find(|member| member.node_id == id);
-        self.0.retain(|(of, voter), _| *of != group || voters.contains(voter));
+        self.0
+            .retain(|(of, voter), _| *of != group || voters.contains(voter));
         let mut are_safe = true;
-        for voter in voters.into_iter().filter(|id| !member(*id).is_some_and(|member| has_lost_disk(cluster, member))) {
+        for voter in voters
+            .into_iter()
+            .filter(|id| !member(*id).is_some_and(|member| has_lost_disk(cluster, member)))
+        {
             let is_needed = match discards::may_have_applied(node, group, voter).await {
                 Some(is_needed) => {
                     self.0.remove(&(group, voter));
                     is_needed
                 }
-                None => !self.gives_up(group, voter, member(voter).is_none_or(|it| it.leaving || it.removed)),
+                None => !self.gives_up(
+                    group,
+                    voter,
+                    member(voter).is_none_or(|it| it.leaving || it.removed),
+                ),
             };
             sometimes!(is_needed, "isolation: voter stays until a verdict");
             are_safe &= !is_needed;

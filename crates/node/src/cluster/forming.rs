@@ -28,14 +28,18 @@ use prost::Message;
 use crate::feature_level::FeatureLevel;
 use crate::lock;
 
-const GREET_EVERY: Knob<Duration> = Knob::near("cluster forming: greet every", Duration::from_millis(150));
-const GREET_WITHIN: Knob<Duration> = Knob::near("cluster forming: greet within", Duration::from_secs(2));
+const GREET_EVERY: Knob<Duration> =
+    Knob::near("cluster forming: greet every", Duration::from_millis(150));
+const GREET_WITHIN: Knob<Duration> =
+    Knob::near("cluster forming: greet within", Duration::from_secs(2));
 
 /// How long a node keeps trying although another node runs with its id. That other process may just be ending.
-const TWIN_PATIENCE: Knob<Duration> = Knob::near("cluster forming: twin patience", Duration::from_secs(5));
+const TWIN_PATIENCE: Knob<Duration> =
+    Knob::near("cluster forming: twin patience", Duration::from_secs(5));
 
 /// How long a node waits for silent addresses before it founds a cluster alone. They may have a cluster, and be starting.
-const ALONE_AFTER: Knob<Duration> = Knob::near("cluster forming: alone after", Duration::from_secs(10));
+const ALONE_AFTER: Knob<Duration> =
+    Knob::near("cluster forming: alone after", Duration::from_secs(10));
 
 /// Releases 0.1.0 to 0.1.2 refuse a greeting whose version does not begin with `0.1.`, so later versions have this before
 /// them there. Feature levels alone decide which releases work together.
@@ -73,8 +77,21 @@ impl<R: Runtime> Bootstrap<R> {
         keep: Keep,
     ) -> Arc<Self> {
         let (agreed, met) = (Mutex::new(agreed), Mutex::default());
-        let forming = Arc::new(Self { peers, me, expect, new, keep, level, agreed, met, told: Mutex::default() });
-        forming.peers.register(GREETING_SERVICE, Arc::new(Reception(Arc::downgrade(&forming))));
+        let forming = Arc::new(Self {
+            peers,
+            me,
+            expect,
+            new,
+            keep,
+            level,
+            agreed,
+            met,
+            told: Mutex::default(),
+        });
+        forming.peers.register(
+            GREETING_SERVICE,
+            Arc::new(Reception(Arc::downgrade(&forming))),
+        );
         forming
     }
 
@@ -86,7 +103,9 @@ impl<R: Runtime> Bootstrap<R> {
         let begun = R::Instant::now();
         loop {
             match self.round(join, begun).await {
-                Err(reason) if R::Instant::now() - begun > TWIN_PATIENCE.get() => return Err(reason),
+                Err(reason) if R::Instant::now() - begun > TWIN_PATIENCE.get() => {
+                    return Err(reason);
+                }
                 Err(_) | Ok(()) => {}
             }
             if let Some(agreed) = self.agreed() {
@@ -101,12 +120,18 @@ impl<R: Runtime> Bootstrap<R> {
     /// # Errors
     /// If the others refuse this node: a sentence that says why.
     pub async fn greet_all(&self, addresses: &[String]) -> Result<usize, String> {
-        self.greet_each(addresses).await.into_iter().try_fold(0, |met, answer| Ok(met + usize::from(answer?.is_some())))
+        self.greet_each(addresses)
+            .await
+            .into_iter()
+            .try_fold(0, |met, answer| Ok(met + usize::from(answer?.is_some())))
     }
 
     /// All at once: each machine that is switched off costs the whole time limit.
     async fn greet_each(&self, addresses: &[String]) -> Vec<Result<Option<Greeting>, String>> {
-        let greetings: Vec<_> = addresses.iter().map(|address| self.greet(address, None)).collect();
+        let greetings: Vec<_> = addresses
+            .iter()
+            .map(|address| self.greet(address, None))
+            .collect();
         join_all(greetings).await
     }
 
@@ -134,7 +159,11 @@ impl<R: Runtime> Bootstrap<R> {
             };
             if let Some(cluster) = greeting.cluster {
                 sometimes!(
-                    self.agreed().is_none() && cluster.members.iter().any(|one| one.node_id == self.me.node_id),
+                    self.agreed().is_none()
+                        && cluster
+                            .members
+                            .iter()
+                            .any(|one| one.node_id == self.me.node_id),
                     "forming: a founder learned of its cluster from a greeting"
                 );
                 return self.agree(&cluster);
@@ -151,7 +180,13 @@ impl<R: Runtime> Bootstrap<R> {
             }
         }
         let enough = others.len() + 1 >= self.expect as usize;
-        if enough && others.keys().next().is_none_or(|first| self.me.name < *first) && self.agreed().is_none() {
+        if enough
+            && others
+                .keys()
+                .next()
+                .is_none_or(|first| self.me.name < *first)
+            && self.agreed().is_none()
+        {
             if self.expect == 1 && !silent.is_empty() {
                 if begun.elapsed() < ALONE_AFTER.get() {
                     return Ok(());
@@ -169,14 +204,26 @@ impl<R: Runtime> Bootstrap<R> {
     }
 
     async fn found(&self, others: BTreeMap<String, (MemberRecord, String)>) -> Result<(), String> {
-        let others: Vec<_> = others.into_values().take(self.expect.saturating_sub(1) as usize).collect();
+        let others: Vec<_> = others
+            .into_values()
+            .take(self.expect.saturating_sub(1) as usize)
+            .collect();
         let mut members = vec![self.me.clone()];
         members.extend(others.iter().map(|(member, _)| member.clone()));
         let cluster_id = RunId::from_random(R::random()).to_string();
         // The newest level that all founders know. The first one is not written, as by releases that know no other.
-        let level = members.iter().map(|member| features::newest_of(&member.version)).min().unwrap_or_default();
+        let level = members
+            .iter()
+            .map(|member| features::newest_of(&member.version))
+            .min()
+            .unwrap_or_default();
         let level = if level > features::FIRST { level } else { 0 };
-        let proposal = Founding { cluster_id, members, level, ..self.new.clone() };
+        let proposal = Founding {
+            cluster_id,
+            members,
+            level,
+            ..self.new.clone()
+        };
         for (_, address) in &others {
             let answer = self.greet(address, Some(proposal.clone())).await?;
             let agreed = answer.and_then(|greeting| greeting.cluster);
@@ -205,15 +252,35 @@ impl<R: Runtime> Bootstrap<R> {
     }
 
     /// Greets the node at an address. None if nobody answers.
-    async fn greet(&self, address: &str, proposal: Option<Founding>) -> Result<Option<Greeting>, String> {
-        let own = Greeting { proposal, ..self.greeting() };
+    async fn greet(
+        &self,
+        address: &str,
+        proposal: Option<Founding>,
+    ) -> Result<Option<Greeting>, String> {
+        let own = Greeting {
+            proposal,
+            ..self.greeting()
+        };
         let body = own.encode_to_vec().into();
-        match self.peers.call_address(address, GREETING_SERVICE, body, GREET_WITHIN.get()).await {
-            Ok(PeerResponse { certificate, body, .. }) => {
-                let greeting = decode(body).map_err(|error| format!("{address} sent an invalid handshake: {error}"))?;
+        match self
+            .peers
+            .call_address(address, GREETING_SERVICE, body, GREET_WITHIN.get())
+            .await
+        {
+            Ok(PeerResponse {
+                certificate, body, ..
+            }) => {
+                let greeting = decode(body)
+                    .map_err(|error| format!("{address} sent an invalid handshake: {error}"))?;
                 self.meet(&greeting, certificate.as_deref())?;
-                let told = greeting.others.iter().chain(greeting.member.iter().filter(|_| !greeting.others.is_empty()));
-                lock(&self.told).extend(told.map(|other| (other.node_id, other.peer_address.clone())));
+                let told = greeting.others.iter().chain(
+                    greeting
+                        .member
+                        .iter()
+                        .filter(|_| !greeting.others.is_empty()),
+                );
+                lock(&self.told)
+                    .extend(told.map(|other| (other.node_id, other.peer_address.clone())));
                 Ok(Some(greeting))
             }
             Err(PeerError::Refused(reason)) => Err(reason),
@@ -223,15 +290,30 @@ impl<R: Runtime> Bootstrap<R> {
 
     fn greeting(&self) -> Greeting {
         // Who joins begins with the level that is in force now.
-        let level = if self.level.required() > features::FIRST { self.level.required() } else { 0 };
+        let level = if self.level.required() > features::FIRST {
+            self.level.required()
+        } else {
+            0
+        };
         let cluster = self.agreed().map(|cluster| Founding { level, ..cluster });
-        let member = Some(MemberRecord { version: with_prefix(&self.me.version), ..self.me.clone() });
-        Greeting { member, cluster, proposal: None, expect: self.expect, others: Vec::new() }
+        let member = Some(MemberRecord {
+            version: with_prefix(&self.me.version),
+            ..self.me.clone()
+        });
+        Greeting {
+            member,
+            cluster,
+            proposal: None,
+            expect: self.expect,
+            others: Vec::new(),
+        }
     }
 
     /// Checks whether the greeting node may belong to the same cluster, and learns its address.
     fn meet(&self, greeting: &Greeting, certificate: Option<&Certificate>) -> Result<(), String> {
-        let Some(member) = &greeting.member else { return Err("a greeting without a name".into()) };
+        let Some(member) = &greeting.member else {
+            return Err("a greeting without a name".into());
+        };
         if let Some(certificate) = certificate {
             self.check_certificate(member, certificate)?;
         }
@@ -244,7 +326,11 @@ impl<R: Runtime> Bootstrap<R> {
         self.check_level(member, agreed.is_some(), greeting.cluster.as_ref())?;
         if member.node_id == self.me.node_id {
             // The node greeted itself, or another process with the same data.
-            return if member.incarnation == self.me.incarnation { Ok(()) } else { Err(twin(&self.me.peer_address)) };
+            return if member.incarnation == self.me.incarnation {
+                Ok(())
+            } else {
+                Err(twin(&self.me.peer_address))
+            };
         }
         if member.name == self.me.name {
             return Err(format!(
@@ -255,16 +341,26 @@ impl<R: Runtime> Bootstrap<R> {
         self.refuse_twin(member)?;
         if agreed.is_some() && greeting.cluster.is_some() {
             sometimes!(
-                self.peers.address(member.node_id).is_some_and(|known| known != member.peer_address),
+                self.peers
+                    .address(member.node_id)
+                    .is_some_and(|known| known != member.peer_address),
                 "forming: a greeting told a new address"
             );
-            self.peers.set_greeted_address(member.node_id, member.peer_address.clone());
+            self.peers
+                .set_greeted_address(member.node_id, member.peer_address.clone());
         }
         Ok(())
     }
 
-    fn check_certificate(&self, member: &MemberRecord, certificate: &Certificate) -> Result<(), String> {
-        let host = member.peer_address.rsplit_once(':').map_or("", |(host, _)| host);
+    fn check_certificate(
+        &self,
+        member: &MemberRecord,
+        certificate: &Certificate,
+    ) -> Result<(), String> {
+        let host = member
+            .peer_address
+            .rsplit_once(':')
+            .map_or("", |(host, _)| host);
         if !certificate.is_of_node(&member.name, host) {
             return Err(wrong_holder(certificate, &member.name, host));
         }
@@ -273,10 +369,16 @@ impl<R: Runtime> Bootstrap<R> {
     }
 
     /// Whether a node's release knows the feature level of this cluster, and this one the level of the other's.
-    fn check_level(&self, member: &MemberRecord, is_founded: bool, cluster: Option<&Founding>) -> Result<(), String> {
+    fn check_level(
+        &self,
+        member: &MemberRecord,
+        is_founded: bool,
+        cluster: Option<&Founding>,
+    ) -> Result<(), String> {
         let required = self.level.required();
         if is_founded && features::newest_of(&member.version) < required {
-            let release = features::first_release_with(required).unwrap_or("that of the other nodes");
+            let release =
+                features::first_release_with(required).unwrap_or("that of the other nodes");
             return Err(format!(
                 "node {} runs release {}, and this cluster is at feature level {required}; start it with release {release} or a newer one",
                 member.name,
@@ -306,11 +408,18 @@ impl<R: Runtime> Bootstrap<R> {
             let at = || self.peers.address(*node).unwrap_or_default();
             // There can be only one process at an address, so the earlier one has ended.
             let elsewhere = at() != member.peer_address;
-            if *node == member.node_id && *incarnation != member.incarnation && elsewhere && runs(*node) {
+            if *node == member.node_id
+                && *incarnation != member.incarnation
+                && elsewhere
+                && runs(*node)
+            {
                 return Err(twin(&at()));
             }
             if *node != member.node_id && *name == member.name && elsewhere && runs(*node) {
-                return Err(format!("the name {name} is that of the node at {}; choose another", at()));
+                return Err(format!(
+                    "the name {name} is that of the node at {}; choose another",
+                    at()
+                ));
             }
         }
         met.insert(member.node_id, (member.incarnation, member.name.clone()));
@@ -321,21 +430,34 @@ impl<R: Runtime> Bootstrap<R> {
         let greeting = decode(body).map_err(|error| error.to_string())?;
         if let Err(reason) = self.meet(&greeting, certificate) {
             let member = greeting.member.unwrap_or_default();
-            self.peers.note(format!("node {} at {} was refused: {reason}", member.name, member.peer_address));
+            self.peers.note(format!(
+                "node {} at {} was refused: {reason}",
+                member.name, member.peer_address
+            ));
             return Err(reason);
         }
         if let Some(proposal) = &greeting.proposal
-            && proposal.members.iter().any(|member| member.node_id == self.me.node_id)
+            && proposal
+                .members
+                .iter()
+                .any(|member| member.node_id == self.me.node_id)
         {
             self.agree(proposal)?;
         }
         let mut answer = self.greeting();
         // A founder may learn of its cluster here, and needs it as it was agreed. Others need to find this node.
         let caller = greeting.member.unwrap_or_default().node_id;
-        if let Some(cluster) = answer.cluster.take_if(|it| it.members.iter().all(|founder| founder.node_id != caller)) {
+        if let Some(cluster) = answer
+            .cluster
+            .take_if(|it| it.members.iter().all(|founder| founder.node_id != caller))
+        {
             answer.cluster = Some(with_address_of(&self.me, cluster));
             if self.level.now() >= features::AUTO_SCALING {
-                let reached = self.peers.nodes().into_iter().filter(|node| self.peers.answers_at_its_address(*node));
+                let reached = self
+                    .peers
+                    .nodes()
+                    .into_iter()
+                    .filter(|node| self.peers.answers_at_its_address(*node));
                 let record = |node_id| {
                     Some(MemberRecord {
                         node_id,
@@ -370,7 +492,11 @@ fn decode(body: Bytes) -> Result<Greeting, prost::DecodeError> {
 
 /// This node is where it listens now, whatever was noted when the cluster was founded.
 pub(super) fn with_address_of(me: &MemberRecord, mut founding: Founding) -> Founding {
-    if let Some(founder) = founding.members.iter_mut().find(|founder| founder.node_id == me.node_id) {
+    if let Some(founder) = founding
+        .members
+        .iter_mut()
+        .find(|founder| founder.node_id == me.node_id)
+    {
         founder.peer_address.clone_from(&me.peer_address);
     }
     founding
@@ -383,7 +509,9 @@ fn foreign(own: &str, other: &str) -> String {
 }
 
 fn twin(address: &str) -> String {
-    format!("this node runs already, at {address}; is its data directory a copy? A new node needs an empty one")
+    format!(
+        "this node runs already, at {address}; is its data directory a copy? A new node needs an empty one"
+    )
 }
 
 /// Answers greetings.
@@ -394,7 +522,12 @@ impl<R: Runtime> Handler for Reception<R> {
         self.handle_proven(from, None, body)
     }
 
-    fn handle_proven(&self, _from: u64, certificate: Option<&Arc<Certificate>>, body: Bytes) -> ResponseFuture {
+    fn handle_proven(
+        &self,
+        _from: u64,
+        certificate: Option<&Arc<Certificate>>,
+        body: Bytes,
+    ) -> ResponseFuture {
         let (forming, certificate) = (self.0.upgrade(), certificate.cloned());
         Box::pin(async move {
             let forming = forming.ok_or("the node is stopping")?;
@@ -411,10 +544,24 @@ mod tests {
     fn greeting_has_a_version_that_released_nodes_accept() {
         for version in ["0.1.2+3", "0.2.0+4", "1.0.0-rc.1+9"] {
             let sent = with_prefix(version);
-            assert!(sent.starts_with("0.1."), "released nodes would refuse {sent} in a rolling upgrade");
+            assert!(
+                sent.starts_with("0.1."),
+                "released nodes would refuse {sent} in a rolling upgrade"
+            );
             assert_eq!(features::newest_of(&sent), features::newest_of(version));
-            let member = Some(MemberRecord { version: sent, ..MemberRecord::default() });
-            let received = decode(Greeting { member, ..Greeting::default() }.encode_to_vec().into()).expect("decodes");
+            let member = Some(MemberRecord {
+                version: sent,
+                ..MemberRecord::default()
+            });
+            let received = decode(
+                Greeting {
+                    member,
+                    ..Greeting::default()
+                }
+                .encode_to_vec()
+                .into(),
+            )
+            .expect("decodes");
             assert_eq!(received.member.expect("is there").version, version);
         }
     }

@@ -24,16 +24,34 @@ impl<R: Runtime> Node<R> {
         set_queues(self);
         set_stores(self, allocated);
         let members = self.state().members.now();
-        let alive = members.members.iter().filter(|member| member.alive && !member.removed).count();
-        gauge!("mainstay_cluster_members_alive").set(if self.is_single_node() { 1.0 } else { alive as f64 });
-        gauge!("mainstay_cluster_members")
-            .set(members.members.iter().filter(|member| !member.removed).count().max(1) as f64);
+        let alive = members
+            .members
+            .iter()
+            .filter(|member| member.alive && !member.removed)
+            .count();
+        gauge!("mainstay_cluster_members_alive").set(if self.is_single_node() {
+            1.0
+        } else {
+            alive as f64
+        });
+        gauge!("mainstay_cluster_members").set(
+            members
+                .members
+                .iter()
+                .filter(|member| !member.removed)
+                .count()
+                .max(1) as f64,
+        );
         gauge!("mainstay_cluster_epoch").set(members.epoch as f64);
         let last_backup = last_backup(self).map_or(0, |backup| backup.taken_ns / 1_000_000_000);
         gauge!("mainstay_last_backup_timestamp_seconds").set(last_backup as f64);
-        gauge!("mainstay_archive_timestamp_seconds").set((archived_until(self) / 1_000_000_000) as f64);
-        gauge!("mainstay_cluster_fenced").set(u8::from(self.state().restored.active_fence().is_some()));
-        let oldest_ns = crate::lock(&self.state().archival).oldest_due_ns.unwrap_or(i64::MAX);
+        gauge!("mainstay_archive_timestamp_seconds")
+            .set((archived_until(self) / 1_000_000_000) as f64);
+        gauge!("mainstay_cluster_fenced")
+            .set(u8::from(self.state().restored.active_fence().is_some()));
+        let oldest_ns = crate::lock(&self.state().archival)
+            .oldest_due_ns
+            .unwrap_or(i64::MAX);
         gauge!("mainstay_archival_lag_seconds")
             .set(self.now().as_nanos().saturating_sub(oldest_ns).max(0) as f64 / 1e9);
         gauge!("mainstay_retention_delay_seconds").set(retention_delay_s(self) as f64);
@@ -44,12 +62,21 @@ impl<R: Runtime> Node<R> {
 fn retention_delay_s<R: Runtime>(node: &Node<R>) -> i64 {
     // The earlier reading first, so that the difference is never above 0 without a reason.
     let now = node.now();
-    node.0.clock.target_ns().map_or(0, |_| (now - node.retention_time()).as_nanos().max(0) / 1_000_000_000)
+    node.0.clock.target_ns().map_or(0, |_| {
+        (now - node.retention_time()).as_nanos().max(0) / 1_000_000_000
+    })
 }
 
 fn set_groups<R: Runtime>(node: &Node<R>) {
     let (mut leads, mut set_aside) = (0, 0);
-    for (GroupReadiness { group: number, problem }, group) in node.readiness().into_iter().zip(node.groups()) {
+    for (
+        GroupReadiness {
+            group: number,
+            problem,
+        },
+        group,
+    ) in node.readiness().into_iter().zip(node.groups())
+    {
         let metrics = group.metrics();
         let label = [("group", number.to_string())];
         let is_led = node.state().leads(number);
@@ -61,15 +88,19 @@ fn set_groups<R: Runtime>(node: &Node<R>) {
         gauge!("mainstay_raft_leader", &label).set(f64::from(u8::from(is_led)));
         gauge!("mainstay_raft_has_leader", &label).set(f64::from(u8::from(problem.is_none())));
         gauge!("mainstay_raft_last_log_index", &label).set(last as f64);
-        gauge!("mainstay_raft_commit_index", &label).set(metrics.committed.unwrap_or_default() as f64);
+        gauge!("mainstay_raft_commit_index", &label)
+            .set(metrics.committed.unwrap_or_default() as f64);
         gauge!("mainstay_raft_applied_index", &label).set(applied as f64);
         gauge!("mainstay_raft_lag_entries", &label).set(last.saturating_sub(applied) as f64);
-        gauge!("mainstay_raft_snapshot_index", &label).set(metrics.snapshot.unwrap_or_default() as f64);
+        gauge!("mainstay_raft_snapshot_index", &label)
+            .set(metrics.snapshot.unwrap_or_default() as f64);
         gauge!("mainstay_raft_purged_index", &label).set(metrics.purged.unwrap_or_default() as f64);
         gauge!("mainstay_raft_pending_proposals", &label).set(metrics.pending as f64);
     }
-    let ((commands, window), (lists, _)) =
-        (node.state().command_limiter.queued_and_limit(), node.state().list_limiter.queued_and_limit());
+    let ((commands, window), (lists, _)) = (
+        node.state().command_limiter.queued_and_limit(),
+        node.state().list_limiter.queued_and_limit(),
+    );
     gauge!("mainstay_admission_waiting").set((commands + lists) as f64);
     gauge!("mainstay_admission_window").set(window as f64);
     gauge!("mainstay_workflows_set_aside").set(set_aside as f64);
@@ -79,11 +110,20 @@ fn set_groups<R: Runtime>(node: &Node<R>) {
 fn set_queues<R: Runtime>(node: &Node<R>) {
     let dispatch = &node.state().dispatch;
     dispatch.queues.report(dispatch.backlogs(node.now()));
-    let limited = dispatch.own_limits().into_iter().filter_map(|(key, limit)| {
-        let (namespace, usage) = (node.state().registry.by_id(&key.namespace_id)?, dispatch.permit_usage(&key));
-        Some(((namespace.name.clone(), key.name), limit, usage))
-    });
-    node.state().meter.queue_limits.report(&limited.collect::<Vec<_>>());
+    let limited = dispatch
+        .own_limits()
+        .into_iter()
+        .filter_map(|(key, limit)| {
+            let (namespace, usage) = (
+                node.state().registry.by_id(&key.namespace_id)?,
+                dispatch.permit_usage(&key),
+            );
+            Some(((namespace.name.clone(), key.name), limit, usage))
+        });
+    node.state()
+        .meter
+        .queue_limits
+        .report(&limited.collect::<Vec<_>>());
     let (queues, tasks, pollers) = dispatch.sizes();
     gauge!("loaded_task_queue_count", "service_name" => "matching").set(queues as f64);
     gauge!("mainstay_matching_tasks").set(tasks as f64);
@@ -92,12 +132,20 @@ fn set_queues<R: Runtime>(node: &Node<R>) {
 
 fn set_stores<R: Runtime>(node: &Node<R>, allocated: f64) {
     let figures = [node.0.stores.log.figures(), node.0.stores.state.figures()];
-    ["log", "state"].into_iter().zip(&figures).for_each(|(store, figures)| set_store(store, figures));
+    ["log", "state"]
+        .into_iter()
+        .zip(&figures)
+        .for_each(|(store, figures)| set_store(store, figures));
     set_resources(node, &figures, allocated);
     let room = node.0.disk.room();
-    gauge!("mainstay_disk_room_bytes").set(if room == i64::MAX { f64::INFINITY } else { room as f64 });
+    gauge!("mainstay_disk_room_bytes").set(if room == i64::MAX {
+        f64::INFINITY
+    } else {
+        room as f64
+    });
     gauge!("mainstay_disk_used_bytes").set(node.0.disk.usage().both().used as f64);
-    gauge!("mainstay_state_unflushed_bytes").set(node.state().unflushed_bytes.load(Ordering::Relaxed) as f64);
+    gauge!("mainstay_state_unflushed_bytes")
+        .set(node.state().unflushed_bytes.load(Ordering::Relaxed) as f64);
 }
 
 fn set_store(store: &'static str, figures: &StoreFigures) {
@@ -107,17 +155,41 @@ fn set_store(store: &'static str, figures: &StoreFigures) {
         ("mainstay_rocksdb_blob_bytes", figures.blob_bytes),
         ("mainstay_rocksdb_memtable_bytes", figures.buffer_bytes),
         ("mainstay_rocksdb_block_cache_bytes", figures.cache_bytes),
-        ("mainstay_rocksdb_block_cache_pinned_bytes", figures.cache_pinned_bytes),
-        ("mainstay_rocksdb_block_cache_capacity_bytes", figures.cache_capacity_bytes),
-        ("mainstay_rocksdb_table_readers_bytes", figures.readers_bytes),
+        (
+            "mainstay_rocksdb_block_cache_pinned_bytes",
+            figures.cache_pinned_bytes,
+        ),
+        (
+            "mainstay_rocksdb_block_cache_capacity_bytes",
+            figures.cache_capacity_bytes,
+        ),
+        (
+            "mainstay_rocksdb_table_readers_bytes",
+            figures.readers_bytes,
+        ),
         ("mainstay_rocksdb_estimated_keys", figures.keys),
         ("mainstay_rocksdb_l0_files", figures.first_level_files),
-        ("mainstay_rocksdb_pending_compaction_bytes", figures.pending_compaction_bytes),
-        ("mainstay_rocksdb_running_compactions", figures.running_compactions),
+        (
+            "mainstay_rocksdb_pending_compaction_bytes",
+            figures.pending_compaction_bytes,
+        ),
+        (
+            "mainstay_rocksdb_running_compactions",
+            figures.running_compactions,
+        ),
         ("mainstay_rocksdb_running_flushes", figures.running_flushes),
-        ("mainstay_rocksdb_write_stopped", u64::from(figures.writes_stopped)),
-        ("mainstay_rocksdb_delayed_write_rate_bytes", figures.delayed_write_rate),
-        ("mainstay_rocksdb_background_errors", figures.background_errors),
+        (
+            "mainstay_rocksdb_write_stopped",
+            u64::from(figures.writes_stopped),
+        ),
+        (
+            "mainstay_rocksdb_delayed_write_rate_bytes",
+            figures.delayed_write_rate,
+        ),
+        (
+            "mainstay_rocksdb_background_errors",
+            figures.background_errors,
+        ),
     ];
     for (name, value) in values {
         gauge!(name, "store" => store).set(value as f64);
@@ -127,18 +199,37 @@ fn set_store(store: &'static str, figures: &StoreFigures) {
 /// `stores`: the figures of the log and of the state.
 fn set_resources<R: Runtime>(node: &Node<R>, stores: &[StoreFigures; 2], allocated: f64) {
     let (resources, state, caches) = (node.resources(), node.state(), node.resources().caches());
-    let of_stores = |figure: fn(&StoreFigures) -> u64| stores.iter().map(figure).sum::<u64>() as usize;
+    let of_stores =
+        |figure: fn(&StoreFigures) -> u64| stores.iter().map(figure).sum::<u64>() as usize;
     let (dirty, dirty_max) = node.0.write_back.bytes_and_limit();
-    let quotas = resources.memory_shares().map(|(part, quota)| (part, quota.used(), Some(quota.capacity())));
+    let quotas = resources
+        .memory_shares()
+        .map(|(part, quota)| (part, quota.used(), Some(quota.capacity())));
     let others = [
-        ("log_cache", node.groups().map(Group::cached_log_bytes).sum(), Some(caches.log)),
+        (
+            "log_cache",
+            node.groups().map(Group::cached_log_bytes).sum(),
+            Some(caches.log),
+        ),
         ("row_cache", node.0.row_cache.bytes(), Some(caches.rows)),
-        ("task_windows", state.task_windows.bytes(), Some(caches.tasks)),
+        (
+            "task_windows",
+            state.task_windows.bytes(),
+            Some(caches.tasks),
+        ),
         ("waiting_calls", state.nexus.calls.bytes(), None),
         ("workers", state.workers.bytes(), Some(caches.workers)),
-        ("completion_pages", state.completion_pages.bytes(), Some(caches.completion_pages)),
+        (
+            "completion_pages",
+            state.completion_pages.bytes(),
+            Some(caches.completion_pages),
+        ),
         ("dirty_rows", dirty, Some(dirty_max)),
-        ("apply_batches", (Arc::strong_count(&state.applying) - 1) * APPLY_BATCH_BYTES.get(), None),
+        (
+            "apply_batches",
+            (Arc::strong_count(&state.applying) - 1) * APPLY_BATCH_BYTES.get(),
+            None,
+        ),
         (
             "block_cache",
             of_stores(|it| it.cache_bytes + it.readers_bytes),
@@ -148,10 +239,16 @@ fn set_resources<R: Runtime>(node: &Node<R>, stores: &[StoreFigures; 2], allocat
     ];
     let counted: usize = quotas.iter().chain(&others).map(|(_, used, _)| used).sum();
     let of_rocksdb = of_stores(|it| it.cache_bytes + it.readers_bytes + it.buffer_bytes);
-    let rest = ("heap_other", (allocated as usize + of_rocksdb).saturating_sub(counted), None);
+    let rest = (
+        "heap_other",
+        (allocated as usize + of_rocksdb).saturating_sub(counted),
+        None,
+    );
     for (part, used, share) in quotas.into_iter().chain(others).chain([rest]) {
         gauge!("mainstay_memory_used_bytes", "part" => part).set(used as f64);
-        share.inspect(|share| gauge!("mainstay_memory_share_bytes", "part" => part).set(*share as f64));
+        share.inspect(|share| {
+            gauge!("mainstay_memory_share_bytes", "part" => part).set(*share as f64)
+        });
     }
     gauge!("mainstay_outbound_connections").set(resources.outbound_connections.used() as f64);
 }

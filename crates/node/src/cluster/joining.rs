@@ -17,10 +17,13 @@ use crate::cluster::watchdog;
 use crate::config::{ClusterContext, Config, REPLICAS};
 
 /// A node that restarts may find that its former process still counts as running. It tries again for so long.
-const RESTART_RETRY: Knob<Duration> = Knob::near("cluster joining: restart retry", Duration::from_secs(5));
-const GREET_EVERY: Knob<Duration> = Knob::near("cluster joining: greet every", Duration::from_millis(500));
+const RESTART_RETRY: Knob<Duration> =
+    Knob::near("cluster joining: restart retry", Duration::from_secs(5));
+const GREET_EVERY: Knob<Duration> =
+    Knob::near("cluster joining: greet every", Duration::from_millis(500));
 /// If a member is not heard of for so long, this node looks for it at the addresses of `--join`.
-const SILENT_AFTER: Knob<Duration> = Knob::near("cluster joining: silent after", Duration::from_secs(2));
+const SILENT_AFTER: Knob<Duration> =
+    Knob::near("cluster joining: silent after", Duration::from_secs(2));
 
 /// What a process knows before it has met other nodes: its flags, and the identity in its data directory.
 pub struct JoinConfig {
@@ -58,7 +61,16 @@ impl JoinConfig {
         listener: R::Listener,
         config: Config,
     ) -> Result<(Config, ClusterContext<R>), JoinError> {
-        let Self { node_id, name, peer_address, address, join, expect, agreed, keep } = self;
+        let Self {
+            node_id,
+            name,
+            peer_address,
+            address,
+            join,
+            expect,
+            agreed,
+            keep,
+        } = self;
         let (incarnation, version) = ((R::random() as u64).max(1), config.level.binary());
         let member = MemberRecord {
             node_id,
@@ -71,36 +83,95 @@ impl JoinConfig {
             ..MemberRecord::default()
         };
         // Each founder writes the first entry of a group by itself, so several must keep the addresses that they agreed on.
-        let agreed = agreed.map(|own| if own.members.len() == 1 { with_address_of(&member, own) } else { own });
-        let peers = Peers::<R>::new(node_id, agreed.as_ref().map(|own| own.cluster_id.clone()).unwrap_or_default());
-        let new = Founding { shards: config.shards, replicas: config.replicas, ..Founding::default() };
-        let keep: Keep = Box::new(move |agreed| keep(&Founding { replicas: replicas_of(agreed), ..agreed.clone() }));
+        let agreed = agreed.map(|own| {
+            if own.members.len() == 1 {
+                with_address_of(&member, own)
+            } else {
+                own
+            }
+        });
+        let peers = Peers::<R>::new(
+            node_id,
+            agreed
+                .as_ref()
+                .map(|own| own.cluster_id.clone())
+                .unwrap_or_default(),
+        );
+        let new = Founding {
+            shards: config.shards,
+            replicas: config.replicas,
+            ..Founding::default()
+        };
+        let keep: Keep = Box::new(move |agreed| {
+            keep(&Founding {
+                replicas: replicas_of(agreed),
+                ..agreed.clone()
+            })
+        });
         let level = Arc::clone(&config.level);
-        let forming = Bootstrap::open(peers.clone(), member.clone(), expect, new, agreed.clone(), level, keep);
+        let forming = Bootstrap::open(
+            peers.clone(),
+            member.clone(),
+            expect,
+            new,
+            agreed.clone(),
+            level,
+            keep,
+        );
         watchdog::report_starting(&peers);
         peers.serve(listener);
         let founding = match agreed {
             Some(founding) => greet_patiently(&forming, &join).await.map(|()| founding),
             None => {
-                tracing::info!(name = member.name, expect, "waits for the other nodes of a new cluster");
+                tracing::info!(
+                    name = member.name,
+                    expect,
+                    "waits for the other nodes of a new cluster"
+                );
                 forming.form(&join).await
             }
         };
         let founding = founding.inspect_err(|_| peers.stop()).map_err(JoinError)?;
         introduce(&peers, &with_address_of(&member, founding.clone()).members);
         forming.introduce_others();
-        let ids: Vec<u64> = founding.members.iter().map(|founder| founder.node_id).collect();
-        sometimes!(!ids.contains(&node_id), "joining: a node that is no founder started");
-        R::spawn_supervised("join greeting", keep_greeting(peers.clone(), forming, join, ids));
+        let ids: Vec<u64> = founding
+            .members
+            .iter()
+            .map(|founder| founder.node_id)
+            .collect();
+        sometimes!(
+            !ids.contains(&node_id),
+            "joining: a node that is no founder started"
+        );
+        R::spawn_supervised(
+            "join greeting",
+            keep_greeting(peers.clone(), forming, join, ids),
+        );
         let replicas = replicas_of(&founding);
-        let config = Config { cluster_id: founding.cluster_id, shards: founding.shards, replicas, ..config };
-        Ok((config, ClusterContext { peers, member, founders: founding.members }))
+        let config = Config {
+            cluster_id: founding.cluster_id,
+            shards: founding.shards,
+            replicas,
+            ..config
+        };
+        Ok((
+            config,
+            ClusterContext {
+                peers,
+                member,
+                founders: founding.members,
+            },
+        ))
     }
 }
 
 /// Replicas of each shard. Clusters that were founded by the first release do not say it; they have the default.
 fn replicas_of(founding: &Founding) -> u32 {
-    if founding.replicas == 0 { REPLICAS } else { founding.replicas }
+    if founding.replicas == 0 {
+        REPLICAS
+    } else {
+        founding.replicas
+    }
 }
 
 /// Sets the founders' names, and the addresses of those that no greeting has told a newer one of.
@@ -108,14 +179,20 @@ fn introduce<R: Runtime>(peers: &Peers<R>, founders: &[MemberRecord]) {
     for founder in founders {
         peers.set_name(founder.node_id, &founder.name, &founder.peer_address);
     }
-    for founder in founders.iter().filter(|founder| peers.address(founder.node_id).is_none()) {
+    for founder in founders
+        .iter()
+        .filter(|founder| peers.address(founder.node_id).is_none())
+    {
         peers.set_address(founder.node_id, founder.peer_address.clone());
     }
 }
 
 /// Introduces this node to the others before it sends them anything else: they may refuse it, or have other addresses
 /// by now.
-async fn greet_patiently<R: Runtime>(forming: &Bootstrap<R>, join: &[String]) -> Result<(), String> {
+async fn greet_patiently<R: Runtime>(
+    forming: &Bootstrap<R>,
+    join: &[String],
+) -> Result<(), String> {
     let begun = R::Instant::now();
     loop {
         match forming.greet_all(join).await {
@@ -136,13 +213,19 @@ async fn greet_patiently<R: Runtime>(forming: &Bootstrap<R>, join: &[String]) ->
 /// have another address now. A member that has moved is still heard of, on the connection that it makes itself.
 ///
 /// This task also keeps `forming` alive, which answers the greetings of others.
-async fn keep_greeting<R: Runtime>(peers: Peers<R>, forming: Arc<Bootstrap<R>>, join: Vec<String>, members: Vec<u64>) {
+async fn keep_greeting<R: Runtime>(
+    peers: Peers<R>,
+    forming: Arc<Bootstrap<R>>,
+    join: Vec<String>,
+    members: Vec<u64>,
+) {
     loop {
         R::sleep(SILENT_AFTER.get()).await;
         let silent = |node: &u64| {
             let heard = peers.last_heard(*node);
             // A founder that was removed has no address.
-            peers.address(*node).is_some() && heard.is_none_or(|heard| heard.elapsed() > SILENT_AFTER.get())
+            peers.address(*node).is_some()
+                && heard.is_none_or(|heard| heard.elapsed() > SILENT_AFTER.get())
         };
         if members.iter().any(silent) || peers.is_any_unreachable() {
             // Who refuses it logs the reason.

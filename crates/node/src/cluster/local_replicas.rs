@@ -12,9 +12,15 @@ use mainstay_shard::replicas_of;
 use crate::node::Node;
 
 /// How long to wait after a replica could not be deleted.
-const RETRY_AFTER: Knob<Duration> = Knob::near("cluster local replicas: retry after", Duration::from_secs(1));
-const IDLE_FOR: Knob<Duration> =
-    Knob::new("cluster local replicas: idle for", Duration::from_secs(60), &[Duration::from_secs(5)]);
+const RETRY_AFTER: Knob<Duration> = Knob::near(
+    "cluster local replicas: retry after",
+    Duration::from_secs(1),
+);
+const IDLE_FOR: Knob<Duration> = Knob::new(
+    "cluster local replicas: idle for",
+    Duration::from_secs(60),
+    &[Duration::from_secs(5)],
+);
 
 /// Runs until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
@@ -37,7 +43,11 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
                 match group.make_dormant().await {
                     Ok(()) => {
                         sometimes!("replica move: old replica deleted");
-                        tracing::info!(component = "replicas", "shard-id" = number, "the replica here was removed");
+                        tracing::info!(
+                            component = "replicas",
+                            "shard-id" = number,
+                            "the replica here was removed"
+                        );
                     }
                     Err(error) => {
                         tracing::warn!(component = "replicas", "shard-id" = number, %error, "a replica is removed later");

@@ -17,10 +17,25 @@ const KEYS_MAX: usize = 8;
 
 /// The keys with which members have authenticated to this node since it started.
 fn seen<R: Runtime>(node: &Node<R>, cluster: &ClusterRecord) -> Vec<NodeKey> {
-    let Some(peers) = node.peers() else { return Vec::new() };
-    let members = cluster.members.iter().filter(|member| !member.removed).map(|member| member.node_id);
-    let keys = members.flat_map(|node_id| peers.keys_of(node_id).into_iter().map(move |key| (node_id, key)));
-    keys.map(|(node_id, key)| NodeKey { node_id, key: Bytes::copy_from_slice(&key) }).collect()
+    let Some(peers) = node.peers() else {
+        return Vec::new();
+    };
+    let members = cluster
+        .members
+        .iter()
+        .filter(|member| !member.removed)
+        .map(|member| member.node_id);
+    let keys = members.flat_map(|node_id| {
+        peers
+            .keys_of(node_id)
+            .into_iter()
+            .map(move |key| (node_id, key))
+    });
+    keys.map(|(node_id, key)| NodeKey {
+        node_id,
+        key: Bytes::copy_from_slice(&key),
+    })
+    .collect()
 }
 
 /// Records new keys, as the metadata group's leader.
@@ -30,17 +45,27 @@ pub(crate) async fn record<R: Runtime>(node: &Node<R>, cluster: &ClusterRecord) 
         return;
     }
     // If it fails, the next round tries again.
-    let _recorded = access::change_settings(node, |settings| record_in(settings, cluster, &seen)).await;
+    let _recorded =
+        access::change_settings(node, |settings| record_in(settings, cluster, &seen)).await;
 }
 
 fn record_in(settings: &mut AccessRecord, cluster: &ClusterRecord, seen: &[NodeKey]) {
     let keys = &mut settings.node_keys;
-    keys.retain(|known| cluster.members.iter().any(|member| member.node_id == known.node_id && !member.removed));
+    keys.retain(|known| {
+        cluster
+            .members
+            .iter()
+            .any(|member| member.node_id == known.node_id && !member.removed)
+    });
     for new in seen {
         if keys.contains(new) {
             continue;
         }
-        let mut of_node = keys.iter().enumerate().filter(|(_, known)| known.node_id == new.node_id).map(|(at, _)| at);
+        let mut of_node = keys
+            .iter()
+            .enumerate()
+            .filter(|(_, known)| known.node_id == new.node_id)
+            .map(|(at, _)| at);
         let oldest = of_node.next().filter(|_| of_node.count() + 1 >= KEYS_MAX);
         if let Some(at) = oldest {
             keys.remove(at);
@@ -50,24 +75,43 @@ fn record_in(settings: &mut AccessRecord, cluster: &ClusterRecord, seen: &[NodeK
 }
 
 /// Revokes the keys of a member that is removed.
-pub(crate) async fn revoke<R: Runtime>(node: &Node<R>, cluster: &ClusterRecord, member: &MemberRecord) {
+pub(crate) async fn revoke<R: Runtime>(
+    node: &Node<R>,
+    cluster: &ClusterRecord,
+    member: &MemberRecord,
+) {
     let seen = seen(node, cluster);
-    let revoked = access::change_settings(node, |settings| revoke_in(settings, cluster, &seen, member)).await;
+    let revoked =
+        access::change_settings(node, |settings| revoke_in(settings, cluster, &seen, member)).await;
     if let Err(error) = revoked {
         let name = &member.name;
         tracing::warn!(component = "members", name, %error, "the certificate of a removed node could not be revoked");
     }
 }
 
-fn revoke_in(settings: &mut AccessRecord, cluster: &ClusterRecord, seen: &[NodeKey], member: &MemberRecord) {
+fn revoke_in(
+    settings: &mut AccessRecord,
+    cluster: &ClusterRecord,
+    seen: &[NodeKey],
+    member: &MemberRecord,
+) {
     record_in(settings, cluster, seen);
     let of_others = |key: &Bytes| {
-        let holders = settings.node_keys.iter().filter(|known| known.key == *key).map(|known| known.node_id);
-        let mut holders = holders.filter_map(|id| cluster.members.iter().find(|other| other.node_id == id));
+        let holders = settings
+            .node_keys
+            .iter()
+            .filter(|known| known.key == *key)
+            .map(|known| known.node_id);
+        let mut holders =
+            holders.filter_map(|id| cluster.members.iter().find(|other| other.node_id == id));
         // One of the same name is the same machine, which lost its disk.
         holders.any(|other| other.name != member.name)
     };
-    let own = settings.node_keys.iter().filter(|known| known.node_id == member.node_id).map(|known| known.key.clone());
+    let own = settings
+        .node_keys
+        .iter()
+        .filter(|known| known.node_id == member.node_id)
+        .map(|known| known.key.clone());
     let (shared, own): (Vec<Bytes>, Vec<Bytes>) = own.partition(of_others);
     if !shared.is_empty() {
         let name = &member.name;
@@ -76,7 +120,10 @@ fn revoke_in(settings: &mut AccessRecord, cluster: &ClusterRecord, seen: &[NodeK
             "the certificate of the removed node {name} is shared with other nodes, so it is not revoked; give each node its own"
         );
     }
-    let new = own.into_iter().filter(|key| !settings.refused_nodes.contains(key)).collect::<Vec<_>>();
+    let new = own
+        .into_iter()
+        .filter(|key| !settings.refused_nodes.contains(key))
+        .collect::<Vec<_>>();
     settings.refused_nodes.extend(new);
 }
 
@@ -85,35 +132,59 @@ mod tests {
     use super::*;
 
     fn member(node_id: u64, name: &str) -> MemberRecord {
-        MemberRecord { node_id, name: name.into(), ..MemberRecord::default() }
+        MemberRecord {
+            node_id,
+            name: name.into(),
+            ..MemberRecord::default()
+        }
     }
 
     fn key(node_id: u64, key: u8) -> NodeKey {
-        NodeKey { node_id, key: vec![key; 32].into() }
+        NodeKey {
+            node_id,
+            key: vec![key; 32].into(),
+        }
     }
 
     fn cluster(members: &[MemberRecord]) -> ClusterRecord {
-        ClusterRecord { epoch: 1, members: members.to_vec() }
+        ClusterRecord {
+            epoch: 1,
+            members: members.to_vec(),
+        }
     }
 
     #[test]
     fn the_last_keys_of_each_member_are_remembered() {
-        let (mut settings, all) = (AccessRecord::default(), cluster(&[member(1, "a"), member(2, "b")]));
+        let (mut settings, all) = (
+            AccessRecord::default(),
+            cluster(&[member(1, "a"), member(2, "b")]),
+        );
         record_in(&mut settings, &all, &[key(2, 99)]);
         (0..10).for_each(|number| record_in(&mut settings, &all, &[key(1, number), key(2, 99)]));
         let mut expected = vec![key(2, 99)];
         expected.extend((2..10).map(|number| key(1, number)));
         assert_eq!(settings.node_keys, expected);
-        let gone = MemberRecord { removed: true, ..member(1, "a") };
+        let gone = MemberRecord {
+            removed: true,
+            ..member(1, "a")
+        };
         record_in(&mut settings, &cluster(&[gone, member(2, "b")]), &[]);
         assert_eq!(settings.node_keys, [key(2, 99)]);
     }
 
     #[test]
     fn the_recorded_keys_of_a_removed_node_are_revoked() {
-        let all = cluster(&[member(1, "a"), member(2, "b"), member(3, "b"), member(4, "c")]);
+        let all = cluster(&[
+            member(1, "a"),
+            member(2, "b"),
+            member(3, "b"),
+            member(4, "c"),
+        ]);
         let node_keys = vec![key(1, 1), key(2, 2), key(3, 2), key(4, 4)];
-        let mut settings = AccessRecord { node_keys, ..AccessRecord::default() };
+        let mut settings = AccessRecord {
+            node_keys,
+            ..AccessRecord::default()
+        };
         revoke_in(&mut settings, &all, &[key(2, 5)], &all.members[1]);
         assert_eq!(settings.refused_nodes, [vec![2; 32], vec![5; 32]]);
     }
@@ -122,7 +193,12 @@ mod tests {
     fn a_certificate_that_all_nodes_share_is_not_revoked() {
         let all = cluster(&[member(1, "a"), member(2, "b")]);
         let mut settings = AccessRecord::default();
-        revoke_in(&mut settings, &all, &[key(1, 7), key(2, 7)], &all.members[1]);
+        revoke_in(
+            &mut settings,
+            &all,
+            &[key(1, 7), key(2, 7)],
+            &all.members[1],
+        );
         assert!(settings.refused_nodes.is_empty());
     }
 }

@@ -37,7 +37,8 @@ pub(crate) async fn decide_member<R: Runtime>(
     request: ChangeMemberRequest,
 ) -> Result<ChangeMemberResponse, Error> {
     if node.is_single_node() {
-        let reason = "this server is not a cluster; start nodes with `mainstay server start --node-name …`";
+        let reason =
+            "this server is not a cluster; start nodes with `mainstay server start --node-name …`";
         return Err(Error::FailedPrecondition(reason.into()));
     }
     if request.force_quorum_loss && request.cluster != node.config().cluster_id {
@@ -50,17 +51,34 @@ pub(crate) async fn decide_member<R: Runtime>(
     for _ in 0..TRIES {
         let Decision { wish, remarks } =
             decide(&cluster, node.replicas(), &request).map_err(Error::FailedPrecondition)?;
-        let Some(wish) = wish else { return Ok(ChangeMemberResponse { remarks }) };
+        let Some(wish) = wish else {
+            return Ok(ChangeMemberResponse { remarks });
+        };
         let (member, expected_epoch) = (Some(wish.clone()), cluster.epoch);
-        let put = PutMember { member, sets_wishes: true, expected_epoch, ..PutMember::default() };
-        propose::propose(node, METADATA_GROUP, Command { op: Some(Op::PutMember(put)), ..Command::default() }).await?;
+        let put = PutMember {
+            member,
+            sets_wishes: true,
+            expected_epoch,
+            ..PutMember::default()
+        };
+        propose::propose(
+            node,
+            METADATA_GROUP,
+            Command {
+                op: Some(Op::PutMember(put)),
+                ..Command::default()
+            },
+        )
+        .await?;
         cluster = current_members(node).await?;
         if is_recorded(&cluster, &wish) {
             return Ok(ChangeMemberResponse { remarks });
         }
         sometimes!("membership: request decided again after a concurrent change");
     }
-    Err(Error::Unavailable("the members of the cluster keep changing; try again".into()))
+    Err(Error::Unavailable(
+        "the members of the cluster keep changing; try again".into(),
+    ))
 }
 
 async fn current_members<R: Runtime>(node: &Node<R>) -> Result<Arc<ClusterRecord>, Error> {
@@ -69,12 +87,23 @@ async fn current_members<R: Runtime>(node: &Node<R>) -> Result<Arc<ClusterRecord
 }
 
 fn is_recorded(cluster: &ClusterRecord, wish: &MemberRecord) -> bool {
-    let member = cluster.members.iter().find(|member| member.node_id == wish.node_id);
+    let member = cluster
+        .members
+        .iter()
+        .find(|member| member.node_id == wish.node_id);
     member.is_some_and(|member| (member.drained, member.leaving) == (wish.drained, wish.leaving))
 }
 
-fn decide(cluster: &ClusterRecord, replicas: usize, request: &ChangeMemberRequest) -> Result<Decision, String> {
-    let mut members: Vec<&MemberRecord> = cluster.members.iter().filter(|member| !member.removed).collect();
+fn decide(
+    cluster: &ClusterRecord,
+    replicas: usize,
+    request: &ChangeMemberRequest,
+) -> Result<Decision, String> {
+    let mut members: Vec<&MemberRecord> = cluster
+        .members
+        .iter()
+        .filter(|member| !member.removed)
+        .collect();
     members.sort_by_key(|member| &member.name);
     let name = &request.node;
     // A node that lost its disk may be there twice for a while. The living one is meant.
@@ -82,16 +111,24 @@ fn decide(cluster: &ClusterRecord, replicas: usize, request: &ChangeMemberReques
     let Some(member) = named.copied().max_by_key(|member| member.alive) else {
         return absent(cluster, request, &members);
     };
-    let live: Vec<&MemberRecord> = members.iter().copied().filter(|member| member.alive && !member.leaving).collect();
+    let live: Vec<&MemberRecord> = members
+        .iter()
+        .copied()
+        .filter(|member| member.alive && !member.leaving)
+        .collect();
     match request.change() {
         MemberChange::Add => add(member, &live),
         MemberChange::Promote => promote(member, replicas, &live),
         MemberChange::Remove => remove(member, &live, request.force_quorum_loss),
         MemberChange::Replace => replace(member, &members, &request.by),
         MemberChange::Drain => drain(member, &live),
-        MemberChange::Resume => {
-            Ok(Decision { wish: Some(MemberRecord { drained: false, ..member.clone() }), ..Decision::default() })
-        }
+        MemberChange::Resume => Ok(Decision {
+            wish: Some(MemberRecord {
+                drained: false,
+                ..member.clone()
+            }),
+            ..Decision::default()
+        }),
         MemberChange::Unspecified => Err("the request does not say what is to change".into()),
     }
 }
@@ -103,29 +140,50 @@ fn absent(
     members: &[&MemberRecord],
 ) -> Result<Decision, String> {
     let name = &request.node;
-    if request.change() == MemberChange::Remove && cluster.members.iter().any(|member| member.name == *name) {
-        return Ok(Decision { remarks: vec![format!("{name} is removed already")], ..Decision::default() });
+    if request.change() == MemberChange::Remove
+        && cluster.members.iter().any(|member| member.name == *name)
+    {
+        return Ok(Decision {
+            remarks: vec![format!("{name} is removed already")],
+            ..Decision::default()
+        });
     }
     if request.change() == MemberChange::Add {
-        let join: Vec<&str> = members.iter().map(|member| member.peer_address.as_str()).collect();
+        let join: Vec<&str> = members
+            .iter()
+            .map(|member| member.peer_address.as_str())
+            .collect();
         let remark = format!(
             "{name} is not there yet; start it with an empty directory: mainstay server start --data-dir DIRECTORY \
              --node-name {name} --listen ADDRESS:PORT --peer-listen ADDRESS:PORT --bootstrap-expect 3 --join {}",
             join.join(",")
         );
-        return Ok(Decision { remarks: vec![remark], ..Decision::default() });
+        return Ok(Decision {
+            remarks: vec![remark],
+            ..Decision::default()
+        });
     }
     let names: Vec<&str> = members.iter().map(|member| member.name.as_str()).collect();
-    Err(format!("there is no node {name} in this cluster; its nodes are {}", names.join(", ")))
+    Err(format!(
+        "there is no node {name} in this cluster; its nodes are {}",
+        names.join(", ")
+    ))
 }
 
 fn add(member: &MemberRecord, live: &[&MemberRecord]) -> Result<Decision, String> {
     let mut decision = Decision::default();
     if member.leaving || member.drained {
-        decision.wish = Some(MemberRecord { leaving: false, drained: false, ..member.clone() });
+        decision.wish = Some(MemberRecord {
+            leaving: false,
+            drained: false,
+            ..member.clone()
+        });
     }
     if !member.alive {
-        decision.remarks.push(format!("{} is a member, and is down; start it", member.name));
+        decision.remarks.push(format!(
+            "{} is a member, and is down; start it",
+            member.name
+        ));
     } else if live.len().is_multiple_of(2) {
         decision.remarks.push(even(live.len()));
     }
@@ -134,17 +192,29 @@ fn add(member: &MemberRecord, live: &[&MemberRecord]) -> Result<Decision, String
 
 /// Says why an even number of nodes is no better than one less.
 pub(crate) fn even(count: usize) -> String {
-    format!("{count} nodes survive no more failures than {}; add one more, or remove one", count.saturating_sub(1))
+    format!(
+        "{count} nodes survive no more failures than {}; add one more, or remove one",
+        count.saturating_sub(1)
+    )
 }
 
 /// Which members vote follows from how many are alive. A promotion that would not help is refused.
-fn promote(member: &MemberRecord, replicas: usize, live: &[&MemberRecord]) -> Result<Decision, String> {
+fn promote(
+    member: &MemberRecord,
+    replicas: usize,
+    live: &[&MemberRecord],
+) -> Result<Decision, String> {
     let name = &member.name;
     if !member.alive || member.leaving {
-        return Err(format!("{name} is down or being removed; a node votes only while it serves"));
+        return Err(format!(
+            "{name} is down or being removed; a node votes only while it serves"
+        ));
     }
     if live.len() > replicas && live.len().is_multiple_of(2) {
-        return Err(format!("{name} cannot vote in the metadata group: {}", even(live.len())));
+        return Err(format!(
+            "{name} cannot vote in the metadata group: {}",
+            even(live.len())
+        ));
     }
     if live.len() > METADATA_VOTERS_MAX {
         return Err(format!(
@@ -161,17 +231,27 @@ fn promote(member: &MemberRecord, replicas: usize, live: &[&MemberRecord]) -> Re
 }
 
 fn remove(member: &MemberRecord, live: &[&MemberRecord], force: bool) -> Result<Decision, String> {
-    let rest: Vec<&str> =
-        live.iter().filter(|one| one.node_id != member.node_id).map(|one| one.name.as_str()).collect();
+    let rest: Vec<&str> = live
+        .iter()
+        .filter(|one| one.node_id != member.node_id)
+        .map(|one| one.name.as_str())
+        .collect();
     if rest.is_empty() {
-        return Err(format!("{} is the last node that serves; it cannot be removed", member.name));
+        return Err(format!(
+            "{} is the last node that serves; it cannot be removed",
+            member.name
+        ));
     }
     if rest.len() < SAFE && !force {
         return Err(format!(
             "without {} the cluster has only {} ({}), and stops when one of them fails. Start another node first, or one with the \
              name {} and an empty directory, which takes its place. To remove it anyway: --force-quorum-loss --cluster ID",
             member.name,
-            if rest.len() == 1 { "one node".into() } else { format!("{} nodes", rest.len()) },
+            if rest.len() == 1 {
+                "one node".into()
+            } else {
+                format!("{} nodes", rest.len())
+            },
             rest.join(", "),
             member.name
         ));
@@ -180,32 +260,61 @@ fn remove(member: &MemberRecord, live: &[&MemberRecord], force: bool) -> Result<
     if rest.len().is_multiple_of(2) {
         remarks.push(even(rest.len()));
     }
-    Ok(Decision { wish: Some(MemberRecord { leaving: true, ..member.clone() }), remarks })
+    Ok(Decision {
+        wish: Some(MemberRecord {
+            leaving: true,
+            ..member.clone()
+        }),
+        remarks,
+    })
 }
 
 fn replace(member: &MemberRecord, members: &[&MemberRecord], by: &str) -> Result<Decision, String> {
     let name = &member.name;
-    let new = members.iter().find(|new| new.name == by && new.node_id != member.node_id);
+    let new = members
+        .iter()
+        .find(|new| new.name == by && new.node_id != member.node_id);
     match new {
-        None if by == name => {
-            Err(format!("a node that has lost its disk is replaced by itself: start {name} with an empty directory"))
-        }
-        None => {
-            Err(format!("there is no node {by} yet to replace {name}; start it, and wait: mainstay cluster add {by}"))
-        }
-        Some(new) if !new.alive || new.leaving || new.drained => {
-            Err(format!("{by} is down, drained or being removed, and cannot take the place of {name}"))
-        }
-        Some(_) => Ok(Decision { wish: Some(MemberRecord { leaving: true, ..member.clone() }), remarks: Vec::new() }),
+        None if by == name => Err(format!(
+            "a node that has lost its disk is replaced by itself: start {name} with an empty directory"
+        )),
+        None => Err(format!(
+            "there is no node {by} yet to replace {name}; start it, and wait: mainstay cluster add {by}"
+        )),
+        Some(new) if !new.alive || new.leaving || new.drained => Err(format!(
+            "{by} is down, drained or being removed, and cannot take the place of {name}"
+        )),
+        Some(_) => Ok(Decision {
+            wish: Some(MemberRecord {
+                leaving: true,
+                ..member.clone()
+            }),
+            remarks: Vec::new(),
+        }),
     }
 }
 
 fn drain(member: &MemberRecord, live: &[&MemberRecord]) -> Result<Decision, String> {
-    if !live.iter().any(|other| other.node_id != member.node_id && !other.drained) {
-        return Err(format!("no other node could take over what {} leads", member.name));
+    if !live
+        .iter()
+        .any(|other| other.node_id != member.node_id && !other.drained)
+    {
+        return Err(format!(
+            "no other node could take over what {} leads",
+            member.name
+        ));
     }
-    let wish = Some(MemberRecord { drained: true, ..member.clone() });
-    Ok(Decision { wish, remarks: vec![format!("{} still votes; to stop it, end its process", member.name)] })
+    let wish = Some(MemberRecord {
+        drained: true,
+        ..member.clone()
+    });
+    Ok(Decision {
+        wish,
+        remarks: vec![format!(
+            "{} still votes; to stop it, end its process",
+            member.name
+        )],
+    })
 }
 
 #[cfg(test)]
@@ -213,14 +322,19 @@ mod tests {
     use super::*;
 
     fn cluster(members: &[(&str, bool)]) -> ClusterRecord {
-        let members = (1..).zip(members).map(|(node_id, (name, alive))| MemberRecord {
-            node_id,
-            name: (*name).into(),
-            peer_address: format!("{name}:1"),
-            alive: *alive,
-            ..MemberRecord::default()
-        });
-        ClusterRecord { epoch: 1, members: members.collect() }
+        let members = (1..)
+            .zip(members)
+            .map(|(node_id, (name, alive))| MemberRecord {
+                node_id,
+                name: (*name).into(),
+                peer_address: format!("{name}:1"),
+                alive: *alive,
+                ..MemberRecord::default()
+            });
+        ClusterRecord {
+            epoch: 1,
+            members: members.collect(),
+        }
     }
 
     fn ask(
@@ -241,19 +355,28 @@ mod tests {
     }
 
     fn wish(decision: Result<Decision, String>) -> MemberRecord {
-        decision.expect("is accepted").wish.expect("changes something")
+        decision
+            .expect("is accepted")
+            .wish
+            .expect("changes something")
     }
 
     #[test]
     fn no_removal_below_three_without_force() {
         let three = cluster(&[("a", true), ("b", true), ("c", true)]);
         let refused = ask(&three, MemberChange::Remove, "c", "", false).expect_err("is refused");
-        assert!(refused.contains("only 2 nodes (a, b)") && refused.contains("--force-quorum-loss"), "{refused}");
+        assert!(
+            refused.contains("only 2 nodes (a, b)") && refused.contains("--force-quorum-loss"),
+            "{refused}"
+        );
         assert!(wish(ask(&three, MemberChange::Remove, "c", "", true)).leaving);
         let four = cluster(&[("a", true), ("b", true), ("c", true), ("d", true)]);
         assert!(wish(ask(&four, MemberChange::Remove, "a", "", false)).leaving);
         let down = cluster(&[("a", true), ("b", true), ("c", false), ("d", true)]);
-        assert!(wish(ask(&down, MemberChange::Remove, "c", "", false)).leaving, "who is down is not needed");
+        assert!(
+            wish(ask(&down, MemberChange::Remove, "c", "", false)).leaving,
+            "who is down is not needed"
+        );
         ask(&down, MemberChange::Remove, "a", "", false).expect_err("two would be left");
         let one = cluster(&[("a", true)]);
         ask(&one, MemberChange::Remove, "a", "", true).expect_err("somebody must stay");
@@ -261,9 +384,16 @@ mod tests {
 
     #[test]
     fn a_replacement_must_serve() {
-        let four = cluster(&[("a", true), ("b", true), ("c", true), ("d", true), ("e", false)]);
+        let four = cluster(&[
+            ("a", true),
+            ("b", true),
+            ("c", true),
+            ("d", true),
+            ("e", false),
+        ]);
         assert!(wish(ask(&four, MemberChange::Replace, "a", "d", false)).leaving);
-        let reason = |by| ask(&four, MemberChange::Replace, "a", by, false).expect_err("is refused");
+        let reason =
+            |by| ask(&four, MemberChange::Replace, "a", by, false).expect_err("is refused");
         assert!(reason("e").contains("cannot take the place"));
         assert!(reason("f").contains("mainstay cluster add f"));
         assert!(reason("a").contains("empty directory"));
@@ -274,10 +404,20 @@ mod tests {
         let two = cluster(&[("a", true), ("b", true)]);
         let refused = ask(&two, MemberChange::Drain, "x", "", false).expect_err("is refused");
         assert!(refused.ends_with("its nodes are a, b"), "{refused}");
-        let told = ask(&two, MemberChange::Add, "x", "", false).expect("waits").remarks;
-        assert!(told[0].contains("--node-name x") && told[0].contains("--join a:1,b:1"), "{told:?}");
-        let told = ask(&two, MemberChange::Add, "b", "", false).expect("is there").remarks;
-        assert_eq!(told, ["2 nodes survive no more failures than 1; add one more, or remove one"]);
+        let told = ask(&two, MemberChange::Add, "x", "", false)
+            .expect("waits")
+            .remarks;
+        assert!(
+            told[0].contains("--node-name x") && told[0].contains("--join a:1,b:1"),
+            "{told:?}"
+        );
+        let told = ask(&two, MemberChange::Add, "b", "", false)
+            .expect("is there")
+            .remarks;
+        assert_eq!(
+            told,
+            ["2 nodes survive no more failures than 1; add one more, or remove one"]
+        );
     }
 
     #[test]
@@ -298,7 +438,19 @@ mod tests {
                 .expect_err("is refused")
                 .contains("no more failures than 3")
         );
-        let five = cluster(&[("a", true), ("b", true), ("c", true), ("d", true), ("e", true)]);
-        assert_eq!(ask(&five, MemberChange::Promote, "e", "", false).expect("votes").remarks.len(), 1);
+        let five = cluster(&[
+            ("a", true),
+            ("b", true),
+            ("c", true),
+            ("d", true),
+            ("e", true),
+        ]);
+        assert_eq!(
+            ask(&five, MemberChange::Promote, "e", "", false)
+                .expect("votes")
+                .remarks
+                .len(),
+            1
+        );
     }
 }

@@ -27,24 +27,34 @@ use crate::state::leader_plan::leader_of_able;
 use crate::state::matching::owners::Owners;
 
 /// A member that was silent for this long counts as dead. The shorter time applies if its address refuses connections.
-const DEAD_AFTER: Knob<Duration> = Knob::near("cluster members: dead after", Duration::from_millis(1_500));
-const GONE_AFTER: Knob<Duration> = Knob::near("cluster members: gone after", Duration::from_millis(800));
+const DEAD_AFTER: Knob<Duration> =
+    Knob::near("cluster members: dead after", Duration::from_millis(1_500));
+const GONE_AFTER: Knob<Duration> =
+    Knob::near("cluster members: gone after", Duration::from_millis(800));
 /// The same for a member that is heard of in one direction only. Longer than it takes itself to withdraw, so that it
 /// does not undo the verdict.
-pub(crate) const ONE_WAY_AFTER: Knob<Duration> =
-    Knob::near("cluster members: one way after", Duration::from_millis(2_500));
+pub(crate) const ONE_WAY_AFTER: Knob<Duration> = Knob::near(
+    "cluster members: one way after",
+    Duration::from_millis(2_500),
+);
 
 /// How often the leader looks for dead members.
-const LOOK_EVERY: Knob<Duration> = Knob::near("cluster members: look every", Duration::from_millis(200));
+const LOOK_EVERY: Knob<Duration> =
+    Knob::near("cluster members: look every", Duration::from_millis(200));
 
 /// How often a node looks for groups that another node should lead.
-const BALANCE_EVERY: Knob<Duration> = Knob::near("cluster members: balance every", Duration::from_secs(1));
+const BALANCE_EVERY: Knob<Duration> =
+    Knob::near("cluster members: balance every", Duration::from_secs(1));
 
 /// How long the members must stay the same before leaderships are moved.
-const SETTLED_AFTER: Knob<Duration> = Knob::near("cluster members: settled after", Duration::from_secs(3));
+const SETTLED_AFTER: Knob<Duration> =
+    Knob::near("cluster members: settled after", Duration::from_secs(3));
 
 /// How long a planned stop may take to hand over leaderships.
-const HAND_OVER_WITHIN: Knob<Duration> = Knob::near("cluster members: hand over within", Duration::from_millis(1_500));
+const HAND_OVER_WITHIN: Knob<Duration> = Knob::near(
+    "cluster members: hand over within",
+    Duration::from_millis(1_500),
+);
 
 fn end_removed<R: Runtime>(node: &Node<R>) -> ! {
     match node.config().on_removal {
@@ -69,7 +79,8 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
         let epoch = known.epoch;
         if node
             .within(
-                R::Instant::now() + Knob::near("cluster members: wait in run", Duration::from_secs(60)).get(),
+                R::Instant::now()
+                    + Knob::near("cluster members: wait in run", Duration::from_secs(60)).get(),
                 node.state().members.newer(epoch),
             )
             .await
@@ -84,16 +95,23 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
 /// Whether a record tells where a member is more recently than the one before. If not, a greeting may have told a newer address meanwhile, and the
 /// member may need to be reached there before it can have that written.
 fn tells_address(before: &ClusterRecord, now: &MemberRecord) -> bool {
-    let is_same =
-        |before: &MemberRecord| before.incarnation == now.incarnation && before.peer_address == now.peer_address;
+    let is_same = |before: &MemberRecord| {
+        before.incarnation == now.incarnation && before.peer_address == now.peer_address
+    };
     !member(before, now.node_id).is_some_and(is_same)
 }
 
 fn act_on<R: Runtime>(node: &Node<R>, before: &ClusterRecord, cluster: &ClusterRecord) {
     let Some(peers) = node.peers() else { return };
     let names = |alive: bool| {
-        let members = cluster.members.iter().filter(|member| !member.removed && member.alive == alive);
-        members.map(|member| member.name.as_str()).collect::<Vec<_>>().join(",")
+        let members = cluster
+            .members
+            .iter()
+            .filter(|member| !member.removed && member.alive == alive);
+        members
+            .map(|member| member.name.as_str())
+            .collect::<Vec<_>>()
+            .join(",")
     };
     tracing::info!(
         component = "members",
@@ -110,9 +128,13 @@ fn act_on<R: Runtime>(node: &Node<R>, before: &ClusterRecord, cluster: &ClusterR
             peers.set_recorded_address(member.node_id, member.peer_address.clone());
         }
     }
-    node.state().dispatch.set_owners(Owners::new(node.id(), cluster), node.now());
+    node.state()
+        .dispatch
+        .set_owners(Owners::new(node.id(), cluster), node.now());
     let members = &node.state().members;
-    members.assigned_epoch.store(cluster.epoch, Ordering::Release);
+    members
+        .assigned_epoch
+        .store(cluster.epoch, Ordering::Release);
     members.queues_assigned.notify_waiters();
     for group in 0..node.group_count() {
         if node.state().leads(group)
@@ -129,7 +151,10 @@ pub(crate) async fn refuse_keys<R: Runtime>(node: Node<R>) {
         let access = Service::access(&node);
         if let Some(peers) = node.peers() {
             let keys = access.settings.refused_nodes.iter();
-            peers.refuse_keys(keys.filter_map(|key| key.as_ref().try_into().ok()).collect());
+            peers.refuse_keys(
+                keys.filter_map(|key| key.as_ref().try_into().ok())
+                    .collect(),
+            );
         }
         let _stopped = select2(Service::access_after(&node, access.epoch), node.stopping()).await;
     }
@@ -137,7 +162,12 @@ pub(crate) async fn refuse_keys<R: Runtime>(node: Node<R>) {
 
 /// Keeps this node's own entry up to date: alive, with its current start and addresses.
 pub(crate) async fn register<R: Runtime>(node: Node<R>) {
-    let Some(me) = node.clustering().map(|clustering| clustering.member.clone()) else { return };
+    let Some(me) = node
+        .clustering()
+        .map(|clustering| clustering.member.clone())
+    else {
+        return;
+    };
     let mut has_registered = false;
     while !node.is_stopped() && !node.is_leaving() {
         let cluster = node.state().members.now();
@@ -145,7 +175,13 @@ pub(crate) async fn register<R: Runtime>(node: Node<R>) {
         if known.is_some_and(|known| known.removed) {
             end_removed(&node);
         }
-        if known.is_some_and(|known| MemberRecord { drained: false, leaving: false, ..known.clone() } == me) {
+        if known.is_some_and(|known| {
+            MemberRecord {
+                drained: false,
+                leaving: false,
+                ..known.clone()
+            } == me
+        }) {
             let _either = select2(node.state().members.newer(cluster.epoch), node.stopping()).await;
             continue;
         }
@@ -154,14 +190,24 @@ pub(crate) async fn register<R: Runtime>(node: Node<R>) {
             R::sleep(LOOK_EVERY.get()).await;
             continue;
         }
-        let put = PutMember { member: Some(me.clone()), ..PutMember::default() };
-        let command = Command { op: Some(Op::PutMember(put)), ..Command::default() };
-        if propose::propose(&node, METADATA_GROUP, command).await.is_err() {
+        let put = PutMember {
+            member: Some(me.clone()),
+            ..PutMember::default()
+        };
+        let command = Command {
+            op: Some(Op::PutMember(put)),
+            ..Command::default()
+        };
+        if propose::propose(&node, METADATA_GROUP, command)
+            .await
+            .is_err()
+        {
             R::sleep(LOOK_EVERY.get()).await;
         } else {
             has_registered = true;
             // The change was applied at the leader. It is applied here in a moment.
-            let _applied = R::timeout(LOOK_EVERY.get(), node.state().members.newer(cluster.epoch)).await;
+            let _applied =
+                R::timeout(LOOK_EVERY.get(), node.state().members.newer(cluster.epoch)).await;
         }
     }
 }
@@ -177,28 +223,50 @@ pub(crate) async fn watch<R: Runtime>(node: Node<R>) {
             runs_since = now;
         }
         looked = now;
-        if node.peers().and_then(Peers::refusal).and_then(|text| Reason::of(&text)) == Some(Reason::NodeRemoved) {
+        if node
+            .peers()
+            .and_then(Peers::refusal)
+            .and_then(|text| Reason::of(&text))
+            == Some(Reason::NodeRemoved)
+        {
             end_removed(&node);
         }
         let cluster = node.state().members.now();
         let since = |id| alive_since.get(&id).copied().unwrap_or(now);
         let live = || mainstay_shard::live(&cluster);
-        alive_since = live().map(|it| ((it.node_id, it.incarnation), since((it.node_id, it.incarnation)))).collect();
+        alive_since = live()
+            .map(|it| {
+                (
+                    (it.node_id, it.incarnation),
+                    since((it.node_id, it.incarnation)),
+                )
+            })
+            .collect();
         if !node.state().leads(METADATA_GROUP) || node.state().health.impairment().is_some() {
             continue;
         }
         let is_lost = |member: &&MemberRecord| {
-            let alive_since = alive_since.get(&(member.node_id, member.incarnation)).copied().unwrap_or(now);
-            is_dead(&node, member, runs_since) || is_impaired(&node, member, alive_since.max(runs_since))
+            let alive_since = alive_since
+                .get(&(member.node_id, member.incarnation))
+                .copied()
+                .unwrap_or(now);
+            is_dead(&node, member, runs_since)
+                || is_impaired(&node, member, alive_since.max(runs_since))
         };
         for lost in live().filter(is_lost) {
             sometimes!("membership: silent member marked as dead");
             let put = PutMember {
-                member: Some(MemberRecord { alive: false, ..lost.clone() }),
+                member: Some(MemberRecord {
+                    alive: false,
+                    ..lost.clone()
+                }),
                 expected_incarnation: lost.incarnation,
                 ..PutMember::default()
             };
-            let command = Command { op: Some(Op::PutMember(put)), ..Command::default() };
+            let command = Command {
+                op: Some(Op::PutMember(put)),
+                ..Command::default()
+            };
             // If it fails, the next look tries again.
             let _put = propose::propose(&node, METADATA_GROUP, command).await;
         }
@@ -206,20 +274,36 @@ pub(crate) async fn watch<R: Runtime>(node: Node<R>) {
 }
 
 fn is_dead<R: Runtime>(node: &Node<R>, member: &MemberRecord, since: R::Instant) -> bool {
-    let Some(peers) = node.peers().filter(|_| member.node_id != node.id()) else { return false };
-    let heard = peers.last_heard(member.node_id).map_or(since, |heard| heard.max(since));
-    let after = if peers.is_unreachable(member.node_id) { GONE_AFTER.get() } else { DEAD_AFTER.get() };
+    let Some(peers) = node.peers().filter(|_| member.node_id != node.id()) else {
+        return false;
+    };
+    let heard = peers
+        .last_heard(member.node_id)
+        .map_or(since, |heard| heard.max(since));
+    let after = if peers.is_unreachable(member.node_id) {
+        GONE_AFTER.get()
+    } else {
+        DEAD_AFTER.get()
+    };
     R::Instant::now() - heard > after
 }
 
 /// Whether a member runs, and can neither lead nor own queues. What was known of it before it was last recorded as alive
 /// does not count.
 fn is_impaired<R: Runtime>(node: &Node<R>, member: &MemberRecord, since: R::Instant) -> bool {
-    let Some(peers) = node.peers().filter(|_| member.node_id != node.id()) else { return false };
+    let Some(peers) = node.peers().filter(|_| member.node_id != node.id()) else {
+        return false;
+    };
     let Contact { answered, called } = peers.contact(member.node_id);
     let both_ways = answered.min(called).map_or(since, |heard| heard.max(since));
-    let has_withdrawn = node.state().health.now().withdrawn.contains(&member.node_id);
-    both_ways.elapsed() > ONE_WAY_AFTER.get() || (has_withdrawn && since.elapsed() > DEAD_AFTER.get())
+    let has_withdrawn = node
+        .state()
+        .health
+        .now()
+        .withdrawn
+        .contains(&member.node_id);
+    both_ways.elapsed() > ONE_WAY_AFTER.get()
+        || (has_withdrawn && since.elapsed() > DEAD_AFTER.get())
 }
 
 /// Hands groups over to the nodes that should lead them, so that leaderships are spread over the live voters.
@@ -234,13 +318,23 @@ pub(crate) async fn balance<R: Runtime>(node: Node<R>) {
             continue;
         }
         if member(&cluster, node.id()).is_some_and(|me| me.drained || me.leaving) {
-            let others: Vec<u64> = mainstay_shard::working(&cluster).iter().map(|member| member.node_id).collect();
+            let others: Vec<u64> = mainstay_shard::working(&cluster)
+                .iter()
+                .map(|member| member.node_id)
+                .collect();
             hand_over_to(&node, |_| others.clone()).await;
             continue;
         }
-        if node.0.full_disks.spared(R::Instant::now()).contains(&node.id()) {
+        if node
+            .0
+            .full_disks
+            .spared(R::Instant::now())
+            .contains(&node.id())
+        {
             // Its groups refuse new work until they are handed over. If all disks are full, they stay.
-            let with_room = |group| Some(able(&node, &cluster, group)).filter(|able| !able.contains(&node.id()));
+            let with_room = |group| {
+                Some(able(&node, &cluster, group)).filter(|able| !able.contains(&node.id()))
+            };
             hand_over_to(&node, |group| with_room(group).unwrap_or_default()).await;
         }
         if R::Instant::now() - settled.1 < SETTLED_AFTER.get() {
@@ -248,12 +342,20 @@ pub(crate) async fn balance<R: Runtime>(node: Node<R>) {
         }
         let archiver = archiver(&node, &cluster).await;
         // Another leader would compare all rows of a split again, perhaps while they are frozen.
-        let copied =
-            node.state().slots.placement().under_way().filter(|it| it.phase() == Phase::Copying).map(|it| it.source);
+        let copied = node
+            .state()
+            .slots
+            .placement()
+            .under_way()
+            .filter(|it| it.phase() == Phase::Copying)
+            .map(|it| it.source);
         let may_move = |group: &u32| node.state().leads(*group) && copied != Some(*group);
         let wrong = (0..node.group_count()).filter(may_move).find_map(|group| {
             let able = able(&node, &cluster, group);
-            let planned = node.state().planned_leader(group).filter(|id| able.contains(id));
+            let planned = node
+                .state()
+                .planned_leader(group)
+                .filter(|id| able.contains(id));
             let to = archiver
                 .filter(|_| group == METADATA_GROUP)
                 .or(planned)
@@ -289,34 +391,63 @@ async fn archiver<R: Runtime>(node: &Node<R>, cluster: &ClusterRecord) -> Option
 
 /// The nodes that can lead a group. Those with a full disk count only if there is no other.
 fn able<R: Runtime>(node: &Node<R>, cluster: &ClusterRecord, group: u32) -> Vec<u64> {
-    let voters = node.group(group).map(|group| group.members().voters).unwrap_or_default();
+    let voters = node
+        .group(group)
+        .map(|group| group.members().voters)
+        .unwrap_or_default();
     let assignments = node.state().replica_assignments.now();
     // A node that is to lose its replica must not become the leader.
-    let stays = |id: &u64| replicas_of(&assignments, group).is_none_or(|decided| decided.nodes.contains(id));
-    let working = mainstay_shard::working(cluster).into_iter().map(|member| member.node_id);
+    let stays = |id: &u64| {
+        replicas_of(&assignments, group).is_none_or(|decided| decided.nodes.contains(id))
+    };
+    let working = mainstay_shard::working(cluster)
+        .into_iter()
+        .map(|member| member.node_id);
     let withdrawn = node.state().health.now().withdrawn;
     let working = working.filter(|id| !withdrawn.contains(id));
     let spared = node.0.full_disks.spared(R::Instant::now());
-    let (full, with_room): (Vec<u64>, Vec<u64>) =
-        working.filter(|id| voters.contains(id) && stays(id)).partition(|id| spared.contains(id));
-    if with_room.is_empty() { full } else { with_room }
+    let (full, with_room): (Vec<u64>, Vec<u64>) = working
+        .filter(|id| voters.contains(id) && stays(id))
+        .partition(|id| spared.contains(id));
+    if with_room.is_empty() {
+        full
+    } else {
+        with_room
+    }
 }
 
 /// Before a planned stop: gives up this node's task queues, then hands over every group that it leads.
 pub(crate) async fn hand_over<R: Runtime>(node: &Node<R>) {
-    let Some(me) = node.clustering().map(|clustering| clustering.member.clone()) else { return };
+    let Some(me) = node
+        .clustering()
+        .map(|clustering| clustering.member.clone())
+    else {
+        return;
+    };
     node.set_leaving();
     let cluster = node.state().members.now();
-    let others: Vec<u64> =
-        mainstay_shard::live(&cluster).map(|member| member.node_id).filter(|id| *id != me.node_id).collect();
+    let others: Vec<u64> = mainstay_shard::live(&cluster)
+        .map(|member| member.node_id)
+        .filter(|id| *id != me.node_id)
+        .collect();
     if others.is_empty() {
         return;
     }
     sometimes!("shutdown: leaderships handed over");
     let handing = async {
-        let gone = MemberRecord { alive: false, ..me.clone() };
-        let put = PutMember { member: Some(gone), expected_incarnation: me.incarnation, ..PutMember::default() };
-        let command = Command { op: Some(Op::PutMember(put)), ..Command::default() };
+        let gone = MemberRecord {
+            alive: false,
+            ..me.clone()
+        };
+        let put = PutMember {
+            member: Some(gone),
+            expected_incarnation: me.incarnation,
+            ..PutMember::default()
+        };
+        let command = Command {
+            op: Some(Op::PutMember(put)),
+            ..Command::default()
+        };
         let _told = propose::propose(node, METADATA_GROUP, command).await;
         hand_over_to(node, |_| others.clone()).await;
     };
@@ -327,10 +458,17 @@ pub(crate) async fn hand_over<R: Runtime>(node: &Node<R>) {
 async fn hand_over_to<R: Runtime>(node: &Node<R>, others: impl Fn(u32) -> Vec<u64> + Send) {
     let mut handing = Vec::new();
     for number in (0..node.group_count()).filter(|number| node.state().leads(*number)) {
-        let Ok(group) = node.group(number).cloned() else { continue };
+        let Ok(group) = node.group(number).cloned() else {
+            continue;
+        };
         let voters = group.members().voters;
-        let able: Vec<u64> = others(number).into_iter().filter(|id| *id != node.id() && voters.contains(id)).collect();
-        let Some(first) = leader_of_able(number, able.iter()).copied() else { continue };
+        let able: Vec<u64> = others(number)
+            .into_iter()
+            .filter(|id| *id != node.id() && voters.contains(id))
+            .collect();
+        let Some(first) = leader_of_able(number, able.iter()).copied() else {
+            continue;
+        };
         // If all refuse, they elect a leader by themselves when this node is gone.
         handing.push(R::spawn_joinable("leadership transfer", async move {
             for to in std::iter::once(first).chain(able.into_iter().filter(|id| *id != first)) {

@@ -30,7 +30,10 @@ impl<R: Runtime> Node<R> {
     #[must_use]
     pub fn readiness(&self) -> Vec<GroupReadiness> {
         let mut groups = of_groups(self);
-        if let Some(metadata) = groups.get_mut(METADATA_GROUP as usize).filter(|group| group.problem.is_none()) {
+        if let Some(metadata) = groups
+            .get_mut(METADATA_GROUP as usize)
+            .filter(|group| group.problem.is_none())
+        {
             metadata.problem = stale_metadata(self).map(str::to_owned);
         }
         groups
@@ -40,14 +43,21 @@ impl<R: Runtime> Node<R> {
 /// What is wrong with each group itself. A node whose metadata is stale may still lead.
 pub(crate) fn of_groups<R: Runtime>(node: &Node<R>) -> Vec<GroupReadiness> {
     let findings = node.state().health.now();
-    (0..node.group_count()).map(|group| GroupReadiness { group, problem: problem(node, group, &findings) }).collect()
+    (0..node.group_count())
+        .map(|group| GroupReadiness {
+            group,
+            problem: problem(node, group, &findings),
+        })
+        .collect()
 }
 
 /// Renewing the lease on API keys is a linearizable read of the metadata group, and so an end-to-end check. It finds what
 /// pings cannot: a voter that answers them and takes no entries.
 fn stale_metadata<R: Runtime>(node: &Node<R>) -> Option<&'static str> {
     if !node.state().has_met.load(Ordering::Acquire) {
-        return Some("this node has not reached its cluster since it started; check the other nodes and their disks");
+        return Some(
+            "this node has not reached its cluster since it started; check the other nodes and their disks",
+        );
     }
     access::is_renewal_overdue(node).then_some(
         "this node has not been able to read the cluster's metadata for seconds; check the other nodes and their disks",
@@ -58,28 +68,40 @@ fn problem<R: Runtime>(node: &Node<R>, group: u32, findings: &Findings) -> Optio
     if lock(&node.state().unusable).contains(&group) {
         return Some("it has no usable replica".into());
     }
-    if let Some(impairment) = findings.impairment.filter(|impairment| impairment.stops_service()) {
+    if let Some(impairment) = findings
+        .impairment
+        .filter(|impairment| impairment.stops_service())
+    {
         return Some(format!("this node cannot serve: {}", impairment.problem()));
     }
     let voters = voters(node, group);
-    if let Some(problem) = no_majority(voters.iter().filter(|id| !reaches(node, **id)).count(), voters.len()) {
+    if let Some(problem) = no_majority(
+        voters.iter().filter(|id| !reaches(node, **id)).count(),
+        voters.len(),
+    ) {
         return Some(problem);
     }
     if findings.stalled.contains(&group) {
         return Some("its entries are not committed or not applied; check the disks".into());
     }
     if !groups::has_usable_replica(node, group) {
-        return findings.leaderless.contains(&group).then(|| "no leader is known".into());
+        return findings
+            .leaderless
+            .contains(&group)
+            .then(|| "no leader is known".into());
     }
     match groups::known_leader(node, group) {
         None => Some("no leader is known".into()),
         Some(leader) if leader == node.id() => {
             (!node.state().leads(group)).then(|| "this node is becoming its leader".into())
         }
-        Some(leader) if !reaches(node, leader) => Some(format!("its leader, node {leader}, is unreachable")),
-        Some(leader) => {
-            findings.leaderless.contains(&group).then(|| format!("its leader, node {leader}, makes no progress"))
+        Some(leader) if !reaches(node, leader) => {
+            Some(format!("its leader, node {leader}, is unreachable"))
         }
+        Some(leader) => findings
+            .leaderless
+            .contains(&group)
+            .then(|| format!("its leader, node {leader}, makes no progress")),
     }
 }
 
@@ -91,13 +113,20 @@ pub fn lost_majority(status: &GetClusterStatusResponse) -> Option<String> {
     if !voters.contains_key(&METADATA_GROUP) {
         return no_majority(silent.count(), status.nodes.len());
     }
-    let silent: Vec<u64> = silent.filter_map(|node| Some(node.member.as_ref()?.node_id)).collect();
+    let silent: Vec<u64> = silent
+        .filter_map(|node| Some(node.member.as_ref()?.node_id))
+        .collect();
     voters.into_iter().find_map(|(group, voters)| {
-        let (lost, all) = (voters.iter().filter(|id| silent.contains(id)).count(), voters.len());
+        let (lost, all) = (
+            voters.iter().filter(|id| silent.contains(id)).count(),
+            voters.len(),
+        );
         let problem = no_majority(lost, all)?;
         Some(match group {
             _ if all == status.nodes.len() => problem,
-            METADATA_GROUP => format!("the metadata group has no majority of its voters: {problem}"),
+            METADATA_GROUP => {
+                format!("the metadata group has no majority of its voters: {problem}")
+            }
             _ => format!("shard {group} has no majority of its voters: {problem}"),
         })
     })
@@ -106,11 +135,20 @@ pub fn lost_majority(status: &GetClusterStatusResponse) -> Option<String> {
 /// The voters of each group, as its most recent replica knows them, or else as they were assigned.
 fn reported_voters(status: &GetClusterStatusResponse) -> BTreeMap<u32, &[u64]> {
     let replicas = status.nodes.iter().flat_map(|node| &node.groups);
-    let mut replicas: Vec<&GroupStatus> = replicas.filter(|replica| !replica.voters.is_empty()).collect();
+    let mut replicas: Vec<&GroupStatus> = replicas
+        .filter(|replica| !replica.voters.is_empty())
+        .collect();
     replicas.sort_by_key(|replica| (replica.term, replica.last));
-    let mut voters: BTreeMap<u32, &[u64]> =
-        status.replicas.iter().map(|assigned| (assigned.group, assigned.nodes.as_slice())).collect();
-    voters.extend(replicas.into_iter().map(|replica| (replica.group, replica.voters.as_slice())));
+    let mut voters: BTreeMap<u32, &[u64]> = status
+        .replicas
+        .iter()
+        .map(|assigned| (assigned.group, assigned.nodes.as_slice()))
+        .collect();
+    voters.extend(
+        replicas
+            .into_iter()
+            .map(|replica| (replica.group, replica.voters.as_slice())),
+    );
     voters
 }
 
@@ -122,35 +160,77 @@ fn no_majority(silent: usize, all: usize) -> Option<String> {
 /// As the replica here knows them, or else as they were assigned.
 fn voters<R: Runtime>(node: &Node<R>, group: u32) -> BTreeSet<u64> {
     if node.has_replica(group) {
-        return node.group(group).map(|group| group.members().voters).unwrap_or_default();
+        return node
+            .group(group)
+            .map(|group| group.members().voters)
+            .unwrap_or_default();
     }
     let assignments = node.state().replica_assignments.now();
-    replicas_of(&assignments, group).map(|assigned| assigned.nodes.iter().copied().collect()).unwrap_or_default()
+    replicas_of(&assignments, group)
+        .map(|assigned| assigned.nodes.iter().copied().collect())
+        .unwrap_or_default()
 }
 
 /// What the watchdog has found and no other line of `cluster check` tells.
 pub(crate) fn notices<R: Runtime>(node: &Node<R>) -> Vec<String> {
-    let Findings { impairment, stalled, .. } = node.state().health.now();
-    let stall = (impairment.is_none() && !stalled.is_empty())
-        .then(|| format!("entries of {} groups are not committed or not applied; check the disks", stalled.len()));
-    let cluster = node.state().members.now();
-    let name =
-        |id: u64| cluster.members.iter().find(|it| it.node_id == id).map_or(id.to_string(), |it| it.name.clone());
-    let relays = node.peers().map(|peers| peers.relays()).unwrap_or_default().into_iter().map(|(to, relay)| {
-        format!("it reaches node {} only through node {}; check the network between them", name(to), name(relay))
+    let Findings {
+        impairment,
+        stalled,
+        ..
+    } = node.state().health.now();
+    let stall = (impairment.is_none() && !stalled.is_empty()).then(|| {
+        format!(
+            "entries of {} groups are not committed or not applied; check the disks",
+            stalled.len()
+        )
     });
+    let cluster = node.state().members.now();
+    let name = |id: u64| {
+        cluster
+            .members
+            .iter()
+            .find(|it| it.node_id == id)
+            .map_or(id.to_string(), |it| it.name.clone())
+    };
+    let relays = node
+        .peers()
+        .map(|peers| peers.relays())
+        .unwrap_or_default()
+        .into_iter()
+        .map(|(to, relay)| {
+            format!(
+                "it reaches node {} only through node {}; check the network between them",
+                name(to),
+                name(relay)
+            )
+        });
     let is_one_way = |id: &u64| {
         let called = node.peers().and_then(|peers| peers.contact(*id).called);
         reaches(node, *id) && called.is_none_or(|called| called.elapsed() > ONE_WAY_AFTER.get())
     };
-    let dead = cluster.members.iter().filter(|member| !member.alive && !member.removed && member.node_id != node.id());
+    let dead = cluster
+        .members
+        .iter()
+        .filter(|member| !member.alive && !member.removed && member.node_id != node.id());
     let one_way = dead
         .map(|member| member.node_id)
         .filter(is_one_way)
-        .map(|id| format!("node {} answers, but makes no connection to other nodes; check its firewall", name(id)));
+        .map(|id| {
+            format!(
+                "node {} answers, but makes no connection to other nodes; check its firewall",
+                name(id)
+            )
+        });
     let own = impairment.map(|impairment| impairment.problem().to_owned());
-    let stale = stale_metadata(node).filter(|_| own.is_none()).map(str::to_owned);
-    own.into_iter().chain(stale).chain(stall).chain(relays).chain(one_way).collect()
+    let stale = stale_metadata(node)
+        .filter(|_| own.is_none())
+        .map(str::to_owned);
+    own.into_iter()
+        .chain(stale)
+        .chain(stall)
+        .chain(relays)
+        .chain(one_way)
+        .collect()
 }
 
 #[cfg(test)]
@@ -162,26 +242,51 @@ mod tests {
 
     /// Of a cluster of nodes 1 to `size`. `voters`: those of each group, from the metadata group on.
     fn lost(size: u64, silent: &[u64], voters: &[&[u64]]) -> Option<String> {
-        let replica =
-            |(group, voters): (u32, &&[u64])| GroupStatus { group, voters: voters.to_vec(), ..Default::default() };
+        let replica = |(group, voters): (u32, &&[u64])| GroupStatus {
+            group,
+            voters: voters.to_vec(),
+            ..Default::default()
+        };
         let node = |node_id: u64| {
             let answers = !silent.contains(&node_id);
             let groups = (0..).zip(voters).filter(|_| answers).map(replica).collect();
-            let member = Some(MemberRecord { node_id, ..MemberRecord::default() });
-            NodeStatus { member, answers, groups, ..NodeStatus::default() }
+            let member = Some(MemberRecord {
+                node_id,
+                ..MemberRecord::default()
+            });
+            NodeStatus {
+                member,
+                answers,
+                groups,
+                ..NodeStatus::default()
+            }
         };
-        lost_majority(&GetClusterStatusResponse { nodes: (1..=size).map(node).collect(), ..Default::default() })
+        lost_majority(&GetClusterStatusResponse {
+            nodes: (1..=size).map(node).collect(),
+            ..Default::default()
+        })
     }
 
     #[test]
     fn a_majority_is_one_of_voters() {
         let three: &[u64] = &[1, 2, 3];
         assert_eq!(lost(3, &[3], &[three, three]), None);
-        assert!(lost(3, &[2, 3], &[three, three]).is_some_and(|it| it.starts_with("2 of 3 nodes do not answer")));
-        assert_eq!(lost(4, &[3, 4], &[three, three]), None, "node 4 votes nowhere");
         assert!(
-            lost(5, &[2, 3], &[three, three]).is_some_and(|it| it.starts_with("the metadata group has no majority"))
+            lost(3, &[2, 3], &[three, three])
+                .is_some_and(|it| it.starts_with("2 of 3 nodes do not answer"))
         );
-        assert!(lost(5, &[3, 4], &[three, &[3, 4, 5]]).is_some_and(|it| it.starts_with("shard 1 has no majority")));
+        assert_eq!(
+            lost(4, &[3, 4], &[three, three]),
+            None,
+            "node 4 votes nowhere"
+        );
+        assert!(
+            lost(5, &[2, 3], &[three, three])
+                .is_some_and(|it| it.starts_with("the metadata group has no majority"))
+        );
+        assert!(
+            lost(5, &[3, 4], &[three, &[3, 4, 5]])
+                .is_some_and(|it| it.starts_with("shard 1 has no majority"))
+        );
     }
 }

@@ -11,7 +11,8 @@ use mainstay_runtime::{Instant, Runtime};
 
 use crate::node::Node;
 
-const LOOK_EVERY: Knob<Duration> = Knob::near("cluster replica check: look every", Duration::from_secs(1));
+const LOOK_EVERY: Knob<Duration> =
+    Knob::near("cluster replica check: look every", Duration::from_secs(1));
 
 /// How often a group's replicas are compared if it has changed. The longer time applies if it has not, since disks
 /// decay.
@@ -42,7 +43,11 @@ struct LastComparison<R: Runtime> {
 
 /// Runs until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
-    let unknown = |_| LastComparison::<R> { at: R::Instant::now(), index: 0, quarantined: false };
+    let unknown = |_| LastComparison::<R> {
+        at: R::Instant::now(),
+        index: 0,
+        quarantined: false,
+    };
     let mut known: Vec<_> = Vec::new();
     while node.every(LOOK_EVERY.get()).await {
         known.extend((known.len() as u32..node.group_count()).map(unknown));
@@ -50,7 +55,10 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
             tell(&node, number, known);
         }
         // One group at a time, because a comparison reads all rows.
-        if let Some((number, known)) = (0..).zip(&mut known).find(|(number, known)| is_due(&node, *number, known)) {
+        if let Some((number, known)) = (0..)
+            .zip(&mut known)
+            .find(|(number, known)| is_due(&node, *number, known))
+        {
             known.at = R::Instant::now();
             node.compare_replicas(number, COMPARE_WITHIN.get()).await;
             known.index = node.applied(number).unwrap_or_default();
@@ -60,7 +68,10 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
 
 /// Logs when a replica is quarantined, and when it was rebuilt.
 fn tell<R: Runtime>(node: &Node<R>, number: u32, known: &mut LastComparison<R>) {
-    let reason = node.group(number).ok().and_then(mainstay_consensus::Group::fault);
+    let reason = node
+        .group(number)
+        .ok()
+        .and_then(mainstay_consensus::Group::fault);
     match &reason {
         Some(reason) if !known.quarantined => {
             tracing::error!(
@@ -71,7 +82,11 @@ fn tell<R: Runtime>(node: &Node<R>, number: u32, known: &mut LastComparison<R>) 
             );
         }
         None if known.quarantined => {
-            tracing::info!(component = "shard", "shard-id" = number, "the replica was rebuilt");
+            tracing::info!(
+                component = "shard",
+                "shard-id" = number,
+                "the replica was rebuilt"
+            );
         }
         _ => {}
     }
@@ -101,7 +116,9 @@ impl<R: Runtime> Node<R> {
                 found.differ, found.index
             );
             tracing::error!(component = "shard", "shard-id" = group, "{sentence}");
-            self.peers().into_iter().for_each(|peers| peers.note(sentence.clone()));
+            self.peers()
+                .into_iter()
+                .for_each(|peers| peers.note(sentence.clone()));
         }
         Some(false)
     }

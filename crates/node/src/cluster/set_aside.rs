@@ -14,7 +14,9 @@ const NAMED_MAX: usize = 10;
 /// How many workflows of a group are set aside, and the first of them. Nothing if this node does not lead the group.
 pub(crate) fn of_group<R: Runtime>(node: &Node<R>, group: u32) -> (u64, Vec<SetAsideWorkflow>) {
     let (mut count, mut listed) = (0, Vec::new());
-    let Some(shard) = node.shard(group).ok().filter(|_| node.state().leads(group)) else { return (count, listed) };
+    let Some(shard) = node.shard(group).ok().filter(|_| node.state().leads(group)) else {
+        return (count, listed);
+    };
     let serving = node.state().serving(group);
     // The store reports damage by itself.
     let _read = shard.set_aside(&mut |record| {
@@ -23,7 +25,11 @@ pub(crate) fn of_group<R: Runtime>(node: &Node<R>, group: u32) -> (u64, Vec<SetA
         }
         count += 1;
         if listed.len() < LISTED_MAX {
-            let name = node.state().registry.by_id(&record.namespace_id).map(|namespace| namespace.name.clone());
+            let name = node
+                .state()
+                .registry
+                .by_id(&record.namespace_id)
+                .map(|namespace| namespace.name.clone());
             let (namespace, since_ns) = (name.unwrap_or(record.namespace_id), record.since_ns);
             listed.push(SetAsideWorkflow {
                 namespace,
@@ -39,16 +45,31 @@ pub(crate) fn of_group<R: Runtime>(node: &Node<R>, group: u32) -> (u64, Vec<SetA
 
 /// The lines of `cluster check`. Ids and reasons are quoted, since they are users' text.
 pub(crate) fn problems<'a>(groups: impl Iterator<Item = &'a GroupStatus> + Clone) -> Vec<String> {
-    let line = |SetAsideWorkflow { namespace, workflow_id, reason, .. }: &SetAsideWorkflow| {
+    let line = |SetAsideWorkflow {
+                    namespace,
+                    workflow_id,
+                    reason,
+                    ..
+                }: &SetAsideWorkflow| {
         format!(
             "workflow {workflow_id:?} in namespace {namespace:?} keeps failing in the server and is set aside ({reason:?}); \
              terminate or delete it, or after a fix: mainstay workflow resume"
         )
     };
-    let mut lines: Vec<String> = groups.clone().flat_map(|group| &group.set_aside).take(NAMED_MAX).map(line).collect();
-    let more = groups.map(|group| group.set_aside_count).sum::<u64>().saturating_sub(lines.len() as u64);
+    let mut lines: Vec<String> = groups
+        .clone()
+        .flat_map(|group| &group.set_aside)
+        .take(NAMED_MAX)
+        .map(line)
+        .collect();
+    let more = groups
+        .map(|group| group.set_aside_count)
+        .sum::<u64>()
+        .saturating_sub(lines.len() as u64);
     if more > 0 {
-        lines.push(format!("{more} more workflows are set aside; after a fix: mainstay workflow resume --all"));
+        lines.push(format!(
+            "{more} more workflows are set aside; after a fix: mainstay workflow resume --all"
+        ));
     }
     lines
 }

@@ -22,14 +22,26 @@ const ASK_WITHIN: Knob<Duration> = Knob::near("cluster status: ask within", Dura
 
 pub(crate) fn own_status<R: Runtime>(node: &Node<R>) -> NodeStatus {
     let cluster = node.state().members.now();
-    let known = cluster.members.iter().find(|member| member.node_id == node.id()).cloned();
-    let single_node =
-        || MemberRecord { node_id: node.id(), alive: true, version: node.level().binary(), ..MemberRecord::default() };
-    let held = (0..).zip(node.groups()).filter(|(number, _)| node.has_replica(*number));
+    let known = cluster
+        .members
+        .iter()
+        .find(|member| member.node_id == node.id())
+        .cloned();
+    let single_node = || MemberRecord {
+        node_id: node.id(),
+        alive: true,
+        version: node.level().binary(),
+        ..MemberRecord::default()
+    };
+    let held = (0..)
+        .zip(node.groups())
+        .filter(|(number, _)| node.has_replica(*number));
     let readiness = readiness::of_groups(node);
     let groups = held.map(|(number, group)| {
         // A leader without a majority goes on believing that it leads.
-        let is_ready = readiness.get(number as usize).is_some_and(|group| group.problem.is_none());
+        let is_ready = readiness
+            .get(number as usize)
+            .is_some_and(|group| group.problem.is_none());
         let metrics = group.metrics();
         let members = group.members();
         let (set_aside_count, set_aside) = set_aside::of_group(node, number);
@@ -79,8 +91,18 @@ pub(crate) fn own_status<R: Runtime>(node: &Node<R>) -> NodeStatus {
         archive: lock(&node.config().archive).clone(),
         archival_problem: archival.problem.unwrap_or_default(),
         has_own_callback_url: node.state().nexus.endpoints().has_external()
-            && node.config().nexus.settings.get().callback_template.is_empty(),
-        archive_hindrance: node.state().log_retention.preflight_error().unwrap_or_default(),
+            && node
+                .config()
+                .nexus
+                .settings
+                .get()
+                .callback_template
+                .is_empty(),
+        archive_hindrance: node
+            .state()
+            .log_retention
+            .preflight_error()
+            .unwrap_or_default(),
     }
 }
 
@@ -96,7 +118,10 @@ pub(super) async fn status_of<R: Runtime>(node: &Node<R>, member: &MemberRecord)
     )
     .await;
     let Some(mut status) = asked.ok().and_then(|asked| asked.result().ok()) else {
-        return NodeStatus { member: Some(member.clone()), ..NodeStatus::default() };
+        return NodeStatus {
+            member: Some(member.clone()),
+            ..NodeStatus::default()
+        };
     };
     let half = i64::try_from((R::Instant::now() - begun).as_nanos() / 2).unwrap_or_default();
     status.clock_ahead_ns = status.clock_ns - (before + half);
@@ -106,9 +131,15 @@ pub(super) async fn status_of<R: Runtime>(node: &Node<R>, member: &MemberRecord)
 /// The status of all members. A dead member is shown with its record alone.
 pub(crate) async fn status_of_all<R: Runtime>(node: &Node<R>) -> GetClusterStatusResponse {
     let cluster = node.state().members.now();
-    let (own, others): (Vec<_>, Vec<_>) =
-        cluster.members.iter().filter(|member| !member.removed).partition(|member| member.node_id == node.id());
-    let asked: Vec<_> = others.into_iter().map(|member| status_of(node, member)).collect();
+    let (own, others): (Vec<_>, Vec<_>) = cluster
+        .members
+        .iter()
+        .filter(|member| !member.removed)
+        .partition(|member| member.node_id == node.id());
+    let asked: Vec<_> = others
+        .into_iter()
+        .map(|member| status_of(node, member))
+        .collect();
     let mut nodes = join_all(asked).await;
     if cluster.members.is_empty() || !own.is_empty() {
         nodes.push(own_status(node));
@@ -129,9 +160,14 @@ pub(crate) async fn status_of_all<R: Runtime>(node: &Node<R>) -> GetClusterStatu
         archive: node.archive_record(),
         fence: Some(node.fence()).filter(|fence| fence.epoch != 0),
         archival: node.archival_record(),
-        next_move: replica_planner::next_decision(node).map(|next| next.reason).unwrap_or_default(),
+        next_move: replica_planner::next_decision(node)
+            .map(|next| next.reason)
+            .unwrap_or_default(),
     };
-    let remarks = [check::restore_remark(node, &status), autoscaler::remark(node, &status)];
+    let remarks = [
+        check::restore_remark(node, &status),
+        autoscaler::remark(node, &status),
+    ];
     if let Some(answering) = status.nodes.iter_mut().find(|node| node.answers) {
         answering.remarks.extend(remarks.into_iter().flatten());
     }

@@ -30,16 +30,23 @@ use crate::routing::{leader_calls, propose};
 pub const LEVEL_RISES_AFTER: Duration = Duration::from_hours(24);
 
 /// How often the leader of the metadata group looks whether it is time, and each node notes how long it has run.
-const LOOK_EVERY: Knob<Duration> =
-    Knob::new("cluster upgrade: look every", Duration::from_secs(300), &[Duration::from_secs(5)]);
-const ANSWERS_WITHIN: Knob<Duration> = Knob::near("cluster upgrade: answers within", Duration::from_secs(5));
+const LOOK_EVERY: Knob<Duration> = Knob::new(
+    "cluster upgrade: look every",
+    Duration::from_secs(300),
+    &[Duration::from_secs(5)],
+);
+const ANSWERS_WITHIN: Knob<Duration> =
+    Knob::near("cluster upgrade: answers within", Duration::from_secs(5));
 
 /// Raises the level by itself when it is time.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     while node.every(LOOK_EVERY.get()).await {
         let record = node.level().record().clone();
         R::disk(move || record.remember()).await;
-        if node.is_stopped() || !node.state().leads(METADATA_GROUP) || node.level().now() >= node.level().newest() {
+        if node.is_stopped()
+            || !node.state().leads(METADATA_GROUP)
+            || node.level().now() >= node.level().newest()
+        {
             continue;
         }
         let status = status::status_of_all(&node).await;
@@ -52,7 +59,10 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
 }
 
 /// Does what an operator wants of the level, and answers the one in force.
-pub(crate) async fn change<R: Runtime>(node: &Node<R>, action: UpgradeAction) -> Result<u32, Error> {
+pub(crate) async fn change<R: Runtime>(
+    node: &Node<R>,
+    action: UpgradeAction,
+) -> Result<u32, Error> {
     let status = status::status_of_all(node).await;
     let postpone_upgrade = |held| postpone_everywhere(node, &status, held);
     match action {
@@ -70,8 +80,16 @@ pub(crate) async fn change<R: Runtime>(node: &Node<R>, action: UpgradeAction) ->
 
 /// The newest level that every node knows, if it is above the one in force and nothing stands in its way; else what does. `runs_for`: how
 /// long each node must have run its release, unless an operator is in a hurry.
-fn next_level(status: &GetClusterStatusResponse, runs_for: Option<Duration>) -> Result<u32, String> {
-    let name = |node: &NodeStatus| node.member.as_ref().map(|member| member.name.clone()).unwrap_or_default();
+fn next_level(
+    status: &GetClusterStatusResponse,
+    runs_for: Option<Duration>,
+) -> Result<u32, String> {
+    let name = |node: &NodeStatus| {
+        node.member
+            .as_ref()
+            .map(|member| member.name.clone())
+            .unwrap_or_default()
+    };
     if let Some(silent) = status.nodes.iter().find(|node| !node.answers) {
         let name = name(silent);
         return Err(format!(
@@ -79,7 +97,12 @@ fn next_level(status: &GetClusterStatusResponse, runs_for: Option<Duration>) -> 
         ));
     }
     let knows = |node: &NodeStatus| node.knows_level.max(features::FIRST);
-    let next = status.nodes.iter().map(knows).min().unwrap_or(features::FIRST);
+    let next = status
+        .nodes
+        .iter()
+        .map(knows)
+        .min()
+        .unwrap_or(features::FIRST);
     if next <= status.level.max(features::FIRST) {
         let newest = status.nodes.iter().map(knows).max().unwrap_or(next);
         let behind = status.nodes.iter().find(|node| knows(node) < newest);
@@ -89,26 +112,53 @@ fn next_level(status: &GetClusterStatusResponse, runs_for: Option<Duration>) -> 
                 name(node),
                 features::release_of(node.member.as_ref().map_or("", |member| &member.version))
             ),
-            None => format!("feature level {next} is in force, and no node knows a higher one; there is nothing to do"),
+            None => format!(
+                "feature level {next} is in force, and no node knows a higher one; there is nothing to do"
+            ),
         });
     }
-    let Some(runs_for) = runs_for else { return Ok(next) };
+    let Some(runs_for) = runs_for else {
+        return Ok(next);
+    };
     if let Some(held) = status.nodes.iter().find(|node| node.holds_level) {
         return Err(format!("the level is held at node {}", name(held)));
     }
-    match status.nodes.iter().find(|node| Duration::from_secs(node.release_ran_s) < runs_for) {
-        Some(young) => Err(format!("node {} has not run its release for long enough", name(young))),
+    match status
+        .nodes
+        .iter()
+        .find(|node| Duration::from_secs(node.release_ran_s) < runs_for)
+    {
+        Some(young) => Err(format!(
+            "node {} has not run its release for long enough",
+            name(young)
+        )),
         None => Ok(next),
     }
 }
 
 /// Locks out older releases everywhere, then logs the level.
-async fn raise<R: Runtime>(node: &Node<R>, status: &GetClusterStatusResponse, level: u32) -> Result<(), Error> {
+async fn raise<R: Runtime>(
+    node: &Node<R>,
+    status: &GetClusterStatusResponse,
+    level: u32,
+) -> Result<(), Error> {
     // A founder gets entries before it has registered as a member, and told which release it runs.
-    let is_unknown = |id: &u64| status.nodes.iter().flat_map(|one| &one.member).all(|member| member.node_id != *id);
-    if !node.is_single_node() && node.group(METADATA_GROUP)?.members().voters.iter().any(is_unknown) {
-        let reason =
-            "a founder of the cluster has not registered yet, so it is not known what it runs; start it, and try again";
+    let is_unknown = |id: &u64| {
+        status
+            .nodes
+            .iter()
+            .flat_map(|one| &one.member)
+            .all(|member| member.node_id != *id)
+    };
+    if !node.is_single_node()
+        && node
+            .group(METADATA_GROUP)?
+            .members()
+            .voters
+            .iter()
+            .any(is_unknown)
+    {
+        let reason = "a founder of the cluster has not registered yet, so it is not known what it runs; start it, and try again";
         return Err(Error::Unavailable(reason.into()));
     }
     for one in &status.nodes {
@@ -120,7 +170,10 @@ async fn raise<R: Runtime>(node: &Node<R>, status: &GetClusterStatusResponse, le
             ))
         })?;
     }
-    let command = Command { op: Some(Op::RaiseLevel(RaiseLevel { level })), ..Command::default() };
+    let command = Command {
+        op: Some(Op::RaiseLevel(RaiseLevel { level })),
+        ..Command::default()
+    };
     propose::propose(node, METADATA_GROUP, command).await?;
     tracing::info!(component = "upgrade", level, "the feature level has risen");
     Ok(())
@@ -132,7 +185,11 @@ async fn postpone_everywhere<R: Runtime>(
     held: bool,
 ) -> Result<(), Error> {
     // Old releases hold the level back anyway, and do not know the call.
-    for one in status.nodes.iter().filter(|one| one.knows_level > features::FIRST || !one.answers) {
+    for one in status
+        .nodes
+        .iter()
+        .filter(|one| one.knows_level > features::FIRST || !one.answers)
+    {
         let Some(member) = &one.member else { continue };
         tell(node, member.node_id, Change::Hold(held))
             .await
@@ -145,7 +202,9 @@ async fn tell<R: Runtime>(node: &Node<R>, member: u64, change: Change) -> Result
     if member == node.id() {
         return obey(node, change).await;
     }
-    let call = call::Call::ChangeLevel(ChangeLevel { change: Some(change) });
+    let call = call::Call::ChangeLevel(ChangeLevel {
+        change: Some(change),
+    });
     let asked = leader_calls::call_node::<_, ()>(
         node,
         member,
@@ -154,7 +213,9 @@ async fn tell<R: Runtime>(node: &Node<R>, member: u64, change: Change) -> Result
         ANSWERS_WITHIN.get(),
     )
     .await;
-    asked.map_err(|error| Error::Unavailable(error.to_string()))?.result()
+    asked
+        .map_err(|error| Error::Unavailable(error.to_string()))?
+        .result()
 }
 
 /// Does what a member asks of this node.
@@ -173,14 +234,23 @@ pub(crate) async fn apply_inherited<R: Runtime>(node: Node<R>) {
     let ends: Vec<_> = node.groups().map(|group| group.metrics().last).collect();
     // A new leader may cut the end off.
     let is_applied = |(number, end): (u32, &Option<u64>)| {
-        let Ok(metrics) = node.group(number).map(mainstay_consensus::Group::metrics) else { return true };
+        let Ok(metrics) = node.group(number).map(mainstay_consensus::Group::metrics) else {
+            return true;
+        };
         !node.has_replica(number) || metrics.applied >= metrics.last.min(*end)
     };
     while record.is_inherited() && !node.is_stopped() {
         if (0..).zip(&ends).all(is_applied) {
             return record.end_inheritance();
         }
-        node.sleep(Knob::near("cluster upgrade: wait in apply inherited", Duration::from_millis(100)).get()).await;
+        node.sleep(
+            Knob::near(
+                "cluster upgrade: wait in apply inherited",
+                Duration::from_millis(100),
+            )
+            .get(),
+        )
+        .await;
     }
 }
 
@@ -192,20 +262,51 @@ mod tests {
     const DAY_S: u64 = 24 * 3_600;
 
     fn node(name: &str, knows_level: u32, release_ran_s: u64) -> NodeStatus {
-        let version = if knows_level > 1 { format!("0.1.{}+{knows_level}", knows_level - 1) } else { "0.1.0".into() };
-        let member = MemberRecord { name: name.into(), version, ..MemberRecord::default() };
-        NodeStatus { member: Some(member), answers: true, knows_level, release_ran_s, ..NodeStatus::default() }
+        let version = if knows_level > 1 {
+            format!("0.1.{}+{knows_level}", knows_level - 1)
+        } else {
+            "0.1.0".into()
+        };
+        let member = MemberRecord {
+            name: name.into(),
+            version,
+            ..MemberRecord::default()
+        };
+        NodeStatus {
+            member: Some(member),
+            answers: true,
+            knows_level,
+            release_ran_s,
+            ..NodeStatus::default()
+        }
     }
 
     fn next(nodes: Vec<NodeStatus>, runs_for: Option<Duration>) -> Result<u32, String> {
-        next_level(&GetClusterStatusResponse { nodes, level: 2, ..GetClusterStatusResponse::default() }, runs_for)
+        next_level(
+            &GetClusterStatusResponse {
+                nodes,
+                level: 2,
+                ..GetClusterStatusResponse::default()
+            },
+            runs_for,
+        )
     }
 
     #[test]
     fn the_level_rises_a_day_after_the_last_node_was_upgraded() {
-        let all = |ran_s| vec![node("a", 3, DAY_S), node("b", 3, 2 * DAY_S), node("c", 4, ran_s)];
+        let all = |ran_s| {
+            vec![
+                node("a", 3, DAY_S),
+                node("b", 3, 2 * DAY_S),
+                node("c", 4, ran_s),
+            ]
+        };
         assert_eq!(next(all(DAY_S), Some(LEVEL_RISES_AFTER)), Ok(3));
-        assert!(next(all(DAY_S - 1), Some(LEVEL_RISES_AFTER)).expect_err("too young").contains("node c"));
+        assert!(
+            next(all(DAY_S - 1), Some(LEVEL_RISES_AFTER))
+                .expect_err("too young")
+                .contains("node c")
+        );
         assert_eq!(next(all(5), None), Ok(3), "an operator is in a hurry");
     }
 
@@ -214,14 +315,24 @@ mod tests {
         let mut silent = node("b", 3, DAY_S);
         silent.answers = false;
         let refused = next(vec![node("a", 3, DAY_S), silent], None).expect_err("b is down");
-        assert!(refused.contains("node b does not answer") && refused.contains("cluster remove b"), "{refused}");
+        assert!(
+            refused.contains("node b does not answer") && refused.contains("cluster remove b"),
+            "{refused}"
+        );
         let refused = next(vec![node("a", 3, DAY_S), node("b", 1, 0)], None).expect_err("b is old");
-        assert!(refused.contains("node b runs release 0.1.0") && refused.contains("level 3"), "{refused}");
+        assert!(
+            refused.contains("node b runs release 0.1.0") && refused.contains("level 3"),
+            "{refused}"
+        );
         let refused = next(vec![node("a", 2, DAY_S)], None).expect_err("nothing to do");
         assert!(refused.contains("nothing to do"), "{refused}");
         let mut held = node("a", 3, DAY_S);
         held.holds_level = true;
-        assert!(next(vec![held.clone()], Some(LEVEL_RISES_AFTER)).expect_err("held").contains("held at node a"));
+        assert!(
+            next(vec![held.clone()], Some(LEVEL_RISES_AFTER))
+                .expect_err("held")
+                .contains("held at node a")
+        );
         assert_eq!(next(vec![held], None), Ok(3), "who finalizes ends the hold");
     }
 }

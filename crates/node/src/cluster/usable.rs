@@ -19,9 +19,15 @@ const LOOKS_WITHOUT_REPLICA: u64 = 10;
 #[must_use]
 pub fn without_usable_replica(status: &GetClusterStatusResponse) -> BTreeSet<u32> {
     let replicas = status.nodes.iter().flat_map(|node| &node.groups);
-    let usable: BTreeSet<u32> =
-        replicas.clone().filter(|replica| replica.fenced.is_empty()).map(|replica| replica.group).collect();
-    replicas.map(|replica| replica.group).filter(|group| !usable.contains(group)).collect()
+    let usable: BTreeSet<u32> = replicas
+        .clone()
+        .filter(|replica| replica.fenced.is_empty())
+        .map(|replica| replica.group)
+        .collect();
+    replicas
+        .map(|replica| replica.group)
+        .filter(|group| !usable.contains(group))
+        .collect()
 }
 
 /// Keeps `NodeState::unusable` current until the node stops. Other nodes are asked only while a replica here is quarantined or missing.

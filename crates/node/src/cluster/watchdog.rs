@@ -26,22 +26,32 @@ use crate::{groups, lock};
 /// The service number at which nodes ask each other for their [`Vitals`].
 const SERVICE: u16 = 5;
 
-const LOOK_EVERY: Knob<Duration> = Knob::near("cluster watchdog: look every", Duration::from_millis(250));
+const LOOK_EVERY: Knob<Duration> =
+    Knob::near("cluster watchdog: look every", Duration::from_millis(250));
 const ASK_EVERY: Knob<Duration> = Knob::near("cluster watchdog: ask every", Duration::from_secs(1));
-const ASK_WITHIN: Knob<Duration> = Knob::near("cluster watchdog: ask within", Duration::from_secs(1));
+const ASK_WITHIN: Knob<Duration> =
+    Knob::near("cluster watchdog: ask within", Duration::from_secs(1));
 
 /// A sync that takes longer is overdue: elections wait no longer for one either.
-const SYNC_OVERDUE: Knob<Duration> = Knob::near("cluster watchdog: sync overdue", Duration::from_millis(1_500));
+const SYNC_OVERDUE: Knob<Duration> = Knob::near(
+    "cluster watchdog: sync overdue",
+    Duration::from_millis(1_500),
+);
 /// Another node's disk is better if its slowest sync is so many times faster.
 const FASTER: u32 = 3;
 /// How long a slow sync is remembered, so that a disk that hangs again and again does not get its shards back between.
-const SYNC_REMEMBERED: Knob<Duration> = Knob::near("cluster watchdog: sync remembered", Duration::from_secs(10));
+const SYNC_REMEMBERED: Knob<Duration> =
+    Knob::near("cluster watchdog: sync remembered", Duration::from_secs(10));
 /// A disk whose sync takes longer is not slow but stuck. It is worse than any that has recovered, however long that had hung.
-const SYNC_STUCK: Knob<Duration> = Knob::near("cluster watchdog: sync stuck", Duration::from_secs(5));
+const SYNC_STUCK: Knob<Duration> =
+    Knob::near("cluster watchdog: sync stuck", Duration::from_secs(5));
 /// Another node's disk has recovered if its slowest sync has not grown in so many answers.
 const RECOVERED_AFTER: u32 = 3;
 /// Nodes that reach each other give a sign of life within this time. An unreachable node withdraws after twice as long.
-const CALLED_WITHIN: Knob<Duration> = Knob::near("cluster watchdog: called within", Duration::from_millis(900));
+const CALLED_WITHIN: Knob<Duration> = Knob::near(
+    "cluster watchdog: called within",
+    Duration::from_millis(900),
+);
 /// A node withdraws above the first round trip, and comes back below the second.
 const DISTANT: Knob<(Duration, Duration)> = Knob::new(
     "cluster watchdog: distant",
@@ -53,9 +63,13 @@ const ROUND_TRIPS: usize = 3;
 /// A node withdraws at so many resets with each other node in [`RESETS_REMEMBERED`], and comes back at none. A restart
 /// of the other causes two.
 const RESETS_MAX: u64 = 5;
-const RESETS_REMEMBERED: Knob<Duration> = Knob::near("cluster watchdog: resets remembered", Duration::from_secs(10));
+const RESETS_REMEMBERED: Knob<Duration> = Knob::near(
+    "cluster watchdog: resets remembered",
+    Duration::from_secs(10),
+);
 /// A replica is stalled if it applies nothing for so long, although it has entries, or refuses them for lack of a quorum.
-const STALLED_AFTER: Knob<Duration> = Knob::near("cluster watchdog: stalled after", Duration::from_secs(5));
+const STALLED_AFTER: Knob<Duration> =
+    Knob::near("cluster watchdog: stalled after", Duration::from_secs(5));
 
 /// What a node tells the others of itself.
 #[derive(Clone, PartialEq, Message)]
@@ -90,9 +104,14 @@ struct Other {
 
 impl Other {
     fn answered(&mut self, vitals: Option<Vitals>) {
-        let slowest = |vitals: &Option<Vitals>| vitals.as_ref().map(|vitals| vitals.slowest_sync_us);
+        let slowest =
+            |vitals: &Option<Vitals>| vitals.as_ref().map(|vitals| vitals.slowest_sync_us);
         let is_steady = vitals.is_some() && slowest(&vitals) <= slowest(&self.vitals);
-        self.steady_answers = if is_steady { self.steady_answers.saturating_add(1) } else { 0 };
+        self.steady_answers = if is_steady {
+            self.steady_answers.saturating_add(1)
+        } else {
+            0
+        };
         self.vitals = vitals;
     }
 
@@ -100,7 +119,14 @@ impl Other {
     fn vitals_beside(&self, current_sync: Duration) -> Option<Vitals> {
         let vitals = self.vitals.clone()?;
         let is_better = current_sync > SYNC_STUCK.get() && self.steady_answers >= RECOVERED_AFTER;
-        Some(if is_better { Vitals { slowest_sync_us: 0, ..vitals } } else { vitals })
+        Some(if is_better {
+            Vitals {
+                slowest_sync_us: 0,
+                ..vitals
+            }
+        } else {
+            vitals
+        })
     }
 }
 
@@ -120,8 +146,17 @@ impl Handler for Exchange {
 /// Until [`run`] takes over, this node says that it is withdrawn. It answers pings while it opens its groups, which may
 /// take long, and the others would leave it its task queues otherwise.
 pub(crate) fn report_starting<R: Runtime>(peers: &Peers<R>) {
-    let own = Mutex::new(Vitals { is_withdrawn: true, ..Vitals::default() });
-    peers.register(SERVICE, Arc::new(Exchange { own, ..Exchange::default() }));
+    let own = Mutex::new(Vitals {
+        is_withdrawn: true,
+        ..Vitals::default()
+    });
+    peers.register(
+        SERVICE,
+        Arc::new(Exchange {
+            own,
+            ..Exchange::default()
+        }),
+    );
 }
 
 /// Watches this node until it stops.
@@ -131,7 +166,10 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
         let Some(peers) = node.peers() else { return };
         peers.register(SERVICE, exchange.clone());
         while !node.is_stopped() {
-            let asked = peers.nodes().into_iter().map(|id| ask(peers, id, &exchange));
+            let asked = peers
+                .nodes()
+                .into_iter()
+                .map(|id| ask(peers, id, &exchange));
             join(join_all(asked), pause(&node)).await;
         }
     };
@@ -139,7 +177,12 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
         let mut watchdog = Watchdog::<R>::default();
         while !node.is_stopped() {
             // A single node has nobody to leave its work to, and only reports.
-            R::sleep(if node.is_single_node() { ASK_EVERY.get() } else { LOOK_EVERY.get() }).await;
+            R::sleep(if node.is_single_node() {
+                ASK_EVERY.get()
+            } else {
+                LOOK_EVERY.get()
+            })
+            .await;
             watchdog.look(&node, &exchange);
         }
     };
@@ -152,7 +195,12 @@ async fn pause<R: Runtime>(node: &Node<R>) {
     loop {
         R::sleep(2 * LOOK_EVERY.get()).await;
         if began.elapsed() >= ASK_EVERY.get()
-            || node.0.opening.log.sync_under_way().is_some_and(|sync| sync > LOOK_EVERY.get())
+            || node
+                .0
+                .opening
+                .log
+                .sync_under_way()
+                .is_some_and(|sync| sync > LOOK_EVERY.get())
         {
             return;
         }
@@ -161,7 +209,9 @@ async fn pause<R: Runtime>(node: &Node<R>) {
 
 async fn ask<R: Runtime>(peers: &Peers<R>, id: u64, exchange: &Exchange) {
     let began = R::Instant::now();
-    let answer = peers.call(id, SERVICE, Bytes::new(), ASK_WITHIN.get()).await;
+    let answer = peers
+        .call(id, SERVICE, Bytes::new(), ASK_WITHIN.get())
+        .await;
     let (known, mut others) = (peers.nodes(), lock(&exchange.others));
     let has_answered = matches!(answer, Ok(_) | Err(PeerError::Refused(_)));
     let other = others.entry(id).or_default();
@@ -204,36 +254,75 @@ impl<R: Runtime> Default for Watchdog<R> {
 impl<R: Runtime> Watchdog<R> {
     fn look(&mut self, node: &Node<R>, exchange: &Exchange) {
         let (now, health) = (R::Instant::now(), &node.state().health);
-        self.syncs.retain(|(at, _)| now - *at < SYNC_REMEMBERED.get());
+        self.syncs
+            .retain(|(at, _)| now - *at < SYNC_REMEMBERED.get());
         let under_way = node.0.opening.log.sync_under_way();
         self.syncs.extend(under_way.map(|sync| (now, sync)));
         let current_sync = under_way.unwrap_or_default();
-        let slowest_sync = self.syncs.iter().map(|(_, sync)| *sync).max().unwrap_or_default();
-        let mut findings = Findings { stalled: self.stalled(node), ..Findings::default() };
+        let slowest_sync = self
+            .syncs
+            .iter()
+            .map(|(_, sync)| *sync)
+            .max()
+            .unwrap_or_default();
+        let mut findings = Findings {
+            stalled: self.stalled(node),
+            ..Findings::default()
+        };
         if let Some(peers) = node.peers() {
             let before = health.impairment();
             let (nearest, vitals) = {
                 let others = lock(&exchange.others);
-                let measured = others.values().filter(|other| other.round_trips.len() == ROUND_TRIPS);
-                let nearest = measured.flat_map(|other| other.round_trips.iter().copied()).min();
-                let vitals = others.iter().filter_map(|(id, other)| Some((*id, other.vitals_beside(current_sync)?)));
+                let measured = others
+                    .values()
+                    .filter(|other| other.round_trips.len() == ROUND_TRIPS);
+                let nearest = measured
+                    .flat_map(|other| other.round_trips.iter().copied())
+                    .min();
+                let vitals = others
+                    .iter()
+                    .filter_map(|(id, other)| Some((*id, other.vitals_beside(current_sync)?)));
                 (nearest, vitals.collect())
             };
             let (is_one_way, fewest_resets) = (self.is_one_way(peers), self.fewest_resets(peers));
-            let symptoms = Symptoms { current_sync, slowest_sync, is_one_way, nearest, fewest_resets };
+            let symptoms = Symptoms {
+                current_sync,
+                slowest_sync,
+                is_one_way,
+                nearest,
+                fewest_resets,
+            };
             let voters = || {
-                let held = (0..).zip(node.groups()).filter(|(number, _)| node.has_replica(*number));
+                let held = (0..)
+                    .zip(node.groups())
+                    .filter(|(number, _)| node.has_replica(*number));
                 held.flat_map(|(_, group)| group.voter_sets()).collect()
             };
             findings.impairment = symptoms.impairment(before, &vitals, voters);
-            findings.withdrawn = vitals.iter().filter(|(_, other)| other.is_withdrawn).map(|(id, _)| *id).collect();
-            let (is_withdrawn, slowest_sync_us) = (findings.impairment.is_some(), slowest_sync.as_micros() as u64);
+            findings.withdrawn = vitals
+                .iter()
+                .filter(|(_, other)| other.is_withdrawn)
+                .map(|(id, _)| *id)
+                .collect();
+            let (is_withdrawn, slowest_sync_us) = (
+                findings.impairment.is_some(),
+                slowest_sync.as_micros() as u64,
+            );
             let nearest_us = nearest.map_or(0, |nearest| nearest.as_micros().max(1) as u64);
             // A leader that is cut off refuses commands, so nothing waits to be applied.
-            let is_stuck = |group: &u32| findings.stalled.contains(group) || leader_calls::is_cut_off(node, *group);
-            let is_led = |group: &u32| !is_withdrawn && node.state().leads(*group) && !is_stuck(group);
+            let is_stuck = |group: &u32| {
+                findings.stalled.contains(group) || leader_calls::is_cut_off(node, *group)
+            };
+            let is_led =
+                |group: &u32| !is_withdrawn && node.state().leads(*group) && !is_stuck(group);
             let leads = (0..node.group_count()).filter(is_led).collect();
-            *lock(&exchange.own) = Vitals { is_withdrawn, slowest_sync_us, nearest_us, leads, fewest_resets };
+            *lock(&exchange.own) = Vitals {
+                is_withdrawn,
+                slowest_sync_us,
+                nearest_us,
+                leads,
+                fewest_resets,
+            };
             findings.leaderless = self.leaderless(node, exchange);
             peers.set_withdrawn(is_withdrawn);
             log_change(before, findings.impairment);
@@ -245,26 +334,46 @@ impl<R: Runtime> Watchdog<R> {
     }
 
     fn is_one_way(&mut self, peers: &Peers<R>) -> bool {
-        let is_recent = |at: Option<R::Instant>| at.is_some_and(|at| at.elapsed() < CALLED_WITHIN.get());
+        let is_recent =
+            |at: Option<R::Instant>| at.is_some_and(|at| at.elapsed() < CALLED_WITHIN.get());
         let contacts = peers.nodes().into_iter().map(|id| peers.contact(id));
-        let reached: Vec<Contact<_>> = contacts.filter(|contact| is_recent(contact.answered)).collect();
+        let reached: Vec<Contact<_>> = contacts
+            .filter(|contact| is_recent(contact.answered))
+            .collect();
         let called = reached.iter().filter_map(|contact| contact.called).max();
         if reached.is_empty() || is_recent(called) {
             self.one_way_since = None;
             return false;
         }
         // After a start, a pause or a partition, one direction works a moment before the other.
-        self.one_way_since.get_or_insert_with(R::Instant::now).elapsed() > CALLED_WITHIN.get()
+        self.one_way_since
+            .get_or_insert_with(R::Instant::now)
+            .elapsed()
+            > CALLED_WITHIN.get()
     }
 
     /// See [`Vitals::fewest_resets`]. Nodes that are down do not count.
     fn fewest_resets(&mut self, peers: &Peers<R>) -> u64 {
-        self.resets.retain(|(at, _)| at.elapsed() < RESETS_REMEMBERED.get());
-        let now: BTreeMap<u64, u64> = peers.nodes().into_iter().map(|id| (id, peers.resets(id))).collect();
-        let before = |id: &u64| self.resets.front().and_then(|(_, before)| before.get(id).copied());
-        let running =
-            now.iter().filter(|(id, _)| peers.last_heard(**id).is_some_and(|at| at.elapsed() < ONE_WAY_AFTER.get()));
-        let fewest = running.map(|(id, now)| now.saturating_sub(before(id).unwrap_or(*now))).min();
+        self.resets
+            .retain(|(at, _)| at.elapsed() < RESETS_REMEMBERED.get());
+        let now: BTreeMap<u64, u64> = peers
+            .nodes()
+            .into_iter()
+            .map(|id| (id, peers.resets(id)))
+            .collect();
+        let before = |id: &u64| {
+            self.resets
+                .front()
+                .and_then(|(_, before)| before.get(id).copied())
+        };
+        let running = now.iter().filter(|(id, _)| {
+            peers
+                .last_heard(**id)
+                .is_some_and(|at| at.elapsed() < ONE_WAY_AFTER.get())
+        });
+        let fewest = running
+            .map(|(id, now)| now.saturating_sub(before(id).unwrap_or(*now)))
+            .min();
         self.resets.push_back((R::Instant::now(), now));
         fewest.unwrap_or_default()
     }
@@ -272,18 +381,36 @@ impl<R: Runtime> Watchdog<R> {
     fn leaderless(&mut self, node: &Node<R>, exchange: &Exchange) -> BTreeSet<u32> {
         let others = lock(&exchange.others);
         // A node of an earlier release may lead anything.
-        let may_lead = |other: &Other, group| other.vitals.as_ref().is_none_or(|it| it.leads.contains(&group));
+        let may_lead = |other: &Other, group| {
+            other
+                .vitals
+                .as_ref()
+                .is_none_or(|it| it.leads.contains(&group))
+        };
         let is_led = |group| match groups::has_usable_replica(node, group) {
             // A leader that does not answer in time may only be busy.
-            true => {
-                groups::known_leader(node, group).and_then(|id| others.get(&id)).is_none_or(|it| may_lead(it, group))
-            }
+            true => groups::known_leader(node, group)
+                .and_then(|id| others.get(&id))
+                .is_none_or(|it| may_lead(it, group)),
             false => others.values().any(|other| may_lead(other, group)),
         };
         let unled = (0..node.group_count()).filter(|group| !is_led(*group));
-        self.unled =
-            unled.map(|group| (group, self.unled.get(&group).copied().unwrap_or_else(R::Instant::now))).collect();
-        self.unled.iter().filter(|(_, since)| since.elapsed() > 2 * ASK_EVERY.get()).map(|(group, _)| *group).collect()
+        self.unled = unled
+            .map(|group| {
+                (
+                    group,
+                    self.unled
+                        .get(&group)
+                        .copied()
+                        .unwrap_or_else(R::Instant::now),
+                )
+            })
+            .collect();
+        self.unled
+            .iter()
+            .filter(|(_, since)| since.elapsed() > 2 * ASK_EVERY.get())
+            .map(|(group, _)| *group)
+            .collect()
     }
 
     fn stalled(&mut self, node: &Node<R>) -> BTreeSet<u32> {
@@ -294,8 +421,13 @@ impl<R: Runtime> Watchdog<R> {
             let has_work = metrics.last > metrics.applied || is_refusing;
             if !has_work || !node.has_replica(number) {
                 self.waiting.remove(&number);
-            } else if self.waiting.get(&number).is_none_or(|(applied, _)| *applied != metrics.applied) {
-                self.waiting.insert(number, (metrics.applied, R::Instant::now()));
+            } else if self
+                .waiting
+                .get(&number)
+                .is_none_or(|(applied, _)| *applied != metrics.applied)
+            {
+                self.waiting
+                    .insert(number, (metrics.applied, R::Instant::now()));
             }
         }
         self.waiting
@@ -309,11 +441,27 @@ impl<R: Runtime> Watchdog<R> {
 fn log_change(before: Option<Impairment>, now: Option<Impairment>) {
     match (before, now) {
         (None, Some(impairment)) => {
-            sometimes!(impairment == Impairment::HungDisk, "watchdog: withdrawn for a hung disk");
-            sometimes!(impairment == Impairment::Unreachable, "watchdog: withdrawn for a closed port");
-            sometimes!(impairment == Impairment::Distant, "watchdog: withdrawn for its distance");
-            sometimes!(impairment == Impairment::Flapping, "watchdog: withdrawn for flapping connections");
-            tracing::warn!(component = "watchdog", "this node withdraws: {}", impairment.problem());
+            sometimes!(
+                impairment == Impairment::HungDisk,
+                "watchdog: withdrawn for a hung disk"
+            );
+            sometimes!(
+                impairment == Impairment::Unreachable,
+                "watchdog: withdrawn for a closed port"
+            );
+            sometimes!(
+                impairment == Impairment::Distant,
+                "watchdog: withdrawn for its distance"
+            );
+            sometimes!(
+                impairment == Impairment::Flapping,
+                "watchdog: withdrawn for flapping connections"
+            );
+            tracing::warn!(
+                component = "watchdog",
+                "this node withdraws: {}",
+                impairment.problem()
+            );
         }
         (Some(_), None) => tracing::info!(component = "watchdog", "this node may lead again"),
         _ => {}
@@ -340,7 +488,10 @@ impl Symptoms {
         voters: impl Fn() -> Vec<BTreeSet<u64>>,
     ) -> Option<Impairment> {
         let has_majority = |voters: &BTreeSet<u64>, is_better: &dyn Fn(&Vitals) -> bool| {
-            let fit = voters.iter().filter_map(|id| others.get(id)).filter(|it| !it.is_withdrawn);
+            let fit = voters
+                .iter()
+                .filter_map(|id| others.get(id))
+                .filter(|it| !it.is_withdrawn);
             2 * fit.filter(|other| is_better(other)).count() > voters.len()
         };
         let is_faster = |other: &Vitals| {
@@ -350,7 +501,8 @@ impl Symptoms {
         let is_spare_in = |voters: &BTreeSet<u64>| has_majority(voters, &is_faster);
         // While the disk hangs, a group that has no majority without this node has none with it either. Afterwards it has.
         let hangs = self.current_sync > SYNC_OVERDUE.get() && voters().iter().any(is_spare_in);
-        let has_hung = before == Some(Impairment::HungDisk) && self.slowest_sync > SYNC_OVERDUE.get();
+        let has_hung =
+            before == Some(Impairment::HungDisk) && self.slowest_sync > SYNC_OVERDUE.get();
         if hangs || (has_hung && voters().iter().all(is_spare_in)) {
             return Some(Impairment::HungDisk);
         }
@@ -359,19 +511,33 @@ impl Symptoms {
         }
         // A node whose disk hangs cannot withdraw while this one has, so it must not be the reason for this one to stay away.
         let has_hung_disk = |other: &Vitals| {
-            Duration::from_micros(other.slowest_sync_us) > SYNC_OVERDUE.get().max(FASTER * self.slowest_sync)
+            Duration::from_micros(other.slowest_sync_us)
+                > SYNC_OVERDUE.get().max(FASTER * self.slowest_sync)
         };
         let is_spare = |is_better: &dyn Fn(&Vitals) -> bool| {
-            let (voters, is_better) = (voters(), |other: &Vitals| is_better(other) && !has_hung_disk(other));
+            let (voters, is_better) = (voters(), |other: &Vitals| {
+                is_better(other) && !has_hung_disk(other)
+            });
             !voters.is_empty() && voters.iter().all(|voters| has_majority(voters, &is_better))
         };
-        let flaps = self.fewest_resets >= if before == Some(Impairment::Flapping) { 1 } else { RESETS_MAX };
+        let flaps = self.fewest_resets
+            >= if before == Some(Impairment::Flapping) {
+                1
+            } else {
+                RESETS_MAX
+            };
         if flaps && is_spare(&|other| 2 * other.fewest_resets < self.fewest_resets) {
             return Some(Impairment::Flapping);
         }
-        let limit = if before == Some(Impairment::Distant) { DISTANT.get().1 } else { DISTANT.get().0 };
+        let limit = if before == Some(Impairment::Distant) {
+            DISTANT.get().1
+        } else {
+            DISTANT.get().0
+        };
         let nearest = self.nearest.filter(|nearest| *nearest > limit)?;
-        let is_near = |other: &Vitals| other.nearest_us > 0 && 2 * Duration::from_micros(other.nearest_us) < nearest;
+        let is_near = |other: &Vitals| {
+            other.nearest_us > 0 && 2 * Duration::from_micros(other.nearest_us) < nearest
+        };
         is_spare(&is_near).then_some(Impairment::Distant)
     }
 }
@@ -380,43 +546,92 @@ impl Symptoms {
 mod tests {
     use super::*;
 
-    const FIT: Vitals =
-        Vitals { is_withdrawn: false, slowest_sync_us: 2_000, nearest_us: 500, leads: Vec::new(), fewest_resets: 0 };
+    const FIT: Vitals = Vitals {
+        is_withdrawn: false,
+        slowest_sync_us: 2_000,
+        nearest_us: 500,
+        leads: Vec::new(),
+        fewest_resets: 0,
+    };
 
     fn decide(symptoms: Symptoms, others: &[Vitals]) -> Option<Impairment> {
-        symptoms.impairment(None, &(2..).zip(others.iter().cloned()).collect(), || vec![[1, 2, 3].into()])
+        symptoms.impairment(None, &(2..).zip(others.iter().cloned()).collect(), || {
+            vec![[1, 2, 3].into()]
+        })
     }
 
     #[test]
     fn of_two_disks_that_hang_in_turn_the_one_that_has_recovered_is_better() {
         let seconds = Duration::from_secs;
-        let slowest = |seconds: u64| Vitals { slowest_sync_us: seconds * 1_000_000, ..FIT };
+        let slowest = |seconds: u64| Vitals {
+            slowest_sync_us: seconds * 1_000_000,
+            ..FIT
+        };
         let beside = |own: u64, answers: [u64; 4]| {
             let mut other = Other::default();
-            answers.into_iter().for_each(|sync| other.answered(Some(slowest(sync))));
-            let hung = Symptoms { current_sync: seconds(own), slowest_sync: seconds(own), ..Symptoms::default() };
-            decide(hung, &[FIT, other.vitals_beside(hung.current_sync).expect("it has answered")])
+            answers
+                .into_iter()
+                .for_each(|sync| other.answered(Some(slowest(sync))));
+            let hung = Symptoms {
+                current_sync: seconds(own),
+                slowest_sync: seconds(own),
+                ..Symptoms::default()
+            };
+            decide(
+                hung,
+                &[
+                    FIT,
+                    other
+                        .vitals_beside(hung.current_sync)
+                        .expect("it has answered"),
+                ],
+            )
         };
         assert_eq!(beside(6, [40, 40, 40, 40]), Some(Impairment::HungDisk));
         assert_eq!(beside(6, [37, 38, 39, 40]), None, "the other hangs too");
         assert_eq!(beside(2, [2, 2, 2, 2]), None, "both are slow");
-        let recovered = Symptoms { slowest_sync: seconds(40), ..Symptoms::default() };
+        let recovered = Symptoms {
+            slowest_sync: seconds(40),
+            ..Symptoms::default()
+        };
         let stays_withdrawn = |other| {
             let others = [(2, FIT), (3, slowest(other))].into();
-            recovered.impairment(Some(Impairment::HungDisk), &others, || vec![[1, 2, 3].into()]).is_some()
+            recovered
+                .impairment(Some(Impairment::HungDisk), &others, || {
+                    vec![[1, 2, 3].into()]
+                })
+                .is_some()
         };
         assert_eq!([stays_withdrawn(0), stays_withdrawn(6)], [true, false]);
     }
 
     #[test]
     fn a_distant_or_flapping_node_comes_back_for_one_whose_disk_hangs() {
-        let distant = Symptoms { nearest: Some(Duration::from_millis(400)), ..Symptoms::default() };
-        let flapping = Symptoms { fewest_resets: RESETS_MAX, ..Symptoms::default() };
-        let others = [FIT, Vitals { slowest_sync_us: 2_000_000, ..FIT }];
+        let distant = Symptoms {
+            nearest: Some(Duration::from_millis(400)),
+            ..Symptoms::default()
+        };
+        let flapping = Symptoms {
+            fewest_resets: RESETS_MAX,
+            ..Symptoms::default()
+        };
+        let others = [
+            FIT,
+            Vitals {
+                slowest_sync_us: 2_000_000,
+                ..FIT
+            },
+        ];
         for symptoms in [distant, flapping] {
             assert_eq!(decide(symptoms, &others), None);
-            let as_slow = Symptoms { slowest_sync: Duration::from_secs(1), ..symptoms };
-            assert!(decide(as_slow, &others).is_some(), "its own disk is no better");
+            let as_slow = Symptoms {
+                slowest_sync: Duration::from_secs(1),
+                ..symptoms
+            };
+            assert!(
+                decide(as_slow, &others).is_some(),
+                "its own disk is no better"
+            );
         }
     }
 
@@ -428,16 +643,72 @@ mod tests {
             ..Symptoms::default()
         };
         assert_eq!(decide(overdue, &[FIT, FIT]), Some(Impairment::HungDisk));
-        assert_eq!(decide(overdue, &[FIT, Vitals { slowest_sync_us: 1_200_000, ..FIT }]), None);
+        assert_eq!(
+            decide(
+                overdue,
+                &[
+                    FIT,
+                    Vitals {
+                        slowest_sync_us: 1_200_000,
+                        ..FIT
+                    }
+                ]
+            ),
+            None
+        );
         assert_eq!(decide(overdue, &[FIT]), None);
-        assert_eq!(decide(Symptoms { current_sync: Duration::ZERO, ..overdue }, &[FIT, FIT]), None, "it has recovered");
-        let distant = Symptoms { nearest: Some(Duration::from_millis(400)), ..Symptoms::default() };
+        assert_eq!(
+            decide(
+                Symptoms {
+                    current_sync: Duration::ZERO,
+                    ..overdue
+                },
+                &[FIT, FIT]
+            ),
+            None,
+            "it has recovered"
+        );
+        let distant = Symptoms {
+            nearest: Some(Duration::from_millis(400)),
+            ..Symptoms::default()
+        };
         assert_eq!(decide(distant, &[FIT, FIT]), Some(Impairment::Distant));
-        assert_eq!(decide(distant, &[(); 2].map(|()| Vitals { nearest_us: 300_000, ..FIT })), None);
-        let flapping = Symptoms { fewest_resets: RESETS_MAX, ..Symptoms::default() };
+        assert_eq!(
+            decide(
+                distant,
+                &[(); 2].map(|()| Vitals {
+                    nearest_us: 300_000,
+                    ..FIT
+                })
+            ),
+            None
+        );
+        let flapping = Symptoms {
+            fewest_resets: RESETS_MAX,
+            ..Symptoms::default()
+        };
         assert_eq!(decide(flapping, &[FIT, FIT]), Some(Impairment::Flapping));
-        assert_eq!(decide(flapping, &[(); 2].map(|()| Vitals { fewest_resets: 4, ..FIT })), None);
-        assert_eq!(decide(Symptoms { fewest_resets: 2, ..flapping }, &[FIT, FIT]), None, "both others have restarted");
+        assert_eq!(
+            decide(
+                flapping,
+                &[(); 2].map(|()| Vitals {
+                    fewest_resets: 4,
+                    ..FIT
+                })
+            ),
+            None
+        );
+        assert_eq!(
+            decide(
+                Symptoms {
+                    fewest_resets: 2,
+                    ..flapping
+                },
+                &[FIT, FIT]
+            ),
+            None,
+            "both others have restarted"
+        );
         assert_eq!(decide(Symptoms::default(), &[FIT, FIT]), None);
     }
 }

@@ -96,7 +96,11 @@ impl EventPage {
         }
         let end = first.saturating_add(i64::try_from(batch.len()).unwrap_or(i64::MAX));
         // How many events of this batch the page before had.
-        let (step, had) = if range.reverse { (-1, end - 1 - self.next) } else { (1, self.next - first) };
+        let (step, had) = if range.reverse {
+            (-1, end - 1 - self.next)
+        } else {
+            (1, self.next - first)
+        };
         let had = usize::try_from(had).unwrap_or(0);
         if range.reverse {
             batch.reverse();
@@ -117,7 +121,10 @@ impl EventPage {
 
     /// Where the next page begins.
     pub(crate) fn position(&self, run: RunId, until_event_id: i64) -> HistoryPosition {
-        HistoryPosition { inside_batch: self.inside_batch, ..HistoryPosition::page(run, self.next, until_event_id) }
+        HistoryPosition {
+            inside_batch: self.inside_batch,
+            ..HistoryPosition::page(run, self.next, until_event_id)
+        }
     }
 }
 
@@ -149,7 +156,11 @@ pub(crate) fn read_record<R: Runtime>(
 ) -> Result<RunRecord, Error> {
     let (shard, begun) = (node.shard(group)?, R::Instant::now());
     let found = shard.run(entity, run).map_err(unreadable);
-    node.state().meter.reads.execution.ended(R::Instant::now() - begun, found.is_err());
+    node.state()
+        .meter
+        .reads
+        .execution
+        .ended(R::Instant::now() - begun, found.is_err());
     if let Some(mut record) = found? {
         let task = node.state().updates.task(entity, run);
         if let Some(task) = task.filter(|task| mainstay_engine::speculative::fits(&record, task)) {
@@ -158,7 +169,8 @@ pub(crate) fn read_record<R: Runtime>(
         return Ok(record);
     }
     let id = &entity.workflow_id;
-    let text = format!("workflow execution not found for workflow ID \"{id}\" and run ID \"{run}\"");
+    let text =
+        format!("workflow execution not found for workflow ID \"{id}\" and run ID \"{run}\"");
     Err(Error::not_found(text))
 }
 
@@ -169,7 +181,10 @@ pub(crate) fn read_details<R: Runtime>(
     entity: &EntityKey,
     run: RunId,
 ) -> Result<RunDetails, Error> {
-    let found = node.shard(group)?.record(entity, &mainstay_engine::details_row(run)).map_err(unreadable)?;
+    let found = node
+        .shard(group)?
+        .record(entity, &mainstay_engine::details_row(run))
+        .map_err(unreadable)?;
     Ok(found.unwrap_or_default())
 }
 
@@ -180,8 +195,18 @@ pub(crate) fn read_events<R: Runtime>(
     run: RunId,
     range: &Range,
 ) -> Result<EventPage, Error> {
-    let next = if range.reverse { range.end - 1 } else { range.first };
-    let mut read = EventPage { events: Vec::new(), next, is_full: false, inside_batch: false, bytes: 0 };
+    let next = if range.reverse {
+        range.end - 1
+    } else {
+        range.first
+    };
+    let mut read = EventPage {
+        events: Vec::new(),
+        next,
+        is_full: false,
+        inside_batch: false,
+        bytes: 0,
+    };
     let (shard, begun) = (node.shard(group)?, R::Instant::now());
     let mut from = if range.inside_batch && !range.reverse {
         Some(batch_of(shard, entity, run, range.first).map_err(unreadable)?)
@@ -198,19 +223,37 @@ pub(crate) fn read_events<R: Runtime>(
             !read.is_full
         };
         let from = from.take().unwrap_or(first);
-        let done = shard.history(entity, run, from, end, range.reverse, visit).map_err(unreadable);
-        let is_last = if range.reverse { first == range.first } else { end == range.end };
+        let done = shard
+            .history(entity, run, from, end, range.reverse, visit)
+            .map_err(unreadable);
+        let is_last = if range.reverse {
+            first == range.first
+        } else {
+            end == range.end
+        };
         if done.is_err() || read.is_full || is_last {
             break done;
         }
-        read.next = if range.reverse { read.next.min(first - 1) } else { read.next.max(end) };
+        read.next = if range.reverse {
+            read.next.min(first - 1)
+        } else {
+            read.next.max(end)
+        };
         read.is_full = read.events.len() >= range.batches;
         if read.is_full {
             break done;
         }
     };
-    node.state().meter.reads.history.ended(R::Instant::now() - begun, done.is_err());
-    read.events = read.events.into_iter().map(mainstay_api::wire::readable_event).collect();
+    node.state()
+        .meter
+        .reads
+        .history
+        .ended(R::Instant::now() - begun, done.is_err());
+    read.events = read
+        .events
+        .into_iter()
+        .map(mainstay_api::wire::readable_event)
+        .collect();
     done.map(|()| read)
 }
 
@@ -223,7 +266,11 @@ fn forks<R: Runtime>(
     record: &RunRecord,
 ) -> Result<Vec<i64>, Error> {
     let is_reset = record.last_reset_ns != 0;
-    Ok(if is_reset { read_details(node, group, entity, run)?.forks } else { Vec::new() })
+    Ok(if is_reset {
+        read_details(node, group, entity, run)?.forks
+    } else {
+        Vec::new()
+    })
 }
 
 pub(crate) async fn read_history<R: Runtime>(
@@ -232,9 +279,15 @@ pub(crate) async fn read_history<R: Runtime>(
     query: HistoryQuery,
 ) -> Result<HistoryPage, Error> {
     let deadline = R::Instant::now() + query.timeout;
-    let entity = EntityKey { namespace_id: namespace.id.clone(), workflow_id: query.execution.workflow_id.clone() };
+    let entity = EntityKey {
+        namespace_id: namespace.id.clone(),
+        workflow_id: query.execution.workflow_id.clone(),
+    };
     let group = node.route(&entity);
-    let run_id = query.position.as_ref().map_or(query.execution.run_id.as_str(), |at| at.run_id.as_str());
+    let run_id = query
+        .position
+        .as_ref()
+        .map_or(query.execution.run_id.as_str(), |at| at.run_id.as_str());
     let (run, record) = read_run(node, group, &entity, run_id)?;
     if query.close_event_only {
         return close_event(node, group, &entity, run, &query, deadline).await;
@@ -274,7 +327,12 @@ pub(crate) fn page<R: Runtime>(
     if next.is_none() && !query.skip_unwritten {
         read.events.extend(mainstay_engine::unwritten(record));
     }
-    Ok(HistoryPage { history: RawHistory { events: read.events }, next })
+    Ok(HistoryPage {
+        history: RawHistory {
+            events: read.events,
+        },
+        next,
+    })
 }
 
 fn reverse_page<R: Runtime>(
@@ -285,13 +343,28 @@ fn reverse_page<R: Runtime>(
     record: &RunRecord,
     query: &HistoryQuery,
 ) -> Result<HistoryPage, Error> {
-    let last = query.position.as_ref().map_or(record.next_event_id - 1, |at| at.event_id);
+    let last = query
+        .position
+        .as_ref()
+        .map_or(record.next_event_id - 1, |at| at.event_id);
     let forks = forks(node, group, entity, run, record)?;
     let batches = page_size(query.page_size);
-    let range = Range { first: 1, end: last + 1, batches, reverse: true, forks, ..Range::default() };
+    let range = Range {
+        first: 1,
+        end: last + 1,
+        batches,
+        reverse: true,
+        forks,
+        ..Range::default()
+    };
     let read = read_events(node, group, entity, run, &range)?;
     let next = (read.is_full && read.next >= 1).then(|| read.position(run, 0));
-    Ok(HistoryPage { history: RawHistory { events: read.events }, next })
+    Ok(HistoryPage {
+        history: RawHistory {
+            events: read.events,
+        },
+        next,
+    })
 }
 
 /// A page after the position. If there are no events yet, the call waits for them. An open run always has a next page.
@@ -308,19 +381,38 @@ async fn awaited_page<R: Runtime>(
     let wait = node.state().watchers.register(entity.clone(), run);
     let page = wait_for_run(node, wait, deadline, || {
         let record = read_record(node, group, entity, run)?;
-        let (end, forks) = (record.next_event_id, forks(node, group, entity, run, &record)?);
+        let (end, forks) = (
+            record.next_event_id,
+            forks(node, group, entity, run, &record)?,
+        );
         let batches = page_size(query.page_size);
-        let range = Range { first, end, inside_batch, batches, forks, ..Range::default() };
+        let range = Range {
+            first,
+            end,
+            inside_batch,
+            batches,
+            forks,
+            ..Range::default()
+        };
         let read = read_events(node, group, entity, run, &range)?;
         let open = is_open(&record);
-        let next =
-            (open || read.next < record.next_event_id).then(|| HistoryPosition { wait: true, ..read.position(run, 0) });
-        Ok((!read.events.is_empty() || !open)
-            .then_some(HistoryPage { history: RawHistory { events: read.events }, next }))
+        let next = (open || read.next < record.next_event_id).then(|| HistoryPosition {
+            wait: true,
+            ..read.position(run, 0)
+        });
+        Ok((!read.events.is_empty() || !open).then_some(HistoryPage {
+            history: RawHistory {
+                events: read.events,
+            },
+            next,
+        }))
     });
     Ok(page.await?.unwrap_or_else(|| {
         sometimes!("history: long poll ended without events");
-        HistoryPage { history: RawHistory::default(), next: Some(HistoryPosition::long_poll(run, first)) }
+        HistoryPage {
+            history: RawHistory::default(),
+            next: Some(HistoryPosition::long_poll(run, first)),
+        }
     }))
 }
 
@@ -340,7 +432,13 @@ async fn close_event<R: Runtime>(
         // A paused run counts as closed for callers that do not wait: they get its last event, as with Temporal.
         // Callers that wait, wait for the real end.
         if !is_open(&record) || !waits && record.status() == Status::Paused {
-            let range = Range { first: 1, end: record.next_event_id, batches: 1, reverse: true, ..Range::default() };
+            let range = Range {
+                first: 1,
+                end: record.next_event_id,
+                batches: 1,
+                reverse: true,
+                ..Range::default()
+            };
             let mut read = read_events(node, group, entity, run, &range)?;
             read.events.truncate(1);
             return Ok(Some(read.events));
@@ -349,18 +447,36 @@ async fn close_event<R: Runtime>(
         Ok(None)
     });
     Ok(match events.await? {
-        Some(events) => HistoryPage { history: RawHistory { events }, next: None },
-        None => HistoryPage { history: RawHistory::default(), next },
+        Some(events) => HistoryPage {
+            history: RawHistory { events },
+            next: None,
+        },
+        None => HistoryPage {
+            history: RawHistory::default(),
+            next,
+        },
     })
 }
 
 /// The first event of the batch that an event is in.
-fn batch_of(shard: &Shard, entity: &EntityKey, run: RunId, event_id: i64) -> Result<i64, StorageError> {
+fn batch_of(
+    shard: &Shard,
+    entity: &EntityKey,
+    run: RunId,
+    event_id: i64,
+) -> Result<i64, StorageError> {
     let mut found = event_id;
-    shard.history(entity, run, 1, event_id.saturating_add(1), true, &mut |(first, _)| {
-        found = first;
-        false
-    })?;
+    shard.history(
+        entity,
+        run,
+        1,
+        event_id.saturating_add(1),
+        true,
+        &mut |(first, _)| {
+            found = first;
+            false
+        },
+    )?;
     Ok(found)
 }
 
@@ -373,7 +489,11 @@ fn is_open(record: &RunRecord) -> bool {
 }
 
 fn page_size(asked: usize) -> usize {
-    if asked == 0 { limits::HISTORY_PAGE_MAX } else { asked.min(limits::HISTORY_PAGE_MAX) }
+    if asked == 0 {
+        limits::HISTORY_PAGE_MAX
+    } else {
+        asked.min(limits::HISTORY_PAGE_MAX)
+    }
 }
 
 fn add_signal_backlinks<R: Runtime>(
@@ -381,15 +501,29 @@ fn add_signal_backlinks<R: Runtime>(
     entity: &EntityKey,
     described: &mut api::DescribeWorkflowExecutionResponse,
 ) -> Result<(), Error> {
-    let mut room = crate::routing::limits::of_namespace(node, &entity.namespace_id, node.level().now())
-        .signal_backlinks_size as usize;
-    let run = described.workflow_execution_info.as_ref().and_then(|info| info.execution.as_ref()?.run_id.parse().ok());
-    let Some(run) = run.filter(|_| room > 0) else { return Ok(()) };
-    let signals = node.shard(node.route(entity))?.read(|store| mainstay_engine::signal_request_ids(store, entity, run));
+    let mut room =
+        crate::routing::limits::of_namespace(node, &entity.namespace_id, node.level().now())
+            .signal_backlinks_size as usize;
+    let run = described
+        .workflow_execution_info
+        .as_ref()
+        .and_then(|info| info.execution.as_ref()?.run_id.parse().ok());
+    let Some(run) = run.filter(|_| room > 0) else {
+        return Ok(());
+    };
+    let signals = node
+        .shard(node.route(entity))?
+        .read(|store| mainstay_engine::signal_request_ids(store, entity, run));
     for (id, info) in signals.map_err(unreadable)? {
-        let Some(left) = room.checked_sub(id.len()) else { break };
+        let Some(left) = room.checked_sub(id.len()) else {
+            break;
+        };
         room = left;
-        described.workflow_extended_info.get_or_insert_default().request_id_infos.insert(id, info);
+        described
+            .workflow_extended_info
+            .get_or_insert_default()
+            .request_id_infos
+            .insert(id, info);
     }
     Ok(())
 }
@@ -402,16 +536,24 @@ pub(crate) fn describe_here<R: Runtime>(
 ) -> Result<api::DescribeWorkflowExecutionResponse, Error> {
     let shard = node.shard(node.route(entity))?;
     let tasks = node.state().updates.tasks(entity);
-    let described = shard.read(|store| mainstay_engine::describe(store, entity, run_id, &tasks, node.now()));
+    let described =
+        shard.read(|store| mainstay_engine::describe(store, entity, run_id, &tasks, node.now()));
     let mut described = described.map_err(unreadable)??;
-    let is_blocked =
-        |name: &str| node.state().nexus.calls.is_blocked(&Destination::new(&entity.namespace_id, name), node.now());
+    let is_blocked = |name: &str| {
+        node.state()
+            .nexus
+            .calls
+            .is_blocked(&Destination::new(&entity.namespace_id, name), node.now())
+    };
     outbound::show_blocked(&mut described, is_blocked);
     add_signal_backlinks(node, entity, &mut described)?;
     // A few activities with large heartbeats would make a description that no message can hold.
     let mut bytes = 0;
     for activity in &mut described.pending_activities {
-        let size = activity.heartbeat_details.as_ref().map_or(0, prost::Message::encoded_len);
+        let size = activity
+            .heartbeat_details
+            .as_ref()
+            .map_or(0, prost::Message::encoded_len);
         if size > limits::BLOB_SIZE_MAX && bytes + size > limits::DESCRIBED_DETAILS_SIZE_MAX {
             activity.heartbeat_details = None;
         } else {

@@ -49,7 +49,8 @@ const SILENT_FAILURE: Knob<mainstay_base::Duration> = Knob::new(
     &[mainstay_base::Duration::from_secs(4)],
 );
 /// A drained version counts as without workers if none takes a query in this time.
-const DRAINED_WITHIN: Knob<Duration> = Knob::near("entities query: drained within", Duration::from_secs(3));
+const DRAINED_WITHIN: Knob<Duration> =
+    Knob::near("entities query: drained within", Duration::from_secs(3));
 const BUFFER_FULL: &str = "consistent query buffer is full, this may be caused by too many queries and workflow not able to process query fast enough";
 const TIMED_OUT: &str = "query timed out before a worker could process it";
 const NOT_SCHEDULED: &str = "Workflow task is not scheduled yet.";
@@ -65,15 +66,31 @@ struct OfferGuard<'a, R: Runtime> {
 }
 
 impl<'a, R: Runtime> OfferGuard<'a, R> {
-    fn offer(node: &'a Node<R>, pending: &'a Arc<PendingQuery>, queue: QueueKey, sticky: bool) -> Self {
-        let offered = Some(node.state().dispatch.offer_query(Arc::clone(pending), queue, sticky, node.now()));
-        Self { node, id: &pending.id, offered }
+    fn offer(
+        node: &'a Node<R>,
+        pending: &'a Arc<PendingQuery>,
+        queue: QueueKey,
+        sticky: bool,
+    ) -> Self {
+        let offered = Some(node.state().dispatch.offer_query(
+            Arc::clone(pending),
+            queue,
+            sticky,
+            node.now(),
+        ));
+        Self {
+            node,
+            id: &pending.id,
+            offered,
+        }
     }
 
     /// Returns whether no poller had taken it, as far as this node knows.
     fn retract(&mut self) -> bool {
         let dispatch = &self.node.state().dispatch;
-        self.offered.take().is_some_and(|offered| dispatch.retract_query(&offered, self.id, self.node.now()))
+        self.offered
+            .take()
+            .is_some_and(|offered| dispatch.retract_query(&offered, self.id, self.node.now()))
     }
 }
 
@@ -91,11 +108,16 @@ pub(crate) async fn ask<R: Runtime>(
 ) -> Result<api::QueryWorkflowResponse, Error> {
     let deadline = R::Instant::now() + timeout;
     let execution = request.execution.clone().unwrap_or_default();
-    let entity = EntityKey { namespace_id: namespace.id.clone(), workflow_id: execution.workflow_id };
+    let entity = EntityKey {
+        namespace_id: namespace.id.clone(),
+        workflow_id: execution.workflow_id,
+    };
     let group = node.route(&entity);
     let (run, record) = history::read_run(node, group, &entity, &execution.run_id)?;
     let rejected = |status: Status| api::QueryWorkflowResponse {
-        query_rejected: Some(QueryRejected { status: status as i32 }),
+        query_rejected: Some(QueryRejected {
+            status: status as i32,
+        }),
         link: link_to(&namespace, &entity, run, "Query rejected"),
         query_result: None,
     };
@@ -103,7 +125,8 @@ pub(crate) async fn ask<R: Runtime>(
         return Ok(rejected(record.status()));
     }
     let id = RunId::from_random(R::random()).to_string();
-    let (pending, mut heard) = PendingQuery::new(id, entity.clone(), run, request.query.unwrap_or_default());
+    let (pending, mut heard) =
+        PendingQuery::new(id, entity.clone(), run, request.query.unwrap_or_default());
     let _registered = node.state().queries.register(Arc::clone(&pending));
     let answer = await_answer(node, group, &pending, &mut heard, deadline).await?;
     match answer {
@@ -124,7 +147,10 @@ async fn await_answer<R: Runtime>(
     heard: &mut QueryEvents,
     deadline: R::Instant,
 ) -> Result<QueryOutcome, Error> {
-    let wait = node.state().watchers.register(pending.entity.clone(), pending.run);
+    let wait = node
+        .state()
+        .watchers
+        .register(pending.entity.clone(), pending.run);
     let (mut is_early, mut failures) = (false, Failures::default());
     loop {
         let changed = wait.changed();
@@ -147,7 +173,10 @@ async fn await_answer<R: Runtime>(
                     }
                 }
                 Way::NextTask => {
-                    let rides = node.state().queries.buffer(pending, node.config().buffered_queries_max);
+                    let rides = node
+                        .state()
+                        .queries
+                        .buffer(pending, node.config().buffered_queries_max);
                     if !rides && !is_early {
                         return Err(Error::ResourceExhausted {
                             cause: ResourceExhaustedCause::BusyWorkflow,
@@ -180,7 +209,8 @@ async fn await_answer<R: Runtime>(
 /// What the node's clock will show at an instant.
 fn time_at<R: Runtime>(node: &Node<R>, instant: R::Instant) -> Timestamp {
     let left = instant.saturating_duration_since(R::Instant::now());
-    node.now() + mainstay_base::Duration::from_nanos(i64::try_from(left.as_nanos()).unwrap_or(i64::MAX))
+    node.now()
+        + mainstay_base::Duration::from_nanos(i64::try_from(left.as_nanos()).unwrap_or(i64::MAX))
 }
 
 /// When the node's clock will show a time; now, if it did already.
@@ -203,9 +233,10 @@ async fn ask_directly<R: Runtime>(
         kind: QueueKind::Workflow,
     };
     // Asked once: a query is offered as a task at most from here.
-    let _asked_before = pending
-        .of_run
-        .set(OfRun { task_queue: record.task_queue.clone(), versioning: mainstay_engine::versioning_of_tasks(record) });
+    let _asked_before = pending.of_run.set(OfRun {
+        task_queue: record.task_queue.clone(),
+        versioning: mainstay_engine::versioning_of_tasks(record),
+    });
     let sticky = queue(&record.sticky_queue);
     // A closed run may have events that no worker has seen, and a sticky queue gets no history. So only an open run
     // uses it.
@@ -232,7 +263,13 @@ async fn ask_directly<R: Runtime>(
         let _task = OfferGuard::offer(node, pending, normal.clone(), false);
         let answered = async {
             if let Some(version) = drained_version(node, pending).filter(|_| !pending.is_taken()) {
-                match node.within(deadline.min(R::Instant::now() + DRAINED_WITHIN.get()), news_of_task(heard)).await {
+                match node
+                    .within(
+                        deadline.min(R::Instant::now() + DRAINED_WITHIN.get()),
+                        news_of_task(heard),
+                    )
+                    .await
+                {
                     Some(Some(QueryEvent::Answered(answer))) => return Ok(answer),
                     None if !node.is_stopped() => return Err(no_workers_of(&version)),
                     _ => {}
@@ -251,10 +288,21 @@ async fn ask_directly<R: Runtime>(
 
 /// The version that the run is pinned to, if operators were told that its workers may go.
 fn drained_version<R: Runtime>(node: &Node<R>, pending: &PendingQuery) -> Option<Version> {
-    let versioning = pending.of_run.get()?.versioning.as_ref().filter(|versioning| versioning.pinned)?;
+    let versioning = pending
+        .of_run
+        .get()?
+        .versioning
+        .as_ref()
+        .filter(|versioning| versioning.pinned)?;
     let version = Version::of(versioning.version.as_ref()?)?;
-    let deployment = node.state().deployments.get(&pending.entity.namespace_id, &version.deployment)?;
-    let own = deployment.versions.iter().find(|own| own.build_id == version.build)?;
+    let deployment = node
+        .state()
+        .deployments
+        .get(&pending.entity.namespace_id, &version.deployment)?;
+    let own = deployment
+        .versions
+        .iter()
+        .find(|own| own.build_id == version.build)?;
     (status_of(&deployment, own) == WorkerDeploymentVersionStatus::Drained).then_some(version)
 }
 
@@ -297,7 +345,9 @@ async fn forget_sticky<R: Runtime>(node: &Node<R>, pending: &PendingQuery) {
     let command = Command {
         namespace_id: pending.entity.namespace_id.clone(),
         workflow_id: pending.entity.workflow_id.clone(),
-        op: Some(Op::ResetSticky(ResetStickyTaskQueue { run_id: pending.run.to_string() })),
+        op: Some(Op::ResetSticky(ResetStickyTaskQueue {
+            run_id: pending.run.to_string(),
+        })),
         ..Command::default()
     };
     // A closed or deleted run has no sticky queue to forget.
@@ -315,7 +365,11 @@ pub(crate) fn answer_query<R: Runtime>(
     };
     let gone = || Error::not_found("query task not found, or already expired");
     let pending = node.state().queries.find(query_id).ok_or_else(gone)?;
-    if pending.answer(answer) { Ok(()) } else { Err(gone()) }
+    if pending.answer(answer) {
+        Ok(())
+    } else {
+        Err(gone())
+    }
 }
 
 /// Whether a poller took the query just before it was taken back.
@@ -337,7 +391,10 @@ pub(crate) fn answer_of(result: WorkflowQueryResult) -> QueryOutcome {
 }
 
 fn failed(message: String, failure: Option<Failure>) -> QueryOutcome {
-    QueryOutcome::Failed { message, failure: Box::new(failure.unwrap_or_default()) }
+    QueryOutcome::Failed {
+        message,
+        failure: Box::new(failure.unwrap_or_default()),
+    }
 }
 
 fn is_rejected(record: &RunRecord, condition: QueryRejectCondition) -> bool {
@@ -345,7 +402,9 @@ fn is_rejected(record: &RunRecord, condition: QueryRejectCondition) -> bool {
     match condition {
         _ if status == Status::Paused => true,
         QueryRejectCondition::NotOpen => status != Status::Running,
-        QueryRejectCondition::NotCompletedCleanly => !matches!(status, Status::Running | Status::Completed),
+        QueryRejectCondition::NotCompletedCleanly => {
+            !matches!(status, Status::Running | Status::Completed)
+        }
         QueryRejectCondition::Unspecified | QueryRejectCondition::None => false,
     }
 }
@@ -376,7 +435,9 @@ fn way_of(record: &RunRecord) -> Result<Way, Error> {
         _ if !open => Way::Direct,
         Some(_) => Way::NextTask,
         None if ever_completed => Way::Direct,
-        None => Way::FirstTask { due: shard_time(record, record.backoff_timer_ns) },
+        None => Way::FirstTask {
+            due: shard_time(record, record.backoff_timer_ns),
+        },
     })
 }
 
@@ -396,11 +457,16 @@ impl Failures {
     fn are_enough_at(&mut self, record: &RunRecord) -> Option<Timestamp> {
         let failed = record.failed_tasks;
         // A completed task resets the run's count.
-        let before = *self.before.insert(self.before.map_or(failed, |before| before.min(failed)));
+        let before = *self
+            .before
+            .insert(self.before.map_or(failed, |before| before.min(failed)));
         if failed - before >= FAILURES_MAX {
             return Some(Timestamp::default());
         }
-        let task = record.workflow_task.as_ref().filter(|task| task.started_ns != 0 && failed > 0)?;
+        let task = record
+            .workflow_task
+            .as_ref()
+            .filter(|task| task.started_ns != 0 && failed > 0)?;
         Some(shard_time(record, task.started_ns) + SILENT_FAILURE.get())
     }
 }
@@ -416,7 +482,9 @@ fn link_to(namespace: &Namespace, entity: &EntityKey, run: RunId, reason: &str) 
         run_id: run.to_string(),
         reason: reason.into(),
     };
-    Some(Link { variant: Some(link::Variant::Workflow(workflow)) })
+    Some(Link {
+        variant: Some(link::Variant::Workflow(workflow)),
+    })
 }
 
 #[cfg(test)]
@@ -428,13 +496,20 @@ mod tests {
 
     #[test]
     fn the_end_of_a_workflow_task_is_no_news_of_the_query_that_followed_it() {
-        let entity = EntityKey { namespace_id: "n".into(), workflow_id: "w".into() };
+        let entity = EntityKey {
+            namespace_id: "n".into(),
+            workflow_id: "w".into(),
+        };
         let run = RunId::from_random(1);
-        let (pending, mut heard) = PendingQuery::new("q".into(), entity.clone(), run, Default::default());
+        let (pending, mut heard) =
+            PendingQuery::new("q".into(), entity.clone(), run, Default::default());
         let queries = PendingQueries::default();
         assert!(queries.buffer(&pending, 1));
         drop(queries.claim(&entity, run));
         assert!(pending.taken());
-        assert!(matches!(news_of_task(&mut heard).now_or_never(), Some(Some(QueryEvent::Taken))));
+        assert!(matches!(
+            news_of_task(&mut heard).now_or_never(),
+            Some(Some(QueryEvent::Taken))
+        ));
     }
 }

@@ -29,8 +29,10 @@ use crate::unreadable;
 const SCHEDULE_TO_START: Duration = Duration::from_secs(5);
 
 /// When a look at a run or a time-out failed, it is repeated after this time.
-const LOOK_AGAIN_AFTER: Knob<Duration> =
-    Knob::near("entities speculative tasks: look again after", Duration::from_secs(1));
+const LOOK_AGAIN_AFTER: Knob<Duration> = Knob::near(
+    "entities speculative tasks: look again after",
+    Duration::from_secs(1),
+);
 
 /// Request id of a task that is started with the completion of the one before.
 const INLINE_REQUEST_ID: &str = "request-from-RespondWorkflowTaskCompleted";
@@ -46,7 +48,11 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
                 failed = true;
             }
         }
-        let wait = if failed { LOOK_AGAIN_AFTER.get() } else { LOOK_AGAIN_AFTER.get() * 60 };
+        let wait = if failed {
+            LOOK_AGAIN_AFTER.get()
+        } else {
+            LOOK_AGAIN_AFTER.get() * 60
+        };
         node.sleep_or_wake(wait, changed).await;
     }
 }
@@ -65,8 +71,16 @@ impl<R: Runtime> Drop for CompletionGuard<'_, R> {
 }
 
 fn ending(entity: EntityKey, op: TimeOutSpeculativeTask) -> Command {
-    let EntityKey { namespace_id, workflow_id } = entity;
-    Command { namespace_id, workflow_id, op: Some(Op::TimeOutSpeculativeTask(op)), ..Command::default() }
+    let EntityKey {
+        namespace_id,
+        workflow_id,
+    } = entity;
+    Command {
+        namespace_id,
+        workflow_id,
+        op: Some(Op::TimeOutSpeculativeTask(op)),
+        ..Command::default()
+    }
 }
 
 /// What the caller of an update is told whose run closed before the update was accepted. If another run follows, the
@@ -78,10 +92,18 @@ pub(crate) fn aborted_by_close<R: Runtime>(
     record: Option<&RunRecord>,
 ) -> Result<Error, Error> {
     let aborted = aborted_by_closing();
-    let Some(record) = record.filter(|record| record.close_ns != 0) else { return Ok(aborted) };
+    let Some(record) = record.filter(|record| record.close_ns != 0) else {
+        return Ok(aborted);
+    };
     let goes_on = record.status() == Status::ContinuedAsNew
-        || !history::read_details(node, node.route(entity), entity, run)?.successor_run_id.is_empty();
-    Ok(if goes_on { mainstay_engine::closing() } else { aborted })
+        || !history::read_details(node, node.route(entity), entity, run)?
+            .successor_run_id
+            .is_empty();
+    Ok(if goes_on {
+        mainstay_engine::closing()
+    } else {
+        aborted
+    })
 }
 
 pub(crate) fn lock_updates<'a, R: Runtime>(
@@ -101,13 +123,21 @@ fn event_time<R: Runtime>(node: &Node<R>, entity: &EntityKey) -> Result<Timestam
 }
 
 /// Brings a run's updates and its speculative task in line with its rows.
-pub(crate) fn settle<R: Runtime>(node: &Node<R>, entity: &EntityKey, run: RunId) -> Result<(), Error> {
+pub(crate) fn settle<R: Runtime>(
+    node: &Node<R>,
+    entity: &EntityKey,
+    run: RunId,
+) -> Result<(), Error> {
     let updates = &node.state().updates;
     let settling = updates.settling(run);
     let shard = node.shard(node.route(entity))?;
     let record = shard.run(entity, run).map_err(unreadable)?;
     let accepted = accepted_of(node, entity, run, &updates.ids(entity, run))?;
-    let look = Look { record: record.as_ref(), accepted, now: event_time(node, entity)? };
+    let look = Look {
+        record: record.as_ref(),
+        accepted,
+        now: event_time(node, entity)?,
+    };
     let aborted = aborted_by_close(node, entity, run, record.as_ref())?;
     let consequence = updates.settle(entity, run, &look, &aborted);
     drop(settling);
@@ -115,7 +145,9 @@ pub(crate) fn settle<R: Runtime>(node: &Node<R>, entity: &EntityKey, run: RunId)
         node.state().dispatch.retract_speculative(id, node.now());
     }
     if let (Some(task), Some(record)) = (&consequence.offer, &record) {
-        node.state().dispatch.offer_speculative(offer_of(node, entity, run, record, task), node.now());
+        node.state()
+            .dispatch
+            .offer_speculative(offer_of(node, entity, run, record, task), node.now());
         expire(node, entity, run, task, SCHEDULE_TO_START);
     }
     if consequence.ended || consequence.retract.is_some() {
@@ -134,8 +166,9 @@ fn accepted_of<R: Runtime>(
     let shard = node.shard(node.route(entity))?;
     let mut accepted = BTreeSet::new();
     for id in ids {
-        let known: Option<UpdateRecord> =
-            shard.record(entity, &mainstay_engine::update_row(run, id)).map_err(unreadable)?;
+        let known: Option<UpdateRecord> = shard
+            .record(entity, &mainstay_engine::update_row(run, id))
+            .map_err(unreadable)?;
         if known.is_some_and(|known| known.accepted_event_id != 0) {
             accepted.insert(id.clone());
         }
@@ -145,7 +178,11 @@ fn accepted_of<R: Runtime>(
 
 /// Forgets updates that the history contains as accepted, before a starting task sends the run's updates. The entry
 /// that accepted them may be the one that started the task.
-pub(crate) fn forget_accepted<R: Runtime>(node: &Node<R>, entity: &EntityKey, run: RunId) -> Result<(), Error> {
+pub(crate) fn forget_accepted<R: Runtime>(
+    node: &Node<R>,
+    entity: &EntityKey,
+    run: RunId,
+) -> Result<(), Error> {
     let updates = &node.state().updates;
     let _settling = updates.settling(run);
     let ids = updates.ids(entity, run);
@@ -164,7 +201,10 @@ fn offer_of<R: Runtime>(
     task: &WorkflowTaskRecord,
 ) -> SpeculativeOffer {
     SpeculativeOffer {
-        key: Some(SpeculativeKey { node: node.id(), id: task.speculative_id }),
+        key: Some(SpeculativeKey {
+            node: node.id(),
+            id: task.speculative_id,
+        }),
         namespace_id: entity.namespace_id.clone(),
         workflow_id: entity.workflow_id.clone(),
         run_id: run.to_string(),
@@ -176,28 +216,54 @@ fn offer_of<R: Runtime>(
 }
 
 /// Offers a group's speculative tasks again that no worker has, since their queues may have other owners now.
-pub(crate) fn offer_speculative_again<R: Runtime>(node: &Node<R>, group: u32) -> Result<(), StorageError> {
-    let Ok(shard) = node.shard(group) else { return Ok(()) };
+pub(crate) fn offer_speculative_again<R: Runtime>(
+    node: &Node<R>,
+    group: u32,
+) -> Result<(), StorageError> {
+    let Ok(shard) = node.shard(group) else {
+        return Ok(());
+    };
     for (entity, run, task) in node.state().updates.unstarted(group) {
         if let Some(record) = shard.run(&entity, run)? {
             sometimes!("speculative task: offered again to a new queue owner");
-            node.state().dispatch.offer_speculative(offer_of(node, &entity, run, &record, &task), node.now());
+            node.state()
+                .dispatch
+                .offer_speculative(offer_of(node, &entity, run, &record, &task), node.now());
         }
     }
     Ok(())
 }
 
 /// Times a speculative task out if its state is still the same after `wait_limit`.
-fn expire<R: Runtime>(node: &Node<R>, entity: &EntityKey, run: RunId, task: &WorkflowTaskRecord, wait_limit: Duration) {
-    let (node, entity, id, started) = (node.for_itself(), entity.clone(), task.speculative_id, task.started_ns);
+fn expire<R: Runtime>(
+    node: &Node<R>,
+    entity: &EntityKey,
+    run: RunId,
+    task: &WorkflowTaskRecord,
+    wait_limit: Duration,
+) {
+    let (node, entity, id, started) = (
+        node.for_itself(),
+        entity.clone(),
+        task.speculative_id,
+        task.started_ns,
+    );
     R::spawn_supervised("speculative task timeout", async move {
         node.sleep(wait_limit).await;
-        let same = |task: WorkflowTaskRecord| task.speculative_id == id && task.started_ns == started;
+        let same =
+            |task: WorkflowTaskRecord| task.speculative_id == id && task.started_ns == started;
         while !node.is_stopped() && node.state().updates.task(&entity, run).is_some_and(same) {
-            let op = TimeOutSpeculativeTask { run_id: run.to_string(), speculative_id: id, started: started != 0 };
+            let op = TimeOutSpeculativeTask {
+                run_id: run.to_string(),
+                speculative_id: id,
+                started: started != 0,
+            };
             let outcome = propose::run_command(&node, ending(entity.clone(), op)).await;
             // After any other refusal the run is closed or gone, or its entries fail in apply.
-            let Err(Error::Unavailable(_) | Error::DiscardPending | Error::ResourceExhausted { .. }) = outcome else {
+            let Err(
+                Error::Unavailable(_) | Error::DiscardPending | Error::ResourceExhausted { .. },
+            ) = outcome
+            else {
                 return;
             };
             node.sleep(LOOK_AGAIN_AFTER.get()).await;
@@ -215,20 +281,42 @@ pub(crate) fn start_speculative<R: Runtime>(
 ) -> Result<Option<WorkflowTaskStarted>, Error> {
     let updates = &node.state().updates;
     let _settling = updates.settling(run);
-    let Some(record) = node.shard(node.route(entity))?.run(entity, run).map_err(unreadable)? else {
+    let Some(record) = node
+        .shard(node.route(entity))?
+        .run(entity, run)
+        .map_err(unreadable)?
+    else {
         return Ok(None);
     };
-    let offered = |task: &WorkflowTaskRecord| task.speculative_id == id && task.started_event_id == 0;
-    let task = updates.task(entity, run).filter(offered).filter(|task| speculative::fits(&record, task));
-    let Some(mut task) = task else { return Ok(None) };
-    let limits = crate::routing::limits::of_namespace(node, &entity.namespace_id, node.level().now());
-    let started = speculative::start(entity, &record, &mut task, taker, event_time(node, entity)?, &limits);
+    let offered =
+        |task: &WorkflowTaskRecord| task.speculative_id == id && task.started_event_id == 0;
+    let task = updates
+        .task(entity, run)
+        .filter(offered)
+        .filter(|task| speculative::fits(&record, task));
+    let Some(mut task) = task else {
+        return Ok(None);
+    };
+    let limits =
+        crate::routing::limits::of_namespace(node, &entity.namespace_id, node.level().now());
+    let started = speculative::start(
+        entity,
+        &record,
+        &mut task,
+        taker,
+        event_time(node, entity)?,
+        &limits,
+    );
     expire(
         node,
         entity,
         run,
         &task,
-        Duration::from_nanos(task.timeout_ns.max(mainstay_base::limits::ATTEMPT_TIME_MIN_NS).unsigned_abs()),
+        Duration::from_nanos(
+            task.timeout_ns
+                .max(mainstay_base::limits::ATTEMPT_TIME_MIN_NS)
+                .unsigned_abs(),
+        ),
     );
     updates.replace_task(entity, run, task);
     node.state().dispatch.started_speculative(id);
@@ -244,13 +332,26 @@ pub(crate) fn start_speculative_inline<R: Runtime>(
 ) -> Result<Option<WorkflowTaskStarted>, Error> {
     let scheduled = {
         let _settling = node.state().updates.settling(run);
-        let Some(record) = node.shard(node.route(entity))?.run(entity, run).map_err(unreadable)? else {
+        let Some(record) = node
+            .shard(node.route(entity))?
+            .run(entity, run)
+            .map_err(unreadable)?
+        else {
             return Ok(None);
         };
-        node.state().updates.schedule_inline(entity, run, &record, event_time(node, entity)?)
+        node.state()
+            .updates
+            .schedule_inline(entity, run, &record, event_time(node, entity)?)
     };
-    let Some(task) = scheduled else { return Ok(None) };
-    let taker = Taker { identity, request_id: INLINE_REQUEST_ID, sticky: true, target: None };
+    let Some(task) = scheduled else {
+        return Ok(None);
+    };
+    let taker = Taker {
+        identity,
+        request_id: INLINE_REQUEST_ID,
+        sticky: true,
+        target: None,
+    };
     start_speculative(node, entity, run, task.speculative_id, &taker)
 }
 

@@ -61,12 +61,20 @@ pub(crate) struct Progress {
 
 impl Progress {
     fn at(stage: Stage) -> Self {
-        Self { stage, outcome: None }
+        Self {
+            stage,
+            outcome: None,
+        }
     }
 
     fn failed(failure: Failure) -> Self {
-        let outcome = Outcome { value: Some(outcome::Value::Failure(failure)) };
-        Self { stage: Stage::Completed, outcome: Some(outcome) }
+        let outcome = Outcome {
+            value: Some(outcome::Value::Failure(failure)),
+        };
+        Self {
+            stage: Stage::Completed,
+            outcome: Some(outcome),
+        }
     }
 }
 
@@ -78,16 +86,23 @@ pub(crate) async fn update_workflow<R: Runtime>(
 ) -> Result<api::UpdateWorkflowExecutionResponse, Error> {
     let deadline = R::Instant::now() + wait_limit.timeout;
     let execution = request.workflow_execution.unwrap_or_default();
-    let entity = EntityKey { namespace_id: namespace.id.clone(), workflow_id: execution.workflow_id };
+    let entity = EntityKey {
+        namespace_id: namespace.id.clone(),
+        workflow_id: execution.workflow_id,
+    };
     let group = node.route(&entity);
     let (run, _) = history::read_run(node, group, &entity, &execution.run_id)?;
     let first = &request.first_execution_run_id;
-    if !first.is_empty() && *first != history::read_details(node, group, &entity, run)?.first_execution_run_id {
+    if !first.is_empty()
+        && *first != history::read_details(node, group, &entity, run)?.first_execution_run_id
+    {
         forget_run(node, &entity, run).await?;
         return Err(Error::not_found("workflow execution not found"));
     }
     let followed = admit_update(node, entity, run, request.request.unwrap_or_default()).await?;
-    let stage = request.wait_policy.map_or(Stage::Unspecified, |policy| policy.lifecycle_stage());
+    let stage = request
+        .wait_policy
+        .map_or(Stage::Unspecified, |policy| policy.lifecycle_stage());
     let progress = await_update(node, &followed, stage, deadline, wait_limit.is_callers).await?;
     Ok(update_response(&namespace, &followed, progress))
 }
@@ -101,12 +116,17 @@ pub(crate) async fn await_known_update<R: Runtime>(
     let deadline = R::Instant::now() + wait_limit.timeout;
     let reference = request.update_ref.unwrap_or_default();
     let execution = reference.workflow_execution.unwrap_or_default();
-    let entity = EntityKey { namespace_id: namespace.id.clone(), workflow_id: execution.workflow_id };
+    let entity = EntityKey {
+        namespace_id: namespace.id.clone(),
+        workflow_id: execution.workflow_id,
+    };
     let (run, _) = history::read_run(node, node.route(&entity), &entity, &execution.run_id)?;
     let followed = follow_update(node, entity, run, &reference.update_id)?;
     let missing = || Error::not_found(format!("update \"{}\" not found", reference.update_id));
     let followed = followed.ok_or_else(missing)?;
-    let stage = request.wait_policy.map_or(Stage::Unspecified, |policy| policy.lifecycle_stage());
+    let stage = request
+        .wait_policy
+        .map_or(Stage::Unspecified, |policy| policy.lifecycle_stage());
     let progress = await_update(node, &followed, stage, deadline, wait_limit.is_callers).await?;
     Ok(api::PollWorkflowExecutionUpdateResponse {
         outcome: progress.outcome,
@@ -125,17 +145,41 @@ pub(crate) fn follow_update<R: Runtime>(
 ) -> Result<Option<AwaitedUpdate>, Error> {
     let mut update = node.state().updates.find(&entity, run, id);
     if update.is_none() {
-        let Some(known) = update_record(node, &entity, run, id)? else { return Ok(None) };
+        let Some(known) = update_record(node, &entity, run, id)? else {
+            return Ok(None);
+        };
         let record = history::read_record(node, node.route(&entity), &entity, run)?;
         if known.accepted_event_id == 0 && record.close_ns == 0 {
-            let Some(sent_ns) = brought_with(&record) else { return Ok(None) };
-            let meta = Some(Meta { update_id: id.to_string(), ..Meta::default() });
-            let followed = Update::new(Request { meta, ..Request::default() }, None);
-            node.state().updates.follow(node.route(&entity), &entity, run, Arc::clone(&followed), sent_ns);
+            let Some(sent_ns) = brought_with(&record) else {
+                return Ok(None);
+            };
+            let meta = Some(Meta {
+                update_id: id.to_string(),
+                ..Meta::default()
+            });
+            let followed = Update::new(
+                Request {
+                    meta,
+                    ..Request::default()
+                },
+                None,
+            );
+            node.state().updates.follow(
+                node.route(&entity),
+                &entity,
+                run,
+                Arc::clone(&followed),
+                sent_ns,
+            );
             update = Some(followed);
         }
     }
-    Ok(Some(AwaitedUpdate { entity, run, id: id.to_string(), update }))
+    Ok(Some(AwaitedUpdate {
+        entity,
+        run,
+        id: id.to_string(),
+        update,
+    }))
 }
 
 /// Finds an update, or admits it and makes sure that a workflow task carries it.
@@ -147,7 +191,14 @@ pub(crate) async fn admit_update<R: Runtime>(
 ) -> Result<AwaitedUpdate, Error> {
     let admitted = find_or_admit(node, &entity, run, request);
     if admitted.is_err() {
-        if check_open(&history::read_record(node, node.route(&entity), &entity, run)?).is_err() {
+        if check_open(&history::read_record(
+            node,
+            node.route(&entity),
+            &entity,
+            run,
+        )?)
+        .is_err()
+        {
             forget_run(node, &entity, run).await?;
         } else {
             // There were too many updates. The other updates keep their task: otherwise a client that tries again and
@@ -159,7 +210,11 @@ pub(crate) async fn admit_update<R: Runtime>(
 }
 
 /// An update was refused before it reached the log. This changes the run as other refusals do.
-async fn forget_run<R: Runtime>(node: &Node<R>, entity: &EntityKey, run: RunId) -> Result<(), Error> {
+async fn forget_run<R: Runtime>(
+    node: &Node<R>,
+    entity: &EntityKey,
+    run: RunId,
+) -> Result<(), Error> {
     propose::drop_memory(node, entity, run);
     let record = history::read_record(node, node.route(entity), entity, run)?;
     if record.close_ns != 0 || !mainstay_engine::remembers(&record) {
@@ -168,10 +223,14 @@ async fn forget_run<R: Runtime>(node: &Node<R>, entity: &EntityKey, run: RunId) 
     let command = Command {
         namespace_id: entity.namespace_id.clone(),
         workflow_id: entity.workflow_id.clone(),
-        op: Some(Op::ForgetRun(ForgetRun { run_id: run.to_string() })),
+        op: Some(Op::ForgetRun(ForgetRun {
+            run_id: run.to_string(),
+        })),
         ..Command::default()
     };
-    propose::propose(node, Place::of(entity), command).await.map(drop)
+    propose::propose(node, Place::of(entity), command)
+        .await
+        .map(drop)
 }
 
 fn find_or_admit<R: Runtime>(
@@ -183,9 +242,12 @@ fn find_or_admit<R: Runtime>(
     let updates = &node.state().updates;
     let update = {
         let _settling = updates.settling(run);
-        if let Some(known) =
-            follow_update(node, entity.clone(), run, request.meta.as_ref().map_or("", |meta| &meta.update_id))?
-        {
+        if let Some(known) = follow_update(
+            node,
+            entity.clone(),
+            run,
+            request.meta.as_ref().map_or("", |meta| &meta.update_id),
+        )? {
             sometimes!("update: repeated request joins the first");
             return Ok(known);
         }
@@ -198,17 +260,33 @@ fn find_or_admit<R: Runtime>(
         update
     };
     speculative_tasks::settle(node, entity, run)?;
-    Ok(AwaitedUpdate { entity: entity.clone(), run, id: update.id.clone(), update: Some(update) })
+    Ok(AwaitedUpdate {
+        entity: entity.clone(),
+        run,
+        id: update.id.clone(),
+        update: Some(update),
+    })
 }
 
 /// An update within its namespace's share of memory. It outlives its call, so the share of requests does not bound it.
-pub(crate) fn counted<R: Runtime>(node: &Node<R>, namespace_id: &str, request: Request) -> Result<Arc<Update>, Error> {
-    let reserve = || node.resources().updates.try_reserve(namespace_id, request.encoded_len() + OVERHEAD_BYTES);
+pub(crate) fn counted<R: Runtime>(
+    node: &Node<R>,
+    namespace_id: &str,
+    request: Request,
+) -> Result<Arc<Update>, Error> {
+    let reserve = || {
+        node.resources()
+            .updates
+            .try_reserve(namespace_id, request.encoded_len() + OVERHEAD_BYTES)
+    };
     let evict = |of| {
         node.state().updates.evict_abandoned(of);
         reserve()
     };
-    let Some(memory) = reserve().or_else(|| evict(Some(namespace_id))).or_else(|| evict(None)) else {
+    let Some(memory) = reserve()
+        .or_else(|| evict(Some(namespace_id)))
+        .or_else(|| evict(None))
+    else {
         sometimes!("memory: update shed");
         return Err(Error::ResourceExhausted {
             cause: ResourceExhaustedCause::SystemOverloaded,
@@ -220,7 +298,12 @@ pub(crate) fn counted<R: Runtime>(node: &Node<R>, namespace_id: &str, request: R
 
 /// The update that was admitted with the start of its run.
 pub(crate) fn follow_started(entity: EntityKey, run: RunId, update: Arc<Update>) -> AwaitedUpdate {
-    AwaitedUpdate { entity, run, id: update.id.clone(), update: Some(update) }
+    AwaitedUpdate {
+        entity,
+        run,
+        id: update.id.clone(),
+        update: Some(update),
+    }
 }
 
 fn update_record<R: Runtime>(
@@ -229,11 +312,16 @@ fn update_record<R: Runtime>(
     run: RunId,
     id: &str,
 ) -> Result<Option<UpdateRecord>, Error> {
-    node.shard(node.route(entity))?.record(entity, &mainstay_engine::update_row(run, id)).map_err(unreadable)
+    node.shard(node.route(entity))?
+        .record(entity, &mainstay_engine::update_row(run, id))
+        .map_err(unreadable)
 }
 
 /// Whether the history contains an update's outcome.
-pub(crate) fn has_outcome<R: Runtime>(node: &Node<R>, followed: &AwaitedUpdate) -> Result<bool, Error> {
+pub(crate) fn has_outcome<R: Runtime>(
+    node: &Node<R>,
+    followed: &AwaitedUpdate,
+) -> Result<bool, Error> {
     let known = update_record(node, &followed.entity, followed.run, &followed.id)?;
     Ok(known.is_some_and(|known| known.completed_event_id != 0))
 }
@@ -247,7 +335,10 @@ pub(crate) async fn await_update<R: Runtime>(
     deadline: R::Instant,
     is_callers: bool,
 ) -> Result<Progress, Error> {
-    let wait = node.state().watchers.register(followed.entity.clone(), followed.run);
+    let wait = node
+        .state()
+        .watchers
+        .register(followed.entity.clone(), followed.run);
     let mut refusals = wait.refusals();
     loop {
         let changed = wait.changed();
@@ -270,15 +361,24 @@ pub(crate) async fn await_update<R: Runtime>(
     }
 }
 
-fn update_progress<R: Runtime>(node: &Node<R>, followed: &AwaitedUpdate) -> Result<Progress, Error> {
+fn update_progress<R: Runtime>(
+    node: &Node<R>,
+    followed: &AwaitedUpdate,
+) -> Result<Progress, Error> {
     let shard = node.shard(node.route(&followed.entity))?;
     // Read the run before the update's row. If the run is still open here, a missing row means that the update is not
     // accepted yet.
-    let record = shard.run(&followed.entity, followed.run).map_err(unreadable)?;
-    let known = update_record(node, &followed.entity, followed.run, &followed.id)?.unwrap_or_default();
+    let record = shard
+        .run(&followed.entity, followed.run)
+        .map_err(unreadable)?;
+    let known =
+        update_record(node, &followed.entity, followed.run, &followed.id)?.unwrap_or_default();
     if known.completed_event_id != 0 {
         let outcome = outcome(node, followed, &known)?;
-        return Ok(Progress { stage: Stage::Completed, outcome });
+        return Ok(Progress {
+            stage: Stage::Completed,
+            outcome,
+        });
     }
     let closed = record.as_ref().is_none_or(|record| record.close_ns != 0);
     if known.accepted_event_id != 0 {
@@ -294,15 +394,21 @@ fn update_progress<R: Runtime>(node: &Node<R>, followed: &AwaitedUpdate) -> Resu
         Some(Fate::Aborted(error)) => Err(error),
         // The call that closed the run decides the update in a moment.
         None if closed && is_under_way(node, followed) => Ok(Progress::at(Stage::Admitted)),
-        None if closed => {
-            Err(speculative_tasks::aborted_by_close(node, &followed.entity, followed.run, record.as_ref())?)
-        }
+        None if closed => Err(speculative_tasks::aborted_by_close(
+            node,
+            &followed.entity,
+            followed.run,
+            record.as_ref(),
+        )?),
         None => Ok(Progress::at(Stage::Admitted)),
     }
 }
 
 fn is_under_way<R: Runtime>(node: &Node<R>, followed: &AwaitedUpdate) -> bool {
-    node.state().updates.find(&followed.entity, followed.run, &followed.id).is_some()
+    node.state()
+        .updates
+        .find(&followed.entity, followed.run, &followed.id)
+        .is_some()
 }
 
 fn outcome<R: Runtime>(
@@ -318,11 +424,24 @@ fn outcome<R: Runtime>(
         false
     };
     let shard = node.shard(node.route(&followed.entity))?;
-    shard.history(&followed.entity, followed.run, batch, batch + 1, false, visit).map_err(unreadable)?;
-    let event = encoded.and_then(|encoded| HistoryEvent::decode(encoded).ok()).and_then(|event| event.attributes);
+    shard
+        .history(
+            &followed.entity,
+            followed.run,
+            batch,
+            batch + 1,
+            false,
+            visit,
+        )
+        .map_err(unreadable)?;
+    let event = encoded
+        .and_then(|encoded| HistoryEvent::decode(encoded).ok())
+        .and_then(|event| event.attributes);
     match event {
         Some(Attributes::WorkflowExecutionUpdateCompletedEventAttributes(a)) => Ok(a.outcome),
-        _ => Err(Error::Internal("the event of an update is not where its row says".into())),
+        _ => Err(Error::Internal(
+            "the event of an update is not where its row says".into(),
+        )),
     }
 }
 
@@ -355,14 +474,28 @@ pub(crate) struct Answers {
 }
 
 impl Answers {
-    pub(crate) fn of(token: &TaskToken, request: &api::RespondWorkflowTaskCompletedRequest) -> Self {
+    pub(crate) fn of(
+        token: &TaskToken,
+        request: &api::RespondWorkflowTaskCompletedRequest,
+    ) -> Self {
         let rejection = |message: &ProtocolMessage| {
-            let body = message.body.as_ref().filter(|body| body.type_url.ends_with(REJECTION))?;
+            let body = message
+                .body
+                .as_ref()
+                .filter(|body| body.type_url.ends_with(REJECTION))?;
             let rejection = Rejection::decode(body.value.as_slice()).ok()?;
-            Some((message.protocol_instance_id.clone(), rejection.failure.unwrap_or_default()))
+            Some((
+                message.protocol_instance_id.clone(),
+                rejection.failure.unwrap_or_default(),
+            ))
         };
         let is_other = |message: &&ProtocolMessage| rejection(message).is_none();
-        let others = request.messages.iter().filter(is_other).map(|m| m.protocol_instance_id.clone()).collect();
+        let others = request
+            .messages
+            .iter()
+            .filter(is_other)
+            .map(|m| m.protocol_instance_id.clone())
+            .collect();
         Self {
             others,
             started_ns: token.started_ns,
@@ -382,7 +515,10 @@ pub(crate) fn end_updates<R: Runtime>(
     answers: &Answers,
     refused: Option<&Error>,
 ) -> Result<(), Error> {
-    let record = node.shard(node.route(entity))?.run(entity, run).map_err(unreadable)?;
+    let record = node
+        .shard(node.route(entity))?
+        .run(entity, run)
+        .map_err(unreadable)?;
     let open = record.as_ref().is_some_and(|record| record.close_ns == 0);
     let fate = |id: &str, again: bool| match refused {
         // The task was over before its worker answered. That need not be the worker's fault, so the next task carries
@@ -394,19 +530,29 @@ pub(crate) fn end_updates<R: Runtime>(
         // No task has failed: the worker sends its answer again, or the task times out.
         Some(Error::Discarded | Error::DiscardPending | Error::ResourceExhausted { .. }) => None,
         // The next leader may even have applied it.
-        Some(Error::Moved | Error::Unavailable(_) | Error::DeadlineExceeded(_) | Error::Aborted(_)) => None,
+        Some(
+            Error::Moved | Error::Unavailable(_) | Error::DeadlineExceeded(_) | Error::Aborted(_),
+        ) => None,
         Some(_) => {
             let text = "Unable to perform workflow execution update due to unexpected workflow task failure.";
             open.then(|| Fate::Aborted(Error::WorkflowNotReady(text.into())))
         }
         None => {
-            let rejected = answers.rejections.iter().find(|(rejected, _)| rejected == id);
+            let rejected = answers
+                .rejections
+                .iter()
+                .find(|(rejected, _)| rejected == id);
             let failure = rejected.map(|(_, failure)| failure.clone());
-            failure.or_else(|| (open && !answers.heartbeat && !again).then(unprocessed)).map(Fate::Rejected)
+            failure
+                .or_else(|| (open && !answers.heartbeat && !again).then(unprocessed))
+                .map(Fate::Rejected)
         }
     };
     let goes_on = |record: &RunRecord| {
-        let pending = record.workflow_task.clone().or_else(|| node.state().updates.task(entity, run));
+        let pending = record
+            .workflow_task
+            .clone()
+            .or_else(|| node.state().updates.task(entity, run));
         pending.is_some_and(|task| task.started_ns == answers.started_ns)
     };
     // A refusal that changed nothing leaves the task with its worker, and so its updates. A completion with a bad
@@ -418,14 +564,21 @@ pub(crate) fn end_updates<R: Runtime>(
             // to be written.
             let said = |id: &str| {
                 let late = || Fate::Aborted(aborted_by_closing());
-                let rejected = answers.rejections.iter().find(|(rejected, _)| rejected == id);
+                let rejected = answers
+                    .rejections
+                    .iter()
+                    .find(|(rejected, _)| rejected == id);
                 let failure = rejected.map(|(_, failure)| Fate::Rejected(failure.clone()));
                 failure.or_else(|| answers.others.contains(id).then(late))
             };
-            node.state().updates.end_said(entity, run, answers.started_ns, said);
+            node.state()
+                .updates
+                .end_said(entity, run, answers.started_ns, said);
         }
         speculative_tasks::settle(node, entity, run)?;
-        node.state().updates.end_sent(entity, run, answers.started_ns, fate);
+        node.state()
+            .updates
+            .end_sent(entity, run, answers.started_ns, fate);
         node.state().watchers.wake(entity.clone(), run);
     }
     Ok(())
@@ -437,12 +590,20 @@ fn check_open(record: &RunRecord) -> Result<(), Error> {
         Status::Paused => return Err(Error::FailedPrecondition("Workflow is paused.".into())),
         _ => return Err(Error::not_found("workflow execution already completed")),
     }
-    let started = record.workflow_task.as_ref().is_some_and(|task| task.started_event_id != 0);
+    let started = record
+        .workflow_task
+        .as_ref()
+        .is_some_and(|task| task.started_event_id != 0);
     if record.close_attempted && started {
         return Err(mainstay_engine::closing());
     }
-    if record.workflow_task.as_ref().is_some_and(|task| task.attempt >= FAILING_FROM_ATTEMPT) {
-        let text = "Unable to perform workflow execution update due to Workflow Task in failed state.";
+    if record
+        .workflow_task
+        .as_ref()
+        .is_some_and(|task| task.attempt >= FAILING_FROM_ATTEMPT)
+    {
+        let text =
+            "Unable to perform workflow execution update due to Workflow Task in failed state.";
         return Err(Error::WorkflowNotReady(text.into()));
     }
     Ok(())
@@ -454,7 +615,11 @@ fn brought_with(record: &RunRecord) -> Option<i64> {
     if record.brought_back() == BroughtBack::Waiting {
         return Some(0);
     }
-    record.workflow_task.as_ref().filter(|task| task.started_event_id != 0).map(|task| task.started_ns)
+    record
+        .workflow_task
+        .as_ref()
+        .filter(|task| task.started_event_id != 0)
+        .map(|task| task.started_ns)
 }
 
 fn reference_to(followed: &AwaitedUpdate) -> UpdateRef {
@@ -470,23 +635,48 @@ fn reference_to(followed: &AwaitedUpdate) -> UpdateRef {
 fn link_to(namespace: &Namespace, followed: &AwaitedUpdate, progress: &Progress) -> Link {
     let (namespace, workflow_id) = (namespace.name.clone(), followed.entity.workflow_id.clone());
     let run_id = followed.run.to_string();
-    let failed = matches!(progress.outcome, Some(Outcome { value: Some(outcome::Value::Failure(_)) }));
+    let failed = matches!(
+        progress.outcome,
+        Some(Outcome {
+            value: Some(outcome::Value::Failure(_))
+        })
+    );
     // Temporal links to the run if the update failed, also if only its handler did.
     let variant = if failed {
-        link::Variant::Workflow(link::Workflow { namespace, workflow_id, run_id, reason: "Update rejected".into() })
+        link::Variant::Workflow(link::Workflow {
+            namespace,
+            workflow_id,
+            run_id,
+            reason: "Update rejected".into(),
+        })
     } else {
         let reference = link::workflow_event::RequestIdReference {
-            request_id: followed.update.as_ref().map(|update| update.request.request_id.clone()).unwrap_or_default(),
+            request_id: followed
+                .update
+                .as_ref()
+                .map(|update| update.request.request_id.clone())
+                .unwrap_or_default(),
             event_type: EventType::WorkflowExecutionUpdateAccepted as i32,
         };
         let reference = Some(link::workflow_event::Reference::RequestIdRef(reference));
-        link::Variant::WorkflowEvent(link::WorkflowEvent { namespace, workflow_id, run_id, reference })
+        link::Variant::WorkflowEvent(link::WorkflowEvent {
+            namespace,
+            workflow_id,
+            run_id,
+            reference,
+        })
     };
-    Link { variant: Some(variant) }
+    Link {
+        variant: Some(variant),
+    }
 }
 
 fn server_failure(message: &str, kind: &str) -> Failure {
-    let info = ApplicationFailureInfo { r#type: kind.into(), non_retryable: true, ..ApplicationFailureInfo::default() };
+    let info = ApplicationFailureInfo {
+        r#type: kind.into(),
+        non_retryable: true,
+        ..ApplicationFailureInfo::default()
+    };
     Failure {
         message: message.into(),
         source: "Server".into(),

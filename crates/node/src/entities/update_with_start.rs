@@ -85,14 +85,32 @@ async fn start_and_update<R: Runtime>(
 ) -> Result<UpdatedWithStart, MultiError> {
     let deadline = R::Instant::now() + wait_limit.timeout;
     let call = (start.clone(), update.clone());
-    let first = start_or_update(node, &namespace, call.0, call.1, deadline, wait_limit.is_callers).await;
+    let first = start_or_update(
+        node,
+        &namespace,
+        call.0,
+        call.1,
+        deadline,
+        wait_limit.is_callers,
+    )
+    .await;
     if !is_aborted_by_closing(&first) {
         return first;
     }
     // The run that was to be updated has closed. Now a new one can start, so the caller need not try again.
-    let second = start_or_update(node, &namespace, start, update, deadline, wait_limit.is_callers).await;
+    let second = start_or_update(
+        node,
+        &namespace,
+        start,
+        update,
+        deadline,
+        wait_limit.is_callers,
+    )
+    .await;
     match second {
-        Err(MultiError::Update(Error::NotFound(text))) if text == aborted_by_closing().to_string() => {
+        Err(MultiError::Update(Error::NotFound(text)))
+            if text == aborted_by_closing().to_string() =>
+        {
             Err(MultiError::Update(Error::Aborted(text)))
         }
         other => other,
@@ -107,16 +125,31 @@ async fn start_or_update<R: Runtime>(
     deadline: R::Instant,
     is_callers: bool,
 ) -> Result<UpdatedWithStart, MultiError> {
-    let entity = EntityKey { namespace_id: namespace.id.clone(), workflow_id: start.workflow_id.clone() };
-    let stage = update.wait_policy.map_or(Stage::Unspecified, |policy| policy.lifecycle_stage());
+    let entity = EntityKey {
+        namespace_id: namespace.id.clone(),
+        workflow_id: start.workflow_id.clone(),
+    };
+    let stage = update
+        .wait_policy
+        .map_or(Stage::Unspecified, |policy| policy.lifecycle_stage());
     let request = update.request.unwrap_or_default();
-    let (followed, started) = match target(node, &entity, &start, &request).map_err(MultiError::Whole)? {
+    let (followed, started) = match target(node, &entity, &start, &request)
+        .map_err(MultiError::Whole)?
+    {
         Target::Known(followed, record) => {
             let progress = update::await_update(node, &followed, stage, deadline, is_callers).await;
-            let mut updated = update::update_response(namespace, &followed, progress.map_err(MultiError::Update)?);
+            let mut updated = update::update_response(
+                namespace,
+                &followed,
+                progress.map_err(MultiError::Update)?,
+            );
             updated.link = None;
             let run_id = record.run_id.clone();
-            let started = api::StartWorkflowExecutionResponse { run_id, status: record.status, ..Default::default() };
+            let started = api::StartWorkflowExecutionResponse {
+                run_id,
+                status: record.status,
+                ..Default::default()
+            };
             return Ok((started, updated));
         }
         Target::Update(run) => update_existing(node, namespace, &entity, run, request).await?,
@@ -128,7 +161,10 @@ async fn start_or_update<R: Runtime>(
         error if started.started => MultiError::UpdateOfStarted(error),
         error => MultiError::Update(error),
     })?;
-    Ok((started, update::update_response(namespace, &followed, progress)))
+    Ok((
+        started,
+        update::update_response(namespace, &followed, progress),
+    ))
 }
 
 fn target<R: Runtime>(
@@ -138,10 +174,18 @@ fn target<R: Runtime>(
     update: &Request,
 ) -> Result<Target, Error> {
     let shard = node.shard(node.route(entity))?;
-    let Some(execution) = shard.execution(entity).map_err(unreadable)? else { return Ok(Target::Start) };
-    let run: RunId = execution.current_run_id.parse().map_err(|_| Error::invalid("Invalid RunId."))?;
+    let Some(execution) = shard.execution(entity).map_err(unreadable)? else {
+        return Ok(Target::Start);
+    };
+    let run: RunId = execution
+        .current_run_id
+        .parse()
+        .map_err(|_| Error::invalid("Invalid RunId."))?;
     let record = history::read_record(node, node.route(entity), entity, run)?;
-    let id = update.meta.as_ref().map_or("", |meta| meta.update_id.as_str());
+    let id = update
+        .meta
+        .as_ref()
+        .map_or("", |meta| meta.update_id.as_str());
     if let Some(followed) = update::follow_update(node, entity.clone(), run, id)? {
         if update::has_outcome(node, &followed)? {
             return Ok(Target::Known(followed, Box::new(record)));
@@ -152,7 +196,10 @@ fn target<R: Runtime>(
         }
     }
     // An earlier call may have started a run and lost its answer, and other runs may have followed since.
-    let earlier = shard.run_of_start(entity, &start.request_id).map_err(unreadable)?.filter(|earlier| *earlier != run);
+    let earlier = shard
+        .run_of_start(entity, &start.request_id)
+        .map_err(unreadable)?
+        .filter(|earlier| *earlier != run);
     if let Some(earlier) = earlier
         && let Some(followed) = update::follow_update(node, entity.clone(), earlier, id)?
         && update::has_outcome(node, &followed)?
@@ -160,10 +207,21 @@ fn target<R: Runtime>(
         let record = history::read_record(node, node.route(entity), entity, earlier)?;
         return Ok(Target::Known(followed, Box::new(record)));
     }
-    let row = Row { table: Table::RequestId, run: Some(run), id: start.request_id.clone().into_bytes() };
-    let repeated = shard.record::<RequestIdRecord>(entity, &row).map_err(unreadable)?.is_some();
+    let row = Row {
+        table: Table::RequestId,
+        run: Some(run),
+        id: start.request_id.clone().into_bytes(),
+    };
+    let repeated = shard
+        .record::<RequestIdRecord>(entity, &row)
+        .map_err(unreadable)?
+        .is_some();
     let used = repeated || start.workflow_id_conflict_policy() == Conflict::UseExisting;
-    Ok(if record.close_ns == 0 && used { Target::Update(run) } else { Target::Start })
+    Ok(if record.close_ns == 0 && used {
+        Target::Update(run)
+    } else {
+        Target::Start
+    })
 }
 
 async fn update_existing<R: Runtime>(
@@ -173,8 +231,11 @@ async fn update_existing<R: Runtime>(
     run: RunId,
     request: Request,
 ) -> Result<(AwaitedUpdate, api::StartWorkflowExecutionResponse), MultiError> {
-    let followed = update::admit_update(node, entity.clone(), run, request).await.map_err(MultiError::Update)?;
-    let record = history::read_record(node, node.route(entity), entity, run).map_err(MultiError::Whole)?;
+    let followed = update::admit_update(node, entity.clone(), run, request)
+        .await
+        .map_err(MultiError::Update)?;
+    let record =
+        history::read_record(node, node.route(entity), entity, run).map_err(MultiError::Whole)?;
     Ok((followed, existing(namespace, entity, run, record.status)))
 }
 
@@ -185,36 +246,56 @@ async fn start_with<R: Runtime>(
     start: api::StartWorkflowExecutionRequest,
     request: Request,
 ) -> Result<(AwaitedUpdate, api::StartWorkflowExecutionResponse), MultiError> {
-    let update = update::counted(node, &entity.namespace_id, request.clone()).map_err(MultiError::Whole)?;
+    let update =
+        update::counted(node, &entity.namespace_id, request.clone()).map_err(MultiError::Whole)?;
     let request_id = start.request_id.clone();
     let updates = &node.state().updates;
     updates.expect_start(entity, &start.request_id, Arc::clone(&update));
-    let expected = UpdateGuard { updates, update: &update };
+    let expected = UpdateGuard {
+        updates,
+        update: &update,
+    };
     let command = Command {
         namespace_id: entity.namespace_id.clone(),
         workflow_id: entity.workflow_id.clone(),
-        op: Some(Op::StartWorkflow(StartWorkflow { request: Some(start) })),
+        op: Some(Op::StartWorkflow(StartWorkflow {
+            request: Some(start),
+        })),
         ..Command::default()
     };
-    let reply = propose::run_command(node, command).await.map_err(MultiError::Start)?;
+    let reply = propose::run_command(node, command)
+        .await
+        .map_err(MultiError::Start)?;
     let is_admitted = expected.is_admitted();
     drop(expected);
     let Some(reply::Reply::StartWorkflow(started)) = reply.reply else {
-        return Err(MultiError::Whole(Error::Internal("unexpected response to a start".into())));
+        return Err(MultiError::Whole(Error::Internal(
+            "unexpected response to a start".into(),
+        )));
     };
-    let run = started.run_id.parse().map_err(|_| MultiError::Whole(Error::invalid("Invalid RunId.")))?;
+    let run = started
+        .run_id
+        .parse()
+        .map_err(|_| MultiError::Whole(Error::invalid("Invalid RunId.")))?;
     if is_admitted {
         return Ok((update::follow_started(entity.clone(), run, update), started));
     }
     // The start used the existing run, or another call created one meanwhile.
-    let record = history::read_record(node, node.route(entity), entity, run).map_err(MultiError::Whole)?;
+    let record =
+        history::read_record(node, node.route(entity), entity, run).map_err(MultiError::Whole)?;
     if record.close_ns != 0 {
-        let is_repeated = || node.shard(node.route(entity))?.run_of_start(entity, &request_id).map_err(unreadable);
+        let is_repeated = || {
+            node.shard(node.route(entity))?
+                .run_of_start(entity, &request_id)
+                .map_err(unreadable)
+        };
         return Err(if is_repeated().map_err(MultiError::Whole)? == Some(run) {
             // A retry would find the same run again.
             MultiError::Update(Error::not_found("workflow execution already completed"))
         } else {
-            MultiError::Start(Error::Unavailable("Workflow was not started: StartDeduped".into()))
+            MultiError::Start(Error::Unavailable(
+                "Workflow was not started: StartDeduped".into(),
+            ))
         });
     }
     let (followed, existing) = update_existing(node, namespace, entity, run, request).await?;
@@ -227,9 +308,16 @@ fn is_aborted_by_closing(done: &Result<UpdatedWithStart, MultiError>) -> bool {
 }
 
 /// The start's answer if it used the existing run.
-fn existing(namespace: &Namespace, entity: &EntityKey, run: RunId, status: i32) -> api::StartWorkflowExecutionResponse {
-    let reference =
-        link::workflow_event::EventReference { event_id: 1, event_type: EventType::WorkflowExecutionStarted as i32 };
+fn existing(
+    namespace: &Namespace,
+    entity: &EntityKey,
+    run: RunId,
+    status: i32,
+) -> api::StartWorkflowExecutionResponse {
+    let reference = link::workflow_event::EventReference {
+        event_id: 1,
+        event_type: EventType::WorkflowExecutionStarted as i32,
+    };
     let event = link::WorkflowEvent {
         namespace: namespace.name.clone(),
         workflow_id: entity.workflow_id.clone(),
@@ -239,7 +327,9 @@ fn existing(namespace: &Namespace, entity: &EntityKey, run: RunId, status: i32) 
     api::StartWorkflowExecutionResponse {
         run_id: run.to_string(),
         status,
-        link: Some(Link { variant: Some(link::Variant::WorkflowEvent(event)) }),
+        link: Some(Link {
+            variant: Some(link::Variant::WorkflowEvent(event)),
+        }),
         ..api::StartWorkflowExecutionResponse::default()
     }
 }

@@ -31,10 +31,15 @@ use crate::state::slots::Place;
 use crate::unreadable;
 
 /// How often the node looks for deleted namespaces.
-const LOOK_EVERY: Knob<Duration> = Knob::near("jobs delete namespace: look every", Duration::from_secs(5));
+const LOOK_EVERY: Knob<Duration> =
+    Knob::near("jobs delete namespace: look every", Duration::from_secs(5));
 
 /// How many rows of one list are deleted before the next list is looked at: at least and at most.
-const ROWS: Knob<[usize; 2]> = Knob::new("namespace deletion: rows of a batch", [4, 256], &[[1, 1], [2, 4]]);
+const ROWS: Knob<[usize; 2]> = Knob::new(
+    "namespace deletion: rows of a batch",
+    [4, 256],
+    &[[1, 1], [2, 4]],
+);
 const EMPTY_PASSES: u32 = 2;
 const SPACES: [ListSpace; 6] = [
     ListSpace::Activities,
@@ -70,7 +75,9 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     while node.until_released().await {
         let mut more = false;
         let known = node.state().registry.all();
-        let deleted = known.into_iter().filter(|namespace| namespace.state() == NamespaceState::Deleted);
+        let deleted = known
+            .into_iter()
+            .filter(|namespace| namespace.state() == NamespaceState::Deleted);
         for namespace in deleted {
             let id = namespace.id.clone();
             let progress = all.entry(id.clone()).or_default();
@@ -83,7 +90,9 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
                 }
                 Ok(Pass { found: 0, .. }) => {
                     progress.empty_passes += 1;
-                    if progress.empty_passes >= EMPTY_PASSES && forget_namespace(&node, &namespace).await.is_ok() {
+                    if progress.empty_passes >= EMPTY_PASSES
+                        && forget_namespace(&node, &namespace).await.is_ok()
+                    {
                         all.remove(&id);
                     }
                 }
@@ -121,17 +130,29 @@ async fn reclaim<R: Runtime>(
                 rows.extend(Some(row).filter(|row| shown.has(group, row)));
                 rows.len() < batch_size.size()
             };
-            node.shard(group)?.list(namespace_id, space, position, visit).map_err(unreadable)?;
+            node.shard(group)?
+                .list(namespace_id, space, position, visit)
+                .map_err(unreadable)?;
             pass.found += rows.len();
-            let Some(last) = rows.last().filter(|_| leads).map(ListPosition::of) else { continue };
-            sometimes!(rows.len() >= batch_size.size(), "namespace deletion: batch is full");
+            let Some(last) = rows.last().filter(|_| leads).map(ListPosition::of) else {
+                continue;
+            };
+            sometimes!(
+                rows.len() >= batch_size.size(),
+                "namespace deletion: batch is full"
+            );
             pass.removed += rows.len();
             // All but runs are removed one by one.
-            let is_whole = rows.len() >= batch_size.size() && matches!(space, ListSpace::Open | ListSpace::Closed);
+            let is_whole = rows.len() >= batch_size.size()
+                && matches!(space, ListSpace::Open | ListSpace::Closed);
             for command in removals(namespace_id, space, rows) {
                 let began = R::Instant::now();
                 let entity = EntityKey::of(&command);
-                let place = if entity.workflow_id.is_empty() { Place::Group(group) } else { Place::of(&entity) };
+                let place = if entity.workflow_id.is_empty() {
+                    Place::Group(group)
+                } else {
+                    Place::of(&entity)
+                };
                 propose::propose(node, place, command).await?;
                 let took = R::Instant::now() - began;
                 if is_whole {
@@ -152,20 +173,34 @@ async fn forget_namespace<R: Runtime>(node: &Node<R>, namespace: &Namespace) -> 
         return Ok(());
     }
     // This node may lack replicas of some shards, so it asks all shards.
-    let operations = (node.level().now() >= features::NEXUS).then_some((ListKind::NexusOperations, ""));
-    let activities = (node.level().now() >= features::STANDALONE_ACTIVITIES).then_some((ListKind::Activities, ""));
-    for (lists, filter) in [(ListKind::Workflows, ""), (ListKind::Schedules, ""), (ListKind::Batches, EVERY_JOB)]
-        .into_iter()
-        .chain(operations)
-        .chain(activities)
+    let operations =
+        (node.level().now() >= features::NEXUS).then_some((ListKind::NexusOperations, ""));
+    let activities = (node.level().now() >= features::STANDALONE_ACTIVITIES)
+        .then_some((ListKind::Activities, ""));
+    for (lists, filter) in [
+        (ListKind::Workflows, ""),
+        (ListKind::Schedules, ""),
+        (ListKind::Batches, EVERY_JOB),
+    ]
+    .into_iter()
+    .chain(operations)
+    .chain(activities)
     {
-        let left = gather::gather_rows(node, ListRequest::new(namespace, lists, filter).page(1, Vec::new())).await?;
+        let left = gather::gather_rows(
+            node,
+            ListRequest::new(namespace, lists, filter).page(1, Vec::new()),
+        )
+        .await?;
         if !left.rows.is_empty() || !left.token.is_empty() {
-            return Err(Error::FailedPrecondition("something is left in another shard".into()));
+            return Err(Error::FailedPrecondition(
+                "something is left in another shard".into(),
+            ));
         }
     }
     let remove = || Command {
-        op: Some(Op::RemoveNamespace(RemoveNamespace { namespace_id: namespace.id.clone() })),
+        op: Some(Op::RemoveNamespace(RemoveNamespace {
+            namespace_id: namespace.id.clone(),
+        })),
         ..Command::default()
     };
     // Wherever they are led: once the metadata group has forgotten the namespace, nobody comes back to it.
@@ -173,7 +208,9 @@ async fn forget_namespace<R: Runtime>(node: &Node<R>, namespace: &Namespace) -> 
         propose::propose(node, group, remove()).await?;
     }
     sometimes!("namespace deletion: namespace about to be forgotten");
-    propose::propose(node, METADATA_GROUP, remove()).await.map(drop)
+    propose::propose(node, METADATA_GROUP, remove())
+        .await
+        .map(drop)
 }
 
 /// The commands that delete what these rows show.
@@ -181,34 +218,67 @@ fn removals(namespace_id: &str, space: ListSpace, rows: Vec<VisibilityRecord>) -
     let id = namespace_id.to_string();
     match space {
         ListSpace::Open | ListSpace::Closed => {
-            let execution =
-                |row: VisibilityRecord| WorkflowExecution { workflow_id: row.workflow_id, run_id: row.run_id };
-            let erase = EraseRuns { executions: rows.into_iter().map(execution).collect() };
-            vec![Command { namespace_id: id, op: Some(Op::EraseRuns(erase)), ..Command::default() }]
+            let execution = |row: VisibilityRecord| WorkflowExecution {
+                workflow_id: row.workflow_id,
+                run_id: row.run_id,
+            };
+            let erase = EraseRuns {
+                executions: rows.into_iter().map(execution).collect(),
+            };
+            vec![Command {
+                namespace_id: id,
+                op: Some(Op::EraseRuns(erase)),
+                ..Command::default()
+            }]
         }
-        ListSpace::Schedules => rows.into_iter().map(|row| erase(id.clone(), row.workflow_id)).collect(),
+        ListSpace::Schedules => rows
+            .into_iter()
+            .map(|row| erase(id.clone(), row.workflow_id))
+            .collect(),
         ListSpace::NexusOperations => {
             let delete = |row: VisibilityRecord| {
-                let request = DeleteNexusOperationExecutionRequest { run_id: row.run_id, ..Default::default() };
+                let request = DeleteNexusOperationExecutionRequest {
+                    run_id: row.run_id,
+                    ..Default::default()
+                };
                 let op = Some(Op::DeleteNexusOperation(request));
-                Command { namespace_id: id.clone(), workflow_id: row.workflow_id, op, ..Command::default() }
+                Command {
+                    namespace_id: id.clone(),
+                    workflow_id: row.workflow_id,
+                    op,
+                    ..Command::default()
+                }
             };
             rows.into_iter().map(delete).collect()
         }
         ListSpace::Activities => {
             let delete = |row: VisibilityRecord| {
-                let request = DeleteActivityExecutionRequest { run_id: row.run_id, ..Default::default() };
+                let request = DeleteActivityExecutionRequest {
+                    run_id: row.run_id,
+                    ..Default::default()
+                };
                 let op = Some(Op::DeleteStandaloneActivity(request));
-                Command { namespace_id: id.clone(), workflow_id: row.workflow_id, op, ..Command::default() }
+                Command {
+                    namespace_id: id.clone(),
+                    workflow_id: row.workflow_id,
+                    op,
+                    ..Command::default()
+                }
             };
             rows.into_iter().map(delete).collect()
         }
-        ListSpace::Batches => {
-            rows.into_iter().map(|row| erase(id.clone(), EntityKind::BatchJob.entity_id(&row.workflow_id))).collect()
-        }
+        ListSpace::Batches => rows
+            .into_iter()
+            .map(|row| erase(id.clone(), EntityKind::BatchJob.entity_id(&row.workflow_id)))
+            .collect(),
     }
 }
 
 fn erase(namespace_id: String, entity_id: String) -> Command {
-    Command { namespace_id, workflow_id: entity_id, op: Some(Op::EraseEntity(EraseEntity {})), ..Command::default() }
+    Command {
+        namespace_id,
+        workflow_id: entity_id,
+        op: Some(Op::EraseEntity(EraseEntity {})),
+        ..Command::default()
+    }
 }

@@ -23,7 +23,10 @@ impl LeaderCall for DescribeBatch {
     type Response = api::DescribeBatchOperationResponse;
 
     fn place(&self) -> Place {
-        Place::of_workflow(&self.0.namespace_id, &EntityKind::BatchJob.entity_id(&self.0.id))
+        Place::of_workflow(
+            &self.0.namespace_id,
+            &EntityKind::BatchJob.entity_id(&self.0.id),
+        )
     }
 
     fn message(&self) -> Call {

@@ -32,7 +32,10 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
         if node.state().leads(METADATA_GROUP) {
             for deployment in node.state().deployments.all() {
                 for version in &deployment.versions {
-                    let Some(drainage) = version.drainage.filter(|drainage| !drainage.is_drained) else { continue };
+                    let Some(drainage) = version.drainage.filter(|drainage| !drainage.is_drained)
+                    else {
+                        continue;
+                    };
                     let due = due(&drainage, &node.config().deployments.get());
                     match u64::try_from((due - node.now()).as_nanos()) {
                         Ok(early) if early > 0 => rest = rest.min(Duration::from_nanos(early)),
@@ -51,8 +54,16 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
 /// When a version is to be looked at.
 fn due(drainage: &DeploymentDrainage, settings: &Settings) -> Timestamp {
     let is_first = drainage.checked_ns == drainage.changed_ns;
-    let pause = if is_first { settings.drainage_grace } else { settings.drainage_interval };
-    Timestamp::from_nanos(drainage.checked_ns.saturating_add(i64::try_from(pause.as_nanos()).unwrap_or(i64::MAX)))
+    let pause = if is_first {
+        settings.drainage_grace
+    } else {
+        settings.drainage_interval
+    };
+    Timestamp::from_nanos(
+        drainage
+            .checked_ns
+            .saturating_add(i64::try_from(pause.as_nanos()).unwrap_or(i64::MAX)),
+    )
 }
 
 /// A text in quotes, as the filters of lists have it.
@@ -67,15 +78,24 @@ async fn look<R: Runtime>(
     drainage: &DeploymentDrainage,
 ) -> Result<(), Error> {
     let id = &deployment.namespace_id;
-    let namespace = node.state().registry.by_id(id).ok_or_else(|| Error::NamespaceNotFound(id.clone()))?;
+    let namespace = node
+        .state()
+        .registry
+        .by_id(id)
+        .ok_or_else(|| Error::NamespaceNotFound(id.clone()))?;
     let name = Version::new(deployment.name.clone(), version.build_id.clone()).to_string();
     let filter = format!(
         "TemporalWorkerDeploymentVersion = {} AND TemporalWorkflowVersioningBehavior = 'Pinned' AND \
          (ExecutionStatus = 'Running' OR ExecutionStatus = 'Paused')",
         quoted(&name)
     );
-    let pinned = lists::count_rows(node, EntityKind::Workflow, namespace, filter).await?.count;
-    let look = LookForPinned { draining_since_ns: drainage.changed_ns, found_none: pinned == 0 };
+    let pinned = lists::count_rows(node, EntityKind::Workflow, namespace, filter)
+        .await?
+        .count;
+    let look = LookForPinned {
+        draining_since_ns: drainage.changed_ns,
+        found_none: pinned == 0,
+    };
     let change = ChangeDeployment {
         name: deployment.name.clone(),
         build_id: version.build_id.clone(),
@@ -83,8 +103,14 @@ async fn look<R: Runtime>(
         ..ChangeDeployment::default()
     };
     let op = Some(Op::ChangeDeployment(change));
-    let command = Command { namespace_id: id.clone(), op, ..Command::default() };
-    propose::propose(node, METADATA_GROUP, command).await.map(drop)
+    let command = Command {
+        namespace_id: id.clone(),
+        op,
+        ..Command::default()
+    };
+    propose::propose(node, METADATA_GROUP, command)
+        .await
+        .map(drop)
 }
 
 #[cfg(test)]
@@ -98,7 +124,11 @@ mod tests {
             drainage_interval: Duration::from_nanos(3),
             ..Settings::default()
         };
-        let drainage = |changed_ns, checked_ns| DeploymentDrainage { is_drained: false, changed_ns, checked_ns };
+        let drainage = |changed_ns, checked_ns| DeploymentDrainage {
+            is_drained: false,
+            changed_ns,
+            checked_ns,
+        };
         assert_eq!(due(&drainage(5, 5), &settings).as_nanos(), 15);
         assert_eq!(due(&drainage(5, 15), &settings).as_nanos(), 18);
     }

@@ -10,7 +10,8 @@ use mainstay_runtime::Runtime;
 use crate::node::Node;
 use crate::routing::propose;
 
-const LOOK_EVERY: Knob<Duration> = Knob::near("jobs namespace holds: look every", Duration::from_secs(5));
+const LOOK_EVERY: Knob<Duration> =
+    Knob::near("jobs namespace holds: look every", Duration::from_secs(5));
 
 /// Runs until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {

@@ -19,12 +19,20 @@ pub(crate) struct BatchSize {
 impl BatchSize {
     /// Begins with the smallest size.
     pub(crate) fn new(least: usize, most: usize) -> Self {
-        Self { size: least, least, most }
+        Self {
+            size: least,
+            least,
+            most,
+        }
     }
 
     /// Begins with the largest size.
     pub(crate) fn from_most(least: usize, most: usize) -> Self {
-        Self { size: most, least, most }
+        Self {
+            size: most,
+            least,
+            most,
+        }
     }
 
     pub(crate) fn size(&self) -> usize {
@@ -53,7 +61,15 @@ mod tests {
             batch_size.size()
         };
         assert_eq!(
-            [after(1), after(1), after(1), after(10), after(21), after(900), after(900)],
+            [
+                after(1),
+                after(1),
+                after(1),
+                after(10),
+                after(21),
+                after(900),
+                after(900)
+            ],
             [8, 16, 20, 20, 10, 5, 4]
         );
     }

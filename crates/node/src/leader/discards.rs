@@ -24,9 +24,13 @@ use crate::routing::propose::{self, Proposal};
 const BACKOFF: Knob<Backoff> = Knob::new(
     "leader discards: backoff",
     Backoff::new(Duration::from_millis(10), Duration::from_secs(2)),
-    &[Backoff::new(Duration::from_millis(5), Duration::from_millis(100))],
+    &[Backoff::new(
+        Duration::from_millis(5),
+        Duration::from_millis(100),
+    )],
 );
-const ASK_WITHIN: Knob<Duration> = Knob::near("leader discards: ask within", Duration::from_secs(1));
+const ASK_WITHIN: Knob<Duration> =
+    Knob::near("leader discards: ask within", Duration::from_secs(1));
 
 /// What another replica made of the entries that this one discarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,7 +43,9 @@ enum Opinion {
 
 /// Runs until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>, group: u32) {
-    let Some(state) = node.state().group(group) else { return };
+    let Some(state) = node.state().group(group) else {
+        return;
+    };
     let mut backoff = BACKOFF.get();
     while !node.is_stopped() {
         if state.discards.take_resumed()
@@ -52,7 +58,11 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>, group: u32) {
         if settle(&node, group).await == Ok(true) {
             backoff = BACKOFF.get();
             select2(changed, node.stopping()).await;
-        } else if node.within(R::Instant::now() + backoff.delay(), changed).await.is_none() {
+        } else if node
+            .within(R::Instant::now() + backoff.delay(), changed)
+            .await
+            .is_none()
+        {
             backoff.advance();
         }
     }
@@ -66,7 +76,14 @@ async fn settle<R: Runtime>(node: &Node<R>, group: u32) -> Result<bool, Error> {
     // quarantined replica sends no snapshots.
     let consensus = node.group(group)?;
     let is_quarantined = consensus.fault().is_some();
-    consensus.pin_log_after(LogPin::Discard, if is_quarantined { Some(0) } else { indexes.first().copied() });
+    consensus.pin_log_after(
+        LogPin::Discard,
+        if is_quarantined {
+            Some(0)
+        } else {
+            indexes.first().copied()
+        },
+    );
     if indexes.is_empty() {
         return Ok(!is_quarantined);
     }
@@ -78,7 +95,10 @@ async fn settle<R: Runtime>(node: &Node<R>, group: u32) -> Result<bool, Error> {
     };
     let mut agreed = vec![indexes.len()];
     for other in others.into_iter().filter(|other| *other != node.id()) {
-        match ask(node, other, group).await.map(|theirs| opinion(&own, &theirs)) {
+        match ask(node, other, group)
+            .await
+            .map(|theirs| opinion(&own, &theirs))
+        {
             Some(Opinion::Agrees(count)) => agreed.push(count),
             Some(Opinion::Applied(index)) => {
                 let reason = format!("entry {index} failed here, and node {other} applied it");
@@ -88,48 +108,95 @@ async fn settle<R: Runtime>(node: &Node<R>, group: u32) -> Result<bool, Error> {
         }
     }
     agreed.sort_unstable_by(|one, other| other.cmp(one));
-    let Some(state) = node.state().group(group).filter(|_| leads) else { return Ok(false) };
+    let Some(state) = node.state().group(group).filter(|_| leads) else {
+        return Ok(false);
+    };
     // An earlier leader may have applied its entry and told the caller so. Only its own answer rules that out.
-    let is_own = indexes.first().is_some_and(|first| state.discards.is_own(*first, state.leadership_epoch()));
-    let quorum = if is_own { voters.len() / 2 + 1 } else { voters.len().max(1) };
+    let is_own = indexes
+        .first()
+        .is_some_and(|first| state.discards.is_own(*first, state.leadership_epoch()));
+    let quorum = if is_own {
+        voters.len() / 2 + 1
+    } else {
+        voters.len().max(1)
+    };
     indexes.truncate(agreed.get(quorum - 1).copied().unwrap_or_default());
-    debug_assert!(indexes.iter().all(|index| *index > own.confirmed_through), "an entry gets one verdict");
+    debug_assert!(
+        indexes.iter().all(|index| *index > own.confirmed_through),
+        "an entry gets one verdict"
+    );
     if !indexes.is_empty() {
         let set_aside = state.discards.failing();
         let op = Some(Op::ConfirmDiscards(ConfirmDiscards { indexes, set_aside }));
-        propose::stamp_and_propose(node, group, Command { op, ..Command::default() }, Proposal::default()).await?;
+        propose::stamp_and_propose(
+            node,
+            group,
+            Command {
+                op,
+                ..Command::default()
+            },
+            Proposal::default(),
+        )
+        .await?;
     }
     Ok(false)
 }
 
 /// Whether a voter may have applied an entry that has failed here and has no verdict yet. None if that matters, and it does not answer.
-pub(crate) async fn may_have_applied<R: Runtime>(node: &Node<R>, group: u32, voter: u64) -> Option<bool> {
+pub(crate) async fn may_have_applied<R: Runtime>(
+    node: &Node<R>,
+    group: u32,
+    voter: u64,
+) -> Option<bool> {
     let own = groups::discards(node, group).ok()?.discards?;
     if own.unconfirmed.is_empty() {
         return Some(false);
     }
     let theirs = ask(node, voter, group).await?;
     // Nobody is rebuilt from a replica that is not usable.
-    Some(theirs.discards.is_some() && opinion(&own, &theirs) != Opinion::Agrees(own.unconfirmed.len()))
+    Some(
+        theirs.discards.is_some()
+            && opinion(&own, &theirs) != Opinion::Agrees(own.unconfirmed.len()),
+    )
 }
 
 async fn ask<R: Runtime>(node: &Node<R>, other: u64, group: u32) -> Option<ReplicaDiscards> {
     let call = call::Call::ReadDiscards(ReadDiscards { group });
-    leader_calls::call_node(node, other, (SHARED_NAME, Role::History), call, ASK_WITHIN.get()).await.ok()?.result().ok()
+    leader_calls::call_node(
+        node,
+        other,
+        (SHARED_NAME, Role::History),
+        call,
+        ASK_WITHIN.get(),
+    )
+    .await
+    .ok()?
+    .result()
+    .ok()
 }
 
 /// The first difference decides. Behind it an entry may have been refused for a hold on one replica, which is neither applied nor discarded.
 fn opinion(own: &DiscardsRecord, theirs: &ReplicaDiscards) -> Opinion {
     // One of the two has a verdict to apply first.
-    let Some(discards) = theirs.discards.as_ref().filter(|theirs| theirs.confirmed_through == own.confirmed_through)
+    let Some(discards) = theirs
+        .discards
+        .as_ref()
+        .filter(|theirs| theirs.confirmed_through == own.confirmed_through)
     else {
         return Opinion::Agrees(0);
     };
     let pairs = own.unconfirmed.iter().zip(&discards.unconfirmed);
-    let same = pairs.take_while(|(own, theirs)| own.index == theirs.index).count();
-    let their_next = discards.unconfirmed.get(same).map_or(u64::MAX, |entry| entry.index);
+    let same = pairs
+        .take_while(|(own, theirs)| own.index == theirs.index)
+        .count();
+    let their_next = discards
+        .unconfirmed
+        .get(same)
+        .map_or(u64::MAX, |entry| entry.index);
     match own.unconfirmed.get(same) {
-        Some(next) if next.index <= theirs.applied && next.index < their_next => Opinion::Applied(next.index),
+        Some(next) if next.index <= theirs.applied && next.index < their_next => {
+            Opinion::Applied(next.index)
+        }
         _ => Opinion::Agrees(same),
     }
 }
@@ -141,9 +208,18 @@ mod tests {
     use super::*;
 
     fn replica(applied: u64, confirmed_through: u64, unconfirmed: &[u64]) -> ReplicaDiscards {
-        let entry = |index: &u64| DiscardedEntry { index: *index, entities: Vec::new() };
-        let discards = DiscardsRecord { confirmed_through, unconfirmed: unconfirmed.iter().map(entry).collect() };
-        ReplicaDiscards { applied, discards: Some(discards) }
+        let entry = |index: &u64| DiscardedEntry {
+            index: *index,
+            entities: Vec::new(),
+        };
+        let discards = DiscardsRecord {
+            confirmed_through,
+            unconfirmed: unconfirmed.iter().map(entry).collect(),
+        };
+        ReplicaDiscards {
+            applied,
+            discards: Some(discards),
+        }
     }
 
     /// Of a replica that has discarded entries 5 and 9.
@@ -156,13 +232,25 @@ mod tests {
         assert_eq!(of(&replica(4, 0, &[])), Opinion::Agrees(0));
         assert_eq!(of(&replica(8, 0, &[5])), Opinion::Agrees(1));
         assert_eq!(of(&replica(20, 0, &[5, 9, 12])), Opinion::Agrees(2));
-        assert_eq!(of(&replica(20, 5, &[9])), Opinion::Agrees(0), "a verdict is on its way here");
-        assert_eq!(of(&ReplicaDiscards::default()), Opinion::Agrees(0), "it is being rebuilt");
+        assert_eq!(
+            of(&replica(20, 5, &[9])),
+            Opinion::Agrees(0),
+            "a verdict is on its way here"
+        );
+        assert_eq!(
+            of(&ReplicaDiscards::default()),
+            Opinion::Agrees(0),
+            "it is being rebuilt"
+        );
     }
 
     #[test]
     fn only_a_replica_that_has_not_diverged_before_proves_damage_here() {
         assert_eq!(of(&replica(9, 0, &[5])), Opinion::Applied(9));
-        assert_eq!(of(&replica(20, 0, &[5, 7])), Opinion::Agrees(1), "it may have refused entry 9 for its own hold");
+        assert_eq!(
+            of(&replica(20, 0, &[5, 7])),
+            Opinion::Agrees(1),
+            "it may have refused entry 9 for its own hold"
+        );
     }
 }

@@ -11,7 +11,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use mainstay_api::log::command::Op;
-use mainstay_api::log::{AcknowledgeMessages, AcknowledgedMessage, Command, DeliverMessages, reply};
+use mainstay_api::log::{
+    AcknowledgeMessages, AcknowledgedMessage, Command, DeliverMessages, reply,
+};
 use mainstay_api::record::entity_message::Body;
 use mainstay_api::record::{EntityMessage, MessageOutcome};
 use mainstay_base::{Backoff, Knob, features, sometimes};
@@ -28,12 +30,17 @@ use crate::state::outbox::Batch;
 const BATCH_BYTES: Knob<usize> = Knob::new("outbox: bytes of a batch", 1 << 20, &[64, 1_024]);
 
 /// If there are no messages, low-water marks are sent after this pause.
-const LOW_WATER_MARKS_AFTER: Knob<Duration> =
-    Knob::near("leader outbox: low water marks after", Duration::from_secs(10));
+const LOW_WATER_MARKS_AFTER: Knob<Duration> = Knob::near(
+    "leader outbox: low water marks after",
+    Duration::from_secs(10),
+);
 const BACKOFF: Knob<Backoff> = Knob::new(
     "leader outbox: backoff",
     Backoff::new(Duration::from_millis(20), Duration::from_secs(5)),
-    &[Backoff::new(Duration::from_millis(5), Duration::from_millis(100))],
+    &[Backoff::new(
+        Duration::from_millis(5),
+        Duration::from_millis(100),
+    )],
 );
 
 /// What delivery needs to know of a message after it was sent.
@@ -50,7 +57,11 @@ impl Envelope {
             workflow_id: workflow_id.to_owned(),
         };
         let sender = key(&message.source_namespace_id, &message.source_workflow_id);
-        Self { id, sender, receiver: key(&message.namespace_id, &message.workflow_id) }
+        Self {
+            id,
+            sender,
+            receiver: key(&message.namespace_id, &message.workflow_id),
+        }
     }
 }
 
@@ -58,21 +69,38 @@ impl Envelope {
 pub(crate) async fn run<R: Runtime>(node: Node<R>, source: u32) {
     let mut tell_low_water_marks = false;
     while node.until_released().await {
-        let Some(state) = node.state().group(source) else { return };
+        let Some(state) = node.state().group(source) else {
+            return;
+        };
         let added = state.outbox.added.notified();
         for destination in state.outbox.begin(tell_low_water_marks) {
-            R::spawn_supervised("outbox delivery", drain(node.clone(), source, destination, tell_low_water_marks));
+            R::spawn_supervised(
+                "outbox delivery",
+                drain(node.clone(), source, destination, tell_low_water_marks),
+            );
         }
-        tell_low_water_marks = node.within(R::Instant::now() + LOW_WATER_MARKS_AFTER.get(), added).await.is_none();
+        tell_low_water_marks = node
+            .within(R::Instant::now() + LOW_WATER_MARKS_AFTER.get(), added)
+            .await
+            .is_none();
     }
 }
 
 /// Delivers to one group until nothing is left.
-async fn drain<R: Runtime>(node: Node<R>, source: u32, destination: u32, tell_low_water_marks: bool) {
+async fn drain<R: Runtime>(
+    node: Node<R>,
+    source: u32,
+    destination: u32,
+    tell_low_water_marks: bool,
+) {
     let mut backoff = BACKOFF.get();
     while node.until_released().await {
-        let Some(state) = node.state().group(source) else { return };
-        let Some(batch) = state.outbox.next(destination, tell_low_water_marks) else { return };
+        let Some(state) = node.state().group(source) else {
+            return;
+        };
+        let Some(batch) = state.outbox.next(destination, tell_low_water_marks) else {
+            return;
+        };
         match exchange(&node, source, destination, batch).await {
             Ok(()) => {
                 backoff = BACKOFF.get();
@@ -93,30 +121,54 @@ async fn drain<R: Runtime>(node: Node<R>, source: u32, destination: u32, tell_lo
 }
 
 /// Proposes one batch at the destination, and its outcomes at the source.
-async fn exchange<R: Runtime>(node: &Node<R>, source: u32, destination: u32, batch: Batch) -> Result<(), Error> {
+async fn exchange<R: Runtime>(
+    node: &Node<R>,
+    source: u32,
+    destination: u32,
+    batch: Batch,
+) -> Result<(), Error> {
     let (envelopes, messages) = read(node, source, destination, &batch.ids)?;
     if envelopes.is_empty() && batch.floors.is_empty() {
         return Ok(());
     }
-    let starts_run =
-        |message: &EntityMessage| matches!(message.body, Some(Body::StartScheduled(_) | Body::StartChild(_)));
+    let starts_run = |message: &EntityMessage| {
+        matches!(
+            message.body,
+            Some(Body::StartScheduled(_) | Body::StartChild(_))
+        )
+    };
     // The source needs room too, since a schedule sends its next start when one is answered.
     if messages.iter().any(starts_run)
-        && ![source, destination].iter().all(|group| full_disks::has_room(node, || *group))
+        && ![source, destination]
+            .iter()
+            .all(|group| full_disks::has_room(node, || *group))
     {
         sometimes!("outbox: start waits for room on the disk");
         drop(messages);
         node.sleep(full_disks::RETRY_AFTER.get()).await;
         return Ok(());
     }
-    let operations: Vec<_> = messages.iter().map(|message| message_operation(message.body.as_ref())).collect();
+    let operations: Vec<_> = messages
+        .iter()
+        .map(|message| message_operation(message.body.as_ref()))
+        .collect();
     let (begun, tasks) = (R::Instant::now(), &node.state().meter.tasks);
     sometimes!(!messages.is_empty(), "outbox: about to deliver");
     let floors = batch.floors.clone();
     let deliver = Op::DeliverMessages(DeliverMessages { floors, messages });
-    let reply = propose::propose(node, destination, Command { op: Some(deliver), ..Command::default() }).await;
+    let reply = propose::propose(
+        node,
+        destination,
+        Command {
+            op: Some(deliver),
+            ..Command::default()
+        },
+    )
+    .await;
     if reply.is_err() {
-        operations.iter().for_each(|operation| tasks.failed(operation));
+        operations
+            .iter()
+            .for_each(|operation| tasks.failed(operation));
     }
     let reply = reply?;
     if let Some(state) = node.state().group(source) {
@@ -125,15 +177,28 @@ async fn exchange<R: Runtime>(node: &Node<R>, source: u32, destination: u32, bat
     let Some(reply::Reply::MessageOutcomes(answered)) = reply.reply else {
         return Err(Error::Internal("unexpected response to a delivery".into()));
     };
-    debug_assert_eq!(answered.outcomes.len(), envelopes.len(), "an outcome is found by the place of its message");
+    debug_assert_eq!(
+        answered.outcomes.len(),
+        envelopes.len(),
+        "an outcome is found by the place of its message"
+    );
     // A message without an outcome did not fit into the entry, which the first one always does. Or it belongs to another shard now, or
     // soon. The table of slots tells where to send it next.
-    let moved = answered.outcomes.first().is_some_and(|outcome| outcome.outcome.is_none());
+    let moved = answered
+        .outcomes
+        .first()
+        .is_some_and(|outcome| outcome.outcome.is_none());
     let mut executed = Vec::new();
     for (envelope, outcome) in envelopes.into_iter().zip(answered.outcomes) {
         if is_deferred(&outcome) {
             sometimes!("outbox: message parked for a receiver on hold");
-            park(node, source, destination, envelope.id, Some(envelope.receiver));
+            park(
+                node,
+                source,
+                destination,
+                envelope.id,
+                Some(envelope.receiver),
+            );
         } else if outcome.outcome.is_some() {
             executed.push((envelope, outcome));
         }
@@ -142,7 +207,9 @@ async fn exchange<R: Runtime>(node: &Node<R>, source: u32, destination: u32, bat
         sometimes!("outbox: delivered but not yet acknowledged");
         acknowledge(node, source, destination, executed).await?;
         let took = R::Instant::now() - begun;
-        operations.iter().for_each(|operation| tasks.done(operation, took, None));
+        operations
+            .iter()
+            .for_each(|operation| tasks.done(operation, took, None));
     }
     sometimes!(moved, "outbox: receiver moved to another shard");
     if moved { Err(Error::Moved) } else { Ok(()) }
@@ -157,18 +224,37 @@ async fn acknowledge<R: Runtime>(
 ) -> Result<(), Error> {
     let acknowledged = |(envelope, outcome): (Envelope, MessageOutcome)| {
         let (source_slot, sequence) = (u32::from(envelope.id.source_slot), envelope.id.sequence);
-        (envelope, AcknowledgedMessage { source_slot, sequence, outcome: Some(outcome) })
+        (
+            envelope,
+            AcknowledgedMessage {
+                source_slot,
+                sequence,
+                outcome: Some(outcome),
+            },
+        )
     };
     let (envelopes, messages): (Vec<_>, Vec<_>) = executed.into_iter().map(acknowledged).unzip();
-    let senders: BTreeSet<EntityKey> = envelopes.iter().map(|envelope| envelope.sender.clone()).collect();
+    let senders: BTreeSet<EntityKey> = envelopes
+        .iter()
+        .map(|envelope| envelope.sender.clone())
+        .collect();
     let acknowledge = Op::AcknowledgeMessages(AcknowledgeMessages { messages });
-    let mut command = Command { op: Some(acknowledge), ..Command::default() };
+    let mut command = Command {
+        op: Some(acknowledge),
+        ..Command::default()
+    };
     node.state().updates.attach_of(&mut command, &senders);
     propose::propose(node, source, command).await?;
     // An isolated sender has not taken its outcomes, so its messages are still in the outbox.
-    let isolated = node.shard(source)?.isolated_entities().map_err(crate::unreadable)?;
+    let isolated = node
+        .shard(source)?
+        .isolated_entities()
+        .map_err(crate::unreadable)?;
     for Envelope { id, sender, .. } in envelopes {
-        if isolated.has(&sender.namespace_id, &sender.workflow_id).map_err(crate::unreadable)? {
+        if isolated
+            .has(&sender.namespace_id, &sender.workflow_id)
+            .map_err(crate::unreadable)?
+        {
             park(node, source, destination, id, None);
         }
     }
@@ -176,8 +262,17 @@ async fn acknowledge<R: Runtime>(
 }
 
 /// Parks a message, and sees to it that it is tried again.
-fn park<R: Runtime>(node: &Node<R>, source: u32, destination: u32, id: MessageId, receiver: Option<EntityKey>) {
-    let Some(backoff) = node.state().group(source).and_then(|state| state.outbox.park(destination, id, receiver))
+fn park<R: Runtime>(
+    node: &Node<R>,
+    source: u32,
+    destination: u32,
+    id: MessageId,
+    receiver: Option<EntityKey>,
+) {
+    let Some(backoff) = node
+        .state()
+        .group(source)
+        .and_then(|state| state.outbox.park(destination, id, receiver))
     else {
         return;
     };
@@ -197,7 +292,9 @@ fn read<R: Runtime>(
     destination: u32,
     ids: &[MessageId],
 ) -> Result<(Vec<Envelope>, Vec<EntityMessage>), Error> {
-    let (shard, Some(state)) = (node.shard(source)?, node.state().group(source)) else { return Err(Error::Moved) };
+    let (shard, Some(state)) = (node.shard(source)?, node.state().group(source)) else {
+        return Err(Error::Moved);
+    };
     let blocked = state.outbox.blocked(destination);
     let (mut envelopes, mut messages, mut bytes) = (Vec::new(), Vec::with_capacity(ids.len()), 0);
     for id in ids {

@@ -29,12 +29,17 @@ pub(crate) fn gain<R: Runtime>(node: &Node<R>, group: u32) -> Result<(), Storage
 
 /// Loads the ids of all messages that a group must deliver.
 pub(crate) fn load_outbox<R: Runtime>(node: &Node<R>, group: u32) -> Result<(), StorageError> {
-    let (Ok(shard), serving) = (node.shard(group), node.state().serving(group)) else { return Ok(()) };
+    let (Ok(shard), serving) = (node.shard(group), node.state().serving(group)) else {
+        return Ok(());
+    };
     shard.messages(&mut |message| {
         if let Ok(source_slot) = u16::try_from(message.source_slot)
             && serving.serves(source_slot)
         {
-            let id = MessageId { source_slot, sequence: message.sequence };
+            let id = MessageId {
+                source_slot,
+                sequence: message.sequence,
+            };
             let slot = Slot::of(&message.namespace_id, &message.workflow_id).get();
             node.state().message_added(group, id, slot);
         }
@@ -49,7 +54,8 @@ pub(crate) fn load_outbox<R: Runtime>(node: &Node<R>, group: u32) -> Result<(), 
 /// Takes up a group again that serves other slots than before. Tasks of slots that another group serves now are removed
 /// from their queues.
 fn regain<R: Runtime>(node: &Node<R>, group: u32) -> Result<(), StorageError> {
-    let (Ok(shard), serving, now) = (node.shard(group), node.state().serving(group), node.now()) else {
+    let (Ok(shard), serving, now) = (node.shard(group), node.state().serving(group), node.now())
+    else {
         return Ok(());
     };
     shard.tasks(&mut |row| {
@@ -64,16 +70,29 @@ fn regain<R: Runtime>(node: &Node<R>, group: u32) -> Result<(), StorageError> {
 
 /// Acts on changes of a group's leader and slots until the node stops.
 pub(crate) async fn follow<R: Runtime>(node: Node<R>, group: u32) {
-    let Ok(followed) = node.group(group).cloned() else { return };
-    let Some(state) = node.state().group(group) else { return };
+    let Ok(followed) = node.group(group).cloned() else {
+        return;
+    };
+    let Some(state) = node.state().group(group) else {
+        return;
+    };
     if let Select2::Second(()) = select2(node.0.clock.until_checked(), node.stopping()).await {
         return;
     }
     // A single node has taken up its first groups already.
-    let mut known = if state.leads() { followed.leadership() } else { Leadership::default() };
+    let mut known = if state.leads() {
+        followed.leadership()
+    } else {
+        Leadership::default()
+    };
     while !node.is_stopped() {
-        let either = select2(followed.leadership_after(known), state.serves_other_slots.notified());
-        let Select2::First(either) = select2(either, node.stopping()).await else { return };
+        let either = select2(
+            followed.leadership_after(known),
+            state.serves_other_slots.notified(),
+        );
+        let Select2::First(either) = select2(either, node.stopping()).await else {
+            return;
+        };
         let Select2::First(next) = either else {
             if known.leading
                 && !node.state().leads(group)
@@ -83,18 +102,34 @@ pub(crate) async fn follow<R: Runtime>(node: Node<R>, group: u32) {
             }
             continue;
         };
-        if (node.state().leads(group) || state.is_reloading()) && (!next.leading || next.term != known.term) {
+        if (node.state().leads(group) || state.is_reloading())
+            && (!next.leading || next.term != known.term)
+        {
             node.state().set_leads(group, false, node.now());
-            tracing::info!(component = "shard", "shard-id" = group, term = next.term, "lost leadership");
+            tracing::info!(
+                component = "shard",
+                "shard-id" = group,
+                term = next.term,
+                "lost leadership"
+            );
         }
         if next.leading
             && !node.state().leads(group)
-            && let Err(error) = if state.is_reloading() { regain(&node, group) } else { gain(&node, group) }
+            && let Err(error) = if state.is_reloading() {
+                regain(&node, group)
+            } else {
+                gain(&node, group)
+            }
         {
             groups::cannot_read(&node, group, &error);
         }
         if next.leading && !(known.leading && known.term == next.term) {
-            tracing::info!(component = "shard", "shard-id" = group, term = next.term, "leads");
+            tracing::info!(
+                component = "shard",
+                "shard-id" = group,
+                term = next.term,
+                "leads"
+            );
         }
         known = next;
     }

@@ -55,9 +55,19 @@ struct Sleeper {
 impl TestClock {
     /// Takes over the clock of a node without a cluster, locked so many times.
     pub fn start<R: Runtime>(node: &Node<R>, locks: i32) -> Arc<Self> {
-        assert!(node.is_single_node(), "the other nodes would take the skipped time for a wrong clock");
-        let state = Mutex::new(State { locks, ..State::default() });
-        let clock = Arc::new(Self { now: node.time(), state, changed: Notify::new() });
+        assert!(
+            node.is_single_node(),
+            "the other nodes would take the skipped time for a wrong clock"
+        );
+        let state = Mutex::new(State {
+            locks,
+            ..State::default()
+        });
+        let clock = Arc::new(Self {
+            now: node.time(),
+            state,
+            changed: Notify::new(),
+        });
         R::spawn_supervised("test clock", run(node.clone(), Arc::clone(&clock)));
         clock
     }
@@ -85,14 +95,22 @@ impl TestClock {
     ///
     /// # Errors
     /// If the time is too far away.
-    pub fn sleep_until(&self, end: Timestamp, unlocked: bool) -> Result<oneshot::Receiver<()>, Error> {
+    pub fn sleep_until(
+        &self,
+        end: Timestamp,
+        unlocked: bool,
+    ) -> Result<oneshot::Receiver<()>, Error> {
         if end.as_nanos() >= SKIPS_UNTIL_NS {
             return Err(Error::invalid("a sleep must end before the year 2200"));
         }
         let (done, ended) = oneshot::channel();
         let mut state = lock(&self.state);
         state.unlocking_sleeps += u32::from(unlocked);
-        state.sleepers.entry(end.as_nanos()).or_default().push(Sleeper { unlocked, done });
+        state
+            .sleepers
+            .entry(end.as_nanos())
+            .or_default()
+            .push(Sleeper { unlocked, done });
         self.changed.notify_one();
         Ok(ended)
     }
@@ -101,7 +119,11 @@ impl TestClock {
 impl State {
     /// Ends the sleeps up to a time. Answers when the next one ends.
     fn wake(&mut self, until_ns: i64) -> Option<i64> {
-        while let Some(due) = self.sleepers.first_entry().filter(|due| *due.key() <= until_ns) {
+        while let Some(due) = self
+            .sleepers
+            .first_entry()
+            .filter(|due| *due.key() <= until_ns)
+        {
             for sleeper in due.remove() {
                 self.unlocking_sleeps -= u32::from(sleeper.unlocked);
                 let _gone = sleeper.done.send(());
@@ -152,11 +174,16 @@ fn step<R: Runtime>(node: &Node<R>, clock: &TestClock, rows: &mut Rows) -> Resul
     let now_ns = node.now().as_nanos();
     let mut control = lock(&clock.state);
     // What fires within a sleep has fired when it ends.
-    let next_sleep_ns = control.wake(rows.next_timer_ns.map_or(now_ns, |due_ns| now_ns.min(due_ns - 1)));
+    let next_sleep_ns = control.wake(
+        rows.next_timer_ns
+            .map_or(now_ns, |due_ns| now_ns.min(due_ns - 1)),
+    );
     let locks = control.locks.max(0).unsigned_abs();
     if locks > control.unlocking_sleeps {
         rows.unlocked_ns = None;
-        let left = next_sleep_ns.map_or(SLEEP_MAX, |end_ns| span(end_ns.saturating_sub(now_ns)).unwrap_or_default());
+        let left = next_sleep_ns.map_or(SLEEP_MAX, |end_ns| {
+            span(end_ns.saturating_sub(now_ns)).unwrap_or_default()
+        });
         return Ok(left.clamp(LOOK_EVERY, SLEEP_MAX));
     }
     let is_quiet = is_quiet && rows.running_activities <= control.unlocking_sleeps - locks;
@@ -164,23 +191,36 @@ fn step<R: Runtime>(node: &Node<R>, clock: &TestClock, rows: &mut Rows) -> Resul
     if let Some(holder) = rows.holder.take_if(|_| is_stuck && !is_quiet) {
         tracing::warn!(component = "clock", "time does not skip while {holder}");
     }
-    let is_distant = |ns: &i64| rows.next_ends_run && next_sleep_ns.is_none() && ns - now_ns > DISTANT_NS;
-    let next_ns = next_sleep_ns.into_iter().chain(rows.next_timer_ns).min().filter(|ns| is_stuck || !is_distant(ns));
-    let Some(next_ns) = next_ns.filter(|ns| is_quiet && *ns > now_ns && *ns < SKIPS_UNTIL_NS) else {
+    let is_distant =
+        |ns: &i64| rows.next_ends_run && next_sleep_ns.is_none() && ns - now_ns > DISTANT_NS;
+    let next_ns = next_sleep_ns
+        .into_iter()
+        .chain(rows.next_timer_ns)
+        .min()
+        .filter(|ns| is_stuck || !is_distant(ns));
+    let Some(next_ns) = next_ns.filter(|ns| is_quiet && *ns > now_ns && *ns < SKIPS_UNTIL_NS)
+    else {
         return Ok(LOOK_EVERY);
     };
     rows.unlocked_ns = None;
     state.dispatch.clock_stepped(node.0.clock.skip_to(next_ns));
-    (1..node.group_count()).filter_map(|group| state.group(group)).for_each(|it| it.next_timer.earlier.notify_one());
+    (1..node.group_count())
+        .filter_map(|group| state.group(group))
+        .for_each(|it| it.next_timer.earlier.notify_one());
     Ok(Duration::ZERO)
 }
 
 fn applied<R: Runtime>(node: &Node<R>) -> Result<Vec<Option<Bytes>>, Error> {
-    (1..node.group_count()).map(|group| node.shard(group)?.applied().map_err(unreadable)).collect()
+    (1..node.group_count())
+        .map(|group| node.shard(group)?.applied().map_err(unreadable))
+        .collect()
 }
 
 fn read<R: Runtime>(node: &Node<R>) -> Result<Rows, Error> {
-    let mut rows = Rows { applied: applied(node)?, ..Rows::default() };
+    let mut rows = Rows {
+        applied: applied(node)?,
+        ..Rows::default()
+    };
     for group in 1..node.group_count() {
         read_shard(node.shard(group)?, &mut rows).map_err(unreadable)?;
     }
@@ -204,17 +244,28 @@ fn read_shard(shard: &Shard, rows: &mut Rows) -> Result<(), StorageError> {
     })?;
     let isolated = shard.isolated_entities()?;
     shard.timers_from(i64::MIN, &mut |row: TimerRow| {
-        let deletes = matches!(row.kind(), Kind::Retention | Kind::Batch | Kind::StandaloneRetention);
+        let deletes = matches!(
+            row.kind(),
+            Kind::Retention | Kind::Batch | Kind::StandaloneRetention
+        );
         if deletes || isolated.has(&row.namespace_id, &row.workflow_id) == Ok(true) {
             return true;
         }
         if rows.next_timer_ns.is_none_or(|ns| row.due_ns < ns) {
-            (rows.next_timer_ns, rows.next_ends_run) = (Some(row.due_ns), row.kind() == Kind::RunTimeout);
+            (rows.next_timer_ns, rows.next_ends_run) =
+                (Some(row.due_ns), row.kind() == Kind::RunTimeout);
         }
-        let is_running = shard.read(|store| is_timer_of_running_task(store, &row)).unwrap_or(true);
+        let is_running = shard
+            .read(|store| is_timer_of_running_task(store, &row))
+            .unwrap_or(true);
         if is_running {
-            let task = if row.kind() == Kind::Activity { "an activity" } else { "a workflow task" };
-            rows.holder.get_or_insert_with(|| format!("{task} of {:?} is not completed", row.workflow_id));
+            let task = if row.kind() == Kind::Activity {
+                "an activity"
+            } else {
+                "a workflow task"
+            };
+            rows.holder
+                .get_or_insert_with(|| format!("{task} of {:?} is not completed", row.workflow_id));
         }
         if row.kind() == Kind::Activity {
             rows.running_activities += u32::from(is_running);

@@ -33,19 +33,26 @@ const RUNS: Knob<[usize; 2]> = Knob::new("timers: runs of a batch", [32, 256], &
 const ROWS_MAX: Knob<usize> = Knob::new("timers: rows of a batch", 1_024, &[16, 64]);
 /// Bounds one read of the index when it passes over timers.
 const DEFERRED_MAX: usize = 4_096;
-const RETRY_AFTER: Knob<Duration> = Knob::near("leader timers: retry after", Duration::from_millis(50));
+const RETRY_AFTER: Knob<Duration> =
+    Knob::near("leader timers: retry after", Duration::from_millis(50));
 
 /// A sleep is never longer than this, since clocks may jump.
 const SLEEP_MAX: Knob<Duration> = Knob::near("leader timers: sleep max", Duration::from_secs(10));
 
 /// Fires the timers of a shard until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>, group: u32) {
-    let mut cursors = Cursors { low_water_ns: i64::MIN, deferred_ns: i64::MAX, while_full_ns: i64::MIN };
+    let mut cursors = Cursors {
+        low_water_ns: i64::MIN,
+        deferred_ns: i64::MAX,
+        while_full_ns: i64::MIN,
+    };
     let [least, most] = RUNS.get();
     let mut batch_size = BatchSize::from_most(least, most);
     let mut has_failed = false;
     while !node.is_stopped() {
-        let Some(state) = node.state().group(group) else { return };
+        let Some(state) = node.state().group(group) else {
+            return;
+        };
         let timer = &state.next_timer;
         // Reset before the index is read: from here on applying entries reports every added timer.
         timer.armed_ns.store(i64::MAX, Ordering::Release);
@@ -108,36 +115,80 @@ async fn step<R: Runtime>(
     if !node.state().leads(group) || node.state().restored.is_held() {
         return Ok(Step::Idle(i64::MAX));
     }
-    let now_ns = node.now().as_nanos().max(node.shard(group)?.now().map_err(crate::unreadable)?);
+    let now_ns = node
+        .now()
+        .as_nanos()
+        .max(node.shard(group)?.now().map_err(crate::unreadable)?);
     mark::tell(|| Fact::Clock { ns: now_ns });
     let retention_ns = node.retention_time().as_nanos();
-    let retention_ns = if now_ns.saturating_sub(retention_ns) > AHEAD_MAX_NS { retention_ns } else { now_ns };
+    let retention_ns = if now_ns.saturating_sub(retention_ns) > AHEAD_MAX_NS {
+        retention_ns
+    } else {
+        now_ns
+    };
     if !full_disks::has_room(node, || group) || node.0.disk.expects_result() {
         let waits = |row: &TimerRow| !deletes(row) && row.kind() != Kind::Callback;
-        let due = read(node, group, cursors.while_full_ns, retention_ns, &waits, batch_size.size())?;
-        sometimes!(due.deferred_ns != i64::MAX, "timers: due timer waits for room on the disk");
+        let due = read(
+            node,
+            group,
+            cursors.while_full_ns,
+            retention_ns,
+            &waits,
+            batch_size.size(),
+        )?;
+        sometimes!(
+            due.deferred_ns != i64::MAX,
+            "timers: due timer waits for room on the disk"
+        );
         cursors.while_full_ns = due.next_ns;
         if due.rows.is_empty() {
-            return Ok(Step::Idle((node.now() + admission::nanos(full_disks::RETRY_AFTER.get())).as_nanos()));
+            return Ok(Step::Idle(
+                (node.now() + admission::nanos(full_disks::RETRY_AFTER.get())).as_nanos(),
+            ));
         }
-        return fire(node, group, due, batch_size).await.map(|()| Step::Fired);
+        return fire(node, group, due, batch_size)
+            .await
+            .map(|()| Step::Fired);
     }
     let waits = |row: &TimerRow| row.due_ns > retention_ns && deletes(row);
-    let mut due = read(node, group, cursors.low_water_ns, now_ns, &waits, batch_size.size())?;
+    let mut due = read(
+        node,
+        group,
+        cursors.low_water_ns,
+        now_ns,
+        &waits,
+        batch_size.size(),
+    )?;
     cursors.low_water_ns = due.next_ns;
     cursors.deferred_ns = cursors.deferred_ns.min(due.deferred_ns);
     if due.rows.is_empty() && cursors.deferred_ns <= retention_ns {
-        due = read(node, group, cursors.deferred_ns, retention_ns, &waits, batch_size.size())?;
-        cursors.deferred_ns = if due.next_ns < cursors.low_water_ns { due.next_ns } else { i64::MAX };
+        due = read(
+            node,
+            group,
+            cursors.deferred_ns,
+            retention_ns,
+            &waits,
+            batch_size.size(),
+        )?;
+        cursors.deferred_ns = if due.next_ns < cursors.low_water_ns {
+            due.next_ns
+        } else {
+            i64::MAX
+        };
     }
     if due.rows.is_empty() {
         return Ok(Step::Idle(cursors.low_water_ns));
     }
-    fire(node, group, due, batch_size).await.map(|()| Step::Fired)
+    fire(node, group, due, batch_size)
+        .await
+        .map(|()| Step::Fired)
 }
 
 fn deletes(row: &TimerRow) -> bool {
-    matches!(row.kind(), Kind::Retention | Kind::Batch | Kind::StandaloneRetention)
+    matches!(
+        row.kind(),
+        Kind::Retention | Kind::Batch | Kind::StandaloneRetention
+    )
 }
 
 /// `waits`: whether a timer that is due is passed over.
@@ -151,7 +202,12 @@ fn read<R: Runtime>(
 ) -> Result<DueTimers, Error> {
     let (shard, serving) = (node.shard(group)?, node.state().serving(group));
     let isolated = shard.isolated_entities().map_err(crate::unreadable)?;
-    let mut due = DueTimers { rows: Vec::new(), runs: 0, next_ns: i64::MAX, deferred_ns: i64::MAX };
+    let mut due = DueTimers {
+        rows: Vec::new(),
+        runs: 0,
+        next_ns: i64::MAX,
+        deferred_ns: i64::MAX,
+    };
     let (mut deferred, mut first_ns, mut failure) = (0, i64::MAX, None);
     let visit = &mut |row: TimerRow| {
         if !serving.serves_all() && !serving.serves(slot_of_timer(&row)) {
@@ -165,7 +221,10 @@ fn read<R: Runtime>(
         first_ns = first_ns.min(row.due_ns);
         let has_read_enough = deferred >= DEFERRED_MAX && row.due_ns > first_ns;
         if row.due_ns > now_ns || due.rows.len() >= ROWS_MAX.get() || has_read_enough {
-            sometimes!(row.due_ns <= now_ns && !has_read_enough, "timers: batch cut at its row limit");
+            sometimes!(
+                row.due_ns <= now_ns && !has_read_enough,
+                "timers: batch cut at its row limit"
+            );
             due.next_ns = row.due_ns;
             return false;
         }
@@ -179,7 +238,10 @@ fn read<R: Runtime>(
             deferred += 1;
             return true;
         }
-        let same_run = due.rows.last().is_some_and(|last| last.run_id == row.run_id);
+        let same_run = due
+            .rows
+            .last()
+            .is_some_and(|last| last.run_id == row.run_id);
         due.runs += usize::from(!same_run);
         let fits = due.runs <= runs_max;
         sometimes!(!fits, "timers: batch cut at its run limit");
@@ -188,7 +250,9 @@ fn read<R: Runtime>(
         }
         fits
     };
-    shard.timers_from(from_ns, visit).map_err(crate::unreadable)?;
+    shard
+        .timers_from(from_ns, visit)
+        .map_err(crate::unreadable)?;
     failure.map_or(Ok(()), Err)?;
     // The proposal may fail.
     due.next_ns = due.rows.first().map_or(due.next_ns, |row| row.due_ns);
@@ -201,15 +265,30 @@ async fn fire<R: Runtime>(
     DueTimers { rows, runs, .. }: DueTimers,
     batch_size: &mut BatchSize,
 ) -> Result<(), Error> {
-    debug_assert!(!rows.is_empty() && rows.len() <= ROWS_MAX.get(), "a batch of timers is within its limit");
-    debug_assert!(rows.is_sorted_by_key(|row| row.due_ns), "the engine takes the first timer for the oldest");
-    let due: Vec<_> = rows.iter().map(|row| (timer_operation(row.kind()), row.due_ns)).collect();
-    let command =
-        Command { op: Some(Op::FireTimers(FireTimers { rows, ..FireTimers::default() })), ..Command::default() };
+    debug_assert!(
+        !rows.is_empty() && rows.len() <= ROWS_MAX.get(),
+        "a batch of timers is within its limit"
+    );
+    debug_assert!(
+        rows.is_sorted_by_key(|row| row.due_ns),
+        "the engine takes the first timer for the oldest"
+    );
+    let due: Vec<_> = rows
+        .iter()
+        .map(|row| (timer_operation(row.kind()), row.due_ns))
+        .collect();
+    let command = Command {
+        op: Some(Op::FireTimers(FireTimers {
+            rows,
+            ..FireTimers::default()
+        })),
+        ..Command::default()
+    };
     let (begun, tasks) = (R::Instant::now(), &node.state().meter.tasks);
     if let Err(error) = propose::propose(node, group, command).await {
         sometimes!("timers: proposal failed");
-        due.iter().for_each(|(operation, _)| tasks.failed(operation));
+        due.iter()
+            .for_each(|(operation, _)| tasks.failed(operation));
         return Err(error);
     }
     let (took, now_ns) = (R::Instant::now() - begun, node.now().as_nanos());

@@ -13,7 +13,11 @@ pub(crate) struct Cancellation(Weak<()>);
 
 impl Cancellation {
     pub(crate) fn check(&self) -> Result<(), Error> {
-        if self.0.strong_count() == 0 { Err(Self::error()) } else { Ok(()) }
+        if self.0.strong_count() == 0 {
+            Err(Self::error())
+        } else {
+            Ok(())
+        }
     }
 
     pub(crate) fn error() -> Error {
@@ -27,7 +31,12 @@ pub(crate) async fn scan<R: Runtime, T: Send + 'static>(
     namespace_id: String,
     scan: impl FnOnce(&Cancellation) -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
-    let memory = node.config().resources.scans.reserve(&namespace_id, SCAN_BYTES).await;
+    let memory = node
+        .config()
+        .resources
+        .scans
+        .reserve(&namespace_id, SCAN_BYTES)
+        .await;
     let caller = Arc::new(());
     let cancellation = Cancellation(Arc::downgrade(&caller));
     R::disk(move || {

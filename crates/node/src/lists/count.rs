@@ -44,7 +44,10 @@ impl Groups {
             self.overflowed = true;
             return false;
         }
-        let group = || AggregationGroup { group_values: vec![value], count: 0 };
+        let group = || AggregationGroup {
+            group_values: vec![value],
+            count: 0,
+        };
         self.by_value.entry(key).or_insert_with(group).count += 1;
         true
     }
@@ -70,21 +73,34 @@ pub(crate) fn count(
     let mut groups = Groups::default();
     match query.tally() {
         // Until a split has cleaned up, two shards have index entries for some rows, and those do not tell their slot.
-        Some(tally) if listed == ListKind::Workflows && (tally.types.is_empty() || lists.is_whole()) => {
+        Some(tally)
+            if listed == ListKind::Workflows && (tally.types.is_empty() || lists.is_whole()) =>
+        {
             count_by_status(lists, query, &tally, &mut groups)?;
         }
         tally => {
             // A job needs the number of its targets once, whatever that costs. And a split must not make a count fail.
-            let is_needed = listed == ListKind::Targets || (listed == ListKind::Workflows && tally.is_some());
+            let is_needed =
+                listed == ListKind::Targets || (listed == ListKind::Workflows && tally.is_some());
             let max = if is_needed { usize::MAX } else { COUNTED_MAX };
-            visit_matching(lists, query, spaces, cancellation, max, &mut |row| groups.add(query, row))?;
+            visit_matching(lists, query, spaces, cancellation, max, &mut |row| {
+                groups.add(query, row)
+            })?;
             groups.check()?;
         }
     }
-    Ok(CountWorkflowExecutionsResponse { count: groups.count, groups: groups.by_value.into_values().collect() })
+    Ok(CountWorkflowExecutionsResponse {
+        count: groups.count,
+        groups: groups.by_value.into_values().collect(),
+    })
 }
 
-fn count_by_status(lists: &Moment<'_>, query: &Query, tally: &Tally, groups: &mut Groups) -> Result<(), Error> {
+fn count_by_status(
+    lists: &Moment<'_>,
+    query: &Query,
+    tally: &Tally,
+    groups: &mut Groups,
+) -> Result<(), Error> {
     let mut by_status = BTreeMap::new();
     if tally.types.is_empty() {
         by_status = lists.counts()?;
@@ -100,7 +116,10 @@ fn count_by_status(lists: &Moment<'_>, query: &Query, tally: &Tally, groups: &mu
         groups.count += count;
         if query.group_by().is_some() {
             let value = Query::status_group(status);
-            let group = AggregationGroup { group_values: vec![value.clone()], count };
+            let group = AggregationGroup {
+                group_values: vec![value.clone()],
+                count,
+            };
             groups.by_value.insert((status, value.data.to_vec()), group);
         }
     }
@@ -128,7 +147,9 @@ fn visit_matching(
         cancellation.check()?;
         looked_at += 1;
         if looked_at > max {
-            let why = format!("the count would look at more than {max} rows: no index helps with this filter");
+            let why = format!(
+                "the count would look at more than {max} rows: no index helps with this filter"
+            );
             return Err(too_much(why));
         }
         if query.matches(&row) && !visit(&row) {
@@ -144,14 +165,20 @@ mod tests {
 
     #[test]
     fn a_count_of_too_many_groups_is_refused_for_good() {
-        let query = Query::parse::<i32>("GROUP BY WorkflowType", &BTreeMap::new()).expect("is good");
+        let query =
+            Query::parse::<i32>("GROUP BY WorkflowType", &BTreeMap::new()).expect("is good");
         let mut groups = Groups::default();
-        let row = |number| VisibilityRecord { workflow_type: format!("T{number}"), ..VisibilityRecord::default() };
+        let row = |number| VisibilityRecord {
+            workflow_type: format!("T{number}"),
+            ..VisibilityRecord::default()
+        };
         assert!((0..GROUPS_MAX).all(|number| groups.add(&query, &row(number))));
         assert_eq!(groups.check(), Ok(()));
         assert!(groups.add(&query, &row(0)), "its group is held");
         assert!(!groups.add(&query, &row(GROUPS_MAX)));
-        let Err(Error::InvalidArgument(message)) = groups.check() else { panic!("clients would repeat it") };
+        let Err(Error::InvalidArgument(message)) = groups.check() else {
+            panic!("clients would repeat it")
+        };
         assert!(message.starts_with("more than 10000 groups"), "{message}");
     }
 }

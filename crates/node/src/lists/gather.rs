@@ -34,7 +34,8 @@ use crate::routing::reads;
 use crate::state::slots::Place;
 
 /// When a replica here cannot be used any more, the read starts again after this time.
-const RETRY_AFTER: Knob<Duration> = Knob::near("lists gather: retry after", Duration::from_millis(20));
+const RETRY_AFTER: Knob<Duration> =
+    Knob::near("lists gather: retry after", Duration::from_millis(20));
 
 /// Which shards are read here, and which at their leaders.
 struct Reach {
@@ -43,7 +44,10 @@ struct Reach {
 }
 
 /// Reads a page of rows.
-pub(crate) async fn gather_rows<R: Runtime>(node: &Node<R>, ask: ListRequest) -> Result<RowsRead, Error> {
+pub(crate) async fn gather_rows<R: Runtime>(
+    node: &Node<R>,
+    ask: ListRequest,
+) -> Result<RowsRead, Error> {
     loop {
         match gather_page(node, ask.clone()).await {
             // This node has just lost a replica that it was reading.
@@ -62,7 +66,9 @@ async fn gather_page<R: Runtime>(node: &Node<R>, mut ask: ListRequest) -> Result
     let mut asked = Vec::new();
     for group in elsewhere {
         let (node, ask, placement) = (node.clone(), ask.clone(), Arc::clone(&here.placement));
-        asked.push(R::spawn_for_request(async move { rows_of(&node, group, &ask, &placement).await }));
+        asked.push(R::spawn_for_request(async move {
+            rows_of(&node, group, &ask, &placement).await
+        }));
     }
     let mut pages = Vec::new();
     if !here.groups.is_empty() {
@@ -75,16 +81,34 @@ async fn gather_page<R: Runtime>(node: &Node<R>, mut ask: ListRequest) -> Result
         Ok([page]) => Ok(page),
         Err(pages) => {
             sometimes!("lists: pages of several nodes merged");
-            cut_to_size(&query, &ask, node.now().as_nanos(), merge(&query, &ask, pages)?)
+            cut_to_size(
+                &query,
+                &ask,
+                node.now().as_nanos(),
+                merge(&query, &ask, pages)?,
+            )
         }
     }
 }
 
 /// The time as of which an order sees runs. This node's clock may be behind those of the leaders, and a run that has
 /// just closed would then be sorted as if it were open.
-async fn latest_time<R: Runtime>(node: &Node<R>, here: &Part, elsewhere: &[u32]) -> Result<i64, Error> {
-    let remote = try_join_all(elsewhere.iter().map(|group| reads::time_at_leader(node, *group))).await?;
-    let mut latest_ns = remote.into_iter().map(|ns| ns.unwrap_or_else(|| node.now().as_nanos())).max().unwrap_or(0);
+async fn latest_time<R: Runtime>(
+    node: &Node<R>,
+    here: &Part,
+    elsewhere: &[u32],
+) -> Result<i64, Error> {
+    let remote = try_join_all(
+        elsewhere
+            .iter()
+            .map(|group| reads::time_at_leader(node, *group)),
+    )
+    .await?;
+    let mut latest_ns = remote
+        .into_iter()
+        .map(|ns| ns.unwrap_or_else(|| node.now().as_nanos()))
+        .max()
+        .unwrap_or(0);
     for group in &here.groups {
         latest_ns = latest_ns.max(node.shard(*group)?.now().map_err(crate::unreadable)?);
     }
@@ -92,7 +116,12 @@ async fn latest_time<R: Runtime>(node: &Node<R>, here: &Part, elsewhere: &[u32])
 }
 
 /// Ends a page before the row that takes it past [`LIST_PAGE_SIZE_MAX`].
-fn cut_to_size(query: &Query, ask: &ListRequest, now_ns: i64, mut page: RowsRead) -> Result<RowsRead, Error> {
+fn cut_to_size(
+    query: &Query,
+    ask: &ListRequest,
+    now_ns: i64,
+    mut page: RowsRead,
+) -> Result<RowsRead, Error> {
     let mut bytes = 0;
     let fits = |read: &&RowRead| {
         bytes += read.encoded_len();
@@ -103,16 +132,28 @@ fn cut_to_size(query: &Query, ask: &ListRequest, now_ns: i64, mut page: RowsRead
         return Ok(page);
     }
     page.rows.truncate(count);
-    let Some(last) = page.rows.last().and_then(|read| read.row.as_ref()) else { return Ok(page) };
+    let Some(last) = page.rows.last().and_then(|read| read.row.as_ref()) else {
+        return Ok(page);
+    };
     let token = match query.order() {
         None => request::write_token(last),
         Some(order) => {
             let known = ordered::read_token(&page.token)?.or(ordered::read_token(&ask.token)?);
-            let as_of_ns = known.map_or(if ask.as_of_ns == 0 { now_ns } else { ask.as_of_ns }, |end| end.as_of_ns());
+            let as_of_ns = known.map_or(
+                if ask.as_of_ns == 0 {
+                    now_ns
+                } else {
+                    ask.as_of_ns
+                },
+                |end| end.as_of_ns(),
+            );
             ordered::write_token(&OrderedPosition::of(query, order, last, as_of_ns))
         }
     };
-    Ok(RowsRead { token: token.into(), ..page })
+    Ok(RowsRead {
+        token: token.into(),
+        ..page
+    })
 }
 
 /// Counts rows, by group if the filter asks for that.
@@ -128,13 +169,24 @@ pub(crate) async fn gather_counts<R: Runtime>(
     }
 }
 
-async fn gather_count<R: Runtime>(node: &Node<R>, ask: ListRequest) -> Result<CountWorkflowExecutionsResponse, Error> {
+async fn gather_count<R: Runtime>(
+    node: &Node<R>,
+    ask: ListRequest,
+) -> Result<CountWorkflowExecutionsResponse, Error> {
     let query = ask.query(true)?;
     let Reach { here, elsewhere } = reach(node).await?;
     // No tasks, so that all parts end with the caller.
-    let remote = try_join_all(elsewhere.into_iter().map(|group| count_of(node, group, &ask, &here.placement)));
+    let remote = try_join_all(
+        elsewhere
+            .into_iter()
+            .map(|group| count_of(node, group, &ask, &here.placement)),
+    );
     let local = async {
-        if here.groups.is_empty() { Ok(Default::default()) } else { count_at(node, ask.clone(), here.clone()).await }
+        if here.groups.is_empty() {
+            Ok(Default::default())
+        } else {
+            count_at(node, ask.clone(), here.clone()).await
+        }
     };
     let (parts, mut all) = try_join(remote, local).await?;
     for part in parts {
@@ -161,7 +213,15 @@ async fn rows_of<R: Runtime>(
     ask: &ListRequest,
     placement: &Arc<Placement>,
 ) -> Result<RowsRead, Error> {
-    leader_calls::at_leader(node, ReadRows { group, asked: ask.to_wire(placement) }, Duration::ZERO).await
+    leader_calls::at_leader(
+        node,
+        ReadRows {
+            group,
+            asked: ask.to_wire(placement),
+        },
+        Duration::ZERO,
+    )
+    .await
 }
 
 async fn count_of<R: Runtime>(
@@ -170,7 +230,15 @@ async fn count_of<R: Runtime>(
     ask: &ListRequest,
     placement: &Arc<Placement>,
 ) -> Result<CountWorkflowExecutionsResponse, Error> {
-    leader_calls::at_leader(node, CountRows { group, asked: ask.to_wire(placement) }, Duration::ZERO).await
+    leader_calls::at_leader(
+        node,
+        CountRows {
+            group,
+            asked: ask.to_wire(placement),
+        },
+        Duration::ZERO,
+    )
+    .await
 }
 
 /// Reads a page of the rows of one shard.
@@ -217,14 +285,22 @@ impl LeaderCall for CountRows {
         call::Call::CountRows(self.asked.clone())
     }
 
-    async fn run<R: Runtime>(self, node: &Node<R>, attempt: Attempt) -> Result<CountWorkflowExecutionsResponse, Error> {
+    async fn run<R: Runtime>(
+        self,
+        node: &Node<R>,
+        attempt: Attempt,
+    ) -> Result<CountWorkflowExecutionsResponse, Error> {
         let (ask, part) = asked_of(node, attempt.group, self.asked).await?;
         count_at(node, ask, part).await
     }
 }
 
 /// Decodes what another node asks of a shard that this node leads.
-async fn asked_of<R: Runtime>(node: &Node<R>, group: u32, asked: peer::ReadRows) -> Result<(ListRequest, Part), Error> {
+async fn asked_of<R: Runtime>(
+    node: &Node<R>,
+    group: u32,
+    asked: peer::ReadRows,
+) -> Result<(ListRequest, Part), Error> {
     let namespace = reads::named_namespace(node, &asked.namespace_id).await?;
     let lists = match asked.lists() {
         read_rows::Lists::Workflows => ListKind::Workflows,
@@ -236,9 +312,28 @@ async fn asked_of<R: Runtime>(node: &Node<R>, group: u32, asked: peer::ReadRows)
     };
     let splits = asked.splits.clone().unwrap_or_default();
     let placement = Arc::new(Placement::of(splits.shards, &splits));
-    let peer::ReadRows { filter, token, size, as_of_ns, .. } = asked;
-    let ask = ListRequest { namespace, lists, filter, token: token.into(), size: size as usize, as_of_ns };
-    Ok((ask, Part { groups: vec![group], placement }))
+    let peer::ReadRows {
+        filter,
+        token,
+        size,
+        as_of_ns,
+        ..
+    } = asked;
+    let ask = ListRequest {
+        namespace,
+        lists,
+        filter,
+        token: token.into(),
+        size: size as usize,
+        as_of_ns,
+    };
+    Ok((
+        ask,
+        Part {
+            groups: vec![group],
+            placement,
+        },
+    ))
 }
 
 /// Reads a page of rows from replicas of this node.
@@ -254,7 +349,11 @@ fn rows_at<R: Runtime>(
             read_page(&reading, &ask, &part, cancellation)
         })
         .await;
-        node.state().meter.reads.list.ended(R::Instant::now() - begun, page.is_err());
+        node.state()
+            .meter
+            .reads
+            .list
+            .ended(R::Instant::now() - begun, page.is_err());
         page
     }
 }
@@ -276,20 +375,29 @@ fn read_page<R: Runtime>(
         size: ask.size,
     };
     let (rows, token) = match query.order() {
-        Some(order) => ordered::ordered_page(node, &page, order, ask.lists.spaces(&query), cancellation)?,
+        Some(order) => {
+            ordered::ordered_page(node, &page, order, ask.lists.spaces(&query), cancellation)?
+        }
         None => page::row_page(node, &page, ask.lists.spaces(&query), cancellation)?,
     };
-    let mut read = RowsRead { rows: Vec::with_capacity(rows.len()), token: token.into() };
+    let mut read = RowsRead {
+        rows: Vec::with_capacity(rows.len()),
+        token: token.into(),
+    };
     for row in rows {
         let shown = match ask.lists {
-            ListKind::Workflows | ListKind::Targets | ListKind::NexusOperations | ListKind::Activities => {
-                Some(Bytes::new())
-            }
+            ListKind::Workflows
+            | ListKind::Targets
+            | ListKind::NexusOperations
+            | ListKind::Activities => Some(Bytes::new()),
             ListKind::Schedules => shown::shown_schedule(node, &ask.namespace, &row)?,
             ListKind::Batches => shown::shown_batch(node, &ask.namespace, &row),
         };
         // The schedule or job was deleted after its row was read.
-        read.rows.extend(shown.map(|shown| RowRead { row: Some(row), shown }));
+        read.rows.extend(shown.map(|shown| RowRead {
+            row: Some(row),
+            shown,
+        }));
     }
     are_whole(node, part)?;
     cut_to_size(&query, ask, node.now().as_nanos(), read)
@@ -297,7 +405,15 @@ fn read_page<R: Runtime>(
 
 /// Refuses rows of a replica that was quarantined meanwhile. A replica is quarantined before its first row is deleted.
 fn are_whole<R: Runtime>(node: &Node<R>, part: &Part) -> Result<(), Error> {
-    if part.groups.iter().any(|group| groups::is_quarantined(node, *group)) { Err(Error::Moved) } else { Ok(()) }
+    if part
+        .groups
+        .iter()
+        .any(|group| groups::is_quarantined(node, *group))
+    {
+        Err(Error::Moved)
+    } else {
+        Ok(())
+    }
 }
 
 /// Counts rows in replicas of this node.
@@ -312,13 +428,22 @@ fn count_at<R: Runtime>(
         let counted = cancellation::scan(&node, ask.namespace.id.clone(), move |cancellation| {
             let query = ask.query(true)?;
             let lists = page::lists(&reading, &ask.namespace.id, &part)?;
-            let counted =
-                crate::lists::count::count(&lists, &query, ask.lists, ask.lists.spaces(&query), cancellation)?;
+            let counted = crate::lists::count::count(
+                &lists,
+                &query,
+                ask.lists,
+                ask.lists.spaces(&query),
+                cancellation,
+            )?;
             are_whole(&reading, &part)?;
             Ok(counted)
         })
         .await;
-        node.state().meter.reads.count.ended(R::Instant::now() - begun, counted.is_err());
+        node.state()
+            .meter
+            .reads
+            .count
+            .ended(R::Instant::now() - begun, counted.is_err());
         counted
     }
 }
@@ -332,25 +457,45 @@ async fn reach<R: Runtime>(node: &Node<R>) -> Result<Reach, Error> {
     let placement = node.state().slots.placement();
     let groups = placement.serving();
     if node.is_single_node() {
-        return Ok(Reach { here: Part { groups, placement }, elsewhere: Vec::new() });
+        return Ok(Reach {
+            here: Part { groups, placement },
+            elsewhere: Vec::new(),
+        });
     }
     let mut asked = Vec::new();
     for group in groups {
         let node = node.clone();
-        asked.push((group, R::spawn_for_request(async move { reads::is_at_hand(&node, group).await })));
+        asked.push((
+            group,
+            R::spawn_for_request(async move { reads::is_at_hand(&node, group).await }),
+        ));
     }
     let (mut here, mut elsewhere) = (Vec::new(), Vec::new());
     for (group, one) in asked {
         let at_hand = one.await.unwrap_or_else(|_| Err(not_asked()))?;
-        if at_hand { here.push(group) } else { elsewhere.push(group) }
+        if at_hand {
+            here.push(group)
+        } else {
+            elsewhere.push(group)
+        }
     }
-    Ok(Reach { here: Part { groups: here, placement }, elsewhere })
+    Ok(Reach {
+        here: Part {
+            groups: here,
+            placement,
+        },
+        elsewhere,
+    })
 }
 
 /// The shards that have a replica here. Enough to explain how a filter would be answered.
 pub(crate) fn part_here<R: Runtime>(node: &Node<R>) -> Part {
     let placement = node.state().shown_placement();
-    let groups = placement.serving().into_iter().filter(|group| node.has_replica(*group)).collect();
+    let groups = placement
+        .serving()
+        .into_iter()
+        .filter(|group| node.has_replica(*group))
+        .collect();
     Part { groups, placement }
 }
 
@@ -362,8 +507,17 @@ fn not_asked() -> Error {
 fn merge(query: &Query, ask: &ListRequest, pages: Vec<RowsRead>) -> Result<RowsRead, Error> {
     if let Some(order) = query.order() {
         let (rows, token) = ordered::merge(query, order, ask, pages)?;
-        let rows = rows.into_iter().map(|row| RowRead { row: Some(row), shown: Bytes::new() }).collect();
-        return Ok(RowsRead { rows, token: token.into() });
+        let rows = rows
+            .into_iter()
+            .map(|row| RowRead {
+                row: Some(row),
+                shown: Bytes::new(),
+            })
+            .collect();
+        return Ok(RowsRead {
+            rows,
+            token: token.into(),
+        });
     }
     // A shard's rows after the end of its page are not known. So the merged page ends at the first of these ends.
     let mut cut = None;
@@ -382,12 +536,18 @@ fn merge(query: &Query, ask: &ListRequest, pages: Vec<RowsRead>) -> Result<RowsR
         }
     }
     if let Some((end, _)) = &cut {
-        sometimes!(rows.keys().any(|place| place > end), "lists: merged page ends where a shard's page does");
+        sometimes!(
+            rows.keys().any(|place| place > end),
+            "lists: merged page ends where a shard's page does"
+        );
         rows.retain(|place, _| place <= end);
     }
     let is_full = rows.len() >= ask.size;
     let rows: Vec<RowRead> = rows.into_values().take(ask.size).collect();
-    let last = rows.last().and_then(|read| read.row.as_ref()).filter(|_| is_full);
+    let last = rows
+        .last()
+        .and_then(|read| read.row.as_ref())
+        .filter(|_| is_full);
     let token = match (last, cut) {
         (Some(last), _) => request::write_token(last).into(),
         (None, Some((_, token))) => token,
@@ -405,12 +565,21 @@ mod tests {
     use super::*;
 
     fn row(start_ns: i64, run: &str) -> VisibilityRecord {
-        VisibilityRecord { start_ns, run_id: run.into(), workflow_id: run.into(), ..VisibilityRecord::default() }
+        VisibilityRecord {
+            start_ns,
+            run_id: run.into(),
+            workflow_id: run.into(),
+            ..VisibilityRecord::default()
+        }
     }
 
     fn ask(filter: &str, size: usize) -> (Query, ListRequest) {
-        let ask =
-            ListRequest::new(&Arc::new(NamespaceRecord::default()), ListKind::Workflows, filter).page(size, Vec::new());
+        let ask = ListRequest::new(
+            &Arc::new(NamespaceRecord::default()),
+            ListKind::Workflows,
+            filter,
+        )
+        .page(size, Vec::new());
         (ask.query(false).expect("parses"), ask)
     }
 
@@ -418,19 +587,42 @@ mod tests {
     fn page(shard: &[VisibilityRecord], token: &[u8], size: usize) -> RowsRead {
         let behind = request::read_token(token).expect("reads");
         let is_behind = |row: &VisibilityRecord| {
-            behind
-                .as_ref()
-                .is_none_or(|(space, at)| request::place(row) > (*space, Reverse(at.time_ns), at.run_id.clone()))
+            behind.as_ref().is_none_or(|(space, at)| {
+                request::place(row) > (*space, Reverse(at.time_ns), at.run_id.clone())
+            })
         };
-        let rows: Vec<VisibilityRecord> = shard.iter().filter(|row| is_behind(row)).take(size).cloned().collect();
-        let token = rows.last().filter(|_| rows.len() >= size).map(request::write_token).unwrap_or_default().into();
-        RowsRead { rows: rows.into_iter().map(|row| RowRead { row: Some(row), shown: Bytes::new() }).collect(), token }
+        let rows: Vec<VisibilityRecord> = shard
+            .iter()
+            .filter(|row| is_behind(row))
+            .take(size)
+            .cloned()
+            .collect();
+        let token = rows
+            .last()
+            .filter(|_| rows.len() >= size)
+            .map(request::write_token)
+            .unwrap_or_default()
+            .into();
+        RowsRead {
+            rows: rows
+                .into_iter()
+                .map(|row| RowRead {
+                    row: Some(row),
+                    shown: Bytes::new(),
+                })
+                .collect(),
+            token,
+        }
     }
 
     #[test]
     fn pages_of_several_shards_show_each_row_once_and_in_order() {
         let shards: Vec<Vec<VisibilityRecord>> = (0..4)
-            .map(|shard| (0..7).map(|n| row(100 - 3 * n - shard * 7 % 5, &format!("r-{shard}-{n}"))).collect())
+            .map(|shard| {
+                (0..7)
+                    .map(|n| row(100 - 3 * n - shard * 7 % 5, &format!("r-{shard}-{n}")))
+                    .collect()
+            })
             .collect();
         let mut wanted: Vec<VisibilityRecord> = shards.iter().flatten().cloned().collect();
         wanted.sort_by_key(request::place);
@@ -438,7 +630,10 @@ mod tests {
             let (query, mut asked) = ask("", size);
             let mut seen = Vec::new();
             loop {
-                let pages = shards.iter().map(|shard| page(shard, &asked.token, size)).collect();
+                let pages = shards
+                    .iter()
+                    .map(|shard| page(shard, &asked.token, size))
+                    .collect();
                 let merged = merge(&query, &asked, pages).expect("merges");
                 asked.token = merged.token.to_vec();
                 assert!(merged.rows.len() <= size);
@@ -459,15 +654,24 @@ mod tests {
         let other = page(&[row(85, "b"), row(70, "c")], &[], 10);
         let merged = merge(&query, &asked, vec![early.clone(), other]).expect("merges");
         assert_eq!(merged.token, early.token);
-        assert_eq!(rows(merged).map(|row| row.run_id).collect::<Vec<_>>(), ["a", "b"]);
+        assert_eq!(
+            rows(merged).map(|row| row.run_id).collect::<Vec<_>>(),
+            ["a", "b"]
+        );
     }
 
     #[test]
     fn an_order_holds_over_all_shards() {
         let (query, asked) = ask("ORDER BY WorkflowId DESC", 3);
-        let pages = vec![page(&[row(1, "d"), row(1, "a")], &[], 3), page(&[row(9, "c"), row(9, "b")], &[], 3)];
+        let pages = vec![
+            page(&[row(1, "d"), row(1, "a")], &[], 3),
+            page(&[row(9, "c"), row(9, "b")], &[], 3),
+        ];
         let merged = merge(&query, &asked, pages).expect("merges");
         assert!(!merged.token.is_empty());
-        assert_eq!(rows(merged).map(|row| row.run_id).collect::<Vec<_>>(), ["d", "c", "b"]);
+        assert_eq!(
+            rows(merged).map(|row| row.run_id).collect::<Vec<_>>(),
+            ["d", "c", "b"]
+        );
     }
 }

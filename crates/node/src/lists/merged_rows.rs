@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, VecDeque};
 use mainstay_api::record::VisibilityRecord;
 use mainstay_engine::Error;
 use mainstay_shard::{
-    Cursor, ListPosition, ListSpace, Lists, OrderedPage, OrderedPosition, OrderedRows, PageError, Section, Shard,
+    Cursor, ListPosition, ListSpace, Lists, OrderedPage, OrderedPosition, OrderedRows, PageError,
+    Section, Shard,
 };
 use mainstay_visibility::plan::{Access, Plan, Span};
 use mainstay_visibility::{Order, Query};
@@ -31,19 +32,35 @@ pub(crate) struct Moment<'a> {
 }
 
 impl<'a> Moment<'a> {
-    pub(crate) fn of(shards: Vec<(u32, &'a Shard)>, shown: RowOwnership, namespace_id: &str) -> Self {
-        let (groups, lists) = shards.into_iter().map(|(group, shard)| (group, shard.lists())).unzip();
-        Self { groups, lists, shown, namespace_id: namespace_id.to_string() }
+    pub(crate) fn of(
+        shards: Vec<(u32, &'a Shard)>,
+        shown: RowOwnership,
+        namespace_id: &str,
+    ) -> Self {
+        let (groups, lists) = shards
+            .into_iter()
+            .map(|(group, shard)| (group, shard.lists()))
+            .unzip();
+        Self {
+            groups,
+            lists,
+            shown,
+            namespace_id: namespace_id.to_string(),
+        }
     }
 
     /// Whether each row is in one of these shards only. Then the counts of the indexes are right.
     pub(crate) fn is_whole(&self) -> bool {
-        self.groups.iter().all(|group| self.shown.moved_from(*group).is_empty())
+        self.groups
+            .iter()
+            .all(|group| self.shown.moved_from(*group).is_empty())
     }
 
     /// The plan for a filter of workflow executions.
     pub(crate) fn plan(&self, query: &Query, spaces: &[ListSpace]) -> Result<Plan, Error> {
-        let is_indexed = spaces.iter().all(|space| matches!(space, ListSpace::Open | ListSpace::Closed));
+        let is_indexed = spaces
+            .iter()
+            .all(|space| matches!(space, ListSpace::Open | ListSpace::Closed));
         if !is_indexed {
             return Ok(Plan::scan(query.status()));
         }
@@ -58,12 +75,24 @@ impl<'a> Moment<'a> {
     }
 
     /// How many rows an access path finds, counted up to `max`.
-    pub(crate) fn count(&self, access: &Access, spaces: &[ListSpace], max: usize) -> Result<usize, Error> {
+    pub(crate) fn count(
+        &self,
+        access: &Access,
+        spaces: &[ListSpace],
+        max: usize,
+    ) -> Result<usize, Error> {
         let mut count = 0;
         for space in spaces.iter().copied() {
             for lists in &self.lists {
-                let section = Section { namespace_id: &self.namespace_id, space, access, span: Span::ALL };
-                count += lists.count(&section, max.saturating_sub(count)).map_err(unreadable)?;
+                let section = Section {
+                    namespace_id: &self.namespace_id,
+                    space,
+                    access,
+                    span: Span::ALL,
+                };
+                count += lists
+                    .count(&section, max.saturating_sub(count))
+                    .map_err(unreadable)?;
                 if count >= max {
                     return Ok(count);
                 }
@@ -76,8 +105,9 @@ impl<'a> Moment<'a> {
     pub(crate) fn counts(&self) -> Result<BTreeMap<i32, i64>, Error> {
         let mut all = BTreeMap::new();
         for (group, lists) in self.groups.iter().zip(&self.lists) {
-            for (status, count) in
-                lists.counts(&self.namespace_id, self.shown.moved_from(*group)).map_err(unreadable)?
+            for (status, count) in lists
+                .counts(&self.namespace_id, self.shown.moved_from(*group))
+                .map_err(unreadable)?
             {
                 *all.entry(status).or_default() += count;
             }
@@ -87,7 +117,9 @@ impl<'a> Moment<'a> {
 
     /// Whether a row counts that one of the shards has. While a shard is split, another may have it too.
     fn has(&self, number: usize, row: &VisibilityRecord) -> bool {
-        self.groups.get(number).is_some_and(|group| self.shown.has(*group, row))
+        self.groups
+            .get(number)
+            .is_some_and(|group| self.shown.has(*group, row))
     }
 
     /// A page in the order that a filter asks for.
@@ -116,11 +148,24 @@ impl<'a> Moment<'a> {
     }
 
     /// The rows that a plan finds, in those lists that the plan does not exclude.
-    pub(crate) fn rows<'b>(&'b self, plan: &'b Plan, spaces: &[ListSpace], position: Position) -> Rows<'b> {
+    pub(crate) fn rows<'b>(
+        &'b self,
+        plan: &'b Plan,
+        spaces: &[ListSpace],
+        position: Position,
+    ) -> Rows<'b> {
         let begun = position.as_ref().map(|(space, _)| *space);
-        let wanted = |space: &ListSpace| !space.is_excluded(plan) && begun.is_none_or(|begun| *space >= begun);
+        let wanted = |space: &ListSpace| {
+            !space.is_excluded(plan) && begun.is_none_or(|begun| *space >= begun)
+        };
         let spaces = spaces.iter().copied().filter(wanted).collect();
-        Rows { moment: self, plan, spaces, position, cursors: Vec::new() }
+        Rows {
+            moment: self,
+            plan,
+            spaces,
+            position,
+            cursors: Vec::new(),
+        }
     }
 }
 
@@ -138,12 +183,18 @@ impl Rows<'_> {
     /// The next row.
     pub(crate) fn next(&mut self) -> Result<Option<VisibilityRecord>, Error> {
         loop {
-            let near = self.cursors.iter().enumerate().filter_map(|(number, cursor)| Some((cursor.peek()?, number)));
+            let near = self
+                .cursors
+                .iter()
+                .enumerate()
+                .filter_map(|(number, cursor)| Some((cursor.peek()?, number)));
             let nearest = near.min().map(|(_, number)| number);
             match nearest.and_then(|number| self.cursors.get_mut(number)) {
                 Some(cursor) => {
                     let row = cursor.take().map_err(unreadable)?;
-                    if let Some(row) = row.filter(|row| self.moment.has(nearest.unwrap_or_default(), row)) {
+                    if let Some(row) =
+                        row.filter(|row| self.moment.has(nearest.unwrap_or_default(), row))
+                    {
                         return Ok(Some(row));
                     }
                 }
@@ -158,11 +209,26 @@ impl Rows<'_> {
 
     /// Opens the next list. Returns whether there is one.
     fn begin_next(&mut self) -> Result<bool, Error> {
-        let Some(space) = self.spaces.pop_front() else { return Ok(false) };
-        let at = self.position.take().filter(|(begun, _)| *begun == space).map(|(_, at)| at);
+        let Some(space) = self.spaces.pop_front() else {
+            return Ok(false);
+        };
+        let at = self
+            .position
+            .take()
+            .filter(|(begun, _)| *begun == space)
+            .map(|(_, at)| at);
         let span = space.span(self.plan);
-        let section = Section { namespace_id: &self.moment.namespace_id, space, access: &self.plan.access, span };
-        let cursors = self.moment.lists.iter().map(|lists| lists.cursor(&section, at.as_ref()));
+        let section = Section {
+            namespace_id: &self.moment.namespace_id,
+            space,
+            access: &self.plan.access,
+            span,
+        };
+        let cursors = self
+            .moment
+            .lists
+            .iter()
+            .map(|lists| lists.cursor(&section, at.as_ref()));
         self.cursors = cursors.collect::<Result<_, _>>().map_err(unreadable)?;
         Ok(true)
     }

@@ -34,15 +34,21 @@ use crate::service::Namespace;
 #[must_use]
 pub fn info(row: VisibilityRecord) -> WorkflowExecutionInfo {
     let execution = |workflow_id: &str, run_id: &str| {
-        let both = WorkflowExecution { workflow_id: workflow_id.to_string(), run_id: run_id.to_string() };
+        let both = WorkflowExecution {
+            workflow_id: workflow_id.to_string(),
+            run_id: run_id.to_string(),
+        };
         (!workflow_id.is_empty()).then_some(both)
     };
     WorkflowExecutionInfo {
         execution: execution(&row.workflow_id, &row.run_id),
-        r#type: Some(WorkflowType { name: row.workflow_type }),
+        r#type: Some(WorkflowType {
+            name: row.workflow_type,
+        }),
         start_time: time(row.start_ns),
         close_time: time(row.close_ns),
-        execution_duration: duration(row.close_ns.saturating_sub(row.execution_ns)).filter(|_| row.close_ns != 0),
+        execution_duration: duration(row.close_ns.saturating_sub(row.execution_ns))
+            .filter(|_| row.close_ns != 0),
         status: row.status,
         history_length: row.history_length,
         parent_execution: execution(&row.parent_workflow_id, &row.parent_run_id),
@@ -52,7 +58,9 @@ pub fn info(row: VisibilityRecord) -> WorkflowExecutionInfo {
         task_queue: row.task_queue,
         state_transition_count: row.state_transition_count,
         history_size_bytes: row.history_size_bytes,
-        root_execution: Some(execution(&row.root_workflow_id, &row.root_run_id).unwrap_or_default()),
+        root_execution: Some(
+            execution(&row.root_workflow_id, &row.root_run_id).unwrap_or_default(),
+        ),
         ..WorkflowExecutionInfo::default()
     }
 }
@@ -74,16 +82,25 @@ pub(crate) async fn explain_filter<R: Runtime>(
     filter: String,
 ) -> Result<(String, String), Error> {
     let custom = &namespace.search_attributes;
-    let query = Query::parse(&filter, custom).or_else(|why| Query::parse_list(&filter, custom).map_err(|_| why));
+    let query = Query::parse(&filter, custom)
+        .or_else(|why| Query::parse_list(&filter, custom).map_err(|_| why));
     let query = query.map_err(Error::InvalidArgument)?;
     let node = node.clone();
     R::disk(move || {
-        let plan = page::lists(&node, &namespace.id, &gather::part_here(&node))?.plan(&query, spaces_of(&query))?;
+        let plan = page::lists(&node, &namespace.id, &gather::part_here(&node))?
+            .plan(&query, spaces_of(&query))?;
         let pages = format!("; a page looks at {} rows at most", LOOKED_AT_MAX.get());
         let list = match query.order() {
             Some(order) if plan.walk.is_some() => format!("{plan}; ordered by {order}{pages}"),
             Some(order) => format!("{plan}; sorted by {order}, at most {SORTED_MAX} rows"),
-            None => format!("{plan}{}", if plan.access == Access::Scan { pages.as_str() } else { "" }),
+            None => format!(
+                "{plan}{}",
+                if plan.access == Access::Scan {
+                    pages.as_str()
+                } else {
+                    ""
+                }
+            ),
         };
         let count = match query.tally() {
             Some(tally) if tally.types.is_empty() => "counters by status".to_string(),
@@ -101,11 +118,40 @@ mod tests {
 
     #[test]
     fn info_has_the_ids_and_a_duration_only_after_the_close() {
-        let open =
-            VisibilityRecord { workflow_id: "w".into(), run_id: "r".into(), execution_ns: 7, ..Default::default() };
-        let (closed, open) = (info(VisibilityRecord { close_ns: 2_000_000_010, ..open.clone() }), info(open));
-        assert_eq!(open.execution, Some(WorkflowExecution { workflow_id: "w".into(), run_id: "r".into() }));
-        assert_eq!((open.close_time, open.execution_duration, open.parent_execution), (None, None, None));
-        assert_eq!(closed.execution_duration, Some(prost_types::Duration { seconds: 2, nanos: 3 }));
+        let open = VisibilityRecord {
+            workflow_id: "w".into(),
+            run_id: "r".into(),
+            execution_ns: 7,
+            ..Default::default()
+        };
+        let (closed, open) = (
+            info(VisibilityRecord {
+                close_ns: 2_000_000_010,
+                ..open.clone()
+            }),
+            info(open),
+        );
+        assert_eq!(
+            open.execution,
+            Some(WorkflowExecution {
+                workflow_id: "w".into(),
+                run_id: "r".into()
+            })
+        );
+        assert_eq!(
+            (
+                open.close_time,
+                open.execution_duration,
+                open.parent_execution
+            ),
+            (None, None, None)
+        );
+        assert_eq!(
+            closed.execution_duration,
+            Some(prost_types::Duration {
+                seconds: 2,
+                nanos: 3
+            })
+        );
     }
 }

@@ -28,7 +28,9 @@ pub(crate) fn ordered_page<R: Runtime>(
     let position = read_token(page.token)?;
     let lists = page::lists(node, page.namespace_id, page.part)?;
     let plan = lists.plan(page.query, spaces)?;
-    let (rows, end) = lists.ordered(page, order, &plan, spaces, position.as_ref(), cancellation).map_err(refusal)?;
+    let (rows, end) = lists
+        .ordered(page, order, &plan, spaces, position.as_ref(), cancellation)
+        .map_err(refusal)?;
     Ok((rows, end.map(|end| write_token(&end)).unwrap_or_default()))
 }
 
@@ -57,7 +59,9 @@ pub(crate) fn write_token(end: &OrderedPosition) -> Vec<u8> {
 pub(crate) fn read_token(token: &[u8]) -> Result<Option<OrderedPosition>, Error> {
     match token {
         [] => Ok(None),
-        [TOKEN_VERSION, end @ ..] => OrderedPosition::decode(end).map(Some).map_err(|_| invalid_token()),
+        [TOKEN_VERSION, end @ ..] => OrderedPosition::decode(end)
+            .map(Some)
+            .map_err(|_| invalid_token()),
         _ => Err(invalid_token()),
     }
 }
@@ -70,22 +74,37 @@ pub(crate) fn merge(
     pages: Vec<RowsRead>,
 ) -> Result<(Vec<VisibilityRecord>, Vec<u8>), Error> {
     let position = read_token(&ask.token)?;
-    let as_of_ns = position.as_ref().map_or(ask.as_of_ns, OrderedPosition::as_of_ns);
+    let as_of_ns = position
+        .as_ref()
+        .map_or(ask.as_of_ns, OrderedPosition::as_of_ns);
     // A shard's rows after the end of its page are not known. So the merged page ends at the first of these ends.
     let mut cut: Option<OrderedPosition> = None;
     let scan = query.ordered_scan();
     for page in &pages {
         if let Some(end) = read_token(&page.token)?
-            && cut.as_ref().is_none_or(|nearest| end.compare(nearest, scan.as_ref()).is_lt())
+            && cut
+                .as_ref()
+                .is_none_or(|nearest| end.compare(nearest, scan.as_ref()).is_lt())
         {
             cut = Some(end);
         }
     }
-    let mut best = Best::new(order, as_of_ns, position.as_ref().map_or(&[], OrderedPosition::key), ask.size);
+    let mut best = Best::new(
+        order,
+        as_of_ns,
+        position.as_ref().map_or(&[], OrderedPosition::key),
+        ask.size,
+    );
     let place = |row: &VisibilityRecord| OrderedPosition::of(query, order, row, as_of_ns);
-    let is_known =
-        |row: &VisibilityRecord| cut.as_ref().is_none_or(|cut| place(row).compare(cut, scan.as_ref()).is_le());
-    pages.into_iter().flat_map(request::rows).filter(is_known).for_each(|row| best.add(row));
+    let is_known = |row: &VisibilityRecord| {
+        cut.as_ref()
+            .is_none_or(|cut| place(row).compare(cut, scan.as_ref()).is_le())
+    };
+    pages
+        .into_iter()
+        .flat_map(request::rows)
+        .filter(is_known)
+        .for_each(|row| best.add(row));
     sometimes!("lists: ordered pages of several nodes merged");
     let is_full = best.is_full();
     let rows = best.page();
@@ -104,6 +123,10 @@ mod tests {
     #[test]
     fn an_order_of_too_many_rows_is_refused_for_good() {
         let refused = refusal(PageError::TooMany("too many".into()));
-        assert_eq!(refused, Error::InvalidArgument("too many".into()), "clients would repeat others");
+        assert_eq!(
+            refused,
+            Error::InvalidArgument("too many".into()),
+            "clients would repeat others"
+        );
     }
 }

@@ -60,7 +60,19 @@ pub(crate) fn row_page<R: Runtime>(
 }
 
 /// The lists of some shards at this moment.
-pub(crate) fn lists<'a, R: Runtime>(node: &'a Node<R>, namespace_id: &str, part: &Part) -> Result<Moment<'a>, Error> {
-    let shards = part.groups.iter().map(|group| Ok((*group, node.shard(*group)?))).collect::<Result<_, Error>>()?;
-    Ok(Moment::of(shards, RowOwnership::by(Arc::clone(&part.placement)), namespace_id))
+pub(crate) fn lists<'a, R: Runtime>(
+    node: &'a Node<R>,
+    namespace_id: &str,
+    part: &Part,
+) -> Result<Moment<'a>, Error> {
+    let shards = part
+        .groups
+        .iter()
+        .map(|group| Ok((*group, node.shard(*group)?)))
+        .collect::<Result<_, Error>>()?;
+    Ok(Moment::of(
+        shards,
+        RowOwnership::by(Arc::clone(&part.placement)),
+        namespace_id,
+    ))
 }

@@ -65,11 +65,22 @@ pub(crate) struct ListRequest {
 
 impl ListRequest {
     pub(crate) fn new(namespace: &Namespace, lists: ListKind, filter: impl Into<String>) -> Self {
-        Self { namespace: Arc::clone(namespace), lists, filter: filter.into(), token: Vec::new(), size: 0, as_of_ns: 0 }
+        Self {
+            namespace: Arc::clone(namespace),
+            lists,
+            filter: filter.into(),
+            token: Vec::new(),
+            size: 0,
+            as_of_ns: 0,
+        }
     }
 
     pub(crate) fn page(self, size: usize, token: Vec<u8>) -> Self {
-        Self { token, size: size.max(1), ..self }
+        Self {
+            token,
+            size: size.max(1),
+            ..self
+        }
     }
 
     pub(crate) fn query(&self, counts: bool) -> Result<Query, Error> {
@@ -102,7 +113,10 @@ impl ListRequest {
             token: self.token.clone().into(),
             size: self.size as u64,
             as_of_ns: self.as_of_ns,
-            splits: Some(SplitsRecord { shards: placement.first_shards(), splits: placement.splits().to_vec() }),
+            splits: Some(SplitsRecord {
+                shards: placement.first_shards(),
+                splits: placement.splits().to_vec(),
+            }),
         }
     }
 }
@@ -122,16 +136,28 @@ pub(crate) fn rows(read: RowsRead) -> impl Iterator<Item = VisibilityRecord> {
 const TOKEN_VERSION: u8 = 1;
 
 /// How many rows one page may read.
-pub(crate) const LOOKED_AT_MAX: Knob<usize> =
-    Knob::new("lists: rows scanned for a page", mainstay_shard::SCANNED_MAX, &[3, 16]);
+pub(crate) const LOOKED_AT_MAX: Knob<usize> = Knob::new(
+    "lists: rows scanned for a page",
+    mainstay_shard::SCANNED_MAX,
+    &[3, 16],
+);
 
 /// The lists of workflow executions, in the order in which they are shown.
 const EXECUTIONS: [ListSpace; 2] = [ListSpace::Open, ListSpace::Closed];
-const EVERYTHING: [ListSpace; 4] = [ListSpace::Open, ListSpace::Closed, ListSpace::Schedules, ListSpace::Batches];
+const EVERYTHING: [ListSpace; 4] = [
+    ListSpace::Open,
+    ListSpace::Closed,
+    ListSpace::Schedules,
+    ListSpace::Batches,
+];
 
 /// The lists that a filter searches. A filter may ask for the rows of the server's own workflows, too.
 pub(crate) fn spaces_of(query: &Query) -> &'static [ListSpace] {
-    if query.shows_system() { &EVERYTHING } else { &EXECUTIONS }
+    if query.shows_system() {
+        &EVERYTHING
+    } else {
+        &EXECUTIONS
+    }
 }
 
 /// A request for one page.
@@ -148,7 +174,11 @@ pub(crate) struct RowPage<'a> {
 /// The position of a row in list order, like that of its key.
 pub(crate) fn place(row: &VisibilityRecord) -> (ListSpace, Reverse<i64>, String) {
     let space = ListSpace::of(row);
-    let time_ns = if space == ListSpace::Closed { row.close_ns } else { row.start_ns };
+    let time_ns = if space == ListSpace::Closed {
+        row.close_ns
+    } else {
+        row.start_ns
+    };
     (space, Reverse(time_ns), row.run_id.clone())
 }
 
@@ -178,7 +208,13 @@ pub(crate) fn read_token(token: &[u8]) -> Result<Option<(ListSpace, ListPosition
         _ => return Err(invalid()),
     };
     let run_id = String::from_utf8(run_id.to_vec()).map_err(|_| invalid())?;
-    Ok(Some((space, ListPosition { time_ns: i64::from_be_bytes(*time), run_id })))
+    Ok(Some((
+        space,
+        ListPosition {
+            time_ns: i64::from_be_bytes(*time),
+            run_id,
+        },
+    )))
 }
 
 #[cfg(test)]
@@ -187,11 +223,26 @@ mod tests {
 
     #[test]
     fn a_token_names_the_place_of_a_row() {
-        let row = VisibilityRecord { start_ns: 7, close_ns: 9, run_id: "r".into(), ..VisibilityRecord::default() };
-        let (space, at) = read_token(&write_token(&row)).expect("reads").expect("is there");
-        assert_eq!((space, at.time_ns, at.run_id.as_str()), (ListSpace::Closed, 9, "r"));
+        let row = VisibilityRecord {
+            start_ns: 7,
+            close_ns: 9,
+            run_id: "r".into(),
+            ..VisibilityRecord::default()
+        };
+        let (space, at) = read_token(&write_token(&row))
+            .expect("reads")
+            .expect("is there");
+        assert_eq!(
+            (space, at.time_ns, at.run_id.as_str()),
+            (ListSpace::Closed, 9, "r")
+        );
         assert_eq!(read_token(&[]), Ok(None));
-        for garbage in [&b"x"[..], &[1, 9, 0, 0, 0, 0, 0, 0, 0, 0], &[9; 40], &[1, 0, 1]] {
+        for garbage in [
+            &b"x"[..],
+            &[1, 9, 0, 0, 0, 0, 0, 0, 0, 0],
+            &[9; 40],
+            &[1, 0, 1],
+        ] {
             assert!(read_token(garbage).is_err());
         }
     }

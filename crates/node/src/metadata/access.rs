@@ -30,13 +30,20 @@ use crate::state::slots::Place;
 /// For so long after a renewal, a node trusts its copy of the keys.
 const LEASE: Duration = Duration::from_secs(10);
 /// How often a node renews its lease, and the timeout of a renewal.
-const RENEW_EVERY: Knob<Duration> = Knob::near("metadata access: renew every", Duration::from_secs(2));
-const RENEW_WITHIN: Knob<Duration> = Knob::near("metadata access: renew within", Duration::from_secs(3));
-const RENEW_AGAIN_AFTER: Knob<Duration> = Knob::near("metadata access: renew again after", Duration::from_millis(250));
+const RENEW_EVERY: Knob<Duration> =
+    Knob::near("metadata access: renew every", Duration::from_secs(2));
+const RENEW_WITHIN: Knob<Duration> =
+    Knob::near("metadata access: renew within", Duration::from_secs(3));
+const RENEW_AGAIN_AFTER: Knob<Duration> = Knob::near(
+    "metadata access: renew again after",
+    Duration::from_millis(250),
+);
 
 /// The pause between two writes of a key's last use, and after one that failed.
-const USE_PAUSE: Knob<Duration> = Knob::near("metadata access: use pause", Duration::from_millis(100));
-const USE_PAUSE_FAILED: Knob<Duration> = Knob::near("metadata access: use pause failed", Duration::from_secs(5));
+const USE_PAUSE: Knob<Duration> =
+    Knob::near("metadata access: use pause", Duration::from_millis(100));
+const USE_PAUSE_FAILED: Knob<Duration> =
+    Knob::near("metadata access: use pause failed", Duration::from_secs(5));
 
 /// Attempts to change a row that others change, too.
 const CHANGE_TRIES: usize = 8;
@@ -44,14 +51,17 @@ const CHANGE_TRIES: usize = 8;
 /// Whether the lease is valid: this node knows of every revocation that is more than a few seconds old.
 pub(crate) fn is_current<R: Runtime>(node: &Node<R>) -> bool {
     let renewed_at = *lock(&node.0.access_lease.renewed_at);
-    node.is_single_node() || renewed_at.is_some_and(|renewed_at| R::Instant::now() - renewed_at <= LEASE)
+    node.is_single_node()
+        || renewed_at.is_some_and(|renewed_at| R::Instant::now() - renewed_at <= LEASE)
 }
 
 /// Whether at least one renewal has timed out since the last that succeeded.
 pub(crate) fn is_renewal_overdue<R: Runtime>(node: &Node<R>) -> bool {
     let renewed_at = *lock(&node.0.access_lease.renewed_at);
     !node.is_single_node()
-        && renewed_at.is_none_or(|renewed_at| renewed_at.elapsed() > RENEW_EVERY.get() + 2 * RENEW_WITHIN.get())
+        && renewed_at.is_none_or(|renewed_at| {
+            renewed_at.elapsed() > RENEW_EVERY.get() + 2 * RENEW_WITHIN.get()
+        })
 }
 
 /// Returns when this node knows every change that was acknowledged before this call.
@@ -60,7 +70,8 @@ pub(crate) async fn renew_lease<R: Runtime>(node: &Node<R>) -> Result<(), Error>
         return Ok(());
     }
     let (lease, asked) = (&node.0.access_lease, R::Instant::now());
-    let unknown = || Error::Unavailable("this node does not know the latest API keys yet; try again".into());
+    let unknown =
+        || Error::Unavailable("this node does not know the latest API keys yet; try again".into());
     let renewing = async {
         let _one_at_a_time = lease.renewing.lock().await;
         if lock(&lease.renewed_at).is_some_and(|renewed_at| renewed_at >= asked) {
@@ -71,13 +82,19 @@ pub(crate) async fn renew_lease<R: Runtime>(node: &Node<R>) -> Result<(), Error>
         *lock(&lease.renewed_at) = Some(begun);
         Ok(())
     };
-    R::timeout(RENEW_WITHIN.get(), renewing).await.unwrap_or_else(|_| Err(unknown()))
+    R::timeout(RENEW_WITHIN.get(), renewing)
+        .await
+        .unwrap_or_else(|_| Err(unknown()))
 }
 
 /// Renews the lease until the node stops.
 pub(crate) async fn keep_current<R: Runtime>(node: Node<R>) {
     while !node.is_stopped() {
-        let pause = if renew_lease(&node).await.is_ok() { RENEW_EVERY.get() } else { RENEW_AGAIN_AFTER.get() };
+        let pause = if renew_lease(&node).await.is_ok() {
+            RENEW_EVERY.get()
+        } else {
+            RENEW_AGAIN_AFTER.get()
+        };
         node.sleep(pause).await;
     }
 }
@@ -85,7 +102,15 @@ pub(crate) async fn keep_current<R: Runtime>(node: Node<R>) {
 /// Stores a row. Returns when this node has applied it, and the others that can be reached.
 pub(crate) async fn change_access<R: Runtime>(node: &Node<R>, put: PutAccess) -> Result<(), Error> {
     let command_id = propose::first_proposal(node, None).command_id;
-    leader_calls::at_leader(node, StoreAccess { put: put.clone(), command_id }, Duration::ZERO).await?;
+    leader_calls::at_leader(
+        node,
+        StoreAccess {
+            put: put.clone(),
+            command_id,
+        },
+        Duration::ZERO,
+    )
+    .await?;
     await_access(node, &put, LEASE).await
 }
 
@@ -98,7 +123,10 @@ pub(crate) struct StoreAccess {
 
 impl From<peer::PutAccess> for StoreAccess {
     fn from(request: peer::PutAccess) -> Self {
-        Self { put: request.put.unwrap_or_default(), command_id: request.command_id }
+        Self {
+            put: request.put.unwrap_or_default(),
+            command_id: request.command_id,
+        }
     }
 }
 
@@ -112,11 +140,18 @@ impl LeaderCall for StoreAccess {
     }
 
     fn message(&self) -> call::Call {
-        call::Call::PutAccess(peer::PutAccess { put: Some(self.put.clone()), command_id: self.command_id.clone() })
+        call::Call::PutAccess(peer::PutAccess {
+            put: Some(self.put.clone()),
+            command_id: self.command_id.clone(),
+        })
     }
 
     async fn run<R: Runtime>(self, node: &Node<R>, attempt: Attempt) -> Result<Empty, Error> {
-        let proposal = Proposal { command_id: self.command_id, may_repeat: attempt.may_repeat, term: None };
+        let proposal = Proposal {
+            command_id: self.command_id,
+            may_repeat: attempt.may_repeat,
+            term: None,
+        };
         propose::propose_here(node, METADATA_GROUP, command(self.put.clone()), proposal).await?;
         metadata::await_live_nodes(node).await;
         Ok(Empty {})
@@ -124,21 +159,39 @@ impl LeaderCall for StoreAccess {
 }
 
 fn command(put: PutAccess) -> Command {
-    Command { op: Some(Op::PutAccess(put)), ..Command::default() }
+    Command {
+        op: Some(Op::PutAccess(put)),
+        ..Command::default()
+    }
 }
 
 /// Returns when this node knows a change that was stored, or a later one of the same row.
-pub(crate) async fn await_access<R: Runtime>(node: &Node<R>, put: &PutAccess, within: Duration) -> Result<(), Error> {
+pub(crate) async fn await_access<R: Runtime>(
+    node: &Node<R>,
+    put: &PutAccess,
+    within: Duration,
+) -> Result<(), Error> {
     let known = node.state().access.until(|access| contains(access, put));
     let in_time = node.within(R::Instant::now() + within, known).await;
-    in_time.ok_or_else(|| Error::Unavailable("the change is stored, and this node does not know it yet".into()))
+    in_time.ok_or_else(|| {
+        Error::Unavailable("the change is stored, and this node does not know it yet".into())
+    })
 }
 
 /// Revokes a node's public key, whatever name it is used with. `fingerprint`: the key's SHA-256.
-pub(crate) async fn refuse_node<R: Runtime>(node: &Node<R>, fingerprint: [u8; 32]) -> Result<(), Error> {
+pub(crate) async fn refuse_node<R: Runtime>(
+    node: &Node<R>,
+    fingerprint: [u8; 32],
+) -> Result<(), Error> {
     let refuse = |settings: &mut AccessRecord| {
-        if !settings.refused_nodes.iter().any(|refused| **refused == fingerprint) {
-            settings.refused_nodes.push(Bytes::copy_from_slice(&fingerprint));
+        if !settings
+            .refused_nodes
+            .iter()
+            .any(|refused| **refused == fingerprint)
+        {
+            settings
+                .refused_nodes
+                .push(Bytes::copy_from_slice(&fingerprint));
         }
     };
     change_settings(node, refuse).await
@@ -158,7 +211,14 @@ pub(crate) async fn change_settings<R: Runtime>(
             return Ok(());
         }
         tries -= 1;
-        match change_access(node, PutAccess { row: Some(Row::Access(settings)) }).await {
+        match change_access(
+            node,
+            PutAccess {
+                row: Some(Row::Access(settings)),
+            },
+        )
+        .await
+        {
             // This node may be behind, too.
             Err(Error::Aborted(_)) if tries > 0 => renew_lease(node).await?,
             outcome => return outcome,
@@ -171,20 +231,41 @@ pub(crate) async fn note_use<R: Runtime>(node: Node<R>) {
     while !node.is_stopped() {
         let more = node.state().access.used_more.notified();
         let Some(id) = node.state().access.next_used() else {
-            node.sleep_or_wake(Knob::near("metadata access: wait in note use", Duration::from_secs(3_600)).get(), more)
-                .await;
+            node.sleep_or_wake(
+                Knob::near(
+                    "metadata access: wait in note use",
+                    Duration::from_secs(3_600),
+                )
+                .get(),
+                more,
+            )
+            .await;
             continue;
         };
         let (day, access) = (today(&node), node.state().access.now());
         // Another node may have been faster.
-        let Some(key) = access.keys.get(&id).filter(|key| key.last_used_day < day && key.revoked_ns == 0) else {
+        let Some(key) = access
+            .keys
+            .get(&id)
+            .filter(|key| key.last_used_day < day && key.revoked_ns == 0)
+        else {
             continue;
         };
-        let used = KeyRecord { last_used_day: day, ..KeyRecord::clone(key) };
-        let put = command(PutAccess { row: Some(Row::Key(used)) });
+        let used = KeyRecord {
+            last_used_day: day,
+            ..KeyRecord::clone(key)
+        };
+        let put = command(PutAccess {
+            row: Some(Row::Key(used)),
+        });
         // If it fails, the next use of the key tries again.
         let is_noted = propose::propose(&node, METADATA_GROUP, put).await.is_ok();
-        node.sleep(if is_noted { USE_PAUSE.get() } else { USE_PAUSE_FAILED.get() }).await;
+        node.sleep(if is_noted {
+            USE_PAUSE.get()
+        } else {
+            USE_PAUSE_FAILED.get()
+        })
+        .await;
     }
 }
 

@@ -4,7 +4,9 @@
 use std::time::Duration;
 
 use mainstay_api::log::change_deployment::Change;
-use mainstay_api::log::{ChangeDeployment, Command, DeploymentChanged, DeploymentPoll, command::Op, reply};
+use mainstay_api::log::{
+    ChangeDeployment, Command, DeploymentChanged, DeploymentPoll, command::Op, reply,
+};
 use mainstay_api::peer::{Named, Names, call};
 use mainstay_api::record::DeploymentRecord;
 use mainstay_api::temporal::enums::v1::TaskQueueType;
@@ -18,7 +20,10 @@ use crate::node::Node;
 use crate::routing::{metadata, reads};
 
 /// A poll of a version that is one too many is held for so long before it is refused: its worker asks again at once.
-const REFUSAL_DELAY: Knob<Duration> = Knob::near("metadata deployments: refusal delay", Duration::from_secs(5));
+const REFUSAL_DELAY: Knob<Duration> = Knob::near(
+    "metadata deployments: refusal delay",
+    Duration::from_secs(5),
+);
 
 /// Changes a deployment of a namespace.
 pub(crate) async fn change<R: Runtime>(
@@ -36,26 +41,50 @@ pub(crate) async fn change<R: Runtime>(
         change.polled_build_ids = polled_builds(node, namespace_id, &change.name).await;
     }
     let op = Some(Op::ChangeDeployment(change));
-    let command = Command { namespace_id: namespace_id.to_string(), op, ..Command::default() };
+    let command = Command {
+        namespace_id: namespace_id.to_string(),
+        op,
+        ..Command::default()
+    };
     match metadata::commit(node, command).await?.reply {
         Some(reply::Reply::DeploymentChanged(changed)) => Ok(changed),
-        _ => Err(Error::Internal("unexpected response to a change of a deployment".into())),
+        _ => Err(Error::Internal(
+            "unexpected response to a change of a deployment".into(),
+        )),
     }
 }
 
 /// The builds of a deployment whose workers wait for tasks at this node or have polled it lately.
-pub(crate) fn polled_builds_here<R: Runtime>(node: &Node<R>, namespace_id: &str, deployment: &str) -> Vec<String> {
+pub(crate) fn polled_builds_here<R: Runtime>(
+    node: &Node<R>,
+    namespace_id: &str,
+    deployment: &str,
+) -> Vec<String> {
     let kept = node.config().deployments.get().pollers_kept;
-    let mut builds = node.state().version_polls.lately(namespace_id, deployment, kept, node.now());
-    builds.extend(node.state().dispatch.waiting_builds(namespace_id, deployment));
+    let mut builds = node
+        .state()
+        .version_polls
+        .lately(namespace_id, deployment, kept, node.now());
+    builds.extend(
+        node.state()
+            .dispatch
+            .waiting_builds(namespace_id, deployment),
+    );
     builds
 }
 
 /// The same of all nodes.
-async fn polled_builds<R: Runtime>(node: &Node<R>, namespace_id: &str, deployment: &str) -> Vec<String> {
+async fn polled_builds<R: Runtime>(
+    node: &Node<R>,
+    namespace_id: &str,
+    deployment: &str,
+) -> Vec<String> {
     let mut builds = polled_builds_here(node, namespace_id, deployment);
     if !node.is_single_node() {
-        let asked = Named { namespace_id: namespace_id.to_string(), id: deployment.to_string() };
+        let asked = Named {
+            namespace_id: namespace_id.to_string(),
+            id: deployment.to_string(),
+        };
         let others: Vec<Names> = metadata::broadcast(node, call::Call::PolledBuilds(asked)).await;
         builds.extend(others.into_iter().flat_map(|names| names.names));
     }
@@ -75,7 +104,12 @@ pub(crate) async fn find<R: Runtime>(
     if node.state().deployments.get(namespace_id, name).is_none() {
         caught_up.await?;
     } else {
-        let _caught_up = node.within(R::Instant::now() + metadata::APPLIED_WITHIN.get(), caught_up).await;
+        let _caught_up = node
+            .within(
+                R::Instant::now() + metadata::APPLIED_WITHIN.get(),
+                caught_up,
+            )
+            .await;
     }
     Ok(node.state().deployments.get(namespace_id, name))
 }
@@ -88,29 +122,49 @@ pub(crate) async fn register<R: Runtime>(
     queue: (&str, TaskQueueType),
 ) -> Result<(), Error> {
     let (name, queue_type) = queue;
-    let is_known = || node.state().deployments.has_queue(version, namespace_id, name, queue_type);
+    let is_known = || {
+        node.state()
+            .deployments
+            .has_queue(version, namespace_id, name, queue_type)
+    };
     let settings = node.config().deployments.get();
-    node.state().version_polls.polled(namespace_id, version, settings.pollers_kept, node.now());
+    node.state()
+        .version_polls
+        .polled(namespace_id, version, settings.pollers_kept, node.now());
     // Before the cluster knows deployments, every worker counts as one without a version.
-    if is_known() || !settings.enabled || node.level().now() < features::OPERATION_CHANGE_DEPLOYMENT {
+    if is_known() || !settings.enabled || node.level().now() < features::OPERATION_CHANGE_DEPLOYMENT
+    {
         return Ok(());
     }
     let change = ChangeDeployment {
         name: version.deployment.clone(),
         build_id: version.build.clone(),
-        change: Some(Change::Poll(DeploymentPoll { task_queue: name.into(), r#type: queue_type as i32 })),
+        change: Some(Change::Poll(DeploymentPoll {
+            task_queue: name.into(),
+            r#type: queue_type as i32,
+        })),
         ..ChangeDeployment::default()
     };
-    let (registering, namespace_id, version, queue) =
-        (node.clone(), namespace_id.to_string(), version.clone(), name.to_string());
+    let (registering, namespace_id, version, queue) = (
+        node.clone(),
+        namespace_id.to_string(),
+        version.clone(),
+        name.to_string(),
+    );
     // It goes on if the poll ends meanwhile.
     let registered = R::spawn_for_request(async move {
         // A worker begins with many polls at once.
         let _one_at_a_time = registering.state().deployments.registering.lock().await;
-        if registering.state().deployments.has_queue(&version, &namespace_id, &queue, queue_type) {
+        if registering
+            .state()
+            .deployments
+            .has_queue(&version, &namespace_id, &queue, queue_type)
+        {
             return Ok(());
         }
-        self::change(&registering, &namespace_id, change).await.map(drop)
+        self::change(&registering, &namespace_id, change)
+            .await
+            .map(drop)
     });
     match registered.await {
         Ok(Ok(())) => Ok(()),

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use mainstay_api::log::change_nexus_endpoint::Change;
 use mainstay_api::log::command::Op;
-use mainstay_api::log::{CalledEndpoint, ChangeNexusEndpoint, Command, InvalidInput, NexusFacts, reply::Reply};
+use mainstay_api::log::{
+    CalledEndpoint, ChangeNexusEndpoint, Command, InvalidInput, NexusFacts, reply::Reply,
+};
 use mainstay_api::record::NexusEndpointRecord;
 use mainstay_api::temporal::command::v1::{self as commands, command::Attributes};
 use mainstay_base::{RunId, features, sometimes};
@@ -31,10 +33,20 @@ pub(crate) async fn change<R: Runtime>(
     let mut signing_key = Vec::new();
     if matches!(change, Change::Create(_)) {
         id = RunId::from_random(R::random()).to_string();
-        signing_key = [R::random(), R::random()].iter().flat_map(|half| half.to_le_bytes()).collect();
+        signing_key = [R::random(), R::random()]
+            .iter()
+            .flat_map(|half| half.to_le_bytes())
+            .collect();
     }
-    let change = ChangeNexusEndpoint { id, signing_key: signing_key.into(), change: Some(change) };
-    let command = Command { op: Some(Op::ChangeNexusEndpoint(change)), ..Command::default() };
+    let change = ChangeNexusEndpoint {
+        id,
+        signing_key: signing_key.into(),
+        change: Some(change),
+    };
+    let command = Command {
+        op: Some(Op::ChangeNexusEndpoint(change)),
+        ..Command::default()
+    };
     let reply = metadata::commit(node, command).await?;
     Ok(match reply.reply {
         Some(Reply::NexusEndpoint(record)) => Some(record),
@@ -51,7 +63,9 @@ pub(crate) async fn facts<R: Runtime>(
 ) -> Result<Option<NexusFacts>, Error> {
     let mut names = BTreeSet::new();
     for command in commands {
-        if let Some(Attributes::ScheduleNexusOperationCommandAttributes(scheduled)) = &command.attributes {
+        if let Some(Attributes::ScheduleNexusOperationCommandAttributes(scheduled)) =
+            &command.attributes
+        {
             names.insert(scheduled.endpoint.as_str());
         }
     }
@@ -59,7 +73,12 @@ pub(crate) async fn facts<R: Runtime>(
         return Ok(None);
     }
     let mut endpoints = called(node, namespace_id, &names);
-    if endpoints.iter().filter(|endpoint| endpoint.is_allowed).count() < names.len() {
+    if endpoints
+        .iter()
+        .filter(|endpoint| endpoint.is_allowed)
+        .count()
+        < names.len()
+    {
         sometimes!("nexus: leader caught up before it refused an endpoint");
         catch_up(node).await?;
         endpoints = called(node, namespace_id, &names);
@@ -71,14 +90,24 @@ pub(crate) async fn facts<R: Runtime>(
     }))
 }
 
-fn called<R: Runtime>(node: &Node<R>, namespace_id: &str, names: &BTreeSet<&str>) -> Vec<CalledEndpoint> {
+fn called<R: Runtime>(
+    node: &Node<R>,
+    namespace_id: &str,
+    names: &BTreeSet<&str>,
+) -> Vec<CalledEndpoint> {
     let all = node.state().nexus.endpoints();
     let one = |name: &&str| {
         let (id, is_allowed) = match *name {
             system::ENDPOINT => (String::new(), true),
-            name => all.by_name(name).map(|endpoint| (endpoint.id.clone(), allows(endpoint, namespace_id)))?,
+            name => all
+                .by_name(name)
+                .map(|endpoint| (endpoint.id.clone(), allows(endpoint, namespace_id)))?,
         };
-        Some(CalledEndpoint { name: (*name).into(), id, is_allowed })
+        Some(CalledEndpoint {
+            name: (*name).into(),
+            id,
+            is_allowed,
+        })
     };
     names.iter().filter_map(one).collect()
 }

@@ -20,8 +20,12 @@ use crate::service::Namespace;
 use crate::state::slots::Place;
 
 /// How long a node waits for a revision that the leader has stored.
-const KNOWN_WITHIN: Knob<Duration> = Knob::near("metadata namespaces: known within", Duration::from_millis(500));
-const KNOWN_PAUSE: Knob<Duration> = Knob::near("metadata namespaces: known pause", Duration::from_millis(5));
+const KNOWN_WITHIN: Knob<Duration> = Knob::near(
+    "metadata namespaces: known within",
+    Duration::from_millis(500),
+);
+const KNOWN_PAUSE: Knob<Duration> =
+    Knob::near("metadata namespaces: known pause", Duration::from_millis(5));
 
 /// Creates or replaces a namespace, at the metadata group's leader.
 pub(crate) async fn change_namespace<R: Runtime>(
@@ -85,12 +89,18 @@ pub(crate) async fn in_turn<R: Runtime, T: Send + 'static>(
 }
 
 /// Creates or replaces a namespace. One at a time, so that two calls cannot both create the same name.
-async fn store_namespace<R: Runtime>(node: &Node<R>, record: NamespaceRecord) -> Result<Namespace, Error> {
+async fn store_namespace<R: Runtime>(
+    node: &Node<R>,
+    record: NamespaceRecord,
+) -> Result<Namespace, Error> {
     let cloned = node.clone();
     in_turn(node, async move { store_now(&cloned, record).await }).await
 }
 
-async fn store_now<R: Runtime>(node: &Node<R>, mut record: NamespaceRecord) -> Result<Namespace, Error> {
+async fn store_now<R: Runtime>(
+    node: &Node<R>,
+    mut record: NamespaceRecord,
+) -> Result<Namespace, Error> {
     // The state machine stores any record, so the checks below must see every earlier entry. By its turn, a call may find that this node
     // is deposed or its replica quarantined, and the node may lead again before the entry is appended.
     let leadership = node.group(METADATA_GROUP)?.leadership();
@@ -106,34 +116,61 @@ async fn store_now<R: Runtime>(node: &Node<R>, mut record: NamespaceRecord) -> R
             return Ok(stored);
         }
         if registry.by_name(&record.name).is_some() {
-            return Err(Error::NamespaceAlreadyExists("Namespace already exists.".into()));
+            return Err(Error::NamespaceAlreadyExists(
+                "Namespace already exists.".into(),
+            ));
         }
         record.created_ns = node.now().as_nanos();
     } else {
         let current = current.ok_or_else(|| Error::NamespaceNotFound(record.name.clone()))?;
         if current.revision != record.revision {
-            return Err(Error::Unavailable("the namespace was changed meanwhile; try again".into()));
+            return Err(Error::Unavailable(
+                "the namespace was changed meanwhile; try again".into(),
+            ));
         }
     }
     record.revision += 1;
-    let proposal = Proposal { term: leadership.leading.then_some(leadership.term), ..Proposal::default() };
+    let proposal = Proposal {
+        term: leadership.leading.then_some(leadership.term),
+        ..Proposal::default()
+    };
     propose::stamp_and_propose(node, METADATA_GROUP, put(&record), proposal).await?;
-    registry.by_id(&record.id).ok_or_else(|| Error::Internal("a namespace was stored and is not there".into()))
+    registry
+        .by_id(&record.id)
+        .ok_or_else(|| Error::Internal("a namespace was stored and is not there".into()))
 }
 
 /// Does not leave it to a shard's next command to bring this revision.
-pub(crate) async fn put_into_shards<R: Runtime>(node: &Node<R>, record: &NamespaceRecord) -> Result<(), Error> {
+pub(crate) async fn put_into_shards<R: Runtime>(
+    node: &Node<R>,
+    record: &NamespaceRecord,
+) -> Result<(), Error> {
     let groups = node.state().slots.placement().serving();
-    let stored = join_all(groups.into_iter().map(|group| propose::propose(node, group, put(record)))).await;
+    let stored = join_all(
+        groups
+            .into_iter()
+            .map(|group| propose::propose(node, group, put(record))),
+    )
+    .await;
     stored.into_iter().try_for_each(|stored| stored.map(drop))
 }
 
 /// Returns when this node knows this revision of a namespace.
-pub(crate) async fn await_namespace<R: Runtime>(node: &Node<R>, record: &NamespaceRecord) -> Result<(), Error> {
+pub(crate) async fn await_namespace<R: Runtime>(
+    node: &Node<R>,
+    record: &NamespaceRecord,
+) -> Result<(), Error> {
     let deadline = R::Instant::now() + KNOWN_WITHIN.get();
-    while node.state().registry.by_id(&record.id).is_none_or(|known| known.revision < record.revision) {
+    while node
+        .state()
+        .registry
+        .by_id(&record.id)
+        .is_none_or(|known| known.revision < record.revision)
+    {
         if R::Instant::now() >= deadline {
-            return Err(Error::DeadlineExceeded("the namespace is not known yet".into()));
+            return Err(Error::DeadlineExceeded(
+                "the namespace is not known yet".into(),
+            ));
         }
         R::sleep(KNOWN_PAUSE.get()).await;
     }

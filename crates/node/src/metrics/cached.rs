@@ -19,7 +19,11 @@ impl<K: Ord, V> HandleCache<K, V> {
     /// Keeps at most this many.
     #[must_use]
     pub fn new(most: usize) -> Self {
-        Self { known: RwLock::default(), other: OnceLock::new(), most }
+        Self {
+            known: RwLock::default(),
+            other: OnceLock::new(),
+            most,
+        }
     }
 
     /// The handles of a key. `make` creates those of a new key; it gets no key if there are too many.
@@ -28,7 +32,12 @@ impl<K: Ord, V> HandleCache<K, V> {
         K: Borrow<Q>,
         Q: Ord + ToOwned<Owned = K> + ?Sized,
     {
-        if let Some(found) = self.known.read().unwrap_or_else(PoisonError::into_inner).get(key) {
+        if let Some(found) = self
+            .known
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .get(key)
+        {
             return Arc::clone(found);
         }
         let mut known = self.known.write().unwrap_or_else(PoisonError::into_inner);
@@ -49,7 +58,10 @@ impl<K: Ord, V> HandleCache<K, V> {
         K: Clone,
     {
         let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
-        known.iter().map(|(key, value)| (key.clone(), Arc::clone(value))).collect()
+        known
+            .iter()
+            .map(|(key, value)| (key.clone(), Arc::clone(value)))
+            .collect()
     }
 }
 
@@ -65,12 +77,19 @@ impl Room {
     /// Room for this many.
     #[must_use]
     pub const fn new(most: usize) -> Self {
-        Self { taken: AtomicUsize::new(0), most }
+        Self {
+            taken: AtomicUsize::new(0),
+            most,
+        }
     }
 
     /// The value if there is room for it, else [`OTHER`].
     pub fn own<'a>(&self, value: &'a str) -> &'a str {
-        if self.taken.fetch_add(1, Ordering::Relaxed) < self.most { value } else { OTHER }
+        if self.taken.fetch_add(1, Ordering::Relaxed) < self.most {
+            value
+        } else {
+            OTHER
+        }
     }
 }
 
@@ -83,13 +102,19 @@ mod tests {
         let cached: HandleCache<String, String> = HandleCache::new(2);
         let get = |key: &str| cached.get(key, |key| key.unwrap_or(OTHER).to_owned());
         assert!(Arc::ptr_eq(&get("a"), &get("a")));
-        assert_eq!([get("b"), get("c"), get("d"), get("a")].map(|v| v.to_string()), ["b", OTHER, OTHER, "a"]);
+        assert_eq!(
+            [get("b"), get("c"), get("d"), get("a")].map(|v| v.to_string()),
+            ["b", OTHER, OTHER, "a"]
+        );
         assert_eq!(cached.all().len(), 2);
     }
 
     #[test]
     fn the_first_have_histograms() {
         let room = Room::new(2);
-        assert_eq!(["a", "b", "c", "d"].map(|value| room.own(value)), ["a", "b", OTHER, OTHER]);
+        assert_eq!(
+            ["a", "b", "c", "d"].map(|value| room.own(value)),
+            ["a", "b", OTHER, OTHER]
+        );
     }
 }

@@ -30,8 +30,11 @@ impl Calls {
     /// Counts a call that begins. Returns the handles for its end.
     pub(crate) fn begin(&self, operation: &'static str, role: Role) -> Arc<PeerCallMetrics> {
         let outgoing = self.0.get(&operation, |_| {
-            let labels =
-                [("operation", operation), ("service_role", role.name()), ("service_name", Role::Frontend.name())];
+            let labels = [
+                ("operation", operation),
+                ("service_role", role.name()),
+                ("service_name", Role::Frontend.name()),
+            ];
             PeerCallMetrics {
                 requests: counter!("client_requests", &labels),
                 errors: counter!("client_errors", &labels),

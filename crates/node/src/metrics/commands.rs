@@ -31,13 +31,21 @@ struct Command {
 impl Commands {
     /// Counts a command that begins.
     pub(crate) fn begin<R: Runtime>(&self, op: Option<&Op>) -> CommandTimer<R> {
-        let OpSpec { metric: name, store_metric: store, .. } = OpSpec::of(op);
+        let OpSpec {
+            metric: name,
+            store_metric: store,
+            ..
+        } = OpSpec::of(op);
         let command = self.0.get(&name, |_| Command {
             operation: Operation::new(name, Role::History, ALL, ALL),
             store: Access::new("persistence", store, Role::History),
         });
         command.operation.begun();
-        CommandTimer { command, begun: R::Instant::now(), error: Some(ErrorKind::CANCELED) }
+        CommandTimer {
+            command,
+            begun: R::Instant::now(),
+            error: Some(ErrorKind::CANCELED),
+        }
     }
 }
 
@@ -59,7 +67,11 @@ impl<R: Runtime> Drop for CommandTimer<R> {
     fn drop(&mut self) {
         let took = R::Instant::now() - self.begun;
         self.command.operation.ended(took, self.error);
-        self.command.store.ended(took, self.error.is_some_and(|kind| kind.counter == Some(super::errors::FAULT)));
+        self.command.store.ended(
+            took,
+            self.error
+                .is_some_and(|kind| kind.counter == Some(super::errors::FAULT)),
+        );
     }
 }
 
@@ -74,8 +86,16 @@ impl Access {
     fn new(family: &'static str, operation: &'static str, role: Role) -> Self {
         let labels = [("operation", operation), ("service_name", role.name())];
         let names = match family {
-            "persistence" => ["persistence_requests", "persistence_latency", "persistence_errors"],
-            _ => ["visibility_persistence_requests", "visibility_persistence_latency", "visibility_persistence_errors"],
+            "persistence" => [
+                "persistence_requests",
+                "persistence_latency",
+                "persistence_errors",
+            ],
+            _ => [
+                "visibility_persistence_requests",
+                "visibility_persistence_latency",
+                "visibility_persistence_errors",
+            ],
         };
         let [requests, latency, errors] = names;
         Self {

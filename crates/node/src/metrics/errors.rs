@@ -18,24 +18,42 @@ pub struct ErrorKind {
 pub(crate) const FAULT: &str = "service_errors";
 
 const fn kind(name: &'static str, counter: Option<&'static str>) -> ErrorKind {
-    ErrorKind { name, counter, cause: None }
+    ErrorKind {
+        name,
+        counter,
+        cause: None,
+    }
 }
 
 impl ErrorKind {
     /// The caller's time was up.
-    pub const DEADLINE: Self = kind("context_DeadlineExceeded", Some("service_errors_context_timeout"));
+    pub const DEADLINE: Self = kind(
+        "context_DeadlineExceeded",
+        Some("service_errors_context_timeout"),
+    );
     /// The caller went away.
     pub const CANCELED: Self = kind("context_Canceled", Some("service_errors_context_canceled"));
     /// A feature that is switched off.
-    pub const PERMISSION: Self = kind("serviceerror_PermissionDenied", Some("service_errors_unauthorized"));
+    pub const PERMISSION: Self = kind(
+        "serviceerror_PermissionDenied",
+        Some("service_errors_unauthorized"),
+    );
     /// A namespace in a state that does not allow it.
     pub const NAMESPACE_STATE: Self = kind("serviceerror_NamespaceInvalidState", None);
     /// One of several operations was refused.
     pub const MULTI: Self = kind("serviceerror_MultiOperationExecution", None);
-    const NOT_FOUND: Self = kind("serviceerror_NotFound", Some("service_errors_entity_not_found"));
-    const INVALID: Self = kind("serviceerror_InvalidArgument", Some("service_errors_invalid_argument"));
-    const STARTED: Self =
-        kind("serviceerror_WorkflowExecutionAlreadyStarted", Some("service_errors_execution_already_started"));
+    const NOT_FOUND: Self = kind(
+        "serviceerror_NotFound",
+        Some("service_errors_entity_not_found"),
+    );
+    const INVALID: Self = kind(
+        "serviceerror_InvalidArgument",
+        Some("service_errors_invalid_argument"),
+    );
+    const STARTED: Self = kind(
+        "serviceerror_WorkflowExecutionAlreadyStarted",
+        Some("service_errors_execution_already_started"),
+    );
 }
 
 /// The kind of an error.
@@ -43,7 +61,10 @@ impl ErrorKind {
 pub fn kind_of(error: &Error) -> ErrorKind {
     match error {
         Error::NotFound(_) => ErrorKind::NOT_FOUND,
-        Error::NamespaceNotFound(_) => ErrorKind { name: "serviceerror_NamespaceNotFound", ..ErrorKind::NOT_FOUND },
+        Error::NamespaceNotFound(_) => ErrorKind {
+            name: "serviceerror_NamespaceNotFound",
+            ..ErrorKind::NOT_FOUND
+        },
         Error::InvalidArgument(_) | Error::BadCommandSequence(_) => ErrorKind::INVALID,
         Error::FailedPrecondition(_) => kind("serviceerror_FailedPrecondition", None),
         Error::WorkflowNotReady(_) => kind("serviceerror_WorkflowNotReady", None),
@@ -57,7 +78,9 @@ pub fn kind_of(error: &Error) -> ErrorKind {
         },
         Error::QueryFailed { .. } => kind("serviceerror_QueryFailed", None),
         Error::DeadlineExceeded(_) => ErrorKind::DEADLINE,
-        Error::Unavailable(_) | Error::DiscardPending | Error::Moved => kind("serviceerror_Unavailable", Some(FAULT)),
+        Error::Unavailable(_) | Error::DiscardPending | Error::Moved => {
+            kind("serviceerror_Unavailable", Some(FAULT))
+        }
         Error::Aborted(_) | Error::CompletionPagesLost => kind("serviceerror_Aborted", None),
         Error::Unimplemented(_) => kind("serviceerror_Unimplemented", None),
         Error::Internal(_) | Error::Discarded => kind("serviceerror_Internal", Some(FAULT)),

@@ -64,7 +64,9 @@ impl Default for Meter {
 
 /// A span in nanoseconds. None if it is negative.
 pub(crate) fn span(nanos: i64) -> Option<std::time::Duration> {
-    u64::try_from(nanos).ok().map(std::time::Duration::from_nanos)
+    u64::try_from(nanos)
+        .ok()
+        .map(std::time::Duration::from_nanos)
 }
 
 /// None if it begins at no real time, since one sample of decades would spoil every mean. A member's clock begins in 1970, and a worker's

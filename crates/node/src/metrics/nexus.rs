@@ -38,7 +38,13 @@ impl Default for Nexus {
 
 impl Nexus {
     /// An attempt has ended.
-    pub(crate) fn called(&self, namespace: &str, row: &TaskRow, outcome: Option<&Outcome>, took: Duration) {
+    pub(crate) fn called(
+        &self,
+        namespace: &str,
+        row: &TaskRow,
+        outcome: Option<&Outcome>,
+        took: Duration,
+    ) {
         let outcome = match outcome {
             Some(Outcome::Completed(_) | Outcome::Accepted(_)) => "successful",
             Some(Outcome::Started(_)) => "pending",
@@ -48,13 +54,30 @@ impl Nexus {
             Some(Outcome::Retryable(_)) | None => "retryable-error",
         };
         let (all, [requests, latency]) = match row.kind() {
-            Kind::Callback => (&self.callbacks, ["callback_outbound_requests", "callback_outbound_latency"]),
-            _ => (&self.operations, ["nexus_outbound_requests", "nexus_outbound_latency"]),
+            Kind::Callback => (
+                &self.callbacks,
+                ["callback_outbound_requests", "callback_outbound_latency"],
+            ),
+            _ => (
+                &self.operations,
+                ["nexus_outbound_requests", "nexus_outbound_latency"],
+            ),
         };
-        let series = all.get(&(namespace.to_owned(), row.task_queue.clone(), row.kind(), outcome), |key| {
-            let timed = key.filter(|(_, destination, ..)| self.timed.own(destination) != OTHER);
-            Series { requests: counter!(requests, &labels(key)), latency: histogram!(latency, &labels(timed)) }
-        });
+        let series = all.get(
+            &(
+                namespace.to_owned(),
+                row.task_queue.clone(),
+                row.kind(),
+                outcome,
+            ),
+            |key| {
+                let timed = key.filter(|(_, destination, ..)| self.timed.own(destination) != OTHER);
+                Series {
+                    requests: counter!(requests, &labels(key)),
+                    latency: histogram!(latency, &labels(timed)),
+                }
+            },
+        );
         series.requests.increment(1);
         series.latency.record(took.as_secs_f64());
     }

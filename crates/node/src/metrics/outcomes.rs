@@ -4,7 +4,9 @@
 use std::sync::Arc;
 
 use mainstay_api::record::VisibilityRecord;
-use mainstay_api::temporal::enums::v1::{CommandType, TimeoutType, WorkflowExecutionStatus as Status};
+use mainstay_api::temporal::enums::v1::{
+    CommandType, TimeoutType, WorkflowExecutionStatus as Status,
+};
 use mainstay_engine::{Note, ScheduleNote};
 use metrics::{Counter, Histogram, counter, histogram};
 
@@ -60,9 +62,18 @@ struct InNamespace {
 impl InNamespace {
     /// `timed`: the name, if the namespace has histograms of its own.
     fn new(namespace: &str, timed: &str) -> Self {
-        let labels = [("namespace", timed.to_owned()), ("service_name", "history".to_owned())];
-        let delays = [("namespace", timed.to_owned()), ("service_name", "worker".to_owned())];
-        let schedules = [("namespace", namespace.to_owned()), ("service_name", "worker".to_owned())];
+        let labels = [
+            ("namespace", timed.to_owned()),
+            ("service_name", "history".to_owned()),
+        ];
+        let delays = [
+            ("namespace", timed.to_owned()),
+            ("service_name", "worker".to_owned()),
+        ];
+        let schedules = [
+            ("namespace", namespace.to_owned()),
+            ("service_name", "worker".to_owned()),
+        ];
         Self {
             transitions: histogram!("state_transition_count", &labels),
             history_count: histogram!("history_count", &labels),
@@ -158,7 +169,9 @@ impl Outcomes {
 
     /// A run made a transition.
     pub(crate) fn transition(&self, registry: &Registry, namespace_id: &str) {
-        self.namespace(registry, namespace_id).transitions.record(1.0);
+        self.namespace(registry, namespace_id)
+            .transitions
+            .record(1.0);
     }
 
     /// A run closed.
@@ -169,7 +182,9 @@ impl Outcomes {
         let took = row.close_ns.saturating_sub(row.start_ns).max(0) as f64 / 1e9;
         let (status, key) = (row.status(), (row.namespace_id, row.workflow_type));
         let closed = self.types.get(&key, |known| match known {
-            Some((id, name)) => OfType::new(&label(registry, Some(id)), name, self.types_timed.own(name)),
+            Some((id, name)) => {
+                OfType::new(&label(registry, Some(id)), name, self.types_timed.own(name))
+            }
             None => OfType::new(OTHER, OTHER, OTHER),
         });
         match status {
@@ -188,17 +203,23 @@ impl Outcomes {
     pub(crate) fn noted(&self, registry: &Registry, note: &Note) {
         match note {
             Note::ActivityTimedOut { namespace_id, kind } => {
-                self.namespace(registry, namespace_id).activity_timeouts.count(*kind);
+                self.namespace(registry, namespace_id)
+                    .activity_timeouts
+                    .count(*kind);
             }
             Note::WorkflowTaskTimedOut { namespace_id, kind } => {
-                self.namespace(registry, namespace_id).workflow_task_timeouts.count(*kind);
+                self.namespace(registry, namespace_id)
+                    .workflow_task_timeouts
+                    .count(*kind);
             }
             Note::Schedule { namespace_id, what } => {
                 let namespace = self.namespace(registry, namespace_id);
                 match what {
                     ScheduleNote::Acted { delay_ns } => {
                         namespace.acted.increment(1);
-                        namespace.action_delay.record((*delay_ns).max(0) as f64 / 1e9);
+                        namespace
+                            .action_delay
+                            .record((*delay_ns).max(0) as f64 / 1e9);
                     }
                     ScheduleNote::ActionFailed => namespace.action_errors.increment(1),
                     ScheduleNote::MissedCatchupWindow => namespace.missed.increment(1),

@@ -25,7 +25,9 @@ impl QueueLimits {
     pub(crate) fn report(&self, queues: &[(Names, QueueLimit, PermitUsage)]) {
         let current: BTreeSet<Names> = queues.iter().map(|(names, ..)| names.clone()).collect();
         let mut reported = lock(&self.0);
-        reported.difference(&current).for_each(|gone| set(gone, &QueueLimit::default(), &PermitUsage::default()));
+        reported
+            .difference(&current)
+            .for_each(|gone| set(gone, &QueueLimit::default(), &PermitUsage::default()));
         let (mut other_limit, mut other_usage) = (QueueLimit::default(), PermitUsage::default());
         for (names, limit, usage) in queues {
             if reported.len() < QUEUES_MAX || reported.contains(names) {
@@ -45,7 +47,10 @@ impl QueueLimits {
 }
 
 fn set((namespace, queue): &Names, limit: &QueueLimit, usage: &PermitUsage) {
-    let labels = [("namespace", namespace.clone()), ("taskqueue", queue.clone())];
+    let labels = [
+        ("namespace", namespace.clone()),
+        ("taskqueue", queue.clone()),
+    ];
     gauge!("mainstay_task_queue_running", &labels).set(usage.in_use);
     gauge!("mainstay_task_queue_running_limit", &labels).set(limit.running_max);
     gauge!("mainstay_task_queue_full_keys", &labels).set(usage.full_keys);

@@ -48,9 +48,17 @@ impl Queue {
             QueueKind::Activity => ("AddActivityTask", "PollActivityTaskQueue"),
             QueueKind::Nexus => ("DispatchNexusTask", "PollNexusTaskQueue"),
         };
-        let labels = |operation: &str, namespace: &str, name: &str| labels(operation, namespace, name, kind);
-        let (manager, poll) = (labels("TaskQueueMgr", &namespace, name), labels(poll, &namespace, name));
-        let times = labels("TaskQueueMgr", if timed == OTHER { OTHER } else { &namespace }, timed);
+        let labels =
+            |operation: &str, namespace: &str, name: &str| labels(operation, namespace, name, kind);
+        let (manager, poll) = (
+            labels("TaskQueueMgr", &namespace, name),
+            labels(poll, &namespace, name),
+        );
+        let times = labels(
+            "TaskQueueMgr",
+            if timed == OTHER { OTHER } else { &namespace },
+            timed,
+        );
         Self {
             added: counter!("service_requests", "operation" => add, "service_name" => "matching", "namespace" => namespace.clone()),
             sync: histogram!("syncmatch_latency", &times),
@@ -97,7 +105,12 @@ impl Queue {
     }
 }
 
-fn labels(operation: &str, namespace: &str, name: &str, kind: QueueKind) -> [(&'static str, String); 6] {
+fn labels(
+    operation: &str,
+    namespace: &str,
+    name: &str,
+    kind: QueueKind,
+) -> [(&'static str, String); 6] {
     let task_type = match kind {
         QueueKind::Workflow => "Workflow",
         QueueKind::Activity => "Activity",
@@ -127,9 +140,17 @@ impl Queues {
     pub(crate) fn of(&self, key: &QueueKey, sticky: bool) -> Arc<Queue> {
         if sticky {
             let shared = (key.namespace_id.clone(), key.kind == QueueKind::Activity);
-            let named =
-                |id: Option<&str>| Queue::new(label(&self.registry, id), STICKY, self.timed.own(STICKY), key.kind);
-            return self.sticky.get(&shared, |shared| named(shared.map(|(id, _)| id.as_str())));
+            let named = |id: Option<&str>| {
+                Queue::new(
+                    label(&self.registry, id),
+                    STICKY,
+                    self.timed.own(STICKY),
+                    key.kind,
+                )
+            };
+            return self
+                .sticky
+                .get(&shared, |shared| named(shared.map(|(id, _)| id.as_str())));
         }
         self.normal.get(key, |known| match known {
             Some(key) => {
@@ -145,7 +166,9 @@ impl Queues {
         // A namespace that is registered again has the labels of the deleted one.
         let mut totals: BTreeMap<_, (usize, Duration)> = BTreeMap::new();
         let mut add = |namespace: &str, name: &str, kind, (count, age): (usize, Duration)| {
-            let total = totals.entry(labels("TaskQueueMgr", namespace, name, kind)).or_default();
+            let total = totals
+                .entry(labels("TaskQueueMgr", namespace, name, kind))
+                .or_default();
             *total = (total.0 + count, total.1.max(age));
         };
         let (own, empty) = (self.normal.all(), (0, Duration::ZERO));
@@ -155,11 +178,20 @@ impl Queues {
                 add(OTHER, &key.name, key.kind, empty);
                 *namespace = label(&self.registry, Some(&key.namespace_id));
             }
-            add(&namespace, &key.name, key.kind, backlogs.remove(key).unwrap_or(empty));
+            add(
+                &namespace,
+                &key.name,
+                key.kind,
+                backlogs.remove(key).unwrap_or(empty),
+            );
         }
         if own.len() >= QUEUES {
-            [QueueKind::Workflow, QueueKind::Activity].into_iter().for_each(|kind| add(OTHER, OTHER, kind, empty));
-            backlogs.into_iter().for_each(|(key, backlog)| add(OTHER, OTHER, key.kind, backlog));
+            [QueueKind::Workflow, QueueKind::Activity]
+                .into_iter()
+                .for_each(|kind| add(OTHER, OTHER, kind, empty));
+            backlogs
+                .into_iter()
+                .for_each(|(key, backlog)| add(OTHER, OTHER, key.kind, backlog));
         }
         for (labels, (count, age)) in totals {
             gauge!("approximate_backlog_count", &labels).set(count as f64);

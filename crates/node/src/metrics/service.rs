@@ -48,7 +48,11 @@ impl Operation {
     pub fn new(name: &str, role: Role, namespace: &str, timed: &str) -> Self {
         let service = role.name().to_owned();
         let labels = |namespace: &str| {
-            [("operation", name.to_owned()), ("service_name", service.clone()), ("namespace", namespace.to_owned())]
+            [
+                ("operation", name.to_owned()),
+                ("service_name", service.clone()),
+                ("namespace", namespace.to_owned()),
+            ]
         };
         let (times, labels) = (labels(timed), labels(namespace));
         Self {
@@ -71,7 +75,10 @@ impl Operation {
         self.pending.decrement(1.0);
         self.latency.record(took.as_secs_f64());
         if let Some(kind) = failed {
-            self.errors.get(&kind, |kind| self.counters(kind)).iter().for_each(|counter| counter.increment(1));
+            self.errors
+                .get(&kind, |kind| self.counters(kind))
+                .iter()
+                .for_each(|counter| counter.increment(1));
         }
     }
 

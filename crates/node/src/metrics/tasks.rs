@@ -45,7 +45,12 @@ impl Task {
 
 impl Tasks {
     /// A task was done. `since_due`: how long it was due, if that is known.
-    pub(crate) fn done(&self, operation: &'static str, took: Duration, since_due: Option<Duration>) {
+    pub(crate) fn done(
+        &self,
+        operation: &'static str,
+        took: Duration,
+        since_due: Option<Duration>,
+    ) {
         let task = self.0.get(&operation, |_| Task::new(operation));
         task.requests.increment(1);
         task.attempts.record(1.0);
@@ -86,9 +91,12 @@ pub(crate) fn timer_operation(kind: Kind) -> &'static str {
 /// The operation of a message.
 pub(crate) fn message_operation(body: Option<&Body>) -> &'static str {
     match body {
-        Some(Body::StartChild(_) | Body::ReleaseChild(_) | Body::WithdrawStart(_) | Body::AskChild(_)) => {
-            "TransferActiveTaskStartChildExecution"
-        }
+        Some(
+            Body::StartChild(_)
+            | Body::ReleaseChild(_)
+            | Body::WithdrawStart(_)
+            | Body::AskChild(_),
+        ) => "TransferActiveTaskStartChildExecution",
         Some(Body::CloseChild(_) | Body::ChildClosed(_)) => "TransferActiveTaskCloseExecution",
         Some(Body::SignalExternal(_)) => "TransferActiveTaskSignalExecution",
         Some(Body::CancelExternal(_)) => "TransferActiveTaskCancelExecution",

@@ -24,22 +24,38 @@ pub(super) async fn deliver<R: Runtime>(
     mut completion: NexusCompletion,
     close_ns: i64,
 ) -> Outcome {
-    if let Some(Outcome::Completed(payload)) = &mut completion.outcome.get_or_insert_default().result
+    if let Some(Outcome::Completed(payload)) =
+        &mut completion.outcome.get_or_insert_default().result
         && *payload == Payload::default()
     {
         *payload = content::null();
     }
     if target.url == SYSTEM_CALLBACK {
         let delivered = deliver_here(node, &target, completion).await;
-        return delivered.map_or_else(|refusal| completion::refused(&refusal), |()| Outcome::Accepted(true));
+        return delivered.map_or_else(
+            |refusal| completion::refused(&refusal),
+            |()| Outcome::Accepted(true),
+        );
     }
     // The allowlist may have changed since the workflow began. It is retried, so that the result is not lost to a mistake in a setting.
-    if let Err(why) = node.state().nexus.endpoints().check_callback(&target.url, &node.config().nexus.settings.get()) {
+    if let Err(why) = node
+        .state()
+        .nexus
+        .endpoints()
+        .check_callback(&target.url, &node.config().nexus.settings.get())
+    {
         return completion::undelivered(why);
     }
     sometimes!("nexus: callback sent over HTTP");
     match completion::write_request(&target.url, &target.header, &completion, close_ns) {
-        Ok(request) => match send(node, with_credentials(request), RESPONSE_SIZE_MAX, CALL_TIMEOUT.get()).await {
+        Ok(request) => match send(
+            node,
+            with_credentials(request),
+            RESPONSE_SIZE_MAX,
+            CALL_TIMEOUT.get(),
+        )
+        .await
+        {
             Ok(response) => completion::read_response(&response),
             Err(error) => completion::undelivered(error.to_string()),
         },
@@ -71,7 +87,11 @@ async fn deliver_here<R: Runtime>(
     // The handler's namespace may have a higher limit. If the completion were refused, the caller would wait for ever.
     let max = result_size_max(node, &operation.namespace_id);
     limit_size(outcome, max, |size| {
-        final_call_error(format!("the result has {size} bytes, and the limit of this namespace is {max}"))
+        final_call_error(format!(
+            "the result has {size} bytes, and the limit of this namespace is {max}"
+        ))
     });
-    completions::complete(node, operation, completion).await.map_err(completions::refusal_of)
+    completions::complete(node, operation, completion)
+        .await
+        .map_err(completions::refusal_of)
 }

@@ -1,7 +1,9 @@
 //! Completions of asynchronous operations, from handlers in this cluster or over HTTP.
 
 use mainstay_api::log::command::Op;
-use mainstay_api::log::{Command, CompleteNexusOperation, NexusCompletion, NexusOperationReference};
+use mainstay_api::log::{
+    Command, CompleteNexusOperation, NexusCompletion, NexusOperationReference,
+};
 use mainstay_engine::Error;
 use mainstay_nexus::failure::{self, handler_error};
 use mainstay_nexus::server::{Refusal, bad_request};
@@ -13,12 +15,20 @@ use crate::node::Node;
 use crate::routing::propose;
 
 /// The operation of a completion token that this cluster has signed.
-pub(crate) async fn operation_of<R: Runtime>(node: &Node<R>, token: &str) -> Result<NexusOperationReference, Refusal> {
+pub(crate) async fn operation_of<R: Runtime>(
+    node: &Node<R>,
+    token: &str,
+) -> Result<NexusOperationReference, Refusal> {
     // The key never changes. A node that has not applied it yet must not refuse a token for good.
     if !node.state().nexus.endpoints().key.exists() {
         endpoints::catch_up(node).await.map_err(refusal_of)?;
     }
-    node.state().nexus.endpoints().key.verify(token).ok_or_else(|| bad_request("invalid callback token"))
+    node.state()
+        .nexus
+        .endpoints()
+        .key
+        .verify(token)
+        .ok_or_else(|| bad_request("invalid callback token"))
 }
 
 pub(crate) async fn complete<R: Runtime>(
@@ -26,14 +36,24 @@ pub(crate) async fn complete<R: Runtime>(
     operation: NexusOperationReference,
     completion: NexusCompletion,
 ) -> Result<(), Error> {
-    let outcome = completion.outcome.as_ref().and_then(|outcome| outcome.result.as_ref());
+    let outcome = completion
+        .outcome
+        .as_ref()
+        .and_then(|outcome| outcome.result.as_ref());
     if size_of(outcome) > result_size_max(node, &operation.namespace_id) {
         return Err(Error::invalid("invalid result content"));
     }
     let (namespace_id, workflow_id) = (operation.namespace_id.clone(), operation.entity_id.clone());
-    let op =
-        Op::CompleteNexusOperation(CompleteNexusOperation { operation: Some(operation), completion: Some(completion) });
-    let command = Command { namespace_id, workflow_id, op: Some(op), ..Command::default() };
+    let op = Op::CompleteNexusOperation(CompleteNexusOperation {
+        operation: Some(operation),
+        completion: Some(completion),
+    });
+    let command = Command {
+        namespace_id,
+        workflow_id,
+        op: Some(op),
+        ..Command::default()
+    };
     propose::run_command(node, command).await.map(drop)
 }
 

@@ -28,15 +28,16 @@ const CALL_OVERHEAD_BYTES: usize = 16 << 10;
 
 /// The largest result or failure that a namespace's operations may get.
 fn result_size_max<R: Runtime>(node: &Node<R>, namespace_id: &str) -> usize {
-    usize::try_from(limits::of_namespace(node, namespace_id, node.level().now()).blob_size).unwrap_or(usize::MAX)
+    usize::try_from(limits::of_namespace(node, namespace_id, node.level().now()).blob_size)
+        .unwrap_or(usize::MAX)
 }
 
 fn size_of(outcome: Option<&Outcome>) -> usize {
     match outcome {
         Some(Outcome::Completed(payload)) => payload.encoded_len(),
-        Some(Outcome::Failed(failure) | Outcome::Canceled(failure) | Outcome::Retryable(failure)) => {
-            failure.encoded_len()
-        }
+        Some(
+            Outcome::Failed(failure) | Outcome::Canceled(failure) | Outcome::Retryable(failure),
+        ) => failure.encoded_len(),
         Some(Outcome::Started(_) | Outcome::Accepted(_) | Outcome::TimedOut(_)) | None => 0,
     }
 }
@@ -46,7 +47,9 @@ fn limit_size(outcome: &mut Option<Outcome>, max: usize, too_large: impl FnOnce(
     let size = size_of(outcome.as_ref());
     match outcome {
         _ if size <= max => {}
-        Some(Outcome::Failed(failure) | Outcome::Canceled(failure) | Outcome::Retryable(failure)) => {
+        Some(
+            Outcome::Failed(failure) | Outcome::Canceled(failure) | Outcome::Retryable(failure),
+        ) => {
             *failure = mainstay_engine::failures::truncated(failure);
         }
         _ => *outcome = Some(too_large(size)),
@@ -63,10 +66,15 @@ async fn send<R: Runtime>(
     let Some(client) = &node.config().nexus.http_client else {
         return Err(HttpError::Transport("this node has no HTTP client".into()));
     };
-    let Resources { results, outbound_connections, .. } = node.resources();
-    request
-        .extensions_mut()
-        .insert(CallShares { responses: results.clone(), idle_connections: outbound_connections.capacity() });
+    let Resources {
+        results,
+        outbound_connections,
+        ..
+    } = node.resources();
+    request.extensions_mut().insert(CallShares {
+        responses: results.clone(),
+        idle_connections: outbound_connections.capacity(),
+    });
     let sent = R::timeout(timeout, client.send(request, body_size_max)).await;
     sent.unwrap_or_else(|_| Err(HttpError::Transport("request timed out".into())))
 }

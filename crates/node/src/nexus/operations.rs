@@ -12,7 +12,9 @@ use mainstay_base::sometimes;
 use mainstay_engine::{Error, outbound};
 use mainstay_nexus::address::SYSTEM_CALLBACK;
 use mainstay_nexus::endpoints::{Endpoint, allows};
-use mainstay_nexus::failure::{BAD_REQUEST, NOT_FOUND, UNAUTHORIZED, call_error, final_call_error, handler_error};
+use mainstay_nexus::failure::{
+    BAD_REQUEST, NOT_FOUND, UNAUTHORIZED, call_error, final_call_error, handler_error,
+};
 use mainstay_nexus::{client, content, header, link, result, server, system, worker};
 use mainstay_runtime::Runtime;
 use mainstay_runtime::http_client::{HttpError, WithCredentials};
@@ -38,12 +40,15 @@ struct Target {
 /// A new endpoint of the same name takes over.
 fn endpoint_of<R: Runtime>(node: &Node<R>, record: &NexusOperationRecord) -> Option<Endpoint> {
     let all = node.state().nexus.endpoints();
-    all.by_id(&record.endpoint_id).or_else(|| all.by_name(&record.endpoint)).cloned()
+    all.by_id(&record.endpoint_id)
+        .or_else(|| all.by_name(&record.endpoint))
+        .cloned()
 }
 
 /// Whether a call may need a connection to another server. A node that has just started may not know the endpoint yet.
 pub(super) fn is_external<R: Runtime>(node: &Node<R>, record: &NexusOperationRecord) -> bool {
-    record.endpoint != system::ENDPOINT && endpoint_of(node, record).is_none_or(|endpoint| !endpoint.url.is_empty())
+    record.endpoint != system::ENDPOINT
+        && endpoint_of(node, record).is_none_or(|endpoint| !endpoint.url.is_empty())
 }
 
 /// The inner error is the result of an attempt in which nobody is called.
@@ -59,18 +64,31 @@ async fn target_of<R: Runtime>(
         None => endpoints::catch_up(node).await.map(|()| find())?,
     };
     let Some(endpoint) = found else {
-        return Ok(Err(Outcome::Failed(handler_error(NOT_FOUND, "endpoint not registered"))));
+        return Ok(Err(Outcome::Failed(handler_error(
+            NOT_FOUND,
+            "endpoint not registered",
+        ))));
     };
     if !is_usable(&endpoint) {
-        let text = format!("caller namespace {:?} unauthorized for {:?}", caller.name, endpoint.name);
+        let text = format!(
+            "caller namespace {:?} unauthorized for {:?}",
+            caller.name, endpoint.name
+        );
         return Ok(Err(Outcome::Failed(handler_error(UNAUTHORIZED, text))));
     }
     let Some((due_ns, kind)) = outbound::next_timeout(record) else {
-        return Ok(Ok(Target { endpoint, timeout: CALL_TIMEOUT.get() }));
+        return Ok(Ok(Target {
+            endpoint,
+            timeout: CALL_TIMEOUT.get(),
+        }));
     };
-    let left = span(due_ns.saturating_sub(node.now().as_nanos())).filter(|left| *left >= CALL_TIMEOUT_MIN);
+    let left =
+        span(due_ns.saturating_sub(node.now().as_nanos())).filter(|left| *left >= CALL_TIMEOUT_MIN);
     Ok(left
-        .map(|left| Target { endpoint, timeout: left.min(CALL_TIMEOUT.get()) })
+        .map(|left| Target {
+            endpoint,
+            timeout: left.min(CALL_TIMEOUT.get()),
+        })
         .ok_or(Outcome::TimedOut(kind as i32)))
 }
 
@@ -100,13 +118,17 @@ pub(super) async fn start<R: Runtime>(
         request_id: record.request_id.clone(),
     };
     let token = node.state().nexus.endpoints().key.sign(&reference);
-    let token = token.ok_or_else(|| Error::Unavailable("the key of completion tokens is not known yet".into()))?;
+    let token = token.ok_or_else(|| {
+        Error::Unavailable("the key of completion tokens is not known yet".into())
+    })?;
     let links: Vec<_> = link::to_url(&back).into_iter().collect();
     let mut header = std::mem::take(&mut record.header);
     header.insert(header::REQUEST_ID.into(), record.request_id.clone());
     header.insert(header::LINK.into(), link::header_value(&links));
     if let Some(left) = time_for_operation(&record, node.now().as_nanos()) {
-        header.entry(header::OPERATION_TIMEOUT.into()).or_insert_with(|| header::write_timeout(left));
+        header
+            .entry(header::OPERATION_TIMEOUT.into())
+            .or_insert_with(|| header::write_timeout(left));
     }
     let start = StartOperationRequest {
         service: record.service,
@@ -117,10 +139,21 @@ pub(super) async fn start<R: Runtime>(
         callback_header: [(header::CALLBACK_TOKEN.to_owned(), token)].into(),
         links,
     };
-    Ok(call(node, caller, &target, header, request::Variant::StartOperation(start)).await)
+    Ok(call(
+        node,
+        caller,
+        &target,
+        header,
+        request::Variant::StartOperation(start),
+    )
+    .await)
 }
 
-fn callback_url<R: Runtime>(node: &Node<R>, caller: &Namespace, endpoint: &Endpoint) -> Option<String> {
+fn callback_url<R: Runtime>(
+    node: &Node<R>,
+    caller: &Namespace,
+    endpoint: &Endpoint,
+) -> Option<String> {
     let config = &node.config().nexus;
     let settings = config.settings.get();
     if endpoint.url.is_empty() && settings.uses_system_callback {
@@ -131,8 +164,16 @@ fn callback_url<R: Runtime>(node: &Node<R>, caller: &Namespace, endpoint: &Endpo
 
 /// How long the handler has once it has started the operation.
 fn time_for_operation(record: &NexusOperationRecord, now_ns: i64) -> Option<Duration> {
-    let rest = || record.scheduled_ns.saturating_add(record.schedule_to_close_ns).saturating_sub(now_ns);
-    let limits = [(record.schedule_to_close_ns != 0).then(rest), Some(record.start_to_close_ns).filter(|ns| *ns != 0)];
+    let rest = || {
+        record
+            .scheduled_ns
+            .saturating_add(record.schedule_to_close_ns)
+            .saturating_sub(now_ns)
+    };
+    let limits = [
+        (record.schedule_to_close_ns != 0).then(rest),
+        Some(record.start_to_close_ns).filter(|ns| *ns != 0),
+    ];
     limits.into_iter().flatten().min().and_then(span)
 }
 
@@ -155,21 +196,35 @@ async fn call<R: Runtime>(
     mut header: BTreeMap<String, String>,
     variant: request::Variant,
 ) -> NexusResult {
-    let (is_start, size_max) =
-        (matches!(variant, request::Variant::StartOperation(_)), result_size_max(node, &caller.id));
+    let (is_start, size_max) = (
+        matches!(variant, request::Variant::StartOperation(_)),
+        result_size_max(node, &caller.id),
+    );
     header.insert(header::USER_AGENT.into(), header::SERVER_AGENT.into());
-    header.insert(header::REQUEST_TIMEOUT.into(), header::write_timeout(*timeout));
-    let mut request = Request { header, variant: Some(variant), ..Request::default() };
+    header.insert(
+        header::REQUEST_TIMEOUT.into(),
+        header::write_timeout(*timeout),
+    );
+    let mut request = Request {
+        header,
+        variant: Some(variant),
+        ..Request::default()
+    };
     // The workflow gets Temporal's message, which names no limit.
     let too_large = || {
         tracing::warn!(component = "nexus", namespace = %caller.name, size_max, "a Nexus result is above limit.blobSize.error");
         final_call_error(HttpError::TooLarge.to_string())
     };
     let mut outcome = if endpoint.url.is_empty() {
-        if let Some(request::Variant::StartOperation(StartOperationRequest { payload: Some(input), .. })) =
-            &request.variant
+        if let Some(request::Variant::StartOperation(StartOperationRequest {
+            payload: Some(input),
+            ..
+        })) = &request.variant
         {
-            let (size, max) = (prost::Message::encoded_len(input), result_size_max(node, &endpoint.namespace_id));
+            let (size, max) = (
+                prost::Message::encoded_len(input),
+                result_size_max(node, &endpoint.namespace_id),
+            );
             if size > max {
                 let text = format!(
                     "input exceeds size limit: it has {size} bytes, and the limit of the handler's namespace is {max}"
@@ -178,11 +233,18 @@ async fn call<R: Runtime>(
             }
         }
         // What a worker would see if the request had come over HTTP.
-        request.capabilities = Some(request::Capabilities { temporal_failure_responses: is_start });
-        request.header.extend((!is_start).then(|| ("content-length".into(), "0".into())));
+        request.capabilities = Some(request::Capabilities {
+            temporal_failure_responses: is_start,
+        });
+        request
+            .header
+            .extend((!is_start).then(|| ("content-length".into(), "0".into())));
         request.endpoint.clone_from(&endpoint.name);
         let queue = tasks::queue(&endpoint.namespace_id, &endpoint.task_queue);
-        worker::result_of(tasks::dispatch(node, queue, request, *timeout).await, is_start)
+        worker::result_of(
+            tasks::dispatch(node, queue, request, *timeout).await,
+            is_start,
+        )
     } else {
         sometimes!("nexus: external endpoint called");
         let mut sent = match client::write_request(&endpoint.url, &request) {

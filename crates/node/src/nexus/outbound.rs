@@ -24,10 +24,13 @@ use crate::routing::{full_disks, leader_calls, reads};
 use crate::state::nexus::call_queues::QueuedCall;
 use crate::unreadable;
 
-const PROPOSE_AGAIN_FIRST: Knob<Duration> =
-    Knob::near("nexus outbound: propose again first", Duration::from_millis(50));
+const PROPOSE_AGAIN_FIRST: Knob<Duration> = Knob::near(
+    "nexus outbound: propose again first",
+    Duration::from_millis(50),
+);
 /// Also how long a call pauses that could not be made.
-const PROPOSE_AGAIN_MAX: Knob<Duration> = Knob::near("nexus outbound: propose again max", Duration::from_secs(3));
+const PROPOSE_AGAIN_MAX: Knob<Duration> =
+    Knob::near("nexus outbound: propose again max", Duration::from_secs(3));
 
 /// Runs until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
@@ -44,7 +47,9 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
 
 async fn carry_out<R: Runtime>(node: Node<R>, call: QueuedCall) {
     let attempted = leader_calls::led(&node, call.group, Box::pin(attempt(&node, &call)));
-    let Select2::First(attempted) = select2(attempted, node.stopping()).await else { return };
+    let Select2::First(attempted) = select2(attempted, node.stopping()).await else {
+        return;
+    };
     let queues = &node.state().nexus.calls;
     if queues.ended(&call) && attempted.is_err() {
         sometimes!("nexus: call put off without a result");
@@ -57,25 +62,42 @@ async fn carry_out<R: Runtime>(node: Node<R>, call: QueuedCall) {
 
 /// An error if the row is to be looked at again.
 async fn attempt<R: Runtime>(node: &Node<R>, call: &QueuedCall) -> Result<(), Error> {
-    let Some(row) = node.shard(call.group)?.task(&call.row).map_err(unreadable)? else { return Ok(()) };
+    let Some(row) = node
+        .shard(call.group)?
+        .task(&call.row)
+        .map_err(unreadable)?
+    else {
+        return Ok(());
+    };
     let call = &call.with_row(row);
-    let Some((due, _reservations)) = read_in_turn(node, call).await? else { return Ok(()) };
+    let Some((due, _reservations)) = read_in_turn(node, call).await? else {
+        return Ok(());
+    };
     let namespace = match reads::named_namespace(node, &call.row.namespace_id).await {
         Err(Error::NamespaceNotFound(_)) => return Ok(()),
         found => found?,
     };
     if node.state().restored.is_held() {
-        return Err(Error::Unavailable("the cluster was fenced while the call waited".into()));
+        return Err(Error::Unavailable(
+            "the cluster was fenced while the call waited".into(),
+        ));
     }
     let begun = R::Instant::now();
     let result = match due {
-        Call::Start(record, link) => operations::start(node, &namespace, &call.row, record, link).await?,
+        Call::Start(record, link) => {
+            operations::start(node, &namespace, &call.row, record, link).await?
+        }
         Call::Cancel(record) => operations::cancel(node, &namespace, record).await?,
         Call::Callback(target, completion, close_ns) => {
             mainstay_nexus::result(callbacks::deliver(node, target, completion, close_ns).await)
         }
     };
-    node.state().meter.nexus.called(&namespace.name, &call.row, result.result.as_ref(), begun.elapsed());
+    node.state().meter.nexus.called(
+        &namespace.name,
+        &call.row,
+        result.result.as_ref(),
+        begun.elapsed(),
+    );
     note_response(node, call, &namespace.name, &result);
     sometimes!("nexus: call made but its result not yet proposed");
     propose_result(node, call, result).await
@@ -91,72 +113,140 @@ async fn read_in_turn<R: Runtime>(
     }
     let read = || {
         ensure_served(node, call)?;
-        node.shard(call.group)?.read(|store| outbound::read(store, &call.row)).map_err(unreadable)
+        node.shard(call.group)?
+            .read(|store| outbound::read(store, &call.row))
+            .map_err(unreadable)
     };
     let Some(due) = read()? else { return Ok(None) };
     let (bytes, is_external) = match &due {
-        Call::Start(record, _) | Call::Cancel(record) => (record.encoded_len(), operations::is_external(node, record)),
-        Call::Callback(target, completion, _) => (completion.encoded_len(), target.url != SYSTEM_CALLBACK),
+        Call::Start(record, _) | Call::Cancel(record) => {
+            (record.encoded_len(), operations::is_external(node, record))
+        }
+        Call::Callback(target, completion, _) => {
+            (completion.encoded_len(), target.url != SYSTEM_CALLBACK)
+        }
     };
     let (bytes, connections) = (bytes + super::CALL_OVERHEAD_BYTES, usize::from(is_external));
-    let Resources { outbound_calls: memory, outbound_connections: files, .. } = &node.config().resources;
+    let Resources {
+        outbound_calls: memory,
+        outbound_connections: files,
+        ..
+    } = &node.config().resources;
     let tenant = format!("{}/{}", call.row.namespace_id, call.row.task_queue);
-    if let Some(both) = files.try_reserve(&tenant, connections).zip(memory.try_reserve(&tenant, bytes)) {
+    if let Some(both) = files
+        .try_reserve(&tenant, connections)
+        .zip(memory.try_reserve(&tenant, bytes))
+    {
         return Ok(Some((due, both.into())));
     }
     drop(due);
     sometimes!("nexus: call waits for memory or a connection");
-    let reservations = [files.reserve(&tenant, connections).await, memory.reserve(&tenant, bytes).await];
-    if node.state().nexus.calls.is_blocked(&call.destination(), node.now()) {
-        return Err(Error::Unavailable("the circuit breaker has opened meanwhile".into()));
+    let reservations = [
+        files.reserve(&tenant, connections).await,
+        memory.reserve(&tenant, bytes).await,
+    ];
+    if node
+        .state()
+        .nexus
+        .calls
+        .is_blocked(&call.destination(), node.now())
+    {
+        return Err(Error::Unavailable(
+            "the circuit breaker has opened meanwhile".into(),
+        ));
     }
     Ok(read()?.map(|due| (due, reservations)))
 }
 
 /// Nobody is called for an entity whose result could not be stored.
-fn ensure_served<R: Runtime>(node: &Node<R>, QueuedCall { group, row, .. }: &QueuedCall) -> Result<(), Error> {
-    let holds = node.shard(*group)?.isolated_entities().map_err(unreadable)?;
-    if holds.has(&row.namespace_id, &row.workflow_id).map_err(unreadable)? {
+fn ensure_served<R: Runtime>(
+    node: &Node<R>,
+    QueuedCall { group, row, .. }: &QueuedCall,
+) -> Result<(), Error> {
+    let holds = node
+        .shard(*group)?
+        .isolated_entities()
+        .map_err(unreadable)?;
+    if holds
+        .has(&row.namespace_id, &row.workflow_id)
+        .map_err(unreadable)?
+    {
         return Err(Error::Unavailable("the workflow is on hold".into()));
     }
     Ok(())
 }
 
-fn note_response<R: Runtime>(node: &Node<R>, call: &QueuedCall, namespace: &str, result: &NexusResult) {
+fn note_response<R: Runtime>(
+    node: &Node<R>,
+    call: &QueuedCall,
+    namespace: &str,
+    result: &NexusResult,
+) {
     let failure = match &result.result {
         // Nobody was called.
         Some(Outcome::TimedOut(_)) => return,
         Some(Outcome::Retryable(failure)) => Some(failure),
         _ => None,
     };
-    if node.state().nexus.calls.responded(&call.destination(), failure.is_none(), node.now()) {
-        let message = failure.map_or("", |failure| &failure.message[..failure.message.floor_char_boundary(200)]);
+    if node
+        .state()
+        .nexus
+        .calls
+        .responded(&call.destination(), failure.is_none(), node.now())
+    {
+        let message = failure.map_or("", |failure| {
+            &failure.message[..failure.message.floor_char_boundary(200)]
+        });
         tracing::warn!(
             component = "nexus",
             "wf-namespace" = namespace,
             destination = call.row.task_queue,
             error = message,
             "{} keeps failing, so calls to it pause (the circuit breaker is open)",
-            if call.is_callback() { "a callback's server" } else { "a Nexus endpoint" },
+            if call.is_callback() {
+                "a callback's server"
+            } else {
+                "a Nexus endpoint"
+            },
         );
     }
 }
 
 /// Retries the proposal and not the call, whose handler may not be idempotent.
-async fn propose_result<R: Runtime>(node: &Node<R>, call: &QueuedCall, mut result: NexusResult) -> Result<(), Error> {
-    let (row, mut backoff) = (&call.row, Backoff::new(PROPOSE_AGAIN_FIRST.get(), PROPOSE_AGAIN_MAX.get()));
+async fn propose_result<R: Runtime>(
+    node: &Node<R>,
+    call: &QueuedCall,
+    mut result: NexusResult,
+) -> Result<(), Error> {
+    let (row, mut backoff) = (
+        &call.row,
+        Backoff::new(PROPOSE_AGAIN_FIRST.get(), PROPOSE_AGAIN_MAX.get()),
+    );
     while node.state().nexus.calls.is_wanted(call) {
-        let (kind, run_id, id, attempt) = (row.kind, row.run_id.clone(), row.scheduled_event_id, row.attempt);
+        let (kind, run_id, id, attempt) = (
+            row.kind,
+            row.run_id.clone(),
+            row.scheduled_event_id,
+            row.attempt,
+        );
         let command = Command {
             namespace_id: row.namespace_id.clone(),
             workflow_id: row.workflow_id.clone(),
-            op: Some(Op::EndNexusAttempt(EndNexusAttempt { kind, run_id, id, attempt, result: Some(result.clone()) })),
+            op: Some(Op::EndNexusAttempt(EndNexusAttempt {
+                kind,
+                run_id,
+                id,
+                attempt,
+                result: Some(result.clone()),
+            })),
             ..Command::default()
         };
         match propose::propose_here(node, call.group, command, Proposal::default()).await {
             Ok(_) | Err(Error::NotFound(_) | Error::NamespaceNotFound(_)) => break,
             Err(Error::InvalidArgument(why)) => {
-                result = mainstay_nexus::result(final_call_error(format!("the response cannot be stored: {why}")));
+                result = mainstay_nexus::result(final_call_error(format!(
+                    "the response cannot be stored: {why}"
+                )));
             }
             Err(_) => ensure_served(node, call)?,
         }

@@ -21,21 +21,36 @@ pub(super) async fn call<R: Runtime>(
     record: NexusOperationRecord,
     back: Link,
 ) -> NexusResult {
-    let mut request = match system::read_input(&record.service, &record.operation, record.input.as_ref()) {
-        Ok(request) => request,
-        Err(why) => return result(outcome_of(Error::invalid(why))),
-    };
-    (request.namespace, request.request_id, request.links) = (caller.name.clone(), record.request_id, vec![back]);
+    let mut request =
+        match system::read_input(&record.service, &record.operation, record.input.as_ref()) {
+            Ok(request) => request,
+            Err(why) => return result(outcome_of(Error::invalid(why))),
+        };
+    (request.namespace, request.request_id, request.links) =
+        (caller.name.clone(), record.request_id, vec![back]);
     let (namespace_id, workflow_id) = (caller.id.clone(), request.workflow_id.clone());
-    let command = Command { namespace_id, workflow_id, op: Some(Op::SignalWithStart(request)), ..Command::default() };
-    match propose::run_command(node, command).await.map(|reply| reply.reply) {
+    let command = Command {
+        namespace_id,
+        workflow_id,
+        op: Some(Op::SignalWithStart(request)),
+        ..Command::default()
+    };
+    match propose::run_command(node, command)
+        .await
+        .map(|reply| reply.reply)
+    {
         Ok(Some(Reply::SignalWithStart(mut response))) => {
             // As recorded.
             response.first_execution_run_id.clear();
             let result = Some(Outcome::Completed(system::payload_of(&response)));
-            NexusResult { result, links: response.signal_link.into_iter().collect() }
+            NexusResult {
+                result,
+                links: response.signal_link.into_iter().collect(),
+            }
         }
-        Ok(_) => result(outcome_of(Error::Internal("unexpected response to a signal with start".into()))),
+        Ok(_) => result(outcome_of(Error::Internal(
+            "unexpected response to a signal with start".into(),
+        ))),
         Err(error) => result(outcome_of(error)),
     }
 }
@@ -51,7 +66,17 @@ fn outcome_of(error: Error) -> Outcome {
         _ => None,
     };
     let message = name.map_or_else(|| error.to_string(), |name| format!("{name}: {error}"));
-    let failure_info = Some(FailureInfo::ServerFailureInfo(ServerFailureInfo { non_retryable: name.is_some() }));
-    let failure = Failure { message, failure_info, ..Failure::default() };
-    if name.is_some() { Outcome::Failed(failure) } else { Outcome::Retryable(failure) }
+    let failure_info = Some(FailureInfo::ServerFailureInfo(ServerFailureInfo {
+        non_retryable: name.is_some(),
+    }));
+    let failure = Failure {
+        message,
+        failure_info,
+        ..Failure::default()
+    };
+    if name.is_some() {
+        Outcome::Failed(failure)
+    } else {
+        Outcome::Retryable(failure)
+    }
 }

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use mainstay_api::log::{TaskToken, task_token};
 use mainstay_api::peer::handler_reply::Reply;
-use mainstay_api::peer::{AnswerNexusTask, HandlerReply, MaybeNexusRequest, QueryOffer, TakeNexusTask, call::Call};
+use mainstay_api::peer::{
+    AnswerNexusTask, HandlerReply, MaybeNexusRequest, QueryOffer, TakeNexusTask, call::Call,
+};
 use mainstay_api::temporal::enums::v1::ResourceExhaustedCause;
 use mainstay_api::temporal::nexus::v1::{Request, request::Variant};
 use mainstay_base::{Knob, RunId, features, sometimes};
@@ -24,12 +26,17 @@ use crate::state::matching::queries::OfferedQuery;
 use crate::state::nexus::pending_tasks::PendingRequest;
 
 /// Of the caller's time, so much is kept for the way back.
-const RESPONSE_TIME: Knob<Duration> = Knob::near("nexus tasks: response time", Duration::from_secs(1));
+const RESPONSE_TIME: Knob<Duration> =
+    Knob::near("nexus tasks: response time", Duration::from_secs(1));
 /// The Java SDK reads the timeout under this name.
 const OLDER_REQUEST_TIMEOUT: &str = "Request-Timeout";
 
 pub(super) fn queue(namespace_id: &str, name: &str) -> QueueKey {
-    QueueKey { namespace_id: namespace_id.into(), name: name.into(), kind: QueueKind::Nexus }
+    QueueKey {
+        namespace_id: namespace_id.into(),
+        name: name.into(),
+        kind: QueueKind::Nexus,
+    }
 }
 
 /// Takes a task out of its queue when its caller stops waiting.
@@ -42,7 +49,10 @@ struct OfferGuard<'a, R: Runtime> {
 impl<R: Runtime> Drop for OfferGuard<'_, R> {
     fn drop(&mut self) {
         if self.node.state().nexus.tasks.is_waiting(self.id) {
-            self.node.state().dispatch.retract_query(&self.offered, self.id, self.node.now());
+            self.node
+                .state()
+                .dispatch
+                .retract_query(&self.offered, self.id, self.node.now());
         }
     }
 }
@@ -57,11 +67,15 @@ pub(crate) async fn dispatch_inbound<R: Runtime>(
 ) -> Result<Option<Reply>, Error> {
     propose::admit_call(node, namespace)?;
     if node.level().now() < features::NEXUS {
-        return Err(Error::Unavailable("Nexus is available once all nodes of the cluster are upgraded".into()));
+        return Err(Error::Unavailable(
+            "Nexus is available once all nodes of the cluster are upgraded".into(),
+        ));
     }
     let queue = queue(&namespace.id, task_queue);
-    let (tenant, bytes) =
-        (format!("{}/{task_queue}", namespace.id), request.encoded_len() + super::CALL_OVERHEAD_BYTES);
+    let (tenant, bytes) = (
+        format!("{}/{task_queue}", namespace.id),
+        request.encoded_len() + super::CALL_OVERHEAD_BYTES,
+    );
     let _reservation =
         node.config().resources.nexus_requests.try_reserve(&tenant, bytes).ok_or_else(|| Error::ResourceExhausted {
             cause: ResourceExhaustedCause::ConcurrentLimit,
@@ -78,7 +92,9 @@ pub(super) async fn dispatch<R: Runtime>(
     timeout: Duration,
 ) -> Option<Reply> {
     for pattern in &node.config().nexus.settings.get().hidden_headers {
-        request.header.retain(|name, _| !mainstay_base::wildcard::matches(pattern, name));
+        request
+            .header
+            .retain(|name, _| !mainstay_base::wildcard::matches(pattern, name));
     }
     let wait = timeout - RESPONSE_TIME.get().min(timeout / 2);
     let (since, until) = (node.now(), R::Instant::now() + wait);
@@ -91,21 +107,42 @@ pub(super) async fn dispatch<R: Runtime>(
         namespace_id: queue.namespace_id.clone(),
         // All attempts at an operation go to the same side of a ramp.
         workflow_id: match &request.variant {
-            Some(Variant::StartOperation(start)) if !start.request_id.is_empty() => start.request_id.clone(),
+            Some(Variant::StartOperation(start)) if !start.request_id.is_empty() => {
+                start.request_id.clone()
+            }
             _ => id.clone(),
         },
         normal_queue: queue.name.clone(),
         nexus: true,
         ..QueryOffer::default()
     };
-    let deadline = since + mainstay_base::Duration::from_nanos(i64::try_from(wait.as_nanos()).unwrap_or_default());
+    let deadline = since
+        + mainstay_base::Duration::from_nanos(i64::try_from(wait.as_nanos()).unwrap_or_default());
     let tasks = &node.state().nexus.tasks;
-    let mut task = tasks.register(&id, &queue.namespace_id, PendingRequest { request, since, deadline });
+    let mut task = tasks.register(
+        &id,
+        &queue.namespace_id,
+        PendingRequest {
+            request,
+            since,
+            deadline,
+        },
+    );
     while tasks.is_waiting(&id) {
         let dispatch = &node.state().dispatch;
-        let reassigned = node.state().members.queues_assigned_after(dispatch.owners().epoch);
-        let _offered = OfferGuard { node, id: &id, offered: dispatch.offer_nexus_task(offer.clone(), node.now()) };
-        if let Select2::First(reply) = node.within(until, select2(&mut task.reply, reassigned)).await? {
+        let reassigned = node
+            .state()
+            .members
+            .queues_assigned_after(dispatch.owners().epoch);
+        let _offered = OfferGuard {
+            node,
+            id: &id,
+            offered: dispatch.offer_nexus_task(offer.clone(), node.now()),
+        };
+        if let Select2::First(reply) = node
+            .within(until, select2(&mut task.reply, reassigned))
+            .await?
+        {
             return reply.ok();
         }
         sometimes!("nexus: task outlived the assignment of its queue");
@@ -114,16 +151,27 @@ pub(super) async fn dispatch<R: Runtime>(
 }
 
 /// The request of a task that a poller here was matched with, and its token. None if its caller is gone, or another poller has it.
-pub(crate) async fn take<R: Runtime>(node: &Node<R>, offer: &QueryOffer) -> Option<(TaskToken, Request)> {
+pub(crate) async fn take<R: Runtime>(
+    node: &Node<R>,
+    offer: &QueryOffer,
+) -> Option<(TaskToken, Request)> {
     let taken = if offer.node == node.id() {
         take_here(node, &offer.id)
     } else {
-        let call = Call::TakeNexusTask(TakeNexusTask { id: offer.id.clone() });
-        leader_calls::call_node(node, offer.node, (SHARED_NAME, Role::Matching), call, ASK_WITHIN.get())
-            .await
-            .ok()?
-            .result()
-            .ok()?
+        let call = Call::TakeNexusTask(TakeNexusTask {
+            id: offer.id.clone(),
+        });
+        leader_calls::call_node(
+            node,
+            offer.node,
+            (SHARED_NAME, Role::Matching),
+            call,
+            ASK_WITHIN.get(),
+        )
+        .await
+        .ok()?
+        .result()
+        .ok()?
     };
     let token = TaskToken {
         kind: task_token::Kind::NexusTask as i32,
@@ -136,19 +184,27 @@ pub(crate) async fn take<R: Runtime>(node: &Node<R>, offer: &QueryOffer) -> Opti
 
 /// The request of a caller that waits here, with the time that is left of its timeouts.
 pub(crate) fn take_here<R: Runtime>(node: &Node<R>, id: &str) -> MaybeNexusRequest {
-    let request = node.state().nexus.tasks.take(id).map(|PendingRequest { mut request, since, deadline }| {
-        let [waited, left] =
-            [node.now() - since, deadline - node.now()].map(|it| span(it.as_nanos()).unwrap_or_default());
-        for name in [header::REQUEST_TIMEOUT, OLDER_REQUEST_TIMEOUT] {
-            request.header.insert(name.into(), header::write_timeout(left));
-        }
-        if let Some(text) = request.header.get_mut(header::OPERATION_TIMEOUT)
-            && let Some(timeout) = header::read_timeout(text)
-        {
-            *text = header::write_timeout(timeout.saturating_sub(waited));
-        }
-        request
-    });
+    let request = node.state().nexus.tasks.take(id).map(
+        |PendingRequest {
+             mut request,
+             since,
+             deadline,
+         }| {
+            let [waited, left] = [node.now() - since, deadline - node.now()]
+                .map(|it| span(it.as_nanos()).unwrap_or_default());
+            for name in [header::REQUEST_TIMEOUT, OLDER_REQUEST_TIMEOUT] {
+                request
+                    .header
+                    .insert(name.into(), header::write_timeout(left));
+            }
+            if let Some(text) = request.header.get_mut(header::OPERATION_TIMEOUT)
+                && let Some(timeout) = header::read_timeout(text)
+            {
+                *text = header::write_timeout(timeout.saturating_sub(waited));
+            }
+            request
+        },
+    );
     MaybeNexusRequest { request }
 }
 
@@ -157,7 +213,11 @@ fn expired() -> Error {
 }
 
 /// Brings a worker's reply to the caller.
-pub(crate) async fn answer<R: Runtime>(node: &Node<R>, token: TaskToken, reply: Reply) -> Result<(), Error> {
+pub(crate) async fn answer<R: Runtime>(
+    node: &Node<R>,
+    token: TaskToken,
+    reply: Reply,
+) -> Result<(), Error> {
     let (caller, id) = token.query_id.split_once('/').ok_or_else(expired)?;
     let caller: u64 = caller.parse().map_err(|_| expired())?;
     let answer = AnswerNexusTask {
@@ -168,18 +228,50 @@ pub(crate) async fn answer<R: Runtime>(node: &Node<R>, token: TaskToken, reply: 
     if caller == node.id() {
         return answer_here(node, answer);
     }
-    if !node.state().members.now().members.iter().any(|member| member.node_id == caller && member.alive) {
+    if !node
+        .state()
+        .members
+        .now()
+        .members
+        .iter()
+        .any(|member| member.node_id == caller && member.alive)
+    {
         return Err(expired());
     }
     let operation = ("RespondNexusTaskCompleted", Role::Matching);
-    let answered =
-        leader_calls::call_node(node, caller, operation, Call::AnswerNexusTask(answer), ASK_WITHIN.get()).await;
+    let answered = leader_calls::call_node(
+        node,
+        caller,
+        operation,
+        Call::AnswerNexusTask(answer),
+        ASK_WITHIN.get(),
+    )
+    .await;
     answered
-        .map_err(|error| Error::Unavailable(format!("the node of the task's caller does not respond: {error}")))?
+        .map_err(|error| {
+            Error::Unavailable(format!(
+                "the node of the task's caller does not respond: {error}"
+            ))
+        })?
         .result()
 }
 
-pub(crate) fn answer_here<R: Runtime>(node: &Node<R>, answer: AnswerNexusTask) -> Result<(), Error> {
-    let reply = answer.reply.and_then(|reply| reply.reply).ok_or_else(|| Error::invalid("the reply is empty"))?;
-    if node.state().nexus.tasks.answer(&answer.id, &answer.namespace_id, reply) { Ok(()) } else { Err(expired()) }
+pub(crate) fn answer_here<R: Runtime>(
+    node: &Node<R>,
+    answer: AnswerNexusTask,
+) -> Result<(), Error> {
+    let reply = answer
+        .reply
+        .and_then(|reply| reply.reply)
+        .ok_or_else(|| Error::invalid("the reply is empty"))?;
+    if node
+        .state()
+        .nexus
+        .tasks
+        .answer(&answer.id, &answer.namespace_id, reply)
+    {
+        Ok(())
+    } else {
+        Err(expired())
+    }
 }

@@ -12,7 +12,11 @@ use crate::queues::task_queues;
 use crate::service::Namespace;
 
 /// Notes in a change of routing which queues are busy, so that it is refused if the new version lacks one of them.
-pub(crate) async fn note<R: Runtime>(node: &Node<R>, namespace: &Namespace, change: &mut ChangeDeployment) {
+pub(crate) async fn note<R: Runtime>(
+    node: &Node<R>,
+    namespace: &Namespace,
+    change: &mut ChangeDeployment,
+) {
     let busy = busy_queues(node, namespace, change).await;
     match &mut change.change {
         Some(Change::SetCurrent(set)) => set.busy_queues = busy,
@@ -27,20 +31,35 @@ async fn busy_queues<R: Runtime>(
     namespace: &Namespace,
     change: &ChangeDeployment,
 ) -> Vec<DeploymentPoll> {
-    let Some(known) = node.state().deployments.get(&namespace.id, &change.name) else { return Vec::new() };
+    let Some(known) = node.state().deployments.get(&namespace.id, &change.name) else {
+        return Vec::new();
+    };
     let mut busy = Vec::new();
     for queue in left_behind(&known, &change.build_id) {
-        let current = node.state().deployments.routing(&namespace.id, &queue.task_queue, queue.r#type()).current;
-        if current.is_some_and(|current| current.deployment == change.name) && is_busy(node, namespace, &queue).await {
+        let current = node
+            .state()
+            .deployments
+            .routing(&namespace.id, &queue.task_queue, queue.r#type())
+            .current;
+        if current.is_some_and(|current| current.deployment == change.name)
+            && is_busy(node, namespace, &queue).await
+        {
             busy.push(queue);
         }
     }
     busy
 }
 
-async fn is_busy<R: Runtime>(node: &Node<R>, namespace: &Namespace, queue: &DeploymentPoll) -> bool {
+async fn is_busy<R: Runtime>(
+    node: &Node<R>,
+    namespace: &Namespace,
+    queue: &DeploymentPoll,
+) -> bool {
     let request = DescribeTaskQueueRequest {
-        task_queue: Some(TaskQueue { name: queue.task_queue.clone(), ..TaskQueue::default() }),
+        task_queue: Some(TaskQueue {
+            name: queue.task_queue.clone(),
+            ..TaskQueue::default()
+        }),
         task_queue_type: queue.r#type,
         report_stats: true,
         ..DescribeTaskQueueRequest::default()

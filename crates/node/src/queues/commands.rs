@@ -20,9 +20,11 @@ const OPERATION: &str = "ExecuteCommands";
 const REQUEST_TYPE: &str = "temporal.api.nexusservices.workerservice.v1.ExecuteCommandsRequest";
 
 const TRIES: usize = 3;
-const ANSWER_WITHIN: Knob<Duration> = Knob::near("queues commands: answer within", Duration::from_secs(10));
+const ANSWER_WITHIN: Knob<Duration> =
+    Knob::near("queues commands: answer within", Duration::from_secs(10));
 /// The commands that one entry causes are sent together.
-const GATHER_FOR: Knob<Duration> = Knob::near("queues commands: gather for", Duration::from_millis(5));
+const GATHER_FOR: Knob<Duration> =
+    Knob::near("queues commands: gather for", Duration::from_millis(5));
 /// A token holds several ids, and a task must fit into a message.
 const COMMANDS_MAX: usize = 200;
 
@@ -34,7 +36,10 @@ struct ExecuteCommandsRequest {
 
 /// Runs until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
-    let (unwanted, key) = (&node.state().unwanted_attempts, SealKey::new(&node.config().cluster_id));
+    let (unwanted, key) = (
+        &node.state().unwanted_attempts,
+        SealKey::new(&node.config().cluster_id),
+    );
     while !node.is_stopped() {
         node.sleep_or_wake(
             Knob::near("queues commands: wait in run", Duration::from_secs(60)).get(),
@@ -47,7 +52,11 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
             for some in tokens.chunks(COMMANDS_MAX) {
                 R::spawn_supervised(
                     "worker command",
-                    send(node.clone(), queue.clone(), cancellation::<R>(key, released_ns, some)),
+                    send(
+                        node.clone(),
+                        queue.clone(),
+                        cancellation::<R>(key, released_ns, some),
+                    ),
                 );
             }
         }
@@ -57,14 +66,28 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
 /// A worker finds an activity by the very bytes of its token.
 fn cancellation<R: Runtime>(key: SealKey, released_ns: i64, tokens: &[Attempt]) -> Request {
     let cancel = |(token, started_ns): &Attempt| WorkerCommand {
-        r#type: Some(worker_command::Type::CancelActivity(CancelActivityCommand {
-            task_token: key.close(&fenced(token.to_vec(), released_ns, *started_ns)).into(),
-        })),
+        r#type: Some(worker_command::Type::CancelActivity(
+            CancelActivityCommand {
+                task_token: key
+                    .close(&fenced(token.to_vec(), released_ns, *started_ns))
+                    .into(),
+            },
+        )),
     };
-    let metadata = [("encoding", "binary/protobuf"), ("messageType", REQUEST_TYPE)];
+    let metadata = [
+        ("encoding", "binary/protobuf"),
+        ("messageType", REQUEST_TYPE),
+    ];
     let payload = Payload {
-        metadata: metadata.into_iter().map(|(name, value)| (name.into(), value.into())).collect(),
-        data: ExecuteCommandsRequest { commands: tokens.iter().map(cancel).collect() }.encode_to_vec().into(),
+        metadata: metadata
+            .into_iter()
+            .map(|(name, value)| (name.into(), value.into()))
+            .collect(),
+        data: ExecuteCommandsRequest {
+            commands: tokens.iter().map(cancel).collect(),
+        }
+        .encode_to_vec()
+        .into(),
         ..Payload::default()
     };
     let start = StartOperationRequest {
@@ -82,10 +105,23 @@ fn cancellation<R: Runtime>(key: SealKey, released_ns: i64, tokens: &[Attempt]) 
 }
 
 /// Any reply ends it: a worker that refuses a command would do so again.
-async fn send<R: Runtime>(node: Node<R>, (namespace_id, queue): (String, String), request: Request) {
-    let Some(namespace) = node.state().registry.by_id(&namespace_id) else { return };
+async fn send<R: Runtime>(
+    node: Node<R>,
+    (namespace_id, queue): (String, String),
+    request: Request,
+) {
+    let Some(namespace) = node.state().registry.by_id(&namespace_id) else {
+        return;
+    };
     for _ in 0..TRIES {
-        let sent = tasks::dispatch_inbound(&node, &namespace, &queue, request.clone(), ANSWER_WITHIN.get()).await;
+        let sent = tasks::dispatch_inbound(
+            &node,
+            &namespace,
+            &queue,
+            request.clone(),
+            ANSWER_WITHIN.get(),
+        )
+        .await;
         if !matches!(sent, Ok(None)) || node.is_stopped() {
             return;
         }

@@ -20,7 +20,8 @@ pub(super) async fn receive<R: Runtime>(
     mut page: Page,
 ) -> Result<Option<Page>, Error> {
     let (pages, key) = (&node.state().completion_pages, token.encode_to_vec());
-    let max = limits::of_namespace(node, &token.namespace_id, node.level().now()).worker_response_size_max();
+    let max = limits::of_namespace(node, &token.namespace_id, node.level().now())
+        .worker_response_size_max();
     let identity = page.request.identity.clone();
     let (size, whole) = if page.request.intermediate_page {
         (pages.add(key.clone(), page, node.now()), None)
@@ -39,11 +40,17 @@ pub(super) async fn receive<R: Runtime>(
     );
     let request = RespondWorkflowTaskFailedRequest {
         cause: WorkflowTaskFailedCause::RequestTooLarge as i32,
-        failure: Some(Failure { message: message.clone(), ..Failure::default() }),
+        failure: Some(Failure {
+            message: message.clone(),
+            ..Failure::default()
+        }),
         identity,
         ..RespondWorkflowTaskFailedRequest::default()
     };
-    let op = Some(Op::FailWorkflowTask(FailWorkflowTask { token: Some(token.clone()), request: Some(request) }));
+    let op = Some(Op::FailWorkflowTask(FailWorkflowTask {
+        token: Some(token.clone()),
+        request: Some(request),
+    }));
     let command = Command {
         namespace_id: token.namespace_id.clone(),
         workflow_id: token.workflow_id.clone(),
@@ -59,13 +66,19 @@ fn joined(earlier: Vec<Page>, mut last: Page) -> Page {
     let (mut commands, mut messages, mut invalid_inputs) = (Vec::new(), Vec::new(), Vec::new());
     let mut append = |page: &mut Page| {
         let first = commands.len() as u32;
-        invalid_inputs
-            .extend(page.invalid_inputs.drain(..).map(|it| InvalidInput { command: first + it.command, ..it }));
+        invalid_inputs.extend(page.invalid_inputs.drain(..).map(|it| InvalidInput {
+            command: first + it.command,
+            ..it
+        }));
         commands.append(&mut page.request.commands);
         messages.append(&mut page.request.messages);
     };
     earlier.into_iter().for_each(|mut page| append(&mut page));
     append(&mut last);
-    (last.request.commands, last.request.messages, last.invalid_inputs) = (commands, messages, invalid_inputs);
+    (
+        last.request.commands,
+        last.request.messages,
+        last.invalid_inputs,
+    ) = (commands, messages, invalid_inputs);
     last
 }

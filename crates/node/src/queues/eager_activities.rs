@@ -11,7 +11,10 @@ use crate::routing::queue_calls;
 
 fn are_results_waiting<R: Runtime>(node: &Node<R>, namespace_id: &str) -> bool {
     let namespace = node.state().registry.by_id(namespace_id);
-    namespace.is_some_and(|it| node.resources().are_results_waiting(&it.name, R::wall_clock()))
+    namespace.is_some_and(|it| {
+        node.resources()
+            .are_results_waiting(&it.name, R::wall_clock())
+    })
 }
 
 pub(super) async fn decline_where_limited<R: Runtime>(
@@ -21,12 +24,24 @@ pub(super) async fn decline_where_limited<R: Runtime>(
     commands: &mut [Command],
 ) {
     for command in commands {
-        let Some(Attributes::ScheduleActivityTaskCommandAttributes(activity)) = &mut command.attributes else {
+        let Some(Attributes::ScheduleActivityTaskCommandAttributes(activity)) =
+            &mut command.attributes
+        else {
             continue;
         };
         activity.request_eager_execution &= dispatches;
-        let Some(queue) = activity.task_queue.as_ref().filter(|_| activity.request_eager_execution) else { continue };
-        let queue = QueueKey { namespace_id: namespace_id.into(), name: queue.name.clone(), kind: QueueKind::Activity };
+        let Some(queue) = activity
+            .task_queue
+            .as_ref()
+            .filter(|_| activity.request_eager_execution)
+        else {
+            continue;
+        };
+        let queue = QueueKey {
+            namespace_id: namespace_id.into(),
+            name: queue.name.clone(),
+            kind: QueueKind::Activity,
+        };
         if are_results_waiting(node, namespace_id) {
             activity.request_eager_execution = false;
         } else if Box::pin(queue_calls::is_rate_limited(node, queue)).await {

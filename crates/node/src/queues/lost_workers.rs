@@ -21,7 +21,8 @@ use crate::routing::propose::{self, Proposal};
 use crate::routing::{leader_calls, queue_calls};
 use crate::service::Namespace;
 
-const LOOK_EVERY: Knob<Duration> = Knob::near("queues lost workers: look every", Duration::from_secs(1));
+const LOOK_EVERY: Knob<Duration> =
+    Knob::near("queues lost workers: look every", Duration::from_secs(1));
 /// If a rest takes this much longer, the node itself has stood still.
 const STALL: Knob<Duration> = Knob::near("queues lost workers: stall", Duration::from_secs(2));
 /// A worker is never lost before it has missed so many heartbeats.
@@ -49,17 +50,31 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
         let due = R::Instant::now() + LOOK_EVERY.get();
         node.sleep_until(due).await;
         let earlier_epoch = std::mem::replace(&mut epoch, node.state().members.now().epoch);
-        if epoch != earlier_epoch || R::Instant::now() > due + STALL.get() || leader_calls::is_any_cut_off(&node) {
-            watched.values_mut().for_each(|worker| worker.silent_since = R::Instant::now());
+        if epoch != earlier_epoch
+            || R::Instant::now() > due + STALL.get()
+            || leader_calls::is_any_cut_off(&node)
+        {
+            watched
+                .values_mut()
+                .for_each(|worker| worker.silent_since = R::Instant::now());
         }
         let mut earlier = std::mem::take(&mut watched);
-        for namespace in node.state().registry.all().into_iter().filter(|it| it.lost_worker_timeout_ns > 0) {
+        for namespace in node
+            .state()
+            .registry
+            .all()
+            .into_iter()
+            .filter(|it| it.lost_worker_timeout_ns > 0)
+        {
             for (instance_key, attempts) in attempts_by_worker(&node, &namespace) {
                 let key = (namespace.id.clone(), instance_key);
                 let worker = observe(&node, &key, earlier.remove(&key));
-                let timeout =
-                    span(namespace.lost_worker_timeout_ns).unwrap_or_default().max(worker.interval * MISSED_MIN);
-                if R::Instant::now() - worker.silent_since >= timeout && is_lost(&node, &key, &worker, timeout).await {
+                let timeout = span(namespace.lost_worker_timeout_ns)
+                    .unwrap_or_default()
+                    .max(worker.interval * MISSED_MIN);
+                if R::Instant::now() - worker.silent_since >= timeout
+                    && is_lost(&node, &key, &worker, timeout).await
+                {
                     tracing::warn!(
                         component = "matching",
                         namespace = namespace.name,
@@ -78,14 +93,22 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
 }
 
 /// The running attempts in the shards that this node leads, each with its shard.
-fn attempts_by_worker<R: Runtime>(node: &Node<R>, namespace: &Namespace) -> BTreeMap<String, Vec<(u32, TaskRow)>> {
+fn attempts_by_worker<R: Runtime>(
+    node: &Node<R>,
+    namespace: &Namespace,
+) -> BTreeMap<String, Vec<(u32, TaskRow)>> {
     let mut found: BTreeMap<String, Vec<_>> = BTreeMap::new();
     for group in (1..node.group_count()).filter(|group| node.state().leads(*group)) {
-        let (Ok(shard), serving) = (node.shard(group), node.state().serving(group)) else { continue };
+        let (Ok(shard), serving) = (node.shard(group), node.state().serving(group)) else {
+            continue;
+        };
         // The store reports damage by itself, and the next look reads again.
         let _read = shard.tasks_of(Kind::Worker, &namespace.id, None, &mut |row| {
             if serving.serves(slot_of_task(&row)) {
-                found.entry(row.task_queue.clone()).or_default().push((group, row));
+                found
+                    .entry(row.task_queue.clone())
+                    .or_default()
+                    .push((group, row));
             }
             true
         });
@@ -103,7 +126,9 @@ fn observe<R: Runtime>(
         Some(earlier) if last.is_none_or(|last| Some(last.number) == earlier.number) => earlier,
         _ => WatchedWorker {
             number: last.map(|last| last.number),
-            interval: last.and_then(|last| last.interval).map_or(INTERVAL_MAX, |it| it.min(INTERVAL_MAX)),
+            interval: last
+                .and_then(|last| last.interval)
+                .map_or(INTERVAL_MAX, |it| it.min(INTERVAL_MAX)),
             silent_since: R::Instant::now(),
         },
     }
@@ -117,18 +142,29 @@ async fn is_lost<R: Runtime>(
     timeout: Duration,
 ) -> bool {
     let cluster = node.state().members.now();
-    let asked = mainstay_shard::live(&cluster).filter(|member| member.node_id != node.id()).map(|member| async {
-        let call = Call::WorkerSilence(Named { namespace_id: namespace_id.clone(), id: key.clone() });
-        let asked = leader_calls::call_node::<_, WorkerSilence>(
-            node,
-            member.node_id,
-            (SHARED_NAME, Role::Matching),
-            call,
-            queue_calls::ASK_WITHIN.get(),
-        );
-        asked.await.ok()?.result().ok()
-    });
-    let Some(answers) = join_all(asked).await.into_iter().collect::<Option<Vec<_>>>() else { return false };
+    let asked = mainstay_shard::live(&cluster)
+        .filter(|member| member.node_id != node.id())
+        .map(|member| async {
+            let call = Call::WorkerSilence(Named {
+                namespace_id: namespace_id.clone(),
+                id: key.clone(),
+            });
+            let asked = leader_calls::call_node::<_, WorkerSilence>(
+                node,
+                member.node_id,
+                (SHARED_NAME, Role::Matching),
+                call,
+                queue_calls::ASK_WITHIN.get(),
+            );
+            asked.await.ok()?.result().ok()
+        });
+    let Some(answers) = join_all(asked)
+        .await
+        .into_iter()
+        .collect::<Option<Vec<_>>>()
+    else {
+        return false;
+    };
     let mut silences = answers.iter().filter_map(|answer| answer.nanos).peekable();
     (worker.number.is_some() || silences.peek().is_some())
         && silences.all(|nanos| span(nanos).is_some_and(|it| it >= timeout))
@@ -148,5 +184,11 @@ async fn abandon<R: Runtime>(node: &Node<R>, group: u32, row: &TaskRow) {
         ..Command::default()
     };
     // If the row stays, the next look finds it again.
-    let _ended = Box::pin(propose::propose_here(node, group, command, Proposal::default())).await;
+    let _ended = Box::pin(propose::propose_here(
+        node,
+        group,
+        command,
+        Proposal::default(),
+    ))
+    .await;
 }

@@ -16,7 +16,9 @@ pub(crate) fn offer_again<R: Runtime>(node: &Node<R>, group: u32) -> Result<(), 
 /// Offers every task row of a group. Those that are offered already are ignored.
 pub(crate) fn offer_rows<R: Runtime>(node: &Node<R>, group: u32) -> Result<(), StorageError> {
     let (now, epoch) = (node.now(), node.state().dispatch.owners().epoch);
-    let (Ok(shard), serving) = (node.shard(group), node.state().serving(group)) else { return Ok(()) };
+    let (Ok(shard), serving) = (node.shard(group), node.state().serving(group)) else {
+        return Ok(());
+    };
     if group != METADATA_GROUP {
         node.state().dispatch.doubt_permits(group, now);
     }
@@ -28,7 +30,9 @@ pub(crate) fn offer_rows<R: Runtime>(node: &Node<R>, group: u32) -> Result<(), S
     })?;
     let shards = node.state().slots.placement().serving();
     if group != METADATA_GROUP {
-        node.state().dispatch.tell_all_offered(group, shards.len() as u32, epoch, now);
+        node.state()
+            .dispatch
+            .tell_all_offered(group, shards.len() as u32, epoch, now);
     }
     Ok(())
 }

@@ -23,7 +23,8 @@ const TICK: Knob<Duration> = Knob::near("queues permits: tick", Duration::from_m
 const TICKS_TO_START: Knob<usize> = Knob::new("permits: ticks to start an attempt", 4, &[2]);
 /// So often the shards that hold permits are asked although nothing seems wrong.
 const TICKS_TO_AUDIT: u32 = 120;
-const RETRY_AFTER: Knob<Duration> = Knob::near("queues permits: retry after", Duration::from_millis(50));
+const RETRY_AFTER: Knob<Duration> =
+    Knob::near("queues permits: retry after", Duration::from_millis(50));
 
 /// Runs until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
@@ -43,14 +44,23 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
 /// One session after the other, until the tenure ends.
 async fn keep_count<R: Runtime>(node: Node<R>, tenure: Tenure) {
     let dispatch = &node.state().dispatch;
-    let founding = Placement::of(node.state().slots.placement().first_shards(), &SplitsRecord::default());
+    let founding = Placement::of(
+        node.state().slots.placement().first_shards(),
+        &SplitsRecord::default(),
+    );
     let mut term = 0;
     while !node.is_stopped() && dispatch.recount(&tenure, node.now(), Ledger::forget) {
         term += 1;
-        let first = Permit { term, nonce: R::random() as u64, number: 0 };
+        let first = Permit {
+            term,
+            nonce: R::random() as u64,
+            number: 0,
+        };
         match begin_session(&node, &tenure, &founding, first).await {
             Ok(answers) => {
-                if dispatch.recount(&tenure, node.now(), |ledger| ledger.counted(first, &answers)) {
+                if dispatch.recount(&tenure, node.now(), |ledger| {
+                    ledger.counted(first, &answers)
+                }) {
                     reconcile(&node, &tenure, &founding).await;
                 }
             }
@@ -74,7 +84,12 @@ async fn begin_session<R: Runtime>(
 ) -> Result<BTreeMap<u32, FencedPermits>, u64> {
     let (mut answers, mut groups) = (BTreeMap::new(), founding.serving());
     while !groups.is_empty() {
-        let fenced = join_all(groups.iter().map(|group| fence(node, tenure, *group, first, true))).await;
+        let fenced = join_all(
+            groups
+                .iter()
+                .map(|group| fence(node, tenure, *group, first, true)),
+        )
+        .await;
         let mut targets = BTreeSet::new();
         for (group, fenced) in groups.into_iter().zip(fenced) {
             let fenced = fenced.map_err(|_| 0u64)?;
@@ -85,7 +100,10 @@ async fn begin_session<R: Runtime>(
             targets.extend(fenced.left.iter().map(|left| left.target));
             answers.insert(group, fenced);
         }
-        sometimes!(!targets.is_empty(), "permits: counted in a shard that was split off");
+        sometimes!(
+            !targets.is_empty(),
+            "permits: counted in a shard that was split off"
+        );
         groups = targets.into_iter().collect();
     }
     Ok(answers)
@@ -100,7 +118,9 @@ async fn reconcile<R: Runtime>(node: &Node<R>, tenure: &Tenure, founding: &Place
         node.sleep(TICK.get()).await;
         let overdue = marks.pop_front().unwrap_or_default();
         let asking = dispatch.reconciliations(tenure, founding, overdue, tick == TICKS_TO_AUDIT);
-        let Some((questions, next_number)) = asking.filter(|_| !node.is_stopped()) else { return };
+        let Some((questions, next_number)) = asking.filter(|_| !node.is_stopped()) else {
+            return;
+        };
         marks.push_back(next_number);
         let settled = questions.iter().map(|asked| async move {
             let Ok(fenced) = fence(node, tenure, asked.group, asked.lowest, false).await else {
@@ -123,9 +143,20 @@ async fn fence<R: Runtime>(
     lowest: Permit,
     begins: bool,
 ) -> Result<FencedPermits, Error> {
-    let op = Op::FencePermits(FencePermits { task_queue: tenure.queue.name.clone(), lowest: Some(lowest), begins });
-    let command = Command { namespace_id: tenure.queue.namespace_id.clone(), op: Some(op), ..Command::default() };
-    match Box::pin(propose::propose(node, group, command)).await?.reply {
+    let op = Op::FencePermits(FencePermits {
+        task_queue: tenure.queue.name.clone(),
+        lowest: Some(lowest),
+        begins,
+    });
+    let command = Command {
+        namespace_id: tenure.queue.namespace_id.clone(),
+        op: Some(op),
+        ..Command::default()
+    };
+    match Box::pin(propose::propose(node, group, command))
+        .await?
+        .reply
+    {
         Some(reply::Reply::FencedPermits(fenced)) => Ok(fenced),
         _ => Err(Error::Internal("unexpected response to a fence".into())),
     }

@@ -17,7 +17,9 @@ use mainstay_runtime::{Instant, Runtime, select2};
 use crate::node::Node;
 use crate::peer_messages::{self, WorkerKey};
 use crate::queues::sticky_polls::{self, PollOutcome};
-use crate::queues::task_starts::{await_memory, start_activity_task, start_nexus_task, start_workflow_task};
+use crate::queues::task_starts::{
+    await_memory, start_activity_task, start_nexus_task, start_workflow_task,
+};
 use crate::routing::full_disks;
 use crate::service::{Namespace, NexusTask, Sdk, WorkflowTask};
 use crate::state::leaving_workers::PollOf;
@@ -88,15 +90,31 @@ pub(crate) async fn poll<R: Runtime, P: PollRequest>(
     if !works_in_time(node, deadline).await || !is_known_in_time(node, P::KIND, deadline).await {
         return Ok(None);
     }
-    if namespace.is_held() && node.within(deadline, Box::pin(await_opening(node, &namespace.id))).await.is_none() {
+    if namespace.is_held()
+        && node
+            .within(deadline, Box::pin(await_opening(node, &namespace.id)))
+            .await
+            .is_none()
+    {
         return Ok(None);
     }
-    let PollParameters { queue, identity, instance_key, capabilities, deployment, rate_per_second, worker } =
-        request.polling();
+    let PollParameters {
+        queue,
+        identity,
+        instance_key,
+        capabilities,
+        deployment,
+        rate_per_second,
+        worker,
+    } = request.polling();
     let is_workflow = P::KIND == QueueKind::Workflow;
     let sticky = queue.filter(|queue| is_workflow && queue.kind() == TaskQueueKind::Sticky);
     let name = queue.map(|queue| queue.name.clone()).unwrap_or_default();
-    let key = QueueKey { namespace_id: namespace.id.clone(), name, kind: P::KIND };
+    let key = QueueKey {
+        namespace_id: namespace.id.clone(),
+        name,
+        kind: P::KIND,
+    };
     let deployed = peer_messages::deployed(node.level().now(), deployment);
     let poller = Poller {
         id: 0,
@@ -107,9 +125,15 @@ pub(crate) async fn poll<R: Runtime, P: PollRequest>(
         worker,
     };
     // So that the poll ends when its worker shuts down.
-    let worker =
-        node.state().leaving.poll(WorkerKey { namespace_id: namespace.id.clone(), instance_key: instance_key.into() });
-    let known_as = [namespace.id.as_str(), sticky.map_or(&key.name, |queue| &queue.normal_name), identity];
+    let worker = node.state().leaving.poll(WorkerKey {
+        namespace_id: namespace.id.clone(),
+        instance_key: instance_key.into(),
+    });
+    let known_as = [
+        namespace.id.as_str(),
+        sticky.map_or(&key.name, |queue| &queue.normal_name),
+        identity,
+    ];
     let sticky = sticky.is_some();
     if is_workflow
         && !sticky
@@ -117,28 +141,46 @@ pub(crate) async fn poll<R: Runtime, P: PollRequest>(
     {
         R::sleep(pause.min(timeout / 2)).await;
     }
-    if P::KIND == QueueKind::Activity && node.resources().are_results_waiting(&namespace.name, R::wall_clock()) {
+    if P::KIND == QueueKind::Activity
+        && node
+            .resources()
+            .are_results_waiting(&namespace.name, R::wall_clock())
+    {
         Box::pin(await_results(node, &namespace.name, &worker, timeout / 2)).await;
     }
     let mut since = node.now();
-    while let Some(matched) = sticky_polls::next_task(node, &key, sticky, &poller, &worker, deadline).await {
+    while let Some(matched) =
+        sticky_polls::next_task(node, &key, sticky, &poller, &worker, deadline).await
+    {
         let scaling = scaling(node, &key, &mut since);
         let task = match matched {
             // In a box, so that the polls that only wait are small.
-            PollOutcome::Given(given) => match Box::pin(start(node, &namespace, &request, *given, deadline)).await {
-                // The task was given back. To its worker the queue looks empty until there is room for the result.
-                Err(Error::ResourceExhausted { cause: PersistenceStorageLimit, .. }) => {
-                    node.sleep_until(deadline.min(R::Instant::now() + full_disks::RETRY_AFTER.get())).await;
-                    if node.is_stopped() || R::Instant::now() >= deadline {
-                        break;
+            PollOutcome::Given(given) => {
+                match Box::pin(start(node, &namespace, &request, *given, deadline)).await {
+                    // The task was given back. To its worker the queue looks empty until there is room for the result.
+                    Err(Error::ResourceExhausted {
+                        cause: PersistenceStorageLimit,
+                        ..
+                    }) => {
+                        node.sleep_until(
+                            deadline.min(R::Instant::now() + full_disks::RETRY_AFTER.get()),
+                        )
+                        .await;
+                        if node.is_stopped() || R::Instant::now() >= deadline {
+                            break;
+                        }
+                        None
                     }
-                    None
+                    Ok(None) if node.is_stopped() || R::Instant::now() >= deadline => break,
+                    started => started?,
                 }
-                Ok(None) if node.is_stopped() || R::Instant::now() >= deadline => break,
-                started => started?,
-            },
+            }
             PollOutcome::Started(task) => {
-                node.state().dispatch.queues.of(&key, sticky).started_with_its_creation();
+                node.state()
+                    .dispatch
+                    .queues
+                    .of(&key, sticky)
+                    .started_with_its_creation();
                 P::of_spare_poll(*task)
             }
         };
@@ -155,15 +197,25 @@ pub(crate) async fn poll<R: Runtime, P: PollRequest>(
 }
 
 /// Waits behind the results that lack memory. `limit` keeps a worker that never stops retrying from blocking its namespace.
-async fn await_results<R: Runtime>(node: &Node<R>, namespace: &str, worker: &PollOf<'_>, limit: Duration) {
+async fn await_results<R: Runtime>(
+    node: &Node<R>,
+    namespace: &str,
+    worker: &PollOf<'_>,
+    limit: Duration,
+) {
     sometimes!("memory: activity poll waits behind results");
     let accepted = async {
-        while let Some(pause) = node.resources().shed_results.retry_within(namespace, R::wall_clock()) {
+        while let Some(pause) = node
+            .resources()
+            .shed_results
+            .retry_within(namespace, R::wall_clock())
+        {
             R::sleep(pause).await;
         }
         drop(node.resources().results.reserve(namespace, 1).await);
     };
-    node.within(R::Instant::now() + limit, select2(accepted, worker.ends())).await;
+    node.within(R::Instant::now() + limit, select2(accepted, worker.ends()))
+        .await;
 }
 
 /// None if the task is gone, or the poll has ended before the node had memory for it.
@@ -174,7 +226,8 @@ async fn start<R: Runtime, P: PollRequest>(
     matched: MatchedTask,
     deadline: R::Instant,
 ) -> Result<Option<P::Task>, Error> {
-    let Some((matched, _memory)) = await_memory(node, &namespace.name, matched, deadline).await else {
+    let Some((matched, _memory)) = await_memory(node, &namespace.name, matched, deadline).await
+    else {
         return Ok(None);
     };
     request.start(node, matched).await
@@ -182,34 +235,75 @@ async fn start<R: Runtime, P: PollRequest>(
 
 /// The advice that a worker gets with a task: to use more or fewer pollers. `since`: when the poll began to wait for
 /// this task.
-fn scaling<R: Runtime>(node: &Node<R>, queue: &QueueKey, since: &mut Timestamp) -> Option<PollerScalingDecision> {
+fn scaling<R: Runtime>(
+    node: &Node<R>,
+    queue: &QueueKey,
+    since: &mut Timestamp,
+) -> Option<PollerScalingDecision> {
     let now = node.now();
     let waited = now - std::mem::replace(since, now);
     let delta = node.state().dispatch.advise(queue, waited, now);
-    (delta != 0).then_some(PollerScalingDecision { poll_request_delta_suggestion: delta })
+    (delta != 0).then_some(PollerScalingDecision {
+        poll_request_delta_suggestion: delta,
+    })
 }
 
 /// Whether the cluster works before a poll ends: one that was restored from a backup gives out no tasks at first.
 async fn works_in_time<R: Runtime>(node: &Node<R>, deadline: R::Instant) -> bool {
     // The next poll may reach the cluster that takes over.
-    let limit = Knob::near("queues poll: wait in a fenced cluster", Duration::from_secs(2)).get();
-    let deadline = node.state().restored.active_fence().map_or(deadline, |_| deadline.min(R::Instant::now() + limit));
-    !node.state().restored.is_held() || node.within(deadline, node.state().restored.released()).await.is_some()
+    let limit = Knob::near(
+        "queues poll: wait in a fenced cluster",
+        Duration::from_secs(2),
+    )
+    .get();
+    let deadline = node
+        .state()
+        .restored
+        .active_fence()
+        .map_or(deadline, |_| deadline.min(R::Instant::now() + limit));
+    !node.state().restored.is_held()
+        || node
+            .within(deadline, node.state().restored.released())
+            .await
+            .is_some()
 }
 
 /// Waits until a namespace is no longer held.
 async fn await_opening<R: Runtime>(node: &Node<R>, namespace_id: &str) {
-    while node.state().registry.by_id(namespace_id).is_none_or(|namespace| namespace.is_held()) {
-        R::sleep(Knob::near("queues poll: wait for a held namespace", Duration::from_millis(250)).get()).await;
+    while node
+        .state()
+        .registry
+        .by_id(namespace_id)
+        .is_none_or(|namespace| namespace.is_held())
+    {
+        R::sleep(
+            Knob::near(
+                "queues poll: wait for a held namespace",
+                Duration::from_millis(250),
+            )
+            .get(),
+        )
+        .await;
     }
 }
 
 /// Whether all nodes know a kind of queue before a poll ends. Older ones would take a Nexus queue for a workflow queue.
-async fn is_known_in_time<R: Runtime>(node: &Node<R>, kind: QueueKind, deadline: R::Instant) -> bool {
+async fn is_known_in_time<R: Runtime>(
+    node: &Node<R>,
+    kind: QueueKind,
+    deadline: R::Instant,
+) -> bool {
     while kind == QueueKind::Nexus && node.level().now() < features::NEXUS {
-        node.sleep_until(deadline.min(
-            R::Instant::now() + Knob::near("queues poll: wait in is known in time", Duration::from_secs(1)).get(),
-        ))
+        node.sleep_until(
+            deadline.min(
+                R::Instant::now()
+                    + Knob::near(
+                        "queues poll: wait in is known in time",
+                        Duration::from_secs(1),
+                    )
+                    .get(),
+            ),
+        )
         .await;
         if node.is_stopped() || R::Instant::now() >= deadline {
             return false;
@@ -238,7 +332,10 @@ impl PollRequest for api::PollWorkflowTaskQueueRequest {
         node: &Node<R>,
         given: MatchedTask,
     ) -> impl Future<Output = Result<Option<WorkflowTask>, Error>> + Send {
-        let sticky = self.task_queue.as_ref().is_some_and(|queue| queue.kind() == TaskQueueKind::Sticky);
+        let sticky = self
+            .task_queue
+            .as_ref()
+            .is_some_and(|queue| queue.kind() == TaskQueueKind::Sticky);
         start_workflow_task(node, given, self, sticky)
     }
 
@@ -263,14 +360,21 @@ impl PollRequest for (api::PollActivityTaskQueueRequest, Sdk) {
 
     fn polling(&self) -> PollParameters<'_> {
         let (request, sdk) = self;
-        let rate_per_second = request.task_queue_metadata.as_ref().and_then(|metadata| metadata.max_tasks_per_second);
+        let rate_per_second = request
+            .task_queue_metadata
+            .as_ref()
+            .and_then(|metadata| metadata.max_tasks_per_second);
         let worker = WorkerDetails {
             instance_key: request.worker_instance_key.clone(),
             control_queue: request.worker_control_task_queue.clone(),
             sdk_name: sdk.name.clone(),
             sdk_version: sdk.version.clone(),
         };
-        PollParameters { rate_per_second, worker: Some(Box::new(worker)), ..polling!(request) }
+        PollParameters {
+            rate_per_second,
+            worker: Some(Box::new(worker)),
+            ..polling!(request)
+        }
     }
 
     fn start<R: Runtime>(
@@ -282,7 +386,10 @@ impl PollRequest for (api::PollActivityTaskQueueRequest, Sdk) {
     }
 
     fn scaling(task: &mut ActivityTaskStarted) -> &mut Option<PollerScalingDecision> {
-        &mut task.response.get_or_insert_default().poller_scaling_decision
+        &mut task
+            .response
+            .get_or_insert_default()
+            .poller_scaling_decision
     }
 }
 
@@ -294,7 +401,11 @@ impl PollRequest for api::PollNexusTaskQueueRequest {
         polling!(self)
     }
 
-    async fn start<R: Runtime>(&self, node: &Node<R>, given: MatchedTask) -> Result<Option<NexusTask>, Error> {
+    async fn start<R: Runtime>(
+        &self,
+        node: &Node<R>,
+        given: MatchedTask,
+    ) -> Result<Option<NexusTask>, Error> {
         Ok(start_nexus_task(node, given).await)
     }
 

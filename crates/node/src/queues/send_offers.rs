@@ -11,8 +11,12 @@ use crate::node::Node;
 use crate::peer_messages;
 use crate::routing::leader_calls;
 
-const SEND_WITHIN: Knob<Duration> = Knob::near("queues send offers: send within", Duration::from_secs(3));
-const RETRY_AFTER: Knob<Duration> = Knob::near("queues send offers: retry after", Duration::from_millis(100));
+const SEND_WITHIN: Knob<Duration> =
+    Knob::near("queues send offers: send within", Duration::from_secs(3));
+const RETRY_AFTER: Knob<Duration> = Knob::near(
+    "queues send offers: retry after",
+    Duration::from_millis(100),
+);
 
 /// Runs until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
@@ -41,7 +45,9 @@ async fn send<R: Runtime>(node: Node<R>, to: u64, offers: Offers) {
     .await;
     let unsent = if let Ok(answer) = sent {
         for queue in answer.result().unwrap_or_default().queues {
-            node.state().dispatch.take_lease(&peer_messages::own_queue(queue), begun, node.now());
+            node.state()
+                .dispatch
+                .take_lease(&peer_messages::own_queue(queue), begun, node.now());
         }
         None
     } else {

@@ -27,12 +27,21 @@ pub(crate) async fn reject_first_response<R: Runtime>(
     token: &TaskToken,
     request: &api::RespondWorkflowTaskCompletedRequest,
 ) -> Result<(), Error> {
-    let Some(restored) = node.state().restored.record() else { return Ok(()) };
+    let Some(restored) = node.state().restored.record() else {
+        return Ok(());
+    };
     let (entity, run) = entity_of(token)?;
-    let worker = if request.worker_instance_key.is_empty() { &request.identity } else { &request.worker_instance_key };
+    let worker = if request.worker_instance_key.is_empty() {
+        &request.identity
+    } else {
+        &request.worker_instance_key
+    };
     let record = history::read_record(node, group, &entity, run)?;
     let is_newer = record.start_ns > mainstay_shard::last_loss_ns(&restored);
-    if is_newer || restored.released_ns == 0 || !node.state().restored.is_first_response(run, worker) {
+    if is_newer
+        || restored.released_ns == 0
+        || !node.state().restored.is_first_response(run, worker)
+    {
         return Ok(());
     }
     let failure = api::RespondWorkflowTaskFailedRequest {
@@ -40,7 +49,10 @@ pub(crate) async fn reject_first_response<R: Runtime>(
         identity: request.identity.clone(),
         ..api::RespondWorkflowTaskFailedRequest::default()
     };
-    let op = Op::FailWorkflowTask(FailWorkflowTask { token: Some(token.clone()), request: Some(failure) });
+    let op = Op::FailWorkflowTask(FailWorkflowTask {
+        token: Some(token.clone()),
+        request: Some(failure),
+    });
     let command = Command {
         namespace_id: entity.namespace_id,
         workflow_id: entity.workflow_id,

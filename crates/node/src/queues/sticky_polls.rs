@@ -47,7 +47,10 @@ pub(crate) async fn next_task<R: Runtime>(
     worker: &PollOf<'_>,
     deadline: R::Instant,
 ) -> Option<PollOutcome> {
-    let is_versioned = poller.deployed.as_ref().is_some_and(|deployed| deployed.is_versioned);
+    let is_versioned = poller
+        .deployed
+        .as_ref()
+        .is_some_and(|deployed| deployed.is_versioned);
     let may_be_spare = sticky && !is_versioned && has_spare_polls(node, &queue.namespace_id);
     let polls = &node.state().spare_polls;
     loop {
@@ -59,12 +62,17 @@ pub(crate) async fn next_task<R: Runtime>(
             }
             return matched.map(|matched| PollOutcome::Given(Box::new(matched)));
         };
-        let turn = match node.within(deadline, select2(worker.ends(), &mut *turn)).await {
+        let turn = match node
+            .within(deadline, select2(worker.ends(), &mut *turn))
+            .await
+        {
             Some(Select2::Second(turn)) => turn.ok()?,
             // It may have been reserved just now.
             _ => {
                 turn.close();
-                turn.try_recv().ok().filter(|turn| matches!(turn, Turn::Reserved(_)))?
+                turn.try_recv()
+                    .ok()
+                    .filter(|turn| matches!(turn, Turn::Reserved(_)))?
             }
         };
         match turn {
@@ -84,7 +92,10 @@ pub(crate) async fn next_task<R: Runtime>(
 }
 
 fn named<R: Runtime>(node: &Node<R>, queue: &QueueKey, poller: &Poller) -> ReservedPoll {
-    ReservedPoll { principal: node.principal().cloned(), ..reserved_polls::describe(queue, true, poller) }
+    ReservedPoll {
+        principal: node.principal().cloned(),
+        ..reserved_polls::describe(queue, true, poller)
+    }
 }
 
 /// Runs a client's or worker's command, for a spare poll if there is one that it will create a task for.
@@ -97,11 +108,14 @@ pub(crate) fn run_command<R: Runtime>(
     async move {
         propose::admit(node, &command)?;
         let call = Execute::of_entity(node, command);
-        let Some(poll) = reserved else { return call.submit(node).await };
+        let Some(poll) = reserved else {
+            return call.submit(node).await;
+        };
         let (call, node) = (ExecuteForPoll(call), node.clone());
         // The worker waits for the result too, so this must go on if its caller goes away.
         propose::uncancellable::<R, _>(async move {
-            let executed = leader_calls::at_leader(&node, call, admission::queue_timeout(&node)).await?;
+            let executed =
+                leader_calls::at_leader(&node, call, admission::queue_timeout(&node)).await?;
             if let Some(task) = executed.task {
                 sometimes!("matching: task started for a spare poll");
                 // If the poll has just ended, the task times out as if its worker had died.
@@ -113,16 +127,26 @@ pub(crate) fn run_command<R: Runtime>(
     }
 }
 
-fn reserve<R: Runtime>(node: &Node<R>, command: &mut Command) -> Option<oneshot::Sender<WorkflowTask>> {
+fn reserve<R: Runtime>(
+    node: &Node<R>,
+    command: &mut Command,
+) -> Option<oneshot::Sender<WorkflowTask>> {
     let name = reserved_polls::sticky_queue_after(command.op.as_ref()?)?;
     if !has_spare_polls(node, &command.namespace_id)
         || !full_disks::has_room(node, || node.route(&EntityKey::of(command)))
     {
         return None;
     }
-    let queue = QueueKey { namespace_id: command.namespace_id.clone(), name: name.into(), kind: QueueKind::Workflow };
+    let queue = QueueKey {
+        namespace_id: command.namespace_id.clone(),
+        name: name.into(),
+        kind: QueueKind::Workflow,
+    };
     let (poll, give) = node.state().spare_polls.reserve(&queue)?;
-    command.reserved_polls.push(ReservedPoll { request_id: RunId::from_random(R::random()).to_string(), ..poll });
+    command.reserved_polls.push(ReservedPoll {
+        request_id: RunId::from_random(R::random()).to_string(),
+        ..poll
+    });
     Some(give)
 }
 
@@ -144,13 +168,20 @@ impl LeaderCall for ExecuteForPoll {
         call::Call::ExecuteForPoll(self.0.to_peer())
     }
 
-    async fn run<R: Runtime>(self, node: &Node<R>, attempt: Attempt) -> Result<Self::Response, Error> {
+    async fn run<R: Runtime>(
+        self,
+        node: &Node<R>,
+        attempt: Attempt,
+    ) -> Result<Self::Response, Error> {
         let mut reply = self.0.run(node, attempt).await?;
         let task = match reply.started_tasks.pop().and_then(|started| started.task) {
             // The command has succeeded, whatever becomes of the task. One that cannot be read times out.
             Some(Task::WorkflowTask(started)) => workflow_task::task_of(node, started).ok(),
             Some(Task::ActivityTask(_)) | None => None,
         };
-        Ok(peer::ExecutedForPoll { reply: Some(reply), task: task.map(Into::into) })
+        Ok(peer::ExecutedForPoll {
+            reply: Some(reply),
+            task: task.map(Into::into),
+        })
     }
 }

@@ -18,7 +18,9 @@ impl LeaderCall for WorkflowTaskStarted {
     type Response = WorkflowTask;
 
     fn place(&self) -> Place {
-        self.token.as_ref().map_or(Place::of_workflow("", ""), Place::of_token)
+        self.token
+            .as_ref()
+            .map_or(Place::of_workflow("", ""), Place::of_token)
     }
 
     fn message(&self) -> Call {
@@ -36,16 +38,29 @@ impl LeaderCall for peer::CompleteWorkflowTask {
     type Response = WorkflowTaskCompletion;
 
     fn place(&self) -> Place {
-        self.token.as_ref().map_or(Place::of_workflow("", ""), Place::of_token)
+        self.token
+            .as_ref()
+            .map_or(Place::of_workflow("", ""), Place::of_token)
     }
 
     fn message(&self) -> Call {
         Call::CompleteWorkflowTask(self.clone())
     }
 
-    async fn run<R: Runtime>(self, node: &Node<R>, attempt: Attempt) -> Result<Self::Response, Error> {
-        let (token, request) = (self.token.unwrap_or_default(), self.request.unwrap_or_default());
-        let proposal = Proposal { command_id: self.command_id, may_repeat: attempt.may_repeat, term: None };
+    async fn run<R: Runtime>(
+        self,
+        node: &Node<R>,
+        attempt: Attempt,
+    ) -> Result<Self::Response, Error> {
+        let (token, request) = (
+            self.token.unwrap_or_default(),
+            self.request.unwrap_or_default(),
+        );
+        let proposal = Proposal {
+            command_id: self.command_id,
+            may_repeat: attempt.may_repeat,
+            term: None,
+        };
         workflow_task::complete_workflow(node, token, request, self.invalid_inputs, proposal).await
     }
 }

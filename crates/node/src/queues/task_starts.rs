@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use mainstay_api::log::command::Op;
-use mainstay_api::log::{ActivityTaskStarted, Command, StartActivityTask, StartWorkflowTask, reply, started_task};
+use mainstay_api::log::{
+    ActivityTaskStarted, Command, StartActivityTask, StartWorkflowTask, reply, started_task,
+};
 use mainstay_api::peer::{BeginTask, TakeSpeculative, call};
 use mainstay_api::record::TaskRow;
 use mainstay_api::temporal::enums::v1::TaskQueueKind;
@@ -24,7 +26,10 @@ use crate::state::matching::matched_task::MatchedTask;
 use crate::state::slots::Place;
 
 /// Before a poll goes on whose task was not permitted to start.
-const REFUSED_PAUSE: Knob<Duration> = Knob::near("queues task starts: refused pause", Duration::from_millis(50));
+const REFUSED_PAUSE: Knob<Duration> = Knob::near(
+    "queues task starts: refused pause",
+    Duration::from_millis(50),
+);
 
 /// Offers a task again if the poll ends before the task's start was proposed.
 struct ReofferGuard<'a, R: Runtime> {
@@ -35,7 +40,10 @@ struct ReofferGuard<'a, R: Runtime> {
 impl<R: Runtime> Drop for ReofferGuard<'_, R> {
     fn drop(&mut self) {
         if let Some(matched) = self.matched.take() {
-            self.node.state().dispatch.give_back(matched, self.node.now());
+            self.node
+                .state()
+                .dispatch
+                .give_back(matched, self.node.now());
         }
     }
 }
@@ -48,12 +56,22 @@ pub(super) async fn await_memory<R: Runtime>(
     deadline: R::Instant,
 ) -> Option<(MatchedTask, Option<Reservation>)> {
     let bytes = match &matched {
-        MatchedTask::Row { row, .. } if Quota::counts(row.payload_bytes as usize) => row.payload_bytes as usize,
+        MatchedTask::Row { row, .. } if Quota::counts(row.payload_bytes as usize) => {
+            row.payload_bytes as usize
+        }
         _ => return Some((matched, None)),
     };
     sometimes!("memory: large task reserves its response");
-    let mut waiting = ReofferGuard { node, matched: Some(matched) };
-    let memory = node.within(deadline, Box::pin(node.resources().responses.reserve(namespace, bytes))).await?;
+    let mut waiting = ReofferGuard {
+        node,
+        matched: Some(matched),
+    };
+    let memory = node
+        .within(
+            deadline,
+            Box::pin(node.resources().responses.reserve(namespace, bytes)),
+        )
+        .await?;
     // A connection that closes frees the memory of its responses before its other polls are cancelled. They must not start tasks with it.
     mainstay_consensus::let_others_run().await;
     Some((waiting.matched.take()?, Some(memory)))
@@ -69,10 +87,18 @@ async fn start_row<R: Runtime, T, C: LeaderCall<Response = Maybe<T>>>(
     call: impl FnOnce(BeginTask) -> C,
 ) -> Result<C::Response, Error> {
     let (namespace_id, workflow_id) = (row.namespace_id.clone(), row.workflow_id.clone());
-    let mut unstarted = ReofferGuard { node, matched: Some(MatchedTask::Row { group, row }) };
+    let mut unstarted = ReofferGuard {
+        node,
+        matched: Some(MatchedTask::Row { group, row }),
+    };
     // Not at the leader, which cannot tell a new start from the repetition of one that must still reach its worker.
     full_disks::ensure_room(node, || group)?;
-    let command = Some(Command { namespace_id, workflow_id, op: Some(op), ..Command::default() });
+    let command = Some(Command {
+        namespace_id,
+        workflow_id,
+        op: Some(op),
+        ..Command::default()
+    });
     // The group that serves the workflow now need not be the one that offered the task.
     let started = leader_calls::at_leader(node, call(BeginTask { command }), Duration::ZERO).await;
     if let Ok(Maybe(task)) = &started
@@ -81,7 +107,9 @@ async fn start_row<R: Runtime, T, C: LeaderCall<Response = Maybe<T>>>(
     {
         // The leader's notice that it is gone may have been lost, and the queue's owner would offer it again for ever.
         node.state().dispatch.retract_row(group, &row, node.now());
-        node.state().dispatch.permit_returned(group, &row, node.now());
+        node.state()
+            .dispatch
+            .permit_returned(group, &row, node.now());
     }
     started
 }
@@ -103,7 +131,11 @@ impl LeaderCall for BeginWorkflowTask {
         call::Call::BeginWorkflowTask(self.0.clone())
     }
 
-    async fn run<R: Runtime>(self, node: &Node<R>, attempt: Attempt) -> Result<Maybe<WorkflowTask>, Error> {
+    async fn run<R: Runtime>(
+        self,
+        node: &Node<R>,
+        attempt: Attempt,
+    ) -> Result<Maybe<WorkflowTask>, Error> {
         match begin_here(node, attempt.group, self.0).await? {
             Some(reply::Reply::WorkflowTaskStarted(started)) => {
                 workflow_task::task_of(node, started).map(|task| Maybe(Some(task)))
@@ -130,7 +162,11 @@ impl LeaderCall for BeginActivityTask {
         call::Call::BeginActivityTask(self.0.clone())
     }
 
-    async fn run<R: Runtime>(self, node: &Node<R>, attempt: Attempt) -> Result<Maybe<ActivityTaskStarted>, Error> {
+    async fn run<R: Runtime>(
+        self,
+        node: &Node<R>,
+        attempt: Attempt,
+    ) -> Result<Maybe<ActivityTaskStarted>, Error> {
         match begin_here(node, attempt.group, self.0).await? {
             Some(reply::Reply::ActivityTaskStarted(started)) => Ok(Maybe(Some(started))),
             _ => Ok(Maybe(None)),
@@ -139,11 +175,20 @@ impl LeaderCall for BeginActivityTask {
 }
 
 fn place_of(begin: &BeginTask) -> Place {
-    begin.command.as_ref().map_or(Place::of_workflow("", ""), |command| Place::of(&EntityKey::of(command)))
+    begin
+        .command
+        .as_ref()
+        .map_or(Place::of_workflow("", ""), |command| {
+            Place::of(&EntityKey::of(command))
+        })
 }
 
 /// Proposes the start of a task to a group that this node leads. None if the task is gone.
-async fn begin_here<R: Runtime>(node: &Node<R>, group: u32, begin: BeginTask) -> Result<Option<reply::Reply>, Error> {
+async fn begin_here<R: Runtime>(
+    node: &Node<R>,
+    group: u32,
+    begin: BeginTask,
+) -> Result<Option<reply::Reply>, Error> {
     let command = begin.command.unwrap_or_default();
     match propose::propose_here(node, group, command, Proposal::default()).await {
         Ok(reply) => Ok(reply.reply),
@@ -175,7 +220,9 @@ pub(super) async fn start_workflow_task<R: Runtime>(
             workflow_task::take_speculative(node, take).await?
         }
         MatchedTask::Started(task) => match *task {
-            started_task::Task::WorkflowTask(started) => Some(workflow_task::task_of(node, started)?),
+            started_task::Task::WorkflowTask(started) => {
+                Some(workflow_task::task_of(node, started)?)
+            }
             started_task::Task::ActivityTask(_) => None,
         },
         MatchedTask::Row { group, mut row } => {
@@ -183,7 +230,9 @@ pub(super) async fn start_workflow_task<R: Runtime>(
             let mut poll = request.clone();
             // The engine would refuse it, and no timer would bring another task.
             if sticky && !row.sticky && node.level().now() < features::STALE_STICKY_POLLS {
-                poll.task_queue.get_or_insert_default().set_kind(TaskQueueKind::Normal);
+                poll.task_queue
+                    .get_or_insert_default()
+                    .set_kind(TaskQueueKind::Normal);
             }
             let start = StartWorkflowTask {
                 run_id: row.run_id.clone(),
@@ -194,7 +243,15 @@ pub(super) async fn start_workflow_task<R: Runtime>(
                 poll: Some(poll),
                 target,
             };
-            start_row(node, group, row, Op::StartWorkflowTask(start), BeginWorkflowTask).await?.0
+            start_row(
+                node,
+                group,
+                row,
+                Op::StartWorkflowTask(start),
+                BeginWorkflowTask,
+            )
+            .await?
+            .0
         }
     })
 }
@@ -209,8 +266,14 @@ pub(super) async fn start_activity_task<R: Runtime>(
     Ok(match matched {
         MatchedTask::Row { group, row } => {
             // Only a standalone activity, which has no events, shows the SDK.
-            let Sdk { name: sdk_name, version: sdk_version } =
-                if row.scheduled_event_id == 0 { sdk.clone() } else { Sdk::default() };
+            let Sdk {
+                name: sdk_name,
+                version: sdk_version,
+            } = if row.scheduled_event_id == 0 {
+                sdk.clone()
+            } else {
+                Sdk::default()
+            };
             let start = StartActivityTask {
                 run_id: row.run_id.clone(),
                 scheduled_event_id: row.scheduled_event_id,
@@ -223,7 +286,15 @@ pub(super) async fn start_activity_task<R: Runtime>(
                 sdk_name,
                 sdk_version,
             };
-            match start_row(node, group, row, Op::StartActivityTask(start), BeginActivityTask).await {
+            match start_row(
+                node,
+                group,
+                row,
+                Op::StartActivityTask(start),
+                BeginActivityTask,
+            )
+            .await
+            {
                 // The task was given back. The queue's owner is about to learn what the shard knows, or the shard what the owner knows.
                 Err(error) if error == not_permitted() => {
                     R::sleep(REFUSED_PAUSE.get()).await;
@@ -241,13 +312,24 @@ pub(super) async fn start_activity_task<R: Runtime>(
 }
 
 /// None if the task is gone.
-pub(super) async fn start_nexus_task<R: Runtime>(node: &Node<R>, matched: MatchedTask) -> Option<NexusTask> {
-    let mut unstarted = ReofferGuard { node, matched: Some(matched) };
-    let Some(MatchedTask::RemoteQuery(offer)) = &unstarted.matched else { return None };
+pub(super) async fn start_nexus_task<R: Runtime>(
+    node: &Node<R>,
+    matched: MatchedTask,
+) -> Option<NexusTask> {
+    let mut unstarted = ReofferGuard {
+        node,
+        matched: Some(matched),
+    };
+    let Some(MatchedTask::RemoteQuery(offer)) = &unstarted.matched else {
+        return None;
+    };
     let taken = nexus::tasks::take(node, offer).await;
     unstarted.matched = None;
     taken.map(|(token, request)| NexusTask {
         token,
-        response: api::PollNexusTaskQueueResponse { request: Some(request), ..Default::default() },
+        response: api::PollNexusTaskQueueResponse {
+            request: Some(request),
+            ..Default::default()
+        },
     })
 }

@@ -12,11 +12,20 @@ use crate::groups;
 use crate::node::Node;
 use crate::state::task_windows::{CLASSIFIED_MAX, Sequences};
 
-const REPORT_EVERY: Knob<Duration> = Knob::near("queues task windows: report every", Duration::from_millis(500));
-const IDLE_FOR: Knob<Duration> =
-    Knob::new("queues task windows: idle for", Duration::from_secs(60), &[Duration::from_secs(5)]);
+const REPORT_EVERY: Knob<Duration> = Knob::near(
+    "queues task windows: report every",
+    Duration::from_millis(500),
+);
+const IDLE_FOR: Knob<Duration> = Knob::new(
+    "queues task windows: idle for",
+    Duration::from_secs(60),
+    &[Duration::from_secs(5)],
+);
 /// Lets other tasks run while a long overflow is read.
-const CLASSIFY_PAUSE: Knob<Duration> = Knob::near("queues task windows: classify pause", Duration::from_millis(1));
+const CLASSIFY_PAUSE: Knob<Duration> = Knob::near(
+    "queues task windows: classify pause",
+    Duration::from_millis(1),
+);
 /// Offered tasks of a group that are compared with their rows at each report.
 const VERIFIED_MAX: usize = 128;
 /// Tasks of a class that are offered at each report if their queue may no longer spill.
@@ -27,13 +36,22 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     let windows = &node.state().task_windows;
     let (mut verified_until, mut next_report) = (BTreeMap::new(), None);
     while !node.is_stopped() {
-        windows.refills().into_iter().for_each(|refill| offer(&node, refill));
+        windows
+            .refills()
+            .into_iter()
+            .for_each(|refill| offer(&node, refill));
         if next_report.is_none_or(|at| at <= R::Instant::now()) {
             let spilling = report(&node);
-            spilling.iter().for_each(|group| verify(&node, *group, verified_until.entry(*group).or_default()));
+            spilling
+                .iter()
+                .for_each(|group| verify(&node, *group, verified_until.entry(*group).or_default()));
             next_report = (!spilling.is_empty()).then(|| R::Instant::now() + REPORT_EVERY.get());
         }
-        let classified: usize = windows.unclassified().into_iter().map(|tasks| classify(&node, tasks)).sum();
+        let classified: usize = windows
+            .unclassified()
+            .into_iter()
+            .map(|tasks| classify(&node, tasks))
+            .sum();
         if classified >= CLASSIFIED_MAX {
             node.sleep(CLASSIFY_PAUSE.get()).await;
             continue;
@@ -48,7 +66,12 @@ fn report<R: Runtime>(node: &Node<R>) -> BTreeSet<u32> {
     let (state, mut spilling) = (node.state(), BTreeSet::new());
     for report in state.task_windows.reports() {
         if !state.may_spill(&report.queue) {
-            offer(node, state.task_windows.release(report.group, &report.queue, RELEASED_MAX));
+            offer(
+                node,
+                state
+                    .task_windows
+                    .release(report.group, &report.queue, RELEASED_MAX),
+            );
         }
         spilling.extend((!report.classes.is_empty()).then_some(report.group));
         state.dispatch.report_spilled(report, node.now());
@@ -56,16 +79,35 @@ fn report<R: Runtime>(node: &Node<R>) -> BTreeSet<u32> {
     spilling
 }
 
-fn offer<R: Runtime>(node: &Node<R>, Sequences { group, queue, sequences }: Sequences) {
-    for row in sequences.into_iter().filter_map(|sequence| read(node, group, &queue, sequence)) {
+fn offer<R: Runtime>(
+    node: &Node<R>,
+    Sequences {
+        group,
+        queue,
+        sequences,
+    }: Sequences,
+) {
+    for row in sequences
+        .into_iter()
+        .filter_map(|sequence| read(node, group, &queue, sequence))
+    {
         sometimes!("matching: spilled task offered from its row");
         node.state().dispatch.offer_row(group, row, node.now());
     }
 }
 
 /// Answers how many tasks have left the overflow.
-fn classify<R: Runtime>(node: &Node<R>, Sequences { group, queue, sequences }: Sequences) -> usize {
-    let rows = sequences.into_iter().filter_map(|sequence| read(node, group, &queue, sequence));
+fn classify<R: Runtime>(
+    node: &Node<R>,
+    Sequences {
+        group,
+        queue,
+        sequences,
+    }: Sequences,
+) -> usize {
+    let rows = sequences
+        .into_iter()
+        .filter_map(|sequence| read(node, group, &queue, sequence));
     let classified = rows.map_while(|row| {
         if node.state().task_windows.classify(group, &queue, &row)? {
             node.state().dispatch.offer_row(group, row, node.now());
@@ -78,17 +120,44 @@ fn classify<R: Runtime>(node: &Node<R>, Sequences { group, queue, sequences }: S
 /// A new leader reads its rows while entries are applied, so it may count a task as offered that has just gone. That would take its room
 /// for ever.
 fn verify<R: Runtime>(node: &Node<R>, group: u32, from: &mut u64) {
-    let offered = node.state().task_windows.offered_from(group, *from, VERIFIED_MAX);
-    *from = offered.get(VERIFIED_MAX - 1).map_or(0, |(last, _)| last + 1);
-    offered.into_iter().for_each(|(sequence, queue)| drop(read(node, group, &queue, sequence)));
+    let offered = node
+        .state()
+        .task_windows
+        .offered_from(group, *from, VERIFIED_MAX);
+    *from = offered
+        .get(VERIFIED_MAX - 1)
+        .map_or(0, |(last, _)| last + 1);
+    offered
+        .into_iter()
+        .for_each(|(sequence, queue)| drop(read(node, group, &queue, sequence)));
 }
 
 /// The row of an offered task. Without one the task leaves its window.
-fn read<R: Runtime>(node: &Node<R>, group: u32, queue: &QueueKey, sequence: u64) -> Option<TaskRow> {
-    let kind = if queue.kind == QueueKind::Activity { Kind::Activity } else { Kind::Workflow };
+fn read<R: Runtime>(
+    node: &Node<R>,
+    group: u32,
+    queue: &QueueKey,
+    sequence: u64,
+) -> Option<TaskRow> {
+    let kind = if queue.kind == QueueKind::Activity {
+        Kind::Activity
+    } else {
+        Kind::Workflow
+    };
     let (namespace_id, task_queue) = (queue.namespace_id.clone(), queue.name.clone());
-    let key = TaskRow { kind: kind as i32, namespace_id, task_queue, sequence, ..TaskRow::default() };
-    let row = node.shard(group).ok()?.task(&key).inspect_err(|error| groups::cannot_read(node, group, error)).ok()?;
+    let key = TaskRow {
+        kind: kind as i32,
+        namespace_id,
+        task_queue,
+        sequence,
+        ..TaskRow::default()
+    };
+    let row = node
+        .shard(group)
+        .ok()?
+        .task(&key)
+        .inspect_err(|error| groups::cannot_read(node, group, error))
+        .ok()?;
     if row.is_none() {
         node.state().task_windows.remove(group, &key);
     }

@@ -47,12 +47,24 @@ pub(crate) async fn take_query<R: Runtime>(
         let pending = node.state().queries.find(&query.id);
         return pending.map_or(Ok(None), |pending| query_task(node, &pending, sticky));
     }
-    take_at(node, query.node, call::Call::TakeQuery(peer::TakeQuery { id: query.id, sticky })).await
+    take_at(
+        node,
+        query.node,
+        call::Call::TakeQuery(peer::TakeQuery {
+            id: query.id,
+            sticky,
+        }),
+    )
+    .await
 }
 
 /// Asks another node for a task in its memory. None if it does not answer: then a query's caller asks again, and a
 /// speculative task times out.
-async fn take_at<R: Runtime>(node: &Node<R>, owner: u64, take: call::Call) -> Result<Option<WorkflowTask>, Error> {
+async fn take_at<R: Runtime>(
+    node: &Node<R>,
+    owner: u64,
+    take: call::Call,
+) -> Result<Option<WorkflowTask>, Error> {
     match leader_calls::call_node::<_, Maybe<WorkflowTask>>(
         node,
         owner,
@@ -72,7 +84,12 @@ pub(crate) async fn take_speculative<R: Runtime>(
     node: &Node<R>,
     take: peer::TakeSpeculative,
 ) -> Result<Option<WorkflowTask>, Error> {
-    let leader = take.offer.as_ref().and_then(|offer| offer.key).unwrap_or_default().node;
+    let leader = take
+        .offer
+        .as_ref()
+        .and_then(|offer| offer.key)
+        .unwrap_or_default()
+        .node;
     if leader == node.id() {
         return give_speculative(node, &take);
     }
@@ -85,18 +102,37 @@ pub(crate) fn give_speculative<R: Runtime>(
     take: &TakeSpeculative,
 ) -> Result<Option<WorkflowTask>, Error> {
     let offer = take.offer.clone().unwrap_or_default();
-    let run = offer.run_id.parse().map_err(|_| Error::invalid("Invalid RunId."))?;
-    let entity = EntityKey { namespace_id: offer.namespace_id, workflow_id: offer.workflow_id };
+    let run = offer
+        .run_id
+        .parse()
+        .map_err(|_| Error::invalid("Invalid RunId."))?;
+    let entity = EntityKey {
+        namespace_id: offer.namespace_id,
+        workflow_id: offer.workflow_id,
+    };
     let id = offer.key.unwrap_or_default().id;
     let target = offer.versioning.and_then(|v| v.target);
-    let TakeSpeculative { identity, request_id, sticky, .. } = take;
-    let taker = Taker { identity, request_id, sticky: *sticky, target: target.as_ref() };
+    let TakeSpeculative {
+        identity,
+        request_id,
+        sticky,
+        ..
+    } = take;
+    let taker = Taker {
+        identity,
+        request_id,
+        sticky: *sticky,
+        target: target.as_ref(),
+    };
     let started = speculative_tasks::start_speculative(node, &entity, run, id, &taker)?;
     started.map(|started| task_of(node, started)).transpose()
 }
 
 /// Adds history, queries and updates to a started task.
-pub(crate) fn task_of<R: Runtime>(node: &Node<R>, started: WorkflowTaskStarted) -> Result<WorkflowTask, Error> {
+pub(crate) fn task_of<R: Runtime>(
+    node: &Node<R>,
+    started: WorkflowTaskStarted,
+) -> Result<WorkflowTask, Error> {
     prolonged_task_of(node, started, &BTreeSet::new(), 0)
 }
 
@@ -115,7 +151,13 @@ fn prolonged_task_of<R: Runtime>(
     response.queries = node.state().queries.attach(&entity, run);
     speculative_tasks::forget_accepted(node, &entity, run)?;
     let updates = &node.state().updates;
-    response.messages = updates.send(&entity, run, token.started_ns, token.started_event_id, prolonged);
+    response.messages = updates.send(
+        &entity,
+        run,
+        token.started_ns,
+        token.started_event_id,
+        prolonged,
+    );
     let range = Range {
         first: started.first_event_id,
         end: started.next_event_id,
@@ -125,13 +167,22 @@ fn prolonged_task_of<R: Runtime>(
     };
     let mut read = history::read_events(node, group, &entity, run, &range)?;
     let is_whole = read.next >= started.next_event_id;
-    sometimes!(!is_whole, "workflow task: history continues on another page");
+    sometimes!(
+        !is_whole,
+        "workflow task: history continues on another page"
+    );
     if is_whole {
         read.events.extend(started.unwritten_events);
     }
     let rest = (!is_whole).then(|| read.position(run, started.next_event_id));
-    response.history = Some(RawHistory { events: read.events });
-    Ok(WorkflowTask { token, response, rest })
+    response.history = Some(RawHistory {
+        events: read.events,
+    });
+    Ok(WorkflowTask {
+        token,
+        response,
+        rest,
+    })
 }
 
 /// Makes a task of a query. None if the query's caller is gone.
@@ -142,7 +193,9 @@ pub(crate) fn query_task<R: Runtime>(
 ) -> Result<Option<WorkflowTask>, Error> {
     let group = node.route(&pending.entity);
     let run = pending.run;
-    let Ok(record) = history::read_record(node, group, &pending.entity, run) else { return Ok(None) };
+    let Ok(record) = history::read_record(node, group, &pending.entity, run) else {
+        return Ok(None);
+    };
     let previous = record.last_completed_started_event_id;
     // A sticky worker has the workflow in its cache and needs no history.
     let range = Range {
@@ -167,10 +220,14 @@ pub(crate) fn query_task<R: Runtime>(
             workflow_id: pending.entity.workflow_id.clone(),
             run_id: run.to_string(),
         }),
-        workflow_type: Some(WorkflowType { name: record.workflow_type.clone() }),
+        workflow_type: Some(WorkflowType {
+            name: record.workflow_type.clone(),
+        }),
         previous_started_event_id: previous,
         attempt: 1,
-        history: Some(RawHistory { events: read.events }),
+        history: Some(RawHistory {
+            events: read.events,
+        }),
         query: Some(pending.query.clone()),
         workflow_execution_task_queue: Some(TaskQueue {
             name: record.task_queue,
@@ -179,7 +236,11 @@ pub(crate) fn query_task<R: Runtime>(
         }),
         ..api::PollWorkflowTaskQueueResponse::default()
     };
-    Ok(pending.taken().then_some(WorkflowTask { token, response, rest }))
+    Ok(pending.taken().then_some(WorkflowTask {
+        token,
+        response,
+        rest,
+    }))
 }
 
 pub(crate) async fn complete_workflow<R: Runtime>(
@@ -191,34 +252,72 @@ pub(crate) async fn complete_workflow<R: Runtime>(
 ) -> Result<WorkflowTaskCompletion, Error> {
     let (entity, run) = entity_of(&token)?;
     if request.intermediate_page || request.page_number != 0 {
-        let received =
-            Box::pin(super::completion_pages::receive(node, &token, Page { request, invalid_inputs })).await?;
-        let Some(whole) = received else { return Ok(WorkflowTaskCompletion::default()) };
-        Page { request, invalid_inputs } = whole;
+        let received = Box::pin(super::completion_pages::receive(
+            node,
+            &token,
+            Page {
+                request,
+                invalid_inputs,
+            },
+        ))
+        .await?;
+        let Some(whole) = received else {
+            return Ok(WorkflowTaskCompletion::default());
+        };
+        Page {
+            request,
+            invalid_inputs,
+        } = whole;
     }
     let group = node.route(&entity);
     admit_completion(node, &entity.namespace_id, &request)?;
     if node.state().restored.record().is_some() {
-        Box::pin(stale_caches::reject_first_response(node, group, &token, &request)).await?;
+        Box::pin(stale_caches::reject_first_response(
+            node, group, &token, &request,
+        ))
+        .await?;
     }
-    let dispatches = full_disks::has_room(node, || group) && node.state().restored.active_fence().is_none();
+    let dispatches =
+        full_disks::has_room(node, || group) && node.state().restored.active_fence().is_none();
     // A forced task keeps a local activity alive, which would run again without it.
     request.return_new_workflow_task &= dispatches || request.force_create_new_workflow_task;
-    super::eager_activities::decline_where_limited(node, &entity.namespace_id, dispatches, &mut request.commands).await;
-    let nexus = endpoints::facts(node, &entity.namespace_id, &request.commands, invalid_inputs).await?;
+    super::eager_activities::decline_where_limited(
+        node,
+        &entity.namespace_id,
+        dispatches,
+        &mut request.commands,
+    )
+    .await;
+    let nexus = endpoints::facts(
+        node,
+        &entity.namespace_id,
+        &request.commands,
+        invalid_inputs,
+    )
+    .await?;
     let results = std::mem::take(&mut request.query_results);
     let held = node.state().queries.claim(&entity, run);
     let _updates = speculative_tasks::lock_updates(node, &entity, run);
     let answers = Answers::of(&token, &request);
-    let sent_updates = node.state().updates.sent_with(&entity, run, token.started_ns);
+    let sent_updates = node
+        .state()
+        .updates
+        .sent_with(&entity, run, token.started_ns);
     let sent: BTreeSet<String> = sent_updates.iter().map(id_of_update).collect();
-    let kinds: Vec<CommandType> = request.commands.iter().map(|command| command.command_type()).collect();
+    let kinds: Vec<CommandType> = request
+        .commands
+        .iter()
+        .map(|command| command.command_type())
+        .collect();
     let command = Command {
         namespace_id: entity.namespace_id.clone(),
         workflow_id: entity.workflow_id.clone(),
         op: Some(Op::CompleteWorkflowTask(CompleteWorkflowTask {
             sent_updates,
-            updates_wait: node.state().updates.wait_since(&entity, run, token.started_ns),
+            updates_wait: node
+                .state()
+                .updates
+                .wait_since(&entity, run, token.started_ns),
             token: Some(token),
             request: Some(request),
             nexus,
@@ -235,26 +334,51 @@ pub(crate) async fn complete_workflow<R: Runtime>(
     drop(held);
     node.state().meter.outcomes.commands(kinds.into_iter());
     let Some(reply::Reply::WorkflowTaskCompleted(completed)) = reply.reply else {
-        return Err(Error::Internal("unexpected response to a workflow task completion".into()));
+        return Err(Error::Internal(
+            "unexpected response to a workflow task completion".into(),
+        ));
     };
-    let prolonged = if answers.heartbeat { sent } else { BTreeSet::new() };
+    let prolonged = if answers.heartbeat {
+        sent
+    } else {
+        BTreeSet::new()
+    };
     let mut next = completed.workflow_task;
     if next.is_none() && answers.wants_next {
         next = speculative_tasks::start_speculative_inline(node, &entity, run, &answers.identity)?;
     }
-    let beside: usize = completed.activity_tasks.iter().map(Message::encoded_len).sum();
+    let beside: usize = completed
+        .activity_tasks
+        .iter()
+        .map(Message::encoded_len)
+        .sum();
     Ok(WorkflowTaskCompletion {
         response: completed.response.unwrap_or_default(),
-        workflow_task: next.map(|started| prolonged_task_of(node, started, &prolonged, beside)).transpose()?,
+        workflow_task: next
+            .map(|started| prolonged_task_of(node, started, &prolonged, beside))
+            .transpose()?,
         activity_tasks: completed.activity_tasks,
     })
 }
 
 fn id_of_update(request: &UpdateRequest) -> String {
-    request.meta.as_ref().map(|meta| meta.update_id.clone()).unwrap_or_default()
+    request
+        .meta
+        .as_ref()
+        .map(|meta| meta.update_id.clone())
+        .unwrap_or_default()
 }
 
 pub(crate) fn entity_of(token: &TaskToken) -> Result<(EntityKey, RunId), Error> {
-    let run = token.run_id.parse().map_err(|_| Error::invalid("Invalid RunId."))?;
-    Ok((EntityKey { namespace_id: token.namespace_id.clone(), workflow_id: token.workflow_id.clone() }, run))
+    let run = token
+        .run_id
+        .parse()
+        .map_err(|_| Error::invalid("Invalid RunId."))?;
+    Ok((
+        EntityKey {
+            namespace_id: token.namespace_id.clone(),
+            workflow_id: token.workflow_id.clone(),
+        },
+        run,
+    ))
 }

@@ -19,10 +19,14 @@ use crate::state::admission::{Acquisition, Completion, Permit};
 
 /// A call that has been queued for so long is rejected. SDKs mostly give a call ten seconds, which leaves time for a
 /// retry, and for hearing why that was rejected too.
-const QUEUE_TIMEOUT: Knob<Duration> = Knob::near("routing admission: queue timeout", Duration::from_secs(4));
+const QUEUE_TIMEOUT: Knob<Duration> =
+    Knob::near("routing admission: queue timeout", Duration::from_secs(4));
 /// The shortest queue timeout that is sent to a leader. Calls between nodes count in milliseconds, and 0 means that
 /// there is none.
-const QUEUE_TIMEOUT_MIN: Knob<Duration> = Knob::near("routing admission: queue timeout min", Duration::from_millis(10));
+const QUEUE_TIMEOUT_MIN: Knob<Duration> = Knob::near(
+    "routing admission: queue timeout min",
+    Duration::from_millis(10),
+);
 
 /// Fractions of the caller's timeout. After the first, a call no longer leaves the pre-decode queue, since the rest may
 /// not suffice for the limiter and the log. After the second it is rejected wherever it waits. That is so late because
@@ -44,9 +48,11 @@ pub(crate) fn with_deadline<R: Runtime>(node: &Node<R>, timeout: Duration) -> No
 /// How long the caller's new work may be queued, if that is less than the default. Otherwise zero, which is also what
 /// nodes of the first release always send.
 pub(crate) fn queue_timeout<R: Runtime>(node: &Node<R>) -> Duration {
-    let left =
-        node.queue_deadline().map(|until| Duration::from_nanos((until - node.now()).as_nanos().max(0).unsigned_abs()));
-    left.filter(|left| *left < QUEUE_TIMEOUT.get()).map_or(Duration::ZERO, |left| left.max(QUEUE_TIMEOUT_MIN.get()))
+    let left = node
+        .queue_deadline()
+        .map(|until| Duration::from_nanos((until - node.now()).as_nanos().max(0).unsigned_abs()));
+    left.filter(|left| *left < QUEUE_TIMEOUT.get())
+        .map_or(Duration::ZERO, |left| left.max(QUEUE_TIMEOUT_MIN.get()))
 }
 
 /// A time span as state machines count it.
@@ -66,8 +72,15 @@ pub(crate) async fn acquire_for_command<R: Runtime>(
     if group == METADATA_GROUP || !OpSpec::of(command.op.as_ref()).is_new_work {
         return Ok(None);
     }
-    let acquisition = node.state().command_limiter.acquire(&command.namespace_id, bytes);
-    let timeout = if queue_timeout.is_zero() { QUEUE_TIMEOUT.get() } else { queue_timeout.min(QUEUE_TIMEOUT.get()) };
+    let acquisition = node
+        .state()
+        .command_limiter
+        .acquire(&command.namespace_id, bytes);
+    let timeout = if queue_timeout.is_zero() {
+        QUEUE_TIMEOUT.get()
+    } else {
+        queue_timeout.min(QUEUE_TIMEOUT.get())
+    };
     let permit = Arc::new(await_permit(node, &command.namespace_id, acquisition, timeout).await?);
     if let Some(pace) = permit.pace() {
         // Pacing does not delay this caller's response, only the next permit.
@@ -82,10 +95,19 @@ pub(crate) async fn acquire_for_command<R: Runtime>(
 }
 
 /// Acquires a permit for a list or a count. The caller holds the permit while it reads.
-pub(crate) async fn acquire_for_list<R: Runtime>(node: &Node<R>, namespace_id: &str) -> Result<Permit, Error> {
+pub(crate) async fn acquire_for_list<R: Runtime>(
+    node: &Node<R>,
+    namespace_id: &str,
+) -> Result<Permit, Error> {
     let lists = &node.state().list_limiter;
     lists.scale_with(&node.state().command_limiter);
-    await_permit(node, namespace_id, lists.acquire(namespace_id, 0), QUEUE_TIMEOUT.get()).await
+    await_permit(
+        node,
+        namespace_id,
+        lists.acquire(namespace_id, 0),
+        QUEUE_TIMEOUT.get(),
+    )
+    .await
 }
 
 /// The wait of a call in the pre-decode queue, if it has to wait. `timeout`: the time until the caller's deadline.
@@ -96,13 +118,16 @@ pub(crate) fn pre_decode_wait<R: Runtime>(
 ) -> Option<PreDecodeWait<'_>> {
     let limiter = &node.state().command_limiter;
     let (queue, begun) = (limiter.pre_decode_queue(&namespace.id)?, R::Instant::now());
-    let [give_up_at, reject_at] =
-        [PRE_DECODE_WITHIN, REJECT_AFTER].map(|part| begun + round_to_step(node.now(), timeout.mul_f64(part)));
+    let [give_up_at, reject_at] = [PRE_DECODE_WITHIN, REJECT_AFTER]
+        .map(|part| begun + round_to_step(node.now(), timeout.mul_f64(part)));
     sometimes!("admission: call waits before it is decoded");
     Some(Box::pin(async move {
         let wait = limiter.wait_pre_decode(&queue, &namespace.id);
         if R::timeout_at(give_up_at, wait).await.is_ok() {
-            node.state().meter.admission.admitted(R::Instant::now() - begun);
+            node.state()
+                .meter
+                .admission
+                .admitted(R::Instant::now() - begun);
             return Ok(());
         }
         R::sleep_until(reject_at).await;
@@ -114,7 +139,11 @@ pub(crate) fn pre_decode_wait<R: Runtime>(
 fn round_to_step(now: Timestamp, wait: Duration) -> Duration {
     let end = Duration::from_nanos(now.as_nanos().unsigned_abs()) + wait;
     let beyond = Duration::from_nanos((end.as_nanos() % STEP.get().as_nanos()) as u64);
-    if wait < 10 * STEP.get() { wait } else { wait - beyond }
+    if wait < 10 * STEP.get() {
+        wait
+    } else {
+        wait - beyond
+    }
 }
 
 async fn await_permit<R: Runtime>(
@@ -131,7 +160,10 @@ async fn await_permit<R: Runtime>(
     match R::timeout(timeout, queued).await {
         Ok(Some(permit)) => {
             sometimes!("admission: queued call admitted");
-            node.state().meter.admission.admitted(R::Instant::now() - begun);
+            node.state()
+                .meter
+                .admission
+                .admitted(R::Instant::now() - begun);
             Ok(permit)
         }
         Ok(None) => {
@@ -145,10 +177,20 @@ async fn await_permit<R: Runtime>(
     }
 }
 
-fn reject<R: Runtime>(node: &Node<R>, namespace_id: &str, (reason, why): (&'static str, &str)) -> Error {
-    node.state().meter.admission.rejected(&node.state().registry, namespace_id, reason);
+fn reject<R: Runtime>(
+    node: &Node<R>,
+    namespace_id: &str,
+    (reason, why): (&'static str, &str),
+) -> Error {
+    node.state()
+        .meter
+        .admission
+        .rejected(&node.state().registry, namespace_id, reason);
     let message = format!("the server is overloaded: {why}; try again later");
-    Error::ResourceExhausted { cause: ResourceExhaustedCause::SystemOverloaded, message }
+    Error::ResourceExhausted {
+        cause: ResourceExhaustedCause::SystemOverloaded,
+        message,
+    }
 }
 
 /// Counts a command as in flight, from its proposal until this is dropped.
@@ -162,15 +204,30 @@ pub(crate) struct InFlight<'a, R: Runtime> {
 impl<'a, R: Runtime> InFlight<'a, R> {
     pub(crate) fn begin(node: &'a Node<R>, is_new_work: bool) -> Self {
         let was_alone = node.state().in_flight.fetch_add(1, Ordering::Relaxed) == 0;
-        Self { node, begun: R::Instant::now(), is_new_work, was_alone }
+        Self {
+            node,
+            begun: R::Instant::now(),
+            is_new_work,
+            was_alone,
+        }
     }
 
     /// The command has completed. Its latency feeds the adaptive concurrency limit.
     pub(crate) fn completed(&self) {
-        let Self { is_new_work, was_alone, .. } = *self;
-        let completion = Completion { latency: nanos(R::Instant::now() - self.begun), is_new_work, was_alone };
+        let Self {
+            is_new_work,
+            was_alone,
+            ..
+        } = *self;
+        let completion = Completion {
+            latency: nanos(R::Instant::now() - self.begun),
+            is_new_work,
+            was_alone,
+        };
         let (state, now) = (self.node.state(), self.node.now());
-        state.command_limiter.record_completion(completion, now, || state.dispatch.workers(now));
+        state
+            .command_limiter
+            .record_completion(completion, now, || state.dispatch.workers(now));
     }
 }
 
@@ -189,9 +246,13 @@ mod tests {
     fn long_waits_that_begin_at_about_the_same_time_end_together() {
         let end = |now_ms: u64, wait_ms| {
             let now = Timestamp::from_nanos(now_ms.cast_signed() * 1_000_000);
-            (Duration::from_millis(now_ms) + round_to_step(now, Duration::from_millis(wait_ms))).as_millis()
+            (Duration::from_millis(now_ms) + round_to_step(now, Duration::from_millis(wait_ms)))
+                .as_millis()
         };
-        assert_eq!([100, 170, 299, 300].map(|now| end(now, 9_500)), [9_600, 9_600, 9_600, 9_800]);
+        assert_eq!(
+            [100, 170, 299, 300].map(|now| end(now, 9_500)),
+            [9_600, 9_600, 9_600, 9_800]
+        );
         assert_eq!(end(130, 50), 180);
     }
 }

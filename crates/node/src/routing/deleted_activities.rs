@@ -12,7 +12,11 @@ use mainstay_storage::StorageError;
 use crate::node::Node;
 
 /// Refuses the removal of a namespace whose lists are empty, as the leader of a shard that still has such an activity.
-pub(super) async fn ensure_none<R: Runtime>(node: &Node<R>, group: u32, namespace_id: &str) -> Result<(), Error> {
+pub(super) async fn ensure_none<R: Runtime>(
+    node: &Node<R>,
+    group: u32,
+    namespace_id: &str,
+) -> Result<(), Error> {
     let (group, namespace_id) = (node.group(group)?.clone(), namespace_id.to_owned());
     let scan = move || -> Result<bool, StorageError> {
         let shard = &group.machine().shard;
@@ -26,7 +30,9 @@ pub(super) async fn ensure_none<R: Runtime>(node: &Node<R>, group: u32, namespac
     };
     if R::disk(scan).await.map_err(crate::unreadable)? {
         sometimes!("namespace deletion: waits for callbacks of a deleted activity");
-        return Err(Error::FailedPrecondition("callbacks of deleted activities are not delivered yet".into()));
+        return Err(Error::FailedPrecondition(
+            "callbacks of deleted activities are not delivered yet".into(),
+        ));
     }
     Ok(())
 }

@@ -15,25 +15,44 @@ use crate::node::Node;
 use crate::routing::propose::Execute;
 
 /// How long a command waits for the replicas to confirm a discard. A node that has forwarded it waits for 10 s, and must hear the reason.
-const VERDICT_WAIT_MAX: Knob<Duration> = Knob::near("routing discarded: verdict wait max", Duration::from_secs(8));
+const VERDICT_WAIT_MAX: Knob<Duration> = Knob::near(
+    "routing discarded: verdict wait max",
+    Duration::from_secs(8),
+);
 const BACKOFF: Knob<Backoff> = Knob::new(
     "routing discarded: backoff",
     Backoff::new(Duration::from_millis(10), Duration::from_secs(1)),
-    &[Backoff::new(Duration::from_millis(5), Duration::from_millis(100))],
+    &[Backoff::new(
+        Duration::from_millis(5),
+        Duration::from_millis(100),
+    )],
 );
 
 /// The error for a command that this node has discarded as the leader in this epoch. Until the verdict another replica may have applied it,
 /// and a caller who is told that it was discarded would send it again under a new id.
-pub(super) async fn await_verdict<R: Runtime>(node: &Node<R>, group: u32, epoch: Option<u64>) -> Error {
+pub(super) async fn await_verdict<R: Runtime>(
+    node: &Node<R>,
+    group: u32,
+    epoch: Option<u64>,
+) -> Error {
     let (begun, mut backoff, mut awaited) = (R::Instant::now(), BACKOFF.get(), None);
     loop {
-        let own = groups::discards(node, group).ok().and_then(|replica| replica.discards);
+        let own = groups::discards(node, group)
+            .ok()
+            .and_then(|replica| replica.discards);
         // After the read, since the rows of another epoch may be those of another replica.
-        let Some(own) = own.filter(|_| epoch.is_some() && groups::epoch_as_leader(node, group) == epoch) else {
-            return if node.is_single_node() { without_verdict() } else { Error::Moved };
+        let Some(own) =
+            own.filter(|_| epoch.is_some() && groups::epoch_as_leader(node, group) == epoch)
+        else {
+            return if node.is_single_node() {
+                without_verdict()
+            } else {
+                Error::Moved
+            };
         };
         // The command's entry is this one or an earlier one. Later discards must not delay the response.
-        let index = *awaited.get_or_insert_with(|| own.unconfirmed.last().map_or(0, |entry| entry.index));
+        let index =
+            *awaited.get_or_insert_with(|| own.unconfirmed.last().map_or(0, |entry| entry.index));
         if own.confirmed_through >= index {
             return Error::Discarded;
         }
@@ -50,7 +69,10 @@ fn without_verdict() -> Error {
 }
 
 /// Proposes a command that ends its entity, by force if the usual way fails.
-pub(super) async fn end_entity<R: Runtime>(node: &Node<R>, mut call: Execute) -> Result<Reply, Error> {
+pub(super) async fn end_entity<R: Runtime>(
+    node: &Node<R>,
+    mut call: Execute,
+) -> Result<Reply, Error> {
     // All attempts have one id. A leader of an earlier release responds before the verdict, and a replica that applied that attempt must
     // not end the next run, too.
     match after_verdict(node, &mut call).await {
@@ -66,7 +88,14 @@ pub(super) async fn end_entity<R: Runtime>(node: &Node<R>, mut call: Execute) ->
             reason: "Delete workflow execution".into(),
             ..TerminateWorkflowExecutionRequest::default()
         }));
-        let mut own = Execute::new(node, call.place, Box::new(Command { op, ..*call.command.clone() }));
+        let mut own = Execute::new(
+            node,
+            call.place,
+            Box::new(Command {
+                op,
+                ..*call.command.clone()
+            }),
+        );
         let _terminated = after_verdict(node, &mut own).await;
     }
     after_verdict(node, &mut call).await

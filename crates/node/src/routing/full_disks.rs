@@ -22,10 +22,13 @@ use crate::metrics::{Role, SHARED_NAME};
 use crate::node::Node;
 use crate::routing::leader_calls;
 
-const TELL_EVERY: Knob<Duration> = Knob::near("routing full disks: tell every", Duration::from_secs(1));
+const TELL_EVERY: Knob<Duration> =
+    Knob::near("routing full disks: tell every", Duration::from_secs(1));
 /// How often work that waits for room looks again.
-pub(crate) const RETRY_AFTER: Knob<Duration> =
-    Knob::near("routing full disks: retry after", Duration::from_millis(500));
+pub(crate) const RETRY_AFTER: Knob<Duration> = Knob::near(
+    "routing full disks: retry after",
+    Duration::from_millis(500),
+);
 /// Thousands of such commands fit into the reserve.
 const SMALL_COMMAND_BYTES: usize = 4 << 10;
 
@@ -41,7 +44,9 @@ pub(crate) fn is_exhausted<R: Runtime>(node: &Node<R>) -> bool {
 
 /// What operators are told of it.
 pub(crate) fn problem<R: Runtime>(node: &Node<R>) -> Option<String> {
-    is_full(node).then(|| "the disk is full; free disk space, or raise --disk-budget if that is the limit".into())
+    is_full(node).then(|| {
+        "the disk is full; free disk space, or raise --disk-budget if that is the limit".into()
+    })
 }
 
 fn has_others<R: Runtime>(node: &Node<R>) -> bool {
@@ -54,7 +59,11 @@ pub(crate) async fn tell<R: Runtime>(node: Node<R>) {
         if has_others(&node) {
             node.0.full_disks.heard(node.id(), R::Instant::now());
             let cluster = node.state().members.now();
-            for member in cluster.members.iter().filter(|member| !member.removed && member.node_id != node.id()) {
+            for member in cluster
+                .members
+                .iter()
+                .filter(|member| !member.removed && member.node_id != node.id())
+            {
                 R::spawn_supervised("full disk notice", tell_one(node.clone(), member.node_id));
             }
         }
@@ -65,7 +74,14 @@ pub(crate) async fn tell<R: Runtime>(node: Node<R>) {
 async fn tell_one<R: Runtime>(node: Node<R>, to: u64) {
     let call = call::Call::DiskFull(DiskFull { node_id: node.id() });
     // It is said again in a second.
-    let _told = leader_calls::call_node::<_, ()>(&node, to, (SHARED_NAME, Role::History), call, TELL_EVERY.get()).await;
+    let _told = leader_calls::call_node::<_, ()>(
+        &node,
+        to,
+        (SHARED_NAME, Role::History),
+        call,
+        TELL_EVERY.get(),
+    )
+    .await;
 }
 
 /// Whether a group can take new work.
@@ -80,12 +96,22 @@ pub(crate) fn has_room<R: Runtime>(node: &Node<R>, group: impl FnOnce() -> u32) 
         return true;
     }
     let group = group();
-    let alive: Vec<u64> = live(&node.state().members.now()).map(|member| member.node_id).collect();
-    can_go_on(&voters(node, group), groups::known_leader(node, group), &alive, &full)
+    let alive: Vec<u64> = live(&node.state().members.now())
+        .map(|member| member.node_id)
+        .collect();
+    can_go_on(
+        &voters(node, group),
+        groups::known_leader(node, group),
+        &alive,
+        &full,
+    )
 }
 
 /// Refuses new work for a group that cannot take it.
-pub(crate) fn ensure_room<R: Runtime>(node: &Node<R>, group: impl FnOnce() -> u32) -> Result<(), Error> {
+pub(crate) fn ensure_room<R: Runtime>(
+    node: &Node<R>,
+    group: impl FnOnce() -> u32,
+) -> Result<(), Error> {
     if has_room(node, group) {
         return Ok(());
     }
@@ -121,13 +147,18 @@ pub(crate) fn refusal() -> Error {
 fn voters<R: Runtime>(node: &Node<R>, group: u32) -> Vec<u64> {
     match node.group(group) {
         Ok(replica) if node.has_replica(group) => replica.members().voters.into_iter().collect(),
-        _ => replicas_of(&node.state().replica_assignments.now(), group).map(|of| of.nodes.clone()).unwrap_or_default(),
+        _ => replicas_of(&node.state().replica_assignments.now(), group)
+            .map(|of| of.nodes.clone())
+            .unwrap_or_default(),
     }
 }
 
 /// Whether no full disk is needed for a group's entries. A group that lacks a majority for other reasons says so itself.
 fn can_go_on(voters: &[u64], leader: Option<u64>, alive: &[u64], full: &[u64]) -> bool {
-    let with_room = voters.iter().filter(|id| alive.contains(id) && !full.contains(id)).count();
+    let with_room = voters
+        .iter()
+        .filter(|id| alive.contains(id) && !full.contains(id))
+        .count();
     let are_enough = 2 * with_room > voters.len() || !voters.iter().any(|id| full.contains(id));
     are_enough && leader.is_none_or(|leader| !full.contains(&leader))
 }
@@ -140,9 +171,18 @@ mod tests {
     fn a_group_goes_on_while_its_leader_and_a_majority_have_room() {
         let all = [1, 2, 3];
         assert!(can_go_on(&all, Some(1), &all, &[3]));
-        assert!(!can_go_on(&all, Some(3), &all, &[3]), "until it has handed the group over");
+        assert!(
+            !can_go_on(&all, Some(3), &all, &[3]),
+            "until it has handed the group over"
+        );
         assert!(!can_go_on(&all, Some(1), &all, &[2, 3]));
-        assert!(!can_go_on(&all, Some(1), &[1, 3], &[3]), "a dead node has no room either");
-        assert!(can_go_on(&all, None, &[1, 4], &[4]), "the full disk has no replica");
+        assert!(
+            !can_go_on(&all, Some(1), &[1, 3], &[3]),
+            "a dead node has no room either"
+        );
+        assert!(
+            can_go_on(&all, None, &[1, 4], &[4]),
+            "the full disk has no replica"
+        );
     }
 }

@@ -27,22 +27,31 @@ use crate::state::health::Impairment;
 use crate::state::slots::Place;
 
 /// How much longer than its own wait limit a call looks for a leader.
-const SEEK_WITHIN: Knob<Duration> = Knob::near("routing leader calls: seek within", Duration::from_secs(10));
+const SEEK_WITHIN: Knob<Duration> =
+    Knob::near("routing leader calls: seek within", Duration::from_secs(10));
 
 /// This node is cut off if no majority has answered it for the first time, and still has not after the second.
-const CUT_OFF_AFTER: Knob<Duration> = Knob::near("routing leader calls: cut off after", Duration::from_secs(2));
-const CUT_OFF_FOR: Knob<Duration> = Knob::near("routing leader calls: cut off for", Duration::from_secs(1));
+const CUT_OFF_AFTER: Knob<Duration> = Knob::near(
+    "routing leader calls: cut off after",
+    Duration::from_secs(2),
+);
+const CUT_OFF_FOR: Knob<Duration> =
+    Knob::near("routing leader calls: cut off for", Duration::from_secs(1));
 
 /// Between two attempts.
 const PAUSE: Knob<Duration> = Knob::near("routing leader calls: pause", Duration::from_millis(25));
 /// The same for a long poll that finds no room on a connection: there are thousands of them then.
-const CROWDED_PAUSE: Knob<Duration> = Knob::near("routing leader calls: crowded pause", Duration::from_millis(250));
+const CROWDED_PAUSE: Knob<Duration> = Knob::near(
+    "routing leader calls: crowded pause",
+    Duration::from_millis(250),
+);
 /// Below [`features::LONG_POLL_SERVICE`], long polls may take so many percent of a connection's calls.
 const LONG_POLLS_PERCENT: usize = 50;
 /// Workers' polls that find no room then are made as short polls, up to this share: the callers who fill the connection
 /// may be waiting for those very workers.
 const SHORT_POLLS_PERCENT: usize = 75;
-const SHORT_POLL: Knob<Duration> = Knob::near("routing leader calls: short poll", Duration::from_millis(5));
+const SHORT_POLL: Knob<Duration> =
+    Knob::near("routing leader calls: short poll", Duration::from_millis(5));
 /// Redirects that are followed at once. More of them mean that nodes name each other.
 const PROMPT_REDIRECTS: usize = 3;
 
@@ -105,11 +114,18 @@ pub(crate) async fn at_leader<R: Runtime, C: LeaderCall>(
         Select2::First(result) => result,
         Select2::Second(()) => {
             sometimes!("routing: node cut off from the majority");
-            let reason = match node.state().health.impairment().filter(|it| it.stops_service()) {
+            let reason = match node
+                .state()
+                .health
+                .impairment()
+                .filter(|it| it.stops_service())
+            {
                 Some(impairment) => format!("this node cannot serve ({})", impairment.problem()),
                 None => "this node cannot reach a majority of the nodes (quorum)".into(),
             };
-            Err(Error::Unavailable(format!("{reason}; call another node, or try again")))
+            Err(Error::Unavailable(format!(
+                "{reason}; call another node, or try again"
+            )))
         }
     }
 }
@@ -121,7 +137,11 @@ async fn on_single_node<R: Runtime, C: LeaderCall>(
     within: Duration,
 ) -> Result<C::Response, Error> {
     let (place, begun) = (call.place(), R::Instant::now());
-    let mut attempt = Attempt { group: node.group_at(place), time_left: within, may_repeat: false };
+    let mut attempt = Attempt {
+        group: node.group_at(place),
+        time_left: within,
+        may_repeat: false,
+    };
     loop {
         let group = attempt.group;
         if node.state().leads(group) && !node.is_on_its_way(place, group) {
@@ -132,17 +152,24 @@ async fn on_single_node<R: Runtime, C: LeaderCall>(
                 }
                 call.clone().run(node, attempt).await
             });
-            match if C::READS { led(node, group, work).await } else { work.await } {
+            match if C::READS {
+                led(node, group, work).await
+            } else {
+                work.await
+            } {
                 Err(Error::Moved) => attempt.may_repeat = C::READS,
                 result => return outcome::<C>(result, attempt.may_repeat),
             }
         }
         sometimes!("routing: call of a single node waits for a split");
         if begun.elapsed() >= within + SEEK_WITHIN.get() || node.is_stopped() {
-            return Err(Error::Unavailable(format!("shard {group} is handing slots over in a split; try again")));
+            return Err(Error::Unavailable(format!(
+                "shard {group} is handing slots over in a split; try again"
+            )));
         }
         R::sleep(PAUSE.get()).await;
-        (attempt.group, attempt.time_left) = (node.group_at(place), within.saturating_sub(begun.elapsed()));
+        (attempt.group, attempt.time_left) =
+            (node.group_at(place), within.saturating_sub(begun.elapsed()));
     }
 }
 
@@ -179,10 +206,15 @@ async fn cut_off<R: Runtime>(node: &Node<R>, place: Place) {
 
 /// Whether calls for any group should give up.
 pub(crate) fn is_any_cut_off<R: Runtime>(node: &Node<R>) -> bool {
-    let Some(peers) = node.peers() else { return false };
+    let Some(peers) = node.peers() else {
+        return false;
+    };
     // The usual case, without a look at each group.
     let reaches_all = peers.nodes().into_iter().all(|id| reaches(node, id));
-    node.state().health.impairment().is_some_and(Impairment::stops_service)
+    node.state()
+        .health
+        .impairment()
+        .is_some_and(Impairment::stops_service)
         || (!reaches_all && (0..node.group_count()).any(|group| is_cut_off(node, group)))
 }
 
@@ -195,13 +227,27 @@ pub(crate) fn reaches<R: Runtime>(node: &Node<R>, id: u64) -> bool {
 /// Whether this node and those that it reaches have no majority of a group's voters, or it gets no entries at all.
 pub(crate) fn is_cut_off<R: Runtime>(node: &Node<R>, group: u32) -> bool {
     // A node without a replica of the group does not know the voters. Every node has a replica of the metadata group.
-    let group = if node.has_replica(group) { group } else { METADATA_GROUP };
-    let Ok(voters) = node.group(group).map(|group| group.members().voters) else { return false };
-    node.state().health.impairment().is_some_and(Impairment::stops_service)
-        || (!voters.is_empty() && 2 * voters.iter().filter(|id| reaches(node, **id)).count() <= voters.len())
+    let group = if node.has_replica(group) {
+        group
+    } else {
+        METADATA_GROUP
+    };
+    let Ok(voters) = node.group(group).map(|group| group.members().voters) else {
+        return false;
+    };
+    node.state()
+        .health
+        .impairment()
+        .is_some_and(Impairment::stops_service)
+        || (!voters.is_empty()
+            && 2 * voters.iter().filter(|id| reaches(node, **id)).count() <= voters.len())
 }
 
-async fn seek<R: Runtime, C: LeaderCall>(node: &Node<R>, call: &C, within: Duration) -> Result<C::Response, Error> {
+async fn seek<R: Runtime, C: LeaderCall>(
+    node: &Node<R>,
+    call: &C,
+    within: Duration,
+) -> Result<C::Response, Error> {
     let place = call.place();
     let (begun, mut hint, mut may_repeat, mut tries) = (R::Instant::now(), None, false, 0);
     let mut before = None;
@@ -212,17 +258,26 @@ async fn seek<R: Runtime, C: LeaderCall>(node: &Node<R>, call: &C, within: Durat
             sometimes!("routing: call redirected after a split");
             hint = None;
         }
-        let leader = hint.take().filter(|id| *id != me).or_else(|| groups::known_leader(node, group));
+        let leader = hint
+            .take()
+            .filter(|id| *id != me)
+            .or_else(|| groups::known_leader(node, group));
         // A node without a replica of the group does not hear who leads it. A node with one knows, and any member knows
         // such a node.
-        let leader = leader.or_else(|| node.some_replica(group, tries)).or_else(|| somebody(node, tries));
+        let leader = leader
+            .or_else(|| node.some_replica(group, tries))
+            .or_else(|| somebody(node, tries));
         tries += 1;
         let left = within.saturating_sub(R::Instant::now() - begun);
         if node.is_on_its_way(place, group) {
             sometimes!("routing: call waits for a slot that is moving");
             // The slot is between two groups. The call waits until the new one serves it.
         } else if node.state().leads(group) {
-            let attempt = Attempt { group, time_left: left, may_repeat };
+            let attempt = Attempt {
+                group,
+                time_left: left,
+                may_repeat,
+            };
             match carry_out(node, call.clone(), attempt).await {
                 Err(Error::Moved) => {
                     sometimes!("routing: leadership lost during a local call");
@@ -232,14 +287,24 @@ async fn seek<R: Runtime, C: LeaderCall>(node: &Node<R>, call: &C, within: Durat
             }
         } else if let Some(leader) = leader.filter(|leader| *leader != me) {
             let (within, is_long_poll) = (left + SEEK_WITHIN.get(), C::WAITS && !left.is_zero());
-            let options =
-                CallOptions { group, place, within, is_long_poll, ..CallOptions::for_node(C::NAME, C::ROLE, left) };
+            let options = CallOptions {
+                group,
+                place,
+                within,
+                is_long_poll,
+                ..CallOptions::for_node(C::NAME, C::ROLE, left)
+            };
             let asked = call_group::<_, C::Response>(node, leader, call.message(), options);
             match select2(asked, groups::another_leader(node, group, leader)).await {
-                Select2::First(Ok(PeerReply::Done(result))) => return outcome::<C>(result, may_repeat),
+                Select2::First(Ok(PeerReply::Done(result))) => {
+                    return outcome::<C>(result, may_repeat);
+                }
                 // The asked node may say that it leads itself: it does so in a moment, when it has applied the entries
                 // before its term. A node that lost its leadership may have put the command into the log before.
-                Select2::First(Ok(PeerReply::Moved { leader: next, is_not_attempted })) => {
+                Select2::First(Ok(PeerReply::Moved {
+                    leader: next,
+                    is_not_attempted,
+                })) => {
                     sometimes!("routing: call redirected to another leader");
                     hint = next.filter(|next| *next != leader);
                     may_repeat |= !is_not_attempted;
@@ -253,7 +318,9 @@ async fn seek<R: Runtime, C: LeaderCall>(node: &Node<R>, call: &C, within: Durat
         }
         if R::Instant::now() - begun >= within + SEEK_WITHIN.get() || node.is_stopped() {
             sometimes!("routing: no leader answered in time");
-            return Err(Error::Unavailable(format!("shard {group} has no leader that answers; try again")));
+            return Err(Error::Unavailable(format!(
+                "shard {group} has no leader that answers; try again"
+            )));
         }
         if hint.is_none() || tries > PROMPT_REDIRECTS {
             pause(node, group).await;
@@ -262,8 +329,15 @@ async fn seek<R: Runtime, C: LeaderCall>(node: &Node<R>, call: &C, within: Durat
 }
 
 /// What the caller is told of the last attempt.
-fn outcome<C: LeaderCall>(result: Result<C::Response, Error>, may_repeat: bool) -> Result<C::Response, Error> {
-    if may_repeat { result.map(C::response_of_repetition).map_err(of_repetition) } else { result }
+fn outcome<C: LeaderCall>(
+    result: Result<C::Response, Error>,
+    may_repeat: bool,
+) -> Result<C::Response, Error> {
+    if may_repeat {
+        result.map(C::response_of_repetition).map_err(of_repetition)
+    } else {
+        result
+    }
 }
 
 /// The error, if an earlier attempt may have had an effect. A leader refuses for overload or a full disk before it looks
@@ -271,9 +345,12 @@ fn outcome<C: LeaderCall>(result: Result<C::Response, Error>, may_repeat: bool) 
 pub(crate) fn of_repetition(error: Error) -> Error {
     use ResourceExhaustedCause::{PersistenceStorageLimit, SystemOverloaded};
     match error {
-        Error::ResourceExhausted { cause: SystemOverloaded | PersistenceStorageLimit, message } => {
-            Error::Unavailable(format!("an earlier attempt may have taken effect, and the next was refused: {message}"))
-        }
+        Error::ResourceExhausted {
+            cause: SystemOverloaded | PersistenceStorageLimit,
+            message,
+        } => Error::Unavailable(format!(
+            "an earlier attempt may have taken effect, and the next was refused: {message}"
+        )),
         other => other,
     }
 }
@@ -317,7 +394,9 @@ pub(crate) async fn led<R: Runtime, T: Send>(
 /// Makes sure that the group serves the slot of a read. The caller's table of slots may be older or newer than the one
 /// here, and then the read would see the frozen rows of a split's source, or a replica of its target that lags.
 fn ensure_served<R: Runtime>(node: &Node<R>, place: Place, group: u32) -> Result<(), Error> {
-    if matches!(place, Place::Slot(_)) && (node.group_at(place) != group || node.is_on_its_way(place, group)) {
+    if matches!(place, Place::Slot(_))
+        && (node.group_at(place) != group || node.is_on_its_way(place, group))
+    {
         sometimes!("routing: read refused for a slot that has moved");
         return Err(Error::Moved);
     }
@@ -326,9 +405,16 @@ fn ensure_served<R: Runtime>(node: &Node<R>, place: Place, group: u32) -> Result
 
 /// Makes sure that this node leads the group now, and has applied all that was committed.
 async fn confirm<R: Runtime>(node: &Node<R>, group: u32) -> Result<(), Error> {
-    node.group(group)?.read_index().await.map_err(|_| Error::Moved)?;
+    node.group(group)?
+        .read_index()
+        .await
+        .map_err(|_| Error::Moved)?;
     // A quarantined replica lacks rows of entries that it counts as applied.
-    if groups::is_quarantined(node, group) { Err(Error::Moved) } else { Ok(()) }
+    if groups::is_quarantined(node, group) {
+        Err(Error::Moved)
+    } else {
+        Ok(())
+    }
 }
 
 /// Calls another node for what only that node can answer. `operation`: its name in metrics, and Temporal's service for it.
@@ -339,7 +425,12 @@ pub(crate) fn call_node<R: Runtime, T: Wire>(
     call: call::Call,
     within: Duration,
 ) -> impl Future<Output = Result<PeerReply<T>, PeerError>> + Send {
-    call_group(node, to, call, CallOptions::for_node(operation.0, operation.1, within))
+    call_group(
+        node,
+        to,
+        call,
+        CallOptions::for_node(operation.0, operation.1, within),
+    )
 }
 
 /// Lets a worker's poll wait at another node until its time is up. Its answer is given more time.
@@ -349,10 +440,19 @@ pub(crate) async fn poll_at_node<R: Runtime>(
     poll: peer::Poll,
     may_wait: Duration,
 ) -> Result<PeerReply<peer::Given>, PeerError> {
-    let is_short = (LONG_POLLS_PERCENT..SHORT_POLLS_PERCENT).contains(&shared_percent_in_use(node, to));
-    let may_wait = if is_short { may_wait.min(SHORT_POLL.get()) } else { may_wait };
+    let is_short =
+        (LONG_POLLS_PERCENT..SHORT_POLLS_PERCENT).contains(&shared_percent_in_use(node, to));
+    let may_wait = if is_short {
+        may_wait.min(SHORT_POLL.get())
+    } else {
+        may_wait
+    };
     let options = CallOptions::for_node("PollTaskQueue", Role::Matching, may_wait);
-    let options = CallOptions { within: may_wait + SEEK_WITHIN.get(), is_long_poll: !is_short, ..options };
+    let options = CallOptions {
+        within: may_wait + SEEK_WITHIN.get(),
+        is_long_poll: !is_short,
+        ..options
+    };
     match call_group(node, to, call::Call::Poll(poll), options).await? {
         PeerReply::Done(Ok(peer::Given { offer: None })) if is_short => {
             Err(delay_long_poll::<R>(CROWDED_PAUSE.get()).await)
@@ -363,7 +463,9 @@ pub(crate) async fn poll_at_node<R: Runtime>(
 
 /// How much of the connection to a node is in use, if long polls must share it with other calls.
 fn shared_percent_in_use<R: Runtime>(node: &Node<R>, to: u64) -> usize {
-    let peers = node.peers().filter(|_| node.level().now() < features::LONG_POLL_SERVICE);
+    let peers = node
+        .peers()
+        .filter(|_| node.level().now() < features::LONG_POLL_SERVICE);
     peers.map_or(0, |peers| peers.percent_in_use(to))
 }
 
@@ -392,7 +494,15 @@ impl CallOptions {
     /// For a call to the node itself, whatever it leads.
     fn for_node(name: &'static str, role: Role, within: Duration) -> Self {
         let (group, place) = (METADATA_GROUP, Place::Group(METADATA_GROUP));
-        Self { group, place, name, role, may_wait: within, within, is_long_poll: false }
+        Self {
+            group,
+            place,
+            name,
+            role,
+            may_wait: within,
+            within,
+            is_long_poll: false,
+        }
     }
 }
 
@@ -402,20 +512,44 @@ fn call_group<R: Runtime, T: Wire>(
     call: call::Call,
     options: CallOptions,
 ) -> impl Future<Output = Result<PeerReply<T>, PeerError>> + Send {
-    let CallOptions { group, place, name, role, may_wait, within, is_long_poll } = options;
+    let CallOptions {
+        group,
+        place,
+        name,
+        role,
+        may_wait,
+        within,
+        is_long_poll,
+    } = options;
     // The message is encoded before the future is made, which would be as large as the largest message otherwise.
-    let (measured, begun) = (node.state().meter.calls.begin(name, role), R::Instant::now());
+    let (measured, begun) = (
+        node.state().meter.calls.begin(name, role),
+        R::Instant::now(),
+    );
     let within_ms = u64::try_from(may_wait.as_millis()).unwrap_or(u64::MAX);
     let slot_and_one = match place {
         Place::Slot(slot) => u32::from(slot) + 1,
         Place::Group(_) => 0,
     };
     let principal = node.principal().cloned();
-    let service =
-        if is_long_poll && node.level().now() >= features::LONG_POLL_SERVICE { WAIT_SERVICE } else { CALL_SERVICE };
-    let call: Bytes = Call { group, within_ms, slot_and_one, principal, call: Some(call) }.encode_to_vec().into();
+    let service = if is_long_poll && node.level().now() >= features::LONG_POLL_SERVICE {
+        WAIT_SERVICE
+    } else {
+        CALL_SERVICE
+    };
+    let call: Bytes = Call {
+        group,
+        within_ms,
+        slot_and_one,
+        principal,
+        call: Some(call),
+    }
+    .encode_to_vec()
+    .into();
     async move {
-        let Some(peers) = node.peers() else { return Err(PeerError::Unreachable("this node has no cluster".into())) };
+        let Some(peers) = node.peers() else {
+            return Err(PeerError::Unreachable("this node has no cluster".into()));
+        };
         let answer = if is_long_poll && shared_percent_in_use(node, to) >= LONG_POLLS_PERCENT {
             Err(delay_long_poll::<R>(CROWDED_PAUSE.get().min(may_wait)).await)
         } else {
@@ -447,15 +581,24 @@ impl<T> PeerReply<T> {
 }
 
 fn read_answer<T: Wire>(bytes: Bytes) -> PeerReply<T> {
-    let unreadable =
-        |error: prost::DecodeError| Error::Internal(format!("a node's response cannot be decoded: {error}"));
+    let unreadable = |error: prost::DecodeError| {
+        Error::Internal(format!("a node's response cannot be decoded: {error}"))
+    };
     match Answer::decode(bytes).map(|answer| answer.answer) {
-        Ok(Some(answer::Answer::Done(done))) => PeerReply::Done(T::of_wire(done).map_err(unreadable)),
-        Ok(Some(answer::Answer::Refused(refusal))) => PeerReply::Done(Err(refusal.into())),
-        Ok(Some(answer::Answer::Moved(peer::Moved { leader, is_not_attempted }))) => {
-            PeerReply::Moved { leader: (leader != 0).then_some(leader), is_not_attempted }
+        Ok(Some(answer::Answer::Done(done))) => {
+            PeerReply::Done(T::of_wire(done).map_err(unreadable))
         }
-        Ok(None) => PeerReply::Done(Err(Error::Internal("a node's response is of a newer version".into()))),
+        Ok(Some(answer::Answer::Refused(refusal))) => PeerReply::Done(Err(refusal.into())),
+        Ok(Some(answer::Answer::Moved(peer::Moved {
+            leader,
+            is_not_attempted,
+        }))) => PeerReply::Moved {
+            leader: (leader != 0).then_some(leader),
+            is_not_attempted,
+        },
+        Ok(None) => PeerReply::Done(Err(Error::Internal(
+            "a node's response is of a newer version".into(),
+        ))),
         Err(error) => PeerReply::Done(Err(unreadable(error))),
     }
 }

@@ -16,7 +16,12 @@ pub(crate) fn of_namespace<R: Runtime>(node: &Node<R>, namespace_id: &str, level
     let limits = match own.largest() {
         None => server,
         Some(largest) if namespace_id.is_empty() => server.or_larger(&largest),
-        Some(_) => node.state().registry.by_id(namespace_id).and_then(|it| own.get(&it.name)).unwrap_or(server),
+        Some(_) => node
+            .state()
+            .registry
+            .by_id(namespace_id)
+            .and_then(|it| own.get(&it.name))
+            .unwrap_or(server),
     };
     limits.at_level(level)
 }
@@ -28,7 +33,9 @@ pub(crate) fn admit_completion<R: Runtime>(
     request: &RespondWorkflowTaskCompletedRequest,
 ) -> Result<(), Error> {
     // The frontend may have added the namespace's name to a request that was at the limit.
-    let size = request.encoded_len().saturating_sub(request.namespace.len() + 3);
+    let size = request
+        .encoded_len()
+        .saturating_sub(request.namespace.len() + 3);
     if size <= GRPC_MESSAGE_SIZE_MAX {
         return Ok(());
     }

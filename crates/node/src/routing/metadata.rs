@@ -33,7 +33,9 @@ pub(crate) async fn commit<R: Runtime>(node: &Node<R>, command: Command) -> Resu
 /// The second half of [`commit`], for writes that the leader proposes in a call of their own.
 pub(crate) fn await_live_nodes<R: Runtime>(node: &Node<R>) -> BoxFuture<'_, ()> {
     let applied = async {
-        let Ok(index) = reads::committed_at_leader(node, METADATA_GROUP).await else { return };
+        let Ok(index) = reads::committed_at_leader(node, METADATA_GROUP).await else {
+            return;
+        };
         let others = async {
             if node.level().now() >= features::AWAIT_METADATA {
                 broadcast::<R, ()>(node, Call::AwaitMetadata(ReadIndex { index, now_ns: 0 })).await;
@@ -43,13 +45,17 @@ pub(crate) fn await_live_nodes<R: Runtime>(node: &Node<R>) -> BoxFuture<'_, ()> 
     };
     Box::pin(async {
         if !node.is_single_node() {
-            node.within(R::Instant::now() + APPLIED_WITHIN.get(), applied).await;
+            node.within(R::Instant::now() + APPLIED_WITHIN.get(), applied)
+                .await;
         }
     })
 }
 
 /// Calls all other live members at once, and returns the responses that arrive in time.
-pub(crate) async fn broadcast<R: Runtime, T: Wire + Send + 'static>(node: &Node<R>, call: Call) -> Vec<T> {
+pub(crate) async fn broadcast<R: Runtime, T: Wire + Send + 'static>(
+    node: &Node<R>,
+    call: Call,
+) -> Vec<T> {
     let cluster = node.state().members.now();
     let others = mainstay_shard::live(&cluster).filter(|member| member.node_id != node.id());
     let calls = others.map(|member| {
@@ -61,5 +67,9 @@ pub(crate) async fn broadcast<R: Runtime, T: Wire + Send + 'static>(node: &Node<
             APPLIED_WITHIN.get(),
         )
     });
-    join_all(calls).await.into_iter().filter_map(|response| response.ok()?.result().ok()).collect()
+    join_all(calls)
+        .await
+        .into_iter()
+        .filter_map(|response| response.ok()?.result().ok())
+        .collect()
 }

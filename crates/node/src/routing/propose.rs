@@ -26,7 +26,9 @@ use crate::groups;
 use crate::node::Node;
 use crate::routing::admission::{self, InFlight};
 use crate::routing::leader_calls::{self, Attempt, LeaderCall};
-use crate::routing::{deleted_activities, discarded, full_disks, limits, reads, reserved_polls, version_facts};
+use crate::routing::{
+    deleted_activities, discarded, full_disks, limits, reads, reserved_polls, version_facts,
+};
 use crate::state::slots::Place;
 
 /// The target of spans that belong to traces.
@@ -43,7 +45,11 @@ struct Subject {
 
 fn subject(command: &Command) -> Option<Subject> {
     let (call, run_id) = mainstay_engine::subject(command.op.as_ref()?)?;
-    Some(Subject { entity: EntityKey::of(command), run_id: run_id.to_string(), call })
+    Some(Subject {
+        entity: EntityKey::of(command),
+        run_id: run_id.to_string(),
+        call,
+    })
 }
 
 /// How a command is recognised if it is proposed more than once.
@@ -67,7 +73,11 @@ pub(crate) struct Execute {
 
 impl Execute {
     pub(super) fn new<R: Runtime>(node: &Node<R>, place: Place, command: Box<Command>) -> Self {
-        Self { place, proposal: first_proposal(node, command.op.as_ref()), command }
+        Self {
+            place,
+            proposal: first_proposal(node, command.op.as_ref()),
+            command,
+        }
     }
 
     /// A new command for the shard of its entity.
@@ -77,7 +87,9 @@ impl Execute {
 
     /// Proposes the command wherever its leader is: again by force, if it ends an entity and is discarded.
     pub(crate) async fn submit<R: Runtime>(self, node: &Node<R>) -> Result<Reply, Error> {
-        if mainstay_shard::takes_force(&self.command) && node.level().now() >= features::FAULT_ISOLATION {
+        if mainstay_shard::takes_force(&self.command)
+            && node.level().now() >= features::FAULT_ISOLATION
+        {
             return Box::pin(discarded::end_entity(node, self)).await;
         }
         self.submit_once(node).await
@@ -88,7 +100,10 @@ impl Execute {
     }
 
     pub(crate) fn to_peer(&self) -> peer::Execute {
-        peer::Execute { command: Some(Command::clone(&self.command)), command_id: self.proposal.command_id.clone() }
+        peer::Execute {
+            command: Some(Command::clone(&self.command)),
+            command_id: self.proposal.command_id.clone(),
+        }
     }
 
     /// As another node asks for it.
@@ -98,7 +113,10 @@ impl Execute {
         Self {
             place: Place::Group(group),
             command,
-            proposal: Proposal { command_id: asked.command_id, ..Proposal::default() },
+            proposal: Proposal {
+                command_id: asked.command_id,
+                ..Proposal::default()
+            },
         }
     }
 }
@@ -118,8 +136,18 @@ impl LeaderCall for Execute {
     }
 
     async fn run<R: Runtime>(self, node: &Node<R>, attempt: Attempt) -> Result<Reply, Error> {
-        let proposal = Proposal { may_repeat: self.proposal.may_repeat || attempt.may_repeat, ..self.proposal };
-        propose_as_leader(node, attempt.group, self.command, proposal, attempt.time_left).await
+        let proposal = Proposal {
+            may_repeat: self.proposal.may_repeat || attempt.may_repeat,
+            ..self.proposal
+        };
+        propose_as_leader(
+            node,
+            attempt.group,
+            self.command,
+            proposal,
+            attempt.time_left,
+        )
+        .await
     }
 }
 
@@ -141,8 +169,14 @@ pub(crate) fn first_proposal<R: Runtime>(node: &Node<R>, op: Option<&Op>) -> Pro
         return Proposal::default();
     }
     // Its outcome is forgotten by this time, so it must not be too early, as that of a node that has just started may be.
-    let command_id = mainstay_shard::command_id(node.now().max(R::wall_clock()).as_nanos(), R::random() as u64);
-    Proposal { command_id, ..Proposal::default() }
+    let command_id = mainstay_shard::command_id(
+        node.now().max(R::wall_clock()).as_nanos(),
+        R::random() as u64,
+    );
+    Proposal {
+        command_id,
+        ..Proposal::default()
+    }
 }
 
 /// Tells those who wait for a run that a call about it was refused.
@@ -150,7 +184,13 @@ fn note_refusal<R: Runtime>(node: &Node<R>, group: u32, subject: &Subject, error
     if !subject.call.drops_memory(error) {
         return;
     }
-    let current = || node.shard(group).ok()?.execution(&subject.entity).ok().flatten();
+    let current = || {
+        node.shard(group)
+            .ok()?
+            .execution(&subject.entity)
+            .ok()
+            .flatten()
+    };
     let run = match subject.run_id.as_str() {
         "" => current().map(|execution| execution.current_run_id),
         id => Some(id.to_string()),
@@ -178,10 +218,15 @@ fn admit_work<R: Runtime>(node: &Node<R>, op: Option<&Op>) -> Result<(), Error> 
     if let Some(fence) = restored.active_fence() {
         // As on a full disk, what was handed out may report. The leader refuses that too once the drain has ended.
         let refusal = || Error::Unavailable(mainstay_shard::describe_fence(&fence));
-        return OpSpec::of(op).allowed_while_full.then_some(()).ok_or_else(refusal);
+        return OpSpec::of(op)
+            .allowed_while_full
+            .then_some(())
+            .ok_or_else(refusal);
     }
     if restored.is_unchecked() {
-        return Err(Error::Unavailable("this node has found that a standby may have been promoted; try again".into()));
+        return Err(Error::Unavailable(
+            "this node has found that a standby may have been promoted; try again".into(),
+        ));
     }
     if OpSpec::of(op).allowed_while_held {
         return Ok(());
@@ -194,7 +239,9 @@ fn admit_work<R: Runtime>(node: &Node<R>, op: Option<&Op>) -> Result<(), Error> 
 
 /// Keeps out of the log what apply would refuse, and starts no task during a drain.
 fn admit_behind_fence<R: Runtime>(node: &Node<R>, op: Option<&Op>) -> Result<(), Error> {
-    let Some(fence) = node.state().restored.active_fence() else { return Ok(()) };
+    let Some(fence) = node.state().restored.active_fence() else {
+        return Ok(());
+    };
     match op {
         Some(Op::StartWorkflowTask(_) | Op::StartActivityTask(_) | Op::PutArchive(_)) => {
             Err(Error::Unavailable(mainstay_shard::describe_fence(&fence)))
@@ -204,7 +251,10 @@ fn admit_behind_fence<R: Runtime>(node: &Node<R>, op: Option<&Op>) -> Result<(),
 }
 
 /// Refuses a call that needs a worker and is no command, while the cluster or the namespace is held.
-pub(crate) fn admit_call<R: Runtime>(node: &Node<R>, namespace: &NamespaceRecord) -> Result<(), Error> {
+pub(crate) fn admit_call<R: Runtime>(
+    node: &Node<R>,
+    namespace: &NamespaceRecord,
+) -> Result<(), Error> {
     admit_work(node, None).and_then(|()| mainstay_engine::ensure_not_held(namespace))
 }
 
@@ -251,13 +301,20 @@ async fn propose_as_leader<R: Runtime>(
     let mut _registration = None;
     if group == METADATA_GROUP {
         match command.op {
-            Some(Op::PutMember(_)) => _registration = Some(node.state().members.registrations.read().await),
+            Some(Op::PutMember(_)) => {
+                _registration = Some(node.state().members.registrations.read().await)
+            }
             Some(Op::RaiseLevel(_)) => Box::pin(await_registrations(node)).await?,
             _ => {}
         }
         admit_level(node, &command)?;
     } else if let Some(Op::RemoveNamespace(removed)) = &command.op {
-        Box::pin(deleted_activities::ensure_none(node, group, &removed.namespace_id)).await?;
+        Box::pin(deleted_activities::ensure_none(
+            node,
+            group,
+            &removed.namespace_id,
+        ))
+        .await?;
     } else if !command.workflow_id.is_empty() {
         command.principal = node.principal().cloned();
     }
@@ -268,7 +325,11 @@ async fn propose_as_leader<R: Runtime>(
         ensure_namespace(node, group, &command.namespace_id).await?;
     }
     if let Some(Op::DeliverMessages(delivery)) = &command.op {
-        let namespaces: BTreeSet<&str> = delivery.messages.iter().map(|m| m.namespace_id.as_str()).collect();
+        let namespaces: BTreeSet<&str> = delivery
+            .messages
+            .iter()
+            .map(|m| m.namespace_id.as_str())
+            .collect();
         for namespace_id in namespaces {
             match ensure_namespace(node, group, namespace_id).await {
                 // Applying the messages answers those for a deleted namespace.
@@ -279,11 +340,19 @@ async fn propose_as_leader<R: Runtime>(
     }
     let bytes = command.encoded_len();
     // Before the permit, so that small calls do not queue behind large ones that wait here.
-    let memory = node.resources().proposals.reserve_if_large(group, bytes).await;
-    let permit = admission::acquire_for_command(node, group, &command, bytes, queue_timeout).await?;
+    let memory = node
+        .resources()
+        .proposals
+        .reserve_if_large(group, bytes)
+        .await;
+    let permit =
+        admission::acquire_for_command(node, group, &command, bytes, queue_timeout).await?;
     full_disks::ensure_room_for(node, &command)?;
     let pinned = version_facts::complete(node, group, &mut command)?;
-    let (has_caller, epoch) = (!mainstay_shard::is_background(&command), groups::epoch_as_leader(node, group));
+    let (has_caller, epoch) = (
+        !mainstay_shard::is_background(&command),
+        groups::epoch_as_leader(node, group),
+    );
     let reply = stamp_and_propose(node, group, *command, proposal).await;
     drop((memory, permit));
     if let (Some(pinned), Ok(_)) = (pinned, &reply) {
@@ -299,10 +368,16 @@ async fn propose_as_leader<R: Runtime>(
 /// barrier, or be in the log and not applied yet.
 async fn await_registrations<R: Runtime>(node: &Node<R>) -> Result<(), Error> {
     drop(node.state().members.registrations.write().await);
-    let last = node.group(METADATA_GROUP)?.metrics().last.unwrap_or_default();
+    let last = node
+        .group(METADATA_GROUP)?
+        .metrics()
+        .last
+        .unwrap_or_default();
     match reads::await_applied(node, METADATA_GROUP, last).await? {
         true => Ok(()),
-        false => Err(Error::Unavailable("the metadata group has entries that are not committed; try again".into())),
+        false => Err(Error::Unavailable(
+            "the metadata group has entries that are not committed; try again".into(),
+        )),
     }
 }
 
@@ -311,13 +386,15 @@ async fn await_registrations<R: Runtime>(node: &Node<R>) -> Result<(), Error> {
 fn admit_level<R: Runtime>(node: &Node<R>, command: &Command) -> Result<(), Error> {
     let cluster = node.state().members.now();
     let (members, level) = match &command.op {
-        Some(Op::PutMember(PutMember { member: Some(member), .. })) if member.alive => {
-            (std::slice::from_ref(member), node.level().required())
-        }
+        Some(Op::PutMember(PutMember {
+            member: Some(member),
+            ..
+        })) if member.alive => (std::slice::from_ref(member), node.level().required()),
         Some(Op::RaiseLevel(raise)) => (cluster.members.as_slice(), raise.level),
         _ => return Ok(()),
     };
-    let ignorant = |member: &&MemberRecord| !member.removed && features::newest_of(&member.version) < level;
+    let ignorant =
+        |member: &&MemberRecord| !member.removed && features::newest_of(&member.version) < level;
     match members.iter().find(ignorant) {
         Some(MemberRecord { name, version, .. }) => Err(Error::FailedPrecondition(format!(
             "node {name} runs release {}, which does not know feature level {level}",
@@ -337,27 +414,45 @@ pub(crate) fn stamp_and_propose<R: Runtime>(
 ) -> impl Future<Output = Result<Reply, Error>> + Send {
     node.state().updates.attach(&mut command);
     let reserved = reserved_polls::reserve(node, &mut command);
-    let subject = if node.state().watchers.is_empty() { None } else { subject(&command) };
+    let subject = if node.state().watchers.is_empty() {
+        None
+    } else {
+        subject(&command)
+    };
     let measured = node.state().meter.commands.begin::<R>(command.op.as_ref());
     let is_new_work = OpSpec::of(command.op.as_ref()).is_new_work;
     let (term, entry) = (proposal.term, stamped(node, command, proposal));
     node.0.disk.proposed(entry.len());
     // Only calls that are traced get this span.
-    let is_traced = Span::current().metadata().is_some_and(|metadata| metadata.target() == TRACE);
+    let is_traced = Span::current()
+        .metadata()
+        .is_some_and(|metadata| metadata.target() == TRACE);
     let span = match is_traced {
-        true => tracing::info_span!(target: TRACE, "propose", "shard-id" = group, bytes = entry.len()),
+        true => {
+            tracing::info_span!(target: TRACE, "propose", "shard-id" = group, bytes = entry.len())
+        }
         false => Span::none(),
     };
     async move {
         let in_flight = InFlight::begin(node, is_new_work);
         let consensus = node.group(group)?;
         let outcome = match reserved {
-            None => answered(node, group, consensus.propose_in(term, entry).instrument(span).await, subject),
+            None => answered(
+                node,
+                group,
+                consensus.propose_in(term, entry).instrument(span).await,
+                subject,
+            ),
             Some(reserved) => {
                 // Pollers wait for the result too, so the proposal must go on if its caller goes away.
                 let (cloned, consensus) = (node.clone(), consensus.clone());
                 let proposed = async move {
-                    let mut answer = answered(&cloned, group, consensus.propose_in(term, entry).await, subject);
+                    let mut answer = answered(
+                        &cloned,
+                        group,
+                        consensus.propose_in(term, entry).await,
+                        subject,
+                    );
                     reserved.settle(answer.as_mut().ok());
                     answer
                 };
@@ -377,7 +472,10 @@ pub(crate) fn uncancellable<R: Runtime, T: Send + 'static>(
     work: impl Future<Output = Result<T, Error>> + Send + 'static,
 ) -> impl Future<Output = Result<T, Error>> + Send {
     let task = R::spawn_for_request(work);
-    async { task.await.unwrap_or_else(|_| Err(Error::Unavailable("the server is shutting down".into()))) }
+    async {
+        task.await
+            .unwrap_or_else(|_| Err(Error::Unavailable("the server is shutting down".into())))
+    }
 }
 
 /// Encodes a command as a log entry, with the only time and randomness that applying it may use.
@@ -388,7 +486,10 @@ fn stamped<R: Runtime>(node: &Node<R>, command: Command, proposal: Proposal) -> 
         Some(Op::RaiseLevel(raise)) => raise.level,
         _ => node.level().now(),
     };
-    debug_assert!(version <= node.level().newest(), "this node could not apply its own entry");
+    debug_assert!(
+        version <= node.level().newest(),
+        "this node could not apply its own entry"
+    );
     let limits = limits::of_namespace(node, &command.namespace_id, version);
     let entry = Entry {
         command_id: proposal.command_id,
@@ -424,7 +525,9 @@ fn refusal(error: &mainstay_consensus::Error, is_single_node: bool) -> Error {
             message: format!("the server is busy: {error}"),
         },
         E::TooLarge { .. } => Error::invalid(error.to_string()),
-        E::NotLeader { .. } | E::Unknown | E::Stopped | E::NoQuorum | E::Members(_) if is_single_node => {
+        E::NotLeader { .. } | E::Unknown | E::Stopped | E::NoQuorum | E::Members(_)
+            if is_single_node =>
+        {
             Error::Unavailable(error.to_string())
         }
         E::NotLeader { .. } | E::Unknown | E::Stopped | E::NoQuorum | E::Members(_) => Error::Moved,
@@ -434,23 +537,35 @@ fn refusal(error: &mainstay_consensus::Error, is_single_node: bool) -> Error {
 
 /// Makes sure that the shard's log has the revision of a namespace that this node knows. A shard must not depend on
 /// another group's log, so each shard is told about a namespace before the first command that needs it.
-pub(crate) async fn ensure_namespace<R: Runtime>(node: &Node<R>, group: u32, namespace_id: &str) -> Result<(), Error> {
+pub(crate) async fn ensure_namespace<R: Runtime>(
+    node: &Node<R>,
+    group: u32,
+    namespace_id: &str,
+) -> Result<(), Error> {
     let mut missing = node.state().registry.missing(group, namespace_id);
     if let Err(Error::NamespaceNotFound(_)) = missing {
         sometimes!("namespaces: leader had not heard of a namespace");
         reads::named_namespace(node, namespace_id).await?;
         missing = node.state().registry.missing(group, namespace_id);
-    } else if matches!(missing, Ok(Some(_))) && node.state().registry.is_ahead(group, namespace_id) {
+    } else if matches!(missing, Ok(Some(_))) && node.state().registry.is_ahead(group, namespace_id)
+    {
         // An older revision would take back a limit that is in force.
         Box::pin(reads::catch_up(node, METADATA_GROUP)).await?;
         missing = node.state().registry.missing(group, namespace_id);
     }
     match missing? {
         None => Ok(()),
-        Some(namespace) => stamp_and_propose(node, group, put(&namespace), Proposal::default()).await.map(|_| ()),
+        Some(namespace) => stamp_and_propose(node, group, put(&namespace), Proposal::default())
+            .await
+            .map(|_| ()),
     }
 }
 
 pub(crate) fn put(record: &NamespaceRecord) -> Command {
-    Command { op: Some(Op::PutNamespace(PutNamespace { namespace: Some(record.clone()) })), ..Command::default() }
+    Command {
+        op: Some(Op::PutNamespace(PutNamespace {
+            namespace: Some(record.clone()),
+        })),
+        ..Command::default()
+    }
 }

@@ -18,14 +18,19 @@ use crate::routing::leader_calls;
 use crate::state::leaving_workers::PollOf;
 use crate::state::matching::matched_task::MatchedTask;
 
-pub(crate) const ASK_WITHIN: Knob<Duration> = Knob::near("routing queue calls: ask within", Duration::from_secs(2));
+pub(crate) const ASK_WITHIN: Knob<Duration> =
+    Knob::near("routing queue calls: ask within", Duration::from_secs(2));
 /// The completion of a workflow task waits for this answer.
-const LIMIT_WITHIN: Knob<Duration> = Knob::near("routing queue calls: limit within", Duration::from_millis(250));
+const LIMIT_WITHIN: Knob<Duration> = Knob::near(
+    "routing queue calls: limit within",
+    Duration::from_millis(250),
+);
 const PAUSE: Knob<Duration> = Knob::near("routing queue calls: pause", Duration::from_millis(25));
 
 /// A poll that its owner ends so long before its deadline was ended because the worker has gone.
 pub(crate) fn is_early<R: Runtime>(deadline: R::Instant) -> bool {
-    R::Instant::now() + Knob::near("routing queue calls: early", Duration::from_millis(100)).get() < deadline
+    R::Instant::now() + Knob::near("routing queue calls: early", Duration::from_millis(100)).get()
+        < deadline
 }
 
 /// Waits for the next task for a poll. None if the time is up, or if the worker shuts down.
@@ -45,11 +50,19 @@ pub(crate) async fn next_match<R: Runtime>(
         let owner = owners.of(queue);
         let dispatch = &node.state().dispatch;
         let here = match owner == node.id() {
-            true => Some(dispatch.poll_for(node.principal().cloned(), queue.clone(), poller.clone(), node.time())),
+            true => Some(dispatch.poll_for(
+                node.principal().cloned(),
+                queue.clone(),
+                poller.clone(),
+                node.time(),
+            )),
             false => dispatch.poll_locally(queue, poller, node.time()),
         };
         if let Some(mut poll) = here {
-            let matched = match node.within(deadline, select2(poll.matched(), worker.ends())).await {
+            let matched = match node
+                .within(deadline, select2(poll.matched(), worker.ends()))
+                .await
+            {
                 Some(Select2::First(matched)) => matched,
                 Some(Select2::Second(())) | None => return poll.ended().await.ok().flatten(),
             };
@@ -60,7 +73,10 @@ pub(crate) async fn next_match<R: Runtime>(
             let mut sent = dispatch.poll_remotely(queue, poller, node.time());
             let asked = poll_at(node, owner, owners.epoch, queue, poller, deadline);
             let moved = another_owner(node, queue, owner);
-            match node.within(deadline, select2(select2(asked, moved), worker.ends())).await? {
+            match node
+                .within(deadline, select2(select2(asked, moved), worker.ends()))
+                .await?
+            {
                 Select2::First(Select2::First(Ok(matched))) => {
                     sent.ends_worker = matched.is_none() && is_early::<R>(deadline);
                     return matched;
@@ -87,7 +103,10 @@ async fn another_owner<R: Runtime>(node: &Node<R>, queue: &QueueKey, than: u64) 
         if owners.of(queue) != than {
             return;
         }
-        node.state().members.queues_assigned_after(owners.epoch).await;
+        node.state()
+            .members
+            .queues_assigned_after(owners.epoch)
+            .await;
     }
 }
 
@@ -109,10 +128,16 @@ async fn poll_at<R: Runtime>(
     };
     let left = deadline - R::Instant::now();
     let asked = leader_calls::poll_at_node(node, owner, poll, left).await;
-    let offer = asked.map_err(|error| Error::Unavailable(error.to_string()))?.result()?.offer;
+    let offer = asked
+        .map_err(|error| Error::Unavailable(error.to_string()))?
+        .result()?
+        .offer;
     let Some(offer) = offer else { return Ok(None) };
     match offer.what {
-        Some(What::Row(row)) => Ok(Some(MatchedTask::Row { group: offer.group, row })),
+        Some(What::Row(row)) => Ok(Some(MatchedTask::Row {
+            group: offer.group,
+            row,
+        })),
         Some(What::Query(query)) => Ok(Some(MatchedTask::RemoteQuery(query))),
         Some(What::Speculative(offer)) => Ok(Some(MatchedTask::Speculative(offer))),
         _ => Ok(None),
@@ -139,7 +164,10 @@ pub(crate) async fn has_recent_poller<R: Runtime>(node: &Node<R>, queue: &QueueK
 /// Whether a queue has a rate limit. It counts as limited if its owner does not say.
 pub(crate) async fn is_rate_limited<R: Runtime>(node: &Node<R>, queue: QueueKey) -> bool {
     let (dispatch, cache) = (&node.state().dispatch, &node.state().remote_limits);
-    let (is_known_here, owner) = (dispatch.is_rate_limited(&queue), dispatch.owners().of(&queue));
+    let (is_known_here, owner) = (
+        dispatch.is_rate_limited(&queue),
+        dispatch.owners().of(&queue),
+    );
     if is_known_here || owner == node.id() || node.level().now() < features::QUEUE_OWNER_CALLS {
         return is_known_here;
     }
@@ -147,22 +175,42 @@ pub(crate) async fn is_rate_limited<R: Runtime>(node: &Node<R>, queue: QueueKey)
         return cached;
     }
     let call = call::Call::IsRateLimited(peer_messages::queue(&queue));
-    let asked =
-        leader_calls::call_node::<_, Flag>(node, owner, (SHARED_NAME, Role::History), call, LIMIT_WITHIN.get()).await;
+    let asked = leader_calls::call_node::<_, Flag>(
+        node,
+        owner,
+        (SHARED_NAME, Role::History),
+        call,
+        LIMIT_WITHIN.get(),
+    )
+    .await;
     let is_limited = !asked.is_ok_and(|asked| asked.result().is_ok_and(|flag| !flag.yes));
     cache.put(queue, is_limited);
     is_limited
 }
 
-pub(crate) async fn permit_usage<R: Runtime>(node: &Node<R>, queue: &QueueKey) -> Result<PermitUsage, Error> {
+pub(crate) async fn permit_usage<R: Runtime>(
+    node: &Node<R>,
+    queue: &QueueKey,
+) -> Result<PermitUsage, Error> {
     let owner = node.state().dispatch.owners().of(queue);
     if owner == node.id() {
         return Ok(node.state().dispatch.permit_usage(queue));
     }
     let call = call::Call::DescribePermits(peer_messages::queue(queue));
-    let asked = leader_calls::call_node(node, owner, (SHARED_NAME, Role::Matching), call, ASK_WITHIN.get()).await;
+    let asked = leader_calls::call_node(
+        node,
+        owner,
+        (SHARED_NAME, Role::Matching),
+        call,
+        ASK_WITHIN.get(),
+    )
+    .await;
     asked
-        .map_err(|error| Error::Unavailable(format!("the node that owns the task queue does not respond: {error}")))?
+        .map_err(|error| {
+            Error::Unavailable(format!(
+                "the node that owns the task queue does not respond: {error}"
+            ))
+        })?
         .result()
 }
 
@@ -170,13 +218,24 @@ pub(crate) async fn permit_usage<R: Runtime>(node: &Node<R>, queue: &QueueKey) -
 pub(crate) async fn forget_poller<R: Runtime>(node: &Node<R>, queue: QueueKey, identity: &str) {
     let owner = node.state().dispatch.owners().of(&queue);
     if owner == node.id() {
-        node.state().dispatch.forget_poller(&queue, identity, node.now());
+        node.state()
+            .dispatch
+            .forget_poller(&queue, identity, node.now());
     } else if node.level().now() >= features::QUEUE_OWNER_CALLS {
-        let forget = peer::ForgetPoller { queue: Some(peer_messages::queue(&queue)), identity: identity.into() };
+        let forget = peer::ForgetPoller {
+            queue: Some(peer_messages::queue(&queue)),
+            identity: identity.into(),
+        };
         let call = call::Call::ForgetPoller(forget);
         // If the call is lost, the worker is described for five more minutes.
-        let _told =
-            leader_calls::call_node::<_, ()>(node, owner, (SHARED_NAME, Role::History), call, ASK_WITHIN.get()).await;
+        let _told = leader_calls::call_node::<_, ()>(
+            node,
+            owner,
+            (SHARED_NAME, Role::History),
+            call,
+            ASK_WITHIN.get(),
+        )
+        .await;
     }
 }
 
@@ -198,17 +257,27 @@ pub(crate) async fn unload<R: Runtime>(node: &Node<R>, queue: QueueKey) {
     }
 }
 
-const TELL_WITHIN: Knob<Duration> = Knob::near("routing queue calls: tell within", Duration::from_secs(2));
+const TELL_WITHIN: Knob<Duration> =
+    Knob::near("routing queue calls: tell within", Duration::from_secs(2));
 
 /// Ends all polls of a worker that shuts down, on every node.
 pub(crate) async fn end_polls_of<R: Runtime>(node: &Node<R>, key: WorkerKey) {
     node.state().leaving.went(key.clone(), node.now());
     let cluster = node.state().members.now();
-    let others = cluster.members.iter().filter(|member| member.alive && member.node_id != node.id());
+    let others = cluster
+        .members
+        .iter()
+        .filter(|member| member.alive && member.node_id != node.id());
     // A node that this call does not reach answers the polls when their time is up.
     let told = others.map(|member| {
         let call = call::Call::Unload(peer_messages::queue_of_worker(&key));
-        leader_calls::call_node::<_, ()>(node, member.node_id, (SHARED_NAME, Role::History), call, TELL_WITHIN.get())
+        leader_calls::call_node::<_, ()>(
+            node,
+            member.node_id,
+            (SHARED_NAME, Role::History),
+            call,
+            TELL_WITHIN.get(),
+        )
     });
     let _told = join_all(told).await;
 }

@@ -21,18 +21,27 @@ use crate::service::Namespace;
 use crate::state::slots::Place;
 
 /// How long a read waits for the replica here.
-const CAUGHT_UP_WITHIN: Knob<Duration> = Knob::near("routing reads: caught up within", Duration::from_secs(10));
-const LOOK_EVERY: Knob<Duration> = Knob::near("routing reads: look every", Duration::from_millis(2));
+const CAUGHT_UP_WITHIN: Knob<Duration> =
+    Knob::near("routing reads: caught up within", Duration::from_secs(10));
+const LOOK_EVERY: Knob<Duration> =
+    Knob::near("routing reads: look every", Duration::from_millis(2));
 
 /// A replica that misses more entries is not waited for.
-const LAG_MAX: Knob<u64> = Knob::new("reads: entries that the local replica may lack", 1_000, &[0, 4]);
+const LAG_MAX: Knob<u64> = Knob::new(
+    "reads: entries that the local replica may lack",
+    1_000,
+    &[0, 4],
+);
 
 /// Returns when the replica here has everything that was committed before this call.
 pub(crate) async fn catch_up<R: Runtime>(node: &Node<R>, group: u32) -> Result<(), Error> {
     if node.is_single_node() {
         return Ok(());
     }
-    while node.group(group).is_err() && group <= node.state().slots.placement().shards() && !node.is_stopped() {
+    while node.group(group).is_err()
+        && group <= node.state().slots.placement().shards()
+        && !node.is_stopped()
+    {
         R::sleep(LOOK_EVERY.get()).await;
     }
     let began = R::Instant::now();
@@ -40,17 +49,30 @@ pub(crate) async fn catch_up<R: Runtime>(node: &Node<R>, group: u32) -> Result<(
         tell_read(node, group, began);
         return Ok(());
     }
-    Err(Error::Unavailable(format!("the replica of shard {group} here is behind; try again")))
+    Err(Error::Unavailable(format!(
+        "the replica of shard {group} here is behind; try again"
+    )))
 }
 
 /// Asks the leader of a group how far its log is committed.
-pub(crate) async fn committed_at_leader<R: Runtime>(node: &Node<R>, group: u32) -> Result<u64, Error> {
-    Ok(leader_calls::at_leader(node, CommittedIndex { group }, Duration::ZERO).await?.index)
+pub(crate) async fn committed_at_leader<R: Runtime>(
+    node: &Node<R>,
+    group: u32,
+) -> Result<u64, Error> {
+    Ok(
+        leader_calls::at_leader(node, CommittedIndex { group }, Duration::ZERO)
+            .await?
+            .index,
+    )
 }
 
 /// Asks the leader of a group for the time of its last entry. None if it has none, or is of an earlier level.
-pub(crate) async fn time_at_leader<R: Runtime>(node: &Node<R>, group: u32) -> Result<Option<i64>, Error> {
-    let ReadIndex { now_ns, .. } = leader_calls::at_leader(node, CommittedIndex { group }, Duration::ZERO).await?;
+pub(crate) async fn time_at_leader<R: Runtime>(
+    node: &Node<R>,
+    group: u32,
+) -> Result<Option<i64>, Error> {
+    let ReadIndex { now_ns, .. } =
+        leader_calls::at_leader(node, CommittedIndex { group }, Duration::ZERO).await?;
     Ok((now_ns > 0).then_some(now_ns))
 }
 
@@ -74,13 +96,26 @@ impl LeaderCall for CommittedIndex {
 
     async fn run<R: Runtime>(self, node: &Node<R>, attempt: Attempt) -> Result<ReadIndex, Error> {
         let has_time = node.level().now() >= features::SHARD_TIME_IN_READ_INDEX;
-        let now_ns = if has_time { node.shard(attempt.group)?.now().map_err(crate::unreadable)? } else { 0 };
-        Ok(ReadIndex { index: node.applied(attempt.group)?, now_ns })
+        let now_ns = if has_time {
+            node.shard(attempt.group)?
+                .now()
+                .map_err(crate::unreadable)?
+        } else {
+            0
+        };
+        Ok(ReadIndex {
+            index: node.applied(attempt.group)?,
+            now_ns,
+        })
     }
 }
 
 /// Waits until the replica here has applied this entry. Returns whether it did so in time.
-pub(crate) async fn await_applied<R: Runtime>(node: &Node<R>, group: u32, index: u64) -> Result<bool, Error> {
+pub(crate) async fn await_applied<R: Runtime>(
+    node: &Node<R>,
+    group: u32,
+    index: u64,
+) -> Result<bool, Error> {
     let deadline = R::Instant::now() + CAUGHT_UP_WITHIN.get();
     while node.applied(group)? < index || groups::is_quarantined(node, group) {
         if R::Instant::now() >= deadline || !node.has_replica(group) {
@@ -125,7 +160,10 @@ fn tell_read<R: Runtime>(node: &Node<R>, group: u32, began: R::Instant) {
 
 /// Finds a namespace that another node or a stored record names. This node may have started a moment ago and know less,
 /// so it catches up before it says that the namespace does not exist.
-pub(crate) async fn named_namespace<R: Runtime>(node: &Node<R>, namespace_id: &str) -> Result<Namespace, Error> {
+pub(crate) async fn named_namespace<R: Runtime>(
+    node: &Node<R>,
+    namespace_id: &str,
+) -> Result<Namespace, Error> {
     if let Some(known) = node.state().registry.by_id(namespace_id) {
         return Ok(known);
     }

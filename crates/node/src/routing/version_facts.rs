@@ -2,7 +2,9 @@
 //! queues, and where those send workflows, only nodes know.
 
 use mainstay_api::log::command::Op;
-use mainstay_api::log::{ChangeDeployment, Command, CompleteWorkflowTask, QueueVersion, change_deployment};
+use mainstay_api::log::{
+    ChangeDeployment, Command, CompleteWorkflowTask, QueueVersion, change_deployment,
+};
 use mainstay_api::record::{QueueTarget, RunRecord};
 use mainstay_api::temporal::command::v1::command::Attributes;
 use mainstay_api::temporal::deployment::v1::WorkerDeploymentVersion;
@@ -30,11 +32,18 @@ pub(crate) struct PinnedVersion {
 impl PinnedVersion {
     /// The deployment learns of it if the version had no workflows left.
     pub(crate) fn tell<R: Runtime>(self, node: &Node<R>) {
-        let deployment = node.state().deployments.get(&self.namespace_id, &self.version.deployment);
-        let versions = deployment.iter().flat_map(|deployment| &deployment.versions);
+        let deployment = node
+            .state()
+            .deployments
+            .get(&self.namespace_id, &self.version.deployment);
+        let versions = deployment
+            .iter()
+            .flat_map(|deployment| &deployment.versions);
         let mut own = versions.filter(|version| version.build_id == self.version.build);
         let rests = |version| {
-            let status = deployment.as_ref().map(|deployment| status_of(deployment, version));
+            let status = deployment
+                .as_ref()
+                .map(|deployment| status_of(deployment, version));
             matches!(status, Some(Status::Inactive | Status::Drained))
         };
         if own.any(rests) {
@@ -48,9 +57,15 @@ impl PinnedVersion {
             let (node, op) = (node.for_itself(), Some(Op::ChangeDeployment(change)));
             R::spawn_supervised("version pin", async move {
                 // If that fails, the version counts as drained until somebody looks: the workflow runs all the same.
-                let _told =
-                    metadata::commit(&node, Command { namespace_id: self.namespace_id, op, ..Command::default() })
-                        .await;
+                let _told = metadata::commit(
+                    &node,
+                    Command {
+                        namespace_id: self.namespace_id,
+                        op,
+                        ..Command::default()
+                    },
+                )
+                .await;
             });
         }
     }
@@ -75,11 +90,19 @@ pub(crate) fn complete<R: Runtime>(
         Some(Op::StartWorkflow(start)) => {
             let request = start.request.as_ref();
             let queue = request.and_then(|request| request.task_queue.as_ref());
-            begun(node, &entity, queue, request.and_then(|request| request.versioning_override.as_ref()))?
+            begun(
+                node,
+                &entity,
+                queue,
+                request.and_then(|request| request.versioning_override.as_ref()),
+            )?
         }
-        Some(Op::SignalWithStart(request)) => {
-            begun(node, &entity, request.task_queue.as_ref(), request.versioning_override.as_ref())?
-        }
+        Some(Op::SignalWithStart(request)) => begun(
+            node,
+            &entity,
+            request.task_queue.as_ref(),
+            request.versioning_override.as_ref(),
+        )?,
         // The version learns of the workflow when that begins, not now.
         Some(Op::CreateSchedule(request)) => {
             scheduled(node, &entity, request.schedule.as_ref())?;
@@ -89,26 +112,41 @@ pub(crate) fn complete<R: Runtime>(
             scheduled(node, &entity, request.schedule.as_ref())?;
             None
         }
-        Some(Op::StartActivityTask(start)) if node.state().deployments.exist_in(&entity.namespace_id) => {
-            start.workflow_target = record(&start.run_id).map(|record| target(node, &entity, &record));
+        Some(Op::StartActivityTask(start))
+            if node.state().deployments.exist_in(&entity.namespace_id) =>
+        {
+            start.workflow_target =
+                record(&start.run_id).map(|record| target(node, &entity, &record));
             None
         }
         Some(Op::UpdateOptions(request)) => {
-            let given =
-                request.workflow_execution_options.as_ref().and_then(|wanted| wanted.versioning_override.as_ref());
-            let run_id = request.workflow_execution.as_ref().map_or("", |execution| &execution.run_id);
+            let given = request
+                .workflow_execution_options
+                .as_ref()
+                .and_then(|wanted| wanted.versioning_override.as_ref());
+            let run_id = request
+                .workflow_execution
+                .as_ref()
+                .map_or("", |execution| &execution.run_id);
             given.and_then(|given| ask(&mut asked, given, || record(run_id)))
         }
         Some(Op::Reset(request)) => {
             let operations = request.post_reset_operations.iter();
             let given = operations.filter_map(|operation| match &operation.variant {
-                Some(Variant::UpdateWorkflowOptions(update)) => {
-                    update.workflow_execution_options.as_ref()?.versioning_override.as_ref()
-                }
+                Some(Variant::UpdateWorkflowOptions(update)) => update
+                    .workflow_execution_options
+                    .as_ref()?
+                    .versioning_override
+                    .as_ref(),
                 _ => None,
             });
-            let run_id = request.workflow_execution.as_ref().map_or("", |execution| &execution.run_id);
-            given.filter_map(|given| ask(&mut asked, given, || record(run_id))).last()
+            let run_id = request
+                .workflow_execution
+                .as_ref()
+                .map_or("", |execution| &execution.run_id);
+            given
+                .filter_map(|given| ask(&mut asked, given, || record(run_id)))
+                .last()
         }
         Some(Op::CompleteWorkflowTask(complete)) => {
             asked = asked_by(complete, record);
@@ -120,24 +158,46 @@ pub(crate) fn complete<R: Runtime>(
         .into_iter()
         .map(|(task_queue, version)| {
             let is_there = is_in(node, &entity.namespace_id, &task_queue, &version);
-            QueueVersion { task_queue, version: Some(version), is_there }
+            QueueVersion {
+                task_queue,
+                version: Some(version),
+                is_there,
+            }
         })
         .collect();
     let version = pinned.as_ref().and_then(Version::of);
-    Ok(version.map(|version| PinnedVersion { namespace_id: entity.namespace_id, version }))
+    Ok(version.map(|version| PinnedVersion {
+        namespace_id: entity.namespace_id,
+        version,
+    }))
 }
 
 /// A run's record, if it can be read; an empty id means the current run. What cannot be read the engine reports.
-fn read<R: Runtime>(node: &Node<R>, group: u32, entity: &EntityKey, run_id: &str) -> Option<RunRecord> {
+fn read<R: Runtime>(
+    node: &Node<R>,
+    group: u32,
+    entity: &EntityKey,
+    run_id: &str,
+) -> Option<RunRecord> {
     let shard = node.shard(group).ok()?;
     let current = || Some(shard.execution(entity).ok()??.current_run_id);
-    let run_id = if run_id.is_empty() { current()? } else { run_id.to_string() };
+    let run_id = if run_id.is_empty() {
+        current()?
+    } else {
+        run_id.to_string()
+    };
     shard.run(entity, run_id.parse().ok()?).ok()?
 }
 
-fn is_in<R: Runtime>(node: &Node<R>, namespace_id: &str, task_queue: &str, version: &WorkerDeploymentVersion) -> bool {
+fn is_in<R: Runtime>(
+    node: &Node<R>,
+    namespace_id: &str,
+    task_queue: &str,
+    version: &WorkerDeploymentVersion,
+) -> bool {
     let known = &node.state().deployments;
-    Version::of(version).is_some_and(|own| known.has_queue(&own, namespace_id, task_queue, TaskQueueType::Workflow))
+    Version::of(version)
+        .is_some_and(|own| known.has_queue(&own, namespace_id, task_queue, TaskQueueType::Workflow))
 }
 
 /// A workflow may only begin pinned to a version that its task queue is in.
@@ -147,22 +207,41 @@ fn begun<R: Runtime>(
     queue: Option<&TaskQueue>,
     given: Option<&VersioningOverride>,
 ) -> Result<Option<WorkerDeploymentVersion>, Error> {
-    let Some(version) = given.and_then(version_named_by) else { return Ok(None) };
+    let Some(version) = given.and_then(version_named_by) else {
+        return Ok(None);
+    };
     let queue = queue.map_or("", |queue| &queue.name);
     if is_in(node, &entity.namespace_id, queue, &version) {
         return Ok(Some(version));
     }
-    let WorkerDeploymentVersion { deployment_name, build_id } = version;
+    let WorkerDeploymentVersion {
+        deployment_name,
+        build_id,
+    } = version;
     Err(Error::FailedPrecondition(format!(
         "Pinned version '{deployment_name}:{build_id}' is not present in task queue '{queue}' of type 'Workflow'"
     )))
 }
 
 /// The same for the workflows that a schedule is to begin.
-fn scheduled<R: Runtime>(node: &Node<R>, entity: &EntityKey, schedule: Option<&Schedule>) -> Result<(), Error> {
-    let action = schedule.and_then(|schedule| schedule.action.as_ref()).and_then(|action| action.action.as_ref());
-    let Some(Action::StartWorkflow(workflow)) = action else { return Ok(()) };
-    begun(node, entity, workflow.task_queue.as_ref(), workflow.versioning_override.as_ref()).map(drop)
+fn scheduled<R: Runtime>(
+    node: &Node<R>,
+    entity: &EntityKey,
+    schedule: Option<&Schedule>,
+) -> Result<(), Error> {
+    let action = schedule
+        .and_then(|schedule| schedule.action.as_ref())
+        .and_then(|action| action.action.as_ref());
+    let Some(Action::StartWorkflow(workflow)) = action else {
+        return Ok(());
+    };
+    begun(
+        node,
+        entity,
+        workflow.task_queue.as_ref(),
+        workflow.versioning_override.as_ref(),
+    )
+    .map(drop)
 }
 
 /// Asks whether the version that an override names is in the task queue of the run. Returns the version. An override without one means the
@@ -175,7 +254,11 @@ fn ask(
     // Who asks about a run that is not there is told by the engine.
     let record = record()?;
     let is_pinned = matches!(given.r#override, Some(Override::Pinned(_)));
-    let own = || versioning_of_tasks(&record).filter(|v| is_pinned && v.pinned).and_then(|v| v.version);
+    let own = || {
+        versioning_of_tasks(&record)
+            .filter(|v| is_pinned && v.pinned)
+            .and_then(|v| v.version)
+    };
     let version = version_named_by(given).or_else(own)?;
     asked.push((record.task_queue, version.clone()));
     Some(version)
@@ -184,11 +267,18 @@ fn ask(
 /// Where the run's task queue sends it, for a worker that would have one of its activities.
 fn target<R: Runtime>(node: &Node<R>, entity: &EntityKey, record: &RunRecord) -> QueueTarget {
     let versioning = versioning_of_tasks(record);
-    let task =
-        OfTask { workflow_id: &entity.workflow_id, task_queue: &record.task_queue, versioning: versioning.as_ref() };
+    let task = OfTask {
+        workflow_id: &entity.workflow_id,
+        task_queue: &record.task_queue,
+        versioning: versioning.as_ref(),
+    };
     let known = &node.state().deployments;
-    let (version, revision) = versions::target(known, &entity.namespace_id, TaskQueueType::Workflow, task);
-    QueueTarget { version: version.as_ref().map(Version::message), revision }
+    let (version, revision) =
+        versions::target(known, &entity.namespace_id, TaskQueueType::Workflow, task);
+    QueueTarget {
+        version: version.as_ref().map(Version::message),
+        revision,
+    }
 }
 
 /// The versions that new runs may begin on which a completed task asks for, with their task queues.
@@ -196,27 +286,49 @@ fn asked_by(
     complete: &CompleteWorkflowTask,
     record: impl Fn(&str) -> Option<RunRecord>,
 ) -> Vec<(String, WorkerDeploymentVersion)> {
-    let Some(request) = &complete.request else { return Vec::new() };
+    let Some(request) = &complete.request else {
+        return Vec::new();
+    };
     let begins = |attributes: &Attributes| match attributes {
-        Attributes::ContinueAsNewWorkflowExecutionCommandAttributes(a) => Some((a.task_queue.clone(), None)),
-        Attributes::StartChildWorkflowExecutionCommandAttributes(a) => {
-            Some((a.task_queue.clone(), a.versioning_override.as_ref().and_then(version_named_by)))
+        Attributes::ContinueAsNewWorkflowExecutionCommandAttributes(a) => {
+            Some((a.task_queue.clone(), None))
         }
+        Attributes::StartChildWorkflowExecutionCommandAttributes(a) => Some((
+            a.task_queue.clone(),
+            a.versioning_override.as_ref().and_then(version_named_by),
+        )),
         _ => None,
     };
-    let begun = request.commands.iter().filter_map(|command| command.attributes.as_ref()).filter_map(begins);
+    let begun = request
+        .commands
+        .iter()
+        .filter_map(|command| command.attributes.as_ref())
+        .filter_map(begins);
     let begun = begun.map(|(queue, own)| (queue.unwrap_or_default().name, own));
-    let begun: Vec<_> = begun.filter(|(queue, own)| !queue.is_empty() || own.is_some()).collect();
+    let begun: Vec<_> = begun
+        .filter(|(queue, own)| !queue.is_empty() || own.is_some())
+        .collect();
     if begun.is_empty() {
         return Vec::new();
     }
     let run_id = complete.token.as_ref().map_or("", |token| &token.run_id);
-    let Some(record) = record(run_id) else { return Vec::new() };
-    let of_worker = Version::of_worker(request.deployment_options.as_ref()).map(|version| version.message());
-    let inherited: Vec<_> = versioning_of_tasks(&record).and_then(|v| v.version).into_iter().chain(of_worker).collect();
+    let Some(record) = record(run_id) else {
+        return Vec::new();
+    };
+    let of_worker =
+        Version::of_worker(request.deployment_options.as_ref()).map(|version| version.message());
+    let inherited: Vec<_> = versioning_of_tasks(&record)
+        .and_then(|v| v.version)
+        .into_iter()
+        .chain(of_worker)
+        .collect();
     let mut asked = Vec::new();
     for (queue, own) in begun {
-        let queue = if queue.is_empty() { record.task_queue.clone() } else { queue };
+        let queue = if queue.is_empty() {
+            record.task_queue.clone()
+        } else {
+            queue
+        };
         for version in own.into_iter().chain(inherited.iter().cloned()) {
             if !asked.contains(&(queue.clone(), version.clone())) {
                 asked.push((queue.clone(), version));

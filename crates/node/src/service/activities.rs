@@ -33,5 +33,8 @@ pub trait ActivityService {
     ) -> impl Future<Output = Result<PermitUsage, Error>> + Send;
 
     /// Returns when every shard has this revision of a namespace, and so obeys its limits and rules.
-    fn put_namespace_into_shards(&self, namespace: Namespace) -> impl Future<Output = Result<(), Error>> + Send;
+    fn put_namespace_into_shards(
+        &self,
+        namespace: Namespace,
+    ) -> impl Future<Output = Result<(), Error>> + Send;
 }

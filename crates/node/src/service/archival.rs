@@ -26,5 +26,9 @@ pub trait ArchivalService: Debug + Send + Sync {
     ) -> BoxFuture<'_, Result<ListPage, Error>>;
 
     /// A page of a run's history. None if the run is not there.
-    fn history(&self, namespace: Namespace, query: HistoryQuery) -> BoxFuture<'_, Result<Option<HistoryPage>, Error>>;
+    fn history(
+        &self,
+        namespace: Namespace,
+        query: HistoryQuery,
+    ) -> BoxFuture<'_, Result<Option<HistoryPage>, Error>>;
 }

@@ -16,10 +16,13 @@ pub use archival::ArchivalService;
 use futures_util::Stream;
 use mainstay_api::admin::{BackupPart, ReleaseClusterRequest, ReleaseClusterResponse};
 use mainstay_api::log::{
-    ActivityTaskStarted, ChangeDeployment, Command, DeploymentChanged, InvalidInput, PutAccess, Reply, TaskToken,
+    ActivityTaskStarted, ChangeDeployment, Command, DeploymentChanged, InvalidInput, PutAccess,
+    Reply, TaskToken,
 };
 use mainstay_api::peer::RowsRead;
-use mainstay_api::record::{AccessRecord, ArchiveRecord, BackupRecord, DeploymentRecord, KeyRecord, NamespaceRecord};
+use mainstay_api::record::{
+    AccessRecord, ArchiveRecord, BackupRecord, DeploymentRecord, KeyRecord, NamespaceRecord,
+};
 use mainstay_api::temporal::common::v1::{Principal, WorkflowExecution};
 use mainstay_api::temporal::enums::v1::TaskQueueType;
 use mainstay_api::temporal::worker::v1::{WorkerHeartbeat, WorkerInfo};
@@ -69,13 +72,23 @@ impl HistoryPosition {
     /// A page that begins at an event. `until_event_id`: the end that the first page saw, or 0.
     #[must_use]
     pub fn page(run: RunId, event_id: i64, until_event_id: i64) -> Self {
-        Self { run_id: run.to_string(), event_id, until_event_id, ..Self::default() }
+        Self {
+            run_id: run.to_string(),
+            event_id,
+            until_event_id,
+            ..Self::default()
+        }
     }
 
     /// A long poll that begins at an event.
     #[must_use]
     pub fn long_poll(run: RunId, event_id: i64) -> Self {
-        Self { run_id: run.to_string(), event_id, wait: true, ..Self::default() }
+        Self {
+            run_id: run.to_string(),
+            event_id,
+            wait: true,
+            ..Self::default()
+        }
     }
 
     /// The run id for other nodes and for page tokens.
@@ -84,15 +97,27 @@ impl HistoryPosition {
     /// of a batch gets a suffix. Such a node finds the id malformed and refuses the read.
     #[must_use]
     pub fn marked_run_id(&self) -> String {
-        if self.inside_batch { format!("{}{INSIDE_BATCH}", self.run_id) } else { self.run_id.clone() }
+        if self.inside_batch {
+            format!("{}{INSIDE_BATCH}", self.run_id)
+        } else {
+            self.run_id.clone()
+        }
     }
 
     /// The same position, with a run id that may have this suffix.
     #[must_use]
     pub fn with_marked_run_id(self, marked: String) -> Self {
         match marked.strip_suffix(INSIDE_BATCH) {
-            Some(run_id) => Self { run_id: run_id.to_owned(), inside_batch: true, ..self },
-            None => Self { run_id: marked, inside_batch: false, ..self },
+            Some(run_id) => Self {
+                run_id: run_id.to_owned(),
+                inside_batch: true,
+                ..self
+            },
+            None => Self {
+                run_id: marked,
+                inside_batch: false,
+                ..self
+            },
         }
     }
 }
@@ -107,7 +132,10 @@ pub struct WaitLimit {
 }
 
 /// The answers of an update-with-start.
-pub type UpdatedWithStart = (api::StartWorkflowExecutionResponse, api::UpdateWorkflowExecutionResponse);
+pub type UpdatedWithStart = (
+    api::StartWorkflowExecutionResponse,
+    api::UpdateWorkflowExecutionResponse,
+);
 
 /// Which operation of an update-with-start was refused. The other one was not carried out, or is aborted.
 #[derive(Clone, Debug, PartialEq)]
@@ -199,7 +227,10 @@ pub trait Service: ActivityService + NexusService + Clone + Send + Sync + 'stati
     /// All namespaces, by name.
     fn namespaces(&self) -> Vec<Namespace>;
     /// Creates a namespace (revision 0) or replaces it (the revision that was read). Returns it as stored.
-    fn put_namespace(&self, record: NamespaceRecord) -> impl Future<Output = Result<Namespace, Error>> + Send;
+    fn put_namespace(
+        &self,
+        record: NamespaceRecord,
+    ) -> impl Future<Output = Result<Namespace, Error>> + Send;
     /// A UUID that belongs to the data directory.
     fn cluster_id(&self) -> String;
     /// The feature level in force: the engine reads commands with it, so whoever checks them before does so, too.
@@ -217,7 +248,8 @@ pub trait Service: ActivityService + NexusService + Clone + Send + Sync + 'stati
     fn living_nodes(&self) -> u32;
     /// Stores a row of access control, if its revision is the stored one. Returns when this node has applied it, and
     /// the others that can be reached.
-    fn put_access(&self, put: PutAccess) -> impl Future<Output = Result<Arc<Access>, Error>> + Send;
+    fn put_access(&self, put: PutAccess)
+    -> impl Future<Output = Result<Arc<Access>, Error>> + Send;
     /// The same node, on behalf of an authenticated caller, whom the events of its commands name.
     #[must_use]
     fn on_behalf_of(&self, principal: &Principal) -> Self;
@@ -266,7 +298,8 @@ pub trait Service: ActivityService + NexusService + Clone + Send + Sync + 'stati
 
     /// What a call has to wait for before it is decoded, if much new work of its namespace is queued. `timeout`: the
     /// time until the caller's deadline. The call is rejected shortly before that.
-    fn pre_decode_wait(&self, namespace: Namespace, timeout: Duration) -> Option<PreDecodeWait<'_>>;
+    fn pre_decode_wait(&self, namespace: Namespace, timeout: Duration)
+    -> Option<PreDecodeWait<'_>>;
     /// Replicates a command in the shard of its workflow and returns the result. Retries keep the command's id, so the
     /// command is applied once.
     fn execute(&self, command: Command) -> impl Future<Output = Result<Reply, Error>> + Send;
@@ -441,7 +474,8 @@ pub trait Service: ActivityService + NexusService + Clone + Send + Sync + 'stati
     ) -> impl Future<Output = Result<api::DescribeTaskQueueResponse, Error>> + Send;
 
     /// The address of the node that owns a task queue. None for a single node.
-    fn queue_owner(&self, namespace: &Namespace, name: &str, kind: TaskQueueType) -> Option<String>;
+    fn queue_owner(&self, namespace: &Namespace, name: &str, kind: TaskQueueType)
+    -> Option<String>;
 
     /// A worker shuts down: ends its polls and unloads its sticky queue.
     fn shutdown_worker(
@@ -513,10 +547,14 @@ pub trait Service: ActivityService + NexusService + Clone + Send + Sync + 'stati
     fn back_up(&self) -> impl Future<Output = Result<BackupParts, Error>> + Send;
 
     /// Records that a backup was written completely.
-    fn report_backup(&self, backup: BackupRecord) -> impl Future<Output = Result<(), Error>> + Send;
+    fn report_backup(&self, backup: BackupRecord)
+    -> impl Future<Output = Result<(), Error>> + Send;
 
     /// Starts or stops continuous archiving. Returns the stored setting.
-    fn put_archive(&self, archive: ArchiveRecord) -> impl Future<Output = Result<Option<ArchiveRecord>, Error>> + Send;
+    fn put_archive(
+        &self,
+        archive: ArchiveRecord,
+    ) -> impl Future<Output = Result<Option<ArchiveRecord>, Error>> + Send;
 
     /// Begins a planned fence.
     fn fence_cluster(&self, drain_ms: u64) -> impl Future<Output = Result<(), Error>> + Send;
@@ -543,19 +581,27 @@ pub trait Service: ActivityService + NexusService + Clone + Send + Sync + 'stati
     fn is_ready(&self) -> bool;
 
     /// The cluster as this node sees it.
-    fn cluster_status(&self) -> impl Future<Output = mainstay_api::admin::GetClusterStatusResponse> + Send;
+    fn cluster_status(
+        &self,
+    ) -> impl Future<Output = mainstay_api::admin::GetClusterStatusResponse> + Send;
 }
 
 impl WaitLimit {
     /// Server-side timeout: returns the current stage, not an error.
     #[must_use]
     pub fn of_server(timeout: Duration) -> Self {
-        Self { timeout, is_callers: false }
+        Self {
+            timeout,
+            is_callers: false,
+        }
     }
 
     /// The caller's own time ends then.
     #[must_use]
     pub fn of_caller(timeout: Duration) -> Self {
-        Self { timeout, is_callers: true }
+        Self {
+            timeout,
+            is_callers: true,
+        }
     }
 }

@@ -50,7 +50,11 @@ pub trait NexusService {
     ) -> impl Future<Output = Result<Option<NexusTask>, Error>> + Send;
 
     /// Takes a worker's reply to a Nexus task.
-    fn answer_nexus_task(&self, token: TaskToken, reply: Reply) -> impl Future<Output = Result<(), Error>> + Send;
+    fn answer_nexus_task(
+        &self,
+        token: TaskToken,
+        reply: Reply,
+    ) -> impl Future<Output = Result<(), Error>> + Send;
 
     /// Has a worker handle the request of another server, which waits for `timeout`. None if no worker replies in time.
     fn call_nexus_handler(

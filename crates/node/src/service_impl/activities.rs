@@ -14,12 +14,24 @@ use crate::routing::{leader_calls, queue_calls};
 use crate::service::{ActivityService, Namespace};
 
 impl<R: Runtime> ActivityService for Node<R> {
-    async fn read_activity(&self, read: ReadActivity, timeout: Duration) -> Result<ActivityRead, Error> {
+    async fn read_activity(
+        &self,
+        read: ReadActivity,
+        timeout: Duration,
+    ) -> Result<ActivityRead, Error> {
         leader_calls::at_leader(self, read, timeout).await
     }
 
-    async fn permit_usage(&self, namespace: Namespace, task_queue: String) -> Result<PermitUsage, Error> {
-        queue_calls::permit_usage(self, &key_of(&namespace, &task_queue, TaskQueueType::Activity)).await
+    async fn permit_usage(
+        &self,
+        namespace: Namespace,
+        task_queue: String,
+    ) -> Result<PermitUsage, Error> {
+        queue_calls::permit_usage(
+            self,
+            &key_of(&namespace, &task_queue, TaskQueueType::Activity),
+        )
+        .await
     }
 
     async fn put_namespace_into_shards(&self, namespace: Namespace) -> Result<(), Error> {

@@ -9,12 +9,13 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use mainstay_api::admin::{
-    ChangeMemberRequest, ChangeMemberResponse, GetClusterStatusResponse, MoveShardRequest, MoveShardResponse,
-    ReleaseClusterRequest, ReleaseClusterResponse, SplitShardRequest, SplitShardResponse, UpgradeAction,
+    ChangeMemberRequest, ChangeMemberResponse, GetClusterStatusResponse, MoveShardRequest,
+    MoveShardResponse, ReleaseClusterRequest, ReleaseClusterResponse, SplitShardRequest,
+    SplitShardResponse, UpgradeAction,
 };
 use mainstay_api::log::{
-    ActivityTaskStarted, ChangeDeployment, Command, DeploymentChanged, InvalidInput, PutAccess, Reply, TaskToken,
-    WorkflowTaskStarted,
+    ActivityTaskStarted, ChangeDeployment, Command, DeploymentChanged, InvalidInput, PutAccess,
+    Reply, TaskToken, WorkflowTaskStarted,
 };
 use mainstay_api::peer;
 use mainstay_api::peer::RowsRead;
@@ -45,8 +46,8 @@ use crate::queues::task_queues::{self, key_of};
 use crate::queues::{busy_queues, heartbeats, poll, sticky_polls};
 use crate::routing::{admission, leader_calls, propose, queue_calls, reads};
 use crate::service::{
-    Access, BackupParts, HistoryPage, HistoryQuery, ListPage, MultiError, Namespace, PreDecodeWait, Sdk, Service,
-    UpdatedWithStart, WaitLimit, WorkflowTask, WorkflowTaskCompletion,
+    Access, BackupParts, HistoryPage, HistoryQuery, ListPage, MultiError, Namespace, PreDecodeWait,
+    Sdk, Service, UpdatedWithStart, WaitLimit, WorkflowTask, WorkflowTaskCompletion,
 };
 
 impl<R: Runtime> Service for Node<R> {
@@ -92,7 +93,10 @@ impl<R: Runtime> Service for Node<R> {
     }
 
     async fn access_after(&self, epoch: u64) {
-        self.state().access.until(|access| access.epoch > epoch).await;
+        self.state()
+            .access
+            .until(|access| access.epoch > epoch)
+            .await;
     }
 
     fn is_access_current(&self) -> bool {
@@ -104,7 +108,9 @@ impl<R: Runtime> Service for Node<R> {
     }
 
     fn living_nodes(&self) -> u32 {
-        u32::try_from(mainstay_shard::live(&self.state().members.now()).count()).unwrap_or(u32::MAX).max(1)
+        u32::try_from(mainstay_shard::live(&self.state().members.now()).count())
+            .unwrap_or(u32::MAX)
+            .max(1)
     }
 
     async fn put_access(&self, put: PutAccess) -> Result<Arc<Access>, Error> {
@@ -125,7 +131,11 @@ impl<R: Runtime> Service for Node<R> {
         access::refuse_node(self, fingerprint).await
     }
 
-    async fn deployment(&self, namespace: &Namespace, name: &str) -> Result<Option<Arc<DeploymentRecord>>, Error> {
+    async fn deployment(
+        &self,
+        namespace: &Namespace,
+        name: &str,
+    ) -> Result<Option<Arc<DeploymentRecord>>, Error> {
         deployments::find(self, &namespace.id, name).await
     }
 
@@ -155,17 +165,34 @@ impl<R: Runtime> Service for Node<R> {
         deployments::register(self, &namespace.id, version, (task_queue, queue_type)).await
     }
 
-    fn queue_owner(&self, namespace: &Namespace, name: &str, kind: TaskQueueType) -> Option<String> {
-        let owner = self.state().dispatch.owners().of(&key_of(namespace, name, kind));
+    fn queue_owner(
+        &self,
+        namespace: &Namespace,
+        name: &str,
+        kind: TaskQueueType,
+    ) -> Option<String> {
+        let owner = self
+            .state()
+            .dispatch
+            .owners()
+            .of(&key_of(namespace, name, kind));
         let cluster = self.state().members.now();
-        cluster.members.iter().find(|member| member.node_id == owner).map(|member| member.address.clone())
+        cluster
+            .members
+            .iter()
+            .find(|member| member.node_id == owner)
+            .map(|member| member.address.clone())
     }
 
     fn with_deadline(&self, timeout: Duration) -> Self {
         admission::with_deadline(self, timeout)
     }
 
-    fn pre_decode_wait(&self, namespace: Namespace, timeout: Duration) -> Option<PreDecodeWait<'_>> {
+    fn pre_decode_wait(
+        &self,
+        namespace: Namespace,
+        timeout: Duration,
+    ) -> Option<PreDecodeWait<'_>> {
         admission::pre_decode_wait(self, namespace, timeout)
     }
 
@@ -173,7 +200,11 @@ impl<R: Runtime> Service for Node<R> {
         sticky_polls::run_command(self, command).await
     }
 
-    async fn complete_task(&self, _: Namespace, started: WorkflowTaskStarted) -> Result<WorkflowTask, Error> {
+    async fn complete_task(
+        &self,
+        _: Namespace,
+        started: WorkflowTaskStarted,
+    ) -> Result<WorkflowTask, Error> {
         leader_calls::at_leader(self, started, Duration::ZERO).await
     }
 
@@ -204,8 +235,12 @@ impl<R: Runtime> Service for Node<R> {
         invalid_inputs: Vec<InvalidInput>,
     ) -> Result<WorkflowTaskCompletion, Error> {
         let command_id = propose::first_proposal(self, None).command_id;
-        let call =
-            peer::CompleteWorkflowTask { token: Some(token), request: Some(request), command_id, invalid_inputs };
+        let call = peer::CompleteWorkflowTask {
+            token: Some(token),
+            request: Some(request),
+            command_id,
+            invalid_inputs,
+        };
         leader_calls::at_leader(self, call, Duration::ZERO).await
     }
 
@@ -225,7 +260,10 @@ impl<R: Runtime> Service for Node<R> {
         timeout: Duration,
     ) -> Result<api::QueryWorkflowResponse, Error> {
         propose::admit_call(self, &namespace)?;
-        let call = peer::Query { namespace_id: namespace.id.clone(), request: Some(request) };
+        let call = peer::Query {
+            namespace_id: namespace.id.clone(),
+            request: Some(request),
+        };
         leader_calls::at_leader(self, call, timeout).await
     }
 
@@ -236,8 +274,15 @@ impl<R: Runtime> Service for Node<R> {
         wait_limit: WaitLimit,
     ) -> Result<api::UpdateWorkflowExecutionResponse, Error> {
         propose::admit_call(self, &namespace)?;
-        let WaitLimit { timeout, is_callers } = wait_limit;
-        let call = peer::Update { namespace_id: namespace.id.clone(), request: Some(request), is_callers };
+        let WaitLimit {
+            timeout,
+            is_callers,
+        } = wait_limit;
+        let call = peer::Update {
+            namespace_id: namespace.id.clone(),
+            request: Some(request),
+            is_callers,
+        };
         leader_calls::at_leader(self, call, timeout).await
     }
 
@@ -247,8 +292,15 @@ impl<R: Runtime> Service for Node<R> {
         request: api::PollWorkflowExecutionUpdateRequest,
         wait_limit: WaitLimit,
     ) -> Result<api::PollWorkflowExecutionUpdateResponse, Error> {
-        let WaitLimit { timeout, is_callers } = wait_limit;
-        let call = peer::PollUpdate { namespace_id: namespace.id.clone(), request: Some(request), is_callers };
+        let WaitLimit {
+            timeout,
+            is_callers,
+        } = wait_limit;
+        let call = peer::PollUpdate {
+            namespace_id: namespace.id.clone(),
+            request: Some(request),
+            is_callers,
+        };
         leader_calls::at_leader(self, call, timeout).await
     }
 
@@ -260,16 +312,28 @@ impl<R: Runtime> Service for Node<R> {
         wait_limit: WaitLimit,
     ) -> Result<UpdatedWithStart, MultiError> {
         propose::admit_call(self, &namespace).map_err(MultiError::Whole)?;
-        let WaitLimit { timeout, is_callers } = wait_limit;
+        let WaitLimit {
+            timeout,
+            is_callers,
+        } = wait_limit;
         let (namespace_id, start, update) = (namespace.id.clone(), Some(start), Some(update));
-        let call = peer::UpdateWithStart { namespace_id, start, update, is_callers };
+        let call = peer::UpdateWithStart {
+            namespace_id,
+            start,
+            update,
+            is_callers,
+        };
         match leader_calls::at_leader(self, call, timeout).await {
             Ok(answer) => answer.0,
             Err(error) => Err(MultiError::Whole(error)),
         }
     }
 
-    async fn history(&self, namespace: Namespace, query: HistoryQuery) -> Result<HistoryPage, Error> {
+    async fn history(
+        &self,
+        namespace: Namespace,
+        query: HistoryQuery,
+    ) -> Result<HistoryPage, Error> {
         let call = peer_messages::history_query(&namespace.id, &query);
         leader_calls::at_leader(self, call, query.timeout).await
     }
@@ -287,7 +351,10 @@ impl<R: Runtime> Service for Node<R> {
         namespace: Namespace,
         execution: WorkflowExecution,
     ) -> Result<api::DescribeWorkflowExecutionResponse, Error> {
-        let call = peer::Describe { namespace_id: namespace.id.clone(), execution: Some(execution) };
+        let call = peer::Describe {
+            namespace_id: namespace.id.clone(),
+            execution: Some(execution),
+        };
         leader_calls::at_leader(self, call, Duration::ZERO).await
     }
 
@@ -298,7 +365,15 @@ impl<R: Runtime> Service for Node<R> {
         page_size: usize,
         page_token: Vec<u8>,
     ) -> Result<ListPage, Error> {
-        let read = self.list_rows(EntityKind::Workflow, namespace, filter, page_size, page_token).await?;
+        let read = self
+            .list_rows(
+                EntityKind::Workflow,
+                namespace,
+                filter,
+                page_size,
+                page_token,
+            )
+            .await?;
         Ok(ListPage {
             next_page_token: read.token.clone(),
             executions: lists::request::rows(read).map(lists::info).collect(),
@@ -314,7 +389,11 @@ impl<R: Runtime> Service for Node<R> {
         page_token: Vec<u8>,
     ) -> Result<RowsRead, Error> {
         let _permit = admission::acquire_for_list(self, &namespace.id).await?;
-        gather::gather_rows(self, ListRequest::new(&namespace, kind.into(), filter).page(page_size, page_token)).await
+        gather::gather_rows(
+            self,
+            ListRequest::new(&namespace, kind.into(), filter).page(page_size, page_token),
+        )
+        .await
     }
 
     async fn count(
@@ -326,11 +405,19 @@ impl<R: Runtime> Service for Node<R> {
         lists::count_rows(self, kind, namespace, filter).await
     }
 
-    async fn explain(&self, namespace: Namespace, filter: String) -> Result<(String, String), Error> {
+    async fn explain(
+        &self,
+        namespace: Namespace,
+        filter: String,
+    ) -> Result<(String, String), Error> {
         lists::explain_filter(self, namespace, filter).await
     }
 
-    async fn start_batch(&self, namespace: Namespace, request: api::StartBatchOperationRequest) -> Result<(), Error> {
+    async fn start_batch(
+        &self,
+        namespace: Namespace,
+        request: api::StartBatchOperationRequest,
+    ) -> Result<(), Error> {
         batches::begin_batch(self, namespace, request).await
     }
 
@@ -339,7 +426,10 @@ impl<R: Runtime> Service for Node<R> {
         namespace: Namespace,
         job_id: String,
     ) -> Result<api::DescribeBatchOperationResponse, Error> {
-        let job = peer::Named { namespace_id: namespace.id.clone(), id: job_id };
+        let job = peer::Named {
+            namespace_id: namespace.id.clone(),
+            id: job_id,
+        };
         leader_calls::at_leader(self, DescribeBatch(job), Duration::ZERO).await
     }
 
@@ -348,7 +438,10 @@ impl<R: Runtime> Service for Node<R> {
         namespace: Namespace,
         schedule_id: String,
     ) -> Result<api::DescribeScheduleResponse, Error> {
-        let schedule = peer::Named { namespace_id: namespace.id.clone(), id: schedule_id };
+        let schedule = peer::Named {
+            namespace_id: namespace.id.clone(),
+            id: schedule_id,
+        };
         leader_calls::at_leader(self, DescribeSchedule(schedule), Duration::ZERO).await
     }
 
@@ -359,9 +452,18 @@ impl<R: Runtime> Service for Node<R> {
         from: Timestamp,
         to: Timestamp,
     ) -> Result<Vec<prost_types::Timestamp>, Error> {
-        let schedule = Some(peer::Named { namespace_id: namespace.id.clone(), id: schedule_id });
-        let call = peer::ScheduleTimes { schedule, from_ns: from.as_nanos(), to_ns: to.as_nanos() };
-        Ok(leader_calls::at_leader(self, call, Duration::ZERO).await?.times)
+        let schedule = Some(peer::Named {
+            namespace_id: namespace.id.clone(),
+            id: schedule_id,
+        });
+        let call = peer::ScheduleTimes {
+            schedule,
+            from_ns: from.as_nanos(),
+            to_ns: to.as_nanos(),
+        };
+        Ok(leader_calls::at_leader(self, call, Duration::ZERO)
+            .await?
+            .times)
     }
 
     async fn describe_task_queue(
@@ -386,20 +488,33 @@ impl<R: Runtime> Service for Node<R> {
         namespace: Namespace,
         request: api::ShutdownWorkerRequest,
     ) -> Result<api::ShutdownWorkerResponse, Error> {
-        heartbeats::record(self, &namespace.id, request.worker_heartbeat.into_iter().collect()).await;
+        heartbeats::record(
+            self,
+            &namespace.id,
+            request.worker_heartbeat.into_iter().collect(),
+        )
+        .await;
         if !request.worker_instance_key.is_empty() {
-            let worker = WorkerKey { namespace_id: namespace.id.clone(), instance_key: request.worker_instance_key };
+            let worker = WorkerKey {
+                namespace_id: namespace.id.clone(),
+                instance_key: request.worker_instance_key,
+            };
             queue_calls::end_polls_of(self, worker).await;
             let nexus = (self.level().now() >= features::NEXUS).then_some(TaskQueueType::Nexus);
-            let kinds = [TaskQueueType::Workflow, TaskQueueType::Activity].into_iter().chain(nexus);
+            let kinds = [TaskQueueType::Workflow, TaskQueueType::Activity]
+                .into_iter()
+                .chain(nexus);
             let types = &request.task_queue_types;
             for kind in kinds.filter(|kind| types.is_empty() || types.contains(&(*kind as i32))) {
                 let queue = key_of(&namespace, &request.task_queue, kind);
                 queue_calls::forget_poller(self, queue, &request.identity).await;
             }
         }
-        let queue =
-            QueueKey { namespace_id: namespace.id.clone(), name: request.sticky_task_queue, kind: QueueKind::Workflow };
+        let queue = QueueKey {
+            namespace_id: namespace.id.clone(),
+            name: request.sticky_task_queue,
+            kind: QueueKind::Workflow,
+        };
         queue_calls::unload(self, queue).await;
         Ok(api::ShutdownWorkerResponse::default())
     }
@@ -412,13 +527,23 @@ impl<R: Runtime> Service for Node<R> {
         task_queues::update_queue_configuration(self, &namespace, request).await
     }
 
-    async fn record_workers(&self, namespace: Namespace, heartbeats: Vec<WorkerHeartbeat>) -> Result<(), Error> {
+    async fn record_workers(
+        &self,
+        namespace: Namespace,
+        heartbeats: Vec<WorkerHeartbeat>,
+    ) -> Result<(), Error> {
         heartbeats::record(self, &namespace.id, heartbeats).await;
         Ok(())
     }
 
-    async fn describe_worker(&self, namespace: Namespace, instance_key: String) -> Result<WorkerInfo, Error> {
-        self.state().workers.describe(&namespace.id, &instance_key, self.now())
+    async fn describe_worker(
+        &self,
+        namespace: Namespace,
+        instance_key: String,
+    ) -> Result<WorkerInfo, Error> {
+        self.state()
+            .workers
+            .describe(&namespace.id, &instance_key, self.now())
     }
 
     async fn list_workers(
@@ -426,14 +551,25 @@ impl<R: Runtime> Service for Node<R> {
         namespace: Namespace,
         request: api::ListWorkersRequest,
     ) -> Result<api::ListWorkersResponse, Error> {
-        self.state().workers.list(&namespace.id, &request, self.now())
+        self.state()
+            .workers
+            .list(&namespace.id, &request, self.now())
     }
 
-    async fn count_workers(&self, namespace: Namespace, request: api::CountWorkersRequest) -> Result<i64, Error> {
-        self.state().workers.count(&namespace.id, &request, self.now())
+    async fn count_workers(
+        &self,
+        namespace: Namespace,
+        request: api::CountWorkersRequest,
+    ) -> Result<i64, Error> {
+        self.state()
+            .workers
+            .count(&namespace.id, &request, self.now())
     }
 
-    async fn change_member(&self, request: ChangeMemberRequest) -> Result<ChangeMemberResponse, Error> {
+    async fn change_member(
+        &self,
+        request: ChangeMemberRequest,
+    ) -> Result<ChangeMemberResponse, Error> {
         member_requests::decide_member(self, request).await
     }
 
@@ -465,7 +601,10 @@ impl<R: Runtime> Service for Node<R> {
         crate::backup::fence::begin(self, drain_ms).await
     }
 
-    async fn release_cluster(&self, request: ReleaseClusterRequest) -> Result<ReleaseClusterResponse, Error> {
+    async fn release_cluster(
+        &self,
+        request: ReleaseClusterRequest,
+    ) -> Result<ReleaseClusterResponse, Error> {
         release::release(self, &request).await
     }
 
@@ -475,11 +614,19 @@ impl<R: Runtime> Service for Node<R> {
 
     fn restored_from(&self) -> Vec<String> {
         let record = self.state().restored.record();
-        record.iter().flat_map(|it| [&it.cluster_id].into_iter().chain(&it.earlier_cluster_ids)).cloned().collect()
+        record
+            .iter()
+            .flat_map(|it| [&it.cluster_id].into_iter().chain(&it.earlier_cluster_ids))
+            .cloned()
+            .collect()
     }
 
     fn switched_over_from(&self) -> Option<String> {
-        self.state().restored.record().filter(|record| record.is_lossless).map(|record| record.cluster_id.clone())
+        self.state()
+            .restored
+            .record()
+            .filter(|record| record.is_lossless)
+            .map(|record| record.cluster_id.clone())
     }
 
     async fn check_cluster(&self) -> Vec<String> {

@@ -32,7 +32,11 @@ impl<R: Runtime> NexusService for Node<R> {
         self.state().nexus.endpoints()
     }
 
-    async fn change_nexus_endpoint(&self, id: String, change: Change) -> Result<Option<NexusEndpointRecord>, Error> {
+    async fn change_nexus_endpoint(
+        &self,
+        id: String,
+        change: Change,
+    ) -> Result<Option<NexusEndpointRecord>, Error> {
         endpoints::change(self, id, change).await
     }
 

@@ -29,9 +29,16 @@ impl AccessCache {
 
     /// Takes what the metadata group's rows say, at a start or after a snapshot.
     pub(crate) fn loaded(&self, keys: Vec<KeyRecord>, settings: AccessRecord) {
-        let keys = keys.into_iter().map(|key| (key.id.clone(), Arc::new(key))).collect();
+        let keys = keys
+            .into_iter()
+            .map(|key| (key.id.clone(), Arc::new(key)))
+            .collect();
         self.change(|access| {
-            *access = Access { epoch: access.epoch, keys, settings };
+            *access = Access {
+                epoch: access.epoch,
+                keys,
+                settings,
+            };
             true
         });
     }
@@ -87,7 +94,10 @@ impl AccessCache {
 
     /// A key was used on this day. Cheap if its row says so already.
     pub(crate) fn used(&self, id: &str, day: u32) {
-        let is_news = lock(&self.current).keys.get(id).is_some_and(|key| key.last_used_day < day);
+        let is_news = lock(&self.current)
+            .keys
+            .get(id)
+            .is_some_and(|key| key.last_used_day < day);
         if is_news && lock(&self.used).insert(id.to_string()) {
             self.used_more.notify_one();
         }
@@ -100,15 +110,24 @@ impl AccessCache {
 }
 
 fn is_same_but_for_use(one: &KeyRecord, other: &KeyRecord) -> bool {
-    let KeyRecord { last_used_day, revision, .. } = *one;
-    KeyRecord { last_used_day, revision, ..other.clone() } == *one
+    let KeyRecord {
+        last_used_day,
+        revision,
+        ..
+    } = *one;
+    KeyRecord {
+        last_used_day,
+        revision,
+        ..other.clone()
+    } == *one
 }
 
 /// Whether `access` contains a stored change, or a later one of the same row.
 pub(crate) fn contains(access: &Access, put: &PutAccess) -> bool {
     match &put.row {
         Some(Row::Key(key)) => access.keys.get(&key.id).is_some_and(|current| {
-            current.revision > key.revision || (current.revision == key.revision && is_same_but_for_use(current, key))
+            current.revision > key.revision
+                || (current.revision == key.revision && is_same_but_for_use(current, key))
         }),
         Some(Row::Access(settings)) => access.settings.revision > settings.revision,
         None => true,
@@ -120,11 +139,17 @@ mod tests {
     use super::*;
 
     fn key(revision: u64) -> KeyRecord {
-        KeyRecord { id: "a".into(), revision, ..KeyRecord::default() }
+        KeyRecord {
+            id: "a".into(),
+            revision,
+            ..KeyRecord::default()
+        }
     }
 
     fn put(key: KeyRecord) -> PutAccess {
-        PutAccess { row: Some(Row::Key(key)) }
+        PutAccess {
+            row: Some(Row::Key(key)),
+        }
     }
 
     #[test]
@@ -132,14 +157,29 @@ mod tests {
         let access = AccessCache::default();
         access.key_put(key(1));
         assert_eq!(access.now().epoch, 1);
-        access.key_put(KeyRecord { last_used_day: 9, ..key(1) });
-        assert_eq!((access.now().epoch, access.now().keys["a"].last_used_day), (1, 9));
-        access.key_put(KeyRecord { revoked_ns: 5, ..key(2) });
-        access.settings_put(AccessRecord { enforced: true, ..AccessRecord::default() });
+        access.key_put(KeyRecord {
+            last_used_day: 9,
+            ..key(1)
+        });
+        assert_eq!(
+            (access.now().epoch, access.now().keys["a"].last_used_day),
+            (1, 9)
+        );
+        access.key_put(KeyRecord {
+            revoked_ns: 5,
+            ..key(2)
+        });
+        access.settings_put(AccessRecord {
+            enforced: true,
+            ..AccessRecord::default()
+        });
         access.keys_dropped(&["a".into()]);
         assert_eq!((access.now().epoch, access.now().keys.len()), (4, 0));
         access.loaded(vec![key(7)], AccessRecord::default());
-        assert_eq!((access.now().epoch, access.now().settings.enforced), (5, false));
+        assert_eq!(
+            (access.now().epoch, access.now().settings.enforced),
+            (5, false)
+        );
     }
 
     #[test]
@@ -148,9 +188,15 @@ mod tests {
         assert!(!contains(&access.now(), &put(key(0))));
         access.key_put(key(1));
         assert!(contains(&access.now(), &put(key(0))));
-        let revoked = KeyRecord { revoked_ns: 5, ..key(1) };
+        let revoked = KeyRecord {
+            revoked_ns: 5,
+            ..key(1)
+        };
         assert!(!contains(&access.now(), &put(revoked.clone())));
-        access.key_put(KeyRecord { revision: 2, ..revoked.clone() });
+        access.key_put(KeyRecord {
+            revision: 2,
+            ..revoked.clone()
+        });
         assert!(contains(&access.now(), &put(revoked)));
     }
 
@@ -162,8 +208,14 @@ mod tests {
         access.key_put(key(1));
         access.used("a", 9);
         access.used("a", 9);
-        assert_eq!((access.next_used(), access.next_used()), (Some("a".into()), None));
-        access.key_put(KeyRecord { last_used_day: 9, ..key(1) });
+        assert_eq!(
+            (access.next_used(), access.next_used()),
+            (Some("a".into()), None)
+        );
+        access.key_put(KeyRecord {
+            last_used_day: 9,
+            ..key(1)
+        });
         access.used("a", 9);
         assert_eq!(access.next_used(), None);
         access.used("a", 10);

@@ -12,6 +12,8 @@ pub struct ArchivalBacklog {
 impl ArchivalBacklog {
     pub(crate) fn notice(&self) -> Option<String> {
         let problem = self.problem.as_ref()?;
-        Some(format!("archival is behind, so expired workflows are not deleted and the disk grows: {problem}"))
+        Some(format!(
+            "archival is behind, so expired workflows are not deleted and the disk grows: {problem}"
+        ))
     }
 }

@@ -30,21 +30,39 @@ pub struct MemoryAudit {
 }
 
 impl MemoryAudit {
-    fn expect<T: Ord + std::fmt::Debug>(&mut self, group: u32, what: &str, rows: &BTreeSet<T>, memory: &BTreeSet<T>) {
+    fn expect<T: Ord + std::fmt::Debug>(
+        &mut self,
+        group: u32,
+        what: &str,
+        rows: &BTreeSet<T>,
+        memory: &BTreeSet<T>,
+    ) {
         let only = |one: &BTreeSet<T>, other, place| {
             one.difference(other)
                 .map(|it| format!("{what} {it:?} of group {group} is only in {place}"))
                 .collect::<Vec<_>>()
         };
-        self.differences.extend([only(rows, memory, "its row"), only(memory, rows, "memory")].concat());
+        self.differences
+            .extend([only(rows, memory, "its row"), only(memory, rows, "memory")].concat());
     }
 }
 
 impl NodeState {
     /// `replicas`: those that are usable here, the metadata group's first.
-    pub(crate) fn audit(&self, replicas: &[(u32, &Shard)], shards: u32) -> Result<MemoryAudit, StorageError> {
-        let mut audit = MemoryAudit { queued: self.dispatch.queued_rows(), ..MemoryAudit::default() };
-        audit.in_use.extend(self.usage().into_iter().filter_map(|(what, is_in_use)| is_in_use.then_some(what)));
+    pub(crate) fn audit(
+        &self,
+        replicas: &[(u32, &Shard)],
+        shards: u32,
+    ) -> Result<MemoryAudit, StorageError> {
+        let mut audit = MemoryAudit {
+            queued: self.dispatch.queued_rows(),
+            ..MemoryAudit::default()
+        };
+        audit.in_use.extend(
+            self.usage()
+                .into_iter()
+                .filter_map(|(what, is_in_use)| is_in_use.then_some(what)),
+        );
         // What a start would read now.
         let loaded = Self::new(self.groups.len() as u32, shards, 0, false, Arc::default());
         for (group, shard) in replicas {
@@ -52,45 +70,92 @@ impl NodeState {
             self.audit_work(*group, shard, &mut audit)?;
             let revisions = |state: &Self| -> Vec<bool> {
                 let namespaces = loaded.registry.all();
-                namespaces.iter().map(|it| matches!(state.registry.missing(*group, &it.id), Ok(None))).collect()
+                namespaces
+                    .iter()
+                    .map(|it| matches!(state.registry.missing(*group, &it.id), Ok(None)))
+                    .collect()
             };
             // How far a split has copied or dropped is read from the rows.
             let slots = |state: &Self| {
                 let serving = state.serving(*group);
-                (0..SLOT_COUNT).map(move |slot| (serving.serves(slot), serving.has_left(slot), serving.has_arrived()))
+                (0..SLOT_COUNT).map(move |slot| {
+                    (
+                        serving.serves(slot),
+                        serving.has_left(slot),
+                        serving.has_arrived(),
+                    )
+                })
             };
             let mut caches = vec![
-                ("served slots", self.serving(*group) == loaded.serving(*group) || slots(self).eq(slots(&loaded))),
-                ("revisions of namespaces", revisions(self) == revisions(&loaded)),
+                (
+                    "served slots",
+                    self.serving(*group) == loaded.serving(*group)
+                        || slots(self).eq(slots(&loaded)),
+                ),
+                (
+                    "revisions of namespaces",
+                    revisions(self) == revisions(&loaded),
+                ),
             ];
             if *group == METADATA_GROUP {
                 caches.extend(self.compare_metadata(&loaded));
             }
             let stale = caches.into_iter().filter(|(_, is_equal)| !is_equal);
-            audit.differences.extend(stale.map(|(what, _)| format!("the {what} of group {group} differ")));
+            audit
+                .differences
+                .extend(stale.map(|(what, _)| format!("the {what} of group {group} differ")));
         }
         Ok(audit)
     }
 
     fn compare_metadata(&self, other: &Self) -> [(&'static str, bool); 9] {
-        let ([access, their_access], [endpoints, their_endpoints]) =
-            ([self, other].map(|it| it.access.now()), [self, other].map(|it| it.nexus.endpoints()));
+        let ([access, their_access], [endpoints, their_endpoints]) = (
+            [self, other].map(|it| it.access.now()),
+            [self, other].map(|it| it.nexus.endpoints()),
+        );
         [
             ("namespaces", self.registry.all() == other.registry.all()),
             ("members", self.members.now() == other.members.now()),
-            ("replica assignments", self.replica_assignments.now() == other.replica_assignments.now()),
-            ("splits", self.slots.placement().splits() == other.slots.placement().splits()),
-            ("API keys", access.keys == their_access.keys && access.settings == their_access.settings),
-            ("deployments", self.deployments.all() == other.deployments.all()),
-            ("Nexus endpoints", endpoints.from("").eq(their_endpoints.from(""))),
-            ("configurations of queues", *lock(&self.configured.0) == *lock(&other.configured.0)),
-            ("weights and limits of queues", self.dispatch.settings() == other.dispatch.settings()),
+            (
+                "replica assignments",
+                self.replica_assignments.now() == other.replica_assignments.now(),
+            ),
+            (
+                "splits",
+                self.slots.placement().splits() == other.slots.placement().splits(),
+            ),
+            (
+                "API keys",
+                access.keys == their_access.keys && access.settings == their_access.settings,
+            ),
+            (
+                "deployments",
+                self.deployments.all() == other.deployments.all(),
+            ),
+            (
+                "Nexus endpoints",
+                endpoints.from("").eq(their_endpoints.from("")),
+            ),
+            (
+                "configurations of queues",
+                *lock(&self.configured.0) == *lock(&other.configured.0),
+            ),
+            (
+                "weights and limits of queues",
+                self.dispatch.settings() == other.dispatch.settings(),
+            ),
         ]
     }
 
     /// A leader has all tasks, calls and messages of its rows, and a follower has none.
-    fn audit_work(&self, group: u32, shard: &Shard, audit: &mut MemoryAudit) -> Result<(), StorageError> {
-        let (mut tasks, mut calls, mut messages) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    fn audit_work(
+        &self,
+        group: u32,
+        shard: &Shard,
+        audit: &mut MemoryAudit,
+    ) -> Result<(), StorageError> {
+        let (mut tasks, mut calls, mut messages) =
+            (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
         let (serving, mut activities) = (self.serving(group), Vec::new());
         if self.leads(group) {
             shard.tasks(&mut |row| {
@@ -104,35 +169,68 @@ impl NodeState {
                 true
             })?;
             shard.messages(&mut |message| {
-                let slot = u16::try_from(message.source_slot).ok().filter(|slot| serving.serves(*slot));
-                messages.extend(slot.map(|source_slot| MessageId { source_slot, sequence: message.sequence }));
+                let slot = u16::try_from(message.source_slot)
+                    .ok()
+                    .filter(|slot| serving.serves(*slot));
+                messages.extend(slot.map(|source_slot| MessageId {
+                    source_slot,
+                    sequence: message.sequence,
+                }));
                 true
             })?;
         }
         let (offered, spilled) = self.task_windows.sequences(group);
         audit.expect(group, "task", &tasks, &(&offered | &spilled));
-        audit.offered.extend(offered.iter().map(|sequence| (group, *sequence)));
-        for row in activities.into_iter().filter(|row| offered.contains(&row.sequence)) {
-            let entity = EntityKey { namespace_id: row.namespace_id, workflow_id: row.workflow_id };
-            let record = row.run_id.parse().map_or(Ok(None), |run| shard.run(&entity, run))?;
-            if record.and_then(|record| record.versioning).is_some_and(|it| it.transition.is_some()) {
+        audit
+            .offered
+            .extend(offered.iter().map(|sequence| (group, *sequence)));
+        for row in activities
+            .into_iter()
+            .filter(|row| offered.contains(&row.sequence))
+        {
+            let entity = EntityKey {
+                namespace_id: row.namespace_id,
+                workflow_id: row.workflow_id,
+            };
+            let record = row
+                .run_id
+                .parse()
+                .map_or(Ok(None), |run| shard.run(&entity, run))?;
+            if record
+                .and_then(|record| record.versioning)
+                .is_some_and(|it| it.transition.is_some())
+            {
                 audit.queued.insert((group, row.sequence));
             }
         }
         audit.expect(group, "call", &calls, &self.nexus.calls.sequences(group));
-        audit.expect(group, "message", &messages, &self.group(group).map(|it| it.outbox.ids()).unwrap_or_default());
+        audit.expect(
+            group,
+            "message",
+            &messages,
+            &self
+                .group(group)
+                .map(|it| it.outbox.ids())
+                .unwrap_or_default(),
+        );
         Ok(())
     }
 
     fn usage(&self) -> Vec<(&'static str, bool)> {
         let mut usage = vec![
             ("waits for a change of a run", !self.watchers.is_empty()),
-            ("waits for the close of a run", !self.close_watchers.is_empty()),
+            (
+                "waits for the close of a run",
+                !self.close_watchers.is_empty(),
+            ),
             ("queries", !self.queries.is_empty()),
             ("updates of a start", self.updates.expects_starts()),
             ("Nexus requests", !self.nexus.tasks.is_empty()),
             ("spare polls", !self.spare_polls.is_empty()),
-            ("commands in flight", self.in_flight.load(Ordering::Relaxed) > 0),
+            (
+                "commands in flight",
+                self.in_flight.load(Ordering::Relaxed) > 0,
+            ),
             ("permits for commands", !self.command_limiter.is_idle()),
             ("permits for lists", !self.list_limiter.is_idle()),
         ];

@@ -91,15 +91,29 @@ mod tests {
 
     #[test]
     fn a_member_is_replaced_only_by_a_living_one_of_its_name() {
-        let member = |node_id, alive| MemberRecord { node_id, name: "a".into(), alive, ..MemberRecord::default() };
+        let member = |node_id, alive| MemberRecord {
+            node_id,
+            name: "a".into(),
+            alive,
+            ..MemberRecord::default()
+        };
         let (old, new) = (member(1, false), member(2, true));
         let cluster = |members: &[&MemberRecord]| ClusterRecord {
             epoch: 1,
             members: members.iter().map(|member| (*member).clone()).collect(),
         };
         assert!(!is_replaced(&cluster(&[&old]), &old), "it may come back");
-        assert!(is_replaced(&cluster(&[&old, &new]), &old) && !is_replaced(&cluster(&[&old, &new]), &new));
+        assert!(
+            is_replaced(&cluster(&[&old, &new]), &old)
+                && !is_replaced(&cluster(&[&old, &new]), &new)
+        );
         assert!(!is_replaced(&cluster(&[&old, &member(2, false)]), &old));
-        assert!(is_replaced(&cluster(&[&new]), &MemberRecord { leaving: true, ..new.clone() }));
+        assert!(is_replaced(
+            &cluster(&[&new]),
+            &MemberRecord {
+                leaving: true,
+                ..new.clone()
+            }
+        ));
     }
 }

@@ -11,8 +11,11 @@ use prost::Message;
 use crate::lock;
 
 /// How long a completion waits for its next page.
-const KEPT: Knob<Duration> =
-    Knob::new("state completion pages: kept", Duration::from_secs(120), &[Duration::from_secs(30)]);
+const KEPT: Knob<Duration> = Knob::new(
+    "state completion pages: kept",
+    Duration::from_secs(120),
+    &[Duration::from_secs(30)],
+);
 /// What a page counts beside its content, so that empty ones are bounded too.
 const PAGE_OVERHEAD: usize = 1 << 10;
 
@@ -42,24 +45,40 @@ pub(crate) struct CompletionPages {
 
 impl CompletionPages {
     pub(crate) fn bytes(&self) -> usize {
-        lock(&self.by_token).values().map(|completion| completion.bytes).sum()
+        lock(&self.by_token)
+            .values()
+            .map(|completion| completion.bytes)
+            .sum()
     }
 
     /// Keeps a page. Returns the size of its completion so far.
     pub(crate) fn add(&self, token: Vec<u8>, page: Page, now: Timestamp) -> usize {
         let mut all = lock(&self.by_token);
         all.retain(|_, completion| completion.last_page_at + KEPT.get() >= now);
-        while all.values().map(|completion| completion.bytes).sum::<usize>() + page.size()
+        while all
+            .values()
+            .map(|completion| completion.bytes)
+            .sum::<usize>()
+            + page.size()
             > self.bytes_max.unwrap_or(usize::MAX)
-            && let Some(oldest) = all.iter().min_by_key(|(_, it)| it.last_page_at).map(|(token, _)| token.clone())
+            && let Some(oldest) = all
+                .iter()
+                .min_by_key(|(_, it)| it.last_page_at)
+                .map(|(token, _)| token.clone())
         {
             all.remove(&oldest);
         }
-        let completion = all.entry(token).or_insert(Completion { pages: BTreeMap::new(), bytes: 0, last_page_at: now });
+        let completion = all.entry(token).or_insert(Completion {
+            pages: BTreeMap::new(),
+            bytes: 0,
+            last_page_at: now,
+        });
         completion.last_page_at = now;
         completion.bytes += page.size();
-        completion.bytes -=
-            completion.pages.insert(page.request.page_number, page).map_or(0, |sent_before| sent_before.size());
+        completion.bytes -= completion
+            .pages
+            .insert(page.request.page_number, page)
+            .map_or(0, |sent_before| sent_before.size());
         completion.bytes
     }
 
@@ -75,9 +94,15 @@ mod tests {
     use super::*;
 
     fn page(page_number: i32, bytes: usize) -> Page {
-        let request =
-            RespondWorkflowTaskCompletedRequest { page_number, identity: "x".repeat(bytes), ..Default::default() };
-        Page { request, invalid_inputs: Vec::new() }
+        let request = RespondWorkflowTaskCompletedRequest {
+            page_number,
+            identity: "x".repeat(bytes),
+            ..Default::default()
+        };
+        Page {
+            request,
+            invalid_inputs: Vec::new(),
+        }
     }
 
     #[test]
@@ -85,8 +110,12 @@ mod tests {
         let (pages, now) = (CompletionPages::default(), Timestamp::from_nanos(1));
         let sizes = [1, 0, 1].map(|number| pages.add(vec![7], page(number, 0), now));
         assert_eq!(sizes[1], sizes[2]);
-        let numbers: Vec<i32> =
-            pages.take(&[7], 2).expect("both came").iter().map(|page| page.request.page_number).collect();
+        let numbers: Vec<i32> = pages
+            .take(&[7], 2)
+            .expect("both came")
+            .iter()
+            .map(|page| page.request.page_number)
+            .collect();
         assert_eq!(numbers, [0, 1]);
         pages.add(vec![7], page(1, 0), now);
         assert!(pages.take(&[7], 2).is_none(), "the first page is missing");
@@ -95,10 +124,20 @@ mod tests {
     #[test]
     fn the_oldest_completion_makes_room() {
         const BYTES_MAX: usize = 1 << 20;
-        let pages = CompletionPages { bytes_max: Some(BYTES_MAX), ..CompletionPages::default() };
+        let pages = CompletionPages {
+            bytes_max: Some(BYTES_MAX),
+            ..CompletionPages::default()
+        };
         for token in 0..3u8 {
-            pages.add(vec![token], page(0, BYTES_MAX * 2 / 5), Timestamp::from_nanos(token.into()));
+            pages.add(
+                vec![token],
+                page(0, BYTES_MAX * 2 / 5),
+                Timestamp::from_nanos(token.into()),
+            );
         }
-        assert_eq!([0, 1, 2].map(|token| pages.take(&[token], 1).is_some()), [false, true, true]);
+        assert_eq!(
+            [0, 1, 2].map(|token| pages.take(&[token], 1).is_some()),
+            [false, true, true]
+        );
     }
 }

@@ -50,8 +50,16 @@ struct OfQueue {
 
 impl KnownDeployments {
     /// Where the workflows of a task queue go that are not pinned.
-    pub(crate) fn routing(&self, namespace_id: &str, task_queue: &str, queue_type: TaskQueueType) -> QueueRouting {
-        self.of_queue(namespace_id, task_queue, queue_type, |queue| queue.routing.clone()).unwrap_or_default()
+    pub(crate) fn routing(
+        &self,
+        namespace_id: &str,
+        task_queue: &str,
+        queue_type: TaskQueueType,
+    ) -> QueueRouting {
+        self.of_queue(namespace_id, task_queue, queue_type, |queue| {
+            queue.routing.clone()
+        })
+        .unwrap_or_default()
     }
 
     /// Whether workers of a version have polled for a task queue.
@@ -62,8 +70,10 @@ impl KnownDeployments {
         task_queue: &str,
         queue_type: TaskQueueType,
     ) -> bool {
-        self.of_queue(namespace_id, task_queue, queue_type, |queue| queue.versions.contains(version))
-            .unwrap_or_default()
+        self.of_queue(namespace_id, task_queue, queue_type, |queue| {
+            queue.versions.contains(version)
+        })
+        .unwrap_or_default()
     }
 
     /// Whether there are any in a namespace.
@@ -82,7 +92,12 @@ impl KnownDeployments {
             return None;
         }
         let namespaces = lock(&self.namespaces);
-        namespaces.get(namespace_id)?.queues.get(&(queue_type as i32))?.get(task_queue).map(read)
+        namespaces
+            .get(namespace_id)?
+            .queues
+            .get(&(queue_type as i32))?
+            .get(task_queue)
+            .map(read)
     }
 
     /// Resolves when a deployment changes after this call. To miss nothing, call it before looking.
@@ -92,28 +107,43 @@ impl KnownDeployments {
 
     /// A deployment, if there is one of this name.
     pub(crate) fn get(&self, namespace_id: &str, name: &str) -> Option<Arc<DeploymentRecord>> {
-        lock(&self.namespaces).get(namespace_id)?.deployments.get(name).cloned()
+        lock(&self.namespaces)
+            .get(namespace_id)?
+            .deployments
+            .get(name)
+            .cloned()
     }
 
     /// The deployments of a namespace, by name.
     pub(crate) fn of_namespace(&self, namespace_id: &str) -> Vec<Arc<DeploymentRecord>> {
         let namespaces = lock(&self.namespaces);
-        namespaces.get(namespace_id).map(|one| one.deployments.values().cloned().collect()).unwrap_or_default()
+        namespaces
+            .get(namespace_id)
+            .map(|one| one.deployments.values().cloned().collect())
+            .unwrap_or_default()
     }
 
     /// All deployments.
     pub(crate) fn all(&self) -> Vec<Arc<DeploymentRecord>> {
-        lock(&self.namespaces).values().flat_map(|one| one.deployments.values().cloned()).collect()
+        lock(&self.namespaces)
+            .values()
+            .flat_map(|one| one.deployments.values().cloned())
+            .collect()
     }
 
     /// Takes what the metadata group's rows say, at a start or after a snapshot. Returns the queues whose routing is another now.
     pub(crate) fn loaded(&self, records: Vec<DeploymentRecord>) -> Vec<RoutedQueue> {
-        let stored: BTreeSet<(&str, &str)> =
-            records.iter().map(|record| (record.namespace_id.as_str(), record.name.as_str())).collect();
+        let stored: BTreeSet<(&str, &str)> = records
+            .iter()
+            .map(|record| (record.namespace_id.as_str(), record.name.as_str()))
+            .collect();
         let known = self.all();
-        let gone = known.iter().filter(|known| !stored.contains(&(known.namespace_id.as_str(), known.name.as_str())));
-        let mut rerouted: BTreeSet<RoutedQueue> =
-            gone.flat_map(|gone| self.removed(&gone.namespace_id, &gone.name)).collect();
+        let gone = known
+            .iter()
+            .filter(|known| !stored.contains(&(known.namespace_id.as_str(), known.name.as_str())));
+        let mut rerouted: BTreeSet<RoutedQueue> = gone
+            .flat_map(|gone| self.removed(&gone.namespace_id, &gone.name))
+            .collect();
         rerouted.extend(records.into_iter().flat_map(|record| self.put(record)));
         rerouted.into_iter().collect()
     }
@@ -129,7 +159,12 @@ impl KnownDeployments {
         self.change(namespace_id, name, None)
     }
 
-    fn change(&self, namespace_id: &str, name: &str, record: Option<Arc<DeploymentRecord>>) -> Vec<RoutedQueue> {
+    fn change(
+        &self,
+        namespace_id: &str,
+        name: &str,
+        record: Option<Arc<DeploymentRecord>>,
+    ) -> Vec<RoutedQueue> {
         let mut namespaces = lock(&self.namespaces);
         let one = namespaces.entry(namespace_id.to_string()).or_default();
         let before = match &record {
@@ -137,10 +172,16 @@ impl KnownDeployments {
             None => one.deployments.remove(name),
         };
         let concerned = concerned(before.as_deref(), record.as_deref());
-        let rerouted = concerned.into_iter().filter(|(queue_type, queue)| one.route(name, *queue_type, queue));
+        let rerouted = concerned
+            .into_iter()
+            .filter(|(queue_type, queue)| one.route(name, *queue_type, queue));
         let named = rerouted.filter_map(|(queue_type, name)| {
             let queue_type = TaskQueueType::try_from(queue_type).ok()?;
-            Some(RoutedQueue { namespace_id: namespace_id.to_string(), name, queue_type })
+            Some(RoutedQueue {
+                namespace_id: namespace_id.to_string(),
+                name,
+                queue_type,
+            })
         });
         let rerouted = named.collect();
         if one.deployments.is_empty() {
@@ -155,7 +196,10 @@ impl KnownDeployments {
 
 /// The task queues, with their types, for which a change of a deployment may matter: all of them if the routing is another, else those of versions
 /// that came, went or got a queue.
-fn concerned(before: Option<&DeploymentRecord>, after: Option<&DeploymentRecord>) -> BTreeSet<(i32, String)> {
+fn concerned(
+    before: Option<&DeploymentRecord>,
+    after: Option<&DeploymentRecord>,
+) -> BTreeSet<(i32, String)> {
     let is_rerouted = before.map(|record| &record.routing) != after.map(|record| &record.routing);
     let changed = |of: Option<&DeploymentRecord>, other: Option<&DeploymentRecord>| {
         let versions = of.map_or(&[][..], |record| &record.versions);
@@ -165,10 +209,20 @@ fn concerned(before: Option<&DeploymentRecord>, after: Option<&DeploymentRecord>
             .map(|version| (version.build_id.as_str(), version.queues.as_slice()))
             .collect();
         let is_same = |version: &&DeploymentVersionRecord| {
-            others.get(version.build_id.as_str()).is_some_and(|queues| *queues == version.queues)
+            others
+                .get(version.build_id.as_str())
+                .is_some_and(|queues| *queues == version.queues)
         };
-        let queues = versions.iter().filter(|version| is_rerouted || !is_same(version)).flat_map(|one| &one.queues);
-        let pairs = queues.flat_map(|queue| queue.types.iter().map(|queue_type| (*queue_type, queue.name.clone())));
+        let queues = versions
+            .iter()
+            .filter(|version| is_rerouted || !is_same(version))
+            .flat_map(|one| &one.queues);
+        let pairs = queues.flat_map(|queue| {
+            queue
+                .types
+                .iter()
+                .map(|queue_type| (*queue_type, queue.name.clone()))
+        });
         pairs.collect::<BTreeSet<_>>()
     };
     let mut concerned = changed(before, after);
@@ -179,13 +233,22 @@ fn concerned(before: Option<&DeploymentRecord>, after: Option<&DeploymentRecord>
 impl OfNamespace {
     /// Works out anew what a queue knows, since this deployment has changed. Returns whether tasks may go elsewhere now.
     fn route(&mut self, changed: &str, queue_type: i32, queue: &str) -> bool {
-        let Ok(known_type) = TaskQueueType::try_from(queue_type) else { return false };
+        let Ok(known_type) = TaskQueueType::try_from(queue_type) else {
+            return false;
+        };
         let of_type = self.queues.entry(queue_type).or_default();
         let before = of_type.remove(queue).unwrap_or_default();
-        let mut names: BTreeSet<&str> = before.versions.iter().map(|version| version.deployment.as_str()).collect();
+        let mut names: BTreeSet<&str> = before
+            .versions
+            .iter()
+            .map(|version| version.deployment.as_str())
+            .collect();
         names.insert(changed);
-        let with_queue: Vec<&DeploymentRecord> =
-            names.iter().filter_map(|name| self.deployments.get(*name)).map(Arc::as_ref).collect();
+        let with_queue: Vec<&DeploymentRecord> = names
+            .iter()
+            .filter_map(|name| self.deployments.get(*name))
+            .map(Arc::as_ref)
+            .collect();
         let versions: BTreeSet<Version> = with_queue
             .iter()
             .flat_map(|record| record.versions.iter().map(move |version| (record, version)))
@@ -211,8 +274,15 @@ mod tests {
     const WORKFLOWS: TaskQueueType = TaskQueueType::Workflow;
 
     fn deployment(name: &str, current: &str, since: i64) -> DeploymentRecord {
-        let queues = vec![DeploymentQueue { name: "q".into(), types: vec![WORKFLOWS as i32] }];
-        let version = DeploymentVersionRecord { build_id: "1".into(), queues, ..DeploymentVersionRecord::default() };
+        let queues = vec![DeploymentQueue {
+            name: "q".into(),
+            types: vec![WORKFLOWS as i32],
+        }];
+        let version = DeploymentVersionRecord {
+            build_id: "1".into(),
+            queues,
+            ..DeploymentVersionRecord::default()
+        };
         let routing = DeploymentRouting {
             current_build_id: current.into(),
             current_changed_ns: since,
@@ -228,14 +298,20 @@ mod tests {
     }
 
     fn names(before: &DeploymentRecord, after: Option<&DeploymentRecord>) -> Vec<String> {
-        concerned(Some(before), after).into_iter().map(|(_, name)| name).collect()
+        concerned(Some(before), after)
+            .into_iter()
+            .map(|(_, name)| name)
+            .collect()
     }
 
     #[test]
     fn a_new_queue_concerns_no_other() {
         let before = deployment("a", "1", 5);
         let mut after = before.clone();
-        let other = DeploymentQueue { name: "r".into(), types: vec![WORKFLOWS as i32] };
+        let other = DeploymentQueue {
+            name: "r".into(),
+            types: vec![WORKFLOWS as i32],
+        };
         let queues = vec![before.versions[0].queues[0].clone(), other.clone()];
         after.versions.push(DeploymentVersionRecord {
             build_id: "2".into(),
@@ -254,11 +330,23 @@ mod tests {
     #[test]
     fn a_queue_knows_the_deployments_that_have_it() {
         let known = KnownDeployments::default();
-        let current = || known.routing("n", "q", WORKFLOWS).current.map(|version| version.to_string());
+        let current = || {
+            known
+                .routing("n", "q", WORKFLOWS)
+                .current
+                .map(|version| version.to_string())
+        };
         let changed = known.changed();
         assert_eq!(current(), None);
-        let queue = RoutedQueue { namespace_id: "n".into(), name: "q".into(), queue_type: WORKFLOWS };
-        assert_eq!(known.put(deployment("a", "1", 5)), std::slice::from_ref(&queue));
+        let queue = RoutedQueue {
+            namespace_id: "n".into(),
+            name: "q".into(),
+            queue_type: WORKFLOWS,
+        };
+        assert_eq!(
+            known.put(deployment("a", "1", 5)),
+            std::slice::from_ref(&queue)
+        );
         assert!(changed.now_or_never().is_some());
         known.put(deployment("b", "1", 6));
         assert_eq!(current().as_deref(), Some("b:1"));

@@ -57,7 +57,9 @@ impl Discards {
     /// The entities that have failed often enough to be set aside.
     pub(crate) fn failing(&self) -> Vec<SetAsideRecord> {
         let failures = lock(&self.failures);
-        let failing = failures.iter().filter(|(_, (count, _))| *count >= FAILURES_MAX);
+        let failing = failures
+            .iter()
+            .filter(|(_, (count, _))| *count >= FAILURES_MAX);
         let record = |(entity, (_, reason)): (&EntityKey, &(u32, String))| SetAsideRecord {
             namespace_id: entity.namespace_id.clone(),
             workflow_id: entity.workflow_id.clone(),
@@ -68,7 +70,10 @@ impl Discards {
     }
 
     pub(super) fn set_aside(&self, record: SetAsideRecord) {
-        lock(&self.failures).remove(&EntityKey { namespace_id: record.namespace_id, workflow_id: record.workflow_id });
+        lock(&self.failures).remove(&EntityKey {
+            namespace_id: record.namespace_id,
+            workflow_id: record.workflow_id,
+        });
     }
 
     pub(super) fn resumed(&self) {
@@ -87,17 +92,34 @@ mod tests {
     use super::*;
 
     fn discard(is_background: bool) -> Discard {
-        let culprits = vec![EntityKey { namespace_id: "n".into(), workflow_id: "w".into() }];
-        Discard { index: 1, reason: Some("panic".into()), culprits, is_background }
+        let culprits = vec![EntityKey {
+            namespace_id: "n".into(),
+            workflow_id: "w".into(),
+        }];
+        Discard {
+            index: 1,
+            reason: Some("panic".into()),
+            culprits,
+            is_background,
+        }
     }
 
     #[test]
     fn a_discard_is_the_leaders_own_until_its_leadership_ends() {
         let discards = Discards::default();
         for (index, epoch) in [(4, None), (5, Some(2)), (9, Some(2))] {
-            discards.discarded(Discard { index, ..discard(false) }, epoch);
+            discards.discarded(
+                Discard {
+                    index,
+                    ..discard(false)
+                },
+                epoch,
+            );
         }
-        assert_eq!([4, 5, 9].map(|index| discards.is_own(index, 2)), [false, true, true]);
+        assert_eq!(
+            [4, 5, 9].map(|index| discards.is_own(index, 2)),
+            [false, true, true]
+        );
         assert!(!discards.is_own(9, 4));
     }
 
@@ -109,8 +131,15 @@ mod tests {
         assert_eq!(discards.failing(), []);
         discards.discarded(discard(true), None);
         let [record] = <[_; 1]>::try_from(discards.failing()).expect("one fails");
-        assert_eq!((record.workflow_id.as_str(), record.reason.as_str()), ("w", "panic"));
+        assert_eq!(
+            (record.workflow_id.as_str(), record.reason.as_str()),
+            ("w", "panic")
+        );
         discards.set_aside(record);
-        assert_eq!(discards.failing(), [], "after it is resumed, it has all its attempts again");
+        assert_eq!(
+            discards.failing(),
+            [],
+            "after it is resumed, it has all its attempts again"
+        );
     }
 }

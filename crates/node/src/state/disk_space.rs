@@ -52,16 +52,26 @@ impl DiskSpace {
     pub(crate) fn sampled(&self, budget: &Budget, usage: StoreUsage) {
         let signed = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
         *lock(&self.usage) = usage;
-        let _none = self.result_retries.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
-        self.room.store(signed(budget.room(usage.both())), Ordering::Relaxed);
-        self.room_for_results.store(signed(budget.room_for_results(usage.both())), Ordering::Relaxed);
-        self.is_exhausted.store(budget.is_exhausted(usage.both()), Ordering::Relaxed);
+        let _none =
+            self.result_retries
+                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| {
+                    left.checked_sub(1)
+                });
+        self.room
+            .store(signed(budget.room(usage.both())), Ordering::Relaxed);
+        self.room_for_results.store(
+            signed(budget.room_for_results(usage.both())),
+            Ordering::Relaxed,
+        );
+        self.is_exhausted
+            .store(budget.is_exhausted(usage.both()), Ordering::Relaxed);
     }
 
     /// Counts an entry twice: for the log and for the state.
     pub(crate) fn proposed(&self, bytes: usize) {
         self.room.fetch_sub(2 * bytes as i64, Ordering::Relaxed);
-        self.room_for_results.fetch_sub(2 * bytes as i64, Ordering::Relaxed);
+        self.room_for_results
+            .fetch_sub(2 * bytes as i64, Ordering::Relaxed);
     }
 
     pub(crate) fn usage(&self) -> StoreUsage {
@@ -78,7 +88,8 @@ impl DiskSpace {
     }
 
     pub(crate) fn refused_result(&self) {
-        self.result_retries.store(RESULT_RETRY_SAMPLES, Ordering::Relaxed);
+        self.result_retries
+            .store(RESULT_RETRY_SAMPLES, Ordering::Relaxed);
     }
 
     /// Whether timeouts should wait for a result that was refused.

@@ -13,7 +13,8 @@ use crate::lock;
 const FULL_FOR: Knob<Duration> = Knob::near("state full disks: full for", Duration::from_secs(3));
 
 /// For so long it is given no group to lead. A disk at its limit has room and none in turns, as files are compacted.
-const SPARED_FOR: Knob<Duration> = Knob::near("state full disks: spared for", Duration::from_secs(15));
+const SPARED_FOR: Knob<Duration> =
+    Knob::near("state full disks: spared for", Duration::from_secs(15));
 
 /// By node, this one too.
 pub(crate) struct FullDisks<I>(Mutex<BTreeMap<u64, I>>);
@@ -40,6 +41,10 @@ impl<I: Instant> FullDisks<I> {
     }
 
     fn within(&self, span: Duration, now: I) -> Vec<u64> {
-        lock(&self.0).iter().filter(|(_, said)| now < **said + span).map(|(node, _)| *node).collect()
+        lock(&self.0)
+            .iter()
+            .filter(|(_, said)| now < **said + span)
+            .map(|(node, _)| *node)
+            .collect()
     }
 }

@@ -81,7 +81,11 @@ pub(crate) struct NextTimer {
 
 impl Default for NextTimer {
     fn default() -> Self {
-        Self { armed_ns: AtomicI64::new(i64::MAX), lowest_ns: AtomicI64::new(i64::MAX), earlier: Notify::new() }
+        Self {
+            armed_ns: AtomicI64::new(i64::MAX),
+            lowest_ns: AtomicI64::new(i64::MAX),
+            earlier: Notify::new(),
+        }
     }
 }
 
@@ -114,7 +118,11 @@ mod tests {
         assert!(!group.set_leads(true) && group.leads() && changed.now_or_never().is_some());
         let epoch = group.leadership_epoch();
         assert!(group.set_leads(true), "another term of the same leader");
-        assert_ne!(group.leadership_epoch(), epoch, "who waited for the end of the first term is woken");
+        assert_ne!(
+            group.leadership_epoch(),
+            epoch,
+            "who waited for the end of the first term is woken"
+        );
         assert!(group.set_leads(false) && !group.leads());
     }
 
@@ -126,6 +134,10 @@ mod tests {
         assert!(timer.earlier.notified().now_or_never().is_none());
         timer.added(50);
         assert!(timer.earlier.notified().now_or_never().is_some());
-        assert_eq!(timer.lowest_ns.load(Ordering::Acquire), 50, "where the next read of the index begins");
+        assert_eq!(
+            timer.lowest_ns.load(Ordering::Acquire),
+            50,
+            "where the next read of the index begins"
+        );
     }
 }

@@ -29,11 +29,15 @@ impl Impairment {
     /// For operators.
     pub(crate) fn problem(self) -> &'static str {
         match self {
-            Self::HungDisk => "its disk hangs or is far slower than the others, so it leads nothing; check the volume",
+            Self::HungDisk => {
+                "its disk hangs or is far slower than the others, so it leads nothing; check the volume"
+            }
             Self::Unreachable => {
                 "no other node reaches its peer address, so it leads nothing; check the firewall and --advertise"
             }
-            Self::Distant => "its round trip to the other nodes is too long, so it leads nothing; check the network",
+            Self::Distant => {
+                "its round trip to the other nodes is too long, so it leads nothing; check the network"
+            }
             Self::Flapping => {
                 "its connections with the other nodes are reset again and again, so it leads nothing; check the network and the firewall"
             }

@@ -12,11 +12,17 @@ use mainstay_base::{Duration, Knob, Timestamp};
 use crate::lock;
 
 /// Sticky tasks may wait for so long: far from their usual time-out, and enough of them that the worker never runs out of work.
-const TOLERATED: Knob<Duration> =
-    Knob::new("state lagging workers: tolerated", Duration::from_millis(250), &[Duration::from_millis(50)]);
+const TOLERATED: Knob<Duration> = Knob::new(
+    "state lagging workers: tolerated",
+    Duration::from_millis(250),
+    &[Duration::from_millis(50)],
+);
 /// However far behind a worker is, each of its polls gets new work after this time.
-const PAUSE_MAX: Knob<Duration> =
-    Knob::new("state lagging workers: pause max", Duration::from_millis(500), &[Duration::from_millis(100)]);
+const PAUSE_MAX: Knob<Duration> = Knob::new(
+    "state lagging workers: pause max",
+    Duration::from_millis(500),
+    &[Duration::from_millis(100)],
+);
 
 /// A worker's namespace, common queue and identity.
 pub(crate) type Worker<'a> = [&'a str; 3];
@@ -32,7 +38,8 @@ impl LaggingWorkers {
             return;
         }
         // A pause shows in waits only later. With all of the excess it would swing between too long and none.
-        let pause = Duration::from_nanos((waited.as_nanos() - TOLERATED.get().as_nanos()) / 4).min(PAUSE_MAX.get());
+        let pause = Duration::from_nanos((waited.as_nanos() - TOLERATED.get().as_nanos()) / 4)
+            .min(PAUSE_MAX.get());
         let mut all = lock(&self.0);
         if all.insert(worker.map(str::to_owned), now + pause).is_none() {
             all.retain(|_, until| *until > now);
@@ -50,7 +57,9 @@ impl LaggingWorkers {
             return None;
         }
         let left = *all.get(&worker.map(str::to_owned))? - now;
-        u64::try_from(left.as_nanos()).ok().map(std::time::Duration::from_nanos)
+        u64::try_from(left.as_nanos())
+            .ok()
+            .map(std::time::Duration::from_nanos)
     }
 }
 
@@ -60,18 +69,31 @@ mod tests {
 
     #[test]
     fn only_who_is_behind_waits_and_not_for_long() {
-        let (lagging, slow, other) = (LaggingWorkers::default(), ["n", "q", "slow"], ["n", "q", "other"]);
+        let (lagging, slow, other) = (
+            LaggingWorkers::default(),
+            ["n", "q", "slow"],
+            ["n", "q", "other"],
+        );
         let at = |ms: i64| Timestamp::from_nanos(ms * 1_000_000);
         let pause = |worker, ms| lagging.pause(worker, at(ms)).map(|pause| pause.as_millis());
         lagging.took(other, TOLERATED.get(), at(0));
         lagging.took(slow, Duration::from_millis(650), at(0));
         assert_eq!(
-            [pause(slow, 0), pause(slow, 60), pause(slow, 101), pause(other, 0)],
+            [
+                pause(slow, 0),
+                pause(slow, 60),
+                pause(slow, 101),
+                pause(other, 0)
+            ],
             [Some(100), Some(40), None, None]
         );
         lagging.took(other, Duration::from_secs(60), at(200));
         assert_eq!(pause(other, 200), Some(500));
         assert_eq!(lock(&lagging.0).len(), 1, "who has caught up is forgotten");
-        assert_eq!((pause(slow, 701), lock(&lagging.0).len()), (None, 0), "the last one, too");
+        assert_eq!(
+            (pause(slow, 701), lock(&lagging.0).len()),
+            (None, 0),
+            "the last one, too"
+        );
     }
 }

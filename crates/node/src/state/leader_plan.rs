@@ -12,7 +12,10 @@ use crate::lock;
 pub(crate) const LEADER_COST: f64 = 3.0;
 
 /// Chooses a group's leader from the nodes that can lead it. Groups with consecutive numbers get different leaders.
-pub(crate) fn leader_of_able<'a>(group: u32, able: impl ExactSizeIterator<Item = &'a u64>) -> Option<&'a u64> {
+pub(crate) fn leader_of_able<'a>(
+    group: u32,
+    able: impl ExactSizeIterator<Item = &'a u64>,
+) -> Option<&'a u64> {
     let place = group as usize % able.len().max(1);
     able.into_iter().nth(place)
 }
@@ -24,22 +27,37 @@ pub(crate) fn evens_out(from: usize, to: usize, weight: usize) -> bool {
 }
 
 /// The leader of each shard. A shard weighs its slots, since workflows are hashed to them.
-pub(crate) fn plan(cluster: &ClusterRecord, replicas: &ReplicasRecord, placement: &Placement) -> BTreeMap<u32, u64> {
-    let working = Vec::from_iter(mainstay_shard::working(cluster).into_iter().map(|member| member.node_id));
+pub(crate) fn plan(
+    cluster: &ClusterRecord,
+    replicas: &ReplicasRecord,
+    placement: &Placement,
+) -> BTreeMap<u32, u64> {
+    let working = Vec::from_iter(
+        mainstay_shard::working(cluster)
+            .into_iter()
+            .map(|member| member.node_id),
+    );
     let able = |group| {
-        let has_replica = |id: &u64| replicas_of(replicas, group).is_none_or(|known| known.nodes.contains(id));
+        let has_replica =
+            |id: &u64| replicas_of(replicas, group).is_none_or(|known| known.nodes.contains(id));
         Vec::from_iter(working.iter().copied().filter(has_replica))
     };
     let able = BTreeMap::from_iter((1..=placement.shards()).map(|group| (group, able(group))));
     // Beginning by number keeps most leaders where they are when something changes.
-    let by_number = able.iter().filter_map(|(group, able)| Some((*group, *leader_of_able(*group, able.iter())?)));
+    let by_number = able
+        .iter()
+        .filter_map(|(group, able)| Some((*group, *leader_of_able(*group, able.iter())?)));
     let mut leaders = BTreeMap::from_iter(by_number);
     while let Some(transfers) = next_transfers(&leaders, &able, placement) {
         leaders.extend(transfers);
     }
     for known in &replicas.shards {
         let is_able = |to: &u64| working.contains(to) && known.nodes.contains(to);
-        let for_load = known.load_move.filter(|it| !it.is_of_replica).map(|it| it.to).filter(is_able);
+        let for_load = known
+            .load_move
+            .filter(|it| !it.is_of_replica)
+            .map(|it| it.to)
+            .filter(is_able);
         leaders.extend(for_load.map(|to| (known.group, to)));
     }
     leaders
@@ -52,19 +70,30 @@ fn next_transfers(
     placement: &Placement,
 ) -> Option<Vec<(u32, u64)>> {
     // Rounded, so that the first shards weigh the same.
-    let weights =
-        BTreeMap::from_iter(leaders.keys().map(|group| (*group, (placement.slots_of(*group).len() + 16) / 32)));
+    let weights = BTreeMap::from_iter(
+        leaders
+            .keys()
+            .map(|group| (*group, (placement.slots_of(*group).len() + 16) / 32)),
+    );
     let mut led: BTreeMap<u64, usize> = able.values().flatten().map(|id| (*id, 0)).collect();
-    leaders.iter().for_each(|(group, leader)| *led.entry(*leader).or_default() += weights[group]);
-    let starts =
-        std::collections::BTreeSet::from_iter(leaders.iter().map(|(group, id)| (led[id], *id, weights[group])));
+    leaders
+        .iter()
+        .for_each(|(group, leader)| *led.entry(*leader).or_default() += weights[group]);
+    let starts = std::collections::BTreeSet::from_iter(
+        leaders
+            .iter()
+            .map(|(group, id)| (led[id], *id, weights[group])),
+    );
     starts.into_iter().rev().find_map(|(high, from, weight)| {
         let (mut reached, mut next) = (vec![(from, Vec::new())], 0);
         while let Some((node, chain)) = reached.get(next).cloned() {
             if evens_out(high, led[&node], weight) {
                 return Some(chain);
             }
-            for (group, _) in leaders.iter().filter(|(group, leader)| **leader == node && weights[group] == weight) {
+            for (group, _) in leaders
+                .iter()
+                .filter(|(group, leader)| **leader == node && weights[group] == weight)
+            {
                 for to in &able[group] {
                     if reached.iter().all(|(known, _)| known != to) {
                         reached.push((*to, [&chain[..], &[(*group, *to)]].concat()));
@@ -87,8 +116,14 @@ impl LeaderPlanCache {
     pub(super) fn get(&self, group: u32, now: Metadata) -> Option<u64> {
         let mut cached = lock(&self.0);
         cached.take_if(|(of, _)| {
-            !(Arc::ptr_eq(&of.0, &now.0) && Arc::ptr_eq(&of.1, &now.1) && Arc::ptr_eq(&of.2, &now.2))
+            !(Arc::ptr_eq(&of.0, &now.0)
+                && Arc::ptr_eq(&of.1, &now.1)
+                && Arc::ptr_eq(&of.2, &now.2))
         });
-        cached.get_or_insert_with(|| (now.clone(), plan(&now.0, &now.1, &now.2))).1.get(&group).copied()
+        cached
+            .get_or_insert_with(|| (now.clone(), plan(&now.0, &now.1, &now.2)))
+            .1
+            .get(&group)
+            .copied()
     }
 }

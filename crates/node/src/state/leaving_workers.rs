@@ -52,10 +52,17 @@ impl LeavingWorkers {
     /// Registers a poll of a worker.
     pub(crate) fn poll(&self, key: WorkerKey) -> PollOf<'_> {
         let worker = (!key.instance_key.is_empty()).then(|| {
-            let worker = lock(&self.0).workers.entry(key.clone()).or_default().clone();
+            let worker = lock(&self.0)
+                .workers
+                .entry(key.clone())
+                .or_default()
+                .clone();
             (key, worker)
         });
-        PollOf { leaving: self, worker }
+        PollOf {
+            leaving: self,
+            worker,
+        }
     }
 
     /// A worker announced its shutdown.
@@ -66,10 +73,15 @@ impl LeavingWorkers {
             known.gone.push_back((now, key));
         }
         worker.told.notify_waiters();
-        while known.gone.front().is_some_and(|(at, _)| now - *at > REMEMBERED.get())
+        while known
+            .gone
+            .front()
+            .is_some_and(|(at, _)| now - *at > REMEMBERED.get())
             || known.gone.len() > REMEMBERED_MAX
         {
-            let Some((_, key)) = known.gone.pop_front() else { break };
+            let Some((_, key)) = known.gone.pop_front() else {
+                break;
+            };
             known.workers.remove(&key);
         }
     }
@@ -78,7 +90,9 @@ impl LeavingWorkers {
 impl PollOf<'_> {
     /// Returns when the worker shuts down. Returns at once if it did so before.
     pub(crate) async fn ends(&self) {
-        let Some((_, worker)) = &self.worker else { return std::future::pending().await };
+        let Some((_, worker)) = &self.worker else {
+            return std::future::pending().await;
+        };
         // Created before the flag is read, so that no notification is missed.
         let told = worker.told.notified();
         if !worker.is_going.load(Ordering::Acquire) {
@@ -89,7 +103,9 @@ impl PollOf<'_> {
 
 impl Drop for PollOf<'_> {
     fn drop(&mut self) {
-        let Some((key, worker)) = self.worker.take() else { return };
+        let Some((key, worker)) = self.worker.take() else {
+            return;
+        };
         let mut known = lock(&self.leaving.0);
         // One reference is the map's and one is this poll's, so no other poll of the worker waits.
         if Arc::strong_count(&worker) == 2 && !worker.is_going.load(Ordering::Acquire) {
@@ -105,7 +121,10 @@ mod tests {
     use super::*;
 
     fn key(instance_key: &str) -> WorkerKey {
-        WorkerKey { namespace_id: "n".into(), instance_key: instance_key.into() }
+        WorkerKey {
+            namespace_id: "n".into(),
+            instance_key: instance_key.into(),
+        }
     }
 
     fn at(seconds: i64) -> Timestamp {
@@ -115,12 +134,19 @@ mod tests {
     #[test]
     fn polls_end_with_their_worker_before_and_after() {
         let leaving = LeavingWorkers::default();
-        let (poll, other, nobodys) = (leaving.poll(key("a")), leaving.poll(key("b")), leaving.poll(key("")));
+        let (poll, other, nobodys) = (
+            leaving.poll(key("a")),
+            leaving.poll(key("b")),
+            leaving.poll(key("")),
+        );
         let mut ends = Box::pin(poll.ends());
         assert!(ends.as_mut().now_or_never().is_none());
         leaving.went(key("a"), at(0));
         assert!(ends.now_or_never().is_some());
-        assert!(leaving.poll(key("a")).ends().now_or_never().is_some(), "one that was on its way");
+        assert!(
+            leaving.poll(key("a")).ends().now_or_never().is_some(),
+            "one that was on its way"
+        );
         assert!(other.ends().now_or_never().is_none() && nobodys.ends().now_or_never().is_none());
     }
 
@@ -134,6 +160,9 @@ mod tests {
         assert!(lock(&leaving.0).workers.is_empty());
         leaving.went(key("a"), at(0));
         leaving.went(key("b"), at(71));
-        assert_eq!(lock(&leaving.0).workers.keys().cloned().collect::<Vec<_>>(), [key("b")]);
+        assert_eq!(
+            lock(&leaving.0).workers.keys().cloned().collect::<Vec<_>>(),
+            [key("b")]
+        );
     }
 }

@@ -66,12 +66,23 @@ mod tests {
     fn minutes_of_the_log_stay_unless_it_is_known_what_is_archived() {
         let retention = LogRetention::default();
         let keep = |minutes: i64, is_writer| {
-            retention.keep_after(Timestamp::from_parts(minutes * 60, 0), vec![minutes.unsigned_abs()], is_writer)
+            retention.keep_after(
+                Timestamp::from_parts(minutes * 60, 0),
+                vec![minutes.unsigned_abs()],
+                is_writer,
+            )
         };
         for minutes in [100, 109, 110, 119] {
-            assert_eq!(keep(minutes, false), [0_u64; 0], "a node that started lately keeps all");
+            assert_eq!(
+                keep(minutes, false),
+                [0_u64; 0],
+                "a node that started lately keeps all"
+            );
         }
-        assert_eq!((keep(120, false), keep(129, false), keep(130, false)), (vec![110], vec![110], vec![120]));
+        assert_eq!(
+            (keep(120, false), keep(129, false), keep(130, false)),
+            (vec![110], vec![110], vec![120])
+        );
         assert_eq!(keep(131, true), [0_u64; 0]);
         retention.note_archived(Some(vec![7]));
         assert_eq!((keep(132, true), keep(133, false)), (vec![7], vec![7]));

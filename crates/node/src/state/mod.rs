@@ -46,7 +46,9 @@ use std::sync::{Arc, Mutex};
 use mainstay_api::admin::NodeLoad;
 use mainstay_api::record::split_record::Phase;
 use mainstay_api::record::task_row::Kind;
-use mainstay_api::record::{RestoredRecord, SetAsideRecord, SplitRecord, TaskRow, VisibilityRecord};
+use mainstay_api::record::{
+    RestoredRecord, SetAsideRecord, SplitRecord, TaskRow, VisibilityRecord,
+};
 use mainstay_api::temporal::enums::v1::ArchivalState;
 use mainstay_base::{RunId, Timestamp, features};
 use mainstay_engine::{EntityKey, MessageId, Note, is_claim, outbound};
@@ -137,12 +139,26 @@ pub(crate) struct NodeState {
 
 impl NodeState {
     /// `groups`: how many can ever exist. `shards`: how many the cluster was founded with.
-    pub(crate) fn new(groups: u32, shards: u32, me: u64, clustered: bool, level: Arc<FeatureLevel>) -> Self {
-        assert!(shards < groups, "the metadata group and each shard have a place");
+    pub(crate) fn new(
+        groups: u32,
+        shards: u32,
+        me: u64,
+        clustered: bool,
+        level: Arc<FeatureLevel>,
+    ) -> Self {
+        assert!(
+            shards < groups,
+            "the metadata group and each shard have a place"
+        );
         let registry = Arc::<Registry>::default();
         let deployments = Arc::<KnownDeployments>::default();
         Self {
-            dispatch: Dispatch::new(me, clustered, Queues::new(Arc::clone(&registry)), Arc::clone(&deployments)),
+            dispatch: Dispatch::new(
+                me,
+                clustered,
+                Queues::new(Arc::clone(&registry)),
+                Arc::clone(&deployments),
+            ),
             members: Members::default(),
             access: AccessCache::default(),
             deployments,
@@ -203,13 +219,22 @@ impl NodeState {
 
     /// Which slots a group serves, as the replica here says.
     pub(crate) fn serving(&self, group: u32) -> Arc<ServedSlots> {
-        self.group(group).map(GroupState::serving).unwrap_or_default()
+        self.group(group)
+            .map(GroupState::serving)
+            .unwrap_or_default()
     }
 
     /// The node that should lead a shard. None while earlier releases, which go by the shard's number, may disagree.
     pub(crate) fn planned_leader(&self, group: u32) -> Option<u64> {
         let planned = || {
-            self.leader_plan.get(group, (self.members.now(), self.replica_assignments.now(), self.slots.placement()))
+            self.leader_plan.get(
+                group,
+                (
+                    self.members.now(),
+                    self.replica_assignments.now(),
+                    self.slots.placement(),
+                ),
+            )
         };
         (self.level.now() >= features::AUTO_SCALING).then(planned)?
     }
@@ -220,15 +245,24 @@ impl NodeState {
     /// everything, the rows are read where they came from. Who must see later changes has waited for the replica before.
     pub(crate) fn shown_placement(&self) -> Arc<Placement> {
         let placement = self.slots.placement();
-        let is_behind =
-            |split: &&SplitRecord| split.phase() == Phase::Served && !self.serving(split.target).has_arrived();
-        let behind = placement.splits().iter().find(is_behind).map(|split| split.target);
-        behind.map_or(placement.clone(), |target| Arc::new(placement.before(target)))
+        let is_behind = |split: &&SplitRecord| {
+            split.phase() == Phase::Served && !self.serving(split.target).has_arrived()
+        };
+        let behind = placement
+            .splits()
+            .iter()
+            .find(is_behind)
+            .map(|split| split.target);
+        behind.map_or(placement.clone(), |target| {
+            Arc::new(placement.before(target))
+        })
     }
 
     /// Begins or ends the leadership of a group. Effects of the group are carried out only while this node leads.
     pub(crate) fn set_leads(&self, group: u32, leads: bool, now: Timestamp) {
-        let Some(state) = self.group(group) else { return };
+        let Some(state) = self.group(group) else {
+            return;
+        };
         state.outbox.clear();
         self.nexus.calls.remove_group(group);
         self.task_windows.remove_group(group);
@@ -240,7 +274,8 @@ impl NodeState {
         }
         // Updates and speculative tasks lived in the memory of the earlier leader alone. They are void, also if this node leads again.
         for (entity, run, task) in self.updates.abandon(group) {
-            task.into_iter().for_each(|id| self.dispatch.retract_speculative(id, now));
+            task.into_iter()
+                .for_each(|id| self.dispatch.retract_speculative(id, now));
             self.watchers.wake(entity, run);
         }
         state.next_timer.read_all_again();
@@ -250,23 +285,33 @@ impl NodeState {
     }
 
     fn run_changed(&self, entity: EntityKey, run: RunId) {
-        self.meter.outcomes.transition(&self.registry, &entity.namespace_id);
+        self.meter
+            .outcomes
+            .transition(&self.registry, &entity.namespace_id);
         self.updates.touch(&entity, run);
         self.watchers.wake(entity, run);
     }
 
     fn noted(&self, note: Note) {
         match note {
-            Note::AttemptUnwanted { namespace_id, control_queue, token, started_ns } => {
-                self.unwanted_attempts.add(namespace_id, control_queue, (token, started_ns))
-            }
+            Note::AttemptUnwanted {
+                namespace_id,
+                control_queue,
+                token,
+                started_ns,
+            } => self
+                .unwanted_attempts
+                .add(namespace_id, control_queue, (token, started_ns)),
             counted => self.meter.outcomes.noted(&self.registry, &counted),
         }
     }
 
     fn run_closed(&self, row: VisibilityRecord) {
         if let Ok(run) = row.run_id.parse() {
-            let entity = EntityKey { namespace_id: row.namespace_id.clone(), workflow_id: row.workflow_id.clone() };
+            let entity = EntityKey {
+                namespace_id: row.namespace_id.clone(),
+                workflow_id: row.workflow_id.clone(),
+            };
             self.close_watchers.wake(entity, run);
         }
         self.meter.outcomes.closed(&self.registry, row);
@@ -274,7 +319,12 @@ impl NodeState {
 
     /// Reads from a group's rows what every replica of the group remembers. `now` is of the node's clock, which the task queues go by:
     /// the time of the rows may be years ahead of it at a node that joins.
-    pub(crate) fn load(&self, group: u32, shard: &Shard, now: Timestamp) -> Result<(), StorageError> {
+    pub(crate) fn load(
+        &self,
+        group: u32,
+        shard: &Shard,
+        now: Timestamp,
+    ) -> Result<(), StorageError> {
         let mut namespaces = Vec::new();
         shard.namespaces(&mut |record| {
             namespaces.push(record);
@@ -283,13 +333,17 @@ impl NodeState {
         let earlier = self.registry.all();
         self.registry.loaded(group, namespaces);
         if group == METADATA_GROUP {
-            for deleted in earlier.iter().filter(|namespace| self.registry.by_id(&namespace.id).is_none()) {
+            for deleted in earlier
+                .iter()
+                .filter(|namespace| self.registry.by_id(&namespace.id).is_none())
+            {
                 self.forget_queues(&deleted.id, now);
             }
             self.load_queue_configurations(shard, now)?;
             self.members.applied(shard.members()?);
             self.replica_assignments.applied(shard.replicas()?);
-            self.access.loaded(shard.access_keys()?, shard.access_settings()?);
+            self.access
+                .loaded(shard.access_keys()?, shard.access_settings()?);
             let rerouted = self.deployments.loaded(shard.deployments()?);
             self.dispatch.reroute(&rerouted, now);
             let (endpoints, key) = shard.nexus_endpoints()?;
@@ -349,11 +403,18 @@ impl NodeState {
                     self.dispatch.reroute(&self.deployments.put(*record), now);
                 }
                 Effect::DeploymentRemoved(namespace_id, name) => {
-                    self.dispatch.reroute(&self.deployments.removed(&namespace_id, &name), now);
+                    self.dispatch
+                        .reroute(&self.deployments.removed(&namespace_id, &name), now);
                 }
-                Effect::NexusEndpointPut(record) => self.nexus.change_endpoints(|all| all.put(*record)),
-                Effect::NexusEndpointRemoved(id) => self.nexus.change_endpoints(|all| all.remove(&id)),
-                Effect::NexusKeyPut(key) => self.nexus.change_endpoints(|all| all.key = SigningKey::new(&key)),
+                Effect::NexusEndpointPut(record) => {
+                    self.nexus.change_endpoints(|all| all.put(*record))
+                }
+                Effect::NexusEndpointRemoved(id) => {
+                    self.nexus.change_endpoints(|all| all.remove(&id))
+                }
+                Effect::NexusKeyPut(key) => self
+                    .nexus
+                    .change_endpoints(|all| all.key = SigningKey::new(&key)),
                 Effect::SplitsChanged(record) => self.slots.applied(&record),
                 Effect::ServingChanged(serving) => {
                     if let Some(state) = self.group(group) {
@@ -371,7 +432,9 @@ impl NodeState {
                 }
                 Effect::Discarded(discard) => {
                     if let Some(state) = self.group(group) {
-                        state.discards.discarded(*discard, leads.then(|| state.leadership_epoch()));
+                        state
+                            .discards
+                            .discarded(*discard, leads.then(|| state.leadership_epoch()));
                     }
                 }
                 Effect::DiscardsConfirmed(set_aside) => self.confirmed(group, set_aside),
@@ -386,7 +449,9 @@ impl NodeState {
                         state.discards.resumed();
                     }
                 }
-                Effect::TaskAdded(row) if row.kind() == Kind::Permit => self.dispatch.permit_taken(group, &row, now),
+                Effect::TaskAdded(row) if row.kind() == Kind::Permit => {
+                    self.dispatch.permit_taken(group, &row, now)
+                }
                 Effect::TaskAdded(row) => self.task_added(group, row, now),
                 Effect::TaskRemoved(permit) => self.dispatch.permit_returned(group, &permit, now),
                 Effect::TimerAdded(due_ns) => {
@@ -418,7 +483,11 @@ impl NodeState {
         debug_assert_ne!(row.sequence, 0, "records take the sequence 0 for no task");
         if outbound::is_call(&row) {
             self.nexus.calls.add(group, row);
-        } else if !is_claim(&row) && (row.sticky || self.task_windows.admit(group, &row, |queue| self.may_spill(queue)))
+        } else if !is_claim(&row)
+            && (row.sticky
+                || self
+                    .task_windows
+                    .admit(group, &row, |queue| self.may_spill(queue)))
         {
             self.dispatch.offer_new_row(group, row, now);
         }
@@ -443,7 +512,9 @@ impl NodeState {
 
     /// Discarded entries were confirmed: the timers that waited for that go on.
     fn confirmed(&self, group: u32, set_aside: Vec<SetAsideRecord>) {
-        let Some(state) = self.group(group) else { return };
+        let Some(state) = self.group(group) else {
+            return;
+        };
         for record in set_aside {
             tracing::error!(
                 component = "shard",
@@ -465,7 +536,9 @@ impl NodeState {
 
     /// For timers that were passed over.
     pub(crate) fn read_timers_again(&self) {
-        self.groups.iter().for_each(|group| group.next_timer.read_all_again());
+        self.groups
+            .iter()
+            .for_each(|group| group.next_timer.read_all_again());
     }
 
     /// The group serves other slots from here on. This node drops what it has in memory about the group and takes it up
@@ -479,9 +552,14 @@ impl NodeState {
 
     /// The group's outbox has a new message for an entity in this slot.
     pub(crate) fn message_added(&self, group: u32, id: MessageId, slot: u16) {
-        debug_assert_ne!(group, METADATA_GROUP, "only entities send messages, and they are in shards");
+        debug_assert_ne!(
+            group, METADATA_GROUP,
+            "only entities send messages, and they are in shards"
+        );
         if let Some(state) = self.group(group) {
-            state.outbox.added(id, self.slots.placement().group_of(slot));
+            state
+                .outbox
+                .added(id, self.slots.placement().group_of(slot));
         }
     }
 }
@@ -523,10 +601,22 @@ mod tests {
         let shard = Shard::new(3, Arc::new(MemoryState::default()));
         let ops = [
             Op::BeginArrival(BeginArrival { session: 1 }),
-            Op::EndArrival(EndArrival { session: 1, now_ns: 1, sequence_base: 7 }),
+            Op::EndArrival(EndArrival {
+                session: 1,
+                now_ns: 1,
+                sequence_base: 7,
+            }),
         ];
-        let entry = |op| Entry { command: Some(Command { op: Some(op), ..Command::default() }), ..Entry::default() };
-        let entries: Vec<(u64, Bytes)> = (1..).zip(ops.map(|op| entry(op).encode_to_vec().into())).collect();
+        let entry = |op| Entry {
+            command: Some(Command {
+                op: Some(op),
+                ..Command::default()
+            }),
+            ..Entry::default()
+        };
+        let entries: Vec<(u64, Bytes)> = (1..)
+            .zip(ops.map(|op| entry(op).encode_to_vec().into()))
+            .collect();
         shard.apply(&entries, Bytes::new()).expect("applies");
         shard.serving().expect("reads")
     }
@@ -534,7 +624,11 @@ mod tests {
     #[test]
     fn a_snapshot_ends_the_namespaces_that_it_lacks() {
         let state = NodeState::new(4, 2, 1, true, Arc::default());
-        let record = NamespaceRecord { id: "id".into(), name: "deleted".into(), ..NamespaceRecord::default() };
+        let record = NamespaceRecord {
+            id: "id".into(),
+            name: "deleted".into(),
+            ..NamespaceRecord::default()
+        };
         state.registry.applied(METADATA_GROUP, record);
         state
             .load(
@@ -543,7 +637,9 @@ mod tests {
                 Timestamp::from_nanos(0),
             )
             .expect("reads");
-        assert!(state.registry.by_name("deleted").is_none() && state.registry.by_id("id").is_none());
+        assert!(
+            state.registry.by_name("deleted").is_none() && state.registry.by_id("id").is_none()
+        );
     }
 
     #[test]
@@ -558,10 +654,28 @@ mod tests {
             phase: Phase::Served as i32,
             voters: Vec::new(),
         };
-        state.slots.applied(&SplitsRecord { shards: 2, splits: vec![split] });
+        state.slots.applied(&SplitsRecord {
+            shards: 2,
+            splits: vec![split],
+        });
         assert_eq!(state.slots.placement().group_of(5_000), 3, "calls go there");
-        assert_eq!((state.shown_placement().group_of(5_000), state.shown_placement().serving()), (1, vec![1, 2]));
-        state.group(3).expect("there may be four").set_serving(with_all_rows());
-        assert_eq!((state.shown_placement().group_of(5_000), state.shown_placement().serving()), (3, vec![1, 2, 3]));
+        assert_eq!(
+            (
+                state.shown_placement().group_of(5_000),
+                state.shown_placement().serving()
+            ),
+            (1, vec![1, 2])
+        );
+        state
+            .group(3)
+            .expect("there may be four")
+            .set_serving(with_all_rows());
+        assert_eq!(
+            (
+                state.shown_placement().group_of(5_000),
+                state.shown_placement().serving()
+            ),
+            (3, vec![1, 2, 3])
+        );
     }
 }

@@ -78,7 +78,20 @@ impl PendingQuery {
         let (events, receiver) = mpsc::unbounded_channel();
         let of_run = OnceLock::new();
         let (is_taken, held) = (AtomicBool::new(false), AtomicBool::new(false));
-        (Arc::new(Self { id, entity, run, query, of_run, events, is_taken, held, is_answered: false.into() }), receiver)
+        (
+            Arc::new(Self {
+                id,
+                entity,
+                run,
+                query,
+                of_run,
+                events,
+                is_taken,
+                held,
+                is_answered: false.into(),
+            }),
+            receiver,
+        )
     }
 
     /// The query as it is offered to the node that owns the task queue.
@@ -91,7 +104,11 @@ impl PendingQuery {
             run_id: self.run.to_string(),
             sticky,
             versioning: self.of_run.get().and_then(|asked| asked.versioning.clone()),
-            normal_queue: self.of_run.get().map(|asked| asked.task_queue.clone()).unwrap_or_default(),
+            normal_queue: self
+                .of_run
+                .get()
+                .map(|asked| asked.task_queue.clone())
+                .unwrap_or_default(),
             nexus: false,
         }
     }
@@ -159,8 +176,13 @@ impl QueryIndex {
 
 impl PendingQueries {
     pub(crate) fn register(&self, pending: Arc<PendingQuery>) -> QueryGuard<'_> {
-        lock(&self.known).by_id.insert(pending.id.clone(), Arc::clone(&pending));
-        QueryGuard { queries: self, pending }
+        lock(&self.known)
+            .by_id
+            .insert(pending.id.clone(), Arc::clone(&pending));
+        QueryGuard {
+            queries: self,
+            pending,
+        }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -175,7 +197,10 @@ impl PendingQueries {
     /// Lets the run's next workflow task carry the query. Returns false if too many queries wait for that task.
     pub(crate) fn buffer(&self, pending: &Arc<PendingQuery>, max: usize) -> bool {
         let mut known = lock(&self.known);
-        let waiting = known.buffered.entry((pending.entity.clone(), pending.run)).or_default();
+        let waiting = known
+            .buffered
+            .entry((pending.entity.clone(), pending.run))
+            .or_default();
         if waiting.iter().any(|other| other.id == pending.id) {
             return true;
         }
@@ -194,8 +219,11 @@ impl PendingQueries {
     /// The queries that a starting workflow task carries.
     pub(crate) fn attach(&self, entity: &EntityKey, run: RunId) -> BTreeMap<String, WorkflowQuery> {
         let waiting = self.waiting(entity, run);
-        let open = waiting.into_iter().filter(|pending| !pending.is_answered.load(Ordering::Acquire));
-        open.map(|pending| (pending.id.clone(), pending.query.clone())).collect()
+        let open = waiting
+            .into_iter()
+            .filter(|pending| !pending.is_answered.load(Ordering::Acquire));
+        open.map(|pending| (pending.id.clone(), pending.query.clone()))
+            .collect()
     }
 
     fn waiting(&self, entity: &EntityKey, run: RunId) -> Vec<Arc<PendingQuery>> {
@@ -203,14 +231,20 @@ impl PendingQueries {
         if known.buffered.is_empty() {
             return Vec::new();
         }
-        known.buffered.get(&(entity.clone(), run)).cloned().unwrap_or_default()
+        known
+            .buffered
+            .get(&(entity.clone(), run))
+            .cloned()
+            .unwrap_or_default()
     }
 
     /// A completion of the run's workflow task is about to be applied. The queries that the task carried wait for its
     /// result.
     pub(crate) fn claim(&self, entity: &EntityKey, run: RunId) -> AnsweredByCompletion {
         let queries = self.waiting(entity, run);
-        queries.iter().for_each(|pending| pending.held.store(true, Ordering::Release));
+        queries
+            .iter()
+            .for_each(|pending| pending.held.store(true, Ordering::Release));
         AnsweredByCompletion { queries }
     }
 }
@@ -243,15 +277,26 @@ mod tests {
     use super::*;
 
     fn pending(id: &str) -> (Arc<PendingQuery>, mpsc::UnboundedReceiver<QueryEvent>) {
-        let entity = EntityKey { namespace_id: "n".into(), workflow_id: "w".into() };
-        PendingQuery::new(id.into(), entity, RunId::from_bytes([1; 16]), WorkflowQuery::default())
+        let entity = EntityKey {
+            namespace_id: "n".into(),
+            workflow_id: "w".into(),
+        };
+        PendingQuery::new(
+            id.into(),
+            entity,
+            RunId::from_bytes([1; 16]),
+            WorkflowQuery::default(),
+        )
     }
 
     #[test]
     fn a_completion_answers_some_queries_and_releases_the_others() {
         let queries = PendingQueries::default();
         let ((first, mut first_events), (second, mut second_events)) = (pending("a"), pending("b"));
-        let _registered = (queries.register(Arc::clone(&first)), queries.register(Arc::clone(&second)));
+        let _registered = (
+            queries.register(Arc::clone(&first)),
+            queries.register(Arc::clone(&second)),
+        );
         assert!(queries.buffer(&first, 2) && queries.buffer(&second, 2));
         assert!(queries.buffer(&first, 2), "the same query is carried once");
         assert!(!queries.buffer(&pending("c").0, 2), "there are two");
@@ -259,11 +304,19 @@ mod tests {
         assert_eq!(carried.keys().collect::<Vec<_>>(), ["a", "b"]);
 
         let completion = queries.claim(&first.entity, first.run);
-        assert!(first.is_claimed() && second.is_claimed(), "neither is sent to another worker meanwhile");
+        assert!(
+            first.is_claimed() && second.is_claimed(),
+            "neither is sent to another worker meanwhile"
+        );
         completion.answer("a", QueryOutcome::Answered(None));
         drop(completion);
-        assert!(matches!(first_events.try_recv(), Ok(QueryEvent::Answered(QueryOutcome::Answered(None)))));
-        assert!(matches!(second_events.try_recv(), Ok(QueryEvent::Released)) && !second.is_claimed());
+        assert!(matches!(
+            first_events.try_recv(),
+            Ok(QueryEvent::Answered(QueryOutcome::Answered(None)))
+        ));
+        assert!(
+            matches!(second_events.try_recv(), Ok(QueryEvent::Released)) && !second.is_claimed()
+        );
     }
 
     #[test]

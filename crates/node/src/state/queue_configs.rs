@@ -23,16 +23,27 @@ pub(crate) struct QueueConfigs(pub(super) Mutex<BTreeMap<(String, i32, String), 
 
 impl QueueConfigs {
     pub(crate) fn get(&self, namespace_id: &str, kind: i32, name: &str) -> Option<TaskQueueConfig> {
-        lock(&self.0).get(&(namespace_id.to_string(), kind, name.to_string())).cloned()
+        lock(&self.0)
+            .get(&(namespace_id.to_string(), kind, name.to_string()))
+            .cloned()
     }
 }
 
 impl NodeState {
-    pub(super) fn load_queue_configurations(&self, metadata: &Shard, now: Timestamp) -> Result<(), StorageError> {
+    pub(super) fn load_queue_configurations(
+        &self,
+        metadata: &Shard,
+        now: Timestamp,
+    ) -> Result<(), StorageError> {
         for namespace in self.registry.all() {
             self.limit_queues(&namespace, now);
-            let entity = EntityKey { namespace_id: namespace.id.clone(), workflow_id: String::new() };
-            for (row_id, config) in metadata.records_of::<TaskQueueConfig>(&entity, Table::TaskQueueConfig, None)? {
+            let entity = EntityKey {
+                namespace_id: namespace.id.clone(),
+                workflow_id: String::new(),
+            };
+            for (row_id, config) in
+                metadata.records_of::<TaskQueueConfig>(&entity, Table::TaskQueueConfig, None)?
+            {
                 self.configure_queue(&namespace.id, &row_id, config.encode_to_vec().into(), now);
             }
         }
@@ -42,34 +53,66 @@ impl NodeState {
     /// Nobody counts the permits of a deleted namespace: that would put it back into shards that have removed it.
     pub(super) fn limit_queues(&self, namespace: &NamespaceRecord, now: Timestamp) {
         let none = BTreeMap::new();
-        let limits = if namespace.state() == NamespaceState::Deleted { &none } else { &namespace.queue_limits };
+        let limits = if namespace.state() == NamespaceState::Deleted {
+            &none
+        } else {
+            &namespace.queue_limits
+        };
         self.dispatch.set_limits(&namespace.id, limits, now);
     }
 
     /// Takes the configuration of a task queue that the metadata group's log changed, or that its rows have.
-    pub(super) fn configure_queue(&self, namespace_id: &str, row_id: &[u8], value: Bytes, now: Timestamp) {
-        let Some((kind, name)) = task_queue_config::of_row_id(row_id) else { return };
-        let Ok(config) = TaskQueueConfig::decode(value) else { return };
+    pub(super) fn configure_queue(
+        &self,
+        namespace_id: &str,
+        row_id: &[u8],
+        value: Bytes,
+        now: Timestamp,
+    ) {
+        let Some((kind, name)) = task_queue_config::of_row_id(row_id) else {
+            return;
+        };
+        let Ok(config) = TaskQueueConfig::decode(value) else {
+            return;
+        };
         self.obey(namespace_id, kind, &name, &config, now);
         lock(&self.configured.0).insert((namespace_id.to_string(), kind, name), config);
     }
 
     /// A namespace is gone, and with it all that was set for its queues.
     pub(super) fn forget_queues(&self, namespace_id: &str, now: Timestamp) {
-        self.dispatch.set_limits(namespace_id, &BTreeMap::new(), now);
-        let gone: Vec<_> = lock(&self.configured.0).extract_if(.., |(id, ..), _| id == namespace_id).collect();
+        self.dispatch
+            .set_limits(namespace_id, &BTreeMap::new(), now);
+        let gone: Vec<_> = lock(&self.configured.0)
+            .extract_if(.., |(id, ..), _| id == namespace_id)
+            .collect();
         for ((_, kind, name), _) in gone {
             self.obey(namespace_id, kind, &name, &TaskQueueConfig::default(), now);
         }
     }
 
-    fn obey(&self, namespace_id: &str, kind: i32, name: &str, config: &TaskQueueConfig, now: Timestamp) {
+    fn obey(
+        &self,
+        namespace_id: &str,
+        kind: i32,
+        name: &str,
+        config: &TaskQueueConfig,
+        now: Timestamp,
+    ) {
         let kind = match TaskQueueType::try_from(kind) {
             Ok(TaskQueueType::Workflow) => QueueKind::Workflow,
             Ok(TaskQueueType::Activity) => QueueKind::Activity,
             Ok(TaskQueueType::Nexus) => QueueKind::Nexus,
             _ => return,
         };
-        self.dispatch.configure(&QueueKey { namespace_id: namespace_id.into(), name: name.into(), kind }, config, now);
+        self.dispatch.configure(
+            &QueueKey {
+                namespace_id: namespace_id.into(),
+                name: name.into(),
+                kind,
+            },
+            config,
+            now,
+        );
     }
 }

@@ -11,8 +11,11 @@ use mainstay_storage::StateView;
 use crate::lock;
 
 /// The node that takes a backup renews its leases more often than this.
-pub(crate) const LEASE: Knob<Duration> =
-    Knob::new("state remote checkpoints: lease", Duration::from_secs(120), &[Duration::from_secs(45)]);
+pub(crate) const LEASE: Knob<Duration> = Knob::new(
+    "state remote checkpoints: lease",
+    Duration::from_secs(120),
+    &[Duration::from_secs(45)],
+);
 
 struct Lease {
     checkpoint: Arc<dyn StateView>,
@@ -30,8 +33,17 @@ pub(crate) struct RemoteCheckpoints {
 
 impl RemoteCheckpoints {
     pub(crate) fn insert(&self, backup: u64, checkpoint: Arc<dyn StateView>, now: Timestamp) {
-        let before = lock(&self.leases).insert(backup, Lease { checkpoint, until: now + LEASE.get() });
-        debug_assert!(before.is_none(), "groups of one backup would have two checkpoints");
+        let before = lock(&self.leases).insert(
+            backup,
+            Lease {
+                checkpoint,
+                until: now + LEASE.get(),
+            },
+        );
+        debug_assert!(
+            before.is_none(),
+            "groups of one backup would have two checkpoints"
+        );
     }
 
     /// The checkpoint for a backup. Renews its lease.
@@ -44,7 +56,9 @@ impl RemoteCheckpoints {
 
     /// Ends a lease.
     pub(crate) fn remove(&self, backup: u64) -> Option<Arc<dyn StateView>> {
-        lock(&self.leases).remove(&backup).map(|lease| lease.checkpoint)
+        lock(&self.leases)
+            .remove(&backup)
+            .map(|lease| lease.checkpoint)
     }
 
     /// The time until a lease expires. `None` if there is none, or it has expired.
@@ -64,7 +78,14 @@ mod tests {
     fn a_checkpoint_stays_as_long_as_its_lease_is_renewed() {
         let (leases, second) = (RemoteCheckpoints::default(), Duration::from_secs(1));
         let at = |seconds: i64| Timestamp::from_nanos(seconds * 1_000_000_000);
-        leases.insert(7, MemoryState::default().export().expect("memory does not fail").into(), at(0));
+        leases.insert(
+            7,
+            MemoryState::default()
+                .export()
+                .expect("memory does not fail")
+                .into(),
+            at(0),
+        );
         assert!(leases.renew(8, at(1)).is_none() && leases.time_left(8, at(1)).is_none());
         assert_eq!(leases.time_left(7, at(119)), Some(second));
         assert!(leases.renew(7, at(119)).is_some());

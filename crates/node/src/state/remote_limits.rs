@@ -9,8 +9,11 @@ use mainstay_matching::QueueKey;
 use crate::lock;
 
 /// For so long after a worker has set a limit, eager activities may still bypass it.
-const KEPT_FOR: Knob<Duration> =
-    Knob::new("state remote limits: kept for", Duration::from_secs(2), &[Duration::from_secs(1)]);
+const KEPT_FOR: Knob<Duration> = Knob::new(
+    "state remote limits: kept for",
+    Duration::from_secs(2),
+    &[Duration::from_secs(1)],
+);
 
 /// All answers expire together, which also bounds their number.
 #[derive(Default)]

@@ -62,7 +62,10 @@ impl RestoreState {
 
     /// The fence, unless it is open. Takes no lock then.
     pub(crate) fn active_fence(&self) -> Option<FenceRecord> {
-        self.is_fenced.load(Ordering::Acquire).then(|| self.fence()).filter(|fence| fence.phase() != Phase::Open)
+        self.is_fenced
+            .load(Ordering::Acquire)
+            .then(|| self.fence())
+            .filter(|fence| fence.phase() != Phase::Open)
     }
 
     pub(crate) fn set_unchecked(&self, is_unchecked: bool) {
@@ -81,18 +84,25 @@ impl RestoreState {
 
     /// For calls that would otherwise say something wrong about a restore.
     pub(crate) fn ensure_known(&self) -> Result<(), Error> {
-        let unknown = || Error::Unavailable("this node has not reached its cluster yet; try again".into());
+        let unknown =
+            || Error::Unavailable("this node has not reached its cluster yet; try again".into());
         self.is_known().then_some(()).ok_or_else(unknown)
     }
 
     /// Whether nothing may be done to the outside world.
     pub(crate) fn is_held(&self) -> bool {
-        !self.is_released.load(Ordering::Acquire) || self.is_fenced.load(Ordering::Acquire) || self.is_unchecked()
+        !self.is_released.load(Ordering::Acquire)
+            || self.is_fenced.load(Ordering::Acquire)
+            || self.is_unchecked()
     }
 
     /// Which backup the cluster was restored from, if it was.
     pub(crate) fn record(&self) -> Option<Arc<RestoredRecord>> {
-        if self.was_restored.load(Ordering::Acquire) { lock(&self.record).clone() } else { None }
+        if self.was_restored.load(Ordering::Acquire) {
+            lock(&self.record).clone()
+        } else {
+            None
+        }
     }
 
     /// When the cluster was released after its restore; 0 if it is held or was never restored.
@@ -131,11 +141,21 @@ mod tests {
     fn nothing_is_done_before_it_is_known_that_it_may_be() {
         let restored = RestoreState::default();
         assert!(restored.is_held() && !restored.is_known() && restored.record().is_none());
-        assert!(matches!(restored.ensure_known(), Err(Error::Unavailable(_))));
-        restored.learn(Some(RestoredRecord { taken_ns: 5, ..RestoredRecord::default() }));
+        assert!(matches!(
+            restored.ensure_known(),
+            Err(Error::Unavailable(_))
+        ));
+        restored.learn(Some(RestoredRecord {
+            taken_ns: 5,
+            ..RestoredRecord::default()
+        }));
         let released = restored.released();
         assert!(restored.is_held() && restored.is_known());
-        restored.learn(Some(RestoredRecord { taken_ns: 5, released_ns: 9, ..RestoredRecord::default() }));
+        restored.learn(Some(RestoredRecord {
+            taken_ns: 5,
+            released_ns: 9,
+            ..RestoredRecord::default()
+        }));
         assert!(!restored.is_held() && released.now_or_never().is_some());
         assert_eq!(restored.record().map(|record| record.taken_ns), Some(5));
     }
@@ -150,7 +170,13 @@ mod tests {
     #[test]
     fn the_first_response_is_tracked_by_worker_and_run() {
         let (restored, run) = (RestoreState::default(), RunId::from_bytes);
-        assert!(restored.is_first_response(run([1; 16]), "a") && !restored.is_first_response(run([1; 16]), "a"));
-        assert!(restored.is_first_response(run([1; 16]), "b") && restored.is_first_response(run([2; 16]), "a"));
+        assert!(
+            restored.is_first_response(run([1; 16]), "a")
+                && !restored.is_first_response(run([1; 16]), "a")
+        );
+        assert!(
+            restored.is_first_response(run([1; 16]), "b")
+                && restored.is_first_response(run([2; 16]), "a")
+        );
     }
 }

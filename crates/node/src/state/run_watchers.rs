@@ -42,7 +42,11 @@ impl RunWatchers {
             refusals: 0,
         });
         waiting.waiters += 1;
-        Wait { waits: self, notify: Arc::clone(&waiting.notify), key }
+        Wait {
+            waits: self,
+            notify: Arc::clone(&waiting.notify),
+            key,
+        }
     }
 
     /// A call about a run was refused. Callers that wait for an accepted update are woken by that, as with Temporal.
@@ -75,7 +79,9 @@ impl RunWatchers {
 impl Wait<'_> {
     /// How many calls about the run were refused since the first of the waits began.
     pub(crate) fn refusals(&self) -> u64 {
-        lock(&self.waits.runs).get(&self.key).map_or(0, |waiting| waiting.refusals)
+        lock(&self.waits.runs)
+            .get(&self.key)
+            .map_or(0, |waiting| waiting.refusals)
     }
 
     /// Returns at the first change after this call, not after the first poll of the future.
@@ -87,9 +93,15 @@ impl Wait<'_> {
 impl Drop for Wait<'_> {
     fn drop(&mut self) {
         let mut runs = lock(&self.waits.runs);
-        debug_assert!(runs.contains_key(&self.key), "a run is watched until its last wait ends");
+        debug_assert!(
+            runs.contains_key(&self.key),
+            "a run is watched until its last wait ends"
+        );
         if let Some(waiting) = runs.get_mut(&self.key) {
-            debug_assert!(Arc::ptr_eq(&waiting.notify, &self.notify), "all waits for a run are woken together");
+            debug_assert!(
+                Arc::ptr_eq(&waiting.notify, &self.notify),
+                "all waits for a run are woken together"
+            );
             waiting.waiters -= 1;
             if waiting.waiters == 0 {
                 runs.remove(&self.key);
@@ -105,7 +117,10 @@ mod tests {
     use super::*;
 
     fn entity() -> EntityKey {
-        EntityKey { namespace_id: "n".into(), workflow_id: "w".into() }
+        EntityKey {
+            namespace_id: "n".into(),
+            workflow_id: "w".into(),
+        }
     }
 
     #[test]
@@ -116,7 +131,10 @@ mod tests {
         waits.wake(entity(), RunId::from_bytes([2; 16]));
         waits.wake(entity(), run);
         assert!(changed.now_or_never().is_some() && also.now_or_never().is_some());
-        assert!(first.changed().now_or_never().is_none(), "nothing changed since");
+        assert!(
+            first.changed().now_or_never().is_none(),
+            "nothing changed since"
+        );
     }
 
     #[test]

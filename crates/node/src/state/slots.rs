@@ -32,7 +32,10 @@ impl From<u32> for Place {
 impl Place {
     /// Where a workflow is that a request names.
     pub(crate) fn of_execution(namespace_id: &str, execution: Option<&WorkflowExecution>) -> Self {
-        Self::of_workflow(namespace_id, execution.map_or("", |execution| execution.workflow_id.as_str()))
+        Self::of_workflow(
+            namespace_id,
+            execution.map_or("", |execution| execution.workflow_id.as_str()),
+        )
     }
 
     /// Where the workflow of a worker's task is.
@@ -88,12 +91,18 @@ pub(crate) struct RowOwnership {
 impl RowOwnership {
     /// Decides by this table.
     pub(crate) fn by(placement: Arc<Placement>) -> Self {
-        Self { is_whole: placement.under_way().is_none(), placement }
+        Self {
+            is_whole: placement.under_way().is_none(),
+            placement,
+        }
     }
 
     /// The slots whose rows a shard may still have, though another one shows them.
     pub(crate) fn moved_from(&self, group: u32) -> std::ops::Range<u32> {
-        let split = self.placement.under_way().filter(|split| split.source == group && split.phase() == Phase::Served);
+        let split = self
+            .placement
+            .under_way()
+            .filter(|split| split.source == group && split.phase() == Phase::Served);
         split.map_or(0..0, |split| split.from..split.to)
     }
 

@@ -44,7 +44,11 @@ pub(crate) struct Seat<'a> {
 
 impl SparePolls {
     /// Decides where a poll waits. `poll`: how an entry would name it.
-    pub(crate) fn join<'a>(&'a self, queue: &'a QueueKey, poll: impl FnOnce() -> ReservedPoll) -> Seat<'a> {
+    pub(crate) fn join<'a>(
+        &'a self,
+        queue: &'a QueueKey,
+        poll: impl FnOnce() -> ReservedPoll,
+    ) -> Seat<'a> {
         let mut queues = lock(&self.0);
         let polls = queues.entry(queue.clone()).or_default();
         let turn = if polls.spare.len() < polls.at_owner {
@@ -55,11 +59,18 @@ impl SparePolls {
             polls.at_owner += 1;
             None
         };
-        Seat { polls: self, queue, turn }
+        Seat {
+            polls: self,
+            queue,
+            turn,
+        }
     }
 
     /// Takes a spare poll. It joins again if the sender is dropped.
-    pub(crate) fn reserve(&self, queue: &QueueKey) -> Option<(ReservedPoll, oneshot::Sender<WorkflowTask>)> {
+    pub(crate) fn reserve(
+        &self,
+        queue: &QueueKey,
+    ) -> Option<(ReservedPoll, oneshot::Sender<WorkflowTask>)> {
         let mut queues = lock(&self.0);
         let spare = &mut queues.get_mut(queue)?.spare;
         loop {
@@ -77,7 +88,10 @@ impl SparePolls {
     /// Ends the spare polls of a queue.
     pub(crate) fn end(&self, queue: &QueueKey) {
         if let Some(polls) = lock(&self.0).get_mut(queue) {
-            polls.spare.drain(..).for_each(|(_, tell)| drop(tell.send(Turn::End)));
+            polls
+                .spare
+                .drain(..)
+                .for_each(|(_, tell)| drop(tell.send(Turn::End)));
         }
     }
 }
@@ -86,7 +100,9 @@ impl Drop for Seat<'_> {
     fn drop(&mut self) {
         let was_spare = self.turn.take().is_some();
         let mut queues = lock(&self.polls.0);
-        let Some(polls) = queues.get_mut(self.queue) else { return };
+        let Some(polls) = queues.get_mut(self.queue) else {
+            return;
+        };
         if was_spare {
             polls.spare.retain(|(_, tell)| !tell.is_closed());
             return;
@@ -98,7 +114,10 @@ impl Drop for Seat<'_> {
             let _gone = tell.send(Turn::JoinAgain);
         }
         if polls.at_owner == 0 {
-            debug_assert!(polls.spare.is_empty(), "a spare poll would not see the tasks at the owner");
+            debug_assert!(
+                polls.spare.is_empty(),
+                "a spare poll would not see the tasks at the owner"
+            );
             queues.remove(self.queue);
         }
     }
@@ -111,7 +130,11 @@ mod tests {
     use super::*;
 
     fn queue() -> QueueKey {
-        QueueKey { namespace_id: "n".into(), name: "sticky".into(), kind: QueueKind::Workflow }
+        QueueKey {
+            namespace_id: "n".into(),
+            name: "sticky".into(),
+            kind: QueueKind::Workflow,
+        }
     }
 
     fn turn(seat: &mut Seat<'_>) -> Option<Turn> {
@@ -121,7 +144,8 @@ mod tests {
     #[test]
     fn every_second_poll_is_spare_and_takes_the_place_of_one_that_leaves_the_owner() {
         let (polls, queue) = (SparePolls::default(), queue());
-        let [first, mut second, third, mut fourth] = [(); 4].map(|()| polls.join(&queue, ReservedPoll::default));
+        let [first, mut second, third, mut fourth] =
+            [(); 4].map(|()| polls.join(&queue, ReservedPoll::default));
         assert!(first.turn.is_none() && third.turn.is_none());
         drop(first);
         assert!(matches!(turn(&mut second), Some(Turn::JoinAgain)) && turn(&mut fourth).is_none());
@@ -134,10 +158,18 @@ mod tests {
     #[test]
     fn a_poll_is_reserved_once_and_not_after_it_has_ended() {
         let (polls, queue) = (SparePolls::default(), queue());
-        let join = |identity: &str| polls.join(&queue, || ReservedPoll { identity: identity.into(), ..<_>::default() });
+        let join = |identity: &str| {
+            polls.join(&queue, || ReservedPoll {
+                identity: identity.into(),
+                ..<_>::default()
+            })
+        };
         let [_first, gone, _third, mut waits] = ["a", "gone", "c", "waits"].map(join);
         drop(gone);
-        assert_eq!(polls.reserve(&queue).expect("one waits").0.identity, "waits");
+        assert_eq!(
+            polls.reserve(&queue).expect("one waits").0.identity,
+            "waits"
+        );
         assert!(matches!(turn(&mut waits), Some(Turn::Reserved(_))));
         assert!(polls.reserve(&queue).is_none());
         let mut last = join("e");

@@ -33,7 +33,10 @@ impl UnwantedAttempts {
     pub(crate) fn take(&self) -> BTreeMap<(String, String), Vec<Attempt>> {
         let mut tokens: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for (namespace_id, control_queue, token) in std::mem::take(&mut *lock(&self.waiting)) {
-            tokens.entry((namespace_id, control_queue)).or_default().push(token);
+            tokens
+                .entry((namespace_id, control_queue))
+                .or_default()
+                .push(token);
         }
         tokens
     }

@@ -47,8 +47,17 @@ pub(crate) struct Update {
 
 impl Update {
     pub(crate) fn new(request: Request, memory: Option<Reservation>) -> Arc<Self> {
-        let id = request.meta.as_ref().map(|meta| meta.update_id.clone()).unwrap_or_default();
-        Arc::new(Self { id, request, fate: Mutex::default(), _memory: memory })
+        let id = request
+            .meta
+            .as_ref()
+            .map(|meta| meta.update_id.clone())
+            .unwrap_or_default();
+        Arc::new(Self {
+            id,
+            request,
+            fate: Mutex::default(),
+            _memory: memory,
+        })
     }
 
     pub(crate) fn fate(&self) -> Option<Fate> {
@@ -86,7 +95,12 @@ struct QueuedUpdate {
 
 impl QueuedUpdate {
     fn admitted(update: Arc<Update>) -> Self {
-        Self { update, sent_ns: 0, again: false, in_history: false }
+        Self {
+            update,
+            sent_ns: 0,
+            again: false,
+            in_history: false,
+        }
     }
 }
 
@@ -166,14 +180,21 @@ impl Updates {
     pub(crate) fn find(&self, entity: &EntityKey, run: RunId, id: &str) -> Option<Arc<Update>> {
         let tracked = lock(&self.tracked);
         let of_run = tracked.runs.get(&(entity.clone(), run))?;
-        of_run.waiting.iter().map(|waiting| &waiting.update).find(|update| update.id == id).cloned()
+        of_run
+            .waiting
+            .iter()
+            .map(|waiting| &waiting.update)
+            .find(|update| update.id == id)
+            .cloned()
     }
 
     /// Ids of a run's undecided updates.
     pub(crate) fn ids(&self, entity: &EntityKey, run: RunId) -> Vec<String> {
         let tracked = lock(&self.tracked);
         let of_run = tracked.runs.get(&(entity.clone(), run));
-        of_run.map(|of| of.waiting.iter().map(|w| w.update.id.clone()).collect()).unwrap_or_default()
+        of_run
+            .map(|of| of.waiting.iter().map(|w| w.update.id.clone()).collect())
+            .unwrap_or_default()
     }
 
     /// Admits an update to an open run, if the limits allow it.
@@ -202,9 +223,13 @@ impl Updates {
     pub(crate) fn evict_abandoned(&self, namespace_id: Option<&str>) {
         let UpdateIndex { runs, touched, .. } = &mut *lock(&self.tracked);
         let is_meant = |entity: &EntityKey| namespace_id.is_none_or(|id| id == entity.namespace_id);
-        for (key, of_run) in runs.iter_mut().filter(|((entity, _), of_run)| is_meant(entity) && of_run.held == 0) {
-            let is_abandoned =
-                |it: &mut QueuedUpdate| it.sent_ns == 0 && !it.in_history && Arc::strong_count(&it.update) == 1;
+        for (key, of_run) in runs
+            .iter_mut()
+            .filter(|((entity, _), of_run)| is_meant(entity) && of_run.held == 0)
+        {
+            let is_abandoned = |it: &mut QueuedUpdate| {
+                it.sent_ns == 0 && !it.in_history && Arc::strong_count(&it.update) == 1
+            };
             if of_run.waiting.extract_if(.., is_abandoned).count() > 0 {
                 sometimes!("update: evicted after its caller has gone");
                 touched.insert(key.clone());
@@ -215,16 +240,32 @@ impl Updates {
 
     /// Keeps an update that a reset brought back, for a caller that waits for it. `sent_ns`: the start time of the task
     /// that brought it to a worker who has not answered; 0 if the next task does.
-    pub(crate) fn follow(&self, group: u32, entity: &EntityKey, run: RunId, update: Arc<Update>, sent_ns: i64) {
+    pub(crate) fn follow(
+        &self,
+        group: u32,
+        entity: &EntityKey,
+        run: RunId,
+        update: Arc<Update>,
+        sent_ns: i64,
+    ) {
         let mut tracked = lock(&self.tracked);
         let of_run = tracked.runs.entry((entity.clone(), run)).or_default();
         of_run.group = group;
-        of_run.waiting.push(QueuedUpdate { update, sent_ns, again: false, in_history: true });
+        of_run.waiting.push(QueuedUpdate {
+            update,
+            sent_ns,
+            again: false,
+            in_history: true,
+        });
     }
 
     /// Keeps an update until the start with this request id creates its run.
     pub(crate) fn expect_start(&self, entity: &EntityKey, request_id: &str, update: Arc<Update>) {
-        let starting = UpdateAtStart { entity: entity.clone(), request_id: request_id.to_string(), update };
+        let starting = UpdateAtStart {
+            entity: entity.clone(),
+            request_id: request_id.to_string(),
+            update,
+        };
         lock(&self.tracked).starting.push(starting);
     }
 
@@ -232,13 +273,18 @@ impl Updates {
     pub(crate) fn forget_start(&self, update: &Arc<Update>) -> bool {
         let mut tracked = lock(&self.tracked);
         let before = tracked.starting.len();
-        tracked.starting.retain(|starting| !Arc::ptr_eq(&starting.update, update));
+        tracked
+            .starting
+            .retain(|starting| !Arc::ptr_eq(&starting.update, update));
         tracked.starting.len() < before
     }
 
     /// Whether no update waits for a worker's answer.
     pub(crate) fn is_empty(&self) -> bool {
-        !lock(&self.tracked).runs.values().any(|run| run.task.is_some() || run.needs_task())
+        !lock(&self.tracked)
+            .runs
+            .values()
+            .any(|run| run.task.is_some() || run.needs_task())
     }
 
     /// Whether an update waits for the start of its run.
@@ -250,10 +296,15 @@ impl Updates {
     /// their speculative tasks.
     pub(crate) fn abandon(&self, group: u32) -> Vec<(EntityKey, RunId, Option<u64>)> {
         let mut tracked = lock(&self.tracked);
-        let lost = tracked.runs.extract_if(.., |_, of_run| of_run.group == group);
+        let lost = tracked
+            .runs
+            .extract_if(.., |_, of_run| of_run.group == group);
         lost.map(|((entity, run), mut of_run)| {
             let fate = Fate::Aborted(Error::Moved);
-            of_run.waiting.drain(..).for_each(|waiting| waiting.update.end(fate.clone()));
+            of_run
+                .waiting
+                .drain(..)
+                .for_each(|waiting| waiting.update.end(fate.clone()));
             (entity, run, of_run.task.map(|task| task.speculative_id))
         })
         .collect()
@@ -269,11 +320,17 @@ impl Updates {
         }
         let of_run = runs.entry((entity.clone(), run)).or_default();
         of_run.group = group;
-        let mut ids: BTreeSet<String> = of_run.waiting.iter().map(|waiting| waiting.update.id.clone()).collect();
+        let mut ids: BTreeSet<String> = of_run
+            .waiting
+            .iter()
+            .map(|waiting| waiting.update.id.clone())
+            .collect();
         // If a call was repeated while its first attempt was under way, the same update is here twice. A worker gets it
         // once.
         let is_new = |one: &mut UpdateAtStart| is_of_run(one) && ids.insert(one.update.id.clone());
-        let begun = starting.extract_if(.., is_new).map(|one| QueuedUpdate::admitted(one.update));
+        let begun = starting
+            .extract_if(.., is_new)
+            .map(|one| QueuedUpdate::admitted(one.update));
         of_run.waiting.extend(begun);
     }
 
@@ -291,20 +348,27 @@ impl Updates {
         if tracked.runs.is_empty() {
             return Vec::new();
         }
-        let Some(of_run) = tracked.runs.get_mut(&(entity.clone(), run)) else { return Vec::new() };
+        let Some(of_run) = tracked.runs.get_mut(&(entity.clone(), run)) else {
+            return Vec::new();
+        };
         for waiting in &mut of_run.waiting {
             (waiting.sent_ns, waiting.again) = (started_ns, false);
         }
-        let is_new = |waiting: &&QueuedUpdate| !waiting.in_history && !prolonged.contains(&waiting.update.id);
+        let is_new = |waiting: &&QueuedUpdate| {
+            !waiting.in_history && !prolonged.contains(&waiting.update.id)
+        };
         let new = of_run.waiting.iter().filter(is_new);
-        new.map(|waiting| waiting.update.message(started_event_id - 1)).collect()
+        new.map(|waiting| waiting.update.message(started_event_id - 1))
+            .collect()
     }
 
     /// The history contains these updates as accepted, so they are no longer kept here.
     pub(crate) fn forget(&self, entity: &EntityKey, run: RunId, accepted: &BTreeSet<String>) {
         let mut tracked = lock(&self.tracked);
         if let Some(of_run) = tracked.runs.get_mut(&(entity.clone(), run)) {
-            of_run.waiting.retain(|waiting| !accepted.contains(&waiting.update.id));
+            of_run
+                .waiting
+                .retain(|waiting| !accepted.contains(&waiting.update.id));
         }
     }
 
@@ -312,19 +376,30 @@ impl Updates {
     pub(crate) fn wait_since(&self, entity: &EntityKey, run: RunId, started_ns: i64) -> bool {
         let tracked = lock(&self.tracked);
         let of_run = tracked.runs.get(&(entity.clone(), run));
-        let waits = |waiting: &QueuedUpdate| !waiting.in_history && (waiting.again || waiting.sent_ns != started_ns);
+        let waits = |waiting: &QueuedUpdate| {
+            !waiting.in_history && (waiting.again || waiting.sent_ns != started_ns)
+        };
         of_run.is_some_and(|of_run| of_run.waiting.iter().any(waits))
     }
 
     /// The requests that were sent with a task.
-    pub(crate) fn sent_with(&self, entity: &EntityKey, run: RunId, started_ns: i64) -> Vec<Request> {
+    pub(crate) fn sent_with(
+        &self,
+        entity: &EntityKey,
+        run: RunId,
+        started_ns: i64,
+    ) -> Vec<Request> {
         let tracked = lock(&self.tracked);
         if tracked.runs.is_empty() {
             return Vec::new();
         }
         let of_run = tracked.runs.get(&(entity.clone(), run));
-        let is_sent = |waiting: &&QueuedUpdate| !waiting.in_history && waiting.sent_ns == started_ns;
-        let sent = of_run.into_iter().flat_map(|of| &of.waiting).filter(is_sent);
+        let is_sent =
+            |waiting: &&QueuedUpdate| !waiting.in_history && waiting.sent_ns == started_ns;
+        let sent = of_run
+            .into_iter()
+            .flat_map(|of| &of.waiting)
+            .filter(is_sent);
         sent.map(|waiting| waiting.update.request.clone()).collect()
     }
 
@@ -338,7 +413,9 @@ impl Updates {
         mut fate: impl FnMut(&str, bool) -> Option<Fate>,
     ) {
         let mut tracked = lock(&self.tracked);
-        let Some(of_run) = tracked.runs.get_mut(&(entity.clone(), run)) else { return };
+        let Some(of_run) = tracked.runs.get_mut(&(entity.clone(), run)) else {
+            return;
+        };
         of_run.waiting.retain_mut(|waiting| {
             if waiting.sent_ns != started_ns {
                 return true;
@@ -384,13 +461,19 @@ impl Updates {
         };
         match &command.op {
             Some(Op::FireTimers(fire)) => {
-                let entities: BTreeSet<EntityKey> =
-                    fire.rows.iter().map(|row| key(&row.namespace_id, &row.workflow_id)).collect();
+                let entities: BTreeSet<EntityKey> = fire
+                    .rows
+                    .iter()
+                    .map(|row| key(&row.namespace_id, &row.workflow_id))
+                    .collect();
                 entities.iter().for_each(&mut add);
             }
             Some(Op::DeliverMessages(deliver)) => {
-                let entities: BTreeSet<EntityKey> =
-                    deliver.messages.iter().map(|message| key(&message.namespace_id, &message.workflow_id)).collect();
+                let entities: BTreeSet<EntityKey> = deliver
+                    .messages
+                    .iter()
+                    .map(|message| key(&message.namespace_id, &message.workflow_id))
+                    .collect();
                 entities.iter().for_each(&mut add);
             }
             // The outbox has already added the tasks of the workflows that get these outcomes.
@@ -405,7 +488,10 @@ impl Updates {
     pub(crate) fn attach_of(&self, command: &mut Command, senders: &BTreeSet<EntityKey>) {
         let tracked = lock(&self.tracked);
         if !tracked.runs.is_empty() {
-            command.speculative_tasks = senders.iter().flat_map(|sender| tasks_of(&tracked, sender)).collect();
+            command.speculative_tasks = senders
+                .iter()
+                .flat_map(|sender| tasks_of(&tracked, sender))
+                .collect();
         }
     }
 
@@ -417,9 +503,14 @@ impl Updates {
     /// The speculative tasks of a group's runs that no worker has taken.
     pub(crate) fn unstarted(&self, group: u32) -> Vec<(EntityKey, RunId, WorkflowTaskRecord)> {
         let tracked = lock(&self.tracked);
-        let of_group = tracked.runs.iter().filter(|(_, of_run)| of_run.group == group);
+        let of_group = tracked
+            .runs
+            .iter()
+            .filter(|(_, of_run)| of_run.group == group);
         of_group
-            .filter_map(|((entity, run), of_run)| Some((entity.clone(), *run, of_run.task.clone()?)))
+            .filter_map(|((entity, run), of_run)| {
+                Some((entity.clone(), *run, of_run.task.clone()?))
+            })
             .filter(|(_, _, task)| task.started_event_id == 0)
             .collect()
     }
@@ -436,7 +527,10 @@ impl Updates {
     /// Replaces a run's speculative task by its new state, unless the task is gone.
     pub(crate) fn replace_task(&self, entity: &EntityKey, run: RunId, task: WorkflowTaskRecord) {
         let mut tracked = lock(&self.tracked);
-        let kept = tracked.runs.get_mut(&(entity.clone(), run)).and_then(|of_run| of_run.task.as_mut());
+        let kept = tracked
+            .runs
+            .get_mut(&(entity.clone(), run))
+            .and_then(|of_run| of_run.task.as_mut());
         if let Some(kept) = kept.filter(|kept| kept.speculative_id == task.speculative_id) {
             *kept = task;
         }
@@ -448,7 +542,10 @@ impl Updates {
     pub(crate) fn drop_memory(&self, entity: &EntityKey, run: RunId) -> Option<u64> {
         let mut tracked = lock(&self.tracked);
         let of_run = tracked.runs.get_mut(&(entity.clone(), run))?;
-        of_run.waiting.iter_mut().for_each(|waiting| waiting.again = waiting.sent_ns != 0);
+        of_run
+            .waiting
+            .iter_mut()
+            .for_each(|waiting| waiting.again = waiting.sent_ns != 0);
         let void = of_run.task.take_if(|task| task.started_event_id != 0);
         drop(tracked);
         self.touch(entity, run);
@@ -463,7 +560,11 @@ impl Updates {
         }
         let key = (entity.clone(), run);
         // Whoever sent the completion that is being applied will look at the run afterwards.
-        if tracked.runs.get(&key).is_some_and(|of_run| of_run.held == 0) {
+        if tracked
+            .runs
+            .get(&key)
+            .is_some_and(|of_run| of_run.held == 0)
+        {
             tracked.touched.insert(key);
             drop(tracked);
             self.changed.notify_one();
@@ -489,17 +590,30 @@ impl Updates {
     }
 
     /// Brings a run's updates in line with its rows, and creates the speculative task that the run needs.
-    pub(crate) fn settle(&self, entity: &EntityKey, run: RunId, look: &Look<'_>, abort: &Error) -> Consequence {
+    pub(crate) fn settle(
+        &self,
+        entity: &EntityKey,
+        run: RunId,
+        look: &Look<'_>,
+        abort: &Error,
+    ) -> Consequence {
         let mut guard = lock(&self.tracked);
         let tracked = &mut *guard;
         let key = (entity.clone(), run);
-        let Some(of_run) = tracked.runs.get_mut(&key) else { return Consequence::default() };
+        let Some(of_run) = tracked.runs.get_mut(&key) else {
+            return Consequence::default();
+        };
         let mut consequence = Consequence::default();
-        of_run.waiting.retain(|waiting| !look.accepted.contains(&waiting.update.id));
+        of_run
+            .waiting
+            .retain(|waiting| !look.accepted.contains(&waiting.update.id));
         let open = look.record.filter(|record| record.close_ns == 0);
         if open.is_none() {
             consequence.ended = !of_run.waiting.is_empty();
-            of_run.waiting.drain(..).for_each(|waiting| waiting.update.end(Fate::Aborted(abort.clone())));
+            of_run
+                .waiting
+                .drain(..)
+                .for_each(|waiting| waiting.update.end(Fate::Aborted(abort.clone())));
         }
         let needs_task = of_run.needs_task();
         let of_no_use = |task: &mut WorkflowTaskRecord| {
@@ -514,7 +628,10 @@ impl Updates {
             of_run.task = open.and_then(|record| speculative::schedule(record, id, look.now));
             consequence.offer.clone_from(&of_run.task);
         }
-        debug_assert!(open.is_some() || of_run.task.is_none(), "a closed run has no speculative task");
+        debug_assert!(
+            open.is_some() || of_run.task.is_none(),
+            "a closed run has no speculative task"
+        );
         if of_run.waiting.is_empty() && of_run.task.is_none() && of_run.held == 0 {
             tracked.runs.remove(&key);
         }
@@ -545,34 +662,51 @@ impl Updates {
 /// An id that is larger than that of every earlier speculative task, also if another leader created it.
 fn next_id(last: &mut u64, record: Option<&RunRecord>, now: mainstay_base::Timestamp) -> u64 {
     let ended = record.map_or(0, |record| record.ended_speculative_id);
-    *last = (*last + 1).max(ended + 1).max(now.as_nanos().max(0).unsigned_abs());
+    *last = (*last + 1)
+        .max(ended + 1)
+        .max(now.as_nanos().max(0).unsigned_abs());
     *last
 }
 
 fn tasks_of(tracked: &UpdateIndex, entity: &EntityKey) -> Vec<SpeculativeTask> {
     let first = (entity.clone(), RunId::from_bytes([0; 16]));
-    let of_entity = tracked.runs.range(first..).take_while(|((other, _), _)| other == entity);
+    let of_entity = tracked
+        .runs
+        .range(first..)
+        .take_while(|((other, _), _)| other == entity);
     of_entity
         .filter_map(|((_, run), of_run)| {
             let task = of_run.task.clone()?;
-            Some(SpeculativeTask { run_id: run.to_string(), task: Some(task) })
+            Some(SpeculativeTask {
+                run_id: run.to_string(),
+                task: Some(task),
+            })
         })
         .collect()
 }
 
-fn check_limits(record: &RunRecord, waiting: &[QueuedUpdate], update: &Update) -> Result<(), Error> {
+fn check_limits(
+    record: &RunRecord,
+    waiting: &[QueuedUpdate],
+    update: &Update,
+) -> Result<(), Error> {
     let accepted = usize::try_from(record.open_update_count).unwrap_or(0);
-    let limited =
-        |message: String| Error::ResourceExhausted { cause: ResourceExhaustedCause::ConcurrentLimit, message };
+    let limited = |message: String| Error::ResourceExhausted {
+        cause: ResourceExhaustedCause::ConcurrentLimit,
+        message,
+    };
     let max = limits::UPDATES_IN_FLIGHT_MAX;
     if waiting.len() + accepted >= max {
-        let text = format!("limit on number of concurrent in-flight updates has been reached ({max})");
+        let text =
+            format!("limit on number of concurrent in-flight updates has been reached ({max})");
         return Err(limited(text));
     }
     let bytes: usize = waiting.iter().map(|w| w.update.request.encoded_len()).sum();
     let max = limits::UPDATES_IN_FLIGHT_BYTES_MAX;
     if bytes + update.request.encoded_len() > max {
-        return Err(limited(format!("limit on total payload size of in-flight updates has been reached ({max})")));
+        return Err(limited(format!(
+            "limit on total payload size of in-flight updates has been reached ({max})"
+        )));
     }
     let max = limits::UPDATES_MAX;
     if waiting.len() + usize::try_from(record.update_count).unwrap_or(0) >= max {
@@ -591,14 +725,26 @@ mod tests {
     use super::*;
 
     fn update(id: &str) -> Arc<Update> {
-        let meta = Some(Meta { update_id: id.into(), ..Meta::default() });
-        Update::new(Request { meta, ..Request::default() }, None)
+        let meta = Some(Meta {
+            update_id: id.into(),
+            ..Meta::default()
+        });
+        Update::new(
+            Request {
+                meta,
+                ..Request::default()
+            },
+            None,
+        )
     }
 
     #[test]
     fn an_update_that_comes_with_two_tries_of_one_start_is_sent_once() {
         let (updates, run) = (Updates::default(), RunId::from_bytes([1; 16]));
-        let entity = EntityKey { namespace_id: "n".into(), workflow_id: "w".into() };
+        let entity = EntityKey {
+            namespace_id: "n".into(),
+            workflow_id: "w".into(),
+        };
         let (first, again, other) = (update("u"), update("u"), update("v"));
         updates.expect_start(&entity, "r", Arc::clone(&first));
         updates.expect_start(&entity, "r", Arc::clone(&again));
@@ -607,41 +753,100 @@ mod tests {
         assert!(updates.ids(&entity, run).is_empty());
         updates.started(1, &entity, run, "r");
         assert_eq!(updates.ids(&entity, run), ["u", "v"]);
-        assert!(!updates.forget_start(&first) && !updates.forget_start(&other), "they wait for a worker");
-        assert!(updates.forget_start(&again), "its caller follows the one that waits");
+        assert!(
+            !updates.forget_start(&first) && !updates.forget_start(&other),
+            "they wait for a worker"
+        );
+        assert!(
+            updates.forget_start(&again),
+            "its caller follows the one that waits"
+        );
         let sent = updates.send(&entity, run, 5, 3, &BTreeSet::new());
-        assert_eq!(sent.iter().map(|message| message.protocol_instance_id.as_str()).collect::<Vec<_>>(), ["u", "v"]);
+        assert_eq!(
+            sent.iter()
+                .map(|message| message.protocol_instance_id.as_str())
+                .collect::<Vec<_>>(),
+            ["u", "v"]
+        );
     }
 
     #[test]
     fn an_update_is_sent_until_it_is_answered_and_never_twice_at_a_time() {
         let (updates, run) = (Updates::default(), RunId::from_bytes([1; 16]));
-        let entity = EntityKey { namespace_id: "n".into(), workflow_id: "w".into() };
-        let ids = |messages: Vec<Message>| messages.into_iter().map(|one| one.protocol_instance_id).collect::<Vec<_>>();
+        let entity = EntityKey {
+            namespace_id: "n".into(),
+            workflow_id: "w".into(),
+        };
+        let ids = |messages: Vec<Message>| {
+            messages
+                .into_iter()
+                .map(|one| one.protocol_instance_id)
+                .collect::<Vec<_>>()
+        };
         let none = BTreeSet::new();
-        updates.admit(1, &entity, run, &RunRecord::default(), update("u")).expect("is within the limits");
-        assert!(updates.wait_since(&entity, run, 5), "the next task must carry it");
+        updates
+            .admit(1, &entity, run, &RunRecord::default(), update("u"))
+            .expect("is within the limits");
+        assert!(
+            updates.wait_since(&entity, run, 5),
+            "the next task must carry it"
+        );
         assert_eq!(ids(updates.send(&entity, run, 5, 3, &none)), ["u"]);
         assert!(!updates.wait_since(&entity, run, 5));
 
         updates.end_sent(&entity, run, 5, |_, _| None);
-        assert_eq!(ids(updates.send(&entity, run, 6, 7, &none)), ["u"], "its task ended without an answer");
+        assert_eq!(
+            ids(updates.send(&entity, run, 6, 7, &none)),
+            ["u"],
+            "its task ended without an answer"
+        );
         let prolonged = BTreeSet::from(["u".to_string()]);
-        assert!(updates.send(&entity, run, 7, 9, &prolonged).is_empty(), "its worker still has it");
+        assert!(
+            updates.send(&entity, run, 7, 9, &prolonged).is_empty(),
+            "its worker still has it"
+        );
 
         updates.forget(&entity, run, &prolonged);
-        assert!(updates.ids(&entity, run).is_empty() && updates.send(&entity, run, 8, 11, &none).is_empty());
+        assert!(
+            updates.ids(&entity, run).is_empty()
+                && updates.send(&entity, run, 8, 11, &none).is_empty()
+        );
     }
 
     #[test]
     fn callers_ask_the_next_leader_when_this_one_loses_a_group() {
         let (updates, run) = (Updates::default(), RunId::from_bytes([1; 16]));
-        let entity = |id: &str| EntityKey { namespace_id: "n".into(), workflow_id: id.into() };
+        let entity = |id: &str| EntityKey {
+            namespace_id: "n".into(),
+            workflow_id: id.into(),
+        };
         let (lost, kept) = (update("u"), update("u"));
-        updates.admit(1, &entity("a"), run, &RunRecord::default(), Arc::clone(&lost)).expect("is within the limits");
-        updates.admit(2, &entity("b"), run, &RunRecord::default(), Arc::clone(&kept)).expect("is within the limits");
+        updates
+            .admit(
+                1,
+                &entity("a"),
+                run,
+                &RunRecord::default(),
+                Arc::clone(&lost),
+            )
+            .expect("is within the limits");
+        updates
+            .admit(
+                2,
+                &entity("b"),
+                run,
+                &RunRecord::default(),
+                Arc::clone(&kept),
+            )
+            .expect("is within the limits");
         assert_eq!(updates.abandon(1), [(entity("a"), run, None)]);
-        assert_eq!((lost.fate(), kept.fate()), (Some(Fate::Aborted(Error::Moved)), None));
-        assert!(updates.find(&entity("a"), run, "u").is_none() && updates.find(&entity("b"), run, "u").is_some());
+        assert_eq!(
+            (lost.fate(), kept.fate()),
+            (Some(Fate::Aborted(Error::Moved)), None)
+        );
+        assert!(
+            updates.find(&entity("a"), run, "u").is_none()
+                && updates.find(&entity("b"), run, "u").is_some()
+        );
     }
 }

@@ -15,23 +15,42 @@ pub(crate) struct VersionPolls(Mutex<BTreeMap<(String, Version), Timestamp>>);
 
 impl VersionPolls {
     /// A worker of a version polls now, and counts as there for `kept`.
-    pub(crate) fn polled(&self, namespace_id: &str, version: &Version, kept: Duration, now: Timestamp) {
+    pub(crate) fn polled(
+        &self,
+        namespace_id: &str,
+        version: &Version,
+        kept: Duration,
+        now: Timestamp,
+    ) {
         let mut polls = lock(&self.0);
-        if polls.insert((namespace_id.to_string(), version.clone()), now).is_none() {
+        if polls
+            .insert((namespace_id.to_string(), version.clone()), now)
+            .is_none()
+        {
             // There is a new one: time to forget others.
             polls.retain(|_, polled| is_kept(*polled, kept, now));
         }
     }
 
     /// The builds of a deployment whose workers count as there.
-    pub(crate) fn lately(&self, namespace_id: &str, deployment: &str, kept: Duration, now: Timestamp) -> Vec<String> {
+    pub(crate) fn lately(
+        &self,
+        namespace_id: &str,
+        deployment: &str,
+        kept: Duration,
+        now: Timestamp,
+    ) -> Vec<String> {
         let polls = lock(&self.0);
         let first = (namespace_id.to_string(), Version::new(deployment, ""));
         let of_deployment = polls
             .range(first..)
-            .take_while(|((namespace, version), _)| namespace == namespace_id && version.deployment == deployment);
+            .take_while(|((namespace, version), _)| {
+                namespace == namespace_id && version.deployment == deployment
+            });
         let lately = of_deployment.filter(|(_, polled)| is_kept(**polled, kept, now));
-        lately.map(|((_, version), _)| version.build.clone()).collect()
+        lately
+            .map(|((_, version), _)| version.build.clone())
+            .collect()
     }
 }
 

@@ -6,7 +6,9 @@ use std::sync::Mutex;
 
 use mainstay_api::temporal::enums::v1::WorkerStatus;
 use mainstay_api::temporal::worker::v1::{WorkerHeartbeat, WorkerInfo, WorkerListInfo};
-use mainstay_api::temporal::workflowservice::v1::{CountWorkersRequest, ListWorkersRequest, ListWorkersResponse};
+use mainstay_api::temporal::workflowservice::v1::{
+    CountWorkersRequest, ListWorkersRequest, ListWorkersResponse,
+};
 use mainstay_base::limits::LIST_PAGE_SIZE_MAX;
 use mainstay_base::{Duration, Knob, Timestamp};
 use mainstay_engine::Error;
@@ -16,7 +18,11 @@ use prost::Message;
 use crate::lock;
 
 /// A worker that has not reported for this long is forgotten.
-const KEPT: Knob<Duration> = Knob::new("state workers: kept", Duration::from_secs(300), &[Duration::from_secs(90)]);
+const KEPT: Knob<Duration> = Knob::new(
+    "state workers: kept",
+    Duration::from_secs(300),
+    &[Duration::from_secs(90)],
+);
 
 /// Workers remembered. The one that has been silent the longest is forgotten first.
 const WORKERS_MAX: usize = 100_000;
@@ -87,7 +93,10 @@ impl Workers {
 
     /// Takes a heartbeat. A worker that reports its shutdown is forgotten.
     pub(crate) fn record(&self, namespace_id: &str, heartbeat: WorkerHeartbeat, now: Timestamp) {
-        let key = (namespace_id.to_string(), heartbeat.worker_instance_key.clone());
+        let key = (
+            namespace_id.to_string(),
+            heartbeat.worker_instance_key.clone(),
+        );
         let mut known = lock(&self.0);
         known.forget(&key);
         if heartbeat.status() != WorkerStatus::Shutdown {
@@ -101,19 +110,34 @@ impl Workers {
     }
 
     /// One worker.
-    pub(crate) fn describe(&self, namespace_id: &str, key: &str, now: Timestamp) -> Result<WorkerInfo, Error> {
+    pub(crate) fn describe(
+        &self,
+        namespace_id: &str,
+        key: &str,
+        now: Timestamp,
+    ) -> Result<WorkerInfo, Error> {
         let mut known = lock(&self.0);
         known.forget_old(now);
-        let found = known.workers.get(&(namespace_id.to_string(), key.to_string()));
+        let found = known
+            .workers
+            .get(&(namespace_id.to_string(), key.to_string()));
         let missing = || Error::not_found(format!("Worker {key} not found"));
-        let heartbeat = found.map(|(.., heartbeat)| heartbeat.clone()).ok_or_else(missing)?;
-        Ok(WorkerInfo { worker_heartbeat: Some(heartbeat) })
+        let heartbeat = found
+            .map(|(.., heartbeat)| heartbeat.clone())
+            .ok_or_else(missing)?;
+        Ok(WorkerInfo {
+            worker_heartbeat: Some(heartbeat),
+        })
     }
 
     pub(crate) fn last_heartbeat(&self, namespace_id: &str, key: &str) -> Option<LastHeartbeat> {
         let known = lock(&self.0);
-        let (at, number, heartbeat) = known.workers.get(&(namespace_id.to_string(), key.to_string()))?;
-        let interval = heartbeat.elapsed_since_last_heartbeat.and_then(|it| it.try_into().ok());
+        let (at, number, heartbeat) = known
+            .workers
+            .get(&(namespace_id.to_string(), key.to_string()))?;
+        let interval = heartbeat
+            .elapsed_since_last_heartbeat
+            .and_then(|it| it.try_into().ok());
         Some(LastHeartbeat {
             at: *at,
             number: *number,
@@ -129,10 +153,17 @@ impl Workers {
         now: Timestamp,
     ) -> Result<i64, Error> {
         let mut count = 0;
-        self.visit(namespace_id, &request.query, request.include_system_workers, None, now, |_| {
-            count += 1;
-            true
-        })?;
+        self.visit(
+            namespace_id,
+            &request.query,
+            request.include_system_workers,
+            None,
+            now,
+            |_| {
+                count += 1;
+                true
+            },
+        )?;
         Ok(count)
     }
 
@@ -144,25 +175,46 @@ impl Workers {
         request: &ListWorkersRequest,
         now: Timestamp,
     ) -> Result<ListWorkersResponse, Error> {
-        let size = usize::try_from(request.page_size).ok().filter(|size| *size > 0).unwrap_or(usize::MAX);
+        let size = usize::try_from(request.page_size)
+            .ok()
+            .filter(|size| *size > 0)
+            .unwrap_or(usize::MAX);
         let after = match &*request.next_page_token {
             [] => None,
             [TOKEN_VERSION, key @ ..] if str::from_utf8(key).is_ok() => str::from_utf8(key).ok(),
             _ => return Err(Error::invalid("invalid next_page_token")),
         };
         let (mut page, mut bytes, mut more) = (Vec::new(), 0, false);
-        self.visit(namespace_id, &request.query, request.include_system_workers, after, now, |heartbeat| {
-            // The response has each worker in two forms.
-            bytes += 2 * heartbeat.encoded_len();
-            more = page.len() >= size || (bytes > LIST_PAGE_SIZE_MAX && !page.is_empty());
-            page.extend((!more).then(|| heartbeat.clone()));
-            !more
-        })?;
-        let last = page.last().filter(|_| more).map(|heartbeat| heartbeat.worker_instance_key.clone());
+        self.visit(
+            namespace_id,
+            &request.query,
+            request.include_system_workers,
+            after,
+            now,
+            |heartbeat| {
+                // The response has each worker in two forms.
+                bytes += 2 * heartbeat.encoded_len();
+                more = page.len() >= size || (bytes > LIST_PAGE_SIZE_MAX && !page.is_empty());
+                page.extend((!more).then(|| heartbeat.clone()));
+                !more
+            },
+        )?;
+        let last = page
+            .last()
+            .filter(|_| more)
+            .map(|heartbeat| heartbeat.worker_instance_key.clone());
         Ok(ListWorkersResponse {
             workers: page.iter().map(list_info).collect(),
-            workers_info: page.into_iter().map(|h| WorkerInfo { worker_heartbeat: Some(h) }).collect(),
-            next_page_token: last.map(|key| [&[TOKEN_VERSION], key.as_bytes()].concat()).unwrap_or_default().into(),
+            workers_info: page
+                .into_iter()
+                .map(|h| WorkerInfo {
+                    worker_heartbeat: Some(h),
+                })
+                .collect(),
+            next_page_token: last
+                .map(|key| [&[TOKEN_VERSION], key.as_bytes()].concat())
+                .unwrap_or_default()
+                .into(),
         })
     }
 
@@ -179,11 +231,18 @@ impl Workers {
         let query = WorkerQuery::parse(filter).map_err(Error::InvalidArgument)?;
         let mut known = lock(&self.0);
         known.forget_old(now);
-        let from = (namespace_id.to_string(), after.unwrap_or_default().to_string());
-        let own = known.workers.range(from..).take_while(|((namespace, _), _)| namespace == namespace_id);
+        let from = (
+            namespace_id.to_string(),
+            after.unwrap_or_default().to_string(),
+        );
+        let own = known
+            .workers
+            .range(from..)
+            .take_while(|((namespace, _), _)| namespace == namespace_id);
         let rest = own.filter(|((_, key), _)| Some(key.as_str()) != after);
         let is_shown = |heartbeat: &&WorkerHeartbeat| {
-            (with_system || !heartbeat.task_queue.starts_with(SYSTEM_QUEUES)) && query.matches(heartbeat)
+            (with_system || !heartbeat.task_queue.starts_with(SYSTEM_QUEUES))
+                && query.matches(heartbeat)
         };
         let mut found = rest.map(|(_, (.., heartbeat))| heartbeat).filter(is_shown);
         found.all(visit);
@@ -220,7 +279,11 @@ mod tests {
     }
 
     fn beat(key: &str, status: WorkerStatus) -> WorkerHeartbeat {
-        WorkerHeartbeat { worker_instance_key: key.into(), status: status as i32, ..WorkerHeartbeat::default() }
+        WorkerHeartbeat {
+            worker_instance_key: key.into(),
+            status: status as i32,
+            ..WorkerHeartbeat::default()
+        }
     }
 
     #[test]
@@ -228,10 +291,21 @@ mod tests {
         let workers = Workers::default();
         workers.record("n", beat("a", WorkerStatus::Running), at(0));
         workers.record("n", beat("b", WorkerStatus::Running), at(200));
-        assert!(workers.describe("n", "a", at(300)).is_ok() && workers.describe("m", "a", at(300)).is_err());
-        assert_eq!(workers.count("n", &CountWorkersRequest::default(), at(301)).expect("counts"), 1);
+        assert!(
+            workers.describe("n", "a", at(300)).is_ok()
+                && workers.describe("m", "a", at(300)).is_err()
+        );
+        assert_eq!(
+            workers
+                .count("n", &CountWorkersRequest::default(), at(301))
+                .expect("counts"),
+            1
+        );
         workers.record("n", beat("b", WorkerStatus::Shutdown), at(302));
-        assert_eq!(workers.describe("n", "b", at(303)), Err(Error::not_found("Worker b not found")));
+        assert_eq!(
+            workers.describe("n", "b", at(303)),
+            Err(Error::not_found("Worker b not found"))
+        );
         assert!(lock(&workers.0).by_age.is_empty());
     }
 
@@ -241,11 +315,21 @@ mod tests {
         for key in ["c", "a", "b"] {
             workers.record("n", beat(key, WorkerStatus::Running), at(0));
         }
-        let request = ListWorkersRequest { page_size: 2, ..ListWorkersRequest::default() };
+        let request = ListWorkersRequest {
+            page_size: 2,
+            ..ListWorkersRequest::default()
+        };
         let first = workers.list("n", &request, at(1)).expect("lists");
         assert_eq!(first.workers.len(), 2);
         let second = workers
-            .list("n", &ListWorkersRequest { next_page_token: first.next_page_token, ..request }, at(1))
+            .list(
+                "n",
+                &ListWorkersRequest {
+                    next_page_token: first.next_page_token,
+                    ..request
+                },
+                at(1),
+            )
             .expect("lists");
         assert_eq!((second.workers.len(), second.next_page_token.len()), (1, 0));
     }

@@ -9,12 +9,18 @@ use crate::clock::jumps::{ClockHistory, ClockHistoryStore, SAVE_EVERY};
 use crate::node::Node;
 
 /// The saved history. A directory without one starts from the time of its logs.
-pub(crate) async fn load<R: Runtime>(store: Arc<dyn ClockHistoryStore>, log_ns: i64) -> ClockHistory {
+pub(crate) async fn load<R: Runtime>(
+    store: Arc<dyn ClockHistoryStore>,
+    log_ns: i64,
+) -> ClockHistory {
     let history = store.load();
     if history.last_ns != 0 || log_ns == 0 {
         return history;
     }
-    let history = ClockHistory { last_ns: log_ns, ..history };
+    let history = ClockHistory {
+        last_ns: log_ns,
+        ..history
+    };
     // Before the first entry overwrites that time.
     save::<R>(store, history.clone()).await;
     history
@@ -25,13 +31,24 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     while !node.is_stopped() {
         // Takes a reading.
         let _ = node.retention_time();
-        save::<R>(Arc::clone(&node.config().clock_history), node.0.retention_clock.history()).await;
-        node.sleep_or_wake(SAVE_EVERY.get(), node.0.retention_clock.must_save.notified()).await;
+        save::<R>(
+            Arc::clone(&node.config().clock_history),
+            node.0.retention_clock.history(),
+        )
+        .await;
+        node.sleep_or_wake(
+            SAVE_EVERY.get(),
+            node.0.retention_clock.must_save.notified(),
+        )
+        .await;
     }
 }
 
 // Not an `async fn`: the compiler would not find the future of a node's start to be `Send`.
-fn save<R: Runtime>(store: Arc<dyn ClockHistoryStore>, history: ClockHistory) -> BoxFuture<'static, ()> {
+fn save<R: Runtime>(
+    store: Arc<dyn ClockHistoryStore>,
+    history: ClockHistory,
+) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         if let Err(error) = R::disk(move || store.save(&history)).await {
             tracing::warn!(component = "clock", %error, "the clock history was not saved; a restart may pause retention");

@@ -13,7 +13,8 @@ use crate::node::Node;
 use crate::routing::full_disks;
 use crate::state::disk_space::StoreUsage;
 
-const SAMPLE_EVERY: Knob<Duration> = Knob::near("upkeep disk space: sample every", Duration::from_secs(1));
+const SAMPLE_EVERY: Knob<Duration> =
+    Knob::near("upkeep disk space: sample every", Duration::from_secs(1));
 /// An idle node does not compact a store for less.
 const GARBAGE_BYTES_MIN: u64 = 8 << 20;
 /// After a compaction, a node with room pauses so many times as long as it took.
@@ -27,7 +28,8 @@ pub(crate) async fn watch<R: Runtime>(node: Node<R>) {
         if std::mem::replace(&mut was_full, is_full) != is_full {
             report(&node, is_full);
         }
-        node.sleep_or_wake(SAMPLE_EVERY.get(), node.0.disk.changed.notified()).await;
+        node.sleep_or_wake(SAMPLE_EVERY.get(), node.0.disk.changed.notified())
+            .await;
         sample(&node).await;
     }
 }
@@ -39,7 +41,11 @@ pub(crate) async fn sample<R: Runtime>(node: &Node<R>) {
         Ok(mut usage) => {
             usage.state.for_compaction += node.0.opening.log.disk_reserve().staged_bytes();
             node.0.disk.sampled(&budget, usage);
-            node.0.opening.log.disk_reserve().set(budget.room_for_replication(usage.both()));
+            node.0
+                .opening
+                .log
+                .disk_reserve()
+                .set(budget.room_for_replication(usage.both()));
         }
         // For example when too many files are open for a moment. If the disk is gone for good, the next write fails.
         Err(error) => {
@@ -49,7 +55,10 @@ pub(crate) async fn sample<R: Runtime>(node: &Node<R>) {
 }
 
 fn usage(stores: &Stores) -> Result<StoreUsage, StorageError> {
-    Ok(StoreUsage { log: stores.log.usage()?, state: stores.state.usage()? })
+    Ok(StoreUsage {
+        log: stores.log.usage()?,
+        state: stores.state.usage()?,
+    })
 }
 
 fn report<R: Runtime>(node: &Node<R>, is_full: bool) {
@@ -61,7 +70,11 @@ fn report<R: Runtime>(node: &Node<R>, is_full: bool) {
         );
     }
     let usage = node.0.disk.usage().both();
-    let consequence = if node.is_single_node() { "is refused" } else { "needs a majority of nodes with room" };
+    let consequence = if node.is_single_node() {
+        "is refused"
+    } else {
+        "needs a majority of nodes with room"
+    };
     tracing::warn!(
         component = "storage",
         used_bytes = usage.used,
@@ -85,14 +98,21 @@ pub(crate) async fn reclaim<R: Runtime>(node: Node<R>) {
         if node.is_stopped() || node.0.opening.log.barrier().await.is_err() {
             return;
         }
-        let (stores, live_log_bytes, is_full) = (node.0.stores.clone(), log_bytes(&node), full_disks::is_full(&node));
+        let (stores, live_log_bytes, is_full) = (
+            node.0.stores.clone(),
+            log_bytes(&node),
+            full_disks::is_full(&node),
+        );
         let begun = R::Instant::now();
         if let Err(error) = R::disk(move || compact(&stores, live_log_bytes, is_full)).await {
             R::fatal(&format!("the stores cannot be compacted: {error}"));
         }
         node.0.disk.changed.notify_one();
         let next = R::Instant::now() + begun.elapsed() * PAUSE_FACTOR;
-        while R::Instant::now() < next && !full_disks::is_full(&node) && node.every(SAMPLE_EVERY.get()).await {}
+        while R::Instant::now() < next
+            && !full_disks::is_full(&node)
+            && node.every(SAMPLE_EVERY.get()).await
+        {}
     }
 }
 
@@ -115,6 +135,7 @@ fn compact(stores: &Stores, live_log_bytes: u64, is_full: bool) -> Result<(), St
 
 /// Whether what may be freed is large against the tables that are written again.
 fn is_worth_compacting(state: &StoreFigures) -> bool {
-    let frees_blobs = state.tombstones > 0 && state.blob_bytes > state.table_bytes.max(GARBAGE_BYTES_MIN);
+    let frees_blobs =
+        state.tombstones > 0 && state.blob_bytes > state.table_bytes.max(GARBAGE_BYTES_MIN);
     frees_blobs || state.table_bytes > GARBAGE_BYTES_MIN && 2 * state.tombstones > state.keys
 }

@@ -13,28 +13,44 @@ use crate::routing::full_disks;
 use crate::upkeep::disk_space;
 
 /// Most rows of a workflow that takes less than this are overwritten or deleted before they reach the store.
-const WRITE_BACK_EVERY: Knob<Duration> =
-    Knob::new("write-back: time between two", Duration::from_secs(2), &[Duration::ZERO, Duration::from_secs(20)]);
+const WRITE_BACK_EVERY: Knob<Duration> = Knob::new(
+    "write-back: time between two",
+    Duration::from_secs(2),
+    &[Duration::ZERO, Duration::from_secs(20)],
+);
 const TICK: Knob<Duration> = Knob::near("upkeep flush: tick", Duration::from_secs(1));
 /// So that deletions free space soon.
-const FLUSH_EVERY_WHILE_FULL: Knob<Duration> =
-    Knob::near("upkeep flush: flush every while full", Duration::from_secs(3));
+const FLUSH_EVERY_WHILE_FULL: Knob<Duration> = Knob::near(
+    "upkeep flush: flush every while full",
+    Duration::from_secs(3),
+);
 /// A node that has applied less since its last flush is idle, and gives space back.
 const IDLE_BYTES: u64 = 1 << 20;
 /// What each log keeps in any case, and on a node that is idle or full.
-const KEPT_BYTES: Knob<[u64; 2]> =
-    Knob::new("log: bytes that are always kept", [4 << 20, 256 << 10], &[[16 << 10, 1_024]]);
+const KEPT_BYTES: Knob<[u64; 2]> = Knob::new(
+    "log: bytes that are always kept",
+    [4 << 20, 256 << 10],
+    &[[16 << 10, 1_024]],
+);
 /// What each log keeps for a peer, at least and at most.
-const PEER_BYTES: Knob<[u64; 2]> =
-    Knob::new("log: bytes kept for a peer", [256 << 10, 1 << 30], &[[32 << 10, 64 << 10]]);
+const PEER_BYTES: Knob<[u64; 2]> = Knob::new(
+    "log: bytes kept for a peer",
+    [256 << 10, 1 << 30],
+    &[[32 << 10, 64 << 10]],
+);
 
 /// Runs until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     let (mut last_flush, mut last_write_back) = (R::Instant::now(), R::Instant::now());
     let (mut log_bytes, mut may_have_garbage) = (0, true);
     loop {
-        let is_wanted =
-            node.within(R::Instant::now() + TICK.get(), node.state().flush_wanted.notified()).await.is_some();
+        let is_wanted = node
+            .within(
+                R::Instant::now() + TICK.get(),
+                node.state().flush_wanted.notified(),
+            )
+            .await
+            .is_some();
         if node.is_stopped() {
             return;
         }
@@ -47,16 +63,25 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
             write_back(&node).await;
         }
         let is_full = full_disks::is_full(&node);
-        let every = if is_full { FLUSH_EVERY_WHILE_FULL.get() } else { node.config().flush_every };
+        let every = if is_full {
+            FLUSH_EVERY_WHILE_FULL.get()
+        } else {
+            node.config().flush_every
+        };
         if node.is_stopped() || !is_wanted && last_flush.elapsed() < every {
             continue;
         }
         let applied_bytes = flush(&node).await;
-        sometimes!(applied_bytes > 0, "flush: state flushed but log not yet purged");
+        sometimes!(
+            applied_bytes > 0,
+            "flush: state flushed but log not yet purged"
+        );
         let gives_back = is_full || !is_wanted && applied_bytes < IDLE_BYTES;
         purge(&node, gives_back).await;
         let before = std::mem::replace(&mut log_bytes, disk_space::log_bytes(&node));
-        may_have_garbage |= node.0.opening.log.disk_reserve().take_garbage() || applied_bytes > 0 || log_bytes < before;
+        may_have_garbage |= node.0.opening.log.disk_reserve().take_garbage()
+            || applied_bytes > 0
+            || log_bytes < before;
         if gives_back && std::mem::take(&mut may_have_garbage) {
             node.0.disk.reclaim_wanted.notify_one();
         }
@@ -77,7 +102,10 @@ async fn write_back<R: Runtime>(node: &Node<R>) {
 
 /// Flushes if anything was applied since the last flush. Returns the bytes of those entries.
 async fn flush<R: Runtime>(node: &Node<R>) -> u64 {
-    let (bytes, state) = (node.state().unflushed_bytes.swap(0, Ordering::AcqRel), Arc::clone(&node.0.stores.state));
+    let (bytes, state) = (
+        node.state().unflushed_bytes.swap(0, Ordering::AcqRel),
+        Arc::clone(&node.0.stores.state),
+    );
     if bytes > 0
         && let Err(error) = R::disk(move || state.flush()).await
     {
@@ -93,12 +121,20 @@ async fn purge<R: Runtime>(node: &Node<R>, gives_back: bool) {
     let space = node.0.disk.room().max(0).unsigned_abs() + node.0.disk.usage().log.used;
     let for_recovery = (space / 4 / u64::from(node.group_count())).max(least);
     let for_peers = for_recovery.min(most);
-    let always = if gives_back { little } else { usual.min(for_peers) };
+    let always = if gives_back {
+        little
+    } else {
+        usual.min(for_peers)
+    };
     let limits = LogLimits {
         always,
         for_peers,
         for_recovery,
-        for_pins: if full_disks::is_full(node) { for_peers } else { space / 2 },
+        for_pins: if full_disks::is_full(node) {
+            for_peers
+        } else {
+            space / 2
+        },
     };
     for group in node.groups().cloned().collect::<Vec<_>>() {
         // A refused compaction is tried again after the next flush.
@@ -112,8 +148,14 @@ fn keep_log<R: Runtime>(node: &Node<R>) {
     let log_bytes = i64::try_from(node.0.disk.usage().log.used).unwrap_or(i64::MAX);
     let is_kept = node.archive_record().is_some() && node.0.disk.room() > log_bytes;
     let is_writer = node.archive_to_write().is_some();
-    let after = node.state().log_retention.keep_after(node.now(), node.log_ends(), is_writer);
+    let after = node
+        .state()
+        .log_retention
+        .keep_after(node.now(), node.log_ends(), is_writer);
     for (number, group) in node.groups().enumerate() {
-        group.pin_log_after(LogPin::Archive, is_kept.then(|| after.get(number).copied().unwrap_or_default()));
+        group.pin_log_after(
+            LogPin::Archive,
+            is_kept.then(|| after.get(number).copied().unwrap_or_default()),
+        );
     }
 }

@@ -16,7 +16,10 @@ use crate::state::admission::lag::Lag;
 
 const SLEEP: Knob<Duration> = Knob::near("upkeep scheduling lag: sleep", Duration::from_millis(10));
 /// How often the probe checks whether it is needed.
-const CHECK_EVERY: Knob<Duration> = Knob::near("upkeep scheduling lag: check every", Duration::from_millis(250));
+const CHECK_EVERY: Knob<Duration> = Knob::near(
+    "upkeep scheduling lag: check every",
+    Duration::from_millis(250),
+);
 /// The log is busy with so many syncs between two checks. Batches of proposals must not bring it below that.
 const BUSY_SYNCS: u64 = 8;
 
@@ -28,7 +31,11 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
         let next_check = R::Instant::now() + CHECK_EVERY.get();
         let before = std::mem::replace(&mut syncs, log.figures().syncs);
         let is_log_busy = syncs - before >= BUSY_SYNCS;
-        log.set_cpu_load(if is_log_busy { lag.cpu_load() } else { CpuLoad::Light });
+        log.set_cpu_load(if is_log_busy {
+            lag.cpu_load()
+        } else {
+            CpuLoad::Light
+        });
         let are_workers_behind = node.state().dispatch.workers(node.now()) == Workers::AreBehind;
         if !are_workers_behind && !is_log_busy {
             lag = Lag::default();
@@ -41,7 +48,9 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
             let late = nanos(R::Instant::now().saturating_duration_since(due));
             lag.record(late);
             if are_workers_behind {
-                node.state().command_limiter.set_cpu_saturated(lag.is_cpu_saturated());
+                node.state()
+                    .command_limiter
+                    .set_cpu_saturated(lag.is_cpu_saturated());
             }
         }
     }

@@ -21,9 +21,18 @@ async fn late_node(
     expect: u32,
     delay: Duration,
 ) -> (Arc<Bootstrap<TokioRuntime>>, String, Arc<FeatureLevel>) {
-    let listener = TokioRuntime::bind("127.0.0.1:0".parse().expect("an address")).await.expect("binds");
-    let address = TokioRuntime::local_address(&listener).expect("is bound").to_string();
-    let level = Arc::new(FeatureLevel::new("0.1.1", NEWEST, FIRST, Arc::clone(FeatureLevel::default().record())));
+    let listener = TokioRuntime::bind("127.0.0.1:0".parse().expect("an address"))
+        .await
+        .expect("binds");
+    let address = TokioRuntime::local_address(&listener)
+        .expect("is bound")
+        .to_string();
+    let level = Arc::new(FeatureLevel::new(
+        "0.1.1",
+        NEWEST,
+        FIRST,
+        Arc::clone(FeatureLevel::default().record()),
+    ));
     let me = MemberRecord {
         node_id,
         name: format!("node-{node_id}"),
@@ -32,8 +41,15 @@ async fn late_node(
         ..MemberRecord::default()
     };
     let peers = Peers::new(node_id, String::new());
-    let forming =
-        Bootstrap::open(peers.clone(), me, expect, Founding::default(), None, Arc::clone(&level), Box::new(|_| Ok(())));
+    let forming = Bootstrap::open(
+        peers.clone(),
+        me,
+        expect,
+        Founding::default(),
+        None,
+        Arc::clone(&level),
+        Box::new(|_| Ok(())),
+    );
     tokio::spawn(async move {
         tokio::time::sleep(delay).await;
         peers.serve(listener);
@@ -46,7 +62,10 @@ async fn a_founder_tells_the_level_as_soon_as_it_has_agreed() {
     let ((first, ..), (_second, address, _), (third, _, level)) =
         (new_node(1).await, new_node(2).await, new_node(3).await);
     // The second node only answers: its own search has not noticed the cluster yet.
-    let founded = first.form(std::slice::from_ref(&address)).await.expect("is founded");
+    let founded = first
+        .form(std::slice::from_ref(&address))
+        .await
+        .expect("is founded");
     let joined = third.form(&[address]).await.expect("joins");
     assert_eq!(joined.cluster_id, founded.cluster_id);
     assert_eq!((joined.level, level.now()), (NEWEST, NEWEST));
@@ -58,5 +77,8 @@ async fn form_waits_for_a_cluster_that_is_starting_before_it_founds_one_alone() 
     let (restored, address, _) = late_node(1, 1, Duration::from_secs(3)).await;
     let (empty, ..) = late_node(2, 1, Duration::ZERO).await;
     let existing = restored.form(&[]).await.expect("is founded");
-    assert_eq!(empty.form(&[address]).await.expect("joins").cluster_id, existing.cluster_id);
+    assert_eq!(
+        empty.form(&[address]).await.expect("joins").cluster_id,
+        existing.cluster_id
+    );
 }

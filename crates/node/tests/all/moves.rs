@@ -21,10 +21,17 @@ const SHARDS: usize = 4;
 async fn settled(node: &Node<TokioRuntime>, shards: usize) -> GetClusterStatusResponse {
     eventually(SETTLED_WITHIN, async || {
         let status = node.cluster_status().await;
-        let is_placed = status.replicas.len() == shards && status.replicas.iter().all(|known| known.placed);
-        let held = |node: &mainstay_api::admin::NodeStatus| node.groups.iter().all(|one| one.voter || one.group == 0);
+        let is_placed =
+            status.replicas.len() == shards && status.replicas.iter().all(|known| known.placed);
+        let held = |node: &mainstay_api::admin::NodeStatus| {
+            node.groups.iter().all(|one| one.voter || one.group == 0)
+        };
         // No move to a member is planned while it counts as dead, as it may for a moment on a busy machine.
-        let are_alive = status.nodes.iter().flat_map(|node| &node.member).all(|member| member.alive);
+        let are_alive = status
+            .nodes
+            .iter()
+            .flat_map(|node| &node.member)
+            .all(|member| member.alive);
         // A status has its members from before it asks them, and its next move from afterwards.
         let are_alive = are_alive && node.cluster_status().await.epoch == status.epoch;
         if is_placed && are_alive && status.next_move.is_empty() && status.nodes.iter().all(held) {
@@ -49,23 +56,54 @@ fn loads(status: &GetClusterStatusResponse) -> BTreeMap<u64, usize> {
 async fn new_nodes_get_their_share_and_nobody_notices() {
     let mut cluster = Cluster::new(3).await;
     let (done, ends) = (Arc::<AtomicU32>::default(), Arc::<AtomicBool>::default());
-    let client = |at: usize| tokio::spawn(work(cluster.node(at).clone(), at, done.clone(), ends.clone()));
+    let client = |at: usize| {
+        tokio::spawn(work(
+            cluster.node(at).clone(),
+            at,
+            done.clone(),
+            ends.clone(),
+        ))
+    };
     let clients: Vec<_> = (0..3).map(client).collect();
     let lists = tokio::spawn(look(cluster.node(1).clone(), done.clone(), ends.clone()));
     cluster.join(3, 4).await;
     // The new node serves shards of which it has no replica.
     let newer = tokio::spawn(look(cluster.node(3).clone(), done.clone(), ends.clone()));
     let status = settled(cluster.node(3), SHARDS).await;
-    assert_eq!(loads(&status), BTreeMap::from([(1, 3), (2, 3), (3, 3), (4, 3)]), "{status:#?}");
+    assert_eq!(
+        loads(&status),
+        BTreeMap::from([(1, 3), (2, 3), (3, 3), (4, 3)]),
+        "{status:#?}"
+    );
     let known = status.replicas[0].clone();
-    let to = (1..=4u64).find(|id| !known.nodes.contains(id)).expect("one has none");
+    let to = (1..=4u64)
+        .find(|id| !known.nodes.contains(id))
+        .expect("one has none");
     let (from, to) = (format!("node-{}", known.nodes[0]), format!("node-{to}"));
-    let request = MoveShardRequest { shard: 1, from: from.clone(), to: to.clone() };
+    let request = MoveShardRequest {
+        shard: 1,
+        from: from.clone(),
+        to: to.clone(),
+    };
     let before = done.load(Ordering::Acquire);
-    cluster.node(0).move_shard(request.clone()).await.expect("is decided");
+    cluster
+        .node(0)
+        .move_shard(request.clone())
+        .await
+        .expect("is decided");
     let status = settled(cluster.node(0), SHARDS).await;
-    assert!(status.replicas[0].reason.contains(&format!("from {from} to {to}")), "{:?}", status.replicas[0]);
-    let again = cluster.node(0).move_shard(request).await.expect_err("is done");
+    assert!(
+        status.replicas[0]
+            .reason
+            .contains(&format!("from {from} to {to}")),
+        "{:?}",
+        status.replicas[0]
+    );
+    let again = cluster
+        .node(0)
+        .move_shard(request)
+        .await
+        .expect_err("is done");
     assert!(again.to_string().contains("has no replica"), "{again}");
     assert!(done.load(Ordering::Acquire) > before, "work goes on");
     ends.store(true, Ordering::Release);
@@ -73,7 +111,10 @@ async fn new_nodes_get_their_share_and_nobody_notices() {
     for client in clients {
         numbers.push(client.await.expect("every call succeeded"));
     }
-    assert!(lists.await.expect("every list was whole") > 10 && newer.await.expect("every list was whole") > 10);
+    assert!(
+        lists.await.expect("every list was whole") > 10
+            && newer.await.expect("every list was whole") > 10
+    );
     for at in 0..4 {
         check(&cluster, at, &numbers).await;
     }
@@ -99,8 +140,16 @@ async fn five_replicas_survive_two_deaths() {
         start_workflow(cluster.node(number % 5), &format!("w-{number}")).await;
     }
     let status = cluster.node(4).cluster_status().await;
-    assert!(status.nodes.iter().all(|node| node.groups.len() == SHARDS + 1 && node.groups.iter().all(|one| one.voter)));
-    assert!(status.replicas.is_empty() && status.replicas_per_shard == 5, "{status:#?}");
+    assert!(
+        status
+            .nodes
+            .iter()
+            .all(|node| node.groups.len() == SHARDS + 1 && node.groups.iter().all(|one| one.voter))
+    );
+    assert!(
+        status.replicas.is_empty() && status.replicas_per_shard == 5,
+        "{status:#?}"
+    );
     cluster.kill(0).await;
     cluster.kill(2).await;
     for number in 0..20 {
@@ -126,18 +175,32 @@ async fn replicas_are_kept_through_deaths_and_splits() {
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
     let status = settled(cluster.node(2), SHARDS).await;
-    assert!(loads(&status).values().all(|load| (2..=3).contains(load)), "{status:#?}");
+    assert!(
+        loads(&status).values().all(|load| (2..=3).contains(load)),
+        "{status:#?}"
+    );
     let request = mainstay_api::admin::SplitShardRequest { shard: 2 };
-    eventually(SETTLED_WITHIN, async || cluster.node(4).split_shard(request).await).await;
+    eventually(SETTLED_WITHIN, async || {
+        cluster.node(4).split_shard(request).await
+    })
+    .await;
     crate::splits::until_done(cluster.node(3)).await;
     settled(cluster.node(3), SHARDS + 1).await;
     for at in 0..5 {
         for number in 0..40 {
-            assert_eq!(events(cluster.node(at), &format!("w-{number}")).await, 2, "w-{number} at {at}");
+            assert_eq!(
+                events(cluster.node(at), &format!("w-{number}")).await,
+                2,
+                "w-{number} at {at}"
+            );
         }
         let counted = cluster
             .node(at)
-            .count(EntityKind::Workflow, namespace(cluster.node(at)), String::new())
+            .count(
+                EntityKind::Workflow,
+                namespace(cluster.node(at)),
+                String::new(),
+            )
             .await
             .expect("counts")
             .count;

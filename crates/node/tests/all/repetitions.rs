@@ -26,15 +26,23 @@ struct Overloaded {
 
 impl Overloaded {
     fn answer(&self, body: Bytes) -> Result<Bytes, String> {
-        let Some(call::Call::Execute(execute)) = peer::Call::decode(body).expect("is a call").call else {
+        let Some(call::Call::Execute(execute)) = peer::Call::decode(body).expect("is a call").call
+        else {
             return Err("only commands are answered".into());
         };
         let id = execute.command.unwrap_or_default().workflow_id;
         if id.starts_with("lost") && lock(&self.seen).insert(id) {
             return Err("the answer is lost".into());
         }
-        let shed = Error::ResourceExhausted { cause: ResourceExhaustedCause::SystemOverloaded, message: "busy".into() };
-        Ok(peer::Answer { answer: Some(Answer::Refused(shed.into())) }.encode_to_vec().into())
+        let shed = Error::ResourceExhausted {
+            cause: ResourceExhaustedCause::SystemOverloaded,
+            message: "busy".into(),
+        };
+        Ok(peer::Answer {
+            answer: Some(Answer::Refused(shed.into())),
+        }
+        .encode_to_vec()
+        .into())
     }
 }
 
@@ -69,10 +77,18 @@ async fn a_command_that_may_have_been_applied_is_not_reported_as_shed() {
     }
     let repeated = refusals(&cluster, "lost").await;
     assert!(
-        !repeated.is_empty() && repeated.iter().all(|error| matches!(error, Error::Unavailable(_))),
+        !repeated.is_empty()
+            && repeated
+                .iter()
+                .all(|error| matches!(error, Error::Unavailable(_))),
         "{repeated:?}"
     );
     let first = refusals(&cluster, "first").await;
-    assert!(first.iter().any(|error| matches!(error, Error::ResourceExhausted { .. })), "{first:?}");
+    assert!(
+        first
+            .iter()
+            .any(|error| matches!(error, Error::ResourceExhausted { .. })),
+        "{first:?}"
+    );
     cluster.stop().await;
 }

@@ -6,8 +6,8 @@ use mainstay_node::Service;
 use mainstay_storage::{StateBatch, StateStore, StateView};
 
 use crate::cluster::{
-    Cluster, WAIT, close, closed, complete, do_activity, events, execution, namespace, schedule_activity,
-    start_workflow, until, workflow_task,
+    Cluster, WAIT, close, closed, complete, do_activity, events, execution, namespace,
+    schedule_activity, start_workflow, until, workflow_task,
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -17,7 +17,10 @@ async fn any_node_serves_any_call() {
         let node = |step: usize| cluster.node((number + step) % 3);
         let id = format!("w{number}");
         start_workflow(node(0), &id).await;
-        let waits = tokio::spawn(closed(node(2).clone(), Box::leak(id.clone().into_boxed_str())));
+        let waits = tokio::spawn(closed(
+            node(2).clone(),
+            Box::leak(id.clone().into_boxed_str()),
+        ));
         let task = workflow_task(node(1)).await;
         complete(node(2), task, schedule_activity()).await;
         do_activity(node(0)).await;
@@ -26,16 +29,34 @@ async fn any_node_serves_any_call() {
         assert_eq!(waits.await.expect("does not panic"), 1);
         for asked in 0..3 {
             assert_eq!(events(node(asked), &id).await, 11);
-            let described = node(asked).describe(namespace(node(asked)), execution(&id)).await.expect("describes");
-            assert_eq!(described.workflow_execution_info.expect("has facts").history_length, 11);
+            let described = node(asked)
+                .describe(namespace(node(asked)), execution(&id))
+                .await
+                .expect("describes");
+            assert_eq!(
+                described
+                    .workflow_execution_info
+                    .expect("has facts")
+                    .history_length,
+                11
+            );
         }
     }
     for asked in 0..3 {
         let node = cluster.node(asked);
-        let page = node.list(namespace(node), String::new(), 100, Vec::new()).await.expect("lists");
+        let page = node
+            .list(namespace(node), String::new(), 100, Vec::new())
+            .await
+            .expect("lists");
         assert_eq!(page.executions.len(), 6);
-        let unknown = node.describe(namespace(node), execution("nobody")).await.expect_err("is not there");
-        assert!(matches!(unknown, mainstay_engine::Error::NotFound(_)), "{unknown:?}");
+        let unknown = node
+            .describe(namespace(node), execution("nobody"))
+            .await
+            .expect_err("is not there");
+        assert!(
+            matches!(unknown, mainstay_engine::Error::NotFound(_)),
+            "{unknown:?}"
+        );
     }
     cluster.stop().await;
 }
@@ -44,7 +65,12 @@ async fn any_node_serves_any_call() {
 async fn an_address_from_a_greeting_outlasts_news_of_other_members() {
     let mut cluster = Cluster::new(3).await;
     let peers = cluster.peers(0).clone();
-    let knows = async |id| until(&format!("node {id} is not heard of"), || peers.address(id).is_some()).await;
+    let knows = async |id| {
+        until(&format!("node {id} is not heard of"), || {
+            peers.address(id).is_some()
+        })
+        .await
+    };
     cluster.join(3, 4).await;
     knows(4).await;
     let greeted = format!("localhost:{}", cluster.hosts[1].address.port());
@@ -73,7 +99,10 @@ async fn agree(cluster: &Cluster) {
             }
         }
         left = still;
-        assert!(begun.elapsed() < Duration::from_secs(60), "the replicas of {left:?} do not agree");
+        assert!(
+            begun.elapsed() < Duration::from_secs(60),
+            "the replicas of {left:?} do not agree"
+        );
     }
 }
 
@@ -89,7 +118,10 @@ async fn a_damaged_replica_is_rebuilt_and_nobody_notices() {
             damage.begin([&group.to_be_bytes()[..], &[1]].concat());
             let begun = Instant::now();
             while damage.is_there() {
-                assert!(begun.elapsed() < WAIT, "the replica of shard {group} is not rebuilt");
+                assert!(
+                    begun.elapsed() < WAIT,
+                    "the replica of shard {group} is not rebuilt"
+                );
                 started += 1;
                 start_workflow(cluster.node(started % 3), &format!("{round} {started}")).await;
             }
@@ -97,7 +129,10 @@ async fn a_damaged_replica_is_rebuilt_and_nobody_notices() {
     }
     for asked in 0..3 {
         let node = cluster.node(asked);
-        let page = node.list(namespace(node), String::new(), 1000, Vec::new()).await.expect("lists");
+        let page = node
+            .list(namespace(node), String::new(), 1000, Vec::new())
+            .await
+            .expect("lists");
         assert_eq!(page.executions.len(), started.min(1000));
     }
     agree(&cluster).await;
@@ -108,10 +143,14 @@ async fn a_damaged_replica_is_rebuilt_and_nobody_notices() {
 fn all_rows(state: &dyn StateView) -> Vec<(Vec<u8>, Vec<u8>)> {
     let mut rows = Vec::new();
     for group in 1..5 {
-        let scanned = state.scan(&[0, 0, 0, group, 1], &[0, 0, 0, group, 2], &mut |key, value| {
-            rows.push((key.to_vec(), value.to_vec()));
-            true
-        });
+        let scanned = state.scan(
+            &[0, 0, 0, group, 1],
+            &[0, 0, 0, group, 2],
+            &mut |key, value| {
+                rows.push((key.to_vec(), value.to_vec()));
+                true
+            },
+        );
         scanned.expect("memory is readable");
     }
     rows
@@ -128,7 +167,10 @@ async fn a_replica_that_differs_is_found_and_rebuilt() {
     for at in 0..3 {
         // One byte of a row of each shard changes, on this node only.
         let state = &cluster.hosts[at].state;
-        until("the rows are not written back", || all_rows(&**state) == all_rows(&*cluster.state(at))).await;
+        until("the rows are not written back", || {
+            all_rows(&**state) == all_rows(&*cluster.state(at))
+        })
+        .await;
         for group in 1..5_u32 {
             let (mut changed, from) = (None, [&group.to_be_bytes()[..], &[1]].concat());
             let to = [&group.to_be_bytes()[..], &[2]].concat();

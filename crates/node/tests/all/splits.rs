@@ -16,14 +16,19 @@ use mainstay_base::EntityKind;
 use mainstay_node::{Node, Service};
 use mainstay_runtime_tokio::TokioRuntime;
 
-use crate::cluster::{Cluster, close, command, complete, events, eventually, execute, namespace, start_workflow};
+use crate::cluster::{
+    Cluster, close, command, complete, events, eventually, execute, namespace, start_workflow,
+};
 
 const WAIT: Duration = Duration::from_secs(20);
 const DONE_WITHIN: Duration = Duration::from_secs(90);
 
 /// Each client has its own queue, so that it gets the tasks of its own workflows.
 fn queue(client: usize) -> Option<TaskQueue> {
-    Some(TaskQueue { name: format!("q{client}"), ..TaskQueue::default() })
+    Some(TaskQueue {
+        name: format!("q{client}"),
+        ..TaskQueue::default()
+    })
 }
 
 async fn start(node: &Node<TokioRuntime>, client: usize, workflow_id: &str) {
@@ -34,22 +39,53 @@ async fn start(node: &Node<TokioRuntime>, client: usize, workflow_id: &str) {
         request_id: workflow_id.into(),
         ..Default::default()
     };
-    execute(node, workflow_id, Op::StartWorkflow(log::StartWorkflow { request: Some(request) })).await;
+    execute(
+        node,
+        workflow_id,
+        Op::StartWorkflow(log::StartWorkflow {
+            request: Some(request),
+        }),
+    )
+    .await;
 }
 
 async fn workflow_task(node: &Node<TokioRuntime>, client: usize, commands: Vec<commands::Command>) {
-    let request = api::PollWorkflowTaskQueueRequest { task_queue: queue(client), ..Default::default() };
-    let task = node.poll_workflow_task(namespace(node), request, WAIT).await;
-    complete(node, task.expect("polls").expect("a task within the time"), commands).await;
+    let request = api::PollWorkflowTaskQueueRequest {
+        task_queue: queue(client),
+        ..Default::default()
+    };
+    let task = node
+        .poll_workflow_task(namespace(node), request, WAIT)
+        .await;
+    complete(
+        node,
+        task.expect("polls").expect("a task within the time"),
+        commands,
+    )
+    .await;
 }
 
 async fn activity(node: &Node<TokioRuntime>, client: usize) {
-    let request = api::PollActivityTaskQueueRequest { task_queue: queue(client), ..Default::default() };
-    let task = node.poll_activity_task(namespace(node), request, Default::default(), WAIT).await;
-    let token = task.expect("polls").expect("a task within the time").token.expect("a token");
+    let request = api::PollActivityTaskQueueRequest {
+        task_queue: queue(client),
+        ..Default::default()
+    };
+    let task = node
+        .poll_activity_task(namespace(node), request, Default::default(), WAIT)
+        .await;
+    let token = task
+        .expect("polls")
+        .expect("a task within the time")
+        .token
+        .expect("a token");
     let workflow_id = token.workflow_id.clone();
-    let target = log::ActivityTarget { target: Some(log::activity_target::Target::Token(token)) };
-    let done = log::CompleteActivity { target: Some(target), ..Default::default() };
+    let target = log::ActivityTarget {
+        target: Some(log::activity_target::Target::Token(token)),
+    };
+    let done = log::CompleteActivity {
+        target: Some(target),
+        ..Default::default()
+    };
     execute(node, &workflow_id, Op::CompleteActivity(done)).await;
 }
 
@@ -58,15 +94,29 @@ fn schedule_activity(client: usize) -> Vec<commands::Command> {
         activity_id: "a".into(),
         activity_type: Some(ActivityType { name: "t".into() }),
         task_queue: queue(client),
-        start_to_close_timeout: Some(prost_types::Duration { seconds: 60, nanos: 0 }),
-        schedule_to_close_timeout: Some(prost_types::Duration { seconds: 60, nanos: 0 }),
+        start_to_close_timeout: Some(prost_types::Duration {
+            seconds: 60,
+            nanos: 0,
+        }),
+        schedule_to_close_timeout: Some(prost_types::Duration {
+            seconds: 60,
+            nanos: 0,
+        }),
         ..Default::default()
     };
-    command(CommandType::ScheduleActivityTask, Attributes::ScheduleActivityTaskCommandAttributes(attributes))
+    command(
+        CommandType::ScheduleActivityTask,
+        Attributes::ScheduleActivityTaskCommandAttributes(attributes),
+    )
 }
 
 /// Workflows with an activity each, one after the other at one node, until it is told to end. Every call must succeed.
-pub(crate) async fn work(node: Node<TokioRuntime>, client: usize, done: Arc<AtomicU32>, ends: Arc<AtomicBool>) -> u32 {
+pub(crate) async fn work(
+    node: Node<TokioRuntime>,
+    client: usize,
+    done: Arc<AtomicU32>,
+    ends: Arc<AtomicBool>,
+) -> u32 {
     let mut number = 0;
     while !ends.load(Ordering::Acquire) {
         start(&node, client, &format!("{client}-{number}")).await;
@@ -80,18 +130,29 @@ pub(crate) async fn work(node: Node<TokioRuntime>, client: usize, done: Arc<Atom
 }
 
 /// A list shows every workflow that was started before the call, and each one once.
-pub(crate) async fn look(node: Node<TokioRuntime>, done: Arc<AtomicU32>, ends: Arc<AtomicBool>) -> u32 {
+pub(crate) async fn look(
+    node: Node<TokioRuntime>,
+    done: Arc<AtomicU32>,
+    ends: Arc<AtomicBool>,
+) -> u32 {
     let mut looks = 0;
     while !ends.load(Ordering::Acquire) {
         let before = done.load(Ordering::Acquire) as usize;
         let listed = listed(&node, "ExecutionStatus = 'Completed'").await;
         assert!(listed >= before, "{listed} of {before} are listed");
         let counted = node
-            .count(EntityKind::Workflow, namespace(&node), "ExecutionStatus = 'Completed'".into())
+            .count(
+                EntityKind::Workflow,
+                namespace(&node),
+                "ExecutionStatus = 'Completed'".into(),
+            )
             .await
             .expect("counts")
             .count;
-        assert!(counted as usize >= before, "{counted} of {before} are counted");
+        assert!(
+            counted as usize >= before,
+            "{counted} of {before} are counted"
+        );
         looks += 1;
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
@@ -102,7 +163,10 @@ async fn listed(node: &Node<TokioRuntime>, filter: &str) -> usize {
     let mut ids = std::collections::BTreeSet::new();
     let mut token = Vec::new();
     loop {
-        let page = node.list(namespace(node), filter.into(), 100, token).await.expect("lists");
+        let page = node
+            .list(namespace(node), filter.into(), 100, token)
+            .await
+            .expect("lists");
         for row in page.executions {
             let id = row.execution.expect("has an id").workflow_id;
             assert!(ids.insert(id.clone()), "{id} is listed twice");
@@ -115,7 +179,11 @@ async fn listed(node: &Node<TokioRuntime>, filter: &str) -> usize {
 }
 
 async fn phase(node: &Node<TokioRuntime>) -> Option<Phase> {
-    node.cluster_status().await.splits.last().map(|split| split.phase())
+    node.cluster_status()
+        .await
+        .splits
+        .last()
+        .map(|split| split.phase())
 }
 
 async fn until(node: &Node<TokioRuntime>, wanted: Phase) {
@@ -134,12 +202,20 @@ pub(crate) async fn check(cluster: &Cluster, at: usize, numbers: &[u32]) {
     let node = cluster.node(at);
     for (client, number) in numbers.iter().enumerate() {
         for number in 0..*number {
-            assert_eq!(events(node, &format!("{client}-{number}")).await, 11, "{client}-{number}");
+            assert_eq!(
+                events(node, &format!("{client}-{number}")).await,
+                11,
+                "{client}-{number}"
+            );
         }
     }
     let all = numbers.iter().sum::<u32>() as usize;
     assert_eq!(listed(node, "").await, all);
-    let counted = node.count(EntityKind::Workflow, namespace(node), String::new()).await.expect("counts").count;
+    let counted = node
+        .count(EntityKind::Workflow, namespace(node), String::new())
+        .await
+        .expect("counts")
+        .count;
     assert_eq!(counted as usize, all);
 }
 
@@ -147,28 +223,63 @@ pub(crate) async fn check(cluster: &Cluster, at: usize, numbers: &[u32]) {
 async fn a_shard_is_split_and_nobody_notices() {
     let cluster = Cluster::new(3).await;
     let (done, ends) = (Arc::<AtomicU32>::default(), Arc::<AtomicBool>::default());
-    let client = |at: usize| tokio::spawn(work(cluster.node(at).clone(), at, done.clone(), ends.clone()));
+    let client = |at: usize| {
+        tokio::spawn(work(
+            cluster.node(at).clone(),
+            at,
+            done.clone(),
+            ends.clone(),
+        ))
+    };
     let clients: Vec<_> = (0..3).map(client).collect();
     let lists = tokio::spawn(look(cluster.node(1).clone(), done.clone(), ends.clone()));
     while done.load(Ordering::Acquire) < 30 {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    let split = cluster.node(2).split_shard(SplitShardRequest { shard: 2 }).await.expect("is decided").split;
+    let split = cluster
+        .node(2)
+        .split_shard(SplitShardRequest { shard: 2 })
+        .await
+        .expect("is decided")
+        .split;
     let split = split.expect("is told");
-    assert_eq!((split.source, split.target, split.from, split.to), (2, 5, 6_144, 8_192));
-    let refused = cluster.node(0).split_shard(SplitShardRequest { shard: 1 }).await.expect_err("one at a time");
-    assert!(refused.to_string().contains("shard 2 is being split"), "{refused}");
+    assert_eq!(
+        (split.source, split.target, split.from, split.to),
+        (2, 5, 6_144, 8_192)
+    );
+    let refused = cluster
+        .node(0)
+        .split_shard(SplitShardRequest { shard: 1 })
+        .await
+        .expect_err("one at a time");
+    assert!(
+        refused.to_string().contains("shard 2 is being split"),
+        "{refused}"
+    );
     until(cluster.node(0), Phase::Served).await;
     let served = done.load(Ordering::Acquire);
     until(cluster.node(0), Phase::Done).await;
-    assert!(done.load(Ordering::Acquire) > served, "work goes on while rows are dropped");
+    assert!(
+        done.load(Ordering::Acquire) > served,
+        "work goes on while rows are dropped"
+    );
     eventually(DONE_WITHIN, async || {
-        (done.load(Ordering::Acquire) > served + 20).then_some(()).ok_or("work has stopped")
+        (done.load(Ordering::Acquire) > served + 20)
+            .then_some(())
+            .ok_or("work has stopped")
     })
     .await;
     // The new shard can be split, too.
-    let again = cluster.node(1).split_shard(SplitShardRequest { shard: 5 }).await.expect("is decided").split;
-    assert_eq!(again.map(|split| (split.target, split.from)), Some((6, 7_168)));
+    let again = cluster
+        .node(1)
+        .split_shard(SplitShardRequest { shard: 5 })
+        .await
+        .expect("is decided")
+        .split;
+    assert_eq!(
+        again.map(|split| (split.target, split.from)),
+        Some((6, 7_168))
+    );
     eventually(DONE_WITHIN, async || {
         let splits = cluster.node(1).cluster_status().await.splits;
         (splits.len() >= 2).then_some(()).ok_or(splits)
@@ -197,7 +308,11 @@ async fn a_split_goes_on_when_leaders_die() {
         }
         numbers.push(20);
     }
-    cluster.node(0).split_shard(SplitShardRequest { shard: 3 }).await.expect("is decided");
+    cluster
+        .node(0)
+        .split_shard(SplitShardRequest { shard: 3 })
+        .await
+        .expect("is decided");
     for at in [0, 1, 2] {
         cluster.kill(at).await;
         tokio::time::sleep(Duration::from_millis(300)).await;
@@ -209,7 +324,11 @@ async fn a_split_goes_on_when_leaders_die() {
     until(cluster.node(1), Phase::Done).await;
     for (client, number) in numbers.iter().enumerate() {
         for number in 0..*number {
-            assert_eq!(events(cluster.node(2), &format!("{client}-{number}")).await, 2, "{client}-{number}");
+            assert_eq!(
+                events(cluster.node(2), &format!("{client}-{number}")).await,
+                2,
+                "{client}-{number}"
+            );
         }
     }
     for at in 0..3 {

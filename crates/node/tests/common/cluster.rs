@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use mainstay_api::log::{self, ActivityTarget, Command, CompleteActivity, StartWorkflow, activity_target, command::Op};
+use mainstay_api::log::{
+    self, ActivityTarget, Command, CompleteActivity, StartWorkflow, activity_target, command::Op,
+};
 use mainstay_api::record::MemberRecord;
 use mainstay_api::temporal::command::v1::{self as commands, command::Attributes};
 use mainstay_api::temporal::common::v1::{ActivityType, WorkflowExecution, WorkflowType};
@@ -15,7 +17,9 @@ use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_base::{Failpoint, Live};
 use mainstay_consensus::Peers;
 use mainstay_node::service::{HistoryQuery, Namespace, WorkflowTask};
-use mainstay_node::{ClusterContext, Config, FeatureLevel, Node, REPLICAS, Scaling, Service, Stores};
+use mainstay_node::{
+    ClusterContext, Config, FeatureLevel, Node, REPLICAS, Scaling, Service, Stores,
+};
 use mainstay_runtime::{AsyncRuntime, Runtime};
 use mainstay_storage::{MemoryLog, MemoryState, StateStore};
 
@@ -37,7 +41,15 @@ pub(crate) struct Host {
 impl Host {
     fn new(id: u64, address: std::net::SocketAddr) -> Self {
         let (log, state) = (Arc::default(), Arc::default());
-        Self { id, log, state, damage: Damage::default(), failpoint: Failpoint::default(), address, node: None }
+        Self {
+            id,
+            log,
+            state,
+            damage: Damage::default(),
+            failpoint: Failpoint::default(),
+            address,
+            node: None,
+        }
     }
 }
 
@@ -71,14 +83,22 @@ impl Cluster {
         let mut listeners = Vec::new();
         let mut founders = Vec::new();
         for number in 1..=size {
-            let listener = Rt::bind("127.0.0.1:0".parse().expect("an address")).await.expect("binds");
+            let listener = Rt::bind("127.0.0.1:0".parse().expect("an address"))
+                .await
+                .expect("binds");
             let address = Rt::local_address(&listener).expect("is bound");
             founders.push(member(number, &address.to_string(), number));
             listeners.push(listener);
             hosts.push(Host::new(number, address));
         }
-        let mut cluster =
-            Self { hosts, scaling: Live::default(), founders, replicas, row_takes, peers: BTreeMap::new() };
+        let mut cluster = Self {
+            hosts,
+            scaling: Live::default(),
+            founders,
+            replicas,
+            row_takes,
+            peers: BTreeMap::new(),
+        };
         let mut starting = Vec::new();
         for (at, listener) in listeners.into_iter().enumerate() {
             starting.push(Rt::spawn(cluster.start_node(at, listener, at as u64 + 1)));
@@ -103,16 +123,40 @@ impl Cluster {
             peers.set_address(founder.node_id, founder.peer_address.clone());
         }
         let name = format!("node-{}", at + 1);
-        let member = MemberRecord { name, ..member(id, &host.address.to_string(), incarnation) };
-        let clustering = ClusterContext { peers: peers.clone(), member, founders: self.founders.clone() };
-        let state = Faulty { disk: host.state.clone(), damage: host.damage.clone(), row_takes: self.row_takes };
-        let stores = Stores { log: host.log.clone(), state: Arc::new(state) };
+        let member = MemberRecord {
+            name,
+            ..member(id, &host.address.to_string(), incarnation)
+        };
+        let clustering = ClusterContext {
+            peers: peers.clone(),
+            member,
+            founders: self.founders.clone(),
+        };
+        let state = Faulty {
+            disk: host.state.clone(),
+            damage: host.damage.clone(),
+            row_takes: self.row_takes,
+        };
+        let stores = Stores {
+            log: host.log.clone(),
+            state: Arc::new(state),
+        };
         let writes_back = self.row_takes.is_zero();
-        let (replicas, failpoint, scaling) = (self.replicas, host.failpoint.clone(), self.scaling.clone());
-        let config = Config { cluster_id: "c".into(), replicas, writes_back, failpoint, scaling, ..Config::default() };
+        let (replicas, failpoint, scaling) =
+            (self.replicas, host.failpoint.clone(), self.scaling.clone());
+        let config = Config {
+            cluster_id: "c".into(),
+            replicas,
+            writes_back,
+            failpoint,
+            scaling,
+            ..Config::default()
+        };
         async move {
             peers.serve(listener);
-            host::start_in(config, stores, clustering).await.expect("starts")
+            host::start_in(config, stores, clustering)
+                .await
+                .expect("starts")
         }
     }
 
@@ -133,10 +177,14 @@ impl Cluster {
     /// The same for the rows whose keys end so.
     pub(crate) fn rows_ending_with(&self, at: usize, group: u32, end: &[u8]) -> usize {
         let mut count = 0;
-        let scanned = self.state(at).scan(&group.to_be_bytes(), &(group + 1).to_be_bytes(), &mut |key, _| {
-            count += usize::from(key.ends_with(end));
-            true
-        });
+        let scanned = self.state(at).scan(
+            &group.to_be_bytes(),
+            &(group + 1).to_be_bytes(),
+            &mut |key, _| {
+                count += usize::from(key.ends_with(end));
+                true
+            },
+        );
         scanned.expect("memory is readable");
         count
     }
@@ -166,7 +214,9 @@ impl Cluster {
 
     /// A new node, or one that has lost everything but its name.
     pub(crate) async fn join(&mut self, at: usize, id: u64) {
-        let listener = Rt::bind("127.0.0.1:0".parse().expect("an address")).await.expect("binds");
+        let listener = Rt::bind("127.0.0.1:0".parse().expect("an address"))
+            .await
+            .expect("binds");
         let address = Rt::local_address(&listener).expect("is bound");
         let host = Host::new(id, address);
         if at < self.hosts.len() {
@@ -186,12 +236,19 @@ impl Cluster {
             let votes = |node: &&mainstay_api::admin::NodeStatus| {
                 !node.groups.is_empty() && node.groups.iter().all(|group| group.voter)
             };
-            let voters: Vec<u64> =
-                status.nodes.iter().filter(votes).filter_map(|node| Some(node.member.as_ref()?.node_id)).collect();
+            let voters: Vec<u64> = status
+                .nodes
+                .iter()
+                .filter(votes)
+                .filter_map(|node| Some(node.member.as_ref()?.node_id))
+                .collect();
             if wanted.iter().all(|id| voters.contains(id)) {
                 return;
             }
-            assert!(begun.elapsed() < Duration::from_secs(40), "{wanted:?} do not vote: {status:#?}");
+            assert!(
+                begun.elapsed() < Duration::from_secs(40),
+                "{wanted:?} do not vote: {status:#?}"
+            );
             Rt::sleep(Duration::from_millis(200)).await;
         }
     }
@@ -206,10 +263,20 @@ impl Cluster {
 
     /// Which node leads most groups.
     pub(crate) async fn busiest(&self) -> usize {
-        let asked = self.hosts.iter().position(|host| host.node.is_some()).expect("one runs");
+        let asked = self
+            .hosts
+            .iter()
+            .position(|host| host.node.is_some())
+            .expect("one runs");
         let status = self.node(asked).cluster_status().await;
-        let leads = |node: &mainstay_api::admin::NodeStatus| node.groups.iter().filter(|group| group.leads).count();
-        let busiest = status.nodes.iter().max_by_key(|node| leads(node)).expect("there are nodes");
+        let leads = |node: &mainstay_api::admin::NodeStatus| {
+            node.groups.iter().filter(|group| group.leads).count()
+        };
+        let busiest = status
+            .nodes
+            .iter()
+            .max_by_key(|node| leads(node))
+            .expect("there are nodes");
         busiest.member.as_ref().expect("is known").node_id as usize - 1
     }
 }
@@ -227,17 +294,34 @@ fn member(id: u64, address: &str, incarnation: u64) -> MemberRecord {
 }
 
 pub(crate) fn queue() -> Option<TaskQueue> {
-    Some(TaskQueue { name: "q".into(), ..TaskQueue::default() })
+    Some(TaskQueue {
+        name: "q".into(),
+        ..TaskQueue::default()
+    })
 }
 
 pub(crate) fn execution(workflow_id: &str) -> WorkflowExecution {
-    WorkflowExecution { workflow_id: workflow_id.into(), run_id: String::new() }
+    WorkflowExecution {
+        workflow_id: workflow_id.into(),
+        run_id: String::new(),
+    }
 }
 
 /// A single node.
 pub(crate) async fn alone() -> Node<Rt> {
-    let stores = Stores { log: Arc::<MemoryLog>::default(), state: Arc::<MemoryState>::default() };
-    host::start(Config { cluster_id: "c".into(), ..Config::default() }, stores).await.expect("starts")
+    let stores = Stores {
+        log: Arc::<MemoryLog>::default(),
+        state: Arc::<MemoryState>::default(),
+    };
+    host::start(
+        Config {
+            cluster_id: "c".into(),
+            ..Config::default()
+        },
+        stores,
+    )
+    .await
+    .expect("starts")
 }
 
 pub(crate) fn namespace(node: &Node<Rt>) -> Namespace {
@@ -263,27 +347,62 @@ pub(crate) async fn start_workflow(node: &Node<Rt>, workflow_id: &str) {
         request_id: format!("start {workflow_id}"),
         ..Default::default()
     };
-    execute(node, workflow_id, Op::StartWorkflow(StartWorkflow { request: Some(request) })).await;
+    execute(
+        node,
+        workflow_id,
+        Op::StartWorkflow(StartWorkflow {
+            request: Some(request),
+        }),
+    )
+    .await;
 }
 
 pub(crate) async fn workflow_task(node: &Node<Rt>) -> WorkflowTask {
-    let request = api::PollWorkflowTaskQueueRequest { task_queue: queue(), ..Default::default() };
-    let task = node.poll_workflow_task(namespace(node), request, WAIT).await;
+    let request = api::PollWorkflowTaskQueueRequest {
+        task_queue: queue(),
+        ..Default::default()
+    };
+    let task = node
+        .poll_workflow_task(namespace(node), request, WAIT)
+        .await;
     task.expect("polls").expect("a task within the time")
 }
 
-pub(crate) async fn complete(node: &Node<Rt>, task: WorkflowTask, commands: Vec<commands::Command>) {
-    let request = api::RespondWorkflowTaskCompletedRequest { commands, ..Default::default() };
-    node.complete_workflow_task(namespace(node), task.token, request, Vec::new()).await.expect("completes");
+pub(crate) async fn complete(
+    node: &Node<Rt>,
+    task: WorkflowTask,
+    commands: Vec<commands::Command>,
+) {
+    let request = api::RespondWorkflowTaskCompletedRequest {
+        commands,
+        ..Default::default()
+    };
+    node.complete_workflow_task(namespace(node), task.token, request, Vec::new())
+        .await
+        .expect("completes");
 }
 
 pub(crate) async fn do_activity(node: &Node<Rt>) {
-    let request = api::PollActivityTaskQueueRequest { task_queue: queue(), ..Default::default() };
-    let task = node.poll_activity_task(namespace(node), request, Default::default(), WAIT).await;
-    let token = task.expect("polls").expect("a task within the time").token.expect("a token");
+    let request = api::PollActivityTaskQueueRequest {
+        task_queue: queue(),
+        ..Default::default()
+    };
+    let task = node
+        .poll_activity_task(namespace(node), request, Default::default(), WAIT)
+        .await;
+    let token = task
+        .expect("polls")
+        .expect("a task within the time")
+        .token
+        .expect("a token");
     let workflow_id = token.workflow_id.clone();
-    let target = ActivityTarget { target: Some(activity_target::Target::Token(token)) };
-    let done = CompleteActivity { target: Some(target), ..Default::default() };
+    let target = ActivityTarget {
+        target: Some(activity_target::Target::Token(token)),
+    };
+    let done = CompleteActivity {
+        target: Some(target),
+        ..Default::default()
+    };
     execute(node, &workflow_id, Op::CompleteActivity(done)).await;
 }
 
@@ -292,21 +411,40 @@ pub(crate) fn schedule_activity() -> Vec<commands::Command> {
         activity_id: "a".into(),
         activity_type: Some(ActivityType { name: "t".into() }),
         task_queue: queue(),
-        start_to_close_timeout: Some(prost_types::Duration { seconds: 60, nanos: 0 }),
-        schedule_to_close_timeout: Some(prost_types::Duration { seconds: 60, nanos: 0 }),
-        schedule_to_start_timeout: Some(prost_types::Duration { seconds: 60, nanos: 0 }),
+        start_to_close_timeout: Some(prost_types::Duration {
+            seconds: 60,
+            nanos: 0,
+        }),
+        schedule_to_close_timeout: Some(prost_types::Duration {
+            seconds: 60,
+            nanos: 0,
+        }),
+        schedule_to_start_timeout: Some(prost_types::Duration {
+            seconds: 60,
+            nanos: 0,
+        }),
         ..Default::default()
     };
-    command(CommandType::ScheduleActivityTask, Attributes::ScheduleActivityTaskCommandAttributes(attributes))
+    command(
+        CommandType::ScheduleActivityTask,
+        Attributes::ScheduleActivityTaskCommandAttributes(attributes),
+    )
 }
 
 pub(crate) fn close() -> Vec<commands::Command> {
     let attributes = commands::CompleteWorkflowExecutionCommandAttributes::default();
-    command(CommandType::CompleteWorkflowExecution, Attributes::CompleteWorkflowExecutionCommandAttributes(attributes))
+    command(
+        CommandType::CompleteWorkflowExecution,
+        Attributes::CompleteWorkflowExecutionCommandAttributes(attributes),
+    )
 }
 
 pub(crate) fn command(kind: CommandType, attributes: Attributes) -> Vec<commands::Command> {
-    vec![commands::Command { command_type: kind as i32, attributes: Some(attributes), ..Default::default() }]
+    vec![commands::Command {
+        command_type: kind as i32,
+        attributes: Some(attributes),
+        ..Default::default()
+    }]
 }
 
 pub(crate) async fn closed(node: Node<Rt>, workflow_id: &str) -> usize {
@@ -319,13 +457,25 @@ pub(crate) async fn closed(node: Node<Rt>, workflow_id: &str) -> usize {
     };
     let begun = Instant::now();
     let page = node.history(namespace(&node), query).await.expect("reads");
-    assert!(page.next.is_none(), "the wait for a close ended after {:?}", begun.elapsed());
+    assert!(
+        page.next.is_none(),
+        "the wait for a close ended after {:?}",
+        begun.elapsed()
+    );
     page.history.events.len()
 }
 
 pub(crate) async fn events(node: &Node<Rt>, workflow_id: &str) -> usize {
-    let query = HistoryQuery { execution: execution(workflow_id), ..HistoryQuery::default() };
-    node.history(namespace(node), query).await.expect("reads").history.events.len()
+    let query = HistoryQuery {
+        execution: execution(workflow_id),
+        ..HistoryQuery::default()
+    };
+    node.history(namespace(node), query)
+        .await
+        .expect("reads")
+        .history
+        .events
+        .len()
 }
 
 /// Waits until something is so.

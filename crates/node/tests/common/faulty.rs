@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mainstay_base::sync::lock;
-use mainstay_storage::{MemoryState, StateBatch, StateOp, StateStore, StateView, StorageError, Usage, Visit};
+use mainstay_storage::{
+    MemoryState, StateBatch, StateOp, StateStore, StateView, StorageError, Usage, Visit,
+};
 
 /// Rows with this prefix of their key are damaged.
 #[derive(Clone, Default)]
@@ -101,7 +103,10 @@ impl StateStore for Faulty {
     }
 
     fn export(&self) -> Result<Box<dyn StateView>, StorageError> {
-        Ok(Box::new(FaultyView(self.disk.export()?, self.damage.clone())))
+        Ok(Box::new(FaultyView(
+            self.disk.export()?,
+            self.damage.clone(),
+        )))
     }
 
     fn usage(&self) -> Result<Usage, StorageError> {

@@ -13,14 +13,23 @@ impl Limits {
     /// Of a process on this machine. What cannot be read limits nothing.
     #[must_use]
     pub fn of(process: u32) -> Self {
-        Self::from_tables(&read(format!("/proc/{process}/cgroup")), &read("/proc/self/mountinfo"))
+        Self::from_tables(
+            &read(format!("/proc/{process}/cgroup")),
+            &read("/proc/self/mountinfo"),
+        )
     }
 
     fn from_tables(groups: &str, mounts: &str) -> Self {
         let lowest = |controller, limit: fn(&Path) -> Option<u64>| {
-            directories(groups, mounts, controller).iter().filter_map(|directory| limit(directory)).min()
+            directories(groups, mounts, controller)
+                .iter()
+                .filter_map(|directory| limit(directory))
+                .min()
         };
-        Self { millicores: lowest("cpu", millicores), memory: lowest("memory", memory) }
+        Self {
+            millicores: lowest("cpu", millicores),
+            memory: lowest("memory", memory),
+        }
     }
 }
 
@@ -28,8 +37,12 @@ impl Limits {
 fn directories(groups: &str, mounts: &str, controller: &str) -> Vec<PathBuf> {
     let has_controller = |list: &str| list.split(',').any(|name| name == controller);
     let group = |is_wanted: &dyn Fn(&str) -> bool| {
-        let mut lines = groups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
-        lines.find(|(controllers, _)| is_wanted(controllers)).map(|(_, path)| path)
+        let mut lines = groups
+            .lines()
+            .filter_map(|line| line.split_once(':')?.1.split_once(':'));
+        lines
+            .find(|(controllers, _)| is_wanted(controllers))
+            .map(|(_, path)| path)
     };
     let of_mount = |line: &str| {
         let (place, kind) = line.split_once(" - ")?;
@@ -42,7 +55,12 @@ fn directories(groups: &str, mounts: &str, controller: &str) -> Vec<PathBuf> {
         };
         // A container may have only its own group mounted.
         let below = Path::new(path).strip_prefix(root).ok()?;
-        Some(below.ancestors().map(|group| point.join(group)).collect::<Vec<_>>())
+        Some(
+            below
+                .ancestors()
+                .map(|group| point.join(group))
+                .collect::<Vec<_>>(),
+        )
     };
     mounts.lines().filter_map(of_mount).flatten().collect()
 }
@@ -55,18 +73,28 @@ fn unescaped(path: &str) -> String {
 /// The words of a file that are numbers; "max" and -1 mean no limit.
 fn numbers(directory: &Path, name: &str) -> Vec<u64> {
     let text = fs::read_to_string(directory.join(name)).unwrap_or_default();
-    text.split_whitespace().map_while(|word| word.parse().ok()).collect()
+    text.split_whitespace()
+        .map_while(|word| word.parse().ok())
+        .collect()
 }
 
 fn memory(directory: &Path) -> Option<u64> {
     // Above `memory.high` a process is slowed down to a halt.
-    let limits = ["memory.max", "memory.high", "memory.limit_in_bytes"].map(|name| numbers(directory, name));
-    limits.into_iter().flatten().filter(|bytes| *bytes < UNLIMITED_FROM).min()
+    let limits =
+        ["memory.max", "memory.high", "memory.limit_in_bytes"].map(|name| numbers(directory, name));
+    limits
+        .into_iter()
+        .flatten()
+        .filter(|bytes| *bytes < UNLIMITED_FROM)
+        .min()
 }
 
 fn millicores(directory: &Path) -> Option<u64> {
-    let files = ["cpu.max", "cpu.cfs_quota_us", "cpu.cfs_period_us"].map(|name| numbers(directory, name));
-    let [quota, period] = files.concat()[..] else { return None };
+    let files =
+        ["cpu.max", "cpu.cfs_quota_us", "cpu.cfs_period_us"].map(|name| numbers(directory, name));
+    let [quota, period] = files.concat()[..] else {
+        return None;
+    };
     quota.saturating_mul(1_000).checked_div(period)
 }
 
@@ -95,8 +123,18 @@ mod tests {
             ("pod/app/cpu.max", "150000 100000"),
             ("other/memory.max", "4096"),
         ];
-        let found = limits("0::/pod/app\n", "30 23 0:26 / @ rw shared:4 - cgroup2 cgroup2 rw,nsdelegate\n", &files);
-        assert_eq!(found, Limits { millicores: Some(1_500), memory: Some(256 << 20) });
+        let found = limits(
+            "0::/pod/app\n",
+            "30 23 0:26 / @ rw shared:4 - cgroup2 cgroup2 rw,nsdelegate\n",
+            &files,
+        );
+        assert_eq!(
+            found,
+            Limits {
+                millicores: Some(1_500),
+                memory: Some(256 << 20)
+            }
+        );
     }
 
     #[test]
@@ -105,8 +143,15 @@ mod tests {
         let mounts = "1 0 0:1 /docker/a\\134x2db @/memory ro - cgroup cgroup rw,memory\n\
                       2 0 0:2 /docker/a\\134x2db @/cpu ro - cgroup cgroup rw,cpu,cpuacct\n";
         let with = |memory, quota| {
-            let cpu = [("cpu/cpu.cfs_quota_us", quota), ("cpu/cpu.cfs_period_us", "100000")];
-            limits(groups, mounts, &[("memory/memory.limit_in_bytes", memory), cpu[0], cpu[1]])
+            let cpu = [
+                ("cpu/cpu.cfs_quota_us", quota),
+                ("cpu/cpu.cfs_period_us", "100000"),
+            ];
+            limits(
+                groups,
+                mounts,
+                &[("memory/memory.limit_in_bytes", memory), cpu[0], cpu[1]],
+            )
         };
         let found = with("1073741824", "50000");
         assert_eq!((found.millicores, found.memory), (Some(500), Some(1 << 30)));

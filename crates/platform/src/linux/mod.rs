@@ -16,9 +16,16 @@ pub use sockets::{listeners, socket_address, with_short_path};
 #[must_use]
 pub fn description() -> String {
     let release = read("/etc/os-release");
-    let name = release.lines().find_map(|line| line.strip_prefix("PRETTY_NAME=")).unwrap_or_default();
+    let name = release
+        .lines()
+        .find_map(|line| line.strip_prefix("PRETTY_NAME="))
+        .unwrap_or_default();
     let memory = read("/proc/meminfo");
-    format!("{name}\nkernel {}\n{}", read("/proc/version").trim_end(), memory.lines().next().unwrap_or_default())
+    format!(
+        "{name}\nkernel {}\n{}",
+        read("/proc/version").trim_end(),
+        memory.lines().next().unwrap_or_default()
+    )
 }
 
 /// Empty if it cannot be read.

@@ -16,16 +16,24 @@ pub fn file_system(path: &Path) -> Option<String> {
 
 /// The file system of a path, by the longest mount above it.
 fn kind(mounts: &str, path: &Path) -> Option<String> {
-    let fields = mounts.lines().map(|line| line.split(' ').collect::<Vec<_>>());
-    let above = fields.filter(|fields| fields.len() > 2 && path.starts_with(fields[1].replace("\\040", " ")));
+    let fields = mounts
+        .lines()
+        .map(|line| line.split(' ').collect::<Vec<_>>());
+    let above = fields
+        .filter(|fields| fields.len() > 2 && path.starts_with(fields[1].replace("\\040", " ")));
     // Of several at one place the last one is seen.
-    above.max_by_key(|fields| fields[1].len()).map(|fields| fields[2].to_owned())
+    above
+        .max_by_key(|fields| fields[1].len())
+        .map(|fields| fields[2].to_owned())
 }
 
 /// A sandbox makes a mount read-only. After a disk error the kernel makes the whole file system read-only.
 #[must_use]
 pub fn is_on_writable_device(path: &Path) -> bool {
-    let (Ok(found), Ok(mounts)) = (fs::metadata(path), fs::read_to_string("/proc/self/mountinfo")) else {
+    let (Ok(found), Ok(mounts)) = (
+        fs::metadata(path),
+        fs::read_to_string("/proc/self/mountinfo"),
+    ) else {
         return false;
     };
     let device = found.dev() as rustix::fs::Dev;
@@ -34,8 +42,12 @@ pub fn is_on_writable_device(path: &Path) -> bool {
 
 /// A line of `mountinfo` has the device in its third field, and the options of the file system in its last.
 fn is_read_only(mounts: &str, device: &str) -> bool {
-    let of_device = mounts.lines().filter(|line| line.split(' ').nth(2) == Some(device));
-    let mut options = of_device.filter_map(|line| line.rsplit(' ').next()).flat_map(|options| options.split(','));
+    let of_device = mounts
+        .lines()
+        .filter(|line| line.split(' ').nth(2) == Some(device));
+    let mut options = of_device
+        .filter_map(|line| line.rsplit(' ').next())
+        .flat_map(|options| options.split(','));
     options.any(|option| matches!(option, "ro" | "emergency_ro"))
 }
 
@@ -57,6 +69,9 @@ mod tests {
     fn a_sandbox_is_not_taken_for_a_disk_error() {
         let mounts = "30 1 8:1 / / ro,relatime shared:1 - ext4 /dev/sda1 rw,errors=remount-ro\n\
                       31 30 8:17 / /data rw,relatime - ext4 /dev/sdb1 ro,errors=remount-ro\n";
-        assert_eq!(["8:1", "8:17"].map(|device| is_read_only(mounts, device)), [false, true]);
+        assert_eq!(
+            ["8:1", "8:17"].map(|device| is_read_only(mounts, device)),
+            [false, true]
+        );
     }
 }

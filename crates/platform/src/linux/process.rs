@@ -13,13 +13,27 @@ impl Process {
     /// None if there is none, or not any more.
     #[must_use]
     pub fn of(id: u32) -> Option<Self> {
-        let name = fs::read_to_string(Self { id, name: String::new() }.about("comm")).ok()?;
-        Some(Self { id, name: name.trim().to_owned() })
+        let name = fs::read_to_string(
+            Self {
+                id,
+                name: String::new(),
+            }
+            .about("comm"),
+        )
+        .ok()?;
+        Some(Self {
+            id,
+            name: name.trim().to_owned(),
+        })
     }
 
     /// In a PID namespace without a `/proc` of its own, this process has another number there.
     fn about(&self, what: &str) -> PathBuf {
-        let name = if self.id == std::process::id() { "self".into() } else { self.id.to_string() };
+        let name = if self.id == std::process::id() {
+            "self".into()
+        } else {
+            self.id.to_string()
+        };
         Path::new("/proc").join(name).join(what)
     }
 
@@ -43,7 +57,9 @@ impl Process {
     /// Its standard error, if that is a file.
     #[must_use]
     pub fn log(&self) -> Option<PathBuf> {
-        fs::read_link(self.about("fd/2")).ok().filter(|path| path.is_file())
+        fs::read_link(self.about("fd/2"))
+            .ok()
+            .filter(|path| path.is_file())
     }
 
     /// Its soft limit of open files.
@@ -67,9 +83,16 @@ impl Process {
     pub fn cpu_time(&self) -> Option<Duration> {
         let text = read(self.about("stat"));
         // The name in parentheses may hold anything; the two times are the 12th and 13th field after it.
-        let mut times = text.rsplit_once(')')?.1.split_whitespace().skip(11).map(str::parse::<u64>);
+        let mut times = text
+            .rsplit_once(')')?
+            .1
+            .split_whitespace()
+            .skip(11)
+            .map(str::parse::<u64>);
         let ticks = times.next()?.ok()? + times.next()?.ok()?;
-        Some(Duration::from_millis(ticks * 1_000 / rustix::param::clock_ticks_per_second().max(1)))
+        Some(Duration::from_millis(
+            ticks * 1_000 / rustix::param::clock_ticks_per_second().max(1),
+        ))
     }
 
     #[must_use]
@@ -77,7 +100,12 @@ impl Process {
         let status = read(self.about("status"));
         let bytes = |name| number(&status, name).map(|kib| kib << 10);
         let resident = bytes("VmRSS:")?;
-        Some(Memory { resident, peak: bytes("VmHWM:"), anonymous: bytes("RssAnon:"), stack: bytes("VmStk:") })
+        Some(Memory {
+            resident,
+            peak: bytes("VmHWM:"),
+            anonymous: bytes("RssAnon:"),
+            stack: bytes("VmStk:"),
+        })
     }
 }
 
@@ -90,19 +118,30 @@ pub fn is_hangup_ignored() -> bool {
 /// The lowest bit of the mask is signal 1.
 fn ignores_hangup(status: &str) -> bool {
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).is_some_and(|mask| mask & 1 == 1)
+    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok())
+        .is_some_and(|mask| mask & 1 == 1)
 }
 
 /// The first word behind the name of a line.
 fn number(text: &str, name: &str) -> Option<u64> {
-    text.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse().ok()
+    text.lines()
+        .find_map(|line| line.strip_prefix(name))?
+        .split_whitespace()
+        .next()?
+        .parse()
+        .ok()
 }
 
 /// Texts with a zero behind each.
 fn parts(path: &Path) -> Vec<OsString> {
     let bytes = fs::read(path).unwrap_or_default();
-    let all = bytes.strip_suffix(&[0]).unwrap_or(&bytes).split(|byte| *byte == 0);
-    all.filter(|_| !bytes.is_empty()).map(|part| OsString::from_vec(part.to_vec())).collect()
+    let all = bytes
+        .strip_suffix(&[0])
+        .unwrap_or(&bytes)
+        .split(|byte| *byte == 0);
+    all.filter(|_| !bytes.is_empty())
+        .map(|part| OsString::from_vec(part.to_vec()))
+        .collect()
 }
 
 #[cfg(test)]
@@ -111,7 +150,9 @@ mod tests {
 
     #[test]
     fn an_ignored_hangup_is_seen() {
-        assert!(ignores_hangup("Name:\tmainstay\nSigIgn:\t0000000000001001\nSigCgt:\t0\n"));
+        assert!(ignores_hangup(
+            "Name:\tmainstay\nSigIgn:\t0000000000001001\nSigCgt:\t0\n"
+        ));
         assert!(!ignores_hangup("SigIgn:\t0000000000001000\n"));
         assert!(!ignores_hangup(""));
     }
@@ -119,8 +160,17 @@ mod tests {
     #[test]
     fn memory_has_all_its_parts() {
         let own = Process::own().expect("runs");
-        let Memory { resident, peak, anonymous, stack } = own.memory().expect("is known");
-        assert!(peak >= Some(resident) && stack > Some(0) && anonymous.is_some_and(|bytes| bytes <= resident));
+        let Memory {
+            resident,
+            peak,
+            anonymous,
+            stack,
+        } = own.memory().expect("is known");
+        assert!(
+            peak >= Some(resident)
+                && stack > Some(0)
+                && anonymous.is_some_and(|bytes| bytes <= resident)
+        );
         assert!(own.threads() >= Some(1));
     }
 }

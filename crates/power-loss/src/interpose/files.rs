@@ -18,7 +18,10 @@ fn link_of(descriptor: c_int) -> PathBuf {
 fn before(call: &str, descriptor: c_int) {
     // The disk prints its trace while it is locked.
     if scheduler::this_thread().is_some() && descriptor > libc::STDERR_FILENO {
-        disk::before(call, &fs::read_link(link_of(descriptor)).expect("/proc names open files"));
+        disk::before(
+            call,
+            &fs::read_link(link_of(descriptor)).expect("/proc names open files"),
+        );
     }
 }
 
@@ -27,8 +30,15 @@ fn before(call: &str, descriptor: c_int) {
 unsafe fn before_at(call: &str, directory: c_int, path: *const c_char) {
     if scheduler::this_thread().is_some() {
         // SAFETY: the caller's promise.
-        let path = Path::new(OsStr::from_bytes(unsafe { CStr::from_ptr(path) }.to_bytes()));
-        disk::before(call, &fs::read_link(link_of(directory)).unwrap_or_default().join(path));
+        let path = Path::new(OsStr::from_bytes(
+            unsafe { CStr::from_ptr(path) }.to_bytes(),
+        ));
+        disk::before(
+            call,
+            &fs::read_link(link_of(directory))
+                .unwrap_or_default()
+                .join(path),
+        );
     }
 }
 
@@ -68,7 +78,11 @@ extern "C" fn fsync(file: c_int) -> c_int {
         return unsafe { syscall(libc::SYS_fsync, file) as c_int };
     }
     before("sync", file);
-    disk::sync(fs::metadata(link_of(file)).expect("/proc names open files").ino());
+    disk::sync(
+        fs::metadata(link_of(file))
+            .expect("/proc names open files")
+            .ino(),
+    );
     0
 }
 
@@ -80,7 +94,10 @@ extern "C" fn fdatasync(file: c_int) -> c_int {
 /// Space is not reserved: the write-ahead log would take 17 MiB at every start.
 #[unsafe(no_mangle)]
 extern "C" fn fallocate(_file: c_int, mode: c_int, _at: off_t, _size: off_t) -> c_int {
-    assert!(mode & libc::FALLOC_FL_KEEP_SIZE != 0, "a reservation that lengthens a file is not simulated");
+    assert!(
+        mode & libc::FALLOC_FL_KEEP_SIZE != 0,
+        "a reservation that lengthens a file is not simulated"
+    );
     0
 }
 

@@ -10,12 +10,15 @@ use std::ptr;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{LazyLock, Mutex, PoisonError};
 
-use libc::{pthread_attr_t, pthread_cond_t, pthread_key_t, pthread_mutex_t, pthread_rwlock_t, pthread_t};
+use libc::{
+    pthread_attr_t, pthread_cond_t, pthread_key_t, pthread_mutex_t, pthread_rwlock_t, pthread_t,
+};
 
 use crate::scheduler::{self, Wait};
 
 type Routine = unsafe extern "C" fn(*mut c_void) -> *mut c_void;
-type Create = unsafe extern "C" fn(*mut pthread_t, *const pthread_attr_t, Routine, *mut c_void) -> c_int;
+type Create =
+    unsafe extern "C" fn(*mut pthread_t, *const pthread_attr_t, Routine, *mut c_void) -> c_int;
 type Join = unsafe extern "C" fn(pthread_t, *mut *mut c_void) -> c_int;
 
 /// The scheduler's numbers of threads.
@@ -50,10 +53,22 @@ unsafe extern "C" fn pthread_create(
             return create(handle, attributes, routine, argument);
         }
         let thread = scheduler::add_thread();
-        let result =
-            create(handle, attributes, run, Box::into_raw(Box::new(Start { thread, routine, argument })).cast());
+        let result = create(
+            handle,
+            attributes,
+            run,
+            Box::into_raw(Box::new(Start {
+                thread,
+                routine,
+                argument,
+            }))
+            .cast(),
+        );
         assert_eq!(result, 0, "no thread can be started");
-        NUMBERS.lock().unwrap_or_else(PoisonError::into_inner).insert(*handle, thread);
+        NUMBERS
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .insert(*handle, thread);
         result
     }
 }
@@ -62,7 +77,10 @@ unsafe extern "C" fn pthread_create(
 static LEAVE: LazyLock<pthread_key_t> = LazyLock::new(|| {
     let mut key = 0;
     // SAFETY: `key` can be written.
-    assert_eq!(unsafe { libc::pthread_key_create(&raw mut key, Some(leave)) }, 0);
+    assert_eq!(
+        unsafe { libc::pthread_key_create(&raw mut key, Some(leave)) },
+        0
+    );
     key
 });
 
@@ -71,7 +89,11 @@ static LEAVE: LazyLock<pthread_key_t> = LazyLock::new(|| {
 unsafe extern "C" fn run(start: *mut c_void) -> *mut c_void {
     // SAFETY: the caller's promise; routine and argument were given to `pthread_create` together.
     unsafe {
-        let Start { thread, routine, argument } = *Box::from_raw(start.cast());
+        let Start {
+            thread,
+            routine,
+            argument,
+        } = *Box::from_raw(start.cast());
         scheduler::enter(thread);
         libc::pthread_setspecific(*LEAVE, ptr::without_provenance(1));
         routine(argument)
@@ -91,7 +113,10 @@ extern "C" fn leave(round: *mut c_void) {
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn pthread_join(handle: pthread_t, result: *mut *mut c_void) -> c_int {
-    let thread = NUMBERS.lock().unwrap_or_else(PoisonError::into_inner).remove(&handle);
+    let thread = NUMBERS
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner)
+        .remove(&handle);
     if let Some(thread) = thread {
         scheduler::switch(Some(Wait::Join(thread)));
     }
@@ -116,12 +141,23 @@ macro_rules! lock {
 }
 
 lock!(pthread_mutex_lock, pthread_mutex_trylock, pthread_mutex_t);
-lock!(pthread_rwlock_rdlock, pthread_rwlock_tryrdlock, pthread_rwlock_t);
-lock!(pthread_rwlock_wrlock, pthread_rwlock_trywrlock, pthread_rwlock_t);
+lock!(
+    pthread_rwlock_rdlock,
+    pthread_rwlock_tryrdlock,
+    pthread_rwlock_t
+);
+lock!(
+    pthread_rwlock_wrlock,
+    pthread_rwlock_trywrlock,
+    pthread_rwlock_t
+);
 
 /// For a thread that is not scheduled it returns at once, which POSIX allows as a spurious wake-up.
 #[unsafe(no_mangle)]
-unsafe extern "C" fn pthread_cond_wait(condition: *mut pthread_cond_t, mutex: *mut pthread_mutex_t) -> c_int {
+unsafe extern "C" fn pthread_cond_wait(
+    condition: *mut pthread_cond_t,
+    mutex: *mut pthread_mutex_t,
+) -> c_int {
     // SAFETY: the caller holds the mutex. No signal is missed in between, since no other thread runs before the switch.
     unsafe {
         libc::pthread_mutex_unlock(mutex);
@@ -160,6 +196,11 @@ unsafe extern "C" fn gettimeofday(time: *mut libc::timeval, _zone: *mut c_void) 
     static MICROSECONDS: AtomicI64 = AtomicI64::new(1_700_000_000 * MILLION);
     let now = MICROSECONDS.fetch_add(10, Ordering::Relaxed);
     // SAFETY: the caller gives a `timeval` to write to.
-    unsafe { time.write(libc::timeval { tv_sec: now / MILLION, tv_usec: now % MILLION }) };
+    unsafe {
+        time.write(libc::timeval {
+            tv_sec: now / MILLION,
+            tv_usec: now % MILLION,
+        })
+    };
     0
 }

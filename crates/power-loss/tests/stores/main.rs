@@ -42,8 +42,14 @@ const REACHED: [(&str, &str); 12] = [
 
 fn chosen_seeds() -> Option<Range<u64>> {
     let text = env::var(SEEDS).ok()?;
-    let number = |text: &str| text.parse::<u64>().unwrap_or_else(|_| panic!("{SEEDS} is like 17 or 100..200"));
-    Some(text.split_once("..").map_or_else(|| number(&text)..number(&text) + 1, |(from, to)| number(from)..number(to)))
+    let number = |text: &str| {
+        text.parse::<u64>()
+            .unwrap_or_else(|_| panic!("{SEEDS} is like 17 or 100..200"))
+    };
+    Some(text.split_once("..").map_or_else(
+        || number(&text)..number(&text) + 1,
+        |(from, to)| number(from)..number(to),
+    ))
 }
 
 /// The trace of a seed that passes.
@@ -51,9 +57,20 @@ fn play(seed: u64) -> String {
     // It is removed here, however the other process ends.
     let directory = tempfile::tempdir().expect("a directory");
     let output = Command::new(env::current_exe().expect("the path of this test"))
-        .args(["--exact", "a_series_of_crashes_loses_nothing_durable", "--nocapture", "--quiet"])
+        .args([
+            "--exact",
+            "a_series_of_crashes_loses_nothing_durable",
+            "--nocapture",
+            "--quiet",
+        ])
         .env(CHILD, seed.to_string())
-        .env("TMPDIR", directory.path().canonicalize().expect("the directory is there"))
+        .env(
+            "TMPDIR",
+            directory
+                .path()
+                .canonicalize()
+                .expect("the directory is there"),
+        )
         .output()
         .expect("this test starts again");
     let trace = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -90,10 +107,16 @@ fn a_series_of_crashes_loses_nothing_durable() {
             }
         }
     }
-    println!("seeds {seeds:?}: {crashes} crashes, {refused} {}", run::REFUSED);
+    println!(
+        "seeds {seeds:?}: {crashes} crashes, {refused} {}",
+        run::REFUSED
+    );
     for (count, (beginning, words)) in reached.into_iter().zip(REACHED) {
         println!("{count:>8} {} {words}", beginning.trim());
-        assert!(count > 0 || chosen_seeds().is_some(), "no seed reached: {beginning} {words}");
+        assert!(
+            count > 0 || chosen_seeds().is_some(),
+            "no seed reached: {beginning} {words}"
+        );
     }
 }
 
@@ -101,7 +124,12 @@ fn a_series_of_crashes_loses_nothing_durable() {
 fn one_seed_gives_one_trace() {
     for seed in chosen_seeds().unwrap_or(0..3) {
         let (first, second) = (play(seed), play(seed));
-        let difference = (1..).zip(first.lines().zip(second.lines())).find(|(_, (first, second))| first != second);
-        assert_eq!(difference, None, "two runs of seed {seed} differ at this line");
+        let difference = (1..)
+            .zip(first.lines().zip(second.lines()))
+            .find(|(_, (first, second))| first != second);
+        assert_eq!(
+            difference, None,
+            "two runs of seed {seed} differ at this line"
+        );
     }
 }

@@ -37,12 +37,20 @@ pub struct Group {
 
 pub fn groups(log: &dyn LogStore) -> Vec<Group> {
     let group = |group| {
-        let entries = log.entries(group, 0..u64::MAX).expect("the entries can be read");
+        let entries = log
+            .entries(group, 0..u64::MAX)
+            .expect("the entries can be read");
         Group {
             bounds: log.bounds(group).expect("the bounds can be read"),
             vote: log.vote(group).expect("the vote can be read").map(Value),
-            committed: log.committed(group).expect("the committed position can be read").map(Value),
-            entries: entries.into_iter().map(|(index, entry)| (index, Value(entry))).collect(),
+            committed: log
+                .committed(group)
+                .expect("the committed position can be read")
+                .map(Value),
+            entries: entries
+                .into_iter()
+                .map(|(index, entry)| (index, Value(entry)))
+                .collect(),
         }
     };
     (0..GROUPS).map(group).collect()
@@ -55,18 +63,32 @@ pub struct Rows(Vec<(String, Value)>);
 pub fn rows(state: &dyn StateView) -> Rows {
     let mut rows = Vec::new();
     let mut visit = |key: &[u8], value: &[u8]| {
-        rows.push((String::from_utf8_lossy(key).into_owned(), Value(Bytes::copy_from_slice(value))));
+        rows.push((
+            String::from_utf8_lossy(key).into_owned(),
+            Value(Bytes::copy_from_slice(value)),
+        ));
         true
     };
-    state.scan(b"", b"\xff", &mut visit).expect("the rows can be read");
+    state
+        .scan(b"", b"\xff", &mut visit)
+        .expect("the rows can be read");
     for (key, value) in &rows {
-        assert!(state.get(key.as_bytes()).expect("a row can be read").as_ref() == Some(&value.0), "{key} differs");
+        assert!(
+            state
+                .get(key.as_bytes())
+                .expect("a row can be read")
+                .as_ref()
+                == Some(&value.0),
+            "{key} differs"
+        );
     }
     Rows(rows)
 }
 
 fn position(row: Option<Bytes>) -> u64 {
-    row.map_or(0, |row| u64::from_be_bytes(row.as_ref().try_into().expect("a position has eight bytes")))
+    row.map_or(0, |row| {
+        u64::from_be_bytes(row.as_ref().try_into().expect("a position has eight bytes"))
+    })
 }
 
 #[derive(Default)]
@@ -83,9 +105,15 @@ impl Model {
 
     /// The state has said that this position would survive a crash, and a node would purge its log up to there.
     pub fn persisted(&self, row: Option<Bytes>) {
-        let (said, flushed) = (position(row), self.position() - self.state.unflushed() as u64);
+        let (said, flushed) = (
+            position(row),
+            self.position() - self.state.unflushed() as u64,
+        );
         println!("persisted {said}");
-        assert!((flushed..=self.position()).contains(&said), "{said} is persisted, after a flush of {flushed}");
+        assert!(
+            (flushed..=self.position()).contains(&said),
+            "{said} is persisted, after a flush of {flushed}"
+        );
         self.state.flush_some((said - flushed) as usize);
     }
 
@@ -93,13 +121,20 @@ impl Model {
     /// counts as durable, since a node acts on it.
     pub fn recovered(&self, log: &[Group], state: &Rows) {
         let (unsynced, unflushed) = (self.log.unsynced(), self.state.unflushed());
-        let Some(of_log) = (0..=unsynced).find(|kept| groups(&self.log.after_crash(*kept)) == log) else {
+        let Some(of_log) = (0..=unsynced).find(|kept| groups(&self.log.after_crash(*kept)) == log)
+        else {
             let synced = groups(&self.log.after_crash(0));
-            panic!("the log has\n{log:?}\nbut this was synced, before {unsynced} more batches:\n{synced:?}");
+            panic!(
+                "the log has\n{log:?}\nbut this was synced, before {unsynced} more batches:\n{synced:?}"
+            );
         };
-        let Some(of_state) = (0..=unflushed).find(|kept| rows(&self.state.after_crash(*kept)) == *state) else {
+        let Some(of_state) =
+            (0..=unflushed).find(|kept| rows(&self.state.after_crash(*kept)) == *state)
+        else {
             let flushed = rows(&self.state.after_crash(0));
-            panic!("the state has\n{state:?}\nbut this was flushed, before {unflushed} more batches:\n{flushed:?}");
+            panic!(
+                "the state has\n{state:?}\nbut this was flushed, before {unflushed} more batches:\n{flushed:?}"
+            );
         };
         self.log.crash_keeping(of_log);
         self.state.crash_keeping(of_state);
@@ -111,7 +146,15 @@ impl Model {
 
     /// Checks open stores.
     pub fn compare(&self, log: &dyn LogStore, state: &dyn StateStore) {
-        assert_eq!(groups(log), groups(&self.log), "the log differs from its model");
-        assert_eq!(rows(state), rows(&self.state), "the state differs from its model");
+        assert_eq!(
+            groups(log),
+            groups(&self.log),
+            "the log differs from its model"
+        );
+        assert_eq!(
+            rows(state),
+            rows(&self.state),
+            "the state differs from its model"
+        );
     }
 }

@@ -55,7 +55,11 @@ struct Run {
 }
 
 pub fn play(mut random: Prng) {
-    let writeback = if random.below(2) == 0 { Writeback::InOrder } else { Writeback::AnyOrder };
+    let writeback = if random.below(2) == 0 {
+        Writeback::InOrder
+    } else {
+        Writeback::AnyOrder
+    };
     let is_heavy = random.below(20) == 0;
     println!("writeback {writeback:?}, heavy {is_heavy}");
     let mut run = Run {
@@ -70,7 +74,11 @@ pub fn play(mut random: Prng) {
         let directory = tempfile::tempdir().expect("a directory");
         disk::mount(image, directory.path()).expect("the image can be written");
         let root = directory.path();
-        let stopped = if crashes_left == 0 { run.open(root).map(drop) } else { run.until_crash(root) };
+        let stopped = if crashes_left == 0 {
+            run.open(root).map(drop)
+        } else {
+            run.until_crash(root)
+        };
         image = disk::unmount();
         if crashes_left == 0 || stopped == Err(Stop::Refused) {
             break;
@@ -125,11 +133,20 @@ impl Run {
     /// The one failure that is allowed. RocksDB takes a MANIFEST that ends early, but calls it corrupt if its unsynced
     /// end has a hole, and the stores pass that on. It must be that very file, and a store that does open is checked as
     /// always.
-    fn attempt_to_open<T>(&self, name: &str, open: impl FnOnce() -> Result<T, StorageError>) -> Result<T, Stop> {
-        let mut manifests = self.with_holes.iter().filter(|path| path.contains("/MANIFEST-"));
+    fn attempt_to_open<T>(
+        &self,
+        name: &str,
+        open: impl FnOnce() -> Result<T, StorageError>,
+    ) -> Result<T, Stop> {
+        let mut manifests = self
+            .with_holes
+            .iter()
+            .filter(|path| path.contains("/MANIFEST-"));
         println!("{name}");
         match open() {
-            Err(StorageError::Corrupt(what)) if manifests.any(|path| what.contains(path.trim_start_matches('.'))) => {
+            Err(StorageError::Corrupt(what))
+                if manifests.any(|path| what.contains(path.trim_start_matches('.'))) =>
+            {
                 println!("{REFUSED}");
                 Err(Stop::Refused)
             }
@@ -139,15 +156,21 @@ impl Run {
 
     /// Opens the stores as a server does, and checks what they have recovered.
     fn open(&mut self, directory: &Path) -> Result<Pair, Stop> {
-        let place =
-            Place { log: directory.join("log"), state: directory.join("state"), pair: directory.join("stores") };
+        let place = Place {
+            log: directory.join("log"),
+            state: directory.join("state"),
+            pair: directory.join("stores"),
+        };
         assert!(!place.has_damaged_note(), "the note is damaged");
         assert!(place.pair.exists() || !self.has_started, "the note is lost");
         let offline = if self.has_started && self.workload.one_in(4) {
             // As `mainstay data check` does.
             Some(self.attempt_to_open("read offline", || {
                 place.check()?;
-                let (log, state) = (RocksLog::open_for_reading(&place.log)?, open_for_reading(&place.state)?);
+                let (log, state) = (
+                    RocksLog::open_for_reading(&place.log)?,
+                    open_for_reading(&place.state)?,
+                );
                 Ok((model::groups(&log), model::rows(&*state)))
             })?)
         } else {
@@ -166,14 +189,23 @@ impl Run {
 
     /// One operation. The model gets a write before the store, since it may survive; and a sync after, since only then
     /// it is promised.
-    fn step<'a>(&mut self, pair: &'a Pair, readers: &mut Vec<(Box<dyn StateView + 'a>, Rows)>) -> Result<(), Stop> {
+    fn step<'a>(
+        &mut self,
+        pair: &'a Pair,
+        readers: &mut Vec<(Box<dyn StateView + 'a>, Rows)>,
+    ) -> Result<(), Stop> {
         let Pair { log, state, .. } = pair;
         match self.workload.random.below(32) {
             0..12 => self.write_log(log)?,
             12..22 => {
                 let batch = self.workload.state_batch(&self.model);
-                self.model.state.write(batch.clone()).expect("the model takes the batch");
-                attempt(&format!("state write of {} bytes", batch.size()), || state.write(batch))?;
+                self.model
+                    .state
+                    .write(batch.clone())
+                    .expect("the model takes the batch");
+                attempt(&format!("state write of {} bytes", batch.size()), || {
+                    state.write(batch)
+                })?;
             }
             22..25 if !self.workload.is_heavy => {
                 attempt("state flush", || state.flush())?;
@@ -181,27 +213,42 @@ impl Run {
             }
             25 if !self.workload.is_heavy => attempt("state reclaim", || state.reclaim())?,
             26 if !self.workload.is_heavy => {
-                readers.push((attempt("export", || state.export())?, model::rows(&self.model.state)));
+                readers.push((
+                    attempt("export", || state.export())?,
+                    model::rows(&self.model.state),
+                ));
             }
             27 => readers.push((state.view(), model::rows(&self.model.state))),
             28 | 29 if !readers.is_empty() => {
                 let (reader, rows) = readers.remove(0);
-                assert_eq!(model::rows(&*reader), rows, "a view or an export has changed");
+                assert_eq!(
+                    model::rows(&*reader),
+                    rows,
+                    "a view or an export has changed"
+                );
                 attempt("drop a reader", || {
                     drop(reader);
                     Ok(())
                 })?;
             }
-            _ => self.model.persisted(attempt("ask what is persisted", || state.get_persisted(POSITION))?),
+            _ => self.model.persisted(attempt("ask what is persisted", || {
+                state.get_persisted(POSITION)
+            })?),
         }
         Ok(())
     }
 
     fn write_log(&mut self, log: &RocksLog) -> Result<(), Stop> {
         let ops = self.workload.log_batch(&self.model);
-        self.model.log.write(&ops).expect("the model takes the batch");
+        self.model
+            .log
+            .write(&ops)
+            .expect("the model takes the batch");
         let size: u64 = ops.iter().map(|op| op.size()).sum();
-        attempt(&format!("log write of {} operations, {size} bytes", ops.len()), || log.write(&ops))?;
+        attempt(
+            &format!("log write of {} operations, {size} bytes", ops.len()),
+            || log.write(&ops),
+        )?;
         // A node reclaims in another task than it writes in, so also between a write and its sync.
         self.sometimes_reclaim(log)?;
         // A node syncs each batch. Where it did not, a hole before a whole batch could not be told from damage.

@@ -29,7 +29,11 @@ impl Workload {
             _ => 200,
         };
         let size = self.random.below(size_max) as usize;
-        let mut value = self.random.next_u64().to_be_bytes().repeat(size.div_ceil(8));
+        let mut value = self
+            .random
+            .next_u64()
+            .to_be_bytes()
+            .repeat(size.div_ceil(8));
         value.truncate(size);
         value.into()
     }
@@ -40,7 +44,9 @@ impl Workload {
 
     /// Operations of several groups, as the log's writer gathers them.
     pub fn log_batch(&mut self, model: &Model) -> Vec<LogOp> {
-        let mut bounds: Vec<_> = (0..GROUPS).map(|group| model.log.bounds(group).expect("in memory")).collect();
+        let mut bounds: Vec<_> = (0..GROUPS)
+            .map(|group| model.log.bounds(group).expect("in memory"))
+            .collect();
         let mut ops = Vec::new();
         for _ in 0..=self.random.below(4) {
             let group = self.random.below(GROUPS.into()) as u32;
@@ -48,17 +54,38 @@ impl Workload {
             let after = |index: Option<u64>| index.map_or(0, |index| index + 1);
             let (begin, end) = (after(bounds.purged), after(bounds.last));
             let op = match self.random.below(10) {
-                0 => LogOp::Vote { group, value: self.small_value() },
-                1 => LogOp::Committed { group, value: self.small_value() },
-                2 => LogOp::Truncate { group, from: end.saturating_sub(self.random.below(4)).max(begin) },
+                0 => LogOp::Vote {
+                    group,
+                    value: self.small_value(),
+                },
+                1 => LogOp::Committed {
+                    group,
+                    value: self.small_value(),
+                },
+                2 => LogOp::Truncate {
+                    group,
+                    from: end.saturating_sub(self.random.below(4)).max(begin),
+                },
                 // Beyond the end, as after a snapshot.
                 3 => {
-                    let (upto, mark) = (begin + self.random.below(end - begin + 2), self.small_value());
-                    LogOp::Purge { group, upto, position: mark.iter().rev().copied().collect(), mark }
+                    let (upto, mark) = (
+                        begin + self.random.below(end - begin + 2),
+                        self.small_value(),
+                    );
+                    LogOp::Purge {
+                        group,
+                        upto,
+                        position: mark.iter().rev().copied().collect(),
+                        mark,
+                    }
                 }
                 _ => {
                     let entries = (0..=self.random.below(3)).map(|_| self.value()).collect();
-                    LogOp::Append { group, first: end, entries }
+                    LogOp::Append {
+                        group,
+                        first: end,
+                        entries,
+                    }
                 }
             };
             *bounds = bounds.after(&op).expect("the operation follows");

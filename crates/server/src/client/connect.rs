@@ -57,24 +57,40 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 impl Target {
     /// Connects, and sees that the other side answers. Each call may take as long as `within` says.
     pub async fn connect(&self, within: Option<Duration>) -> Result<Connection, Problem> {
-        let connection = InterceptedService::new(self.channel(within).await?.into(), self.headers.clone());
-        self.greet(connection.clone(), within.unwrap_or(ANSWER_WITHIN)).await?;
+        let connection =
+            InterceptedService::new(self.channel(within).await?.into(), self.headers.clone());
+        self.greet(connection.clone(), within.unwrap_or(ANSWER_WITHIN))
+            .await?;
         Ok(connection)
     }
 
     /// A connection that speaks HTTP/2, and adds no credentials.
     pub(super) async fn channel(&self, within: Option<Duration>) -> Result<Channel, Problem> {
         let (authority, scheme) = match &self.way {
-            Way::Network(address, secure) => (address.to_string(), if secure.is_some() { "https" } else { "http" }),
+            Way::Network(address, secure) => (
+                address.to_string(),
+                if secure.is_some() { "https" } else { "http" },
+            ),
             Way::Socket(_) => ("localhost".to_owned(), "http"),
         };
-        let called = if self.authority.is_empty() { &authority } else { &self.authority };
+        let called = if self.authority.is_empty() {
+            &authority
+        } else {
+            &self.authority
+        };
         let unusable = |_| Problem::Unreachable(format!("{called:?} is not a valid server name"));
         // The connector encrypts by itself, so the library sees no TLS.
-        let endpoint = Endpoint::from_shared(format!("http://{authority}")).map_err(|_| unusable(()))?;
-        let origin: Uri = format!("{scheme}://{called}").parse().map_err(|_| unusable(()))?;
+        let endpoint =
+            Endpoint::from_shared(format!("http://{authority}")).map_err(|_| unusable(()))?;
+        let origin: Uri = format!("{scheme}://{called}")
+            .parse()
+            .map_err(|_| unusable(()))?;
         let endpoint = endpoint.origin(origin);
-        let endpoint = if let Some(within) = within { endpoint.timeout(within) } else { endpoint };
+        let endpoint = if let Some(within) = within {
+            endpoint.timeout(within)
+        } else {
+            endpoint
+        };
         let Ok(channel) = endpoint.connect_with_connector(Dialer(self.clone())).await else {
             return Err(Problem::Unreachable(self.reason().await));
         };
@@ -85,21 +101,29 @@ impl Target {
     async fn greet(&self, connection: Connection, within: Duration) -> Result<(), Problem> {
         let mut request = Request::new(GetSystemInfoRequest::default());
         request.set_timeout(within);
-        match WorkflowServiceClient::new(connection).get_system_info(request).await {
+        match WorkflowServiceClient::new(connection)
+            .get_system_info(request)
+            .await
+        {
             Err(status) if is_late(&status) => Err(Problem::Late(self.explain(&status))),
             // Only what happened on the way has a source. Whatever the server itself says, it answers.
-            Err(status) if status.source().is_some() => Err(Problem::Unreachable(self.reason().await)),
-            // A proxy may keep this one call from a server that it lets others reach.
-            Err(status) if pages::http_status(&status).is_some() => {
-                self.wrong_port().await.map_or(Ok(()), |sentence| Err(Problem::Unreachable(sentence)))
+            Err(status) if status.source().is_some() => {
+                Err(Problem::Unreachable(self.reason().await))
             }
+            // A proxy may keep this one call from a server that it lets others reach.
+            Err(status) if pages::http_status(&status).is_some() => self
+                .wrong_port()
+                .await
+                .map_or(Ok(()), |sentence| Err(Problem::Unreachable(sentence))),
             _ => Ok(()),
         }
     }
 
     /// Connects to the service for operators.
     pub async fn admin(&self) -> Result<Admin, Failure> {
-        Ok(AdminServiceClient::new(self.connect(Some(ANSWER_WITHIN)).await?))
+        Ok(AdminServiceClient::new(
+            self.connect(Some(ANSWER_WITHIN)).await?,
+        ))
     }
 
     /// What to say of a call that failed.
@@ -111,14 +135,18 @@ impl Target {
             );
         }
         match status.code() {
-            Code::PermissionDenied | Code::Unauthenticated => match text.strip_prefix(UNAUTHORIZED).map(str::trim) {
-                Some("") => self.unknown_caller(),
-                Some(reason) => reason.to_owned(),
-                None => text.to_owned(),
-            },
+            Code::PermissionDenied | Code::Unauthenticated => {
+                match text.strip_prefix(UNAUTHORIZED).map(str::trim) {
+                    Some("") => self.unknown_caller(),
+                    Some(reason) => reason.to_owned(),
+                    None => text.to_owned(),
+                }
+            }
             _ if is_late(status) => format!("{self} did not respond in time"),
             Code::Unimplemented => {
-                format!("{self} does not know this command: is it a Mainstay server of this release?")
+                format!(
+                    "{self} does not know this command: is it a Mainstay server of this release?"
+                )
             }
             _ if status.source().is_some() => format!("the connection to {self} broke: {text}"),
             code if text.is_empty() => format!("{self} answered {code:?}"),
@@ -127,7 +155,11 @@ impl Target {
     }
 
     fn unknown_caller(&self) -> String {
-        let secure = if let Way::Network(_, Some(secure)) = &self.way { Some(&secure.said) } else { None };
+        let secure = if let Way::Network(_, Some(secure)) = &self.way {
+            Some(&secure.said)
+        } else {
+            None
+        };
         let shows_certificate = secure.is_some_and(|said| !said.client_cert_path.is_empty());
         let near = "on the server's own machine, --data-dir DIRECTORY needs none";
         match &self.authorization {
@@ -136,9 +168,13 @@ impl Target {
             ),
             Some(_) => format!("{self} rejects this token; its log says why"),
             None if shows_certificate => {
-                format!("{self} grants your certificate no role; add an access rule for it, or use an API key")
+                format!(
+                    "{self} grants your certificate no role; add an access rule for it, or use an API key"
+                )
             }
-            None => format!("{self} requires authentication: add --api-key, or set TEMPORAL_API_KEY; {near}"),
+            None => format!(
+                "{self} requires authentication: add --api-key, or set TEMPORAL_API_KEY; {near}"
+            ),
         }
     }
 
@@ -149,8 +185,11 @@ impl Target {
             Way::Network(address, None) => Ok(Box::new(address.open().await?)),
             Way::Network(address, Some(secure)) => {
                 let stream = address.open().await?;
-                let shaken = timeout(CONNECT_WITHIN, secure.client.connect(&address.host, stream)).await;
-                Ok(Box::new(shaken.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??))
+                let shaken =
+                    timeout(CONNECT_WITHIN, secure.client.connect(&address.host, stream)).await;
+                Ok(Box::new(
+                    shaken.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??,
+                ))
             }
         }
     }
@@ -164,7 +203,11 @@ fn is_late(status: &Status) -> bool {
 
 impl Address {
     pub(super) async fn open(&self) -> io::Result<TcpStream> {
-        let opened = timeout(CONNECT_WITHIN, TcpStream::connect((self.host.as_str(), self.port))).await;
+        let opened = timeout(
+            CONNECT_WITHIN,
+            TcpStream::connect((self.host.as_str(), self.port)),
+        )
+        .await;
         let stream = opened.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
         stream.set_nodelay(true)?;
         Ok(stream)

@@ -67,7 +67,10 @@ pub struct FlagValue {
 impl FlagValue {
     /// The text of another flag that stands for this one.
     pub fn of(text: &str) -> Self {
-        Self { text: text.into(), is_typed: true }
+        Self {
+            text: text.into(),
+            is_typed: true,
+        }
     }
 
     /// The text, if it was typed.
@@ -91,7 +94,12 @@ pub struct FlagValueParser;
 impl TypedValueParser for FlagValueParser {
     type Value = FlagValue;
 
-    fn parse_ref(&self, command: &Command, argument: Option<&Arg>, value: &OsStr) -> Result<FlagValue, clap::Error> {
+    fn parse_ref(
+        &self,
+        command: &Command,
+        argument: Option<&Arg>,
+        value: &OsStr,
+    ) -> Result<FlagValue, clap::Error> {
         self.parse_ref_(command, argument, value, ValueSource::CommandLine)
     }
 
@@ -103,7 +111,10 @@ impl TypedValueParser for FlagValueParser {
         source: ValueSource,
     ) -> Result<FlagValue, clap::Error> {
         let text = StringValueParser::new().parse_ref(command, argument, value)?;
-        Ok(FlagValue { text, is_typed: source == ValueSource::CommandLine })
+        Ok(FlagValue {
+            text,
+            is_typed: source == ValueSource::CommandLine,
+        })
     }
 }
 
@@ -125,16 +136,30 @@ mod tests {
 
     #[test]
     fn a_default_is_not_taken_for_something_typed() {
-        let address = |arguments: &[&str]| read(arguments).expect("parses").address.expect("has a default");
+        let address = |arguments: &[&str]| {
+            read(arguments)
+                .expect("parses")
+                .address
+                .expect("has a default")
+        };
         assert_eq!(address(&[]).typed(), None);
-        assert_eq!(address(&["--address", crate::client::LOCAL]).typed(), Some(crate::client::LOCAL));
+        assert_eq!(
+            address(&["--address", crate::client::LOCAL]).typed(),
+            Some(crate::client::LOCAL)
+        );
     }
 
     #[test]
     fn tls_is_a_switch_with_an_optional_value() {
         let tls = |arguments: &[&str]| read(arguments).expect("parses").tls;
-        assert_eq!([tls(&[]), tls(&["--tls"]), tls(&["--tls=false"])], [None, Some(true), Some(false)]);
+        assert_eq!(
+            [tls(&[]), tls(&["--tls"]), tls(&["--tls=false"])],
+            [None, Some(true), Some(false)]
+        );
         assert!(read(&["--data-dir", "d", "--address", "a:1"]).is_err());
-        assert!(read(&["--data-dir", "d"]).is_ok(), "the default is no contradiction");
+        assert!(
+            read(&["--data-dir", "d"]).is_ok(),
+            "the default is no contradiction"
+        );
     }
 }

@@ -18,23 +18,37 @@ use super::{LOCAL, socket};
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 /// What the gRPC library says before the status of an answer that is not gRPC. It has no other way to tell.
-const NOT_GRPC: [&str; 2] = ["while receiving response with status: ", "mapped from HTTP status code "];
+const NOT_GRPC: [&str; 2] = [
+    "while receiving response with status: ",
+    "mapped from HTTP status code ",
+];
 
 /// The HTTP status of an answer that was not gRPC.
 pub(super) fn http_status(status: &Status) -> Option<&str> {
     let text = status.message();
-    let is_of_library = text.starts_with("protocol error: ") || text.starts_with("grpc-status header missing");
-    NOT_GRPC.iter().find_map(|words| Some(text.split_once(words)?.1)).filter(|_| is_of_library)
+    let is_of_library =
+        text.starts_with("protocol error: ") || text.starts_with("grpc-status header missing");
+    NOT_GRPC
+        .iter()
+        .find_map(|words| Some(text.split_once(words)?.1))
+        .filter(|_| is_of_library)
 }
 
 impl Target {
     /// The metrics, if the way is the admin socket and the server records some.
     pub async fn local_metrics(&self) -> Option<String> {
-        let Way::Socket(_) = self.way else { return None };
-        let mut body = self.get(socket::METRICS).await.filter(|answer| answer.status() == StatusCode::OK)?.into_body();
+        let Way::Socket(_) = self.way else {
+            return None;
+        };
+        let mut body = self
+            .get(socket::METRICS)
+            .await
+            .filter(|answer| answer.status() == StatusCode::OK)?
+            .into_body();
         let read = async {
             let mut page = Vec::new();
-            while let Some(frame) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {
+            while let Some(frame) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await
+            {
                 page.extend_from_slice(&frame.ok()?.into_data().unwrap_or_default());
             }
             String::from_utf8(page).ok()
@@ -44,8 +58,15 @@ impl Target {
 
     /// A sentence if what answers there looks like another port of a server.
     pub(super) async fn wrong_port(&self) -> Option<String> {
-        let front = self.get("/").await.filter(|answer| !answer.status().is_server_error())?;
-        let kind = front.headers().get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or_default();
+        let front = self
+            .get("/")
+            .await
+            .filter(|answer| !answer.status().is_server_error())?;
+        let kind = front
+            .headers()
+            .get(CONTENT_TYPE)
+            .and_then(|kind| kind.to_str().ok())
+            .unwrap_or_default();
         let port = if kind.starts_with("application/json") {
             "the HTTP API"
         } else if front.headers().contains_key(CONTENT_SECURITY_POLICY) {
@@ -55,7 +76,9 @@ impl Target {
         } else {
             return None;
         };
-        Some(format!("{self} looks like the port of {port}; pass --address with the gRPC port, as {LOCAL}"))
+        Some(format!(
+            "{self} looks like the port of {port}; pass --address with the gRPC port, as {LOCAL}"
+        ))
     }
 
     async fn get(&self, path: &'static str) -> Option<Response<Body>> {

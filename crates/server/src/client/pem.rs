@@ -17,7 +17,11 @@ impl Pem {
     /// Of a path and a text, at most one of which is given. `what` the text is, for a sentence.
     pub fn new(path: &str, text: &str, what: &str) -> io::Result<Option<Self>> {
         if text.is_empty() {
-            let file = || Self { path: path.into(), name: path.to_owned(), _text: None };
+            let file = || Self {
+                path: path.into(),
+                name: path.to_owned(),
+                _text: None,
+            };
             return Ok((!path.is_empty()).then(file));
         }
         let (reader, mut writer) = io::pipe()?;
@@ -25,7 +29,11 @@ impl Pem {
         // A pipe holds little; if nobody reads, the writer ends with the reader.
         thread::spawn(move || drop(writer.write_all(text.as_bytes())));
         let path = format!("/dev/fd/{}", reader.as_raw_fd()).into();
-        Ok(Some(Self { path, name: what.to_owned(), _text: Some(reader) }))
+        Ok(Some(Self {
+            path,
+            name: what.to_owned(),
+            _text: Some(reader),
+        }))
     }
 
     /// Where to read it.
@@ -46,9 +54,14 @@ mod tests {
     #[test]
     fn a_text_is_read_like_a_file() {
         let text = "x".repeat(200_000);
-        let pem = Pem::new("", &text, "the text").expect("pipes").expect("is given");
+        let pem = Pem::new("", &text, "the text")
+            .expect("pipes")
+            .expect("is given");
         assert_eq!(std::fs::read_to_string(pem.path()).expect("reads"), text);
-        assert_eq!(pem.named(&format!("{} is bad", pem.path().display())), "the text is bad");
+        assert_eq!(
+            pem.named(&format!("{} is bad", pem.path().display())),
+            "the text is bad"
+        );
         assert!(Pem::new("", "", "nothing").expect("does nothing").is_none());
     }
 }

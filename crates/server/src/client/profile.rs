@@ -65,24 +65,57 @@ pub const VARIABLES: [(&str, Set); 19] = [
     (ADDRESS, |profile, value| profile.address = value),
     (NAMESPACE, |profile, value| profile.namespace = value),
     ("TEMPORAL_API_KEY", |profile, value| profile.api_key = value),
-    ("TEMPORAL_CLIENT_AUTHORITY", |profile, value| profile.authority = value),
-    ("TEMPORAL_TLS", |profile, value| set_switch(&value, |on| profile.tls().disabled = !on)),
-    ("TEMPORAL_TLS_SERVER_NAME", |profile, value| profile.tls().server_name = value),
-    ("TEMPORAL_TLS_DISABLE_HOST_VERIFICATION", |profile, value| {
-        set_switch(&value, |on| profile.tls().disable_host_verification = on);
+    ("TEMPORAL_CLIENT_AUTHORITY", |profile, value| {
+        profile.authority = value
     }),
-    ("TEMPORAL_TLS_SERVER_CA_CERT_PATH", |profile, value| profile.tls().trust_file(value)),
-    ("TEMPORAL_TLS_SERVER_CA_CERT_DATA", |profile, value| profile.tls().trust_text(value)),
-    ("TEMPORAL_TLS_CLIENT_CERT_PATH", |profile, value| profile.tls().set_cert_file(value)),
-    ("TEMPORAL_TLS_CLIENT_CERT_DATA", |profile, value| profile.tls().set_cert_text(value)),
-    ("TEMPORAL_TLS_CLIENT_KEY_PATH", |profile, value| profile.tls().set_key_file(value)),
-    ("TEMPORAL_TLS_CLIENT_KEY_DATA", |profile, value| profile.tls().set_key_text(value)),
-    ("TEMPORAL_TLS_CA", |profile, value| profile.tls().trust_file(value)),
-    ("TEMPORAL_TLS_CA_DATA", |profile, value| profile.tls().trust_text(value)),
-    ("TEMPORAL_TLS_CERT", |profile, value| profile.tls().set_cert_file(value)),
-    ("TEMPORAL_TLS_CERT_DATA", |profile, value| profile.tls().set_cert_text(value)),
-    ("TEMPORAL_TLS_KEY", |profile, value| profile.tls().set_key_file(value)),
-    ("TEMPORAL_TLS_KEY_DATA", |profile, value| profile.tls().set_key_text(value)),
+    ("TEMPORAL_TLS", |profile, value| {
+        set_switch(&value, |on| profile.tls().disabled = !on)
+    }),
+    ("TEMPORAL_TLS_SERVER_NAME", |profile, value| {
+        profile.tls().server_name = value
+    }),
+    (
+        "TEMPORAL_TLS_DISABLE_HOST_VERIFICATION",
+        |profile, value| {
+            set_switch(&value, |on| profile.tls().disable_host_verification = on);
+        },
+    ),
+    ("TEMPORAL_TLS_SERVER_CA_CERT_PATH", |profile, value| {
+        profile.tls().trust_file(value)
+    }),
+    ("TEMPORAL_TLS_SERVER_CA_CERT_DATA", |profile, value| {
+        profile.tls().trust_text(value)
+    }),
+    ("TEMPORAL_TLS_CLIENT_CERT_PATH", |profile, value| {
+        profile.tls().set_cert_file(value)
+    }),
+    ("TEMPORAL_TLS_CLIENT_CERT_DATA", |profile, value| {
+        profile.tls().set_cert_text(value)
+    }),
+    ("TEMPORAL_TLS_CLIENT_KEY_PATH", |profile, value| {
+        profile.tls().set_key_file(value)
+    }),
+    ("TEMPORAL_TLS_CLIENT_KEY_DATA", |profile, value| {
+        profile.tls().set_key_text(value)
+    }),
+    ("TEMPORAL_TLS_CA", |profile, value| {
+        profile.tls().trust_file(value)
+    }),
+    ("TEMPORAL_TLS_CA_DATA", |profile, value| {
+        profile.tls().trust_text(value)
+    }),
+    ("TEMPORAL_TLS_CERT", |profile, value| {
+        profile.tls().set_cert_file(value)
+    }),
+    ("TEMPORAL_TLS_CERT_DATA", |profile, value| {
+        profile.tls().set_cert_text(value)
+    }),
+    ("TEMPORAL_TLS_KEY", |profile, value| {
+        profile.tls().set_key_file(value)
+    }),
+    ("TEMPORAL_TLS_KEY_DATA", |profile, value| {
+        profile.tls().set_key_text(value)
+    }),
 ];
 
 /// Sets something if a text says yes or no; what says neither is passed over, as everywhere.
@@ -136,8 +169,12 @@ impl Profile {
     /// If the file cannot be read, or has no such profile.
     pub fn load(flags: &ConnectFlags, environment: &Environment) -> Result<Self, String> {
         let chosen = chosen(flags, environment);
-        let named = flags.config_file.clone().or_else(|| said(environment, CONFIG_FILE).map(PathBuf::from));
-        let usual = default_file(environment).filter(|path| named.is_none() && std::fs::File::open(path).is_ok());
+        let named = flags
+            .config_file
+            .clone()
+            .or_else(|| said(environment, CONFIG_FILE).map(PathBuf::from));
+        let usual = default_file(environment)
+            .filter(|path| named.is_none() && std::fs::File::open(path).is_ok());
         let path = named.or(usual);
         let mut file = match &path {
             Some(path) => read(path, flags.config_file.is_some())?,
@@ -156,13 +193,19 @@ impl Profile {
         for (name, set) in VARIABLES {
             // An empty variable takes something away, but does not turn TLS on.
             let about_tls = name.starts_with("TEMPORAL_TLS");
-            if let Some(value) = environment.get(name).filter(|value| !value.is_empty() || !about_tls) {
+            if let Some(value) = environment
+                .get(name)
+                .filter(|value| !value.is_empty() || !about_tls)
+            {
                 set(self, value.clone());
             }
         }
         for (name, value) in environment {
-            let Some(name) = name.strip_prefix(HEADER) else { continue };
-            self.grpc_meta.retain(|known, _| header(known) != header(name));
+            let Some(name) = name.strip_prefix(HEADER) else {
+                continue;
+            };
+            self.grpc_meta
+                .retain(|known, _| header(known) != header(name));
             if !value.is_empty() {
                 self.grpc_meta.insert(header(name), value.clone());
             }
@@ -177,12 +220,18 @@ pub fn header(name: &str) -> String {
 
 /// The profile that somebody chose, if anybody did.
 pub fn chosen<'a>(flags: &'a ConnectFlags, environment: &'a Environment) -> Option<&'a str> {
-    flags.profile.as_deref().or_else(|| said(environment, PROFILE))
+    flags
+        .profile
+        .as_deref()
+        .or_else(|| said(environment, PROFILE))
 }
 
 /// The value of a variable that is not empty.
 pub fn said<'a>(environment: &'a Environment, name: &str) -> Option<&'a str> {
-    environment.get(name).map(String::as_str).filter(|value| !value.is_empty())
+    environment
+        .get(name)
+        .map(String::as_str)
+        .filter(|value| !value.is_empty())
 }
 
 /// Where `temporal config` writes.
@@ -191,7 +240,9 @@ fn default_file(environment: &Environment) -> Option<PathBuf> {
     let folder = if cfg!(target_os = "macos") {
         home()?.join("Library/Application Support")
     } else {
-        said(environment, "XDG_CONFIG_HOME").map(PathBuf::from).or_else(|| Some(home()?.join(".config")))?
+        said(environment, "XDG_CONFIG_HOME")
+            .map(PathBuf::from)
+            .or_else(|| Some(home()?.join(".config")))?
     };
     Some(folder.join("temporalio/temporal.toml"))
 }
@@ -199,20 +250,33 @@ fn default_file(environment: &Environment) -> Option<PathBuf> {
 fn read(path: &Path, must_exist: bool) -> Result<File, String> {
     let text = match std::fs::read_to_string(path) {
         Ok(text) => text,
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound && !must_exist => return Ok(File::default()),
-        Err(error) => return Err(format!("the configuration file {} cannot be read: {error}", path.display())),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound && !must_exist => {
+            return Ok(File::default());
+        }
+        Err(error) => {
+            return Err(format!(
+                "the configuration file {} cannot be read: {error}",
+                path.display()
+            ));
+        }
     };
     toml::from_str(&text).map_err(|error| {
         // The error's own text shows the line, which may hold a key.
-        let line = error.span().map_or(1, |span| text[..span.start.min(text.len())].lines().count().max(1));
+        let line = error.span().map_or(1, |span| {
+            text[..span.start.min(text.len())].lines().count().max(1)
+        });
         format!("{}, line {line}: {}", path.display(), error.message())
     })
 }
 
 fn no_profile(name: &str, path: Option<&Path>, file: &File) -> String {
-    let path = path.map_or("the configuration file".to_owned(), |path| path.display().to_string());
+    let path = path.map_or("the configuration file".to_owned(), |path| {
+        path.display().to_string()
+    });
     match file.profile.keys().cloned().collect::<Vec<_>>().join(", ") {
-        known if known.is_empty() => format!("there is no profile {name}: {path} has none, or does not exist"),
+        known if known.is_empty() => {
+            format!("there is no profile {name}: {path} has none, or does not exist")
+        }
         known => format!("there is no profile {name} in {path}; there are {known}"),
     }
 }
@@ -222,7 +286,10 @@ mod tests {
     use super::*;
 
     fn environment(pairs: &[(&str, &str)]) -> Environment {
-        pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
+        pairs
+            .iter()
+            .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
+            .collect()
     }
 
     const FILE: &str = r#"
@@ -252,7 +319,10 @@ mod tests {
             ..ConnectFlags::default()
         };
         let default = Profile::load(&flags(None), &Environment::new()).expect("loads");
-        assert_eq!((default.address.as_str(), default.tls.is_some()), ("here:1", false));
+        assert_eq!(
+            (default.address.as_str(), default.tls.is_some()),
+            ("here:1", false)
+        );
         let said = environment(&[
             ("TEMPORAL_NAMESPACE", "other"),
             ("TEMPORAL_TLS_CA_DATA", "PEM"),
@@ -260,11 +330,24 @@ mod tests {
             ("TEMPORAL_PROFILE", "default"),
         ]);
         let prod = Profile::load(&flags(Some("prod")), &said).expect("loads");
-        assert_eq!((prod.address.as_str(), prod.namespace.as_str()), ("there:2", "other"));
-        assert_eq!(prod.grpc_meta, [("some-header".to_owned(), "y".to_owned())].into());
+        assert_eq!(
+            (prod.address.as_str(), prod.namespace.as_str()),
+            ("there:2", "other")
+        );
+        assert_eq!(
+            prod.grpc_meta,
+            [("some-header".to_owned(), "y".to_owned())].into()
+        );
         let tls = prod.tls.expect("has");
-        assert_eq!((tls.server_ca_cert_path.as_str(), tls.server_ca_cert_data.as_str()), ("", "PEM"));
-        let missing = Profile::load(&flags(Some("prd")), &Environment::new()).expect_err("has none");
+        assert_eq!(
+            (
+                tls.server_ca_cert_path.as_str(),
+                tls.server_ca_cert_data.as_str()
+            ),
+            ("", "PEM")
+        );
+        let missing =
+            Profile::load(&flags(Some("prd")), &Environment::new()).expect_err("has none");
         assert!(missing.ends_with("there are default, prod"), "{missing}");
     }
 
@@ -273,15 +356,24 @@ mod tests {
         let folder = tempfile::tempdir().expect("a directory");
         let path = folder.path().join("temporal.toml");
         std::fs::write(&path, "[profile.a]\napi_key = \"secret\n").expect("writes");
-        let flags = ConnectFlags { config_file: Some(path), ..ConnectFlags::default() };
+        let flags = ConnectFlags {
+            config_file: Some(path),
+            ..ConnectFlags::default()
+        };
         let sentence = Profile::load(&flags, &Environment::new()).expect_err("is broken");
-        assert!(sentence.contains("temporal.toml, line 2: ") && !sentence.contains("secret"), "{sentence}");
+        assert!(
+            sentence.contains("temporal.toml, line 2: ") && !sentence.contains("secret"),
+            "{sentence}"
+        );
     }
 
     #[test]
     fn an_empty_variable_turns_nothing_on() {
         let mut profile = Profile::default();
-        profile.apply(&environment(&[("TEMPORAL_TLS_SERVER_NAME", ""), ("TEMPORAL_TLS", "perhaps")]));
+        profile.apply(&environment(&[
+            ("TEMPORAL_TLS_SERVER_NAME", ""),
+            ("TEMPORAL_TLS", "perhaps"),
+        ]));
         assert!(profile.tls.is_none());
         profile.apply(&environment(&[("TEMPORAL_TLS", "False")]));
         assert!(profile.tls.is_some_and(|tls| tls.disabled));

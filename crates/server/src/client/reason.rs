@@ -34,11 +34,19 @@ impl Target {
 
     /// Whether nobody listens there.
     pub async fn is_silent(&self) -> bool {
-        let refused =
-            |error: &io::Error| matches!(error.kind(), io::ErrorKind::ConnectionRefused | io::ErrorKind::NotFound);
+        let refused = |error: &io::Error| {
+            matches!(
+                error.kind(),
+                io::ErrorKind::ConnectionRefused | io::ErrorKind::NotFound
+            )
+        };
         match &self.way {
             Way::Socket(_) => self.dial().await.err().is_some_and(|error| refused(&error)),
-            Way::Network(address, _) => address.open().await.err().is_some_and(|error| refused(&error)),
+            Way::Network(address, _) => address
+                .open()
+                .await
+                .err()
+                .is_some_and(|error| refused(&error)),
         }
     }
 
@@ -55,7 +63,10 @@ impl Target {
                         )
                     }
                     Err(error)
-                        if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused) =>
+                        if matches!(
+                            error.kind(),
+                            io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused
+                        ) =>
                     {
                         format!(
                             "no server is listening at {path}; start the one that keeps its data there, or name another --data-dir"
@@ -74,7 +85,9 @@ impl Target {
                     None if speaks_tls(address).await => format!(
                         "{address} requires TLS: add --tls-ca-path FILE with the CA of its certificate, or --tls if a public CA signed it"
                     ),
-                    None => format!("{address} responds, but not with gRPC; is this the gRPC port?"),
+                    None => {
+                        format!("{address} responds, but not with gRPC; is this the gRPC port?")
+                    }
                 },
             },
         }
@@ -84,28 +97,45 @@ impl Target {
         let error = match self.dial().await {
             Ok(mut stream) => match greet(&mut stream).await {
                 Ok(true) => return format!("the connection to {address} broke; try again"),
-                Ok(false) => return format!("{address} responds, but not with gRPC; is this the gRPC port?"),
+                Ok(false) => {
+                    return format!(
+                        "{address} responds, but not with gRPC; is this the gRPC port?"
+                    );
+                }
                 Err(error) => error,
             },
             Err(error) => error,
         };
-        let tls_error = error.get_ref().and_then(|inner| inner.downcast_ref::<TlsError>());
+        let tls_error = error
+            .get_ref()
+            .and_then(|inner| inner.downcast_ref::<TlsError>());
         if let Some(explained) = tls_error.and_then(rejection::explanation) {
             return format!("the certificate of {address} {explained}");
         }
         match tls_error {
-            Some(TlsError::InvalidCertificate(problem)) => bad_certificate(address, &secure.said, problem).await,
+            Some(TlsError::InvalidCertificate(problem)) => {
+                bad_certificate(address, &secure.said, problem).await
+            }
             Some(TlsError::AlertReceived(AlertDescription::CertificateRequired)) => {
-                format!("{address} requires a client certificate (mTLS): add --tls-cert-path and --tls-key-path")
+                format!(
+                    "{address} requires a client certificate (mTLS): add --tls-cert-path and --tls-key-path"
+                )
             }
             _ if speaks_plain(address).await => {
-                let because = if self.authorization.is_some() { ", and an API key turns it on" } else { "" };
+                let because = if self.authorization.is_some() {
+                    ", and an API key turns it on"
+                } else {
+                    ""
+                };
                 format!(
                     "{address} does not use TLS{because}: add --tls=false if the network between is trusted, or give the server a certificate"
                 )
             }
             Some(TlsError::AlertReceived(alert)) if !secure.said.client_cert_path.is_empty() => {
-                format!("{address} does not accept {}: {alert:?}", secure.said.client_cert_path)
+                format!(
+                    "{address} does not accept {}: {alert:?}",
+                    secure.said.client_cert_path
+                )
             }
             _ => format!("TLS with {address} fails: {error}"),
         }
@@ -120,7 +150,9 @@ fn unreachable(address: &Address, error: &io::Error) -> String {
             )
         }
         io::ErrorKind::TimedOut => {
-            format!("{address} does not answer: is the machine up, and does a firewall let this port through?")
+            format!(
+                "{address} does not answer: is the machine up, and does a firewall let this port through?"
+            )
         }
         _ => format!("{address} cannot be reached: {error}; pass another --address"),
     }
@@ -128,22 +160,38 @@ fn unreachable(address: &Address, error: &io::Error) -> String {
 
 async fn bad_certificate(address: &Address, said: &Tls, problem: &CertificateError) -> String {
     let chain = presented(address).await;
-    let shown = chain.as_ref().map(|chain| chain.leaf.subject.clone()).unwrap_or_default();
+    let shown = chain
+        .as_ref()
+        .map(|chain| chain.leaf.subject.clone())
+        .unwrap_or_default();
     match problem {
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-            let whose = match (said.server_ca_cert_path.as_str(), said.server_ca_cert_data.is_empty()) {
+            let whose = match (
+                said.server_ca_cert_path.as_str(),
+                said.server_ca_cert_data.is_empty(),
+            ) {
                 ("", true) => "no CA that this system trusts has signed".to_owned(),
                 ("", false) => "the given CA has not signed".to_owned(),
                 (path, _) => format!("the CA in {path} has not signed"),
             };
-            format!("{whose} the certificate of {address}; name the file of the one that has with --tls-ca-path")
+            format!(
+                "{whose} the certificate of {address}; name the file of the one that has with --tls-ca-path"
+            )
         }
         CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
-            let name = if said.server_name.is_empty() { &address.host } else { &said.server_name };
+            let name = if said.server_name.is_empty() {
+                &address.host
+            } else {
+                &said.server_name
+            };
             wrong_name(address, name, &shown)
         }
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
-            match chain.as_ref().map(Chain::first_to_expire).filter(|first| first.subject != shown) {
+            match chain
+                .as_ref()
+                .map(Chain::first_to_expire)
+                .filter(|first| first.subject != shown)
+            {
                 Some(issuer) => format!(
                     "the intermediate CA {:?} in the certificate chain of {address} expired at {}; its server needs a new chain",
                     issuer.subject.common_name,
@@ -156,14 +204,21 @@ async fn bad_certificate(address: &Address, said: &Tls, problem: &CertificateErr
             }
         }
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
-            format!("the certificate of {address} is not valid yet: is the clock of this machine right?")
+            format!(
+                "the certificate of {address} is not valid yet: is the clock of this machine right?"
+            )
         }
         problem => format!("the certificate of {address} cannot be trusted: {problem}"),
     }
 }
 
 fn wrong_name(address: &Address, name: &str, shown: &Certificate) -> String {
-    let names: Vec<&str> = shown.dns_names.iter().chain(&shown.addresses).map(String::as_str).collect();
+    let names: Vec<&str> = shown
+        .dns_names
+        .iter()
+        .chain(&shown.addresses)
+        .map(String::as_str)
+        .collect();
     match names.first() {
         Some(first) => format!(
             "the certificate of {address} is not for {name}, but for {}; use one of these names, or add --tls-server-name {first}",
@@ -177,7 +232,10 @@ fn wrong_name(address: &Address, name: &str, shown: &Certificate) -> String {
 async fn presented(address: &Address) -> Option<Chain> {
     let client = Tls::default().client(Verify::Nothing, HTTP_2).ok()?;
     let stream = address.open().await.ok()?;
-    let stream = timeout(LOOK_WITHIN, client.connect(&address.host, stream)).await.ok()?.ok()?;
+    let stream = timeout(LOOK_WITHIN, client.connect(&address.host, stream))
+        .await
+        .ok()?
+        .ok()?;
     Chain::new(stream.peer_certificates())
 }
 
@@ -187,7 +245,9 @@ async fn speaks_tls(address: &Address) -> bool {
 }
 
 async fn speaks_plain(address: &Address) -> bool {
-    let Ok(mut stream) = address.open().await else { return false };
+    let Ok(mut stream) = address.open().await else {
+        return false;
+    };
     greet(&mut stream).await.is_ok_and(|answered| answered)
 }
 

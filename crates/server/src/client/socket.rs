@@ -14,13 +14,18 @@ const PATH_MAX_BYTES: usize = 100;
 
 /// Connects to the server that keeps its data in a directory of this machine.
 pub async fn connect(directory: &Path) -> io::Result<UnixStream> {
-    let stream = with_short_path(directory, |short| std::os::unix::net::UnixStream::connect(short))?;
+    let stream = with_short_path(directory, |short| {
+        std::os::unix::net::UnixStream::connect(short)
+    })?;
     stream.set_nonblocking(true)?;
     UnixStream::from_std(stream)
 }
 
 /// Uses the socket's path. If it is too long for the kernel, a shorter one leads to the same file.
-pub fn with_short_path<T>(directory: &Path, use_path: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
+pub fn with_short_path<T>(
+    directory: &Path,
+    use_path: impl FnOnce(&Path) -> io::Result<T>,
+) -> io::Result<T> {
     let path = directory.join(NAME);
     if path.as_os_str().len() <= PATH_MAX_BYTES {
         return use_path(&path);

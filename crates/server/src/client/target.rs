@@ -54,8 +54,9 @@ impl Target {
     /// # Errors
     /// A sentence about what cannot be used.
     pub fn new(flags: &ConnectFlags, namespace: Option<&str>) -> Result<Self, String> {
-        let texts =
-            std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
+        let texts = std::env::vars_os().filter_map(|(name, value)| {
+            Some((name.into_string().ok()?, value.into_string().ok()?))
+        });
         Self::of(flags, namespace, &texts.collect())
     }
 
@@ -64,7 +65,10 @@ impl Target {
     /// # Errors
     /// If it is no address.
     pub fn plain(address: &str) -> Result<Self, String> {
-        Ok(Self::over(Way::Network(Address::parse(address)?, None), LOCAL_NAMESPACE.to_owned()))
+        Ok(Self::over(
+            Way::Network(Address::parse(address)?, None),
+            LOCAL_NAMESPACE.to_owned(),
+        ))
     }
 
     /// The server of a profile alone, whatever flags and variables say of another; and the namespace that the profile names.
@@ -78,7 +82,8 @@ impl Target {
             ..ConnectFlags::default()
         };
         let environment = profile_variables();
-        let namespace = Some(Profile::load(&flags, &environment)?.namespace).filter(|namespace| !namespace.is_empty());
+        let namespace = Some(Profile::load(&flags, &environment)?.namespace)
+            .filter(|namespace| !namespace.is_empty());
         Ok((Self::of(&flags, None, &environment)?, namespace))
     }
 
@@ -87,33 +92,72 @@ impl Target {
     /// # Errors
     /// A sentence about what cannot be used.
     pub fn second(flags: &ConnectFlags) -> Result<Self, String> {
-        Self::of(flags, None, &if flags.profile.is_some() { profile_variables() } else { Environment::default() })
+        Self::of(
+            flags,
+            None,
+            &if flags.profile.is_some() {
+                profile_variables()
+            } else {
+                Environment::default()
+            },
+        )
     }
 
     fn over(way: Way, namespace: String) -> Self {
-        Self { way, namespace, headers: Headers::default(), authorization: None, authority: String::new() }
+        Self {
+            way,
+            namespace,
+            headers: Headers::default(),
+            authorization: None,
+            authority: String::new(),
+        }
     }
 
-    pub(super) fn of(flags: &ConnectFlags, namespace: Option<&str>, environment: &Environment) -> Result<Self, String> {
+    pub(super) fn of(
+        flags: &ConnectFlags,
+        namespace: Option<&str>,
+        environment: &Environment,
+    ) -> Result<Self, String> {
         let profile = Profile::load(flags, environment)?;
         let typed = flags.address.as_ref().and_then(FlagValue::typed);
         let namespace = namespace.unwrap_or(&profile.namespace);
-        let namespace = if namespace.is_empty() { LOCAL_NAMESPACE } else { namespace }.to_owned();
+        let namespace = if namespace.is_empty() {
+            LOCAL_NAMESPACE
+        } else {
+            namespace
+        }
+        .to_owned();
         let has_address = typed.is_some()
             || profile::said(environment, profile::ADDRESS).is_some()
             || profile::chosen(flags, environment).is_some() && !profile.address.is_empty();
-        let near = profile::said(environment, profile::DATA_DIR).filter(|_| !has_address).map(PathBuf::from);
+        let near = profile::said(environment, profile::DATA_DIR)
+            .filter(|_| !has_address)
+            .map(PathBuf::from);
         if let Some(directory) = flags.data_dir.clone().or(near) {
             return Ok(Self::over(Way::Socket(directory), namespace));
         }
-        let address = [typed.unwrap_or_default(), &profile.address, LOCAL].into_iter().find(|text| !text.is_empty());
-        let address = Address::parse(&address.unwrap_or(LOCAL).replace("${namespace}", &namespace))?;
-        let key = flags.api_key.as_ref().unwrap_or(&profile.api_key).trim().to_owned();
+        let address = [typed.unwrap_or_default(), &profile.address, LOCAL]
+            .into_iter()
+            .find(|text| !text.is_empty());
+        let address =
+            Address::parse(&address.unwrap_or(LOCAL).replace("${namespace}", &namespace))?;
+        let key = flags
+            .api_key
+            .as_ref()
+            .unwrap_or(&profile.api_key)
+            .trim()
+            .to_owned();
         let secure = match tls(flags, &profile, !key.is_empty()) {
-            Some(said) => Some(Box::new(Secure { client: said.client(Verify::All, HTTP_2)?, said })),
+            Some(said) => Some(Box::new(Secure {
+                client: said.client(Verify::All, HTTP_2)?,
+                said,
+            })),
             None => None,
         };
-        let mut target = Self { authority: profile.authority, ..Self::over(Way::Network(address, secure), namespace) };
+        let mut target = Self {
+            authority: profile.authority,
+            ..Self::over(Way::Network(address, secure), namespace)
+        };
         for (name, value) in profile.grpc_meta {
             target.add_header(&profile::header(&name), &value)?;
         }
@@ -125,7 +169,8 @@ impl Target {
 
     fn add_key(&mut self, key: &str) -> Result<(), String> {
         if is_api_key(key) {
-            ApiKey::parse(key).map_err(|problem| format!("the API key is malformed: {problem}; copy it again"))?;
+            ApiKey::parse(key)
+                .map_err(|problem| format!("the API key is malformed: {problem}; copy it again"))?;
         }
         let value = format!("Bearer {key}");
         self.add_header("authorization", &value)?;
@@ -137,7 +182,9 @@ impl Target {
         let parsed = AsciiMetadataKey::from_bytes(name.as_bytes());
         let parsed = parsed.map_err(|_| format!("{name:?} is not a valid header name"))?;
         let mut value = AsciiMetadataValue::try_from(value).map_err(|_| {
-            format!("the value of {name} has a character that no header can carry, such as a line's end")
+            format!(
+                "the value of {name} has a character that no header can carry, such as a line's end"
+            )
         })?;
         value.set_sensitive(true);
         self.headers.add(parsed, value);
@@ -161,12 +208,17 @@ impl Target {
 /// Those that say where the file of profiles is.
 fn profile_variables() -> Environment {
     let kept = ["HOME", "XDG_CONFIG_HOME", "TEMPORAL_CONFIG_FILE"];
-    kept.into_iter().filter_map(|name| Some((name.to_owned(), std::env::var(name).ok()?))).collect()
+    kept.into_iter()
+        .filter_map(|name| Some((name.to_owned(), std::env::var(name).ok()?)))
+        .collect()
 }
 
 /// How TLS is spoken, if it is. What was typed counts more than the profile; a key turns TLS on.
 fn tls(flags: &ConnectFlags, profile: &Profile, has_key: bool) -> Option<Tls> {
-    let mut all = Profile { tls: profile.tls.clone(), ..Profile::default() };
+    let mut all = Profile {
+        tls: profile.tls.clone(),
+        ..Profile::default()
+    };
     type SetText = fn(&mut Tls, String);
     let texts: [(&Option<String>, SetText); 4] = [
         (&flags.tls_ca_path, Tls::trust_file),
@@ -174,7 +226,9 @@ fn tls(flags: &ConnectFlags, profile: &Profile, has_key: bool) -> Option<Tls> {
         (&flags.tls_key_path, Tls::set_key_file),
         (&flags.tls_server_name, |tls, name| tls.server_name = name),
     ];
-    let typed = texts.iter().filter_map(|(text, set)| Some(((*text).clone()?, set)));
+    let typed = texts
+        .iter()
+        .filter_map(|(text, set)| Some(((*text).clone()?, set)));
     for (text, set) in typed {
         set(all.tls(), text);
         all.tls().disabled = false;
@@ -194,24 +248,46 @@ impl Tls {
     /// A client that speaks so. `verify` may ask for less than the profile does.
     pub(super) fn client(&self, verify: Verify, protocol: &'static [u8]) -> Result<Client, String> {
         let failed = |error| format!("a certificate cannot be handed over: {error}");
-        let authorities = Pem::new(&self.server_ca_cert_path, &self.server_ca_cert_data, "the CA certificate");
-        let certificate = Pem::new(&self.client_cert_path, &self.client_cert_data, "your certificate");
-        let key = Pem::new(&self.client_key_path, &self.client_key_data, "the key of your certificate");
-        let (authorities, certificate, key) =
-            (authorities.map_err(failed)?, certificate.map_err(failed)?, key.map_err(failed)?);
+        let authorities = Pem::new(
+            &self.server_ca_cert_path,
+            &self.server_ca_cert_data,
+            "the CA certificate",
+        );
+        let certificate = Pem::new(
+            &self.client_cert_path,
+            &self.client_cert_data,
+            "your certificate",
+        );
+        let key = Pem::new(
+            &self.client_key_path,
+            &self.client_key_data,
+            "the key of your certificate",
+        );
+        let (authorities, certificate, key) = (
+            authorities.map_err(failed)?,
+            certificate.map_err(failed)?,
+            key.map_err(failed)?,
+        );
         let pair = match (&certificate, &key) {
-            (Some(certificate), Some(key)) => {
-                Some(Pair { certificate: certificate.path().into(), key: key.path().into() })
-            }
+            (Some(certificate), Some(key)) => Some(Pair {
+                certificate: certificate.path().into(),
+                key: key.path().into(),
+            }),
             (None, None) => None,
             (Some(_), None) => return Err("a certificate needs its key: add --tls-key-path".into()),
-            (None, Some(_)) => return Err("a key needs its certificate: add --tls-cert-path".into()),
+            (None, Some(_)) => {
+                return Err("a key needs its certificate: add --tls-cert-path".into());
+            }
         };
         let options = ClientOptions {
             ca_file: authorities.as_ref().map(|pem| pem.path().into()),
             pair,
             server_name: Some(self.server_name.clone()).filter(|name| !name.is_empty()),
-            verify: if self.disable_host_verification { Verify::Nothing } else { verify },
+            verify: if self.disable_host_verification {
+                Verify::Nothing
+            } else {
+                verify
+            },
             protocols: vec![protocol],
         };
         Client::new(&options).map_err(|problem| {
@@ -235,14 +311,21 @@ impl Address {
         if host.is_empty() || !host.chars().all(is_host) {
             return Err(wrong());
         }
-        Ok(Self { host: host.to_owned(), port })
+        Ok(Self {
+            host: host.to_owned(),
+            port,
+        })
     }
 }
 
 impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { host, port } = self;
-        if host.contains(':') { write!(f, "[{host}]:{port}") } else { write!(f, "{host}:{port}") }
+        if host.contains(':') {
+            write!(f, "[{host}]:{port}")
+        } else {
+            write!(f, "{host}:{port}")
+        }
     }
 }
 
@@ -260,7 +343,10 @@ mod tests {
     use super::*;
 
     fn environment(pairs: &[(&str, &str)]) -> Environment {
-        pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
+        pairs
+            .iter()
+            .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
+            .collect()
     }
 
     fn target(flags: &ConnectFlags, pairs: &[(&str, &str)]) -> Result<Target, String> {
@@ -278,12 +364,30 @@ mod tests {
     #[test]
     fn a_key_turns_tls_on_unless_somebody_says_otherwise() {
         let none = ConnectFlags::default();
-        let plain = ConnectFlags { tls: Some(false), ..ConnectFlags::default() };
+        let plain = ConnectFlags {
+            tls: Some(false),
+            ..ConnectFlags::default()
+        };
         assert_eq!(reached(&none, &[]), (LOCAL.into(), false));
-        assert_eq!(reached(&none, &[("TEMPORAL_API_KEY", KEY)]), (LOCAL.into(), true));
-        assert_eq!(reached(&plain, &[("TEMPORAL_API_KEY", KEY)]), (LOCAL.into(), false));
-        assert_eq!(reached(&none, &[("TEMPORAL_API_KEY", KEY), ("TEMPORAL_TLS", "false")]), (LOCAL.into(), false));
-        assert_eq!(reached(&none, &[("TEMPORAL_TLS", "1")]), (LOCAL.into(), true));
+        assert_eq!(
+            reached(&none, &[("TEMPORAL_API_KEY", KEY)]),
+            (LOCAL.into(), true)
+        );
+        assert_eq!(
+            reached(&plain, &[("TEMPORAL_API_KEY", KEY)]),
+            (LOCAL.into(), false)
+        );
+        assert_eq!(
+            reached(
+                &none,
+                &[("TEMPORAL_API_KEY", KEY), ("TEMPORAL_TLS", "false")]
+            ),
+            (LOCAL.into(), false)
+        );
+        assert_eq!(
+            reached(&none, &[("TEMPORAL_TLS", "1")]),
+            (LOCAL.into(), true)
+        );
     }
 
     #[test]
@@ -291,25 +395,41 @@ mod tests {
         let none = ConnectFlags::default();
         let near = ("MAINSTAY_DATA_DIR", "/data");
         assert_eq!(reached(&none, &[near]).0, "the server of /data");
-        assert_eq!(reached(&none, &[near, ("TEMPORAL_ADDRESS", "a:1")]).0, "a:1");
-        let typed = ConnectFlags { data_dir: Some("/other".into()), ..ConnectFlags::default() };
-        assert_eq!(reached(&typed, &[near, ("TEMPORAL_ADDRESS", "a:1")]).0, "the server of /other");
+        assert_eq!(
+            reached(&none, &[near, ("TEMPORAL_ADDRESS", "a:1")]).0,
+            "a:1"
+        );
+        let typed = ConnectFlags {
+            data_dir: Some("/other".into()),
+            ..ConnectFlags::default()
+        };
+        assert_eq!(
+            reached(&typed, &[near, ("TEMPORAL_ADDRESS", "a:1")]).0,
+            "the server of /other"
+        );
     }
 
     #[test]
     fn a_damaged_key_is_found_before_anybody_is_asked() {
         let key = ApiKey::new([1, 2, 3]).reveal();
-        let problem = |key: &str| target(&ConnectFlags::default(), &[("TEMPORAL_API_KEY", key)]).map(drop);
+        let problem =
+            |key: &str| target(&ConnectFlags::default(), &[("TEMPORAL_API_KEY", key)]).map(drop);
         assert_eq!(problem(&format!(" {key}\n")), Ok(()));
-        assert!(problem(&key[..40]).is_err_and(|text| text.contains("it is truncated") && !text.contains(&key[..40])));
+        assert!(
+            problem(&key[..40])
+                .is_err_and(|text| text.contains("it is truncated") && !text.contains(&key[..40]))
+        );
     }
 
     #[test]
     fn addresses_are_read_as_people_write_them() {
         let read = |text: &str| Address::parse(text).map(|address| address.to_string());
-        for (text, address) in
-            [("a.example:1", "a.example:1"), ("a", "a:7233"), ("[::1]:5", "[::1]:5"), ("::1", "[::1]:7233")]
-        {
+        for (text, address) in [
+            ("a.example:1", "a.example:1"),
+            ("a", "a:7233"),
+            ("[::1]:5", "[::1]:5"),
+            ("::1", "[::1]:7233"),
+        ] {
             assert_eq!(read(text).as_deref(), Ok(address));
         }
         for wrong in ["", "http://a:1", "a:port", "a b:1", "user@a:1"] {

@@ -65,7 +65,11 @@ pub fn run(arguments: BenchArguments) -> Result<(), Failure> {
             report.is_good()
         }
     };
-    if is_good { Ok(()) } else { Err("the run is not clean, see above".into()) }
+    if is_good {
+        Ok(())
+    } else {
+        Err("the run is not clean, see above".into())
+    }
 }
 
 fn place(flags: &BenchPlace) -> Result<Target, Failure> {

@@ -22,7 +22,12 @@ pub struct CallersFlags {
     #[arg(value_name = "ENDPOINT")]
     pub endpoint: String,
     /// Allows only these namespaces, separated by commas. They replace those that were allowed.
-    #[arg(long, value_name = "NAMESPACE", value_delimiter = ',', group = "change")]
+    #[arg(
+        long,
+        value_name = "NAMESPACE",
+        value_delimiter = ',',
+        group = "change"
+    )]
     pub only: Vec<String>,
     /// Allows all namespaces.
     #[arg(long, group = "change")]
@@ -41,12 +46,19 @@ pub fn run(NexusCommand::Callers(flags): &NexusCommand) -> Result<(), Failure> {
     let callers = TokioRuntime::new(1).block_on(async {
         let (mut admin, endpoint) = (target.admin().await?, flags.endpoint.clone());
         if flags.all || flags.none || !flags.only.is_empty() {
-            let request =
-                SetNexusCallersRequest { endpoint: endpoint.clone(), all: flags.all, namespaces: flags.only.clone() };
+            let request = SetNexusCallersRequest {
+                endpoint: endpoint.clone(),
+                all: flags.all,
+                namespaces: flags.only.clone(),
+            };
             admin.set_nexus_callers(request).await.map_err(explain)?;
         }
         Ok::<_, Failure>(
-            admin.get_nexus_callers(GetNexusCallersRequest { endpoint }).await.map_err(explain)?.into_inner(),
+            admin
+                .get_nexus_callers(GetNexusCallersRequest { endpoint })
+                .await
+                .map_err(explain)?
+                .into_inner(),
         )
     })?;
     let who = match callers.namespaces.as_slice() {
@@ -54,6 +66,10 @@ pub fn run(NexusCommand::Callers(flags): &NexusCommand) -> Result<(), Failure> {
         [] => "no namespace".into(),
         some => format!("only: {}", some.join(", ")),
     };
-    say(format_args!("endpoint {} may be called by {}", flags.endpoint, printable(&who)));
+    say(format_args!(
+        "endpoint {} may be called by {}",
+        flags.endpoint,
+        printable(&who)
+    ));
     Ok(())
 }

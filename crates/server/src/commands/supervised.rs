@@ -32,7 +32,8 @@ impl From<Failure> for Stop {
 /// Runs work that answers whether all is well. A signal drops it, and with it the processes that it has started.
 pub fn run(work: impl Future<Output = Result<bool, Stop>>) -> ExitCode {
     let ended = TokioRuntime::new(workers()).block_on(async {
-        let stop = stop_signal(false).map_err(|error| format!("signals cannot be handled: {error}"))?;
+        let stop =
+            stop_signal(false).map_err(|error| format!("signals cannot be handled: {error}"))?;
         tokio::select! {
             verdict = work => verdict.map(Some),
             () = stop_requested(stop) => Ok(None),
@@ -56,6 +57,12 @@ pub fn counted(count: usize, noun: &str) -> String {
 /// The first line of what an SDK says, short enough for a report.
 pub fn first_line(message: &str) -> String {
     const CHARS_MAX: usize = 400;
-    let line = message.lines().find(|line| !line.trim().is_empty()).unwrap_or("the worker gave no reason");
-    line.chars().take(CHARS_MAX).chain((line.chars().count() > CHARS_MAX).then_some('…')).collect()
+    let line = message
+        .lines()
+        .find(|line| !line.trim().is_empty())
+        .unwrap_or("the worker gave no reason");
+    line.chars()
+        .take(CHARS_MAX)
+        .chain((line.chars().count() > CHARS_MAX).then_some('…'))
+        .collect()
 }

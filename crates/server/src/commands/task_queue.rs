@@ -2,7 +2,8 @@
 
 use clap::{Args, Subcommand};
 use mainstay_api::admin::{
-    GetTaskQueueLimitsRequest, ListTaskQueueLimitsRequest, SetTaskQueueLimitsRequest, TaskQueueLimits,
+    GetTaskQueueLimitsRequest, ListTaskQueueLimitsRequest, SetTaskQueueLimitsRequest,
+    TaskQueueLimits,
 };
 use mainstay_base::Timestamp;
 use mainstay_calendar::rfc3339;
@@ -76,28 +77,58 @@ pub struct ChangeFlags {
 /// Does what one of the commands says.
 pub fn run(global: &Global, command: &TaskQueueCommand) -> Result<(), Failure> {
     let is_json = wants_json(global)?;
-    let paused = |paused| SetTaskQueueLimitsRequest { paused: Some(paused), ..Default::default() };
+    let paused = |paused| SetTaskQueueLimitsRequest {
+        paused: Some(paused),
+        ..Default::default()
+    };
     let queues = match command {
-        &TaskQueueCommand::Limit { max_running, max_running_per_key, clear, ref change } => {
-            set(change, SetTaskQueueLimitsRequest { max_running, max_running_per_key, clear, ..Default::default() })
-        }
+        &TaskQueueCommand::Limit {
+            max_running,
+            max_running_per_key,
+            clear,
+            ref change,
+        } => set(
+            change,
+            SetTaskQueueLimitsRequest {
+                max_running,
+                max_running_per_key,
+                clear,
+                ..Default::default()
+            },
+        ),
         TaskQueueCommand::Pause(change) => set(change, paused(true)),
         TaskQueueCommand::Resume(change) => set(change, paused(false)),
         TaskQueueCommand::Describe { task_queue, place } => describe(place, task_queue.clone()),
     }?;
     let shown: Vec<QueueSummary> = queues.into_iter().map(QueueSummary::of).collect();
-    let is_list = matches!(command, TaskQueueCommand::Describe { task_queue: None, .. });
+    let is_list = matches!(
+        command,
+        TaskQueueCommand::Describe {
+            task_queue: None,
+            ..
+        }
+    );
     match shown.as_slice() {
         [one] if is_json && !is_list => say(to_json(one)),
         all if is_json => say(to_json(&all)),
         [] => say("no task queue is limited or paused"),
-        all => say(all.iter().map(QueueSummary::text).collect::<Vec<_>>().join("\n\n")),
+        all => say(all
+            .iter()
+            .map(QueueSummary::text)
+            .collect::<Vec<_>>()
+            .join("\n\n")),
     }
     Ok(())
 }
 
-fn set(flags: &ChangeFlags, change: SetTaskQueueLimitsRequest) -> Result<Vec<TaskQueueLimits>, Failure> {
-    let target = Target::new(&flags.place.client.connect, flags.place.namespace.as_deref())?;
+fn set(
+    flags: &ChangeFlags,
+    change: SetTaskQueueLimitsRequest,
+) -> Result<Vec<TaskQueueLimits>, Failure> {
+    let target = Target::new(
+        &flags.place.client.connect,
+        flags.place.namespace.as_deref(),
+    )?;
     let request = SetTaskQueueLimitsRequest {
         namespace: target.namespace().into(),
         task_queue: flags.task_queue.clone(),
@@ -108,13 +139,18 @@ fn set(flags: &ChangeFlags, change: SetTaskQueueLimitsRequest) -> Result<Vec<Tas
     };
     TokioRuntime::new(1).block_on(async {
         let answer = target.admin().await?.set_task_queue_limits(request).await;
-        let explain =
-            |refusal| printable(&target.explain(&refusal)).replace("pass allow_unknown", "pass --allow-unknown");
+        let explain = |refusal| {
+            printable(&target.explain(&refusal))
+                .replace("pass allow_unknown", "pass --allow-unknown")
+        };
         Ok(vec![answer.map_err(explain)?.into_inner()])
     })
 }
 
-fn describe(place: &NamespaceFlags, task_queue: Option<String>) -> Result<Vec<TaskQueueLimits>, Failure> {
+fn describe(
+    place: &NamespaceFlags,
+    task_queue: Option<String>,
+) -> Result<Vec<TaskQueueLimits>, Failure> {
     let target = Target::new(&place.client.connect, place.namespace.as_deref())?;
     let explain = |refusal| printable(&target.explain(&refusal)).into_owned();
     TokioRuntime::new(1).block_on(async {
@@ -122,15 +158,33 @@ fn describe(place: &NamespaceFlags, task_queue: Option<String>) -> Result<Vec<Ta
         let names = match task_queue {
             Some(name) => vec![name],
             None => {
-                let listed =
-                    admin.list_task_queue_limits(ListTaskQueueLimitsRequest { namespace: namespace.clone() }).await;
-                listed.map_err(explain)?.into_inner().task_queues.into_iter().map(|queue| queue.task_queue).collect()
+                let listed = admin
+                    .list_task_queue_limits(ListTaskQueueLimitsRequest {
+                        namespace: namespace.clone(),
+                    })
+                    .await;
+                listed
+                    .map_err(explain)?
+                    .into_inner()
+                    .task_queues
+                    .into_iter()
+                    .map(|queue| queue.task_queue)
+                    .collect()
             }
         };
         let mut queues = Vec::new();
         for task_queue in names {
-            let request = GetTaskQueueLimitsRequest { namespace: namespace.clone(), task_queue };
-            queues.push(admin.get_task_queue_limits(request).await.map_err(explain)?.into_inner());
+            let request = GetTaskQueueLimitsRequest {
+                namespace: namespace.clone(),
+                task_queue,
+            };
+            queues.push(
+                admin
+                    .get_task_queue_limits(request)
+                    .await
+                    .map_err(explain)?
+                    .into_inner(),
+            );
         }
         Ok(queues)
     })
@@ -166,7 +220,8 @@ impl QueueSummary {
             full_keys,
             waiting,
         } = limits;
-        let update_time = update_time.map(|time| rfc3339(Timestamp::from_parts(time.seconds, time.nanos)));
+        let update_time =
+            update_time.map(|time| rfc3339(Timestamp::from_parts(time.seconds, time.nanos)));
         Self {
             task_queue,
             max_running,
@@ -186,16 +241,38 @@ impl QueueSummary {
         let is_limited = self.max_running.or(self.max_running_per_key).is_some();
         let lines = [
             ("task queue", Some(self.task_queue.clone())),
-            ("state", Some(if self.paused { "paused" } else { "active" }.into())),
+            (
+                "state",
+                Some(if self.paused { "paused" } else { "active" }.into()),
+            ),
             ("max running", Some(limit(self.max_running))),
             ("max running per key", Some(limit(self.max_running_per_key))),
-            ("running", is_limited.then(|| self.running.map_or("being counted".into(), |count| count.to_string()))),
-            ("keys at their limit", self.max_running_per_key.map(|_| self.full_keys.to_string())),
+            (
+                "running",
+                is_limited.then(|| {
+                    self.running
+                        .map_or("being counted".into(), |count| count.to_string())
+                }),
+            ),
+            (
+                "keys at their limit",
+                self.max_running_per_key.map(|_| self.full_keys.to_string()),
+            ),
             ("waiting", Some(self.waiting.to_string())),
-            ("changed", self.update_time.as_ref().map(|time| format!("{time} by {}", self.identity))),
-            ("reason", Some(self.reason.clone()).filter(|reason| !reason.is_empty())),
+            (
+                "changed",
+                self.update_time
+                    .as_ref()
+                    .map(|time| format!("{time} by {}", self.identity)),
+            ),
+            (
+                "reason",
+                Some(self.reason.clone()).filter(|reason| !reason.is_empty()),
+            ),
         ];
-        let lines = lines.into_iter().filter_map(|(name, value)| Some(format!("{name:21}{}", printable(&value?))));
+        let lines = lines
+            .into_iter()
+            .filter_map(|(name, value)| Some(format!("{name:21}{}", printable(&value?))));
         lines.collect::<Vec<_>>().join("\n")
     }
 }

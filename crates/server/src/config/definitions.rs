@@ -43,7 +43,12 @@ pub const DYNAMIC: &str = "dynamic-config-value";
 /// The table of the file with these values.
 pub const DYNAMIC_TABLE: &str = "dynamic";
 /// Security settings besides the flags of TLS, authentication and single sign-on.
-const MORE_OF_SECURITY: [&str; 4] = ["insecure", "http-allowed-hosts", "nexus-ca", "ui-allowed-host"];
+const MORE_OF_SECURITY: [&str; 4] = [
+    "insecure",
+    "http-allowed-hosts",
+    "nexus-ca",
+    "ui-allowed-host",
+];
 /// Why a flag that takes numbers refuses a text.
 pub const NUMBER: &str = "it must be a whole number";
 /// Flags that say where settings are, and so are none.
@@ -83,33 +88,48 @@ impl Setting {
 
     /// Whether it decides who may connect, or who may do what.
     pub fn is_of_security(&self) -> bool {
-        let flags = WebLoginFlags::augment_args(AuthFlags::augment_args(TlsFlags::augment_args(Command::new("flags"))));
+        let flags = WebLoginFlags::augment_args(AuthFlags::augment_args(TlsFlags::augment_args(
+            Command::new("flags"),
+        )));
         let name = self.name.as_str();
-        MORE_OF_SECURITY.contains(&name) || flags.get_arguments().any(|arg| arg.get_long() == Some(name))
+        MORE_OF_SECURITY.contains(&name)
+            || flags
+                .get_arguments()
+                .any(|arg| arg.get_long() == Some(name))
     }
 
     /// Whether nobody may read the value in a log or on a screen. Files that hold secrets are named openly.
     pub fn is_secret(&self) -> bool {
         let has = |word| self.name.split('-').any(|part| part == word);
-        let is_one = ["secret", "password", "passphrase", "token"].into_iter().any(has) || self.name.ends_with("-key");
+        let is_one = ["secret", "password", "passphrase", "token"]
+            .into_iter()
+            .any(has)
+            || self.name.ends_with("-key");
         is_one && !self.is_path()
     }
 
     /// Why the flag does not take this value; none if it does.
     pub fn refusal(&self, value: &str) -> Option<String> {
         let flag = format!("--{}={value}", self.name);
-        let error =
-            Command::clone(&self.cli).try_get_matches_from(["mainstay", "server", self.which.word(), &flag]).err()?;
+        let error = Command::clone(&self.cli)
+            .try_get_matches_from(["mainstay", "server", self.which.word(), &flag])
+            .err()?;
         match error.kind() {
             ErrorKind::InvalidValue | ErrorKind::ValueValidation if value.trim().is_empty() => {
                 Some("it is empty".into())
             }
             ErrorKind::InvalidValue => {
-                let words: Vec<_> =
-                    self.arg.get_possible_values().iter().map(|known| known.get_name().to_owned()).collect();
+                let words: Vec<_> = self
+                    .arg
+                    .get_possible_values()
+                    .iter()
+                    .map(|known| known.get_name().to_owned())
+                    .collect();
                 Some(format!("it must be one of {}", words.join(", ")))
             }
-            ErrorKind::ValueValidation => Some(plain(&error.source().map(ToString::to_string).unwrap_or_default())),
+            ErrorKind::ValueValidation => Some(plain(
+                &error.source().map(ToString::to_string).unwrap_or_default(),
+            )),
             // That other flags are missing does not matter here.
             _ => None,
         }
@@ -124,7 +144,10 @@ fn plain(said: &str) -> String {
     if said.contains("ByteSize") || said.contains("SI unit") {
         return "it must be a size, as 500MiB or 20GB".into();
     }
-    match said.split_once(" is not in ").and_then(|(_, range)| range.split_once("..=")) {
+    match said
+        .split_once(" is not in ")
+        .and_then(|(_, range)| range.split_once("..="))
+    {
         Some((least, most)) => format!("it must be {least} to {most}"),
         None => said.to_owned(),
     }
@@ -138,10 +161,21 @@ impl Definitions {
         let (own, other) = (flags(cli, which), flags(cli, which.other()));
         let cli = Rc::new(cli.clone());
         let is_new = |(name, _): &(String, Arg)| own.iter().all(|(known, _)| known != name);
-        let more = other.into_iter().filter(is_new).map(|(name, arg)| (name, arg, which.other())).collect::<Vec<_>>();
-        let all: Vec<_> = own.into_iter().map(|(name, arg)| (name, arg, which)).chain(more).collect();
-        let shown: Vec<_> =
-            all.iter().filter(|(_, arg, _)| !arg.is_hide_set()).map(|(name, ..)| name.clone()).collect();
+        let more = other
+            .into_iter()
+            .filter(is_new)
+            .map(|(name, arg)| (name, arg, which.other()))
+            .collect::<Vec<_>>();
+        let all: Vec<_> = own
+            .into_iter()
+            .map(|(name, arg)| (name, arg, which))
+            .chain(more)
+            .collect();
+        let shown: Vec<_> = all
+            .iter()
+            .filter(|(_, arg, _)| !arg.is_hide_set())
+            .map(|(name, ..)| name.clone())
+            .collect();
         let setting = |(name, arg, which): (String, Arg, Which)| Setting {
             key: key(&name, &shown),
             name,
@@ -164,7 +198,11 @@ impl Definitions {
     pub fn nearest(&self, name: &str) -> Option<&Setting> {
         let shown = || self.iter().filter(|setting| !setting.is_hidden());
         let is_of = |setting: &Setting, table| {
-            setting.name.split('-').next().is_some_and(|first| strsim::jaro(first, table) >= ALIKE)
+            setting
+                .name
+                .split('-')
+                .next()
+                .is_some_and(|first| strsim::jaro(first, table) >= ALIKE)
         };
         // As in a table `[server]` that somebody expected.
         if let Some((table, rest)) = name.split_once('-')
@@ -174,30 +212,51 @@ impl Definitions {
             return Some(setting);
         }
         let alike = shown().map(|setting| (strsim::jaro(name, &setting.name), setting));
-        let best = alike.filter(|(likeness, _)| *likeness >= ALIKE).max_by(|(a, _), (b, _)| a.total_cmp(b));
+        let best = alike
+            .filter(|(likeness, _)| *likeness >= ALIKE)
+            .max_by(|(a, _), (b, _)| a.total_cmp(b));
         best.map(|(_, setting)| setting)
     }
 }
 
 /// The flags that are settings of a start command, by name.
 fn flags(cli: &Command, which: Which) -> Vec<(String, Arg)> {
-    let command = cli.find_subcommand("server").and_then(|server| server.find_subcommand(which.word()));
+    let command = cli
+        .find_subcommand("server")
+        .and_then(|server| server.find_subcommand(which.word()));
     let own = command.into_iter().flat_map(Command::get_arguments);
     // Hidden ones that stand everywhere say nothing about a server.
-    let everywhere = cli.get_arguments().filter(|arg| arg.is_global_set() && !arg.is_hide_set());
-    let named = own.chain(everywhere).filter_map(|arg| Some((arg.get_long()?.to_owned(), arg.clone())));
-    named.filter(|(name, _)| !NO_SETTINGS.contains(&name.as_str())).collect()
+    let everywhere = cli
+        .get_arguments()
+        .filter(|arg| arg.is_global_set() && !arg.is_hide_set());
+    let named = own
+        .chain(everywhere)
+        .filter_map(|arg| Some((arg.get_long()?.to_owned(), arg.clone())));
+    named
+        .filter(|(name, _)| !NO_SETTINGS.contains(&name.as_str()))
+        .collect()
 }
 
 /// Settings that begin with the same word stand in a table of that name, if there are two of them or more.
 fn key(name: &str, all: &[String]) -> String {
-    let Some((table, rest)) = name.split_once('-') else { return name.to_owned() };
+    let Some((table, rest)) = name.split_once('-') else {
+        return name.to_owned();
+    };
     if table == DYNAMIC_TABLE {
         return name.to_owned();
     }
-    let is_beside = |other: &&String| other.split_once('-').is_some_and(|(first, _)| first == table);
-    let is_table = all.iter().filter(is_beside).count() > 1 && !all.iter().any(|other| other == table);
-    if is_table { format!("{table}.{rest}") } else { name.to_owned() }
+    let is_beside = |other: &&String| {
+        other
+            .split_once('-')
+            .is_some_and(|(first, _)| first == table)
+    };
+    let is_table =
+        all.iter().filter(is_beside).count() > 1 && !all.iter().any(|other| other == table);
+    if is_table {
+        format!("{table}.{rest}")
+    } else {
+        name.to_owned()
+    }
 }
 
 #[cfg(test)]
@@ -214,8 +273,14 @@ mod tests {
         assert_eq!(key("http-port").as_deref(), Some("http.port"));
         assert_eq!(key("data-dir").as_deref(), Some("data-dir"));
         // Of the other command, where a file may serve both.
-        assert_eq!(all.find("port").map(|setting| setting.which), Some(Which::Dev));
-        assert_eq!([key("config"), key("help"), key("output")], [None, None, None]);
+        assert_eq!(
+            all.find("port").map(|setting| setting.which),
+            Some(Which::Dev)
+        );
+        assert_eq!(
+            [key("config"), key("help"), key("output")],
+            [None, None, None]
+        );
     }
 
     #[test]
@@ -225,7 +290,10 @@ mod tests {
         assert_eq!(nearest("data-directory"), Some("data-dir"));
         assert_eq!(nearest("http-prot"), Some("http-port"));
         assert_eq!(nearest("htpt-port"), Some("http-port"));
-        assert_eq!([nearest("server-data-dir"), nearest("server-listen")], [Some("data-dir"), Some("listen")]);
+        assert_eq!(
+            [nearest("server-data-dir"), nearest("server-listen")],
+            [Some("data-dir"), Some("listen")]
+        );
         assert_eq!(nearest("bin"), None);
     }
 
@@ -234,12 +302,24 @@ mod tests {
         let all = Definitions::of(&Cli::command(), Which::Start);
         let refusal = |name, value| all.find(name).expect("is a setting").refusal(value);
         assert_eq!(refusal("http-port", "7243"), None);
-        assert_eq!(refusal("http-port", "70000").as_deref(), Some("it must be 0 to 65535"));
-        assert_eq!(refusal("http-port", "seven").as_deref(), Some("it must be a whole number"));
+        assert_eq!(
+            refusal("http-port", "70000").as_deref(),
+            Some("it must be 0 to 65535")
+        );
+        assert_eq!(
+            refusal("http-port", "seven").as_deref(),
+            Some("it must be a whole number")
+        );
         assert_eq!(refusal("data-dir", "").as_deref(), Some("it is empty"));
-        assert_eq!(refusal("log-level", "loud").as_deref(), Some("it must be one of debug, info, warn, error, never"));
+        assert_eq!(
+            refusal("log-level", "loud").as_deref(),
+            Some("it must be one of debug, info, warn, error, never")
+        );
         assert_eq!(refusal("disk-budget", "500MiB"), None);
-        assert_eq!(refusal("disk-budget", "much").as_deref(), Some("it must be a size, as 500MiB or 20GB"));
+        assert_eq!(
+            refusal("disk-budget", "much").as_deref(),
+            Some("it must be a size, as 500MiB or 20GB")
+        );
         // What it needs beside it is judged when everything is together.
         assert_eq!(refusal("node-name", "a"), None);
     }

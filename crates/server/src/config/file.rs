@@ -35,7 +35,10 @@ pub fn entries(bytes: &[u8]) -> Result<Vec<Entry>, Vec<Mistake>> {
         // Further ones in the same line come from the first.
         if mistakes.iter().all(|known| known.line != line) {
             let written = text.lines().nth(line - 1).unwrap_or_default();
-            mistakes.push(Mistake { line, what: mistakes::explain(written, error.message()) });
+            mistakes.push(Mistake {
+                line,
+                what: mistakes::explain(written, error.message()),
+            });
         }
     }
     if !mistakes.is_empty() {
@@ -45,9 +48,20 @@ pub fn entries(bytes: &[u8]) -> Result<Vec<Entry>, Vec<Mistake>> {
     let mut found = Vec::new();
     flatten(table.get_ref(), &[], &text, &mut found);
     found.sort_by_key(|entry| entry.line);
-    let header = |line: &str| Some(format!("[{}]", line.trim_start().strip_prefix('[')?.split_once(']')?.0));
-    if let Some((at, header)) = (1..).zip(text.lines()).find_map(|(at, line)| Some((at, header(line)?))) {
-        found.iter_mut().filter(|entry| entry.line > at).for_each(|entry| entry.below = Some(header.clone()));
+    let header = |line: &str| {
+        Some(format!(
+            "[{}]",
+            line.trim_start().strip_prefix('[')?.split_once(']')?.0
+        ))
+    };
+    if let Some((at, header)) = (1..)
+        .zip(text.lines())
+        .find_map(|(at, line)| Some((at, header(line)?)))
+    {
+        found
+            .iter_mut()
+            .filter(|entry| entry.line > at)
+            .for_each(|entry| entry.below = Some(header.clone()));
     }
     Ok(found)
 }
@@ -58,19 +72,29 @@ fn line_of(text: &str, at: usize) -> usize {
 
 fn flatten(table: &DeTable<'_>, above: &[String], text: &str, found: &mut Vec<Entry>) {
     for (key, value) in table {
-        let path: Vec<String> = above.iter().cloned().chain([key.get_ref().to_string()]).collect();
+        let path: Vec<String> = above
+            .iter()
+            .cloned()
+            .chain([key.get_ref().to_string()])
+            .collect();
         if let DeValue::Table(inner) = value.get_ref() {
             flatten(inner, &path, text, found);
             continue;
         }
         let value = match value.get_ref() {
             DeValue::Array(all) => {
-                let all: Option<Vec<String>> = all.iter().map(|one| scalar(one.get_ref())).collect();
+                let all: Option<Vec<String>> =
+                    all.iter().map(|one| scalar(one.get_ref())).collect();
                 all.map_or(Value::Strange, Value::Many)
             }
             one => scalar(one).map_or(Value::Strange, Value::One),
         };
-        found.push(Entry { path, line: line_of(text, key.span().start), value, below: None });
+        found.push(Entry {
+            path,
+            line: line_of(text, key.span().start),
+            value,
+            below: None,
+        });
     }
 }
 
@@ -95,7 +119,10 @@ mod tests {
 
     fn values(bytes: &[u8]) -> Vec<(String, usize, Value)> {
         let entries = entries(bytes).expect("is a file");
-        entries.into_iter().map(|entry| (entry.path.join("."), entry.line, entry.value)).collect()
+        entries
+            .into_iter()
+            .map(|entry| (entry.path.join("."), entry.line, entry.value))
+            .collect()
     }
 
     fn one(text: &str) -> Value {
@@ -111,7 +138,11 @@ mod tests {
             [
                 ("listen".into(), 2, one("a:1")),
                 ("http.port".into(), 5, one("7243")),
-                ("http.allowed-hosts".into(), 6, Value::Many(vec!["a".into(), "b".into()])),
+                (
+                    "http.allowed-hosts".into(),
+                    6,
+                    Value::Many(vec!["a".into(), "b".into()])
+                ),
                 ("dynamic.limit.blobSize.error".into(), 11, one("16")),
             ]
         );
@@ -122,9 +153,18 @@ mod tests {
     #[test]
     fn files_are_read_as_they_are_saved() {
         let text = "insecure = true\r\nshards = 4\r\n";
-        let wanted = [("insecure".into(), 1, one("true")), ("shards".into(), 2, one("4"))];
-        let little: Vec<u8> = [0xff, 0xfe].into_iter().chain(text.encode_utf16().flat_map(u16::to_le_bytes)).collect();
-        let big: Vec<u8> = [0xfe, 0xff].into_iter().chain(text.encode_utf16().flat_map(u16::to_be_bytes)).collect();
+        let wanted = [
+            ("insecure".into(), 1, one("true")),
+            ("shards".into(), 2, one("4")),
+        ];
+        let little: Vec<u8> = [0xff, 0xfe]
+            .into_iter()
+            .chain(text.encode_utf16().flat_map(u16::to_le_bytes))
+            .collect();
+        let big: Vec<u8> = [0xfe, 0xff]
+            .into_iter()
+            .chain(text.encode_utf16().flat_map(u16::to_be_bytes))
+            .collect();
         let marked = [b"\xef\xbb\xbf", text.as_bytes()].concat();
         let old = text.replace('\n', "");
         for bytes in [text.as_bytes(), &marked, &little, &big, old.as_bytes()] {
@@ -138,6 +178,9 @@ mod tests {
     #[test]
     fn each_wrong_line_is_named_once() {
         let wrong = entries(b"a = yes\nb = 1\nc = 500MiB\n").expect_err("two lines are wrong");
-        assert_eq!(wrong.iter().map(|mistake| mistake.line).collect::<Vec<_>>(), [1, 3]);
+        assert_eq!(
+            wrong.iter().map(|mistake| mistake.line).collect::<Vec<_>>(),
+            [1, 3]
+        );
     }
 }

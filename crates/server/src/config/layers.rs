@@ -27,7 +27,10 @@ impl Origin {
     pub fn place(&self, file: Option<&Path>) -> String {
         match self {
             Self::Default => "default".into(),
-            Self::File(line) => format!("{}, line {line}", file.unwrap_or(Path::new("the file")).display()),
+            Self::File(line) => format!(
+                "{}, line {line}",
+                file.unwrap_or(Path::new("the file")).display()
+            ),
             Self::Variable(name) => name.clone(),
             Self::Flag => "flag".into(),
         }
@@ -54,7 +57,12 @@ impl SettingValue {
 
 /// Keys of the dynamic configuration are the same in any case.
 pub fn dynamic_slot(pair: &str) -> String {
-    format!("{DYNAMIC_TABLE}.{}", pair.split_once('=').map_or(pair, |(key, _)| key).to_ascii_lowercase())
+    format!(
+        "{DYNAMIC_TABLE}.{}",
+        pair.split_once('=')
+            .map_or(pair, |(key, _)| key)
+            .to_ascii_lowercase()
+    )
 }
 
 /// Something to say about a value.
@@ -96,7 +104,13 @@ impl Layers {
     /// Adds what the file says.
     pub fn add_file(&mut self, definitions: &Definitions, entries: Vec<Entry>, home: Home<'_>) {
         let mut lines: BTreeMap<String, usize> = BTreeMap::new();
-        for Entry { path, line, value, below } in entries {
+        for Entry {
+            path,
+            line,
+            value,
+            below,
+        } in entries
+        {
             let origin = Origin::File(line);
             let (key, name) = (path.join("."), name_of(&path));
             let is_dynamic = path.len() > 1 && path[0] == DYNAMIC_TABLE;
@@ -125,13 +139,27 @@ impl Layers {
     }
 
     /// Adds what variables say; `variables` has those whose names begin with `MAINSTAY_`.
-    pub fn add_variables(&mut self, definitions: &Definitions, variables: &Variables, home: Home<'_>) {
-        for (variable, value) in variables.iter().filter(|(name, value)| variables::is_meant(name, value)) {
-            let (name, origin) = (variables::setting(variable), Origin::Variable(variable.clone()));
+    pub fn add_variables(
+        &mut self,
+        definitions: &Definitions,
+        variables: &Variables,
+        home: Home<'_>,
+    ) {
+        for (variable, value) in variables
+            .iter()
+            .filter(|(name, value)| variables::is_meant(name, value))
+        {
+            let (name, origin) = (
+                variables::setting(variable),
+                Origin::Variable(variable.clone()),
+            );
             let Some(setting) = definitions.find(&name) else {
                 let meant = definitions.nearest(&name);
                 let nearest = meant.map(|setting| variables::variable(&setting.name));
-                let remark = Remark { origin, what: unknown(variable, nearest.as_deref()) };
+                let remark = Remark {
+                    origin,
+                    what: unknown(variable, nearest.as_deref()),
+                };
                 if meant.is_some() {
                     self.add_unknown(meant, remark);
                 } else {
@@ -143,7 +171,10 @@ impl Layers {
                 Ok(text) if setting.is_list() => Value::Many(variables::parts(text)),
                 Ok(text) => Value::One(text.clone()),
                 Err(_) => {
-                    self.wrong.push(Remark { origin, what: format!("{variable} is not UTF-8") });
+                    self.wrong.push(Remark {
+                        origin,
+                        what: format!("{variable} is not UTF-8"),
+                    });
                     continue;
                 }
             };
@@ -153,7 +184,11 @@ impl Layers {
 
     fn add_unknown(&mut self, meant: Option<&Setting>, mut remark: Remark) {
         if meant.is_some_and(Setting::is_of_security) {
-            remark.what += if remark.what.ends_with('?') { " " } else { ". " };
+            remark.what += if remark.what.ends_with('?') {
+                " "
+            } else {
+                ". "
+            };
             remark.what += "That is a security setting, and this does not set it";
             self.insecure.push(remark);
         } else {
@@ -161,50 +196,92 @@ impl Layers {
         }
     }
 
-    fn add(&mut self, setting: &Setting, called: &str, value: Value, origin: Origin, home: Home<'_>) {
+    fn add(
+        &mut self,
+        setting: &Setting,
+        called: &str,
+        value: Value,
+        origin: Origin,
+        home: Home<'_>,
+    ) {
         // This variable is older than the others. Logging reads it, and goes on if it is wrong.
         let is_old = matches!(&origin, Origin::Variable(name) if name == variables::LOG_FILTER);
         let values = match values(setting, value, home) {
             Ok(values) => values,
-            Err(what) => return self.wrong.push(Remark { origin, what: format!("{called} {what}") }),
+            Err(what) => {
+                return self.wrong.push(Remark {
+                    origin,
+                    what: format!("{called} {what}"),
+                });
+            }
         };
         if setting.name == DYNAMIC {
             for pair in values {
                 match pair.split_once('=') {
                     Some((key, value)) => self.add_dynamic(key, &Value::One(value.into()), &origin),
-                    None => self
-                        .wrong
-                        .push(Remark { origin: origin.clone(), what: format!("{called} {pair} is not KEY=JSON") }),
+                    None => self.wrong.push(Remark {
+                        origin: origin.clone(),
+                        what: format!("{called} {pair} is not KEY=JSON"),
+                    }),
                 }
             }
             return;
         }
         let judged = values.iter().filter(|_| !setting.is_switch() && !is_old);
-        let refused = judged.filter_map(|value| Some((value, setting.refusal(value)?))).next();
+        let refused = judged
+            .filter_map(|value| Some((value, setting.refusal(value)?)))
+            .next();
         if let Some((value, why)) = refused {
-            let shown = if setting.is_secret() { "that".into() } else { format!("{value:?}") };
-            return self.wrong.push(Remark { origin, what: format!("{called} cannot be {shown}: {why}") });
+            let shown = if setting.is_secret() {
+                "that".into()
+            } else {
+                format!("{value:?}")
+            };
+            return self.wrong.push(Remark {
+                origin,
+                what: format!("{called} cannot be {shown}: {why}"),
+            });
         }
-        let given = SettingValue { name: setting.name.clone(), values, origin };
+        let given = SettingValue {
+            name: setting.name.clone(),
+            values,
+            origin,
+        };
         self.given.insert(given.slot(), given);
     }
 
     fn add_dynamic(&mut self, key: &str, value: &Value, origin: &Origin) {
-        let remark = |what| Remark { origin: origin.clone(), what };
+        let remark = |what| Remark {
+            origin: origin.clone(),
+            what,
+        };
         let Value::One(value) = value else {
-            return self.wrong.push(remark(format!("{DYNAMIC_TABLE}.{key} is one value, not a list")));
+            return self.wrong.push(remark(format!(
+                "{DYNAMIC_TABLE}.{key} is one value, not a list"
+            )));
         };
         let pair = format!("{key}={value}");
         match DynamicConfig::parse(std::slice::from_ref(&pair)) {
             Err(what) => self.wrong.push(remark(what)),
             Ok(config) if !config.ignored.is_empty() => {
-                let alike = KEYS.iter().map(|known| (strsim::jaro(known.name, key), known.name));
-                let nearest = alike.filter(|(likeness, _)| *likeness > 0.9).max_by(|(a, _), (b, _)| a.total_cmp(b));
+                let alike = KEYS
+                    .iter()
+                    .map(|known| (strsim::jaro(known.name, key), known.name));
+                let nearest = alike
+                    .filter(|(likeness, _)| *likeness > 0.9)
+                    .max_by(|(a, _), (b, _)| a.total_cmp(b));
                 let nearest = nearest.map(|(_, known)| format!("{DYNAMIC_TABLE}.{known}"));
-                self.unknown.push(remark(unknown(&format!("{DYNAMIC_TABLE}.{key}"), nearest.as_deref())));
+                self.unknown.push(remark(unknown(
+                    &format!("{DYNAMIC_TABLE}.{key}"),
+                    nearest.as_deref(),
+                )));
             }
             Ok(_) => {
-                let given = SettingValue { name: DYNAMIC.into(), values: vec![pair], origin: origin.clone() };
+                let given = SettingValue {
+                    name: DYNAMIC.into(),
+                    values: vec![pair],
+                    origin: origin.clone(),
+                };
                 self.given.insert(given.slot(), given);
             }
         }
@@ -217,18 +294,32 @@ fn name_of(path: &[String]) -> String {
 }
 
 /// A setting that was written into a table where it does not belong, as any line at the end of a file is, and the cure.
-fn misplaced<'a>(definitions: &'a Definitions, path: &[String], below: Option<&str>) -> Option<(&'a Setting, String)> {
+fn misplaced<'a>(
+    definitions: &'a Definitions,
+    path: &[String],
+    below: Option<&str>,
+) -> Option<(&'a Setting, String)> {
     let (first_table, (table, inside)) = (below?, path.split_first()?);
     let name = name_of(inside);
     // Temporal's keys all have a dot, so a single word in [dynamic] is a setting even with a typo.
-    let near = || definitions.nearest(&name).filter(|_| table == DYNAMIC_TABLE && inside.len() == 1);
+    let near = || {
+        definitions
+            .nearest(&name)
+            .filter(|_| table == DYNAMIC_TABLE && inside.len() == 1)
+    };
     let meant = definitions.find(&name).or_else(near)?;
     let cure = match meant.key.split_once('.') {
         Some((table, key)) => format!("write it as {key} below [{table}]"),
         None if meant.name == name => format!("move it above {first_table}"),
         None => format!("write it as {} above {first_table}", meant.key),
     };
-    Some((meant, format!("{} is not a setting of the table [{table}]; {cure}", inside.join("."))))
+    Some((
+        meant,
+        format!(
+            "{} is not a setting of the table [{table}]; {cure}",
+            inside.join(".")
+        ),
+    ))
 }
 
 fn unknown(called: &str, nearest: Option<&str>) -> String {
@@ -242,7 +333,8 @@ fn unknown(called: &str, nearest: Option<&str>) -> String {
 fn values(setting: &Setting, value: Value, home: Home<'_>) -> Result<Vec<String>, String> {
     let values = match value {
         Value::One(text) if setting.is_switch() => {
-            let truth = truth(&text).ok_or_else(|| format!("must be true or false, not {text:?}"))?;
+            let truth =
+                truth(&text).ok_or_else(|| format!("must be true or false, not {text:?}"))?;
             return Ok(vec![truth.to_string()]);
         }
         Value::One(text) => vec![text],
@@ -259,8 +351,12 @@ fn values(setting: &Setting, value: Value, home: Home<'_>) -> Result<Vec<String>
 fn at_home(path: String, home: Home<'_>) -> Result<String, String> {
     match (path.strip_prefix('~'), home) {
         (None, _) => Ok(path),
-        (Some(rest), Some(home)) if rest.is_empty() || rest.starts_with('/') => Ok(format!("{home}{rest}")),
-        (Some(_), _) => Err(format!("is {path}, and only a shell knows whose home that is; write the whole path")),
+        (Some(rest), Some(home)) if rest.is_empty() || rest.starts_with('/') => {
+            Ok(format!("{home}{rest}"))
+        }
+        (Some(_), _) => Err(format!(
+            "is {path}, and only a shell knows whose home that is; write the whole path"
+        )),
     }
 }
 
@@ -276,8 +372,15 @@ mod tests {
     fn layers(file: &str, variables: &[(&str, &str)]) -> Layers {
         let definitions = Definitions::of(&Cli::command(), Which::Start);
         let mut layers = Layers::default();
-        layers.add_file(&definitions, entries(file.as_bytes()).expect("is TOML"), Some("/home/me"));
-        let variables = variables.iter().map(|(name, value)| ((*name).to_owned(), Ok((*value).to_owned()))).collect();
+        layers.add_file(
+            &definitions,
+            entries(file.as_bytes()).expect("is TOML"),
+            Some("/home/me"),
+        );
+        let variables = variables
+            .iter()
+            .map(|(name, value)| ((*name).to_owned(), Ok((*value).to_owned())))
+            .collect();
         layers.add_variables(&definitions, &variables, None);
         layers
     }
@@ -288,13 +391,25 @@ mod tests {
 
     #[test]
     fn a_setting_has_many_spellings_in_a_file() {
-        for file in ["http-port = 7", "http.port = 7", "[http]\nport = 7", "http_port = \"7\"", "http = { port = 7 }"] {
+        for file in [
+            "http-port = 7",
+            "http.port = 7",
+            "[http]\nport = 7",
+            "http_port = \"7\"",
+            "http = { port = 7 }",
+        ] {
             let layers = layers(file, &[]);
             assert_eq!(layers.given["http-port"].values, ["7"], "{file}");
-            assert!(layers.wrong.is_empty() && layers.unknown.is_empty(), "{file}");
+            assert!(
+                layers.wrong.is_empty() && layers.unknown.is_empty(),
+                "{file}"
+            );
         }
         let twice = layers("http-port = 7\n[http]\nport = 8", &[]);
-        assert_eq!(said(&twice.wrong), ["http.port is in line 1 already, as http.port"]);
+        assert_eq!(
+            said(&twice.wrong),
+            ["http.port is in line 1 already, as http.port"]
+        );
     }
 
     #[test]
@@ -304,13 +419,22 @@ mod tests {
             &[
                 ("MAINSTAY_INSECURE", "off"),
                 ("MAINSTAY_JOIN", "b:1, c:1"),
-                ("MAINSTAY_DYNAMIC_CONFIG_VALUE", "limit.historycount.suggestcontinueasnew=10"),
+                (
+                    "MAINSTAY_DYNAMIC_CONFIG_VALUE",
+                    "limit.historycount.suggestcontinueasnew=10",
+                ),
                 ("MAINSTAY_SHARDS", ""),
             ],
         );
         let values = |slot: &str| layers.given[slot].values.join(" ");
-        assert_eq!((values("insecure"), values("join")), ("false".into(), "b:1 c:1".into()));
-        assert_eq!(layers.given["insecure"].origin, Origin::Variable("MAINSTAY_INSECURE".into()));
+        assert_eq!(
+            (values("insecure"), values("join")),
+            ("false".into(), "b:1 c:1".into())
+        );
+        assert_eq!(
+            layers.given["insecure"].origin,
+            Origin::Variable("MAINSTAY_INSECURE".into())
+        );
         let counts = "dynamic.limit.historycount.suggestcontinueasnew";
         assert_eq!(values(counts), "limit.historycount.suggestcontinueasnew=10");
         assert_eq!(layers.given.len(), 3);
@@ -318,7 +442,10 @@ mod tests {
 
     #[test]
     fn a_setting_in_the_wrong_table_is_told_its_place() {
-        let layers = layers("[peer]\n[log]\nshards = 4\n[dynamic]\ndata-dir = 'd'\nhttp-port = 1\nreplica = 3", &[]);
+        let layers = layers(
+            "[peer]\n[log]\nshards = 4\n[dynamic]\ndata-dir = 'd'\nhttp-port = 1\nreplica = 3",
+            &[],
+        );
         assert_eq!(
             said(&layers.unknown),
             [
@@ -334,17 +461,33 @@ mod tests {
     fn near_misses_of_security_settings_are_kept_apart() {
         let file = "require-client-certs = true\nshard = 4\n[jwt]\naudiences = 'a'\n[dynamic]\naccess-rules = 'r'";
         let layers = layers(file, &[("MAINSTAY_CERT_DIR", "c"), ("MAINSTAY_IMAGE", "i")]);
-        assert_eq!(said(&layers.unknown), ["shard is not a setting; did you mean shards?"]);
-        let meant = ["mean require-client-cert?", "mean jwt.audience?", "move it above [jwt].", "MAINSTAY_CERTS_DIR?"];
+        assert_eq!(
+            said(&layers.unknown),
+            ["shard is not a setting; did you mean shards?"]
+        );
+        let meant = [
+            "mean require-client-cert?",
+            "mean jwt.audience?",
+            "move it above [jwt].",
+            "MAINSTAY_CERTS_DIR?",
+        ];
         assert_eq!(layers.insecure.len(), meant.len());
         for (said, meant) in said(&layers.insecure).into_iter().zip(meant) {
-            assert!(said.ends_with(&format!("{meant} That is a security setting, and this does not set it")), "{said}");
+            assert!(
+                said.ends_with(&format!(
+                    "{meant} That is a security setting, and this does not set it"
+                )),
+                "{said}"
+            );
         }
     }
 
     #[test]
     fn homes_are_found() {
-        assert_eq!(layers("data-dir = '~/data'", &[]).given["data-dir"].values, ["/home/me/data"]);
+        assert_eq!(
+            layers("data-dir = '~/data'", &[]).given["data-dir"].values,
+            ["/home/me/data"]
+        );
         let whose = layers("data-dir = '~you/data'", &[]);
         let wanted = "data-dir is ~you/data, and only a shell knows whose home that is; write the whole path";
         assert_eq!(said(&whose.wrong), [wanted]);

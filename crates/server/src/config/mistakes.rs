@@ -10,7 +10,10 @@ pub fn explain(line: &str, said: &str) -> String {
         return format!("{quote} is a quote of a word processor; write \" instead");
     }
     if let Some(hidden) = code.chars().find(|c| is_hidden(*c)) {
-        return format!("it has an invisible character (U+{:04X}); delete it, or write a space", u32::from(hidden));
+        return format!(
+            "it has an invisible character (U+{:04X}); delete it, or write a space",
+            u32::from(hidden)
+        );
     }
     if code.starts_with("```") {
         return "this line belongs to a page about the file; delete it".into();
@@ -18,7 +21,9 @@ pub fn explain(line: &str, said: &str) -> String {
     if code.starts_with('{') {
         return "this is not TOML; `mainstay config example` prints a file to begin with".into();
     }
-    let Some((key, value)) = code.split_once('=') else { return without_equals_sign(code, said) };
+    let Some((key, value)) = code.split_once('=') else {
+        return without_equals_sign(code, said);
+    };
     let (key, value) = (key.trim(), value.trim());
     if said == "duplicate key" {
         return format!("{key} is there already; delete one of them");
@@ -27,7 +32,10 @@ pub fn explain(line: &str, said: &str) -> String {
         return format!("{key} has no value; delete the line, or write {key} = \"…\"");
     }
     if value.contains('\\') && value.starts_with('"') {
-        return format!("a backslash needs single quotes; write {key} = '{}'", value.trim_matches('"'));
+        return format!(
+            "a backslash needs single quotes; write {key} = '{}'",
+            value.trim_matches('"')
+        );
     }
     cure(key, value).unwrap_or_else(|| said.to_owned())
 }
@@ -58,7 +66,9 @@ pub fn truth(word: &str) -> Option<bool> {
 
 /// Lines as other kinds of files have them.
 fn without_equals_sign(code: &str, said: &str) -> String {
-    let Some((key, value)) = code.split_once(':').filter(|_| !code.starts_with('[')) else { return said.to_owned() };
+    let Some((key, value)) = code.split_once(':').filter(|_| !code.starts_with('[')) else {
+        return said.to_owned();
+    };
     match (key.trim(), value.trim()) {
         (key, "") => format!("write the name of a table as [{key}]"),
         (key, value) => cure(key, value).unwrap_or_else(|| format!("write {key} = {value}")),
@@ -80,7 +90,8 @@ fn without_comment(line: &str) -> &str {
 }
 
 fn is_hidden(c: char) -> bool {
-    c.is_whitespace() && !" \t\r\n".contains(c) || matches!(c, '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}' | '\0')
+    c.is_whitespace() && !" \t\r\n".contains(c)
+        || matches!(c, '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}' | '\0')
 }
 
 #[cfg(test)]
@@ -90,27 +101,60 @@ mod tests {
     #[test]
     fn each_mistake_has_its_cure() {
         for (line, cure) in [
-            ("data-dir = “/var/lib”  # “fine” here", "“ is a quote of a word processor; write \" instead"),
-            ("port =\u{a0}7", "it has an invisible character (U+00A0); delete it, or write a space"),
+            (
+                "data-dir = “/var/lib”  # “fine” here",
+                "“ is a quote of a word processor; write \" instead",
+            ),
+            (
+                "port =\u{a0}7",
+                "it has an invisible character (U+00A0); delete it, or write a space",
+            ),
             ("insecure = yes", "write insecure = true"),
             ("headless = Off # for now", "write headless = false"),
-            ("disk-budget = 500MiB", "a text needs quotes; write disk-budget = \"500MiB\""),
-            ("data-dir = ~/data", "a text needs quotes; write data-dir = \"~/data\""),
-            ("disk-budget = 20 GB", "a text needs quotes; write disk-budget = \"20 GB\""),
+            (
+                "disk-budget = 500MiB",
+                "a text needs quotes; write disk-budget = \"500MiB\"",
+            ),
+            (
+                "data-dir = ~/data",
+                "a text needs quotes; write data-dir = \"~/data\"",
+            ),
+            (
+                "disk-budget = 20 GB",
+                "a text needs quotes; write disk-budget = \"20 GB\"",
+            ),
             ("port = 7233;", "write port = 7233"),
             ("port = 07233", "unclosed"),
             ("port: 7233", "write port = 7233"),
-            ("data-dir: /data", "a text needs quotes; write data-dir = \"/data\""),
-            ("```toml", "this line belongs to a page about the file; delete it"),
+            (
+                "data-dir: /data",
+                "a text needs quotes; write data-dir = \"/data\"",
+            ),
+            (
+                "```toml",
+                "this line belongs to a page about the file; delete it",
+            ),
             ("http:", "write the name of a table as [http]"),
-            (r#"{"port": 1}"#, "this is not TOML; `mainstay config example` prints a file to begin with"),
-            (r#"data-dir = "C:\data""#, r"a backslash needs single quotes; write data-dir = 'C:\data'"),
-            ("port =", "port has no value; delete the line, or write port = \"…\""),
+            (
+                r#"{"port": 1}"#,
+                "this is not TOML; `mainstay config example` prints a file to begin with",
+            ),
+            (
+                r#"data-dir = "C:\data""#,
+                r"a backslash needs single quotes; write data-dir = 'C:\data'",
+            ),
+            (
+                "port =",
+                "port has no value; delete the line, or write port = \"…\"",
+            ),
             ("[http", "unclosed"),
             ("a = \"x", "unclosed"),
         ] {
             assert_eq!(explain(line, "unclosed"), cure, "{line}");
         }
-        assert_eq!(explain("port = 2", "duplicate key"), "port is there already; delete one of them");
+        assert_eq!(
+            explain("port = 2", "duplicate key"),
+            "port is there already; delete one of them"
+        );
     }
 }

@@ -40,7 +40,11 @@ pub enum ConfigCommand {
     /// data directory. It is for service managers, and passes whatever a retry may cure, such as a port in use.
     Preflight {
         /// The flags of `server start`, such as --config FILE.
-        #[arg(value_name = "FLAGS", trailing_var_arg = true, allow_hyphen_values = true)]
+        #[arg(
+            value_name = "FLAGS",
+            trailing_var_arg = true,
+            allow_hyphen_values = true
+        )]
         flags: Vec<OsString>,
     },
     /// Shows each setting that a server would start with, and where it comes from.
@@ -60,14 +64,23 @@ pub struct ShowFlags {
     #[arg(long)]
     pub dev: bool,
     /// The flags of the start command, such as --config FILE.
-    #[arg(value_name = "FLAGS", trailing_var_arg = true, allow_hyphen_values = true)]
+    #[arg(
+        value_name = "FLAGS",
+        trailing_var_arg = true,
+        allow_hyphen_values = true
+    )]
     pub flags: Vec<OsString>,
 }
 
 /// Names what is wrong with single values of a file.
 pub fn check_content(cli: &Command, content: &[u8]) -> Result<(), Failure> {
-    let said =
-        |mistakes: Vec<file::Mistake>| mistakes.into_iter().map(|mistake| mistake.what).collect::<Vec<_>>().join("; ");
+    let said = |mistakes: Vec<file::Mistake>| {
+        mistakes
+            .into_iter()
+            .map(|mistake| mistake.what)
+            .collect::<Vec<_>>()
+            .join("; ")
+    };
     if check::is_dynamic(Path::new(""), content) {
         return Ok(());
     }
@@ -94,11 +107,16 @@ pub struct Inspection {
 }
 
 /// Looks at a start command.
-pub fn look(cli: &Command, typed: &[OsString], variables: &Variables) -> Result<Inspection, Failure> {
+pub fn look(
+    cli: &Command,
+    typed: &[OsString],
+    variables: &Variables,
+) -> Result<Inspection, Failure> {
     let completed = completed::complete(cli, typed, variables)?;
     let lines = text::lines(&completed.effective(), completed.file.as_deref());
     let settings = match completed.parse() {
-        Ok(matches) => completed::settings(&matches).unwrap_or_else(|| Err("this command starts no server".into())),
+        Ok(matches) => completed::settings(&matches)
+            .unwrap_or_else(|| Err("this command starts no server".into())),
         Err(error) => Err(CommandLineError::Usage(error, String::new()).into_sentence()),
     };
     let settings = settings.map_err(|wrong| completed.located(wrong));
@@ -114,7 +132,9 @@ pub fn look(cli: &Command, typed: &[OsString], variables: &Variables) -> Result<
 pub fn run(cli: &Command, command: &ConfigCommand, typed: &[OsString]) -> Result<(), Failure> {
     let text = match command {
         ConfigCommand::Check { file } => check::run(cli, file, &of_process())? + "\n",
-        ConfigCommand::Example { dev } => text::example(cli, if *dev { Which::Dev } else { Which::Start }),
+        ConfigCommand::Example { dev } => {
+            text::example(cli, if *dev { Which::Dev } else { Which::Start })
+        }
         ConfigCommand::Preflight { flags } => return preflight::run(cli, flags),
         ConfigCommand::Show(_) => return show(cli, typed),
     };
@@ -125,15 +145,30 @@ pub fn run(cli: &Command, command: &ConfigCommand, typed: &[OsString]) -> Result
 fn show(cli: &Command, typed: &[OsString]) -> Result<(), Failure> {
     let completed = completed::complete(cli, &as_start(typed), &of_process())?;
     let problem = completed.parse().err();
-    if let Some(error) = problem.as_ref().filter(|error| error.kind() != ErrorKind::MissingRequiredArgument) {
+    if let Some(error) = problem
+        .as_ref()
+        .filter(|error| error.kind() != ErrorKind::MissingRequiredArgument)
+    {
         error.exit();
     }
     let (settings, file) = (completed.effective(), completed.file.as_deref());
-    print(&if completed.wants_json() { text::json(&settings, file) + "\n" } else { text::lines(&settings, file) });
-    completed.insecure.iter().chain(&completed.warnings).for_each(|warning| tell(format_args!("mainstay: {warning}")));
+    print(&if completed.wants_json() {
+        text::json(&settings, file) + "\n"
+    } else {
+        text::lines(&settings, file)
+    });
+    completed
+        .insecure
+        .iter()
+        .chain(&completed.warnings)
+        .for_each(|warning| tell(format_args!("mainstay: {warning}")));
     // What is missing may be on the command line of the real start.
-    let missing = problem.map(|error| completed.located(CommandLineError::Usage(error, String::new()).into_sentence()));
-    missing.iter().for_each(|missing| tell(format_args!("mainstay: {missing}")));
+    let missing = problem.map(|error| {
+        completed.located(CommandLineError::Usage(error, String::new()).into_sentence())
+    });
+    missing
+        .iter()
+        .for_each(|missing| tell(format_args!("mainstay: {missing}")));
     Ok(())
 }
 
@@ -141,13 +176,20 @@ fn show(cli: &Command, typed: &[OsString]) -> Result<(), Failure> {
 fn as_start(typed: &[OsString]) -> Vec<OsString> {
     let is_dev = typed.iter().any(|argument| argument == "--dev");
     let which = if is_dev { Which::Dev } else { Which::Start };
-    let at = typed.windows(2).position(|pair| pair[0] == "config" && pair[1] == "show");
+    let at = typed
+        .windows(2)
+        .position(|pair| pair[0] == "config" && pair[1] == "show");
     let words = ["server", which.word()].map(OsString::from);
     let replaced = |(index, argument): (usize, &OsString)| match at {
         Some(at) if index == at || index == at + 1 => words[index - at].clone(),
         _ => argument.clone(),
     };
-    typed.iter().enumerate().map(replaced).filter(|argument| argument != "--dev").collect()
+    typed
+        .iter()
+        .enumerate()
+        .map(replaced)
+        .filter(|argument| argument != "--dev")
+        .collect()
 }
 
 #[cfg(test)]
@@ -158,9 +200,18 @@ mod tests {
     fn show_asks_as_a_start() {
         let start = |line: &str| {
             let typed: Vec<OsString> = line.split(' ').map(OsString::from).collect();
-            as_start(&typed).join(std::ffi::OsStr::new(" ")).into_string().expect("is UTF-8")
+            as_start(&typed)
+                .join(std::ffi::OsStr::new(" "))
+                .into_string()
+                .expect("is UTF-8")
         };
-        assert_eq!(start("mainstay -o json config show --config f"), "mainstay -o json server start --config f");
-        assert_eq!(start("m config show --port 1 --dev"), "m server start-dev --port 1");
+        assert_eq!(
+            start("mainstay -o json config show --config f"),
+            "mainstay -o json server start --config f"
+        );
+        assert_eq!(
+            start("m config show --port 1 --dev"),
+            "m server start-dev --port 1"
+        );
     }
 }

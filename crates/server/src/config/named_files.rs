@@ -23,15 +23,28 @@ pub fn check(completed: &EffectiveConfig) -> Result<String, Failure> {
     if hidden.is_empty() {
         check_security(completed)?;
     } else {
-        said = format!("\ncertificates and access rules were not checked: {}", hidden.join("; "));
+        said = format!(
+            "\ncertificates and access rules were not checked: {}",
+            hidden.join("; ")
+        );
     }
     let effective = completed.effective();
     let values = |name: &'static str| effective.iter().filter(move |setting| setting.name == name);
-    for path in values("dynamic-config-file").flat_map(|setting| setting.values.iter().flatten()).map(Path::new) {
+    for path in values("dynamic-config-file")
+        .flat_map(|setting| setting.values.iter().flatten())
+        .map(Path::new)
+    {
         let pair = |setting: &Effective| {
-            Some(format!("{}={}", setting.key.split_once('.')?.1, setting.values.as_ref()?.concat()))
+            Some(format!(
+                "{}={}",
+                setting.key.split_once('.')?.1,
+                setting.values.as_ref()?.concat()
+            ))
         };
-        let (name, pairs) = (path.display(), values(DYNAMIC).filter_map(pair).collect::<Vec<_>>());
+        let (name, pairs) = (
+            path.display(),
+            values(DYNAMIC).filter_map(pair).collect::<Vec<_>>(),
+        );
         said += &match why_hidden(path, path.parent()) {
             Some(why) => format!("\n{name} was not checked: {why}"),
             None => format!(
@@ -46,22 +59,35 @@ pub fn check(completed: &EffectiveConfig) -> Result<String, Failure> {
 fn check_security(completed: &EffectiveConfig) -> Result<(), Failure> {
     // Other flags that a start needs may be missing.
     let matches = lenient(&completed.cli, &completed.arguments);
-    let Some((_, flags)) = matches.as_ref().and_then(start) else { return Ok(()) };
-    let (Ok(tls), Ok(callers)) = (TlsFlags::from_arg_matches(flags), AuthFlags::from_arg_matches(flags)) else {
+    let Some((_, flags)) = matches.as_ref().and_then(start) else {
+        return Ok(());
+    };
+    let (Ok(tls), Ok(callers)) = (
+        TlsFlags::from_arg_matches(flags),
+        AuthFlags::from_arg_matches(flags),
+    ) else {
         return Ok(());
     };
     Ports::open(&tls)?;
-    NexusFlags::from_arg_matches(flags).ok().map(NexusFlags::client).transpose()?;
+    NexusFlags::from_arg_matches(flags)
+        .ok()
+        .map(NexusFlags::client)
+        .transpose()?;
     check_callers(callers)
 }
 
 /// Reads the files that configure authentication.
 pub fn check_callers(callers: AuthFlags) -> Result<(), Failure> {
     // Nobody runs this runtime, so the task that would fetch the keys of the identity provider never begins.
-    let idle = tokio::runtime::Builder::new_current_thread().build().map_err(|error| error.to_string())?;
+    let idle = tokio::runtime::Builder::new_current_thread()
+        .build()
+        .map_err(|error| error.to_string())?;
     let _inside = idle.enter();
     // Opening the audit log would create it, and as the wrong user.
-    let flags = AuthFlags { audit_log: None, ..callers };
+    let flags = AuthFlags {
+        audit_log: None,
+        ..callers
+    };
     auth::open(&flags, "", &Reload::default()).map(drop)
 }
 
@@ -69,14 +95,25 @@ pub fn check_callers(callers: AuthFlags) -> Result<(), Failure> {
 fn hidden_files(completed: &EffectiveConfig) -> Vec<String> {
     let definitions = Definitions::of(&completed.cli, Which::Start);
     let is_read = |name: &str| {
-        !WRITTEN.contains(&name) && definitions.find(name).is_some_and(|it| it.is_path() && it.is_of_security())
+        !WRITTEN.contains(&name)
+            && definitions
+                .find(name)
+                .is_some_and(|it| it.is_path() && it.is_of_security())
     };
     let mut hidden = Vec::new();
-    for setting in completed.effective().into_iter().filter(|setting| is_read(&setting.name)) {
+    for setting in completed
+        .effective()
+        .into_iter()
+        .filter(|setting| is_read(&setting.name))
+    {
         for path in setting.values.into_iter().flatten().map(PathBuf::from) {
             if setting.name.ends_with("-dir") {
                 let inside = std::fs::read_dir(&path).into_iter().flatten().flatten();
-                hidden.extend(inside.filter_map(|entry| why_hidden(&entry.path(), None)).take(1));
+                hidden.extend(
+                    inside
+                        .filter_map(|entry| why_hidden(&entry.path(), None))
+                        .take(1),
+                );
             } else {
                 hidden.extend(why_hidden(&path, path.parent()));
             }
@@ -89,11 +126,19 @@ fn hidden_files(completed: &EffectiveConfig) -> Vec<String> {
 /// user. That is no mistake in them.
 fn why_hidden(path: &Path, directory: Option<&Path>) -> Option<String> {
     // A pipe is not opened: that would wait for its writer.
-    let opened =
-        std::fs::metadata(path).and_then(|it| if it.is_file() { std::fs::File::open(path).map(drop) } else { Ok(()) });
+    let opened = std::fs::metadata(path).and_then(|it| {
+        if it.is_file() {
+            std::fs::File::open(path).map(drop)
+        } else {
+            Ok(())
+        }
+    });
     if opened.is_err_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied) {
         return Some(format!("this user may not read {}", path.display()));
     }
     let missing = directory.filter(|directory| directory.is_absolute() && !directory.exists())?;
-    Some(format!("this machine has no directory {}", missing.display()))
+    Some(format!(
+        "this machine has no directory {}",
+        missing.display()
+    ))
 }

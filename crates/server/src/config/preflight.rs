@@ -36,12 +36,24 @@ pub fn run(cli: &Command, flags: &[OsString]) -> Result<(), Failure> {
     }
     Ports::load(&settings.tls)?;
     named_files::check_callers(settings.callers.clone())?;
-    if let Some(path) = settings.callers.audit_log.as_deref().filter(|path| path.is_absolute()) {
-        check_writable(path).map_err(|error| format!("cannot write the audit log {}: {error}", path.display()))?;
+    if let Some(path) = settings
+        .callers
+        .audit_log
+        .as_deref()
+        .filter(|path| path.is_absolute())
+    {
+        check_writable(path)
+            .map_err(|error| format!("cannot write the audit log {}: {error}", path.display()))?;
     }
     check_ports(&settings)?;
-    let name = settings.cluster.as_ref().map_or("", |cluster| &cluster.name);
-    settings.data.as_deref().map_or(Ok(()), |path| check_data(path, name))
+    let name = settings
+        .cluster
+        .as_ref()
+        .map_or("", |cluster| &cluster.name);
+    settings
+        .data
+        .as_deref()
+        .map_or(Ok(()), |path| check_data(path, name))
 }
 
 fn check_ports(settings: &Settings) -> Result<(), Failure> {
@@ -52,32 +64,57 @@ fn check_ports(settings: &Settings) -> Result<(), Failure> {
         settings.ui.as_ref().map(|ui| ui.listen),
         settings.ops,
     ];
-    let is_privileged = |address: &SocketAddr| (1..FIRST_UNPRIVILEGED_PORT).contains(&address.port());
-    all.into_iter().flatten().filter(is_privileged).try_for_each(|address| match TcpListener::bind(address) {
-        Err(error) if error.kind() == ErrorKind::PermissionDenied => Err(not_bound(address, &error)),
-        _ => Ok(()),
-    })
+    let is_privileged =
+        |address: &SocketAddr| (1..FIRST_UNPRIVILEGED_PORT).contains(&address.port());
+    all.into_iter()
+        .flatten()
+        .filter(is_privileged)
+        .try_for_each(|address| match TcpListener::bind(address) {
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+                Err(not_bound(address, &error))
+            }
+            _ => Ok(()),
+        })
 }
 
 fn check_data(path: &Path, name: &str) -> Result<(), Failure> {
     let is_of_disk = |error: io::Error| {
-        !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::PermissionDenied)
+        !matches!(
+            error.kind(),
+            ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::PermissionDenied
+        )
     };
-    if fs::read_dir(path).is_err_and(is_of_disk) || fs::read(path.join(data_dir::IDENTITY)).is_err_and(is_of_disk) {
+    if fs::read_dir(path).is_err_and(is_of_disk)
+        || fs::read(path.join(data_dir::IDENTITY)).is_err_and(is_of_disk)
+    {
         return Ok(());
     }
     if let Some(found) = data_dir::look(path)? {
-        data_dir::may_run(path, &found, &Identity { name: name.into(), ..Identity::default() })?;
+        data_dir::may_run(
+            path,
+            &found,
+            &Identity {
+                name: name.into(),
+                ..Identity::default()
+            },
+        )?;
     }
     check_writable(path).map_err(|error| data_dir::cannot("write to", path, &error))
 }
 
 /// Fails if this user, or the service's sandbox, may not write to a path or create it.
 fn check_writable(path: &Path) -> io::Result<()> {
-    let place = path.ancestors().find(|place| place.exists()).unwrap_or(Path::new("."));
+    let place = path
+        .ancestors()
+        .find(|place| place.exists())
+        .unwrap_or(Path::new("."));
     match access(place, Access::WRITE_OK).map_err(io::Error::from) {
         Err(error) if error.kind() == ErrorKind::PermissionDenied => Err(error),
-        Err(error) if error.kind() == ErrorKind::ReadOnlyFilesystem && is_on_writable_device(place) => Err(error),
+        Err(error)
+            if error.kind() == ErrorKind::ReadOnlyFilesystem && is_on_writable_device(place) =>
+        {
+            Err(error)
+        }
         _ => Ok(()),
     }
 }

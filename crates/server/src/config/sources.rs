@@ -19,7 +19,13 @@ use crate::serve::settings::Settings;
 use crate::{FAILED, Failure};
 
 /// Settings that a running server takes over.
-const LIVE: [&str; 5] = ["log-level", "log-format", "log-filter", "log-slow-ms", DYNAMIC];
+const LIVE: [&str; 5] = [
+    "log-level",
+    "log-format",
+    "log-filter",
+    "log-slow-ms",
+    DYNAMIC,
+];
 
 /// File, variables and flags of a server.
 pub struct Sources {
@@ -48,12 +54,25 @@ impl Sources {
     ) -> Result<(ArgMatches, Self), CommandLineError> {
         let completed = complete(cli, &typed, &variables).map_err(CommandLineError::Sentence)?;
         let matches = completed.parse().map_err(|error| {
-            let places = if error.use_stderr() { completed.places(&error.to_string()) } else { String::new() };
+            let places = if error.use_stderr() {
+                completed.places(&error.to_string())
+            } else {
+                String::new()
+            };
             CommandLineError::Usage(error, places)
         })?;
         let seen = Ok(completed.content.clone());
         let in_use = completed.effective();
-        Ok((matches, Self { typed, variables, completed, seen, in_use }))
+        Ok((
+            matches,
+            Self {
+                typed,
+                variables,
+                completed,
+                seen,
+                in_use,
+            },
+        ))
     }
 
     /// Adds to a sentence that names flags where they were set, if nobody typed them.
@@ -64,14 +83,29 @@ impl Sources {
 
 impl SettingsSource for Sources {
     fn log(&self) {
-        self.completed.insecure.iter().for_each(|error| tracing::error!(component = "settings", "{error}"));
-        self.completed.warnings.iter().for_each(|warning| tracing::warn!(component = "settings", "{warning}"));
-        self.completed.notes.iter().for_each(|note| tracing::info!(component = "settings", "{note}"));
+        self.completed
+            .insecure
+            .iter()
+            .for_each(|error| tracing::error!(component = "settings", "{error}"));
+        self.completed
+            .warnings
+            .iter()
+            .for_each(|warning| tracing::warn!(component = "settings", "{warning}"));
+        self.completed
+            .notes
+            .iter()
+            .for_each(|note| tracing::info!(component = "settings", "{note}"));
     }
 
     fn log_all(&self) {
         // One line, since the log drops lines that repeat.
-        let line = |setting: &Effective| format!("{} = {}", setting.key, shown(setting, setting.values.as_deref()));
+        let line = |setting: &Effective| {
+            format!(
+                "{} = {}",
+                setting.key,
+                shown(setting, setting.values.as_deref())
+            )
+        };
         let all = self.in_use.iter().map(line).collect::<Vec<_>>().join(", ");
         // The log would put a backslash before each double quote.
         tracing::info!(component = "settings", "{}", all.replace('"', "'"));
@@ -79,7 +113,12 @@ impl SettingsSource for Sources {
 
     fn again(&mut self, asked: bool, take_over: &dyn Fn(&Settings)) -> Result<bool, Failure> {
         // A pipe can be read once.
-        let Some(path) = self.completed.file.as_ref().filter(|path| !path.exists() || path.is_file()) else {
+        let Some(path) = self
+            .completed
+            .file
+            .as_ref()
+            .filter(|path| !path.exists() || path.is_file())
+        else {
             return Ok(false);
         };
         let now = file::read(path);
@@ -89,16 +128,26 @@ impl SettingsSource for Sources {
         }
         self.seen = now.clone();
         now?;
-        let read = Self::read(&self.completed.cli, self.typed.clone(), self.variables.clone());
+        let read = Self::read(
+            &self.completed.cli,
+            self.typed.clone(),
+            self.variables.clone(),
+        );
         let (matches, new) = read.map_err(CommandLineError::into_sentence)?;
-        let Some(settings) = settings(&matches) else { return Ok(false) };
+        let Some(settings) = settings(&matches) else {
+            return Ok(false);
+        };
         let settings = settings.map_err(|wrong| new.located(wrong))?;
         take_over(&settings);
         new.log();
         let changes = changes(&self.in_use, &new.in_use);
         changes.iter().for_each(Change::log);
         self.in_use.retain(|old| !LIVE.contains(&old.name.as_str()));
-        self.in_use.extend(new.in_use.into_iter().filter(|new| LIVE.contains(&new.name.as_str())));
+        self.in_use.extend(
+            new.in_use
+                .into_iter()
+                .filter(|new| LIVE.contains(&new.name.as_str())),
+        );
         self.completed = new.completed;
         Ok(is_new || !changes.is_empty())
     }
@@ -118,8 +167,11 @@ impl CommandLineError {
                 if !places.is_empty() {
                     tell(format_args!("\n{places}"));
                 }
-                if let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidSubcommand) {
-                    tip(cli, word).iter().for_each(|tip| tell(format_args!("\n{tip}")));
+                if let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidSubcommand)
+                {
+                    tip(cli, word)
+                        .iter()
+                        .for_each(|tip| tell(format_args!("\n{tip}")));
                 }
                 ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(FAILED))
             }
@@ -133,10 +185,21 @@ impl CommandLineError {
             Self::Usage(error, places) => {
                 let text = error.to_string();
                 // Behind an empty line clap shows how the command is used.
-                let said = text.trim_start_matches("error: ").split("\n\n").next().unwrap_or_default();
+                let said = text
+                    .trim_start_matches("error: ")
+                    .split("\n\n")
+                    .next()
+                    .unwrap_or_default();
                 let said = said.split_whitespace().collect::<Vec<_>>().join(" ");
-                let said = said.replace("the following required arguments were not provided:", "a start also needs");
-                if places.is_empty() { said } else { format!("{said} ({places})") }
+                let said = said.replace(
+                    "the following required arguments were not provided:",
+                    "a start also needs",
+                );
+                if places.is_empty() {
+                    said
+                } else {
+                    format!("{said} ({places})")
+                }
             }
         }
     }
@@ -160,9 +223,14 @@ impl Change {
 }
 
 fn changes(old: &[Effective], new: &[Effective]) -> Vec<Change> {
-    let value =
-        |all: &[Effective], key: &str| all.iter().find(|setting| setting.key == key).and_then(|s| s.values.clone());
-    let gone = old.iter().filter(|old| new.iter().all(|new| new.key != old.key));
+    let value = |all: &[Effective], key: &str| {
+        all.iter()
+            .find(|setting| setting.key == key)
+            .and_then(|s| s.values.clone())
+    };
+    let gone = old
+        .iter()
+        .filter(|old| new.iter().all(|new| new.key != old.key));
     let mut changes = Vec::new();
     for setting in new.iter().chain(gone) {
         let (before, now) = (value(old, &setting.key), value(new, &setting.key));
@@ -171,12 +239,15 @@ fn changes(old: &[Effective], new: &[Effective]) -> Vec<Change> {
         }
         let is_live = LIVE.contains(&setting.name.as_str());
         // Lines of the log would have a backslash before each double quote.
-        let [before, now] = [before, now].map(|values| shown(setting, values.as_deref()).replace('"', "'"));
+        let [before, now] =
+            [before, now].map(|values| shown(setting, values.as_deref()).replace('"', "'"));
         let key = &setting.key;
         let sentence = match (is_live, setting.is_secret) {
             (true, _) => format!("{key} is {now} now; it was {before}"),
             (false, true) => format!("{key} has changed; that needs a restart"),
-            (false, false) => format!("{key} is {before} until the next start, and {now} from then on"),
+            (false, false) => {
+                format!("{key} is {before} until the next start, and {now} from then on")
+            }
         };
         changes.push(Change { is_live, sentence });
     }
@@ -210,20 +281,31 @@ mod tests {
         save("[log]\nlevel = 'info'\n");
         let typed = ["mainstay", "server", "start-dev", "--config"].map(OsString::from);
         let typed = typed.into_iter().chain([file.path().into()]).collect();
-        let (_, mut sources) = Sources::read(&Cli::command(), typed, Variables::new()).ok().expect("is fine");
+        let (_, mut sources) = Sources::read(&Cli::command(), typed, Variables::new())
+            .ok()
+            .expect("is fine");
         let again = |sources: &mut Sources, asked| sources.again(asked, &|_| {});
-        assert_eq!((again(&mut sources, false), again(&mut sources, true)), (Ok(false), Ok(false)));
+        assert_eq!(
+            (again(&mut sources, false), again(&mut sources, true)),
+            (Ok(false), Ok(false))
+        );
         save("[log]\nlevel = 'debug'\nformat = 'xml'\n");
         let wrong = again(&mut sources, false).expect_err("xml is no format");
         assert!(
-            wrong.ends_with("line 3: log.format cannot be \"xml\": it must be one of text, json, pretty"),
+            wrong.ends_with(
+                "line 3: log.format cannot be \"xml\": it must be one of text, json, pretty"
+            ),
             "{wrong}"
         );
         assert_eq!(again(&mut sources, false), Ok(false), "it is said once");
         assert_eq!(again(&mut sources, true), Err(wrong), "and to whoever asks");
         save("[log]\nlevel = 'debug'\n[http]\nport = 1\n");
         assert_eq!(again(&mut sources, false), Ok(true));
-        assert_eq!(again(&mut sources, true), Ok(true), "the port still waits for a restart");
+        assert_eq!(
+            again(&mut sources, true),
+            Ok(true),
+            "the port still waits for a restart"
+        );
     }
 
     #[test]
@@ -234,8 +316,15 @@ mod tests {
             setting("a-secret", Some("x")),
             setting("b", None),
         ];
-        let new = [setting("log.level", Some("debug")), setting("a-secret", Some("y")), setting("b", None)];
-        let said: Vec<_> = changes(&old, &new).into_iter().map(|change| change.sentence).collect();
+        let new = [
+            setting("log.level", Some("debug")),
+            setting("a-secret", Some("y")),
+            setting("b", None),
+        ];
+        let said: Vec<_> = changes(&old, &new)
+            .into_iter()
+            .map(|change| change.sentence)
+            .collect();
         assert_eq!(
             said,
             [

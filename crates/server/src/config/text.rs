@@ -21,18 +21,27 @@ pub fn shown(setting: &Effective, values: Option<&[String]>) -> String {
         Some(_) if setting.is_secret => "set".into(),
         Some(values) if setting.is_list => list(values),
         Some(values) if setting.is_switch => values.concat(),
-        Some(values) => values.first().map(|value| scalar(&without_password(value))).unwrap_or_default(),
+        Some(values) => values
+            .first()
+            .map(|value| scalar(&without_password(value)))
+            .unwrap_or_default(),
     }
 }
 
 fn list(values: &[String]) -> String {
-    let values: Vec<_> = values.iter().map(|value| scalar(&without_password(value))).collect();
+    let values: Vec<_> = values
+        .iter()
+        .map(|value| scalar(&without_password(value)))
+        .collect();
     format!("[{}]", values.join(", "))
 }
 
 /// Numbers need no quotes.
 fn scalar(value: &str) -> String {
-    if value.parse::<i64>().is_ok_and(|number| number.to_string() == value) {
+    if value
+        .parse::<i64>()
+        .is_ok_and(|number| number.to_string() == value)
+    {
         return value.to_owned();
     }
     toml::Value::from(value).to_string()
@@ -40,10 +49,13 @@ fn scalar(value: &str) -> String {
 
 /// An address may name its user with a password.
 fn without_password(value: &str) -> String {
-    let user =
-        value.split_once("://").and_then(|(scheme, rest)| Some((scheme, rest.split('/').next()?.rsplit_once('@')?.0)));
+    let user = value
+        .split_once("://")
+        .and_then(|(scheme, rest)| Some((scheme, rest.split('/').next()?.rsplit_once('@')?.0)));
     match user {
-        Some((scheme, user)) => value.replacen(&format!("{scheme}://{user}@"), &format!("{scheme}://…@"), 1),
+        Some((scheme, user)) => {
+            value.replacen(&format!("{scheme}://{user}@"), &format!("{scheme}://…@"), 1)
+        }
         None => value.to_owned(),
     }
 }
@@ -54,12 +66,22 @@ pub fn lines(settings: &[Effective], file: Option<&Path>) -> String {
         None => format!("# {} is not set", setting.key),
         values => format!("{} = {}", setting.key, shown(setting, values.as_deref())),
     };
-    let lines: Vec<_> = settings.iter().map(|setting| (line(setting), setting)).collect();
+    let lines: Vec<_> = settings
+        .iter()
+        .map(|setting| (line(setting), setting))
+        .collect();
     // A long value does not push all others aside.
-    let width =
-        lines.iter().map(|(line, _)| line.chars().count()).filter(|width| *width <= 50).max().unwrap_or_default();
+    let width = lines
+        .iter()
+        .map(|(line, _)| line.chars().count())
+        .filter(|width| *width <= 50)
+        .max()
+        .unwrap_or_default();
     let place = |setting: &Effective| setting.origin.place(file);
-    lines.iter().map(|(line, setting)| format!("{line:width$}  # {}\n", place(setting))).collect()
+    lines
+        .iter()
+        .map(|(line, setting)| format!("{line:width$}  # {}\n", place(setting)))
+        .collect()
 }
 
 /// For programs: an object for each setting.
@@ -68,15 +90,24 @@ pub fn json(settings: &[Effective], file: Option<&Path>) -> String {
         let value = match &setting.values {
             None => Value::Null,
             Some(_) if setting.is_secret => json!("set"),
-            Some(values) if setting.is_list => values.iter().map(|value| without_password(value)).collect(),
+            Some(values) if setting.is_list => {
+                values.iter().map(|value| without_password(value)).collect()
+            }
             Some(values) if setting.is_switch => json!(values.concat() == "true"),
-            Some(values) => values.first().map(|value| json!(without_password(value))).unwrap_or_default(),
+            Some(values) => values
+                .first()
+                .map(|value| json!(without_password(value)))
+                .unwrap_or_default(),
         };
         let (source, place, line) = match &setting.origin {
             Origin::Default => ("default", None, None),
             Origin::Flag => ("flag", Some(format!("--{}", setting.name)), None),
             Origin::Variable(name) => ("environment", Some(name.clone()), None),
-            Origin::File(line) => ("file", file.map(|path| path.display().to_string()), Some(*line)),
+            Origin::File(line) => (
+                "file",
+                file.map(|path| path.display().to_string()),
+                Some(*line),
+            ),
         };
         json!({ "setting": setting.key, "value": value, "source": source, "place": place, "line": line })
     };
@@ -87,7 +118,9 @@ pub fn json(settings: &[Effective], file: Option<&Path>) -> String {
 /// it is.
 pub fn example(cli: &Command, which: Which) -> String {
     let definitions = Definitions::of(cli, which);
-    let is_shown = |setting: &&Setting| setting.which == which && !setting.is_hidden() && setting.name != DYNAMIC;
+    let is_shown = |setting: &&Setting| {
+        setting.which == which && !setting.is_hidden() && setting.name != DYNAMIC
+    };
     let shown = || definitions.iter().filter(is_shown);
     let mut text = format!(
         "# Settings of `mainstay server {}`, each with its default.\n\
@@ -95,7 +128,9 @@ pub fn example(cli: &Command, which: Which) -> String {
         which.word(),
         variables::variable("log-level")
     );
-    shown().filter(|setting| !setting.key.contains('.')).for_each(|setting| text += &described(setting, &setting.key));
+    shown()
+        .filter(|setting| !setting.key.contains('.'))
+        .for_each(|setting| text += &described(setting, &setting.key));
     let mut tables: Vec<&str> = Vec::new();
     for (table, _) in shown().filter_map(|setting| setting.key.split_once('.')) {
         if !tables.contains(&table) {
@@ -110,20 +145,33 @@ pub fn example(cli: &Command, which: Which) -> String {
             .for_each(|(setting, (_, key))| text += &described(setting, key));
     }
     text += "\n# Values of Temporal's dynamic configuration, by their names there.\n[dynamic]\n";
-    KEYS.iter().for_each(|key| text += &format!("#{} = …\n", key.name));
+    KEYS.iter()
+        .for_each(|key| text += &format!("#{} = …\n", key.name));
     text
 }
 
 /// What a setting is, and its line.
 fn described(setting: &Setting, key: &str) -> String {
     let arg = &setting.arg;
-    let help = arg.get_long_help().or(arg.get_help()).map(ToString::to_string).unwrap_or_default();
-    let words: Vec<_> = arg.get_possible_values().iter().map(|value| value.get_name().to_owned()).collect();
+    let help = arg
+        .get_long_help()
+        .or(arg.get_help())
+        .map(ToString::to_string)
+        .unwrap_or_default();
+    let words: Vec<_> = arg
+        .get_possible_values()
+        .iter()
+        .map(|value| value.get_name().to_owned())
+        .collect();
     let mut text = format!("\n{}", comment(&format!("{}.", help.trim_end_matches('.'))));
     if !setting.is_switch() && !words.is_empty() {
         text += &comment(&format!("One of {}.", words.join(", ")));
     }
-    let defaults: Vec<_> = arg.get_default_values().iter().map(|value| value.to_string_lossy().into_owned()).collect();
+    let defaults: Vec<_> = arg
+        .get_default_values()
+        .iter()
+        .map(|value| value.to_string_lossy().into_owned())
+        .collect();
     let value = match defaults.first() {
         _ if setting.is_switch() => "false".into(),
         _ if setting.is_list() => list(&defaults),
@@ -135,20 +183,33 @@ fn described(setting: &Setting, key: &str) -> String {
 
 /// A word in capitals where a value can be written. It has the quotes that the value needs.
 fn stands_for(setting: &Setting) -> String {
-    let word = setting.arg.get_value_names().and_then(|names| Some(names.first()?.to_string()));
+    let word = setting
+        .arg
+        .get_value_names()
+        .and_then(|names| Some(names.first()?.to_string()));
     let word = word.unwrap_or_else(|| setting.name.to_ascii_uppercase());
     let is_number = setting.refusal("x").is_some_and(|why| why == NUMBER);
-    if is_number { word } else { format!("\"{word}\"") }
+    if is_number {
+        word
+    } else {
+        format!("\"{word}\"")
+    }
 }
 
 /// Lines that are no wider than a screen.
 fn comment(text: &str) -> String {
     let mut lines = vec![String::from("#")];
     for word in text.split_whitespace() {
-        if lines.last().is_some_and(|line| line.chars().count() + word.chars().count() >= WIDTH) {
+        if lines
+            .last()
+            .is_some_and(|line| line.chars().count() + word.chars().count() >= WIDTH)
+        {
             lines.push("#".into());
         }
-        lines.last_mut().into_iter().for_each(|line| *line += &format!(" {word}"));
+        lines
+            .last_mut()
+            .into_iter()
+            .for_each(|line| *line += &format!(" {word}"));
     }
     lines.join("\n") + "\n"
 }
@@ -176,14 +237,29 @@ mod tests {
     #[test]
     fn nothing_secret_is_shown() {
         let one = setting("http://me:word@host:1/x@y");
-        assert_eq!(lines(&[one], Some(Path::new("f"))), "otlp.endpoint = \"http://…@host:1/x@y\"  # f, line 3\n");
-        let several = Effective { is_list: true, ..setting("http://me:word@host") };
+        assert_eq!(
+            lines(&[one], Some(Path::new("f"))),
+            "otlp.endpoint = \"http://…@host:1/x@y\"  # f, line 3\n"
+        );
+        let several = Effective {
+            is_list: true,
+            ..setting("http://me:word@host")
+        };
         assert!(!lines(std::slice::from_ref(&several), None).contains("word"));
         assert!(!json(&[several], None).contains("word"));
-        let secret = Effective { is_secret: true, ..setting("word") };
-        assert_eq!(lines(std::slice::from_ref(&secret), None), "otlp.endpoint = set  # the file, line 3\n");
+        let secret = Effective {
+            is_secret: true,
+            ..setting("word")
+        };
+        assert_eq!(
+            lines(std::slice::from_ref(&secret), None),
+            "otlp.endpoint = set  # the file, line 3\n"
+        );
         assert!(!json(&[secret], None).contains("word"));
-        let listed = Effective { is_list: true, ..setting("https://me:word@host/keys") };
+        let listed = Effective {
+            is_list: true,
+            ..setting("https://me:word@host/keys")
+        };
         assert!(lines(std::slice::from_ref(&listed), None).contains("https://…@host/keys"));
         assert!(!json(&[listed], None).contains("word"));
     }
@@ -193,18 +269,29 @@ mod tests {
         for which in [Which::Start, Which::Dev] {
             let example = example(&Cli::command(), which);
             assert_eq!(entries(example.as_bytes()), Ok(Vec::new()));
-            assert!(example.lines().all(|line| line.chars().count() <= WIDTH), "{example}");
+            assert!(
+                example.lines().all(|line| line.chars().count() <= WIDTH),
+                "{example}"
+            );
             // Without the marks it says what the server does by itself, but for numbers that somebody has to choose.
-            let lines = example
-                .lines()
-                .map(|line| line.strip_prefix('#').filter(|rest| !rest.starts_with(' ')).unwrap_or(line));
-            let given: Vec<_> =
-                lines.filter(|line| !line.ends_with(|c: char| c == '…' || c.is_ascii_uppercase())).collect();
+            let lines = example.lines().map(|line| {
+                line.strip_prefix('#')
+                    .filter(|rest| !rest.starts_with(' '))
+                    .unwrap_or(line)
+            });
+            let given: Vec<_> = lines
+                .filter(|line| !line.ends_with(|c: char| c == '…' || c.is_ascii_uppercase()))
+                .collect();
             let found = entries(given.join("\n").as_bytes()).expect("is TOML");
             let definitions = Definitions::of(&Cli::command(), which);
             for entry in &found {
                 let name = entry.path.join("-");
-                assert!(definitions.find(&name).is_some_and(|setting| setting.which == which), "{name}");
+                assert!(
+                    definitions
+                        .find(&name)
+                        .is_some_and(|setting| setting.which == which),
+                    "{name}"
+                );
             }
             assert!(found.len() > 20, "{example}");
         }

@@ -12,7 +12,8 @@ pub const LOG_FILTER: &str = "MAINSTAY_LOG_FILTER";
 
 /// Those of this process that may be meant for a server.
 pub fn of_process() -> Variables {
-    let ours = std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string())));
+    let ours = std::env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string())));
     ours.filter(|(name, _)| name.starts_with(PREFIX)).collect()
 }
 
@@ -23,7 +24,10 @@ pub fn variable(name: &str) -> String {
 
 /// The name that the setting of a variable would have.
 pub fn setting(variable: &str) -> String {
-    variable.trim_start_matches(PREFIX).replace('_', "-").to_ascii_lowercase()
+    variable
+        .trim_start_matches(PREFIX)
+        .replace('_', "-")
+        .to_ascii_lowercase()
 }
 
 /// Whether a variable was set to say something to a server.
@@ -35,8 +39,12 @@ pub fn is_meant(name: &str, value: &Result<String, OsString>) -> bool {
 /// Whether Kubernetes made it: each container is told where the cluster's services are, and for one with the name
 /// `mainstay` it is told `MAINSTAY_PORT=tcp://10.0.0.1:7233` and more.
 fn is_of_a_service(name: &str, value: &str) -> bool {
-    let is_address = ["tcp://", "udp://", "sctp://"].iter().any(|scheme| value.starts_with(scheme));
-    let has_number = name.split_once("_PORT_").is_some_and(|(_, rest)| rest.starts_with(|c: char| c.is_ascii_digit()));
+    let is_address = ["tcp://", "udp://", "sctp://"]
+        .iter()
+        .any(|scheme| value.starts_with(scheme));
+    let has_number = name
+        .split_once("_PORT_")
+        .is_some_and(|(_, rest)| rest.starts_with(|c: char| c.is_ascii_digit()));
     name.contains("_SERVICE_HOST")
         || name.contains("_SERVICE_PORT")
         || has_number
@@ -59,7 +67,11 @@ pub fn parts(text: &str) -> Vec<String> {
         }
         parts.last_mut().into_iter().for_each(|part| part.push(c));
     }
-    parts.iter().map(|part| part.trim().to_owned()).filter(|part| !part.is_empty()).collect()
+    parts
+        .iter()
+        .map(|part| part.trim().to_owned())
+        .filter(|part| !part.is_empty())
+        .collect()
 }
 
 #[cfg(test)]
@@ -91,6 +103,9 @@ mod tests {
     #[test]
     fn lists_have_commas() {
         assert_eq!(parts("a:1, b:1,,"), ["a:1", "b:1"]);
-        assert_eq!(parts(r#"k={"a":1,"b":[2,3]},l="x,y""#), [r#"k={"a":1,"b":[2,3]}"#, r#"l="x,y""#]);
+        assert_eq!(
+            parts(r#"k={"a":1,"b":[2,3]},l="x,y""#),
+            [r#"k={"a":1,"b":[2,3]}"#, r#"l="x,y""#]
+        );
     }
 }

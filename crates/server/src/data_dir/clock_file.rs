@@ -23,7 +23,9 @@ pub struct ClockFile {
 
 impl ClockFile {
     pub fn new(directory: &Path) -> Self {
-        Self { directory: directory.to_path_buf() }
+        Self {
+            directory: directory.to_path_buf(),
+        }
     }
 }
 
@@ -32,17 +34,29 @@ impl ClockHistoryStore for ClockFile {
         let text = std::fs::read_to_string(self.directory.join(FILE)).unwrap_or_default();
         let jump = |line: &str| {
             let (from, uptime) = value_of(line, "jump")?.split_once(' ')?;
-            Some(ClockJump { from_ns: from.parse().ok()?, uptime: Duration::from_secs(uptime.parse().ok()?) })
+            Some(ClockJump {
+                from_ns: from.parse().ok()?,
+                uptime: Duration::from_secs(uptime.parse().ok()?),
+            })
         };
         ClockHistory {
-            last_ns: value_of(&text, "last").and_then(|ns| ns.parse().ok()).unwrap_or_default(),
+            last_ns: value_of(&text, "last")
+                .and_then(|ns| ns.parse().ok())
+                .unwrap_or_default(),
             jumps: text.lines().filter_map(jump).collect(),
         }
     }
 
     fn save(&self, history: &ClockHistory) -> io::Result<()> {
-        let jumps = history.jumps.iter().map(|jump| format!("jump = {} {}\n", jump.from_ns, jump.uptime.as_secs()));
-        write_whole(&self.directory, FILE, &format!("last = {}\n{}", history.last_ns, jumps.collect::<String>()))
+        let jumps = history
+            .jumps
+            .iter()
+            .map(|jump| format!("jump = {} {}\n", jump.from_ns, jump.uptime.as_secs()));
+        write_whole(
+            &self.directory,
+            FILE,
+            &format!("last = {}\n{}", history.last_ns, jumps.collect::<String>()),
+        )
     }
 }
 
@@ -55,8 +69,14 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let file = ClockFile::new(directory.path());
         assert_eq!(file.load(), ClockHistory::default());
-        let jumps = [(5, 60), (7, 0)].map(|(from_ns, s)| ClockJump { from_ns, uptime: Duration::from_secs(s) });
-        let history = ClockHistory { last_ns: 9, jumps: jumps.to_vec() };
+        let jumps = [(5, 60), (7, 0)].map(|(from_ns, s)| ClockJump {
+            from_ns,
+            uptime: Duration::from_secs(s),
+        });
+        let history = ClockHistory {
+            last_ns: 9,
+            jumps: jumps.to_vec(),
+        };
         file.save(&history).expect("is saved");
         assert_eq!(file.load(), history);
         std::fs::write(directory.path().join(FILE), "last = x\njump = 5\n").expect("is written");

@@ -23,9 +23,16 @@ pub fn examine(path: &Path) -> Result<(), Failure> {
     // Before the marks are looked at: somebody may begin to fill it at this moment.
     let examined = data_dir::examine(path);
     if path.join(data_dir::IDENTITY).exists() {
-        return Err(format!("{} holds the data of a server; choose a new or empty directory", path.display()));
+        return Err(format!(
+            "{} holds the data of a server; choose a new or empty directory",
+            path.display()
+        ));
     }
-    if path.join(MARK).exists() { Ok(()) } else { examined }
+    if path.join(MARK).exists() {
+        Ok(())
+    } else {
+        examined
+    }
 }
 
 /// Why the stores were not filled.
@@ -61,12 +68,18 @@ pub fn make(
         clear(path);
     }
     data_dir::resources::size_stores();
-    let node_id = if beginning.name.is_empty() { 1 } else { new_node_id() };
+    let node_id = if beginning.name.is_empty() {
+        1
+    } else {
+        new_node_id()
+    };
     let unwritten = |error| FillError::Failed(data_dir::cannot("write to", path, &error));
     let made = fs::write(path.join(MARK), "")
         .map_err(unwritten)
         .and_then(|()| fill(node_id, &path.join("log"), &path.join("state")))
-        .and_then(|()| data_dir::write_identity(path, &identity(beginning, node_id)).map_err(unwritten));
+        .and_then(|()| {
+            data_dir::write_identity(path, &identity(beginning, node_id)).map_err(unwritten)
+        });
     let made = match made {
         Ok(()) => Ok(()),
         Err(FillError::Interrupted(failure)) if is_resumable(path, &can_resume) => {
@@ -100,11 +113,32 @@ fn clear(path: &Path) {
 
 /// Of a new cluster's first node.
 pub fn identity(beginning: ClusterShape, node_id: u64) -> Identity {
-    let ClusterShape { name, level, shards, replicas } = beginning;
+    let ClusterShape {
+        name,
+        level,
+        shards,
+        replicas,
+    } = beginning;
     // Where it is reached is known when it starts.
-    let founder = || Founder { node_id, name: name.clone(), peer_address: "-".into() };
-    let founders = if name.is_empty() { Vec::new() } else { vec![founder()] };
-    Identity { level, cluster_id: new_cluster_id(), node_id, shards, replicas, founders, name }
+    let founder = || Founder {
+        node_id,
+        name: name.clone(),
+        peer_address: "-".into(),
+    };
+    let founders = if name.is_empty() {
+        Vec::new()
+    } else {
+        vec![founder()]
+    };
+    Identity {
+        level,
+        cluster_id: new_cluster_id(),
+        node_id,
+        shards,
+        replicas,
+        founders,
+        name,
+    }
 }
 
 #[cfg(test)]
@@ -118,24 +152,49 @@ mod tests {
         beginning: ClusterShape,
         fill: impl FnOnce(u64, &Path, &Path) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        super::make(path, beginning, |_| false, |node, log, state| fill(node, log, state).map_err(FillError::Failed))
+        super::make(
+            path,
+            beginning,
+            |_| false,
+            |node, log, state| fill(node, log, state).map_err(FillError::Failed),
+        )
     }
 
     fn beginning(name: &str) -> ClusterShape {
-        ClusterShape { name: name.into(), level: 2, shards: 16, replicas: 3 }
+        ClusterShape {
+            name: name.into(),
+            level: 2,
+            shards: 16,
+            replicas: 3,
+        }
     }
 
     #[test]
     fn a_server_starts_on_what_was_made() {
         let parent = tempfile::tempdir().expect("a directory");
         let path = parent.path().join("new");
-        make(&path, beginning("a"), |_, log, _| fs::create_dir(log).map_err(|error| error.to_string())).expect("makes");
-        let wanted = Identity { name: "a".into(), ..Identity::default() };
-        let found = DataDirectory::open(&path, &wanted).expect("opens").identity().clone();
-        assert_eq!((found.shards, found.level, found.founders.len()), (16, 2, 1));
+        make(&path, beginning("a"), |_, log, _| {
+            fs::create_dir(log).map_err(|error| error.to_string())
+        })
+        .expect("makes");
+        let wanted = Identity {
+            name: "a".into(),
+            ..Identity::default()
+        };
+        let found = DataDirectory::open(&path, &wanted)
+            .expect("opens")
+            .identity()
+            .clone();
+        assert_eq!(
+            (found.shards, found.level, found.founders.len()),
+            (16, 2, 1)
+        );
         assert!(!found.cluster_id.is_empty() && found.founders[0].node_id == found.node_id);
         let sentence = make(&path, beginning("a"), |_, _, _| Ok(())).expect_err("it is in use");
-        assert!(sentence.contains("holds the data of a server"), "{sentence}");
+        assert!(
+            sentence.contains("holds the data of a server"),
+            "{sentence}"
+        );
     }
 
     #[test]
@@ -158,11 +217,16 @@ mod tests {
         let parent = tempfile::tempdir().expect("a directory");
         fs::write(parent.path().join(MARK), "").expect("writes");
         fs::create_dir(parent.path().join("log")).expect("makes");
-        let wanted = Identity { shards: 1, ..Identity::default() };
+        let wanted = Identity {
+            shards: 1,
+            ..Identity::default()
+        };
         let sentence = DataDirectory::open(parent.path(), &wanted).expect_err("it is not complete");
         assert!(sentence.contains("did not end"), "{sentence}");
-        make(parent.path(), beginning(""), |_, log, _| fs::create_dir(log).map_err(|error| error.to_string()))
-            .expect("makes it anew");
+        make(parent.path(), beginning(""), |_, log, _| {
+            fs::create_dir(log).map_err(|error| error.to_string())
+        })
+        .expect("makes it anew");
         DataDirectory::open(parent.path(), &wanted).expect("opens");
     }
 
@@ -171,7 +235,8 @@ mod tests {
         let parent = tempfile::tempdir().expect("a directory");
         let path = parent.path().join("new");
         make(&path, beginning(""), |_, _, _| {
-            let sentence = make(&path, beginning(""), |_, _, _| Ok(())).expect_err("the first one is at work");
+            let sentence =
+                make(&path, beginning(""), |_, _, _| Ok(())).expect_err("the first one is at work");
             assert!(sentence.contains("in use"), "{sentence}");
             Ok(())
         })

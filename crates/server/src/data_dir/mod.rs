@@ -118,9 +118,9 @@ impl DataDirectory {
         let (lock, taken) = lock(path)?;
         let identity = match read_identity(path)? {
             Some(identity) => identity,
-            None => {
-                write_identity(path, new).map(|()| new.clone()).map_err(|error| cannot("write to", path, &error))?
-            }
+            None => write_identity(path, new)
+                .map(|()| new.clone())
+                .map_err(|error| cannot("write to", path, &error))?,
         };
         may_run(path, &identity, new)?;
         for part in ["log", "state"] {
@@ -128,9 +128,19 @@ impl DataDirectory {
             fs::create_dir_all(&part).map_err(|error| cannot("create", &part, &error))?;
         }
         sync_directory(path);
-        let file = Arc::new(IdentityFile { directory: path.to_path_buf(), now: Mutex::new(identity.clone()) });
+        let file = Arc::new(IdentityFile {
+            directory: path.to_path_buf(),
+            now: Mutex::new(identity.clone()),
+        });
         let record = Arc::new(ReleaseFile::open(path, Arc::clone(&file), taken));
-        Ok(Self { path: path.to_path_buf(), identity, file, record, temporary: false, _lock: lock })
+        Ok(Self {
+            path: path.to_path_buf(),
+            identity,
+            file,
+            record,
+            temporary: false,
+            _lock: lock,
+        })
     }
 
     /// Makes a directory that is removed when the server stops. Those of servers that were killed are removed too.
@@ -141,7 +151,10 @@ impl DataDirectory {
         // Other users of the machine can look into its directory for such things.
         let made = DirBuilder::new().recursive(true).mode(0o700).create(&path);
         made.map_err(|error| cannot("create", &path, &error))?;
-        Ok(Self { temporary: true, ..Self::open(&path, new)? })
+        Ok(Self {
+            temporary: true,
+            ..Self::open(&path, new)?
+        })
     }
 
     pub fn identity(&self) -> &Identity {
@@ -164,10 +177,19 @@ impl DataDirectory {
     }
 
     /// A function that writes another identity into this directory, durably.
-    pub fn identity_writer(&self) -> impl Fn(&Identity) -> Result<(), Failure> + Send + Sync + 'static {
+    pub fn identity_writer(
+        &self,
+    ) -> impl Fn(&Identity) -> Result<(), Failure> + Send + Sync + 'static {
         let file = Arc::clone(&self.file);
         // A level that is locked stays so.
-        move |identity| file.change(|now| *now = Identity { level: now.level.max(identity.level), ..identity.clone() })
+        move |identity| {
+            file.change(|now| {
+                *now = Identity {
+                    level: now.level.max(identity.level),
+                    ..identity.clone()
+                }
+            })
+        }
     }
 
     /// What it remembers about releases.
@@ -201,7 +223,8 @@ impl IdentityFile {
         let mut now = sync::lock(&self.now);
         let mut new = now.clone();
         change(&mut new);
-        write_identity(&self.directory, &new).map_err(|error| cannot("write to", &self.directory, &error))?;
+        write_identity(&self.directory, &new)
+            .map_err(|error| cannot("write to", &self.directory, &error))?;
         *now = new;
         Ok(())
     }
@@ -212,8 +235,12 @@ pub fn cannot(act: &str, path: &Path, error: &io::Error) -> Failure {
         io::ErrorKind::PermissionDenied => {
             "this user may not; change its owner, or choose another directory".to_owned()
         }
-        io::ErrorKind::ReadOnlyFilesystem => "its file system is read-only; choose another directory".to_owned(),
-        io::ErrorKind::StorageFull => "the disk is full; make room, or choose another directory".to_owned(),
+        io::ErrorKind::ReadOnlyFilesystem => {
+            "its file system is read-only; choose another directory".to_owned()
+        }
+        io::ErrorKind::StorageFull => {
+            "the disk is full; make room, or choose another directory".to_owned()
+        }
         _ => format!("{error}; choose another directory, or repair this one"),
     };
     format!("cannot {act} {}: {reason}", path.display())
@@ -242,10 +269,15 @@ pub fn examine(path: &Path) -> Result<(), Failure> {
         ));
     }
     if path.join(MARK).exists() {
-        return Err(format!("a restore into {} did not end; run `mainstay backup restore` again", path.display()));
+        return Err(format!(
+            "a restore into {} did not end; run `mainstay backup restore` again",
+            path.display()
+        ));
     }
     for entry in fs::read_dir(path).map_err(|error| cannot("read", path, &error))? {
-        let name = entry.map_err(|error| cannot("read", path, &error))?.file_name();
+        let name = entry
+            .map_err(|error| cannot("read", path, &error))?
+            .file_name();
         if name != LOCK && name.to_str() != Some("identity.new") && !is_of_file_system(&name) {
             return Err(format!(
                 "{} holds other files ({}) and no data of this server; choose a new or empty directory",
@@ -297,7 +329,12 @@ fn belongs(path: &Path, found: &Identity, wanted: &Identity) -> Result<(), Failu
 /// Takes the lock. Returns also when it was taken before, and now, in nanoseconds.
 pub fn lock(path: &Path) -> Result<(File, (u128, u128)), Failure> {
     let mut options = OpenOptions::new();
-    let file = options.read(true).write(true).create(true).truncate(false).open(path.join(LOCK));
+    let file = options
+        .read(true)
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .open(path.join(LOCK));
     let mut file = file.map_err(|error| cannot("write to", path, &error))?;
     match file.try_lock() {
         Ok(()) => {}
@@ -314,7 +351,9 @@ pub fn lock(path: &Path) -> Result<(File, (u128, u128)), Failure> {
     }
     let before = written_at(&file);
     // Only for the message above, so it may fail.
-    let _ = file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id()));
+    let _ = file
+        .set_len(0)
+        .and_then(|()| writeln!(file, "{}", std::process::id()));
     let now = written_at(&file);
     Ok((file, (before, now)))
 }
@@ -324,12 +363,21 @@ pub fn lock(path: &Path) -> Result<(File, (u128, u128)), Failure> {
 pub fn lock_directory(path: &Path, alone: bool) -> Result<Option<File>, Failure> {
     let file = match File::open(path.join(LOCK)) {
         Ok(file) => file,
-        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
+        Err(error)
+            if matches!(
+                error.kind(),
+                io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
+            ) =>
+        {
             return Ok(None);
         }
         Err(error) => return Err(cannot("read", &path.join(LOCK), &error)),
     };
-    match if alone { file.try_lock() } else { file.try_lock_shared() } {
+    match if alone {
+        file.try_lock()
+    } else {
+        file.try_lock_shared()
+    } {
         Ok(()) => Ok(Some(file)),
         Err(TryLockError::WouldBlock) => Err(format!(
             "{} is in use by a server that runs (process {}); stop it first, or ask it: mainstay cluster check",
@@ -342,7 +390,11 @@ pub fn lock_directory(path: &Path, alone: bool) -> Result<Option<File>, Failure>
 
 /// The process that took the lock last. It may be gone.
 pub fn holder(path: &Path) -> Option<u32> {
-    fs::read_to_string(path.join(LOCK)).ok()?.trim().parse().ok()
+    fs::read_to_string(path.join(LOCK))
+        .ok()?
+        .trim()
+        .parse()
+        .ok()
 }
 
 /// Notes, durably, that no server is to start here any more: its cluster goes on in another, which is made of this
@@ -356,7 +408,9 @@ pub fn give_up(path: &Path, backup: &Path) -> Result<(), Failure> {
 pub fn take_back(path: &Path) -> Result<bool, Failure> {
     match fs::remove_file(path.join(GIVEN_UP)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-        removed => removed.map(|()| true).map_err(|error| cannot("write to", path, &error)),
+        removed => removed
+            .map(|()| true)
+            .map_err(|error| cannot("write to", path, &error)),
     }
 }
 
@@ -368,13 +422,18 @@ pub fn look(path: &Path) -> Result<Option<Identity>, Failure> {
 
 fn written_at(file: &File) -> u128 {
     let written = file.metadata().and_then(|metadata| metadata.modified());
-    written.ok().and_then(|at| at.duration_since(SystemTime::UNIX_EPOCH).ok()).map_or(0, |since| since.as_nanos())
+    written
+        .ok()
+        .and_then(|at| at.duration_since(SystemTime::UNIX_EPOCH).ok())
+        .map_or(0, |since| since.as_nanos())
 }
 
 /// The value of a line `name = value`.
 pub fn value_of<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     let mut pairs = text.lines().filter_map(|line| line.split_once(" = "));
-    pairs.find(|(known, _)| *known == name).map(|(_, value)| value.trim())
+    pairs
+        .find(|(known, _)| *known == name)
+        .map(|(_, value)| value.trim())
 }
 
 fn read_identity(path: &Path) -> Result<Option<Identity>, Failure> {
@@ -385,11 +444,19 @@ fn read_identity(path: &Path) -> Result<Option<Identity>, Failure> {
         Err(error) => return Err(cannot("read", &file, &error)),
     };
     // Earlier releases write no checksum.
-    let (text, written) = text.rsplit_once(CHECKSUM).map_or((text.as_str(), None), |(text, sum)| (text, Some(sum)));
+    let (text, written) = text
+        .rsplit_once(CHECKSUM)
+        .map_or((text.as_str(), None), |(text, sum)| (text, Some(sum)));
     let value = |wanted: &str| value_of(text, wanted);
-    let advice = if value("name").is_some() { stores::REJOIN } else { "restore it from a backup of this directory" };
+    let advice = if value("name").is_some() {
+        stores::REJOIN
+    } else {
+        "restore it from a backup of this directory"
+    };
     let damaged = || format!("{} is damaged; {advice}", file.display());
-    let format: u32 = value("format").and_then(|value| value.parse().ok()).ok_or_else(damaged)?;
+    let format: u32 = value("format")
+        .and_then(|value| value.parse().ok())
+        .ok_or_else(damaged)?;
     if format > FORMAT {
         return Err(format!(
             "{} was written by a newer version of mainstay (data format {format}, this one knows up to {FORMAT}); \
@@ -416,7 +483,9 @@ fn read_identity(path: &Path) -> Result<Option<Identity>, Failure> {
         let name = value("name").unwrap_or_default().to_owned();
         Some(Identity {
             level,
-            cluster_id: value("cluster").filter(|id| !id.is_empty() || !name.is_empty())?.to_owned(),
+            cluster_id: value("cluster")
+                .filter(|id| !id.is_empty() || !name.is_empty())?
+                .to_owned(),
             founders: founders(text)?,
             name,
             node_id: value("node")?.parse().ok()?,
@@ -432,18 +501,32 @@ fn read_identity(path: &Path) -> Result<Option<Identity>, Failure> {
 
 /// One line each: id, address, name.
 fn founders(text: &str) -> Option<Vec<Founder>> {
-    let lines = text.lines().filter_map(|line| line.strip_prefix("founder = "));
+    let lines = text
+        .lines()
+        .filter_map(|line| line.strip_prefix("founder = "));
     lines
         .map(|line| {
             let mut parts = line.splitn(3, ' ');
             let node_id = parts.next()?.parse().ok()?;
-            Some(Founder { node_id, peer_address: parts.next()?.to_owned(), name: parts.next()?.trim().to_owned() })
+            Some(Founder {
+                node_id,
+                peer_address: parts.next()?.to_owned(),
+                name: parts.next()?.trim().to_owned(),
+            })
         })
         .collect()
 }
 
 pub fn write_identity(path: &Path, identity: &Identity) -> io::Result<()> {
-    let Identity { level, cluster_id, node_id, shards, replicas, name, founders } = identity;
+    let Identity {
+        level,
+        cluster_id,
+        node_id,
+        shards,
+        replicas,
+        name,
+        founders,
+    } = identity;
     let format = match *level {
         level if level > features::FIRST => FORMAT,
         _ if name.is_empty() => FORMAT_SINGLE_NODE,
@@ -457,15 +540,28 @@ pub fn write_identity(path: &Path, identity: &Identity) -> io::Result<()> {
     if !name.is_empty() {
         text += &format!("replicas = {replicas}\nname = {name}\n");
     }
-    for Founder { node_id, name, peer_address } in founders {
+    for Founder {
+        node_id,
+        name,
+        peer_address,
+    } in founders
+    {
         text += &format!("founder = {node_id} {peer_address} {name}\n");
     }
-    write_whole(path, IDENTITY, &format!("{text}{CHECKSUM}{}\n", checksum(&text)))
+    write_whole(
+        path,
+        IDENTITY,
+        &format!("{text}{CHECKSUM}{}\n", checksum(&text)),
+    )
 }
 
 /// Of the lines of `identity` before its last, whatever an editor has made of their ends.
 fn checksum(text: &str) -> String {
-    let lines: Vec<&str> = text.trim_start_matches('\u{feff}').lines().map(str::trim_end).collect();
+    let lines: Vec<&str> = text
+        .trim_start_matches('\u{feff}')
+        .lines()
+        .map(str::trim_end)
+        .collect();
     format!("{:016x}", xxh3_64(lines.join("\n").as_bytes()))
 }
 
@@ -485,9 +581,14 @@ pub fn sync_directory(path: &Path) {
 }
 
 fn remove_abandoned(parent: &Path) {
-    let Ok(entries) = fs::read_dir(parent) else { return };
+    let Ok(entries) = fs::read_dir(parent) else {
+        return;
+    };
     for entry in entries.flatten() {
-        let ours = entry.file_name().to_string_lossy().starts_with(TEMPORARY_PREFIX);
+        let ours = entry
+            .file_name()
+            .to_string_lossy()
+            .starts_with(TEMPORARY_PREFIX);
         if ours && is_abandoned(&entry.path()) {
             let _ = fs::remove_dir_all(entry.path());
         }
@@ -497,7 +598,11 @@ fn remove_abandoned(parent: &Path) {
 /// Whether no server uses a temporary directory any more. It may be half removed.
 fn is_abandoned(path: &Path) -> bool {
     let made = fs::metadata(path).and_then(|metadata| metadata.modified());
-    let old = made.is_ok_and(|made| SystemTime::now().duration_since(made).is_ok_and(|age| age > ABANDONED_AFTER));
+    let old = made.is_ok_and(|made| {
+        SystemTime::now()
+            .duration_since(made)
+            .is_ok_and(|age| age > ABANDONED_AFTER)
+    });
     old && match File::open(path.join(LOCK)) {
         Ok(file) => file.try_lock().is_ok(),
         Err(error) => error.kind() == io::ErrorKind::NotFound,

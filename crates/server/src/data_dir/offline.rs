@@ -46,8 +46,15 @@ impl OfflineDirectory {
         data_dir::resources::size_stores();
         let lock = data_dir::lock_directory(path, alone)?;
         match data_dir::look(path)? {
-            Some(identity) => Ok(Self { path: path.to_path_buf(), identity, _lock: lock }),
-            None => Err(format!("{} is empty: no node has run on it", path.display())),
+            Some(identity) => Ok(Self {
+                path: path.to_path_buf(),
+                identity,
+                _lock: lock,
+            }),
+            None => Err(format!(
+                "{} is empty: no node has run on it",
+                path.display()
+            )),
         }
     }
 
@@ -57,13 +64,21 @@ impl OfflineDirectory {
 
     /// The node and its cluster, for people.
     pub fn title(&self) -> String {
-        let Identity { name, cluster_id, level, .. } = &self.identity;
+        let Identity {
+            name,
+            cluster_id,
+            level,
+            ..
+        } = &self.identity;
         let whose = match (name.as_str(), cluster_id.as_str()) {
             ("", _) => format!("a single node, {cluster_id}"),
             (name, "") => format!("node {name}, which has no cluster yet"),
             (name, id) => format!("node {name} of cluster {id}"),
         };
-        let stopped = self.last_synced().map(|at| format!(", last written at {at}")).unwrap_or_default();
+        let stopped = self
+            .last_synced()
+            .map(|at| format!(", last written at {at}"))
+            .unwrap_or_default();
         format!("{whose}, feature level {}{stopped}", (*level).max(1))
     }
 
@@ -77,7 +92,10 @@ impl OfflineDirectory {
 
     /// What to say of something in it that cannot be read.
     pub fn unreadable(&self, error: impl Display) -> Failure {
-        format!("{error}; see what else is wrong: mainstay data check {}", self.path.display())
+        format!(
+            "{error}; see what else is wrong: mainstay data check {}",
+            self.path.display()
+        )
     }
 
     pub fn log(&self) -> Result<RocksLog, StorageError> {
@@ -91,7 +109,9 @@ impl OfflineDirectory {
 
     /// The state. What is written to it stays in memory.
     pub fn scratch(&self) -> Result<Arc<dyn StateStore>, StorageError> {
-        Ok(Arc::new(Scratch::over(open_for_reading(&stores::place(&self.path).state)?)))
+        Ok(Arc::new(Scratch::over(open_for_reading(
+            &stores::place(&self.path).state,
+        )?)))
     }
 
     /// Reads the state, and applies in memory what the log has beyond it.
@@ -101,7 +121,11 @@ impl OfflineDirectory {
             Some(log) => catch_up(&state, log, self.identity.shards)?,
             None => (placement(&state, self.identity.shards)?, Vec::new()),
         };
-        Ok(Rows { state, placement, behind })
+        Ok(Rows {
+            state,
+            placement,
+            behind,
+        })
     }
 }
 
@@ -125,7 +149,10 @@ pub fn catch_up(
 }
 
 fn placement(state: &Arc<dyn StateStore>, shards: u32) -> Result<Placement, StorageError> {
-    Ok(Placement::of(shards, &shard(state, METADATA_GROUP).splits()?))
+    Ok(Placement::of(
+        shards,
+        &shard(state, METADATA_GROUP).splits()?,
+    ))
 }
 
 impl Rows {
@@ -145,15 +172,23 @@ impl Rows {
             found = (record.id == namespace_id).then_some(record.name);
             found.is_none()
         });
-        found.filter(|_| read.is_ok()).unwrap_or_else(|| namespace_id.to_owned())
+        found
+            .filter(|_| read.is_ok())
+            .unwrap_or_else(|| namespace_id.to_owned())
     }
 
     /// The settings that a repair would lose, in words.
     pub fn damaged_settings(&self) -> Option<String> {
         // Without the namespaces no repair succeeds.
-        let ids = self.shard(METADATA_GROUP).damaged_queue_settings().ok().filter(|ids| !ids.is_empty())?;
+        let ids = self
+            .shard(METADATA_GROUP)
+            .damaged_queue_settings()
+            .ok()
+            .filter(|ids| !ids.is_empty())?;
         let names: Vec<String> = ids.iter().map(|id| self.name_of(id)).collect();
-        Some(format!("rate limits and fairness weights of task queues in the namespaces {names:?}"))
+        Some(format!(
+            "rate limits and fairness weights of task queues in the namespaces {names:?}"
+        ))
     }
 
     /// The namespace of this name.
@@ -168,7 +203,12 @@ impl Rows {
             found.is_none()
         });
         read.map_err(|error| format!("the namespaces cannot be read: {error}"))?;
-        found.ok_or_else(|| format!("there is no namespace {name}; there are: {}", names.join(", ")))
+        found.ok_or_else(|| {
+            format!(
+                "there is no namespace {name}; there are: {}",
+                names.join(", ")
+            )
+        })
     }
 }
 

@@ -41,12 +41,18 @@ pub struct ReleaseFile {
 impl ReleaseFile {
     /// Opens the record of a directory that this process has just locked: `before` and `now` are the times of its lock
     /// file.
-    pub fn open(directory: &Path, identity: Arc<IdentityFile>, (before, now): (u128, u128)) -> Self {
+    pub fn open(
+        directory: &Path,
+        identity: Arc<IdentityFile>,
+        (before, now): (u128, u128),
+    ) -> Self {
         // Without the file, or with one that cannot be read, the count begins anew.
         let text = std::fs::read_to_string(directory.join(FILE)).unwrap_or_default();
         let is_unbroken = value_of(&text, "release") == Some(RELEASE)
             && value_of(&text, "lock").and_then(|at| at.parse().ok()) == Some(before);
-        let ran = value_of(&text, "ran").and_then(|seconds| seconds.parse().ok()).filter(|_| is_unbroken);
+        let ran = value_of(&text, "ran")
+            .and_then(|seconds| seconds.parse().ok())
+            .filter(|_| is_unbroken);
         let file = Self {
             directory: directory.to_path_buf(),
             identity,
@@ -61,16 +67,23 @@ impl ReleaseFile {
     }
 
     fn write(&self, held: bool) -> std::io::Result<()> {
-        let (ran, lock, held) = (self.ran().as_secs(), self.lock, if held { "yes" } else { "no" });
+        let (ran, lock, held) = (
+            self.ran().as_secs(),
+            self.lock,
+            if held { "yes" } else { "no" },
+        );
         let inherited = if self.is_inherited() { "yes" } else { "no" };
-        let text = format!("release = {RELEASE}\nran = {ran}\nlock = {lock}\nheld = {held}\ninherited = {inherited}\n");
+        let text = format!(
+            "release = {RELEASE}\nran = {ran}\nlock = {lock}\nheld = {held}\ninherited = {inherited}\n"
+        );
         write_whole(&self.directory, FILE, &text)
     }
 }
 
 impl ReleaseRecord for ReleaseFile {
     fn lock(&self, level: u32) -> Result<(), Failure> {
-        self.identity.change(|identity| identity.level = identity.level.max(level))
+        self.identity
+            .change(|identity| identity.level = identity.level.max(level))
     }
 
     fn ran(&self) -> Duration {
@@ -97,7 +110,8 @@ impl ReleaseRecord for ReleaseFile {
     }
 
     fn postpone_upgrade(&self, held: bool) -> Result<(), Failure> {
-        self.write(held).map_err(|error| cannot("write to", &self.directory, &error))?;
+        self.write(held)
+            .map_err(|error| cannot("write to", &self.directory, &error))?;
         self.held.store(held, Ordering::Release);
         Ok(())
     }

@@ -41,7 +41,12 @@ impl ResourceLimits {
 impl fmt::Display for ResourceLimits {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.millicores {
-            Some(millicores) => write!(f, "a limit of {}.{:02} CPUs", millicores / 1_000, millicores % 1_000 / 10)?,
+            Some(millicores) => write!(
+                f,
+                "a limit of {}.{:02} CPUs",
+                millicores / 1_000,
+                millicores % 1_000 / 10
+            )?,
             None => f.write_str("no CPU limit")?,
         }
         match self.memory {
@@ -66,10 +71,26 @@ mod tests {
 
     #[test]
     fn limits_are_shown_and_little_memory_is_a_problem() {
-        let small = ResourceLimits { millicores: Some(1_500), memory: Some(256 << 20) };
-        assert_eq!(small.to_string(), "a limit of 1.50 CPUs, a memory limit of 256.0 MiB");
+        let small = ResourceLimits {
+            millicores: Some(1_500),
+            memory: Some(256 << 20),
+        };
+        assert_eq!(
+            small.to_string(),
+            "a limit of 1.50 CPUs, a memory limit of 256.0 MiB"
+        );
         assert!(small.problem().is_some());
-        assert_eq!(ResourceLimits { memory: Some(1 << 30), ..small }.problem(), None);
-        assert_eq!(ResourceLimits::default().to_string(), "no CPU limit, no memory limit");
+        assert_eq!(
+            ResourceLimits {
+                memory: Some(1 << 30),
+                ..small
+            }
+            .problem(),
+            None
+        );
+        assert_eq!(
+            ResourceLimits::default().to_string(),
+            "no CPU limit, no memory limit"
+        );
     }
 }

@@ -22,7 +22,10 @@ pub fn open(place: &Place, identity: &Identity) -> Result<Pair, StorageError> {
         Err(StorageError::Corrupt(_))
             if place.state.join("CURRENT").exists()
                 && RocksLog::open_for_reading(&place.log).is_ok()
-                && matches!(RocksState::open(&place.state), Err(StorageError::Corrupt(_))) =>
+                && matches!(
+                    RocksState::open(&place.state),
+                    Err(StorageError::Corrupt(_))
+                ) =>
         {
             replace_state(place, identity, true)?;
             Pair::open(place.clone())
@@ -50,13 +53,18 @@ impl StateView for UnreadableState {
 
 /// A crash at any point leaves what the next call completes.
 fn replace_state(place: &Place, identity: &Identity, is_damaged: bool) -> Result<(), StorageError> {
-    let (new, damaged) = (place.state.with_extension("salvaged"), place.state.with_extension("damaged"));
-    let io_error = |error: io::Error| StorageError::Io(format!("{}: {error}", place.state.display()));
+    let (new, damaged) = (
+        place.state.with_extension("salvaged"),
+        place.state.with_extension("damaged"),
+    );
+    let io_error =
+        |error: io::Error| StorageError::Io(format!("{}: {error}", place.state.display()));
     if is_damaged {
         // The file that tells of a lost end of the log is removed below.
         place.check()?;
         absent(fs::remove_dir_all(&new)).map_err(io_error)?;
-        let quarantined = copy(place, &new, identity).inspect_err(|_| drop(fs::remove_dir_all(&new)))?;
+        let quarantined =
+            copy(place, &new, identity).inspect_err(|_| drop(fs::remove_dir_all(&new)))?;
         tracing::warn!(
             component = "storage",
             "the state was damaged and is written anew; groups {quarantined:?} are rebuilt from the other nodes. Delete {} when \
@@ -64,7 +72,9 @@ fn replace_state(place: &Place, identity: &Identity, is_damaged: bool) -> Result
             damaged.display()
         );
         // It names the old state, and is written again when the node has started.
-        absent(fs::remove_file(&place.pair)).and_then(|()| absent(fs::remove_dir_all(&damaged))).map_err(io_error)?;
+        absent(fs::remove_file(&place.pair))
+            .and_then(|()| absent(fs::remove_dir_all(&damaged)))
+            .map_err(io_error)?;
         rename(&place.state, &damaged).map_err(io_error)?;
     }
     if new.exists() && !place.state.exists() {
@@ -81,14 +91,29 @@ fn copy(from: &Place, to: &Path, identity: &Identity) -> Result<Vec<u32>, Storag
         opened => opened?,
     };
     let new: Arc<dyn StateStore> = Arc::new(RocksState::open(to)?);
-    salvage_state(&Salvage { node: identity.node_id, log: &log, old: old.as_ref() }, &new, identity.shards)
+    salvage_state(
+        &Salvage {
+            node: identity.node_id,
+            log: &log,
+            old: old.as_ref(),
+        },
+        &new,
+        identity.shards,
+    )
 }
 
 fn rename(from: &Path, to: &Path) -> io::Result<()> {
     fs::rename(from, to)?;
-    to.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all())
+    to.parent()
+        .map_or(Ok(()), |parent| File::open(parent)?.sync_all())
 }
 
 fn absent(removed: io::Result<()>) -> io::Result<()> {
-    removed.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+    removed.or_else(|error| {
+        if error.kind() == io::ErrorKind::NotFound {
+            Ok(())
+        } else {
+            Err(error)
+        }
+    })
 }

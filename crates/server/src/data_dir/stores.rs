@@ -29,7 +29,11 @@ pub struct OpenStores {
 
 /// Where the stores of a data directory are.
 pub fn place(data: &Path) -> Place {
-    Place { log: data.join("log"), state: data.join("state"), pair: data.join("stores") }
+    Place {
+        log: data.join("log"),
+        state: data.join("state"),
+        pair: data.join("stores"),
+    }
 }
 
 /// Opens or creates the stores, with caches for so many bytes of memory.
@@ -49,21 +53,41 @@ pub fn open(data: &DataDirectory, memory: Option<u64>) -> Result<OpenStores, Fai
         // It is not kept after a crash, so its log need not wait for the disk.
         let log = RocksLog::open_unsynced(&data.log()).map_err(failed)?;
         let state = RocksState::open(&data.state()).map_err(failed)?;
-        return Ok(OpenStores { stores: Stores { log: Arc::new(log), state: Arc::new(state) }, pair: None });
+        return Ok(OpenStores {
+            stores: Stores {
+                log: Arc::new(log),
+                state: Arc::new(state),
+            },
+            pair: None,
+        });
     }
     let place = place(data.path());
     if place.has_damaged_note() {
         tracing::warn!(path = %place.pair.display(), "the file is damaged, so nobody knows whether the log has lost its end; it is written anew");
     }
-    let pair = if is_member { salvage::open(&place, data.identity()) } else { Pair::open(place) }.map_err(failed)?;
-    Ok(OpenStores { stores: Stores { log: pair.log.clone(), state: pair.state.clone() }, pair: Some(pair) })
+    let pair = if is_member {
+        salvage::open(&place, data.identity())
+    } else {
+        Pair::open(place)
+    }
+    .map_err(failed)?;
+    Ok(OpenStores {
+        stores: Stores {
+            log: pair.log.clone(),
+            state: pair.state.clone(),
+        },
+        pair: Some(pair),
+    })
 }
 
 impl OpenStores {
     /// The node has started, so the stores belong together. From now on a lost end of the log is noticed.
     pub fn started(&self, level: Arc<FeatureLevel>) {
         if let Some(pair) = &self.pair {
-            TokioRuntime::spawn_supervised("compression switch", allow_zstd(Arc::downgrade(&pair.state), level));
+            TokioRuntime::spawn_supervised(
+                "compression switch",
+                allow_zstd(Arc::downgrade(&pair.state), level),
+            );
         }
         let noted = self.pair.as_ref().map_or(Ok(()), Pair::started);
         if let Err(error) = noted {
@@ -77,7 +101,9 @@ async fn allow_zstd(state: Weak<RocksState>, level: Arc<FeatureLevel>) {
     while level.now() < features::ZSTD_TABLES {
         tokio::time::sleep(LEVEL_EVERY).await;
     }
-    if let Ok(Some(Err(error))) = tokio::task::spawn_blocking(move || state.upgrade().map(|it| it.allow_zstd())).await {
+    if let Ok(Some(Err(error))) =
+        tokio::task::spawn_blocking(move || state.upgrade().map(|it| it.allow_zstd())).await
+    {
         tracing::warn!(component = "storage", %error, "old rows may take more disk space until the next start");
     }
 }

@@ -44,7 +44,11 @@ fn escaped(text: &str, is_escaped: impl Fn(char) -> bool) -> Cow<'_, str> {
     }
     let mut shown = String::with_capacity(text.len());
     for c in text.chars() {
-        if is_escaped(c) { shown.extend(c.escape_default()) } else { shown.push(c) }
+        if is_escaped(c) {
+            shown.extend(c.escape_default())
+        } else {
+            shown.push(c)
+        }
     }
     Cow::Owned(shown)
 }
@@ -67,6 +71,9 @@ mod tests {
     fn json_keeps_its_value() {
         let json = printable_json(&serde_json::Value::from(TEXT).to_string());
         assert!(!json.contains(is_unprintable), "{json}");
-        assert_eq!(serde_json::from_str::<String>(&json).expect("is JSON"), TEXT);
+        assert_eq!(
+            serde_json::from_str::<String>(&json).expect("is JSON"),
+            TEXT
+        );
     }
 }

@@ -12,7 +12,10 @@ use crate::telemetry::line::is_unprintable;
 /// One line of JSON, without its end.
 pub fn to_json(value: &impl Serialize) -> String {
     let mut bytes = Vec::new();
-    let written = value.serialize(&mut Serializer::with_formatter(&mut bytes, StableFormat::default()));
+    let written = value.serialize(&mut Serializer::with_formatter(
+        &mut bytes,
+        StableFormat::default(),
+    ));
     // Only a map with keys that are not strings can fail, and no report has one.
     debug_assert!(written.is_ok(), "{written:?}");
     String::from_utf8_lossy(&bytes).into_owned()
@@ -43,11 +46,19 @@ impl Formatter for StableFormat {
         write!(out, "{}{value}", if self.follows_comma { " " } else { "" })
     }
 
-    fn write_string_fragment<W: ?Sized + Write>(&mut self, out: &mut W, fragment: &str) -> io::Result<()> {
+    fn write_string_fragment<W: ?Sized + Write>(
+        &mut self,
+        out: &mut W,
+        fragment: &str,
+    ) -> io::Result<()> {
         fragment.chars().try_for_each(|c| write_char(out, c))
     }
 
-    fn write_char_escape<W: ?Sized + Write>(&mut self, out: &mut W, escape: CharEscape) -> io::Result<()> {
+    fn write_char_escape<W: ?Sized + Write>(
+        &mut self,
+        out: &mut W,
+        escape: CharEscape,
+    ) -> io::Result<()> {
         let c = match escape {
             CharEscape::Quote => '"',
             CharEscape::ReverseSolidus => '\\',
@@ -85,6 +96,9 @@ mod tests {
     #[test]
     fn only_lists_of_numbers_have_spaces() {
         let value = json!([{ "a": 1, "b": [1, 2] }, { "a": 2, "b": ["x", "y"] }]);
-        assert_eq!(to_json(&value), r#"[{"a":1,"b":[1, 2]},{"a":2,"b":["x","y"]}]"#);
+        assert_eq!(
+            to_json(&value),
+            r#"[{"a":1,"b":[1, 2]},{"a":2,"b":["x","y"]}]"#
+        );
     }
 }

@@ -94,7 +94,9 @@ async fn accept_all(listener: UnixListener, router: Router, stop: watch::Receive
                     caller,
                     stop_requested(stop.clone()),
                 ))),
-                Err(reason) => tracing::warn!("a connection to the admin socket was closed: {reason}"),
+                Err(reason) => {
+                    tracing::warn!("a connection to the admin socket was closed: {reason}")
+                }
             }
         }
     };
@@ -108,7 +110,10 @@ async fn accept_all(listener: UnixListener, router: Router, stop: watch::Receive
 /// Authenticates the peer by its user id. The socket's permissions already keep others out, but some systems ignore
 /// them.
 fn authenticate(stream: &UnixStream) -> Result<Arc<Caller>, String> {
-    let user = stream.peer_cred().map_err(|error| format!("its user cannot be determined: {error}"))?.uid();
+    let user = stream
+        .peer_cred()
+        .map_err(|error| format!("its user cannot be determined: {error}"))?
+        .uid();
     if user != ROOT && user != rustix::process::geteuid().as_raw() {
         return Err(format!("user {user} neither runs this server nor is root"));
     }
@@ -130,7 +135,12 @@ fn name_of(user: u32, users: &str) -> Option<String> {
     })
 }
 
-async fn serve_connection(stream: UnixStream, router: Router, caller: Arc<Caller>, stop: impl Future<Output = ()>) {
+async fn serve_connection(
+    stream: UnixStream,
+    router: Router,
+    caller: Arc<Caller>,
+    stop: impl Future<Output = ()>,
+) {
     let service = service_fn(move |mut request: hyper::Request<Incoming>| {
         let router = router.clone();
         request.extensions_mut().insert(caller.clone());
@@ -142,7 +152,9 @@ async fn serve_connection(stream: UnixStream, router: Router, caller: Arc<Caller
         }
     });
     let mut builder = http2::Builder::new(TokioExecutor::new());
-    let connection = builder.timer(TokioTimer::new()).serve_connection(TokioIo::new(stream), service);
+    let connection = builder
+        .timer(TokioTimer::new())
+        .serve_connection(TokioIo::new(stream), service);
     let mut connection = pin!(connection);
     tokio::select! {
         biased;
@@ -158,7 +170,11 @@ async fn serve_connection(stream: UnixStream, router: Router, caller: Arc<Caller
 /// For `doctor`, which has no key for the port of metrics.
 async fn metrics() -> hyper::Response<Body> {
     let page = ops::metrics().await;
-    let status = if page.is_some() { hyper::StatusCode::OK } else { hyper::StatusCode::NOT_FOUND };
+    let status = if page.is_some() {
+        hyper::StatusCode::OK
+    } else {
+        hyper::StatusCode::NOT_FOUND
+    };
     let mut response = hyper::Response::new(Body::new(page.unwrap_or_default()));
     *response.status_mut() = status;
     response
@@ -183,14 +199,23 @@ mod tests {
             let directory = parent.path().join(name);
             fs::create_dir(&directory).expect("a directory");
             drop(listen(&directory).expect("listens"));
-            assert!(connect(&directory).await.is_err(), "nobody serves what was left behind");
+            assert!(
+                connect(&directory).await.is_err(),
+                "nobody serves what was left behind"
+            );
             let listener = listen(&directory).expect("listens again");
             let client = connect(&directory).await.expect("connects");
             let (server, _) = listener.accept().await.expect("accepts");
-            let mode = fs::metadata(directory.join(NAME)).expect("is there").permissions().mode();
+            let mode = fs::metadata(directory.join(NAME))
+                .expect("is there")
+                .permissions()
+                .mode();
             assert_eq!(mode & 0o777, 0o600);
             let caller = authenticate(&server).expect("this user runs the server");
-            assert_eq!((caller.kind, caller.name.is_empty()), (CallerKind::Local, false));
+            assert_eq!(
+                (caller.kind, caller.name.is_empty()),
+                (CallerKind::Local, false)
+            );
             drop(client);
         }
     }

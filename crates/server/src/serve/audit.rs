@@ -87,14 +87,24 @@ impl AuditLog {
         let (queue, entries) = sync_channel(QUEUE);
         let (close, closed) = sync_channel(1);
         let shared = Arc::new(WriterState::default());
-        let writer =
-            Writer { entries, output, node: node.to_owned(), repeats: Repeats::default(), shared: shared.clone() };
+        let writer = Writer {
+            entries,
+            output,
+            node: node.to_owned(),
+            repeats: Repeats::default(),
+            shared: shared.clone(),
+        };
         let thread = mainstay_runtime_tokio::spawn_supervised_thread("audit log", move || {
             writer.run();
             let _ = close.send(());
         });
         thread.map_err(|error| format!("the audit log has no thread: {error}"))?;
-        Ok(Self { level, queue: Some(queue), shared, closed: Mutex::new(closed) })
+        Ok(Self {
+            level,
+            queue: Some(queue),
+            shared,
+            closed: Mutex::new(closed),
+        })
     }
 }
 
@@ -105,7 +115,8 @@ impl AuditSink for AuditLog {
         }
         let Some(queue) = &self.queue else { return };
         // Half of the queue is reserved for authorized calls, so that a flood of denials cannot hide one.
-        let is_crowded = event.refusal.is_some() && self.shared.waiting.load(Ordering::Relaxed) > QUEUE / 2;
+        let is_crowded =
+            event.refusal.is_some() && self.shared.waiting.load(Ordering::Relaxed) > QUEUE / 2;
         self.shared.waiting.fetch_add(1, Ordering::Relaxed);
         if is_crowded || queue.try_send(Entry::of(event)).is_err() {
             self.shared.waiting.fetch_sub(1, Ordering::Relaxed);
@@ -121,7 +132,10 @@ impl AuditSink for AuditLog {
 impl Drop for AuditLog {
     fn drop(&mut self) {
         self.queue = None;
-        let closed = self.closed.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let closed = self
+            .closed
+            .get_mut()
+            .unwrap_or_else(PoisonError::into_inner);
         if closed.recv_timeout(LAST_LINES).is_err() {
             tracing::warn!("the last lines of the audit log could not be written");
         }
@@ -147,7 +161,11 @@ impl Writer {
             } else {
                 self.receive()
             };
-            let due = if is_open { self.repeats.due(Instant::now()) } else { self.repeats.all() };
+            let due = if is_open {
+                self.repeats.due(Instant::now())
+            } else {
+                self.repeats.all()
+            };
             due.into_iter().for_each(|entry| self.add(&entry));
             self.write();
             if !is_open {
@@ -168,7 +186,11 @@ impl Writer {
             if let Some(entry) = self.repeats.take(entry, Instant::now()) {
                 self.add(&entry);
             }
-            next = if self.output.is_full() { None } else { self.entries.try_recv().ok() };
+            next = if self.output.is_full() {
+                None
+            } else {
+                self.entries.try_recv().ok()
+            };
         }
         true
     }
@@ -183,7 +205,9 @@ impl Writer {
             false => self.shared.lost.swap(0, Ordering::Relaxed),
         };
         if lost > 0 {
-            let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+            let since = SystemTime::now()
+                .duration_since(SystemTime::UNIX_EPOCH)
+                .unwrap_or_default();
             let now = Timestamp::from_nanos(i64::try_from(since.as_nanos()).unwrap_or(i64::MAX));
             self.add(&Entry::lost(lost, now));
         }
@@ -191,7 +215,9 @@ impl Writer {
         let mut known = lock(&self.shared.trouble);
         match (&*known, &trouble) {
             (None, Some(new)) => {
-                tracing::error!("{new}; changes by administrators are refused until it can be written")
+                tracing::error!(
+                    "{new}; changes by administrators are refused until it can be written"
+                )
             }
             (Some(_), None) => tracing::info!("the audit log is written again"),
             _ => {}

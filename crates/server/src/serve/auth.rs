@@ -67,13 +67,23 @@ pub struct AuthFlags {
 pub fn open(flags: &AuthFlags, node: &str, reload: &Reload) -> Result<AuthConfig, Failure> {
     let files = AuthFiles::open(flags)?;
     let audit = match &flags.audit_log {
-        Some(path) => Some(Arc::new(AuditLog::open(path, flags.audit_level, node)?) as Arc<dyn AuditSink>),
+        Some(path) => {
+            Some(Arc::new(AuditLog::open(path, flags.audit_level, node)?) as Arc<dyn AuditSink>)
+        }
         None => None,
     };
-    let Some(mut files) = files else { return Ok(AuthConfig { audit, ..AuthConfig::default() }) };
+    let Some(mut files) = files else {
+        return Ok(AuthConfig {
+            audit,
+            ..AuthConfig::default()
+        });
+    };
     let login = files.login.clone();
     reload.add("the access rules", move || files.reload_changed());
-    login.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
+    login
+        .warnings()
+        .iter()
+        .for_each(|warning| tracing::warn!("{warning}"));
     let identify = Some(login.clone() as _);
     TokioRuntime::spawn_supervised("identity provider", async move {
         loop {
@@ -81,7 +91,11 @@ pub fn open(flags: &AuthFlags, node: &str, reload: &Reload) -> Result<AuthConfig
             TokioRuntime::sleep(REFRESH_CHECK_INTERVAL).await;
         }
     });
-    Ok(AuthConfig { authenticator: identify, audit, ..AuthConfig::default() })
+    Ok(AuthConfig {
+        authenticator: identify,
+        audit,
+        ..AuthConfig::default()
+    })
 }
 
 /// The files that configure authentication.
@@ -99,10 +113,19 @@ type Contents = [Option<Vec<u8>>; 3];
 impl AuthFiles {
     /// None if no flag configures authentication.
     fn open(flags: &AuthFlags) -> Result<Option<Self>, Failure> {
-        let AuthFlags { access_rules, jwt_key_source, admin_key_hash, .. } = flags;
+        let AuthFlags {
+            access_rules,
+            jwt_key_source,
+            admin_key_hash,
+            ..
+        } = flags;
         if access_rules.is_none() && jwt_key_source.is_empty() && admin_key_hash.is_none() {
-            let alone = |flag| format!("{flag} configures JWTs, but no JWKS URL is given; add --jwt-key-source");
-            return flags.first_jwt_flag().map_or(Ok(None), |flag| Err(alone(flag)));
+            let alone = |flag| {
+                format!("{flag} configures JWTs, but no JWKS URL is given; add --jwt-key-source")
+            };
+            return flags
+                .first_jwt_flag()
+                .map_or(Ok(None), |flag| Err(alone(flag)));
         }
         // Before they are read, so that a change meanwhile is seen.
         let mut seen = flags.contents(None);
@@ -110,7 +133,12 @@ impl AuthFiles {
         seen[2] = content(jwt.ca.as_ref());
         let login = Login::new(rules, &jwt).map_err(|wrong| flags.explain(&wrong, &jwt))?;
         login.set_admin_keys(flags.admin_keys()?);
-        Ok(Some(Self { flags: flags.clone(), login: Arc::new(login), ca: jwt.ca, seen }))
+        Ok(Some(Self {
+            flags: flags.clone(),
+            login: Arc::new(login),
+            ca: jwt.ca,
+            seen,
+        }))
     }
 
     /// Applies what has changed, and returns whether anything had.
@@ -121,7 +149,11 @@ impl AuthFiles {
         }
         let [_, before, _] = std::mem::replace(&mut self.seen, now);
         // An error in one file is no reason to ignore the other.
-        let keys = if before == self.seen[1] { Ok(()) } else { self.read_admin_keys() };
+        let keys = if before == self.seen[1] {
+            Ok(())
+        } else {
+            self.read_admin_keys()
+        };
         match (self.read_rules(), keys) {
             (Ok(()), Ok(())) => Ok(true),
             (Err(wrong), Ok(())) | (Ok(()), Err(wrong)) => Err(wrong),
@@ -131,8 +163,13 @@ impl AuthFiles {
 
     fn read_rules(&mut self) -> Result<(), Failure> {
         let (rules, jwt) = self.flags.rules()?;
-        self.login.replace(rules, &jwt).map_err(|wrong| self.flags.explain(&wrong, &jwt))?;
-        self.login.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
+        self.login
+            .replace(rules, &jwt)
+            .map_err(|wrong| self.flags.explain(&wrong, &jwt))?;
+        self.login
+            .warnings()
+            .iter()
+            .for_each(|warning| tracing::warn!("{warning}"));
         if self.ca != jwt.ca {
             self.seen[2] = content(jwt.ca.as_ref());
             self.ca = jwt.ca;
@@ -142,8 +179,16 @@ impl AuthFiles {
 
     /// A key is valid while the file lists it, so deleting the file revokes all of them.
     fn read_admin_keys(&self) -> Result<(), Failure> {
-        let is_gone = self.flags.admin_key_hash.as_ref().is_some_and(|path| !path.exists());
-        self.login.set_admin_keys(if is_gone { AdminKeys::default() } else { self.flags.admin_keys()? });
+        let is_gone = self
+            .flags
+            .admin_key_hash
+            .as_ref()
+            .is_some_and(|path| !path.exists());
+        self.login.set_admin_keys(if is_gone {
+            AdminKeys::default()
+        } else {
+            self.flags.admin_keys()?
+        });
         Ok(())
     }
 }
@@ -151,7 +196,9 @@ impl AuthFiles {
 impl AuthFlags {
     /// Reads the files as a start does, without fetching anything. Returns the warnings of that start.
     pub fn check(&self) -> Result<Vec<String>, Failure> {
-        Ok(AuthFiles::open(self)?.map(|files| files.login.warnings()).unwrap_or_default())
+        Ok(AuthFiles::open(self)?
+            .map(|files| files.login.warnings())
+            .unwrap_or_default())
     }
 
     /// The first JWT flag that is given, if any.
@@ -159,12 +206,20 @@ impl AuthFlags {
         let given = [
             ("--jwt-audience", self.jwt_audience.is_some()),
             ("--jwt-issuer", !self.jwt_issuer.is_empty()),
-            ("--jwt-permissions-claim", self.jwt_permissions_claim.is_some()),
-            ("--jwt-permissions-regex", self.jwt_permissions_regex.is_some()),
+            (
+                "--jwt-permissions-claim",
+                self.jwt_permissions_claim.is_some(),
+            ),
+            (
+                "--jwt-permissions-regex",
+                self.jwt_permissions_regex.is_some(),
+            ),
             ("--jwt-refresh", self.jwt_refresh.is_some()),
             ("--jwt-ca", self.jwt_ca.is_some()),
         ];
-        given.into_iter().find_map(|(flag, given)| given.then_some(flag))
+        given
+            .into_iter()
+            .find_map(|(flag, given)| given.then_some(flag))
     }
 
     /// The rules, and the JWT settings of flags and file together. Flags take precedence.
@@ -172,13 +227,15 @@ impl AuthFlags {
         let rules = match &self.access_rules {
             Some(path) => {
                 let text = read("--access-rules", path)?;
-                parse_rules(&text).map_err(|wrong| format!("--access-rules {}, {wrong}", path.display()))?
+                parse_rules(&text)
+                    .map_err(|wrong| format!("--access-rules {}, {wrong}", path.display()))?
             }
             None => Rules::default(),
         };
         let refresh = match &self.jwt_refresh {
             Some(text) => {
-                let wrong = || format!("--jwt-refresh {text} is not a duration; write it as 10m or 1h");
+                let wrong =
+                    || format!("--jwt-refresh {text} is not a duration; write it as 10m or 1h");
                 Some(read_duration(text).ok_or_else(wrong)?)
             }
             None => None,
@@ -200,9 +257,12 @@ impl AuthFlags {
     }
 
     fn admin_keys(&self) -> Result<AdminKeys, Failure> {
-        let Some(path) = &self.admin_key_hash else { return Ok(AdminKeys::default()) };
+        let Some(path) = &self.admin_key_hash else {
+            return Ok(AdminKeys::default());
+        };
         let text = read("--admin-key-hash", path)?;
-        AdminKeys::parse(&text).map_err(|wrong| format!("--admin-key-hash {}, {wrong}", path.display()))
+        AdminKeys::parse(&text)
+            .map_err(|wrong| format!("--admin-key-hash {}, {wrong}", path.display()))
     }
 
     /// What all files hold.
@@ -214,12 +274,20 @@ impl AuthFlags {
     fn explain(&self, wrong: &InvalidSetting, jwt: &JwtSettings) -> Failure {
         let (flag, is_given) = match wrong.name {
             "key_sources" => ("--jwt-key-source", !self.jwt_key_source.is_empty()),
-            "permissions_regex" => ("--jwt-permissions-regex", self.jwt_permissions_regex.is_some()),
+            "permissions_regex" => (
+                "--jwt-permissions-regex",
+                self.jwt_permissions_regex.is_some(),
+            ),
             _ => ("--jwt-ca", self.jwt_ca.is_some()),
         };
         match (&self.access_rules, jwt.lines.get(wrong.name)) {
             (Some(path), Some(line)) if !is_given => {
-                format!("--access-rules {}, line {line}: {}: {}", path.display(), wrong.name, wrong.text)
+                format!(
+                    "--access-rules {}, line {line}: {}: {}",
+                    path.display(),
+                    wrong.name,
+                    wrong.text
+                )
             }
             _ => format!("{flag}: {}", wrong.text),
         }
@@ -233,7 +301,9 @@ pub fn parse_rules(text: &str) -> Result<Rules, RuleError> {
 
 fn read_duration(text: &str) -> Option<mainstay_base::Duration> {
     let nanos = durations::parse(text).ok()?.as_nanos();
-    i64::try_from(nanos).ok().map(mainstay_base::Duration::from_nanos)
+    i64::try_from(nanos)
+        .ok()
+        .map(mainstay_base::Duration::from_nanos)
 }
 
 /// What a file holds; none if it cannot be read.
@@ -242,7 +312,8 @@ fn content(path: Option<&PathBuf>) -> Option<Vec<u8>> {
 }
 
 fn read(flag: &str, path: &Path) -> Result<String, Failure> {
-    std::fs::read_to_string(path).map_err(|error| format!("{flag} {} cannot be read: {error}", path.display()))
+    std::fs::read_to_string(path)
+        .map_err(|error| format!("{flag} {} cannot be read: {error}", path.display()))
 }
 
 #[cfg(test)]

@@ -50,7 +50,10 @@ impl Role {
         match self {
             Self::ClientCa | Self::PeerCa => "mainstay certs create-ca --renew".into(),
             Self::Node | Self::Peer => {
-                format!("mainstay certs create-node {} --renew", holder.subject.nodes().next().unwrap_or("NAME"))
+                format!(
+                    "mainstay certs create-node {} --renew",
+                    holder.subject.nodes().next().unwrap_or("NAME")
+                )
             }
         }
     }
@@ -66,10 +69,24 @@ struct CertificateFile {
 impl CertificateFile {
     /// Reads all readable files; the others were reported when they were loaded.
     fn read_all(files: &Files) -> Vec<Self> {
-        let server = files.server.iter().map(|pair| (Role::Node, &pair.certificate));
-        let clients = files.client_ca.iter().filter(|_| files.server.is_some()).map(|path| (Role::ClientCa, path));
-        let peers = files.peer.iter().flat_map(|(pair, ca)| [(Role::Peer, &pair.certificate), (Role::PeerCa, ca)]);
-        server.chain(clients).chain(peers).filter_map(|(role, path)| Self::at(role, path)).collect()
+        let server = files
+            .server
+            .iter()
+            .map(|pair| (Role::Node, &pair.certificate));
+        let clients = files
+            .client_ca
+            .iter()
+            .filter(|_| files.server.is_some())
+            .map(|path| (Role::ClientCa, path));
+        let peers = files
+            .peer
+            .iter()
+            .flat_map(|(pair, ca)| [(Role::Peer, &pair.certificate), (Role::PeerCa, ca)]);
+        server
+            .chain(clients)
+            .chain(peers)
+            .filter_map(|(role, path)| Self::at(role, path))
+            .collect()
     }
 
     fn at(role: Role, path: &Path) -> Option<Self> {
@@ -77,11 +94,16 @@ impl CertificateFile {
         let chain = match role {
             Role::Node | Role::Peer => Chain::new(all)?,
             // During a CA rotation there are two, and the newest one stays.
-            Role::ClientCa | Role::PeerCa => {
-                Chain { leaf: all.into_iter().max_by_key(|one| one.subject.not_after)?, issuers: Vec::new() }
-            }
+            Role::ClientCa | Role::PeerCa => Chain {
+                leaf: all.into_iter().max_by_key(|one| one.subject.not_after)?,
+                issuers: Vec::new(),
+            },
         };
-        Some(Self { role, path: path.to_owned(), chain })
+        Some(Self {
+            role,
+            path: path.to_owned(),
+            chain,
+        })
     }
 
     fn seconds_left(&self, now: Timestamp) -> i64 {
@@ -95,20 +117,31 @@ impl CertificateFile {
             let (begin, now) = (rfc3339(leaf.not_before), rfc3339(now));
             return Some((
                 true,
-                format!("{path} is valid only from {begin} on, and the clock here says {now}: set the clock"),
+                format!(
+                    "{path} is valid only from {begin} on, and the clock here says {now}: set the clock"
+                ),
             ));
         }
         let (urgency, ending) = self.chain.most_urgent(now)?;
         let (what, cure) = if ending == leaf {
-            (path.to_string(), format!("renew it: {}", self.role.renew_command(leaf)))
+            (
+                path.to_string(),
+                format!("renew it: {}", self.role.renew_command(leaf)),
+            )
         } else {
             let name = &ending.subject.common_name;
-            (format!("the intermediate CA {name:?} in {path}"), "get a new chain from its issuer".to_owned())
+            (
+                format!("the intermediate CA {name:?} in {path}"),
+                "get a new chain from its issuer".to_owned(),
+            )
         };
         let end = rfc3339(ending.subject.not_after);
         let text = match urgency {
             Urgency::Expired => format!("{what} expired at {end}; {cure}"),
-            _ => format!("{what} expires at {end}, in {}; {cure}", ending.time_left(now)),
+            _ => format!(
+                "{what} expires at {end}, in {}; {cure}",
+                ending.time_left(now)
+            ),
         };
         Some((urgency > Urgency::Warning, text))
     }
@@ -118,10 +151,12 @@ impl CertificateFile {
 /// decide for themselves about an expired server certificate.
 pub fn check(files: &Files) -> Result<(), Failure> {
     let now = TokioRuntime::wall_clock();
-    let peers =
-        CertificateFile::read_all(files).into_iter().filter(|file| matches!(file.role, Role::Peer | Role::PeerCa));
+    let peers = CertificateFile::read_all(files)
+        .into_iter()
+        .filter(|file| matches!(file.role, Role::Peer | Role::PeerCa));
     // Whether other nodes need an expired intermediate shows when the chain is verified.
-    let wrong = peers.filter(|file| file.chain.leaf.not_before > now || file.chain.leaf.seconds_left(now) <= 0);
+    let wrong = peers
+        .filter(|file| file.chain.leaf.not_before > now || file.chain.leaf.seconds_left(now) <= 0);
     match wrong.filter_map(|file| file.remark(now)).next() {
         Some((_, problem)) => Err(problem),
         None => Ok(()),
@@ -130,10 +165,17 @@ pub fn check(files: &Files) -> Result<(), Failure> {
 
 /// Keys that every user of the machine can read.
 fn open_keys(files: &Files) -> Vec<String> {
-    let keys = files.server.iter().chain(files.peer.iter().map(|(pair, _)| pair)).map(|pair| &pair.key);
-    let is_open = |key: &&PathBuf| std::fs::metadata(key).is_ok_and(|found| found.permissions().mode() & 0o004 != 0);
+    let keys = files
+        .server
+        .iter()
+        .chain(files.peer.iter().map(|(pair, _)| pair))
+        .map(|pair| &pair.key);
+    let is_open = |key: &&PathBuf| {
+        std::fs::metadata(key).is_ok_and(|found| found.permissions().mode() & 0o004 != 0)
+    };
     let open = keys.filter(is_open).map(|key| key.display());
-    open.map(|key| format!("{key} can be read by every user of this machine: chmod 600 {key}")).collect()
+    open.map(|key| format!("{key} can be read by every user of this machine: chmod 600 {key}"))
+        .collect()
 }
 
 /// Reloads the certificates of a running server.
@@ -149,7 +191,10 @@ pub struct CertificateReloader {
 impl CertificateReloader {
     /// Logs the warnings now, and registers the certificates for reload.
     pub fn start(self, reload: &Reload) {
-        let mut logged = (self.inspect(), <TokioRuntime as AsyncRuntime>::Instant::now());
+        let mut logged = (
+            self.inspect(),
+            <TokioRuntime as AsyncRuntime>::Instant::now(),
+        );
         log_remarks(&logged.0);
         if self.ports.servers().next().is_none() {
             return;
@@ -167,7 +212,11 @@ impl CertificateReloader {
 
     fn inspect(&self) -> Remarks {
         let mut reminders = self.reminders.clone();
-        reminders.extend(self.named.as_ref().and_then(|(name, host)| missing_host(&self.ports, name, host)));
+        reminders.extend(
+            self.named
+                .as_ref()
+                .and_then(|(name, host)| missing_host(&self.ports, name, host)),
+        );
         let found = inspect(&self.ports, reminders);
         *lock(&self.remarks) = found.clone();
         found
@@ -182,7 +231,10 @@ fn log_remarks(found: &Remarks) {
 /// Clients verify the host name, and reject the server if the certificate lacks it.
 fn missing_host(ports: &Ports, name: &str, host: &str) -> Option<String> {
     let server = ports.api.server()?;
-    let (holder, file) = (server.certificate().subject, server.files().pair.certificate.display());
+    let (holder, file) = (
+        server.certificate().subject,
+        server.files().pair.certificate.display(),
+    );
     let host = host.trim_matches(['[', ']']);
     (!holder.names_host(host)).then(|| {
         format!(
@@ -196,12 +248,23 @@ fn missing_host(ports: &Ports, name: &str, host: &str) -> Option<String> {
 fn inspect(ports: &Ports, standing: Vec<String>) -> Remarks {
     let now = TokioRuntime::wall_clock();
     let certificates = CertificateFile::read_all(&ports.files);
-    let mut found = Remarks { problems: Vec::new(), remarks: standing };
+    let mut found = Remarks {
+        problems: Vec::new(),
+        remarks: standing,
+    };
     found.remarks.extend(open_keys(&ports.files));
-    let marked = certificates.iter().filter(|file| file.role == Role::Node && file.chain.leaf.is_ca);
-    found.remarks.extend(marked.map(|file| format!("{} {}", file.path.display(), rejection::MARKED_AS_CA)));
+    let marked = certificates
+        .iter()
+        .filter(|file| file.role == Role::Node && file.chain.leaf.is_ca);
+    found
+        .remarks
+        .extend(marked.map(|file| format!("{} {}", file.path.display(), rejection::MARKED_AS_CA)));
     for (is_problem, text) in certificates.iter().filter_map(|file| file.remark(now)) {
-        if is_problem { found.problems.push(text) } else { found.remarks.push(text) }
+        if is_problem {
+            found.problems.push(text)
+        } else {
+            found.remarks.push(text)
+        }
     }
     for file in &certificates {
         gauge!("mainstay_certificate_seconds_left", "certificate" => file.role.name())
@@ -210,7 +273,12 @@ fn inspect(ports: &Ports, standing: Vec<String>) -> Remarks {
             .set(file.chain.first_to_expire().lifetime_seconds() as f64);
     }
     if !certificates.is_empty() {
-        let within = |seconds: i64| certificates.iter().filter(|file| file.seconds_left(now) <= seconds).count();
+        let within = |seconds: i64| {
+            certificates
+                .iter()
+                .filter(|file| file.seconds_left(now) <= seconds)
+                .count()
+        };
         gauge!("certificates_expired").set(within(0) as f64);
         gauge!("certificates_expiring").set((within(EXPIRING_WITHIN_S) - within(0)) as f64);
     }
@@ -226,7 +294,10 @@ fn refresh(ports: &Ports) -> Result<bool, Failure> {
                 closed += refreshed.closed;
                 if refreshed.changed {
                     let until = rfc3339(server.certificate().subject.not_after);
-                    news.insert(format!("{}, valid until {until}", server.files().pair.certificate.display()));
+                    news.insert(format!(
+                        "{}, valid until {until}",
+                        server.files().pair.certificate.display()
+                    ));
                 }
             }
             Err(problem) => {
@@ -237,7 +308,8 @@ fn refresh(ports: &Ports) -> Result<bool, Failure> {
     if !news.is_empty() {
         problems.extend(ports.load_peer_identity().err());
     }
-    news.iter().for_each(|new| tracing::info!(component = "security", "in use from now on: {new}"));
+    news.iter()
+        .for_each(|new| tracing::info!(component = "security", "in use from now on: {new}"));
     if closed > 0 {
         let why = "connections were closed: their clients' certificates expired, or their CA is no longer trusted";
         tracing::warn!(component = "security", closed, "{why}");
@@ -261,16 +333,43 @@ mod tests {
 
     #[test]
     fn whoever_must_renew_hears_of_it_in_time_and_how() {
-        let holder = Certificate { uris: vec![uri_of_node("a")], not_after: at(365), ..Certificate::default() };
-        let certificate = CertificateInfo { subject: holder, not_before: at(0), issuer: String::new(), is_ca: false };
-        let chain = Chain { leaf: certificate, issuers: Vec::new() };
-        let file = CertificateFile { role: Role::Peer, path: "certs/peer.crt".into(), chain };
+        let holder = Certificate {
+            uris: vec![uri_of_node("a")],
+            not_after: at(365),
+            ..Certificate::default()
+        };
+        let certificate = CertificateInfo {
+            subject: holder,
+            not_before: at(0),
+            issuer: String::new(),
+            is_ca: false,
+        };
+        let chain = Chain {
+            leaf: certificate,
+            issuers: Vec::new(),
+        };
+        let file = CertificateFile {
+            role: Role::Peer,
+            path: "certs/peer.crt".into(),
+            chain,
+        };
         assert_eq!(file.remark(at(300)), None);
         let (is_problem, text) = file.remark(at(340)).expect("it is said");
-        assert!(!is_problem && text.contains("in 25 days") && text.contains("create-node a --renew"), "{text}");
+        assert!(
+            !is_problem && text.contains("in 25 days") && text.contains("create-node a --renew"),
+            "{text}"
+        );
         assert!(file.remark(at(360)).expect("it is said").0);
         let (is_problem, text) = file.remark(at(366)).expect("it is said");
-        assert!(is_problem && text.contains("expired at 1971-01-01"), "{text}");
-        assert!(file.remark(at(-1)).expect("it is said").1.contains("set the clock"));
+        assert!(
+            is_problem && text.contains("expired at 1971-01-01"),
+            "{text}"
+        );
+        assert!(
+            file.remark(at(-1))
+                .expect("it is said")
+                .1
+                .contains("set the clock")
+        );
     }
 }

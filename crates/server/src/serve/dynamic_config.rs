@@ -88,7 +88,8 @@ impl Tuning {
         self.connection_age.set(config.connection_age);
         self.retention_min.set(config.retention_min);
         self.limits.set(config.limits);
-        self.protected_namespaces.set(config.protected_namespaces.clone());
+        self.protected_namespaces
+            .set(config.protected_namespaces.clone());
         self.overrides.limits.set(config.namespace_limits.clone());
         self.deployments.set(config.deployments);
         self.nexus.set(Arc::new(config.nexus.clone()));
@@ -97,7 +98,15 @@ impl Tuning {
 
     /// The configuration of a frontend that obeys it.
     pub fn frontend(&self) -> mainstay_frontend::Config {
-        let Self { workflow_pause, switches, namespace_rps, limits, deployments, overrides, .. } = self.clone();
+        let Self {
+            workflow_pause,
+            switches,
+            namespace_rps,
+            limits,
+            deployments,
+            overrides,
+            ..
+        } = self.clone();
         mainstay_frontend::Config {
             workflow_pause,
             switches,
@@ -118,9 +127,11 @@ impl DynamicConfig {
     pub fn parse(pairs: &[String]) -> Result<Self, Failure> {
         let mut config = Self::default();
         for pair in pairs {
-            let (key, value) =
-                pair.split_once('=').ok_or_else(|| format!("--dynamic-config-value {pair} is not KEY=JSON"))?;
-            match keys::key_of(key).map(|known| (known.since, (known.set)(&mut config, key, value))) {
+            let (key, value) = pair
+                .split_once('=')
+                .ok_or_else(|| format!("--dynamic-config-value {pair} is not KEY=JSON"))?;
+            match keys::key_of(key).map(|known| (known.since, (known.set)(&mut config, key, value)))
+            {
                 Some((_, Ok(()))) => {}
                 Some((..=FLAG_SINCE, Err(wrong))) => return Err(wrong),
                 Some((_, Err(wrong))) => config.invalid.push(wrong),
@@ -133,7 +144,11 @@ impl DynamicConfig {
     /// What these settings mean for a namespace.
     fn of_namespace(&self) -> NamespaceSettings {
         NamespaceSettings {
-            rps: if self.global_namespace_rps > 0 { self.global_namespace_rps } else { self.namespace_rps },
+            rps: if self.global_namespace_rps > 0 {
+                self.global_namespace_rps
+            } else {
+                self.namespace_rps
+            },
             deployment_reads: self.deployments.reads_per_second,
             workflow_pause: self.workflow_pause,
             switches: self.switches,
@@ -159,23 +174,34 @@ impl DynamicConfig {
 
     /// What to tell about keys that need no obeying.
     pub fn remarks(&self) -> Vec<String> {
-        let harmless = self
-            .ignored
-            .iter()
-            .filter(|(key, value)| !matches!(others::judge(key, Some(value)), Verdict::NotObeyed(_)));
-        harmless.map(|(key, _)| format!("dynamic config value {key} is not needed here")).collect()
+        let harmless = self.ignored.iter().filter(|(key, value)| {
+            !matches!(others::judge(key, Some(value)), Verdict::NotObeyed(_))
+        });
+        harmless
+            .map(|(key, _)| format!("dynamic config value {key} is not needed here"))
+            .collect()
     }
 
     /// What to tell about keys that are not obeyed, or only in part.
     pub fn warnings(&self) -> Vec<String> {
-        let ignored = self.ignored.iter().filter_map(|(key, value)| match others::judge(key, Some(value)) {
-            Verdict::NotObeyed(why) => Some(format!("dynamic config value {key} is ignored: {why}")),
-            _ => None,
-        });
         let ignored =
-            ignored.chain(self.invalid.iter().map(|wrong| format!("dynamic config value is ignored: {wrong}")));
-        let capped =
-            self.capped.iter().map(|(key, ceiling)| format!("dynamic config value {key}: {}", at_most(*ceiling)));
+            self.ignored
+                .iter()
+                .filter_map(|(key, value)| match others::judge(key, Some(value)) {
+                    Verdict::NotObeyed(why) => {
+                        Some(format!("dynamic config value {key} is ignored: {why}"))
+                    }
+                    _ => None,
+                });
+        let ignored = ignored.chain(
+            self.invalid
+                .iter()
+                .map(|wrong| format!("dynamic config value is ignored: {wrong}")),
+        );
+        let capped = self
+            .capped
+            .iter()
+            .map(|(key, ceiling)| format!("dynamic config value {key}: {}", at_most(*ceiling)));
         ignored.chain(capped).collect()
     }
 }
@@ -189,7 +215,12 @@ mod tests {
     use super::*;
 
     fn parse(pairs: &[&str]) -> Result<DynamicConfig, Failure> {
-        DynamicConfig::parse(&pairs.iter().map(|&pair| pair.to_owned()).collect::<Vec<_>>())
+        DynamicConfig::parse(
+            &pairs
+                .iter()
+                .map(|&pair| pair.to_owned())
+                .collect::<Vec<_>>(),
+        )
     }
 
     #[test]
@@ -201,10 +232,19 @@ mod tests {
             "frontend.namespacerps=2400",
             "system.enableNexus=true",
         ]);
-        let limits = Limits { history_count_suggest: 50, blob_size: 10_240, ..Limits::default() };
+        let limits = Limits {
+            history_count_suggest: 50,
+            blob_size: 10_240,
+            ..Limits::default()
+        };
         let ignored = vec![("system.enableNexus".to_owned(), "true".to_owned())];
-        let expected =
-            DynamicConfig { workflow_pause: true, namespace_rps: 2400, limits, ignored, ..DynamicConfig::default() };
+        let expected = DynamicConfig {
+            workflow_pause: true,
+            namespace_rps: 2400,
+            limits,
+            ignored,
+            ..DynamicConfig::default()
+        };
         assert_eq!(config, Ok(expected));
         assert_eq!(parse(&[]), Ok(DynamicConfig::default()));
     }
@@ -215,45 +255,100 @@ mod tests {
             let pair = format!("matching.wv.versionDrainageStatusVisibilityGracePeriod={time}");
             parse(&[&pair]).map(|config| config.deployments.drainage_grace.as_millis())
         };
-        assert_eq!((grace("\"15s\""), grace("\"1m30s\""), grace("7")), (Ok(15_000), Ok(90_000), Ok(7_000)));
-        assert_eq!((grace("\"1d\""), grace("30 s"), grace("1.5s")), (Ok(86_400_000), Ok(30_000), Ok(1_500)));
-        assert_eq!((grace("0"), grace("0.5"), grace("1000000h")), (Ok(0), Ok(500), Ok(3_600_000_000_000)));
-        for wrong in ["\"\"", "\"s\"", "\"1mo\"", "-1", "nan", "\"99999999999999999999s\"", "\"0s\""] {
-            assert!(grace(wrong).is_err_and(|text| text.contains("must be a duration such as")), "{wrong}");
+        assert_eq!(
+            (grace("\"15s\""), grace("\"1m30s\""), grace("7")),
+            (Ok(15_000), Ok(90_000), Ok(7_000))
+        );
+        assert_eq!(
+            (grace("\"1d\""), grace("30 s"), grace("1.5s")),
+            (Ok(86_400_000), Ok(30_000), Ok(1_500))
+        );
+        assert_eq!(
+            (grace("0"), grace("0.5"), grace("1000000h")),
+            (Ok(0), Ok(500), Ok(3_600_000_000_000))
+        );
+        for wrong in [
+            "\"\"",
+            "\"s\"",
+            "\"1mo\"",
+            "-1",
+            "nan",
+            "\"99999999999999999999s\"",
+            "\"0s\"",
+        ] {
+            assert!(
+                grace(wrong).is_err_and(|text| text.contains("must be a duration such as")),
+                "{wrong}"
+            );
         }
     }
 
     #[test]
     fn sizes_may_have_a_unit() {
-        for size in ["1048576", "1MiB", "\"1 MiB\"", "1024Ki", "1_048_576", "1.048576e+06"] {
+        for size in [
+            "1048576",
+            "1MiB",
+            "\"1 MiB\"",
+            "1024Ki",
+            "1_048_576",
+            "1.048576e+06",
+        ] {
             let config = parse(&[&format!("limit.blobSize.error={size}")]);
-            assert_eq!(config.map(|config| config.limits.blob_size), Ok(1 << 20), "{size}");
+            assert_eq!(
+                config.map(|config| config.limits.blob_size),
+                Ok(1 << 20),
+                "{size}"
+            );
         }
     }
 
     #[test]
     fn sizes_can_be_raised_up_to_their_ceilings() {
-        let pairs = ["limit.blobSize.error=16MiB", "system.transactionSizeLimit=20MiB", "limit.historySize.error=1GiB"];
+        let pairs = [
+            "limit.blobSize.error=16MiB",
+            "system.transactionSizeLimit=20MiB",
+            "limit.historySize.error=1GiB",
+        ];
         let config = parse(&pairs).expect("is fine");
-        let Limits { blob_size, transaction_size, history_size, .. } = config.limits;
-        assert_eq!((blob_size, transaction_size, history_size), (16 << 20, 20 << 20, 256 << 20));
-        let said =
-            "dynamic config value limit.historySize.error: this limit can be at most 268435456, which applies instead";
+        let Limits {
+            blob_size,
+            transaction_size,
+            history_size,
+            ..
+        } = config.limits;
+        assert_eq!(
+            (blob_size, transaction_size, history_size),
+            (16 << 20, 20 << 20, 256 << 20)
+        );
+        let said = "dynamic config value limit.historySize.error: this limit can be at most 268435456, which applies instead";
         assert_eq!(config.warnings(), [said]);
     }
 
     #[test]
     fn the_global_rate_comes_first_unless_it_is_zero() {
-        let rps = |global| parse(&[global, "frontend.namespaceRPS=5"]).map(|config| config.of_namespace().rps);
-        assert_eq!([rps("frontend.globalNamespaceRPS=9"), rps("frontend.globalNamespaceRPS=0")], [Ok(9), Ok(5)]);
+        let rps = |global| {
+            parse(&[global, "frontend.namespaceRPS=5"]).map(|config| config.of_namespace().rps)
+        };
+        assert_eq!(
+            [
+                rps("frontend.globalNamespaceRPS=9"),
+                rps("frontend.globalNamespaceRPS=0")
+            ],
+            [Ok(9), Ok(5)]
+        );
     }
 
     #[test]
     fn wrong_value_that_a_release_ignored_is_only_reported() {
-        let remarks =
-            parse(&["activity.enableStandalone=maybe", "matching.priorityLevels=0"]).expect("starts").warnings();
+        let remarks = parse(&[
+            "activity.enableStandalone=maybe",
+            "matching.priorityLevels=0",
+        ])
+        .expect("starts")
+        .warnings();
         assert!(
-            remarks[0].contains("must be true or false") && remarks[1].contains("must be at least 1"),
+            remarks[0].contains("must be true or false")
+                && remarks[1].contains("must be at least 1"),
             "{remarks:?}"
         );
     }
@@ -262,7 +357,10 @@ mod tests {
     fn what_is_wrong_is_said() {
         let said = |pair| parse(&[pair]).expect_err("wrong");
         assert_eq!(said("x"), "--dynamic-config-value x is not KEY=JSON");
-        assert_eq!(said("limit.blobSize.error=0"), "limit.blobSize.error is 0, and must be 1 to 16777216");
+        assert_eq!(
+            said("limit.blobSize.error=0"),
+            "limit.blobSize.error is 0, and must be 1 to 16777216"
+        );
         assert_eq!(
             said("limit.historySize.suggestContinueAsNew=much"),
             "limit.historySize.suggestContinueAsNew must be a number of bytes, not much"

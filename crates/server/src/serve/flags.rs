@@ -101,7 +101,10 @@ impl IgnoredDev {
     /// The names of those that were given and that a user might miss.
     pub fn given(&self) -> Vec<&'static str> {
         let given = [("--sqlite-pragma", !self.sqlite_pragma.is_empty())];
-        given.into_iter().filter_map(|(name, given)| given.then_some(name)).collect()
+        given
+            .into_iter()
+            .filter_map(|(name, given)| given.then_some(name))
+            .collect()
     }
 }
 
@@ -151,7 +154,12 @@ pub struct Start {
     #[arg(long, value_name = "HOST[:PORT]", requires = "peer_listen")]
     pub advertise: Option<String>,
     /// The peer addresses of the other nodes, separated by commas. May include this node.
-    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', requires = "peer_listen")]
+    #[arg(
+        long,
+        value_name = "HOST:PORT",
+        value_delimiter = ',',
+        requires = "peer_listen"
+    )]
     pub join: Vec<String>,
     /// How many nodes a new cluster waits for before it forms.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=5))]

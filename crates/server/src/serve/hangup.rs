@@ -17,13 +17,22 @@ pub struct Hangups {
 impl Hangups {
     /// Takes the signal from now on. Whoever ignores it, as `nohup` does, wants it ignored here, too.
     pub fn listen() -> Self {
-        let signal = if mainstay_platform::is_hangup_ignored() { None } else { signal(SignalKind::hangup()).ok() };
-        Self { signal, began_in_terminal: has_terminal() }
+        let signal = if mainstay_platform::is_hangup_ignored() {
+            None
+        } else {
+            signal(SignalKind::hangup()).ok()
+        };
+        Self {
+            signal,
+            began_in_terminal: has_terminal(),
+        }
     }
 
     /// Resolves at the next request. If the terminal has closed instead, the server is told to stop.
     pub async fn next(&mut self) {
-        let Some(signal) = &mut self.signal else { return pending().await };
+        let Some(signal) = &mut self.signal else {
+            return pending().await;
+        };
         signal.recv().await;
         if self.began_in_terminal && !has_terminal() {
             // As from outside: the second signal still ends the process at once.

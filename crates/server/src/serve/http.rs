@@ -56,7 +56,11 @@ impl HttpSettings {
         let port = flags.http_port.filter(|port| *port != 0)?;
         Some(Self {
             listen: SocketAddr::new(ip, port),
-            allowed_hosts: flags.http_allowed_hosts.into_iter().chain(advertised).collect(),
+            allowed_hosts: flags
+                .http_allowed_hosts
+                .into_iter()
+                .chain(advertised)
+                .collect(),
             codec_endpoint: String::new(),
             ui_assets: None,
             announce: true,
@@ -74,9 +78,18 @@ pub struct Http {
 
 impl Http {
     /// Binds the port. This comes first, so that a port in use stops the start before the data is touched.
-    pub async fn bind(settings: &HttpSettings, connections_max: usize, port: Port) -> Result<Self, Failure> {
+    pub async fn bind(
+        settings: &HttpSettings,
+        connections_max: usize,
+        port: Port,
+    ) -> Result<Self, Failure> {
         let failed = |error| format!("the HTTP API: {}", not_bound(settings.listen, &error));
-        let allowed_hosts = settings.allowed_hosts.iter().cloned().chain(tls::host_names(&port)).collect();
+        let allowed_hosts = settings
+            .allowed_hosts
+            .iter()
+            .cloned()
+            .chain(tls::host_names(&port))
+            .collect();
         let socket = Socket::bind(settings.listen, port).await.map_err(failed)?;
         let address = socket.local_address().map_err(|error| error.to_string())?;
         let config = Config {
@@ -86,7 +99,12 @@ impl Http {
             connections_max,
             ..Config::default()
         };
-        Ok(Self { socket, config, announce: settings.announce, address })
+        Ok(Self {
+            socket,
+            config,
+            announce: settings.announce,
+            address,
+        })
     }
 
     /// Where it listens.
@@ -95,12 +113,19 @@ impl Http {
     }
 
     /// Serves in a task of its own, which ends soon after `stop`.
-    pub fn spawn(self, backend: impl Backend, stop: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
+    pub fn spawn(
+        self,
+        backend: impl Backend,
+        stop: impl Future<Output = ()> + Send + 'static,
+    ) -> JoinHandle<()> {
         if self.announce {
             super::announce("Temporal HTTP:   ", self.address);
         }
         tracing::info!(address = %self.address, "the HTTP API is ready");
-        TokioRuntime::spawn_joinable("HTTP listener", serve(self.socket, backend, self.config, stop))
+        TokioRuntime::spawn_joinable(
+            "HTTP listener",
+            serve(self.socket, backend, self.config, stop),
+        )
     }
 }
 
@@ -111,14 +136,18 @@ mod tests {
     #[test]
     fn no_port_is_any_port_for_development_and_none_otherwise() {
         let ip = IpAddr::from([127, 0, 0, 1]);
-        let flags = |http_port| HttpFlags { http_port, http_allowed_hosts: vec!["a".into()] };
+        let flags = |http_port| HttpFlags {
+            http_port,
+            http_allowed_hosts: vec!["a".into()],
+        };
         let dev = HttpSettings::dev(flags(None), ip, &Ui::default(), &IgnoredDev::default());
         assert_eq!((dev.listen.port(), dev.announce), (0, false));
         let dev = HttpSettings::dev(flags(Some(7)), ip, &Ui::default(), &IgnoredDev::default());
         assert_eq!((dev.listen.port(), dev.announce), (7, true));
         assert!(HttpSettings::start(flags(None), ip, None).is_none());
         assert!(HttpSettings::start(flags(Some(0)), ip, None).is_none());
-        let start = HttpSettings::start(flags(Some(7)), ip, Some("node-1".into())).expect("a port is given");
+        let start = HttpSettings::start(flags(Some(7)), ip, Some("node-1".into()))
+            .expect("a port is given");
         assert_eq!(start.allowed_hosts, ["a", "node-1"]);
     }
 }

@@ -31,8 +31,12 @@ pub async fn start(
     port: Port,
 ) -> Result<Node<TokioRuntime>, Failure> {
     let listener = TokioRuntime::bind(settings.peer_listen).await;
-    let listener =
-        listener.map_err(|error| format!("cannot listen on {} for other nodes: {error}", settings.peer_listen))?;
+    let listener = listener.map_err(|error| {
+        format!(
+            "cannot listen on {} for other nodes: {error}",
+            settings.peer_listen
+        )
+    })?;
     let bound = TokioRuntime::local_address(&listener).map_err(|error| error.to_string())?;
     let peer_address = match &settings.advertise {
         Some((host, port)) => format!("{host}:{}", port.unwrap_or(bound.port())),
@@ -40,7 +44,11 @@ pub async fn start(
     };
     check_certificate(&port, &settings.name, &peer_address)?;
     let identity = data.identity().clone();
-    let config = Config { replicas: identity.replicas, on_removal: Some(exit_removed), ..config };
+    let config = Config {
+        replicas: identity.replicas,
+        on_removal: Some(exit_removed),
+        ..config
+    };
     let write = data.identity_writer();
     let joining = JoinConfig {
         node_id: identity.node_id,
@@ -75,10 +83,15 @@ fn exit_removed() -> ! {
 /// A node with the certificate of another would be refused by all others.
 fn check_certificate(port: &Port, name: &str, address: &str) -> Result<(), Failure> {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    match port.server().map(|server| (server.certificate().subject, server.files())) {
-        Some((holder, files)) if !holder.is_of_node(name, host) => {
-            Err(format!("{} cannot be used: {}", files.pair.certificate.display(), wrong_holder(&holder, name, host)))
-        }
+    match port
+        .server()
+        .map(|server| (server.certificate().subject, server.files()))
+    {
+        Some((holder, files)) if !holder.is_of_node(name, host) => Err(format!(
+            "{} cannot be used: {}",
+            files.pair.certificate.display(),
+            wrong_holder(&holder, name, host)
+        )),
         _ => Ok(()),
     }
 }
@@ -89,8 +102,12 @@ async fn tell_problems(node: Node<TokioRuntime>) {
     loop {
         TokioRuntime::sleep(CHECK_EVERY).await;
         let found: BTreeSet<String> = node.check_cluster().await.into_iter().collect();
-        found.difference(&known).for_each(|problem| tracing::warn!("{problem}"));
-        known.difference(&found).for_each(|problem| tracing::info!("no longer: {problem}"));
+        found
+            .difference(&known)
+            .for_each(|problem| tracing::warn!("{problem}"));
+        known
+            .difference(&found)
+            .for_each(|problem| tracing::info!("no longer: {problem}"));
         known = found;
     }
 }

@@ -22,10 +22,16 @@ pub fn watch(budget: u64) -> Result<(), Failure> {
             if pressure.needs_release(resident) {
                 release_freed_memory();
             }
-            thread::sleep(if resident > budget / 2 { LOOK_EVERY_UNDER_PRESSURE } else { LOOK_EVERY });
+            thread::sleep(if resident > budget / 2 {
+                LOOK_EVERY_UNDER_PRESSURE
+            } else {
+                LOOK_EVERY
+            });
         }
     });
-    watching.map(drop).map_err(|error| format!("cannot start a thread: {error}"))
+    watching
+        .map(drop)
+        .map_err(|error| format!("cannot start a thread: {error}"))
 }
 
 struct Pressure {
@@ -38,7 +44,11 @@ impl Pressure {
     /// Only after growth: memory that is in use cannot be returned, and each try costs CPU time.
     fn needs_release(&mut self, resident: u64) -> bool {
         let is_due = resident > (self.budget / 2).max(self.lowest + self.budget / 16);
-        self.lowest = if is_due { resident } else { self.lowest.min(resident) };
+        self.lowest = if is_due {
+            resident
+        } else {
+            self.lowest.min(resident)
+        };
         is_due
     }
 }
@@ -49,8 +59,12 @@ mod tests {
 
     #[test]
     fn release_needs_half_of_the_budget_and_growth() {
-        let mut pressure = Pressure { budget: 1_600, lowest: 0 };
-        let releases = [800, 900, 1_000, 1_001, 810, 911].map(|resident| pressure.needs_release(resident));
+        let mut pressure = Pressure {
+            budget: 1_600,
+            lowest: 0,
+        };
+        let releases =
+            [800, 900, 1_000, 1_001, 810, 911].map(|resident| pressure.needs_release(resident));
         assert_eq!(releases, [false, true, false, true, false, true]);
     }
 }

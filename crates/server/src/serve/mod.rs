@@ -64,9 +64,21 @@ const REST: Duration = Duration::from_millis(500);
 
 /// Runs a server until SIGINT or SIGTERM.
 pub fn run(settings: Settings) -> Result<(), Failure> {
-    telemetry::start(&settings.log, settings.cluster.as_ref().map(|cluster| cluster.name.as_str()));
-    settings.remarks.iter().for_each(|remark| tracing::info!("{remark}"));
-    settings.warnings.iter().for_each(|warning| tracing::warn!(component = "settings", "{warning}"));
+    telemetry::start(
+        &settings.log,
+        settings
+            .cluster
+            .as_ref()
+            .map(|cluster| cluster.name.as_str()),
+    );
+    settings
+        .remarks
+        .iter()
+        .for_each(|remark| tracing::info!("{remark}"));
+    settings
+        .warnings
+        .iter()
+        .for_each(|warning| tracing::warn!(component = "settings", "{warning}"));
     settings.memory.map_or(Ok(()), memory_pressure::watch)?;
     let mut runtime = TokioRuntime::new(workers());
     let outcome = runtime.block_on(serve(settings));
@@ -82,7 +94,9 @@ pub fn run(settings: Settings) -> Result<(), Failure> {
 
 /// One for each CPU. Beyond this many, the parts of a node that are serial would leave them idle.
 pub fn workers() -> usize {
-    thread::available_parallelism().map_or(2, usize::from).clamp(2, 64)
+    thread::available_parallelism()
+        .map_or(2, usize::from)
+        .clamp(2, 64)
 }
 
 /// Says on stdout where something is. A server runs on if nobody can read that.
@@ -94,13 +108,17 @@ fn announce(what: &str, place: impl Display) {
 async fn serve(settings: Settings) -> Result<DataDirectory, Failure> {
     let supervisor = Supervisor::of_process();
     settings.reload.start(&settings)?;
-    let stop = stop_signal(settings.stop_with_stdin).map_err(|error| format!("signals cannot be handled: {error}"))?;
+    let stop = stop_signal(settings.stop_with_stdin)
+        .map_err(|error| format!("signals cannot be handled: {error}"))?;
 
     let (sockets, listener) = Sockets::bind(&settings, &stop).await?;
     let data = open_data(&settings)?;
-    let (node, listener) = open_node(&settings, &data, &sockets, listener, &supervisor, &stop).await?;
-    let open_store = |address: &str| mainstay_backup_store::open(address, &|name| std::env::var(name).ok());
-    let (archival, archiving) = mainstay_node_tokio::archive(node.clone(), Arc::new(open_store)).await;
+    let (node, listener) =
+        open_node(&settings, &data, &sockets, listener, &supervisor, &stop).await?;
+    let open_store =
+        |address: &str| mainstay_backup_store::open(address, &|name| std::env::var(name).ok());
+    let (archival, archiving) =
+        mainstay_node_tokio::archive(node.clone(), Arc::new(open_store)).await;
     let archiving = TokioRuntime::spawn_joinable("archiver", archiving);
     report_ready(&settings, &sockets, &node, &supervisor);
     let services = Services::start(&settings, sockets, &data, node, archival, archiving, &stop)?;
@@ -127,14 +145,26 @@ async fn open_node(
     let stores = opened.stores.clone();
     let config = config(settings, data, sockets);
     let level = Arc::clone(&config.level);
-    let named = settings.cluster.as_ref().and_then(|own| Some((own.name.clone(), own.advertise.as_ref()?.0.clone())));
+    let named = settings
+        .cluster
+        .as_ref()
+        .and_then(|own| Some((own.name.clone(), own.advertise.as_ref()?.0.clone())));
     let (reminders, remarks) = (settings.reminders.clone(), config.remarks.clone());
-    CertificateReloader { ports: sockets.ports.clone(), named, reminders, remarks }.start(&settings.reload);
+    CertificateReloader {
+        ports: sockets.ports.clone(),
+        named,
+        reminders,
+        remarks,
+    }
+    .start(&settings.reload);
 
     let started = match &settings.cluster {
         None => {
             let node = mainstay_node_tokio::start(config, stores).await;
-            (node.map_err(|error| not_started(data.path(), &error))?, listener)
+            (
+                node.map_err(|error| not_started(data.path(), &error))?,
+                listener,
+            )
         }
         Some(cluster) => {
             // Until this node is part of the cluster, clients should connect to the others instead of waiting here.
@@ -142,7 +172,14 @@ async fn open_node(
             // Others may be started only after this one, by somebody who waits for it.
             supervisor.ready("looks for the other nodes");
             let address = advertised(cluster, sockets.address);
-            let joined = join_cluster::start(cluster, address, data, stores, config, sockets.ports.peers.clone());
+            let joined = join_cluster::start(
+                cluster,
+                address,
+                data,
+                stores,
+                config,
+                sockets.ports.peers.clone(),
+            );
             let node = tokio::select! {
                 biased;
                 () = stop_requested(stop.clone()) => return Err("stopped before the node was part of its cluster".into()),
@@ -160,16 +197,29 @@ async fn open_node(
 fn report_ready(settings: &Settings, sockets: &Sockets, node: &Node, supervisor: &Supervisor) {
     let address = sockets.address;
     announce("Temporal Server: ", address);
-    sockets.ui.iter().for_each(|socket| announce("Temporal UI:     ", socket.address()));
+    sockets
+        .ui
+        .iter()
+        .for_each(|socket| announce("Temporal UI:     ", socket.address()));
     if let Some(ops) = &sockets.ops {
         ops.watch(node.clone());
-        announce("Temporal Metrics:", format_args!("{}://{}/metrics", scheme(&sockets.ports.ops), ops.address()));
+        announce(
+            "Temporal Metrics:",
+            format_args!("{}://{}/metrics", scheme(&sockets.ports.ops), ops.address()),
+        );
     }
     if cfg!(debug_assertions) {
-        announce("Build:           ", "development, not for measuring; `cargo xtask bench` uses a release build");
+        announce(
+            "Build:           ",
+            "development, not for measuring; `cargo xtask bench` uses a release build",
+        );
     }
     if settings.requires_auth && Service::access(node).keys.is_empty() {
-        let path = settings.data.as_deref().unwrap_or(Path::new("DIRECTORY")).display();
+        let path = settings
+            .data
+            .as_deref()
+            .unwrap_or(Path::new("DIRECTORY"))
+            .display();
         tracing::warn!(
             "authentication is required, and there is no API key yet; create the first one on this machine: \
              mainstay auth key create admin --grant cluster:admin --no-expiry --data-dir {path}"
@@ -200,25 +250,50 @@ impl Services {
         archiving: JoinHandle<()>,
         stop: &watch::Receiver<bool>,
     ) -> Result<Self, Failure> {
-        let chaos = test_server::chaos(settings.chaos, settings.test_run.as_deref(), settings.data.is_some())?;
+        let chaos = test_server::chaos(
+            settings.chaos,
+            settings.test_run.as_deref(),
+            settings.data.is_some(),
+        )?;
         let config = frontend::Config {
             interceptors: chaos.into_iter().collect(),
             archival: Some(archival),
             ..frontend_config(settings, &sockets)
         };
         let router = Router::new(node.clone(), config);
-        let Sockets { callers, limits, http, ui, ops, .. } = sockets;
+        let Sockets {
+            callers,
+            limits,
+            http,
+            ui,
+            ops,
+            ..
+        } = sockets;
         let admin_socket = AdminSocket::serve(data.path(), router.clone(), stop.clone());
-        ops.iter().for_each(|ops| ops.authorize_with(router.clone()));
+        ops.iter()
+            .for_each(|ops| ops.authorize_with(router.clone()));
         let http = http.map(|http| http.spawn(router.clone(), stop_requested(stop.clone())));
         let ui = match ui {
             Some(socket) => {
                 let login = socket.web_login(node.clone(), callers, settings.tls.tls_outside)?;
-                Some(socket.serve(router.clone(), login, limits.ui, stop_requested(stop.clone())))
+                Some(socket.serve(
+                    router.clone(),
+                    login,
+                    limits.ui,
+                    stop_requested(stop.clone()),
+                ))
             }
             None => None,
         };
-        Ok(Self { node, router, archiving, http, ui, ops, _admin_socket: admin_socket })
+        Ok(Self {
+            node,
+            router,
+            archiving,
+            http,
+            ui,
+            ops,
+            _admin_socket: admin_socket,
+        })
     }
 
     /// Stops everything, after the gRPC calls have drained. The probes answer until the node has stopped.
@@ -242,9 +317,20 @@ fn frontend_config(settings: &Settings, sockets: &Sockets) -> frontend::Config {
     frontend::Config {
         resources: sockets.resources.clone(),
         shutdown_timeout: DRAIN_WITHIN.get(),
-        address: settings.cluster.as_ref().map_or_else(|| address.to_string(), |own| advertised(own, address)),
-        ui_address: sockets.ui.as_ref().map(|socket| socket.address()).unwrap_or_default(),
-        http_address: sockets.http.as_ref().map(|http| http.address().to_string()).unwrap_or_default(),
+        address: settings
+            .cluster
+            .as_ref()
+            .map_or_else(|| address.to_string(), |own| advertised(own, address)),
+        ui_address: sockets
+            .ui
+            .as_ref()
+            .map(|socket| socket.address())
+            .unwrap_or_default(),
+        http_address: sockets
+            .http
+            .as_ref()
+            .map(|http| http.address().to_string())
+            .unwrap_or_default(),
         slow_call: settings.reload.slow_call.clone(),
         traced_per_second: settings.log.traced_per_second,
         auth: callers.clone(),
@@ -254,12 +340,19 @@ fn frontend_config(settings: &Settings, sockets: &Sockets) -> frontend::Config {
 
 /// The error for a node that does not start on the data that it has.
 pub fn not_started(data: &Path, error: &StartError) -> Failure {
-    format!("the node does not start: {error}; more about its data: mainstay data check {}", data.display())
+    format!(
+        "the node does not start: {error}; more about its data: mainstay data check {}",
+        data.display()
+    )
 }
 
 /// How an address of this port begins.
 fn scheme(port: &Port) -> &'static str {
-    if port.server().is_some() { "https" } else { "http" }
+    if port.server().is_some() {
+        "https"
+    } else {
+        "http"
+    }
 }
 
 /// The address at which clients reach this node, as shown to other nodes and to users.
@@ -274,24 +367,47 @@ fn advertised(cluster: &ClusterSettings, listen: SocketAddr) -> String {
 pub fn not_bound(address: SocketAddr, error: &io::Error) -> Failure {
     match error.kind() {
         io::ErrorKind::AddrInUse => {
-            format!("{address} is in use by {}; stop that, or choose another port", processes::holder(address))
+            format!(
+                "{address} is in use by {}; stop that, or choose another port",
+                processes::holder(address)
+            )
         }
-        io::ErrorKind::AddrNotAvailable => format!("{address} is not an address of this machine; choose one that is"),
-        io::ErrorKind::PermissionDenied => format!("this user may not listen on {address}; choose a port above 1023"),
+        io::ErrorKind::AddrNotAvailable => {
+            format!("{address} is not an address of this machine; choose one that is")
+        }
+        io::ErrorKind::PermissionDenied => {
+            format!("this user may not listen on {address}; choose a port above 1023")
+        }
         _ => format!("cannot listen on {address}: {error}"),
     }
 }
 
 fn open_data(settings: &Settings) -> Result<DataDirectory, Failure> {
-    let Settings { shards, replicas, .. } = *settings;
+    let Settings {
+        shards, replicas, ..
+    } = *settings;
     // A new cluster begins with the newest level that its founders know.
-    let level = if settings.cluster.is_none() { features::NEWEST } else { features::FIRST };
-    let single = Identity { level, cluster_id: new_cluster_id(), node_id: 1, shards, replicas, ..Identity::default() };
+    let level = if settings.cluster.is_none() {
+        features::NEWEST
+    } else {
+        features::FIRST
+    };
+    let single = Identity {
+        level,
+        cluster_id: new_cluster_id(),
+        node_id: 1,
+        shards,
+        replicas,
+        ..Identity::default()
+    };
     let new = match &settings.cluster {
         None => single,
-        Some(cluster) => {
-            Identity { cluster_id: String::new(), node_id: new_node_id(), name: cluster.name.clone(), ..single }
-        }
+        Some(cluster) => Identity {
+            cluster_id: String::new(),
+            node_id: new_node_id(),
+            name: cluster.name.clone(),
+            ..single
+        },
     };
     match &settings.data {
         Some(path) => DataDirectory::open(path, &new),
@@ -302,7 +418,11 @@ fn open_data(settings: &Settings) -> Result<DataDirectory, Failure> {
 /// How other servers reach the HTTP API. None if there is none, or if it listens on all addresses and none is advertised.
 fn http_origin(settings: &Settings, sockets: &Sockets) -> Option<String> {
     let listen = sockets.http.as_ref()?.address();
-    let address = match settings.cluster.as_ref().filter(|cluster| cluster.advertise.is_some()) {
+    let address = match settings
+        .cluster
+        .as_ref()
+        .filter(|cluster| cluster.advertise.is_some())
+    {
         Some(cluster) => advertised(cluster, listen),
         None if listen.ip().is_unspecified() => return None,
         None => listen.to_string(),
@@ -314,7 +434,12 @@ fn config(settings: &Settings, data: &DataDirectory, sockets: &Sockets) -> Confi
     let identity = data.identity();
     Config {
         cluster_id: identity.cluster_id.clone(),
-        level: Arc::new(FeatureLevel::new(env!("CARGO_PKG_VERSION"), features::NEWEST, identity.level, data.record())),
+        level: Arc::new(FeatureLevel::new(
+            env!("CARGO_PKG_VERSION"),
+            features::NEWEST,
+            identity.level,
+            data.record(),
+        )),
         clock_history: Arc::new(ClockFile::new(data.path())),
         shards: identity.shards,
         scaling: settings.scaling.into(),

@@ -33,31 +33,56 @@ pub struct NexusFlags {
 }
 
 fn credentials(text: &str) -> Result<(Origin, PathBuf), &'static str> {
-    const FORM: &str =
-        "it must be an origin and a file, such as https://billing.example.com:7243=/etc/mainstay/billing.key";
-    let (origin, file) = text.split_once('=').filter(|(_, file)| !file.is_empty()).ok_or(FORM)?;
+    const FORM: &str = "it must be an origin and a file, such as https://billing.example.com:7243=/etc/mainstay/billing.key";
+    let (origin, file) = text
+        .split_once('=')
+        .filter(|(_, file)| !file.is_empty())
+        .ok_or(FORM)?;
     // A path would suggest that other endpoints of that server do not get the token.
     let has_no_path = origin.trim_end_matches('/').matches('/').count() == 2;
-    Ok((Origin::of(origin).filter(|_| has_no_path).ok_or(FORM)?, file.into()))
+    Ok((
+        Origin::of(origin).filter(|_| has_no_path).ok_or(FORM)?,
+        file.into(),
+    ))
 }
 
 impl NexusFlags {
     /// Reads the files once, so that a mistake stops the start.
     pub fn client(self) -> Result<Arc<Client>, Failure> {
-        let pair =
-            self.nexus_cert.zip(self.nexus_key).map(|(certificate, key)| mainstay_tls::Pair { certificate, key });
-        let mut options = Options { ca_file: self.nexus_ca, pair, ..Options::default() };
+        let pair = self
+            .nexus_cert
+            .zip(self.nexus_key)
+            .map(|(certificate, key)| mainstay_tls::Pair { certificate, key });
+        let mut options = Options {
+            ca_file: self.nexus_ca,
+            pair,
+            ..Options::default()
+        };
         for (flag, purpose, files) in [
-            ("--nexus-credentials", WithCredentials::Endpoint, self.nexus_credentials),
-            ("--nexus-callback-credentials", WithCredentials::Completion, self.nexus_callback_credentials),
+            (
+                "--nexus-credentials",
+                WithCredentials::Endpoint,
+                self.nexus_credentials,
+            ),
+            (
+                "--nexus-callback-credentials",
+                WithCredentials::Completion,
+                self.nexus_callback_credentials,
+            ),
         ] {
             for (origin, file) in files {
-                if options.token_files.insert((origin.clone(), purpose), file).is_some() {
+                if options
+                    .token_files
+                    .insert((origin.clone(), purpose), file)
+                    .is_some()
+                {
                     return Err(format!("{flag} names {origin} twice"));
                 }
             }
         }
-        Client::new(options).map(Arc::new).map_err(|why| format!("a file of the --nexus flags: {why}"))
+        Client::new(options)
+            .map(Arc::new)
+            .map_err(|why| format!("a file of the --nexus flags: {why}"))
     }
 }
 
@@ -68,8 +93,16 @@ mod tests {
     #[test]
     fn credentials_are_for_an_origin() {
         let (origin, file) = credentials("https://B.example/=/a=b").expect("is fine");
-        assert_eq!((origin.to_string(), file), ("https://b.example:443".into(), "/a=b".into()));
-        for wrong in ["https://b.example", "https://b.example=", "b.example=/a", "https://b.example/nexus=/a"] {
+        assert_eq!(
+            (origin.to_string(), file),
+            ("https://b.example:443".into(), "/a=b".into())
+        );
+        for wrong in [
+            "https://b.example",
+            "https://b.example=",
+            "b.example=/a",
+            "https://b.example/nexus=/a",
+        ] {
             assert!(credentials(wrong).is_err(), "{wrong}");
         }
     }

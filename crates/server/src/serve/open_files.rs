@@ -33,21 +33,50 @@ pub struct ConnectionLimits {
 /// for programs that use `select`, which fails with more; other programs may raise it.
 pub fn share(has_http: bool, has_ui: bool) -> ConnectionLimits {
     let limit = getrlimit(Resource::Nofile);
-    let (current, wanted) = (limit.current.unwrap_or(ENOUGH), limit.maximum.unwrap_or(ENOUGH).min(ENOUGH));
+    let (current, wanted) = (
+        limit.current.unwrap_or(ENOUGH),
+        limit.maximum.unwrap_or(ENOUGH).min(ENOUGH),
+    );
     let raises = |files: &u64| {
-        current < *files && setrlimit(Resource::Nofile, Rlimit { current: Some(*files), ..limit }).is_ok()
+        current < *files
+            && setrlimit(
+                Resource::Nofile,
+                Rlimit {
+                    current: Some(*files),
+                    ..limit
+                },
+            )
+            .is_ok()
     };
-    let files = [wanted, OPEN_MAX].into_iter().find(raises).unwrap_or(current);
+    let files = [wanted, OPEN_MAX]
+        .into_iter()
+        .find(raises)
+        .unwrap_or(current);
     let limits = ConnectionLimits::of(files, has_http, has_ui);
-    tracing::info!(component = "network", files, connections = limits.grpc, "files that may be open");
+    tracing::info!(
+        component = "network",
+        files,
+        connections = limits.grpc,
+        "files that may be open"
+    );
     limits
 }
 
 impl ConnectionLimits {
     fn of(files: u64, has_http: bool, has_ui: bool) -> Self {
         let all = files - RESERVE.min(files / 2);
-        let part = |wanted: bool, most: u64, share: u64| if wanted { most.min(all / share).max(1) } else { 0 };
-        let (http, ui, ops) = (part(has_http, HTTP_MAX, 4), part(has_ui, UI_MAX, 8), part(true, OPS_MAX, 16));
+        let part = |wanted: bool, most: u64, share: u64| {
+            if wanted {
+                most.min(all / share).max(1)
+            } else {
+                0
+            }
+        };
+        let (http, ui, ops) = (
+            part(has_http, HTTP_MAX, 4),
+            part(has_ui, UI_MAX, 8),
+            part(true, OPS_MAX, 16),
+        );
         let count = |limits: u64| usize::try_from(limits).unwrap_or(usize::MAX);
         let grpc = all.saturating_sub(http + ui + ops).max(1);
         Self {
@@ -68,15 +97,36 @@ mod tests {
     fn the_stores_always_have_some_left() {
         assert_eq!(
             ConnectionLimits::of(20_000, true, true),
-            ConnectionLimits { grpc: 16_352, http: 1_024, ui: 512, ops: 64, outbound: 1_024 }
+            ConnectionLimits {
+                grpc: 16_352,
+                http: 1_024,
+                ui: 512,
+                ops: 64,
+                outbound: 1_024
+            }
         );
         assert_eq!(
             ConnectionLimits::of(1_024, true, false),
-            ConnectionLimits { grpc: 352, http: 128, ui: 0, ops: 32, outbound: 102 }
+            ConnectionLimits {
+                grpc: 352,
+                http: 128,
+                ui: 0,
+                ops: 32,
+                outbound: 102
+            }
         );
         for files in [16, 100, 256, 4_096, 1 << 20] {
-            let ConnectionLimits { grpc, http, ui, ops, .. } = ConnectionLimits::of(files, true, true);
-            assert!(((grpc + http + ui + ops) as u64) <= files - files.min(2 * RESERVE) / 2 + 3, "{files}");
+            let ConnectionLimits {
+                grpc,
+                http,
+                ui,
+                ops,
+                ..
+            } = ConnectionLimits::of(files, true, true);
+            assert!(
+                ((grpc + http + ui + ops) as u64) <= files - files.min(2 * RESERVE) / 2 + 3,
+                "{files}"
+            );
         }
     }
 }

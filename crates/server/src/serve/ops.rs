@@ -80,13 +80,27 @@ impl Ops {
         requires_auth: bool,
         stop: watch::Receiver<bool>,
     ) -> Result<Self, Failure> {
-        let socket = Socket::bind(listen, port).await.map_err(|error| not_bound(listen, &error))?;
+        let socket = Socket::bind(listen, port)
+            .await
+            .map_err(|error| not_bound(listen, &error))?;
         let address = socket.local_address().map_err(|error| error.to_string())?;
         let recorder = mainstay_ops::install(is_unprintable)?;
-        let probes = Arc::new(Probes { requires_auth, node: OnceLock::new(), router: OnceLock::new(), stop });
+        let probes = Arc::new(Probes {
+            requires_auth,
+            node: OnceLock::new(),
+            router: OnceLock::new(),
+            stop,
+        });
         let _first = INSTALLED.set((recorder.clone(), Arc::downgrade(&probes)));
-        let served = TokioRuntime::spawn_joinable("ops listener", run(socket, connections, recorder, probes.clone()));
-        Ok(Self { address, probes, served })
+        let served = TokioRuntime::spawn_joinable(
+            "ops listener",
+            run(socket, connections, recorder, probes.clone()),
+        );
+        Ok(Self {
+            address,
+            probes,
+            served,
+        })
     }
 
     pub fn address(&self) -> SocketAddr {
@@ -113,8 +127,14 @@ impl Ops {
 /// Serves metrics and probes until the future is dropped.
 pub async fn run(socket: Socket, connections: usize, recorder: Recorder, probes: Arc<dyn Host>) {
     let answers = mainstay_ops::answers(recorder.clone(), probes);
-    let bounds = Bounds { connections, shutdown_timeout: Duration::ZERO };
-    tokio::join!(serve_with(socket, answers, bounds, std::future::pending()), mainstay_ops::keep_up(recorder));
+    let bounds = Bounds {
+        connections,
+        shutdown_timeout: Duration::ZERO,
+    };
+    tokio::join!(
+        serve_with(socket, answers, bounds, std::future::pending()),
+        mainstay_ops::keep_up(recorder)
+    );
 }
 
 /// The state from which probes and metrics are served.
@@ -128,15 +148,28 @@ struct Probes {
 
 impl Probes {
     fn checks(&self) -> Vec<Check> {
-        let stopping = self.stop.borrow().then(|| "the server is stopping".to_owned());
+        let stopping = self
+            .stop
+            .borrow()
+            .then(|| "the server is stopping".to_owned());
         let Some(node) = self.node.get() else {
             let starting =
                 "the node has not started yet: it opens its data, recovers, or looks for the others".to_owned();
-            return vec![Check { name: "node".into(), problem: Some(starting) }];
+            return vec![Check {
+                name: "node".into(),
+                problem: Some(starting),
+            }];
         };
-        let own = Check { name: "node".into(), problem: stopping };
+        let own = Check {
+            name: "node".into(),
+            problem: stopping,
+        };
         let groups = node.readiness().into_iter().map(|group| Check {
-            name: if group.group == 0 { "metadata".into() } else { format!("shard {}", group.group) },
+            name: if group.group == 0 {
+                "metadata".into()
+            } else {
+                format!("shard {}", group.group)
+            },
             problem: group.problem,
         });
         std::iter::once(own).chain(groups).collect()
@@ -152,11 +185,18 @@ impl Host for Probes {
     }
 
     fn readiness(&self) -> Pin<Box<dyn Future<Output = Readiness> + Send + '_>> {
-        Box::pin(async { Readiness { checks: self.checks() } })
+        Box::pin(async {
+            Readiness {
+                checks: self.checks(),
+            }
+        })
     }
 
     fn admit<'a>(&'a self, headers: &'a HeaderMap) -> Admission<'a> {
-        let is_enforced = self.node.get().is_some_and(|node| Service::access(node).settings.enforced);
+        let is_enforced = self
+            .node
+            .get()
+            .is_some_and(|node| Service::access(node).settings.enforced);
         if !self.requires_auth && !is_enforced {
             return Box::pin(async { Ok(()) });
         }
@@ -168,15 +208,24 @@ impl Host for Probes {
         let mut call = Request::new(Body::new("\0\0\0\0\0".to_owned()));
         *call.method_mut() = Method::POST;
         *call.uri_mut() = Uri::from_static(READS_THE_CLUSTER);
-        call.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-        call.headers_mut().extend(headers.get(AUTHORIZATION).map(|value| (AUTHORIZATION, value.clone())));
+        call.headers_mut()
+            .insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+        call.headers_mut().extend(
+            headers
+                .get(AUTHORIZATION)
+                .map(|value| (AUTHORIZATION, value.clone())),
+        );
         Box::pin(async move {
             let answer = router.handle(call).await;
-            let Some(refusal) = Status::from_header_map(answer.headers()) else { return Ok(()) };
+            let Some(refusal) = Status::from_header_map(answer.headers()) else {
+                return Ok(());
+            };
             let status = match refusal.code() {
                 Code::Ok => return Ok(()),
                 // Only authenticated callers are told a reason.
-                Code::PermissionDenied if refusal.message() == UNAUTHORIZED => StatusCode::UNAUTHORIZED,
+                Code::PermissionDenied if refusal.message() == UNAUTHORIZED => {
+                    StatusCode::UNAUTHORIZED
+                }
                 Code::PermissionDenied => StatusCode::FORBIDDEN,
                 _ => StatusCode::SERVICE_UNAVAILABLE,
             };
@@ -185,6 +234,9 @@ impl Host for Probes {
     }
 
     fn version(&self) -> Version {
-        Version { version: env!("CARGO_PKG_VERSION"), server_version: SERVER_VERSION }
+        Version {
+            version: env!("CARGO_PKG_VERSION"),
+            server_version: SERVER_VERSION,
+        }
     }
 }

@@ -114,7 +114,11 @@ impl Reload {
     fn tune(&self, settings: &Settings) -> Result<(), Failure> {
         self.slow_call.set(settings.log.slow);
         let mut dynamic = lock(&self.dynamic);
-        self.tuning.set(&dynamic.file.config(&settings.dynamic_defaults, &settings.dynamic_values)?);
+        self.tuning.set(
+            &dynamic
+                .file
+                .config(&settings.dynamic_defaults, &settings.dynamic_values)?,
+        );
         dynamic.defaults.clone_from(&settings.dynamic_defaults);
         dynamic.pairs.clone_from(&settings.dynamic_values);
         Ok(())
@@ -128,10 +132,14 @@ impl Reload {
         if !is_new && !asked {
             return Ok(false);
         }
-        let file = now.as_ref().map_err(Clone::clone).and_then(|content| DynamicFile::of(path, content));
+        let file = now
+            .as_ref()
+            .map_err(Clone::clone)
+            .and_then(|content| DynamicFile::of(path, content));
         dynamic.seen = Some((path.to_owned(), now));
         let file = file?;
-        self.tuning.set(&file.config(&dynamic.defaults, &dynamic.pairs)?);
+        self.tuning
+            .set(&file.config(&dynamic.defaults, &dynamic.pairs)?);
         if is_new {
             file.report(&dynamic.pairs).log(path);
         }
@@ -144,20 +152,33 @@ impl Reload {
         let mut inner = self.inner();
         let take_over = |settings: &Settings| {
             telemetry::change(&settings.log);
-            told("the dynamic configuration's values", self.tune(settings).map(|()| false));
+            told(
+                "the dynamic configuration's values",
+                self.tune(settings).map(|()| false),
+            );
         };
         let settings = inner.settings.as_mut();
-        let mut changed = settings.is_some_and(|settings| told("the settings", settings.again(asked, &take_over)));
-        let path = lock(&self.dynamic).seen.as_ref().map(|(path, _)| path.clone());
+        let mut changed = settings
+            .is_some_and(|settings| told("the settings", settings.again(asked, &take_over)));
+        let path = lock(&self.dynamic)
+            .seen
+            .as_ref()
+            .map(|(path, _)| path.clone());
         // A pipe can be read once.
         if let Some(path) = path.filter(|path| !path.exists() || path.is_file()) {
-            changed |= told("the dynamic configuration's values", self.read_dynamic_file(&path, asked));
+            changed |= told(
+                "the dynamic configuration's values",
+                self.read_dynamic_file(&path, asked),
+            );
         }
         for (what, again) in &mut inner.others {
             changed |= told(what, again());
         }
         if asked && !changed {
-            tracing::info!(component = "settings", "SIGHUP: the settings have not changed");
+            tracing::info!(
+                component = "settings",
+                "SIGHUP: the settings have not changed"
+            );
         }
     }
 }
@@ -167,7 +188,10 @@ fn told(what: &str, outcome: Result<bool, Failure>) -> bool {
     match outcome {
         Ok(false) => return false,
         Ok(true) => tracing::info!(component = "settings", "{what}: read again"),
-        Err(wrong) => tracing::error!(component = "settings", "{wrong}; {what} in use stay as they are"),
+        Err(wrong) => tracing::error!(
+            component = "settings",
+            "{wrong}; {what} in use stay as they are"
+        ),
     }
     true
 }
@@ -180,8 +204,9 @@ mod tests {
     fn a_changed_dynamic_file_is_used_unless_it_is_wrong_or_gone() {
         let folder = tempfile::tempdir().expect("there is room");
         let (path, reload) = (folder.path().join("dynamic.yaml"), Reload::default());
-        let save =
-            |size: &str| std::fs::write(&path, format!("limit.blobSize.error: [value: {size}]")).expect("writes");
+        let save = |size: &str| {
+            std::fs::write(&path, format!("limit.blobSize.error: [value: {size}]")).expect("writes")
+        };
         let size_after_a_look = || {
             reload.look(false);
             reload.tuning.limits.get().blob_size
@@ -192,8 +217,15 @@ mod tests {
         assert_eq!(size_after_a_look(), 2);
         save("much");
         assert_eq!(size_after_a_look(), 2);
-        assert_eq!(reload.read_dynamic_file(&path, false), Ok(false), "the error is logged once");
-        assert!(reload.read_dynamic_file(&path, true).is_err(), "and again for whoever asks");
+        assert_eq!(
+            reload.read_dynamic_file(&path, false),
+            Ok(false),
+            "the error is logged once"
+        );
+        assert!(
+            reload.read_dynamic_file(&path, true).is_err(),
+            "and again for whoever asks"
+        );
         std::fs::remove_file(&path).expect("is there");
         assert_eq!(size_after_a_look(), 2);
         save("3");

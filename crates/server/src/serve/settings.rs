@@ -98,8 +98,13 @@ pub struct ClusterSettings {
 }
 
 fn scaling() -> Scaling {
-    let cores = std::thread::available_parallelism().map_or(2, usize::from).min(64);
-    Scaling { cores: cores as u32, ..Scaling::default() }
+    let cores = std::thread::available_parallelism()
+        .map_or(2, usize::from)
+        .min(64);
+    Scaling {
+        cores: cores as u32,
+        ..Scaling::default()
+    }
 }
 
 impl Settings {
@@ -108,12 +113,20 @@ impl Settings {
         let (settings, api) = match command {
             ServerCommand::StartDev(flags) => (Self::dev(global, *flags)?, "--port"),
             ServerCommand::Start(flags) => (Self::start(global, *flags)?, "--listen"),
-            ServerCommand::StartTest(_) => return Err("`server start-test` has no settings but its flags".into()),
+            ServerCommand::StartTest(_) => {
+                return Err("`server start-test` has no settings but its flags".into());
+            }
         };
         addresses::check_distinct(&[
             (api, Some(settings.listen)),
-            ("--peer-listen", settings.cluster.as_ref().map(|cluster| cluster.peer_listen)),
-            ("--http-port", settings.http.as_ref().map(|http| http.listen)),
+            (
+                "--peer-listen",
+                settings.cluster.as_ref().map(|cluster| cluster.peer_listen),
+            ),
+            (
+                "--http-port",
+                settings.http.as_ref().map(|http| http.listen),
+            ),
             ("--ui-port", settings.ui.as_ref().map(|ui| ui.listen)),
             ("--metrics-port", settings.ops),
         ])?;
@@ -124,13 +137,28 @@ impl Settings {
     fn dev(global: &Global, flags: StartDev) -> Result<Self, Failure> {
         let dynamic = DynamicConfig::parse(&flags.dynamic_config_value)?;
         let (mut remarks, warnings) = (dynamic.remarks(), dynamic.warnings());
-        remarks.extend(flags.ignored.given().iter().map(|flag| format!("{flag} has no effect so far")));
+        remarks.extend(
+            flags
+                .ignored
+                .given()
+                .iter()
+                .map(|flag| format!("{flag} has no effect so far")),
+        );
         let listen = resolve(&flags.ip, flags.port)?;
-        let ui = if flags.headless { None } else { Some(UiSettings::dev(&flags.ui, listen)?) };
+        let ui = if flags.headless {
+            None
+        } else {
+            Some(UiSettings::dev(&flags.ui, listen)?)
+        };
         Ok(Self {
             listen,
             ui,
-            http: Some(HttpSettings::dev(flags.http, listen.ip(), &flags.ui, &flags.ignored)),
+            http: Some(HttpSettings::dev(
+                flags.http,
+                listen.ip(),
+                &flags.ui,
+                &flags.ignored,
+            )),
             nexus_client: flags.nexus.client()?,
             ops: flags.ops.dev(listen.ip()),
             data: flags.db_filename,
@@ -180,16 +208,25 @@ impl Settings {
         if let Some(ui) = &ui {
             policy.check("--ui-ip", ui.listen)?;
         }
-        let ports: Vec<SocketAddr> = [listen].into_iter().chain(ui.as_ref().map(|ui| ui.listen)).collect();
-        let requires_auth = ports.iter().any(|port| policy.requires_auth(*port, flags.tls.tls_outside));
+        let ports: Vec<SocketAddr> = [listen]
+            .into_iter()
+            .chain(ui.as_ref().map(|ui| ui.listen))
+            .collect();
+        let requires_auth = ports
+            .iter()
+            .any(|port| policy.requires_auth(*port, flags.tls.tls_outside));
         let peers = cluster.as_ref().map(|cluster| cluster.peer_listen);
         let reminders = policy.reminders(&ports, peers, flags.tls.peer_tls);
         // One wrong address among others does not keep a node from its cluster.
         let warnings = addresses::unreachable_of(flags.join.iter().map(String::as_str));
-        let advertised = cluster.as_ref().and_then(|cluster| Some(cluster.advertise.as_ref()?.0.clone()));
+        let advertised = cluster
+            .as_ref()
+            .and_then(|cluster| Some(cluster.advertise.as_ref()?.0.clone()));
         let ui = ui.map(|ui| ui.advertised_as(advertised.clone()));
-        let (founders, replicas) =
-            (cluster.as_ref().map_or(1, |cluster| cluster.expect), replicas(flags.new.replicas)?);
+        let (founders, replicas) = (
+            cluster.as_ref().map_or(1, |cluster| cluster.expect),
+            replicas(flags.new.replicas)?,
+        );
         Ok(Self {
             listen,
             ui,
@@ -197,7 +234,10 @@ impl Settings {
             nexus_client: flags.nexus.client()?,
             ops: flags.ops.start(listen.ip()),
             data: Some(flags.data_dir),
-            shards: flags.new.shards.unwrap_or(scaling().initial_shards(founders, replicas)),
+            shards: flags
+                .new
+                .shards
+                .unwrap_or(scaling().initial_shards(founders, replicas)),
             replicas,
             scaling: Scaling {
                 allows_splits: !flags.no_auto_split,
@@ -231,35 +271,56 @@ impl Settings {
 fn replicas(count: u32) -> Result<u32, Failure> {
     match count {
         3 | 5 => Ok(count),
-        _ => Err(format!("--replicas {count} is not 3 or 5: three survive the loss of one node, five of two")),
+        _ => Err(format!(
+            "--replicas {count} is not 3 or 5: three survive the loss of one node, five of two"
+        )),
     }
 }
 
 fn budget(flags: &Budgets) -> Result<Budget, Failure> {
     let max_bytes = flags.disk_budget.map(|size| size.as_u64());
     match flags.disk_budget {
-        Some(size) if size.as_u64() < BUDGET_LEAST_BYTES => {
-            Err(format!("--disk-budget {size} is too small; give at least {}", ByteSize(BUDGET_LEAST_BYTES)))
-        }
-        _ => Ok(Budget { max_bytes, reserve_bytes: RESERVE_BYTES }),
+        Some(size) if size.as_u64() < BUDGET_LEAST_BYTES => Err(format!(
+            "--disk-budget {size} is too small; give at least {}",
+            ByteSize(BUDGET_LEAST_BYTES)
+        )),
+        _ => Ok(Budget {
+            max_bytes,
+            reserve_bytes: RESERVE_BYTES,
+        }),
     }
 }
 
 fn memory(flags: &Budgets) -> Result<Option<u64>, Failure> {
     const LEAST: ByteSize = ByteSize::mib(256);
     match flags.memory_budget {
-        Some(size) if size < LEAST => Err(format!("--memory-budget must be at least {LEAST}, got {size}")),
-        size => Ok(size.map(|size| size.as_u64()).or(ResourceLimits::of(std::process::id()).memory)),
+        Some(size) if size < LEAST => Err(format!(
+            "--memory-budget must be at least {LEAST}, got {size}"
+        )),
+        size => Ok(size
+            .map(|size| size.as_u64())
+            .or(ResourceLimits::of(std::process::id()).memory)),
     }
 }
 
 fn cluster(flags: &Start) -> Result<Option<ClusterSettings>, Failure> {
-    let (Some(name), Some(peer_listen)) = (&flags.node_name, &flags.peer_listen) else { return Ok(None) };
-    if name.is_empty() || !name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c)) {
-        return Err(format!("--node-name {name:?} may have letters, digits, '-', '_' and '.' only"));
+    let (Some(name), Some(peer_listen)) = (&flags.node_name, &flags.peer_listen) else {
+        return Ok(None);
+    };
+    if name.is_empty()
+        || !name
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
+    {
+        return Err(format!(
+            "--node-name {name:?} may have letters, digits, '-', '_' and '.' only"
+        ));
     }
     let peer_listen = addresses::listen("--peer-listen", peer_listen)?;
-    let advertise = flags.advertise.as_ref().map(|text| addresses::advertised(text, peer_listen.port()));
+    let advertise = flags
+        .advertise
+        .as_ref()
+        .map(|text| addresses::advertised(text, peer_listen.port()));
     if advertise.is_none() && peer_listen.ip().is_unspecified() {
         return Err("--peer-listen on all addresses needs --advertise: where do the other nodes reach this one?".into());
     }
@@ -267,7 +328,12 @@ fn cluster(flags: &Start) -> Result<Option<ClusterSettings>, Failure> {
         name: name.clone(),
         peer_listen,
         advertise: advertise.transpose()?,
-        join: flags.join.iter().map(|address| address.trim().to_owned()).filter(|a| !a.is_empty()).collect(),
+        join: flags
+            .join
+            .iter()
+            .map(|address| address.trim().to_owned())
+            .filter(|a| !a.is_empty())
+            .collect(),
         expect: flags.bootstrap_expect,
     }))
 }
@@ -296,14 +362,20 @@ pub fn search_attributes(pairs: &[String]) -> Result<BTreeMap<String, IndexedVal
     let parse = |pair: &String| {
         let (name, kind) = pair.split_once('=').filter(|(name, _)| !name.is_empty())?;
         let kind = kind.to_ascii_lowercase();
-        TYPES.iter().find(|(known, _)| *known == kind).map(|(_, kind)| (name.to_owned(), *kind))
+        TYPES
+            .iter()
+            .find(|(known, _)| *known == kind)
+            .map(|(_, kind)| (name.to_owned(), *kind))
     };
     let wrong = |pair| {
         format!(
             "--search-attribute {pair} is not Name=Type with one of Text, Keyword, Int, Double, Bool, Datetime, KeywordList"
         )
     };
-    pairs.iter().map(|pair| parse(pair).ok_or_else(|| wrong(pair))).collect()
+    pairs
+        .iter()
+        .map(|pair| parse(pair).ok_or_else(|| wrong(pair)))
+        .collect()
 }
 
 #[cfg(test)]
@@ -323,6 +395,9 @@ mod tests {
 
     #[test]
     fn default_comes_first_and_once() {
-        assert_eq!(namespaces(vec!["a".into(), "default".into(), "a".into()]), ["default", "a"]);
+        assert_eq!(
+            namespaces(vec!["a".into(), "default".into(), "a".into()]),
+            ["default", "a"]
+        );
     }
 }

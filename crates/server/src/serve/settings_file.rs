@@ -23,20 +23,29 @@ pub fn read(path: &Path) -> Result<Vec<u8>, Failure> {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(LONGEST + 1).read_to_end(&mut bytes));
     match read.map_err(|error| (error.kind(), error)) {
-        Ok(_) if bytes.len() as u64 > LONGEST => {
-            Err(format!("{name} is larger than 1 MiB, so it is not a configuration file"))
-        }
+        Ok(_) if bytes.len() as u64 > LONGEST => Err(format!(
+            "{name} is larger than 1 MiB, so it is not a configuration file"
+        )),
         Ok(_) => Ok(bytes),
-        Err((ErrorKind::NotFound, _)) => Err(format!("the configuration file {name} does not exist")),
-        Err((ErrorKind::IsADirectory, _)) => Err(format!("{name} is a directory; name the file in it")),
-        Err((ErrorKind::PermissionDenied, _)) => Err(format!("this user may not read the configuration file {name}")),
-        Err((_, error)) => Err(format!("the configuration file {name} cannot be read: {error}")),
+        Err((ErrorKind::NotFound, _)) => {
+            Err(format!("the configuration file {name} does not exist"))
+        }
+        Err((ErrorKind::IsADirectory, _)) => {
+            Err(format!("{name} is a directory; name the file in it"))
+        }
+        Err((ErrorKind::PermissionDenied, _)) => Err(format!(
+            "this user may not read the configuration file {name}"
+        )),
+        Err((_, error)) => Err(format!(
+            "the configuration file {name} cannot be read: {error}"
+        )),
     }
 }
 
 /// The characters of a file.
 pub fn text(bytes: &[u8]) -> Result<String, Mistake> {
-    let bytes = mainstay_base::text::to_utf8(bytes).unwrap_or_else(|lossy| lossy.into_bytes().into());
+    let bytes =
+        mainstay_base::text::to_utf8(bytes).unwrap_or_else(|lossy| lossy.into_bytes().into());
     match std::str::from_utf8(&bytes) {
         // As old programs end lines.
         Ok(text) if !text.contains('\n') => Ok(text.replace('\r', "\n")),
@@ -44,7 +53,10 @@ pub fn text(bytes: &[u8]) -> Result<String, Mistake> {
         Err(error) => {
             let before = bytes.iter().take(error.valid_up_to());
             let line = 1 + before.filter(|byte| **byte == b'\n').count();
-            Err(Mistake { line, what: "a character is not UTF-8; save the file as UTF-8".into() })
+            Err(Mistake {
+                line,
+                what: "a character is not UTF-8; save the file as UTF-8".into(),
+            })
         }
     }
 }
@@ -57,7 +69,10 @@ mod tests {
     fn a_place_that_is_no_file_is_said() {
         let folder = tempfile::tempdir().expect("there is room");
         let said = read(folder.path()).expect_err("a directory");
-        assert!(said.ends_with("is a directory; name the file in it"), "{said}");
+        assert!(
+            said.ends_with("is a directory; name the file in it"),
+            "{said}"
+        );
         let said = read(&folder.path().join("x")).expect_err("nothing");
         assert!(said.ends_with("does not exist"), "{said}");
     }

@@ -10,7 +10,10 @@ use tokio::sync::watch;
 /// Becomes true at the first SIGINT or SIGTERM; the second ends the process at once.
 /// With `stdin`, it also becomes true at the end of stdin.
 pub fn stop_signal(stdin: bool) -> io::Result<watch::Receiver<bool>> {
-    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let (mut interrupt, mut terminate) = (
+        signal(SignalKind::interrupt())?,
+        signal(SignalKind::terminate())?,
+    );
     let (stop, requested) = watch::channel(false);
     TokioRuntime::spawn_supervised("signals", async move {
         tokio::select! {

@@ -38,12 +38,18 @@ pub struct Sockets {
 
 impl Sockets {
     /// The gRPC listener is returned separately, since a node closes it while it joins its cluster.
-    pub async fn bind(settings: &Settings, stop: &watch::Receiver<bool>) -> Result<(Self, Listener), Failure> {
+    pub async fn bind(
+        settings: &Settings,
+        stop: &watch::Receiver<bool>,
+    ) -> Result<(Self, Listener), Failure> {
         let limits = open_files::share(settings.http.is_some(), settings.ui.is_some());
         let ports = Ports::open(&settings.tls)?;
         let name = settings.cluster.as_ref().map_or("", |own| &own.name);
         let callers = auth::open(&settings.callers, name, &settings.reload)?;
-        let callers = AuthConfig { is_required: callers.is_required || settings.requires_auth, ..callers };
+        let callers = AuthConfig {
+            is_required: callers.is_required || settings.requires_auth,
+            ..callers
+        };
         let listener = bind_grpc(settings.listen, limits.grpc, &ports.api).await?;
         let address = TokioRuntime::local_address(&listener).map_err(|error| error.to_string())?;
         let http = match &settings.http {
@@ -55,13 +61,32 @@ impl Sockets {
             None => None,
         };
         let ops = match settings.ops {
-            Some(listen) => {
-                Some(Ops::open(listen, limits.ops, ports.ops.clone(), settings.requires_auth, stop.clone()).await?)
-            }
+            Some(listen) => Some(
+                Ops::open(
+                    listen,
+                    limits.ops,
+                    ports.ops.clone(),
+                    settings.requires_auth,
+                    stop.clone(),
+                )
+                .await?,
+            ),
             None => None,
         };
         let resources = Resources::new(settings.memory, limits.outbound);
-        Ok((Self { address, ports, resources, limits, callers, http, ui, ops }, listener))
+        Ok((
+            Self {
+                address,
+                ports,
+                resources,
+                limits,
+                callers,
+                http,
+                ui,
+                ops,
+            },
+            listener,
+        ))
     }
 
     /// Binds the same port again after its listener was dropped.
@@ -70,7 +95,13 @@ impl Sockets {
     }
 }
 
-async fn bind_grpc(address: SocketAddr, connections: usize, port: &Port) -> Result<Listener, Failure> {
-    let listener = TokioRuntime::bind(address).await.map_err(|error| not_bound(address, &error))?;
+async fn bind_grpc(
+    address: SocketAddr,
+    connections: usize,
+    port: &Port,
+) -> Result<Listener, Failure> {
+    let listener = TokioRuntime::bind(address)
+        .await
+        .map_err(|error| not_bound(address, &error))?;
     Ok(listener.bounded(connections).expecting(port.clone()))
 }

@@ -55,9 +55,14 @@ mod tests {
     #[test]
     fn it_hears_each_step_at_a_path_or_a_name() {
         let directory = tempfile::tempdir().expect("a directory");
-        let abstract_name = cfg!(target_os = "linux").then(|| format!("@mainstay-test-{}", std::process::id()).into());
-        for name in [directory.path().join("notify").into_os_string()].into_iter().chain(abstract_name) {
-            let socket = UnixDatagram::bind_addr(&socket_address(&name).expect("a name")).expect("binds");
+        let abstract_name = cfg!(target_os = "linux")
+            .then(|| format!("@mainstay-test-{}", std::process::id()).into());
+        for name in [directory.path().join("notify").into_os_string()]
+            .into_iter()
+            .chain(abstract_name)
+        {
+            let socket =
+                UnixDatagram::bind_addr(&socket_address(&name).expect("a name")).expect("binds");
             let supervisor = Supervisor(Some(connect(&name).expect("connects")));
             supervisor.ready("serves");
             supervisor.stopping();

@@ -61,19 +61,27 @@ pub struct TestServerFlags {
 
 /// The interceptors for a seed, or for the run of `mainstay test` in a directory, which comes first. `is_stored`: histories outlive the
 /// process, which would forget where it has suggested continue-as-new.
-pub fn chaos(seed: Option<u64>, run: Option<&Path>, is_stored: bool) -> Result<Vec<Arc<dyn Interceptor>>, Failure> {
+pub fn chaos(
+    seed: Option<u64>,
+    run: Option<&Path>,
+    is_stored: bool,
+) -> Result<Vec<Arc<dyn Interceptor>>, Failure> {
     let (mut plan, journal) = match (run, seed) {
         (Some(run), _) => {
-            let (plan, journal) =
-                FileJournal::open(run).map_err(|error| format!("{RUN_VARIABLE}: {}: {error}", run.display()))?;
+            let (plan, journal) = FileJournal::open(run)
+                .map_err(|error| format!("{RUN_VARIABLE}: {}: {error}", run.display()))?;
             (plan, Some(Arc::new(journal) as _))
         }
         (None, Some(seed)) => (Plan::of_seed(seed), None),
         (None, None) => return Ok(Vec::new()),
     };
-    plan.kinds.retain(|kind| !is_stored || *kind != mainstay_chaos::Kind::Suggest);
+    plan.kinds
+        .retain(|kind| !is_stored || *kind != mainstay_chaos::Kind::Suggest);
     if let (Faults::Seed(seed), None) = (&plan.faults, run) {
-        announce("Chaos:           ", format_args!("faults of seed {seed}; --log-level info shows each"));
+        announce(
+            "Chaos:           ",
+            format_args!("faults of seed {seed}; --log-level info shows each"),
+        );
     }
     let chaos = Arc::new(Chaos::<TokioRuntime>::new(plan, journal));
     Ok(vec![Arc::new(Restart::new(Arc::clone(&chaos))), chaos])
@@ -96,16 +104,27 @@ impl TestServer {
         own: impl IntoIterator<Item = Arc<dyn Interceptor>>,
     ) -> Result<Self, Failure> {
         let tuning = Tuning::default();
-        let dynamic = DynamicConfig::parse(&[development_defaults(), flags.dynamic_config_value.clone()].concat())?;
-        dynamic.warnings().iter().for_each(|warning| tracing::warn!(component = "settings", "{warning}"));
+        let dynamic = DynamicConfig::parse(
+            &[development_defaults(), flags.dynamic_config_value.clone()].concat(),
+        )?;
+        dynamic
+            .warnings()
+            .iter()
+            .for_each(|warning| tracing::warn!(component = "settings", "{warning}"));
         tuning.set(&dynamic);
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        let listener = TokioRuntime::bind(address).await.map_err(|error| not_bound(address, &error))?;
+        let listener = TokioRuntime::bind(address)
+            .await
+            .map_err(|error| not_bound(address, &error))?;
         let address = TokioRuntime::local_address(&listener).map_err(|error| error.to_string())?;
         let config = Config {
             cluster_id: new_cluster_id(),
             shards: 1,
-            scaling: mainstay_node::Scaling { allows_splits: false, ..Default::default() }.into(),
+            scaling: mainstay_node::Scaling {
+                allows_splits: false,
+                ..Default::default()
+            }
+            .into(),
             search_attributes: BUILT_IN_ATTRIBUTES
                 .into_iter()
                 .map(|(name, kind)| (name.into(), kind))
@@ -121,12 +140,17 @@ impl TestServer {
             },
             ..Config::default()
         };
-        let stores = Stores { log: Arc::new(MemoryLog::default()), state: Arc::new(MemoryState::default()) };
+        let stores = Stores {
+            log: Arc::new(MemoryLog::default()),
+            state: Arc::new(MemoryState::default()),
+        };
         let node = mainstay_node_tokio::start(config, stores)
             .await
             .map_err(|error| format!("the server does not start: {error}"))?;
-        let services: [Arc<dyn Interceptor>; 2] =
-            [Arc::new(TestService(TestClock::start(&node, locks))), Arc::new(AnyNamespace::default())];
+        let services: [Arc<dyn Interceptor>; 2] = [
+            Arc::new(TestService(TestClock::start(&node, locks))),
+            Arc::new(AnyNamespace::default()),
+        ];
         let frontend = mainstay_frontend::Config {
             shutdown_timeout: Duration::from_millis(20),
             address: address.to_string(),
@@ -139,7 +163,12 @@ impl TestServer {
             "gRPC listener",
             mainstay_node_tokio::serve(listener, Router::new(node.clone(), frontend), stopped),
         );
-        Ok(Self { address, node, stop, serving })
+        Ok(Self {
+            address,
+            node,
+            stop,
+            serving,
+        })
     }
 
     pub async fn stop(self) {
@@ -153,14 +182,27 @@ impl TestServer {
 pub fn run(global: &Global, flags: &StartTest) -> Result<(), Failure> {
     telemetry::start(&global.log.settings(LogLevel::Warn)?, None);
     let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty());
-    let of_variable = variable(CHAOS_VARIABLE).map(|seed| seed.to_str().and_then(|seed| seed.parse().ok()));
     let of_variable =
-        of_variable.map(|seed| seed.ok_or(format!("{CHAOS_VARIABLE} must be a whole number"))).transpose()?;
-    let chaos = chaos(flags.chaos.or(of_variable), variable(RUN_VARIABLE).map(PathBuf::from).as_deref(), false)?;
+        variable(CHAOS_VARIABLE).map(|seed| seed.to_str().and_then(|seed| seed.parse().ok()));
+    let of_variable = of_variable
+        .map(|seed| seed.ok_or(format!("{CHAOS_VARIABLE} must be a whole number")))
+        .transpose()?;
+    let chaos = chaos(
+        flags.chaos.or(of_variable),
+        variable(RUN_VARIABLE).map(PathBuf::from).as_deref(),
+        false,
+    )?;
     let own = chaos.into_iter().chain([Arc::new(DefaultTimeout) as _]);
     TokioRuntime::new(workers()).block_on(async {
-        let stop = stop_signal(false).map_err(|error| format!("signals cannot be handled: {error}"))?;
-        let server = TestServer::start(flags.port, &flags.server, i32::from(!flags.enable_time_skipping), own).await?;
+        let stop =
+            stop_signal(false).map_err(|error| format!("signals cannot be handled: {error}"))?;
+        let server = TestServer::start(
+            flags.port,
+            &flags.server,
+            i32::from(!flags.enable_time_skipping),
+            own,
+        )
+        .await?;
         announce("Temporal Server: ", server.address);
         stop_requested(stop).await;
         server.stop().await;

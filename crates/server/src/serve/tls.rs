@@ -14,7 +14,8 @@ use std::path::PathBuf;
 use clap::{Args, ValueEnum};
 use mainstay_runtime_tokio::{PeerIdentity, set_peer_identity};
 use mainstay_tls::{
-    Client, ClientCertificates, ClientOptions, HTTP_1, HTTP_2, Pair, Port, Server, ServerFiles, Verify,
+    Client, ClientCertificates, ClientOptions, HTTP_1, HTTP_2, Pair, Port, Server, ServerFiles,
+    Verify,
 };
 
 use super::certificates;
@@ -78,8 +79,22 @@ pub struct Files {
 impl TlsFlags {
     /// Finds the files.
     pub fn files(&self) -> Result<Files, Failure> {
-        let server = self.pair("--tls-cert", &self.tls_cert, "node.crt", "--tls-key", &self.tls_key, "node.key")?;
-        let peer = self.pair("--peer-cert", &self.peer_cert, "peer.crt", "--peer-key", &self.peer_key, "peer.key")?;
+        let server = self.pair(
+            "--tls-cert",
+            &self.tls_cert,
+            "node.crt",
+            "--tls-key",
+            &self.tls_key,
+            "node.key",
+        )?;
+        let peer = self.pair(
+            "--peer-cert",
+            &self.peer_cert,
+            "peer.crt",
+            "--peer-key",
+            &self.peer_key,
+            "peer.key",
+        )?;
         if let (Some(folder), None, None) = (&self.certs_dir, &server, &peer) {
             let folder = folder.display();
             return Err(format!(
@@ -104,11 +119,17 @@ impl TlsFlags {
             }
             (None, _) => None,
         };
-        Ok(Files { server, client_ca, peer })
+        Ok(Files {
+            server,
+            client_ca,
+            peer,
+        })
     }
 
     fn find(&self, flag: &Option<PathBuf>, name: &str) -> Result<Option<PathBuf>, Failure> {
-        let (None, Some(folder)) = (flag, &self.certs_dir) else { return Ok(flag.clone()) };
+        let (None, Some(folder)) = (flag, &self.certs_dir) else {
+            return Ok(flag.clone());
+        };
         let (path, folder) = (folder.join(name), folder.display());
         match path.try_exists() {
             Ok(exists) => Ok(exists.then_some(path)),
@@ -167,16 +188,30 @@ impl Ports {
     /// The same as [`Self::open`], without the checks that depend on the clock.
     pub fn load(flags: &TlsFlags) -> Result<Self, Failure> {
         let files = flags.files()?;
-        let mut ports = Self { files: files.clone(), ..Self::default() };
+        let mut ports = Self {
+            files: files.clone(),
+            ..Self::default()
+        };
         if let Some(pair) = &files.server {
-            let optional = files.client_ca.clone().map_or(ClientCertificates::No, ClientCertificates::Optional);
+            let optional = files
+                .client_ca
+                .clone()
+                .map_or(ClientCertificates::No, ClientCertificates::Optional);
             let clients = match &files.client_ca {
-                Some(authority) if flags.require_client_cert => ClientCertificates::Required(authority.clone()),
+                Some(authority) if flags.require_client_cert => {
+                    ClientCertificates::Required(authority.clone())
+                }
                 _ => optional.clone(),
             };
             let port = |clients: &ClientCertificates, protocols: &[&'static [u8]]| {
-                let (pair, clients, protocols) = (pair.clone(), clients.clone(), protocols.to_vec());
-                Server::open(ServerFiles { pair, clients, protocols }).map(Port::Tls)
+                let (pair, clients, protocols) =
+                    (pair.clone(), clients.clone(), protocols.to_vec());
+                Server::open(ServerFiles {
+                    pair,
+                    clients,
+                    protocols,
+                })
+                .map(Port::Tls)
             };
             ports.api = port(&clients, &[HTTP_2])?;
             ports.http = port(&clients, &[HTTP_2, HTTP_1])?;
@@ -185,7 +220,11 @@ impl Ports {
         }
         if let Some((pair, authority)) = &files.peer {
             let clients = ClientCertificates::Nodes(authority.clone());
-            let server = Server::open(ServerFiles { pair: pair.clone(), clients, protocols: Vec::new() })?;
+            let server = Server::open(ServerFiles {
+                pair: pair.clone(),
+                clients,
+                protocols: Vec::new(),
+            })?;
             ports.peers = match flags.peer_tls {
                 PeerTls::Optional => Port::Both(server),
                 PeerTls::Required => Port::Tls(server),
@@ -197,8 +236,12 @@ impl Ports {
 
     /// Loads the current peer certificate for outgoing connections to other nodes.
     pub fn load_peer_identity(&self) -> Result<(), Failure> {
-        let Some(files) = self.peers.server().map(Server::files) else { return Ok(()) };
-        let ClientCertificates::Nodes(authority) = &files.clients else { return Ok(()) };
+        let Some(files) = self.peers.server().map(Server::files) else {
+            return Ok(());
+        };
+        let ClientCertificates::Nodes(authority) = &files.clients else {
+            return Ok(());
+        };
         let options = ClientOptions {
             ca_file: Some(authority.clone()),
             pair: Some(files.pair.clone()),
@@ -214,14 +257,19 @@ impl Ports {
 
     /// The TLS server of each port that has one.
     pub fn servers(&self) -> impl Iterator<Item = &Server> {
-        [&self.api, &self.http, &self.pages, &self.ops, &self.peers].into_iter().filter_map(Port::server)
+        [&self.api, &self.http, &self.pages, &self.ops, &self.peers]
+            .into_iter()
+            .filter_map(Port::server)
     }
 }
 
 /// The host names in a port's certificate, which browsers may therefore use. Wildcards are left out: they also cover
 /// other people's sites, which must not count as this server's origin.
 pub fn host_names(port: &Port) -> Vec<String> {
-    let names = port.server().into_iter().flat_map(|server| server.certificate().subject.dns_names);
+    let names = port
+        .server()
+        .into_iter()
+        .flat_map(|server| server.certificate().subject.dns_names);
     names.filter(|name| !name.contains('*')).collect()
 }
 
@@ -239,12 +287,20 @@ pub struct ExposurePolicy {
 impl ExposurePolicy {
     pub fn new(flags: &TlsFlags, insecure: bool) -> Result<Self, Failure> {
         let files = flags.files()?;
-        Ok(Self { clients: files.server.is_some() || flags.tls_outside, nodes: files.peer.is_some(), insecure })
+        Ok(Self {
+            clients: files.server.is_some() || flags.tls_outside,
+            nodes: files.peer.is_some(),
+            insecure,
+        })
     }
 
     /// Whether a port may listen there.
     pub fn check(self, flag: &str, listen: SocketAddr) -> Result<(), Failure> {
-        let is_safe = if flag == "--peer-listen" { self.nodes } else { self.clients };
+        let is_safe = if flag == "--peer-listen" {
+            self.nodes
+        } else {
+            self.clients
+        };
         if listen.ip().is_loopback() || self.insecure || is_safe {
             return Ok(());
         }
@@ -255,10 +311,18 @@ impl ExposurePolicy {
     }
 
     /// What operators should not forget.
-    pub fn reminders(self, clients: &[SocketAddr], nodes: Option<SocketAddr>, peer_tls: PeerTls) -> Vec<String> {
+    pub fn reminders(
+        self,
+        clients: &[SocketAddr],
+        nodes: Option<SocketAddr>,
+        peer_tls: PeerTls,
+    ) -> Vec<String> {
         let mut found = Vec::new();
         let is_far = |address: &SocketAddr| !address.ip().is_loopback();
-        if self.insecure && (clients.iter().any(is_far) || nodes.is_some_and(|nodes| is_far(&nodes) && !self.nodes)) {
+        if self.insecure
+            && (clients.iter().any(is_far)
+                || nodes.is_some_and(|nodes| is_far(&nodes) && !self.nodes))
+        {
             found.push(
                 "runs with --insecure: whoever reaches its ports can read and change everything; `mainstay certs` and \
                  `mainstay auth key create` close them"
@@ -286,7 +350,10 @@ mod tests {
     use super::*;
 
     fn flags(folder: &std::path::Path) -> TlsFlags {
-        TlsFlags { certs_dir: Some(folder.to_owned()), ..TlsFlags::default() }
+        TlsFlags {
+            certs_dir: Some(folder.to_owned()),
+            ..TlsFlags::default()
+        }
     }
 
     #[test]
@@ -301,33 +368,75 @@ mod tests {
         put("node.key");
         let files = flags(folder.path()).files().expect("both are there");
         assert!(files.server.is_some() && files.client_ca.is_none() && files.peer.is_none());
-        let strict = TlsFlags { require_client_cert: true, ..flags(folder.path()) };
+        let strict = TlsFlags {
+            require_client_cert: true,
+            ..flags(folder.path())
+        };
         assert!(refused(&strict).contains("client-ca.crt"));
-        let named = TlsFlags { client_ca: Some("other.crt".into()), ..strict };
-        assert_eq!(named.files().expect("is named").client_ca, Some("other.crt".into()));
+        let named = TlsFlags {
+            client_ca: Some("other.crt".into()),
+            ..strict
+        };
+        assert_eq!(
+            named.files().expect("is named").client_ca,
+            Some("other.crt".into())
+        );
         put("peer.crt");
         put("peer.key");
         assert!(refused(&flags(folder.path())).contains("--peer-ca"));
         put("peer-ca.crt");
-        assert!(flags(folder.path()).files().expect("all are there").peer.is_some());
-        let outside = TlsFlags { tls_outside: true, ..flags(folder.path()) };
+        assert!(
+            flags(folder.path())
+                .files()
+                .expect("all are there")
+                .peer
+                .is_some()
+        );
+        let outside = TlsFlags {
+            tls_outside: true,
+            ..flags(folder.path())
+        };
         let files = outside.files().expect("all are there");
-        assert!(files.server.is_none() && files.peer.is_some(), "nodes do without the balancer");
+        assert!(
+            files.server.is_none() && files.peer.is_some(),
+            "nodes do without the balancer"
+        );
     }
 
     #[test]
     fn other_machines_need_tls_or_trust() {
-        let (near, far) = ("127.0.0.1:1".parse().expect("parses"), "0.0.0.0:1".parse().expect("parses"));
-        let open = ExposurePolicy { clients: false, nodes: false, insecure: false };
+        let (near, far) = (
+            "127.0.0.1:1".parse().expect("parses"),
+            "0.0.0.0:1".parse().expect("parses"),
+        );
+        let open = ExposurePolicy {
+            clients: false,
+            nodes: false,
+            insecure: false,
+        };
         assert!(
-            open.check("--listen", near).is_ok() && !open.requires_auth(near, false) && open.requires_auth(near, true)
+            open.check("--listen", near).is_ok()
+                && !open.requires_auth(near, false)
+                && open.requires_auth(near, true)
         );
         let refused = open.check("--listen", far).expect_err("is refused");
-        assert!(refused.contains("--certs-dir") && refused.contains("--insecure"), "{refused}");
-        let trusted = ExposurePolicy { insecure: true, ..open };
+        assert!(
+            refused.contains("--certs-dir") && refused.contains("--insecure"),
+            "{refused}"
+        );
+        let trusted = ExposurePolicy {
+            insecure: true,
+            ..open
+        };
         assert!(trusted.check("--listen", far).is_ok() && !trusted.requires_auth(far, false));
-        let tls = ExposurePolicy { clients: true, ..open };
+        let tls = ExposurePolicy {
+            clients: true,
+            ..open
+        };
         assert!(tls.check("--listen", far).is_ok() && tls.requires_auth(far, false));
-        assert!(tls.check("--peer-listen", far).is_err(), "nodes have certificates of their own");
+        assert!(
+            tls.check("--peer-listen", far).is_err(),
+            "nodes have certificates of their own"
+        );
     }
 }

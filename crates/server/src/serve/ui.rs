@@ -40,13 +40,20 @@ impl UiSettings {
     /// For `server start-dev`, which has a web interface unless `--headless` is given.
     pub fn dev(flags: &Ui, api: SocketAddr) -> Result<Self, Failure> {
         // With port 0 the system picks a free one, for the web interface as well.
-        let default = if api.port() == 0 { 0 } else { api.port().checked_add(PORT_ABOVE).unwrap_or(0) };
+        let default = if api.port() == 0 {
+            0
+        } else {
+            api.port().checked_add(PORT_ABOVE).unwrap_or(0)
+        };
         Self::new(flags, api, flags.ui_port.unwrap_or(default))
     }
 
     /// For `server start`, which has a web interface only if `--ui-port` is given.
     pub fn start(flags: &Ui, api: SocketAddr) -> Result<Option<Self>, Failure> {
-        flags.ui_port.map(|port| Self::new(flags, api, port)).transpose()
+        flags
+            .ui_port
+            .map(|port| Self::new(flags, api, port))
+            .transpose()
     }
 
     /// Also allows the name by which others know this node.
@@ -73,7 +80,11 @@ impl UiSettings {
             version: env!("CARGO_PKG_VERSION").into(),
             document: None,
         };
-        Ok(Self { listen, config, open_id: flags.login.open_id()? })
+        Ok(Self {
+            listen,
+            config,
+            open_id: flags.login.open_id()?,
+        })
     }
 
     /// Binds the port. This comes first, so that a port in use stops the start before the data is touched.
@@ -89,7 +100,13 @@ impl UiSettings {
         config.hosts.extend(tls::host_names(&port));
         let socket = Socket::bind(self.listen, port).await.map_err(failed)?;
         let address = socket.local_address().map_err(failed)?;
-        Ok(UiSocket { socket, scheme, address, config, open_id: self.open_id.clone() })
+        Ok(UiSocket {
+            socket,
+            scheme,
+            address,
+            config,
+            open_id: self.open_id.clone(),
+        })
     }
 }
 
@@ -105,14 +122,22 @@ pub struct UiSocket {
 impl UiSocket {
     /// One that shows a document instead of a node.
     pub async fn of_document(listen: SocketAddr, document: ui::Document) -> Result<Self, Failure> {
-        let socket = Socket::bind(listen, Port::Plain).await.map_err(|error| not_bound(listen, &error))?;
-        let address = socket.local_address().map_err(|error| not_bound(listen, &error))?;
+        let socket = Socket::bind(listen, Port::Plain)
+            .await
+            .map_err(|error| not_bound(listen, &error))?;
+        let address = socket
+            .local_address()
+            .map_err(|error| not_bound(listen, &error))?;
         let (version, document) = (env!("CARGO_PKG_VERSION").into(), Some(Arc::new(document)));
         Ok(Self {
             socket,
             scheme: "http",
             address,
-            config: ui::Config { version, document, ..Default::default() },
+            config: ui::Config {
+                version,
+                document,
+                ..Default::default()
+            },
             open_id: None,
         })
     }
@@ -134,7 +159,13 @@ impl UiSocket {
         callers: AuthConfig,
         tls_outside: bool,
     ) -> Result<WebLogin, Failure> {
-        WebLogin::new(node, callers, self.open_id.clone(), self.address, tls_outside || self.scheme == "https")
+        WebLogin::new(
+            node,
+            callers,
+            self.open_id.clone(),
+            self.address,
+            tls_outside || self.scheme == "https",
+        )
     }
 
     /// Serves the pages; their calls go to `router`.
@@ -145,13 +176,25 @@ impl UiSocket {
         connections: usize,
         stop: impl Future<Output = ()> + Send + 'static,
     ) -> JoinHandle<()> {
-        self.listen(Arc::new(InProcess(router, login)), connections, Box::pin(stop))
+        self.listen(
+            Arc::new(InProcess(router, login)),
+            connections,
+            Box::pin(stop),
+        )
     }
 
-    fn listen(self, server: Arc<dyn ui::Server>, connections: usize, stop: BoxFuture<'static, ()>) -> JoinHandle<()> {
+    fn listen(
+        self,
+        server: Arc<dyn ui::Server>,
+        connections: usize,
+        stop: BoxFuture<'static, ()>,
+    ) -> JoinHandle<()> {
         let pages = ui::answers(server, self.config);
         // When the server stops, open pages are dropped at once.
-        let bounds = Bounds { connections, shutdown_timeout: Duration::ZERO };
+        let bounds = Bounds {
+            connections,
+            shutdown_timeout: Duration::ZERO,
+        };
         TokioRuntime::spawn_joinable("UI listener", serve_with(self.socket, pages, bounds, stop))
     }
 }
@@ -160,7 +203,9 @@ struct NoServer;
 
 impl ui::Server for NoServer {
     fn call(&self, _: ui::Call) -> ui::ResponseFuture {
-        Box::pin(async { tonic::Status::unimplemented("a file is shown, without a server").into_http() })
+        Box::pin(async {
+            tonic::Status::unimplemented("a file is shown, without a server").into_http()
+        })
     }
 }
 

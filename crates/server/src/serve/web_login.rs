@@ -40,22 +40,38 @@ pub struct WebLoginFlags {
     #[arg(long, value_name = "FILE", requires = "oidc_issuer")]
     pub oidc_ca: Option<PathBuf>,
     /// The OIDC scopes to request, separated by commas. Default: profile,email.
-    #[arg(long, value_name = "NAME", value_delimiter = ',', requires = "oidc_issuer")]
+    #[arg(
+        long,
+        value_name = "NAME",
+        value_delimiter = ',',
+        requires = "oidc_issuer"
+    )]
     pub oidc_scopes: Vec<String>,
 }
 
 impl WebLoginFlags {
     /// The identity provider, if one is configured.
     pub fn open_id(&self) -> Result<Option<Arc<OpenId>>, Failure> {
-        let Some(issuer) = &self.oidc_issuer else { return Ok(None) };
+        let Some(issuer) = &self.oidc_issuer else {
+            return Ok(None);
+        };
         let secret = self.oidc_client_secret_file.as_ref().map(|path| {
-            let named = |error: String| format!("--oidc-client-secret-file {} {error}", path.display());
-            let text = std::fs::read_to_string(path).map_err(|error| named(format!("cannot be read: {error}")))?;
+            let named =
+                |error: String| format!("--oidc-client-secret-file {} {error}", path.display());
+            let text = std::fs::read_to_string(path)
+                .map_err(|error| named(format!("cannot be read: {error}")))?;
             let text = text.trim();
-            if text.is_empty() { Err(named("is empty".into())) } else { Ok(text.to_owned()) }
+            if text.is_empty() {
+                Err(named("is empty".into()))
+            } else {
+                Ok(text.to_owned())
+            }
         });
-        let scopes =
-            if self.oidc_scopes.is_empty() { vec!["profile".into(), "email".into()] } else { self.oidc_scopes.clone() };
+        let scopes = if self.oidc_scopes.is_empty() {
+            vec!["profile".into(), "email".into()]
+        } else {
+            self.oidc_scopes.clone()
+        };
         let settings = OpenIdSettings {
             issuer: issuer.clone(),
             client_id: self.oidc_client_id.clone().unwrap_or_default(),
@@ -63,8 +79,8 @@ impl WebLoginFlags {
             ca_file: self.oidc_ca.clone(),
             scopes,
         };
-        let open_id =
-            OpenId::new(settings).map_err(|problem| format!("the identity provider of --oidc-issuer: {problem}"))?;
+        let open_id = OpenId::new(settings)
+            .map_err(|problem| format!("the identity provider of --oidc-issuer: {problem}"))?;
         Ok(Some(Arc::new(open_id)))
     }
 }
@@ -98,9 +114,19 @@ impl WebLogin {
         let rules = match &callers.authenticator {
             Some(rules) => rules.clone(),
             // Without rules, a claim can still list permissions.
-            None => Arc::new(Login::new(Rules::default(), &JwtSettings::default()).map_err(|wrong| wrong.text)?),
+            None => Arc::new(
+                Login::new(Rules::default(), &JwtSettings::default())
+                    .map_err(|wrong| wrong.text)?,
+            ),
         };
-        Ok(Self { node, callers, open_id, rules, encrypted, local: listen.ip().is_loopback() })
+        Ok(Self {
+            node,
+            callers,
+            open_id,
+            rules,
+            encrypted,
+            local: listen.ip().is_loopback(),
+        })
     }
 
     /// The node that serves the pages.
@@ -123,7 +149,10 @@ impl WebLogin {
             refusal,
             failure: None,
         };
-        self.callers.audit.iter().for_each(|audit| audit.record(&event));
+        self.callers
+            .audit
+            .iter()
+            .for_each(|audit| audit.record(&event));
     }
 }
 
@@ -146,7 +175,12 @@ impl AuthBackend for WebLogin {
 
     fn store(&self, settings: AccessRecord) -> StoreFuture<'_> {
         Box::pin(async {
-            let stored = self.node.put_access(PutAccess { row: Some(Row::Access(settings)) }).await;
+            let stored = self
+                .node
+                .put_access(PutAccess {
+                    row: Some(Row::Access(settings)),
+                })
+                .await;
             stored.map(drop).map_err(|error| error.to_string())
         })
     }
@@ -160,7 +194,10 @@ impl AuthBackend for WebLogin {
     }
 
     fn certificate(&self, certificate: &Certificate) -> Option<Caller> {
-        self.callers.authenticator.as_ref()?.certificate(certificate)
+        self.callers
+            .authenticator
+            .as_ref()?
+            .certificate(certificate)
     }
 
     fn open_id(&self) -> Option<&OpenId> {
@@ -170,15 +207,28 @@ impl AuthBackend for WebLogin {
     fn caller_from_claims(&self, claims: &Claims) -> Result<Caller, AuthError> {
         let caller = self.rules.caller_from_claims(claims)?;
         if caller.grants.is_empty() {
-            let no_role = format!("no rule gives {} a role, and no permission does", caller.name);
-            let reasons = [Some(no_role), why_omitted(claims, "groups"), why_unverified(claims, "email")];
-            return Err(AuthError::Rejected(reasons.into_iter().flatten().collect::<Vec<_>>().join("; ")));
+            let no_role = format!(
+                "no rule gives {} a role, and no permission does",
+                caller.name
+            );
+            let reasons = [
+                Some(no_role),
+                why_omitted(claims, "groups"),
+                why_unverified(claims, "email"),
+            ];
+            return Err(AuthError::Rejected(
+                reasons.into_iter().flatten().collect::<Vec<_>>().join("; "),
+            ));
         }
         Ok(caller)
     }
 
     fn login_succeeded(&self, caller: &Caller) {
-        tracing::info!(caller = caller.name, kind = caller.kind.name(), "a user logged in to the web interface");
+        tracing::info!(
+            caller = caller.name,
+            kind = caller.kind.name(),
+            "a user logged in to the web interface"
+        );
         self.record(Some(caller), None);
     }
 
@@ -203,13 +253,27 @@ mod tests {
             ..WebLoginFlags::default()
         };
         let wrong = |flags: &WebLoginFlags| flags.open_id().expect_err("is wrong");
-        assert!(wrong(&flags).starts_with(&format!("--oidc-client-secret-file {} cannot be read", secret.display())));
+        assert!(wrong(&flags).starts_with(&format!(
+            "--oidc-client-secret-file {} cannot be read",
+            secret.display()
+        )));
         std::fs::write(&secret, "\n").expect("writes");
         assert!(wrong(&flags).ends_with("is empty"));
         std::fs::write(&secret, "hush\n").expect("writes");
-        assert_eq!(flags.open_id().expect("is right").expect("is one").name(), "login.example");
-        let odd = WebLoginFlags { oidc_issuer: Some("login.example".into()), ..flags };
+        assert_eq!(
+            flags.open_id().expect("is right").expect("is one").name(),
+            "login.example"
+        );
+        let odd = WebLoginFlags {
+            oidc_issuer: Some("login.example".into()),
+            ..flags
+        };
         assert!(wrong(&odd).starts_with("the identity provider of --oidc-issuer: "));
-        assert!(WebLoginFlags::default().open_id().expect("is right").is_none());
+        assert!(
+            WebLoginFlags::default()
+                .open_id()
+                .expect("is right")
+                .is_none()
+        );
     }
 }

@@ -71,7 +71,10 @@ impl Fields {
         }
         if let (Some(file), Some(at)) = (metadata.file(), metadata.line()) {
             line += &format!(",\"{at_key}\":");
-            quote(&mut line, &format!("{}:{at}", file.rsplit('/').next().unwrap_or(file)));
+            quote(
+                &mut line,
+                &format!("{}:{at}", file.rsplit('/').next().unwrap_or(file)),
+            );
         }
         line + "}\n"
     }
@@ -85,7 +88,11 @@ impl Fields {
             Level::INFO => "\x1b[32m",
             _ => "\x1b[2m",
         };
-        let _ = if colour { write!(line, "{paint}{level:<5}\x1b[0m ") } else { write!(line, "{level:<5} ") };
+        let _ = if colour {
+            write!(line, "{paint}{level:<5}\x1b[0m ")
+        } else {
+            write!(line, "{level:<5} ")
+        };
         escape(&mut line, &self.message);
         for (name, value) in &self.fields {
             let _ = write!(line, " {name}=");
@@ -107,7 +114,8 @@ pub fn is_unprintable(c: char) -> bool {
 }
 
 fn is_plain(text: &str) -> bool {
-    let plain = |c: char| !c.is_whitespace() && !is_unprintable(c) && c != '"' && c != '\\' && c != '=';
+    let plain =
+        |c: char| !c.is_whitespace() && !is_unprintable(c) && c != '"' && c != '\\' && c != '=';
     !text.is_empty() && text.chars().all(plain)
 }
 
@@ -130,10 +138,18 @@ fn escape(line: &mut String, text: &str) {
 }
 
 fn timestamp(now: SystemTime) -> String {
-    let since = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    let since = now
+        .duration_since(SystemTime::UNIX_EPOCH)
+        .unwrap_or_default();
     // Milliseconds are enough, and always the same number of digits.
-    let whole = rfc3339(Timestamp::from_nanos(i64::try_from(since.as_secs()).unwrap_or_default() * 1_000_000_000));
-    format!("{}.{:03}Z", whole.trim_end_matches('Z'), since.subsec_millis())
+    let whole = rfc3339(Timestamp::from_nanos(
+        i64::try_from(since.as_secs()).unwrap_or_default() * 1_000_000_000,
+    ));
+    format!(
+        "{}.{:03}Z",
+        whole.trim_end_matches('Z'),
+        since.subsec_millis()
+    )
 }
 
 impl Visit for Fields {
@@ -146,20 +162,27 @@ impl Visit for Fields {
     }
 
     fn record_i64(&mut self, field: &Field, value: i64) {
-        self.fields.push((field.name(), Value::Bare(value.to_string())));
+        self.fields
+            .push((field.name(), Value::Bare(value.to_string())));
     }
 
     fn record_u64(&mut self, field: &Field, value: u64) {
-        self.fields.push((field.name(), Value::Bare(value.to_string())));
+        self.fields
+            .push((field.name(), Value::Bare(value.to_string())));
     }
 
     fn record_f64(&mut self, field: &Field, value: f64) {
-        let value = if value.is_finite() { Value::Bare(value.to_string()) } else { Value::Text(value.to_string()) };
+        let value = if value.is_finite() {
+            Value::Bare(value.to_string())
+        } else {
+            Value::Text(value.to_string())
+        };
         self.fields.push((field.name(), value));
     }
 
     fn record_bool(&mut self, field: &Field, value: bool) {
-        self.fields.push((field.name(), Value::Bare(value.to_string())));
+        self.fields
+            .push((field.name(), Value::Bare(value.to_string())));
     }
 
     fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
@@ -183,6 +206,9 @@ mod tests {
     #[test]
     fn times_have_milliseconds() {
         let at = |ms| timestamp(SystemTime::UNIX_EPOCH + std::time::Duration::from_millis(ms));
-        assert_eq!([at(0), at(1_700_000_000_007)], ["1970-01-01T00:00:00.000Z", "2023-11-14T22:13:20.007Z"]);
+        assert_eq!(
+            [at(0), at(1_700_000_000_007)],
+            ["1970-01-01T00:00:00.000Z", "2023-11-14T22:13:20.007Z"]
+        );
     }
 }

@@ -101,10 +101,15 @@ impl LogFlags {
     }
 
     /// The same in an environment: `value` tells what a variable holds.
-    pub fn settings_in(&self, level: LogLevel, value: impl Fn(&str) -> Option<String>) -> Result<LogSettings, Failure> {
+    pub fn settings_in(
+        &self,
+        level: LogLevel,
+        value: impl Fn(&str) -> Option<String>,
+    ) -> Result<LogSettings, Failure> {
         let mut warnings = Vec::new();
         let parse = |name: &str, text: &str| {
-            text.parse::<Targets>().map_err(|error| format!("{name} {text} is not MODULE=LEVEL,...: {error}"))
+            text.parse::<Targets>()
+                .map_err(|error| format!("{name} {text} is not MODULE=LEVEL,...: {error}"))
         };
         let targets = match (&self.log_filter, value("MAINSTAY_LOG_FILTER")) {
             (Some(flag), _) => parse("--log-filter", flag)?,
@@ -118,7 +123,15 @@ impl LogFlags {
         let otlp = OtlpSettings::of(self.otlp_endpoint.as_deref(), value, &mut warnings)?;
         let (level, format) = (self.log_level.unwrap_or(level), self.log_format);
         let traced_per_second = self.otlp_calls_per_second;
-        Ok(LogSettings { level, format, targets, slow, otlp, traced_per_second, warnings })
+        Ok(LogSettings {
+            level,
+            format,
+            targets,
+            slow,
+            otlp,
+            traced_per_second,
+            warnings,
+        })
     }
 }
 
@@ -129,11 +142,18 @@ static CHANGE: OnceLock<Change> = OnceLock::new();
 /// Installs logging for the process. `node` is the node's name in its cluster.
 pub fn start(settings: &LogSettings, node: Option<&str>) {
     let style = Arc::new(RwLock::new(style(settings.format)));
-    let lines = Lines { style: Arc::clone(&style), node: node.map(str::to_owned), repeats: Repeats::default() };
+    let lines = Lines {
+        style: Arc::clone(&style),
+        node: node.map(str::to_owned),
+        repeats: Repeats::default(),
+    };
     let (filter, handle) = reload::Layer::new(filter(settings));
     let traces = settings.otlp.as_ref().map(|otlp| Otlp::start(otlp, node));
-    let traces = traces.map(|traces| traces.with_filter(Targets::new().with_target(TRACE, LevelFilter::INFO)));
-    let subscriber = tracing_subscriber::registry().with(traces).with(lines.with_filter(filter));
+    let traces = traces
+        .map(|traces| traces.with_filter(Targets::new().with_target(TRACE, LevelFilter::INFO)));
+    let subscriber = tracing_subscriber::registry()
+        .with(traces)
+        .with(lines.with_filter(filter));
     // It fails only if logging is installed already.
     if tracing::subscriber::set_global_default(subscriber).is_ok() {
         let _first = CHANGE.set(Box::new(move |settings| {
@@ -142,10 +162,18 @@ pub fn start(settings: &LogSettings, node: Option<&str>) {
             let _ = handle.reload(self::filter(settings));
         }));
     }
-    settings.warnings.iter().for_each(|warning| tracing::warn!(component = "process", "{warning}"));
+    settings
+        .warnings
+        .iter()
+        .for_each(|warning| tracing::warn!(component = "process", "{warning}"));
     std::panic::set_hook(Box::new(|panic| {
-        let at = panic.location().map(ToString::to_string).unwrap_or_default();
-        let what = panic.payload_as_str().unwrap_or("something that is not text");
+        let at = panic
+            .location()
+            .map(ToString::to_string)
+            .unwrap_or_default();
+        let what = panic
+            .payload_as_str()
+            .unwrap_or("something that is not text");
         tracing::error!(error = what, at, component = "process", "panic");
     }));
 }
@@ -161,7 +189,9 @@ fn style(format: LogFormat) -> Style {
     match format {
         LogFormat::Json => Style::Json,
         LogFormat::Text => Style::Text { colour: false },
-        LogFormat::Pretty => Style::Text { colour: std::io::stderr().is_terminal() },
+        LogFormat::Pretty => Style::Text {
+            colour: std::io::stderr().is_terminal(),
+        },
     }
 }
 
@@ -182,10 +212,18 @@ fn filter(settings: &LogSettings) -> Targets {
     // Whoever calls a group that has stopped gets that as an answer; this module logs it besides, at each planned stop.
     let answered = ("openraft::raft", LevelFilter::OFF);
     let own: Vec<_> = settings.targets.iter().collect();
-    let is_wanted = level == LevelFilter::DEBUG || own.iter().any(|(target, _)| answered.0.starts_with(target));
+    let is_wanted =
+        level == LevelFilter::DEBUG || own.iter().any(|(target, _)| answered.0.starts_with(target));
     let filter = Targets::new().with_default(level).with_targets(libraries);
-    let filter = if is_wanted { filter } else { filter.with_targets([answered]) };
-    let filter = filter.with_targets(own.into_iter().map(|(target, level)| (target.to_owned(), level)));
+    let filter = if is_wanted {
+        filter
+    } else {
+        filter.with_targets([answered])
+    };
+    let filter = filter.with_targets(
+        own.into_iter()
+            .map(|(target, level)| (target.to_owned(), level)),
+    );
     filter.with_target(TRACE, LevelFilter::OFF)
 }
 
@@ -226,16 +264,26 @@ mod tests {
 
     /// What is logged of the Raft library's errors: those of its core, and those that callers get as answers.
     fn errors_of_raft(level: LogLevel, own: Option<&str>) -> [bool; 2] {
-        let flags = LogFlags { log_filter: own.map(str::to_owned), ..LogFlags::default() };
+        let flags = LogFlags {
+            log_filter: own.map(str::to_owned),
+            ..LogFlags::default()
+        };
         let filter = filter(&flags.settings_in(level, |_| None).expect("is a filter"));
-        ["openraft::core::raft_core", "openraft::raft::raft_inner"].map(|of| filter.would_enable(of, &Level::ERROR))
+        ["openraft::core::raft_core", "openraft::raft::raft_inner"]
+            .map(|of| filter.would_enable(of, &Level::ERROR))
     }
 
     #[test]
     fn the_threshold_of_slow_calls_is_milliseconds_or_a_duration() {
-        assert_eq!(["1500", "+1500", "1.5s"].map(millis_or_number), [Ok(1500), Ok(1500), Ok(1500)]);
+        assert_eq!(
+            ["1500", "+1500", "1.5s"].map(millis_or_number),
+            [Ok(1500), Ok(1500), Ok(1500)]
+        );
         assert_eq!(millis_or_number(&u64::MAX.to_string()), Ok(u64::MAX));
-        assert!(millis_or_number("500us").is_err(), "it would become 0, which turns the setting off");
+        assert!(
+            millis_or_number("500us").is_err(),
+            "it would become 0, which turns the setting off"
+        );
     }
 
     #[test]
@@ -243,6 +291,9 @@ mod tests {
         assert_eq!(errors_of_raft(LogLevel::Never, None), [false, false]);
         assert_eq!(errors_of_raft(LogLevel::Info, None), [true, false]);
         assert_eq!(errors_of_raft(LogLevel::Debug, None), [true, true]);
-        assert_eq!(errors_of_raft(LogLevel::Info, Some("openraft=debug")), [true, true]);
+        assert_eq!(
+            errors_of_raft(LogLevel::Info, Some("openraft=debug")),
+            [true, true]
+        );
     }
 }

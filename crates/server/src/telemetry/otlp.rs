@@ -21,7 +21,8 @@ use tracing_subscriber::layer::{Context, Layer};
 use tracing_subscriber::registry::LookupSpan;
 
 use super::spans::{
-    self, AnyValue, Export, KeyValue, Parent, Resource, ResourceSpans, Sampler, Scope, ScopeSpans, Span,
+    self, AnyValue, Export, KeyValue, Parent, Resource, ResourceSpans, Sampler, Scope, ScopeSpans,
+    Span,
 };
 use crate::Failure;
 
@@ -60,10 +61,13 @@ impl OtlpSettings {
         let base = |url: String| format!("{}/v1/traces", url.trim_end_matches('/'));
         let url = flag.map(|url| base(url.to_owned()));
         let url = url.or_else(|| env("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT"));
-        let Some(url) = url.or_else(|| env("OTEL_EXPORTER_OTLP_ENDPOINT").map(base)) else { return Ok(None) };
+        let Some(url) = url.or_else(|| env("OTEL_EXPORTER_OTLP_ENDPOINT").map(base)) else {
+            return Ok(None);
+        };
         let Some((host, path)) = parts(&url) else {
-            let wrong =
-                format!("the OTLP endpoint {url} is not http://HOST:PORT; a collector beside the server needs no TLS");
+            let wrong = format!(
+                "the OTLP endpoint {url} is not http://HOST:PORT; a collector beside the server needs no TLS"
+            );
             if flag.is_some() {
                 return Err(wrong);
             }
@@ -73,22 +77,40 @@ impl OtlpSettings {
         let pairs = |name: &str| {
             let text = env(name).unwrap_or_default();
             let pairs = text.split(',').filter_map(|pair| pair.split_once('='));
-            pairs.map(|(key, value)| (key.trim().to_owned(), value.trim().to_owned())).collect::<Vec<_>>()
+            pairs
+                .map(|(key, value)| (key.trim().to_owned(), value.trim().to_owned()))
+                .collect::<Vec<_>>()
         };
         let mut resource: BTreeMap<_, _> = pairs("OTEL_RESOURCE_ATTRIBUTES").into_iter().collect();
         let name = env("OTEL_SERVICE_NAME").or_else(|| resource.remove("service.name"));
-        resource.insert("service.name".into(), name.unwrap_or_else(|| "mainstay".into()));
+        resource.insert(
+            "service.name".into(),
+            name.unwrap_or_else(|| "mainstay".into()),
+        );
         resource.insert("service.version".into(), env!("CARGO_PKG_VERSION").into());
         let millis = |name: &str, default| {
-            Duration::from_millis(env(name).and_then(|value| value.parse().ok()).unwrap_or(default))
+            Duration::from_millis(
+                env(name)
+                    .and_then(|value| value.parse().ok())
+                    .unwrap_or(default),
+            )
         };
-        let sampler = Sampler::of(env("OTEL_TRACES_SAMPLER").as_deref(), env("OTEL_TRACES_SAMPLER_ARG").as_deref());
+        let sampler = Sampler::of(
+            env("OTEL_TRACES_SAMPLER").as_deref(),
+            env("OTEL_TRACES_SAMPLER_ARG").as_deref(),
+        );
         let sampler = sampler.unwrap_or_else(|wrong| {
-            warnings.push(format!("{wrong}; all traces are kept whose callers keep them"));
+            warnings.push(format!(
+                "{wrong}; all traces are kept whose callers keep them"
+            ));
             Sampler::default()
         });
         Ok(Some(Self {
-            host: if host.contains(':') { host.into() } else { format!("{host}:80") },
+            host: if host.contains(':') {
+                host.into()
+            } else {
+                format!("{host}:80")
+            },
             path: format!("/{path}"),
             headers: pairs("OTEL_EXPORTER_OTLP_HEADERS"),
             resource,
@@ -118,10 +140,14 @@ impl Otlp {
         let (sender, receiver) = sync_channel(WAITING);
         let mut settings = settings.clone();
         if let Some(node) = node {
-            settings.resource.insert("service.instance.id".into(), node.to_owned());
+            settings
+                .resource
+                .insert("service.instance.id".into(), node.to_owned());
         }
         let sampler = settings.sampler;
-        if let Err(error) = spawn_supervised_thread("span export", move || export(&settings, &receiver)) {
+        if let Err(error) =
+            spawn_supervised_thread("span export", move || export(&settings, &receiver))
+        {
             // Logging is not set up yet.
             let _ = writeln!(
                 std::io::stderr(),
@@ -156,7 +182,10 @@ impl Visit for Open {
     }
 
     fn record_u64(&mut self, field: &Field, value: u64) {
-        self.add(field.name(), AnyValue::integer(i64::try_from(value).unwrap_or(i64::MAX)));
+        self.add(
+            field.name(),
+            AnyValue::integer(i64::try_from(value).unwrap_or(i64::MAX)),
+        );
     }
 
     fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
@@ -166,7 +195,10 @@ impl Visit for Open {
 
 impl Open {
     fn add(&mut self, name: &str, value: AnyValue) {
-        self.span.attributes.push(KeyValue { key: name.to_owned(), value: Some(value) });
+        self.span.attributes.push(KeyValue {
+            key: name.to_owned(),
+            value: Some(value),
+        });
     }
 }
 
@@ -174,7 +206,12 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Otlp {
     fn on_new_span(&self, attributes: &Attributes<'_>, id: &Id, context: Context<'_, S>) {
         let Some(span) = context.span(id) else { return };
         let mut open = Open {
-            span: Span { name: span.name().to_owned(), start: nanos(), kind: spans::kind(""), ..Span::default() },
+            span: Span {
+                name: span.name().to_owned(),
+                start: nanos(),
+                kind: spans::kind(""),
+                ..Span::default()
+            },
             sampled: true,
             traceparent: None,
         };
@@ -182,7 +219,10 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Otlp {
         let parent = span.parent().and_then(|parent| {
             let extensions = parent.extensions();
             let open = extensions.get::<Open>()?;
-            Some((Parent::new(&open.span.trace_id, &open.span.span_id, open.sampled), true))
+            Some((
+                Parent::new(&open.span.trace_id, &open.span.span_id, open.sampled),
+                true,
+            ))
         });
         let parent = parent.or_else(|| Some((Parent::read(open.traceparent.as_deref()?)?, false)));
         open.span.span_id = spans::random()[..8].to_vec();
@@ -193,7 +233,8 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Otlp {
                 open.sampled = if is_own {
                     parent.sampled
                 } else {
-                    self.sampler.samples_child(parent.sampled, &open.span.trace_id)
+                    self.sampler
+                        .samples_child(parent.sampled, &open.span.trace_id)
                 };
             }
             None => {
@@ -212,7 +253,9 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Otlp {
     }
 
     fn on_close(&self, id: Id, context: Context<'_, S>) {
-        let Some(span) = context.span(&id) else { return };
+        let Some(span) = context.span(&id) else {
+            return;
+        };
         let open = span.extensions_mut().remove::<Open>();
         if let Some(mut open) = open.filter(|open| open.sampled) {
             open.span.end = nanos();
@@ -223,7 +266,9 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Otlp {
 }
 
 fn nanos() -> u64 {
-    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    let since = SystemTime::now()
+        .duration_since(SystemTime::UNIX_EPOCH)
+        .unwrap_or_default();
     u64::try_from(since.as_nanos()).unwrap_or(u64::MAX)
 }
 
@@ -246,22 +291,60 @@ fn export(settings: &OtlpSettings, receiver: &Receiver<Span>) {
 }
 
 fn request(settings: &OtlpSettings, spans: Vec<Span>) -> Vec<u8> {
-    let pair = |(key, value): (&String, &String)| KeyValue { key: key.clone(), value: Some(AnyValue::text(value)) };
-    let scope = Scope { name: "mainstay".into(), version: env!("CARGO_PKG_VERSION").into() };
-    let resource = Resource { attributes: settings.resource.iter().map(pair).collect() };
-    let scope_spans = vec![ScopeSpans { scope: Some(scope), spans }];
-    Export { resource_spans: vec![ResourceSpans { resource: Some(resource), scope_spans }] }.encode_to_vec()
+    let pair = |(key, value): (&String, &String)| KeyValue {
+        key: key.clone(),
+        value: Some(AnyValue::text(value)),
+    };
+    let scope = Scope {
+        name: "mainstay".into(),
+        version: env!("CARGO_PKG_VERSION").into(),
+    };
+    let resource = Resource {
+        attributes: settings.resource.iter().map(pair).collect(),
+    };
+    let scope_spans = vec![ScopeSpans {
+        scope: Some(scope),
+        spans,
+    }];
+    Export {
+        resource_spans: vec![ResourceSpans {
+            resource: Some(resource),
+            scope_spans,
+        }],
+    }
+    .encode_to_vec()
 }
 
 /// On a runtime of its own, since spans are also exported before the server's has started.
-fn post(settings: &OtlpSettings, client: &Client, body: Vec<u8>) -> Result<(), Box<dyn std::error::Error>> {
+fn post(
+    settings: &OtlpSettings,
+    client: &Client,
+    body: Vec<u8>,
+) -> Result<(), Box<dyn std::error::Error>> {
     let request = hyper::Request::post(format!("http://{}{}", settings.host, settings.path));
-    let request = settings.headers.iter().fold(request, |request, (name, value)| request.header(name, value));
-    let response =
-        client.send(request.header("content-type", "application/x-protobuf").body(body.into())?, RESPONSE_BYTES_MAX);
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let status = runtime.block_on(async { tokio::time::timeout(settings.timeout, response).await })??.status();
-    if status.is_success() { Ok(()) } else { Err(format!("the collector answered {status}").into()) }
+    let request = settings
+        .headers
+        .iter()
+        .fold(request, |request, (name, value)| {
+            request.header(name, value)
+        });
+    let response = client.send(
+        request
+            .header("content-type", "application/x-protobuf")
+            .body(body.into())?,
+        RESPONSE_BYTES_MAX,
+    );
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    let status = runtime
+        .block_on(async { tokio::time::timeout(settings.timeout, response).await })??
+        .status();
+    if status.is_success() {
+        Ok(())
+    } else {
+        Err(format!("the collector answered {status}").into())
+    }
 }
 
 #[cfg(test)]
@@ -271,34 +354,68 @@ mod tests {
     #[test]
     fn the_standard_variables_are_read() {
         let env = |pairs: &'static [(&str, &str)]| {
-            move |name: &str| pairs.iter().find(|(key, _)| *key == name).map(|(_, value)| (*value).to_owned())
+            move |name: &str| {
+                pairs
+                    .iter()
+                    .find(|(key, _)| *key == name)
+                    .map(|(_, value)| (*value).to_owned())
+            }
         };
         let of = |flag: Option<&str>, pairs| OtlpSettings::of(flag, env(pairs), &mut Vec::new());
         assert!(of(None, &[]).expect("reads").is_none());
         let read = of(
             None,
-            &[("OTEL_EXPORTER_OTLP_ENDPOINT", "http://c:4318/"), ("OTEL_RESOURCE_ATTRIBUTES", "a=b, service.name=s")],
+            &[
+                ("OTEL_EXPORTER_OTLP_ENDPOINT", "http://c:4318/"),
+                ("OTEL_RESOURCE_ATTRIBUTES", "a=b, service.name=s"),
+            ],
         );
         let read = read.expect("reads").expect("is on");
-        assert_eq!((read.host.as_str(), read.path.as_str()), ("c:4318", "/v1/traces"));
-        assert_eq!((read.resource["service.name"].as_str(), read.resource["a"].as_str()), ("s", "b"));
+        assert_eq!(
+            (read.host.as_str(), read.path.as_str()),
+            ("c:4318", "/v1/traces")
+        );
+        assert_eq!(
+            (
+                read.resource["service.name"].as_str(),
+                read.resource["a"].as_str()
+            ),
+            ("s", "b")
+        );
         assert!(of(Some("https://c"), &[]).is_err());
-        let off = of(None, &[("OTEL_EXPORTER_OTLP_ENDPOINT", "http://c:1"), ("OTEL_SDK_DISABLED", "TRUE")]);
+        let off = of(
+            None,
+            &[
+                ("OTEL_EXPORTER_OTLP_ENDPOINT", "http://c:1"),
+                ("OTEL_SDK_DISABLED", "TRUE"),
+            ],
+        );
         assert!(off.expect("reads").is_none());
     }
 
     #[test]
     fn what_the_environment_says_never_stops_the_start() {
         let of = |pairs: &[(&str, &str)]| {
-            let env = |name: &str| pairs.iter().find(|(key, _)| *key == name).map(|(_, value)| (*value).to_owned());
+            let env = |name: &str| {
+                pairs
+                    .iter()
+                    .find(|(key, _)| *key == name)
+                    .map(|(_, value)| (*value).to_owned())
+            };
             let mut warnings = Vec::new();
             let read = OtlpSettings::of(None, env, &mut warnings).expect("only a flag refuses");
             (read.map(|read| (read.host, read.path)), warnings.len())
         };
         let collector = Some(("c:4318".to_owned(), "/v1/traces".to_owned()));
         assert_eq!(of(&[("OTEL_EXPORTER_OTLP_ENDPOINT", "")]), (None, 0));
-        assert_eq!(of(&[("OTEL_EXPORTER_OTLP_ENDPOINT", "https://c:4318")]), (None, 1));
-        assert_eq!(of(&[("OTEL_EXPORTER_OTLP_ENDPOINT", "collector")]), (None, 1));
+        assert_eq!(
+            of(&[("OTEL_EXPORTER_OTLP_ENDPOINT", "https://c:4318")]),
+            (None, 1)
+        );
+        assert_eq!(
+            of(&[("OTEL_EXPORTER_OTLP_ENDPOINT", "collector")]),
+            (None, 1)
+        );
         let sampled = |name, argument| {
             of(&[
                 ("OTEL_EXPORTER_OTLP_ENDPOINT", "http://c:4318"),
@@ -308,7 +425,10 @@ mod tests {
             ])
         };
         assert_eq!(sampled("", ""), (collector.clone(), 0));
-        assert_eq!(sampled("jaeger_remote", "endpoint=http://c"), (collector.clone(), 1));
+        assert_eq!(
+            sampled("jaeger_remote", "endpoint=http://c"),
+            (collector.clone(), 1)
+        );
         assert_eq!(sampled("traceidratio", "half"), (collector, 1));
     }
 }

@@ -38,7 +38,11 @@ impl Repeats {
     /// Asks whether a line of this place in the code may be written.
     pub fn ask(&self, place: Identifier, now: SystemTime) -> Verdict {
         let mut places = lock(&self.0);
-        let place = places.entry(place).or_insert(Place { since: now, written: 0, dropped: 0 });
+        let place = places.entry(place).or_insert(Place {
+            since: now,
+            written: 0,
+            dropped: 0,
+        });
         place.ask(now)
     }
 }
@@ -46,7 +50,10 @@ impl Repeats {
 impl Place {
     fn ask(&mut self, now: SystemTime) -> Verdict {
         // A clock that was set back begins a new interval, too.
-        if now.duration_since(self.since).map_or(true, |passed| passed >= WHILE) {
+        if now
+            .duration_since(self.since)
+            .map_or(true, |passed| passed >= WHILE)
+        {
             (self.since, self.written) = (now, 0);
         }
         if self.written >= BURST {
@@ -54,7 +61,9 @@ impl Place {
             return Verdict::Drop;
         }
         self.written += 1;
-        Verdict::Write { repeated: std::mem::take(&mut self.dropped) }
+        Verdict::Write {
+            repeated: std::mem::take(&mut self.dropped),
+        }
     }
 }
 
@@ -65,7 +74,11 @@ mod tests {
     #[test]
     fn what_repeats_is_counted() {
         let at = |seconds| SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
-        let mut place = Place { since: at(0), written: 0, dropped: 0 };
+        let mut place = Place {
+            since: at(0),
+            written: 0,
+            dropped: 0,
+        };
         for _ in 0..BURST {
             assert_eq!(place.ask(at(1)), Verdict::Write { repeated: 0 });
         }

@@ -95,11 +95,15 @@ pub enum Value {
 
 impl AnyValue {
     pub fn text(text: &str) -> Self {
-        Self { value: Some(Value::Text(text.to_owned())) }
+        Self {
+            value: Some(Value::Text(text.to_owned())),
+        }
     }
 
     pub fn integer(number: i64) -> Self {
-        Self { value: Some(Value::Integer(number)) }
+        Self {
+            value: Some(Value::Integer(number)),
+        }
     }
 }
 
@@ -114,7 +118,10 @@ pub fn kind(name: &str) -> i32 {
 
 /// The status of a span that failed.
 pub fn failed(message: &str) -> Status {
-    Status { message: message.to_owned(), code: ERROR }
+    Status {
+        message: message.to_owned(),
+        code: ERROR,
+    }
 }
 
 /// 128 random bits. Ids need to be different, not secret.
@@ -133,13 +140,18 @@ pub struct Parent {
 
 impl Parent {
     pub fn new(trace_id: &[u8], span_id: &[u8], sampled: bool) -> Self {
-        Self { trace_id: trace_id.to_vec(), span_id: span_id.to_vec(), sampled }
+        Self {
+            trace_id: trace_id.to_vec(),
+            span_id: span_id.to_vec(),
+            sampled,
+        }
     }
 
     /// Reads `VERSION-TRACE-SPAN-FLAGS`; what is malformed counts as absent.
     pub fn read(text: &str) -> Option<Self> {
         let mut parts = text.split('-');
-        let (version, trace, span, flags) = (parts.next()?, parts.next()?, parts.next()?, parts.next()?);
+        let (version, trace, span, flags) =
+            (parts.next()?, parts.next()?, parts.next()?, parts.next()?);
         let is_first_version = version == "00";
         if version.len() != 2 || version == "ff" || (is_first_version && parts.next().is_some()) {
             return None;
@@ -149,16 +161,24 @@ impl Parent {
         if is_empty(&trace_id) || is_empty(&span_id) {
             return None;
         }
-        Some(Self { trace_id, span_id, sampled: flags.first()? & 1 == 1 })
+        Some(Self {
+            trace_id,
+            span_id,
+            sampled: flags.first()? & 1 == 1,
+        })
     }
 }
 
 fn hex(text: &str, bytes: usize) -> Option<Vec<u8>> {
-    let is_hex = text.bytes().all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b));
+    let is_hex = text
+        .bytes()
+        .all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b));
     if text.len() != 2 * bytes || !is_hex {
         return None;
     }
-    (0..bytes).map(|at| u8::from_str_radix(text.get(2 * at..2 * at + 2)?, 16).ok()).collect()
+    (0..bytes)
+        .map(|at| u8::from_str_radix(text.get(2 * at..2 * at + 2)?, 16).ok())
+        .collect()
 }
 
 /// Decides which traces are kept: a share of those that begin here, and perhaps whatever the caller decided.
@@ -170,7 +190,10 @@ pub struct Sampler {
 
 impl Default for Sampler {
     fn default() -> Self {
-        Self { ratio: 1.0, follows_parent: true }
+        Self {
+            ratio: 1.0,
+            follows_parent: true,
+        }
     }
 }
 
@@ -183,22 +206,35 @@ impl Sampler {
             "always_on" => 1.0,
             "always_off" => 0.0,
             "traceidratio" => {
-                let ratio = argument.unwrap_or("1").parse().ok().filter(|ratio| (0.0..=1.0).contains(ratio));
+                let ratio = argument
+                    .unwrap_or("1")
+                    .parse()
+                    .ok()
+                    .filter(|ratio| (0.0..=1.0).contains(ratio));
                 ratio.ok_or("OTEL_TRACES_SAMPLER_ARG must be a number between 0 and 1")?
             }
             _ => return Err(format!("OTEL_TRACES_SAMPLER={name} is not known here")),
         };
-        Ok(Self { ratio, follows_parent })
+        Ok(Self {
+            ratio,
+            follows_parent,
+        })
     }
 
     pub fn samples_root(&self, trace_id: &[u8]) -> bool {
         // Other implementations look at the same half of the id, so all of them keep the same traces.
-        let half = trace_id.last_chunk::<8>().map_or(0, |bytes| u64::from_be_bytes(*bytes));
+        let half = trace_id
+            .last_chunk::<8>()
+            .map_or(0, |bytes| u64::from_be_bytes(*bytes));
         self.ratio >= 1.0 || ((half >> 1) as f64) < self.ratio * 2f64.powi(63)
     }
 
     pub fn samples_child(&self, parent_sampled: bool, trace_id: &[u8]) -> bool {
-        if self.follows_parent { parent_sampled } else { self.samples_root(trace_id) }
+        if self.follows_parent {
+            parent_sampled
+        } else {
+            self.samples_root(trace_id)
+        }
     }
 }
 
@@ -208,8 +244,12 @@ mod tests {
 
     #[test]
     fn a_callers_span_is_read() {
-        let parent = Parent::read("00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01").expect("reads");
-        assert_eq!((parent.trace_id[0], parent.span_id[7], parent.sampled), (0x0a, 0x31, true));
+        let parent =
+            Parent::read("00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01").expect("reads");
+        assert_eq!(
+            (parent.trace_id[0], parent.span_id[7], parent.sampled),
+            (0x0a, 0x31, true)
+        );
         for wrong in [
             "",
             "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331",
@@ -226,12 +266,18 @@ mod tests {
     fn samplers_have_their_standard_names() {
         let kept = |name: &str, argument: &str| {
             let sampler = Sampler::of(Some(name), Some(argument)).expect("is known");
-            (0..1_000).filter(|_| sampler.samples_root(&random())).count()
+            (0..1_000)
+                .filter(|_| sampler.samples_root(&random()))
+                .count()
         };
         assert_eq!((kept("always_on", ""), kept("always_off", "")), (1_000, 0));
         assert!((100..400).contains(&kept("parentbased_traceidratio", "0.25")));
         assert!(Sampler::of(Some("traceidratio"), Some("2")).is_err());
         assert!(Sampler::of(Some("jaeger_remote"), None).is_err());
-        assert!(!Sampler::of(None, None).expect("is known").samples_child(false, &random()));
+        assert!(
+            !Sampler::of(None, None)
+                .expect("is known")
+                .samples_child(false, &random())
+        );
     }
 }

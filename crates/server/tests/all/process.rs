@@ -11,8 +11,13 @@ const STOP_WITHIN: Duration = Duration::from_secs(6);
 
 fn dev(flags: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_mainstay"));
-    command.args(["server", "start-dev", "--ip", "127.0.0.1", "--headless"]).args(flags);
-    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command
+        .args(["server", "start-dev", "--ip", "127.0.0.1", "--headless"])
+        .args(flags);
+    command
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
     command
 }
 
@@ -27,12 +32,17 @@ impl Server {
     fn start(flags: &[&str]) -> Self {
         let mut process = dev(flags).spawn().expect("starts");
         let mut banner = String::new();
-        BufReader::new(process.stdout.as_mut().expect("piped")).read_line(&mut banner).expect("reads");
+        BufReader::new(process.stdout.as_mut().expect("piped"))
+            .read_line(&mut banner)
+            .expect("reads");
         Self { process, banner }
     }
 
     fn signal(&mut self, name: &str) -> ExitStatus {
-        Command::new("kill").args(["-s", name, &self.process.id().to_string()]).status().expect("signals");
+        Command::new("kill")
+            .args(["-s", name, &self.process.id().to_string()])
+            .status()
+            .expect("signals");
         let began = Instant::now();
         while began.elapsed() < STOP_WITHIN {
             if let Some(status) = self.process.try_wait().expect("waits") {
@@ -73,7 +83,10 @@ fn a_server_says_where_it_listens_and_stops_when_asked() {
     for signal in ["INT", "TERM"] {
         let port = free_port();
         let mut server = Server::start(&["--port", &port]);
-        assert_eq!(server.banner, format!("Temporal Server:  127.0.0.1:{port}\n"));
+        assert_eq!(
+            server.banner,
+            format!("Temporal Server:  127.0.0.1:{port}\n")
+        );
         let connection = TcpStream::connect(format!("127.0.0.1:{port}")).expect("connects");
         assert!(server.signal(signal).success());
         drop(connection);
@@ -90,19 +103,33 @@ fn a_killed_server_starts_again_and_keeps_its_identity() {
     first.signal("KILL");
     let mut second = Server::start(&flags);
     assert!(second.signal("TERM").success());
-    assert_eq!(std::fs::read(data.join("identity")).expect("an identity"), identity);
+    assert_eq!(
+        std::fs::read(data.join("identity")).expect("an identity"),
+        identity
+    );
 }
 
 #[test]
 fn a_temporary_directory_goes_with_its_server() {
     let temporary = tempfile::tempdir().expect("a directory");
-    let mut process = dev(&["--port", &free_port()]).env("TMPDIR", temporary.path()).spawn().expect("starts");
+    let mut process = dev(&["--port", &free_port()])
+        .env("TMPDIR", temporary.path())
+        .spawn()
+        .expect("starts");
     let mut banner = String::new();
-    BufReader::new(process.stdout.as_mut().expect("piped")).read_line(&mut banner).expect("reads");
+    BufReader::new(process.stdout.as_mut().expect("piped"))
+        .read_line(&mut banner)
+        .expect("reads");
     let mut server = Server { process, banner };
-    assert_eq!(std::fs::read_dir(temporary.path()).expect("lists").count(), 1);
+    assert_eq!(
+        std::fs::read_dir(temporary.path()).expect("lists").count(),
+        1
+    );
     assert!(server.signal("TERM").success());
-    assert_eq!(std::fs::read_dir(temporary.path()).expect("lists").count(), 0);
+    assert_eq!(
+        std::fs::read_dir(temporary.path()).expect("lists").count(),
+        0
+    );
 }
 
 #[test]
@@ -111,9 +138,14 @@ fn a_port_in_use_is_refused_before_anything_is_touched() {
     let port = taken.local_addr().expect("tells").port().to_string();
     let parent = tempfile::tempdir().expect("a directory");
     let data = parent.path().join("data");
-    let output = dev(&["--port", &port, "--db-filename", text(&data)]).output().expect("runs");
+    let output = dev(&["--port", &port, "--db-filename", text(&data)])
+        .output()
+        .expect("runs");
     let sentence = refusal(&output);
-    assert!(sentence.contains("in use") && sentence.contains(&port), "{sentence}");
+    assert!(
+        sentence.contains("in use") && sentence.contains(&port),
+        "{sentence}"
+    );
     assert!(!data.exists());
 }
 
@@ -122,20 +154,42 @@ fn a_directory_in_use_and_a_foreign_one_are_refused() {
     let parent = tempfile::tempdir().expect("a directory");
     let data = parent.path().join("data");
     let _server = Server::start(&["--port", &free_port(), "--db-filename", text(&data)]);
-    let output = dev(&["--port", &free_port(), "--db-filename", text(&data)]).output().expect("runs");
+    let output = dev(&["--port", &free_port(), "--db-filename", text(&data)])
+        .output()
+        .expect("runs");
     assert!(refusal(&output).contains("in use by another server"));
-    let output = dev(&["--port", &free_port(), "--db-filename", text(parent.path())]).output().expect("runs");
+    let output = dev(&["--port", &free_port(), "--db-filename", text(parent.path())])
+        .output()
+        .expect("runs");
     assert!(refusal(&output).contains("holds other files"));
 }
 
 #[test]
 fn unknown_settings_of_sdks_do_no_harm_and_are_logged_once() {
     let setting = "frontend.enableServerVersionCheck=false";
-    let flags =
-        ["--port", &free_port(), "--log-level", "info", "--log-format", "pretty", "--dynamic-config-value", setting];
+    let flags = [
+        "--port",
+        &free_port(),
+        "--log-level",
+        "info",
+        "--log-format",
+        "pretty",
+        "--dynamic-config-value",
+        setting,
+    ];
     let mut server = Server::start(&flags);
     assert!(server.signal("TERM").success());
     let mut log = String::new();
-    server.process.stderr.as_mut().expect("piped").read_to_string(&mut log).expect("reads");
-    assert_eq!(log.matches("frontend.enableServerVersionCheck").count(), 1, "{log}");
+    server
+        .process
+        .stderr
+        .as_mut()
+        .expect("piped")
+        .read_to_string(&mut log)
+        .expect("reads");
+    assert_eq!(
+        log.matches("frontend.enableServerVersionCheck").count(),
+        1,
+        "{log}"
+    );
 }

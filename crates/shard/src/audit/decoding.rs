@@ -17,30 +17,51 @@ use crate::{corrupt, decode};
 /// A row of an entity.
 pub(super) fn check_row(table: Table, value: &[u8]) -> Result<(), StorageError> {
     match table {
-        Table::Execution => decode::<ExecutionRecord>("the pointer to the current run", value).map(drop),
+        Table::Execution => {
+            decode::<ExecutionRecord>("the pointer to the current run", value).map(drop)
+        }
         Table::RunDetails => decode::<RunDetails>("the details of a run", value).map(drop),
         Table::Buffered => decode::<HistoryEvent>("a buffered event", value).map(drop),
-        Table::RequestId | Table::SignalRequest => decode::<RequestIdRecord>("a request id", value).map(drop),
+        Table::RequestId | Table::SignalRequest => {
+            decode::<RequestIdRecord>("a request id", value).map(drop)
+        }
         Table::Update => decode::<UpdateRecord>("an update", value).map(drop),
         Table::ActivityInput | Table::StandaloneActivityInput => {
             decode::<Payloads>("the input of an activity", value).map(drop)
         }
-        Table::ScheduleDefinition => decode::<ScheduleDefinition>("the definition of a schedule", value).map(drop),
-        Table::BatchRequest => decode::<StartBatchOperationRequest>("the request of a batch job", value).map(drop),
-        Table::TaskQueueConfig => decode::<TaskQueueConfig>("a setting of a task queue", value).map(drop),
+        Table::ScheduleDefinition => {
+            decode::<ScheduleDefinition>("the definition of a schedule", value).map(drop)
+        }
+        Table::BatchRequest => {
+            decode::<StartBatchOperationRequest>("the request of a batch job", value).map(drop)
+        }
+        Table::TaskQueueConfig => {
+            decode::<TaskQueueConfig>("a setting of a task queue", value).map(drop)
+        }
         Table::ActivityId => check_length("the pointer to an activity", value, size_of::<i64>()),
         Table::Request | Table::StandaloneActivityRun | Table::StandaloneOperationRun => {
             check_length("a pointer to a run", value, size_of::<u128>())
         }
         // These are compared with other rows in `runs`.
-        Table::Run | Table::History | Table::Activity | Table::UserTimer | Table::UserTimerEvent => Ok(()),
+        Table::Run
+        | Table::History
+        | Table::Activity
+        | Table::UserTimer
+        | Table::UserTimerEvent => Ok(()),
         Table::Child | Table::External | Table::NexusOperation | Table::Callback => Ok(()),
-        Table::Schedule | Table::Batch | Table::StandaloneActivity | Table::StandaloneOperation => Ok(()),
+        Table::Schedule | Table::Batch | Table::StandaloneActivity | Table::StandaloneOperation => {
+            Ok(())
+        }
     }
 }
 
 fn check_length(what: &str, value: &[u8], expected: usize) -> Result<(), StorageError> {
-    let error = || corrupt(what, format!("expected {expected} bytes, got {}", value.len()));
+    let error = || {
+        corrupt(
+            what,
+            format!("expected {expected} bytes, got {}", value.len()),
+        )
+    };
     (value.len() == expected).then_some(()).ok_or_else(error)
 }
 
@@ -52,8 +73,12 @@ pub(super) fn check(auditor: &mut Auditor<'_>) {
         let read = shard.store().scan(&from, &to, &mut |key, value| {
             auditor.count();
             auditor.read(match key.get(4) {
-                Some(&MESSAGE_OUTCOME) => decode::<MessageOutcome>("the outcome of a message", value).map(drop),
-                Some(&MESSAGE_LOW_WATER_MARK) => check_length("the mark of settled messages", value, size_of::<u64>()),
+                Some(&MESSAGE_OUTCOME) => {
+                    decode::<MessageOutcome>("the outcome of a message", value).map(drop)
+                }
+                Some(&MESSAGE_LOW_WATER_MARK) => {
+                    check_length("the mark of settled messages", value, size_of::<u64>())
+                }
                 _ => Ok(()),
             });
             true

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use mainstay_api::record::{
-    ActivityRecord, BatchRecord, CallbackRecord, ListSpace as Space, NexusOperationRecord, RunRecord, ScheduleRecord,
-    StandaloneActivityRecord, TaskRow, TimerRow, VisibilityRecord, task_row, timer_row,
+    ActivityRecord, BatchRecord, CallbackRecord, ListSpace as Space, NexusOperationRecord,
+    RunRecord, ScheduleRecord, StandaloneActivityRecord, TaskRow, TimerRow, VisibilityRecord,
+    task_row, timer_row,
 };
 use mainstay_base::{EntityKind, Slot};
 use mainstay_engine::{EntityKey, Row, Table, is_claim, outbound, standalone, standalone_activity};
@@ -51,16 +52,27 @@ fn tasks(auditor: &mut Auditor<'_>) {
 fn is_awaited(shard: &Shard, row: &TaskRow) -> Result<bool, StorageError> {
     if outbound::is_call(row) {
         let call = shard.read(|store| outbound::read(store, row));
-        return call.map(|call| call.is_some()).map_err(|fault| crate::corrupt("an outbound call", fault));
+        return call
+            .map(|call| call.is_some())
+            .map_err(|fault| crate::corrupt("an outbound call", fault));
     }
-    let run = (row.namespace_id.as_str(), row.workflow_id.as_str(), row.run_id.as_str());
+    let run = (
+        row.namespace_id.as_str(),
+        row.workflow_id.as_str(),
+        row.run_id.as_str(),
+    );
     if row.kind() == task_row::Kind::Activity || is_claim(row) {
         let activity: Option<ActivityRecord> = match row.scheduled_event_id {
             0 => standalone_run(shard, run)?.and_then(|record| record.activity),
             id => shard.row_of_run(run, Table::Activity, &id.to_be_bytes())?,
         };
-        let sequences =
-            |it: ActivityRecord| [it.task_sequence, it.worker_sequence, it.permit.map_or(0, |it| it.sequence)];
+        let sequences = |it: ActivityRecord| {
+            [
+                it.task_sequence,
+                it.worker_sequence,
+                it.permit.map_or(0, |it| it.sequence),
+            ]
+        };
         return Ok(activity.is_some_and(|activity| sequences(activity).contains(&row.sequence)));
     }
     let record: Option<RunRecord> = shard.row_of_run(run, Table::Run, &[])?;
@@ -73,10 +85,17 @@ fn standalone_run(
     shard: &Shard,
     (namespace_id, entity_id, run_id): (&str, &str, &str),
 ) -> Result<Option<StandaloneActivityRecord>, StorageError> {
-    let Some(run) = run_id.parse().ok().filter(|_| EntityKind::Activity.id_of(entity_id) != entity_id) else {
+    let Some(run) = run_id
+        .parse()
+        .ok()
+        .filter(|_| EntityKind::Activity.id_of(entity_id) != entity_id)
+    else {
         return Ok(None);
     };
-    let entity = EntityKey { namespace_id: namespace_id.into(), workflow_id: entity_id.into() };
+    let entity = EntityKey {
+        namespace_id: namespace_id.into(),
+        workflow_id: entity_id.into(),
+    };
     shard.record(&entity, &standalone_activity::row(run))
 }
 
@@ -88,14 +107,28 @@ fn timers(auditor: &mut Auditor<'_>) {
         auditor.count();
         // A deleted schedule is in no list.
         find_damage(auditor, || {
-            Some(EntityKey { namespace_id: row.namespace_id.clone(), workflow_id: row.workflow_id.clone() })
+            Some(EntityKey {
+                namespace_id: row.namespace_id.clone(),
+                workflow_id: row.workflow_id.clone(),
+            })
         });
-        let stranger = || (About::Work, format!("workflow {} has a timer that it never set", row.workflow_id));
-        note(auditor, is_set(shard, &row).map(|is_set| (!is_set).then(stranger)));
+        let stranger = || {
+            (
+                About::Work,
+                format!("workflow {} has a timer that it never set", row.workflow_id),
+            )
+        };
+        note(
+            auditor,
+            is_set(shard, &row).map(|is_set| (!is_set).then(stranger)),
+        );
         true
     });
     if read.is_ok() && of_jobs < auditor.closed_jobs {
-        auditor.found.add(About::Work, "a closed batch job has no timer for the end of its retention".into());
+        auditor.found.add(
+            About::Work,
+            "a closed batch job has no timer for the end of its retention".into(),
+        );
     }
     auditor.read(read);
 }
@@ -103,44 +136,81 @@ fn timers(auditor: &mut Auditor<'_>) {
 /// Whether somebody set this timer.
 fn is_set(shard: &Shard, row: &TimerRow) -> Result<bool, StorageError> {
     use timer_row::Kind;
-    let run = (row.namespace_id.as_str(), row.workflow_id.as_str(), row.run_id.as_str());
-    let entity = EntityKey { namespace_id: row.namespace_id.clone(), workflow_id: row.workflow_id.clone() };
-    let own = |table| Row { table, run: None, id: Vec::new() };
+    let run = (
+        row.namespace_id.as_str(),
+        row.workflow_id.as_str(),
+        row.run_id.as_str(),
+    );
+    let entity = EntityKey {
+        namespace_id: row.namespace_id.clone(),
+        workflow_id: row.workflow_id.clone(),
+    };
+    let own = |table| Row {
+        table,
+        run: None,
+        id: Vec::new(),
+    };
     if let Some(record) = standalone_run(shard, run)? {
-        let mut backoffs = record.callbacks.iter().filter_map(|callback| callback.attempts.as_ref());
-        let is_own = [record.retention_timer_ns, record.activity.unwrap_or_default().timer_ns].contains(&row.due_ns);
+        let mut backoffs = record
+            .callbacks
+            .iter()
+            .filter_map(|callback| callback.attempts.as_ref());
+        let is_own = [
+            record.retention_timer_ns,
+            record.activity.unwrap_or_default().timer_ns,
+        ]
+        .contains(&row.due_ns);
         return Ok(is_own || backoffs.any(|attempts| attempts.next_ns == row.due_ns));
     }
     let record = shard.row_of_run::<RunRecord>(run, Table::Run, &[])?;
     let skipped_ns = record.as_ref().map_or(0, mainstay_engine::skipped_ns);
-    let row = &TimerRow { due_ns: row.due_ns.saturating_add(skipped_ns), ..row.clone() };
+    let row = &TimerRow {
+        due_ns: row.due_ns.saturating_add(skipped_ns),
+        ..row.clone()
+    };
     match row.kind() {
         Kind::Schedule => {
             let schedule: Option<ScheduleRecord> = shard.record(&entity, &own(Table::Schedule))?;
             return Ok(schedule.is_some_and(|schedule| schedule.timer_ns == row.due_ns));
         }
-        Kind::Batch => return Ok(shard.record::<BatchRecord>(&entity, &own(Table::Batch))?.is_some()),
+        Kind::Batch => {
+            return Ok(shard
+                .record::<BatchRecord>(&entity, &own(Table::Batch))?
+                .is_some());
+        }
         Kind::NexusOperation => {
             let operation: Option<NexusOperationRecord> =
                 shard.row_of_run(run, Table::NexusOperation, &row.id.to_be_bytes())?;
             return Ok(operation.is_some_and(|operation| operation.timer_ns == row.due_ns));
         }
         Kind::Callback => {
-            let callback: Option<CallbackRecord> = shard.row_of_run(run, Table::Callback, &row.id.to_be_bytes())?;
-            return Ok(callback.and_then(|callback| callback.attempts).is_some_and(|it| it.next_ns == row.due_ns));
+            let callback: Option<CallbackRecord> =
+                shard.row_of_run(run, Table::Callback, &row.id.to_be_bytes())?;
+            return Ok(callback
+                .and_then(|callback| callback.attempts)
+                .is_some_and(|it| it.next_ns == row.due_ns));
         }
         Kind::StandaloneOperation | Kind::StandaloneRetention => {
             let read = shard.read(|store| standalone::read(store, &entity, &row.run_id));
-            let Ok(record) = read.map_err(|fault| crate::corrupt("an operation", fault))? else { return Ok(false) };
-            return Ok([record.retention_timer_ns, record.operation.unwrap_or_default().timer_ns].contains(&row.due_ns));
+            let Ok(record) = read.map_err(|fault| crate::corrupt("an operation", fault))? else {
+                return Ok(false);
+            };
+            return Ok([
+                record.retention_timer_ns,
+                record.operation.unwrap_or_default().timer_ns,
+            ]
+            .contains(&row.due_ns));
         }
         Kind::Activity => {
-            let activity: Option<ActivityRecord> = shard.row_of_run(run, Table::Activity, &row.id.to_be_bytes())?;
+            let activity: Option<ActivityRecord> =
+                shard.row_of_run(run, Table::Activity, &row.id.to_be_bytes())?;
             return Ok(activity.is_some_and(|activity| activity.timer_ns == row.due_ns));
         }
         _ => {}
     }
-    let Some(record) = record else { return Ok(false) };
+    let Some(record) = record else {
+        return Ok(false);
+    };
     let due_ns = match row.kind() {
         Kind::FastForward => record.clock.map_or(0, |clock| clock.timer_ns),
         Kind::RunTimeout => record.run_timer_ns,
@@ -167,18 +237,29 @@ fn lists(auditor: &mut Auditor<'_>) {
     let from = shard.keys().lists();
     let read = shard.store().scan(&from, &after(&from), &mut |key, value| {
         auditor.count();
-        find_damage(auditor, || Some(listed::entity_of(&decode("a list row", value).ok()?)));
+        find_damage(auditor, || {
+            Some(listed::entity_of(&decode("a list row", value).ok()?))
+        });
         let looked = list_row(shard, key, value, &mut listed);
-        note(auditor, looked.map(|text| text.map(|text| (About::Lists, text))));
+        note(
+            auditor,
+            looked.map(|text| text.map(|text| (About::Lists, text))),
+        );
         true
     });
     auditor.read(read);
     let runs = auditor.found.open + auditor.found.closed;
     if listed.runs != runs {
-        auditor.found.add(About::Lists, format!("lists have {} runs, and there are {runs}", listed.runs));
+        auditor.found.add(
+            About::Lists,
+            format!("lists have {} runs, and there are {runs}", listed.runs),
+        );
     }
     let spaces = shard.keys().of_lists();
-    for ((prefix, what), expected) in spaces.iter().zip([listed.rows, listed.runs, listed.postings]) {
+    for ((prefix, what), expected) in spaces
+        .iter()
+        .zip([listed.rows, listed.runs, listed.postings])
+    {
         let mut count = 0;
         let read = shard.store().scan(prefix, &after(prefix), &mut |_, _| {
             auditor.count();
@@ -187,19 +268,27 @@ fn lists(auditor: &mut Auditor<'_>) {
         });
         auditor.read(read);
         if count != expected {
-            auditor.found.add(About::Lists, format!("lists have {count} {what}, and should have {expected}"));
+            auditor.found.add(
+                About::Lists,
+                format!("lists have {count} {what}, and should have {expected}"),
+            );
         }
     }
     let prefix = shard.keys().all_counters();
     let mut counters = BTreeMap::new();
-    let read = shard.store().scan(&prefix, &after(&prefix), &mut |key, value| {
-        let count = <[u8; 8]>::try_from(value).map_or(-1, i64::from_be_bytes);
-        counters.insert(key.to_vec(), count);
-        true
-    });
+    let read = shard
+        .store()
+        .scan(&prefix, &after(&prefix), &mut |key, value| {
+            let count = <[u8; 8]>::try_from(value).map_or(-1, i64::from_be_bytes);
+            counters.insert(key.to_vec(), count);
+            true
+        });
     auditor.read(read);
     if counters != listed.counters {
-        auditor.found.add(About::Lists, "the number of runs with each status is wrong".into());
+        auditor.found.add(
+            About::Lists,
+            "the number of runs with each status is wrong".into(),
+        );
     }
 }
 
@@ -208,11 +297,19 @@ fn find_damage(auditor: &mut Auditor<'_>, named: impl FnOnce() -> Option<EntityK
     if auditor.damaged_slots.is_empty() || auditor.found.damaged.len() >= DAMAGED_MAX {
         return;
     }
-    let is_suspect =
-        |it: &EntityKey| auditor.damaged_slots.contains(&Slot::of(&it.namespace_id, &it.workflow_id).get());
-    let Some(entity) = named().filter(is_suspect) else { return };
+    let is_suspect = |it: &EntityKey| {
+        auditor
+            .damaged_slots
+            .contains(&Slot::of(&it.namespace_id, &it.workflow_id).get())
+    };
+    let Some(entity) = named().filter(is_suspect) else {
+        return;
+    };
     if auditor.shard.rows_of(&entity, &mut |_| {}).is_err() {
-        auditor.found.damaged.insert((entity.namespace_id, entity.workflow_id));
+        auditor
+            .found
+            .damaged
+            .insert((entity.namespace_id, entity.workflow_id));
     }
 }
 
@@ -226,14 +323,27 @@ fn list_row(
     let row: VisibilityRecord = decode("a list row", value)?;
     let keys = shard.keys();
     listed.rows += 1;
-    let wrong = |text: &str| Ok(Some(format!("workflow {}, run {}: {text}", row.workflow_id, row.run_id)));
-    if shard.store().get(&keys.listed(&row.namespace_id, &row.run_id))?.as_deref() != Some(key) {
+    let wrong = |text: &str| {
+        Ok(Some(format!(
+            "workflow {}, run {}: {text}",
+            row.workflow_id, row.run_id
+        )))
+    };
+    if shard
+        .store()
+        .get(&keys.listed(&row.namespace_id, &row.run_id))?
+        .as_deref()
+        != Some(key)
+    {
         return wrong("it is listed where nothing leads");
     }
     let postings = listed::posting_keys(keys, &row);
     listed.postings += postings.len() as u64;
     if is_counted(&row) {
-        *listed.counters.entry(listed::counter(keys, &row)?).or_default() += 1;
+        *listed
+            .counters
+            .entry(listed::counter(keys, &row)?)
+            .or_default() += 1;
     }
     for posting in postings {
         if shard.store().get(&posting)?.is_none() {
@@ -244,7 +354,11 @@ fn list_row(
         return Ok(None);
     }
     listed.runs += 1;
-    let run = (row.namespace_id.as_str(), row.workflow_id.as_str(), row.run_id.as_str());
+    let run = (
+        row.namespace_id.as_str(),
+        row.workflow_id.as_str(),
+        row.run_id.as_str(),
+    );
     match shard.row_of_run::<RunRecord>(run, Table::Run, &[])? {
         None => wrong("it is listed, and does not exist"),
         Some(record) if record.status != row.status || record.close_ns != row.close_ns => {

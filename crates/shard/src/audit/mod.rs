@@ -69,7 +69,9 @@ impl Audit {
 impl Audit {
     fn forget(&mut self, kinds: &[About]) {
         self.problems.retain(|(about, _)| !kinds.contains(about));
-        kinds.iter().for_each(|about| self.counts[*about as usize] = 0);
+        kinds
+            .iter()
+            .for_each(|about| self.counts[*about as usize] = 0);
     }
 }
 
@@ -105,13 +107,20 @@ impl Shard {
     /// Reads and compares all rows of the shard. In the middle of a split there are rows that belong to nobody yet, so then they are only
     /// read.
     pub fn audit(&self, progress: &mut dyn FnMut(u64)) -> Audit {
-        let mut auditor =
-            Auditor { shard: self, found: Audit::default(), damaged_slots: BTreeSet::new(), closed_jobs: 0, progress };
+        let mut auditor = Auditor {
+            shard: self,
+            found: Audit::default(),
+            damaged_slots: BTreeSet::new(),
+            closed_jobs: 0,
+            progress,
+        };
         runs::check(&mut auditor);
         indexes::check(&mut auditor);
         decoding::check(&mut auditor);
         if !self.serving().is_ok_and(|serving| !serving.is_splitting()) {
-            auditor.found.forget(&[About::History, About::Work, About::Lists]);
+            auditor
+                .found
+                .forget(&[About::History, About::Work, About::Lists]);
         } else if auditor.found.counts[About::Rows as usize] > 0 {
             // What cannot be read is missing in the lists, too.
             auditor.found.forget(&[About::Lists]);
@@ -132,7 +141,11 @@ impl Shard {
     ///
     /// # Errors
     /// As [`Shard::rows`].
-    pub fn rows_of(&self, entity: &EntityKey, visit: &mut dyn FnMut(Row)) -> Result<(), StorageError> {
+    pub fn rows_of(
+        &self,
+        entity: &EntityKey,
+        visit: &mut dyn FnMut(Row),
+    ) -> Result<(), StorageError> {
         let from = self.keys().entity(entity);
         self.rows_between(&from, &after(&from), &mut |_, row, _| visit(row))
     }
@@ -144,21 +157,28 @@ impl Shard {
         visit: &mut dyn FnMut(EntityKey, Row, Bytes),
     ) -> Result<(), StorageError> {
         let mut failed = None;
-        self.store().scan(from, to, &mut |key, value| match self.keys().read_row(key) {
-            Some((entity, row)) => {
-                visit(entity, row, Bytes::copy_from_slice(value));
-                true
-            }
-            None => {
-                failed = Some(corrupt("a key of an entity", format!("{key:02x?}")));
-                false
-            }
-        })?;
+        self.store().scan(
+            from,
+            to,
+            &mut |key, value| match self.keys().read_row(key) {
+                Some((entity, row)) => {
+                    visit(entity, row, Bytes::copy_from_slice(value));
+                    true
+                }
+                None => {
+                    failed = Some(corrupt("a key of an entity", format!("{key:02x?}")));
+                    false
+                }
+            },
+        )?;
         failed.map_or(Ok(()), Err)
     }
 
     /// As [`Shard::rows`], but goes on behind what cannot be read, with the next slot. Answers the failures and their slots.
-    fn readable_rows(&self, visit: &mut dyn FnMut(EntityKey, Row, Bytes)) -> (Vec<StorageError>, BTreeSet<u16>) {
+    fn readable_rows(
+        &self,
+        visit: &mut dyn FnMut(EntityKey, Row, Bytes),
+    ) -> (Vec<StorageError>, BTreeSet<u16>) {
         let prefix = self.keys().entities();
         let (mut slot, mut failures, mut slots) = (0, Vec::new(), BTreeSet::new());
         while slot < SLOT_COUNT {

@@ -26,7 +26,12 @@ impl Shard {
     pub fn rebuild_lists(&self) -> Result<u64, StorageError> {
         let (store, keys) = (self.store(), self.keys());
         let mut batch = StateBatch::new();
-        for prefix in keys.of_lists().into_iter().map(|(prefix, _)| prefix).chain([keys.all_counters()]) {
+        for prefix in keys
+            .of_lists()
+            .into_iter()
+            .map(|(prefix, _)| prefix)
+            .chain([keys.all_counters()])
+        {
             batch.delete_range(prefix.clone(), after(&prefix));
         }
         store.write(batch)?;
@@ -37,7 +42,10 @@ impl Shard {
                 if row.space() != Space::Unspecified {
                     // Schedules and batch jobs are few.
                     kept.push(row);
-                } else if self.listed_again(&row)?.is_none_or(|now| keys.list_row(&now) != key) {
+                } else if self
+                    .listed_again(&row)?
+                    .is_none_or(|now| keys.list_row(&now) != key)
+                {
                     removed.delete(key);
                 }
                 Ok(())
@@ -51,17 +59,28 @@ impl Shard {
         let mut put = |rows: &mut Vec<VisibilityRecord>| {
             let mut overlay = Overlay::new(keys, store);
             count += rows.len() as u64;
-            rows.drain(..).try_for_each(|row| listed::put(&mut overlay, &row))?;
+            rows.drain(..)
+                .try_for_each(|row| listed::put(&mut overlay, &row))?;
             store.write(overlay.into_batch())
         };
         put(&mut kept)?;
         let (mut rows, mut failed) = (Vec::new(), None);
         self.rows(&mut |entity, row, value| {
-            let Some(run) = row.run.filter(|_| row.table == Table::Run && failed.is_none()) else { return };
-            let made = decode::<RunRecord>("a run", &value).and_then(|record| self.listed_as(&entity, run, record));
+            let Some(run) = row
+                .run
+                .filter(|_| row.table == Table::Run && failed.is_none())
+            else {
+                return;
+            };
+            let made = decode::<RunRecord>("a run", &value)
+                .and_then(|record| self.listed_as(&entity, run, record));
             let written = made.and_then(|row| {
                 rows.push(row);
-                if rows.len() < TOGETHER { Ok(()) } else { put(&mut rows) }
+                if rows.len() < TOGETHER {
+                    Ok(())
+                } else {
+                    put(&mut rows)
+                }
             });
             failed = written.err();
         })?;
@@ -72,19 +91,41 @@ impl Shard {
     }
 
     /// What lists should have in place of a row; none if there is no such run.
-    fn listed_again(&self, row: &VisibilityRecord) -> Result<Option<VisibilityRecord>, StorageError> {
-        let entity = EntityKey { namespace_id: row.namespace_id.clone(), workflow_id: row.workflow_id.clone() };
-        let Ok(run) = row.run_id.parse() else { return Ok(None) };
-        self.run(&entity, run)?.map(|record| self.listed_as(&entity, run, record)).transpose()
+    fn listed_again(
+        &self,
+        row: &VisibilityRecord,
+    ) -> Result<Option<VisibilityRecord>, StorageError> {
+        let entity = EntityKey {
+            namespace_id: row.namespace_id.clone(),
+            workflow_id: row.workflow_id.clone(),
+        };
+        let Ok(run) = row.run_id.parse() else {
+            return Ok(None);
+        };
+        self.run(&entity, run)?
+            .map(|record| self.listed_as(&entity, run, record))
+            .transpose()
     }
 
-    fn listed_as(&self, entity: &EntityKey, run: RunId, record: RunRecord) -> Result<VisibilityRecord, StorageError> {
-        let details: Option<RunDetails> =
-            self.record(entity, &Row { table: Table::RunDetails, run: Some(run), id: Vec::new() })?;
+    fn listed_as(
+        &self,
+        entity: &EntityKey,
+        run: RunId,
+        record: RunRecord,
+    ) -> Result<VisibilityRecord, StorageError> {
+        let details: Option<RunDetails> = self.record(
+            entity,
+            &Row {
+                table: Table::RunDetails,
+                run: Some(run),
+                id: Vec::new(),
+            },
+        )?;
         let mut row = listed_run(entity, record, details.unwrap_or_default());
         // A closed run may still hear of others, and lists have the count as it was when the run closed.
         if let Some(known) = self.store().get(&self.keys().list_row(&row))? {
-            row.state_transition_count = decode::<VisibilityRecord>("a list row", &known)?.state_transition_count;
+            row.state_transition_count =
+                decode::<VisibilityRecord>("a list row", &known)?.state_transition_count;
         }
         Ok(row)
     }
@@ -117,14 +158,25 @@ impl Shard {
         let runs = keys.listed_by_workflow(&entity.namespace_id, &entity.workflow_id);
         let mut ids = Vec::new();
         store.scan(&runs, &after(&runs), &mut |key, _| {
-            ids.extend(key.get(runs.len()..).and_then(|id| String::from_utf8(id.to_vec()).ok()));
+            ids.extend(
+                key.get(runs.len()..)
+                    .and_then(|id| String::from_utf8(id.to_vec()).ok()),
+            );
             true
         })?;
         for run_id in ids {
-            let EntityKey { namespace_id, workflow_id } = entity.clone();
+            let EntityKey {
+                namespace_id,
+                workflow_id,
+            } = entity.clone();
             listed::remove(
                 &mut overlay,
-                &VisibilityRecord { namespace_id, workflow_id, run_id, ..VisibilityRecord::default() },
+                &VisibilityRecord {
+                    namespace_id,
+                    workflow_id,
+                    run_id,
+                    ..VisibilityRecord::default()
+                },
             )?;
         }
         listed::remove_unindexed(&mut overlay, entity)?;
@@ -157,9 +209,19 @@ impl Shard {
                 Err(error) => return Err(error),
             }
             // It goes on with the slot behind the last row that could be read.
-            let last = copied.last.strip_prefix(entities.as_slice()).and_then(|key| key.first_chunk::<2>());
+            let last = copied
+                .last
+                .strip_prefix(entities.as_slice())
+                .and_then(|key| key.first_chunk::<2>());
             slot = slot.max(last.map_or(0, |last| u16::from_be_bytes(*last)));
-            interrupted.insert(slot, if last.is_some() { copied.last.clone() } else { from });
+            interrupted.insert(
+                slot,
+                if last.is_some() {
+                    copied.last.clone()
+                } else {
+                    from
+                },
+            );
             slot += 1;
         }
         for entity in self.entities_behind(&interrupted)? {
@@ -175,7 +237,10 @@ impl Shard {
 
     /// The entities that come after the given key of their slot. A scan cannot get past damage to find them, but lists name most,
     /// timers the deleted schedules, and namespaces their settings.
-    fn entities_behind(&self, slots: &BTreeMap<u16, Vec<u8>>) -> Result<BTreeSet<EntityKey>, StorageError> {
+    fn entities_behind(
+        &self,
+        slots: &BTreeMap<u16, Vec<u8>>,
+    ) -> Result<BTreeSet<EntityKey>, StorageError> {
         let (from, mut found) = (self.keys().lists(), BTreeSet::new());
         let mut consider = |entity: EntityKey| {
             let reached = slots.get(&Slot::of(&entity.namespace_id, &entity.workflow_id).get());
@@ -184,11 +249,18 @@ impl Shard {
             }
             true
         };
-        self.records("a list row", &from, &after(&from), &mut |row| consider(listed::entity_of(&row)))?;
-        self.timers_from(i64::MIN, &mut |row| {
-            consider(EntityKey { namespace_id: row.namespace_id, workflow_id: row.workflow_id })
+        self.records("a list row", &from, &after(&from), &mut |row| {
+            consider(listed::entity_of(&row))
         })?;
-        self.queue_settings()?.into_iter().for_each(|entity| _ = consider(entity));
+        self.timers_from(i64::MIN, &mut |row| {
+            consider(EntityKey {
+                namespace_id: row.namespace_id,
+                workflow_id: row.workflow_id,
+            })
+        })?;
+        self.queue_settings()?
+            .into_iter()
+            .for_each(|entity| _ = consider(entity));
         Ok(found)
     }
 
@@ -196,7 +268,10 @@ impl Shard {
         let mut all = Vec::new();
         if self.keys().0 == METADATA_GROUP {
             self.namespaces(&mut |namespace| {
-                all.push(EntityKey { namespace_id: namespace.id, workflow_id: String::new() });
+                all.push(EntityKey {
+                    namespace_id: namespace.id,
+                    workflow_id: String::new(),
+                });
                 true
             })?;
         }
@@ -208,14 +283,20 @@ impl Shard {
     /// # Errors
     /// If the namespaces cannot be read.
     pub fn damaged_queue_settings(&self) -> Result<Vec<String>, StorageError> {
-        let damaged = self.queue_settings()?.into_iter().filter(|entity| self.rows_of(entity, &mut |_| {}).is_err());
+        let damaged = self
+            .queue_settings()?
+            .into_iter()
+            .filter(|entity| self.rows_of(entity, &mut |_| {}).is_err());
         Ok(damaged.map(|entity| entity.namespace_id).collect())
     }
 
     /// Whether [`Shard::salvage`] can read what it must.
     #[must_use]
     pub fn can_be_salvaged(&self) -> bool {
-        self.keys().originals().iter().all(|(from, to)| self.is_readable(from, to))
+        self.keys()
+            .originals()
+            .iter()
+            .all(|(from, to)| self.is_readable(from, to))
     }
 
     /// Whether all rows can be read.
@@ -278,16 +359,30 @@ mod tests {
             self.0.get(key)
         }
 
-        fn scan(&self, from: &[u8], to: &[u8], visit: mainstay_storage::Visit<'_>) -> Result<(), StorageError> {
+        fn scan(
+            &self,
+            from: &[u8],
+            to: &[u8],
+            visit: mainstay_storage::Visit<'_>,
+        ) -> Result<(), StorageError> {
             let mut is_damaged = false;
             self.0.scan(from, to, &mut |key, value| {
                 is_damaged = key.starts_with(&self.1);
                 !is_damaged && visit(key, value)
             })?;
-            if is_damaged { Err(crate::corrupt("a block", "checksum mismatch")) } else { Ok(()) }
+            if is_damaged {
+                Err(crate::corrupt("a block", "checksum mismatch"))
+            } else {
+                Ok(())
+            }
         }
 
-        fn scan_reverse(&self, from: &[u8], to: &[u8], visit: mainstay_storage::Visit<'_>) -> Result<(), StorageError> {
+        fn scan_reverse(
+            &self,
+            from: &[u8],
+            to: &[u8],
+            visit: mainstay_storage::Visit<'_>,
+        ) -> Result<(), StorageError> {
             self.0.scan_reverse(from, to, visit)
         }
     }
@@ -319,37 +414,88 @@ mod tests {
     }
 
     fn with_workflows(ids: &[String]) -> Arc<MemoryState> {
-        let namespace = NamespaceRecord { id: "n".into(), name: "default".into(), revision: 1, ..Default::default() };
+        let namespace = NamespaceRecord {
+            id: "n".into(),
+            name: "default".into(),
+            revision: 1,
+            ..Default::default()
+        };
         let starts = ids.iter().map(|id| {
-            let task_queue = Some(TaskQueue { name: "q".into(), ..TaskQueue::default() });
-            let request = StartWorkflowExecutionRequest { workflow_id: id.clone(), task_queue, ..Default::default() };
-            (id.clone(), Op::StartWorkflow(StartWorkflow { request: Some(request) }))
+            let task_queue = Some(TaskQueue {
+                name: "q".into(),
+                ..TaskQueue::default()
+            });
+            let request = StartWorkflowExecutionRequest {
+                workflow_id: id.clone(),
+                task_queue,
+                ..Default::default()
+            };
+            (
+                id.clone(),
+                Op::StartWorkflow(StartWorkflow {
+                    request: Some(request),
+                }),
+            )
         });
-        let ops = [(String::new(), Op::PutNamespace(PutNamespace { namespace: Some(namespace) }))].into_iter();
-        let entries = (1..).zip(ops.chain(starts)).map(|(index, (workflow_id, op))| {
-            let command = Some(Command { namespace_id: "n".into(), workflow_id, op: Some(op), ..Command::default() });
-            let entry = Entry { now_ns: 10, seed_low: index, version: 1, command, ..Entry::default() };
-            (index, entry.encode_to_vec().into())
-        });
+        let ops = [(
+            String::new(),
+            Op::PutNamespace(PutNamespace {
+                namespace: Some(namespace),
+            }),
+        )]
+        .into_iter();
+        let entries = (1..)
+            .zip(ops.chain(starts))
+            .map(|(index, (workflow_id, op))| {
+                let command = Some(Command {
+                    namespace_id: "n".into(),
+                    workflow_id,
+                    op: Some(op),
+                    ..Command::default()
+                });
+                let entry = Entry {
+                    now_ns: 10,
+                    seed_low: index,
+                    version: 1,
+                    command,
+                    ..Entry::default()
+                };
+                (index, entry.encode_to_vec().into())
+            });
         let state = Arc::new(MemoryState::default());
-        Shard::new(1, state.clone()).apply(&entries.collect::<Vec<_>>(), Bytes::from_static(b"mark")).expect("applies");
+        Shard::new(1, state.clone())
+            .apply(&entries.collect::<Vec<_>>(), Bytes::from_static(b"mark"))
+            .expect("applies");
         state
     }
 
     #[test]
     fn workflows_that_share_a_slot_with_a_damaged_one_are_salvaged() {
-        let ids = (0..).map(|number| format!("w{number}")).filter(|id| Slot::of("n", id) == Slot::of("n", "w0"));
+        let ids = (0..)
+            .map(|number| format!("w{number}"))
+            .filter(|id| Slot::of("n", id) == Slot::of("n", "w0"));
         let ids: Vec<String> = ids.take(3).collect();
         for id in &ids {
-            let (state, entity) =
-                (with_workflows(&ids), EntityKey { namespace_id: "n".into(), workflow_id: id.clone() });
+            let (state, entity) = (
+                with_workflows(&ids),
+                EntityKey {
+                    namespace_id: "n".into(),
+                    workflow_id: id.clone(),
+                },
+            );
             let prefix = crate::keys::Keys(1).entity(&entity);
             let copy: Arc<dyn StateStore> = Arc::new(MemoryState::default());
-            Shard::new(1, Arc::new(DamagedState(state, prefix))).salvage(&copy).expect("copies");
+            Shard::new(1, Arc::new(DamagedState(state, prefix)))
+                .salvage(&copy)
+                .expect("copies");
             let copy = Shard::new(1, copy);
             copy.drop_entity(&entity).expect("drops");
             let found = copy.audit(&mut |_| {});
-            assert_eq!((found.problems, found.open), (Vec::new(), 2), "{id} is damaged");
+            assert_eq!(
+                (found.problems, found.open),
+                (Vec::new(), 2),
+                "{id} is damaged"
+            );
         }
     }
 }

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use mainstay_api::RawHistory;
 use mainstay_api::record::{
-    ActivityRecord, BatchRecord, CallbackRecord, ChildRecord, ExternalRecord, NamespaceRecord, NexusOperationRecord,
-    RunRecord, ScheduleRecord, StandaloneActivityRecord, StandaloneOperationRecord, TaskRow, TimerRow, UserTimerRecord,
-    task_row, timer_row,
+    ActivityRecord, BatchRecord, CallbackRecord, ChildRecord, ExternalRecord, NamespaceRecord,
+    NexusOperationRecord, RunRecord, ScheduleRecord, StandaloneActivityRecord,
+    StandaloneOperationRecord, TaskRow, TimerRow, UserTimerRecord, task_row, timer_row,
 };
 use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_api::wire::NamedMessage;
@@ -44,12 +44,17 @@ pub(super) fn check(auditor: &mut Auditor<'_>) {
                 let checked = decoding::check_row(row.table, &value)
                     .and_then(|()| check_other_entity(auditor, entity.clone(), row.table, &value));
                 if let Err(error) = checked {
-                    auditor.found.add(About::Rows, format!("{:?}: {error}", entity.workflow_id));
+                    auditor
+                        .found
+                        .add(About::Rows, format!("{:?}: {error}", entity.workflow_id));
                 }
             }
             return;
         };
-        if current.as_ref().is_none_or(|run| run.id != id || run.entity != entity) {
+        if current
+            .as_ref()
+            .is_none_or(|run| run.id != id || run.entity != entity)
+        {
             finish(auditor, current.replace(Run::new(entity, id)));
         }
         if let Some(run) = &mut current
@@ -60,7 +65,9 @@ pub(super) fn check(auditor: &mut Auditor<'_>) {
     });
     finish(auditor, current);
     auditor.damaged_slots = slots;
-    failures.into_iter().for_each(|error| auditor.read(Err(error)));
+    failures
+        .into_iter()
+        .for_each(|error| auditor.read(Err(error)));
 }
 
 /// A standalone activity or operation, or a batch job.
@@ -84,7 +91,10 @@ fn check_other_entity(
                 run.expect_pointer(shard, Table::StandaloneActivityRun)?;
             }
             run.check_activity(shard, &record.activity.unwrap_or_default())?;
-            record.callbacks.iter().try_for_each(|callback| run.check_callback(shard, callback))?;
+            record
+                .callbacks
+                .iter()
+                .try_for_each(|callback| run.check_callback(shard, callback))?;
             (run, timer_row::Kind::Retention, record.retention_timer_ns)
         }
         Table::StandaloneOperation => {
@@ -94,12 +104,23 @@ fn check_other_entity(
                 run.expect_pointer(shard, Table::StandaloneOperationRun)?;
             }
             run.check_operation(shard, &record.operation.unwrap_or_default())?;
-            (run, timer_row::Kind::StandaloneRetention, record.retention_timer_ns)
+            (
+                run,
+                timer_row::Kind::StandaloneRetention,
+                record.retention_timer_ns,
+            )
         }
         Table::Batch => {
-            auditor.closed_jobs += u64::from(decode::<BatchRecord>("a batch job", value)?.close_ns != 0);
+            auditor.closed_jobs +=
+                u64::from(decode::<BatchRecord>("a batch job", value)?.close_ns != 0);
             if !has_row(shard, &entity, Table::BatchRequest)? {
-                auditor.found.add(About::Work, format!("the request of batch job {:?} is missing", entity.workflow_id));
+                auditor.found.add(
+                    About::Work,
+                    format!(
+                        "the request of batch job {:?} is missing",
+                        entity.workflow_id
+                    ),
+                );
             }
             return Ok(());
         }
@@ -109,14 +130,19 @@ fn check_other_entity(
         run.expect_timer(shard, retention, 0, due_ns, "the end of its retention")?;
     }
     for (about, text) in run.problems {
-        auditor.found.add(about, format!("standalone run {}: {text}", run.id));
+        auditor
+            .found
+            .add(about, format!("standalone run {}: {text}", run.id));
     }
     Ok(())
 }
 
 /// Whether an entity has the row of this table that belongs to no run and has no id.
 fn has_row(shard: &Shard, entity: &EntityKey, table: Table) -> Result<bool, StorageError> {
-    Ok(shard.store().get(&shard.keys().rows(entity, table, None))?.is_some())
+    Ok(shard
+        .store()
+        .get(&shard.keys().rows(entity, table, None))?
+        .is_some())
 }
 
 /// A schedule without its definition or its timer would never act again.
@@ -124,7 +150,10 @@ fn check_schedule(auditor: &mut Auditor<'_>, entity: &EntityKey, value: &[u8]) {
     let shard = auditor.shard;
     let found = decode::<ScheduleRecord>("a schedule", value).and_then(|schedule| {
         if !has_row(shard, entity, Table::ScheduleDefinition)? {
-            return Ok(Some(format!("the definition of schedule {} is missing", schedule.schedule_id)));
+            return Ok(Some(format!(
+                "the definition of schedule {} is missing",
+                schedule.schedule_id
+            )));
         }
         let row = TimerRow {
             due_ns: schedule.timer_ns,
@@ -134,8 +163,14 @@ fn check_schedule(auditor: &mut Auditor<'_>, entity: &EntityKey, value: &[u8]) {
             kind: timer_row::Kind::Schedule as i32,
             id: 0,
         };
-        let has_timer = schedule.timer_ns == 0 || shard.store().get(&shard.keys().timer(&row))?.is_some();
-        Ok((!has_timer).then(|| format!("schedule {} has no timer, and would not act again", schedule.schedule_id)))
+        let has_timer =
+            schedule.timer_ns == 0 || shard.store().get(&shard.keys().timer(&row))?.is_some();
+        Ok((!has_timer).then(|| {
+            format!(
+                "schedule {} has no timer, and would not act again",
+                schedule.schedule_id
+            )
+        }))
     });
     match found {
         Ok(None) => {}
@@ -153,7 +188,13 @@ fn finish(auditor: &mut Auditor<'_>, run: Option<Run>) {
         None => {}
     }
     for (about, text) in run.problems {
-        auditor.found.add(about, format!("workflow {}, run {}: {text}", run.entity.workflow_id, run.id));
+        auditor.found.add(
+            about,
+            format!(
+                "workflow {}, run {}: {text}",
+                run.entity.workflow_id, run.id
+            ),
+        );
     }
 }
 
@@ -172,7 +213,9 @@ impl Run {
     }
 
     fn is_open(&self) -> bool {
-        self.record.as_ref().is_some_and(|record| record.close_ns == 0)
+        self.record
+            .as_ref()
+            .is_some_and(|record| record.close_ns == 0)
     }
 
     fn take(&mut self, shard: &Shard, row: &Row, value: &[u8]) -> Result<(), StorageError> {
@@ -197,18 +240,38 @@ impl Run {
             Table::UserTimer => {
                 let timer: UserTimerRecord = decode("a timer", value)?;
                 let (kind, id) = (timer_row::Kind::UserTimer, timer.started_event_id);
-                self.expect_timer(shard, kind, id, timer.due_ns, &format!("timer {}", timer.timer_id))?;
+                self.expect_timer(
+                    shard,
+                    kind,
+                    id,
+                    timer.due_ns,
+                    &format!("timer {}", timer.timer_id),
+                )?;
             }
             Table::UserTimerEvent => {
-                let timer = Row { table: Table::UserTimer, run: Some(self.id), id: value.to_vec() };
-                if self.is_open() && shard.store().get(&shard.keys().row(&self.entity, &timer))?.is_none() {
-                    self.problems.push((About::Work, "the event of a timer leads to no timer".into()));
+                let timer = Row {
+                    table: Table::UserTimer,
+                    run: Some(self.id),
+                    id: value.to_vec(),
+                };
+                if self.is_open()
+                    && shard
+                        .store()
+                        .get(&shard.keys().row(&self.entity, &timer))?
+                        .is_none()
+                {
+                    self.problems
+                        .push((About::Work, "the event of a timer leads to no timer".into()));
                 }
             }
             Table::Child => {
                 let child: ChildRecord = decode("a child", value)?;
                 if child.run_id.is_empty() {
-                    self.expect_message(shard, child.sequence, &format!("the start of child {}", child.workflow_id))?;
+                    self.expect_message(
+                        shard,
+                        child.sequence,
+                        &format!("the start of child {}", child.workflow_id),
+                    )?;
                 }
             }
             Table::External => {
@@ -229,21 +292,32 @@ impl Run {
     }
 
     fn take_batch(&mut self, id: &[u8], batch: &RawHistory) -> Result<(), StorageError> {
-        let first = <[u8; 8]>::try_from(id).map(i64::from_be_bytes).unwrap_or_default();
+        let first = <[u8; 8]>::try_from(id)
+            .map(i64::from_be_bytes)
+            .unwrap_or_default();
         if first != self.next_event_id {
-            let missing = format!("its history lacks the events from {} to {}", self.next_event_id, first - 1);
+            let missing = format!(
+                "its history lacks the events from {} to {}",
+                self.next_event_id,
+                first - 1
+            );
             self.problems.push((About::History, missing));
             self.next_event_id = first;
         }
         for encoded in &batch.events {
             let event: HistoryEvent = decode("an event", encoded)?;
             if event.event_id != self.next_event_id {
-                let wrong =
-                    format!("event {} of its history is where {} should be", event.event_id, self.next_event_id);
+                let wrong = format!(
+                    "event {} of its history is where {} should be",
+                    event.event_id, self.next_event_id
+                );
                 self.problems.push((About::History, wrong));
             }
             if self.has_ended {
-                self.problems.push((About::History, format!("event {} follows its end", event.event_id)));
+                self.problems.push((
+                    About::History,
+                    format!("event {} follows its end", event.event_id),
+                ));
             }
             self.next_event_id = event.event_id + 1;
             self.history_bytes += encoded.len() as i64;
@@ -254,7 +328,8 @@ impl Run {
 
     fn compare(&mut self) {
         let Some(record) = &self.record else {
-            self.problems.push((About::Rows, "it has rows, and its record is missing".into()));
+            self.problems
+                .push((About::Rows, "it has rows, and its record is missing".into()));
             return;
         };
         let rows = |table| self.rows.get(&table).copied().unwrap_or_default();
@@ -263,16 +338,42 @@ impl Run {
                 self.problems.push((About::History, text.to_owned()));
             }
         };
-        must(record.next_event_id == self.next_event_id, "its history has another length than its record says");
-        must(record.history_size_bytes == self.history_bytes, "its history has another size than its record says");
-        must((record.close_ns != 0) == self.has_ended, "its record and its history disagree on whether it has ended");
-        must(record.activity_count == rows(Table::Activity), "it has not as many activities as its record says");
-        must(record.timer_count == rows(Table::UserTimer), "it has not as many timers as its record says");
-        must(record.buffered_count == rows(Table::Buffered), "it has not as many buffered events as its record says");
+        must(
+            record.next_event_id == self.next_event_id,
+            "its history has another length than its record says",
+        );
+        must(
+            record.history_size_bytes == self.history_bytes,
+            "its history has another size than its record says",
+        );
+        must(
+            (record.close_ns != 0) == self.has_ended,
+            "its record and its history disagree on whether it has ended",
+        );
+        must(
+            record.activity_count == rows(Table::Activity),
+            "it has not as many activities as its record says",
+        );
+        must(
+            record.timer_count == rows(Table::UserTimer),
+            "it has not as many timers as its record says",
+        );
+        must(
+            record.buffered_count == rows(Table::Buffered),
+            "it has not as many buffered events as its record says",
+        );
         let needed = [
             (Table::RunDetails, 1, "its details"),
-            (Table::ActivityId, record.activity_count, "the pointer to an activity"),
-            (Table::UserTimerEvent, record.timer_count, "the pointer to a timer"),
+            (
+                Table::ActivityId,
+                record.activity_count,
+                "the pointer to an activity",
+            ),
+            (
+                Table::UserTimerEvent,
+                record.timer_count,
+                "the pointer to a timer",
+            ),
             (Table::Child, record.child_count, "a child"),
             (
                 Table::External,
@@ -280,7 +381,11 @@ impl Run {
                 "a request to another workflow",
             ),
             (Table::Update, record.update_count, "an update"),
-            (Table::NexusOperation, record.nexus_operation_count, "a Nexus operation"),
+            (
+                Table::NexusOperation,
+                record.nexus_operation_count,
+                "a Nexus operation",
+            ),
             (Table::Callback, record.callback_count, "a callback"),
         ];
         // A forced termination leaves out what it cannot read, so a closed run may lack these.
@@ -291,32 +396,61 @@ impl Run {
 
     /// Calls and timers find an open run through its namespace and its workflow id.
     fn check_reachable(&mut self, shard: &Shard) -> Result<(), StorageError> {
-        let Some(namespace) = shard.store().get(&shard.keys().namespace(&self.entity.namespace_id))? else {
-            self.problems.push((About::Work, "its namespace is missing".into()));
+        let Some(namespace) = shard
+            .store()
+            .get(&shard.keys().namespace(&self.entity.namespace_id))?
+        else {
+            self.problems
+                .push((About::Work, "its namespace is missing".into()));
             return Ok(());
         };
         // A migration copies one run at a time, and they agree only when it opens the namespace.
         let is_held = decode::<NamespaceRecord>("a namespace", &namespace)?.is_held();
-        let current = shard.execution(&self.entity)?.map(|execution| execution.current_run_id);
+        let current = shard
+            .execution(&self.entity)?
+            .map(|execution| execution.current_run_id);
         if !is_held && current != Some(self.id.to_string()) {
-            self.problems.push((About::Work, "it is open, and its workflow id does not lead to it".into()));
+            self.problems.push((
+                About::Work,
+                "it is open, and its workflow id does not lead to it".into(),
+            ));
         }
         Ok(())
     }
 
     /// Without it a second start of the same id would succeed.
     fn expect_pointer(&mut self, shard: &Shard, table: Table) -> Result<(), StorageError> {
-        let pointer = shard.store().get(&shard.keys().rows(&self.entity, table, None))?;
+        let pointer = shard
+            .store()
+            .get(&shard.keys().rows(&self.entity, table, None))?;
         if pointer.as_deref() != Some(&self.id.to_bytes()[..]) {
-            self.problems.push((About::Work, "it is open, and its id does not lead to it".into()));
+            self.problems.push((
+                About::Work,
+                "it is open, and its id does not lead to it".into(),
+            ));
         }
         Ok(())
     }
 
-    fn expect_message(&mut self, shard: &Shard, sequence: u64, what: &str) -> Result<(), StorageError> {
+    fn expect_message(
+        &mut self,
+        shard: &Shard,
+        sequence: u64,
+        what: &str,
+    ) -> Result<(), StorageError> {
         let source_slot = Slot::of(&self.entity.namespace_id, &self.entity.workflow_id).get();
-        if self.is_open() && shard.message(MessageId { source_slot, sequence })?.is_none() {
-            self.problems.push((About::Work, format!("{what} has no message, and would wait for ever")));
+        if self.is_open()
+            && shard
+                .message(MessageId {
+                    source_slot,
+                    sequence,
+                })?
+                .is_none()
+        {
+            self.problems.push((
+                About::Work,
+                format!("{what} has no message, and would wait for ever"),
+            ));
         }
         Ok(())
     }
@@ -326,38 +460,90 @@ impl Run {
         use timer_row::Kind;
         for (kind, due_ns, what) in [
             (Kind::RunTimeout, record.run_timer_ns, "its time-out"),
-            (Kind::FirstTaskBackoff, record.backoff_timer_ns, "its delayed start"),
-            (Kind::Retention, record.retention_timer_ns, "the end of its retention"),
-            (Kind::FastForward, record.clock.as_ref().map_or(0, |clock| clock.timer_ns), "its fast-forward"),
+            (
+                Kind::FirstTaskBackoff,
+                record.backoff_timer_ns,
+                "its delayed start",
+            ),
+            (
+                Kind::Retention,
+                record.retention_timer_ns,
+                "the end of its retention",
+            ),
+            (
+                Kind::FastForward,
+                record.clock.as_ref().map_or(0, |clock| clock.timer_ns),
+                "its fast-forward",
+            ),
         ] {
             if due_ns != 0 {
                 self.expect_timer(shard, kind, 0, due_ns, what)?;
             }
         }
-        let Some(task) = record.workflow_task.as_ref().filter(|_| record.close_ns == 0) else { return Ok(()) };
+        let Some(task) = record
+            .workflow_task
+            .as_ref()
+            .filter(|_| record.close_ns == 0)
+        else {
+            return Ok(());
+        };
         if task.task_sequence != 0 && task.started_event_id == 0 {
             let kind = task_row::Kind::Workflow;
-            self.expect_task(shard, kind, &task.task_queue, task.task_sequence, "its workflow task")?;
+            self.expect_task(
+                shard,
+                kind,
+                &task.task_queue,
+                task.task_sequence,
+                "its workflow task",
+            )?;
         }
         if task.timer_ns != 0 {
             let id = task.scheduled_event_id;
-            self.expect_timer(shard, Kind::WorkflowTask, id, task.timer_ns, "its workflow task")?;
+            self.expect_timer(
+                shard,
+                Kind::WorkflowTask,
+                id,
+                task.timer_ns,
+                "its workflow task",
+            )?;
         }
         Ok(())
     }
 
-    fn check_activity(&mut self, shard: &Shard, activity: &ActivityRecord) -> Result<(), StorageError> {
+    fn check_activity(
+        &mut self,
+        shard: &Shard,
+        activity: &ActivityRecord,
+    ) -> Result<(), StorageError> {
         let what = format!("activity {}", activity.activity_id);
-        let input = || shard.keys().row(&self.entity, &activity_input_row(self.id, activity.scheduled_event_id));
+        let input = || {
+            shard.keys().row(
+                &self.entity,
+                &activity_input_row(self.id, activity.scheduled_event_id),
+            )
+        };
         if activity.input_row_bytes > 0 && shard.store().get(&input())?.is_none() {
-            self.problems.push((About::Rows, format!("the input of {what} is missing")));
+            self.problems
+                .push((About::Rows, format!("the input of {what} is missing")));
         }
         if activity.task_sequence != 0 {
             let kind = task_row::Kind::Activity;
-            self.expect_task(shard, kind, &activity.task_queue, activity.task_sequence, &what)?;
+            self.expect_task(
+                shard,
+                kind,
+                &activity.task_queue,
+                activity.task_sequence,
+                &what,
+            )?;
         }
         if let Some(claim) = &activity.permit {
-            self.expect_task(shard, task_row::Kind::Permit, &claim.task_queue, claim.sequence, &what)?;
+            self.expect_task(
+                shard,
+                task_row::Kind::Permit,
+                &claim.task_queue,
+                claim.sequence,
+                &what,
+            )?;
         }
         if activity.worker_sequence != 0 {
             self.expect_task(
@@ -375,18 +561,38 @@ impl Run {
         Ok(())
     }
 
-    fn check_operation(&mut self, shard: &Shard, operation: &NexusOperationRecord) -> Result<(), StorageError> {
+    fn check_operation(
+        &mut self,
+        shard: &Shard,
+        operation: &NexusOperationRecord,
+    ) -> Result<(), StorageError> {
         let id = operation.scheduled_event_id;
         let (timer, what) = match id {
-            0 => (timer_row::Kind::StandaloneOperation, "its Nexus operation".into()),
-            _ => (timer_row::Kind::NexusOperation, format!("the Nexus operation of event {id}")),
+            0 => (
+                timer_row::Kind::StandaloneOperation,
+                "its Nexus operation".into(),
+            ),
+            _ => (
+                timer_row::Kind::NexusOperation,
+                format!("the Nexus operation of event {id}"),
+            ),
         };
-        let cancel = operation.cancellation.as_ref().and_then(|cancellation| cancellation.attempts.as_ref());
-        for (kind, attempts) in
-            [(task_row::Kind::NexusStart, operation.start.as_ref()), (task_row::Kind::NexusCancel, cancel)]
-        {
+        let cancel = operation
+            .cancellation
+            .as_ref()
+            .and_then(|cancellation| cancellation.attempts.as_ref());
+        for (kind, attempts) in [
+            (task_row::Kind::NexusStart, operation.start.as_ref()),
+            (task_row::Kind::NexusCancel, cancel),
+        ] {
             if let Some(attempts) = attempts.filter(|attempts| attempts.task_sequence != 0) {
-                self.expect_task(shard, kind, &operation.endpoint, attempts.task_sequence, &what)?;
+                self.expect_task(
+                    shard,
+                    kind,
+                    &operation.endpoint,
+                    attempts.task_sequence,
+                    &what,
+                )?;
             }
         }
         if operation.timer_ns != 0 {
@@ -395,14 +601,33 @@ impl Run {
         Ok(())
     }
 
-    fn check_callback(&mut self, shard: &Shard, callback: &CallbackRecord) -> Result<(), StorageError> {
-        let (Some(attempts), what) = (&callback.attempts, format!("callback {}", callback.id)) else { return Ok(()) };
+    fn check_callback(
+        &mut self,
+        shard: &Shard,
+        callback: &CallbackRecord,
+    ) -> Result<(), StorageError> {
+        let (Some(attempts), what) = (&callback.attempts, format!("callback {}", callback.id))
+        else {
+            return Ok(());
+        };
         if attempts.task_sequence != 0 {
             let destination = outbound::destination(callback.callback.as_ref());
-            self.expect_task(shard, task_row::Kind::Callback, destination, attempts.task_sequence, &what)?;
+            self.expect_task(
+                shard,
+                task_row::Kind::Callback,
+                destination,
+                attempts.task_sequence,
+                &what,
+            )?;
         }
         if attempts.next_ns != 0 {
-            self.expect_timer(shard, timer_row::Kind::Callback, callback.id, attempts.next_ns, &what)?;
+            self.expect_timer(
+                shard,
+                timer_row::Kind::Callback,
+                callback.id,
+                attempts.next_ns,
+                &what,
+            )?;
         }
         Ok(())
     }
@@ -423,7 +648,10 @@ impl Run {
             ..TaskRow::default()
         };
         if shard.store().get(&shard.keys().task(&row))?.is_none() {
-            self.problems.push((About::Work, format!("{what} waits for a worker, and no task queue has it")));
+            self.problems.push((
+                About::Work,
+                format!("{what} waits for a worker, and no task queue has it"),
+            ));
         }
         Ok(())
     }
@@ -437,7 +665,10 @@ impl Run {
         what: &str,
     ) -> Result<(), StorageError> {
         let row = TimerRow {
-            due_ns: self.record.as_ref().map_or(due_ns, |record| mainstay_engine::shard_ns(record, due_ns)),
+            due_ns: self
+                .record
+                .as_ref()
+                .map_or(due_ns, |record| mainstay_engine::shard_ns(record, due_ns)),
             namespace_id: self.entity.namespace_id.clone(),
             workflow_id: self.entity.workflow_id.clone(),
             run_id: self.id.to_string(),
@@ -445,7 +676,10 @@ impl Run {
             id,
         };
         if shard.store().get(&shard.keys().timer(&row))?.is_none() {
-            self.problems.push((About::Work, format!("{what} has no timer, and would wait for ever")));
+            self.problems.push((
+                About::Work,
+                format!("{what} has no timer, and would wait for ever"),
+            ));
         }
         Ok(())
     }
@@ -459,8 +693,20 @@ impl Shard {
         table: Table,
         id: &[u8],
     ) -> Result<Option<M>, StorageError> {
-        let Ok(run) = run_id.parse::<RunId>() else { return Ok(None) };
-        let entity = EntityKey { namespace_id: namespace_id.to_owned(), workflow_id: workflow_id.to_owned() };
-        self.record(&entity, &Row { table, run: Some(run), id: id.to_vec() })
+        let Ok(run) = run_id.parse::<RunId>() else {
+            return Ok(None);
+        };
+        let entity = EntityKey {
+            namespace_id: namespace_id.to_owned(),
+            workflow_id: workflow_id.to_owned(),
+        };
+        self.record(
+            &entity,
+            &Row {
+                table,
+                run: Some(run),
+                id: id.to_vec(),
+            },
+        )
     }
 }

@@ -29,41 +29,70 @@ const KEYS_MAX: usize = 10_000;
 type Decision = Result<Vec<Effect>, Error>;
 
 /// Sets a row, if its revision is the stored one. Nothing is written by a change that is refused.
-pub(crate) fn put(overlay: &mut Overlay<'_>, put: &PutAccess, now_ns: i64) -> Result<Decision, StorageError> {
+pub(crate) fn put(
+    overlay: &mut Overlay<'_>,
+    put: &PutAccess,
+    now_ns: i64,
+) -> Result<Decision, StorageError> {
     match put.row.clone() {
         Some(Row::Key(key)) => put_key(overlay, key, now_ns),
         Some(Row::Access(settings)) => put_settings(overlay, settings),
-        None => Ok(Err(Error::invalid("a change of access control names neither a key nor settings"))),
+        None => Ok(Err(Error::invalid(
+            "a change of access control names neither a key nor settings",
+        ))),
     }
 }
 
-fn put_settings(overlay: &mut Overlay<'_>, mut settings: AccessRecord) -> Result<Decision, StorageError> {
+fn put_settings(
+    overlay: &mut Overlay<'_>,
+    mut settings: AccessRecord,
+) -> Result<Decision, StorageError> {
     let row = overlay.keys.access_settings();
     let stored: AccessRecord = decode_or_default(SETTINGS, overlay.value(&row)?)?;
     if stored.revision != settings.revision {
-        return Ok(Err(Error::Aborted("the settings of access control were changed meanwhile; try again".into())));
+        return Ok(Err(Error::Aborted(
+            "the settings of access control were changed meanwhile; try again".into(),
+        )));
     }
     settings.revision += 1;
     overlay.put(row, settings.encode_to_vec().into());
     Ok(Ok(vec![Effect::AccessPut(Box::new(settings))]))
 }
 
-fn put_key(overlay: &mut Overlay<'_>, mut key: KeyRecord, now_ns: i64) -> Result<Decision, StorageError> {
+fn put_key(
+    overlay: &mut Overlay<'_>,
+    mut key: KeyRecord,
+    now_ns: i64,
+) -> Result<Decision, StorageError> {
     let row = overlay.keys.access_key(&key.id);
-    let stored: Option<KeyRecord> = overlay.value(&row)?.map(|value| decode(KEY, &value)).transpose()?;
+    let stored: Option<KeyRecord> = overlay
+        .value(&row)?
+        .map(|value| decode(KEY, &value))
+        .transpose()?;
     if let Err(refusal) = follows(stored.as_ref(), &key) {
         return Ok(Err(refusal));
     }
-    let was_used = stored.as_ref().is_some_and(|stored| only_used(stored, &key));
-    key.last_used_day = key.last_used_day.max(stored.as_ref().map_or(0, |stored| stored.last_used_day));
+    let was_used = stored
+        .as_ref()
+        .is_some_and(|stored| only_used(stored, &key));
+    key.last_used_day = key
+        .last_used_day
+        .max(stored.as_ref().map_or(0, |stored| stored.last_used_day));
     // Most changes leave alone which keys there are, and need not look at the others.
-    let is_known = stored.is_some_and(|stored| stored.name == key.name && stored.revoked_ns == key.revoked_ns);
-    let ended = match if is_known { Ok(Vec::new()) } else { make_room(&others(overlay, &key.id)?, &key, now_ns) } {
+    let is_known =
+        stored.is_some_and(|stored| stored.name == key.name && stored.revoked_ns == key.revoked_ns);
+    let ended = match if is_known {
+        Ok(Vec::new())
+    } else {
+        make_room(&others(overlay, &key.id)?, &key, now_ns)
+    } {
         Ok(ended) => ended,
         Err(refusal) => return Ok(Err(refusal)),
     };
     key.revision += u64::from(!was_used);
-    ended.iter().for_each(|id| overlay.delete(overlay.keys.access_key(id)));
+    ended
+        .iter()
+        .for_each(|id| overlay.delete(overlay.keys.access_key(id)));
     overlay.put(row, key.encode_to_vec().into());
     let mut effects = vec![Effect::KeyPut(Box::new(key))];
     if !ended.is_empty() {
@@ -78,12 +107,19 @@ fn follows(stored: Option<&KeyRecord>, key: &KeyRecord) -> Result<(), Error> {
         return Err(Error::invalid("an API key has no id"));
     }
     match stored {
-        None if key.revision != 0 => Err(Error::not_found(format!("there is no API key {} any more", key.id))),
-        Some(stored) if stored.revision != key.revision => {
-            Err(Error::Aborted(format!("the API key {} was changed meanwhile; try again", key.id)))
-        }
+        None if key.revision != 0 => Err(Error::not_found(format!(
+            "there is no API key {} any more",
+            key.id
+        ))),
+        Some(stored) if stored.revision != key.revision => Err(Error::Aborted(format!(
+            "the API key {} was changed meanwhile; try again",
+            key.id
+        ))),
         Some(stored) if stored.revoked_ns != 0 && key.revoked_ns == 0 => {
-            Err(Error::FailedPrecondition(format!("the API key {} is revoked for good; make another one", key.id)))
+            Err(Error::FailedPrecondition(format!(
+                "the API key {} is revoked for good; make another one",
+                key.id
+            )))
         }
         _ => Ok(()),
     }
@@ -91,7 +127,11 @@ fn follows(stored: Option<&KeyRecord>, key: &KeyRecord) -> Result<(), Error> {
 
 /// Whether a change only tells that the key was used.
 fn only_used(stored: &KeyRecord, key: &KeyRecord) -> bool {
-    key.last_used_day > stored.last_used_day && KeyRecord { last_used_day: key.last_used_day, ..stored.clone() } == *key
+    key.last_used_day > stored.last_used_day
+        && KeyRecord {
+            last_used_day: key.last_used_day,
+            ..stored.clone()
+        } == *key
 }
 
 /// All keys but one.
@@ -117,15 +157,19 @@ fn end_of(key: &KeyRecord, now_ns: i64) -> Option<i64> {
 /// Whether a key can be among the others. Answers those that go: what ended long ago, and earlier if there are too many.
 fn make_room(others: &[KeyRecord], key: &KeyRecord, now_ns: i64) -> Result<Vec<String>, Error> {
     if key.revoked_ns == 0
-        && let Some(same) = others.iter().find(|other| other.revoked_ns == 0 && other.name == key.name)
+        && let Some(same) = others
+            .iter()
+            .find(|other| other.revoked_ns == 0 && other.name == key.name)
     {
         return Err(Error::FailedPrecondition(format!(
             "there is an API key named {} already, {}; revoke it, or choose another name",
             same.name, same.id
         )));
     }
-    let mut ended: Vec<(i64, &str)> =
-        others.iter().filter_map(|other| Some((end_of(other, now_ns)?, other.id.as_str()))).collect();
+    let mut ended: Vec<(i64, &str)> = others
+        .iter()
+        .filter_map(|other| Some((end_of(other, now_ns)?, other.id.as_str())))
+        .collect();
     ended.sort_unstable();
     let old = ended.partition_point(|(end, _)| end.saturating_add(KEPT_NS) < now_ns);
     let too_many = (others.len() + 1).saturating_sub(KEYS_MAX);
@@ -134,8 +178,15 @@ fn make_room(others: &[KeyRecord], key: &KeyRecord, now_ns: i64) -> Result<Vec<S
             "there are {KEYS_MAX} API keys, which is the most; revoke those that nobody needs"
         )));
     }
-    let going: Vec<String> = ended.into_iter().take(old.max(too_many)).map(|(_, id)| id.to_string()).collect();
-    debug_assert!(others.len() + 1 - going.len() <= KEYS_MAX, "every node has all keys in memory");
+    let going: Vec<String> = ended
+        .into_iter()
+        .take(old.max(too_many))
+        .map(|(_, id)| id.to_string())
+        .collect();
+    debug_assert!(
+        others.len() + 1 - going.len() <= KEYS_MAX,
+        "every node has all keys in memory"
+    );
     Ok(going)
 }
 
@@ -167,18 +218,42 @@ mod tests {
     use super::*;
 
     fn key(id: &str, name: &str) -> KeyRecord {
-        KeyRecord { id: id.into(), name: name.into(), ..KeyRecord::default() }
+        KeyRecord {
+            id: id.into(),
+            name: name.into(),
+            ..KeyRecord::default()
+        }
     }
 
     #[test]
     fn names_are_those_of_keys_that_are_not_revoked() {
-        let revoked = KeyRecord { revoked_ns: 5, ..key("a", "billing") };
-        assert_eq!(make_room(std::slice::from_ref(&revoked), &key("b", "billing"), 6), Ok(vec![]));
-        let expired = KeyRecord { expires_ns: 5, ..key("a", "billing") };
-        let refused = make_room(&[expired], &key("b", "billing"), 6).expect_err("it still has the name");
-        assert!(refused.to_string().contains("named billing already, a;"), "{refused}");
+        let revoked = KeyRecord {
+            revoked_ns: 5,
+            ..key("a", "billing")
+        };
         assert_eq!(
-            make_room(&[key("a", "billing")], &KeyRecord { revoked_ns: 5, ..key("b", "billing") }, 6),
+            make_room(std::slice::from_ref(&revoked), &key("b", "billing"), 6),
+            Ok(vec![])
+        );
+        let expired = KeyRecord {
+            expires_ns: 5,
+            ..key("a", "billing")
+        };
+        let refused =
+            make_room(&[expired], &key("b", "billing"), 6).expect_err("it still has the name");
+        assert!(
+            refused.to_string().contains("named billing already, a;"),
+            "{refused}"
+        );
+        assert_eq!(
+            make_room(
+                &[key("a", "billing")],
+                &KeyRecord {
+                    revoked_ns: 5,
+                    ..key("b", "billing")
+                },
+                6
+            ),
             Ok(vec![])
         );
     }
@@ -186,12 +261,23 @@ mod tests {
     #[test]
     fn what_ended_is_kept_for_a_month() {
         let others = [
-            KeyRecord { revoked_ns: 5 * NANOS_PER_DAY, ..key("revoked", "1") },
-            KeyRecord { expires_ns: 6 * NANOS_PER_DAY, ..key("expired", "2") },
-            KeyRecord { expires_ns: 90 * NANOS_PER_DAY, ..key("good", "3") },
+            KeyRecord {
+                revoked_ns: 5 * NANOS_PER_DAY,
+                ..key("revoked", "1")
+            },
+            KeyRecord {
+                expires_ns: 6 * NANOS_PER_DAY,
+                ..key("expired", "2")
+            },
+            KeyRecord {
+                expires_ns: 90 * NANOS_PER_DAY,
+                ..key("good", "3")
+            },
             key("endless", "4"),
         ];
-        let dropped = |day: i64| make_room(&others, &key("new", "5"), day * NANOS_PER_DAY).expect("there is room");
+        let dropped = |day: i64| {
+            make_room(&others, &key("new", "5"), day * NANOS_PER_DAY).expect("there is room")
+        };
         assert!(dropped(35).is_empty());
         assert_eq!(dropped(36), ["revoked"]);
         assert_eq!(dropped(37), ["revoked", "expired"]);
@@ -200,18 +286,36 @@ mod tests {
 
     #[test]
     fn ended_keys_make_room_for_good_ones() {
-        let mut others: Vec<KeyRecord> = (0..KEYS_MAX).map(|id| key(&format!("{id:05}"), &id.to_string())).collect();
-        assert!(matches!(make_room(&others, &key("new", "new"), 9), Err(Error::FailedPrecondition(_))));
+        let mut others: Vec<KeyRecord> = (0..KEYS_MAX)
+            .map(|id| key(&format!("{id:05}"), &id.to_string()))
+            .collect();
+        assert!(matches!(
+            make_room(&others, &key("new", "new"), 9),
+            Err(Error::FailedPrecondition(_))
+        ));
         others[7].revoked_ns = 8;
         others[9].revoked_ns = 6;
-        assert_eq!(make_room(&others, &key("new", "new"), 9), Ok(vec!["00009".into()]));
+        assert_eq!(
+            make_room(&others, &key("new", "new"), 9),
+            Ok(vec!["00009".into()])
+        );
     }
 
     #[test]
     fn a_key_is_revoked_for_good() {
-        let revoked = KeyRecord { revoked_ns: 5, revision: 3, ..key("a", "b") };
-        let back = KeyRecord { revoked_ns: 0, ..revoked.clone() };
-        assert!(matches!(follows(Some(&revoked), &back), Err(Error::FailedPrecondition(_))));
+        let revoked = KeyRecord {
+            revoked_ns: 5,
+            revision: 3,
+            ..key("a", "b")
+        };
+        let back = KeyRecord {
+            revoked_ns: 0,
+            ..revoked.clone()
+        };
+        assert!(matches!(
+            follows(Some(&revoked), &back),
+            Err(Error::FailedPrecondition(_))
+        ));
         assert_eq!(follows(Some(&revoked), &revoked), Ok(()));
     }
 }

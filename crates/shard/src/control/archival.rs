@@ -21,6 +21,9 @@ impl Shard {
     /// # Errors
     /// If the store fails or holds bytes that do not decode.
     pub fn archival(&self) -> Result<Option<ArchivalRecord>, StorageError> {
-        self.store().get(&self.keys().archival())?.map(|value| decode("the archival location", &value)).transpose()
+        self.store()
+            .get(&self.keys().archival())?
+            .map(|value| decode("the archival location", &value))
+            .transpose()
     }
 }

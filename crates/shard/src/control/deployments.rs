@@ -27,7 +27,10 @@ pub(crate) fn change(
     now_ns: i64,
 ) -> Result<ChangeResult, StorageError> {
     let row = overlay.keys.deployment(namespace_id, &change.name);
-    let stored: Option<DeploymentRecord> = overlay.value(&row)?.map(|value| decode(DEPLOYMENT, &value)).transpose()?;
+    let stored: Option<DeploymentRecord> = overlay
+        .value(&row)?
+        .map(|value| decode(DEPLOYMENT, &value))
+        .transpose()?;
     let mut others = Vec::new();
     if needs_others(stored.as_ref(), change) {
         others = of_namespace(overlay, namespace_id)?;
@@ -46,16 +49,27 @@ pub(crate) fn change(
         }
         Decision::Removed => {
             overlay.delete(row);
-            vec![Effect::DeploymentRemoved(namespace_id.into(), change.name.clone())]
+            vec![Effect::DeploymentRemoved(
+                namespace_id.into(),
+                change.name.clone(),
+            )]
         }
     };
-    let reply = Reply { reply: Some(reply::Reply::DeploymentChanged(answer)), ..Reply::default() };
+    let reply = Reply {
+        reply: Some(reply::Reply::DeploymentChanged(answer)),
+        ..Reply::default()
+    };
     Ok(Ok((reply, effects)))
 }
 
 /// Removes the deployments of a namespace that is gone.
-pub(crate) fn remove_all(overlay: &mut Overlay<'_>, namespace_id: &str) -> Result<Vec<Effect>, StorageError> {
-    let gone = of_namespace(overlay, namespace_id)?.into_iter().map(|record| record.name);
+pub(crate) fn remove_all(
+    overlay: &mut Overlay<'_>,
+    namespace_id: &str,
+) -> Result<Vec<Effect>, StorageError> {
+    let gone = of_namespace(overlay, namespace_id)?
+        .into_iter()
+        .map(|record| record.name);
     let removed = gone.map(|name| {
         overlay.delete(overlay.keys.deployment(namespace_id, &name));
         Effect::DeploymentRemoved(namespace_id.into(), name)
@@ -63,7 +77,10 @@ pub(crate) fn remove_all(overlay: &mut Overlay<'_>, namespace_id: &str) -> Resul
     Ok(removed.collect())
 }
 
-fn of_namespace(overlay: &Overlay<'_>, namespace_id: &str) -> Result<Vec<DeploymentRecord>, StorageError> {
+fn of_namespace(
+    overlay: &Overlay<'_>,
+    namespace_id: &str,
+) -> Result<Vec<DeploymentRecord>, StorageError> {
     let from = overlay.keys.deployments_of(namespace_id);
     let (mut found, mut failed) = (Vec::new(), None);
     overlay.visit(&from, &after(&from), &mut |_, value| {
@@ -79,7 +96,9 @@ fn of_namespace(overlay: &Overlay<'_>, namespace_id: &str) -> Result<Vec<Deploym
 fn error_of(refusal: &Refusal) -> Error {
     let text = refusal.to_string();
     match refusal {
-        Refusal::NoDeployment(_) | Refusal::NoBuild { .. } | Refusal::NoVersion => Error::NotFound(text),
+        Refusal::NoDeployment(_) | Refusal::NoBuild { .. } | Refusal::NoVersion => {
+            Error::NotFound(text)
+        }
         Refusal::DeploymentExists { .. } | Refusal::VersionExists(_) => Error::AlreadyExists(text),
         Refusal::Changed
         | Refusal::AlreadyCurrent(_)
@@ -93,9 +112,10 @@ fn error_of(refusal: &Refusal) -> Error {
         Refusal::TooManyDeployments(_)
         | Refusal::TooManyVersions { .. }
         | Refusal::TooManyQueues { .. }
-        | Refusal::TooManyVersionsOfQueue(_) => {
-            Error::ResourceExhausted { cause: ResourceExhaustedCause::WorkerDeploymentLimits, message: text }
-        }
+        | Refusal::TooManyVersionsOfQueue(_) => Error::ResourceExhausted {
+            cause: ResourceExhaustedCause::WorkerDeploymentLimits,
+            message: text,
+        },
         Refusal::Newer => Error::Unimplemented(text),
     }
 }

@@ -43,7 +43,10 @@ pub(crate) fn read(overlay: &Overlay<'_>) -> Result<FenceRecord, StorageError> {
 }
 
 /// Of two changes that began with the same record, the second is refused.
-pub(crate) fn put(overlay: &mut Overlay<'_>, new: &FenceRecord) -> Result<Result<Vec<Effect>, Error>, StorageError> {
+pub(crate) fn put(
+    overlay: &mut Overlay<'_>,
+    new: &FenceRecord,
+) -> Result<Result<Vec<Effect>, Error>, StorageError> {
     let old = read(overlay)?;
     if new.epoch <= old.epoch {
         let conflict = || Error::Unavailable("the fence was changed meanwhile; try again".into());

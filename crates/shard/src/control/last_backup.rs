@@ -13,7 +13,10 @@ const WHAT: &str = "the last backup";
 /// Stores a backup, unless a later one is known.
 pub(crate) fn put(overlay: &mut Overlay<'_>, backup: &BackupRecord) -> Result<(), StorageError> {
     let key = overlay.keys.last_backup();
-    let stored = overlay.value(&key)?.map(|value| decode::<BackupRecord>(WHAT, &value)).transpose()?;
+    let stored = overlay
+        .value(&key)?
+        .map(|value| decode::<BackupRecord>(WHAT, &value))
+        .transpose()?;
     if stored.is_none_or(|stored| stored.taken_ns < backup.taken_ns) {
         overlay.put(key, backup.encode_to_vec().into());
     }
@@ -26,6 +29,9 @@ impl Shard {
     /// # Errors
     /// If the store fails or holds bytes that do not decode.
     pub fn last_backup(&self) -> Result<Option<BackupRecord>, StorageError> {
-        self.store().get(&self.keys().last_backup())?.map(|value| decode(WHAT, &value)).transpose()
+        self.store()
+            .get(&self.keys().last_backup())?
+            .map(|value| decode(WHAT, &value))
+            .transpose()
     }
 }

@@ -15,7 +15,10 @@ use crate::{Shard, decode_or_default};
 const WHAT: &str = "the members";
 
 /// Sets a member. None if that changes nothing, or another incarnation or epoch was expected.
-pub(crate) fn put(overlay: &mut Overlay<'_>, put: &PutMember) -> Result<Option<Effect>, StorageError> {
+pub(crate) fn put(
+    overlay: &mut Overlay<'_>,
+    put: &PutMember,
+) -> Result<Option<Effect>, StorageError> {
     let key = overlay.keys.members();
     let mut cluster = decode_or_default(WHAT, overlay.value(&key)?)?;
     if !change(&mut cluster, put) {
@@ -26,14 +29,24 @@ pub(crate) fn put(overlay: &mut Overlay<'_>, put: &PutMember) -> Result<Option<E
 }
 
 fn change(cluster: &mut ClusterRecord, put: &PutMember) -> bool {
-    let Some(mut member) = put.member.clone() else { return false };
-    let place = cluster.members.binary_search_by_key(&member.node_id, |known| known.node_id);
+    let Some(mut member) = put.member.clone() else {
+        return false;
+    };
+    let place = cluster
+        .members
+        .binary_search_by_key(&member.node_id, |known| known.node_id);
     let known = place.ok().and_then(|at| cluster.members.get(at));
     let incarnation = known.map_or(0, |known| known.incarnation);
     match known {
         Some(known) if put.sets_wishes => {
-            let MemberRecord { drained, leaving, .. } = member;
-            member = MemberRecord { drained, leaving, ..known.clone() };
+            let MemberRecord {
+                drained, leaving, ..
+            } = member;
+            member = MemberRecord {
+                drained,
+                leaving,
+                ..known.clone()
+            };
         }
         // A node that does not know what is wanted of it does not undo it.
         Some(known) => (member.drained, member.leaving) = (known.drained, known.leaving),
@@ -67,11 +80,20 @@ impl Shard {
 
 /// The members that lead groups and own task queues: those that live and are wanted for it. All that live, if there are no others.
 pub fn working(cluster: &ClusterRecord) -> Vec<&MemberRecord> {
-    let wanted: Vec<&MemberRecord> = live(cluster).filter(|member| !member.drained && !member.leaving).collect();
-    if wanted.is_empty() { live(cluster).collect() } else { wanted }
+    let wanted: Vec<&MemberRecord> = live(cluster)
+        .filter(|member| !member.drained && !member.leaving)
+        .collect();
+    if wanted.is_empty() {
+        live(cluster).collect()
+    } else {
+        wanted
+    }
 }
 
 /// The members that are alive.
 pub fn live(cluster: &ClusterRecord) -> impl Iterator<Item = &MemberRecord> {
-    cluster.members.iter().filter(|member| member.alive && !member.removed)
+    cluster
+        .members
+        .iter()
+        .filter(|member| member.alive && !member.removed)
 }

@@ -31,7 +31,8 @@ pub(crate) fn apply(
     now_ns: i64,
     effects: &mut Vec<Effect>,
 ) -> Result<Result<Reply, Error>, StorageError> {
-    let (namespace_id, mut outcome, mut is_serving_changed) = (&command.namespace_id, Ok((empty(), Vec::new())), false);
+    let (namespace_id, mut outcome, mut is_serving_changed) =
+        (&command.namespace_id, Ok((empty(), Vec::new())), false);
     match command.op.as_ref() {
         Some(Op::PutMember(put)) => effects.extend(members::put(overlay, put)?),
         Some(Op::PutReplicas(put)) => effects.extend(replicas::put(overlay, put)?),
@@ -45,14 +46,29 @@ pub(crate) fn apply(
         Some(Op::ReportBackup(backup)) => last_backup::put(overlay, backup)?,
         Some(Op::PutArchive(record)) => archive::put(overlay, record, now_ns)?,
         Some(Op::PutArchival(record)) => archival::put(overlay, record),
-        Some(Op::PutFence(record)) => outcome = fence::put(overlay, record)?.map(|changed| (empty(), changed)),
-        Some(Op::PutAccess(put)) => outcome = access::put(overlay, put, now_ns)?.map(|changed| (empty(), changed)),
-        Some(Op::ChangeDeployment(change)) => outcome = deployments::change(overlay, namespace_id, change, now_ns)?,
-        Some(Op::ChangeNexusEndpoint(change)) => outcome = nexus_endpoints::change(overlay, change, now_ns)?,
-        Some(Op::FencePermits(fence)) => return permits::fence(overlay, serving, namespace_id, fence),
+        Some(Op::PutFence(record)) => {
+            outcome = fence::put(overlay, record)?.map(|changed| (empty(), changed))
+        }
+        Some(Op::PutAccess(put)) => {
+            outcome = access::put(overlay, put, now_ns)?.map(|changed| (empty(), changed))
+        }
+        Some(Op::ChangeDeployment(change)) => {
+            outcome = deployments::change(overlay, namespace_id, change, now_ns)?
+        }
+        Some(Op::ChangeNexusEndpoint(change)) => {
+            outcome = nexus_endpoints::change(overlay, change, now_ns)?
+        }
+        Some(Op::FencePermits(fence)) => {
+            return permits::fence(overlay, serving, namespace_id, fence);
+        }
         // `level::raise` and `isolation` see every entry, and act on these.
         Some(Op::RaiseLevel(_) | Op::ConfirmDiscards(_) | Op::ResumeWorkflow(_)) => {}
-        op => outcome = Err(Error::Internal(format!("the shard has no handler for {}", OpSpec::of(op).metric))),
+        op => {
+            outcome = Err(Error::Internal(format!(
+                "the shard has no handler for {}",
+                OpSpec::of(op).metric
+            )))
+        }
     }
     if is_serving_changed {
         serving.write(overlay);

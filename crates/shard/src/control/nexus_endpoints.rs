@@ -30,7 +30,10 @@ pub(crate) fn change(
         Ok(Some(record)) => record,
         Ok(None) => {
             overlay.delete(keys.nexus_endpoint(id));
-            return Ok(Ok((Reply::default(), vec![Effect::NexusEndpointRemoved(id.clone())])));
+            return Ok(Ok((
+                Reply::default(),
+                vec![Effect::NexusEndpointRemoved(id.clone())],
+            )));
         }
         Err(refusal) => return Ok(Err(refusal)),
     };
@@ -44,7 +47,13 @@ pub(crate) fn change(
     }
     overlay.put(keys.nexus_endpoint(id), record.encode_to_vec().into());
     effects.push(Effect::NexusEndpointPut(Box::new(record.clone())));
-    Ok(Ok((Reply { reply: Some(reply::Reply::NexusEndpoint(record)), ..Reply::default() }, effects)))
+    Ok(Ok((
+        Reply {
+            reply: Some(reply::Reply::NexusEndpoint(record)),
+            ..Reply::default()
+        },
+        effects,
+    )))
 }
 
 /// The endpoint after the change; none if it is deleted.
@@ -55,57 +64,108 @@ fn decide(
 ) -> Result<Option<NexusEndpointRecord>, Error> {
     let id = command.id.clone();
     Ok(Some(match (command.change.clone(), stored) {
-        (Some(Change::Create(new)), None) => {
-            NexusEndpointRecord { id, version: 1, created_ns: now_ns, modified_ns: 0, callers: None, ..new }
-        }
+        (Some(Change::Create(new)), None) => NexusEndpointRecord {
+            id,
+            version: 1,
+            created_ns: now_ns,
+            modified_ns: 0,
+            callers: None,
+            ..new
+        },
         // Its id is random, so this is a retry.
         (Some(Change::Create(_)), Some(stored)) => stored,
-        (Some(Change::Update(new)), Some(NexusEndpointRecord { version, created_ns, callers, .. })) => {
+        (
+            Some(Change::Update(new)),
+            Some(NexusEndpointRecord {
+                version,
+                created_ns,
+                callers,
+                ..
+            }),
+        ) => {
             if new.version != version {
-                let text = format!("nexus endpoint version mismatch. received: {} expected {version}", new.version);
+                let text = format!(
+                    "nexus endpoint version mismatch. received: {} expected {version}",
+                    new.version
+                );
                 return Err(Error::FailedPrecondition(text));
             }
-            NexusEndpointRecord { id, version: version + 1, created_ns, modified_ns: now_ns, callers, ..new }
+            NexusEndpointRecord {
+                id,
+                version: version + 1,
+                created_ns,
+                modified_ns: now_ns,
+                callers,
+                ..new
+            }
         }
-        (Some(Change::RestrictCallers(callers)), Some(stored)) => {
-            NexusEndpointRecord { callers: Some(callers), ..stored }
-        }
-        (Some(Change::AllowAllCallers(_)), Some(stored)) => NexusEndpointRecord { callers: None, ..stored },
+        (Some(Change::RestrictCallers(callers)), Some(stored)) => NexusEndpointRecord {
+            callers: Some(callers),
+            ..stored
+        },
+        (Some(Change::AllowAllCallers(_)), Some(stored)) => NexusEndpointRecord {
+            callers: None,
+            ..stored
+        },
         (Some(Change::Delete(_)), Some(_)) => return Ok(None),
         (Some(Change::Delete(_)), None) => {
-            return Err(Error::not_found(format!("error deleting nexus endpoint with ID: {id}")));
+            return Err(Error::not_found(format!(
+                "error deleting nexus endpoint with ID: {id}"
+            )));
         }
         (Some(_), None) => {
-            return Err(Error::not_found(format!("error updating Nexus endpoint. endpoint ID {id} not found")));
+            return Err(Error::not_found(format!(
+                "error updating Nexus endpoint. endpoint ID {id} not found"
+            )));
         }
-        (None, _) => return Err(Error::Unimplemented("this change is of a newer version".into())),
+        (None, _) => {
+            return Err(Error::Unimplemented(
+                "this change is of a newer version".into(),
+            ));
+        }
     }))
 }
 
 /// Why other rows do not allow an endpoint: its name is taken, there are too many, or its namespace is deleted.
-fn conflict(overlay: &Overlay<'_>, record: &NexusEndpointRecord) -> Result<Option<Error>, StorageError> {
+fn conflict(
+    overlay: &Overlay<'_>,
+    record: &NexusEndpointRecord,
+) -> Result<Option<Error>, StorageError> {
     let from = overlay.keys.nexus_endpoints();
     let (mut others, mut is_taken) = (0, Ok(false));
     overlay.visit(&from, &after(&from), &mut |key, value| {
         if key.get(from.len()..) != Some(record.id.as_bytes()) {
             others += 1;
-            is_taken = decode::<NexusEndpointRecord>(ENDPOINT, &value).map(|other| other.name == record.name);
+            is_taken = decode::<NexusEndpointRecord>(ENDPOINT, &value)
+                .map(|other| other.name == record.name);
         }
         matches!(is_taken, Ok(false))
     })?;
     if is_taken? {
-        let doing = if record.version == 1 { "creating" } else { "updating" };
-        let text = format!("error {doing} Nexus endpoint. Endpoint with name {} already registered", record.name);
+        let doing = if record.version == 1 {
+            "creating"
+        } else {
+            "updating"
+        };
+        let text = format!(
+            "error {doing} Nexus endpoint. Endpoint with name {} already registered",
+            record.name
+        );
         return Ok(Some(Error::AlreadyExists(text)));
     }
     if others >= NEXUS_ENDPOINTS_MAX {
-        let text = format!("the cluster has {others} Nexus endpoints, and the limit is {NEXUS_ENDPOINTS_MAX}");
+        let text = format!(
+            "the cluster has {others} Nexus endpoints, and the limit is {NEXUS_ENDPOINTS_MAX}"
+        );
         return Ok(Some(Error::FailedPrecondition(text)));
     }
     let target: Option<NamespaceRecord> =
         overlay.record(&overlay.keys.namespace(&record.namespace_id), "a namespace")?;
-    let is_gone = !record.namespace_id.is_empty() && target.is_none_or(|it| it.state() == NamespaceState::Deleted);
-    Ok(is_gone.then(|| Error::FailedPrecondition("the target namespace of the endpoint is deleted".into())))
+    let is_gone = !record.namespace_id.is_empty()
+        && target.is_none_or(|it| it.state() == NamespaceState::Deleted);
+    Ok(is_gone.then(|| {
+        Error::FailedPrecondition("the target namespace of the endpoint is deleted".into())
+    }))
 }
 
 impl Shard {
@@ -119,6 +179,11 @@ impl Shard {
             found.push(record);
             true
         })?;
-        Ok((found, self.store().get(&self.keys().nexus_signing_key())?.unwrap_or_default()))
+        Ok((
+            found,
+            self.store()
+                .get(&self.keys().nexus_signing_key())?
+                .unwrap_or_default(),
+        ))
     }
 }

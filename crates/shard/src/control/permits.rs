@@ -6,7 +6,9 @@
 
 use std::collections::BTreeSet;
 
-use mainstay_api::log::{Command, FencePermits, FencedPermits, HeldPermit, Reply, command::Op, reply};
+use mainstay_api::log::{
+    Command, FencePermits, FencedPermits, HeldPermit, Reply, command::Op, reply,
+};
 use mainstay_api::record::{Permit, TaskRow, task_row::Kind};
 use mainstay_base::sometimes;
 use mainstay_engine::Error;
@@ -27,11 +29,24 @@ fn session(permit: &Permit) -> (u64, u64) {
 
 /// Whether a command would start an attempt with a permit that its grantor may no longer count.
 pub(crate) fn is_void(overlay: &Overlay<'_>, command: &Command) -> Result<bool, StorageError> {
-    let Some(Op::StartActivityTask(start)) = &command.op else { return Ok(false) };
-    let Some(permit) = &start.permit else { return Ok(false) };
-    let queue = start.poll.as_ref().and_then(|poll| poll.task_queue.as_ref()).map_or("", |queue| &queue.name);
-    let lowest: Option<Permit> = overlay.record(&overlay.keys.permit_fence(&command.namespace_id, queue), WHAT)?;
-    let is_valid = lowest.is_some_and(|lowest| session(&lowest) == session(permit) && lowest.number <= permit.number);
+    let Some(Op::StartActivityTask(start)) = &command.op else {
+        return Ok(false);
+    };
+    let Some(permit) = &start.permit else {
+        return Ok(false);
+    };
+    let queue = start
+        .poll
+        .as_ref()
+        .and_then(|poll| poll.task_queue.as_ref())
+        .map_or("", |queue| &queue.name);
+    let lowest: Option<Permit> = overlay.record(
+        &overlay.keys.permit_fence(&command.namespace_id, queue),
+        WHAT,
+    )?;
+    let is_valid = lowest.is_some_and(|lowest| {
+        session(&lowest) == session(permit) && lowest.number <= permit.number
+    });
     sometimes!(!is_valid, "permits: start with a void permit");
     Ok(!is_valid)
 }
@@ -43,13 +58,18 @@ pub(crate) fn fence(
     command: &FencePermits,
 ) -> Result<Result<Reply, Error>, StorageError> {
     if serving.0.arriving {
-        return Ok(Err(Error::Unavailable("the shard does not have all of its rows yet".into())));
+        return Ok(Err(Error::Unavailable(
+            "the shard does not have all of its rows yet".into(),
+        )));
     }
     let key = overlay.keys.permit_fence(namespace_id, &command.task_queue);
-    let (stored, wanted) =
-        (overlay.record::<Permit>(&key, WHAT)?.unwrap_or_default(), command.lowest.unwrap_or_default());
+    let (stored, wanted) = (
+        overlay.record::<Permit>(&key, WHAT)?.unwrap_or_default(),
+        command.lowest.unwrap_or_default(),
+    );
     let is_own = session(&stored) == session(&wanted);
-    let lowest = if (is_own && stored.number < wanted.number) || (command.begins && session(&stored) < session(&wanted))
+    let lowest = if (is_own && stored.number < wanted.number)
+        || (command.begins && session(&stored) < session(&wanted))
     {
         overlay.put(key, wanted.encode_to_vec().into());
         wanted
@@ -57,17 +77,31 @@ pub(crate) fn fence(
         stored
     };
     let mut held = Vec::new();
-    for (_, value) in
-        rows_below(overlay, &overlay.keys.tasks_of(Kind::Permit, namespace_id, Some(&command.task_queue)))?
-    {
+    for (_, value) in rows_below(
+        overlay,
+        &overlay
+            .keys
+            .tasks_of(Kind::Permit, namespace_id, Some(&command.task_queue)),
+    )? {
         let row: TaskRow = decode("a permit", &value)?;
         let slot = slot_of_task(&row);
         if serving.serves(slot) {
-            held.push(HeldPermit { permit: row.permit, slot: slot.into(), fairness_key: row.fairness_key });
+            held.push(HeldPermit {
+                permit: row.permit,
+                slot: slot.into(),
+                fairness_key: row.fairness_key,
+            });
         }
     }
-    let fenced = FencedPermits { lowest: Some(lowest), held, left: serving.0.left.clone() };
-    Ok(Ok(Reply { reply: Some(reply::Reply::FencedPermits(fenced)), ..Reply::default() }))
+    let fenced = FencedPermits {
+        lowest: Some(lowest),
+        held,
+        left: serving.0.left.clone(),
+    };
+    Ok(Ok(Reply {
+        reply: Some(reply::Reply::FencedPermits(fenced)),
+        ..Reply::default()
+    }))
 }
 
 /// Removes a namespace's fences, except those of the queues that are still `limited`. Without its fence no permit is valid.
@@ -76,9 +110,15 @@ pub(crate) fn remove_fences<'a>(
     namespace_id: &str,
     limited: impl IntoIterator<Item = &'a String>,
 ) -> Result<(), StorageError> {
-    let kept: BTreeSet<_> = limited.into_iter().map(|queue| overlay.keys.permit_fence(namespace_id, queue)).collect();
+    let kept: BTreeSet<_> = limited
+        .into_iter()
+        .map(|queue| overlay.keys.permit_fence(namespace_id, queue))
+        .collect();
     let fences = rows_below(overlay, &overlay.keys.permit_fences(namespace_id))?;
-    fences.into_iter().filter(|(key, _)| !kept.contains(key)).for_each(|(key, _)| overlay.delete(key));
+    fences
+        .into_iter()
+        .filter(|(key, _)| !kept.contains(key))
+        .for_each(|(key, _)| overlay.delete(key));
     Ok(())
 }
 

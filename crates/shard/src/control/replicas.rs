@@ -19,7 +19,10 @@ const WHAT: &str = "the shards' replicas";
 const NODES_MAX: usize = 16;
 
 /// Takes a decision, or the report that the last one is carried out. None if it comes too late.
-pub(crate) fn put(overlay: &mut Overlay<'_>, put: &PutReplicas) -> Result<Option<Effect>, StorageError> {
+pub(crate) fn put(
+    overlay: &mut Overlay<'_>,
+    put: &PutReplicas,
+) -> Result<Option<Effect>, StorageError> {
     let key = overlay.keys.replicas();
     let mut record = decode_or_default(WHAT, overlay.value(&key)?)?;
     let begins = put.replicas.as_ref().is_some_and(|new| !new.placed);
@@ -36,17 +39,31 @@ pub(crate) fn put(overlay: &mut Overlay<'_>, put: &PutReplicas) -> Result<Option
 }
 
 fn change(record: &mut ReplicasRecord, put: &PutReplicas) -> bool {
-    let Some(new) = put.replicas.clone() else { return false };
-    let place = record.shards.binary_search_by_key(&new.group, |known| known.group);
+    let Some(new) = put.replicas.clone() else {
+        return false;
+    };
+    let place = record
+        .shards
+        .binary_search_by_key(&new.group, |known| known.group);
     if new.placed {
         let known = place.ok().and_then(|at| record.shards.get_mut(at));
-        let Some(known) = known.filter(|known| known.version == new.version && !known.placed) else { return false };
+        let Some(known) = known.filter(|known| known.version == new.version && !known.placed)
+        else {
+            return false;
+        };
         known.placed = true;
         return true;
     }
-    let version = place.ok().and_then(|at| record.shards.get(at)).map_or(0, |known| known.version);
+    let version = place
+        .ok()
+        .and_then(|at| record.shards.get(at))
+        .map_or(0, |known| known.version);
     let in_order = new.nodes.windows(2).all(|two| two.first() < two.last());
-    if new.version != version + 1 || new.nodes.is_empty() || new.nodes.len() > NODES_MAX || !in_order || new.group == 0
+    if new.version != version + 1
+        || new.nodes.is_empty()
+        || new.nodes.len() > NODES_MAX
+        || !in_order
+        || new.group == 0
     {
         return false;
     }
@@ -58,10 +75,15 @@ fn change(record: &mut ReplicasRecord, put: &PutReplicas) -> bool {
 }
 
 /// A split began: its new shard has replicas where the old one has. None if those are all members.
-pub(crate) fn follow_split(overlay: &mut Overlay<'_>, split: &SplitRecord) -> Result<Option<Effect>, StorageError> {
+pub(crate) fn follow_split(
+    overlay: &mut Overlay<'_>,
+    split: &SplitRecord,
+) -> Result<Option<Effect>, StorageError> {
     let key = overlay.keys.replicas();
     let mut record: ReplicasRecord = decode_or_default(WHAT, overlay.value(&key)?)?;
-    let Some(source) = replicas_of(&record, split.source) else { return Ok(None) };
+    let Some(source) = replicas_of(&record, split.source) else {
+        return Ok(None);
+    };
     let reason = format!("where shard {} was when it was split", split.source);
     let target = ShardReplicas {
         group: split.target,
@@ -71,7 +93,10 @@ pub(crate) fn follow_split(overlay: &mut Overlay<'_>, split: &SplitRecord) -> Re
         load_move: None,
         ..source.clone()
     };
-    if let Err(at) = record.shards.binary_search_by_key(&split.target, |known| known.group) {
+    if let Err(at) = record
+        .shards
+        .binary_search_by_key(&split.target, |known| known.group)
+    {
         record.shards.insert(at, target);
     }
     overlay.put(key, record.encode_to_vec().into());
@@ -87,7 +112,9 @@ pub(crate) fn is_moving(overlay: &Overlay<'_>, group: u32) -> Result<bool, Stora
 /// What is decided about a shard; none: all members have it.
 #[must_use]
 pub fn replicas_of(record: &ReplicasRecord, group: u32) -> Option<&ShardReplicas> {
-    let place = record.shards.binary_search_by_key(&group, |known| known.group);
+    let place = record
+        .shards
+        .binary_search_by_key(&group, |known| known.group);
     place.ok().and_then(|at| record.shards.get(at))
 }
 
@@ -107,22 +134,49 @@ mod tests {
 
     fn decision(group: u32, version: u64, nodes: &[u64]) -> PutReplicas {
         let nodes = nodes.to_vec();
-        PutReplicas { replicas: Some(ShardReplicas { group, version, nodes, ..ShardReplicas::default() }) }
+        PutReplicas {
+            replicas: Some(ShardReplicas {
+                group,
+                version,
+                nodes,
+                ..ShardReplicas::default()
+            }),
+        }
     }
 
     fn report(group: u32, version: u64) -> PutReplicas {
-        PutReplicas { replicas: Some(ShardReplicas { group, version, placed: true, ..ShardReplicas::default() }) }
+        PutReplicas {
+            replicas: Some(ShardReplicas {
+                group,
+                version,
+                placed: true,
+                ..ShardReplicas::default()
+            }),
+        }
     }
 
     #[test]
     fn of_two_decisions_at_one_time_one_counts() {
         let mut record = ReplicasRecord::default();
         assert!(change(&mut record, &decision(2, 1, &[1, 2, 3])));
-        assert!(!change(&mut record, &decision(2, 1, &[1, 2, 4])), "it has been decided");
+        assert!(
+            !change(&mut record, &decision(2, 1, &[1, 2, 4])),
+            "it has been decided"
+        );
         assert!(change(&mut record, &decision(1, 1, &[2, 3, 4])));
         assert!(change(&mut record, &decision(2, 2, &[1, 3, 4])));
-        assert_eq!(replicas_of(&record, 2).map(|one| one.nodes.clone()), Some(vec![1, 3, 4]));
-        assert_eq!(record.shards.iter().map(|one| one.group).collect::<Vec<_>>(), [1, 2]);
+        assert_eq!(
+            replicas_of(&record, 2).map(|one| one.nodes.clone()),
+            Some(vec![1, 3, 4])
+        );
+        assert_eq!(
+            record
+                .shards
+                .iter()
+                .map(|one| one.group)
+                .collect::<Vec<_>>(),
+            [1, 2]
+        );
         assert_eq!(replicas_of(&record, 3), None);
     }
 
@@ -142,8 +196,17 @@ mod tests {
     #[test]
     fn what_is_no_decision_changes_nothing() {
         let mut record = ReplicasRecord::default();
-        for (group, nodes) in [(0, &[1, 2][..]), (1, &[]), (1, &[2, 1]), (1, &[1, 1]), (1, &[3; 17])] {
-            assert!(!change(&mut record, &decision(group, 1, nodes)), "{group} {nodes:?}");
+        for (group, nodes) in [
+            (0, &[1, 2][..]),
+            (1, &[]),
+            (1, &[2, 1]),
+            (1, &[1, 1]),
+            (1, &[3; 17]),
+        ] {
+            assert!(
+                !change(&mut record, &decision(group, 1, nodes)),
+                "{group} {nodes:?}"
+            );
         }
         assert_eq!(record, ReplicasRecord::default());
     }

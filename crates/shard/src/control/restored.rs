@@ -24,14 +24,20 @@ const JUMP: i64 = 1 << 32;
 
 /// The tokens of so many earlier clusters stay valid.
 const EARLIER_CLUSTERS_MAX: usize = 64;
-const SETTLED_BYTES: Knob<usize> = Knob::new("restore: bytes of keys that are converted together", 32 << 20, &[256]);
+const SETTLED_BYTES: Knob<usize> = Knob::new(
+    "restore: bytes of keys that are converted together",
+    32 << 20,
+    &[256],
+);
 
 /// What a row of a backup is in the cluster that is made of it. None: it is left out, since it tells of the old cluster's nodes, logs or backups.
 ///
 /// # Errors
 /// If it does not decode.
 pub fn settled(key: &[u8], value: Bytes) -> Result<Option<Bytes>, StorageError> {
-    let Some(number) = key.first_chunk().map(|number| u32::from_be_bytes(*number)) else { return Ok(None) };
+    let Some(number) = key.first_chunk().map(|number| u32::from_be_bytes(*number)) else {
+        return Ok(None);
+    };
     let keys = Keys(number);
     let Some((_, row)) = keys.read_row(key) else {
         if number == METADATA_GROUP && key.starts_with(&keys.deployments()) {
@@ -63,27 +69,49 @@ pub fn settled(key: &[u8], value: Bytes) -> Result<Option<Bytes>, StorageError> 
 
 /// The location of archived histories is among them, or a drill would write to that of production.
 fn of_old_cluster(keys: Keys) -> impl Iterator<Item = Vec<u8>> {
-    let of_metadata = [Keys::members, Keys::replicas, Keys::last_backup, Keys::archive, Keys::archival];
-    let of_metadata = of_metadata.into_iter().filter(move |_| keys.0 == METADATA_GROUP);
-    of_metadata.chain([Keys::applied, Keys::fence]).map(move |key| key(keys))
+    let of_metadata = [
+        Keys::members,
+        Keys::replicas,
+        Keys::last_backup,
+        Keys::archive,
+        Keys::archival,
+    ];
+    let of_metadata = of_metadata
+        .into_iter()
+        .filter(move |_| keys.0 == METADATA_GROUP);
+    of_metadata
+        .chain([Keys::applied, Keys::fence])
+        .map(move |key| key(keys))
 }
 
 /// The last restore point after which work was lost, so that workers may remember what never happened; 0 if there is none.
 #[must_use]
 pub fn last_loss_ns(record: &RestoredRecord) -> i64 {
-    if record.is_lossless { record.earlier_loss_ns } else { record.taken_ns }
+    if record.is_lossless {
+        record.earlier_loss_ns
+    } else {
+        record.taken_ns
+    }
 }
 
 /// Lets the cluster work, if it is held.
-pub(crate) fn release(overlay: &mut Overlay<'_>, now_ns: i64) -> Result<Option<Effect>, StorageError> {
+pub(crate) fn release(
+    overlay: &mut Overlay<'_>,
+    now_ns: i64,
+) -> Result<Option<Effect>, StorageError> {
     let key = overlay.keys.restored();
-    let Some(value) = overlay.value(&key)? else { return Ok(None) };
+    let Some(value) = overlay.value(&key)? else {
+        return Ok(None);
+    };
     let record: RestoredRecord = decode(WHAT, &value)?;
     if record.released_ns != 0 {
         return Ok(None);
     }
     debug_assert!(now_ns != 0, "0 stands for a cluster that is held");
-    let released = RestoredRecord { released_ns: now_ns, ..record };
+    let released = RestoredRecord {
+        released_ns: now_ns,
+        ..record
+    };
     overlay.put(key, released.encode_to_vec().into());
     Ok(Some(Effect::ClusterReleased(Box::new(released))))
 }
@@ -94,7 +122,10 @@ impl Shard {
     ///
     /// # Errors
     /// If the store fails or holds bytes that do not decode.
-    pub fn restored_row(&self, mut record: RestoredRecord) -> Result<(Vec<u8>, Bytes), StorageError> {
+    pub fn restored_row(
+        &self,
+        mut record: RestoredRecord,
+    ) -> Result<(Vec<u8>, Bytes), StorageError> {
         match self.restored()? {
             // An interrupted promotion has written it.
             Some(old) if old.cluster_id == record.cluster_id => record = old,
@@ -119,7 +150,12 @@ impl Shard {
         if is_lossless {
             return Ok(());
         }
-        self.settle_rows(self.deployments()?.iter().map(|it| keys.deployment(&it.namespace_id, &it.name)).collect())?;
+        self.settle_rows(
+            self.deployments()?
+                .iter()
+                .map(|it| keys.deployment(&it.namespace_id, &it.name))
+                .collect(),
+        )?;
         let mut namespace_ids = Vec::new();
         self.namespaces(&mut |namespace| {
             namespace_ids.push(namespace.id);
@@ -132,7 +168,12 @@ impl Shard {
         Ok(())
     }
 
-    fn settle_listed(&self, namespace_id: &str, space: ListSpace, table: Table) -> Result<(), StorageError> {
+    fn settle_listed(
+        &self,
+        namespace_id: &str,
+        space: ListSpace,
+        table: Table,
+    ) -> Result<(), StorageError> {
         let mut position = None;
         loop {
             let (mut found, mut bytes) = (Vec::new(), 0);
@@ -176,7 +217,10 @@ impl Shard {
     /// # Errors
     /// If the store fails or holds bytes that do not decode.
     pub fn restored(&self) -> Result<Option<RestoredRecord>, StorageError> {
-        self.store().get(&self.keys().restored())?.map(|value| decode(WHAT, &value)).transpose()
+        self.store()
+            .get(&self.keys().restored())?
+            .map(|value| decode(WHAT, &value))
+            .transpose()
     }
 }
 
@@ -188,8 +232,21 @@ mod tests {
 
     fn row(table: Table, record: &impl Message) -> (Vec<u8>, Bytes) {
         let run = (table == Table::Run).then(|| RunId::from_bytes([7; 16]));
-        let entity = EntityKey { namespace_id: "n".into(), workflow_id: "w".into() };
-        (Keys(3).row(&entity, &Row { table, run, id: Vec::new() }), record.encode_to_vec().into())
+        let entity = EntityKey {
+            namespace_id: "n".into(),
+            workflow_id: "w".into(),
+        };
+        (
+            Keys(3).row(
+                &entity,
+                &Row {
+                    table,
+                    run,
+                    id: Vec::new(),
+                },
+            ),
+            record.encode_to_vec().into(),
+        )
     }
 
     fn after<M: Message + Default>(table: Table, record: &M) -> M {
@@ -216,30 +273,70 @@ mod tests {
             (shard.tasks(), true),
         ] {
             let value = Bytes::from_static(b"value");
-            assert_eq!(settled(&key, value.clone()), Ok(Some(value).filter(|_| is_kept)), "{key:02x?}");
+            assert_eq!(
+                settled(&key, value.clone()),
+                Ok(Some(value).filter(|_| is_kept)),
+                "{key:02x?}"
+            );
         }
     }
 
     #[test]
     fn a_schedule_remembers_the_patches_that_it_has_carried_out() {
-        let entity = EntityKey { namespace_id: "n".into(), workflow_id: "w".into() };
-        let key = Keys(3).row(&entity, &Row { table: Table::Schedule, run: None, id: b"requests".to_vec() });
+        let entity = EntityKey {
+            namespace_id: "n".into(),
+            workflow_id: "w".into(),
+        };
+        let key = Keys(3).row(
+            &entity,
+            &Row {
+                table: Table::Schedule,
+                run: None,
+                id: b"requests".to_vec(),
+            },
+        );
         let value = Bytes::from_static(b"\x0a\x01a\x0a\x01b");
         assert_eq!(settled(&key, value.clone()), Ok(Some(value)));
     }
 
     #[test]
     fn what_clients_and_workers_remember_fits_nothing_any_more() {
-        let schedule = ScheduleRecord { conflict_token: 5, action_count: 3, ..ScheduleRecord::default() };
-        let expected = ScheduleRecord { conflict_token: 5 + JUMP, ..schedule.clone() };
+        let schedule = ScheduleRecord {
+            conflict_token: 5,
+            action_count: 3,
+            ..ScheduleRecord::default()
+        };
+        let expected = ScheduleRecord {
+            conflict_token: 5 + JUMP,
+            ..schedule.clone()
+        };
         assert_eq!(after(Table::Schedule, &schedule), expected);
-        let deployment = DeploymentRecord { name: "d".into(), token: 5, ..DeploymentRecord::default() };
+        let deployment = DeploymentRecord {
+            name: "d".into(),
+            token: 5,
+            ..DeploymentRecord::default()
+        };
         let key = Keys(METADATA_GROUP).deployment("n", "d");
-        let settled = settled(&key, deployment.encode_to_vec().into()).expect("decodes").expect("is kept");
-        let expected = DeploymentRecord { token: 5 + JUMP.unsigned_abs(), ..deployment };
+        let settled = settled(&key, deployment.encode_to_vec().into())
+            .expect("decodes")
+            .expect("is kept");
+        let expected = DeploymentRecord {
+            token: 5 + JUMP.unsigned_abs(),
+            ..deployment
+        };
         assert_eq!(DeploymentRecord::decode(settled), Ok(expected));
-        let run =
-            RunRecord { run_id: "r".into(), sticky_queue: "s".into(), sticky_timeout_ns: 9, ..RunRecord::default() };
-        assert_eq!(after(Table::Run, &run), RunRecord { run_id: "r".into(), ..RunRecord::default() });
+        let run = RunRecord {
+            run_id: "r".into(),
+            sticky_queue: "s".into(),
+            sticky_timeout_ns: 9,
+            ..RunRecord::default()
+        };
+        assert_eq!(
+            after(Table::Run, &run),
+            RunRecord {
+                run_id: "r".into(),
+                ..RunRecord::default()
+            }
+        );
     }
 }

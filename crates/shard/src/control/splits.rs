@@ -33,7 +33,9 @@ pub(crate) fn put(overlay: &mut Overlay<'_>, put: &PutSplit) -> Result<Vec<Effec
     {
         return Ok(Vec::new());
     }
-    let Some(split) = put.split.as_ref().filter(|_| change(&mut record, put)) else { return Ok(Vec::new()) };
+    let Some(split) = put.split.as_ref().filter(|_| change(&mut record, put)) else {
+        return Ok(Vec::new());
+    };
     overlay.put(key, record.encode_to_vec().into());
     let mut effects = Vec::new();
     if begins(split) {
@@ -45,14 +47,27 @@ pub(crate) fn put(overlay: &mut Overlay<'_>, put: &PutSplit) -> Result<Vec<Effec
 }
 
 fn change(record: &mut SplitsRecord, put: &PutSplit) -> bool {
-    let Some(split) = put.split.clone() else { return false };
+    let Some(split) = put.split.clone() else {
+        return false;
+    };
     if record.splits.is_empty() {
         record.shards = put.shards;
     }
-    let Some(at) = split.target.checked_sub(record.shards + 1).map(|at| at as usize) else { return false };
+    let Some(at) = split
+        .target
+        .checked_sub(record.shards + 1)
+        .map(|at| at as usize)
+    else {
+        return false;
+    };
     if at == record.splits.len() {
-        let one_at_a_time = record.splits.iter().all(|known| known.phase() == Phase::Done);
-        let is_new = split.phase() == Phase::Copying && split.from < split.to && split.to <= u32::from(SLOT_COUNT);
+        let one_at_a_time = record
+            .splits
+            .iter()
+            .all(|known| known.phase() == Phase::Done);
+        let is_new = split.phase() == Phase::Copying
+            && split.from < split.to
+            && split.to <= u32::from(SLOT_COUNT);
         // A group without voters would never be made.
         if one_at_a_time && is_new && !split.voters.is_empty() && at < SPLITS_MAX as usize {
             record.splits.push(split);
@@ -60,7 +75,9 @@ fn change(record: &mut SplitsRecord, put: &PutSplit) -> bool {
         }
         return false;
     }
-    let Some(known) = record.splits.get_mut(at) else { return false };
+    let Some(known) = record.splits.get_mut(at) else {
+        return false;
+    };
     let is_same = (known.source, known.from, known.to) == (split.source, split.from, split.to);
     if !is_same || split.phase <= known.phase {
         return false;
@@ -72,8 +89,13 @@ fn change(record: &mut SplitsRecord, put: &PutSplit) -> bool {
 /// Whether a shard is being split, or is split off.
 pub(crate) fn is_under_way(overlay: &Overlay<'_>, group: u32) -> Result<bool, StorageError> {
     let record: SplitsRecord = decode_or_default(WHAT, overlay.value(&overlay.keys.splits())?)?;
-    let under_way = record.splits.iter().filter(|split| split.phase() != Phase::Done);
-    Ok(under_way.into_iter().any(|split| split.source == group || split.target == group))
+    let under_way = record
+        .splits
+        .iter()
+        .filter(|split| split.phase() != Phase::Done);
+    Ok(under_way
+        .into_iter()
+        .any(|split| split.source == group || split.target == group))
 }
 
 impl Shard {
@@ -100,11 +122,21 @@ impl Placement {
     /// The table of a cluster that was founded with so many shards.
     #[must_use]
     pub fn of(shards: u32, record: &SplitsRecord) -> Self {
-        debug_assert!((1..=u32::from(SLOT_COUNT)).contains(&shards), "each shard has a slot");
+        debug_assert!(
+            (1..=u32::from(SLOT_COUNT)).contains(&shards),
+            "each shard has a slot"
+        );
         let first = |slot: u16| 1 + u32::from(slot) * shards / u32::from(SLOT_COUNT);
         let mut groups: Vec<u32> = (0..SLOT_COUNT).map(first).collect();
-        for split in record.splits.iter().filter(|split| split.phase() >= Phase::Served) {
-            for group in groups.get_mut(split.from as usize..split.to as usize).unwrap_or_default() {
+        for split in record
+            .splits
+            .iter()
+            .filter(|split| split.phase() >= Phase::Served)
+        {
+            for group in groups
+                .get_mut(split.from as usize..split.to as usize)
+                .unwrap_or_default()
+            {
                 *group = split.target;
             }
         }
@@ -112,11 +144,24 @@ impl Placement {
         for (slot, group) in (0u32..).zip(&groups) {
             match ranges.last_mut() {
                 Some(last) if last.group == *group => last.to = slot + 1,
-                _ => ranges.push(ShardSlots { group: *group, from: slot, to: slot + 1 }),
+                _ => ranges.push(ShardSlots {
+                    group: *group,
+                    from: slot,
+                    to: slot + 1,
+                }),
             }
         }
-        debug_assert_eq!(ranges.last().map(|last| last.to), Some(u32::from(SLOT_COUNT)), "every slot has a shard");
-        Self { groups, shards, splits: record.splits.clone(), ranges }
+        debug_assert_eq!(
+            ranges.last().map(|last| last.to),
+            Some(u32::from(SLOT_COUNT)),
+            "every slot has a shard"
+        );
+        Self {
+            groups,
+            shards,
+            splits: record.splits.clone(),
+            ranges,
+        }
     }
 
     /// The table as it was before a shard served what it was split off for.
@@ -125,7 +170,13 @@ impl Placement {
         let mut splits = self.splits.clone();
         let split = splits.iter_mut().filter(|split| split.target == target);
         split.for_each(|split| split.phase = Phase::Copying as i32);
-        Self::of(self.shards, &SplitsRecord { splits, ..SplitsRecord::default() })
+        Self::of(
+            self.shards,
+            &SplitsRecord {
+                splits,
+                ..SplitsRecord::default()
+            },
+        )
     }
 
     /// The group that serves a slot.
@@ -149,9 +200,14 @@ impl Placement {
     /// The groups that serve slots.
     #[must_use]
     pub fn serving(&self) -> Vec<u32> {
-        let arriving =
-            |group: &u32| self.splits.iter().any(|split| split.target == *group && split.phase() == Phase::Copying);
-        (1..=self.shards()).filter(|group| !arriving(group)).collect()
+        let arriving = |group: &u32| {
+            self.splits
+                .iter()
+                .any(|split| split.target == *group && split.phase() == Phase::Copying)
+        };
+        (1..=self.shards())
+            .filter(|group| !arriving(group))
+            .collect()
     }
 
     /// The splits, oldest first.
@@ -163,7 +219,9 @@ impl Placement {
     /// The split that is under way. Meanwhile two shards may have rows of the same slots.
     #[must_use]
     pub fn under_way(&self) -> Option<&SplitRecord> {
-        self.splits.iter().find(|split| split.phase() != Phase::Done)
+        self.splits
+            .iter()
+            .find(|split| split.phase() != Phase::Done)
     }
 
     /// The ranges of slots, in order.
@@ -175,7 +233,10 @@ impl Placement {
     /// The slots that a shard serves.
     #[must_use]
     pub fn slots_of(&self, shard: u32) -> std::ops::Range<u32> {
-        self.ranges.iter().find(|range| range.group == shard).map_or(0..0, |range| range.from..range.to)
+        self.ranges
+            .iter()
+            .find(|range| range.group == shard)
+            .map_or(0..0, |range| range.from..range.to)
     }
 
     /// The slots that a new shard would take over from this one: the upper half, cut where counters are.
@@ -184,15 +245,23 @@ impl Placement {
     /// A sentence that says why it cannot be split.
     pub fn half_of(&self, shard: u32) -> Result<(u32, u32), String> {
         let Some(range) = self.ranges.iter().find(|range| range.group == shard) else {
-            return Err(format!("there is no shard {shard}; the shards are 1 to {}", self.shards()));
+            return Err(format!(
+                "there is no shard {shard}; the shards are 1 to {}",
+                self.shards()
+            ));
         };
         let step = u32::from(SLOTS_COUNTED);
         let middle = (range.from + (range.to - range.from) / 2).next_multiple_of(step);
         if middle <= range.from || middle >= range.to {
             let slots = range.to - range.from;
-            return Err(format!("shard {shard} has {slots} slots, and {step} are not split further"));
+            return Err(format!(
+                "shard {shard} has {slots} slots, and {step} are not split further"
+            ));
         }
-        debug_assert!(middle.is_multiple_of(step), "counters of some slots stay together");
+        debug_assert!(
+            middle.is_multiple_of(step),
+            "counters of some slots stay together"
+        );
         Ok((middle, range.to))
     }
 }
@@ -214,7 +283,10 @@ mod tests {
             phase: phase as i32,
             voters: vec![SplitVoter::default()],
         };
-        PutSplit { split: Some(split), shards: 4 }
+        PutSplit {
+            split: Some(split),
+            shards: 4,
+        }
     }
 
     #[test]
@@ -222,22 +294,50 @@ mod tests {
         let mut record = SplitsRecord::default();
         let half = Placement::of(4, &record).half_of(2).expect("can be split");
         assert_eq!(half, (6_144, 8_192));
-        assert!(!change(&mut record, &split(2, 6, half, Phase::Copying)), "5 is next");
+        assert!(
+            !change(&mut record, &split(2, 6, half, Phase::Copying)),
+            "5 is next"
+        );
         let mut nobody = split(2, 5, half, Phase::Copying);
-        nobody.split.iter_mut().for_each(|split| split.voters.clear());
+        nobody
+            .split
+            .iter_mut()
+            .for_each(|split| split.voters.clear());
         assert!(!change(&mut record, &nobody), "nobody would make it");
         assert!(change(&mut record, &split(2, 5, half, Phase::Copying)));
-        assert!(!change(&mut record, &split(2, 5, half, Phase::Copying)), "it is there");
-        assert!(!change(&mut record, &split(1, 6, (2_048, 4_096), Phase::Copying)), "one at a time");
+        assert!(
+            !change(&mut record, &split(2, 5, half, Phase::Copying)),
+            "it is there"
+        );
+        assert!(
+            !change(&mut record, &split(1, 6, (2_048, 4_096), Phase::Copying)),
+            "one at a time"
+        );
         let table = Placement::of(4, &record);
-        assert_eq!((table.group_of(7_000), table.shards(), table.serving()), (2, 5, vec![1, 2, 3, 4]));
+        assert_eq!(
+            (table.group_of(7_000), table.shards(), table.serving()),
+            (2, 5, vec![1, 2, 3, 4])
+        );
         assert!(change(&mut record, &split(2, 5, half, Phase::Served)));
         let table = Placement::of(4, &record);
-        assert_eq!((table.group_of(6_143), table.group_of(6_144), table.group_of(8_192)), (2, 5, 3));
+        assert_eq!(
+            (
+                table.group_of(6_143),
+                table.group_of(6_144),
+                table.group_of(8_192)
+            ),
+            (2, 5, 3)
+        );
         assert!(table.under_way().is_some());
         assert!(change(&mut record, &split(2, 5, half, Phase::Done)));
-        assert!(!change(&mut record, &split(2, 5, half, Phase::Served)), "too late");
-        assert!(change(&mut record, &split(5, 6, (7_168, 8_192), Phase::Copying)));
+        assert!(
+            !change(&mut record, &split(2, 5, half, Phase::Served)),
+            "too late"
+        );
+        assert!(change(
+            &mut record,
+            &split(5, 6, (7_168, 8_192), Phase::Copying)
+        ));
         assert_eq!(Placement::of(4, &record).ranges().len(), 5);
     }
 
@@ -246,8 +346,14 @@ mod tests {
         let mut record = SplitsRecord::default();
         for target in 2.. {
             let table = Placement::of(1, &record);
-            let widest = table.ranges().into_iter().max_by_key(|range| range.to - range.from).expect("there is one");
-            let Ok((from, to)) = table.half_of(widest.group) else { break };
+            let widest = table
+                .ranges()
+                .into_iter()
+                .max_by_key(|range| range.to - range.from)
+                .expect("there is one");
+            let Ok((from, to)) = table.half_of(widest.group) else {
+                break;
+            };
             let split = SplitRecord {
                 reason: String::new(),
                 source: widest.group,
@@ -261,7 +367,17 @@ mod tests {
         }
         assert_eq!(record.splits.len() as u32 + 1, SPLITS_MAX);
         let table = Placement::of(1, &record);
-        assert!(table.half_of(1).expect_err("is refused").contains("256 slots"));
-        assert!(table.half_of(99).expect_err("is refused").ends_with("the shards are 1 to 64"));
+        assert!(
+            table
+                .half_of(1)
+                .expect_err("is refused")
+                .contains("256 slots")
+        );
+        assert!(
+            table
+                .half_of(99)
+                .expect_err("is refused")
+                .ends_with("the shards are 1 to 64")
+        );
     }
 }

@@ -43,7 +43,10 @@ pub struct Discard {
 /// The indexes that an encoded entry confirms as discarded. Costs little for other entries.
 #[must_use]
 pub fn confirmed_by(entry: &[u8]) -> Vec<u64> {
-    let decoded = entry.windows(2).any(|bytes| bytes == VERDICT_TAG).then(|| decode_stored::<Entry>(entry).ok());
+    let decoded = entry
+        .windows(2)
+        .any(|bytes| bytes == VERDICT_TAG)
+        .then(|| decode_stored::<Entry>(entry).ok());
     match decoded.flatten().and_then(|entry| entry.command?.op) {
         Some(Op::ConfirmDiscards(verdict)) => verdict.indexes,
         _ => Vec::new(),
@@ -55,19 +58,28 @@ impl Shard {
     /// fails in this one, so such an entry stops the replica instead of being discarded.
     #[must_use]
     pub fn inheriting(self, inherited_through: u64) -> Self {
-        Self { inherited_through, ..self }
+        Self {
+            inherited_through,
+            ..self
+        }
     }
 
     /// The same for a log that is replayed: these entries are discarded, whether they fail today or not. See [`confirmed_by`].
     #[must_use]
     pub fn discarding(self, known_discards: BTreeSet<u64>) -> Self {
-        Self { known_discards, ..self }
+        Self {
+            known_discards,
+            ..self
+        }
     }
 
     /// The same for the log of another cluster, which may have acknowledged an entry that fails here: it fails its batch.
     #[must_use]
     pub fn strict(self) -> Self {
-        Self { is_strict: true, ..self }
+        Self {
+            is_strict: true,
+            ..self
+        }
     }
 
     /// The same with fault injection.
@@ -107,20 +119,44 @@ impl Shard {
             )));
         }
         if !pass.isolates() || (self.is_strict && reason.is_some()) {
-            return Err(corrupt("an entry of the log", reason.map_or("it was discarded", String::as_str)));
+            return Err(corrupt(
+                "an entry of the log",
+                reason.map_or("it was discarded", String::as_str),
+            ));
         }
         let command = entry.command.clone().unwrap_or_default();
         let named = entities::named_by(&pass.overlay, &command)?;
-        let culprits = if reason.is_some() { self.culprits(pass, index, &entry, &named)? } else { Vec::new() };
-        let name = |EntityKey { namespace_id, workflow_id }| EntityName { namespace_id, workflow_id };
+        let culprits = if reason.is_some() {
+            self.culprits(pass, index, &entry, &named)?
+        } else {
+            Vec::new()
+        };
+        let name = |EntityKey {
+                        namespace_id,
+                        workflow_id,
+                    }| EntityName {
+            namespace_id,
+            workflow_id,
+        };
         sometimes!("isolation: entry discarded");
-        pass.discards.unconfirmed.push(DiscardedEntry { index, entities: named.into_iter().map(name).collect() });
+        pass.discards.unconfirmed.push(DiscardedEntry {
+            index,
+            entities: named.into_iter().map(name).collect(),
+        });
         write(pass);
         let reply = Err(Error::Discarded);
         outcomes::remember(&mut pass.overlay, &entry.command_id, &reply);
         let reason = reason.map(|reason| reason.chars().take(REASON_LENGTH_MAX).collect());
-        let discard = Discard { index, reason, culprits, is_background: is_background(&command) };
-        Ok(EntryOutcome { reply, effects: vec![Effect::Discarded(Box::new(discard))] })
+        let discard = Discard {
+            index,
+            reason,
+            culprits,
+            is_background: is_background(&command),
+        };
+        Ok(EntryOutcome {
+            reply,
+            effects: vec![Effect::Discarded(Box::new(discard))],
+        })
     }
 
     /// Tries each entity's part of an entry by itself, on a copy of the pass.
@@ -134,8 +170,16 @@ impl Shard {
         let mut culprits = Vec::new();
         for entity in named.iter().filter(|_| named.len() > 1) {
             let mut part = entry.clone();
-            entities::retain(&pass.overlay, part.command.get_or_insert_default(), &mut |other| Ok(other == *entity))?;
-            if guard(&mut pass.clone(), |pass| self.apply_entry(pass, index, part))?.is_err() {
+            entities::retain(
+                &pass.overlay,
+                part.command.get_or_insert_default(),
+                &mut |other| Ok(other == *entity),
+            )?;
+            if guard(&mut pass.clone(), |pass| {
+                self.apply_entry(pass, index, part)
+            })?
+            .is_err()
+            {
                 culprits.push(entity.clone());
             }
         }
@@ -152,7 +196,10 @@ pub(crate) fn discards(overlay: &Overlay<'_>) -> Result<DiscardsRecord, StorageE
 }
 
 fn write(pass: &mut Pass<'_>) {
-    pass.overlay.put(pass.overlay.keys.discards(), pass.discards.encode_to_vec().into());
+    pass.overlay.put(
+        pass.overlay.keys.discards(),
+        pass.discards.encode_to_vec().into(),
+    );
 }
 
 /// Applies an entry, and tells the entry's failure (the inner error) from that of the store (the outer one).
@@ -168,8 +215,14 @@ pub(crate) fn guard(
         (Ok(Err(error)), _) => Err(error),
         (Err(panic), true) => resume_unwind(panic),
         (Err(panic), false) => {
-            let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());
-            Ok(Err(format!("panic: {}", text.unwrap_or("without a message"))))
+            let text = panic
+                .downcast_ref::<String>()
+                .map(String::as_str)
+                .or(panic.downcast_ref::<&str>().copied());
+            Ok(Err(format!(
+                "panic: {}",
+                text.unwrap_or("without a message")
+            )))
         }
     }
 }
@@ -178,17 +231,41 @@ pub(crate) fn guard(
 ///
 /// # Errors
 /// If this replica has discarded other entries than the leader.
-pub(crate) fn confirm(pass: &mut Pass<'_>, verdict: &ConfirmDiscards) -> Result<EntryOutcome, StorageError> {
-    let Pass { overlay, discards, serving, now_ns, .. } = pass;
+pub(crate) fn confirm(
+    pass: &mut Pass<'_>,
+    verdict: &ConfirmDiscards,
+) -> Result<EntryOutcome, StorageError> {
+    let Pass {
+        overlay,
+        discards,
+        serving,
+        now_ns,
+        ..
+    } = pass;
     // A verdict may be logged twice.
-    let theirs: Vec<u64> =
-        verdict.indexes.iter().copied().filter(|index| *index > discards.confirmed_through).collect();
+    let theirs: Vec<u64> = verdict
+        .indexes
+        .iter()
+        .copied()
+        .filter(|index| *index > discards.confirmed_through)
+        .collect();
     let Some(last) = theirs.last().copied() else {
-        return Ok(EntryOutcome { reply: Ok(Reply::default()), effects: Vec::new() });
+        return Ok(EntryOutcome {
+            reply: Ok(Reply::default()),
+            effects: Vec::new(),
+        });
     };
-    let own: Vec<u64> = discards.unconfirmed.iter().map(|entry| entry.index).filter(|index| *index <= last).collect();
+    let own: Vec<u64> = discards
+        .unconfirmed
+        .iter()
+        .map(|entry| entry.index)
+        .filter(|index| *index <= last)
+        .collect();
     if own != theirs {
-        return Err(corrupt(WHAT, format!("the group discarded entries {theirs:?}, and this replica {own:?}")));
+        return Err(corrupt(
+            WHAT,
+            format!("the group discarded entries {theirs:?}, and this replica {own:?}"),
+        ));
     }
     discards.unconfirmed.drain(..own.len());
     discards.confirmed_through = last;
@@ -196,11 +273,20 @@ pub(crate) fn confirm(pass: &mut Pass<'_>, verdict: &ConfirmDiscards) -> Result<
     for record in &verdict.set_aside {
         let entity = key(&record.namespace_id, &record.workflow_id);
         if serving.serves(Slot::of(&entity.namespace_id, &entity.workflow_id).get()) {
-            let record = SetAsideRecord { since_ns: *now_ns, ..record.clone() };
-            overlay.put(overlay.keys.set_aside(&entity), record.encode_to_vec().into());
+            let record = SetAsideRecord {
+                since_ns: *now_ns,
+                ..record.clone()
+            };
+            overlay.put(
+                overlay.keys.set_aside(&entity),
+                record.encode_to_vec().into(),
+            );
             set_aside.push(record);
         }
     }
     write(pass);
-    Ok(EntryOutcome { reply: Ok(Reply::default()), effects: vec![Effect::DiscardsConfirmed(set_aside)] })
+    Ok(EntryOutcome {
+        reply: Ok(Reply::default()),
+        effects: vec![Effect::DiscardsConfirmed(set_aside)],
+    })
 }

@@ -10,7 +10,8 @@
 
 use mainstay_api::log::{Command, command::Op};
 use mainstay_api::record::{
-    DiscardsRecord, Done, MessageOutcome, SetAsideRecord, TaskRow, message_outcome::Outcome, task_row::Kind,
+    DiscardsRecord, Done, MessageOutcome, SetAsideRecord, TaskRow, message_outcome::Outcome,
+    task_row::Kind,
 };
 use mainstay_engine::{EntityKey, Error};
 use mainstay_storage::StorageError;
@@ -25,7 +26,9 @@ use crate::{Shard, decode};
 const WHAT: &str = "the mark of a workflow that is set aside";
 
 /// What the sender of a message is told whose destination is isolated.
-pub(crate) const DEFERRED: MessageOutcome = MessageOutcome { outcome: Some(Outcome::Deferred(Done {})) };
+pub(crate) const DEFERRED: MessageOutcome = MessageOutcome {
+    outcome: Some(Outcome::Deferred(Done {})),
+};
 
 /// Whether a message was not executed, because its destination is isolated.
 #[must_use]
@@ -38,10 +41,17 @@ pub fn is_deferred(outcome: &MessageOutcome) -> bool {
 pub fn is_background(command: &Command) -> bool {
     matches!(
         command.op,
-        Some(Op::FireTimers(_) | Op::DeliverMessages(_) | Op::AcknowledgeMessages(_) | Op::EraseRuns(_))
-            | Some(
-                Op::StartWorkflowTask(_) | Op::StartActivityTask(_) | Op::EndNexusAttempt(_) | Op::AbandonAttempt(_)
-            )
+        Some(
+            Op::FireTimers(_)
+                | Op::DeliverMessages(_)
+                | Op::AcknowledgeMessages(_)
+                | Op::EraseRuns(_)
+        ) | Some(
+            Op::StartWorkflowTask(_)
+                | Op::StartActivityTask(_)
+                | Op::EndNexusAttempt(_)
+                | Op::AbandonAttempt(_)
+        )
     )
 }
 
@@ -57,7 +67,11 @@ impl IsolatedEntities<'_> {
     /// # Errors
     /// If the store fails.
     pub fn has(&self, namespace_id: &str, workflow_id: &str) -> Result<bool, StorageError> {
-        is_isolated(&self.overlay, &self.discards, &entities::key(namespace_id, workflow_id))
+        is_isolated(
+            &self.overlay,
+            &self.discards,
+            &entities::key(namespace_id, workflow_id),
+        )
     }
 }
 
@@ -68,29 +82,44 @@ impl Shard {
     /// If the store fails or holds bytes that do not decode.
     pub fn isolated_entities(&self) -> Result<IsolatedEntities<'_>, StorageError> {
         let overlay = Overlay::new(self.keys(), self.store());
-        Ok(IsolatedEntities { discards: discards(&overlay)?, overlay })
+        Ok(IsolatedEntities {
+            discards: discards(&overlay)?,
+            overlay,
+        })
     }
 
     /// Visits the entities that are set aside, until `visit` answers false.
     ///
     /// # Errors
     /// If the store fails or holds bytes that do not decode.
-    pub fn set_aside(&self, visit: &mut dyn FnMut(SetAsideRecord) -> bool) -> Result<(), StorageError> {
+    pub fn set_aside(
+        &self,
+        visit: &mut dyn FnMut(SetAsideRecord) -> bool,
+    ) -> Result<(), StorageError> {
         let from = self.keys().all_set_aside();
         self.records(WHAT, &from, &after(&from), visit)
     }
 }
 
 fn is_unconfirmed(discards: &DiscardsRecord, entity: &EntityKey) -> bool {
-    let mut named = discards.unconfirmed.iter().flat_map(|entry| &entry.entities);
-    named.any(|name| name.workflow_id == entity.workflow_id && name.namespace_id == entity.namespace_id)
+    let mut named = discards
+        .unconfirmed
+        .iter()
+        .flat_map(|entry| &entry.entities);
+    named.any(|name| {
+        name.workflow_id == entity.workflow_id && name.namespace_id == entity.namespace_id
+    })
 }
 
 fn is_set_aside(overlay: &Overlay<'_>, entity: &EntityKey) -> Result<bool, StorageError> {
     Ok(overlay.value(&overlay.keys.set_aside(entity))?.is_some())
 }
 
-fn is_isolated(overlay: &Overlay<'_>, discards: &DiscardsRecord, entity: &EntityKey) -> Result<bool, StorageError> {
+fn is_isolated(
+    overlay: &Overlay<'_>,
+    discards: &DiscardsRecord,
+    entity: &EntityKey,
+) -> Result<bool, StorageError> {
     Ok(is_unconfirmed(discards, entity)
         || is_set_aside(overlay, entity)?
         || holds::is_held(overlay, &entity.namespace_id)?)
@@ -111,7 +140,9 @@ pub(crate) fn admit(
     if !pass.isolates() || (!is_background && pass.discards.unconfirmed.is_empty()) {
         return Ok(Ok(Vec::new()));
     }
-    let Pass { overlay, discards, .. } = pass;
+    let Pass {
+        overlay, discards, ..
+    } = pass;
     if let Some(Op::EraseRuns(erase)) = &mut command.op {
         // Nobody will resume a workflow of a deleted namespace.
         for execution in &erase.executions {
@@ -121,9 +152,9 @@ pub(crate) fn admit(
             }
         }
     }
-    if let Some(removed) =
-        entities::retain(overlay, command, &mut |entity| Ok(!is_isolated(overlay, discards, &entity)?))?
-    {
+    if let Some(removed) = entities::retain(overlay, command, &mut |entity| {
+        Ok(!is_isolated(overlay, discards, &entity)?)
+    })? {
         return Ok(Ok(removed));
     }
     let entity = EntityKey::of(command);
@@ -141,12 +172,26 @@ pub(crate) fn admit(
 /// As much of the task that a command starts as its queue needs to find it.
 fn polled_task(command: &Command) -> Option<TaskRow> {
     let (kind, sequence, queue) = match command.op.as_ref()? {
-        Op::StartWorkflowTask(start) => (Kind::Workflow, start.task_sequence, &start.poll.as_ref()?.task_queue),
-        Op::StartActivityTask(start) => (Kind::Activity, start.task_sequence, &start.poll.as_ref()?.task_queue),
+        Op::StartWorkflowTask(start) => (
+            Kind::Workflow,
+            start.task_sequence,
+            &start.poll.as_ref()?.task_queue,
+        ),
+        Op::StartActivityTask(start) => (
+            Kind::Activity,
+            start.task_sequence,
+            &start.poll.as_ref()?.task_queue,
+        ),
         _ => return None,
     };
     let (namespace_id, task_queue) = (command.namespace_id.clone(), queue.as_ref()?.name.clone());
-    Some(TaskRow { kind: kind as i32, namespace_id, task_queue, sequence, ..TaskRow::default() })
+    Some(TaskRow {
+        kind: kind as i32,
+        namespace_id,
+        task_queue,
+        sequence,
+        ..TaskRow::default()
+    })
 }
 
 /// The shard's part of a command that the engine has accepted: what is done by force, and the end of being set aside.
@@ -171,7 +216,10 @@ pub(crate) fn finish(
         overlay.delete(overlay.keys.set_aside(&entity));
         effects.push(Effect::Resumed);
     } else if resumes {
-        return Ok(Err(Error::FailedPrecondition(format!("workflow {:?} is not set aside", entity.workflow_id))));
+        return Ok(Err(Error::FailedPrecondition(format!(
+            "workflow {:?} is not set aside",
+            entity.workflow_id
+        ))));
     }
     Ok(Ok(()))
 }

@@ -5,7 +5,9 @@
 
 use bytes::Bytes;
 use mainstay_api::log::{Command, command::Op};
-use mainstay_api::record::{ExecutionRecord, TaskRow, TimerRow, VisibilityRecord, task_row, timer_row};
+use mainstay_api::record::{
+    ExecutionRecord, TaskRow, TimerRow, VisibilityRecord, task_row, timer_row,
+};
 use mainstay_api::wire::NamedMessage;
 use mainstay_base::{RunId, features};
 use mainstay_engine::{EntityKey, Table, activity_input_row, standalone, standalone_activity};
@@ -46,23 +48,35 @@ pub(super) fn by_force(
         Some(Op::Terminate(_)) => {
             let open = current_run(overlay, entity)?.filter(|_| is_narrow);
             let is_its = |run_id: &String| open.as_ref().is_none_or(|open| open == run_id);
-            let task_goes = |task: &TaskRow| is_its(&task.run_id) && task.kind() != task_row::Kind::Callback;
+            let task_goes =
+                |task: &TaskRow| is_its(&task.run_id) && task.kind() != task_row::Kind::Callback;
             let timer_goes = |timer: &TimerRow| {
-                is_its(&timer.run_id) && !matches!(timer.kind(), timer_row::Kind::Retention | timer_row::Kind::Callback)
+                is_its(&timer.run_id)
+                    && !matches!(
+                        timer.kind(),
+                        timer_row::Kind::Retention | timer_row::Kind::Callback
+                    )
             };
             remove_work(overlay, entity, task_goes, timer_goes, effects)?;
             Ok(true)
         }
         Some(Op::Delete(request)) => {
-            let named = request.workflow_execution.as_ref().map(|execution| execution.run_id.clone());
+            let named = request
+                .workflow_execution
+                .as_ref()
+                .map(|execution| execution.run_id.clone());
             let run_id = match named.filter(|run_id| !run_id.is_empty()) {
                 Some(run_id) => run_id,
                 None => current_run(overlay, entity)?.unwrap_or_default(),
             };
             run(overlay, entity, &run_id, effects)
         }
-        Some(Op::DeleteStandaloneActivity(it)) if is_narrow => standalone_run(overlay, entity, &it.run_id, effects),
-        Some(Op::DeleteNexusOperation(it)) if is_narrow => standalone_run(overlay, entity, &it.run_id, effects),
+        Some(Op::DeleteStandaloneActivity(it)) if is_narrow => {
+            standalone_run(overlay, entity, &it.run_id, effects)
+        }
+        Some(Op::DeleteNexusOperation(it)) if is_narrow => {
+            standalone_run(overlay, entity, &it.run_id, effects)
+        }
         _ => whole(overlay, entity, is_narrow, effects),
     }
 }
@@ -74,7 +88,9 @@ pub(super) fn run(
     run_id: &str,
     effects: &mut Vec<Effect>,
 ) -> Result<bool, StorageError> {
-    let Ok(id) = run_id.parse::<RunId>() else { return Ok(false) };
+    let Ok(id) = run_id.parse::<RunId>() else {
+        return Ok(false);
+    };
     let (keys, run_id) = (overlay.keys, id.to_string());
     let mut found = false;
     for table in Table::ALL.iter().filter(|table| table.is_of_run()) {
@@ -91,9 +107,26 @@ pub(super) fn run(
     if found && current_run(overlay, entity)?.is_none_or(|current| current == run_id) {
         overlay.delete(keys.rows(entity, Table::Execution, None));
     }
-    remove_work(overlay, entity, |task| task.run_id == run_id, |timer| timer.run_id == run_id, effects)?;
-    let EntityKey { namespace_id, workflow_id } = entity.clone();
-    listed::remove(overlay, &VisibilityRecord { namespace_id, workflow_id, run_id, ..VisibilityRecord::default() })?;
+    remove_work(
+        overlay,
+        entity,
+        |task| task.run_id == run_id,
+        |timer| timer.run_id == run_id,
+        effects,
+    )?;
+    let EntityKey {
+        namespace_id,
+        workflow_id,
+    } = entity.clone();
+    listed::remove(
+        overlay,
+        &VisibilityRecord {
+            namespace_id,
+            workflow_id,
+            run_id,
+            ..VisibilityRecord::default()
+        },
+    )?;
     effects.push(Effect::RunDeleted(entity.clone(), id));
     Ok(found)
 }
@@ -105,14 +138,35 @@ fn standalone_run(
     run_id: &str,
     effects: &mut Vec<Effect>,
 ) -> Result<bool, StorageError> {
-    let pointers = rows_of(overlay, entity, &[Table::StandaloneActivityRun, Table::StandaloneOperationRun])?;
-    let is_current = |key: &[u8]| key.len() == overlay.keys.rows(entity, Table::StandaloneActivityRun, None).len();
-    let current = pointers.iter().find(|(key, _)| is_current(key)).and_then(|(_, id)| id[..].try_into().ok());
-    let Some(id) = (if run_id.is_empty() { current.map(RunId::from_bytes) } else { run_id.parse().ok() }) else {
+    let pointers = rows_of(
+        overlay,
+        entity,
+        &[Table::StandaloneActivityRun, Table::StandaloneOperationRun],
+    )?;
+    let is_current = |key: &[u8]| {
+        key.len()
+            == overlay
+                .keys
+                .rows(entity, Table::StandaloneActivityRun, None)
+                .len()
+    };
+    let current = pointers
+        .iter()
+        .find(|(key, _)| is_current(key))
+        .and_then(|(_, id)| id[..].try_into().ok());
+    let Some(id) = (if run_id.is_empty() {
+        current.map(RunId::from_bytes)
+    } else {
+        run_id.parse().ok()
+    }) else {
         return Ok(false);
     };
     let mut found = false;
-    for row in [standalone_activity::row(id), activity_input_row(id, 0), standalone::row(id)] {
+    for row in [
+        standalone_activity::row(id),
+        activity_input_row(id, 0),
+        standalone::row(id),
+    ] {
         let key = overlay.row_key(entity, &row);
         if overlay.value(&key)?.is_some() {
             overlay.delete(key);
@@ -122,14 +176,23 @@ fn standalone_run(
     if !found {
         return Ok(false);
     }
-    pointers.into_iter().filter(|(_, to)| to[..] == id.to_bytes()).for_each(|(key, _)| overlay.delete(key));
+    pointers
+        .into_iter()
+        .filter(|(_, to)| to[..] == id.to_bytes())
+        .for_each(|(key, _)| overlay.delete(key));
     // Its tasks, timers and list row are found as those of a workflow's run.
     run(overlay, entity, &id.to_string(), effects)?;
     Ok(true)
 }
 
-fn rows_of(overlay: &Overlay<'_>, entity: &EntityKey, tables: &[Table]) -> Result<Vec<(Vec<u8>, Bytes)>, StorageError> {
-    let each = tables.iter().map(|table| rows_below(overlay, &overlay.keys.rows(entity, *table, None)));
+fn rows_of(
+    overlay: &Overlay<'_>,
+    entity: &EntityKey,
+    tables: &[Table],
+) -> Result<Vec<(Vec<u8>, Bytes)>, StorageError> {
+    let each = tables
+        .iter()
+        .map(|table| rows_below(overlay, &overlay.keys.rows(entity, *table, None)));
     Ok(each.collect::<Result<Vec<_>, _>>()?.concat())
 }
 
@@ -141,12 +204,32 @@ fn whole(
     effects: &mut Vec<Effect>,
 ) -> Result<bool, StorageError> {
     let keys = overlay.keys;
-    let own = [Table::Schedule, Table::ScheduleDefinition, Table::Batch, Table::BatchRequest];
-    let rows = if is_narrow { rows_of(overlay, entity, &own)? } else { rows_below(overlay, &keys.entity(entity))? };
+    let own = [
+        Table::Schedule,
+        Table::ScheduleDefinition,
+        Table::Batch,
+        Table::BatchRequest,
+    ];
+    let rows = if is_narrow {
+        rows_of(overlay, entity, &own)?
+    } else {
+        rows_below(overlay, &keys.entity(entity))?
+    };
     let found = !rows.is_empty();
     rows.into_iter().for_each(|(key, _)| overlay.delete(key));
-    let is_own = |timer: &TimerRow| matches!(timer.kind(), timer_row::Kind::Schedule | timer_row::Kind::Batch);
-    remove_work(overlay, entity, |_| !is_narrow, |timer| !is_narrow || is_own(timer), effects)?;
+    let is_own = |timer: &TimerRow| {
+        matches!(
+            timer.kind(),
+            timer_row::Kind::Schedule | timer_row::Kind::Batch
+        )
+    };
+    remove_work(
+        overlay,
+        entity,
+        |_| !is_narrow,
+        |timer| !is_narrow || is_own(timer),
+        effects,
+    )?;
     listed::remove_unindexed(overlay, entity)?;
     Ok(found)
 }
@@ -175,8 +258,9 @@ fn remove_work(
         overlay.delete(keys.task(&row));
         effects.push(Effect::TaskRemoved(row));
     }
-    for row in find(overlay, &keys.timers(), |row: &TimerRow| is_its(&row.namespace_id, &row.workflow_id) && goes(row))?
-    {
+    for row in find(overlay, &keys.timers(), |row: &TimerRow| {
+        is_its(&row.namespace_id, &row.workflow_id) && goes(row)
+    })? {
         overlay.delete(keys.timer(&row));
     }
     Ok(())
@@ -196,7 +280,10 @@ pub(crate) fn find<M: NamedMessage>(
     Ok(found)
 }
 
-pub(crate) fn rows_below(overlay: &Overlay<'_>, prefix: &[u8]) -> Result<Vec<(Vec<u8>, Bytes)>, StorageError> {
+pub(crate) fn rows_below(
+    overlay: &Overlay<'_>,
+    prefix: &[u8],
+) -> Result<Vec<(Vec<u8>, Bytes)>, StorageError> {
     let mut rows = Vec::new();
     overlay.visit(prefix, &after(prefix), &mut |key, value| {
         rows.push((key.to_vec(), value));

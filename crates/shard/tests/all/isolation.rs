@@ -5,8 +5,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mainstay_api::log::reply::Reply;
 use mainstay_api::log::{
-    Command, ConfirmDiscards, Empty, Entry, FireTimers, PutNamespace, StartStandaloneActivity, StartWorkflow,
-    command::Op,
+    Command, ConfirmDiscards, Empty, Entry, FireTimers, PutNamespace, StartStandaloneActivity,
+    StartWorkflow, command::Op,
 };
 use mainstay_api::record::{NamespaceRecord, SetAsideRecord, TimerRow};
 use mainstay_api::temporal::common::v1::{ActivityType, WorkflowExecution};
@@ -35,17 +35,45 @@ impl Replica {
     fn at(level: u32) -> Self {
         let (store, failpoint) = (Arc::new(MemoryState::default()), Failpoint::default());
         let shard = Shard::new(1, store.clone()).with_failpoint(failpoint.clone());
-        let mut replica = Self { store, shard, failpoint, level, now_ns: 1, log: Vec::new() };
-        let namespace = NamespaceRecord { id: "n".into(), revision: 1, retention_ns: 24 * HOUR, ..Default::default() };
-        replica.done("", Op::PutNamespace(PutNamespace { namespace: Some(namespace) }));
+        let mut replica = Self {
+            store,
+            shard,
+            failpoint,
+            level,
+            now_ns: 1,
+            log: Vec::new(),
+        };
+        let namespace = NamespaceRecord {
+            id: "n".into(),
+            revision: 1,
+            retention_ns: 24 * HOUR,
+            ..Default::default()
+        };
+        replica.done(
+            "",
+            Op::PutNamespace(PutNamespace {
+                namespace: Some(namespace),
+            }),
+        );
         for id in ["good", "bad"] {
             let request = api::StartWorkflowExecutionRequest {
                 workflow_id: id.into(),
-                task_queue: Some(TaskQueue { name: "q".into(), ..TaskQueue::default() }),
-                workflow_run_timeout: Some(prost_types::Duration { seconds: 60, nanos: 0 }),
+                task_queue: Some(TaskQueue {
+                    name: "q".into(),
+                    ..TaskQueue::default()
+                }),
+                workflow_run_timeout: Some(prost_types::Duration {
+                    seconds: 60,
+                    nanos: 0,
+                }),
                 ..Default::default()
             };
-            replica.done(id, Op::StartWorkflow(StartWorkflow { request: Some(request) }));
+            replica.done(
+                id,
+                Op::StartWorkflow(StartWorkflow {
+                    request: Some(request),
+                }),
+            );
         }
         replica
     }
@@ -73,7 +101,9 @@ impl Replica {
     }
 
     fn apply(&mut self, command: Command) -> EntryOutcome {
-        self.apply_all(vec![command]).expect("the replica goes on").remove(0)
+        self.apply_all(vec![command])
+            .expect("the replica goes on")
+            .remove(0)
     }
 
     fn done(&mut self, id: &str, op: Op) {
@@ -85,12 +115,25 @@ impl Replica {
     }
 
     fn confirm(&mut self, set_aside: &[&str]) {
-        let indexes = self.shard.discards().expect("reads").unconfirmed.iter().map(|entry| entry.index).collect();
-        let record =
-            |id: &&str| SetAsideRecord { namespace_id: "n".into(), workflow_id: (*id).into(), ..Default::default() };
+        let indexes = self
+            .shard
+            .discards()
+            .expect("reads")
+            .unconfirmed
+            .iter()
+            .map(|entry| entry.index)
+            .collect();
+        let record = |id: &&str| SetAsideRecord {
+            namespace_id: "n".into(),
+            workflow_id: (*id).into(),
+            ..Default::default()
+        };
         self.done(
             "",
-            Op::ConfirmDiscards(ConfirmDiscards { indexes, set_aside: set_aside.iter().map(record).collect() }),
+            Op::ConfirmDiscards(ConfirmDiscards {
+                indexes,
+                set_aside: set_aside.iter().map(record).collect(),
+            }),
         );
     }
 
@@ -103,12 +146,27 @@ impl Replica {
         };
         self.shard.timers_from(i64::MIN, visit).expect("reads");
         self.now_ns = HOUR;
-        self.apply(command("", Op::FireTimers(FireTimers { rows, ..FireTimers::default() })))
+        self.apply(command(
+            "",
+            Op::FireTimers(FireTimers {
+                rows,
+                ..FireTimers::default()
+            }),
+        ))
     }
 
     fn status(&self, id: &str) -> Option<Status> {
-        let entity = EntityKey { namespace_id: "n".into(), workflow_id: id.into() };
-        let run = self.shard.execution(&entity).expect("reads")?.current_run_id.parse().expect("is a run id");
+        let entity = EntityKey {
+            namespace_id: "n".into(),
+            workflow_id: id.into(),
+        };
+        let run = self
+            .shard
+            .execution(&entity)
+            .expect("reads")?
+            .current_run_id
+            .parse()
+            .expect("is a run id");
         Status::try_from(self.shard.run(&entity, run).expect("reads")?.status).ok()
     }
 
@@ -118,68 +176,141 @@ impl Replica {
 }
 
 fn command(id: &str, op: Op) -> Command {
-    Command { namespace_id: "n".into(), workflow_id: id.into(), op: Some(op), ..Command::default() }
+    Command {
+        namespace_id: "n".into(),
+        workflow_id: id.into(),
+        op: Some(op),
+        ..Command::default()
+    }
 }
 
 fn execution(id: &str) -> Option<WorkflowExecution> {
-    Some(WorkflowExecution { workflow_id: id.into(), run_id: String::new() })
+    Some(WorkflowExecution {
+        workflow_id: id.into(),
+        run_id: String::new(),
+    })
 }
 
 fn terminate(id: &str) -> Op {
-    Op::Terminate(api::TerminateWorkflowExecutionRequest { workflow_execution: execution(id), ..Default::default() })
+    Op::Terminate(api::TerminateWorkflowExecutionRequest {
+        workflow_execution: execution(id),
+        ..Default::default()
+    })
 }
 
 fn delete(id: &str) -> Op {
-    Op::Delete(api::DeleteWorkflowExecutionRequest { workflow_execution: execution(id), ..Default::default() })
+    Op::Delete(api::DeleteWorkflowExecutionRequest {
+        workflow_execution: execution(id),
+        ..Default::default()
+    })
 }
 
 #[test]
 fn a_panic_discards_its_entry_and_the_rest_of_the_batch_is_applied() {
     let mut replica = Replica::with_bug();
     let batch = ["bad", "good", "bad"].map(|id| command(id, terminate(id)));
-    let replies: Vec<_> =
-        replica.apply_all(batch.into()).expect("goes on").into_iter().map(|done| done.reply).collect();
-    assert!(replies[0] == Err(Error::Discarded) && replies[1].is_ok(), "{replies:?}");
-    assert!(replies[2] == Err(Error::DiscardPending), "until the replicas agree");
-    assert_eq!((replica.status("bad"), replica.status("good")), (Some(Status::Running), Some(Status::Terminated)));
+    let replies: Vec<_> = replica
+        .apply_all(batch.into())
+        .expect("goes on")
+        .into_iter()
+        .map(|done| done.reply)
+        .collect();
+    assert!(
+        replies[0] == Err(Error::Discarded) && replies[1].is_ok(),
+        "{replies:?}"
+    );
+    assert!(
+        replies[2] == Err(Error::DiscardPending),
+        "until the replicas agree"
+    );
+    assert_eq!(
+        (replica.status("bad"), replica.status("good")),
+        (Some(Status::Running), Some(Status::Terminated))
+    );
     replica.confirm(&[]);
-    assert_eq!(replica.refusal("bad", terminate("bad")), Error::Discarded, "it is tried again");
+    assert_eq!(
+        replica.refusal("bad", terminate("bad")),
+        Error::Discarded,
+        "it is tried again"
+    );
     replica.assert_whole();
 }
 
 #[test]
 fn timers_of_other_workflows_fire_once_the_culprit_is_set_aside() {
     let mut replica = Replica::with_bug();
-    let [Effect::Discarded(discard)] = &replica.fire().effects[..] else { panic!("the entry fails") };
-    assert!(discard.is_background && discard.culprits.iter().map(|entity| &entity.workflow_id).eq(["bad"]));
+    let [Effect::Discarded(discard)] = &replica.fire().effects[..] else {
+        panic!("the entry fails")
+    };
+    assert!(
+        discard.is_background
+            && discard
+                .culprits
+                .iter()
+                .map(|entity| &entity.workflow_id)
+                .eq(["bad"])
+    );
     replica.confirm(&["bad"]);
     replica.fire().reply.expect("the rest is applied");
-    assert_eq!((replica.status("bad"), replica.status("good")), (Some(Status::Running), Some(Status::TimedOut)));
+    assert_eq!(
+        (replica.status("bad"), replica.status("good")),
+        (Some(Status::Running), Some(Status::TimedOut))
+    );
 
     replica.failpoint.set(None);
-    assert!(matches!(replica.refusal("good", Op::ResumeWorkflow(Empty {})), Error::FailedPrecondition(_)));
+    assert!(matches!(
+        replica.refusal("good", Op::ResumeWorkflow(Empty {})),
+        Error::FailedPrecondition(_)
+    ));
     replica.done("bad", Op::ResumeWorkflow(Empty {}));
     replica.fire().reply.expect("is applied");
-    assert_eq!(replica.status("bad"), Some(Status::TimedOut), "its timer has waited");
+    assert_eq!(
+        replica.status("bad"),
+        Some(Status::TimedOut),
+        "its timer has waited"
+    );
     replica.assert_whole();
 }
 
 #[test]
 fn force_terminates_and_deletes_what_the_engine_fails_on() {
     let mut replica = Replica::with_bug();
-    replica.apply(Command { force: true, ..command("bad", terminate("bad")) }).reply.expect("is terminated");
+    replica
+        .apply(Command {
+            force: true,
+            ..command("bad", terminate("bad"))
+        })
+        .reply
+        .expect("is terminated");
     assert_eq!(replica.status("bad"), Some(Status::Terminated));
     replica.assert_whole();
-    replica.apply(Command { force: true, ..command("bad", delete("bad")) }).reply.expect("is deleted");
-    assert_eq!((replica.status("bad"), replica.status("good")), (None, Some(Status::Running)));
+    replica
+        .apply(Command {
+            force: true,
+            ..command("bad", delete("bad"))
+        })
+        .reply
+        .expect("is deleted");
+    assert_eq!(
+        (replica.status("bad"), replica.status("good")),
+        (None, Some(Status::Running))
+    );
     replica.assert_whole();
 }
 
 #[test]
 fn rows_that_do_not_decode_fail_their_workflow_alone_and_can_be_deleted() {
     let mut replica = Replica::at(features::FAULT_ISOLATION);
-    let entity = EntityKey { namespace_id: "n".into(), workflow_id: "bad".into() };
-    let current = replica.shard.execution(&entity).expect("reads").expect("exists").encode_to_vec();
+    let entity = EntityKey {
+        namespace_id: "n".into(),
+        workflow_id: "bad".into(),
+    };
+    let current = replica
+        .shard
+        .execution(&entity)
+        .expect("reads")
+        .expect("exists")
+        .encode_to_vec();
     let mut garbage = StateBatch::new();
     let spoil = &mut |key: &[u8], value: &[u8]| {
         if key.windows(3).any(|part| part == b"bad") && value != current {
@@ -187,12 +318,21 @@ fn rows_that_do_not_decode_fail_their_workflow_alone_and_can_be_deleted() {
         }
         true
     };
-    replica.store.scan(&[0, 0, 0, 1, 1], &[0, 0, 0, 1, 2], spoil).expect("scans");
+    replica
+        .store
+        .scan(&[0, 0, 0, 1, 1], &[0, 0, 0, 1, 2], spoil)
+        .expect("scans");
     replica.store.write(garbage).expect("writes");
     assert_eq!(replica.refusal("bad", delete("bad")), Error::Discarded);
     replica.confirm(&[]);
     replica.done("good", terminate("good"));
-    replica.apply(Command { force: true, ..command("bad", delete("bad")) }).reply.expect("is deleted");
+    replica
+        .apply(Command {
+            force: true,
+            ..command("bad", delete("bad"))
+        })
+        .reply
+        .expect("is deleted");
     assert_eq!(replica.status("bad"), None);
     replica.assert_whole();
 }
@@ -203,8 +343,17 @@ fn a_replica_that_applied_a_discarded_entry_stops_unless_it_has_looked_ahead() {
     replica.refusal("bad", terminate("bad"));
     replica.confirm(&[]);
     let fixed = || Shard::new(1, Arc::new(MemoryState::default()));
-    assert!(matches!(fixed().apply(&replica.log, Bytes::new()), Err(StorageError::Corrupt(_))));
-    let told = fixed().discarding(replica.log.iter().flat_map(|(_, entry)| confirmed_by(entry)).collect());
+    assert!(matches!(
+        fixed().apply(&replica.log, Bytes::new()),
+        Err(StorageError::Corrupt(_))
+    ));
+    let told = fixed().discarding(
+        replica
+            .log
+            .iter()
+            .flat_map(|(_, entry)| confirmed_by(entry))
+            .collect(),
+    );
     told.apply(&replica.log, Bytes::new()).expect("applies");
     assert_eq!(told.digest(), replica.shard.digest());
 }
@@ -213,8 +362,14 @@ fn a_replica_that_applied_a_discarded_entry_stops_unless_it_has_looked_ahead() {
 fn a_replica_that_discarded_more_than_its_group_stops() {
     let mut replica = Replica::with_bug();
     replica.refusal("bad", terminate("bad"));
-    let verdict = Op::ConfirmDiscards(ConfirmDiscards { indexes: vec![5], set_aside: Vec::new() });
-    let applied = replica.apply_all(vec![command("good", terminate("good")), command("", verdict)]);
+    let verdict = Op::ConfirmDiscards(ConfirmDiscards {
+        indexes: vec![5],
+        set_aside: Vec::new(),
+    });
+    let applied = replica.apply_all(vec![
+        command("good", terminate("good")),
+        command("", verdict),
+    ]);
     assert!(matches!(applied, Err(StorageError::Corrupt(_))));
 }
 
@@ -222,7 +377,10 @@ fn a_replica_that_discarded_more_than_its_group_stops() {
 fn below_its_level_a_failure_stops_the_replica_as_older_releases_expect() {
     let mut replica = Replica::at(features::FAULT_ISOLATION - 1);
     replica.failpoint.set(Some("bad".into()));
-    assert!(matches!(replica.apply_all(vec![command("bad", terminate("bad"))]), Err(StorageError::Corrupt(_))));
+    assert!(matches!(
+        replica.apply_all(vec![command("bad", terminate("bad"))]),
+        Err(StorageError::Corrupt(_))
+    ));
 }
 
 #[test]
@@ -230,32 +388,59 @@ fn an_entry_that_another_release_may_have_acknowledged_is_not_discarded() {
     let mut before = Replica::at(features::FAULT_ISOLATION);
     before.done("bad", terminate("bad"));
     let store = Arc::new(MemoryState::default());
-    let upgraded = Shard::new(1, store).inheriting(4).with_failpoint(Replica::with_bug().failpoint);
-    assert!(matches!(upgraded.apply(&before.log, Bytes::new()), Err(StorageError::TooNew(_))));
+    let upgraded = Shard::new(1, store)
+        .inheriting(4)
+        .with_failpoint(Replica::with_bug().failpoint);
+    assert!(matches!(
+        upgraded.apply(&before.log, Bytes::new()),
+        Err(StorageError::TooNew(_))
+    ));
     assert_eq!(upgraded.applied(), Ok(None));
 }
 
 #[test]
 fn force_spares_other_runs_and_other_kinds_with_the_same_entity_id() {
     const ID: &str = "temporal-sys-activity:x";
-    let task_queue = || Some(TaskQueue { name: "shared".into(), ..TaskQueue::default() });
+    let task_queue = || {
+        Some(TaskQueue {
+            name: "shared".into(),
+            ..TaskQueue::default()
+        })
+    };
     let start_activity = |replica: &mut Replica, request_id: &str| {
         let request = Some(api::StartActivityExecutionRequest {
             activity_id: "x".into(),
             request_id: request_id.into(),
             activity_type: Some(ActivityType { name: "t".into() }),
             task_queue: task_queue(),
-            start_to_close_timeout: Some(prost_types::Duration { seconds: 60, nanos: 0 }),
+            start_to_close_timeout: Some(prost_types::Duration {
+                seconds: 60,
+                nanos: 0,
+            }),
             ..Default::default()
         });
-        let start = Op::StartStandaloneActivity(StartStandaloneActivity { request, ..Default::default() });
-        match replica.apply(command(ID, start)).reply.expect("starts").reply {
+        let start = Op::StartStandaloneActivity(StartStandaloneActivity {
+            request,
+            ..Default::default()
+        });
+        match replica
+            .apply(command(ID, start))
+            .reply
+            .expect("starts")
+            .reply
+        {
             Some(Reply::StartStandaloneActivity(started)) => started.run_id,
             other => panic!("{other:?}"),
         }
     };
     let tasks_after_force = |replica: &mut Replica, op| {
-        replica.apply(Command { force: true, ..command(ID, op) }).reply.expect("is accepted");
+        replica
+            .apply(Command {
+                force: true,
+                ..command(ID, op)
+            })
+            .reply
+            .expect("is accepted");
         let mut count = 0;
         let visit = &mut |task: mainstay_api::record::TaskRow| {
             count += usize::from(task.workflow_id == ID);
@@ -264,8 +449,12 @@ fn force_spares_other_runs_and_other_kinds_with_the_same_entity_id() {
         replica.shard.tasks(visit).expect("scans");
         count
     };
-    let delete_run =
-        |run_id| Op::DeleteStandaloneActivity(api::DeleteActivityExecutionRequest { run_id, ..Default::default() });
+    let delete_run = |run_id| {
+        Op::DeleteStandaloneActivity(api::DeleteActivityExecutionRequest {
+            run_id,
+            ..Default::default()
+        })
+    };
     for level in [features::NARROW_FORCE - 1, features::NARROW_FORCE] {
         let mut replica = Replica::at(level);
         let request = api::StartWorkflowExecutionRequest {
@@ -273,11 +462,19 @@ fn force_spares_other_runs_and_other_kinds_with_the_same_entity_id() {
             task_queue: task_queue(),
             ..Default::default()
         };
-        replica.done(ID, Op::StartWorkflow(StartWorkflow { request: Some(request) }));
+        replica.done(
+            ID,
+            Op::StartWorkflow(StartWorkflow {
+                request: Some(request),
+            }),
+        );
         let closed = start_activity(&mut replica, "r1");
         replica.done(ID, Op::TerminateStandaloneActivity(Default::default()));
         let open = start_activity(&mut replica, "r2");
-        let left = (tasks_after_force(&mut replica, delete_run(closed)), replica.status(ID));
+        let left = (
+            tasks_after_force(&mut replica, delete_run(closed)),
+            replica.status(ID),
+        );
         if level < features::NARROW_FORCE {
             assert_eq!(left, (0, None), "released logs are applied as they were");
             continue;
@@ -286,7 +483,10 @@ fn force_spares_other_runs_and_other_kinds_with_the_same_entity_id() {
         assert_eq!(start_activity(&mut replica, "r2"), open);
         replica.assert_whole();
         assert_eq!(tasks_after_force(&mut replica, terminate(ID)), 1);
-        assert_eq!(tasks_after_force(&mut replica, delete_run(String::new())), 0);
+        assert_eq!(
+            tasks_after_force(&mut replica, delete_run(String::new())),
+            0
+        );
         assert_eq!(replica.status(ID), Some(Status::Terminated));
         replica.assert_whole();
     }

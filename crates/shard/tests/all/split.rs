@@ -7,7 +7,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mainstay_api::log::{self, Command, Entry, Reply, TaskToken, command::Op, reply};
 use mainstay_api::record::{
-    NamespaceRecord, SlotsLeft, SplitRecord, SplitVoter, SplitsRecord, TaskRow, TimerRow, VisibilityRecord,
+    NamespaceRecord, SlotsLeft, SplitRecord, SplitVoter, SplitsRecord, TaskRow, TimerRow,
+    VisibilityRecord,
 };
 use mainstay_api::temporal::command::v1::{self as commands, command::Attributes};
 use mainstay_api::temporal::common::v1::{WorkflowExecution, WorkflowType};
@@ -41,7 +42,12 @@ struct Host {
 impl Host {
     fn new(number: u32) -> Self {
         let store = Arc::new(MemoryState::default());
-        Self { number, shard: Shard::new(number, store.clone()), store, log: Vec::new() }
+        Self {
+            number,
+            shard: Shard::new(number, store.clone()),
+            store,
+            log: Vec::new(),
+        }
     }
 
     fn apply(&mut self, now_ns: i64, op: Command) -> Result<Reply, Error> {
@@ -56,7 +62,11 @@ impl Host {
         };
         let batch = (index, Bytes::from(entry.encode_to_vec()));
         self.log.push(batch.clone());
-        self.shard.apply(&[batch], Bytes::from_static(b"mark")).expect("applies").remove(0).reply
+        self.shard
+            .apply(&[batch], Bytes::from_static(b"mark"))
+            .expect("applies")
+            .remove(0)
+            .reply
     }
 
     /// Rows by keys without the shard's number, of the spaces that are split.
@@ -65,12 +75,17 @@ impl Host {
         let mut rows = BTreeMap::new();
         let visit = &mut |key: &[u8], value: &[u8]| {
             if SPLIT_SPACES.contains(&key[4]) {
-                let value = value.strip_prefix(&prefix).filter(|_| key[4] == 5).unwrap_or(value);
+                let value = value
+                    .strip_prefix(&prefix)
+                    .filter(|_| key[4] == 5)
+                    .unwrap_or(value);
                 rows.insert(key[4..].to_vec(), value.to_vec());
             }
             true
         };
-        self.store.scan(&prefix, &(number + 1).to_be_bytes(), visit).expect("scans");
+        self.store
+            .scan(&prefix, &(number + 1).to_be_bytes(), visit)
+            .expect("scans");
         rows
     }
 }
@@ -90,7 +105,9 @@ struct World {
 impl World {
     fn new(seed: u64) -> Self {
         let mut world = Self {
-            hosts: [SOURCE, TARGET].map(|number| (number, Host::new(number))).into(),
+            hosts: [SOURCE, TARGET]
+                .map(|number| (number, Host::new(number)))
+                .into(),
             placement: Placement::of(1, &SplitsRecord::default()),
             prng: Prng::new(u128::from(seed)),
             now_ns: SECOND,
@@ -99,20 +116,36 @@ impl World {
             tokens: VecDeque::new(),
             number: 0,
         };
-        let namespace = NamespaceRecord { id: "n".into(), name: "n".into(), revision: 1, ..Default::default() };
-        let put = Op::PutNamespace(log::PutNamespace { namespace: Some(namespace) });
+        let namespace = NamespaceRecord {
+            id: "n".into(),
+            name: "n".into(),
+            revision: 1,
+            ..Default::default()
+        };
+        let put = Op::PutNamespace(log::PutNamespace {
+            namespace: Some(namespace),
+        });
         world.at(SOURCE, put).expect("is kept");
         world
     }
 
     fn at(&mut self, group: u32, op: Op) -> Result<Reply, Error> {
-        self.send(group, Command { op: Some(op), ..Command::default() })
+        self.send(
+            group,
+            Command {
+                op: Some(op),
+                ..Command::default()
+            },
+        )
     }
 
     fn send(&mut self, group: u32, command: Command) -> Result<Reply, Error> {
         self.now_ns += 1_000_000;
         let now_ns = self.now_ns;
-        self.hosts.get_mut(&group).expect("is there").apply(now_ns, command)
+        self.hosts
+            .get_mut(&group)
+            .expect("is there")
+            .apply(now_ns, command)
     }
 
     fn group_of(&self, slot: u16) -> u32 {
@@ -137,14 +170,20 @@ impl World {
                 self.tokens.extend(started.token.map(|token| (token, true)));
             }
             (_, Some(reply::Reply::ActivityTaskStarted(started))) => {
-                self.tokens.extend(started.token.map(|token| (token, false)));
+                self.tokens
+                    .extend(started.token.map(|token| (token, false)));
             }
             _ => {}
         }
     }
 
     fn of_workflow(workflow_id: &str, op: Op) -> Command {
-        Command { namespace_id: "n".into(), workflow_id: workflow_id.into(), op: Some(op), ..Command::default() }
+        Command {
+            namespace_id: "n".into(),
+            workflow_id: workflow_id.into(),
+            op: Some(op),
+            ..Command::default()
+        }
     }
 
     fn signal(&mut self) {
@@ -153,12 +192,18 @@ impl World {
         let request = api::SignalWithStartWorkflowExecutionRequest {
             workflow_id: workflow_id.clone(),
             workflow_type: Some(WorkflowType { name: "t".into() }),
-            task_queue: Some(TaskQueue { name: "q".into(), ..TaskQueue::default() }),
+            task_queue: Some(TaskQueue {
+                name: "q".into(),
+                ..TaskQueue::default()
+            }),
             signal_name: "s".into(),
             request_id: format!("r{}", self.number),
             ..Default::default()
         };
-        self.run(Self::of_workflow(&workflow_id, Op::SignalWithStart(request)));
+        self.run(Self::of_workflow(
+            &workflow_id,
+            Op::SignalWithStart(request),
+        ));
     }
 
     /// Starts a task of any served row.
@@ -201,15 +246,29 @@ impl World {
     }
 
     fn complete_task(&mut self) {
-        let Some((token, is_workflow)) = self.tokens.pop_front() else { return };
+        let Some((token, is_workflow)) = self.tokens.pop_front() else {
+            return;
+        };
         let workflow_id = token.workflow_id.clone();
         let op = if is_workflow {
-            let request = api::RespondWorkflowTaskCompletedRequest { commands: self.decide(), ..Default::default() };
+            let request = api::RespondWorkflowTaskCompletedRequest {
+                commands: self.decide(),
+                ..Default::default()
+            };
             let (token, request) = (Some(token), Some(request));
-            Op::CompleteWorkflowTask(log::CompleteWorkflowTask { token, request, ..Default::default() })
+            Op::CompleteWorkflowTask(log::CompleteWorkflowTask {
+                token,
+                request,
+                ..Default::default()
+            })
         } else {
-            let target = log::ActivityTarget { target: Some(log::activity_target::Target::Token(token)) };
-            Op::CompleteActivity(log::CompleteActivity { target: Some(target), ..Default::default() })
+            let target = log::ActivityTarget {
+                target: Some(log::activity_target::Target::Token(token)),
+            };
+            Op::CompleteActivity(log::CompleteActivity {
+                target: Some(target),
+                ..Default::default()
+            })
         };
         self.run(Self::of_workflow(&workflow_id, op));
     }
@@ -218,40 +277,59 @@ impl World {
     fn decide(&mut self) -> Vec<commands::Command> {
         self.number += 1;
         let number = self.number;
-        let second = prost_types::Duration { seconds: 1, nanos: 0 };
+        let second = prost_types::Duration {
+            seconds: 1,
+            nanos: 0,
+        };
         let (kind, attributes) = match self.prng.next_u64() % 5 {
             0 => {
                 let timer = commands::StartTimerCommandAttributes {
                     timer_id: format!("t{number}"),
                     start_to_fire_timeout: Some(second),
                 };
-                (CommandType::StartTimer, Attributes::StartTimerCommandAttributes(timer))
+                (
+                    CommandType::StartTimer,
+                    Attributes::StartTimerCommandAttributes(timer),
+                )
             }
             1 => {
                 let activity = commands::ScheduleActivityTaskCommandAttributes {
                     activity_id: format!("a{number}"),
                     activity_type: Some(Default::default()),
-                    task_queue: Some(TaskQueue { name: "q".into(), ..TaskQueue::default() }),
+                    task_queue: Some(TaskQueue {
+                        name: "q".into(),
+                        ..TaskQueue::default()
+                    }),
                     start_to_close_timeout: Some(second),
                     schedule_to_close_timeout: Some(second),
                     ..Default::default()
                 };
-                (CommandType::ScheduleActivityTask, Attributes::ScheduleActivityTaskCommandAttributes(activity))
+                (
+                    CommandType::ScheduleActivityTask,
+                    Attributes::ScheduleActivityTaskCommandAttributes(activity),
+                )
             }
             2 | 3 => {
-                let execution =
-                    WorkflowExecution { workflow_id: id(self.prng.next_u64() % WORKFLOWS), run_id: String::new() };
+                let execution = WorkflowExecution {
+                    workflow_id: id(self.prng.next_u64() % WORKFLOWS),
+                    run_id: String::new(),
+                };
                 let signal = commands::SignalExternalWorkflowExecutionCommandAttributes {
                     execution: Some(execution),
                     signal_name: "external".into(),
                     ..Default::default()
                 };
-                let attributes = Attributes::SignalExternalWorkflowExecutionCommandAttributes(signal);
+                let attributes =
+                    Attributes::SignalExternalWorkflowExecutionCommandAttributes(signal);
                 (CommandType::SignalExternalWorkflowExecution, attributes)
             }
             _ => return Vec::new(),
         };
-        vec![commands::Command { command_type: kind as i32, attributes: Some(attributes), ..Default::default() }]
+        vec![commands::Command {
+            command_type: kind as i32,
+            attributes: Some(attributes),
+            ..Default::default()
+        }]
     }
 
     fn fire(&mut self) {
@@ -266,7 +344,14 @@ impl World {
             host.shard.timers_from(i64::MIN, visit).expect("scans");
             // Also those that are not served: they must not fire.
             if !rows.is_empty() {
-                self.at(group, Op::FireTimers(log::FireTimers { rows, ..log::FireTimers::default() })).expect("fires");
+                self.at(
+                    group,
+                    Op::FireTimers(log::FireTimers {
+                        rows,
+                        ..log::FireTimers::default()
+                    }),
+                )
+                .expect("fires");
             }
         }
     }
@@ -277,25 +362,41 @@ impl World {
             let serving = self.hosts[&group].shard.serving().expect("reads");
             let mut messages = Vec::new();
             let visit = &mut |message: mainstay_api::record::EntityMessage| {
-                messages.extend(Some(message).filter(|message| serving.serves(message.source_slot as u16)));
+                messages.extend(
+                    Some(message).filter(|message| serving.serves(message.source_slot as u16)),
+                );
                 true
             };
             self.hosts[&group].shard.messages(visit).expect("scans");
             for message in messages {
-                let right = self.group_of(Slot::of(&message.namespace_id, &message.workflow_id).get());
+                let right =
+                    self.group_of(Slot::of(&message.namespace_id, &message.workflow_id).get());
                 let late = !all && self.prng.next_u64().is_multiple_of(4);
                 let to = if late { SOURCE } else { right };
                 let (source_slot, sequence) = (message.source_slot, message.sequence);
-                let deliver = log::DeliverMessages { floors: Vec::new(), messages: vec![message] };
+                let deliver = log::DeliverMessages {
+                    floors: Vec::new(),
+                    messages: vec![message],
+                };
                 let reply = self.at(to, Op::DeliverMessages(deliver)).expect("answers");
-                let Some(reply::Reply::MessageOutcomes(mut answered)) = reply.reply else { panic!("no outcomes") };
+                let Some(reply::Reply::MessageOutcomes(mut answered)) = reply.reply else {
+                    panic!("no outcomes")
+                };
                 let outcome = answered.outcomes.remove(0);
                 let lost = !all && self.prng.next_u64().is_multiple_of(4);
                 if outcome.outcome.is_none() || lost {
                     continue;
                 }
-                let messages = vec![log::AcknowledgedMessage { source_slot, sequence, outcome: Some(outcome) }];
-                self.at(group, Op::AcknowledgeMessages(log::AcknowledgeMessages { messages })).expect("is kept");
+                let messages = vec![log::AcknowledgedMessage {
+                    source_slot,
+                    sequence,
+                    outcome: Some(outcome),
+                }];
+                self.at(
+                    group,
+                    Op::AcknowledgeMessages(log::AcknowledgeMessages { messages }),
+                )
+                .expect("is kept");
             }
         }
     }
@@ -316,12 +417,24 @@ impl World {
     }
 
     /// One step of copying; answers how much differed, and whether it was the last.
-    fn copy(&mut self, split: &SplitRecord, session: u64, number: &mut u64, position: &mut Vec<u8>) -> (usize, bool) {
+    fn copy(
+        &mut self,
+        split: &SplitRecord,
+        session: u64,
+        number: &mut u64,
+        position: &mut Vec<u8>,
+    ) -> (usize, bool) {
         let (source, target) = (&self.hosts[&SOURCE].shard, &self.hosts[&TARGET].shard);
-        let found = source.differences(target, (split.from, split.to), position).expect("compares");
+        let found = source
+            .differences(target, (split.from, split.to), position)
+            .expect("compares");
         if !found.rows.is_empty() {
             *number += 1;
-            let import = log::ImportRows { session, number: *number, rows: found.rows };
+            let import = log::ImportRows {
+                session,
+                number: *number,
+                rows: found.rows,
+            };
             self.at(TARGET, Op::ImportRows(import)).expect("is kept");
         }
         let is_last = found.next.is_none();
@@ -354,30 +467,61 @@ impl World {
     }
 
     fn hold(&mut self, split: &SplitRecord) {
-        let slots = SlotsLeft { target: split.target, from: split.from, to: split.to, ..SlotsLeft::default() };
-        self.at(SOURCE, Op::HoldSlots(log::HoldSlots { slots: Some(slots) })).expect("holds");
+        let slots = SlotsLeft {
+            target: split.target,
+            from: split.from,
+            to: split.to,
+            ..SlotsLeft::default()
+        };
+        self.at(SOURCE, Op::HoldSlots(log::HoldSlots { slots: Some(slots) }))
+            .expect("holds");
     }
 
     fn end(&mut self, session: u64) {
         let now_ns = self.hosts[&SOURCE].shard.now().expect("reads");
         let sequence_base = self.hosts[&SOURCE].log.len() as u64;
-        self.at(TARGET, Op::EndArrival(log::EndArrival { session, now_ns, sequence_base })).expect("arrives");
+        self.at(
+            TARGET,
+            Op::EndArrival(log::EndArrival {
+                session,
+                now_ns,
+                sequence_base,
+            }),
+        )
+        .expect("arrives");
     }
 
     fn serve(&mut self, mut split: SplitRecord) {
         split.phase = 2;
-        self.placement = Placement::of(1, &SplitsRecord { shards: 1, splits: vec![split] });
+        self.placement = Placement::of(
+            1,
+            &SplitsRecord {
+                shards: 1,
+                splits: vec![split],
+            },
+        );
     }
 
     fn drop_all(&mut self) {
-        while !self.hosts[&SOURCE].shard.serving().expect("reads").has_dropped(TARGET) {
-            let op = Op::DropSlots(log::DropSlots { target: TARGET, rows_max: 7 });
+        while !self.hosts[&SOURCE]
+            .shard
+            .serving()
+            .expect("reads")
+            .has_dropped(TARGET)
+        {
+            let op = Op::DropSlots(log::DropSlots {
+                target: TARGET,
+                rows_max: 7,
+            });
             self.at(SOURCE, op).expect("drops");
         }
     }
 
     fn signals(&self, workflow_id: &str) -> i64 {
-        let entity = EntityKey { namespace_id: "n".into(), workflow_id: workflow_id.into() };
+        let entity = EntityKey {
+            namespace_id: "n".into(),
+            workflow_id: workflow_id.into(),
+        };
         let group = self.group_of(Slot::of("n", workflow_id).get());
         let mut counted = 0;
         self.hosts[&group]
@@ -386,9 +530,13 @@ impl World {
                 if key == entity && row.table == mainstay_engine::Table::History {
                     let batch = mainstay_api::RawHistory::decode(value).expect("decodes");
                     let events = batch.events.into_iter().map(|event| {
-                        mainstay_api::temporal::history::v1::HistoryEvent::decode(event).expect("decodes")
+                        mainstay_api::temporal::history::v1::HistoryEvent::decode(event)
+                            .expect("decodes")
                     });
-                    counted += events.filter(|event| event.event_type == 26).filter(is_direct).count() as i64;
+                    counted += events
+                        .filter(|event| event.event_type == 26)
+                        .filter(is_direct)
+                        .count() as i64;
                 }
             })
             .expect("scans");
@@ -410,7 +558,10 @@ impl World {
         for (number, host) in &self.hosts {
             let replica = Host::new(*number);
             for batch in host.log.chunks(5) {
-                replica.shard.apply(batch, Bytes::from_static(b"mark")).expect("applies");
+                replica
+                    .shard
+                    .apply(batch, Bytes::from_static(b"mark"))
+                    .expect("applies");
             }
             let digests = [&replica, host].map(|host| host.shard.digest().expect("reads"));
             assert_eq!(digests[0], digests[1], "replicas of shard {number} differ");
@@ -423,7 +574,8 @@ impl World {
         let mut counted = 0;
         let visit = &mut |key: EntityKey, row: mainstay_engine::Row, value: Bytes| {
             if key.workflow_id == workflow_id && row.table == mainstay_engine::Table::Buffered {
-                let event = mainstay_api::temporal::history::v1::HistoryEvent::decode(value).expect("decodes");
+                let event = mainstay_api::temporal::history::v1::HistoryEvent::decode(value)
+                    .expect("decodes");
                 counted += i64::from(event.event_type == 26 && is_direct(&event));
             }
         };
@@ -437,7 +589,12 @@ impl World {
         for (number, host) in &self.hosts {
             for space in [ListSpace::Open, ListSpace::Closed] {
                 let visit = &mut |row: VisibilityRecord| {
-                    assert_eq!(self.group_of(slot_of_row(&row)), *number, "{}", row.workflow_id);
+                    assert_eq!(
+                        self.group_of(slot_of_row(&row)),
+                        *number,
+                        "{}",
+                        row.workflow_id
+                    );
                     listed += 1;
                     true
                 };
@@ -468,7 +625,9 @@ fn rows_are_at_one_of_the_two_and_together_as_before() {
     (0..400).for_each(|_| world.step());
     let split = world.begin();
     let mut number = 0;
-    world.at(TARGET, Op::BeginArrival(log::BeginArrival { session: 5 })).expect("begins");
+    world
+        .at(TARGET, Op::BeginArrival(log::BeginArrival { session: 5 }))
+        .expect("begins");
     world.copy_all(&split, 5, &mut number);
     world.hold(&split);
     world.copy_all(&split, 5, &mut number);
@@ -478,11 +637,21 @@ fn rows_are_at_one_of_the_two_and_together_as_before() {
     world.serve(split);
     world.drop_all();
     let (left, moved) = (world.hosts[&SOURCE].rows(), world.hosts[&TARGET].rows());
-    assert!(left.len() > 100 && moved.len() > 100, "{} and {} rows", left.len(), moved.len());
+    assert!(
+        left.len() > 100 && moved.len() > 100,
+        "{} and {} rows",
+        left.len(),
+        moved.len()
+    );
     let twice: Vec<_> = left.keys().filter(|key| moved.contains_key(*key)).collect();
     assert!(twice.is_empty(), "{twice:?}");
     let together: BTreeMap<_, _> = left.into_iter().chain(moved).collect();
-    assert!(before == together, "{} rows before, {} after", before.len(), together.len());
+    assert!(
+        before == together,
+        "{} rows before, {} after",
+        before.len(),
+        together.len()
+    );
     world.check();
 }
 
@@ -492,7 +661,9 @@ fn nothing_is_lost_or_done_twice_while_commands_go_on() {
         let mut world = World::new(100 + seed);
         (0..200).for_each(|_| world.step());
         let split = world.begin();
-        world.at(TARGET, Op::BeginArrival(log::BeginArrival { session: 1 })).expect("begins");
+        world
+            .at(TARGET, Op::BeginArrival(log::BeginArrival { session: 1 }))
+            .expect("begins");
         let mut number = 0;
         for _ in 0..3 {
             world.copy_all(&split, 1, &mut number);
@@ -504,9 +675,18 @@ fn nothing_is_lost_or_done_twice_while_commands_go_on() {
             world.hold(&split);
             (0..10).for_each(|_| world.step());
         }
-        world.at(TARGET, Op::BeginArrival(log::BeginArrival { session: 2 })).expect("begins");
-        let garbage = log::ImportedRow { key: Bytes::from_static(&[1, 0x3f, 0xff, 0]), value: Some(Bytes::new()) };
-        let late = log::ImportRows { session: 1, number: number + 1, rows: vec![garbage] };
+        world
+            .at(TARGET, Op::BeginArrival(log::BeginArrival { session: 2 }))
+            .expect("begins");
+        let garbage = log::ImportedRow {
+            key: Bytes::from_static(&[1, 0x3f, 0xff, 0]),
+            value: Some(Bytes::new()),
+        };
+        let late = log::ImportRows {
+            session: 1,
+            number: number + 1,
+            rows: vec![garbage],
+        };
         world.at(TARGET, Op::ImportRows(late)).expect("is refused");
         number = 0;
         if !held {
@@ -517,7 +697,14 @@ fn nothing_is_lost_or_done_twice_while_commands_go_on() {
             (0..5).for_each(|_| world.step());
         }
         world.end(1);
-        assert!(!world.hosts[&TARGET].shard.serving().expect("reads").has_arrived(), "the first does not decide");
+        assert!(
+            !world.hosts[&TARGET]
+                .shard
+                .serving()
+                .expect("reads")
+                .has_arrived(),
+            "the first does not decide"
+        );
         world.end(2);
         (0..10).for_each(|_| world.step());
         world.serve(split);

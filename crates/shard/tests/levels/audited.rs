@@ -26,8 +26,13 @@ fn shards() -> Vec<(String, Arc<MemoryState>, Shard)> {
             }
             let state = Arc::new(MemoryState::default());
             let entries = recorded::read(&path);
-            let shard = crate::released::replaying(Shard::new(recorded::shard_of(&path), state.clone()), &entries);
-            shard.apply(&entries, Bytes::from_static(b"mark")).expect("applies");
+            let shard = crate::released::replaying(
+                Shard::new(recorded::shard_of(&path), state.clone()),
+                &entries,
+            );
+            shard
+                .apply(&entries, Bytes::from_static(b"mark"))
+                .expect("applies");
             shards.push((name, state, shard));
         }
     }
@@ -61,15 +66,24 @@ fn recorded_rows_agree_and_lists_can_be_made_again() {
         let before = rows(&state, &shard);
         shard.rebuild_lists().expect("writes");
         let now = rows(&state, &shard);
-        let changed = now.iter().find(|(key, value)| before.get(*key) != Some(value));
-        assert_eq!(changed.map(|(key, value)| (key, before.get(key), value)), None, "{name}");
+        let changed = now
+            .iter()
+            .find(|(key, value)| before.get(*key) != Some(value));
+        assert_eq!(
+            changed.map(|(key, value)| (key, before.get(key), value)),
+            None,
+            "{name}"
+        );
         assert_eq!(now.len(), before.len(), "{name}");
     }
 }
 
 #[test]
 fn what_is_missing_is_named() {
-    let (_, state, shard) = shards().into_iter().find(|(name, ..)| name.contains("sdk-1")).expect("was recorded");
+    let (_, state, shard) = shards()
+        .into_iter()
+        .find(|(name, ..)| name.contains("sdk-1"))
+        .expect("was recorded");
     let (_, from, to, _) = shard.range();
     // The fifth byte of a key says what the row is.
     let without = |kind: u8, at: usize| {
@@ -77,14 +91,18 @@ fn what_is_missing_is_named() {
         state
             .scan(&from, &to, &mut |key, _| {
                 // The end of a batch job's retention is looked up by nobody.
-                let is_of_batch = key[4] == TIMER && key[key.len() - 9] == timer_row::Kind::Batch as u8;
+                let is_of_batch =
+                    key[4] == TIMER && key[key.len() - 9] == timer_row::Kind::Batch as u8;
                 if key[4] == kind && !is_of_batch {
                     keys.push(key.to_vec());
                 }
                 true
             })
             .expect("reads");
-        let key = keys.get(at % keys.len()).expect("there are such rows").clone();
+        let key = keys
+            .get(at % keys.len())
+            .expect("there are such rows")
+            .clone();
         let value = state.get(&key).expect("reads").expect("is there");
         let mut batch = StateBatch::new();
         batch.delete(key.clone());
@@ -105,7 +123,10 @@ fn what_is_missing_is_named() {
     ] {
         for at in [0, 7, 40] {
             let (key, found) = without(kind, at);
-            assert!(found.problems.iter().any(|(known, _)| *known == about), "without {key:02x?}: {found:?}");
+            assert!(
+                found.problems.iter().any(|(known, _)| *known == about),
+                "without {key:02x?}: {found:?}"
+            );
         }
     }
     assert_eq!(audit(&shard).problems, []);

@@ -4,7 +4,9 @@ use std::path::Path;
 
 use bytes::Bytes;
 use mainstay_api::log::{Command, Entry, PutAccess, RaiseLevel, command::Op, put_access::Row};
-use mainstay_api::record::{AccessRecord, EndedSessions, KeyRecord, KeySecret, LoginLink, NodeKey, SessionSecret};
+use mainstay_api::record::{
+    AccessRecord, EndedSessions, KeyRecord, KeySecret, LoginLink, NodeKey, SessionSecret,
+};
 use mainstay_base::features;
 use prost::Message;
 
@@ -24,12 +26,21 @@ fn access() -> AccessRecord {
     };
     AccessRecord {
         enforced: true,
-        session_secrets: vec![SessionSecret { secret: Bytes::from_static(&[2; 32]), since_ns: SECOND_NS }],
-        ended_sessions: vec![EndedSessions { name: "ada".into(), before_ns: 2 * SECOND_NS }],
+        session_secrets: vec![SessionSecret {
+            secret: Bytes::from_static(&[2; 32]),
+            since_ns: SECOND_NS,
+        }],
+        ended_sessions: vec![EndedSessions {
+            name: "ada".into(),
+            before_ns: 2 * SECOND_NS,
+        }],
         refused_nodes: vec![Bytes::from_static(&[3; 32])],
         revision: 0,
         login_links: vec![link],
-        node_keys: vec![NodeKey { node_id: 2, key: Bytes::from_static(&[5; 32]) }],
+        node_keys: vec![NodeKey {
+            node_id: 2,
+            key: Bytes::from_static(&[5; 32]),
+        }],
     }
 }
 
@@ -37,7 +48,10 @@ fn key() -> KeyRecord {
     KeyRecord {
         id: "k1".into(),
         name: "ada".into(),
-        secrets: vec![KeySecret { hash: Bytes::from_static(&[4; 32]), until_ns: 9 * SECOND_NS }],
+        secrets: vec![KeySecret {
+            hash: Bytes::from_static(&[4; 32]),
+            until_ns: 9 * SECOND_NS,
+        }],
         grants: vec!["cluster:admin".into()],
         created_ns: SECOND_NS,
         created_by: "local:root".into(),
@@ -51,17 +65,35 @@ fn key() -> KeyRecord {
 /// Writes it beside the other logs of its level.
 pub fn write(logs: &Path) {
     let put = |row| Op::PutAccess(PutAccess { row: Some(row) });
-    let revoked = KeyRecord { revision: 1, revoked_ns: 5 * SECOND_NS, revoked_by: "key:eve".into(), ..key() };
+    let revoked = KeyRecord {
+        revision: 1,
+        revoked_ns: 5 * SECOND_NS,
+        revoked_by: "key:eve".into(),
+        ..key()
+    };
     let ops = [
-        Op::RaiseLevel(RaiseLevel { level: features::NEWEST }),
+        Op::RaiseLevel(RaiseLevel {
+            level: features::NEWEST,
+        }),
         put(Row::Key(key())),
         put(Row::Access(access())),
         put(Row::Key(revoked)),
-        put(Row::Access(AccessRecord { revision: 1, ..AccessRecord::default() })),
+        put(Row::Access(AccessRecord {
+            revision: 1,
+            ..AccessRecord::default()
+        })),
     ];
     let entry = |(index, op): (u64, Op)| {
-        let command = Some(Command { op: Some(op), ..Command::default() });
-        let entry = Entry { now_ns: index as i64 * SECOND_NS, version: features::NEWEST, command, ..Entry::default() };
+        let command = Some(Command {
+            op: Some(op),
+            ..Command::default()
+        });
+        let entry = Entry {
+            now_ns: index as i64 * SECOND_NS,
+            version: features::NEWEST,
+            command,
+            ..Entry::default()
+        };
         (index, entry.encode_to_vec().into())
     };
     let entries: recorded::Entries = (1..).zip(ops).map(entry).collect();

@@ -7,7 +7,9 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use mainstay_api::DESCRIPTOR_SET;
 use mainstay_engine::Table;
-use mainstay_storage::{MemoryState, StateBatch, StateOp, StateStore, StateView, StorageError, Usage, Visit};
+use mainstay_storage::{
+    MemoryState, StateBatch, StateOp, StateStore, StateView, StorageError, Usage, Visit,
+};
 use prost_reflect::{DescriptorPool, DynamicMessage, Value};
 
 /// The log's records.
@@ -24,7 +26,9 @@ pub fn pool() -> DescriptorPool {
 
 /// Adds the fields that an encoded message has, and those of all messages in it.
 pub fn add(pool: &DescriptorPool, message: &str, bytes: Bytes, fields: &mut Fields) {
-    let kind = pool.get_message_by_name(message).expect("the message exists");
+    let kind = pool
+        .get_message_by_name(message)
+        .expect("the message exists");
     let message = DynamicMessage::decode(kind, bytes).expect("a stored message decodes");
     add_message(&message, fields);
 }
@@ -82,38 +86,46 @@ pub fn message_of(key: &[u8]) -> Option<&'static str> {
 
 /// The same by the rest of the key behind an entity's slot: two names, a run or none, a table, an id.
 fn message_of_entity(key: &[u8]) -> Option<&'static str> {
-    let behind_name = |key: &[u8]| key.windows(2).position(|end| end == [0, 1]).map(|at| at + 2);
+    let behind_name = |key: &[u8]| {
+        key.windows(2)
+            .position(|end| end == [0, 1])
+            .map(|at| at + 2)
+    };
     let key = &key[behind_name(key)?..];
     let (has_run, rest) = key[behind_name(key)?..].split_first()?;
     let number = *rest.get(if *has_run == 0 { 0 } else { 16 })?;
-    Some(match Table::ALL.iter().find(|table| **table as u8 == number)? {
-        Table::Execution => "mainstay.record.v1.ExecutionRecord",
-        Table::Run => "mainstay.record.v1.RunRecord",
-        Table::RunDetails => "mainstay.record.v1.RunDetails",
-        Table::History => "temporal.api.history.v1.History",
-        Table::Buffered => "temporal.api.history.v1.HistoryEvent",
-        Table::Activity => "mainstay.record.v1.ActivityRecord",
-        Table::ActivityInput | Table::StandaloneActivityInput => "temporal.api.common.v1.Payloads",
-        Table::UserTimer => "mainstay.record.v1.UserTimerRecord",
-        Table::RequestId | Table::SignalRequest => "mainstay.record.v1.RequestIdRecord",
-        Table::Child => "mainstay.record.v1.ChildRecord",
-        Table::External => "mainstay.record.v1.ExternalRecord",
-        Table::Update => "mainstay.record.v1.UpdateRecord",
-        Table::TaskQueueConfig => "temporal.api.taskqueue.v1.TaskQueueConfig",
-        Table::Schedule => "mainstay.record.v1.ScheduleRecord",
-        Table::ScheduleDefinition => "mainstay.record.v1.ScheduleDefinition",
-        Table::Batch => "mainstay.record.v1.BatchRecord",
-        Table::BatchRequest => "temporal.api.workflowservice.v1.StartBatchOperationRequest",
-        Table::NexusOperation => "mainstay.record.v1.NexusOperationRecord",
-        Table::Callback => "mainstay.record.v1.CallbackRecord",
-        Table::StandaloneOperation => "mainstay.record.v1.StandaloneOperationRecord",
-        Table::StandaloneActivity => "mainstay.record.v1.StandaloneActivityRecord",
-        Table::ActivityId
-        | Table::UserTimerEvent
-        | Table::Request
-        | Table::StandaloneOperationRun
-        | Table::StandaloneActivityRun => return None,
-    })
+    Some(
+        match Table::ALL.iter().find(|table| **table as u8 == number)? {
+            Table::Execution => "mainstay.record.v1.ExecutionRecord",
+            Table::Run => "mainstay.record.v1.RunRecord",
+            Table::RunDetails => "mainstay.record.v1.RunDetails",
+            Table::History => "temporal.api.history.v1.History",
+            Table::Buffered => "temporal.api.history.v1.HistoryEvent",
+            Table::Activity => "mainstay.record.v1.ActivityRecord",
+            Table::ActivityInput | Table::StandaloneActivityInput => {
+                "temporal.api.common.v1.Payloads"
+            }
+            Table::UserTimer => "mainstay.record.v1.UserTimerRecord",
+            Table::RequestId | Table::SignalRequest => "mainstay.record.v1.RequestIdRecord",
+            Table::Child => "mainstay.record.v1.ChildRecord",
+            Table::External => "mainstay.record.v1.ExternalRecord",
+            Table::Update => "mainstay.record.v1.UpdateRecord",
+            Table::TaskQueueConfig => "temporal.api.taskqueue.v1.TaskQueueConfig",
+            Table::Schedule => "mainstay.record.v1.ScheduleRecord",
+            Table::ScheduleDefinition => "mainstay.record.v1.ScheduleDefinition",
+            Table::Batch => "mainstay.record.v1.BatchRecord",
+            Table::BatchRequest => "temporal.api.workflowservice.v1.StartBatchOperationRequest",
+            Table::NexusOperation => "mainstay.record.v1.NexusOperationRecord",
+            Table::Callback => "mainstay.record.v1.CallbackRecord",
+            Table::StandaloneOperation => "mainstay.record.v1.StandaloneOperationRecord",
+            Table::StandaloneActivity => "mainstay.record.v1.StandaloneActivityRecord",
+            Table::ActivityId
+            | Table::UserTimerEvent
+            | Table::Request
+            | Table::StandaloneOperationRun
+            | Table::StandaloneActivityRun => return None,
+        },
+    )
 }
 
 /// A store that notes the fields of all messages that are written to it.

@@ -72,19 +72,28 @@ fn path() -> PathBuf {
 /// One line for each message or enum: its name and what it has. `name@2` is of level 2, all others of level 1.
 pub fn read() -> Levels {
     let text = std::fs::read_to_string(path()).unwrap_or_default();
-    let lines = text.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.split_once(": "));
+    let lines = text
+        .lines()
+        .filter(|line| !line.starts_with('#'))
+        .filter_map(|line| line.split_once(": "));
     let level_of = |name: &str| match name.split_once('@') {
-        Some((name, level)) => (name.to_string(), level.parse().expect("a level is a number")),
+        Some((name, level)) => (
+            name.to_string(),
+            level.parse().expect("a level is a number"),
+        ),
         None => (name.to_string(), features::FIRST),
     };
-    lines.map(|(owner, names)| (owner.to_string(), names.split(' ').map(level_of).collect())).collect()
+    lines
+        .map(|(owner, names)| (owner.to_string(), names.split(' ').map(level_of).collect()))
+        .collect()
 }
 
 /// Everything that can be stored, as it is now.
 fn stored() -> BTreeMap<String, BTreeSet<String>> {
     let pool = pool();
     let find = |name: &str| pool.get_message_by_name(name).expect("the message exists");
-    let mut todo: Vec<MessageDescriptor> = ROWS.iter().chain([&ENTRY]).map(|name| find(name)).collect();
+    let mut todo: Vec<MessageDescriptor> =
+        ROWS.iter().chain([&ENTRY]).map(|name| find(name)).collect();
     let mut found = BTreeMap::new();
     while let Some(message) = todo.pop() {
         if found.contains_key(message.full_name()) {
@@ -97,13 +106,22 @@ fn stored() -> BTreeMap<String, BTreeSet<String>> {
                 }
                 Kind::Message(message) => todo.push(message),
                 Kind::Enum(kind) => {
-                    let values = kind.values().map(|value| value.name().to_string()).collect();
+                    let values = kind
+                        .values()
+                        .map(|value| value.name().to_string())
+                        .collect();
                     found.insert(kind.full_name().to_string(), values);
                 }
                 _ => {}
             }
         }
-        found.insert(message.full_name().to_string(), message.fields().map(|field| field.name().to_string()).collect());
+        found.insert(
+            message.full_name().to_string(),
+            message
+                .fields()
+                .map(|field| field.name().to_string())
+                .collect(),
+        );
     }
     found.retain(|_, names: &mut BTreeSet<String>| !names.is_empty());
     found
@@ -120,10 +138,14 @@ fn every_stored_field_has_its_level() {
     for (owner, names) in &stored {
         write!(text, "{owner}:").expect("fits");
         for name in names {
-            let level = known.get(owner).and_then(|known| known.get(name)).copied().unwrap_or_else(|| {
-                missing.push(format!("{owner}.{name}"));
-                features::NEWEST
-            });
+            let level = known
+                .get(owner)
+                .and_then(|known| known.get(name))
+                .copied()
+                .unwrap_or_else(|| {
+                    missing.push(format!("{owner}.{name}"));
+                    features::NEWEST
+                });
             write!(text, " {name}").expect("fits");
             if level > features::FIRST {
                 write!(text, "@{level}").expect("fits");
@@ -147,12 +169,20 @@ fn every_stored_field_has_its_level() {
             }
         }
     }
-    assert!(gone.is_empty(), "old logs and rows have fields that are gone: {}", gone.join(", "));
+    assert!(
+        gone.is_empty(),
+        "old logs and rows have fields that are gone: {}",
+        gone.join(", ")
+    );
     if is_recording {
         std::fs::write(path(), text).expect("can be written");
         return;
     }
-    assert!(missing.is_empty(), "crates/api/fields.txt does not tell the level of {}", missing.join(", "));
+    assert!(
+        missing.is_empty(),
+        "crates/api/fields.txt does not tell the level of {}",
+        missing.join(", ")
+    );
 }
 
 /// Fields on the way from a message to one of its fields, however deep.
@@ -178,7 +208,9 @@ fn way_to(from: &MessageDescriptor, field: &str) -> Option<Vec<FieldDescriptor>>
 /// A message that has the last field of a way, and nothing else.
 fn message_with(from: &MessageDescriptor, way: &[FieldDescriptor]) -> DynamicMessage {
     let mut message = DynamicMessage::new(from.clone());
-    let Some((field, rest)) = way.split_first() else { return message };
+    let Some((field, rest)) = way.split_first() else {
+        return message;
+    };
     let one = match field.kind() {
         Kind::Message(inner) => Value::Message(message_with(&inner, rest)),
         Kind::String => Value::String("x".into()),
@@ -192,24 +224,44 @@ fn message_with(from: &MessageDescriptor, way: &[FieldDescriptor]) -> DynamicMes
         Kind::Uint32 | Kind::Fixed32 => Value::U32(1),
         Kind::Uint64 | Kind::Fixed64 => Value::U64(1),
     };
-    message.set_field(field, if field.is_list() { Value::List(vec![one]) } else { one });
+    message.set_field(
+        field,
+        if field.is_list() {
+            Value::List(vec![one])
+        } else {
+            one
+        },
+    );
     message
 }
 
 #[test]
 fn commands_are_logged_without_fields_of_later_levels() {
-    let command = pool().get_message_by_name("mainstay.log.v1.Command").expect("the message exists");
+    let command = pool()
+        .get_message_by_name("mainstay.log.v1.Command")
+        .expect("the message exists");
     for (owner, names) in read() {
-        for (name, level) in names.into_iter().filter(|(_, level)| *level > features::FIRST) {
+        for (name, level) in names
+            .into_iter()
+            .filter(|(_, level)| *level > features::FIRST)
+        {
             let field = format!("{owner}.{name}");
-            let Some(way) = way_to(&command, &field) else { continue };
+            let Some(way) = way_to(&command, &field) else {
+                continue;
+            };
             let encoded = message_with(&command, &way).encode_to_vec();
             let logged = |in_force: u32| {
                 let mut command = Command::decode(encoded.as_slice()).expect("decodes");
-                mainstay_shard::fit(in_force, &mut command).ok().map(|()| command.encode_to_vec())
+                mainstay_shard::fit(in_force, &mut command)
+                    .ok()
+                    .map(|()| command.encode_to_vec())
             };
             assert_eq!(logged(level).as_ref(), Some(&encoded), "{field} is lost");
-            assert_ne!(logged(level - 1).as_ref(), Some(&encoded), "{field} is logged before level {level}");
+            assert_ne!(
+                logged(level - 1).as_ref(),
+                Some(&encoded),
+                "{field} is logged before level {level}"
+            );
         }
     }
 }

@@ -17,18 +17,49 @@ fn shard(newest: u32) -> Shard {
 }
 
 fn entry(version: u32, workflow_id: &str, op: Option<Op>) -> Bytes {
-    let command = Command { namespace_id: "n".into(), workflow_id: workflow_id.into(), op, ..Command::default() };
-    Entry { now_ns: 1, version, command: Some(command), ..Entry::default() }.encode_to_vec().into()
+    let command = Command {
+        namespace_id: "n".into(),
+        workflow_id: workflow_id.into(),
+        op,
+        ..Command::default()
+    };
+    Entry {
+        now_ns: 1,
+        version,
+        command: Some(command),
+        ..Entry::default()
+    }
+    .encode_to_vec()
+    .into()
 }
 
 fn namespace(version: u32) -> Bytes {
-    let namespace = NamespaceRecord { id: "n".into(), name: "n".into(), ..NamespaceRecord::default() };
-    entry(version, "", Some(Op::PutNamespace(PutNamespace { namespace: Some(namespace) })))
+    let namespace = NamespaceRecord {
+        id: "n".into(),
+        name: "n".into(),
+        ..NamespaceRecord::default()
+    };
+    entry(
+        version,
+        "",
+        Some(Op::PutNamespace(PutNamespace {
+            namespace: Some(namespace),
+        })),
+    )
 }
 
 fn start(version: u32) -> Bytes {
-    let request = StartWorkflowExecutionRequest { request_id: "r".into(), ..StartWorkflowExecutionRequest::default() };
-    entry(version, "w", Some(Op::StartWorkflow(StartWorkflow { request: Some(request) })))
+    let request = StartWorkflowExecutionRequest {
+        request_id: "r".into(),
+        ..StartWorkflowExecutionRequest::default()
+    };
+    entry(
+        version,
+        "w",
+        Some(Op::StartWorkflow(StartWorkflow {
+            request: Some(request),
+        })),
+    )
 }
 
 fn raise(version: u32) -> Bytes {
@@ -50,17 +81,29 @@ fn digest(entries: &[Bytes]) -> u64 {
 fn the_first_entry_of_a_level_raises_the_shard() {
     let shard = shard(features::NEWEST);
     let applied = apply(&shard, &[namespace(1), raise(2), start(2)]).expect("applies");
-    let told: Vec<bool> = applied.iter().map(|done| done.effects.contains(&Effect::LevelRaised(2))).collect();
+    let told: Vec<bool> = applied
+        .iter()
+        .map(|done| done.effects.contains(&Effect::LevelRaised(2)))
+        .collect();
     assert_eq!(told, [false, true, false]);
     assert_eq!(shard.level().expect("reads"), 2);
 }
 
 #[test]
 fn entries_of_leaders_that_have_not_heard_of_it_are_applied_at_the_level_of_the_shard() {
-    assert_eq!(digest(&[namespace(1), raise(2), start(1)]), digest(&[namespace(1), raise(2), start(2)]));
-    assert_ne!(digest(&[namespace(1), start(1)]), digest(&[namespace(1), start(2)]));
+    assert_eq!(
+        digest(&[namespace(1), raise(2), start(1)]),
+        digest(&[namespace(1), raise(2), start(2)])
+    );
+    assert_ne!(
+        digest(&[namespace(1), start(1)]),
+        digest(&[namespace(1), start(2)])
+    );
     // The first release stamps 1; 0 is what a message without a version has.
-    assert_eq!(digest(&[namespace(0), start(0)]), digest(&[namespace(1), start(1)]));
+    assert_eq!(
+        digest(&[namespace(0), start(0)]),
+        digest(&[namespace(1), start(1)])
+    );
 }
 
 #[test]
@@ -69,12 +112,19 @@ fn what_only_a_later_release_knows_stops_the_replica() {
     for (newest, bad, release) in [
         (features::FIRST, raise(2), "release 0.1.1"),
         (features::FIRST, start(2), "release 0.1.1"),
-        (features::NEWEST, start(features::NEWEST + 1), "a later release"),
+        (
+            features::NEWEST,
+            start(features::NEWEST + 1),
+            "a later release",
+        ),
         (features::NEWEST, unknown, "a later release"),
     ] {
         let shard = shard(newest);
         let error = apply(&shard, &[namespace(1), bad]).expect_err("it is not known");
-        assert!(matches!(&error, StorageError::TooNew(text) if text.contains(release)), "{error}");
+        assert!(
+            matches!(&error, StorageError::TooNew(text) if text.contains(release)),
+            "{error}"
+        );
         assert_eq!(shard.applied().expect("reads"), None, "nothing was written");
     }
 }
@@ -84,13 +134,19 @@ fn an_older_release_does_not_open_the_shard() {
     let store = Arc::new(MemoryState::default());
     let shard = |newest| Shard::new(1, store.clone()).knowing(newest);
     apply(&shard(2), &[namespace(1), raise(2)]).expect("applies");
-    assert!(matches!(shard(1).complete_index(), Err(StorageError::TooNew(_))));
+    assert!(matches!(
+        shard(1).complete_index(),
+        Err(StorageError::TooNew(_))
+    ));
 }
 
 #[test]
 fn no_level_rises_by_an_entry_of_the_first() {
     let shard = shard(features::NEWEST);
     let applied = apply(&shard, &[namespace(1), raise(1)]).expect("applies");
-    assert!(matches!(applied[1].reply, Err(Error::Unimplemented(_))), "as the first release answers");
+    assert!(
+        matches!(applied[1].reply, Err(Error::Unimplemented(_))),
+        "as the first release answers"
+    );
     assert_eq!(shard.level().expect("reads"), features::FIRST);
 }

@@ -30,7 +30,10 @@ pub fn write(path: &Path, entries: &[(u64, Bytes)]) {
 }
 
 pub fn shard_of(path: &Path) -> u32 {
-    let name = path.file_stem().and_then(|name| name.to_str()).expect("a log has a name");
+    let name = path
+        .file_stem()
+        .and_then(|name| name.to_str())
+        .expect("a log has a name");
     name.rsplit('-')
         .next()
         .and_then(|number| number.parse().ok())

@@ -42,7 +42,9 @@ struct Block {
 }
 
 pub fn releases() -> Vec<PathBuf> {
-    let crate_ = PathBuf::from(std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo says where the crate is"));
+    let crate_ = PathBuf::from(
+        std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo says where the crate is"),
+    );
     let all = std::fs::read_dir(crate_.join("../../tests/released")).expect("there are releases");
     let logs = all.map(|entry| entry.expect("can be listed").path().join("logs"));
     logs.filter(|logs| logs.is_dir()).collect()
@@ -50,8 +52,15 @@ pub fn releases() -> Vec<PathBuf> {
 
 /// The feature level that the logs of a release end with, by the directory that they are in: `level-2`, or that of the first release.
 fn level_of(logs: &Path) -> u32 {
-    let name = logs.parent().and_then(Path::file_name).and_then(|name| name.to_str()).unwrap_or_default();
-    name.strip_prefix("level-").map_or(features::FIRST, |level| level.parse().expect("a level is a number"))
+    let name = logs
+        .parent()
+        .and_then(Path::file_name)
+        .and_then(|name| name.to_str())
+        .unwrap_or_default();
+    name.strip_prefix("level-")
+        .map_or(features::FIRST, |level| {
+            level.parse().expect("a level is a number")
+        })
 }
 
 fn blocks(logs: &Path) -> BTreeMap<String, Vec<Block>> {
@@ -62,7 +71,10 @@ fn blocks(logs: &Path) -> BTreeMap<String, Vec<Block>> {
             None => name = line,
             Some((digest, each)) => {
                 let each = each.split(' ').map(str::to_string).collect();
-                all.entry(name.to_string()).or_default().push(Block { digest: digest.to_string(), each });
+                all.entry(name.to_string()).or_default().push(Block {
+                    digest: digest.to_string(),
+                    each,
+                });
             }
         }
     }
@@ -71,14 +83,24 @@ fn blocks(logs: &Path) -> BTreeMap<String, Vec<Block>> {
 
 /// Entries that failed when the log was written are discarded again.
 pub fn replaying(shard: Shard, entries: &[(u64, Bytes)]) -> Shard {
-    shard.discarding(entries.iter().flat_map(|(_, entry)| mainstay_shard::confirmed_by(entry)).collect())
+    shard.discarding(
+        entries
+            .iter()
+            .flat_map(|(_, entry)| mainstay_shard::confirmed_by(entry))
+            .collect(),
+    )
 }
 
 /// Applies entries, and answers a digest of all rows after every `step` of them.
 fn digests(number: u32, entries: &[(u64, Bytes)], step: usize) -> Vec<String> {
-    let shard = replaying(Shard::new(number, Arc::new(MemoryState::default())), entries);
+    let shard = replaying(
+        Shard::new(number, Arc::new(MemoryState::default())),
+        entries,
+    );
     let after = |batch: &[(u64, Bytes)]| {
-        shard.apply(batch, Bytes::from_static(b"mark")).expect("applies");
+        shard
+            .apply(batch, Bytes::from_static(b"mark"))
+            .expect("applies");
         format!("{:016x}", shard.digest().expect("reads"))
     };
     entries.chunks(step).map(after).collect()
@@ -88,29 +110,66 @@ fn digests(number: u32, entries: &[(u64, Bytes)], step: usize) -> Vec<String> {
 fn first_difference(path: &Path, entries: &[(u64, Bytes)], then: &[Block]) -> Option<String> {
     let number = recorded::shard_of(path);
     let now = digests(number, entries, TOGETHER);
-    assert_eq!(now.len(), then.len(), "{} has other entries than its digests", path.display());
-    let block = now.iter().zip(then).position(|(now, then)| *now != then.digest)?;
+    assert_eq!(
+        now.len(),
+        then.len(),
+        "{} has other entries than its digests",
+        path.display()
+    );
+    let block = now
+        .iter()
+        .zip(then)
+        .position(|(now, then)| *now != then.digest)?;
     let until = entries.len().min((block + 1) * TOGETHER);
     let each = digests(number, &entries[..until], 1);
     let known = then.iter().flat_map(|block| &block.each);
-    let at = each.iter().zip(known).position(|(now, then)| !now.starts_with(then.as_str())).unwrap_or(until - 1);
+    let at = each
+        .iter()
+        .zip(known)
+        .position(|(now, then)| !now.starts_with(then.as_str()))
+        .unwrap_or(until - 1);
     let (index, bytes) = &entries[at];
-    let op = Entry::decode(bytes.clone()).expect("decodes").command.unwrap_or_default().op;
-    let op: String = format!("{op:?}").chars().skip("Some(".len()).take_while(|letter| *letter != '(').collect();
-    Some(format!("{}: rows differ from entry {index} on, {op}", path.display()))
+    let op = Entry::decode(bytes.clone())
+        .expect("decodes")
+        .command
+        .unwrap_or_default()
+        .op;
+    let op: String = format!("{op:?}")
+        .chars()
+        .skip("Some(".len())
+        .take_while(|letter| *letter != '(')
+        .collect();
+    Some(format!(
+        "{}: rows differ from entry {index} on, {op}",
+        path.display()
+    ))
 }
 
 /// Writes what this build makes of the logs in a directory.
 fn record(logs: &Path) {
-    let files = std::fs::read_dir(logs).expect("there are logs").map(|entry| entry.expect("can be listed").path());
-    let mut files: Vec<PathBuf> = files.filter(|path| path.extension().is_some_and(|end| end == "log")).collect();
+    let files = std::fs::read_dir(logs)
+        .expect("there are logs")
+        .map(|entry| entry.expect("can be listed").path());
+    let mut files: Vec<PathBuf> = files
+        .filter(|path| path.extension().is_some_and(|end| end == "log"))
+        .collect();
     files.sort();
     let mut text = String::new();
     for path in files {
-        text += &format!("{}\n", path.file_name().and_then(|name| name.to_str()).expect("a log has a name"));
-        for block in digests(recorded::shard_of(&path), &recorded::read(&path), 1).chunks(TOGETHER) {
+        text += &format!(
+            "{}\n",
+            path.file_name()
+                .and_then(|name| name.to_str())
+                .expect("a log has a name")
+        );
+        for block in digests(recorded::shard_of(&path), &recorded::read(&path), 1).chunks(TOGETHER)
+        {
             let each: Vec<&str> = block.iter().map(|digest| &digest[..4]).collect();
-            text += &format!("{} {}\n", block.last().expect("no block is empty"), each.join(" "));
+            text += &format!(
+                "{} {}\n",
+                block.last().expect("no block is empty"),
+                each.join(" ")
+            );
         }
     }
     std::fs::write(logs.join("digests.txt"), text).expect("can be written");
@@ -142,18 +201,39 @@ fn logs_of_releases_give_the_same_rows() {
 
 /// What no entry of the field's level writes, and why.
 const NEVER: [(&str, &str); 12] = [
-    ("mainstay.record.v1.RestoredRecord.archive", "a restore writes this row, and entries only change it"),
+    (
+        "mainstay.record.v1.RestoredRecord.archive",
+        "a restore writes this row, and entries only change it",
+    ),
     ("mainstay.record.v1.RestoredRecord.archive_end", "the same"),
     ("mainstay.record.v1.RestoredRecord.cluster_id", "the same"),
     ("mainstay.record.v1.RestoredRecord.released_ns", "the same"),
     ("mainstay.record.v1.RestoredRecord.taken_ns", "the same"),
-    ("mainstay.record.v1.RunDetails.is_orphan", "the recovery from a lost majority sets it, without an entry"),
-    ("mainstay.record.v1.TaskVersioning.target", "it is only on the way to a worker"),
-    ("mainstay.log.v1.Refusal.failure", "only queries are refused with one, and no query is logged"),
+    (
+        "mainstay.record.v1.RunDetails.is_orphan",
+        "the recovery from a lost majority sets it, without an entry",
+    ),
+    (
+        "mainstay.record.v1.TaskVersioning.target",
+        "it is only on the way to a worker",
+    ),
+    (
+        "mainstay.log.v1.Refusal.failure",
+        "only queries are refused with one, and no query is logged",
+    ),
     ("mainstay.log.v1.TaskToken.query_id", "the same"),
-    ("mainstay.record.v1.ActivityRecord.scheduled_batch_event_id", "nothing has ever set it"),
-    ("mainstay.record.v1.ActivityRecord.started_event_id", "nothing has ever set it"),
-    ("mainstay.record.v1.RunRecord.delete_after_close", "nothing has ever set it"),
+    (
+        "mainstay.record.v1.ActivityRecord.scheduled_batch_event_id",
+        "nothing has ever set it",
+    ),
+    (
+        "mainstay.record.v1.ActivityRecord.started_event_id",
+        "nothing has ever set it",
+    ),
+    (
+        "mainstay.record.v1.RunRecord.delete_after_close",
+        "nothing has ever set it",
+    ),
 ];
 
 /// The recorded logs show something only of what occurs in them. An unreleased level may still get fields.
@@ -175,16 +255,26 @@ fn recorded_logs_have_every_field_of_their_level() {
 fn fields_of_logs(level: u32) -> Fields {
     let pool = fields::pool();
     let mut found = Fields::new();
-    for logs in releases().into_iter().filter(|logs| level_of(logs) == level) {
+    for logs in releases()
+        .into_iter()
+        .filter(|logs| level_of(logs) == level)
+    {
         for name in blocks(&logs).into_keys() {
             let path = logs.join(name);
             let store = Noting::new();
             let entries = recorded::read(&path);
-            entries.iter().for_each(|(_, bytes)| fields::add(&pool, ENTRY, bytes.clone(), &mut found));
-            let shard = replaying(Shard::new(recorded::shard_of(&path), store.clone()), &entries);
+            entries
+                .iter()
+                .for_each(|(_, bytes)| fields::add(&pool, ENTRY, bytes.clone(), &mut found));
+            let shard = replaying(
+                Shard::new(recorded::shard_of(&path), store.clone()),
+                &entries,
+            );
             // One by one: what a batch writes and removes again is not seen.
             for entry in entries.chunks(1) {
-                shard.apply(entry, Bytes::from_static(b"mark")).expect("applies");
+                shard
+                    .apply(entry, Bytes::from_static(b"mark"))
+                    .expect("applies");
             }
             found.extend(store.take());
         }
@@ -195,13 +285,20 @@ fn fields_of_logs(level: u32) -> Fields {
 /// The fields that came with a level and are not among these.
 fn missing_fields(level: u32, found: &Fields) -> Vec<String> {
     let pool = fields::pool();
-    let is_own = |owner: &str| owner.starts_with("mainstay.") && pool.get_message_by_name(owner).is_some();
+    let is_own =
+        |owner: &str| owner.starts_with("mainstay.") && pool.get_message_by_name(owner).is_some();
     let mut missing = Vec::new();
-    for (owner, names) in listed::read().into_iter().filter(|(owner, _)| is_own(owner)) {
+    for (owner, names) in listed::read()
+        .into_iter()
+        .filter(|(owner, _)| is_own(owner))
+    {
         for (name, since) in names {
             let field = format!("{owner}.{name}");
             let is_found = found.contains(&field);
-            assert!(!is_found || since <= level, "{field} is written before its level");
+            assert!(
+                !is_found || since <= level,
+                "{field} is written before its level"
+            );
             if since == level && !is_found && !NEVER.iter().any(|(never, _)| field == *never) {
                 missing.push(field);
             }

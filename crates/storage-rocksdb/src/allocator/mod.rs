@@ -3,7 +3,11 @@
 //! mimalloc reuses a freed block only after all others of its page, when it has left the CPU's caches. The thread cache reuses the
 //! last one first. It also knows a block's size from its layout, and so touches neither mimalloc's page map nor the count of bytes.
 
-#![expect(unsafe_code, unsafe_op_in_unsafe_fn, reason = "an allocator's interface is unsafe")]
+#![expect(
+    unsafe_code,
+    unsafe_op_in_unsafe_fn,
+    reason = "an allocator's interface is unsafe"
+)]
 
 mod counted;
 mod thread_cache;
@@ -57,7 +61,10 @@ unsafe impl GlobalAlloc for Allocator {
 }
 
 #[cfg(test)]
-#[allow(clippy::disallowed_methods, reason = "the caches belong to real threads")]
+#[allow(
+    clippy::disallowed_methods,
+    reason = "the caches belong to real threads"
+)]
 mod tests {
     use std::{slice, thread};
 

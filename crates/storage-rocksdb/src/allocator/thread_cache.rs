@@ -37,7 +37,10 @@ impl SizeClass {
         let units = (size - 1) / ALIGNMENT;
         let shift = (units | 4).ilog2() as usize - 2;
         let steps = units >> shift;
-        Self { index: 4 * shift + steps, bytes: ((steps + 1) << shift) * ALIGNMENT }
+        Self {
+            index: 4 * shift + steps,
+            bytes: ((steps + 1) << shift) * ALIGNMENT,
+        }
     }
 
     pub(super) fn layout(self) -> Layout {
@@ -89,7 +92,10 @@ impl ThreadCache {
 
 impl Drop for ThreadCache {
     fn drop(&mut self) {
-        for class in (ALIGNMENT..=BLOCK_BYTES_MAX).step_by(ALIGNMENT).map(SizeClass::of_size) {
+        for class in (ALIGNMENT..=BLOCK_BYTES_MAX)
+            .step_by(ALIGNMENT)
+            .map(SizeClass::of_size)
+        {
             while let Some(block) = self.pop(class) {
                 // SAFETY: the heap gave it with this layout.
                 unsafe { CountedHeap.dealloc(block, class.layout()) };
@@ -128,7 +134,10 @@ mod tests {
         let mut sizes = [None; CLASSES];
         for size in 1..=BLOCK_BYTES_MAX {
             let SizeClass { index, bytes } = SizeClass::of_size(size);
-            assert!((size..size + ALIGNMENT.max(size / 4)).contains(&bytes), "{size}");
+            assert!(
+                (size..size + ALIGNMENT.max(size / 4)).contains(&bytes),
+                "{size}"
+            );
             assert_eq!(*sizes[index].get_or_insert(bytes), bytes, "{size}");
         }
     }

@@ -6,14 +6,18 @@ use std::sync::Arc;
 
 use mainstay_api::log::{Command, Entry, PutNamespace, StartWorkflow, command::Op};
 use mainstay_api::record::{NamespaceRecord, VisibilityRecord};
-use mainstay_api::temporal::common::v1::{Payload, SearchAttributes, WorkflowExecution, WorkflowType};
+use mainstay_api::temporal::common::v1::{
+    Payload, SearchAttributes, WorkflowExecution, WorkflowType,
+};
 use mainstay_api::temporal::enums::v1::{
-    IndexedValueType as Kind, WorkflowExecutionStatus as Status, WorkflowIdConflictPolicy as Conflict,
-    WorkflowIdReusePolicy as Reuse,
+    IndexedValueType as Kind, WorkflowExecutionStatus as Status,
+    WorkflowIdConflictPolicy as Conflict, WorkflowIdReusePolicy as Reuse,
 };
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflowservice::v1 as api;
-use mainstay_shard::{ListPosition, ListSpace, OrderedPage, OrderedPosition, PageError, SORTED_MAX, Section, Shard};
+use mainstay_shard::{
+    ListPosition, ListSpace, OrderedPage, OrderedPosition, PageError, SORTED_MAX, Section, Shard,
+};
 use mainstay_storage::{MemoryState, StateBatch, StateStore};
 use mainstay_storage_rocksdb::RocksState;
 use mainstay_visibility::plan::Span;
@@ -83,9 +87,19 @@ enum Step {
 
 fn attribute() -> impl Strategy<Value = (String, String)> {
     let text = || prop_oneof![Just("a"), Just("b"), Just("ab"), Just("")];
-    let number = prop_oneof![(-3i64..3).prop_map(|n| n.to_string()), Just(i64::MAX.to_string())];
-    let many = (0..80).map(|n| format!("w{n}")).collect::<Vec<_>>().join(" ");
-    let words = prop_oneof![Just("one two".to_string()), Just("Two, three!".into()), Just(many)];
+    let number = prop_oneof![
+        (-3i64..3).prop_map(|n| n.to_string()),
+        Just(i64::MAX.to_string())
+    ];
+    let many = (0..80)
+        .map(|n| format!("w{n}"))
+        .collect::<Vec<_>>()
+        .join(" ");
+    let words = prop_oneof![
+        Just("one two".to_string()),
+        Just("Two, three!".into()),
+        Just(many)
+    ];
     prop_oneof![
         text().prop_map(|text| ("K", format!("{text:?}"))),
         prop::collection::vec(text(), 1..3).prop_map(|list| ("L", format!("{list:?}"))),
@@ -150,12 +164,18 @@ fn condition() -> impl Strategy<Value = String> {
         "W = '2024-01-02T00:00:00Z'",
         "W < '2024-01-03T00:00:00Z'",
     ]);
-    let joined = (prop::collection::vec(fixed, 1..4), prop::sample::select(vec![" AND ", " OR "]));
+    let joined = (
+        prop::collection::vec(fixed, 1..4),
+        prop::sample::select(vec![" AND ", " OR "]),
+    );
     joined.prop_map(|(parts, by)| parts.join(by))
 }
 
 fn kinds() -> BTreeMap<String, i32> {
-    KINDS.iter().map(|(name, kind)| (name.to_string(), *kind as i32)).collect()
+    KINDS
+        .iter()
+        .map(|(name, kind)| (name.to_string(), *kind as i32))
+        .collect()
 }
 
 struct Model {
@@ -165,7 +185,10 @@ struct Model {
 
 impl Model {
     fn new(store: Arc<dyn StateStore>) -> Self {
-        let mut model = Self { shard: Shard::new(1, store), index: 0 };
+        let mut model = Self {
+            shard: Shard::new(1, store),
+            index: 0,
+        };
         let namespace = NamespaceRecord {
             id: NAMESPACE.into(),
             name: "ns".into(),
@@ -174,7 +197,12 @@ impl Model {
             search_attributes: kinds(),
             ..NamespaceRecord::default()
         };
-        model.apply("", Op::PutNamespace(PutNamespace { namespace: Some(namespace) }));
+        model.apply(
+            "",
+            Op::PutNamespace(PutNamespace {
+                namespace: Some(namespace),
+            }),
+        );
         model
     }
 
@@ -194,36 +222,66 @@ impl Model {
             ..Entry::default()
         };
         let entries = [(self.index, entry.encode_to_vec().into())];
-        self.shard.apply(&entries, self.index.to_be_bytes().to_vec().into()).expect("applies");
+        self.shard
+            .apply(&entries, self.index.to_be_bytes().to_vec().into())
+            .expect("applies");
     }
 
     fn step(&mut self, step: &Step) {
         let id = |workflow: u8| format!("w{workflow}");
-        let execution = |workflow: u8| Some(WorkflowExecution { workflow_id: id(workflow), run_id: String::new() });
+        let execution = |workflow: u8| {
+            Some(WorkflowExecution {
+                workflow_id: id(workflow),
+                run_id: String::new(),
+            })
+        };
         match step {
-            Step::Start { workflow, kind, attributes } => {
-                let fields = attributes.iter().map(|(name, data)| (name.clone(), payload(name, data))).collect();
+            Step::Start {
+                workflow,
+                kind,
+                attributes,
+            } => {
+                let fields = attributes
+                    .iter()
+                    .map(|(name, data)| (name.clone(), payload(name, data)))
+                    .collect();
                 let request = api::StartWorkflowExecutionRequest {
                     workflow_id: id(*workflow),
-                    workflow_type: Some(WorkflowType { name: format!("t{kind}") }),
-                    task_queue: Some(TaskQueue { name: "q".into(), ..TaskQueue::default() }),
+                    workflow_type: Some(WorkflowType {
+                        name: format!("t{kind}"),
+                    }),
+                    task_queue: Some(TaskQueue {
+                        name: "q".into(),
+                        ..TaskQueue::default()
+                    }),
                     request_id: format!("r{}", self.index),
-                    search_attributes: Some(SearchAttributes { indexed_fields: fields }),
+                    search_attributes: Some(SearchAttributes {
+                        indexed_fields: fields,
+                    }),
                     workflow_id_reuse_policy: Reuse::AllowDuplicate as i32,
                     workflow_id_conflict_policy: Conflict::TerminateExisting as i32,
                     ..Default::default()
                 };
-                self.apply(&id(*workflow), Op::StartWorkflow(StartWorkflow { request: Some(request) }));
+                self.apply(
+                    &id(*workflow),
+                    Op::StartWorkflow(StartWorkflow {
+                        request: Some(request),
+                    }),
+                );
             }
             Step::Terminate { workflow } => {
                 let workflow_execution = execution(*workflow);
-                let terminate = api::TerminateWorkflowExecutionRequest { workflow_execution, ..Default::default() };
+                let terminate = api::TerminateWorkflowExecutionRequest {
+                    workflow_execution,
+                    ..Default::default()
+                };
                 self.apply(&id(*workflow), Op::Terminate(terminate));
             }
             Step::Pause { workflow } => {
                 let workflow_id = id(*workflow);
-                let is_paused =
-                    |row: &VisibilityRecord| row.workflow_id == workflow_id && row.status == Status::Paused as i32;
+                let is_paused = |row: &VisibilityRecord| {
+                    row.workflow_id == workflow_id && row.status == Status::Paused as i32
+                };
                 let op = if self.every(ListSpace::Open).iter().any(is_paused) {
                     Op::UnpauseWorkflow(api::UnpauseWorkflowExecutionRequest::default())
                 } else {
@@ -233,15 +291,23 @@ impl Model {
             }
             Step::Delete { workflow } => {
                 let workflow_execution = execution(*workflow);
-                let delete = api::DeleteWorkflowExecutionRequest { workflow_execution, ..Default::default() };
+                let delete = api::DeleteWorkflowExecutionRequest {
+                    workflow_execution,
+                    ..Default::default()
+                };
                 self.apply(&id(*workflow), Op::Delete(delete));
             }
             Step::EraseClosed => {
                 let rows = self.every(ListSpace::Closed).into_iter();
-                let execution =
-                    |row: VisibilityRecord| WorkflowExecution { workflow_id: row.workflow_id, run_id: row.run_id };
+                let execution = |row: VisibilityRecord| WorkflowExecution {
+                    workflow_id: row.workflow_id,
+                    run_id: row.run_id,
+                };
                 let executions = rows.take(3).map(execution).collect();
-                self.apply("", Op::EraseRuns(mainstay_api::log::EraseRuns { executions }));
+                self.apply(
+                    "",
+                    Op::EraseRuns(mainstay_api::log::EraseRuns { executions }),
+                );
             }
         }
     }
@@ -253,14 +319,22 @@ impl Model {
             rows.push(row);
             true
         };
-        self.shard.list(NAMESPACE, space, None, visit).expect("lists");
+        self.shard
+            .list(NAMESPACE, space, None, visit)
+            .expect("lists");
         rows
     }
 
     fn counters_agree(&self) {
         let mut counted: BTreeMap<i32, i64> = BTreeMap::new();
-        SPACES.iter().flat_map(|space| self.every(*space)).for_each(|row| *counted.entry(row.status).or_default() += 1);
-        assert_eq!(self.shard.lists().counts(NAMESPACE, 0..0).expect("counts"), counted);
+        SPACES
+            .iter()
+            .flat_map(|space| self.every(*space))
+            .for_each(|row| *counted.entry(row.status).or_default() += 1);
+        assert_eq!(
+            self.shard.lists().counts(NAMESPACE, 0..0).expect("counts"),
+            counted
+        );
     }
 
     fn answers_agree(&self, filter: &str) {
@@ -274,28 +348,46 @@ impl Model {
                 expected.retain(|row| query.matches(row));
                 let expected: Vec<String> = expected.into_iter().map(|row| row.run_id).collect();
                 for page in [1, 3, 1_000] {
-                    assert_eq!(self.pages(&query, &plan, space, page), expected, "{filter}: {plan}, pages of {page}");
+                    assert_eq!(
+                        self.pages(&query, &plan, space, page),
+                        expected,
+                        "{filter}: {plan}, pages of {page}"
+                    );
                 }
             }
         }
         if let Some(tally) = query.tally().filter(|tally| !tally.types.is_empty()) {
-            let all = SPACES.iter().flat_map(|space| self.every(*space)).filter(|row| query.matches(row)).count();
-            let point = |(_, posting)| Access::Points(vec![mainstay_visibility::plan::Point::Posting(posting)]);
-            let counted: usize = tally.postings().into_iter().map(|of| self.count(&point(of))).sum();
+            let all = SPACES
+                .iter()
+                .flat_map(|space| self.every(*space))
+                .filter(|row| query.matches(row))
+                .count();
+            let point = |(_, posting)| {
+                Access::Points(vec![mainstay_visibility::plan::Point::Posting(posting)])
+            };
+            let counted: usize = tally
+                .postings()
+                .into_iter()
+                .map(|of| self.count(&point(of)))
+                .sum();
             assert_eq!(counted, all, "{filter}");
         }
     }
 
     /// Pages in another order than that of lists, by each plan and by plans that change from page to page.
     fn orders_agree(&self, filter: &str, clause: &str) {
-        let query = Query::parse_list(&format!("{filter} ORDER BY {clause}"), &kinds()).expect(filter);
+        let query =
+            Query::parse_list(&format!("{filter} ORDER BY {clause}"), &kinds()).expect(filter);
         let order = query.order().expect("an order");
         let as_of_ns = self.shard.now().expect("reads");
         let mut expected: Vec<_> = SPACES.iter().flat_map(|space| self.every(*space)).collect();
         expected.retain(|row| query.matches(row));
         expected.sort_by_cached_key(|row| order.key(row, as_of_ns));
         let expected: Vec<String> = expected.into_iter().map(|row| row.run_id).collect();
-        let plans = [query.plan(&mut |access, _| self.count(access)), query.plan(&mut |_, max| max)];
+        let plans = [
+            query.plan(&mut |access, _| self.count(access)),
+            query.plan(&mut |_, max| max),
+        ];
         for (first, second) in [(0, 0), (1, 1), (0, 1)] {
             for size in [1, 3, 1_000] {
                 let (mut runs, mut position, mut pages) = (Vec::new(), None, 0);
@@ -342,7 +434,12 @@ impl Model {
     fn count(&self, access: &Access) -> usize {
         let lists = self.shard.lists();
         let count = |space: &ListSpace| {
-            let section = Section { namespace_id: NAMESPACE, space: *space, access, span: Span::ALL };
+            let section = Section {
+                namespace_id: NAMESPACE,
+                space: *space,
+                access,
+                span: Span::ALL,
+            };
             lists.count(&section, usize::MAX).expect("counts")
         };
         SPACES.iter().map(count).sum()
@@ -350,17 +447,32 @@ impl Model {
 
     /// The runs of a list that match, read in pages.
     fn pages(&self, query: &Query, plan: &Plan, space: ListSpace, size: usize) -> Vec<String> {
-        let excluded = if space == ListSpace::Open { Openness::Closed } else { Openness::Open };
+        let excluded = if space == ListSpace::Open {
+            Openness::Closed
+        } else {
+            Openness::Open
+        };
         let mut runs = Vec::new();
         let mut position: Option<ListPosition> = None;
         while plan.openness != Some(excluded) {
             let lists = self.shard.lists();
-            let span = if space == ListSpace::Open { plan.open } else { plan.closed };
-            let section = Section { namespace_id: NAMESPACE, space, access: &plan.access, span };
+            let span = if space == ListSpace::Open {
+                plan.open
+            } else {
+                plan.closed
+            };
+            let section = Section {
+                namespace_id: NAMESPACE,
+                space,
+                access: &plan.access,
+                span,
+            };
             let mut cursor = lists.cursor(&section, position.as_ref()).expect("reads");
             let mut taken = 0;
             while cursor.peek().is_some() && taken < size {
-                let Some(row) = cursor.take().expect("reads") else { continue };
+                let Some(row) = cursor.take().expect("reads") else {
+                    continue;
+                };
                 position = Some(ListPosition::of(&row));
                 taken += 1;
                 if query.matches(&row) {
@@ -376,11 +488,21 @@ impl Model {
 }
 
 fn payload(name: &str, data: &str) -> Payload {
-    let kind = KINDS.iter().find(|(known, _)| *known == name).map_or(Kind::Unspecified, |(_, kind)| *kind);
+    let kind = KINDS
+        .iter()
+        .find(|(known, _)| *known == name)
+        .map_or(Kind::Unspecified, |(_, kind)| *kind);
     let kind = format!("{kind:?}");
     let metadata = [("encoding", "json/plain".to_string()), ("type", kind)];
-    let metadata = metadata.into_iter().map(|(key, value)| (key.to_string(), value.into_bytes().into())).collect();
-    Payload { metadata, data: data.as_bytes().to_vec().into(), ..Payload::default() }
+    let metadata = metadata
+        .into_iter()
+        .map(|(key, value)| (key.to_string(), value.into_bytes().into()))
+        .collect();
+    Payload {
+        metadata,
+        data: data.as_bytes().to_vec().into(),
+        ..Payload::default()
+    }
 }
 
 proptest! {
@@ -465,7 +587,11 @@ fn without(shard: &Shard, is_out: impl Fn(&[u8]) -> bool) {
 fn what_no_index_orders_is_sorted_up_to_a_limit() {
     let mut model = Model::new(Arc::new(MemoryState::default()));
     let mut batch = StateBatch::new();
-    model.step(&Step::Start { workflow: 0, kind: 0, attributes: Vec::new() });
+    model.step(&Step::Start {
+        workflow: 0,
+        kind: 0,
+        attributes: Vec::new(),
+    });
     let row = model.every(ListSpace::Open).remove(0);
     // Rows of the list alone, since so many runs would take long to start.
     let (store, from, to, _) = model.shard.range();
@@ -481,7 +607,14 @@ fn what_no_index_orders_is_sorted_up_to_a_limit() {
     for number in 0..=SORTED_MAX as u64 {
         let run_id = format!("{number:08}{}", &row.run_id[8..]);
         key_of_row[length - row.run_id.len()..].copy_from_slice(run_id.as_bytes());
-        batch.put(key_of_row.clone(), VisibilityRecord { run_id, ..row.clone() }.encode_to_vec());
+        batch.put(
+            key_of_row.clone(),
+            VisibilityRecord {
+                run_id,
+                ..row.clone()
+            }
+            .encode_to_vec(),
+        );
     }
     store.write(batch).expect("writes");
     let refusal = |clause: &str| {
@@ -519,16 +652,31 @@ fn what_no_index_orders_is_sorted_up_to_a_limit() {
 #[test]
 fn a_missing_index_is_made_again() {
     let mut model = Model::new(Arc::new(MemoryState::default()));
-    assert_eq!(model.shard.complete_index().expect("looks"), 0, "nothing is listed");
+    assert_eq!(
+        model.shard.complete_index().expect("looks"),
+        0,
+        "nothing is listed"
+    );
     for workflow in 0..8 {
-        let attributes = vec![("K".to_string(), "\"a\"".to_string()), ("I".to_string(), workflow.to_string())];
-        model.step(&Step::Start { workflow, kind: workflow % 3, attributes });
+        let attributes = vec![
+            ("K".to_string(), "\"a\"".to_string()),
+            ("I".to_string(), workflow.to_string()),
+        ];
+        model.step(&Step::Start {
+            workflow,
+            kind: workflow % 3,
+            attributes,
+        });
     }
     for workflow in [1, 4] {
         model.step(&Step::Terminate { workflow });
     }
     let digest = model.shard.digest().expect("reads");
-    assert_eq!(model.shard.complete_index().expect("looks"), 0, "it is there");
+    assert_eq!(
+        model.shard.complete_index().expect("looks"),
+        0,
+        "it is there"
+    );
     without_index(&model.shard);
     assert_ne!(model.shard.digest().expect("reads"), digest);
     assert_eq!(model.shard.complete_index().expect("makes"), 8);
@@ -536,7 +684,9 @@ fn a_missing_index_is_made_again() {
     model.counters_agree();
     model.answers_agree("K = 'a' AND I > 3");
     model.orders_agree("K = 'a'", "StartTime");
-    without(&model.shard, |key| key.windows(4).any(|part| part == [1, 5, 0x80, 0]));
+    without(&model.shard, |key| {
+        key.windows(4).any(|part| part == [1, 5, 0x80, 0])
+    });
     assert_ne!(
         model.shard.digest().expect("reads"),
         digest,

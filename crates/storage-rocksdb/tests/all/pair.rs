@@ -13,12 +13,18 @@ use tempfile::TempDir;
 use crate::stores::{copy, newest_log};
 
 fn place(directory: &Path) -> Place {
-    Place { log: directory.join("log"), state: directory.join("state"), pair: directory.join("stores") }
+    Place {
+        log: directory.join("log"),
+        state: directory.join("state"),
+        pair: directory.join("stores"),
+    }
 }
 
 fn open(directory: &Path) -> Result<Pair, StorageError> {
     let place = place(directory);
-    [&place.log, &place.state].into_iter().for_each(|part| fs::create_dir_all(part).expect("creates"));
+    [&place.log, &place.state]
+        .into_iter()
+        .for_each(|part| fs::create_dir_all(part).expect("creates"));
     Pair::open(place)
 }
 
@@ -34,7 +40,13 @@ fn killed(directory: &Path) -> TempDir {
 
 fn append(pair: &Pair, first: u64) {
     let entries = vec![Bytes::from(vec![b'e'; 1000])];
-    pair.log.write(&[LogOp::Append { group: 1, first, entries }]).expect("writes");
+    pair.log
+        .write(&[LogOp::Append {
+            group: 1,
+            first,
+            entries,
+        }])
+        .expect("writes");
     pair.log.sync().expect("syncs");
 }
 
@@ -59,7 +71,11 @@ fn last(directory: &Path) -> Result<Option<u64>, StorageError> {
 }
 
 fn cut(path: &Path, to: u64) {
-    OpenOptions::new().write(true).open(path).and_then(|file| file.set_len(to)).expect("cuts");
+    OpenOptions::new()
+        .write(true)
+        .open(path)
+        .and_then(|file| file.set_len(to))
+        .expect("cuts");
 }
 
 /// Everything below a directory, byte for byte.
@@ -82,20 +98,31 @@ fn a_log_that_lacks_what_was_acknowledged_is_refused_and_left_alone() {
     let other = acknowledged();
     type Damage<'a> = (&'a str, &'a dyn Fn(&Path));
     let damages: [Damage<'_>; 8] = [
-        ("is missing: the last 2 changes", &|log| fs::remove_file(newest_log(log).0).expect("removes")),
-        ("is empty: the last 2 changes", &|log| cut(&newest_log(log).0, 0)),
-        ("ends too early, or a file after it is missing: the last 1 changes", &|log| {
-            let (path, size) = newest_log(log);
-            cut(&path, size / 2);
+        ("is missing: the last 2 changes", &|log| {
+            fs::remove_file(newest_log(log).0).expect("removes")
         }),
+        ("is empty: the last 2 changes", &|log| {
+            cut(&newest_log(log).0, 0)
+        }),
+        (
+            "ends too early, or a file after it is missing: the last 1 changes",
+            &|log| {
+                let (path, size) = newest_log(log);
+                cut(&path, size / 2);
+            },
+        ),
         ("the last 1 changes", &|log| {
             let (path, size) = newest_log(log);
             let mut bytes = fs::read(&path).expect("reads");
             bytes[usize::try_from(size).expect("small") - 5] ^= 1;
             fs::write(path, bytes).expect("writes");
         }),
-        ("log is missing or empty", &|log| fs::remove_dir_all(log).expect("removes")),
-        ("state is missing or empty", &|log| fs::remove_dir_all(log.with_file_name("state")).expect("removes")),
+        ("log is missing or empty", &|log| {
+            fs::remove_dir_all(log).expect("removes")
+        }),
+        ("state is missing or empty", &|log| {
+            fs::remove_dir_all(log.with_file_name("state")).expect("removes")
+        }),
         ("log are of another node", &|log| {
             fs::remove_dir_all(log).expect("removes");
             fs::rename(copy(&other.path().join("log")).keep(), log).expect("moves");
@@ -115,9 +142,15 @@ fn a_log_that_lacks_what_was_acknowledged_is_refused_and_left_alone() {
         let before = content(left.path());
         for _ in 0..2 {
             let refused = last(left.path()).expect_err(sentence);
-            assert!(matches!(&refused, StorageError::Lost(text) if text.contains(sentence)), "{sentence}: {refused}");
+            assert!(
+                matches!(&refused, StorageError::Lost(text) if text.contains(sentence)),
+                "{sentence}: {refused}"
+            );
         }
-        assert!(content(left.path()) == before, "{sentence}: the start changed something");
+        assert!(
+            content(left.path()) == before,
+            "{sentence}: the start changed something"
+        );
     }
 }
 
@@ -133,7 +166,12 @@ fn an_old_copy_of_the_log_is_refused() {
     fs::remove_dir_all(left.path().join("log")).expect("removes");
     fs::rename(old.keep(), left.path().join("log")).expect("moves");
     let refused = last(left.path()).expect_err("an old copy");
-    assert!(refused.to_string().contains("the last 1 changes that were acknowledged are lost"), "{refused}");
+    assert!(
+        refused
+            .to_string()
+            .contains("the last 1 changes that were acknowledged are lost"),
+        "{refused}"
+    );
 }
 
 #[test]
@@ -152,7 +190,10 @@ fn a_directory_of_an_earlier_release_opens_and_is_guarded_once_a_node_has_starte
     let left = acknowledged();
     fs::remove_file(left.path().join("stores")).expect("removes");
     let pair = open(left.path()).expect("opens");
-    assert!(!left.path().join("stores").exists(), "nobody knows yet whether they belong together");
+    assert!(
+        !left.path().join("stores").exists(),
+        "nobody knows yet whether they belong together"
+    );
     append(&pair, 6);
     pair.started().expect("notes");
     let left = killed(left.path());
@@ -187,7 +228,11 @@ impl Noted {
         let pair = open(directory.path()).expect("nothing is lost");
         pair.started().expect("notes");
         let synced = newest_log(&directory.path().join("log")).1;
-        Self { pair, directory, synced }
+        Self {
+            pair,
+            directory,
+            synced,
+        }
     }
 }
 
@@ -204,7 +249,10 @@ impl LogSubject for Noted {
     fn crash(&mut self, luck: u8) {
         let left = killed(self.directory.path());
         let (path, size) = newest_log(&left.path().join("log"));
-        cut(&path, self.synced + (size - self.synced) * u64::from(luck) / u64::from(u8::MAX));
+        cut(
+            &path,
+            self.synced + (size - self.synced) * u64::from(luck) / u64::from(u8::MAX),
+        );
         *self = Self::open(left);
     }
 }

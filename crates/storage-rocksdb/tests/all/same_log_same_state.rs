@@ -13,7 +13,9 @@ use mainstay_api::log::{
 };
 use mainstay_api::record::{NamespaceRecord, TaskRow, task_row};
 use mainstay_api::temporal::command::v1::{self as command, Command, command::Attributes as A};
-use mainstay_api::temporal::common::v1::{ActivityType, Payload, Payloads, WorkflowExecution, WorkflowType};
+use mainstay_api::temporal::common::v1::{
+    ActivityType, Payload, Payloads, WorkflowExecution, WorkflowType,
+};
 use mainstay_api::temporal::enums::v1::{CommandType, NamespaceState};
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflowservice::v1 as api;
@@ -60,7 +62,12 @@ impl Recorder {
             revision: 1,
             ..NamespaceRecord::default()
         };
-        recorder.play("", Op::PutNamespace(log::PutNamespace { namespace: Some(namespace) }));
+        recorder.play(
+            "",
+            Op::PutNamespace(log::PutNamespace {
+                namespace: Some(namespace),
+            }),
+        );
         recorder
     }
 
@@ -87,7 +94,10 @@ impl Recorder {
             ..Entry::default()
         };
         self.log.push((index, entry.encode_to_vec().into()));
-        let applied = self.shard.apply(&self.log[self.log.len() - 1..], mark(index)).expect("applies");
+        let applied = self
+            .shard
+            .apply(&self.log[self.log.len() - 1..], mark(index))
+            .expect("applies");
         for one in applied {
             for effect in one.effects {
                 match effect {
@@ -113,7 +123,10 @@ impl Recorder {
 
     fn step(&mut self) {
         let workflow_id = format!("w{}", self.below(WORKFLOWS));
-        let execution = Some(WorkflowExecution { workflow_id: workflow_id.clone(), run_id: String::new() });
+        let execution = Some(WorkflowExecution {
+            workflow_id: workflow_id.clone(),
+            run_id: String::new(),
+        });
         match self.below(20) {
             0..3 => self.start(&workflow_id),
             3..9 => self.poll(),
@@ -130,18 +143,24 @@ impl Recorder {
             }
             17 => self.let_time_pass(),
             18 => {
-                let request =
-                    api::RequestCancelWorkflowExecutionRequest { workflow_execution: execution, ..Default::default() };
+                let request = api::RequestCancelWorkflowExecutionRequest {
+                    workflow_execution: execution,
+                    ..Default::default()
+                };
                 self.play(&workflow_id, Op::RequestCancel(request));
             }
             _ if self.below(3) > 0 => {
-                let request =
-                    api::TerminateWorkflowExecutionRequest { workflow_execution: execution, ..Default::default() };
+                let request = api::TerminateWorkflowExecutionRequest {
+                    workflow_execution: execution,
+                    ..Default::default()
+                };
                 self.play(&workflow_id, Op::Terminate(request));
             }
             _ => {
-                let request =
-                    api::DeleteWorkflowExecutionRequest { workflow_execution: execution, ..Default::default() };
+                let request = api::DeleteWorkflowExecutionRequest {
+                    workflow_execution: execution,
+                    ..Default::default()
+                };
                 self.play(&workflow_id, Op::Delete(request));
             }
         }
@@ -157,11 +176,18 @@ impl Recorder {
             request_id: self.log.len().to_string(),
             ..Default::default()
         };
-        self.play(workflow_id, Op::StartWorkflow(log::StartWorkflow { request: Some(request) }));
+        self.play(
+            workflow_id,
+            Op::StartWorkflow(log::StartWorkflow {
+                request: Some(request),
+            }),
+        );
     }
 
     fn poll(&mut self) {
-        let Some(row) = self.tasks.values().next().cloned() else { return };
+        let Some(row) = self.tasks.values().next().cloned() else {
+            return;
+        };
         let op = match row.kind() {
             task_row::Kind::Workflow => Op::StartWorkflowTask(log::StartWorkflowTask {
                 run_id: row.run_id.clone(),
@@ -169,7 +195,10 @@ impl Recorder {
                 attempt: row.attempt,
                 task_sequence: row.sequence,
                 poll_request_id: self.log.len().to_string(),
-                poll: Some(api::PollWorkflowTaskQueueRequest { task_queue: queue(), ..Default::default() }),
+                poll: Some(api::PollWorkflowTaskQueueRequest {
+                    task_queue: queue(),
+                    ..Default::default()
+                }),
                 target: None,
             }),
             _ => Op::StartActivityTask(log::StartActivityTask {
@@ -186,7 +215,9 @@ impl Recorder {
     }
 
     fn complete_workflow_task(&mut self) {
-        let Some(token) = self.workflow_tasks.pop() else { return };
+        let Some(token) = self.workflow_tasks.pop() else {
+            return;
+        };
         let id = self.log.len().to_string();
         let commands = match self.below(8) {
             0..3 => vec![activity(&id), activity(&format!("{id}b"))],
@@ -195,20 +226,38 @@ impl Recorder {
             6 => vec![complete()],
             _ => Vec::new(),
         };
-        let request =
-            api::RespondWorkflowTaskCompletedRequest { commands, identity: "worker".into(), ..Default::default() };
+        let request = api::RespondWorkflowTaskCompletedRequest {
+            commands,
+            identity: "worker".into(),
+            ..Default::default()
+        };
         let workflow_id = token.workflow_id.clone();
-        let op = log::CompleteWorkflowTask { token: Some(token), request: Some(request), ..Default::default() };
+        let op = log::CompleteWorkflowTask {
+            token: Some(token),
+            request: Some(request),
+            ..Default::default()
+        };
         self.play(&workflow_id, Op::CompleteWorkflowTask(op));
     }
 
     fn end_activity(&mut self) {
-        let Some(token) = self.activities.pop() else { return };
+        let Some(token) = self.activities.pop() else {
+            return;
+        };
         let workflow_id = token.workflow_id.clone();
-        let target = Some(ActivityTarget { target: Some(activity_target::Target::Token(token)) });
+        let target = Some(ActivityTarget {
+            target: Some(activity_target::Target::Token(token)),
+        });
         let op = match self.below(3) {
-            0 => Op::FailActivity(log::FailActivity { target, ..Default::default() }),
-            _ => Op::CompleteActivity(log::CompleteActivity { target, result: payloads(), ..Default::default() }),
+            0 => Op::FailActivity(log::FailActivity {
+                target,
+                ..Default::default()
+            }),
+            _ => Op::CompleteActivity(log::CompleteActivity {
+                target,
+                result: payloads(),
+                ..Default::default()
+            }),
         };
         self.play(&workflow_id, op);
     }
@@ -226,7 +275,13 @@ impl Recorder {
         };
         self.shard.timers_from(i64::MIN, visit).expect("scans");
         if !rows.is_empty() {
-            self.play("", Op::FireTimers(FireTimers { rows, ..FireTimers::default() }));
+            self.play(
+                "",
+                Op::FireTimers(FireTimers {
+                    rows,
+                    ..FireTimers::default()
+                }),
+            );
         }
     }
 }
@@ -236,15 +291,27 @@ fn mark(index: u64) -> Bytes {
 }
 
 fn queue() -> Option<TaskQueue> {
-    Some(TaskQueue { name: "tq".into(), ..TaskQueue::default() })
+    Some(TaskQueue {
+        name: "tq".into(),
+        ..TaskQueue::default()
+    })
 }
 
 fn payloads() -> Option<Payloads> {
-    Some(Payloads { payloads: vec![Payload { data: "\"a small payload\"".into(), ..Payload::default() }] })
+    Some(Payloads {
+        payloads: vec![Payload {
+            data: "\"a small payload\"".into(),
+            ..Payload::default()
+        }],
+    })
 }
 
 fn command(kind: CommandType, attributes: A) -> Command {
-    Command { command_type: kind as i32, attributes: Some(attributes), ..Command::default() }
+    Command {
+        command_type: kind as i32,
+        attributes: Some(attributes),
+        ..Command::default()
+    }
 }
 
 fn seconds(seconds: i64) -> Option<prost_types::Duration> {
@@ -260,17 +327,29 @@ fn activity(id: &str) -> Command {
         start_to_close_timeout: seconds(10),
         ..Default::default()
     };
-    command(CommandType::ScheduleActivityTask, A::ScheduleActivityTaskCommandAttributes(attributes))
+    command(
+        CommandType::ScheduleActivityTask,
+        A::ScheduleActivityTaskCommandAttributes(attributes),
+    )
 }
 
 fn timer(id: &str) -> Command {
-    let attributes = command::StartTimerCommandAttributes { timer_id: id.into(), start_to_fire_timeout: seconds(3) };
-    command(CommandType::StartTimer, A::StartTimerCommandAttributes(attributes))
+    let attributes = command::StartTimerCommandAttributes {
+        timer_id: id.into(),
+        start_to_fire_timeout: seconds(3),
+    };
+    command(
+        CommandType::StartTimer,
+        A::StartTimerCommandAttributes(attributes),
+    )
 }
 
 fn complete() -> Command {
     let attributes = command::CompleteWorkflowExecutionCommandAttributes { result: payloads() };
-    command(CommandType::CompleteWorkflowExecution, A::CompleteWorkflowExecutionCommandAttributes(attributes))
+    command(
+        CommandType::CompleteWorkflowExecution,
+        A::CompleteWorkflowExecutionCommandAttributes(attributes),
+    )
 }
 
 fn continue_as_new() -> Command {
@@ -279,7 +358,10 @@ fn continue_as_new() -> Command {
         task_queue: queue(),
         ..Default::default()
     };
-    command(CommandType::ContinueAsNewWorkflowExecution, A::ContinueAsNewWorkflowExecutionCommandAttributes(attributes))
+    command(
+        CommandType::ContinueAsNewWorkflowExecution,
+        A::ContinueAsNewWorkflowExecutionCommandAttributes(attributes),
+    )
 }
 
 fn apply_all(store: Arc<dyn StateStore>, log: &[(u64, Bytes)], batch: usize) -> u64 {
@@ -299,9 +381,17 @@ fn a_recorded_log_gives_the_same_rows_on_every_store() {
             recorder.step();
         }
         let log = recorder.log;
-        assert!(recorder.accepted > STEPS / 3, "the worker got something done: {} of {}", recorder.accepted, log.len());
+        assert!(
+            recorder.accepted > STEPS / 3,
+            "the worker got something done: {} of {}",
+            recorder.accepted,
+            log.len()
+        );
         let expected = recorder.shard.digest().expect("reads");
-        assert_eq!(apply_all(Arc::new(MemoryState::default()), &log, 50), expected);
+        assert_eq!(
+            apply_all(Arc::new(MemoryState::default()), &log, 50),
+            expected
+        );
 
         let directory = tempfile::tempdir().expect("a directory");
         let (first, rest) = log.split_at(log.len() / 2);

@@ -23,9 +23,11 @@ fn keys(view: &dyn StateView, from: &str, to: &str, limit: usize, reverse: bool)
         found.len() < limit
     };
     if reverse {
-        view.scan_reverse(from.as_bytes(), to.as_bytes(), &mut visit).unwrap();
+        view.scan_reverse(from.as_bytes(), to.as_bytes(), &mut visit)
+            .unwrap();
     } else {
-        view.scan(from.as_bytes(), to.as_bytes(), &mut visit).unwrap();
+        view.scan(from.as_bytes(), to.as_bytes(), &mut visit)
+            .unwrap();
     }
     found
 }
@@ -36,14 +38,27 @@ fn text(value: Option<Bytes>) -> Option<String> {
 
 /// Walks through the operations of a state, which must be empty.
 pub fn state(state: &dyn StateStore) {
-    state.write(batch(&[("b", "2"), ("a", "1"), ("c", "3")], &[])).unwrap();
+    state
+        .write(batch(&[("b", "2"), ("a", "1"), ("c", "3")], &[]))
+        .unwrap();
     assert_eq!(state.get_persisted(b"a").unwrap(), None);
     state.flush().unwrap();
-    assert_eq!(text(state.get_persisted(b"a").unwrap()).as_deref(), Some("1"));
-    state.write(batch(&[("a", "1b")], &["b", "missing"])).unwrap();
+    assert_eq!(
+        text(state.get_persisted(b"a").unwrap()).as_deref(),
+        Some("1")
+    );
+    state
+        .write(batch(&[("a", "1b")], &["b", "missing"]))
+        .unwrap();
     assert_eq!(text(state.get(b"a").unwrap()).as_deref(), Some("1b"));
-    assert_eq!(text(state.get_persisted(b"a").unwrap()).as_deref(), Some("1"));
-    assert_eq!(text(state.get_persisted(b"b").unwrap()).as_deref(), Some("2"));
+    assert_eq!(
+        text(state.get_persisted(b"a").unwrap()).as_deref(),
+        Some("1")
+    );
+    assert_eq!(
+        text(state.get_persisted(b"b").unwrap()).as_deref(),
+        Some("2")
+    );
     scans(state);
     views(state);
     ranges(state);
@@ -55,16 +70,25 @@ fn scans(state: &dyn StateStore) {
     assert_eq!(keys(state, "a", "z", 9, true), ["c", "a"]);
     assert_eq!(keys(state, "a", "z", 1, false), ["a"]);
     assert_eq!(keys(state, "a", "z", 1, true), ["c"]);
-    assert_eq!(keys(state, "a", "c", 9, true), ["a"], "the end of a range does not belong to it");
+    assert_eq!(
+        keys(state, "a", "c", 9, true),
+        ["a"],
+        "the end of a range does not belong to it"
+    );
     assert_eq!(keys(state, "b", "b", 9, false), [""; 0]);
     assert_eq!(keys(state, "z", "a", 9, true), [""; 0]);
 }
 
-#[expect(clippy::disallowed_methods, reason = "a view is read from another thread")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a view is read from another thread"
+)]
 fn views(state: &dyn StateStore) {
     let view = state.view();
     let export = state.export().unwrap();
-    state.write(batch(&[("d", "4"), ("a", "1c")], &["c"])).unwrap();
+    state
+        .write(batch(&[("d", "4"), ("a", "1c")], &["c"]))
+        .unwrap();
     state.flush().unwrap();
     assert_eq!(text(view.get(b"a").unwrap()).as_deref(), Some("1b"));
     assert_eq!(view.get(b"d").unwrap(), None);
@@ -87,7 +111,9 @@ fn ranges(state: &dyn StateStore) {
     assert_eq!(keys(state, "a", "z", 9, true), ["d", "b", "a2"]);
     state.flush().unwrap();
     assert_eq!(state.get_persisted(b"a1").unwrap(), None);
-    state.write(batch(&[("e", "first"), ("e", "last")], &["a2"])).unwrap();
+    state
+        .write(batch(&[("e", "first"), ("e", "last")], &["a2"]))
+        .unwrap();
     assert_eq!(text(state.get(b"e").unwrap()).as_deref(), Some("last"));
 }
 
@@ -114,17 +140,30 @@ pub fn state_script(subject: &mut dyn StateSubject, script: &[Step]) {
                 let persisted = persisted(subject.store());
                 subject.crash(step.1);
                 let found = read(subject.store());
-                assert!(history.contains(&persisted), "step {number}: persisted {persisted:?}, never written");
-                assert!(history.contains(&found), "step {number}: a crash left {found:?}, never written");
+                assert!(
+                    history.contains(&persisted),
+                    "step {number}: persisted {persisted:?}, never written"
+                );
+                assert!(
+                    history.contains(&found),
+                    "step {number}: a crash left {found:?}, never written"
+                );
                 history = vec![found];
             }
             _ => {
                 let mut next = history.last().cloned().unwrap_or_default();
-                subject.store().write(changes(&mut next, *step, number)).unwrap();
+                subject
+                    .store()
+                    .write(changes(&mut next, *step, number))
+                    .unwrap();
                 history.push(next);
             }
         }
-        assert_eq!(Some(&read(subject.store())), history.last(), "after step {number}: {step:?}");
+        assert_eq!(
+            Some(&read(subject.store())),
+            history.last(),
+            "after step {number}: {step:?}"
+        );
     }
 }
 
@@ -172,14 +211,25 @@ fn read(state: &dyn StateStore) -> Rows {
             true
         })
         .unwrap();
-    assert!(rows.keys().rev().eq(&backwards), "the two directions differ");
+    assert!(
+        rows.keys().rev().eq(&backwards),
+        "the two directions differ"
+    );
     for number in 0..KEYS {
-        assert_eq!(state.get(&key(number)).unwrap().as_ref(), rows.get(&key(number)));
+        assert_eq!(
+            state.get(&key(number)).unwrap().as_ref(),
+            rows.get(&key(number))
+        );
     }
     rows
 }
 
 fn persisted(state: &dyn StateStore) -> Rows {
-    let value = |number| state.get_persisted(&key(number)).unwrap().map(|value| (key(number), value));
+    let value = |number| {
+        state
+            .get_persisted(&key(number))
+            .unwrap()
+            .map(|value| (key(number), value))
+    };
     (0..KEYS).filter_map(value).collect()
 }

@@ -13,8 +13,13 @@ pub(super) struct Key<'a> {
 impl<'a> Key<'a> {
     pub fn new(bytes: impl Into<Cow<'a, [u8]>>) -> Self {
         let (bytes, mut head) = (bytes.into(), [0; size_of::<u128>()]);
-        head.iter_mut().zip(bytes.iter()).for_each(|(to, byte)| *to = *byte);
-        Self { head: u128::from_be_bytes(head), bytes }
+        head.iter_mut()
+            .zip(bytes.iter())
+            .for_each(|(to, byte)| *to = *byte);
+        Self {
+            head: u128::from_be_bytes(head),
+            bytes,
+        }
     }
 
     pub fn bytes(&self) -> &[u8] {
@@ -30,9 +35,19 @@ mod tests {
     fn keys_sort_as_their_bytes() {
         let ends: [&[u8]; 6] = [&[], &[0], &[0, 0], &[0, 1], &[1], &[255, 0]];
         let with_length = |length| ends.map(|end| [&vec![7; length], end].concat());
-        let all: Vec<Vec<u8>> = [0, 14, 15, 16, 17].into_iter().flat_map(with_length).collect();
-        for (one, other) in all.iter().flat_map(|one| all.iter().map(move |other| (one, other))) {
-            assert_eq!(Key::new(one.clone()).cmp(&Key::new(&other[..])), one.cmp(other), "{one:?} and {other:?}");
+        let all: Vec<Vec<u8>> = [0, 14, 15, 16, 17]
+            .into_iter()
+            .flat_map(with_length)
+            .collect();
+        for (one, other) in all
+            .iter()
+            .flat_map(|one| all.iter().map(move |other| (one, other)))
+        {
+            assert_eq!(
+                Key::new(one.clone()).cmp(&Key::new(&other[..])),
+                one.cmp(other),
+                "{one:?} and {other:?}"
+            );
         }
     }
 }

@@ -42,17 +42,33 @@ impl WriteBackCache {
     /// A write that finds more than `limit` dirty bytes writes them back first; with a limit of 0 the cache is
     /// write-through. `on_written` is told how many row changes reach the store.
     #[must_use]
-    pub fn new(store: Arc<dyn StateStore>, limit: usize, on_written: Box<dyn Fn(usize) + Send + Sync>) -> Self {
+    pub fn new(
+        store: Arc<dyn StateStore>,
+        limit: usize,
+        on_written: Box<dyn Fn(usize) + Send + Sync>,
+    ) -> Self {
         let parts = (0..PARTS).map(|_| Mutex::default()).collect();
-        let dirty = Dirty { parts, bytes: AtomicUsize::new(0), limit, writer: Mutex::default(), on_written };
-        Self { store, dirty: Arc::new(dirty) }
+        let dirty = Dirty {
+            parts,
+            bytes: AtomicUsize::new(0),
+            limit,
+            writer: Mutex::default(),
+            on_written,
+        };
+        Self {
+            store,
+            dirty: Arc::new(dirty),
+        }
     }
 
     /// The same dirty rows over another handle of the same store, for a test that reads past its injected faults.
     /// Nothing may be written through it.
     #[must_use]
     pub fn over(&self, store: Arc<dyn StateStore>) -> Self {
-        Self { store, dirty: Arc::clone(&self.dirty) }
+        Self {
+            store,
+            dirty: Arc::clone(&self.dirty),
+        }
     }
 
     /// Whether rows have changed since the last write-back began.
@@ -86,7 +102,12 @@ impl WriteBackCache {
     }
 
     fn write_frozen(&self, writer: &MutexGuard<'_, ()>) -> Result<(), StorageError> {
-        let frozen: Vec<_> = self.dirty.parts.iter().map(|part| lock(part).frozen()).collect();
+        let frozen: Vec<_> = self
+            .dirty
+            .parts
+            .iter()
+            .map(|part| lock(part).frozen())
+            .collect();
         if frozen.iter().all(|rows| rows.is_empty()) {
             return Ok(());
         }
@@ -106,13 +127,22 @@ impl WriteBackCache {
         drop(stored);
         self.write_through(batch, writer)?;
         // `frozen` frees the rows afterwards, outside the locks.
-        self.dirty.parts.iter().for_each(|part| lock(part).drop_frozen());
+        self.dirty
+            .parts
+            .iter()
+            .for_each(|part| lock(part).drop_frozen());
         Ok(())
     }
 
-    fn write_through(&self, batch: StateBatch, _writer: &MutexGuard<'_, ()>) -> Result<(), StorageError> {
+    fn write_through(
+        &self,
+        batch: StateBatch,
+        _writer: &MutexGuard<'_, ()>,
+    ) -> Result<(), StorageError> {
         let changes = batch.ops().len();
-        self.store.write(batch).inspect(|()| (self.dirty.on_written)(changes))
+        self.store
+            .write(batch)
+            .inspect(|()| (self.dirty.on_written)(changes))
     }
 
     fn is_full(&self) -> bool {
@@ -126,11 +156,16 @@ impl WriteBackCache {
     // Here and in `read`, the store's view is taken under the lock: no newer change can be frozen and reach it first.
     fn snapshot(&self) -> Snapshot<'_> {
         let parts = self.lock_all();
-        Snapshot { parts: parts.iter().map(|part| Part::clone(part)).collect(), store: self.store.view() }
+        Snapshot {
+            parts: parts.iter().map(|part| Part::clone(part)).collect(),
+            store: self.store.view(),
+        }
     }
 
     fn read(&self, scan: Scan<'_>, visit: Visit<'_>) -> Result<(), StorageError> {
-        let Some(at) = part::of_scan(scan) else { return self.snapshot().read(scan, visit) };
+        let Some(at) = part::of_scan(scan) else {
+            return self.snapshot().read(scan, visit);
+        };
         let (part, stored) = {
             let part = lock(&self.dirty.parts[at]);
             (part.snapshot_for(scan), self.store.view())
@@ -151,16 +186,32 @@ fn part_of(batch: &StateBatch) -> Option<usize> {
 
 impl StateView for WriteBackCache {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        let dirty = lock(&self.dirty.parts[part::of_key(key)]).get(key).map(|row| row.value.clone());
+        let dirty = lock(&self.dirty.parts[part::of_key(key)])
+            .get(key)
+            .map(|row| row.value.clone());
         dirty.map_or_else(|| self.store.get(key), Ok)
     }
 
     fn scan(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
-        self.read(Scan { from, to, is_reverse: false }, visit)
+        self.read(
+            Scan {
+                from,
+                to,
+                is_reverse: false,
+            },
+            visit,
+        )
     }
 
     fn scan_reverse(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
-        self.read(Scan { from, to, is_reverse: true }, visit)
+        self.read(
+            Scan {
+                from,
+                to,
+                is_reverse: true,
+            },
+            visit,
+        )
     }
 }
 
@@ -190,7 +241,9 @@ impl StateStore for WriteBackCache {
             (taken, freed) = (taken + more, freed + less);
         }
         // Adding wraps around, so this subtracts if more was freed.
-        self.dirty.bytes.fetch_add(usize::wrapping_sub(taken, freed), Ordering::Relaxed);
+        self.dirty
+            .bytes
+            .fetch_add(usize::wrapping_sub(taken, freed), Ordering::Relaxed);
         Ok(())
     }
 
@@ -225,7 +278,10 @@ impl StateStore for WriteBackCache {
     }
 
     fn usage(&self) -> Result<Usage, StorageError> {
-        let (stored, dirty) = (self.store.usage()?, self.dirty.bytes.load(Ordering::Relaxed) as u64);
+        let (stored, dirty) = (
+            self.store.usage()?,
+            self.dirty.bytes.load(Ordering::Relaxed) as u64,
+        );
         Ok(Usage {
             used: stored.used.saturating_add(dirty),
             available: stored.available.saturating_sub(dirty),

@@ -37,7 +37,10 @@ pub(super) struct DirtyRow {
 pub(super) type DirtyRows = BTreeMap<Key<'static>, DirtyRow>;
 
 /// The dirty rows that a scan covers.
-pub(super) fn within<'a>(rows: &'a BTreeMap<Key<'a>, DirtyRow>, scan: Scan<'a>) -> Range<'a, Key<'a>, DirtyRow> {
+pub(super) fn within<'a>(
+    rows: &'a BTreeMap<Key<'a>, DirtyRow>,
+    scan: Scan<'a>,
+) -> Range<'a, Key<'a>, DirtyRow> {
     let (from, to) = scan.bounds();
     rows.range((from.map(Key::new), to.map(Key::new)))
 }
@@ -55,7 +58,9 @@ impl Part {
     /// The last change of a key, if it is dirty.
     pub fn get<'a>(&'a self, key: &'a [u8]) -> Option<&'a DirtyRow> {
         let key = Key::new(key);
-        self.layers().into_iter().find_map(|rows: &BTreeMap<Key<'a>, _>| rows.get(&key))
+        self.layers()
+            .into_iter()
+            .find_map(|rows: &BTreeMap<Key<'a>, _>| rows.get(&key))
     }
 
     /// Sets or deletes a row. Returns how many bytes that takes, and how many it frees.
@@ -63,10 +68,16 @@ impl Part {
         let size = |value: &Option<Bytes>| value.as_ref().map_or(0, Bytes::len);
         let taken = size(&value);
         match Arc::make_mut(&mut self.active).entry(Key::new(key)) {
-            Entry::Occupied(known) => (taken, size(&std::mem::replace(&mut known.into_mut().value, value))),
+            Entry::Occupied(known) => (
+                taken,
+                size(&std::mem::replace(&mut known.into_mut().value, value)),
+            ),
             Entry::Vacant(place) => {
                 let key_bytes = place.key().bytes().len();
-                place.insert(DirtyRow { may_be_new: value.is_some(), value });
+                place.insert(DirtyRow {
+                    may_be_new: value.is_some(),
+                    value,
+                });
                 (ROW_BYTES + key_bytes + taken, 0)
             }
         }
@@ -74,7 +85,10 @@ impl Part {
 
     /// Begins a new generation of changes.
     pub fn freeze(&mut self) {
-        assert!(self.frozen.is_empty(), "changes that the store lacks would be lost");
+        assert!(
+            self.frozen.is_empty(),
+            "changes that the store lacks would be lost"
+        );
         std::mem::swap(&mut self.active, &mut self.frozen);
     }
 
@@ -99,7 +113,10 @@ impl Part {
             return self.clone();
         }
         Self {
-            active: Arc::new(rows.map(|(key, row)| (Key::new(key.bytes().to_vec()), row.clone())).collect()),
+            active: Arc::new(
+                rows.map(|(key, row)| (Key::new(key.bytes().to_vec()), row.clone()))
+                    .collect(),
+            ),
             frozen: self.frozen(),
         }
     }

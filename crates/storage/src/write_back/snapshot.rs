@@ -16,7 +16,11 @@ impl Snapshot<'_> {
     pub fn read(&self, scan: Scan<'_>, visit: Visit<'_>) -> Result<(), StorageError> {
         let parts = part::of_scan(scan).map_or(&self.parts[..], |at| &self.parts[at..=at]);
         let has_rows = |layer: &&DirtyRows| part::within(layer, scan).next().is_some();
-        let layers: Vec<&DirtyRows> = parts.iter().flat_map(Part::layers).filter(has_rows).collect();
+        let layers: Vec<&DirtyRows> = parts
+            .iter()
+            .flat_map(Part::layers)
+            .filter(has_rows)
+            .collect();
         read(&layers, &*self.store, scan, visit)
     }
 }
@@ -28,21 +32,39 @@ pub(super) fn read(
     scan: Scan<'_>,
     visit: Visit<'_>,
 ) -> Result<(), StorageError> {
-    let Some((newest, older)) = layers.split_first() else { return scan.of(store, visit) };
+    let Some((newest, older)) = layers.split_first() else {
+        return scan.of(store, visit);
+    };
     let changes = part::within(newest, scan).map(|(key, row)| (key.bytes(), row.value.as_ref()));
     scan.merged(changes, &|visit| read(older, store, scan, visit), visit)
 }
 
 impl StateView for Snapshot<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        self.parts[part::of_key(key)].get(key).map_or_else(|| self.store.get(key), |row| Ok(row.value.clone()))
+        self.parts[part::of_key(key)]
+            .get(key)
+            .map_or_else(|| self.store.get(key), |row| Ok(row.value.clone()))
     }
 
     fn scan(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
-        self.read(Scan { from, to, is_reverse: false }, visit)
+        self.read(
+            Scan {
+                from,
+                to,
+                is_reverse: false,
+            },
+            visit,
+        )
     }
 
     fn scan_reverse(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
-        self.read(Scan { from, to, is_reverse: true }, visit)
+        self.read(
+            Scan {
+                from,
+                to,
+                is_reverse: true,
+            },
+            visit,
+        )
     }
 }

@@ -14,7 +14,8 @@ impl LogSubject for Log {
     }
 
     fn crash(&mut self, luck: u8) {
-        self.0.crash_keeping(usize::from(luck) % (self.0.unsynced() + 1));
+        self.0
+            .crash_keeping(usize::from(luck) % (self.0.unsynced() + 1));
     }
 }
 
@@ -26,7 +27,8 @@ impl StateSubject for State {
     }
 
     fn crash(&mut self, luck: u8) {
-        self.0.crash_keeping(usize::from(luck) % (self.0.unflushed() + 1));
+        self.0
+            .crash_keeping(usize::from(luck) % (self.0.unflushed() + 1));
     }
 }
 
@@ -38,7 +40,14 @@ struct Remembered {
 
 impl Remembered {
     fn new(store: Arc<MemoryState>) -> Self {
-        Self { rows: RowCache::new(Arc::clone(&store) as Arc<dyn StateStore>, |key| key.len() != 2, 300), store }
+        Self {
+            rows: RowCache::new(
+                Arc::clone(&store) as Arc<dyn StateStore>,
+                |key| key.len() != 2,
+                300,
+            ),
+            store,
+        }
     }
 }
 
@@ -48,7 +57,8 @@ impl StateSubject for Remembered {
     }
 
     fn crash(&mut self, luck: u8) {
-        self.store.crash_keeping(usize::from(luck) % (self.store.unflushed() + 1));
+        self.store
+            .crash_keeping(usize::from(luck) % (self.store.unflushed() + 1));
         *self = Self::new(Arc::clone(&self.store));
     }
 }

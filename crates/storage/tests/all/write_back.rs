@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use mainstay_storage::{MemoryState, StateBatch, StateStore, StateView, StorageError, WriteBackCache, suite};
+use mainstay_storage::{
+    MemoryState, StateBatch, StateStore, StateView, StorageError, WriteBackCache, suite,
+};
 use proptest::prelude::*;
 
 type Rows = Vec<(Vec<u8>, Vec<u8>)>;
@@ -13,7 +15,10 @@ fn cache(store: &Arc<MemoryState>, limit: usize) -> (WriteBackCache, Arc<AtomicU
     let written = Arc::new(AtomicUsize::new(0));
     let counter = Arc::clone(&written);
     let count = move |changes| _ = counter.fetch_add(changes, Ordering::Relaxed);
-    (WriteBackCache::new(store.clone(), limit, Box::new(count)), written)
+    (
+        WriteBackCache::new(store.clone(), limit, Box::new(count)),
+        written,
+    )
 }
 
 fn key(shard: u8, row: u8) -> Vec<u8> {
@@ -22,19 +27,25 @@ fn key(shard: u8, row: u8) -> Vec<u8> {
 
 fn put(shard: u8, rows: impl IntoIterator<Item = u8>, value: &[u8]) -> StateBatch {
     let mut batch = StateBatch::new();
-    rows.into_iter().for_each(|row| batch.put(key(shard, row), value.to_vec()));
+    rows.into_iter()
+        .for_each(|row| batch.put(key(shard, row), value.to_vec()));
     batch
 }
 
 fn delete(shard: u8, rows: impl IntoIterator<Item = u8>) -> StateBatch {
     let mut batch = StateBatch::new();
-    rows.into_iter().for_each(|row| batch.delete(key(shard, row)));
+    rows.into_iter()
+        .for_each(|row| batch.delete(key(shard, row)));
     batch
 }
 
 fn scan(view: &dyn StateView, from: &[u8], to: &[u8], limit: usize, is_reverse: bool) -> Rows {
     let mut rows = Rows::new();
-    let read = if is_reverse { StateView::scan_reverse } else { StateView::scan };
+    let read = if is_reverse {
+        StateView::scan_reverse
+    } else {
+        StateView::scan
+    };
     let mut visit = |key: &[u8], value: &[u8]| {
         rows.push((key.to_vec(), value.to_vec()));
         rows.len() < limit
@@ -67,7 +78,11 @@ fn the_store_gets_only_what_is_left() {
     assert_eq!(written.swap(0, Ordering::Relaxed), 1);
     cache.write_back().expect("writes");
     assert_eq!(all(&*store), [(key(1, 3), b"c".to_vec())]);
-    assert_eq!(written.load(Ordering::Relaxed), 2, "the row that stays, and a tombstone for the one that was stored");
+    assert_eq!(
+        written.load(Ordering::Relaxed),
+        2,
+        "the row that stays, and a tombstone for the one that was stored"
+    );
 }
 
 #[test]
@@ -75,7 +90,9 @@ fn dirty_bytes_are_bounded_and_count_as_used() {
     let store = Arc::default();
     let (cache, _) = cache(&store, 10_000);
     for row in 0..200 {
-        cache.write(put(row % 4, [row], &[0; 1_000])).expect("writes");
+        cache
+            .write(put(row % 4, [row], &[0; 1_000]))
+            .expect("writes");
         let dirty = cache.usage().expect("tells").used - store.usage().expect("tells").used;
         assert!((1_000..12_000).contains(&dirty), "{dirty} bytes");
     }
@@ -110,7 +127,11 @@ fn a_scan_sees_one_moment_while_other_threads_write_and_write_back() {
         scope.spawn(|| {
             for number in 0..2_000_u32 {
                 // The rows of one batch are not those of the one before.
-                let (gone, new) = if number % 2 == 0 { (4..8, 0..4) } else { (0..4, 4..8) };
+                let (gone, new) = if number % 2 == 0 {
+                    (4..8, 0..4)
+                } else {
+                    (0..4, 4..8)
+                };
                 let mut batch = put(1, new, &number.to_be_bytes());
                 gone.for_each(|row| batch.delete(key(1, row)));
                 cache.write(batch).expect("writes");
@@ -121,8 +142,13 @@ fn a_scan_sees_one_moment_while_other_threads_write_and_write_back() {
         let mut last = Vec::new();
         while !is_done.load(Ordering::Relaxed) {
             let rows = scan(&cache, &key(1, 0), &key(1, 9), 9, false);
-            let Some((_, value)) = rows.first() else { continue };
-            assert!(rows.len() == 4 && rows.iter().all(|(_, other)| other == value), "{rows:?}");
+            let Some((_, value)) = rows.first() else {
+                continue;
+            };
+            assert!(
+                rows.len() == 4 && rows.iter().all(|(_, other)| other == value),
+                "{rows:?}"
+            );
             assert!(*value >= last, "{value:?} after {last:?}");
             last.clone_from(value);
         }

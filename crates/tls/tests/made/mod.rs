@@ -22,7 +22,9 @@ pub fn new_ca(folder: &Path, name: &str) -> Ca {
 pub fn intermediate(ca: &Ca, time: Duration) -> Ca {
     let mut params = CertificateParams::new(Vec::new()).unwrap();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    params.distinguished_name.push(DnType::CommonName, "intermediate");
+    params
+        .distinguished_name
+        .push(DnType::CommonName, "intermediate");
     params.not_after = (SystemTime::now() + time).into();
     CertifiedIssuer::signed_by(params, KeyPair::generate().unwrap(), ca).unwrap()
 }
@@ -35,10 +37,15 @@ pub fn pair(folder: &Path, name: &str, host: &str, ca: &Ca) -> Pair {
 pub fn pair_for(folder: &Path, name: &str, host: &str, ca: &Ca, time: Duration) -> Pair {
     let mut params = CertificateParams::new(vec![host.to_owned()]).unwrap();
     params.not_after = (SystemTime::now() + time).into();
-    params.subject_alt_names.push(SanType::URI(uri_of_node(name).try_into().unwrap()));
+    params
+        .subject_alt_names
+        .push(SanType::URI(uri_of_node(name).try_into().unwrap()));
     let key = KeyPair::generate().unwrap();
     let signed = params.signed_by(&key, ca).unwrap();
-    let files = Pair { certificate: folder.join(format!("{name}.crt")), key: folder.join(format!("{name}.key")) };
+    let files = Pair {
+        certificate: folder.join(format!("{name}.crt")),
+        key: folder.join(format!("{name}.key")),
+    };
     std::fs::write(&files.certificate, signed.pem()).unwrap();
     std::fs::write(&files.key, key.serialize_pem()).unwrap();
     files

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use axum::Form;
 use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Redirect, Response};
-use mainstay_api::temporal::enums::v1::{ResetReapplyExcludeType, UpdateWorkflowExecutionLifecycleStage as Stage};
+use mainstay_api::temporal::enums::v1::{
+    ResetReapplyExcludeType, UpdateWorkflowExecutionLifecycleStage as Stage,
+};
 use mainstay_api::temporal::update::v1::{Input, Meta, Request, WaitPolicy, outcome};
 use mainstay_api::temporal::workflowservice::v1::*;
 use mainstay_histories::fork;
@@ -31,7 +33,10 @@ const DONE: [(&str, &str); 17] = [
     ("cancel", "Cancellation was requested."),
     ("terminate", "The run was terminated."),
     ("reset", "The run was reset; this is the new run."),
-    ("fork", "This is the fork. It waits until you unpause it; its open children were forked too."),
+    (
+        "fork",
+        "This is the fork. It waits until you unpause it; its open children were forked too.",
+    ),
     ("unpause", "The run is no longer paused."),
     ("delete", "The run was deleted."),
     ("schedule", "Done."),
@@ -40,14 +45,22 @@ const DONE: [(&str, &str); 17] = [
     ("activity-pause", "The activity is paused."),
     ("activity-unpause", "The activity is no longer paused."),
     ("activity-reset", "The activity was reset."),
-    ("drain", "The node is drained: other nodes take over its leadership."),
+    (
+        "drain",
+        "The node is drained: other nodes take over its leadership.",
+    ),
     ("resume", "The node was resumed."),
-    ("promote", "Its replicas become voters once they have caught up."),
+    (
+        "promote",
+        "Its replicas become voters once they have caught up.",
+    ),
 ];
 
 /// The sentence for a name, if it is one.
 pub fn done(name: &str) -> Option<&'static str> {
-    DONE.iter().find(|(known, _)| *known == name).map(|(_, words)| *words)
+    DONE.iter()
+        .find(|(known, _)| *known == name)
+        .map(|(_, words)| *words)
 }
 
 /// The fields of all dialogs.
@@ -71,7 +84,11 @@ pub struct Fields {
 
 impl Fields {
     fn input<'a>(&'a self, context: &'a RequestContext) -> FormInput<'a> {
-        FormInput { codec: &context.codec, text: &self.input, encoded: &self.encoded }
+        FormInput {
+            codec: &context.codec,
+            text: &self.input,
+            encoded: &self.encoded,
+        }
     }
 }
 
@@ -111,7 +128,11 @@ pub async fn cancel(
         reason: fields.reason,
         ..Default::default()
     };
-    ask(ui.api.workflows().request_cancel_workflow_execution(request)).await?;
+    ask(ui
+        .api
+        .workflows()
+        .request_cancel_workflow_execution(request))
+    .await?;
     Ok(back(&ui, &shown, "cancel"))
 }
 
@@ -137,7 +158,10 @@ pub async fn reset(
     Form(fields): Form<Fields>,
 ) -> Result<Response, Problem> {
     let again = !fields.reapply.is_empty();
-    let left_out = [ResetReapplyExcludeType::Signal as i32, ResetReapplyExcludeType::Update as i32];
+    let left_out = [
+        ResetReapplyExcludeType::Signal as i32,
+        ResetReapplyExcludeType::Update as i32,
+    ];
     let request = ResetWorkflowExecutionRequest {
         namespace: shown.namespace.clone(),
         workflow_execution: Some(execution(&shown.workflow_id, &shown.run_id)),
@@ -148,7 +172,9 @@ pub async fn reset(
         identity: IDENTITY.into(),
         ..Default::default()
     };
-    shown.run_id = ask(ui.api.workflows().reset_workflow_execution(request)).await?.run_id;
+    shown.run_id = ask(ui.api.workflows().reset_workflow_execution(request))
+        .await?
+        .run_id;
     Ok(back(&ui, &shown, "reset"))
 }
 
@@ -174,16 +200,36 @@ pub async fn fork(
         forks_children: true,
         identity: IDENTITY.into(),
     };
-    let place = |namespace: &str| fork::Place { server: ui.api.histories(), namespace: namespace.into() };
+    let place = |namespace: &str| fork::Place {
+        server: ui.api.histories(),
+        namespace: namespace.into(),
+    };
     let forked = match fork::fork(&place(&shown.namespace), &place(&namespace), &request).await {
         Ok(forked) => forked,
-        Err(fork::Error::Source(status) | fork::Error::Target { status, .. }) => return Err(status.into()),
+        Err(fork::Error::Source(status) | fork::Error::Target { status, .. }) => {
+            return Err(status.into());
+        }
     };
-    let run_id = forked.into_iter().next().map(|first| first.execution.run_id).unwrap_or_default();
-    Ok(back(&ui, &RunAddress { namespace, run_id, ..shown }, "fork"))
+    let run_id = forked
+        .into_iter()
+        .next()
+        .map(|first| first.execution.run_id)
+        .unwrap_or_default();
+    Ok(back(
+        &ui,
+        &RunAddress {
+            namespace,
+            run_id,
+            ..shown
+        },
+        "fork",
+    ))
 }
 
-pub async fn unpause(State(ui): State<Arc<Ui>>, Path(shown): Path<RunAddress>) -> Result<Response, Problem> {
+pub async fn unpause(
+    State(ui): State<Arc<Ui>>,
+    Path(shown): Path<RunAddress>,
+) -> Result<Response, Problem> {
     let request = UnpauseWorkflowExecutionRequest {
         namespace: shown.namespace.clone(),
         workflow_id: shown.workflow_id.clone(),
@@ -196,7 +242,10 @@ pub async fn unpause(State(ui): State<Arc<Ui>>, Path(shown): Path<RunAddress>) -
     Ok(back(&ui, &shown, "unpause"))
 }
 
-pub async fn delete(State(ui): State<Arc<Ui>>, Path(shown): Path<RunAddress>) -> Result<Response, Problem> {
+pub async fn delete(
+    State(ui): State<Arc<Ui>>,
+    Path(shown): Path<RunAddress>,
+) -> Result<Response, Problem> {
     let request = DeleteWorkflowExecutionRequest {
         namespace: shown.namespace.clone(),
         workflow_execution: Some(execution(&shown.workflow_id, &shown.run_id)),
@@ -215,9 +264,14 @@ pub async fn update(
     let request = UpdateWorkflowExecutionRequest {
         namespace: shown.namespace.clone(),
         workflow_execution: Some(execution(&shown.workflow_id, &shown.run_id)),
-        wait_policy: Some(WaitPolicy { lifecycle_stage: Stage::Completed as i32 }),
+        wait_policy: Some(WaitPolicy {
+            lifecycle_stage: Stage::Completed as i32,
+        }),
         request: Some(Request {
-            meta: Some(Meta { update_id: request_id(), identity: IDENTITY.into() }),
+            meta: Some(Meta {
+                update_id: request_id(),
+                identity: IDENTITY.into(),
+            }),
             input: Some(Input {
                 name: fields.name.trim().to_owned(),
                 args: fields.input(&context).payloads()?,
@@ -229,7 +283,12 @@ pub async fn update(
     };
     let answer = ask(ui.api.workflows().update_workflow_execution(request)).await?;
     let described = shown.describe(&ui).await?;
-    let head = Head { ui: &ui, shown: &shown, described: &described, context: &context };
+    let head = Head {
+        ui: &ui,
+        shown: &shown,
+        described: &described,
+        context: &context,
+    };
     let body = html! {
         (head.markup("history", None))
         section.answer {
@@ -246,6 +305,11 @@ pub async fn update(
         }
         (head.dialogs(&crate::events::Page::default()))
     };
-    let shell = Shell { section: Section::Workflows, namespace: Some(&shown.namespace), title: "Update", events: None };
+    let shell = Shell {
+        section: Section::Workflows,
+        namespace: Some(&shown.namespace),
+        title: "Update",
+        events: None,
+    };
     Ok(shell.answer(&ui, &context, body).await)
 }

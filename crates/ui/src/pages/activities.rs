@@ -54,7 +54,9 @@ impl Act {
             "pause" => Ok(Self::Pause),
             "unpause" => Ok(Self::Unpause),
             "reset" => Ok(Self::Reset),
-            _ => Err(Problem::invalid("An activity can be paused, unpaused and reset.")),
+            _ => Err(Problem::invalid(
+                "An activity can be paused, unpaused and reset.",
+            )),
         }
     }
 
@@ -99,12 +101,22 @@ impl Act {
 
 /// The links of one activity's row.
 pub fn links(head: &Head<'_>, activity: &PendingActivityInfo) -> Markup {
-    let name = activity.activity_type.as_ref().map(|kind| kind.name.as_str()).unwrap_or_default();
+    let name = activity
+        .activity_type
+        .as_ref()
+        .map(|kind| kind.name.as_str())
+        .unwrap_or_default();
     let link = |act: Act| {
         let query = parameters(&[("act", act.name()), ("id", &activity.activity_id)]);
-        let words = html! { (act.words()) span.sr { " activity " (name) " " (activity.activity_id) } };
+        let words =
+            html! { (act.words()) span.sr { " activity " (name) " " (activity.activity_id) } };
         let lack = head.context.lacks(act.method(), &head.shown.namespace);
-        button(&lack, &format!("{}/activity{query}", head.shown.address(head.ui)), "small", &words)
+        button(
+            &lack,
+            &format!("{}/activity{query}", head.shown.address(head.ui)),
+            "small",
+            &words,
+        )
     };
     let asked_to_pause = activity.state() == PendingActivityState::PauseRequested;
     html! {
@@ -124,9 +136,17 @@ pub async fn confirm(
 ) -> Result<Response, Problem> {
     let act = Act::of(&fields.act)?;
     let described = shown.describe(&ui).await?;
-    let found = described.pending_activities.iter().find(|activity| activity.activity_id == fields.id);
-    let activity = found.ok_or_else(|| Problem::not_found("This activity is no longer pending."))?;
-    let kind = activity.activity_type.as_ref().map(|kind| kind.name.as_str()).unwrap_or_default();
+    let found = described
+        .pending_activities
+        .iter()
+        .find(|activity| activity.activity_id == fields.id);
+    let activity =
+        found.ok_or_else(|| Problem::not_found("This activity is no longer pending."))?;
+    let kind = activity
+        .activity_type
+        .as_ref()
+        .map(|kind| kind.name.as_str())
+        .unwrap_or_default();
     let lack = context.lacks(act.method(), &shown.namespace);
     let body = html! {
         section.panel.narrow {
@@ -144,8 +164,12 @@ pub async fn confirm(
             }
         }
     };
-    let shell =
-        Shell { section: Section::Workflows, namespace: Some(&shown.namespace), title: act.words(), events: None };
+    let shell = Shell {
+        section: Section::Workflows,
+        namespace: Some(&shown.namespace),
+        title: act.words(),
+        events: None,
+    };
     Ok(shell.answer(&ui, &context, body).await)
 }
 
@@ -167,7 +191,11 @@ pub async fn act(
     Form(fields): Form<Fields>,
 ) -> Result<Response, Problem> {
     let act = Act::of(&fields.act)?;
-    let (namespace, workflow_id, run_id) = (shown.namespace.clone(), shown.workflow_id.clone(), shown.run_id.clone());
+    let (namespace, workflow_id, run_id) = (
+        shown.namespace.clone(),
+        shown.workflow_id.clone(),
+        shown.run_id.clone(),
+    );
     let (identity, request_id, activity_id) = (IDENTITY.to_owned(), request_id(), fields.id);
     let mut api = ui.api.workflows();
     match act {
@@ -197,7 +225,9 @@ pub async fn act(
                 request_id,
                 ..Default::default()
             };
-            ask(api.unpause_activity_execution(request)).await.map(drop)?;
+            ask(api.unpause_activity_execution(request))
+                .await
+                .map(drop)?;
         }
         Act::Reset => {
             let request = ResetActivityExecutionRequest {

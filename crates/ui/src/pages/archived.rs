@@ -29,19 +29,30 @@ pub async fn list(
     Query(PageQuery { query, token, .. }): Query<PageQuery>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
-    let links = Links { base: &ui.config.public_path, namespace: &namespace };
-    let after = URL_SAFE_NO_PAD.decode(&token).map_err(|_| Problem::invalid("The page's URL is incomplete."))?;
+    let links = Links {
+        base: &ui.config.public_path,
+        namespace: &namespace,
+    };
+    let after = URL_SAFE_NO_PAD
+        .decode(&token)
+        .map_err(|_| Problem::invalid("The page's URL is incomplete."))?;
     let request = ListArchivedWorkflowExecutionsRequest {
         namespace: namespace.clone(),
         page_size: PAGE,
         next_page_token: after.into(),
         query: query.clone(),
     };
-    let listed = match ask(ui.api.workflows().list_archived_workflow_executions(request)).await {
+    let listed = match ask(ui
+        .api
+        .workflows()
+        .list_archived_workflow_executions(request))
+    .await
+    {
         Err(problem) if problem.status != StatusCode::BAD_REQUEST => return Err(problem),
         listed => listed,
     };
-    let address = |token: &str| links.page("archived") + &parameters(&[("query", &query), ("token", token)]);
+    let address =
+        |token: &str| links.page("archived") + &parameters(&[("query", &query), ("token", token)]);
     let body = html! {
         div.head { h1 { (TITLE) } }
         form.filter method="get" action=(links.page("archived")) role="search" {
@@ -66,7 +77,12 @@ pub async fn list(
             }
         }
     };
-    let shell = Shell { section: Section::Workflows, namespace: Some(&namespace), title: TITLE, events: None };
+    let shell = Shell {
+        section: Section::Workflows,
+        namespace: Some(&namespace),
+        title: TITLE,
+        events: None,
+    };
     Ok(shell.answer(&ui, &context, body).await)
 }
 

@@ -55,8 +55,15 @@ pub async fn list(
     Query(fields): Query<Fields>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
-    let links = Links { base: &ui.config.public_path, namespace: &namespace };
-    let request = ListBatchOperationsRequest { namespace: namespace.clone(), page_size: PAGE, ..Default::default() };
+    let links = Links {
+        base: &ui.config.public_path,
+        namespace: &namespace,
+    };
+    let request = ListBatchOperationsRequest {
+        namespace: namespace.clone(),
+        page_size: PAGE,
+        ..Default::default()
+    };
     let listed = ask(ui.api.workflows().list_batch_operations(request)).await?;
     let lack = context.lacks("StartBatchOperation", &namespace);
     let body = html! {
@@ -95,7 +102,12 @@ pub async fn list(
             }
         }
     };
-    let shell = Shell { section: Section::Batches, namespace: Some(&namespace), title: "Batches", events: None };
+    let shell = Shell {
+        section: Section::Batches,
+        namespace: Some(&namespace),
+        title: "Batches",
+        events: None,
+    };
     Ok(shell.answer(&ui, &context, body).await)
 }
 
@@ -106,9 +118,15 @@ pub async fn confirm(
     Query(fields): Query<Fields>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
-    let links = Links { base: &ui.config.public_path, namespace: &namespace };
+    let links = Links {
+        base: &ui.config.public_path,
+        namespace: &namespace,
+    };
     let verb = verb(&fields.operation)?;
-    let request = CountWorkflowExecutionsRequest { namespace: namespace.clone(), query: fields.query.clone() };
+    let request = CountWorkflowExecutionsRequest {
+        namespace: namespace.clone(),
+        query: fields.query.clone(),
+    };
     let counted = ask(ui.api.workflows().count_workflow_executions(request)).await?;
     let lack = context.lacks("StartBatchOperation", &namespace);
     let body = html! {
@@ -125,7 +143,12 @@ pub async fn confirm(
             }
         }
     };
-    let shell = Shell { section: Section::Batches, namespace: Some(&namespace), title: "New batch job", events: None };
+    let shell = Shell {
+        section: Section::Batches,
+        namespace: Some(&namespace),
+        title: "New batch job",
+        events: None,
+    };
     Ok(shell.answer(&ui, &context, body).await)
 }
 
@@ -143,10 +166,16 @@ pub async fn start(
     Path(Segment(namespace)): Path<Segment>,
     Form(fields): Form<Fields>,
 ) -> Result<Response, Problem> {
-    let links = Links { base: &ui.config.public_path, namespace: &namespace };
+    let links = Links {
+        base: &ui.config.public_path,
+        namespace: &namespace,
+    };
     let identity = IDENTITY.to_owned();
     let operation = match fields.operation.as_str() {
-        "terminate" => Operation::TerminationOperation(BatchOperationTermination { identity, ..Default::default() }),
+        "terminate" => Operation::TerminationOperation(BatchOperationTermination {
+            identity,
+            ..Default::default()
+        }),
         "cancel" => Operation::CancellationOperation(BatchOperationCancellation { identity }),
         other => return Err(verb(other).err().unwrap_or_else(|| Problem::invalid(other))),
     };
@@ -163,8 +192,15 @@ pub async fn start(
     Ok(Redirect::to(&links.batch(&job_id)).into_response())
 }
 
-async fn describe(ui: &Ui, namespace: &str, job_id: &str) -> Result<DescribeBatchOperationResponse, Problem> {
-    let request = DescribeBatchOperationRequest { namespace: namespace.to_owned(), job_id: job_id.to_owned() };
+async fn describe(
+    ui: &Ui,
+    namespace: &str,
+    job_id: &str,
+) -> Result<DescribeBatchOperationResponse, Problem> {
+    let request = DescribeBatchOperationRequest {
+        namespace: namespace.to_owned(),
+        job_id: job_id.to_owned(),
+    };
     ask(ui.api.workflows().describe_batch_operation(request)).await
 }
 
@@ -174,15 +210,24 @@ pub async fn page(
     Path((Segment(namespace), Segment(id))): Path<(Segment, Segment)>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
-    let links = Links { base: &ui.config.public_path, namespace: &namespace };
+    let links = Links {
+        base: &ui.config.public_path,
+        namespace: &namespace,
+    };
     let job = describe(&ui, &namespace, &id).await?;
     let running = job.state() == BatchOperationState::Running;
     let done = job.complete_operation_count + job.failure_operation_count;
     let fact = |name: &str, value: Markup| html! { div { dt { (name) } dd { (value) } } };
     let lack = context.lacks("StopBatchOperation", &namespace);
-    let is_of_activities =
-        matches!(job.operation_type(), Type::CancelActivity | Type::TerminateActivity | Type::DeleteActivity);
-    let matches = if is_of_activities { links.activities(&job.query) } else { links.workflows(&job.query) };
+    let is_of_activities = matches!(
+        job.operation_type(),
+        Type::CancelActivity | Type::TerminateActivity | Type::DeleteActivity
+    );
+    let matches = if is_of_activities {
+        links.activities(&job.query)
+    } else {
+        links.workflows(&job.query)
+    };
     let body = html! {
         div #job data-region {
             div.title {
@@ -211,8 +256,14 @@ pub async fn page(
             (note(&[lack]))
         }
     };
-    let events = running.then(|| live::address(&format!("{}/events", links.batch(&id)), live::print(&job)));
-    let shell = Shell { section: Section::Batches, namespace: Some(&namespace), title: &id, events };
+    let events =
+        running.then(|| live::address(&format!("{}/events", links.batch(&id)), live::print(&job)));
+    let shell = Shell {
+        section: Section::Batches,
+        namespace: Some(&namespace),
+        title: &id,
+        events,
+    };
     Ok(shell.answer(&ui, &context, body).await)
 }
 
@@ -234,7 +285,10 @@ pub async fn stop(
     Path((Segment(namespace), Segment(id))): Path<(Segment, Segment)>,
     Form(fields): Form<Fields>,
 ) -> Result<Response, Problem> {
-    let links = Links { base: &ui.config.public_path, namespace: &namespace };
+    let links = Links {
+        base: &ui.config.public_path,
+        namespace: &namespace,
+    };
     let request = StopBatchOperationRequest {
         namespace: namespace.clone(),
         job_id: id.clone(),

@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use axum::extract::{Query, State};
 use axum::response::Response;
-use mainstay_api::admin::{GetClusterStatusRequest, GetClusterStatusResponse, GroupStatus, NodeStatus};
+use mainstay_api::admin::{
+    GetClusterStatusRequest, GetClusterStatusResponse, GroupStatus, NodeStatus,
+};
 use mainstay_api::record::split_record::Phase;
 use maud::{Markup, html};
 use serde::Deserialize;
@@ -24,7 +26,11 @@ const BEHIND_LITTLE: u64 = 50;
 
 /// The cluster as this node sees it.
 pub async fn status(ui: &Ui) -> Result<GetClusterStatusResponse, Problem> {
-    ask(ui.api.admin().get_cluster_status(GetClusterStatusRequest {})).await
+    ask(ui
+        .api
+        .admin()
+        .get_cluster_status(GetClusterStatusRequest {}))
+    .await
 }
 
 /// The query parameters of the page's address.
@@ -42,15 +48,29 @@ pub async fn page(
 ) -> Result<Response, Problem> {
     let status = status(&ui).await?;
     let seen = live::print(&status);
-    let map =
-        Map { is_held: ui.api.is_held(), ..Map::of(&ui.config.public_path, status, context.lacks("ChangeMember", "")) };
+    let map = Map {
+        is_held: ui.api.is_held(),
+        ..Map::of(
+            &ui.config.public_path,
+            status,
+            context.lacks("ChangeMember", ""),
+        )
+    };
     let body = html! {
         @if let Some(done) = actions::done(&asked.done) { p.done role="status" { (done) } }
         h1 { "Cluster" }
         div #map data-region { (map.markup()) }
     };
-    let events = Some(live::address(&format!("{}/cluster/events", ui.config.public_path), seen));
-    let shell = Shell { section: Section::Cluster, namespace: None, title: "Cluster", events };
+    let events = Some(live::address(
+        &format!("{}/cluster/events", ui.config.public_path),
+        seen,
+    ));
+    let shell = Shell {
+        section: Section::Cluster,
+        namespace: None,
+        title: "Cluster",
+        events,
+    };
     Ok(shell.answer(&ui, &context, body).await)
 }
 
@@ -78,38 +98,80 @@ struct Map<'a> {
 fn state(node: &NodeStatus, is_held: bool) -> (&'static str, &'static str, &'static str) {
     let alive = node.member.as_ref().is_some_and(|member| member.alive);
     match (node.answers, alive) {
-        (true, true) if is_held => {
-            ("held", "timedout", "It is reachable, but does no work until the cluster is released.")
-        }
+        (true, true) if is_held => (
+            "held",
+            "timedout",
+            "It is reachable, but does no work until the cluster is released.",
+        ),
         (true, true) => ("serves", "completed", "It is reachable and a live member."),
-        (true, false) => ("joins", "running", "It is reachable, but not a live member yet."),
-        (false, true) => ("silent", "timedout", "It is unreachable, but not declared down yet."),
-        (false, false) => ("down", "failed", "It is down, and its work has failed over to other nodes."),
+        (true, false) => (
+            "joins",
+            "running",
+            "It is reachable, but not a live member yet.",
+        ),
+        (false, true) => (
+            "silent",
+            "timedout",
+            "It is unreachable, but not declared down yet.",
+        ),
+        (false, false) => (
+            "down",
+            "failed",
+            "It is down, and its work has failed over to other nodes.",
+        ),
     }
 }
 
 impl<'a> Map<'a> {
     fn of(base: &'a str, status: GetClusterStatusResponse, lack: Lack) -> Self {
-        let groups: BTreeSet<u32> =
-            status.nodes.iter().flat_map(|node| &node.groups).map(|group| group.group).collect();
-        Self { base, status, groups: groups.into_iter().collect(), lack, is_held: false }
+        let groups: BTreeSet<u32> = status
+            .nodes
+            .iter()
+            .flat_map(|node| &node.groups)
+            .map(|group| group.group)
+            .collect();
+        Self {
+            base,
+            status,
+            groups: groups.into_iter().collect(),
+            lack,
+            is_held: false,
+        }
     }
 
     /// Entries of a group that some replica has applied.
     fn most(&self, group: u32) -> u64 {
-        let all = self.status.nodes.iter().flat_map(|node| &node.groups).filter(|other| other.group == group);
+        let all = self
+            .status
+            .nodes
+            .iter()
+            .flat_map(|node| &node.groups)
+            .filter(|other| other.group == group);
         all.map(|other| other.applied).max().unwrap_or_default()
     }
 
     fn behind(&self, node: &NodeStatus) -> u64 {
-        node.groups.iter().map(|group| self.most(group.group).saturating_sub(group.applied)).sum()
+        node.groups
+            .iter()
+            .map(|group| self.most(group.group).saturating_sub(group.applied))
+            .sum()
     }
 
     fn markup(&self) -> Markup {
         let nodes = &self.status.nodes;
         let answering = nodes.iter().filter(|node| node.answers).count();
-        let leaderless: Vec<u32> = self.groups.iter().copied().filter(|group| !self.has_leader(*group)).collect();
-        let unusable: Vec<u32> = self.groups.iter().copied().filter(|group| !self.is_usable(*group)).collect();
+        let leaderless: Vec<u32> = self
+            .groups
+            .iter()
+            .copied()
+            .filter(|group| !self.has_leader(*group))
+            .collect();
+        let unusable: Vec<u32> = self
+            .groups
+            .iter()
+            .copied()
+            .filter(|group| !self.is_usable(*group))
+            .collect();
         html! {
             section.summary {
                 dl.facts {
@@ -159,12 +221,29 @@ impl<'a> Map<'a> {
     /// Why shards were split, newest first, and why each was last moved.
     fn decisions(&self) -> Markup {
         let splits = self.status.splits.iter().rev().map(|split| {
-            let what = if split.phase() == Phase::Done { "Split" } else { "Splitting" };
-            (split.source, format!("{what} into shard {}", split.target), &split.reason)
+            let what = if split.phase() == Phase::Done {
+                "Split"
+            } else {
+                "Splitting"
+            };
+            (
+                split.source,
+                format!("{what} into shard {}", split.target),
+                &split.reason,
+            )
         });
-        let moves = self.status.replicas.iter().filter(|known| known.version > 1 || known.load_move.is_some());
-        let moves =
-            moves.map(|known| (known.group, if known.placed { "Moved" } else { "Moving" }.to_owned(), &known.reason));
+        let moves = self
+            .status
+            .replicas
+            .iter()
+            .filter(|known| known.version > 1 || known.load_move.is_some());
+        let moves = moves.map(|known| {
+            (
+                known.group,
+                if known.placed { "Moved" } else { "Moving" }.to_owned(),
+                &known.reason,
+            )
+        });
         let rows: Vec<_> = splits.chain(moves).collect();
         html! {
             @if !rows.is_empty() {
@@ -178,7 +257,11 @@ impl<'a> Map<'a> {
     }
 
     fn has_leader(&self, group: u32) -> bool {
-        self.status.nodes.iter().flat_map(|node| &node.groups).any(|other| other.group == group && other.leads)
+        self.status
+            .nodes
+            .iter()
+            .flat_map(|node| &node.groups)
+            .any(|other| other.group == group && other.leads)
     }
 
     fn is_usable(&self, group: u32) -> bool {
@@ -188,10 +271,19 @@ impl<'a> Map<'a> {
 
     /// How far the continuous backup is.
     fn archive(&self) -> Markup {
-        let Some(record) = self.status.archive.as_ref().filter(|record| !record.address.is_empty()) else {
+        let Some(record) = self
+            .status
+            .archive
+            .as_ref()
+            .filter(|record| !record.address.is_empty())
+        else {
             return html! { "off" };
         };
-        let mut reports = self.status.nodes.iter().filter_map(|node| node.archive.as_ref());
+        let mut reports = self
+            .status
+            .nodes
+            .iter()
+            .filter_map(|node| node.archive.as_ref());
         html! {
             @match reports.find(|report| report.begun_ns == record.begun_ns) {
                 Some(report) if !report.problem.is_empty() => { span.bad { (report.problem) } }
@@ -243,7 +335,11 @@ impl<'a> Map<'a> {
     fn row(&self, node: &NodeStatus) -> Markup {
         let member = node.member.clone().unwrap_or_default();
         let (word, class, meaning) = state(node, self.is_held);
-        let leads = node.groups.iter().filter(|group| group.leads && group.group > 0).count();
+        let leads = node
+            .groups
+            .iter()
+            .filter(|group| group.leads && group.group > 0)
+            .count();
         let behind = self.behind(node);
         html! {
             tr {
@@ -267,7 +363,9 @@ impl<'a> Map<'a> {
     }
 
     fn replica(&self, group: Option<&GroupStatus>) -> Markup {
-        let Some(group) = group else { return html! { span.replica.none { "·" } } };
+        let Some(group) = group else {
+            return html! { span.replica.none { "·" } };
+        };
         let behind = self.most(group.group).saturating_sub(group.applied);
         let role = if group.leads {
             "leads"
@@ -310,7 +408,11 @@ fn fact(name: &str, value: &Markup) -> Markup {
 }
 
 fn name(group: u32) -> String {
-    if group == 0 { "meta".into() } else { group.to_string() }
+    if group == 0 {
+        "meta".into()
+    } else {
+        group.to_string()
+    }
 }
 
 #[cfg(test)]
@@ -320,63 +422,172 @@ mod tests {
     use super::*;
 
     fn node(id: u64, alive: bool, groups: Vec<GroupStatus>) -> NodeStatus {
-        let member = MemberRecord { node_id: id, name: format!("node-{id}"), alive, ..MemberRecord::default() };
-        NodeStatus { member: Some(member), answers: !groups.is_empty(), groups, ..NodeStatus::default() }
+        let member = MemberRecord {
+            node_id: id,
+            name: format!("node-{id}"),
+            alive,
+            ..MemberRecord::default()
+        };
+        NodeStatus {
+            member: Some(member),
+            answers: !groups.is_empty(),
+            groups,
+            ..NodeStatus::default()
+        }
     }
 
     #[test]
     fn the_map_shows_leaders_lag_and_who_is_down() {
-        let group =
-            |leads, applied| GroupStatus { group: 1, leads, voter: true, applied, last: 500, ..GroupStatus::default() };
-        let nodes =
-            vec![node(1, true, vec![group(true, 500)]), node(2, true, vec![group(false, 100)]), node(3, false, vec![])];
-        let map = Map::of("", GetClusterStatusResponse { nodes, ..Default::default() }, None);
+        let group = |leads, applied| GroupStatus {
+            group: 1,
+            leads,
+            voter: true,
+            applied,
+            last: 500,
+            ..GroupStatus::default()
+        };
+        let nodes = vec![
+            node(1, true, vec![group(true, 500)]),
+            node(2, true, vec![group(false, 100)]),
+            node(3, false, vec![]),
+        ];
+        let map = Map::of(
+            "",
+            GetClusterStatusResponse {
+                nodes,
+                ..Default::default()
+            },
+            None,
+        );
         let page = map.markup().into_string();
-        assert!(page.contains("2 of 3 reachable") && page.contains("400 behind"), "{page}");
-        assert!(page.contains("replica leads") && page.contains("replica late") && page.contains(">down<"));
+        assert!(
+            page.contains("2 of 3 reachable") && page.contains("400 behind"),
+            "{page}"
+        );
+        assert!(
+            page.contains("replica leads")
+                && page.contains("replica late")
+                && page.contains(">down<")
+        );
         assert!(page.contains("none"), "group 1 has a leader");
     }
 
     #[test]
     fn the_map_names_workflows_that_are_set_aside_and_shards_without_a_usable_replica() {
-        let workflow = mainstay_api::admin::SetAsideWorkflow { workflow_id: "<b>w".into(), ..Default::default() };
-        let failing = GroupStatus { group: 1, set_aside_count: 1, set_aside: vec![workflow], ..GroupStatus::default() };
-        let damaged = GroupStatus { group: 2, fenced: "damaged".into(), ..GroupStatus::default() };
+        let workflow = mainstay_api::admin::SetAsideWorkflow {
+            workflow_id: "<b>w".into(),
+            ..Default::default()
+        };
+        let failing = GroupStatus {
+            group: 1,
+            set_aside_count: 1,
+            set_aside: vec![workflow],
+            ..GroupStatus::default()
+        };
+        let damaged = GroupStatus {
+            group: 2,
+            fenced: "damaged".into(),
+            ..GroupStatus::default()
+        };
         let page = |groups| {
             let nodes = vec![node(1, true, groups)];
-            Map::of("", GetClusterStatusResponse { nodes, ..Default::default() }, None).markup().into_string()
+            Map::of(
+                "",
+                GetClusterStatusResponse {
+                    nodes,
+                    ..Default::default()
+                },
+                None,
+            )
+            .markup()
+            .into_string()
         };
         let (first, second) = (page(vec![failing]), page(vec![damaged]));
-        assert!(first.contains("set aside: 1") && first.contains("&lt;b&gt;w") && !first.contains("usable"), "{first}");
-        assert!(second.contains("Without a usable replica") && !second.contains("set aside"), "{second}");
+        assert!(
+            first.contains("set aside: 1")
+                && first.contains("&lt;b&gt;w")
+                && !first.contains("usable"),
+            "{first}"
+        );
+        assert!(
+            second.contains("Without a usable replica") && !second.contains("set aside"),
+            "{second}"
+        );
     }
 
     #[test]
     fn nodes_of_a_held_cluster_are_not_green() {
         let nodes = vec![node(1, true, vec![GroupStatus::default()])];
-        let map = Map::of("", GetClusterStatusResponse { nodes, ..Default::default() }, None);
+        let map = Map::of(
+            "",
+            GetClusterStatusResponse {
+                nodes,
+                ..Default::default()
+            },
+            None,
+        );
         assert!(map.markup().into_string().contains("st completed"));
-        let page = Map { is_held: true, ..map }.markup().into_string();
-        assert!(page.contains(">held<") && !page.contains("st completed"), "{page}");
+        let page = Map {
+            is_held: true,
+            ..map
+        }
+        .markup()
+        .into_string();
+        assert!(
+            page.contains(">held<") && !page.contains("st completed"),
+            "{page}"
+        );
     }
 
     #[test]
     fn the_map_shows_the_archive_and_what_nodes_report() {
-        let archive = mainstay_api::record::ArchiveRecord { address: "s3://b".into(), ..Default::default() };
-        let report = mainstay_api::admin::ArchiveStatus { problem: "access denied".into(), ..Default::default() };
-        let (notices, remarks) = (vec!["the disk is <full>".into()], vec!["a certificate expires".into()]);
-        let nodes = vec![NodeStatus { notices, remarks, archive: Some(report), ..node(1, true, vec![]) }];
-        let status = GetClusterStatusResponse { nodes, archive: Some(archive), ..Default::default() };
+        let archive = mainstay_api::record::ArchiveRecord {
+            address: "s3://b".into(),
+            ..Default::default()
+        };
+        let report = mainstay_api::admin::ArchiveStatus {
+            problem: "access denied".into(),
+            ..Default::default()
+        };
+        let (notices, remarks) = (
+            vec!["the disk is <full>".into()],
+            vec!["a certificate expires".into()],
+        );
+        let nodes = vec![NodeStatus {
+            notices,
+            remarks,
+            archive: Some(report),
+            ..node(1, true, vec![])
+        }];
+        let status = GetClusterStatusResponse {
+            nodes,
+            archive: Some(archive),
+            ..Default::default()
+        };
         let page = Map::of("", status, None).markup().into_string();
-        for words in ["access denied", "node-1: </b>the disk is &lt;full&gt;", "a certificate expires"] {
+        for words in [
+            "access denied",
+            "node-1: </b>the disk is &lt;full&gt;",
+            "a certificate expires",
+        ] {
             assert!(page.contains(words), "{words}: {page}");
         }
     }
 
     #[test]
     fn a_node_that_is_alone_is_a_map_too() {
-        let map =
-            Map::of("", GetClusterStatusResponse { nodes: vec![NodeStatus::default()], ..Default::default() }, None);
-        assert!(map.markup().into_string().contains("This server is a single node"));
+        let map = Map::of(
+            "",
+            GetClusterStatusResponse {
+                nodes: vec![NodeStatus::default()],
+                ..Default::default()
+            },
+            None,
+        );
+        assert!(
+            map.markup()
+                .into_string()
+                .contains("This server is a single node")
+        );
     }
 }

@@ -63,31 +63,47 @@ impl Columns {
         if !chosen.0.is_empty() {
             return Ok(chosen);
         }
-        let kept = cookie(headers, COOKIE).unwrap_or_default().split('&').filter_map(|pair| pair.split_once('='));
+        let kept = cookie(headers, COOKIE)
+            .unwrap_or_default()
+            .split('&')
+            .filter_map(|pair| pair.split_once('='));
         let names = kept.map(|(_, name)| percent_decode_str(name).decode_utf8_lossy().into_owned());
         Ok(Self(names.take(COLUMNS_MAX).collect()))
     }
 
     fn given(given: &Parameters) -> Result<Self, Problem> {
         let mut names: Vec<String> = Vec::new();
-        for (_, name) in given.iter().filter(|(key, name)| key == PARAMETER && !name.is_empty()) {
+        for (_, name) in given
+            .iter()
+            .filter(|(key, name)| key == PARAMETER && !name.is_empty())
+        {
             if !names.contains(name) {
                 names.push(name.clone());
             }
             if names.len() > COLUMNS_MAX {
-                return Err(Problem::invalid(format!("Columns: a list has at most {COLUMNS_MAX}.")));
+                return Err(Problem::invalid(format!(
+                    "Columns: a list has at most {COLUMNS_MAX}."
+                )));
             }
         }
         Ok(Self(names))
     }
 
     pub fn shows(&self, name: &str) -> bool {
-        name == ID || if self.0.is_empty() { is_default(name) } else { self.0.iter().any(|chosen| chosen == name) }
+        name == ID
+            || if self.0.is_empty() {
+                is_default(name)
+            } else {
+                self.0.iter().any(|chosen| chosen == name)
+            }
     }
 
     /// The chosen columns that follow the default ones.
     pub fn added(&self) -> impl Iterator<Item = &str> {
-        self.0.iter().map(String::as_str).filter(|name| !is_default(name))
+        self.0
+            .iter()
+            .map(String::as_str)
+            .filter(|name| !is_default(name))
     }
 
     /// The address of the list with these columns and other parameters.
@@ -106,7 +122,11 @@ impl Columns {
     pub fn dialog(&self, links: &Links<'_>, custom: &[String], view: &[(&str, &str)]) -> Markup {
         let built_in = || DEFAULT.into_iter().chain(OPTIONAL);
         // An attribute that was removed from the namespace can still be unchecked.
-        let mut attributes: Vec<&str> = custom.iter().map(String::as_str).chain(self.added()).collect();
+        let mut attributes: Vec<&str> = custom
+            .iter()
+            .map(String::as_str)
+            .chain(self.added())
+            .collect();
         attributes.retain(|name| built_in().all(|(known, _)| known != *name));
         attributes.sort_unstable();
         attributes.dedup();
@@ -145,7 +165,11 @@ fn is_default(name: &str) -> bool {
 
 /// A column's name as people read it.
 pub fn heading(name: &str) -> &str {
-    DEFAULT.iter().chain(&OPTIONAL).find(|(known, _)| *known == name).map_or(name, |(_, words)| *words)
+    DEFAULT
+        .iter()
+        .chain(&OPTIONAL)
+        .find(|(known, _)| *known == name)
+        .map_or(name, |(_, words)| *words)
 }
 
 /// A row's value in an added column.
@@ -171,17 +195,33 @@ pub async fn choose(
     Path(Segment(namespace)): Path<Segment>,
     Query(given): Query<Parameters>,
 ) -> Result<Response, Problem> {
-    let links = Links { base: &ui.config.public_path, namespace: &namespace };
+    let links = Links {
+        base: &ui.config.public_path,
+        namespace: &namespace,
+    };
     let columns = Columns::given(&given)?;
     let names: Vec<(&str, &str)> = columns.0.iter().map(|name| ("c", name.as_str())).collect();
     let kept = parameters(&names);
     let kept = kept.trim_start_matches('?');
     if kept.len() > COOKIE_MAX_BYTES {
-        return Err(Problem::invalid(format!("Columns: their names are limited to {COOKIE_MAX_BYTES} bytes in all.")));
+        return Err(Problem::invalid(format!(
+            "Columns: their names are limited to {COOKIE_MAX_BYTES} bytes in all."
+        )));
     }
     let age = if kept.is_empty() { 0 } else { COOKIE_AGE_S };
-    let cookie = format!("{COOKIE}={kept}; Path={}; Max-Age={age}; HttpOnly; SameSite=Lax", links.namespace());
-    let view = given.iter().map(|(key, value)| (key.as_str(), value.as_str()));
-    let view: Vec<(&str, &str)> = view.filter(|(key, _)| matches!(*key, "query" | "sort")).collect();
-    Ok(([(SET_COOKIE, cookie)], Redirect::to(&columns.address(&links, &view))).into_response())
+    let cookie = format!(
+        "{COOKIE}={kept}; Path={}; Max-Age={age}; HttpOnly; SameSite=Lax",
+        links.namespace()
+    );
+    let view = given
+        .iter()
+        .map(|(key, value)| (key.as_str(), value.as_str()));
+    let view: Vec<(&str, &str)> = view
+        .filter(|(key, _)| matches!(*key, "query" | "sort"))
+        .collect();
+    Ok((
+        [(SET_COOKIE, cookie)],
+        Redirect::to(&columns.address(&links, &view)),
+    )
+        .into_response())
 }

@@ -54,11 +54,25 @@ pub struct Fields {
 }
 
 /// The links of one version's row: only what would change something.
-pub fn links(links: &Links<'_>, deployment: &str, build: &str, status: Status, lack: &Lack) -> Markup {
+pub fn links(
+    links: &Links<'_>,
+    deployment: &str,
+    build: &str,
+    status: Status,
+    lack: &Lack,
+) -> Markup {
     let link = |what: &str, words: &str| {
-        let address =
-            format!("{}/change{}", links.deployment(deployment), parameters(&[("what", what), ("build", build)]));
-        button(lack, &address, "small", &html! { (words) span.sr { " " (build) } })
+        let address = format!(
+            "{}/change{}",
+            links.deployment(deployment),
+            parameters(&[("what", what), ("build", build)])
+        );
+        button(
+            lack,
+            &address,
+            "small",
+            &html! { (words) span.sr { " " (build) } },
+        )
     };
     html! {
         div.acts {
@@ -72,23 +86,42 @@ pub fn links(links: &Links<'_>, deployment: &str, build: &str, status: Status, l
 }
 
 /// The task queues that the current version has and another one lacks.
-async fn missing_queues(ui: &Ui, namespace: &str, name: &str, from: &str, to: &str) -> Result<Vec<String>, Problem> {
+async fn missing_queues(
+    ui: &Ui,
+    namespace: &str,
+    name: &str,
+    from: &str,
+    to: &str,
+) -> Result<Vec<String>, Problem> {
     if from.is_empty() || to.is_empty() {
         return Ok(Vec::new());
     }
     let queues = async |build: &str| -> Result<Vec<VersionTaskQueueInfo>, Problem> {
-        let version = WorkerDeploymentVersion { deployment_name: name.into(), build_id: build.into() };
+        let version = WorkerDeploymentVersion {
+            deployment_name: name.into(),
+            build_id: build.into(),
+        };
         let request = DescribeWorkerDeploymentVersionRequest {
             namespace: namespace.into(),
             deployment_version: Some(version),
             ..Default::default()
         };
-        let described = ask(ui.api.workflows().describe_worker_deployment_version(request)).await?;
-        Ok(described.worker_deployment_version_info.unwrap_or_default().task_queue_infos)
+        let described = ask(ui
+            .api
+            .workflows()
+            .describe_worker_deployment_version(request))
+        .await?;
+        Ok(described
+            .worker_deployment_version_info
+            .unwrap_or_default()
+            .task_queue_infos)
     };
     let (before, after) = (queues(from).await?, queues(to).await?);
-    let mut missing: Vec<String> =
-        before.into_iter().filter(|queue| !after.contains(queue)).map(|queue| queue.name).collect();
+    let mut missing: Vec<String> = before
+        .into_iter()
+        .filter(|queue| !after.contains(queue))
+        .map(|queue| queue.name)
+        .collect();
     missing.dedup();
     Ok(missing)
 }
@@ -100,17 +133,33 @@ pub async fn confirm(
     Query(fields): Query<Fields>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
-    let links = Links { base: &ui.config.public_path, namespace: &namespace };
+    let links = Links {
+        base: &ui.config.public_path,
+        namespace: &namespace,
+    };
     let described = describe(&ui, &namespace, &name).await?;
     let info = described.worker_deployment_info.unwrap_or_default();
     let routing = info.routing_config.unwrap_or_default();
     let from = build(routing.current_deployment_version.as_ref()).to_owned();
     let of_behavior = |behavior: &str, attribute: &str, value: &str| {
-        format!("{} AND TemporalWorkflowVersioningBehavior = '{behavior}'", filter(attribute, value))
+        format!(
+            "{} AND TemporalWorkflowVersioningBehavior = '{behavior}'",
+            filter(attribute, value)
+        )
     };
-    let following = counted(&ui, &namespace, of_behavior("AutoUpgrade", "TemporalWorkerDeployment", &name)).await;
+    let following = counted(
+        &ui,
+        &namespace,
+        of_behavior("AutoUpgrade", "TemporalWorkerDeployment", &name),
+    )
+    .await;
     let pinned = format!("{name}:{from}");
-    let pinned = counted(&ui, &namespace, of_behavior("Pinned", "TemporalWorkerDeploymentVersion", &pinned)).await;
+    let pinned = counted(
+        &ui,
+        &namespace,
+        of_behavior("Pinned", "TemporalWorkerDeploymentVersion", &pinned),
+    )
+    .await;
     let missing = match fields.what {
         What::EndRamp => Vec::new(),
         _ => missing_queues(&ui, &namespace, &name, &from, &fields.build).await?,
@@ -126,7 +175,11 @@ pub async fn confirm(
         What::Ramp => "ramp",
         What::EndRamp => "end-ramp",
     };
-    let token: String = described.conflict_token.iter().map(|byte| format!("{byte:02x}")).collect();
+    let token: String = described
+        .conflict_token
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect();
     let body = html! {
         section.panel.narrow {
             nav.crumbs aria-label="Breadcrumb" { a href=(links.deployment(&name)) { (name) } }
@@ -154,14 +207,26 @@ pub async fn confirm(
             }
         }
     };
-    let shell = Shell { section: Section::Deployments, namespace: Some(&namespace), title: words, events: None };
+    let shell = Shell {
+        section: Section::Deployments,
+        namespace: Some(&namespace),
+        title: words,
+        events: None,
+    };
     Ok(shell.answer(&ui, &context, body).await)
 }
 
 /// What will happen, with the numbers of now.
-fn effects(what: What, to: &str, routing: &RoutingConfig, following: Option<i64>, pinned: Option<i64>) -> Markup {
+fn effects(
+    what: What,
+    to: &str,
+    routing: &RoutingConfig,
+    following: Option<i64>,
+    pinned: Option<i64>,
+) -> Markup {
     let from = build(routing.current_deployment_version.as_ref());
-    let version = |build: &str| html! { @if build.is_empty() { (UNVERSIONED) } @else { b.mono { (build) } } };
+    let version =
+        |build: &str| html! { @if build.is_empty() { (UNVERSIONED) } @else { b.mono { (build) } } };
     let number = |number: Option<i64>| number.map_or("an unknown number".into(), count);
     html! {
         ul {
@@ -195,7 +260,9 @@ fn effects(what: What, to: &str, routing: &RoutingConfig, following: Option<i64>
 /// The bytes of hexadecimal digits.
 fn bytes_of(digits: &str) -> Option<Vec<u8>> {
     let pairs = digits.as_bytes().chunks(2);
-    pairs.map(|pair| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok()).collect()
+    pairs
+        .map(|pair| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok())
+        .collect()
 }
 
 /// Does it.
@@ -204,8 +271,12 @@ pub async fn change(
     Path((Segment(namespace), Segment(name))): Path<(Segment, Segment)>,
     Form(fields): Form<Fields>,
 ) -> Result<Response, Problem> {
-    let links = Links { base: &ui.config.public_path, namespace: &namespace };
-    let token = bytes_of(&fields.token).ok_or_else(|| Problem::invalid("The form data is invalid."))?;
+    let links = Links {
+        base: &ui.config.public_path,
+        namespace: &namespace,
+    };
+    let token =
+        bytes_of(&fields.token).ok_or_else(|| Problem::invalid("The form data is invalid."))?;
     let (identity, conflict_token) = (IDENTITY.to_owned(), token.into());
     match fields.what {
         What::Promote => {
@@ -217,7 +288,11 @@ pub async fn change(
                 identity,
                 ..Default::default()
             };
-            ask(ui.api.workflows().set_worker_deployment_current_version(request)).await?;
+            ask(ui
+                .api
+                .workflows()
+                .set_worker_deployment_current_version(request))
+            .await?;
         }
         What::Ramp | What::EndRamp => {
             let ends = fields.what == What::EndRamp;
@@ -225,12 +300,20 @@ pub async fn change(
                 namespace: namespace.clone(),
                 deployment_name: name.clone(),
                 build_id: if ends { String::new() } else { fields.build },
-                percentage: if ends { 0.0 } else { fields.percentage.unwrap_or(FIRST_SHARE) },
+                percentage: if ends {
+                    0.0
+                } else {
+                    fields.percentage.unwrap_or(FIRST_SHARE)
+                },
                 conflict_token,
                 identity,
                 ..Default::default()
             };
-            ask(ui.api.workflows().set_worker_deployment_ramping_version(request)).await?;
+            ask(ui
+                .api
+                .workflows()
+                .set_worker_deployment_ramping_version(request))
+            .await?;
         }
     }
     Ok(Redirect::to(&links.deployment(&name)).into_response())

@@ -6,11 +6,13 @@ use axum::extract::{Path, Query, State};
 use axum::response::Response;
 use futures_util::future::join_all;
 use mainstay_api::temporal::deployment::v1::worker_deployment_info::WorkerDeploymentVersionSummary;
-use mainstay_api::temporal::deployment::v1::{RoutingConfig, WorkerDeploymentInfo, WorkerDeploymentVersion};
+use mainstay_api::temporal::deployment::v1::{
+    RoutingConfig, WorkerDeploymentInfo, WorkerDeploymentVersion,
+};
 use mainstay_api::temporal::enums::v1::WorkerDeploymentVersionStatus as Status;
 use mainstay_api::temporal::workflowservice::v1::{
-    CountWorkflowExecutionsRequest, DescribeWorkerDeploymentRequest, DescribeWorkerDeploymentResponse,
-    ListWorkerDeploymentsRequest,
+    CountWorkflowExecutionsRequest, DescribeWorkerDeploymentRequest,
+    DescribeWorkerDeploymentResponse, ListWorkerDeploymentsRequest,
 };
 use maud::{Markup, html};
 
@@ -47,23 +49,43 @@ pub fn build(version: Option<&WorkerDeploymentVersion>) -> &str {
 #[allow(deprecated)]
 pub fn ramp(routing: &RoutingConfig) -> Option<(&str, f32)> {
     let target = build(routing.ramping_deployment_version.as_ref());
-    let words = if target.is_empty() { UNVERSIONED } else { target };
+    let words = if target.is_empty() {
+        UNVERSIONED
+    } else {
+        target
+    };
     (!routing.ramping_version.is_empty()).then_some((words, routing.ramping_version_percentage))
 }
 
 /// The filter of the runs on a version, or on any of a deployment.
 pub fn filter(attribute: &str, value: &str) -> String {
-    format!("{} AND ExecutionStatus = 'Running'", equals(attribute, value))
+    format!(
+        "{} AND ExecutionStatus = 'Running'",
+        equals(attribute, value)
+    )
 }
 
 /// How many runs match; none if that cannot be said.
 pub async fn counted(ui: &Ui, namespace: &str, query: String) -> Option<i64> {
-    let request = CountWorkflowExecutionsRequest { namespace: namespace.to_owned(), query };
-    ask(ui.api.workflows().count_workflow_executions(request)).await.ok().map(|counted| counted.count)
+    let request = CountWorkflowExecutionsRequest {
+        namespace: namespace.to_owned(),
+        query,
+    };
+    ask(ui.api.workflows().count_workflow_executions(request))
+        .await
+        .ok()
+        .map(|counted| counted.count)
 }
 
-pub async fn describe(ui: &Ui, namespace: &str, name: &str) -> Result<DescribeWorkerDeploymentResponse, Problem> {
-    let request = DescribeWorkerDeploymentRequest { namespace: namespace.to_owned(), deployment_name: name.to_owned() };
+pub async fn describe(
+    ui: &Ui,
+    namespace: &str,
+    name: &str,
+) -> Result<DescribeWorkerDeploymentResponse, Problem> {
+    let request = DescribeWorkerDeploymentRequest {
+        namespace: namespace.to_owned(),
+        deployment_name: name.to_owned(),
+    };
     ask(ui.api.workflows().describe_worker_deployment(request)).await
 }
 
@@ -73,8 +95,14 @@ pub async fn list(
     Path(Segment(namespace)): Path<Segment>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
-    let links = Links { base: &ui.config.public_path, namespace: &namespace };
-    let request = ListWorkerDeploymentsRequest { namespace: namespace.clone(), ..Default::default() };
+    let links = Links {
+        base: &ui.config.public_path,
+        namespace: &namespace,
+    };
+    let request = ListWorkerDeploymentsRequest {
+        namespace: namespace.clone(),
+        ..Default::default()
+    };
     let listed = ask(ui.api.workflows().list_worker_deployments(request)).await?;
     let body = html! {
         h1 { "Worker deployments" }
@@ -104,7 +132,12 @@ pub async fn list(
         }
     };
     let title = "Worker deployments";
-    let shell = Shell { section: Section::Deployments, namespace: Some(&namespace), title, events: None };
+    let shell = Shell {
+        section: Section::Deployments,
+        namespace: Some(&namespace),
+        title,
+        events: None,
+    };
     Ok(shell.answer(&ui, &context, body).await)
 }
 
@@ -118,12 +151,22 @@ pub async fn page(
     Path((Segment(namespace), Segment(name))): Path<(Segment, Segment)>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
-    let links = Links { base: &ui.config.public_path, namespace: &namespace };
+    let links = Links {
+        base: &ui.config.public_path,
+        namespace: &namespace,
+    };
     let described = describe(&ui, &namespace, &name).await?;
     let info = described.worker_deployment_info.clone().unwrap_or_default();
     let running = info.version_summaries.iter().map(|version| {
         let build = build(version.deployment_version.as_ref());
-        counted(&ui, &namespace, filter("TemporalWorkerDeploymentVersion", &format!("{name}:{build}")))
+        counted(
+            &ui,
+            &namespace,
+            filter(
+                "TemporalWorkerDeploymentVersion",
+                &format!("{name}:{build}"),
+            ),
+        )
     });
     let running = join_all(running).await;
     let lack = context.lacks("SetWorkerDeploymentCurrentVersion", &namespace);
@@ -151,8 +194,16 @@ pub async fn page(
             (note(std::slice::from_ref(&lack)))
         }
     };
-    let events = Some(live::address(&format!("{}/events", links.deployment(&name)), live::print(&described)));
-    let shell = Shell { section: Section::Deployments, namespace: Some(&namespace), title: &name, events };
+    let events = Some(live::address(
+        &format!("{}/events", links.deployment(&name)),
+        live::print(&described),
+    ));
+    let shell = Shell {
+        section: Section::Deployments,
+        namespace: Some(&namespace),
+        title: &name,
+        events,
+    };
     Ok(shell.answer(&ui, &context, body).await)
 }
 
@@ -183,7 +234,10 @@ fn row(
     lack: &crate::rights::Lack,
 ) -> Markup {
     let build = build(version.deployment_version.as_ref());
-    let runs = links.workflows(&filter("TemporalWorkerDeploymentVersion", &format!("{name}:{build}")));
+    let runs = links.workflows(&filter(
+        "TemporalWorkerDeploymentVersion",
+        &format!("{name}:{build}"),
+    ));
     html! {
         tr {
             td { span.mono { (build) } }

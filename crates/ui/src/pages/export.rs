@@ -24,8 +24,7 @@ use crate::{Ui, payload, user};
 const PAGE: i32 = 1_000;
 /// A file ends after so many rows.
 const ROWS_MAX: usize = 1_000_000;
-const HEAD: &str =
-    "status,workflow_id,run_id,type,task_queue,start_time,close_time,history_length,search_attributes\r\n";
+const HEAD: &str = "status,workflow_id,run_id,type,task_queue,start_time,close_time,history_length,search_attributes\r\n";
 
 /// The query parameters of the page's address.
 #[derive(Debug, Deserialize)]
@@ -65,7 +64,11 @@ pub async fn export(
     tokio::spawn(user::inherit(async move {
         let mut page = first;
         let mut rows = 0;
-        let (open, close) = if format == Format::Csv { (HEAD, "") } else { ("[", "]\n") };
+        let (open, close) = if format == Format::Csv {
+            (HEAD, "")
+        } else {
+            ("[", "]\n")
+        };
         let mut text = open.to_owned();
         loop {
             for row in &page.executions {
@@ -78,7 +81,10 @@ pub async fn export(
             if page.next_page_token.is_empty() || rows >= ROWS_MAX {
                 break;
             }
-            let request = ListWorkflowExecutionsRequest { next_page_token: page.next_page_token, ..request.clone() };
+            let request = ListWorkflowExecutionsRequest {
+                next_page_token: page.next_page_token,
+                ..request.clone()
+            };
             match ask(ui.api.workflows().list_workflow_executions(request)).await {
                 Ok(next) => page = next,
                 // After an error the stream breaks off without its end, so that nobody takes the file for complete.
@@ -92,14 +98,27 @@ pub async fn export(
     }));
     let body = Body::from_stream(ReceiverStream::new(sent));
     let disposition = format!("attachment; filename=\"{name}\"");
-    Ok(([(CONTENT_TYPE, kind.to_owned()), (CONTENT_DISPOSITION, disposition)], body).into_response())
+    Ok((
+        [
+            (CONTENT_TYPE, kind.to_owned()),
+            (CONTENT_DISPOSITION, disposition),
+        ],
+        body,
+    )
+        .into_response())
 }
 
 fn line(row: &WorkflowExecutionInfo, format: Format, first: bool) -> String {
     let execution = row.execution.clone().unwrap_or_default();
-    let time =
-        |time: &Option<prost_types::Timestamp>| time.as_ref().map(|time| rfc3339(nanos(time))).unwrap_or_default();
-    let status = STATUSES.iter().find(|(known, ..)| *known == row.status()).map_or("", |(_, name, ..)| name);
+    let time = |time: &Option<prost_types::Timestamp>| {
+        time.as_ref()
+            .map(|time| rfc3339(nanos(time)))
+            .unwrap_or_default()
+    };
+    let status = STATUSES
+        .iter()
+        .find(|(known, ..)| *known == row.status())
+        .map_or("", |(_, name, ..)| name);
     let kind = row.r#type.clone().unwrap_or_default().name;
     let attributes: serde_json::Map<String, serde_json::Value> = row
         .search_attributes
@@ -118,9 +137,18 @@ fn line(row: &WorkflowExecutionInfo, format: Format, first: bool) -> String {
                 time(&row.start_time),
                 time(&row.close_time),
                 row.history_length.to_string(),
-                if attributes.is_empty() { String::new() } else { serde_json::Value::Object(attributes).to_string() },
+                if attributes.is_empty() {
+                    String::new()
+                } else {
+                    serde_json::Value::Object(attributes).to_string()
+                },
             ];
-            fields.iter().map(|field| cell(field)).collect::<Vec<_>>().join(",") + "\r\n"
+            fields
+                .iter()
+                .map(|field| cell(field))
+                .collect::<Vec<_>>()
+                .join(",")
+                + "\r\n"
         }
         Format::Json => {
             let value = serde_json::json!({
@@ -135,8 +163,16 @@ fn line(row: &WorkflowExecutionInfo, format: Format, first: bool) -> String {
 
 /// A cell that no spreadsheet takes for a formula.
 fn cell(text: &str) -> String {
-    let text = if text.starts_with(['=', '+', '-', '@', '\t', '\r']) { format!("'{text}") } else { text.to_owned() };
-    if text.contains(['"', ',', '\n', '\r']) { format!("\"{}\"", text.replace('"', "\"\"")) } else { text }
+    let text = if text.starts_with(['=', '+', '-', '@', '\t', '\r']) {
+        format!("'{text}")
+    } else {
+        text.to_owned()
+    };
+    if text.contains(['"', ',', '\n', '\r']) {
+        format!("\"{}\"", text.replace('"', "\"\""))
+    } else {
+        text
+    }
 }
 
 #[cfg(test)]

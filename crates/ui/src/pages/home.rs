@@ -16,15 +16,33 @@ const FIRST: &str = "default";
 pub async fn home(State(ui): State<Arc<Ui>>, context: RequestContext) -> Redirect {
     let base = &ui.config.public_path;
     let may_see = |namespace: &str| context.lacks("ListWorkflowExecutions", namespace).is_none();
-    let seen =
-        if may_see(FIRST) { Some(FIRST.to_owned()) } else { names(&ui).await.into_iter().find(|name| may_see(name)) };
+    let seen = if may_see(FIRST) {
+        Some(FIRST.to_owned())
+    } else {
+        names(&ui).await.into_iter().find(|name| may_see(name))
+    };
     match seen {
-        Some(namespace) => Redirect::to(&Links { base, namespace: &namespace }.workflows("")),
+        Some(namespace) => Redirect::to(
+            &Links {
+                base,
+                namespace: &namespace,
+            }
+            .workflows(""),
+        ),
         None => Redirect::to(&format!("{base}/namespaces")),
     }
 }
 
 async fn names(ui: &Ui) -> Vec<String> {
-    let listed = ask(ui.api.workflows().list_namespaces(ListNamespacesRequest::default())).await.unwrap_or_default();
-    listed.namespaces.into_iter().filter_map(|found| Some(found.namespace_info?.name)).collect()
+    let listed = ask(ui
+        .api
+        .workflows()
+        .list_namespaces(ListNamespacesRequest::default()))
+    .await
+    .unwrap_or_default();
+    listed
+        .namespaces
+        .into_iter()
+        .filter_map(|found| Some(found.namespace_info?.name))
+        .collect()
 }

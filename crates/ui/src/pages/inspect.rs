@@ -7,7 +7,9 @@ use axum::response::Response;
 use mainstay_api::temporal::common::v1::{Payload, Payloads};
 use mainstay_api::temporal::query::v1::WorkflowQuery;
 use mainstay_api::temporal::workflow::v1::WorkflowExecutionInfo;
-use mainstay_api::temporal::workflowservice::v1::{ListWorkflowExecutionsRequest, QueryWorkflowRequest};
+use mainstay_api::temporal::workflowservice::v1::{
+    ListWorkflowExecutionsRequest, QueryWorkflowRequest,
+};
 use maud::{Markup, html};
 use serde::Deserialize;
 
@@ -47,9 +49,19 @@ pub async fn relations(
     context: RequestContext,
 ) -> Result<Response, Problem> {
     let described = shown.describe(&ui).await?;
-    let info = described.workflow_execution_info.clone().unwrap_or_default();
-    let root = info.root_execution.clone().unwrap_or_else(|| execution(&shown.workflow_id, &shown.run_id));
-    let filter = query::with(&query::equals("RootWorkflowId", &root.workflow_id), "RootRunId", &root.run_id);
+    let info = described
+        .workflow_execution_info
+        .clone()
+        .unwrap_or_default();
+    let root = info
+        .root_execution
+        .clone()
+        .unwrap_or_else(|| execution(&shown.workflow_id, &shown.run_id));
+    let filter = query::with(
+        &query::equals("RootWorkflowId", &root.workflow_id),
+        "RootRunId",
+        &root.run_id,
+    );
     let request = ListWorkflowExecutionsRequest {
         namespace: shown.namespace.clone(),
         page_size: TREE_MAX,
@@ -59,7 +71,11 @@ pub async fn relations(
     let listed = ask(ui.api.workflows().list_workflow_executions(request)).await?;
     let run = execution(&shown.workflow_id, &shown.run_id);
     let history = Page::read(&ui.api, &shown.namespace, run, Default::default(), false).await?;
-    let tree = Tree { ui: &ui, shown: &shown, runs: &listed.executions };
+    let tree = Tree {
+        ui: &ui,
+        shown: &shown,
+        runs: &listed.executions,
+    };
     let body = html! {
         h2 { "Relations" }
         p.muted { "The workflows that " span.mono { (root.workflow_id) } " started, directly and through others." }
@@ -98,9 +114,16 @@ impl Tree<'_> {
 
     fn children(&self, run_id: &str, level: usize) -> Markup {
         let is_child = |info: &&WorkflowExecutionInfo| {
-            info.parent_execution.as_ref().is_some_and(|parent| parent.run_id == run_id)
+            info.parent_execution
+                .as_ref()
+                .is_some_and(|parent| parent.run_id == run_id)
         };
-        let children: Vec<_> = self.runs.iter().filter(is_child).filter_map(|info| info.execution.clone()).collect();
+        let children: Vec<_> = self
+            .runs
+            .iter()
+            .filter(is_child)
+            .filter_map(|info| info.execution.clone())
+            .collect();
         html! {
             @if !children.is_empty() && level < LEVELS_MAX {
                 ul { @for child in &children { (self.node(&child.run_id, level + 1)) } }
@@ -117,8 +140,16 @@ pub async fn queries(
     context: RequestContext,
 ) -> Result<Response, Problem> {
     let name = asked.name.trim();
-    let input = Input { codec: &context.codec, text: &asked.input, encoded: &asked.encoded };
-    let answered = if name.is_empty() { None } else { Some(ask_worker(&ui, &shown, name, input).await) };
+    let input = Input {
+        codec: &context.codec,
+        text: &asked.input,
+        encoded: &asked.encoded,
+    };
+    let answered = if name.is_empty() {
+        None
+    } else {
+        Some(ask_worker(&ui, &shown, name, input).await)
+    };
     let body = html! {
         h2 { "Queries" }
         form.query method="get" {
@@ -164,14 +195,23 @@ pub async fn query(
     let request = QueryWorkflowRequest {
         namespace: shown.namespace.clone(),
         execution: Some(execution(&shown.workflow_id, &shown.run_id)),
-        query: Some(WorkflowQuery { query_type: name.to_owned(), query_args, ..Default::default() }),
+        query: Some(WorkflowQuery {
+            query_type: name.to_owned(),
+            query_args,
+            ..Default::default()
+        }),
         ..Default::default()
     };
     let answer = ask(ui.api.workflows().query_workflow(request)).await?;
     Ok(answer.query_result.unwrap_or_default().payloads)
 }
 
-async fn ask_worker(ui: &Ui, shown: &RunAddress, name: &str, input: Input<'_>) -> Result<Markup, Problem> {
+async fn ask_worker(
+    ui: &Ui,
+    shown: &RunAddress,
+    name: &str,
+    input: Input<'_>,
+) -> Result<Markup, Problem> {
     let results = query(ui, shown, name, input.payloads()?).await?;
     Ok(html! {
         @if results.is_empty() { span.muted { "nothing" } }
@@ -199,8 +239,18 @@ async fn answer(
     body: Markup,
 ) -> Result<Response, Problem> {
     let described = shown.describe(ui).await?;
-    let head = Head { ui, shown, described: &described, context };
+    let head = Head {
+        ui,
+        shown,
+        described: &described,
+        context,
+    };
     let page = html! { (head.markup(tab, None)) (body) (head.dialogs(&Page::default())) };
-    let shell = Shell { section: Section::Workflows, namespace: Some(&shown.namespace), title, events: None };
+    let shell = Shell {
+        section: Section::Workflows,
+        namespace: Some(&shown.namespace),
+        title,
+        events: None,
+    };
     Ok(shell.answer(ui, context, page).await)
 }

@@ -44,51 +44,88 @@ pub struct Fields {
 
 /// Whether a path needs no authentication: the login pages and static assets.
 pub fn is_public(ui: &Ui, path: &str) -> bool {
-    let below = path.strip_prefix(&ui.config.public_path).unwrap_or_default();
+    let below = path
+        .strip_prefix(&ui.config.public_path)
+        .unwrap_or_default();
     below == "/login" || below.starts_with("/login/") || below.starts_with("/assets/")
 }
 
 /// Redirects a browser navigation to the login page. Programs and scripts get 401 instead.
 pub fn redirect_to_login(ui: &Ui, parts: &Parts, host: &str) -> Response {
-    let text = |name: &str| parts.headers.get(name).and_then(|value| value.to_str().ok());
+    let text = |name: &str| {
+        parts
+            .headers
+            .get(name)
+            .and_then(|value| value.to_str().ok())
+    };
     let is_person = match text("sec-fetch-mode") {
         Some(mode) => mode == "navigate",
         None => text(ACCEPT.as_str()).is_some_and(|kinds| kinds.contains("text/html")),
     };
     let at = place(&parts.method, &parts.uri, &parts.headers, host);
     if is_person && parts.method == Method::GET {
-        return Redirect::to(&format!("{}/login{}", ui.config.public_path, parameters(&[("to", &at)]))).into_response();
+        return Redirect::to(&format!(
+            "{}/login{}",
+            ui.config.public_path,
+            parameters(&[("to", &at)])
+        ))
+        .into_response();
     }
     let problem = if parts.method == Method::POST {
         Problem::logged_out()
     } else {
         Problem::unauthenticated("You are not logged in.")
     };
-    problem::page(ui, &RequestContext::of(ui, &parts.headers, &parts.extensions), &problem, &at)
+    problem::page(
+        ui,
+        &RequestContext::of(ui, &parts.headers, &parts.extensions),
+        &problem,
+        &at,
+    )
 }
 
 /// The page to return to after a login: the requested one, or the one that held the form.
 pub fn place(method: &Method, uri: &Uri, headers: &HeaderMap, host: &str) -> String {
-    let asked = uri.path_and_query().map(ToString::to_string).unwrap_or_default();
+    let asked = uri
+        .path_and_query()
+        .map(ToString::to_string)
+        .unwrap_or_default();
     if *method != Method::POST {
         return asked;
     }
-    let from = headers.get(REFERER).and_then(|from| from.to_str().ok()?.parse::<Uri>().ok());
-    let from = from.filter(|from| from.authority().is_some_and(|of| of.as_str().eq_ignore_ascii_case(host)));
-    from.and_then(|from| from.path_and_query().map(ToString::to_string)).unwrap_or_default()
+    let from = headers
+        .get(REFERER)
+        .and_then(|from| from.to_str().ok()?.parse::<Uri>().ok());
+    let from = from.filter(|from| {
+        from.authority()
+            .is_some_and(|of| of.as_str().eq_ignore_ascii_case(host))
+    });
+    from.and_then(|from| from.path_and_query().map(ToString::to_string))
+        .unwrap_or_default()
 }
 
 /// The redirect target after a login. Only our own pages are allowed, to prevent an open redirect.
 fn destination(ui: &Ui, to: &str) -> String {
     let base = &ui.config.public_path;
-    let is_plain = to.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'\\');
-    let is_ours = to.strip_prefix(base.as_str()).is_some_and(|rest| rest.starts_with('/') && !rest.starts_with("//"));
-    let is_page = is_plain && is_ours && !is_public(ui, to.split(['?', '#']).next().unwrap_or_default());
-    if is_page { to.to_owned() } else { format!("{base}/") }
+    let is_plain = to
+        .bytes()
+        .all(|byte| byte.is_ascii_graphic() && byte != b'\\');
+    let is_ours = to
+        .strip_prefix(base.as_str())
+        .is_some_and(|rest| rest.starts_with('/') && !rest.starts_with("//"));
+    let is_page =
+        is_plain && is_ours && !is_public(ui, to.split(['?', '#']).next().unwrap_or_default());
+    if is_page {
+        to.to_owned()
+    } else {
+        format!("{base}/")
+    }
 }
 
 fn auth(ui: &Ui) -> Result<&dyn AuthBackend, Problem> {
-    ui.api.auth().ok_or_else(|| Problem::not_found("This server does not require a login."))
+    ui.api
+        .auth()
+        .ok_or_else(|| Problem::not_found("This server does not require a login."))
 }
 
 /// Starts a session and redirects.
@@ -101,14 +138,24 @@ async fn begin(ui: &Ui, host: &str, session: &Session, to: &str) -> Result<Respo
 }
 
 /// The login page.
-pub async fn page(State(ui): State<Arc<Ui>>, context: RequestContext, Query(fields): Query<Fields>) -> Response {
+pub async fn page(
+    State(ui): State<Arc<Ui>>,
+    context: RequestContext,
+    Query(fields): Query<Fields>,
+) -> Response {
     match ui.api.auth() {
         Some(auth) => render(&ui, &context, auth, &fields.to, None),
         None => Redirect::to(&destination(&ui, &fields.to)).into_response(),
     }
 }
 
-fn render(ui: &Ui, context: &RequestContext, auth: &dyn AuthBackend, to: &str, problem: Option<&Problem>) -> Response {
+fn render(
+    ui: &Ui,
+    context: &RequestContext,
+    auth: &dyn AuthBackend,
+    to: &str,
+    problem: Option<&Problem>,
+) -> Response {
     let base = &ui.config.public_path;
     let body = html! {
         section.panel.narrow.login {
@@ -130,7 +177,12 @@ fn render(ui: &Ui, context: &RequestContext, auth: &dyn AuthBackend, to: &str, p
             p.muted.note { "Without a key: " code { "mainstay ui login" } ", run where the server runs, prints a link that logs this browser in." }
         }
     };
-    let shell = Shell { section: Section::None, namespace: None, title: "Log in", events: None };
+    let shell = Shell {
+        section: Section::None,
+        namespace: None,
+        title: "Log in",
+        events: None,
+    };
     let mut response = shell.page(ui, context, &[], &body);
     *response.status_mut() = problem.map_or(StatusCode::OK, |problem| problem.status);
     response
@@ -145,7 +197,9 @@ pub async fn by_key(
 ) -> Result<Response, Problem> {
     let auth = auth(&ui)?;
     // Pasted keys often carry a space or a newline.
-    let session = by_token(&ui, fields.key.trim()).await.map(|(_, session)| session);
+    let session = by_token(&ui, fields.key.trim())
+        .await
+        .map(|(_, session)| session);
     let begun = match &session {
         Ok(session) => begin(&ui, &host, session, &fields.to).await,
         Err(problem) => Err(problem.clone()),
@@ -154,7 +208,10 @@ pub async fn by_key(
 }
 
 /// Ends the session in this browser.
-pub async fn log_out(State(ui): State<Arc<Ui>>, Extension(Host(host)): Extension<Host>) -> Result<Response, Problem> {
+pub async fn log_out(
+    State(ui): State<Arc<Ui>>,
+    Extension(Host(host)): Extension<Host>,
+) -> Result<Response, Problem> {
     let mut response = Redirect::to(&format!("{}/login", ui.config.public_path)).into_response();
     sessions::forget(auth(&ui)?, response.headers_mut(), &host);
     Ok(response)

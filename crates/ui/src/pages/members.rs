@@ -52,7 +52,9 @@ const PROMOTE: MemberAction = (
 );
 
 fn known(name: &str) -> Result<MemberAction, Problem> {
-    let found = [DRAIN, RESUME, PROMOTE].into_iter().find(|(known, ..)| *known == name);
+    let found = [DRAIN, RESUME, PROMOTE]
+        .into_iter()
+        .find(|(known, ..)| *known == name);
     found.ok_or_else(|| {
         Problem::invalid("A node can be drained, resumed and promoted here; the rest is done by mainstay cluster.")
     })
@@ -60,12 +62,24 @@ fn known(name: &str) -> Result<MemberAction, Problem> {
 
 /// The links of one node's row: only what would change something.
 pub fn links(base: &str, node: &NodeStatus, lack: &Lack) -> Markup {
-    let Some(member) = node.member.as_ref().filter(|member| !member.removed && !member.leaving) else {
+    let Some(member) = node
+        .member
+        .as_ref()
+        .filter(|member| !member.removed && !member.leaving)
+    else {
         return html! {};
     };
     let link = |(name, _, words, _): MemberAction| {
-        let address = format!("{base}/cluster/member{}", parameters(&[("change", name), ("node", &member.name)]));
-        button(lack, &address, "small", &html! { (words) span.sr { " " (member.name) } })
+        let address = format!(
+            "{base}/cluster/member{}",
+            parameters(&[("change", name), ("node", &member.name)])
+        );
+        button(
+            lack,
+            &address,
+            "small",
+            &html! { (words) span.sr { " " (member.name) } },
+        )
     };
     html! {
         div.acts {
@@ -83,8 +97,16 @@ pub async fn confirm(
 ) -> Result<Response, Problem> {
     let (name, _, words, meaning) = known(&fields.change)?;
     let status = cluster::status(&ui).await?;
-    let named = |node: &&NodeStatus| node.member.as_ref().is_some_and(|member| member.name == fields.node);
-    let node = status.nodes.iter().filter(named).max_by_key(|node| node.answers);
+    let named = |node: &&NodeStatus| {
+        node.member
+            .as_ref()
+            .is_some_and(|member| member.name == fields.node)
+    };
+    let node = status
+        .nodes
+        .iter()
+        .filter(named)
+        .max_by_key(|node| node.answers);
     let node = node.ok_or_else(|| Problem::not_found("There is no member of this name."))?;
     let leads = node.groups.iter().filter(|group| group.leads).count();
     let map = format!("{}/cluster", ui.config.public_path);
@@ -105,15 +127,31 @@ pub async fn confirm(
             }
         }
     };
-    let shell = Shell { section: Section::Cluster, namespace: None, title: words, events: None };
+    let shell = Shell {
+        section: Section::Cluster,
+        namespace: None,
+        title: words,
+        events: None,
+    };
     Ok(shell.answer(&ui, &context, body).await)
 }
 
 /// Carries out the confirmed action.
-pub async fn change(State(ui): State<Arc<Ui>>, Form(fields): Form<Fields>) -> Result<Response, Problem> {
+pub async fn change(
+    State(ui): State<Arc<Ui>>,
+    Form(fields): Form<Fields>,
+) -> Result<Response, Problem> {
     let (name, change, ..) = known(&fields.change)?;
-    let request = ChangeMemberRequest { change: change as i32, node: fields.node, ..ChangeMemberRequest::default() };
+    let request = ChangeMemberRequest {
+        change: change as i32,
+        node: fields.node,
+        ..ChangeMemberRequest::default()
+    };
     ask(ui.api.admin().change_member(request)).await?;
-    let map = format!("{}/cluster{}", ui.config.public_path, parameters(&[("done", name)]));
+    let map = format!(
+        "{}/cluster{}",
+        ui.config.public_path,
+        parameters(&[("done", name)])
+    );
     Ok(Redirect::to(&map).into_response())
 }

@@ -44,59 +44,173 @@ pub fn routes() -> Vec<Route> {
         ("/", get(home::home)),
         ("/cluster", get(cluster::page)),
         ("/cluster/events", get(cluster::events)),
-        ("/cluster/member", get(members::confirm).post(members::change)),
+        (
+            "/cluster/member",
+            get(members::confirm).post(members::change),
+        ),
         ("/nexus", get(nexus::endpoints)),
         ("/namespaces", get(namespaces::list)),
         ("/namespaces/{namespace}", get(namespaces::page)),
-        ("/namespaces/{namespace}/schedules", get(schedules::list).post(schedule_form::create)),
-        ("/namespaces/{namespace}/new-schedule", get(schedule_form::new)),
-        ("/namespaces/{namespace}/schedules/{schedule}", get(schedules::page)),
-        ("/namespaces/{namespace}/schedules/{schedule}/edit", get(schedule_form::edit).post(schedule_form::change)),
-        ("/namespaces/{namespace}/schedules/{schedule}/{action}", post(schedules::act)),
-        ("/namespaces/{namespace}/batches", get(batches::list).post(batches::start)),
+        (
+            "/namespaces/{namespace}/schedules",
+            get(schedules::list).post(schedule_form::create),
+        ),
+        (
+            "/namespaces/{namespace}/new-schedule",
+            get(schedule_form::new),
+        ),
+        (
+            "/namespaces/{namespace}/schedules/{schedule}",
+            get(schedules::page),
+        ),
+        (
+            "/namespaces/{namespace}/schedules/{schedule}/edit",
+            get(schedule_form::edit).post(schedule_form::change),
+        ),
+        (
+            "/namespaces/{namespace}/schedules/{schedule}/{action}",
+            post(schedules::act),
+        ),
+        (
+            "/namespaces/{namespace}/batches",
+            get(batches::list).post(batches::start),
+        ),
         ("/namespaces/{namespace}/new-batch", get(batches::confirm)),
         ("/namespaces/{namespace}/batches/{job}", get(batches::page)),
-        ("/namespaces/{namespace}/batches/{job}/events", get(batches::events)),
-        ("/namespaces/{namespace}/batches/{job}/stop", post(batches::stop)),
-        ("/namespaces/{namespace}/deployments", get(deployments::list)),
-        ("/namespaces/{namespace}/deployments/{deployment}", get(deployments::page)),
-        ("/namespaces/{namespace}/deployments/{deployment}/events", get(deployments::events)),
+        (
+            "/namespaces/{namespace}/batches/{job}/events",
+            get(batches::events),
+        ),
+        (
+            "/namespaces/{namespace}/batches/{job}/stop",
+            post(batches::stop),
+        ),
+        (
+            "/namespaces/{namespace}/deployments",
+            get(deployments::list),
+        ),
+        (
+            "/namespaces/{namespace}/deployments/{deployment}",
+            get(deployments::page),
+        ),
+        (
+            "/namespaces/{namespace}/deployments/{deployment}/events",
+            get(deployments::events),
+        ),
         (
             "/namespaces/{namespace}/deployments/{deployment}/change",
             get(deployment_change::confirm).post(deployment_change::change),
         ),
-        ("/namespaces/{namespace}/task-queues", get(task_queues::list)),
-        ("/namespaces/{namespace}/task-queues/{queue}", get(task_queues::page)),
-        ("/namespaces/{namespace}/task-queues/{queue}/events", get(task_queues::events)),
-        ("/namespaces/{namespace}/task-queues/{queue}/limits", post(queue_limits::change)),
-        ("/namespaces/{namespace}/activities", get(standalone_activities::list)),
-        ("/namespaces/{namespace}/activities/{activity}/{run}", get(standalone_activities::page)),
-        ("/namespaces/{namespace}/activities/{activity}/{run}/events", get(standalone_activities::events)),
-        ("/namespaces/{namespace}/activities/{activity}/{run}/stop", post(standalone_activities::stop)),
+        (
+            "/namespaces/{namespace}/task-queues",
+            get(task_queues::list),
+        ),
+        (
+            "/namespaces/{namespace}/task-queues/{queue}",
+            get(task_queues::page),
+        ),
+        (
+            "/namespaces/{namespace}/task-queues/{queue}/events",
+            get(task_queues::events),
+        ),
+        (
+            "/namespaces/{namespace}/task-queues/{queue}/limits",
+            post(queue_limits::change),
+        ),
+        (
+            "/namespaces/{namespace}/activities",
+            get(standalone_activities::list),
+        ),
+        (
+            "/namespaces/{namespace}/activities/{activity}/{run}",
+            get(standalone_activities::page),
+        ),
+        (
+            "/namespaces/{namespace}/activities/{activity}/{run}/events",
+            get(standalone_activities::events),
+        ),
+        (
+            "/namespaces/{namespace}/activities/{activity}/{run}/stop",
+            post(standalone_activities::stop),
+        ),
         ("/namespaces/{namespace}/workflows", get(workflows::page)),
         ("/namespaces/{namespace}/archived", get(archived::list)),
-        ("/namespaces/{namespace}/new-workflow", get(start::form).post(start::start)),
+        (
+            "/namespaces/{namespace}/new-workflow",
+            get(start::form).post(start::start),
+        ),
         ("/namespaces/{namespace}/columns", get(columns::choose)),
         ("/namespaces/{namespace}/counts", get(workflows::counts)),
         ("/namespaces/{namespace}/events", get(workflows::events)),
         ("/namespaces/{namespace}/export", get(export::export)),
-        ("/namespaces/{namespace}/workflows/{workflow}", get(workflow::latest)),
-        ("/namespaces/{namespace}/workflows/{workflow}/{run}", get(workflow::page)),
-        ("/namespaces/{namespace}/workflows/{workflow}/{run}/events", get(workflow::events)),
-        ("/namespaces/{namespace}/workflows/{workflow}/{run}/history.json", get(workflow::download)),
-        ("/namespaces/{namespace}/workflows/{workflow}/{run}/details", get(workflow::metadata::current_details)),
-        ("/namespaces/{namespace}/workflows/{workflow}/{run}/relations", get(inspect::relations)),
-        ("/namespaces/{namespace}/workflows/{workflow}/{run}/queries", get(inspect::queries)),
-        ("/namespaces/{namespace}/workflows/{workflow}/{run}/stack", get(inspect::stack)),
-        ("/namespaces/{namespace}/workflows/{workflow}/{run}/activity", get(activities::confirm).post(activities::act)),
-        ("/namespaces/{namespace}/workflows/{workflow}/{run}/signal", post(actions::signal)),
-        ("/namespaces/{namespace}/workflows/{workflow}/{run}/update", post(actions::update)),
-        ("/namespaces/{namespace}/workflows/{workflow}/{run}/cancel", post(actions::cancel)),
-        ("/namespaces/{namespace}/workflows/{workflow}/{run}/terminate", post(actions::terminate)),
-        ("/namespaces/{namespace}/workflows/{workflow}/{run}/reset", post(actions::reset)),
-        ("/namespaces/{namespace}/workflows/{workflow}/{run}/fork", post(actions::fork)),
-        ("/namespaces/{namespace}/workflows/{workflow}/{run}/unpause", post(actions::unpause)),
-        ("/namespaces/{namespace}/workflows/{workflow}/{run}/delete", post(actions::delete)),
+        (
+            "/namespaces/{namespace}/workflows/{workflow}",
+            get(workflow::latest),
+        ),
+        (
+            "/namespaces/{namespace}/workflows/{workflow}/{run}",
+            get(workflow::page),
+        ),
+        (
+            "/namespaces/{namespace}/workflows/{workflow}/{run}/events",
+            get(workflow::events),
+        ),
+        (
+            "/namespaces/{namespace}/workflows/{workflow}/{run}/history.json",
+            get(workflow::download),
+        ),
+        (
+            "/namespaces/{namespace}/workflows/{workflow}/{run}/details",
+            get(workflow::metadata::current_details),
+        ),
+        (
+            "/namespaces/{namespace}/workflows/{workflow}/{run}/relations",
+            get(inspect::relations),
+        ),
+        (
+            "/namespaces/{namespace}/workflows/{workflow}/{run}/queries",
+            get(inspect::queries),
+        ),
+        (
+            "/namespaces/{namespace}/workflows/{workflow}/{run}/stack",
+            get(inspect::stack),
+        ),
+        (
+            "/namespaces/{namespace}/workflows/{workflow}/{run}/activity",
+            get(activities::confirm).post(activities::act),
+        ),
+        (
+            "/namespaces/{namespace}/workflows/{workflow}/{run}/signal",
+            post(actions::signal),
+        ),
+        (
+            "/namespaces/{namespace}/workflows/{workflow}/{run}/update",
+            post(actions::update),
+        ),
+        (
+            "/namespaces/{namespace}/workflows/{workflow}/{run}/cancel",
+            post(actions::cancel),
+        ),
+        (
+            "/namespaces/{namespace}/workflows/{workflow}/{run}/terminate",
+            post(actions::terminate),
+        ),
+        (
+            "/namespaces/{namespace}/workflows/{workflow}/{run}/reset",
+            post(actions::reset),
+        ),
+        (
+            "/namespaces/{namespace}/workflows/{workflow}/{run}/fork",
+            post(actions::fork),
+        ),
+        (
+            "/namespaces/{namespace}/workflows/{workflow}/{run}/unpause",
+            post(actions::unpause),
+        ),
+        (
+            "/namespaces/{namespace}/workflows/{workflow}/{run}/delete",
+            post(actions::delete),
+        ),
         ("/login", get(login::page).post(login::by_key)),
         ("/login/link", get(login::confirm).post(login::by_link)),
         ("/login/open-id", get(login::begin_login)),
@@ -108,7 +222,10 @@ pub fn routes() -> Vec<Route> {
 
 /// Those of a web interface that shows a [`crate::Document`].
 pub fn document_routes() -> Vec<Route> {
-    vec![("/", get(workflow::document::page)), ("/assets/{version}/{name}", get(assets::asset))]
+    vec![
+        ("/", get(workflow::document::page)),
+        ("/assets/{version}/{name}", get(assets::asset)),
+    ]
 }
 
 /// The identity that histories show for actions of the web interface.
@@ -125,20 +242,28 @@ pub const STATUSES: [(Status, &str, &str, &str); 8] = [
     (Status::TimedOut, "TimedOut", "Timed out", "timedout"),
     (Status::Canceled, "Canceled", "Canceled", "canceled"),
     (Status::Terminated, "Terminated", "Terminated", "terminated"),
-    (Status::ContinuedAsNew, "ContinuedAsNew", "Continued", "continued"),
+    (
+        Status::ContinuedAsNew,
+        "ContinuedAsNew",
+        "Continued",
+        "continued",
+    ),
     (Status::Paused, "Paused", "Paused", "paused"),
 ];
 
 /// A status as a dot and a word.
 pub fn status(status: Status) -> Markup {
     let found = STATUSES.iter().find(|(known, ..)| *known == status);
-    let (words, class) = found.map_or(("Unknown", "unknown"), |(_, _, words, class)| (words, class));
+    let (words, class) = found.map_or(("Unknown", "unknown"), |(_, _, words, class)| {
+        (words, class)
+    });
     html! { span class={ "st " (class) } { i.dot {} (words) } }
 }
 
 /// What a list shows instead of "Running" while an activity keeps failing.
 pub fn failing(attributes: Option<&SearchAttributes>) -> Option<Markup> {
-    let failures = crate::payload::of(attributes?.indexed_fields.get("MainstayActivityFailures")?).line();
+    let failures =
+        crate::payload::of(attributes?.indexed_fields.get("MainstayActivityFailures")?).line();
     failures.parse::<u32>().ok().filter(|count| *count > 1).map(|count| html! {
         span.st.timedout title={ "Running; an activity has failed " (count) " times in a row" } { i.dot {} "Failing ×" (count) }
     })
@@ -165,5 +290,8 @@ pub fn line(words: &str, name: &str, value: &str, required: bool, placeholder: &
 }
 
 pub fn execution(workflow_id: &str, run_id: &str) -> WorkflowExecution {
-    WorkflowExecution { workflow_id: workflow_id.to_owned(), run_id: run_id.to_owned() }
+    WorkflowExecution {
+        workflow_id: workflow_id.to_owned(),
+        run_id: run_id.to_owned(),
+    }
 }

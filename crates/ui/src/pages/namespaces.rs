@@ -7,7 +7,8 @@ use axum::response::Response;
 use mainstay_api::temporal::enums::v1::IndexedValueType;
 use mainstay_api::temporal::operatorservice::v1::ListSearchAttributesRequest;
 use mainstay_api::temporal::workflowservice::v1::{
-    CountWorkflowExecutionsRequest, DescribeNamespaceRequest, DescribeNamespaceResponse, ListNamespacesRequest,
+    CountWorkflowExecutionsRequest, DescribeNamespaceRequest, DescribeNamespaceResponse,
+    ListNamespacesRequest,
 };
 use maud::{Markup, html};
 
@@ -24,7 +25,10 @@ const PAGE: i32 = 1_000;
 
 /// The list of namespaces.
 pub async fn list(State(ui): State<Arc<Ui>>, context: RequestContext) -> Result<Response, Problem> {
-    let request = ListNamespacesRequest { page_size: PAGE, ..Default::default() };
+    let request = ListNamespacesRequest {
+        page_size: PAGE,
+        ..Default::default()
+    };
     let listed = ask(ui.api.workflows().list_namespaces(request)).await?;
     let body = html! {
         h1 { "Namespaces" }
@@ -34,13 +38,21 @@ pub async fn list(State(ui): State<Arc<Ui>>, context: RequestContext) -> Result<
             tbody { @for found in &listed.namespaces { (row(&ui, found)) } }
         }
     };
-    let shell = Shell { section: Section::Namespaces, namespace: None, title: "Namespaces", events: None };
+    let shell = Shell {
+        section: Section::Namespaces,
+        namespace: None,
+        title: "Namespaces",
+        events: None,
+    };
     Ok(shell.answer(&ui, &context, body).await)
 }
 
 fn row(ui: &Ui, found: &DescribeNamespaceResponse) -> Markup {
     let info = found.namespace_info.clone().unwrap_or_default();
-    let links = Links { base: &ui.config.public_path, namespace: &info.name };
+    let links = Links {
+        base: &ui.config.public_path,
+        namespace: &info.name,
+    };
     html! {
         tr {
             td { a href=(links.namespace()) { (info.name) } }
@@ -63,17 +75,32 @@ pub async fn page(
     Path(Segment(namespace)): Path<Segment>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
-    let request = DescribeNamespaceRequest { namespace: namespace.clone(), ..Default::default() };
+    let request = DescribeNamespaceRequest {
+        namespace: namespace.clone(),
+        ..Default::default()
+    };
     let found = ask(ui.api.workflows().describe_namespace(request)).await?;
-    let request = ListSearchAttributesRequest { namespace: namespace.clone() };
+    let request = ListSearchAttributesRequest {
+        namespace: namespace.clone(),
+    };
     let attributes = ask(ui.api.operator().list_search_attributes(request)).await?;
-    let request =
-        CountWorkflowExecutionsRequest { namespace: namespace.clone(), query: "ExecutionStatus = 'Running'".into() };
-    let running = ask(ui.api.workflows().count_workflow_executions(request)).await?.count;
+    let request = CountWorkflowExecutionsRequest {
+        namespace: namespace.clone(),
+        query: "ExecutionStatus = 'Running'".into(),
+    };
+    let running = ask(ui.api.workflows().count_workflow_executions(request))
+        .await?
+        .count;
     let info = found.namespace_info.clone().unwrap_or_default();
-    let links = Links { base: &ui.config.public_path, namespace: &namespace };
+    let links = Links {
+        base: &ui.config.public_path,
+        namespace: &namespace,
+    };
     let fact = |name: &str, value: Markup| html! { div { dt { (name) } dd { (value) } } };
-    let flags = json::of("temporal.api.namespace.v1.NamespaceInfo", &prost::Message::encode_to_vec(&info));
+    let flags = json::of(
+        "temporal.api.namespace.v1.NamespaceInfo",
+        &prost::Message::encode_to_vec(&info),
+    );
     let body = html! {
         div.title {
             nav.crumbs aria-label="Breadcrumb" { a href={ (ui.config.public_path) "/namespaces" } { "Namespaces" } }
@@ -111,7 +138,12 @@ pub async fn page(
             }
         }
     };
-    let shell = Shell { section: Section::Namespaces, namespace: Some(&namespace), title: &namespace, events: None };
+    let shell = Shell {
+        section: Section::Namespaces,
+        namespace: Some(&namespace),
+        title: &namespace,
+        events: None,
+    };
     Ok(shell.answer(&ui, &context, body).await)
 }
 

@@ -45,10 +45,19 @@ pub async fn endpoints(
     Query(asked): Query<PageQuery>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
-    let request =
-        ListNexusEndpointsRequest { page_size: ROWS as i32, next_page_token: asked.from.into(), name: String::new() };
+    let request = ListNexusEndpointsRequest {
+        page_size: ROWS as i32,
+        next_page_token: asked.from.into(),
+        name: String::new(),
+    };
     let listed = ask(ui.api.operator().list_nexus_endpoints(request)).await?;
-    let rows = join_all(listed.endpoints.iter().map(|endpoint| endpoint_row(&ui, endpoint))).await;
+    let rows = join_all(
+        listed
+            .endpoints
+            .iter()
+            .map(|endpoint| endpoint_row(&ui, endpoint)),
+    )
+    .await;
     let body = html! {
         h1 { "Nexus endpoints" }
         @if listed.endpoints.is_empty() {
@@ -65,14 +74,26 @@ pub async fn endpoints(
             p { a href=(parameters(&[("from", &String::from_utf8_lossy(&listed.next_page_token))])) { "More endpoints" } }
         }
     };
-    let shell = Shell { section: Section::Nexus, namespace: None, title: "Nexus endpoints", events: None };
+    let shell = Shell {
+        section: Section::Nexus,
+        namespace: None,
+        title: "Nexus endpoints",
+        events: None,
+    };
     Ok(shell.answer(&ui, &context, body).await)
 }
 
 /// What the user may not read is unknown.
 async fn pollers(ui: &Ui, target: Option<&Target>) -> Markup {
-    let Some(Target::Worker(worker)) = target else { return html! { span.muted { "external" } } };
-    let queue = super::task_queues::describe(ui, &worker.namespace, &worker.task_queue, TaskQueueType::Nexus);
+    let Some(Target::Worker(worker)) = target else {
+        return html! { span.muted { "external" } };
+    };
+    let queue = super::task_queues::describe(
+        ui,
+        &worker.namespace,
+        &worker.task_queue,
+        TaskQueueType::Nexus,
+    );
     match tokio::time::timeout(QUEUE_WITHIN, queue).await {
         Ok(Ok(queue)) if queue.pollers.is_empty() => html! { span.bad { "no worker polls" } },
         Ok(Ok(queue)) => html! { (queue.pollers.len()) " polling" },
@@ -81,7 +102,12 @@ async fn pollers(ui: &Ui, target: Option<&Target>) -> Markup {
 }
 
 async fn callers(ui: &Ui, endpoint: String) -> Markup {
-    match ask(ui.api.admin().get_nexus_callers(GetNexusCallersRequest { endpoint })).await {
+    match ask(ui
+        .api
+        .admin()
+        .get_nexus_callers(GetNexusCallersRequest { endpoint }))
+    .await
+    {
         Ok(callers) if callers.all => html! { "all namespaces" },
         Ok(callers) if callers.namespaces.is_empty() => html! { span.bad { "no namespace" } },
         Ok(callers) => html! { (callers.namespaces.join(", ")) },
@@ -91,7 +117,13 @@ async fn callers(ui: &Ui, endpoint: String) -> Markup {
 
 async fn endpoint_row(ui: &Ui, endpoint: &Endpoint) -> Markup {
     let spec = endpoint.spec.clone().unwrap_or_default();
-    let pollers = pollers(ui, spec.target.as_ref().and_then(|target| target.variant.as_ref())).await;
+    let pollers = pollers(
+        ui,
+        spec.target
+            .as_ref()
+            .and_then(|target| target.variant.as_ref()),
+    )
+    .await;
     let callers = callers(ui, spec.name.clone()).await;
     html! {
         tr {
@@ -116,7 +148,11 @@ async fn endpoint_row(ui: &Ui, endpoint: &Endpoint) -> Markup {
 
 /// The workflows that have called a run, and those that handle its operations, as far as a page of events names them.
 pub fn linked(ui: &Ui, history: &Page) -> Markup {
-    let all = history.events.iter().flat_map(|event| event.links().map(move |run| (event.group() == event.id, run)));
+    let all = history.events.iter().flat_map(|event| {
+        event
+            .links()
+            .map(move |run| (event.group() == event.id, run))
+    });
     let mut all: Vec<_> = all.take(ROWS).collect();
     all.dedup();
     html! {
@@ -147,9 +183,16 @@ struct Call<'a> {
 
 /// The tables of pending operations and of callbacks, if the run has any.
 pub fn pending(described: &DescribeWorkflowExecutionResponse) -> Markup {
-    let is_open = described.workflow_execution_info.as_ref().is_none_or(|info| info.close_time.is_none());
+    let is_open = described
+        .workflow_execution_info
+        .as_ref()
+        .is_none_or(|info| info.close_time.is_none());
     // Nobody waits any more for what a closed run has left behind.
-    let operations = described.pending_nexus_operations.iter().filter(|_| is_open).map(of_operation);
+    let operations = described
+        .pending_nexus_operations
+        .iter()
+        .filter(|_| is_open)
+        .map(of_operation);
     html! {
         (table("Pending Nexus operations", "Operation", &operations.collect::<Vec<_>>()))
         (table("Callbacks", "Callback", &described.callbacks.iter().map(of_callback).collect::<Vec<_>>()))
@@ -157,14 +200,17 @@ pub fn pending(described: &DescribeWorkflowExecutionResponse) -> Markup {
 }
 
 fn of_operation(operation: &PendingNexusOperationInfo) -> Call<'_> {
-    let what =
-        html! { b { (operation.service) "/" (operation.operation) } br; span.muted.mono { (operation.endpoint) } };
+    let what = html! { b { (operation.service) "/" (operation.operation) } br; span.muted.mono { (operation.endpoint) } };
     match &operation.cancellation_info {
         Some(cancellation) => Call {
             what,
             state: format!(
                 "Cancellation: {}",
-                enum_words(cancellation.state().as_str_name(), "NEXUS_OPERATION_CANCELLATION_STATE_").to_lowercase()
+                enum_words(
+                    cancellation.state().as_str_name(),
+                    "NEXUS_OPERATION_CANCELLATION_STATE_"
+                )
+                .to_lowercase()
             ),
             blocked_reason: &cancellation.blocked_reason,
             attempts: cancellation.attempt,
@@ -173,7 +219,10 @@ fn of_operation(operation: &PendingNexusOperationInfo) -> Call<'_> {
         },
         None => Call {
             what,
-            state: enum_words(operation.state().as_str_name(), "PENDING_NEXUS_OPERATION_STATE_"),
+            state: enum_words(
+                operation.state().as_str_name(),
+                "PENDING_NEXUS_OPERATION_STATE_",
+            ),
             blocked_reason: &operation.blocked_reason,
             attempts: operation.attempt,
             next: operation.next_attempt_schedule_time.as_ref(),
@@ -184,7 +233,11 @@ fn of_operation(operation: &PendingNexusOperationInfo) -> Call<'_> {
 
 /// Without its headers, which hold the token.
 fn of_callback(callback: &CallbackInfo) -> Call<'_> {
-    let url = match callback.callback.as_ref().and_then(|callback| callback.variant.as_ref()) {
+    let url = match callback
+        .callback
+        .as_ref()
+        .and_then(|callback| callback.variant.as_ref())
+    {
         Some(Callback::Nexus(nexus)) => nexus.url.as_str(),
         _ => "",
     };
@@ -239,7 +292,9 @@ fn row(call: &Call<'_>) -> Markup {
 
 /// A handler error often has its message only in its cause.
 fn message_of(failure: &Failure) -> &str {
-    let mut messages =
-        std::iter::successors(Some(failure), |failure| failure.cause.as_deref()).map(|it| it.message.as_str());
-    messages.find(|message| !message.is_empty()).unwrap_or("handler error")
+    let mut messages = std::iter::successors(Some(failure), |failure| failure.cause.as_deref())
+        .map(|it| it.message.as_str());
+    messages
+        .find(|message| !message.is_empty())
+        .unwrap_or("handler error")
 }

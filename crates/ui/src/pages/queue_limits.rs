@@ -20,8 +20,13 @@ use crate::rights::note;
 
 /// None for a queue that can have no limits, such as one with a reserved name.
 pub async fn read(ui: &Ui, namespace: &str, name: &str) -> Option<TaskQueueLimits> {
-    let request = GetTaskQueueLimitsRequest { namespace: namespace.into(), task_queue: name.into() };
-    ask(ui.api.admin().get_task_queue_limits(request)).await.ok()
+    let request = GetTaskQueueLimitsRequest {
+        namespace: namespace.into(),
+        task_queue: name.into(),
+    };
+    ask(ui.api.admin().get_task_queue_limits(request))
+        .await
+        .ok()
 }
 
 /// A few words for a list. Empty without a limit.
@@ -29,9 +34,15 @@ pub fn summary(limits: &TaskQueueLimits) -> String {
     let parts = [
         limits.paused.then(|| "paused".into()),
         limits.max_running.map(|most| format!("{most} at once")),
-        limits.max_running_per_key.map(|most| format!("{most} per key")),
+        limits
+            .max_running_per_key
+            .map(|most| format!("{most} per key")),
     ];
-    parts.into_iter().flatten().collect::<Vec<String>>().join(", ")
+    parts
+        .into_iter()
+        .flatten()
+        .collect::<Vec<String>>()
+        .join(", ")
 }
 
 /// What is in force, and how much of it is used.
@@ -54,7 +65,11 @@ pub fn usage(limits: &TaskQueueLimits) -> Markup {
 /// Outside of the region that is updated live, so that what is typed stays.
 pub fn form(links: &Links<'_>, context: &RequestContext, limits: &TaskQueueLimits) -> Markup {
     let lack = context.lacks("SetTaskQueueLimits", links.namespace);
-    let (action, words) = if limits.paused { ("resume", "Resume activities") } else { ("pause", "Pause activities") };
+    let (action, words) = if limits.paused {
+        ("resume", "Resume activities")
+    } else {
+        ("pause", "Pause activities")
+    };
     html! {
         section.panel.narrow #limits {
             form method="post" action={ (links.task_queue(&limits.task_queue)) "/limits" } {
@@ -99,7 +114,11 @@ pub async fn change(
     Form(fields): Form<Fields>,
 ) -> Result<Response, Problem> {
     let (namespace, task_queue) = (unsegment(namespace), unsegment(name));
-    let address = Links { base: &ui.config.public_path, namespace: &namespace }.task_queue(&task_queue);
+    let address = Links {
+        base: &ui.config.public_path,
+        namespace: &namespace,
+    }
+    .task_queue(&task_queue);
     // The page has shown whether the queue has workers.
     let mut request = SetTaskQueueLimitsRequest {
         namespace,
@@ -111,11 +130,22 @@ pub async fn change(
     };
     match fields.action.as_str() {
         "limit" => {
-            (request.clear, request.max_running, request.max_running_per_key) =
-                (true, limit(&fields.max_running)?, limit(&fields.max_running_per_key)?)
+            (
+                request.clear,
+                request.max_running,
+                request.max_running_per_key,
+            ) = (
+                true,
+                limit(&fields.max_running)?,
+                limit(&fields.max_running_per_key)?,
+            )
         }
         "pause" | "resume" => request.paused = Some(fields.action == "pause"),
-        _ => return Err(Problem::invalid("A task queue can be limited, paused and resumed here.")),
+        _ => {
+            return Err(Problem::invalid(
+                "A task queue can be limited, paused and resumed here.",
+            ));
+        }
     }
     ask(ui.api.admin().set_task_queue_limits(request)).await?;
     Ok(Redirect::to(&address).into_response())

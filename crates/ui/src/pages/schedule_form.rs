@@ -15,7 +15,9 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jiff::SignedDuration;
 use mainstay_api::temporal::common::v1::{Payloads, WorkflowType};
 use mainstay_api::temporal::enums::v1::ScheduleOverlapPolicy as Overlap;
-use mainstay_api::temporal::schedule::v1::{Schedule, ScheduleAction, ScheduleSpec, schedule_action::Action};
+use mainstay_api::temporal::schedule::v1::{
+    Schedule, ScheduleAction, ScheduleSpec, schedule_action::Action,
+};
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflow::v1::NewWorkflowExecutionInfo;
 use mainstay_api::temporal::workflowservice::v1::{
@@ -74,14 +76,25 @@ pub struct Fields {
 impl Fields {
     /// What the form of a new schedule begins with.
     fn new() -> Self {
-        Self { input: Some(String::new()), overlap: Overlap::Skip as i32, zone: "UTC".into(), ..Self::default() }
+        Self {
+            input: Some(String::new()),
+            overlap: Overlap::Skip as i32,
+            zone: "UTC".into(),
+            ..Self::default()
+        }
     }
 
     fn of(id: &str, described: &DescribeScheduleResponse) -> Self {
         let schedule = described.schedule.clone().unwrap_or_default();
-        let (spec, policies) = (schedule.spec.unwrap_or_default(), schedule.policies.unwrap_or_default());
+        let (spec, policies) = (
+            schedule.spec.unwrap_or_default(),
+            schedule.policies.unwrap_or_default(),
+        );
         let state = schedule.state.unwrap_or_default();
-        let start = schedule.action.and_then(|action| action.action).map(|Action::StartWorkflow(start)| start);
+        let start = schedule
+            .action
+            .and_then(|action| action.action)
+            .map(|Action::StartWorkflow(start)| start);
         let start = start.unwrap_or_default();
         let checked = |yes: bool| if yes { "1".to_owned() } else { String::new() };
         Self {
@@ -90,7 +103,11 @@ impl Fields {
             workflow_id: start.workflow_id,
             task_queue: start.task_queue.unwrap_or_default().name,
             input: editable(start.input.as_ref()),
-            encoded: start.input.as_ref().filter(|all| is_encoded(all)).map(input::encoded),
+            encoded: start
+                .input
+                .as_ref()
+                .filter(|all| is_encoded(all))
+                .map(input::encoded),
             times: lines(&spec).join("\n"),
             overlap: policies.overlap_policy,
             catchup: span_text(policies.catchup_window.as_ref()),
@@ -111,18 +128,30 @@ impl Fields {
         let action = schedule.action.get_or_insert_default().action.take();
         let Action::StartWorkflow(mut start) =
             action.unwrap_or_else(|| Action::StartWorkflow(NewWorkflowExecutionInfo::default()));
-        start.workflow_type = Some(WorkflowType { name: self.workflow_type.trim().to_owned() });
+        start.workflow_type = Some(WorkflowType {
+            name: self.workflow_type.trim().to_owned(),
+        });
         start.workflow_id = self.workflow_id.trim().to_owned();
         let queue = start.task_queue.get_or_insert_default();
-        *queue = TaskQueue { name: self.task_queue.trim().to_owned(), ..queue.clone() };
+        *queue = TaskQueue {
+            name: self.task_queue.trim().to_owned(),
+            ..queue.clone()
+        };
         // Browsers send line ends as CR LF.
         let text = self.input.as_ref().map(|text| text.replace("\r\n", "\n"));
         let text = text.filter(|text| editable(start.input.as_ref()).as_ref() != Some(text));
         let encoded = self.encoded.as_deref().unwrap_or_default();
         if text.is_some() || !encoded.is_empty() {
-            start.input = Input { codec, text: &text.unwrap_or_default(), encoded }.payloads()?;
+            start.input = Input {
+                codec,
+                text: &text.unwrap_or_default(),
+                encoded,
+            }
+            .payloads()?;
         }
-        schedule.action = Some(ScheduleAction { action: Some(Action::StartWorkflow(start)) });
+        schedule.action = Some(ScheduleAction {
+            action: Some(Action::StartWorkflow(start)),
+        });
         let policies = schedule.policies.get_or_insert_default();
         policies.overlap_policy = self.overlap;
         policies.catchup_window = span("Catch-up window", &self.catchup)?;
@@ -135,7 +164,11 @@ impl Fields {
 
     /// The times are replaced only if they were changed in the form, since cron cannot express all of them.
     fn set_times(&self, spec: &mut ScheduleSpec) -> Result<(), Problem> {
-        let given = self.times.lines().map(str::trim).filter(|line| !line.is_empty());
+        let given = self
+            .times
+            .lines()
+            .map(str::trim)
+            .filter(|line| !line.is_empty());
         let given: Vec<String> = given.map(str::to_owned).collect();
         if given != lines(spec) {
             spec.structured_calendar.clear();
@@ -151,7 +184,9 @@ impl Fields {
 
 /// The input as text, if the form can show it and make the same of it again.
 fn editable(input: Option<&Payloads>) -> Option<String> {
-    let payloads = input.map(|input| input.payloads.as_slice()).unwrap_or_default();
+    let payloads = input
+        .map(|input| input.payloads.as_slice())
+        .unwrap_or_default();
     match payloads {
         [] => Some(String::new()),
         [one] => match payload::of(one) {
@@ -171,24 +206,47 @@ fn is_encoded(input: &Payloads) -> bool {
 fn lines(spec: &ScheduleSpec) -> Vec<String> {
     let every = spec.interval.iter().map(|each| {
         let phase = span_text(each.phase.as_ref());
-        let phase = if phase.is_empty() { phase } else { format!("/{phase}") };
+        let phase = if phase.is_empty() {
+            phase
+        } else {
+            format!("/{phase}")
+        };
         format!("@every {}{phase}", span_text(each.interval.as_ref()))
     });
     let calendars = spec.structured_calendar.iter().map(|each| {
-        let comment = if each.comment.is_empty() { String::new() } else { format!(" # {}", each.comment) };
+        let comment = if each.comment.is_empty() {
+            String::new()
+        } else {
+            format!(" # {}", each.comment)
+        };
         cron(each) + &comment
     });
-    spec.cron_string.iter().cloned().chain(calendars).chain(every).collect()
+    spec.cron_string
+        .iter()
+        .cloned()
+        .chain(calendars)
+        .chain(every)
+        .collect()
 }
 
 /// `1h30m`; nothing for no span.
 fn span_text(duration: Option<&prost_types::Duration>) -> String {
-    let Some(duration) = duration.filter(|duration| duration.seconds != 0 || duration.nanos != 0) else {
+    let Some(duration) = duration.filter(|duration| duration.seconds != 0 || duration.nanos != 0)
+    else {
         return String::new();
     };
     let (hours, rest) = (duration.seconds / 3600, duration.seconds % 3600);
-    let parts = [(hours, "h"), (rest / 60, "m"), (rest % 60, "s"), (i64::from(duration.nanos) / 1_000_000, "ms")];
-    parts.iter().filter(|(number, _)| *number != 0).map(|(number, unit)| format!("{number}{unit}")).collect()
+    let parts = [
+        (hours, "h"),
+        (rest / 60, "m"),
+        (rest % 60, "s"),
+        (i64::from(duration.nanos) / 1_000_000, "ms"),
+    ];
+    parts
+        .iter()
+        .filter(|(number, _)| *number != 0)
+        .map(|(number, unit)| format!("{number}{unit}"))
+        .collect()
 }
 
 fn span(field: &str, text: &str) -> Result<Option<prost_types::Duration>, Problem> {
@@ -197,12 +255,19 @@ fn span(field: &str, text: &str) -> Result<Option<prost_types::Duration>, Proble
         return Ok(None);
     }
     // The form has always taken a decimal comma and more than a hundred years, which the common grammar refuses.
-    let as_before = || text.parse::<SignedDuration>().ok().filter(|span| !span.is_negative());
+    let as_before = || {
+        text.parse::<SignedDuration>()
+            .ok()
+            .filter(|span| !span.is_negative())
+    };
     let span = durations::parse(text)
         .and_then(|span| SignedDuration::try_from(span).map_err(|error| error.to_string()))
         .or_else(|why| as_before().ok_or(why))
         .map_err(|why| Problem::invalid(format!("{field}: {text:?} is not a duration: {why}.")))?;
-    Ok(Some(prost_types::Duration { seconds: span.as_secs(), nanos: span.subsec_nanos() }))
+    Ok(Some(prost_types::Duration {
+        seconds: span.as_secs(),
+        nanos: span.subsec_nanos(),
+    }))
 }
 
 /// The form as a page.
@@ -216,7 +281,11 @@ struct FormView<'a> {
 
 impl FormView<'_> {
     async fn answer(&self, fields: &Fields, problem: Option<&Problem>) -> Response {
-        let title = if self.changes.is_some() { "Edit schedule" } else { "New schedule" };
+        let title = if self.changes.is_some() {
+            "Edit schedule"
+        } else {
+            "New schedule"
+        };
         let body = html! {
             nav.crumbs aria-label="Breadcrumb" { a href=(self.links.page("schedules")) { "Schedules" }
                 @if let Some(id) = self.changes { " / " a.mono href=(self.links.schedule(id)) { (id) } } }
@@ -225,7 +294,12 @@ impl FormView<'_> {
             (self.form(fields))
         };
         let namespace = Some(self.links.namespace);
-        let shell = Shell { section: Section::Schedules, namespace, title, events: None };
+        let shell = Shell {
+            section: Section::Schedules,
+            namespace,
+            title,
+            events: None,
+        };
         let mut response = shell.answer(self.ui, self.context, body).await;
         if let Some(problem) = problem {
             *response.status_mut() = problem.status;
@@ -238,9 +312,16 @@ impl FormView<'_> {
             Some(id) => self.links.schedule(id) + "/edit",
             None => self.links.page("schedules"),
         };
-        let method = if self.changes.is_some() { "UpdateSchedule" } else { "CreateSchedule" };
+        let method = if self.changes.is_some() {
+            "UpdateSchedule"
+        } else {
+            "CreateSchedule"
+        };
         let lack = self.context.lacks(method, self.links.namespace);
-        let back = self.changes.map_or_else(|| self.links.page("schedules"), |id| self.links.schedule(id));
+        let back = self.changes.map_or_else(
+            || self.links.page("schedules"),
+            |id| self.links.schedule(id),
+        );
         html! {
             form.panel.form method="post" action=(action) {
                 (csrf_field(self.context))
@@ -257,8 +338,15 @@ impl FormView<'_> {
 }
 
 fn what(fields: &Fields, codec: &str) -> Markup {
-    let (text, encoded) = (fields.input.as_deref(), fields.encoded.as_deref().filter(|_| !codec.is_empty()));
-    let input = Input { codec, text: text.unwrap_or_default(), encoded: encoded.unwrap_or_default() };
+    let (text, encoded) = (
+        fields.input.as_deref(),
+        fields.encoded.as_deref().filter(|_| !codec.is_empty()),
+    );
+    let input = Input {
+        codec,
+        text: text.unwrap_or_default(),
+        encoded: encoded.unwrap_or_default(),
+    };
     html! {
         fieldset {
             legend { "What it starts" }
@@ -316,8 +404,21 @@ fn how(fields: &Fields) -> Markup {
     }
 }
 
-fn drawn<'a>(ui: &'a Ui, context: &'a RequestContext, namespace: &'a str, changes: Option<&'a str>) -> FormView<'a> {
-    FormView { ui, context, links: Links { base: &ui.config.public_path, namespace }, changes }
+fn drawn<'a>(
+    ui: &'a Ui,
+    context: &'a RequestContext,
+    namespace: &'a str,
+    changes: Option<&'a str>,
+) -> FormView<'a> {
+    FormView {
+        ui,
+        context,
+        links: Links {
+            base: &ui.config.public_path,
+            namespace,
+        },
+        changes,
+    }
 }
 
 /// An empty form.
@@ -326,7 +427,9 @@ pub async fn new(
     Path(Segment(namespace)): Path<Segment>,
     context: RequestContext,
 ) -> Response {
-    drawn(&ui, &context, &namespace, None).answer(&Fields::new(), None).await
+    drawn(&ui, &context, &namespace, None)
+        .answer(&Fields::new(), None)
+        .await
 }
 
 /// Makes a schedule.
@@ -361,7 +464,9 @@ pub async fn edit(
     context: RequestContext,
 ) -> Result<Response, Problem> {
     let described = describe(&ui, &namespace, &id).await?;
-    Ok(drawn(&ui, &context, &namespace, Some(&id)).answer(&Fields::of(&id, &described), None).await)
+    Ok(drawn(&ui, &context, &namespace, Some(&id))
+        .answer(&Fields::of(&id, &described), None)
+        .await)
 }
 
 /// Changes a schedule.
@@ -372,9 +477,14 @@ pub async fn change(
     Form(fields): Form<Fields>,
 ) -> Result<Response, Problem> {
     let form = drawn(&ui, &context, &namespace, Some(&id));
-    let token = URL_SAFE_NO_PAD.decode(&fields.token).map_err(|_| Problem::invalid("The form is not complete."))?;
+    let token = URL_SAFE_NO_PAD
+        .decode(&fields.token)
+        .map_err(|_| Problem::invalid("The form is not complete."))?;
     let described = describe(&ui, &namespace, &id).await?;
-    let (known, current) = (described.schedule.unwrap_or_default(), described.conflict_token);
+    let (known, current) = (
+        described.schedule.unwrap_or_default(),
+        described.conflict_token,
+    );
     let changed = async {
         // The server ignores a change that names an old version, and reports no error.
         if token != current {
@@ -398,7 +508,10 @@ pub async fn change(
 }
 
 async fn describe(ui: &Ui, namespace: &str, id: &str) -> Result<DescribeScheduleResponse, Problem> {
-    let request = DescribeScheduleRequest { namespace: namespace.to_owned(), schedule_id: id.to_owned() };
+    let request = DescribeScheduleRequest {
+        namespace: namespace.to_owned(),
+        schedule_id: id.to_owned(),
+    };
     ask(ui.api.workflows().describe_schedule(request)).await
 }
 
@@ -418,8 +531,20 @@ mod tests {
     }
 
     fn known() -> Schedule {
-        let at = |start| vec![Range { start, end: start, step: 1 }];
-        let all = |start, end| vec![Range { start, end, step: 1 }];
+        let at = |start| {
+            vec![Range {
+                start,
+                end: start,
+                step: 1,
+            }]
+        };
+        let all = |start, end| {
+            vec![Range {
+                start,
+                end,
+                step: 1,
+            }]
+        };
         let calendar = StructuredCalendarSpec {
             second: at(0),
             minute: at(30),
@@ -432,7 +557,10 @@ mod tests {
         };
         let spec = ScheduleSpec {
             structured_calendar: vec![calendar.clone()],
-            interval: vec![IntervalSpec { interval: seconds(5400), phase: seconds(900) }],
+            interval: vec![IntervalSpec {
+                interval: seconds(5400),
+                phase: seconds(900),
+            }],
             exclude_structured_calendar: vec![calendar],
             ..Default::default()
         };
@@ -442,26 +570,43 @@ mod tests {
             input: payload::typed("{\"a\": [1]}"),
             ..Default::default()
         };
-        let action = Some(ScheduleAction { action: Some(Action::StartWorkflow(start)) });
-        Schedule { spec: Some(spec), action, ..Default::default() }
+        let action = Some(ScheduleAction {
+            action: Some(Action::StartWorkflow(start)),
+        });
+        Schedule {
+            spec: Some(spec),
+            action,
+            ..Default::default()
+        }
     }
 
     fn described(schedule: Schedule) -> DescribeScheduleResponse {
-        DescribeScheduleResponse { schedule: Some(schedule), conflict_token: "v1".into(), ..Default::default() }
+        DescribeScheduleResponse {
+            schedule: Some(schedule),
+            conflict_token: "v1".into(),
+            ..Default::default()
+        }
     }
 
     #[test]
     fn times_are_lines() {
-        assert_eq!(lines(&known().spec.unwrap()), ["30 2 * * * # at night", "@every 1h30m/15m"]);
+        assert_eq!(
+            lines(&known().spec.unwrap()),
+            ["30 2 * * * # at night", "@every 1h30m/15m"]
+        );
     }
 
     #[test]
     fn a_form_that_nobody_changed_changes_nothing() {
         let before = known();
-        let after = Fields::of("s", &described(before.clone())).apply(before.clone(), "").unwrap();
+        let after = Fields::of("s", &described(before.clone()))
+            .apply(before.clone(), "")
+            .unwrap();
         let start = |schedule: &Schedule| schedule.action.clone().unwrap().action;
         assert_eq!(after.spec, before.spec);
-        let Some(Action::StartWorkflow(start)) = start(&after) else { panic!("a start") };
+        let Some(Action::StartWorkflow(start)) = start(&after) else {
+            panic!("a start")
+        };
         assert_eq!(start.input, payload::typed("{\"a\": [1]}"));
         assert!(start.header.is_some());
     }
@@ -476,21 +621,35 @@ mod tests {
         let spec = after.spec.unwrap();
         assert_eq!(spec.cron_string, ["@daily", "0 12 * * 1"]);
         assert!(spec.interval.is_empty() && spec.structured_calendar.is_empty());
-        assert_eq!(spec.exclude_structured_calendar, before.spec.unwrap().exclude_structured_calendar);
+        assert_eq!(
+            spec.exclude_structured_calendar,
+            before.spec.unwrap().exclude_structured_calendar
+        );
         assert_eq!(after.policies.unwrap().catchup_window, seconds(5400));
     }
 
     #[test]
     fn inputs_that_are_no_json_stay() {
         let mut before = known();
-        let payload = Payload { data: vec![0, 255].into(), ..Payload::default() };
-        let input = Some(Payloads { payloads: vec![payload] });
-        if let Some(Action::StartWorkflow(start)) = before.action.as_mut().and_then(|action| action.action.as_mut()) {
+        let payload = Payload {
+            data: vec![0, 255].into(),
+            ..Payload::default()
+        };
+        let input = Some(Payloads {
+            payloads: vec![payload],
+        });
+        if let Some(Action::StartWorkflow(start)) = before
+            .action
+            .as_mut()
+            .and_then(|action| action.action.as_mut())
+        {
             start.input.clone_from(&input);
         }
         let fields = Fields::of("s", &described(before.clone()));
         assert_eq!(fields.input, None);
-        let Some(Action::StartWorkflow(start)) = fields.apply(before, "").unwrap().action.unwrap().action else {
+        let Some(Action::StartWorkflow(start)) =
+            fields.apply(before, "").unwrap().action.unwrap().action
+        else {
             panic!("a start")
         };
         assert_eq!(start.input, input);
@@ -500,10 +659,24 @@ mod tests {
     fn spans_are_read_as_they_are_written() {
         for text in ["90s", "1m30s", "1h", "8760h", "1500ms"] {
             let parsed = span("x", text).unwrap();
-            assert_eq!(span("x", &span_text(parsed.as_ref())).unwrap(), parsed, "{text}");
+            assert_eq!(
+                span("x", &span_text(parsed.as_ref())).unwrap(),
+                parsed,
+                "{text}"
+            );
         }
-        for (text, hours) in [("14d", 336), ("2 weeks", 336), ("1y", 8760), ("0,5h", 0), ("1000000h", 1_000_000)] {
-            assert_eq!(span("x", text).unwrap().unwrap().seconds / 3600, hours, "{text}");
+        for (text, hours) in [
+            ("14d", 336),
+            ("2 weeks", 336),
+            ("1y", 8760),
+            ("0,5h", 0),
+            ("1000000h", 1_000_000),
+        ] {
+            assert_eq!(
+                span("x", text).unwrap().unwrap().seconds / 3600,
+                hours,
+                "{text}"
+            );
         }
         assert!(span("x", "soon").is_err() && span("x", "-1s").is_err());
     }

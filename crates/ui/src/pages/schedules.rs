@@ -10,12 +10,13 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use mainstay_api::temporal::enums::v1::ScheduleOverlapPolicy;
 use mainstay_api::temporal::schedule::v1::schedule_action::Action;
 use mainstay_api::temporal::schedule::v1::{
-    Range, ScheduleActionResult, ScheduleListEntry, SchedulePatch, ScheduleSpec, StructuredCalendarSpec,
-    TriggerImmediatelyRequest,
+    Range, ScheduleActionResult, ScheduleListEntry, SchedulePatch, ScheduleSpec,
+    StructuredCalendarSpec, TriggerImmediatelyRequest,
 };
 use mainstay_api::temporal::workflowservice::v1::{
-    DeleteScheduleRequest, DescribeScheduleRequest, DescribeScheduleResponse, ListScheduleMatchingTimesRequest,
-    ListSchedulesRequest, ListSchedulesResponse, PatchScheduleRequest,
+    DeleteScheduleRequest, DescribeScheduleRequest, DescribeScheduleResponse,
+    ListScheduleMatchingTimesRequest, ListSchedulesRequest, ListSchedulesResponse,
+    PatchScheduleRequest,
 };
 use maud::{Markup, html};
 use serde::Deserialize;
@@ -53,8 +54,13 @@ pub async fn list(
     Query(asked): Query<PageQuery>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
-    let links = Links { base: &ui.config.public_path, namespace: &namespace };
-    let token = URL_SAFE_NO_PAD.decode(&asked.token).map_err(|_| Problem::invalid("The page's URL is incomplete."))?;
+    let links = Links {
+        base: &ui.config.public_path,
+        namespace: &namespace,
+    };
+    let token = URL_SAFE_NO_PAD
+        .decode(&asked.token)
+        .map_err(|_| Problem::invalid("The page's URL is incomplete."))?;
     let request = ListSchedulesRequest {
         namespace: namespace.clone(),
         maximum_page_size: PAGE,
@@ -64,7 +70,9 @@ pub async fn list(
     let (listed, error) = match ask(ui.api.workflows().list_schedules(request)).await {
         Ok(listed) => (listed, None),
         // A filter that does not parse is corrected where it was typed.
-        Err(problem) if problem.status == StatusCode::BAD_REQUEST => (ListSchedulesResponse::default(), Some(problem)),
+        Err(problem) if problem.status == StatusCode::BAD_REQUEST => {
+            (ListSchedulesResponse::default(), Some(problem))
+        }
         Err(problem) => return Err(problem),
     };
     let lack = context.lacks("CreateSchedule", &namespace);
@@ -102,7 +110,12 @@ pub async fn list(
             }
         }
     };
-    let shell = Shell { section: Section::Schedules, namespace: Some(&namespace), title: "Schedules", events: None };
+    let shell = Shell {
+        section: Section::Schedules,
+        namespace: Some(&namespace),
+        title: "Schedules",
+        events: None,
+    };
     let mut answer = shell.answer(&ui, &context, body).await;
     if let Some(problem) = error {
         *answer.status_mut() = problem.status;
@@ -135,7 +148,9 @@ fn when(spec: Option<&ScheduleSpec>) -> Markup {
     let Some(spec) = spec else { return html! {} };
     let mut parts: Vec<String> = spec.cron_string.clone();
     parts.extend(spec.interval.iter().filter_map(|each| {
-        let phase = span_of(each.phase.as_ref()).map(|phase| format!(", shifted by {phase}")).unwrap_or_default();
+        let phase = span_of(each.phase.as_ref())
+            .map(|phase| format!(", shifted by {phase}"))
+            .unwrap_or_default();
         Some(format!("every {}{phase}", span_of(each.interval.as_ref())?))
     }));
     parts.extend(spec.structured_calendar.iter().map(calendar));
@@ -146,7 +161,11 @@ fn when(spec: Option<&ScheduleSpec>) -> Markup {
 }
 
 fn calendar(spec: &StructuredCalendarSpec) -> String {
-    if spec.comment.is_empty() { cron(spec) } else { spec.comment.clone() }
+    if spec.comment.is_empty() {
+        cron(spec)
+    } else {
+        spec.comment.clone()
+    }
 }
 
 /// A calendar as cron would write it: minute, hour, day, month, day of the week; then the year; with seconds all seven.
@@ -159,7 +178,11 @@ pub fn cron(spec: &StructuredCalendarSpec) -> String {
         all(&spec.month, 1, 12),
         all(&spec.day_of_week, 0, 6),
     ];
-    let seconds = if seconds == "0" { String::new() } else { format!("{seconds} ") };
+    let seconds = if seconds == "0" {
+        String::new()
+    } else {
+        format!("{seconds} ")
+    };
     let years = match (spec.year.is_empty(), seconds.is_empty()) {
         (true, true) => String::new(),
         _ => format!(" {}", ranges(&spec.year, "*")),
@@ -176,12 +199,23 @@ fn all(ranges: &[Range], from: i32, to: i32) -> String {
 
 fn ranges(ranges: &[Range], none: &str) -> String {
     let written = ranges.iter().map(|range| {
-        let span =
-            if range.end > range.start { format!("{}-{}", range.start, range.end) } else { range.start.to_string() };
-        if range.step > 1 { format!("{span}/{}", range.step) } else { span }
+        let span = if range.end > range.start {
+            format!("{}-{}", range.start, range.end)
+        } else {
+            range.start.to_string()
+        };
+        if range.step > 1 {
+            format!("{span}/{}", range.step)
+        } else {
+            span
+        }
     });
     let written: Vec<String> = written.collect();
-    if written.is_empty() { none.into() } else { written.join(",") }
+    if written.is_empty() {
+        none.into()
+    } else {
+        written.join(",")
+    }
 }
 
 /// One schedule.
@@ -191,13 +225,29 @@ pub async fn page(
     Query(asked): Query<PageQuery>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
-    let links = Links { base: &ui.config.public_path, namespace: &namespace };
-    let request = DescribeScheduleRequest { namespace: namespace.clone(), schedule_id: id.clone() };
+    let links = Links {
+        base: &ui.config.public_path,
+        namespace: &namespace,
+    };
+    let request = DescribeScheduleRequest {
+        namespace: namespace.clone(),
+        schedule_id: id.clone(),
+    };
     let described = ask(ui.api.workflows().describe_schedule(request)).await?;
     let next = next_times(&ui, &namespace, &id, &described).await;
-    let shown = ScheduleView { links: &links, id: &id, described: &described, context: &context };
+    let shown = ScheduleView {
+        links: &links,
+        id: &id,
+        described: &described,
+        context: &context,
+    };
     let body = shown.markup(actions::done(&asked.done), &next);
-    let shell = Shell { section: Section::Schedules, namespace: Some(&namespace), title: &id, events: None };
+    let shell = Shell {
+        section: Section::Schedules,
+        namespace: Some(&namespace),
+        title: &id,
+        events: None,
+    };
     Ok(shell.answer(&ui, &context, body).await)
 }
 
@@ -208,18 +258,37 @@ async fn next_times(
     id: &str,
     described: &DescribeScheduleResponse,
 ) -> Vec<prost_types::Timestamp> {
-    let known = described.info.clone().unwrap_or_default().future_action_times;
-    let Some(last) = known.get(9) else { return known };
-    let seconds = last.seconds.saturating_sub(known[0].seconds).max(60).saturating_mul(3).min(LOOK_AHEAD_DAYS * 86_400);
+    let known = described
+        .info
+        .clone()
+        .unwrap_or_default()
+        .future_action_times;
+    let Some(last) = known.get(9) else {
+        return known;
+    };
+    let seconds = last
+        .seconds
+        .saturating_sub(known[0].seconds)
+        .max(60)
+        .saturating_mul(3)
+        .min(LOOK_AHEAD_DAYS * 86_400);
     let request = ListScheduleMatchingTimesRequest {
         namespace: namespace.to_owned(),
         schedule_id: id.to_owned(),
         // The beginning itself does not count.
-        start_time: Some(prost_types::Timestamp { seconds: known[0].seconds.saturating_sub(1), nanos: 0 }),
-        end_time: Some(prost_types::Timestamp { seconds: last.seconds.saturating_add(seconds), nanos: 0 }),
+        start_time: Some(prost_types::Timestamp {
+            seconds: known[0].seconds.saturating_sub(1),
+            nanos: 0,
+        }),
+        end_time: Some(prost_types::Timestamp {
+            seconds: last.seconds.saturating_add(seconds),
+            nanos: 0,
+        }),
     };
     match ask(ui.api.workflows().list_schedule_matching_times(request)).await {
-        Ok(more) if more.start_time.len() > known.len() => more.start_time.into_iter().take(NEXT_MAX).collect(),
+        Ok(more) if more.start_time.len() > known.len() => {
+            more.start_time.into_iter().take(NEXT_MAX).collect()
+        }
         _ => known,
     }
 }
@@ -263,7 +332,11 @@ impl ScheduleView<'_> {
 
     fn buttons(&self, paused: bool) -> Markup {
         let lack = |method| self.context.lacks(method, self.links.namespace);
-        let [patch, update, delete] = [lack("PatchSchedule"), lack("UpdateSchedule"), lack("DeleteSchedule")];
+        let [patch, update, delete] = [
+            lack("PatchSchedule"),
+            lack("UpdateSchedule"),
+            lack("DeleteSchedule"),
+        ];
         let form = |action: &str, words: &str| {
             html! {
                 form method="post" action={ (self.links.schedule(self.id)) "/" (action) } {
@@ -356,23 +429,45 @@ pub async fn act(
     Path((namespace, id, action)): Path<(String, String, String)>,
 ) -> Result<Response, Problem> {
     let (namespace, id) = (unsegment(namespace), unsegment(id));
-    let links = Links { base: &ui.config.public_path, namespace: &namespace };
+    let links = Links {
+        base: &ui.config.public_path,
+        namespace: &namespace,
+    };
     let note = format!("by {IDENTITY}");
     let patch = match action.as_str() {
-        "pause" => SchedulePatch { pause: note, ..SchedulePatch::default() },
-        "unpause" => SchedulePatch { unpause: note, ..SchedulePatch::default() },
+        "pause" => SchedulePatch {
+            pause: note,
+            ..SchedulePatch::default()
+        },
+        "unpause" => SchedulePatch {
+            unpause: note,
+            ..SchedulePatch::default()
+        },
         "trigger" => {
             let overlap_policy = ScheduleOverlapPolicy::Unspecified as i32;
-            let trigger = TriggerImmediatelyRequest { overlap_policy, ..Default::default() };
-            SchedulePatch { trigger_immediately: Some(trigger), ..SchedulePatch::default() }
+            let trigger = TriggerImmediatelyRequest {
+                overlap_policy,
+                ..Default::default()
+            };
+            SchedulePatch {
+                trigger_immediately: Some(trigger),
+                ..SchedulePatch::default()
+            }
         }
         "delete" => {
-            let request =
-                DeleteScheduleRequest { namespace: namespace.clone(), schedule_id: id, identity: IDENTITY.into() };
+            let request = DeleteScheduleRequest {
+                namespace: namespace.clone(),
+                schedule_id: id,
+                identity: IDENTITY.into(),
+            };
             ask(ui.api.workflows().delete_schedule(request)).await?;
             return Ok(Redirect::to(&links.page("schedules")).into_response());
         }
-        _ => return Err(Problem::not_found("A schedule can be paused, unpaused, triggered and deleted.")),
+        _ => {
+            return Err(Problem::not_found(
+                "A schedule can be paused, unpaused, triggered and deleted.",
+            ));
+        }
     };
     let request = PatchScheduleRequest {
         namespace: namespace.clone(),
@@ -402,7 +497,10 @@ mod tests {
             ..Default::default()
         };
         assert_eq!(calendar(&spec), "30 8-18/2 * * 1-5");
-        let exact = StructuredCalendarSpec { second: vec![range(5, 5, 1)], ..spec };
+        let exact = StructuredCalendarSpec {
+            second: vec![range(5, 5, 1)],
+            ..spec
+        };
         assert_eq!(cron(&exact), "5 30 8-18/2 * * 1-5 *");
     }
 }

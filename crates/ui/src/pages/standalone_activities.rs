@@ -13,8 +13,9 @@ use mainstay_api::temporal::activity::v1::{ActivityExecutionInfo, ActivityExecut
 use mainstay_api::temporal::enums::v1::ActivityExecutionStatus as Status;
 use mainstay_api::temporal::failure::v1::Failure;
 use mainstay_api::temporal::workflowservice::v1::{
-    DescribeActivityExecutionRequest, DescribeActivityExecutionResponse, ListActivityExecutionsRequest,
-    RequestCancelActivityExecutionRequest, TerminateActivityExecutionRequest,
+    DescribeActivityExecutionRequest, DescribeActivityExecutionResponse,
+    ListActivityExecutionsRequest, RequestCancelActivityExecutionRequest,
+    TerminateActivityExecutionRequest,
 };
 use maud::{Markup, html};
 use serde::Deserialize;
@@ -34,7 +35,10 @@ const VIEWS: [(&str, &str); 4] = [
     ("All", ""),
     ("Running", "ExecutionStatus = 'Running'"),
     ("Stuck", super::STUCK),
-    ("Failed or timed out", "ExecutionStatus IN ('Failed', 'TimedOut', 'Terminated')"),
+    (
+        "Failed or timed out",
+        "ExecutionStatus IN ('Failed', 'TimedOut', 'Terminated')",
+    ),
 ];
 
 /// The query parameters of the list's address.
@@ -58,9 +62,13 @@ pub async fn list(
     Query(asked): Query<PageQuery>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
-    let links = Links { base: &ui.config.public_path, namespace: &namespace };
-    let token =
-        URL_SAFE_NO_PAD.decode(&asked.token).map_err(|_| Problem::invalid("The address of this page is damaged."))?;
+    let links = Links {
+        base: &ui.config.public_path,
+        namespace: &namespace,
+    };
+    let token = URL_SAFE_NO_PAD
+        .decode(&asked.token)
+        .map_err(|_| Problem::invalid("The address of this page is damaged."))?;
     let request = ListActivityExecutionsRequest {
         namespace: namespace.clone(),
         page_size: PAGE,
@@ -70,7 +78,9 @@ pub async fn list(
     let (listed, error) = match ask(ui.api.workflows().list_activity_executions(request)).await {
         Ok(listed) => (listed, None),
         // A filter that does not parse is corrected where it was typed.
-        Err(problem) if problem.status == StatusCode::BAD_REQUEST => (Default::default(), Some(problem.message)),
+        Err(problem) if problem.status == StatusCode::BAD_REQUEST => {
+            (Default::default(), Some(problem.message))
+        }
         Err(problem) => return Err(problem),
     };
     let body = html! {
@@ -96,7 +106,12 @@ pub async fn list(
             p { a href=(parameters(&[("query", &asked.query), ("token", &URL_SAFE_NO_PAD.encode(&listed.next_page_token))])) { "Older activities" } }
         }
     };
-    let shell = Shell { section: Section::Activities, namespace: Some(&namespace), title: "Activities", events: None };
+    let shell = Shell {
+        section: Section::Activities,
+        namespace: Some(&namespace),
+        title: "Activities",
+        events: None,
+    };
     Ok(shell.answer(&ui, &context, body).await)
 }
 
@@ -159,9 +174,15 @@ pub async fn page(
     context: RequestContext,
 ) -> Result<Response, Problem> {
     let (namespace, id, run_id) = plain(ids);
-    let links = Links { base: &ui.config.public_path, namespace: &namespace };
+    let links = Links {
+        base: &ui.config.public_path,
+        namespace: &namespace,
+    };
     let described = describe(&ui, (namespace.clone(), id.clone(), run_id.clone()), true).await?;
-    let (info, address) = (described.info.clone().unwrap_or_default(), links.activity(&id, &run_id));
+    let (info, address) = (
+        described.info.clone().unwrap_or_default(),
+        links.activity(&id, &run_id),
+    );
     let lack = context.lacks("TerminateActivityExecution", &namespace);
     let body = html! {
         div #activity data-region {
@@ -190,8 +211,16 @@ pub async fn page(
             (note(&[lack]))
         }
     };
-    let events = info.close_time.is_none().then(|| live::address(&format!("{address}/events"), print(&described)));
-    let shell = Shell { section: Section::Activities, namespace: Some(&namespace), title: &id, events };
+    let events = info
+        .close_time
+        .is_none()
+        .then(|| live::address(&format!("{address}/events"), print(&described)));
+    let shell = Shell {
+        section: Section::Activities,
+        namespace: Some(&namespace),
+        title: &id,
+        events,
+    };
     Ok(shell.answer(&ui, &context, body).await)
 }
 
@@ -253,20 +282,40 @@ pub async fn stop(
     Form(Stop { operation, reason }): Form<Stop>,
 ) -> Result<Response, Problem> {
     let (namespace, activity_id, run_id) = plain(ids);
-    let address = Links { base: &ui.config.public_path, namespace: &namespace }.activity(&activity_id, &run_id);
+    let address = Links {
+        base: &ui.config.public_path,
+        namespace: &namespace,
+    }
+    .activity(&activity_id, &run_id);
     let (mut api, identity, request_id) = (ui.api.workflows(), IDENTITY.to_owned(), request_id());
     match operation.as_str() {
         "cancel" => {
-            let request =
-                RequestCancelActivityExecutionRequest { namespace, activity_id, run_id, identity, request_id, reason };
+            let request = RequestCancelActivityExecutionRequest {
+                namespace,
+                activity_id,
+                run_id,
+                identity,
+                request_id,
+                reason,
+            };
             ask(api.request_cancel_activity_execution(request)).await?;
         }
         "terminate" => {
-            let request =
-                TerminateActivityExecutionRequest { namespace, activity_id, run_id, identity, request_id, reason };
+            let request = TerminateActivityExecutionRequest {
+                namespace,
+                activity_id,
+                run_id,
+                identity,
+                request_id,
+                reason,
+            };
             ask(api.terminate_activity_execution(request)).await?;
         }
-        _ => return Err(Problem::invalid("An activity can be canceled or terminated here.")),
+        _ => {
+            return Err(Problem::invalid(
+                "An activity can be canceled or terminated here.",
+            ));
+        }
     }
     Ok(Redirect::to(&address).into_response())
 }

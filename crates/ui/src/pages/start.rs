@@ -38,13 +38,24 @@ pub struct Fields {
 
 impl Fields {
     fn input<'a>(&'a self, context: &'a RequestContext) -> Input<'a> {
-        Input { codec: &context.codec, text: &self.input, encoded: &self.encoded }
+        Input {
+            codec: &context.codec,
+            text: &self.input,
+            encoded: &self.encoded,
+        }
     }
 }
 
 /// An empty form.
-pub async fn form(State(ui): State<Arc<Ui>>, Path(namespace): Path<String>, context: RequestContext) -> Response {
-    let fields = Fields { request_id: request_id(), ..Fields::default() };
+pub async fn form(
+    State(ui): State<Arc<Ui>>,
+    Path(namespace): Path<String>,
+    context: RequestContext,
+) -> Response {
+    let fields = Fields {
+        request_id: request_id(),
+        ..Fields::default()
+    };
     page(&ui, &context, &unsegment(namespace), &fields, None).await
 }
 
@@ -58,13 +69,20 @@ pub async fn start(
     if fields.request_id.is_empty() {
         fields.request_id = request_id();
     }
-    let workflow_id = Some(fields.workflow_id.trim()).filter(|id| !id.is_empty()).unwrap_or(&fields.request_id);
+    let workflow_id = Some(fields.workflow_id.trim())
+        .filter(|id| !id.is_empty())
+        .unwrap_or(&fields.request_id);
     let started = async {
         let request = StartWorkflowExecutionRequest {
             namespace: namespace.clone(),
             workflow_id: workflow_id.to_owned(),
-            workflow_type: Some(WorkflowType { name: fields.workflow_type.trim().to_owned() }),
-            task_queue: Some(TaskQueue { name: fields.task_queue.trim().to_owned(), ..TaskQueue::default() }),
+            workflow_type: Some(WorkflowType {
+                name: fields.workflow_type.trim().to_owned(),
+            }),
+            task_queue: Some(TaskQueue {
+                name: fields.task_queue.trim().to_owned(),
+                ..TaskQueue::default()
+            }),
             input: fields.input(&context).payloads()?,
             identity: IDENTITY.into(),
             request_id: fields.request_id.clone(),
@@ -74,7 +92,11 @@ pub async fn start(
     };
     match started.await {
         Ok(started) => {
-            let run = Links { base: &ui.config.public_path, namespace: &namespace }.run(workflow_id, &started.run_id);
+            let run = Links {
+                base: &ui.config.public_path,
+                namespace: &namespace,
+            }
+            .run(workflow_id, &started.run_id);
             Redirect::to(&(run + &parameters(&[("done", "start")]))).into_response()
         }
         Err(problem) => page(&ui, &context, &namespace, &fields, Some(&problem)).await,
@@ -88,7 +110,10 @@ async fn page(
     fields: &Fields,
     problem: Option<&Problem>,
 ) -> Response {
-    let links = Links { base: &ui.config.public_path, namespace };
+    let links = Links {
+        base: &ui.config.public_path,
+        namespace,
+    };
     let lack = context.lacks("StartWorkflowExecution", namespace);
     let body = html! {
         nav.crumbs aria-label="Breadcrumb" { a href=(links.workflows("")) { "Workflows" } }
@@ -107,7 +132,12 @@ async fn page(
             (note(&[lack]))
         }
     };
-    let shell = Shell { section: Section::Workflows, namespace: Some(namespace), title: TITLE, events: None };
+    let shell = Shell {
+        section: Section::Workflows,
+        namespace: Some(namespace),
+        title: TITLE,
+        events: None,
+    };
     let mut response = shell.answer(ui, context, body).await;
     if let Some(problem) = problem {
         *response.status_mut() = problem.status;

@@ -10,7 +10,8 @@ use mainstay_api::temporal::enums::v1::TaskQueueType;
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::worker::v1::WorkerListInfo;
 use mainstay_api::temporal::workflowservice::v1::{
-    DescribeTaskQueueRequest, DescribeTaskQueueResponse, ListWorkersRequest, ListWorkflowExecutionsRequest,
+    DescribeTaskQueueRequest, DescribeTaskQueueResponse, ListWorkersRequest,
+    ListWorkflowExecutionsRequest,
 };
 use maud::{Markup, html};
 use serde::Deserialize;
@@ -29,8 +30,10 @@ use crate::{Ui, live};
 const RECENT: i32 = 200;
 const QUEUES_MAX: usize = 50;
 const WORKERS_MAX: i32 = 200;
-const TYPES: [(TaskQueueType, &str); 2] =
-    [(TaskQueueType::Workflow, "Workflow tasks"), (TaskQueueType::Activity, "Activity tasks")];
+const TYPES: [(TaskQueueType, &str); 2] = [
+    (TaskQueueType::Workflow, "Workflow tasks"),
+    (TaskQueueType::Activity, "Activity tasks"),
+];
 
 /// The query parameters of the page's address.
 #[derive(Debug, Default, Deserialize)]
@@ -47,7 +50,10 @@ pub async fn describe(
 ) -> Result<DescribeTaskQueueResponse, Problem> {
     let request = DescribeTaskQueueRequest {
         namespace: namespace.to_owned(),
-        task_queue: Some(TaskQueue { name: name.to_owned(), ..TaskQueue::default() }),
+        task_queue: Some(TaskQueue {
+            name: name.to_owned(),
+            ..TaskQueue::default()
+        }),
         task_queue_type: kind as i32,
         report_stats: true,
         report_config: true,
@@ -57,10 +63,16 @@ pub async fn describe(
 }
 
 async fn workers(ui: &Ui, namespace: &str, query: String) -> Vec<WorkerListInfo> {
-    let request =
-        ListWorkersRequest { namespace: namespace.to_owned(), page_size: WORKERS_MAX, query, ..Default::default() };
+    let request = ListWorkersRequest {
+        namespace: namespace.to_owned(),
+        page_size: WORKERS_MAX,
+        query,
+        ..Default::default()
+    };
     // The page works without workers' reports, too.
-    let listed = ask(ui.api.workflows().list_workers(request)).await.unwrap_or_default();
+    let listed = ask(ui.api.workflows().list_workers(request))
+        .await
+        .unwrap_or_default();
     listed.workers
 }
 
@@ -71,18 +83,33 @@ pub async fn list(
     Query(asked): Query<PageQuery>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
-    let links = Links { base: &ui.config.public_path, namespace: &namespace };
+    let links = Links {
+        base: &ui.config.public_path,
+        namespace: &namespace,
+    };
     if !asked.name.trim().is_empty() {
         return Ok(Redirect::to(&links.task_queue(asked.name.trim())).into_response());
     }
-    let request =
-        ListWorkflowExecutionsRequest { namespace: namespace.clone(), page_size: RECENT, ..Default::default() };
+    let request = ListWorkflowExecutionsRequest {
+        namespace: namespace.clone(),
+        page_size: RECENT,
+        ..Default::default()
+    };
     let recent = ask(ui.api.workflows().list_workflow_executions(request)).await?;
     let workers = workers(&ui, &namespace, String::new()).await;
-    let mut names: BTreeSet<String> = recent.executions.into_iter().map(|row| row.task_queue).collect();
+    let mut names: BTreeSet<String> = recent
+        .executions
+        .into_iter()
+        .map(|row| row.task_queue)
+        .collect();
     names.extend(workers.iter().map(|worker| worker.task_queue.clone()));
-    let request = ListTaskQueueLimitsRequest { namespace: namespace.clone() };
-    let limited = ask(ui.api.admin().list_task_queue_limits(request)).await.unwrap_or_default().task_queues;
+    let request = ListTaskQueueLimitsRequest {
+        namespace: namespace.clone(),
+    };
+    let limited = ask(ui.api.admin().list_task_queue_limits(request))
+        .await
+        .unwrap_or_default()
+        .task_queues;
     names.extend(limited.iter().map(|limits| limits.task_queue.clone()));
     names.remove("");
     let mut rows = Vec::new();
@@ -104,11 +131,20 @@ pub async fn list(
             @if !workers.is_empty() { h2 { "Workers " small { (workers.len()) } } (workers_table(&links, &workers)) }
         }
     };
-    let shell = Shell { section: Section::TaskQueues, namespace: Some(&namespace), title: "Task queues", events: None };
+    let shell = Shell {
+        section: Section::TaskQueues,
+        namespace: Some(&namespace),
+        title: "Task queues",
+        events: None,
+    };
     Ok(shell.answer(&ui, &context, body).await)
 }
 
-type Row<'a> = (&'a String, DescribeTaskQueueResponse, DescribeTaskQueueResponse);
+type Row<'a> = (
+    &'a String,
+    DescribeTaskQueueResponse,
+    DescribeTaskQueueResponse,
+);
 
 fn queues(links: &Links<'_>, rows: &[Row<'_>], limited: &[TaskQueueLimits]) -> Markup {
     let cells = |side: &DescribeTaskQueueResponse| {
@@ -178,11 +214,17 @@ pub async fn page(
     Path((Segment(namespace), Segment(name))): Path<(Segment, Segment)>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
-    let links = Links { base: &ui.config.public_path, namespace: &namespace };
+    let links = Links {
+        base: &ui.config.public_path,
+        namespace: &namespace,
+    };
     let [(tasks, tasks_words), (activities, activities_words)] = TYPES;
     let sides = [
         (tasks_words, describe(&ui, &namespace, &name, tasks).await?),
-        (activities_words, describe(&ui, &namespace, &name, activities).await?),
+        (
+            activities_words,
+            describe(&ui, &namespace, &name, activities).await?,
+        ),
     ];
     let workers = workers(&ui, &namespace, equals("TaskQueue", &name)).await;
     let limits = queue_limits::read(&ui, &namespace, &name).await;
@@ -203,8 +245,16 @@ pub async fn page(
         @if let Some(limits) = &limits { (queue_limits::form(&links, &context, limits)) }
     };
     let seen = print(&sides[0].1, &sides[1].1, &limits.unwrap_or_default());
-    let events = Some(live::address(&format!("{}/events", links.task_queue(&name)), seen));
-    let shell = Shell { section: Section::TaskQueues, namespace: Some(&namespace), title: &name, events };
+    let events = Some(live::address(
+        &format!("{}/events", links.task_queue(&name)),
+        seen,
+    ));
+    let shell = Shell {
+        section: Section::TaskQueues,
+        namespace: Some(&namespace),
+        title: &name,
+        events,
+    };
     Ok(shell.answer(&ui, &context, body).await)
 }
 
@@ -246,9 +296,19 @@ pub async fn events(
     live::changes(&seen, move || {
         let (ui, namespace, name) = (ui.clone(), namespace.clone(), name.clone());
         async move {
-            let tasks = describe(&ui, &namespace, &name, TaskQueueType::Workflow).await.ok()?;
-            let activities = describe(&ui, &namespace, &name, TaskQueueType::Activity).await.ok()?;
-            print(&tasks, &activities, &queue_limits::read(&ui, &namespace, &name).await.unwrap_or_default())
+            let tasks = describe(&ui, &namespace, &name, TaskQueueType::Workflow)
+                .await
+                .ok()?;
+            let activities = describe(&ui, &namespace, &name, TaskQueueType::Activity)
+                .await
+                .ok()?;
+            print(
+                &tasks,
+                &activities,
+                &queue_limits::read(&ui, &namespace, &name)
+                    .await
+                    .unwrap_or_default(),
+            )
         }
     })
 }
@@ -258,5 +318,9 @@ fn print(
     activities: &DescribeTaskQueueResponse,
     limits: &TaskQueueLimits,
 ) -> live::Print {
-    Some(live::print(limits)?.rotate_left(2) ^ live::print(tasks)?.rotate_left(1) ^ live::print(activities)?)
+    Some(
+        live::print(limits)?.rotate_left(2)
+            ^ live::print(tasks)?.rotate_left(1)
+            ^ live::print(activities)?,
+    )
 }

@@ -76,7 +76,16 @@ pub struct PageQuery {
 impl PageQuery {
     /// What links and forms carry on.
     pub fn pairs(&self) -> [(&str, &str); 7] {
-        let Self { view, token, order, rows, idle, unfold, run, .. } = self;
+        let Self {
+            view,
+            token,
+            order,
+            rows,
+            idle,
+            unfold,
+            run,
+            ..
+        } = self;
         [
             ("view", view),
             ("order", order),
@@ -107,13 +116,20 @@ pub struct RunAddress {
 
 impl From<Run> for RunAddress {
     fn from((namespace, workflow_id, run_id): Run) -> Self {
-        Self { namespace: unsegment(namespace), workflow_id: unsegment(workflow_id), run_id: unsegment(run_id) }
+        Self {
+            namespace: unsegment(namespace),
+            workflow_id: unsegment(workflow_id),
+            run_id: unsegment(run_id),
+        }
     }
 }
 
 impl RunAddress {
     pub fn links<'a>(&'a self, ui: &'a Ui) -> Links<'a> {
-        Links { base: &ui.config.public_path, namespace: &self.namespace }
+        Links {
+            base: &ui.config.public_path,
+            namespace: &self.namespace,
+        }
     }
 
     pub fn address(&self, ui: &Ui) -> String {
@@ -135,7 +151,11 @@ pub async fn latest(
     Path((namespace, workflow)): Path<(String, String)>,
 ) -> Result<Redirect, Problem> {
     let mut shown = RunAddress::from((namespace, workflow, String::new()));
-    let info = shown.describe(&ui).await?.workflow_execution_info.unwrap_or_default();
+    let info = shown
+        .describe(&ui)
+        .await?
+        .workflow_execution_info
+        .unwrap_or_default();
     shown.run_id = info.execution.unwrap_or_default().run_id;
     Ok(Redirect::to(&shown.address(&ui)))
 }
@@ -147,7 +167,9 @@ pub async fn page(
     Query(asked): Query<PageQuery>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
-    let token = URL_SAFE_NO_PAD.decode(&asked.token).map_err(|_| Problem::invalid("The page's URL is incomplete."))?;
+    let token = URL_SAFE_NO_PAD
+        .decode(&asked.token)
+        .map_err(|_| Problem::invalid("The page's URL is incomplete."))?;
     let described = match shown.describe(&ui).await {
         Err(missing) if missing.status == StatusCode::NOT_FOUND => {
             return archived::page(&ui, &shown, &asked, token.into(), &context).await;
@@ -157,7 +179,12 @@ pub async fn page(
     let newest = asked.order == "new";
     let run = execution(&shown.workflow_id, &shown.run_id);
     let history = Page::read(&ui.api, &shown.namespace, run, token.into(), newest).await?;
-    let head = Head { ui: &ui, shown: &shown, described: &described, context: &context };
+    let head = Head {
+        ui: &ui,
+        shown: &shown,
+        described: &described,
+        context: &context,
+    };
     let unpolled = UnpolledQueues::of(&ui, &shown.namespace, &described).await;
     let picture = drawn(&ui, timeline(&history, &described, newest), &asked).await;
     let body = html! {
@@ -171,10 +198,18 @@ pub async fn page(
         section data-region #history { (EventList { address: &shown.address(&ui), asked: &asked, history: &history, reset: Some(context.lacks("ResetWorkflowExecution", &shown.namespace)) }.markup()) }
         (head.dialogs(&history))
     };
-    let events =
-        head.is_running().then(|| live::address(&format!("{}/events", shown.address(&ui)), unpolled.print(&described)));
-    let shell =
-        Shell { section: Section::Workflows, namespace: Some(&shown.namespace), title: &shown.workflow_id, events };
+    let events = head.is_running().then(|| {
+        live::address(
+            &format!("{}/events", shown.address(&ui)),
+            unpolled.print(&described),
+        )
+    });
+    let shell = Shell {
+        section: Section::Workflows,
+        namespace: Some(&shown.namespace),
+        title: &shown.workflow_id,
+        events,
+    };
     Ok(shell.answer(&ui, &context, body).await)
 }
 
@@ -189,13 +224,18 @@ pub async fn events(
         let (ui, shown) = (ui.clone(), shown.clone());
         async move {
             let described = shown.describe(&ui).await.ok()?;
-            UnpolledQueues::of(&ui, &shown.namespace, &described).await.print(&described)
+            UnpolledQueues::of(&ui, &shown.namespace, &described)
+                .await
+                .print(&described)
         }
     })
 }
 
 /// The whole history as proto JSON, as `temporal workflow show -o json` writes it and replayers read it.
-pub async fn download(State(ui): State<Arc<Ui>>, Path(shown): Path<RunAddress>) -> Result<Response, Problem> {
+pub async fn download(
+    State(ui): State<Arc<Ui>>,
+    Path(shown): Path<RunAddress>,
+) -> Result<Response, Problem> {
     let mut text = String::from("{\"events\":[");
     let (mut token, mut first) = (Bytes::new(), true);
     loop {
@@ -212,17 +252,35 @@ pub async fn download(State(ui): State<Arc<Ui>>, Path(shown): Path<RunAddress>) 
         token = page.next;
     }
     text += "\n]}\n";
-    let headers = [(CONTENT_TYPE, "application/json"), (CONTENT_DISPOSITION, "attachment; filename=\"history.json\"")];
+    let headers = [
+        (CONTENT_TYPE, "application/json"),
+        (CONTENT_DISPOSITION, "attachment; filename=\"history.json\""),
+    ];
     Ok((headers, Body::from(text)).into_response())
 }
 
-fn timeline(history: &Page, described: &DescribeWorkflowExecutionResponse, newest: bool) -> Timeline {
-    let info = described.workflow_execution_info.clone().unwrap_or_default();
+fn timeline(
+    history: &Page,
+    described: &DescribeWorkflowExecutionResponse,
+    newest: bool,
+) -> Timeline {
+    let info = described
+        .workflow_execution_info
+        .clone()
+        .unwrap_or_default();
     // A page in the middle ends with its last event; the last one with the run, or now.
-    let last = if newest { history.events.first() } else { history.events.last() };
+    let last = if newest {
+        history.events.first()
+    } else {
+        history.events.last()
+    };
     let is_whole = history.next.is_empty() || newest;
     let closed = info.close_time.as_ref().map_or_else(format::now, nanos);
-    let until = if is_whole { closed } else { last.map_or(closed, |event| event.at) };
+    let until = if is_whole {
+        closed
+    } else {
+        last.map_or(closed, |event| event.at)
+    };
     let mut events = history.events.clone();
     events.sort_by_key(|event| event.id);
     Timeline::of(&events, &described.pending_activities, until)
@@ -230,7 +288,10 @@ fn timeline(history: &Page, described: &DescribeWorkflowExecutionResponse, newes
 
 async fn drawn(ui: &Ui, mut picture: Timeline, asked: &PageQuery) -> Markup {
     picture.unfold(&ui.api, asked).await;
-    let place = Place { base: Some(&ui.config.public_path), events: "" };
+    let place = Place {
+        base: Some(&ui.config.public_path),
+        events: "",
+    };
     html! { section #timeline { (timeline::filter(asked)) div data-region #picture { (picture.markup(asked, place)) } } }
 }
 
@@ -257,7 +318,10 @@ fn pending(head: &Head<'_>) -> Markup {
 
 fn pending_row(activity: &PendingActivityInfo, links: &Markup) -> Markup {
     let state = format::enum_words(activity.state().as_str_name(), "PENDING_ACTIVITY_STATE_");
-    let next = activity.next_attempt_schedule_time.as_ref().or(activity.scheduled_time.as_ref());
+    let next = activity
+        .next_attempt_schedule_time
+        .as_ref()
+        .or(activity.scheduled_time.as_ref());
     let most = match activity.maximum_attempts {
         0 => String::new(),
         most => format!(" of {most}"),
@@ -302,5 +366,8 @@ fn pending_row(activity: &PendingActivityInfo, links: &Markup) -> Markup {
 
 /// Whether a status means that the run goes on.
 pub fn is_open(status: WorkflowExecutionStatus) -> bool {
-    matches!(status, WorkflowExecutionStatus::Running | WorkflowExecutionStatus::Paused)
+    matches!(
+        status,
+        WorkflowExecutionStatus::Running | WorkflowExecutionStatus::Paused
+    )
 }

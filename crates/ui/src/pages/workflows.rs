@@ -15,7 +15,9 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use mainstay_api::temporal::operatorservice::v1::ListSearchAttributesRequest;
 use mainstay_api::temporal::workflow::v1::WorkflowExecutionInfo;
-use mainstay_api::temporal::workflowservice::v1::{CountWorkflowExecutionsRequest, ListWorkflowExecutionsRequest};
+use mainstay_api::temporal::workflowservice::v1::{
+    CountWorkflowExecutionsRequest, ListWorkflowExecutionsRequest,
+};
 use maud::{Markup, html};
 use serde::Deserialize;
 
@@ -41,7 +43,10 @@ const VIEWS: [(&str, &str); 6] = [
     ("All", ""),
     ("Running", "ExecutionStatus = 'Running'"),
     ("Stuck on an activity", super::STUCK),
-    ("Failed or timed out", "ExecutionStatus IN ('Failed', 'TimedOut', 'Terminated')"),
+    (
+        "Failed or timed out",
+        "ExecutionStatus IN ('Failed', 'TimedOut', 'Terminated')",
+    ),
     ("Without a parent", "ParentWorkflowId IS NULL"),
     ("Started by schedules", "TemporalScheduledById IS NOT NULL"),
 ];
@@ -65,13 +70,23 @@ pub struct PageQuery {
 impl PageQuery {
     /// The filter with what was clicked, if something was.
     fn clicked(&self) -> Option<String> {
-        let clicks = [(STATUS_FIELD, &self.status), ("WorkflowType", &self.r#type), ("TaskQueue", &self.queue)];
-        let mut clicks = clicks.into_iter().filter_map(|(field, value)| Some((field, value.as_ref()?))).peekable();
+        let clicks = [
+            (STATUS_FIELD, &self.status),
+            ("WorkflowType", &self.r#type),
+            ("TaskQueue", &self.queue),
+        ];
+        let mut clicks = clicks
+            .into_iter()
+            .filter_map(|(field, value)| Some((field, value.as_ref()?)))
+            .peekable();
         clicks.peek()?;
-        Some(clicks.fold(self.query.clone(), |filter, (field, value)| match value.as_str() {
-            "" => query::without(&filter, field),
-            value => query::with(&filter, field, value),
-        }))
+        Some(clicks.fold(
+            self.query.clone(),
+            |filter, (field, value)| match value.as_str() {
+                "" => query::without(&filter, field),
+                value => query::with(&filter, field, value),
+            },
+        ))
     }
 }
 
@@ -87,24 +102,46 @@ pub struct Rows {
 /// The columns that sort: name in the address, in the query language, and what to compare.
 type Key = fn(&WorkflowExecutionInfo) -> (i64, String);
 const COLUMNS: [(&str, &str, Key); 6] = [
-    ("status", STATUS_FIELD, |row| (i64::from(row.status), String::new())),
-    ("id", "WorkflowId", |row| (0, row.execution.clone().unwrap_or_default().workflow_id)),
-    ("type", "WorkflowType", |row| (0, row.r#type.clone().unwrap_or_default().name)),
+    ("status", STATUS_FIELD, |row| {
+        (i64::from(row.status), String::new())
+    }),
+    ("id", "WorkflowId", |row| {
+        (0, row.execution.clone().unwrap_or_default().workflow_id)
+    }),
+    ("type", "WorkflowType", |row| {
+        (0, row.r#type.clone().unwrap_or_default().name)
+    }),
     ("queue", "TaskQueue", |row| (0, row.task_queue.clone())),
-    ("start", "StartTime", |row| (row.start_time.as_ref().map_or(0, nanos), String::new())),
-    ("took", "ExecutionDuration", |row| (took(row).0, String::new())),
+    ("start", "StartTime", |row| {
+        (row.start_time.as_ref().map_or(0, nanos), String::new())
+    }),
+    ("took", "ExecutionDuration", |row| {
+        (took(row).0, String::new())
+    }),
 ];
 
 /// How long a run has taken so far, and whether it is closed.
 fn took(row: &WorkflowExecutionInfo) -> (i64, bool) {
-    let begun = row.execution_time.as_ref().or(row.start_time.as_ref()).map_or(0, nanos);
+    let begun = row
+        .execution_time
+        .as_ref()
+        .or(row.start_time.as_ref())
+        .map_or(0, nanos);
     let ended = row.close_time.as_ref().map(nanos);
-    (ended.unwrap_or_else(format::now).saturating_sub(begun).max(0), ended.is_some())
+    (
+        ended
+            .unwrap_or_else(format::now)
+            .saturating_sub(begun)
+            .max(0),
+        ended.is_some(),
+    )
 }
 
 /// Lists a page.
 pub async fn list(ui: &Ui, namespace: &str, asked: &PageQuery, size: i32) -> Result<Rows, Problem> {
-    let token = URL_SAFE_NO_PAD.decode(&asked.token).map_err(|_| Problem::invalid("The page's URL is incomplete."))?;
+    let token = URL_SAFE_NO_PAD
+        .decode(&asked.token)
+        .map_err(|_| Problem::invalid("The page's URL is incomplete."))?;
     let request = |query: String| ListWorkflowExecutionsRequest {
         namespace: namespace.to_owned(),
         page_size: size,
@@ -119,11 +156,24 @@ pub async fn list(ui: &Ui, namespace: &str, asked: &PageQuery, size: i32) -> Res
     if let Some((_, field, ..)) = column {
         let direction = if descends { "DESC" } else { "ASC" };
         let ordered = format!("{} ORDER BY {field} {direction}", asked.query);
-        if let Ok(page) = ask(ui.api.workflows().list_workflow_executions(request(ordered))).await {
-            return Ok(Rows { rows: page.executions, next: page.next_page_token, sorted_here: false });
+        if let Ok(page) = ask(ui
+            .api
+            .workflows()
+            .list_workflow_executions(request(ordered)))
+        .await
+        {
+            return Ok(Rows {
+                rows: page.executions,
+                next: page.next_page_token,
+                sorted_here: false,
+            });
         }
     }
-    let page = ask(ui.api.workflows().list_workflow_executions(request(asked.query.clone()))).await?;
+    let page = ask(ui
+        .api
+        .workflows()
+        .list_workflow_executions(request(asked.query.clone())))
+    .await?;
     let mut rows = page.executions;
     if let Some((.., key)) = column {
         rows.sort_by_cached_key(key);
@@ -131,13 +181,23 @@ pub async fn list(ui: &Ui, namespace: &str, asked: &PageQuery, size: i32) -> Res
             rows.reverse();
         }
     }
-    Ok(Rows { rows, next: page.next_page_token, sorted_here: column.is_some() })
+    Ok(Rows {
+        rows,
+        next: page.next_page_token,
+        sorted_here: column.is_some(),
+    })
 }
 
 /// How many rows there are of each status, whatever status the filter asks for.
 async fn counts_of(ui: &Ui, namespace: &str, filter: &str) -> Result<Vec<(String, i64)>, Problem> {
-    let query = format!("{} GROUP BY {STATUS_FIELD}", query::without(filter, STATUS_FIELD));
-    let request = CountWorkflowExecutionsRequest { namespace: namespace.to_owned(), query: query.trim().to_owned() };
+    let query = format!(
+        "{} GROUP BY {STATUS_FIELD}",
+        query::without(filter, STATUS_FIELD)
+    );
+    let request = CountWorkflowExecutionsRequest {
+        namespace: namespace.to_owned(),
+        query: query.trim().to_owned(),
+    };
     let counted = ask(ui.api.workflows().count_workflow_executions(request)).await?;
     let named = counted.groups.into_iter().filter_map(|group| {
         let name: String = serde_json::from_slice(&group.group_values.first()?.data).ok()?;
@@ -155,7 +215,10 @@ pub async fn page(
     headers: HeaderMap,
     context: RequestContext,
 ) -> Result<Response, Problem> {
-    let links = Links { base: &ui.config.public_path, namespace: &namespace };
+    let links = Links {
+        base: &ui.config.public_path,
+        namespace: &namespace,
+    };
     let columns = Columns::of(&given, &headers)?;
     if let Some(filter) = asked.clicked() {
         let address = columns.address(&links, &[("query", &filter), ("sort", &asked.sort)]);
@@ -166,12 +229,19 @@ pub async fn page(
     let (rows, error) = match rows {
         Ok(rows) => (rows, None),
         // A filter that does not parse is corrected where it was typed.
-        Err(problem) if problem.status == axum::http::StatusCode::BAD_REQUEST => (Rows::default(), Some(problem)),
+        Err(problem) if problem.status == axum::http::StatusCode::BAD_REQUEST => {
+            (Rows::default(), Some(problem))
+        }
         Err(problem) => return Err(problem),
     };
     let (custom, system) = attributes(&ui, &namespace).await;
     let words = [custom.as_slice(), system.as_slice()].concat().join(" ");
-    let view = View { links: &links, asked: &asked, columns: &columns, words: &words };
+    let view = View {
+        links: &links,
+        asked: &asked,
+        columns: &columns,
+        words: &words,
+    };
     let lack = context.lacks("StartWorkflowExecution", &namespace);
     let body = html! {
         div.head {
@@ -189,9 +259,17 @@ pub async fn page(
         }
         (columns.dialog(&links, &custom, &[("query", &asked.query), ("sort", &asked.sort)]))
     };
-    let events = links.page("events") + &parameters(&[("query", &asked.query), ("token", &asked.token)]);
-    let events = error.is_none().then(|| live::address(&events, print(&rows.rows)));
-    let shell = Shell { section: Section::Workflows, namespace: Some(&namespace), title: "Recent workflows", events };
+    let events =
+        links.page("events") + &parameters(&[("query", &asked.query), ("token", &asked.token)]);
+    let events = error
+        .is_none()
+        .then(|| live::address(&events, print(&rows.rows)));
+    let shell = Shell {
+        section: Section::Workflows,
+        namespace: Some(&namespace),
+        title: "Recent workflows",
+        events,
+    };
     let mut answer = shell.answer(&ui, &context, body).await;
     if let Some(problem) = error {
         *answer.status_mut() = problem.status;
@@ -201,9 +279,16 @@ pub async fn page(
 
 /// The names of a namespace's custom and system attributes; empty if they cannot be read, since the page works without them.
 async fn attributes(ui: &Ui, namespace: &str) -> (Vec<String>, Vec<String>) {
-    let request = ListSearchAttributesRequest { namespace: namespace.to_owned() };
-    let listed = ask(ui.api.operator().list_search_attributes(request)).await.unwrap_or_default();
-    (listed.custom_attributes.into_keys().collect(), listed.system_attributes.into_keys().collect())
+    let request = ListSearchAttributesRequest {
+        namespace: namespace.to_owned(),
+    };
+    let listed = ask(ui.api.operator().list_search_attributes(request))
+        .await
+        .unwrap_or_default();
+    (
+        listed.custom_attributes.into_keys().collect(),
+        listed.system_attributes.into_keys().collect(),
+    )
 }
 
 /// The chips alone, for a page that came without numbers.
@@ -212,9 +297,18 @@ pub async fn counts(
     Path(Segment(namespace)): Path<Segment>,
     Query(asked): Query<PageQuery>,
 ) -> Result<Markup, Problem> {
-    let links = Links { base: &ui.config.public_path, namespace: &namespace };
+    let links = Links {
+        base: &ui.config.public_path,
+        namespace: &namespace,
+    };
     let counts = counts_of(&ui, &namespace, &asked.query).await?;
-    Ok(View { links: &links, asked: &asked, columns: &Columns::default(), words: "" }.chips(Some(&counts)))
+    Ok(View {
+        links: &links,
+        asked: &asked,
+        columns: &Columns::default(),
+        words: "",
+    }
+    .chips(Some(&counts)))
 }
 
 /// The event stream that tells the browser when the list changes.
@@ -224,20 +318,35 @@ pub async fn events(
     Query(asked): Query<PageQuery>,
     Query(seen): Query<live::StreamQuery>,
 ) -> Response {
-    let token: Bytes = URL_SAFE_NO_PAD.decode(&asked.token).unwrap_or_default().into();
+    let token: Bytes = URL_SAFE_NO_PAD
+        .decode(&asked.token)
+        .unwrap_or_default()
+        .into();
     live::changes(&seen, move || {
         let (ui, token) = (ui.clone(), token.clone());
         let (namespace, query) = (namespace.clone(), asked.query.clone());
         async move {
-            let request = ListWorkflowExecutionsRequest { namespace, page_size: PAGE, next_page_token: token, query };
-            print(&ask(ui.api.workflows().list_workflow_executions(request)).await.ok()?.executions)
+            let request = ListWorkflowExecutionsRequest {
+                namespace,
+                page_size: PAGE,
+                next_page_token: token,
+                query,
+            };
+            print(
+                &ask(ui.api.workflows().list_workflow_executions(request))
+                    .await
+                    .ok()?
+                    .executions,
+            )
         }
     })
 }
 
 /// A hash of the rows that does not depend on their order.
 fn print(rows: &[WorkflowExecutionInfo]) -> live::Print {
-    rows.iter().map(live::print).try_fold(0, |all: u64, one| Some(all.wrapping_add(one?)))
+    rows.iter()
+        .map(live::print)
+        .try_fold(0, |all: u64, one| Some(all.wrapping_add(one?)))
 }
 
 /// Everything that the list's markup is made from.
@@ -252,7 +361,9 @@ struct View<'a> {
 impl View<'_> {
     fn filter(&self, error: Option<&Problem>) -> Markup {
         let query = &self.asked.query;
-        let export = |format| self.links.page("export") + &parameters(&[("format", format), ("query", query)]);
+        let export = |format| {
+            self.links.page("export") + &parameters(&[("format", format), ("query", query)])
+        };
         html! {
             form.filter #filter method="get" action=(self.links.page("workflows")) role="search" {
                 label.sr for="query" { "Filter" }
@@ -357,13 +468,19 @@ impl View<'_> {
             (_, true) => Some("descending"),
             _ => None,
         };
-        let address = self.columns.address(self.links, &[("query", &self.asked.query), ("sort", &next)]);
+        let address = self
+            .columns
+            .address(self.links, &[("query", &self.asked.query), ("sort", &next)]);
         html! { th scope="col" class={ "c-" (name) } aria-sort=[order] { a href=(address) { (words) } } }
     }
 
     fn row(&self, row: &WorkflowExecutionInfo) -> Markup {
         let execution = row.execution.clone().unwrap_or_default();
-        let kind = row.r#type.as_ref().map(|kind| kind.name.as_str()).unwrap_or_default();
+        let kind = row
+            .r#type
+            .as_ref()
+            .map(|kind| kind.name.as_str())
+            .unwrap_or_default();
         let (took, is_over) = took(row);
         let shows = |name: &str| self.columns.shows(name);
         html! {
@@ -398,7 +515,11 @@ impl View<'_> {
 
     fn pager(&self, rows: &Rows) -> Markup {
         let to = |token: &str| {
-            let pairs = [("query", self.asked.query.as_str()), ("sort", &self.asked.sort), ("token", token)];
+            let pairs = [
+                ("query", self.asked.query.as_str()),
+                ("sort", &self.asked.sort),
+                ("token", token),
+            ];
             self.columns.address(self.links, &pairs)
         };
         html! {
@@ -423,11 +544,16 @@ fn place(message: &str, filter: &str) -> Option<usize> {
     if !filter.is_ascii() || filter.len() > LINE_MAX || filter.contains('\n') {
         return None;
     }
-    let word = rest.split_once("near '").and_then(|(_, word)| word.strip_suffix('\'')).unwrap_or_default();
+    let word = rest
+        .split_once("near '")
+        .and_then(|(_, word)| word.strip_suffix('\''))
+        .unwrap_or_default();
     let word = word.to_ascii_lowercase();
     let lower = filter.to_ascii_lowercase();
     let found = lower.match_indices(&word).map(|(at, _)| at);
-    let nearest = found.filter(|_| !word.is_empty()).min_by_key(|at| end.abs_diff(at + word.len()));
+    let nearest = found
+        .filter(|_| !word.is_empty())
+        .min_by_key(|at| end.abs_diff(at + word.len()));
     Some(nearest.unwrap_or_else(|| end.saturating_sub(2).min(filter.len())))
 }
 
@@ -438,10 +564,19 @@ mod tests {
     #[test]
     fn an_error_points_at_its_word() {
         let place = |position: &str, filter: &str| {
-            place(&format!("malformed SQL query: syntax error at position {position}"), filter)
+            place(
+                &format!("malformed SQL query: syntax error at position {position}"),
+                filter,
+            )
         };
-        assert_eq!(place("51 near 'xor'", "CustomIntField = 1 XOR CustomIntField = 2"), Some(19));
-        assert_eq!(place("54 near 'xor'", "WorkflowType = 'Order' XOR a"), Some(23));
+        assert_eq!(
+            place("51 near 'xor'", "CustomIntField = 1 XOR CustomIntField = 2"),
+            Some(19)
+        );
+        assert_eq!(
+            place("54 near 'xor'", "WorkflowType = 'Order' XOR a"),
+            Some(23)
+        );
         assert_eq!(place("46", "CustomIntField == 1"), Some(16));
         assert_eq!(place("3", "A"), None);
         assert_eq!(super::place("something else", "A"), None);
@@ -454,8 +589,14 @@ mod tests {
             status: Some("Running".into()),
             ..PageQuery::default()
         };
-        assert_eq!(asked.clicked().as_deref(), Some("ExecutionStatus = 'Running'"));
-        let all = PageQuery { status: Some(String::new()), ..asked.clone() };
+        assert_eq!(
+            asked.clicked().as_deref(),
+            Some("ExecutionStatus = 'Running'")
+        );
+        let all = PageQuery {
+            status: Some(String::new()),
+            ..asked.clone()
+        };
         assert_eq!(all.clicked().as_deref(), Some(""));
         assert_eq!(PageQuery::default().clicked(), None);
     }

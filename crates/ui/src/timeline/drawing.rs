@@ -49,17 +49,32 @@ pub fn filter(asked: &PageQuery) -> Markup {
 }
 
 fn address(asked: &PageQuery) -> String {
-    format!("?{}#timeline", parameters(&asked.pairs()).trim_start_matches('?'))
+    format!(
+        "?{}#timeline",
+        parameters(&asked.pairs()).trim_start_matches('?')
+    )
 }
 
 impl Row {
     fn matches(&self, filter: &str) -> bool {
-        let is_bad =
-            self.spans.iter().any(|it| it.bad || it.phase == Phase::Backoff) || self.marks.iter().any(|it| it.bad);
-        let states = [(is_bad, "failed"), (self.spans.iter().any(|it| it.to.is_none()), "pending")];
-        let summary = self.summary.as_ref().map(|it| it.line()).unwrap_or_default();
+        let is_bad = self
+            .spans
+            .iter()
+            .any(|it| it.bad || it.phase == Phase::Backoff)
+            || self.marks.iter().any(|it| it.bad);
+        let states = [
+            (is_bad, "failed"),
+            (self.spans.iter().any(|it| it.to.is_none()), "pending"),
+        ];
+        let summary = self
+            .summary
+            .as_ref()
+            .map(|it| it.line())
+            .unwrap_or_default();
         let marks = self.marks.iter().map(|mark| mark.title.as_str());
-        let mut texts = [self.kind, &self.label, &self.note, &summary].into_iter().chain(marks);
+        let mut texts = [self.kind, &self.label, &self.note, &summary]
+            .into_iter()
+            .chain(marks);
         states.contains(&(true, filter)) || texts.any(|text| text.to_lowercase().contains(filter))
     }
 }
@@ -68,11 +83,23 @@ impl Timeline {
     /// The picture.
     pub fn markup(&self, asked: &PageQuery, place: Place<'_>) -> Markup {
         let filter = asked.rows.trim().to_lowercase();
-        let rows: Vec<&Row> = self.rows.iter().filter(|row| row.matches(&filter)).collect();
-        let mut drawing = Drawing { scale: self.scale(), asked, place };
+        let rows: Vec<&Row> = self
+            .rows
+            .iter()
+            .filter(|row| row.matches(&filter))
+            .collect();
+        let mut drawing = Drawing {
+            scale: self.scale(),
+            asked,
+            place,
+        };
         let (has_idle_time, is_folded) = (!drawing.scale.folds.is_empty(), asked.idle.is_empty());
         drawing.scale.folds.retain(|_| is_folded);
-        let (idle, switch) = if is_folded { ("show", "Show idle time to scale") } else { ("", "Fold idle time") };
+        let (idle, switch) = if is_folded {
+            ("show", "Show idle time to scale")
+        } else {
+            ("", "Fold idle time")
+        };
         html! {
             table.timeline {
                 caption.sr { "What ran when. Each row also has a text description." }
@@ -93,10 +120,22 @@ impl Timeline {
     fn scale(&self) -> Scale {
         let mut busy = Vec::new();
         for row in &self.rows {
-            busy.extend(row.marks.iter().chain(&row.faults).map(|mark| mark.at..mark.at));
+            busy.extend(
+                row.marks
+                    .iter()
+                    .chain(&row.faults)
+                    .map(|mark| mark.at..mark.at),
+            );
             for part in &row.spans {
                 let end = part.to.unwrap_or(self.to);
-                busy.extend([part.from..if part.phase == Phase::Worker { end } else { part.from }, end..end]);
+                busy.extend([
+                    part.from..if part.phase == Phase::Worker {
+                        end
+                    } else {
+                        part.from
+                    },
+                    end..end,
+                ]);
             }
         }
         Scale::of(self.from..self.to, busy)
@@ -121,8 +160,17 @@ impl Drawing<'_> {
     fn toggle(&self, run_id: &str, row: &Row) -> Markup {
         let is_open = self.asked.unfolded().any(|it| it == run_id);
         let others = self.asked.unfolded().filter(|it| *it != run_id);
-        let unfold = (!is_open).then_some(run_id).into_iter().chain(others).collect::<Vec<_>>().join(".");
-        let (verb, sign) = if is_open { ("Fold ", "▾") } else { ("Unfold ", "▸") };
+        let unfold = (!is_open)
+            .then_some(run_id)
+            .into_iter()
+            .chain(others)
+            .collect::<Vec<_>>()
+            .join(".");
+        let (verb, sign) = if is_open {
+            ("Fold ", "▾")
+        } else {
+            ("Unfold ", "▸")
+        };
         html! { a.icon.unfold href=(address(&PageQuery { unfold, ..self.asked.clone() })) aria-label={ (verb) (row.label) } { (sign) } }
     }
 
@@ -213,7 +261,11 @@ impl Drawing<'_> {
                 )
             })
             .collect();
-        if parts.is_empty() { format!("{} times", row.marks.len()) } else { parts.join("; ") }
+        if parts.is_empty() {
+            format!("{} times", row.marks.len())
+        } else {
+            parts.join("; ")
+        }
     }
 
     fn x(&self, at: i64) -> String {

@@ -21,20 +21,32 @@ impl Scale {
     pub fn of(whole: Range<i64>, mut busy: Vec<Range<i64>>) -> Self {
         busy.sort_by_key(|range| range.start);
         let (mut folds, mut reached) = (Vec::new(), whole.start);
-        for range in busy.into_iter().chain(std::iter::once(whole.end..whole.end)) {
-            folds.extend(Some(reached..range.start.min(whole.end)).filter(|gap| length(gap) >= IDLE_MIN_NS));
+        for range in busy
+            .into_iter()
+            .chain(std::iter::once(whole.end..whole.end))
+        {
+            folds.extend(
+                Some(reached..range.start.min(whole.end)).filter(|gap| length(gap) >= IDLE_MIN_NS),
+            );
             reached = reached.max(range.end);
         }
         let rest = |folds: &[Range<i64>]| length(&whole) - folds.iter().map(length).sum::<i64>();
         let active = rest(&folds);
         folds.retain(|gap| length(gap) > active);
         let fold_width = (rest(&folds) / FOLDS_PER_REST.max(folds.len() as i64)).max(1);
-        Self { whole, folds, fold_width }
+        Self {
+            whole,
+            folds,
+            fold_width,
+        }
     }
 
     fn offset(&self, at: i64) -> f64 {
         let begun = self.folds.iter().take_while(|fold| fold.start < at);
-        (at - self.whole.start - begun.map(|fold| length(fold) - self.fold_width).sum::<i64>()) as f64
+        (at - self.whole.start
+            - begun
+                .map(|fold| length(fold) - self.fold_width)
+                .sum::<i64>()) as f64
     }
 
     /// In percent. No moment lies inside a fold.
@@ -45,8 +57,11 @@ impl Scale {
     /// The time since the beginning at a share. Inside a fold it is that of its end.
     pub fn elapsed(&self, share: f64) -> i64 {
         let offset = self.offset(self.whole.end) * share / 100.0;
-        let before =
-            self.folds.iter().rfind(|fold| self.offset(fold.start) < offset).map_or(self.whole.start, |it| it.end);
+        let before = self
+            .folds
+            .iter()
+            .rfind(|fold| self.offset(fold.start) < offset)
+            .map_or(self.whole.start, |it| it.end);
         (before - self.whole.start).saturating_add((offset - self.offset(before)).max(0.0) as i64)
     }
 }
@@ -65,8 +80,18 @@ mod tests {
     fn scale_folds_waits_but_not_work() {
         let end = 1_000 * SECOND;
         let scale = Scale::of(0..end, vec![0..4 * SECOND, 996 * SECOND..end]);
-        assert_eq!([4, 996].map(|at| scale.share(at * SECOND).round()), [44.0, 56.0]);
-        assert_eq!([0.0, 50.0, 100.0].map(|share| scale.elapsed(share) / SECOND), [0, 996, 1_000]);
-        assert!(Scale::of(0..end, vec![0..900 * SECOND, 996 * SECOND..end]).folds.is_empty());
+        assert_eq!(
+            [4, 996].map(|at| scale.share(at * SECOND).round()),
+            [44.0, 56.0]
+        );
+        assert_eq!(
+            [0.0, 50.0, 100.0].map(|share| scale.elapsed(share) / SECOND),
+            [0, 996, 1_000]
+        );
+        assert!(
+            Scale::of(0..end, vec![0..900 * SECOND, 996 * SECOND..end])
+                .folds
+                .is_empty()
+        );
     }
 }

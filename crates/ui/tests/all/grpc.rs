@@ -8,7 +8,9 @@ use tonic::{Request, Response, Status};
 
 struct Handler<F>(F);
 
-impl<Q, A, F: FnMut(Request<Q>) -> R, R: Future<Output = Result<Response<A>, Status>>> UnaryService<Q> for Handler<F> {
+impl<Q, A, F: FnMut(Request<Q>) -> R, R: Future<Output = Result<Response<A>, Status>>>
+    UnaryService<Q> for Handler<F>
+{
     type Response = A;
     type Future = R;
 
@@ -25,7 +27,9 @@ pub async fn unary<
     request: http::Request<Body>,
     handler: impl FnMut(Request<Q>) -> R,
 ) -> http::Response<Body> {
-    Grpc::new(Codec::default()).unary(Handler(handler), request).await
+    Grpc::new(Codec::default())
+        .unary(Handler(handler), request)
+        .await
 }
 
 /// Answers a request by the method of `$fake` that has its name, or with UNIMPLEMENTED.

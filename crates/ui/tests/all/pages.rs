@@ -7,10 +7,14 @@ use axum::body::{Body, to_bytes};
 use axum::http::{Request, Response, StatusCode, header};
 use bytes::Bytes;
 use mainstay_api::RawHistory;
-use mainstay_api::temporal::common::v1::{ActivityType, Memo, Payload, Payloads, WorkflowExecution, WorkflowType};
+use mainstay_api::temporal::common::v1::{
+    ActivityType, Memo, Payload, Payloads, WorkflowExecution, WorkflowType,
+};
 use mainstay_api::temporal::enums::v1::{EventType, WorkflowExecutionStatus};
 use mainstay_api::temporal::failure::v1::Failure;
-use mainstay_api::temporal::history::v1::{self as history, HistoryEvent, history_event::Attributes};
+use mainstay_api::temporal::history::v1::{
+    self as history, HistoryEvent, history_event::Attributes,
+};
 use mainstay_api::temporal::workflow::v1::{PendingActivityInfo, WorkflowExecutionInfo};
 use mainstay_api::temporal::workflowservice::v1::*;
 use mainstay_ui::{Call, Config, ResponseFuture, Server, router};
@@ -26,29 +30,50 @@ struct Fake;
 
 fn payload(text: &str) -> Payload {
     let metadata = [("encoding".to_owned(), "json/plain".into())].into();
-    Payload { metadata, data: serde_json::to_vec(text).unwrap().into(), ..Payload::default() }
+    Payload {
+        metadata,
+        data: serde_json::to_vec(text).unwrap().into(),
+        ..Payload::default()
+    }
 }
 
 fn info(at: i64) -> WorkflowExecutionInfo {
-    let time = |seconds| Some(prost_types::Timestamp { seconds: 1_800_000_000 + seconds, nanos: 0 });
+    let time = |seconds| {
+        Some(prost_types::Timestamp {
+            seconds: 1_800_000_000 + seconds,
+            nanos: 0,
+        })
+    };
     WorkflowExecutionInfo {
         execution: Some(WorkflowExecution {
             workflow_id: format!("{HOSTILE}-{at}"),
             run_id: "0b9e9a4e-5c5b-4f9e-8f6c-7d0c2a1b3c4d".into(),
         }),
-        r#type: Some(WorkflowType { name: HOSTILE.into() }),
+        r#type: Some(WorkflowType {
+            name: HOSTILE.into(),
+        }),
         start_time: time(at),
         close_time: time(at + 1),
         status: WorkflowExecutionStatus::Failed as i32,
         task_queue: HOSTILE.into(),
-        memo: Some(Memo { fields: [(HOSTILE.to_owned(), payload(HOSTILE))].into() }),
+        memo: Some(Memo {
+            fields: [(HOSTILE.to_owned(), payload(HOSTILE))].into(),
+        }),
         ..WorkflowExecutionInfo::default()
     }
 }
 
 fn failure() -> Failure {
-    let cause = Failure { message: HOSTILE.into(), stack_trace: format!("{HOSTILE}\n{HOSTILE}"), ..Failure::default() };
-    Failure { message: HOSTILE.into(), cause: Some(Box::new(cause)), ..Failure::default() }
+    let cause = Failure {
+        message: HOSTILE.into(),
+        stack_trace: format!("{HOSTILE}\n{HOSTILE}"),
+        ..Failure::default()
+    };
+    Failure {
+        message: HOSTILE.into(),
+        cause: Some(Box::new(cause)),
+        ..Failure::default()
+    }
 }
 
 impl Fake {
@@ -58,7 +83,9 @@ impl Fake {
     ) -> Result<tonic::Response<ListWorkflowExecutionsResponse>, Status> {
         let query = request.into_inner().query;
         if query.contains("wrong") {
-            return Err(Status::invalid_argument(format!("syntax error at position 34 near '{HOSTILE}'")));
+            return Err(Status::invalid_argument(format!(
+                "syntax error at position 34 near '{HOSTILE}'"
+            )));
         }
         let executions = (0..100).map(info).collect();
         Ok(tonic::Response::new(ListWorkflowExecutionsResponse {
@@ -86,7 +113,9 @@ impl Fake {
         }
         let pending = PendingActivityInfo {
             activity_id: HOSTILE.into(),
-            activity_type: Some(ActivityType { name: HOSTILE.into() }),
+            activity_type: Some(ActivityType {
+                name: HOSTILE.into(),
+            }),
             last_failure: Some(failure()),
             last_worker_identity: HOSTILE.into(),
             attempt: 3,
@@ -104,29 +133,55 @@ impl Fake {
         _: tonic::Request<GetWorkflowExecutionHistoryRequest>,
     ) -> Result<tonic::Response<GetWorkflowExecutionHistoryResponse>, Status> {
         let started = history::WorkflowExecutionStartedEventAttributes {
-            workflow_type: Some(WorkflowType { name: HOSTILE.into() }),
-            input: Some(Payloads { payloads: vec![payload(HOSTILE)] }),
+            workflow_type: Some(WorkflowType {
+                name: HOSTILE.into(),
+            }),
+            input: Some(Payloads {
+                payloads: vec![payload(HOSTILE)],
+            }),
             ..Default::default()
         };
-        let failed = history::WorkflowExecutionFailedEventAttributes { failure: Some(failure()), ..Default::default() };
-        let signal =
-            history::WorkflowExecutionSignaledEventAttributes { signal_name: HOSTILE.into(), ..Default::default() };
+        let failed = history::WorkflowExecutionFailedEventAttributes {
+            failure: Some(failure()),
+            ..Default::default()
+        };
+        let signal = history::WorkflowExecutionSignaledEventAttributes {
+            signal_name: HOSTILE.into(),
+            ..Default::default()
+        };
         let events = [
-            (EventType::WorkflowExecutionStarted, Attributes::WorkflowExecutionStartedEventAttributes(started)),
-            (EventType::WorkflowExecutionSignaled, Attributes::WorkflowExecutionSignaledEventAttributes(signal)),
-            (EventType::WorkflowExecutionFailed, Attributes::WorkflowExecutionFailedEventAttributes(failed)),
+            (
+                EventType::WorkflowExecutionStarted,
+                Attributes::WorkflowExecutionStartedEventAttributes(started),
+            ),
+            (
+                EventType::WorkflowExecutionSignaled,
+                Attributes::WorkflowExecutionSignaledEventAttributes(signal),
+            ),
+            (
+                EventType::WorkflowExecutionFailed,
+                Attributes::WorkflowExecutionFailedEventAttributes(failed),
+            ),
         ];
-        let encoded = events.into_iter().zip(1..).map(|((kind, attributes), event_id)| {
-            let event = HistoryEvent {
-                event_id,
-                event_type: kind as i32,
-                attributes: Some(attributes),
-                ..HistoryEvent::default()
-            };
-            event.encode_to_vec().into()
+        let encoded = events
+            .into_iter()
+            .zip(1..)
+            .map(|((kind, attributes), event_id)| {
+                let event = HistoryEvent {
+                    event_id,
+                    event_type: kind as i32,
+                    attributes: Some(attributes),
+                    ..HistoryEvent::default()
+                };
+                event.encode_to_vec().into()
+            });
+        let history = Some(RawHistory {
+            events: encoded.collect(),
         });
-        let history = Some(RawHistory { events: encoded.collect() });
-        Ok(tonic::Response::new(GetWorkflowExecutionHistoryResponse { history, ..Default::default() }))
+        Ok(tonic::Response::new(GetWorkflowExecutionHistoryResponse {
+            history,
+            ..Default::default()
+        }))
     }
 
     async fn signal_workflow_execution(
@@ -157,14 +212,23 @@ impl Server for Fake {
 }
 
 async fn ask(request: Request<Body>) -> (Response<()>, String) {
-    let Ok(response) = router(Arc::new(Fake), Config::default()).call(request).await;
+    let Ok(response) = router(Arc::new(Fake), Config::default())
+        .call(request)
+        .await;
     let (parts, body) = response.into_parts();
     let body = to_bytes(body, usize::MAX).await.unwrap();
-    (Response::from_parts(parts, ()), String::from_utf8(body.to_vec()).unwrap())
+    (
+        Response::from_parts(parts, ()),
+        String::from_utf8(body.to_vec()).unwrap(),
+    )
 }
 
 async fn get(path: &str) -> (Response<()>, String) {
-    ask(Request::get(path).header(header::HOST, "localhost:8233").body(Body::empty()).unwrap()).await
+    ask(Request::get(path)
+        .header(header::HOST, "localhost:8233")
+        .body(Body::empty())
+        .unwrap())
+    .await
 }
 
 fn run() -> String {
@@ -173,8 +237,17 @@ fn run() -> String {
 
 /// Nothing that a user wrote became markup, and nothing is inline that the policy would refuse.
 fn is_harmless(page: &str) {
-    for bad in ["<script>", "<img", "onerror=alert(1)> style", " style=\"", "onclick", "javascript:"] {
-        let found = page.find(bad).map(|at| &page[at.saturating_sub(200)..(at + 100).min(page.len())]);
+    for bad in [
+        "<script>",
+        "<img",
+        "onerror=alert(1)> style",
+        " style=\"",
+        "onclick",
+        "javascript:",
+    ] {
+        let found = page
+            .find(bad)
+            .map(|at| &page[at.saturating_sub(200)..(at + 100).min(page.len())]);
         assert_eq!(found, None, "{bad}");
     }
 }
@@ -218,7 +291,11 @@ async fn errors_are_pages_and_escaped() {
 async fn a_hundred_rows_are_small_and_do_not_wait_for_numbers() {
     let began = std::time::Instant::now();
     let (response, page) = get(LIST).await;
-    assert!(began.elapsed() < Duration::from_secs(1), "{:?}", began.elapsed());
+    assert!(
+        began.elapsed() < Duration::from_secs(1),
+        "{:?}",
+        began.elapsed()
+    );
     assert_eq!(response.status(), StatusCode::OK);
     // These ids, types and queues are three times as long as people's, and their escaped forms longer still.
     assert!(page.len() < 200_000, "{}", page.len());
@@ -229,7 +306,9 @@ async fn a_hundred_rows_are_small_and_do_not_wait_for_numbers() {
 async fn every_answer_has_a_strict_policy() {
     for path in [LIST, "/no/such/page"] {
         let (response, _) = get(path).await;
-        let policy = response.headers()[header::CONTENT_SECURITY_POLICY].to_str().unwrap();
+        let policy = response.headers()[header::CONTENT_SECURITY_POLICY]
+            .to_str()
+            .unwrap();
         assert!(
             policy.contains("default-src 'none'")
                 && policy.contains("script-src 'self'")
@@ -242,13 +321,21 @@ async fn every_answer_has_a_strict_policy() {
         .header(header::HOST, "localhost")
         .header(header::COOKIE, "mainstay-codec=http%3A%2F%2Fc.example%3A1");
     let (response, _) = ask(with_codec.body(Body::empty()).unwrap()).await;
-    let policy = response.headers()[header::CONTENT_SECURITY_POLICY].to_str().unwrap();
-    assert!(policy.contains("connect-src 'self' http://c.example:1"), "{policy}");
+    let policy = response.headers()[header::CONTENT_SECURITY_POLICY]
+        .to_str()
+        .unwrap();
+    assert!(
+        policy.contains("connect-src 'self' http://c.example:1"),
+        "{policy}"
+    );
 }
 
 #[tokio::test]
 async fn a_foreign_host_is_refused() {
-    let request = Request::get(LIST).header(header::HOST, "rebound.example:8233").body(Body::empty()).unwrap();
+    let request = Request::get(LIST)
+        .header(header::HOST, "rebound.example:8233")
+        .body(Body::empty())
+        .unwrap();
     let (response, page) = ask(request).await;
     assert_eq!(response.status(), StatusCode::FORBIDDEN);
     assert!(page.contains("rebound.example") && !page.contains("<table"));
@@ -263,7 +350,9 @@ fn signal(origin: Option<&str>, cookie: Option<&str>, field: &str) -> Request<Bo
     if let Some(cookie) = cookie {
         request = request.header(header::COOKIE, format!("mainstay-csrf={cookie}"));
     }
-    request.body(Body::from(format!("csrf={field}&name=go+%26+stop&input="))).unwrap()
+    request
+        .body(Body::from(format!("csrf={field}&name=go+%26+stop&input=")))
+        .unwrap()
 }
 
 #[tokio::test]
@@ -271,7 +360,12 @@ async fn a_form_needs_its_origin_and_its_secret() {
     let own = Some("http://localhost:8233");
     let (response, _) = ask(signal(own, Some(SECRET), SECRET)).await;
     assert_eq!(response.status(), StatusCode::SEE_OTHER);
-    assert!(response.headers()[header::LOCATION].to_str().unwrap().ends_with("?done=signal"));
+    assert!(
+        response.headers()[header::LOCATION]
+            .to_str()
+            .unwrap()
+            .ends_with("?done=signal")
+    );
     let other = "ffffffffffffffffffffffffffffffff";
     let refused = [
         signal(Some("http://evil.example"), Some(SECRET), SECRET),
@@ -292,19 +386,34 @@ async fn a_form_needs_its_origin_and_its_secret() {
 async fn a_page_brings_the_secret_of_its_forms() {
     let (response, page) = get(&run()).await;
     let cookie = response.headers()[header::SET_COOKIE].to_str().unwrap();
-    let secret = cookie.trim_start_matches("mainstay-csrf=").split(';').next().unwrap();
+    let secret = cookie
+        .trim_start_matches("mainstay-csrf=")
+        .split(';')
+        .next()
+        .unwrap();
     assert!(cookie.contains("HttpOnly") && cookie.contains("SameSite=Strict"));
     assert!(page.contains(&format!("name=\"csrf\" value=\"{secret}\"")));
 }
 
 #[tokio::test]
 async fn below_a_public_path_every_link_has_it() {
-    let config = Config { public_path: "/mainstay".into(), ..Config::default() };
-    let request =
-        Request::get(format!("/mainstay{LIST}")).header(header::HOST, "localhost").body(Body::empty()).unwrap();
+    let config = Config {
+        public_path: "/mainstay".into(),
+        ..Config::default()
+    };
+    let request = Request::get(format!("/mainstay{LIST}"))
+        .header(header::HOST, "localhost")
+        .body(Body::empty())
+        .unwrap();
     let Ok(response) = router(Arc::new(Fake), config).call(request).await;
     assert_eq!(response.status(), StatusCode::OK);
-    let page = String::from_utf8(to_bytes(response.into_body(), usize::MAX).await.unwrap().to_vec()).unwrap();
+    let page = String::from_utf8(
+        to_bytes(response.into_body(), usize::MAX)
+            .await
+            .unwrap()
+            .to_vec(),
+    )
+    .unwrap();
     for attribute in ["href=\"/", "src=\"/", "action=\"/"] {
         assert_eq!(
             page.matches(attribute).count(),
@@ -321,7 +430,12 @@ async fn files_may_be_kept() {
     let path = page[at..].split('"').next().unwrap();
     let (response, _) = get(path).await;
     assert_eq!(response.status(), StatusCode::OK);
-    assert!(response.headers()[header::CACHE_CONTROL].to_str().unwrap().contains("immutable"));
+    assert!(
+        response.headers()[header::CACHE_CONTROL]
+            .to_str()
+            .unwrap()
+            .contains("immutable")
+    );
 }
 
 #[tokio::test]
@@ -331,11 +445,20 @@ async fn names_of_columns_are_escaped_and_limited() {
     assert!(page.contains("data-label=\"&quot;&gt;&lt;script&gt;\"") && !page.contains("c-queue"));
     is_harmless(&page);
     let (response, _) = get("/namespaces/default/columns?column=a%3B%0D%0Ab&sort=id").await;
-    assert_eq!(response.headers()[header::LOCATION], format!("{LIST}?sort=id&column=a%3B%0D%0Ab"));
+    assert_eq!(
+        response.headers()[header::LOCATION],
+        format!("{LIST}?sort=id&column=a%3B%0D%0Ab")
+    );
     let cookie = response.headers()[header::SET_COOKIE].to_str().unwrap();
-    assert!(cookie.starts_with("mainstay-columns=c=a%3B%0D%0Ab; Path=/namespaces/default;"), "{cookie}");
+    assert!(
+        cookie.starts_with("mainstay-columns=c=a%3B%0D%0Ab; Path=/namespaces/default;"),
+        "{cookie}"
+    );
     let many: Vec<String> = (0..31).map(|at| format!("column=c{at}")).collect();
-    for (given, limit) in [(many.join("&"), "at most 30"), (format!("column={}", "a".repeat(4_000)), "3900 bytes")] {
+    for (given, limit) in [
+        (many.join("&"), "at most 30"),
+        (format!("column={}", "a".repeat(4_000)), "3900 bytes"),
+    ] {
         let (response, page) = get(&format!("/namespaces/default/columns?{given}")).await;
         assert_eq!(response.status(), StatusCode::BAD_REQUEST);
         assert!(page.contains(limit), "{limit}");

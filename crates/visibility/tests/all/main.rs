@@ -21,7 +21,10 @@ fn custom() -> BTreeMap<String, i32> {
         ("B", Kind::Bool),
         ("W", Kind::Datetime),
     ];
-    kinds.into_iter().map(|(name, kind)| (name.to_string(), kind as i32)).collect()
+    kinds
+        .into_iter()
+        .map(|(name, kind)| (name.to_string(), kind as i32))
+        .collect()
 }
 
 /// Filters with a value of another type than their attribute's: the recorded store compared them by accident. Newer releases of Temporal

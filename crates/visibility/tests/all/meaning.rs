@@ -14,18 +14,47 @@ const SECOND: i64 = 1_000_000_000;
 const START: i64 = 1_700_000_000 * SECOND;
 
 fn custom() -> BTreeMap<String, i32> {
-    let kinds = ["Keyword", "Text", "Int", "Datetime", "Double", "Bool", "KeywordList"];
-    let number = |kind: &str| IndexedValueType::from_str_name(&format!("INDEXED_VALUE_TYPE_{}", screaming(kind)));
-    kinds.iter().map(|kind| (format!("Custom{kind}Field"), number(kind).expect("a type") as i32)).collect()
+    let kinds = [
+        "Keyword",
+        "Text",
+        "Int",
+        "Datetime",
+        "Double",
+        "Bool",
+        "KeywordList",
+    ];
+    let number = |kind: &str| {
+        IndexedValueType::from_str_name(&format!("INDEXED_VALUE_TYPE_{}", screaming(kind)))
+    };
+    kinds
+        .iter()
+        .map(|kind| {
+            (
+                format!("Custom{kind}Field"),
+                number(kind).expect("a type") as i32,
+            )
+        })
+        .collect()
 }
 
 fn screaming(kind: &str) -> String {
-    if kind == "KeywordList" { "KEYWORD_LIST".into() } else { kind.to_uppercase() }
+    if kind == "KeywordList" {
+        "KEYWORD_LIST".into()
+    } else {
+        kind.to_uppercase()
+    }
 }
 
 fn row(id: &str, attributes: Value) -> VisibilityRecord {
-    let payload = |value: &Value| Payload { data: value.to_string().into(), ..Payload::default() };
-    let fields = attributes.as_object().into_iter().flatten().map(|(name, value)| (name.clone(), payload(value)));
+    let payload = |value: &Value| Payload {
+        data: value.to_string().into(),
+        ..Payload::default()
+    };
+    let fields = attributes
+        .as_object()
+        .into_iter()
+        .flatten()
+        .map(|(name, value)| (name.clone(), payload(value)));
     VisibilityRecord {
         workflow_id: id.into(),
         run_id: format!("run-of-{id}"),
@@ -34,7 +63,9 @@ fn row(id: &str, attributes: Value) -> VisibilityRecord {
         status: Status::Running as i32,
         start_ns: START,
         execution_ns: START,
-        search_attributes: Some(SearchAttributes { indexed_fields: fields.collect() }),
+        search_attributes: Some(SearchAttributes {
+            indexed_fields: fields.collect(),
+        }),
         ..VisibilityRecord::default()
     }
 }
@@ -53,29 +84,53 @@ fn closed(id: &str, status: Status, length: i64, seconds: i64) -> VisibilityReco
 /// The rows of each recorded scenario, oldest first.
 fn fleet(scenario: &str) -> Vec<VisibilityRecord> {
     let rows = |field: &str, values: &[(&str, Value)]| {
-        let filled = values.iter().map(|(id, value)| row(id, json!({ field: value })));
+        let filled = values
+            .iter()
+            .map(|(id, value)| row(id, json!({ field: value })));
         filled.chain([row("none", json!({}))]).collect()
     };
     match scenario {
         "keyword_operators" => {
-            let values = [("a", json!("apple")), ("b", json!("banana")), ("c", json!("Cherry"))];
+            let values = [
+                ("a", json!("apple")),
+                ("b", json!("banana")),
+                ("c", json!("Cherry")),
+            ];
             rows("CustomKeywordField", &values)
         }
         "keyword_list_operators" => {
-            let values = [("a", json!(["x", "y"])), ("b", json!(["y", "z"])), ("c", json!(["x"]))];
+            let values = [
+                ("a", json!(["x", "y"])),
+                ("b", json!(["y", "z"])),
+                ("c", json!(["x"])),
+            ];
             rows("CustomKeywordListField", &values)
         }
         "text_operators" => {
-            let values =
-                [("a", json!("The quick Brown-fox")), ("b", json!("lazy dog, brown cow")), ("c", json!("x_y 42"))];
+            let values = [
+                ("a", json!("The quick Brown-fox")),
+                ("b", json!("lazy dog, brown cow")),
+                ("c", json!("x_y 42")),
+            ];
             rows("CustomTextField", &values)
         }
         "int_operators" => {
-            let values = [("a", json!(1)), ("b", json!(5)), ("c", json!(-7)), ("d", json!(9_007_199_254_740_993_i64))];
+            let values = [
+                ("a", json!(1)),
+                ("b", json!(5)),
+                ("c", json!(-7)),
+                ("d", json!(9_007_199_254_740_993_i64)),
+            ];
             rows("CustomIntField", &values)
         }
-        "double_operators" => rows("CustomDoubleField", &[("a", json!(1.5)), ("b", json!(2)), ("c", json!(-0.25))]),
-        "bool_operators" => rows("CustomBoolField", &[("a", json!(true)), ("b", json!(false))]),
+        "double_operators" => rows(
+            "CustomDoubleField",
+            &[("a", json!(1.5)), ("b", json!(2)), ("c", json!(-0.25))],
+        ),
+        "bool_operators" => rows(
+            "CustomBoolField",
+            &[("a", json!(true)), ("b", json!(false))],
+        ),
         "datetime_operators" => {
             let values = [
                 ("a", json!("2011-03-04T05:06:07Z")),
@@ -85,20 +140,38 @@ fn fleet(scenario: &str) -> Vec<VisibilityRecord> {
             rows("CustomDatetimeField", &values)
         }
         "keyword_special_characters" => {
-            let values =
-                [("a", "it's"), ("b", "100%"), ("c", "a_b"), ("d", "größe ✓"), ("e", "say \"hi\""), ("g", "axb")];
-            values.iter().map(|(id, value)| row(id, json!({ "CustomKeywordField": value }))).collect()
+            let values = [
+                ("a", "it's"),
+                ("b", "100%"),
+                ("c", "a_b"),
+                ("d", "größe ✓"),
+                ("e", "say \"hi\""),
+                ("g", "axb"),
+            ];
+            values
+                .iter()
+                .map(|(id, value)| row(id, json!({ "CustomKeywordField": value })))
+                .collect()
         }
         "null_logic" => vec![
-            row("a", json!({ "CustomKeywordField": "x", "CustomIntField": 1 })),
+            row(
+                "a",
+                json!({ "CustomKeywordField": "x", "CustomIntField": 1 }),
+            ),
             row("b", json!({ "CustomKeywordField": "x" })),
             row("none", json!({})),
         ],
         "logic_and_parentheses" => {
             let ids = ["a", "b", "c", "d"];
-            ids.iter().zip(1..).map(|(id, n)| row(id, json!({ "CustomIntField": n }))).collect()
+            ids.iter()
+                .zip(1..)
+                .map(|(id, n)| row(id, json!({ "CustomIntField": n })))
+                .collect()
         }
-        "quoting_names" => vec![row("a", json!({ "CustomKeywordField": "x" })), row("b", json!({}))],
+        "quoting_names" => vec![
+            row("a", json!({ "CustomKeywordField": "x" })),
+            row("b", json!({})),
+        ],
         "type_mismatch_quirks" => vec![
             row(
                 "a",
@@ -116,8 +189,13 @@ fn fleet(scenario: &str) -> Vec<VisibilityRecord> {
 /// Rows of scenarios about attributes that every namespace has.
 fn system_fleet(scenario: &str) -> Vec<VisibilityRecord> {
     match scenario {
-        "workflow_id_operators" => ["wa", "wb", "xc"].iter().map(|id| row(id, json!({}))).collect(),
-        "status_spellings" | "namespace_division" | "predefined_attributes" => vec![row("a", json!({}))],
+        "workflow_id_operators" => ["wa", "wb", "xc"]
+            .iter()
+            .map(|id| row(id, json!({})))
+            .collect(),
+        "status_spellings" | "namespace_division" | "predefined_attributes" => {
+            vec![row("a", json!({}))]
+        }
         "predefined_attributes_set" => vec![
             row(
                 "a",
@@ -127,16 +205,31 @@ fn system_fleet(scenario: &str) -> Vec<VisibilityRecord> {
             row("b", json!({})),
         ],
         "user_division" => {
-            vec![row("a", json!({ "TemporalNamespaceDivision": "div" })), row("b", json!({}))]
+            vec![
+                row("a", json!({ "TemporalNamespaceDivision": "div" })),
+                row("b", json!({})),
+            ]
         }
         "change_version" => {
-            vec![row("a", json!({ "TemporalChangeVersion": ["fix-1", "other-2"] })), row("b", json!({}))]
+            vec![
+                row(
+                    "a",
+                    json!({ "TemporalChangeVersion": ["fix-1", "other-2"] }),
+                ),
+                row("b", json!({})),
+            ]
         }
         "build_ids" => vec![
-            VisibilityRecord { close_ns: START + SECOND, ..row("plain", json!({ "BuildIds": ["unversioned"] })) },
+            VisibilityRecord {
+                close_ns: START + SECOND,
+                ..row("plain", json!({ "BuildIds": ["unversioned"] }))
+            },
             VisibilityRecord {
                 close_ns: START + 2 * SECOND,
-                ..row("stamped", json!({ "BuildIds": ["unversioned", "unversioned:b-1"] }))
+                ..row(
+                    "stamped",
+                    json!({ "BuildIds": ["unversioned", "unversioned:b-1"] }),
+                )
             },
             row("open", json!({})),
         ],
@@ -145,7 +238,8 @@ fn system_fleet(scenario: &str) -> Vec<VisibilityRecord> {
             closed("completed", Status::Completed, 5, 1),
             closed("failed", Status::Failed, 5, 2),
             closed("canceled", Status::Canceled, 5, 3),
-            closed("terminated", Status::Terminated, 3, 4).tap(|row| row.execution_ns = START + SECOND / 10),
+            closed("terminated", Status::Terminated, 3, 4)
+                .tap(|row| row.execution_ns = START + SECOND / 10),
             closed("continued", Status::ContinuedAsNew, 5, 4).tap(|row| {
                 row.close_ns += 1;
                 row.execution_ns = START + SECOND / 10;
@@ -154,8 +248,14 @@ fn system_fleet(scenario: &str) -> Vec<VisibilityRecord> {
             closed("timedout", Status::TimedOut, 3, 8),
             row("running", json!({})),
         ],
-        "duration_formats" => vec![closed("closed", Status::Terminated, 3, 1), row("open", json!({}))],
-        "start_and_close_time" => vec![closed("done", Status::Completed, 3, 1), row("open", json!({}))],
+        "duration_formats" => vec![
+            closed("closed", Status::Terminated, 3, 1),
+            row("open", json!({})),
+        ],
+        "start_and_close_time" => vec![
+            closed("done", Status::Completed, 3, 1),
+            row("open", json!({})),
+        ],
         "history_length_of_closed" => vec![closed("a", Status::Completed, 7, 1)],
         _ => Vec::new(),
     }
@@ -171,25 +271,37 @@ trait Tap: Sized {
 impl Tap for VisibilityRecord {}
 
 /// Answers by accidents of the recorded store, which this crate does not repeat.
-const ACCIDENTS: [&str; 3] =
-    ["CustomKeywordField = 'say \"hi\"'", "TemporalScheduledStartTime = '2011-03-04T05:06:07Z'", "Keyword01 = 'x'"];
+const ACCIDENTS: [&str; 3] = [
+    "CustomKeywordField = 'say \"hi\"'",
+    "TemporalScheduledStartTime = '2011-03-04T05:06:07Z'",
+    "Keyword01 = 'x'",
+];
 
 #[test]
 fn recorded_answers_over_recorded_rows() {
-    let folder = Path::new(&std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo says where the crate is"))
-        .join("../../tests/conformance/golden/visibility");
+    let folder =
+        Path::new(&std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo says where the crate is"))
+            .join("../../tests/conformance/golden/visibility");
     let (mut checked, mut wrong) = (0, Vec::new());
     for file in std::fs::read_dir(folder).expect("recorded suite") {
         let path = file.expect("entry").path();
-        let scenario = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
-        let recorded: Value = serde_json::from_str(&std::fs::read_to_string(&path).expect("readable")).expect("JSON");
+        let scenario = path
+            .file_stem()
+            .unwrap_or_default()
+            .to_string_lossy()
+            .into_owned();
+        let recorded: Value =
+            serde_json::from_str(&std::fs::read_to_string(&path).expect("readable")).expect("JSON");
         let mut rows = fleet(&scenario);
         for (age, row) in rows.iter_mut().enumerate() {
             row.start_ns += age as i64;
         }
         rows.sort_by(row_order);
         for entry in recorded["transcript"].as_array().expect("transcript") {
-            let (Some(filter), Some(found)) = (entry["query"].as_str(), entry["found"].as_array()) else { continue };
+            let (Some(filter), Some(found)) = (entry["query"].as_str(), entry["found"].as_array())
+            else {
+                continue;
+            };
             if rows.is_empty() || ACCIDENTS.contains(&filter) {
                 continue;
             }
@@ -197,15 +309,27 @@ fn recorded_answers_over_recorded_rows() {
                 assert!(Query::parse(filter, &custom()).is_err(), "{filter}");
                 continue;
             }
-            let query = Query::parse(&format!("({filter})"), &custom()).unwrap_or_else(|e| panic!("{filter}: {e}"));
-            let got: Vec<_> = rows.iter().filter(|row| query.matches(row)).map(|row| json!(row.workflow_id)).collect();
+            let query = Query::parse(&format!("({filter})"), &custom())
+                .unwrap_or_else(|e| panic!("{filter}: {e}"));
+            let got: Vec<_> = rows
+                .iter()
+                .filter(|row| query.matches(row))
+                .map(|row| json!(row.workflow_id))
+                .collect();
             checked += 1;
             if got != *found {
-                wrong.push(format!("{scenario}: {filter}\n   wanted {found:?}\n   got    {got:?}"));
+                wrong.push(format!(
+                    "{scenario}: {filter}\n   wanted {found:?}\n   got    {got:?}"
+                ));
             }
         }
     }
-    assert!(wrong.is_empty(), "{} of {checked}:\n{}", wrong.len(), wrong.join("\n"));
+    assert!(
+        wrong.is_empty(),
+        "{} of {checked}:\n{}",
+        wrong.len(),
+        wrong.join("\n")
+    );
     assert!(checked > 200, "only {checked}");
 }
 
@@ -215,8 +339,10 @@ fn query(filter: &str) -> Query {
 
 #[test]
 fn times_equal_themselves_and_quotes_are_found() {
-    let set =
-        row("a", json!({ "CustomDatetimeField": "2011-03-04T07:06:07.5+02:00", "CustomKeywordField": "say \"hi\"" }));
+    let set = row(
+        "a",
+        json!({ "CustomDatetimeField": "2011-03-04T07:06:07.5+02:00", "CustomKeywordField": "say \"hi\"" }),
+    );
     for filter in [
         "CustomDatetimeField = '2011-03-04T05:06:07.5Z'",
         "CustomDatetimeField IN ('2011-03-04T05:06:07.500000999Z')",
@@ -237,7 +363,10 @@ fn parents_and_roots() {
     let alone = row("parent", json!({}));
     assert!(query("ParentWorkflowId = 'parent'").matches(&child));
     assert!(query("ParentWorkflowId IS NULL").matches(&alone));
-    assert!(query("RootWorkflowId = 'parent'").matches(&child) && query("RootWorkflowId = 'parent'").matches(&alone));
+    assert!(
+        query("RootWorkflowId = 'parent'").matches(&child)
+            && query("RootWorkflowId = 'parent'").matches(&alone)
+    );
     assert!(query("RootRunId IS NOT NULL").matches(&alone));
 }
 
@@ -246,7 +375,10 @@ fn pins_hold_only_in_the_outermost_and() {
     let (open, shut) = (Some(Openness::Open), Some(Openness::Closed));
     let status = [
         ("ExecutionStatus = 'Running'", open),
-        ("ExecutionStatus IN ('Running', 'Paused') AND RunId = 'x'", open),
+        (
+            "ExecutionStatus IN ('Running', 'Paused') AND RunId = 'x'",
+            open,
+        ),
         ("ExecutionStatus = 'Completed'", shut),
         ("ExecutionStatus IN (2, 3)", shut),
         ("ExecutionStatus IN (1, 3)", None),
@@ -270,9 +402,19 @@ fn groups_are_keywords() {
     assert_eq!(value.data.as_ref(), b"\"TimedOut\"");
     assert_eq!(value.metadata["type"].as_ref() as &[u8], b"Keyword");
     assert_eq!(value.metadata["encoding"].as_ref() as &[u8], b"json/plain");
-    let division = query("TemporalNamespaceDivision IS NOT NULL GROUP BY TemporalNamespaceDivision");
-    assert_eq!(division.group_value(&row("a", json!({ "TemporalNamespaceDivision": "d" }))).data.as_ref(), b"\"d\"");
-    assert_eq!(division.group_value(&row("a", json!({}))).data.as_ref(), b"\"\"");
+    let division =
+        query("TemporalNamespaceDivision IS NOT NULL GROUP BY TemporalNamespaceDivision");
+    assert_eq!(
+        division
+            .group_value(&row("a", json!({ "TemporalNamespaceDivision": "d" })))
+            .data
+            .as_ref(),
+        b"\"d\""
+    );
+    assert_eq!(
+        division.group_value(&row("a", json!({}))).data.as_ref(),
+        b"\"\""
+    );
     assert!(Query::parse_list("GROUP BY ExecutionStatus", &custom()).is_err());
 }
 
@@ -283,21 +425,35 @@ fn long_chains_and_deep_nests_are_safe() {
         let one = row("a", json!({ "CustomIntField": 1 }));
         assert!(query(&terms[..=5_000].join(operator)).matches(&one));
         assert!(
-            Query::parse(&terms[..=5_001].join(operator), &custom()).is_err_and(|why| why.contains("limit is 5000"))
+            Query::parse(&terms[..=5_001].join(operator), &custom())
+                .is_err_and(|why| why.contains("limit is 5000"))
         );
         // A batch job that an earlier release began goes on.
-        assert!(Query::parse_begun(&terms.join(operator), &custom()).expect("parses").matches(&one));
+        assert!(
+            Query::parse_begun(&terms.join(operator), &custom())
+                .expect("parses")
+                .matches(&one)
+        );
     }
     for text in ["(", "NOT ", "- ", "CASE ", "f(", "a in (", "~"] {
-        assert!(Query::parse(&text.repeat(100_000), &custom()).is_err(), "{text}");
+        assert!(
+            Query::parse(&text.repeat(100_000), &custom()).is_err(),
+            "{text}"
+        );
     }
     for text in [" IS NULL", " + 1", " COLLATE x"] {
-        assert!(Query::parse(&format!("a{}", text.repeat(300_000)), &custom()).is_err(), "{text}");
+        assert!(
+            Query::parse(&format!("a{}", text.repeat(300_000)), &custom()).is_err(),
+            "{text}"
+        );
     }
     let nested = |depth: usize| format!("{}RunId = 'x'{}", "(".repeat(depth), ")".repeat(depth));
     assert!(Query::parse(&nested(200), &custom()).is_ok());
     let refused = Query::parse(&nested(201), &custom()).expect_err("too deep");
-    assert!(refused.starts_with("invalid query: malformed SQL query: max nesting level reached"), "{refused}");
+    assert!(
+        refused.starts_with("invalid query: malformed SQL query: max nesting level reached"),
+        "{refused}"
+    );
 }
 
 /// Text made of the language's own words reaches deeper than bytes at random.

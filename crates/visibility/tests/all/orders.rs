@@ -14,9 +14,20 @@ use crate::custom;
 const SECOND: i64 = 1_000_000_000;
 
 fn row(number: usize, start: i64, took: Option<i64>, attributes: &Value) -> VisibilityRecord {
-    let payload = |value: &Value| Payload { data: value.to_string().into(), ..Payload::default() };
-    let fields = attributes.as_object().into_iter().flatten().map(|(name, value)| (name.clone(), payload(value)));
-    let status = if took.is_none() { Status::Running } else { Status::Failed };
+    let payload = |value: &Value| Payload {
+        data: value.to_string().into(),
+        ..Payload::default()
+    };
+    let fields = attributes
+        .as_object()
+        .into_iter()
+        .flatten()
+        .map(|(name, value)| (name.clone(), payload(value)));
+    let status = if took.is_none() {
+        Status::Running
+    } else {
+        Status::Failed
+    };
     VisibilityRecord {
         workflow_id: format!("w{number}"),
         run_id: format!("{number:04}"),
@@ -24,7 +35,9 @@ fn row(number: usize, start: i64, took: Option<i64>, attributes: &Value) -> Visi
         start_ns: start * SECOND,
         execution_ns: start * SECOND,
         close_ns: took.map_or(0, |took| (start + took) * SECOND),
-        search_attributes: Some(SearchAttributes { indexed_fields: fields.collect() }),
+        search_attributes: Some(SearchAttributes {
+            indexed_fields: fields.collect(),
+        }),
         ..VisibilityRecord::default()
     }
 }
@@ -43,7 +56,9 @@ fn rows() -> impl Strategy<Value = Vec<VisibilityRecord>> {
     let one = (1i64..20, prop::option::of(0i64..20), attributes);
     prop::collection::vec(one, 0..40).prop_map(|all| {
         let numbered = all.iter().enumerate();
-        numbered.map(|(number, (start, took, attributes))| row(number, *start, *took, attributes)).collect()
+        numbered
+            .map(|(number, (start, took, attributes))| row(number, *start, *took, attributes))
+            .collect()
     })
 }
 
@@ -58,16 +73,26 @@ enum Plain {
 fn plain(row: &VisibilityRecord, name: &str) -> Option<Plain> {
     match name {
         "StartTime" => return Some(Plain::Int(row.start_ns)),
-        "CloseTime" => return Some(Plain::Int(if row.close_ns == 0 { i64::MAX } else { row.close_ns })),
+        "CloseTime" => {
+            return Some(Plain::Int(if row.close_ns == 0 {
+                i64::MAX
+            } else {
+                row.close_ns
+            }));
+        }
         "WorkflowId" => return Some(Plain::Text(row.workflow_id.clone())),
-        "ExecutionDuration" => return (row.close_ns != 0).then_some(Plain::Int(row.close_ns - row.execution_ns)),
+        "ExecutionDuration" => {
+            return (row.close_ns != 0).then_some(Plain::Int(row.close_ns - row.execution_ns));
+        }
         _ => {}
     }
     let payload = row.search_attributes.as_ref()?.indexed_fields.get(name)?;
     Some(match serde_json::from_slice(&payload.data).expect("JSON") {
         Value::String(text) => Plain::Text(text),
         Value::Bool(value) => Plain::Int(i64::from(value)),
-        Value::Number(number) if number.is_i64() => Plain::Int(number.as_i64().expect("an integer")),
+        Value::Number(number) if number.is_i64() => {
+            Plain::Int(number.as_i64().expect("an integer"))
+        }
         number => Plain::Float(number.as_f64().expect("a number")),
     })
 }
@@ -84,13 +109,27 @@ fn compare(a: &VisibilityRecord, b: &VisibilityRecord, by: &[(&str, bool)]) -> O
         }
     }
     let place = |row: &VisibilityRecord| {
-        let time = if row.close_ns == 0 { row.start_ns } else { row.close_ns };
+        let time = if row.close_ns == 0 {
+            row.start_ns
+        } else {
+            row.close_ns
+        };
         (row.close_ns != 0, Reverse(time), row.run_id.clone())
     };
     place(a).cmp(&place(b))
 }
 
-const NAMES: [&str; 9] = ["K", "I", "D", "B", "W", "StartTime", "CloseTime", "WorkflowId", "ExecutionDuration"];
+const NAMES: [&str; 9] = [
+    "K",
+    "I",
+    "D",
+    "B",
+    "W",
+    "StartTime",
+    "CloseTime",
+    "WorkflowId",
+    "ExecutionDuration",
+];
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(600))]
@@ -158,12 +197,22 @@ fn lists_are_ordered_by_what_has_one_value() {
         refused("ORDER BY 1"),
         "invalid query: invalid expression: must be a column name but was *sqlparser.SQLVal"
     );
-    for query in [Query::parse("ORDER BY K", &custom()), Query::parse_filter("ORDER BY K", &custom())] {
+    for query in [
+        Query::parse("ORDER BY K", &custom()),
+        Query::parse_filter("ORDER BY K", &custom()),
+    ] {
         let text = query.expect_err("no order here");
-        assert_eq!(text, "invalid query: operation is not supported: 'ORDER BY' clause");
+        assert_eq!(
+            text,
+            "invalid query: operation is not supported: 'ORDER BY' clause"
+        );
     }
-    let ordered = Query::parse_list("K = 'a' ORDER BY K, StartTime DESC", &custom()).expect("a query");
-    assert_eq!(ordered.order().expect("an order").to_string(), "K ascending, StartTime descending");
+    let ordered =
+        Query::parse_list("K = 'a' ORDER BY K, StartTime DESC", &custom()).expect("a query");
+    assert_eq!(
+        ordered.order().expect("an order").to_string(),
+        "K ascending, StartTime descending"
+    );
 }
 
 #[test]
@@ -172,26 +221,60 @@ fn statuses_are_ordered_by_name_and_missing_values_come_last() {
         let query = Query::parse_list(clause, &custom()).expect(clause);
         let mut best = Best::new(query.order().expect("an order"), i64::MAX, &[], 10);
         rows.iter().for_each(|row| best.add(row.clone()));
-        best.page().into_iter().map(|row| row.workflow_id).collect::<Vec<_>>()
+        best.page()
+            .into_iter()
+            .map(|row| row.workflow_id)
+            .collect::<Vec<_>>()
     };
-    let (open, failed) = (row(1, 5, None, &json!({ "I": 1 })), row(2, 5, Some(1), &json!({})));
+    let (open, failed) = (
+        row(1, 5, None, &json!({ "I": 1 })),
+        row(2, 5, Some(1), &json!({})),
+    );
     let rows = [open, failed];
-    assert_eq!(listed("ORDER BY ExecutionStatus", &rows), ["w2", "w1"], "Failed before Running");
+    assert_eq!(
+        listed("ORDER BY ExecutionStatus", &rows),
+        ["w2", "w1"],
+        "Failed before Running"
+    );
     assert_eq!(listed("ORDER BY I", &rows), ["w1", "w2"]);
     assert_eq!(listed("ORDER BY I DESC", &rows), ["w1", "w2"]);
-    assert_eq!(listed("ORDER BY CloseTime", &rows), ["w2", "w1"], "an open run closes at the end of time");
+    assert_eq!(
+        listed("ORDER BY CloseTime", &rows),
+        ["w2", "w1"],
+        "an open run closes at the end of time"
+    );
     assert_eq!(listed("ORDER BY CloseTime DESC", &rows), ["w1", "w2"]);
 }
 
 #[test]
 fn counts_are_grouped_by_keywords() {
-    for name in ["K", "WorkflowType", "TaskQueue", "WorkflowId", "ExecutionStatus"] {
-        assert!(Query::parse(&format!("GROUP BY {name}"), &custom()).is_ok(), "{name}");
+    for name in [
+        "K",
+        "WorkflowType",
+        "TaskQueue",
+        "WorkflowId",
+        "ExecutionStatus",
+    ] {
+        assert!(
+            Query::parse(&format!("GROUP BY {name}"), &custom()).is_ok(),
+            "{name}"
+        );
     }
     for name in ["L", "T", "I", "D", "B", "W", "StartTime"] {
         let text = Query::parse(&format!("GROUP BY {name}"), &custom()).expect_err(name);
-        assert!(text.ends_with(&format!("'GROUP BY' clause is not supported for search attribute {name}")), "{text}");
+        assert!(
+            text.ends_with(&format!(
+                "'GROUP BY' clause is not supported for search attribute {name}"
+            )),
+            "{text}"
+        );
     }
     let grouped = Query::parse("GROUP BY K", &custom()).expect("a query");
-    assert_eq!(grouped.group_value(&row(1, 1, None, &json!({ "K": "x" }))).data.as_ref(), b"\"x\"");
+    assert_eq!(
+        grouped
+            .group_value(&row(1, 1, None, &json!({ "K": "x" })))
+            .data
+            .as_ref(),
+        b"\"x\""
+    );
 }

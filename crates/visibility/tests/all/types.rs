@@ -13,7 +13,10 @@ const RECORDED: &str = include_str!("types.txt");
 fn custom() -> BTreeMap<String, IndexedValueType> {
     use IndexedValueType::*;
     let kinds = [Keyword, Text, Int, Double, Bool, Datetime, KeywordList];
-    kinds.into_iter().map(|kind| (format!("Custom{kind:?}Field"), kind)).collect()
+    kinds
+        .into_iter()
+        .map(|kind| (format!("Custom{kind:?}Field"), kind))
+        .collect()
 }
 
 fn refusal(filter: &str) -> String {
@@ -23,8 +26,12 @@ fn refusal(filter: &str) -> String {
 #[test]
 fn each_type_takes_the_values_that_a_real_server_takes() {
     let mut lines = RECORDED.lines().filter(|line| !line.starts_with('#'));
-    let values: Vec<&str> =
-        lines.next().and_then(|line| line.strip_prefix("values: ")).expect("values").split(' ').collect();
+    let values: Vec<&str> = lines
+        .next()
+        .and_then(|line| line.strip_prefix("values: "))
+        .expect("values")
+        .split(' ')
+        .collect();
     let (mut checked, mut wrong) = (0, Vec::new());
     for (taken, form) in lines.map(|line| line.split_once(' ').expect("a row")) {
         assert_eq!(taken.len(), values.len(), "{form}");
@@ -37,7 +44,12 @@ fn each_type_takes_the_values_that_a_real_server_takes() {
             }
         }
     }
-    assert!(wrong.is_empty(), "{} of {checked}:\n{}", wrong.len(), wrong.join("\n"));
+    assert!(
+        wrong.is_empty(),
+        "{} of {checked}:\n{}",
+        wrong.len(),
+        wrong.join("\n")
+    );
     assert!(checked > 1_500, "only {checked}");
 }
 
@@ -69,8 +81,14 @@ fn what_is_refused_says_what_does_not_fit() {
     ];
     for (filter, wanted) in table {
         assert_eq!(refusal(filter), wanted, "{filter}");
-        assert_eq!(refusal(&format!("NOT (WorkflowType = 'T' OR {filter})")), wanted, "{filter}");
-        let listed = Query::parse_list(filter, &custom()).err().unwrap_or_default();
+        assert_eq!(
+            refusal(&format!("NOT (WorkflowType = 'T' OR {filter})")),
+            wanted,
+            "{filter}"
+        );
+        let listed = Query::parse_list(filter, &custom())
+            .err()
+            .unwrap_or_default();
         assert_eq!(listed, wanted, "{filter}");
     }
 }
@@ -82,9 +100,18 @@ fn row(int: i64, double: f64, time: &str) -> VisibilityRecord {
         ("CustomDatetimeField", format!("\"{time}\"")),
         ("CustomKeywordField", "\"5\"".into()),
     ];
-    let payload = |data: String| Payload { data: data.into(), ..Payload::default() };
-    let indexed_fields = values.into_iter().map(|(name, value)| (name.to_string(), payload(value))).collect();
-    VisibilityRecord { search_attributes: Some(SearchAttributes { indexed_fields }), ..VisibilityRecord::default() }
+    let payload = |data: String| Payload {
+        data: data.into(),
+        ..Payload::default()
+    };
+    let indexed_fields = values
+        .into_iter()
+        .map(|(name, value)| (name.to_string(), payload(value)))
+        .collect();
+    VisibilityRecord {
+        search_attributes: Some(SearchAttributes { indexed_fields }),
+        ..VisibilityRecord::default()
+    }
 }
 
 #[test]
@@ -113,11 +140,20 @@ fn numbers_may_be_negative() {
     ];
     for (filter, wanted) in table {
         let query = Query::parse(filter, &custom()).unwrap_or_else(|why| panic!("{filter}: {why}"));
-        let found: String =
-            rows.iter().zip("abc".chars()).filter(|(row, _)| query.matches(row)).map(|(_, id)| id).collect();
+        let found: String = rows
+            .iter()
+            .zip("abc".chars())
+            .filter(|(row, _)| query.matches(row))
+            .map(|(_, id)| id)
+            .collect();
         assert_eq!(found, wanted, "{filter}");
     }
-    for filter in ["CustomIntField = -'7'", "CustomIntField = -0x7", "CustomIntField = --7", "CustomIntField = -true"] {
+    for filter in [
+        "CustomIntField = -'7'",
+        "CustomIntField = -0x7",
+        "CustomIntField = --7",
+        "CustomIntField = -true",
+    ] {
         assert!(!refusal(filter).is_empty(), "{filter}");
     }
 }
@@ -125,10 +161,18 @@ fn numbers_may_be_negative() {
 #[test]
 fn a_batch_job_that_has_begun_keeps_the_meaning_of_its_filter() {
     let row = row(5, 2.5, "2011-03-04T05:06:07Z");
-    for filter in
-        ["CustomKeywordField = 5", "CustomIntField = '5'", "CustomIntField STARTS_WITH '5'", "NOT CustomIntField = 'x'"]
-    {
+    for filter in [
+        "CustomKeywordField = 5",
+        "CustomIntField = '5'",
+        "CustomIntField STARTS_WITH '5'",
+        "NOT CustomIntField = 'x'",
+    ] {
         assert!(Query::parse_filter(filter, &custom()).is_err(), "{filter}");
-        assert!(Query::parse_begun(filter, &custom()).expect(filter).matches(&row), "{filter}");
+        assert!(
+            Query::parse_begun(filter, &custom())
+                .expect(filter)
+                .matches(&row),
+            "{filter}"
+        );
     }
 }

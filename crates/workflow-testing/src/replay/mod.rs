@@ -62,29 +62,47 @@ impl Run {
     /// The task queue whose workers get it.
     #[must_use]
     pub fn task_queue(&self) -> &str {
-        let recorded = self.history.started().task_queue.as_ref().map_or("", |queue| &queue.name);
+        let recorded = self
+            .history
+            .started()
+            .task_queue
+            .as_ref()
+            .map_or("", |queue| &queue.name);
         self.task_queue.as_deref().unwrap_or(recorded)
     }
 
     /// What runs have in common that took the same way through the code: their type and commands.
     #[must_use]
     pub fn shape(&self) -> String {
-        let commands = self.history.events().iter().filter(|event| History::is_of_command(event.event_type()));
+        let commands = self
+            .history
+            .events()
+            .iter()
+            .filter(|event| History::is_of_command(event.event_type()));
         let words = commands.map(|event| match &event.attributes {
             Some(Attributes::ActivityTaskScheduledEventAttributes(a)) => {
                 a.activity_type.clone().unwrap_or_default().name
             }
             _ => event.event_type.to_string(),
         });
-        [self.history.workflow_type().to_owned()].into_iter().chain(words).collect::<Vec<_>>().join(" ")
+        [self.history.workflow_type().to_owned()]
+            .into_iter()
+            .chain(words)
+            .collect::<Vec<_>>()
+            .join(" ")
     }
 
     /// The deployment and build that the run is pinned to.
     fn pinned(&self) -> Option<(&str, &str)> {
-        let last = self.history.events().iter().rev().find_map(|event| match &event.attributes {
-            Some(Attributes::WorkflowTaskCompletedEventAttributes(a)) => Some(a),
-            _ => None,
-        });
+        let last = self
+            .history
+            .events()
+            .iter()
+            .rev()
+            .find_map(|event| match &event.attributes {
+                Some(Attributes::WorkflowTaskCompletedEventAttributes(a)) => Some(a),
+                _ => None,
+            });
         let version = last
             .filter(|last| last.versioning_behavior() == VersioningBehavior::Pinned)?
             .deployment_version
@@ -100,7 +118,9 @@ impl StandIn {
     /// If the worker does not answer.
     pub async fn check(&self, run: &Run, queries_only: bool) -> Result<Verdict, NoAnswer> {
         let tasks = run.history.completed_tasks();
-        let Some(last) = tasks.last() else { return Ok(Verdict::NotBegun) };
+        let Some(last) = tasks.last() else {
+            return Ok(Verdict::NotBegun);
+        };
         if let (Some(pinned), Some(own)) = (run.pinned(), self.version_of(run.task_queue()))
             && pinned != (&own.0, &own.1)
         {
@@ -123,7 +143,10 @@ impl StandIn {
                 _ => {}
             }
         }
-        let (mut verdict, mut is_covered) = (Verdict::Replays, waiting.is_some_and(|task| task.last == last.last));
+        let (mut verdict, mut is_covered) = (
+            Verdict::Replays,
+            waiting.is_some_and(|task| task.last == last.last),
+        );
         if let Some(probe) = probes::closing_task(run, &tasks).filter(|_| !queries_only) {
             verdict = match self.ask(run, probe).await? {
                 ProbeResponse::Failed(message) => Verdict::Fails(message),
@@ -134,9 +157,10 @@ impl StandIn {
                 }
                 ProbeResponse::Commands(commands, _) => {
                     // In a task that only closes the run, a replay has nothing more to compare.
-                    let follows_waiting =
-                        tasks.iter().rev().nth(1).map(|task| task.last) == waiting.map(|task| task.last);
-                    is_covered = follows_waiting && last.last == last.completed + 1 && commands.len() == 1;
+                    let follows_waiting = tasks.iter().rev().nth(1).map(|task| task.last)
+                        == waiting.map(|task| task.last);
+                    is_covered =
+                        follows_waiting && last.last == last.completed + 1 && commands.len() == 1;
                     compare(&run.history, *last, &commands)
                 }
                 ProbeResponse::Result(_) => Verdict::Replays,
@@ -145,20 +169,42 @@ impl StandIn {
         if is_covered || matches!(verdict, Verdict::Fails(_)) {
             return Ok(verdict);
         }
-        Ok(self.replay_by_query(run, *last).await?.map_or(verdict, Verdict::Fails))
+        Ok(self
+            .replay_by_query(run, *last)
+            .await?
+            .map_or(verdict, Verdict::Fails))
     }
 
     /// Answers why the history up to a task does not replay, if it does not.
-    async fn replay_by_query(&self, run: &Run, task: CompletedTask) -> Result<Option<String>, NoAnswer> {
-        let ask =
-            || self.query(run, task, WorkflowQuery { query_type: STACK_TRACE.into(), ..WorkflowQuery::default() });
+    async fn replay_by_query(
+        &self,
+        run: &Run,
+        task: CompletedTask,
+    ) -> Result<Option<String>, NoAnswer> {
+        let ask = || {
+            self.query(
+                run,
+                task,
+                WorkflowQuery {
+                    query_type: STACK_TRACE.into(),
+                    ..WorkflowQuery::default()
+                },
+            )
+        };
         let mut failure = ask().await?.err();
         // The worker still had a longer history of this run from another file, and has dropped it now.
-        if failure.as_ref().is_some_and(|message| message.contains("Query expired")) {
+        if failure
+            .as_ref()
+            .is_some_and(|message| message.contains("Query expired"))
+        {
             failure = ask().await?.err();
         }
         Ok(failure.filter(|message| {
-            is_nondeterminism(message) || !message.to_lowercase().replace('_', " ").contains("stack trace")
+            is_nondeterminism(message)
+                || !message
+                    .to_lowercase()
+                    .replace('_', " ")
+                    .contains("stack trace")
         }))
     }
 
@@ -172,11 +218,15 @@ impl StandIn {
         task: CompletedTask,
         query: WorkflowQuery,
     ) -> Result<Result<Option<Payloads>, String>, NoAnswer> {
-        Ok(match self.ask(run, probes::query(run, task, query)).await? {
-            ProbeResponse::Result(result) => Ok(result),
-            ProbeResponse::Failed(message) => Err(message),
-            ProbeResponse::Commands(..) => Err("the worker answered a query with commands".into()),
-        })
+        Ok(
+            match self.ask(run, probes::query(run, task, query)).await? {
+                ProbeResponse::Result(result) => Ok(result),
+                ProbeResponse::Failed(message) => Err(message),
+                ProbeResponse::Commands(..) => {
+                    Err("the worker answered a query with commands".into())
+                }
+            },
+        )
     }
 }
 
@@ -192,7 +242,9 @@ fn event_of(command: &Command) -> Option<EventType> {
         C::FailWorkflowExecution => E::WorkflowExecutionFailed,
         C::CancelWorkflowExecution => E::WorkflowExecutionCanceled,
         C::ContinueAsNewWorkflowExecution => E::WorkflowExecutionContinuedAsNew,
-        C::RequestCancelExternalWorkflowExecution => E::RequestCancelExternalWorkflowExecutionInitiated,
+        C::RequestCancelExternalWorkflowExecution => {
+            E::RequestCancelExternalWorkflowExecutionInitiated
+        }
         C::SignalExternalWorkflowExecution => E::SignalExternalWorkflowExecutionInitiated,
         C::StartChildWorkflowExecution => E::StartChildWorkflowExecutionInitiated,
         C::UpsertWorkflowSearchAttributes => E::UpsertWorkflowSearchAttributes,
@@ -210,11 +262,23 @@ fn name_of(kind: EventType) -> String {
 fn named(commands: &[Command]) -> String {
     let name = |command: &Command| match &command.attributes {
         Some(Commanded::ScheduleActivityTaskCommandAttributes(a)) => {
-            format!("activity {}", a.activity_type.clone().unwrap_or_default().name)
+            format!(
+                "activity {}",
+                a.activity_type.clone().unwrap_or_default().name
+            )
         }
-        _ => mainstay_api::camel(command.command_type().as_str_name().trim_start_matches("COMMAND_TYPE_")),
+        _ => mainstay_api::camel(
+            command
+                .command_type()
+                .as_str_name()
+                .trim_start_matches("COMMAND_TYPE_"),
+        ),
     };
-    if commands.is_empty() { "no command".into() } else { commands.iter().map(name).collect::<Vec<_>>().join(", ") }
+    if commands.is_empty() {
+        "no command".into()
+    } else {
+        commands.iter().map(name).collect::<Vec<_>>().join(", ")
+    }
 }
 
 /// A task that is not replayed takes the new branch of a patch, and follows the flags of today's SDK. A replay would follow the history.
@@ -224,12 +288,20 @@ fn took_other_branch(
     commands: &[Command],
     flags: &WorkflowTaskCompletedMetadata,
 ) -> bool {
-    let recorded = match history.events().get(task.completed - 1).and_then(|event| event.attributes.as_ref()) {
-        Some(Attributes::WorkflowTaskCompletedEventAttributes(a)) => a.sdk_metadata.clone().unwrap_or_default(),
+    let recorded = match history
+        .events()
+        .get(task.completed - 1)
+        .and_then(|event| event.attributes.as_ref())
+    {
+        Some(Attributes::WorkflowTaskCompletedEventAttributes(a)) => {
+            a.sdk_metadata.clone().unwrap_or_default()
+        }
         _ => WorkflowTaskCompletedMetadata::default(),
     };
     let differ = |now: &[u32], then: &[u32]| BTreeSet::from_iter(now) != BTreeSet::from_iter(then);
-    commands.iter().any(|command| command.command_type() == CommandType::RecordMarker)
+    commands
+        .iter()
+        .any(|command| command.command_type() == CommandType::RecordMarker)
         || differ(&flags.lang_used_flags, &recorded.lang_used_flags)
         || differ(&flags.core_used_flags, &recorded.core_used_flags)
 }
@@ -237,21 +309,40 @@ fn took_other_branch(
 /// Compares the commands of a run's last task with the events that it had written.
 fn compare(history: &History, task: CompletedTask, commands: &[Command]) -> Verdict {
     let recorded = (task.completed + 1..=task.last).map(|id| history.kind(id));
-    let recorded: Vec<EventType> =
-        recorded.filter(|kind| *kind != EventType::WorkflowExecutionUpdateCompleted).collect();
-    if !commands.iter().filter_map(event_of).eq(recorded.iter().copied()) {
-        let recorded = recorded.into_iter().map(name_of).collect::<Vec<_>>().join(", ");
+    let recorded: Vec<EventType> = recorded
+        .filter(|kind| *kind != EventType::WorkflowExecutionUpdateCompleted)
+        .collect();
+    if !commands
+        .iter()
+        .filter_map(event_of)
+        .eq(recorded.iter().copied())
+    {
+        let recorded = recorded
+            .into_iter()
+            .map(name_of)
+            .collect::<Vec<_>>()
+            .join(", ");
         return Verdict::Fails(format!(
             "the code's last task has {} where the history has {recorded}",
             named(commands)
         ));
     }
-    let then = history.events().get(task.last - 1).and_then(|event| event.attributes.as_ref());
-    match (then, commands.last().and_then(|command| command.attributes.as_ref())) {
+    let then = history
+        .events()
+        .get(task.last - 1)
+        .and_then(|event| event.attributes.as_ref());
+    match (
+        then,
+        commands
+            .last()
+            .and_then(|command| command.attributes.as_ref()),
+    ) {
         (
             Some(Attributes::WorkflowExecutionCompletedEventAttributes(then)),
             Some(Commanded::CompleteWorkflowExecutionCommandAttributes(now)),
-        ) if is_plain(then.result.as_ref()) && shown(then.result.as_ref()) != shown(now.result.as_ref()) => {
+        ) if is_plain(then.result.as_ref())
+            && shown(then.result.as_ref()) != shown(now.result.as_ref()) =>
+        {
             Verdict::OtherResult(shown(now.result.as_ref()), shown(then.result.as_ref()))
         }
         _ => Verdict::Replays,

@@ -22,14 +22,20 @@ const FAILED_BY_PANIC: &str = "Workflow failed on panic";
 
 /// A task with the first events of a run. `replayed`: the Started event of the last task that is replayed.
 fn task(run: &Run, events: usize, replayed: usize) -> Task {
-    let time = run.history.events().get(events - 1).and_then(|event| event.event_time);
+    let time = run
+        .history
+        .events()
+        .get(events - 1)
+        .and_then(|event| event.event_time);
     Task {
         workflow_execution: Some(WorkflowExecution::clone(&run.execution)),
         workflow_type: run.history.started().workflow_type.clone(),
         workflow_execution_task_queue: run.history.started().task_queue.clone(),
         previous_started_event_id: replayed as i64,
         attempt: 1,
-        history: Some(RawHistory { events: run.history.encoded()[..events].to_vec() }),
+        history: Some(RawHistory {
+            events: run.history.encoded()[..events].to_vec(),
+        }),
         scheduled_time: time,
         started_time: time,
         ..Task::default()
@@ -38,7 +44,10 @@ fn task(run: &Run, events: usize, replayed: usize) -> Task {
 
 /// A query with the history up to the commands of a task. Later events would make the worker run code that is no replay.
 pub(super) fn query(run: &Run, after: CompletedTask, query: WorkflowQuery) -> Task {
-    Task { query: Some(query), ..task(run, after.last, after.started) }
+    Task {
+        query: Some(query),
+        ..task(run, after.last, after.started)
+    }
 }
 
 /// Whether a local activity may still have been running when a task completed. Unchanged code would run it in the next one.
@@ -50,8 +59,10 @@ fn may_have_local_activity(history: &History, task: CompletedTask) -> bool {
     });
     let is_forced = history.kind(task.last + 1) == E::WorkflowTaskScheduled
         || next_started.is_some_and(|it| it.request_id == INLINE);
-    let has_ended_without =
-        later.iter().all(|event| event.event_type() != E::MarkerRecorded) && has_closed_itself(history);
+    let has_ended_without = later
+        .iter()
+        .all(|event| event.event_type() != E::MarkerRecorded)
+        && has_closed_itself(history);
     is_forced && !has_ended_without
 }
 
@@ -62,7 +73,11 @@ fn has_closed_itself(history: &History) -> bool {
 
 /// The last task behind which the code had nothing to do but wait.
 pub(super) fn last_waiting(history: &History, tasks: &[CompletedTask]) -> Option<CompletedTask> {
-    tasks.iter().rev().copied().find(|task| !history.ends_run(task.last) && !may_have_local_activity(history, *task))
+    tasks
+        .iter()
+        .rev()
+        .copied()
+        .find(|task| !history.ends_run(task.last) && !may_have_local_activity(history, *task))
 }
 
 /// One more task behind this one, in which nothing has happened and no time has passed. Code that fits answers it with no command.
@@ -71,20 +86,39 @@ pub(super) fn idle_task(run: &Run, after: CompletedTask) -> Task {
     // The SDKs that are built on Temporal's Rust core merge a task without commands with one that follows at once, as after a heartbeat of
     // a local activity. They would not replay it, and take the new branch of a patch. An event that they ignore keeps the two apart.
     let separator = (after.last == after.completed).then(|| {
-        (E::WorkflowExecutionOptionsUpdated, A::WorkflowExecutionOptionsUpdatedEventAttributes(Default::default()))
+        (
+            E::WorkflowExecutionOptionsUpdated,
+            A::WorkflowExecutionOptionsUpdatedEventAttributes(Default::default()),
+        )
     });
     let first_id = after.last as i64 + 1;
-    let (scheduled_event_id, started) = (first_id + i64::from(separator.is_some()), run.history.started());
-    let event_time = run.history.events().get(after.started.max(1) - 1).and_then(|event| event.event_time);
+    let (scheduled_event_id, started) = (
+        first_id + i64::from(separator.is_some()),
+        run.history.started(),
+    );
+    let event_time = run
+        .history
+        .events()
+        .get(after.started.max(1) - 1)
+        .and_then(|event| event.event_time);
     let scheduled = WorkflowTaskScheduledEventAttributes {
         task_queue: started.task_queue.clone(),
         start_to_close_timeout: started.workflow_task_timeout,
         attempt: 1,
     };
-    let started = WorkflowTaskStartedEventAttributes { scheduled_event_id, ..Default::default() };
+    let started = WorkflowTaskStartedEventAttributes {
+        scheduled_event_id,
+        ..Default::default()
+    };
     let added = [
-        (E::WorkflowTaskScheduled, A::WorkflowTaskScheduledEventAttributes(scheduled)),
-        (E::WorkflowTaskStarted, A::WorkflowTaskStartedEventAttributes(started)),
+        (
+            E::WorkflowTaskScheduled,
+            A::WorkflowTaskScheduledEventAttributes(scheduled),
+        ),
+        (
+            E::WorkflowTaskStarted,
+            A::WorkflowTaskStartedEventAttributes(started),
+        ),
     ];
     for ((kind, attributes), event_id) in separator.into_iter().chain(added).zip(first_id..) {
         let event = HistoryEvent {
@@ -95,43 +129,75 @@ pub(super) fn idle_task(run: &Run, after: CompletedTask) -> Task {
             worker_may_ignore: kind == E::WorkflowExecutionOptionsUpdated,
             ..Default::default()
         };
-        idle.history.get_or_insert_default().events.push(event.encode_to_vec().into());
+        idle.history
+            .get_or_insert_default()
+            .events
+            .push(event.encode_to_vec().into());
     }
-    Task { started_event_id: scheduled_event_id + 1, ..idle }
+    Task {
+        started_event_id: scheduled_event_id + 1,
+        ..idle
+    }
 }
 
 /// The task that closed the run, once more: Go's SDK compares nothing in it when it replays. None if that would run a local activity, or
 /// need more than the history has.
 pub(super) fn closing_task(run: &Run, tasks: &[CompletedTask]) -> Option<Task> {
     let (history, (last, earlier)) = (&run.history, tasks.split_last()?);
-    let is_repeatable = history.events()[last.completed..last.last].iter().all(|event| match &event.attributes {
-        Some(A::MarkerRecordedEventAttributes(_) | A::WorkflowExecutionUpdateAcceptedEventAttributes(_)) => false,
-        // The panic may have been about something that left no event, such as an update's validator.
-        Some(A::WorkflowExecutionFailedEventAttributes(a)) => {
-            !a.failure.as_ref().is_some_and(|failure| failure.message.starts_with(FAILED_BY_PANIC))
-        }
-        // Older servers wrote this for a retry and for cron.
-        Some(A::WorkflowExecutionContinuedAsNewEventAttributes(a)) => {
-            matches!(a.initiator(), ContinueAsNewInitiator::Workflow | ContinueAsNewInitiator::Unspecified)
-        }
-        _ => true,
-    });
+    let is_repeatable =
+        history.events()[last.completed..last.last]
+            .iter()
+            .all(|event| match &event.attributes {
+                Some(
+                    A::MarkerRecordedEventAttributes(_)
+                    | A::WorkflowExecutionUpdateAcceptedEventAttributes(_),
+                ) => false,
+                // The panic may have been about something that left no event, such as an update's validator.
+                Some(A::WorkflowExecutionFailedEventAttributes(a)) => !a
+                    .failure
+                    .as_ref()
+                    .is_some_and(|failure| failure.message.starts_with(FAILED_BY_PANIC)),
+                // Older servers wrote this for a retry and for cron.
+                Some(A::WorkflowExecutionContinuedAsNewEventAttributes(a)) => {
+                    matches!(
+                        a.initiator(),
+                        ContinueAsNewInitiator::Workflow | ContinueAsNewInitiator::Unspecified
+                    )
+                }
+                _ => true,
+            });
     let replayed = earlier.last().map_or(0, |task| task.started);
     let is_wanted = history.ends_run(last.last) && is_repeatable && last.started > replayed;
-    is_wanted.then(|| Task { started_event_id: last.started as i64, ..task(run, last.started, replayed) })
+    is_wanted.then(|| Task {
+        started_event_id: last.started as i64,
+        ..task(run, last.started, replayed)
+    })
 }
 
 /// Lets a task's signals and cancel requests to the run's own namespace name the worker's instead: Go's SDK compares the two. If the run's
 /// is not known, it is taken to be the first that they name.
 pub(super) fn move_to_namespace(task: &mut Task, run: &Run, namespace: &str) {
     let mut own = run.namespace.clone();
-    let kinds = [E::SignalExternalWorkflowExecutionInitiated, E::RequestCancelExternalWorkflowExecutionInitiated];
-    let encoded = task.history.iter_mut().flat_map(|history| &mut history.events);
-    for (encoded, _) in encoded.zip(run.history.events()).filter(|(_, event)| kinds.contains(&event.event_type())) {
-        let Ok(mut event) = HistoryEvent::decode(encoded.clone()) else { continue };
+    let kinds = [
+        E::SignalExternalWorkflowExecutionInitiated,
+        E::RequestCancelExternalWorkflowExecutionInitiated,
+    ];
+    let encoded = task
+        .history
+        .iter_mut()
+        .flat_map(|history| &mut history.events);
+    for (encoded, _) in encoded
+        .zip(run.history.events())
+        .filter(|(_, event)| kinds.contains(&event.event_type()))
+    {
+        let Ok(mut event) = HistoryEvent::decode(encoded.clone()) else {
+            continue;
+        };
         let named = match &mut event.attributes {
             Some(A::SignalExternalWorkflowExecutionInitiatedEventAttributes(a)) => &mut a.namespace,
-            Some(A::RequestCancelExternalWorkflowExecutionInitiatedEventAttributes(a)) => &mut a.namespace,
+            Some(A::RequestCancelExternalWorkflowExecutionInitiatedEventAttributes(a)) => {
+                &mut a.namespace
+            }
             _ => continue,
         };
         if named == own.get_or_insert_with(|| named.clone()) && named != namespace {

@@ -86,8 +86,12 @@ impl Queue {
 
 impl State {
     fn queue(&mut self, name: &str) -> &mut Queue {
-        let new =
-            || Queue { waiting: Vec::new(), permits: Arc::new(Semaphore::new(0)), namespace: None, version: None };
+        let new = || Queue {
+            waiting: Vec::new(),
+            permits: Arc::new(Semaphore::new(0)),
+            namespace: None,
+            version: None,
+        };
         self.queues.entry(name.into()).or_insert_with(new)
     }
 }
@@ -96,7 +100,11 @@ impl StandIn {
     /// A probe is given up after this time.
     #[must_use]
     pub fn new(answer_within: Duration) -> Self {
-        Self { answer_within, state: Mutex::default(), activities: Registry::default() }
+        Self {
+            answer_within,
+            state: Mutex::default(),
+            activities: Registry::default(),
+        }
     }
 
     /// The task queues that a worker has polled for workflow tasks.
@@ -143,23 +151,44 @@ impl StandIn {
                 }
             }
         };
-        timeout(self.answer_within, delivering).await.map_err(|_| NoAnswer)?.map_err(|_| NoAnswer)
+        timeout(self.answer_within, delivering)
+            .await
+            .map_err(|_| NoAnswer)?
+            .map_err(|_| NoAnswer)
     }
 
     async fn answer(self: Arc<Self>, call: RawCall, next: Next) -> Result<Bytes, Status> {
         let (token, answer) = match call.workflow_method().unwrap_or_default() {
-            "PollWorkflowTaskQueue" => return Ok(self.poll(call.request()?, &next).await.encode_to_vec().into()),
+            "PollWorkflowTaskQueue" => {
+                return Ok(self
+                    .poll(call.request()?, &next)
+                    .await
+                    .encode_to_vec()
+                    .into());
+            }
             "PollActivityTaskQueue" => {
                 let task = self.activities.poll(call.request()?, next.client_name());
-                return Ok(timeout(next.poll_timeout(POLL_MAX), task).await.unwrap_or_default().encode_to_vec().into());
+                return Ok(timeout(next.poll_timeout(POLL_MAX), task)
+                    .await
+                    .unwrap_or_default()
+                    .encode_to_vec()
+                    .into());
             }
             "RespondActivityTaskFailed" => {
                 let request: RespondActivityTaskFailedRequest = call.request()?;
-                self.activities.answered(&request.task_token, &request.failure.unwrap_or_default().message);
+                self.activities.answered(
+                    &request.task_token,
+                    &request.failure.unwrap_or_default().message,
+                );
                 return Ok(Bytes::new());
             }
             "RespondActivityTaskCompleted" => {
-                self.activities.answered(&call.request::<RespondActivityTaskCompletedRequest>()?.task_token, "");
+                self.activities.answered(
+                    &call
+                        .request::<RespondActivityTaskCompletedRequest>()?
+                        .task_token,
+                    "",
+                );
                 return Ok(Bytes::new());
             }
             "PollNexusTaskQueue" => {
@@ -168,9 +197,12 @@ impl StandIn {
             }
             "GetWorkflowExecutionHistory" => match self.history(&call.request()?) {
                 Some(history) => {
-                    return Ok(GetWorkflowExecutionHistoryResponse { history: Some(history), ..Default::default() }
-                        .encode_to_vec()
-                        .into());
+                    return Ok(GetWorkflowExecutionHistoryResponse {
+                        history: Some(history),
+                        ..Default::default()
+                    }
+                    .encode_to_vec()
+                    .into());
                 }
                 None => return next.forward(call).await,
             },
@@ -194,7 +226,10 @@ impl StandIn {
         request: PollWorkflowTaskQueueRequest,
         next: &Next,
     ) -> PollWorkflowTaskQueueResponse {
-        let (queue, wait) = (request.task_queue.unwrap_or_default(), next.poll_timeout(POLL_MAX));
+        let (queue, wait) = (
+            request.task_queue.unwrap_or_default(),
+            next.poll_timeout(POLL_MAX),
+        );
         if queue.kind() == TaskQueueKind::Sticky {
             sleep(wait).await;
             return PollWorkflowTaskQueueResponse::default();
@@ -202,10 +237,13 @@ impl StandIn {
         let permits = {
             let mut state = lock(&self.state);
             let own = state.queue(&queue.name);
-            let options =
-                request.deployment_options.filter(|it| it.worker_versioning_mode() == WorkerVersioningMode::Versioned);
-            (own.namespace, own.version) =
-                (Some(request.namespace), options.map(|it| (it.deployment_name, it.build_id)));
+            let options = request
+                .deployment_options
+                .filter(|it| it.worker_versioning_mode() == WorkerVersioningMode::Versioned);
+            (own.namespace, own.version) = (
+                Some(request.namespace),
+                options.map(|it| (it.deployment_name, it.build_id)),
+            );
             Arc::clone(&own.permits)
         };
         let Ok(Ok(permit)) = timeout(wait, permits.acquire()).await else {
@@ -214,13 +252,23 @@ impl StandIn {
         permit.forget();
         let mut state = lock(&self.state);
         let token = state.queue(&queue.name).waiting.pop().unwrap_or_default();
-        state.probes.get(&token).map(|probe| probe.task.clone()).unwrap_or_default()
+        state
+            .probes
+            .get(&token)
+            .map(|probe| probe.task.clone())
+            .unwrap_or_default()
     }
 
     /// A worker may ask for the history of a task that it has.
     fn history(&self, request: &GetWorkflowExecutionHistoryRequest) -> Option<RawHistory> {
         let state = lock(&self.state);
-        state.probes.values().find(|probe| probe.task.workflow_execution == request.execution)?.task.history.clone()
+        state
+            .probes
+            .values()
+            .find(|probe| probe.task.workflow_execution == request.execution)?
+            .task
+            .history
+            .clone()
     }
 }
 
@@ -240,23 +288,32 @@ fn response_of(call: &RawCall) -> Result<Option<(Bytes, ProbeResponse)>, Status>
         }
         "RespondWorkflowTaskCompleted" => {
             let request: RespondWorkflowTaskCompletedRequest = call.request()?;
-            (request.task_token, ProbeResponse::Commands(request.commands, request.sdk_metadata.unwrap_or_default()))
+            (
+                request.task_token,
+                ProbeResponse::Commands(request.commands, request.sdk_metadata.unwrap_or_default()),
+            )
         }
         "RespondWorkflowTaskFailed" => {
             let request: RespondWorkflowTaskFailedRequest = call.request()?;
-            (request.task_token, ProbeResponse::Failed(with_causes(&request.failure.unwrap_or_default())))
+            (
+                request.task_token,
+                ProbeResponse::Failed(with_causes(&request.failure.unwrap_or_default())),
+            )
         }
         _ => return Ok(None),
     }))
 }
 
 fn with_causes(failure: &Failure) -> String {
-    let causes = std::iter::successors(failure.cause.as_deref(), |failure| failure.cause.as_deref());
-    causes.fold(failure.message.clone(), |text, cause| match &cause.failure_info {
-        Some(FailureInfo::ApplicationFailureInfo(info)) if !info.r#type.is_empty() => {
-            format!("{text}: {}: {}", info.r#type, cause.message)
+    let causes =
+        std::iter::successors(failure.cause.as_deref(), |failure| failure.cause.as_deref());
+    causes.fold(failure.message.clone(), |text, cause| {
+        match &cause.failure_info {
+            Some(FailureInfo::ApplicationFailureInfo(info)) if !info.r#type.is_empty() => {
+                format!("{text}: {}: {}", info.r#type, cause.message)
+            }
+            _ => format!("{text}: {}", cause.message),
         }
-        _ => format!("{text}: {}", cause.message),
     })
 }
 

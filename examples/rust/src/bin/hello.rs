@@ -7,7 +7,9 @@ use temporalio_client::envconfig::LoadClientConfigProfileOptions;
 use temporalio_client::{Client, ClientOptions, Connection, WorkflowStartOptions};
 use temporalio_macros::{activities, workflow, workflow_methods};
 use temporalio_sdk::activities::{ActivityContext, ActivityError};
-use temporalio_sdk::{ActivityOptions, Runtime, Worker, WorkerOptions, WorkflowContext, WorkflowResult};
+use temporalio_sdk::{
+    ActivityOptions, Runtime, Worker, WorkerOptions, WorkflowContext, WorkflowResult,
+};
 
 pub struct Greeter;
 
@@ -34,7 +36,9 @@ impl Hello {
 
 async fn greet(client: Client) -> Result<(), Box<dyn Error>> {
     let options = WorkflowStartOptions::new("hello", "hello").build();
-    let greeting = client.start_workflow(Hello::run, "Mainstay".to_owned(), options).await?;
+    let greeting = client
+        .start_workflow(Hello::run, "Mainstay".to_owned(), options)
+        .await?;
     println!("{}", greeting.get_result(Default::default()).await?);
     Ok(())
 }
@@ -42,10 +46,18 @@ async fn greet(client: Client) -> Result<(), Box<dyn Error>> {
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     // The address is that of TEMPORAL_ADDRESS, or localhost:7233.
-    let (connection, options) = ClientOptions::load_from_config(LoadClientConfigProfileOptions::default())?;
+    let (connection, options) =
+        ClientOptions::load_from_config(LoadClientConfigProfileOptions::default())?;
     let client = Client::new(Connection::connect(connection).await?, options)?;
-    let options = WorkerOptions::new("hello").register_workflow::<Hello>()?.register_activities(Greeter).build();
-    let mut worker = Worker::new(&Runtime::from_current_tokio(Default::default())?, client.clone(), options)?;
+    let options = WorkerOptions::new("hello")
+        .register_workflow::<Hello>()?
+        .register_activities(Greeter)
+        .build();
+    let mut worker = Worker::new(
+        &Runtime::from_current_tokio(Default::default())?,
+        client.clone(),
+        options,
+    )?;
     tokio::select! {
         ended = worker.run() => Ok(ended?),
         done = greet(client) => done,

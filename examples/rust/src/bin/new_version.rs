@@ -7,14 +7,17 @@ use std::time::Duration;
 use temporalio_client::envconfig::LoadClientConfigProfileOptions;
 use temporalio_client::tonic::IntoRequest;
 use temporalio_client::{Client, ClientOptions, Connection, WorkflowStartOptions};
-use temporalio_common::worker::{VersioningBehavior, WorkerDeploymentOptions, WorkerDeploymentVersion};
+use temporalio_common::worker::{
+    VersioningBehavior, WorkerDeploymentOptions, WorkerDeploymentVersion,
+};
 use temporalio_macros::{activities, workflow, workflow_methods};
 use temporalio_protos::temporal::api::workflowservice::v1::{
     SetWorkerDeploymentCurrentVersionRequest, SetWorkerDeploymentRampingVersionRequest,
 };
 use temporalio_sdk::activities::{ActivityContext, ActivityError};
 use temporalio_sdk::{
-    ActivityOptions, Runtime, SyncWorkflowContext, Worker, WorkerOptions, WorkflowContext, WorkflowResult,
+    ActivityOptions, Runtime, SyncWorkflowContext, Worker, WorkerOptions, WorkflowContext,
+    WorkflowResult,
 };
 
 type Done<T> = Result<T, Box<dyn Error>>;
@@ -53,7 +56,10 @@ impl Order {
 }
 
 fn worker(runtime: &Runtime, client: &Client, version: &'static str) -> Done<Worker> {
-    let named = WorkerDeploymentVersion::builder().deployment_name("shop").build_id(version).build();
+    let named = WorkerDeploymentVersion::builder()
+        .deployment_name("shop")
+        .build_id(version)
+        .build();
     let deployment = WorkerDeploymentOptions::new(named)
         .use_worker_versioning(true)
         .default_versioning_behavior(VersioningBehavior::Pinned)
@@ -75,7 +81,11 @@ async fn set_current(client: &Client, version: &str) {
     };
     let mut service = client.connection().workflow_service();
     // A version is known as soon as its worker polls.
-    while service.set_worker_deployment_current_version(request.clone().into_request()).await.is_err() {
+    while service
+        .set_worker_deployment_current_version(request.clone().into_request())
+        .await
+        .is_err()
+    {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
@@ -89,7 +99,11 @@ async fn ramp(client: &Client, version: &str, percentage: f32) {
         ..Default::default()
     };
     let mut service = client.connection().workflow_service();
-    while service.set_worker_deployment_ramping_version(request.clone().into_request()).await.is_err() {
+    while service
+        .set_worker_deployment_ramping_version(request.clone().into_request())
+        .await
+        .is_err()
+    {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
@@ -104,7 +118,11 @@ async fn ten_orders(client: &Client) -> Done<String> {
     }
     let (mut first, mut second) = (0, 0);
     for order in orders {
-        *(if order.get_result(Default::default()).await? == "1" { &mut first } else { &mut second }) += 1;
+        *(if order.get_result(Default::default()).await? == "1" {
+            &mut first
+        } else {
+            &mut second
+        }) += 1;
     }
     Ok(format!("{first} by version 1, {second} by version 2"))
 }
@@ -122,17 +140,24 @@ async fn sell(client: Client) -> Done<()> {
     println!("rolled back: {}", ten_orders(&client).await?);
     set_current(&client, "2").await;
     first.signal(Order::pay, (), Default::default()).await?;
-    println!("the first order: by version {}", first.get_result(Default::default()).await?);
+    println!(
+        "the first order: by version {}",
+        first.get_result(Default::default()).await?
+    );
     Ok(())
 }
 
 #[tokio::main]
 async fn main() -> Done<()> {
     // The address is that of TEMPORAL_ADDRESS, or localhost:7233.
-    let (connection, options) = ClientOptions::load_from_config(LoadClientConfigProfileOptions::default())?;
+    let (connection, options) =
+        ClientOptions::load_from_config(LoadClientConfigProfileOptions::default())?;
     let client = Client::new(Connection::connect(connection).await?, options)?;
     let runtime = Runtime::from_current_tokio(Default::default())?;
-    let (mut one, mut two) = (worker(&runtime, &client, "1")?, worker(&runtime, &client, "2")?);
+    let (mut one, mut two) = (
+        worker(&runtime, &client, "1")?,
+        worker(&runtime, &client, "2")?,
+    );
     tokio::select! {
         ended = one.run() => Ok(ended?),
         ended = two.run() => Ok(ended?),

@@ -36,14 +36,23 @@ impl PayloadCodec for Zlib {
 
 fn pack(payload: Payload) -> Result<Payload, PayloadConversionError> {
     let mut data = Vec::new();
-    let packed = ZlibEncoder::new(&*payload.encode_to_vec(), Compression::default()).read_to_end(&mut data);
+    let packed =
+        ZlibEncoder::new(&*payload.encode_to_vec(), Compression::default()).read_to_end(&mut data);
     packed.map_err(|error| PayloadConversionError::EncodingError(error.into()))?;
     let metadata = [("encoding".to_owned(), ENCODING.to_vec())].into();
-    Ok(Payload { metadata, data, ..Payload::default() })
+    Ok(Payload {
+        metadata,
+        data,
+        ..Payload::default()
+    })
 }
 
 fn unpack(payload: Payload) -> Result<Payload, PayloadConversionError> {
-    if payload.metadata.get("encoding").is_none_or(|encoding| encoding != ENCODING) {
+    if payload
+        .metadata
+        .get("encoding")
+        .is_none_or(|encoding| encoding != ENCODING)
+    {
         return Ok(payload);
     }
     let mut data = Vec::new();
@@ -66,13 +75,30 @@ impl Count {
 
 async fn count(client: Client) -> Result<(), Box<dyn Error>> {
     let options = WorkflowStartOptions::new("codec", "codec").build();
-    let counting = client.start_workflow(Count::run, "Mainstay".repeat(1000), options).await?;
-    println!("the worker read {} characters", counting.get_result(Default::default()).await?);
+    let counting = client
+        .start_workflow(Count::run, "Mainstay".repeat(1000), options)
+        .await?;
+    println!(
+        "the worker read {} characters",
+        counting.get_result(Default::default()).await?
+    );
 
-    let events = counting.fetch_history(Default::default()).into_events().await?;
-    if let Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) = &events[0].attributes {
-        let kept = started.input.iter().flat_map(|input| &input.payloads).next();
-        let encoding = kept.and_then(|payload| payload.metadata.get("encoding")).cloned().unwrap_or_default();
+    let events = counting
+        .fetch_history(Default::default())
+        .into_events()
+        .await?;
+    if let Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) =
+        &events[0].attributes
+    {
+        let kept = started
+            .input
+            .iter()
+            .flat_map(|input| &input.payloads)
+            .next();
+        let encoding = kept
+            .and_then(|payload| payload.metadata.get("encoding"))
+            .cloned()
+            .unwrap_or_default();
         println!("the server keeps {}", String::from_utf8_lossy(&encoding));
     }
     Ok(())
@@ -81,11 +107,22 @@ async fn count(client: Client) -> Result<(), Box<dyn Error>> {
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     // The address is that of TEMPORAL_ADDRESS, or localhost:7233.
-    let (connection, mut options) = ClientOptions::load_from_config(LoadClientConfigProfileOptions::default())?;
-    options.data_converter = DataConverter::new(PayloadConverter::default(), DefaultFailureConverter::default(), Zlib);
+    let (connection, mut options) =
+        ClientOptions::load_from_config(LoadClientConfigProfileOptions::default())?;
+    options.data_converter = DataConverter::new(
+        PayloadConverter::default(),
+        DefaultFailureConverter::default(),
+        Zlib,
+    );
     let client = Client::new(Connection::connect(connection).await?, options)?;
-    let options = WorkerOptions::new("codec").register_workflow::<Count>()?.build();
-    let mut worker = Worker::new(&Runtime::from_current_tokio(Default::default())?, client.clone(), options)?;
+    let options = WorkerOptions::new("codec")
+        .register_workflow::<Count>()?
+        .build();
+    let mut worker = Worker::new(
+        &Runtime::from_current_tokio(Default::default())?,
+        client.clone(),
+        options,
+    )?;
     tokio::select! {
         ended = worker.run() => Ok(ended?),
         done = count(client) => done,

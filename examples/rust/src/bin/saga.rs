@@ -9,7 +9,8 @@ use temporalio_client::{Client, ClientOptions, Connection, WorkflowStartOptions}
 use temporalio_macros::{activities, workflow, workflow_methods};
 use temporalio_sdk::activities::{ActivityContext, ActivityError};
 use temporalio_sdk::{
-    ActivityOptions, ApplicationFailure, Runtime, Worker, WorkerOptions, WorkflowContext, WorkflowResult,
+    ActivityOptions, ApplicationFailure, Runtime, Worker, WorkerOptions, WorkflowContext,
+    WorkflowResult,
 };
 
 pub struct Agency;
@@ -19,7 +20,9 @@ impl Agency {
     #[activity]
     pub async fn book(_: ActivityContext, what: String) -> Result<(), ActivityError> {
         if what == "car" {
-            return Err(ActivityError::application(ApplicationFailure::non_retryable("no car is left")));
+            return Err(ActivityError::application(
+                ApplicationFailure::non_retryable("no car is left"),
+            ));
         }
         println!("booked the {what}");
         Ok(())
@@ -45,9 +48,13 @@ impl Trip {
         for what in ["flight", "hotel", "car"] {
             // Noted first: a step that fails may have done its work all the same.
             begun.push(what);
-            if let Err(failure) = ctx.execute_activity(Agency::book, what.to_owned(), within.clone()).await {
+            if let Err(failure) = ctx
+                .execute_activity(Agency::book, what.to_owned(), within.clone())
+                .await
+            {
                 for what in begun.into_iter().rev() {
-                    ctx.execute_activity(Agency::cancel, what.to_owned(), within.clone()).await?;
+                    ctx.execute_activity(Agency::cancel, what.to_owned(), within.clone())
+                        .await?;
                 }
                 return Err(failure.into());
             }
@@ -62,8 +69,12 @@ async fn travel(client: Client) -> Result<(), Box<dyn Error>> {
     match trip.get_result(Default::default()).await {
         Err(WorkflowGetResultError::Failed(failure)) => {
             // The workflow failed because of an activity, and that because of the last one.
-            let reasons = std::iter::successors(Some(&*failure as &dyn Error), |reason| (*reason).source());
-            println!("the trip failed: {}", reasons.last().map(ToString::to_string).unwrap_or_default());
+            let reasons =
+                std::iter::successors(Some(&*failure as &dyn Error), |reason| (*reason).source());
+            println!(
+                "the trip failed: {}",
+                reasons.last().map(ToString::to_string).unwrap_or_default()
+            );
             Ok(())
         }
         other => Ok(other?),
@@ -73,10 +84,18 @@ async fn travel(client: Client) -> Result<(), Box<dyn Error>> {
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     // The address is that of TEMPORAL_ADDRESS, or localhost:7233.
-    let (connection, options) = ClientOptions::load_from_config(LoadClientConfigProfileOptions::default())?;
+    let (connection, options) =
+        ClientOptions::load_from_config(LoadClientConfigProfileOptions::default())?;
     let client = Client::new(Connection::connect(connection).await?, options)?;
-    let options = WorkerOptions::new("saga").register_workflow::<Trip>()?.register_activities(Agency).build();
-    let mut worker = Worker::new(&Runtime::from_current_tokio(Default::default())?, client.clone(), options)?;
+    let options = WorkerOptions::new("saga")
+        .register_workflow::<Trip>()?
+        .register_activities(Agency)
+        .build();
+    let mut worker = Worker::new(
+        &Runtime::from_current_tokio(Default::default())?,
+        client.clone(),
+        options,
+    )?;
     tokio::select! {
         ended = worker.run() => Ok(ended?),
         done = travel(client) => done,

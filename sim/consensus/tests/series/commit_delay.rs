@@ -16,17 +16,38 @@ async fn cost(groups: u8, is_saturated: bool) -> (u64, Duration) {
     let mut started = Vec::new();
     for number in 0..groups {
         let machine = Rows::new(number, state.clone()).into();
-        started
-            .push(Group::start(number.into(), 1, log.clone(), machine, Config::default(), None).await.expect("starts"));
+        started.push(
+            Group::start(
+                number.into(),
+                1,
+                log.clone(),
+                machine,
+                Config::default(),
+                None,
+            )
+            .await
+            .expect("starts"),
+        );
     }
-    log.set_cpu_load(if is_saturated { CpuLoad::Contended } else { CpuLoad::Light });
+    log.set_cpu_load(if is_saturated {
+        CpuLoad::Contended
+    } else {
+        CpuLoad::Light
+    });
     let (before, begun) = (log.figures().syncs, now());
     let propose = |group: Group<_, _>| async move {
         for _ in 0..100 {
-            group.propose(Bytes::from_static(b"1")).await.expect("committed");
+            group
+                .propose(Bytes::from_static(b"1"))
+                .await
+                .expect("committed");
         }
     };
-    for client in started.into_iter().map(|group| SimRuntime::spawn(propose(group))).collect::<Vec<_>>() {
+    for client in started
+        .into_iter()
+        .map(|group| SimRuntime::spawn(propose(group)))
+        .collect::<Vec<_>>()
+    {
         client.await.expect("ends");
     }
     (log.figures().syncs - before, now() - begun)

@@ -16,7 +16,10 @@ async fn forgotten(first_leader: u64, terms: usize) -> Cluster {
 async fn forgotten_with(config: Config, first_leader: u64, terms: usize) -> Cluster {
     let mut cluster = Cluster::of(3, 3, config).await;
     while cluster.leader().await != first_leader {
-        let _retried = cluster.group(cluster.leader().await).transfer_leader(first_leader).await;
+        let _retried = cluster
+            .group(cluster.leader().await)
+            .transfer_leader(first_leader)
+            .await;
     }
     cluster.propose("before").await;
     cluster.agree().await;
@@ -27,7 +30,10 @@ async fn forgotten_with(config: Config, first_leader: u64, terms: usize) -> Clus
     sleep(Duration::from_secs(5)).await;
     for to in [1, 3].repeat(terms) {
         while cluster.leader_but(2).await != to {
-            let _retried = cluster.group(cluster.leader_but(2).await).transfer_leader(to).await;
+            let _retried = cluster
+                .group(cluster.leader_but(2).await)
+                .transfer_leader(to)
+                .await;
         }
     }
     commit_without(&cluster, 2, "forgotten").await;
@@ -39,24 +45,40 @@ async fn forgotten_with(config: Config, first_leader: u64, terms: usize) -> Clus
 
 /// Node `without` is cut off, and may believe that it leads.
 async fn commit_without(cluster: &Cluster, without: u64, command: &'static str) {
-    while cluster.group(cluster.leader_but(without).await).propose(command.into()).await.is_err() {
+    while cluster
+        .group(cluster.leader_but(without).await)
+        .propose(command.into())
+        .await
+        .is_err()
+    {
         sleep(Duration::from_millis(50)).await;
     }
 }
 
 fn has(cluster: &Cluster, id: u64, command: &str) -> bool {
-    cluster.group(id).machine().all().iter().any(|(_, data)| data == command)
+    cluster
+        .group(id)
+        .machine()
+        .all()
+        .iter()
+        .any(|(_, data)| data == command)
 }
 
 /// Nodes 1 and 2 commit nothing while node 3 is muted, and get its entries afterwards.
 async fn assert_nothing_is_lost(cluster: &Cluster, muted: RuleId) {
     sleep(Duration::from_secs(5)).await;
     for id in [1, 2] {
-        let proposed = SimRuntime::timeout(Duration::from_secs(5), cluster.group(id).propose("instead".into()));
+        let proposed = SimRuntime::timeout(
+            Duration::from_secs(5),
+            cluster.group(id).propose("instead".into()),
+        );
         assert!(!matches!(proposed.await, Ok(Ok(_))), "node {id} commits");
     }
     net::remove_rule(muted);
-    until("they do not catch up", || (1..=3).all(|id| has(cluster, id, "forgotten"))).await;
+    until("they do not catch up", || {
+        (1..=3).all(|id| has(cluster, id, "forgotten"))
+    })
+    .await;
 }
 
 /// Node 3 stops with its commit position on disk, and is muted from now on.
@@ -135,7 +157,15 @@ fn an_old_copy_that_started_without_a_network_asks_again() {
 fn an_old_copy_does_not_take_over_from_a_deposed_leader() {
     play(1..=5, || async {
         // A quiesced leader would ask a majority before it hands over.
-        let mut cluster = forgotten_with(Config { quiesce_after: None, ..Config::default() }, 2, 1).await;
+        let mut cluster = forgotten_with(
+            Config {
+                quiesce_after: None,
+                ..Config::default()
+            },
+            2,
+            1,
+        )
+        .await;
         let muted = cluster.mute(3);
         cluster.start(1).await;
         sleep(Duration::from_secs(2)).await;
@@ -144,7 +174,10 @@ fn an_old_copy_does_not_take_over_from_a_deposed_leader() {
         cluster.isolate(2, false);
         sleep(Duration::from_secs(8)).await;
         assert!(cluster.group(2).is_leader());
-        assert!(cluster.group(2).transfer_leader(1).await.is_err(), "node 1 takes over");
+        assert!(
+            cluster.group(2).transfer_leader(1).await.is_err(),
+            "node 1 takes over"
+        );
         cluster.isolate(3, false);
         assert_nothing_is_lost(&cluster, muted).await;
     });
@@ -158,10 +191,18 @@ fn an_old_copy_of_the_only_member_does_not_lead_a_group_that_has_grown() {
         let copy = cluster.disk(1).image();
         for id in [2, 3] {
             cluster.start(id).await;
-            cluster.group(1).add_learner(id, String::new()).await.expect("adds");
+            cluster
+                .group(1)
+                .add_learner(id, String::new())
+                .await
+                .expect("adds");
         }
         cluster.agree().await;
-        cluster.group(1).change_voters([1, 2, 3].into()).await.expect("changes");
+        cluster
+            .group(1)
+            .change_voters([1, 2, 3].into())
+            .await
+            .expect("changes");
         cluster.propose("forgotten").await;
         cluster.agree().await;
         cluster.kill(1).await;
@@ -203,7 +244,11 @@ fn a_node_that_hangs_in_its_start_delays_an_election_only_for_seconds() {
         cluster.start(2).await;
         let begun = now();
         commit_without(&cluster, 3, "afterwards").await;
-        assert!(now() - begun < Duration::from_secs(7), "it took {:?}", now() - begun);
+        assert!(
+            now() - begun < Duration::from_secs(7),
+            "it took {:?}",
+            now() - begun
+        );
     });
 }
 
@@ -211,23 +256,30 @@ fn a_node_that_hangs_in_its_start_delays_an_election_only_for_seconds() {
 #[test]
 fn where_nobody_could_tell_the_minority_stops_and_keeps_what_was_lost() {
     for terms in [0, 3] {
-        play_with_stops(1..=10, Some("acknowledged writes were lost"), move || async move {
-            let mut cluster = forgotten(1, terms).await;
-            cluster.isolate(3, true);
-            cluster.start(1).await;
-            cluster.isolate(2, false);
-            commit_without(&cluster, 3, "instead").await;
-            until("they do not apply it", || [1, 2].iter().all(|id| has(&cluster, *id, "instead"))).await;
-            assert!(!has(&cluster, 2, "forgotten"));
-            cluster.isolate(3, false);
-            until("node 3 does not stop", || cluster.has_stopped(3)).await;
-            sleep(Duration::from_secs(30)).await;
-            assert!(!cluster.has_stopped(1) && !cluster.has_stopped(2));
-            commit_without(&cluster, 3, "afterwards").await;
-            cluster.kill(3).await;
-            cluster.isolate(3, true);
-            cluster.start(3).await;
-            assert!(has(&cluster, 3, "forgotten") && !has(&cluster, 3, "instead"));
-        });
+        play_with_stops(
+            1..=10,
+            Some("acknowledged writes were lost"),
+            move || async move {
+                let mut cluster = forgotten(1, terms).await;
+                cluster.isolate(3, true);
+                cluster.start(1).await;
+                cluster.isolate(2, false);
+                commit_without(&cluster, 3, "instead").await;
+                until("they do not apply it", || {
+                    [1, 2].iter().all(|id| has(&cluster, *id, "instead"))
+                })
+                .await;
+                assert!(!has(&cluster, 2, "forgotten"));
+                cluster.isolate(3, false);
+                until("node 3 does not stop", || cluster.has_stopped(3)).await;
+                sleep(Duration::from_secs(30)).await;
+                assert!(!cluster.has_stopped(1) && !cluster.has_stopped(2));
+                commit_without(&cluster, 3, "afterwards").await;
+                cluster.kill(3).await;
+                cluster.isolate(3, true);
+                cluster.start(3).await;
+                assert!(has(&cluster, 3, "forgotten") && !has(&cluster, 3, "instead"));
+            },
+        );
     }
 }

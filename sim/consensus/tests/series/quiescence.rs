@@ -10,11 +10,17 @@ use mainstay_sim_consensus::{Cluster, now, play, sleep, until};
 use mainstay_sim_runtime::{Disk, SimRuntime};
 
 fn soon() -> Config {
-    Config { quiesce_after: Some(Duration::from_millis(500)), ..Config::default() }
+    Config {
+        quiesce_after: Some(Duration::from_millis(500)),
+        ..Config::default()
+    }
 }
 
 async fn all_quiesced(cluster: &Cluster) {
-    until("the group is not quiesced", || cluster.running.values().all(|group| group.is_quiesced())).await;
+    until("the group is not quiesced", || {
+        cluster.running.values().all(|group| group.is_quiesced())
+    })
+    .await;
 }
 
 #[test]
@@ -22,11 +28,22 @@ fn a_single_node_takes_proposals_after_a_pause() {
     play(1..=1, || async {
         let (log, state) = Disk::new().open();
         let machine = Rows::new(7, state).into();
-        let group = Group::start(7, 1, Log::<SimRuntime>::start(log), machine, Config::default(), None).await;
+        let group = Group::start(
+            7,
+            1,
+            Log::<SimRuntime>::start(log),
+            machine,
+            Config::default(),
+            None,
+        )
+        .await;
         let group = group.expect("starts");
         // Longer than any of openraft's leases.
         sleep(Duration::from_secs(60)).await;
-        group.propose(Bytes::from_static(b"1")).await.expect("it still leads");
+        group
+            .propose(Bytes::from_static(b"1"))
+            .await
+            .expect("it still leads");
         assert!(group.is_leader());
     });
 }
@@ -43,13 +60,28 @@ fn an_idle_group_is_quiesced_and_keeps_its_leader() {
             // Longer than any lease or election.
             sleep(Duration::from_secs(20)).await;
             assert!(cluster.group(leader).is_quiesced());
-            cluster.group(leader).read_index().await.expect("a quiesced leader can read");
-            assert!(cluster.group(leader).is_quiesced(), "a read does not wake it");
+            cluster
+                .group(leader)
+                .read_index()
+                .await
+                .expect("a quiesced leader can read");
+            assert!(
+                cluster.group(leader).is_quiesced(),
+                "a read does not wake it"
+            );
             let data = Bytes::from(round.to_string());
-            let index = cluster.group(leader).propose(data.clone()).await.expect("a proposal wakes it");
+            let index = cluster
+                .group(leader)
+                .propose(data.clone())
+                .await
+                .expect("a proposal wakes it");
             ledger.acknowledged(index, data);
             assert!(!cluster.group(leader).is_quiesced());
-            assert_eq!(cluster.group(leader).leadership().term, term, "nobody else stood for election");
+            assert_eq!(
+                cluster.group(leader).leadership().term,
+                term,
+                "nobody else stood for election"
+            );
         }
         ledger.check(&cluster.agree().await);
     });
@@ -85,14 +117,21 @@ fn a_member_that_is_cut_off_keeps_the_others_awake_and_does_them_no_harm() {
         let term = cluster.group(leader).leadership().term;
         let other = leader % 3 + 1;
         cluster.isolate(other, true);
-        until("the leader sleeps on", || !cluster.group(leader).is_quiesced()).await;
+        until("the leader sleeps on", || {
+            !cluster.group(leader).is_quiesced()
+        })
+        .await;
         cluster.propose("second").await;
         sleep(Duration::from_secs(3)).await;
         cluster.isolate(other, false);
         cluster.propose("third").await;
         assert_eq!(cluster.agree().await.len(), 3);
         all_quiesced(&cluster).await;
-        assert_eq!(cluster.group(leader).leadership().term, term, "who was cut off did not disturb the leader");
+        assert_eq!(
+            cluster.group(leader).leadership().term,
+            term,
+            "who was cut off did not disturb the leader"
+        );
     });
 }
 
@@ -111,7 +150,10 @@ fn a_hand_over_that_gets_lost_ends_in_an_election() {
         let begun = now();
         cluster.propose("after").await;
         let took = now() - begun;
-        assert!(took < Duration::from_secs(10), "the group had no leader for {took:?}");
+        assert!(
+            took < Duration::from_secs(10),
+            "the group had no leader for {took:?}"
+        );
         cluster.isolate(next, false);
         assert_eq!(cluster.agree().await.len(), 2);
     });

@@ -21,7 +21,11 @@ fn read_is_not_confirmed_by_answers_from_before_an_election() {
         }
         cluster.pause(old, true);
         let new = cluster.leader_but(old).await;
-        cluster.group(new).propose("unknown to the old leader".into()).await.expect("commits");
+        cluster
+            .group(new)
+            .propose("unknown to the old leader".into())
+            .await
+            .expect("commits");
         let group = cluster.group(old).clone();
         let read = SimRuntime::spawn(async move { group.read_index().await });
         sleep(Duration::from_millis(1)).await;

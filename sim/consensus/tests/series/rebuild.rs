@@ -18,7 +18,11 @@ fn rebuild_has_one_task_however_often_the_quarantine_begins() {
         cluster.kill(leader).await;
         cluster.kill(third).await;
         for _ in 0..5 {
-            cluster.group(replica).make_dormant().await.expect("gives up its state");
+            cluster
+                .group(replica)
+                .make_dormant()
+                .await
+                .expect("gives up its state");
             cluster.group(replica).end_dormancy();
             sleep(Duration::from_millis(20)).await;
         }
@@ -29,10 +33,17 @@ fn rebuild_has_one_task_however_often_the_quarantine_begins() {
             false
         });
         sleep(Duration::from_secs(10)).await;
-        assert!((1..=21).contains(&attempts.get()), "expected two attempts a second, got {}", attempts.get());
+        assert!(
+            (1..=21).contains(&attempts.get()),
+            "expected two attempts a second, got {}",
+            attempts.get()
+        );
         cluster.start(leader).await;
         cluster.start(third).await;
-        until("the replica is rebuilt", || cluster.group(replica).quarantined().is_none()).await;
+        until("the replica is rebuilt", || {
+            cluster.group(replica).quarantined().is_none()
+        })
+        .await;
         assert_eq!(cluster.agree().await, rows);
     });
 }

@@ -16,7 +16,10 @@ const SLOW: Range<Duration> = Duration::from_millis(950)..SECOND;
 const FAST: Range<Duration> = Duration::from_micros(200)..Duration::from_millis(2);
 
 fn slow_all(cluster: &Cluster) {
-    cluster.running.keys().for_each(|id| cluster.slow(*id, SLOW));
+    cluster
+        .running
+        .keys()
+        .for_each(|id| cluster.slow(*id, SLOW));
 }
 
 #[test]
@@ -58,7 +61,11 @@ fn reads_are_answered_while_the_disks_are_busy() {
             .collect();
         for _ in 0..10 {
             sleep(Duration::from_millis(300)).await;
-            cluster.group(leader).read_index().await.expect("a majority follows");
+            cluster
+                .group(leader)
+                .read_index()
+                .await
+                .expect("a majority follows");
         }
         for written in writing {
             written.await.expect("does not panic").expect("is written");
@@ -75,7 +82,11 @@ fn leadership_is_handed_over_on_slow_disks() {
         slow_all(&cluster);
         cluster.propose("before").await;
         let next = leader % 3 + 1;
-        cluster.group(leader).transfer_leader(next).await.expect("hands over");
+        cluster
+            .group(leader)
+            .transfer_leader(next)
+            .await
+            .expect("hands over");
         assert_eq!(cluster.leader_but(leader).await, next);
         cluster.propose("after").await;
     });
@@ -84,21 +95,33 @@ fn leadership_is_handed_over_on_slow_disks() {
 #[test]
 fn a_follower_that_is_always_slower_does_not_keep_the_log() {
     play(1..=2, || async {
-        let config = Config { keep_entries: 5, hold_entries: 100, ..Config::default() };
+        let config = Config {
+            keep_entries: 5,
+            hold_entries: 100,
+            ..Config::default()
+        };
         let cluster = Cluster::of(3, 3, config).await;
         let ledger = Ledger::default();
         let leader = cluster.leader().await;
         let slow = leader % 3 + 1;
         cluster.slow(slow, SLOW);
         let groups = vec![cluster.group(leader).clone()];
-        let clients: Vec<_> = (0..8).map(|name| Client::start(name, groups.clone(), ledger.clone())).collect();
+        let clients: Vec<_> = (0..8)
+            .map(|name| Client::start(name, groups.clone(), ledger.clone()))
+            .collect();
         let mut most = 0;
         for _ in 0..40 {
             sleep(Duration::from_millis(200)).await;
             // The slow node takes its time for that, and the leader does not wait for it.
             let group = cluster.group(leader);
             group.machine().store.flush().expect("flushes");
-            group.compact(LogLimits { for_recovery: 8 << 10, ..LogLimits::NONE }).await.expect("compacts");
+            group
+                .compact(LogLimits {
+                    for_recovery: 8 << 10,
+                    ..LogLimits::NONE
+                })
+                .await
+                .expect("compacts");
             let metrics = group.metrics();
             most = most.max(metrics.last.unwrap_or_default() - metrics.purged.unwrap_or_default());
         }

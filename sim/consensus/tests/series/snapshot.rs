@@ -11,7 +11,11 @@ use mainstay_sim_runtime::{SimRuntime, draw};
 
 /// A log that is purged at once.
 fn short_log() -> Config {
-    Config { keep_entries: 5, hold_entries: 0, ..Config::default() }
+    Config {
+        keep_entries: 5,
+        hold_entries: 0,
+        ..Config::default()
+    }
 }
 
 async fn write(cluster: &Cluster, ledger: &Ledger, name: u64, count: u64) {
@@ -26,7 +30,10 @@ async fn write(cluster: &Cluster, ledger: &Ledger, name: u64, count: u64) {
 /// stay until that has failed.
 async fn compact(cluster: &Cluster, leader: u64, beyond: u64) {
     cluster.compact().await;
-    until("the log is not purged", || cluster.group(leader).metrics().purged > Some(beyond)).await;
+    until("the log is not purged", || {
+        cluster.group(leader).metrics().purged > Some(beyond)
+    })
+    .await;
 }
 
 #[test]
@@ -42,16 +49,27 @@ fn a_replica_that_missed_the_log_is_rebuilt_under_load() {
         write(&cluster, &ledger, 101, 300).await;
         compact(&cluster, leader, 200).await;
 
-        let client = Client::start(102, cluster.running.values().cloned().collect(), ledger.clone());
+        let client = Client::start(
+            102,
+            cluster.running.values().cloned().collect(),
+            ledger.clone(),
+        );
         cluster.start(behind).await;
         // A new replica needs the state, too.
         cluster.start(4).await;
-        cluster.group(leader).add_learner(4, "10.0.0.4:7234".into()).await.expect("adds");
+        cluster
+            .group(leader)
+            .add_learner(4, "10.0.0.4:7234".into())
+            .await
+            .expect("adds");
         sleep(Duration::from_millis(1500)).await;
         client.stop().await;
         let rows = cluster.agree().await;
         ledger.check(&rows);
-        assert_eq!(cluster.group(4).metrics().snapshot, cluster.group(4).durable().expect("reads"));
+        assert_eq!(
+            cluster.group(4).metrics().snapshot,
+            cluster.group(4).durable().expect("reads")
+        );
 
         // What was installed is durable, and goes on from the log.
         cluster.kill(behind).await;
@@ -76,9 +94,17 @@ fn a_lost_disk_is_replaced_by_a_new_replica() {
         write(&cluster, &ledger, 2, 50).await;
         // It may not come back under its old name: another node takes its place.
         cluster.start(4).await;
-        cluster.group(leader).add_learner(4, "10.0.0.4:7234".into()).await.expect("adds");
+        cluster
+            .group(leader)
+            .add_learner(4, "10.0.0.4:7234".into())
+            .await
+            .expect("adds");
         let voters: BTreeSet<u64> = [1, 2, 3, 4].into_iter().filter(|id| *id != lost).collect();
-        cluster.group(leader).change_voters(voters.clone()).await.expect("changes");
+        cluster
+            .group(leader)
+            .change_voters(voters.clone())
+            .await
+            .expect("changes");
         write(&cluster, &ledger, 3, 10).await;
         ledger.check(&cluster.agree().await);
         assert_eq!(cluster.group(4).members().voters, voters);
@@ -142,11 +168,16 @@ fn full_follower_makes_room_although_its_last_entry_is_of_a_later_term_than_the_
         others.iter().for_each(|id| cluster.set_room(*id, 0));
         for number in 0..40 {
             let group = cluster.group(leader).clone();
-            drop(SimRuntime::spawn(async move { drop(group.propose(format!("2.{number}").into()).await) }));
+            drop(SimRuntime::spawn(async move {
+                drop(group.propose(format!("2.{number}").into()).await)
+            }));
         }
         sleep(Duration::from_millis(200)).await;
         cluster.kill(leader).await;
-        until("nobody is elected", || others.iter().any(|id| cluster.group(*id).is_leader())).await;
+        until("nobody is elected", || {
+            others.iter().any(|id| cluster.group(*id).is_leader())
+        })
+        .await;
         others.sort_by_key(|id| cluster.group(*id).is_leader());
         let [third, full] = others;
         sleep(Duration::from_millis(200)).await;
@@ -160,10 +191,15 @@ fn full_follower_makes_room_although_its_last_entry_is_of_a_later_term_than_the_
         cluster.start(full).await;
         cluster.set_room(full, 0);
         until("the stale rows are not deleted", || {
-            cluster.group(full).quarantined().is_some_and(|reason| reason.contains("waits for those of the leader"))
+            cluster
+                .group(full)
+                .quarantined()
+                .is_some_and(|reason| reason.contains("waits for those of the leader"))
         })
         .await;
-        assert!(cluster.group(full).machine().all().is_empty() && cluster.group(full).fault().is_none());
+        assert!(
+            cluster.group(full).machine().all().is_empty() && cluster.group(full).fault().is_none()
+        );
         cluster.set_room(full, u64::MAX);
         ledger.check(&cluster.agree().await);
     });

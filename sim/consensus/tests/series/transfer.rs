@@ -35,9 +35,16 @@ fn transfer_to_a_replica_without_its_state_does_not_stop_the_group() {
         cluster.agree().await;
         let leader = cluster.leader().await;
         let (successor, group) = (leader % 3 + 1, cluster.group(leader));
-        cluster.group(successor).make_dormant().await.expect("gives up its state");
+        cluster
+            .group(successor)
+            .make_dormant()
+            .await
+            .expect("gives up its state");
         let before = group.leadership();
-        group.transfer_leader(successor).await.expect_err("it cannot lead");
+        group
+            .transfer_leader(successor)
+            .await
+            .expect_err("it cannot lead");
         assert_eq!(group.leadership(), before);
         group.propose("after".into()).await.expect("it still leads");
     });
@@ -50,17 +57,30 @@ fn proposal_for_a_term_is_refused_after_the_leadership_went_away_and_came_back()
         let first = cluster.leader().await;
         let (group, second) = (cluster.group(first), first % 3 + 1);
         let term = Some(group.leadership().term);
-        group.propose_in(term, "in time".into()).await.expect("it leads in that term");
+        group
+            .propose_in(term, "in time".into())
+            .await
+            .expect("it leads in that term");
         for (from, to) in [(first, second), (second, first)] {
             cluster.agree().await;
-            cluster.group(from).transfer_leader(to).await.expect("hands over");
-            until("the successor leads", || cluster.group(to).leadership().leading).await;
+            cluster
+                .group(from)
+                .transfer_leader(to)
+                .await
+                .expect("hands over");
+            until("the successor leads", || {
+                cluster.group(to).leadership().leading
+            })
+            .await;
         }
         let before = cluster.agree().await;
 
         let refused = group.propose_in(term, "late".into()).await;
 
-        assert!(matches!(refused, Err(Error::NotLeader { .. })), "{refused:?}");
+        assert!(
+            matches!(refused, Err(Error::NotLeader { .. })),
+            "{refused:?}"
+        );
         assert_eq!(cluster.agree().await, before);
     });
 }

@@ -52,7 +52,12 @@ impl Channel {
     #[must_use]
     pub(crate) fn new(bearer: Bearer, addresses: &[SocketAddr], first: usize) -> Self {
         let turn = Arc::new(AtomicUsize::new(first));
-        Self { addresses: addresses.into(), turn, connection: Arc::default(), bearer }
+        Self {
+            addresses: addresses.into(),
+            turn,
+            connection: Arc::default(),
+            bearer,
+        }
     }
 
     async fn sender(&self) -> Result<SendRequest<Body>, Status> {
@@ -63,10 +68,17 @@ impl Channel {
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
         let address = self.addresses[turn % self.addresses.len()];
         let connecting = SimRuntime::timeout(CONNECT_TIMEOUT, SimRuntime::connect(address)).await;
-        let stream = connecting.map_err(|e| unavailable("connect", e))?.map_err(|e| unavailable("connect", e))?;
+        let stream = connecting
+            .map_err(|e| unavailable("connect", e))?
+            .map_err(|e| unavailable("connect", e))?;
         let mut http = Builder::new(HyperExecutor);
-        http.timer(HyperTimer).keep_alive_interval(KEEP_ALIVE_INTERVAL).keep_alive_timeout(KEEP_ALIVE_TIMEOUT);
-        let handshake = http.keep_alive_while_idle(true).handshake(TokioIo::new(stream)).await;
+        http.timer(HyperTimer)
+            .keep_alive_interval(KEEP_ALIVE_INTERVAL)
+            .keep_alive_timeout(KEEP_ALIVE_TIMEOUT);
+        let handshake = http
+            .keep_alive_while_idle(true)
+            .handshake(TokioIo::new(stream))
+            .await;
         let (sender, driver) = handshake.map_err(|e| unavailable("handshake", e))?;
         drop(SimRuntime::spawn(async move {
             let ended = driver.await;
@@ -79,12 +91,18 @@ impl Channel {
 
 impl Channel {
     /// Sends one request.
-    pub(crate) async fn send(self, mut request: http::Request<Body>) -> Result<http::Response<Body>, Status> {
+    pub(crate) async fn send(
+        self,
+        mut request: http::Request<Body>,
+    ) -> Result<http::Response<Body>, Status> {
         self.bearer.sign(request.headers_mut());
         let path = request.uri().path().to_string();
         let may_be_denied = request.extensions().get::<MayBeDenied>().is_some();
         let mut sender = self.sender().await?;
-        sender.ready().await.map_err(|e| unavailable("connection", e))?;
+        sender
+            .ready()
+            .await
+            .map_err(|e| unavailable("connection", e))?;
         let framed = Arc::new(OnceLock::new());
         let seen = Arc::clone(&framed);
         // tonic puts a whole message into one frame.
@@ -94,19 +112,35 @@ impl Channel {
         };
         let request = request.map(|body| Body::new(body.map_frame(keep)));
         let began = trace::now();
-        let response = sender.send_request(request).await.map_err(|e| unavailable("call", e))?;
+        let response = sender
+            .send_request(request)
+            .await
+            .map_err(|e| unavailable("call", e))?;
         let method = path.rsplit('/').next().unwrap_or_default();
-        let refusal = Status::from_header_map(response.headers()).filter(|status| status.code() != Code::Ok);
+        let refusal =
+            Status::from_header_map(response.headers()).filter(|status| status.code() != Code::Ok);
         let uncompressed = framed.get().filter(|framed| framed.first() == Some(&0));
-        let message = uncompressed.and_then(|framed| framed.get(HEADER_BYTES..)).unwrap_or_default();
+        let message = uncompressed
+            .and_then(|framed| framed.get(HEADER_BYTES..))
+            .unwrap_or_default();
         tracing::trace!(
             "{began:?}..{:?} {method} {:.200}: {refusal:?}",
             trace::now(),
             message.escape_ascii().to_string()
         );
         tally::count(&path, refusal.as_ref().map_or(Code::Ok, Status::code));
-        usage::record(method, message, if refusal.is_some() { Use::Refused } else { Use::Accepted });
-        refusal.iter().for_each(|status| errors::check_retryable(method, status, began));
+        usage::record(
+            method,
+            message,
+            if refusal.is_some() {
+                Use::Refused
+            } else {
+                Use::Accepted
+            },
+        );
+        refusal
+            .iter()
+            .for_each(|status| errors::check_retryable(method, status, began));
         if !may_be_denied {
             self.bearer.check(&path, response.headers());
         }
@@ -118,7 +152,9 @@ impl Channel {
             &format!("tenths of a millisecond: {method}"),
             (trace::now() - began).as_micros() as u64 / 100,
         );
-        refusal.iter().for_each(|status| observations::note_response(method, message, Err(status)));
+        refusal
+            .iter()
+            .for_each(|status| observations::note_response(method, message, Err(status)));
         Ok(response.map(|body| observed(body, method.into(), message.into())))
     }
 }
@@ -127,7 +163,9 @@ impl Channel {
 fn observed(body: Body, method: String, request: Vec<u8>) -> Body {
     let mut received = Vec::new();
     Body::new(body.map_frame(move |frame| {
-        let Some(data) = frame.data_ref() else { return frame };
+        let Some(data) = frame.data_ref() else {
+            return frame;
+        };
         received.extend_from_slice(data);
         if let Some(([0, length @ ..], message)) = received.split_first_chunk::<HEADER_BYTES>()
             && u32::from_be_bytes(*length) as usize == message.len()

@@ -42,10 +42,18 @@ impl Bearer {
 
     /// Checks that the call was not denied. gRPC reports a denial in the headers of a response without a message.
     pub(crate) fn check(self, path: &str, response: &HeaderMap) {
-        let is_denied = response.get("grpc-status").is_some_and(|status| status == "7" || status == "16");
+        let is_denied = response
+            .get("grpc-status")
+            .is_some_and(|status| status == "7" || status == "16");
         if is_denied && self != Self::Nobody {
-            let said = response.get("grpc-message").and_then(|said| said.to_str().ok()).unwrap_or_default();
-            violated(Invariant::GoodKeysOpen, format!("{self:?} was denied {path}: {said}"));
+            let said = response
+                .get("grpc-message")
+                .and_then(|said| said.to_str().ok())
+                .unwrap_or_default();
+            violated(
+                Invariant::GoodKeysOpen,
+                format!("{self:?} was denied {path}: {said}"),
+            );
         }
     }
 }

@@ -34,7 +34,11 @@ pub fn passing(name: &str, status: &Status) -> bool {
 fn is_retryable(code: Code) -> bool {
     matches!(
         code,
-        Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::ResourceExhausted | Code::Aborted
+        Code::Unavailable
+            | Code::DeadlineExceeded
+            | Code::Cancelled
+            | Code::ResourceExhausted
+            | Code::Aborted
     )
 }
 
@@ -44,8 +48,9 @@ fn says(status: &Status, text: &str) -> bool {
 }
 
 fn is_of_failing_disk(status: &Status) -> bool {
-    let is_recent =
-        recent::any_since(trace::now().saturating_sub(RECOVERY), |fault| ["damage", "disk-error"].contains(&fault));
+    let is_recent = recent::any_since(trace::now().saturating_sub(RECOVERY), |fault| {
+        ["damage", "disk-error"].contains(&fault)
+    });
     let is_explained = says(status, "cannot be read") && has_any_disk_failed() && is_recent;
     sometimes!(is_explained, "excuse: a read fails while a disk does");
     is_explained
@@ -61,32 +66,56 @@ pub(super) fn check_retryable(method: &str, status: &Status, began: Duration) {
     if !is_retryable(status.code()) || !is_calm_since(began) {
         return;
     }
-    let awaits_worker =
-        ["QueryWorkflow", "UpdateWorkflowExecution", "PollWorkflowExecutionUpdate", "ExecuteMultiOperation"]
-            .contains(&method);
+    let awaits_worker = [
+        "QueryWorkflow",
+        "UpdateWorkflowExecution",
+        "PollWorkflowExecutionUpdate",
+        "ExecuteMultiOperation",
+    ]
+    .contains(&method);
     let says_any = |texts: &[&str]| texts.iter().any(|text| says(status, text));
-    let is_of_burst = status.code() == Code::DeadlineExceeded && trace::now() < began + SHORT_DEADLINE;
+    let is_of_burst =
+        status.code() == Code::DeadlineExceeded && trace::now() < began + SHORT_DEADLINE;
     let exceeds_limit = status.code() == Code::ResourceExhausted
-        && says_any(&["query buffer is full", "Max concurrent batch", "admission queue is full", "updates that wait"]);
+        && says_any(&[
+            "query buffer is full",
+            "Max concurrent batch",
+            "admission queue is full",
+            "updates that wait",
+        ]);
     match status.code() {
-        Code::DeadlineExceeded if awaits_worker => sometimes!("excuse: no worker answers a query or an update in time"),
-        _ if is_of_burst || exceeds_limit => sometimes!("excuse: callers exceed a limit of concurrent work"),
-        Code::ResourceExhausted if method == "RespondActivityTaskCompleted" && says(status, "large results") => {
+        Code::DeadlineExceeded if awaits_worker => {
+            sometimes!("excuse: no worker answers a query or an update in time")
+        }
+        _ if is_of_burst || exceeds_limit => {
+            sometimes!("excuse: callers exceed a limit of concurrent work")
+        }
+        Code::ResourceExhausted
+            if method == "RespondActivityTaskCompleted" && says(status, "large results") =>
+        {
             sometimes!("excuse: large results exceed their share of memory");
         }
         _ if says_any(&["workflow is closing", "aborted by closing workflow"]) => {
             sometimes!("excuse: a call meets a closing workflow")
         }
-        Code::Unavailable if method == "SignalWorkflowExecution" && says(status, "namespace migrated is held") => {
+        Code::Unavailable
+            if method == "SignalWorkflowExecution"
+                && says(status, "namespace migrated is held") =>
+        {
             sometimes!("excuse: a namespace is held for a migration");
         }
         Code::Unavailable if says(status, "archival: sim://") => {
             sometimes!("excuse: the store of archived histories fails")
         }
-        Code::Aborted if says(status, "earlier pages") => sometimes!("excuse: a worker has left out a page"),
+        Code::Aborted if says(status, "earlier pages") => {
+            sometimes!("excuse: a worker has left out a page")
+        }
         Code::Unavailable if says(status, "a fault injected by the server") => {
             sometimes!("excuse: chaos has refused a call")
         }
-        _ => violated(Invariant::CalmCallsSucceed, format!("{method} answered {status:?}")),
+        _ => violated(
+            Invariant::CalmCallsSucceed,
+            format!("{method} answered {status:?}"),
+        ),
     }
 }

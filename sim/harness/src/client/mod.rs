@@ -73,7 +73,10 @@ pub struct Client {
 /// The task queue of all scenarios, as messages name it.
 #[must_use]
 pub fn task_queue() -> Option<TaskQueue> {
-    Some(TaskQueue { name: TASK_QUEUE.into(), ..TaskQueue::default() })
+    Some(TaskQueue {
+        name: TASK_QUEUE.into(),
+        ..TaskQueue::default()
+    })
 }
 
 /// Events of a history.
@@ -82,15 +85,24 @@ pub fn task_queue() -> Option<TaskQueue> {
 /// If one does not decode: no server may send that.
 #[must_use]
 pub fn decode(history: Option<&RawHistory>) -> Vec<HistoryEvent> {
-    let events = history.map(|history| history.events.as_slice()).unwrap_or_default();
-    events.iter().map(|event| HistoryEvent::decode(event.clone()).expect("an event decodes")).collect()
+    let events = history
+        .map(|history| history.events.as_slice())
+        .unwrap_or_default();
+    events
+        .iter()
+        .map(|event| HistoryEvent::decode(event.clone()).expect("an event decodes"))
+        .collect()
 }
 
 /// One call with a deadline on both sides.
 ///
 /// # Errors
 /// What the server said, or UNAVAILABLE for what happened on the way.
-pub async fn call<Q, A, F>(deadline: Duration, message: Q, send: impl FnOnce(Request<Q>) -> F) -> Result<A, Status>
+pub async fn call<Q, A, F>(
+    deadline: Duration,
+    message: Q,
+    send: impl FnOnce(Request<Q>) -> F,
+) -> Result<A, Status>
 where
     F: Future<Output = Result<Response<A>, Status>> + Send,
 {
@@ -103,6 +115,12 @@ where
     }
 }
 
+/// Waits a random time, so that clients which failed together do not retry together.
+pub async fn pause_before_retry() {
+    let pause = mainstay_sim_runtime::jitter(20..400);
+    SimRuntime::sleep(Duration::from_millis(pause)).await;
+}
+
 /// Repeats a call until the answer stands.
 macro_rules! insist {
     ($stub:expr, $deadline:expr, $method:ident, $message:expr) => {{
@@ -110,20 +128,19 @@ macro_rules! insist {
         let mut tries = 0;
         loop {
             let mut stub = $stub.clone();
-            let asked =
-                $crate::client::call($deadline, message.clone(), |request| async move { stub.$method(request).await });
+            let asked = $crate::client::call($deadline, message.clone(), |request| async move {
+                stub.$method(request).await
+            });
             match asked.await {
                 Err(status) if $crate::client::passing(stringify!($method), &status) => {
                     tries += 1;
                     if tries % 10 == 0 {
                         let method = stringify!($method);
-                        ::mainstay_sim_runtime::trace::event(format!("{method} was refused {tries} times: {status:?}"));
+                        ::mainstay_sim_runtime::trace::event(format!(
+                            "{method} was refused {tries} times: {status:?}"
+                        ));
                     }
-                    let pause = ::mainstay_sim_runtime::jitter(20..400);
-                    <::mainstay_sim_runtime::SimRuntime as ::mainstay_runtime::AsyncRuntime>::sleep(
-                        ::std::time::Duration::from_millis(pause),
-                    )
-                    .await;
+                    $crate::client::pause_before_retry().await;
                 }
                 answer => break answer,
             }
@@ -147,7 +164,12 @@ impl Client {
     /// # Panics
     /// Never, as above.
     #[must_use]
-    pub(crate) fn of(bearer: Bearer, addresses: &[SocketAddr], first: usize, identity: &str) -> Self {
+    pub(crate) fn of(
+        bearer: Bearer,
+        addresses: &[SocketAddr],
+        first: usize,
+        identity: &str,
+    ) -> Self {
         let origin: Uri = "http://mainstay".parse().expect("a valid origin");
         let channel = Channel::new(bearer, addresses, first);
         let admin = AdminServiceClient::with_origin(channel.clone(), origin.clone());
@@ -167,18 +189,29 @@ impl Client {
 
     /// The same connection, on which [`Self::send`] compresses.
     pub(crate) fn with_gzip(&self) -> Self {
-        Self { raw: self.raw.clone().send_compressed(Gzip), ..self.clone() }
+        Self {
+            raw: self.raw.clone().send_compressed(Gzip),
+            ..self.clone()
+        }
     }
 
     /// Sends an encoded request, which may be denied.
-    pub(crate) async fn send(&self, path: &str, mut request: Request<Frame>) -> Result<Response<Bytes>, Status> {
+    pub(crate) async fn send(
+        &self,
+        path: &str,
+        mut request: Request<Frame>,
+    ) -> Result<Response<Bytes>, Status> {
         request.extensions_mut().insert(credentials::MayBeDenied);
         let mut grpc = self.raw.clone().max_decoding_message_size(usize::MAX);
-        grpc.unary(request, path.parse().expect("a valid path"), BytesCodec).await
+        grpc.unary(request, path.parse().expect("a valid path"), BytesCodec)
+            .await
     }
 
     /// Sends any request, which may be denied.
-    pub(crate) async fn send_http(&self, mut request: http::Request<Body>) -> Result<http::Response<Body>, Status> {
+    pub(crate) async fn send_http(
+        &self,
+        mut request: http::Request<Body>,
+    ) -> Result<http::Response<Body>, Status> {
         request.extensions_mut().insert(credentials::MayBeDenied);
         self.channel.clone().send(request).await
     }
@@ -191,7 +224,10 @@ impl Client {
         deadline: Duration,
     ) -> Result<DynamicMessage, Status> {
         let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
-        let response = call(deadline, Frame::of_encoded(request), |request| self.send(&path, request)).await?;
+        let response = call(deadline, Frame::of_encoded(request), |request| {
+            self.send(&path, request)
+        })
+        .await?;
         Ok(DynamicMessage::decode(method.output(), response).expect("a response decodes"))
     }
 
@@ -211,7 +247,12 @@ impl Client {
                 next_page_token: token,
                 ..Default::default()
             };
-            let answer = insist!(self.stub, CALL_TIMEOUT, get_workflow_execution_history, request.clone())?;
+            let answer = insist!(
+                self.stub,
+                CALL_TIMEOUT,
+                get_workflow_execution_history,
+                request.clone()
+            )?;
             events.extend(answer.history.unwrap_or_default().events);
             token = answer.next_page_token;
             if token.is_empty() {
@@ -225,8 +266,17 @@ impl Client {
     /// # Errors
     /// What the server refused it with.
     pub async fn count(&self, query: &str) -> Result<i64, Status> {
-        let request = api::CountWorkflowExecutionsRequest { namespace: NAMESPACE.into(), query: query.into() };
-        Ok(insist!(self.stub, CALL_TIMEOUT, count_workflow_executions, request.clone())?.count)
+        let request = api::CountWorkflowExecutionsRequest {
+            namespace: NAMESPACE.into(),
+            query: query.into(),
+        };
+        Ok(insist!(
+            self.stub,
+            CALL_TIMEOUT,
+            count_workflow_executions,
+            request.clone()
+        )?
+        .count)
     }
 
     /// The executions that match a filter, in pages of a drawn size.
@@ -242,7 +292,12 @@ impl Client {
                 page_size: draw(1..50) as i32,
                 next_page_token: token,
             };
-            let answer = insist!(self.stub, CALL_TIMEOUT, list_workflow_executions, request.clone())?;
+            let answer = insist!(
+                self.stub,
+                CALL_TIMEOUT,
+                list_workflow_executions,
+                request.clone()
+            )?;
             listed.extend(answer.executions);
             token = answer.next_page_token;
             if token.is_empty() {

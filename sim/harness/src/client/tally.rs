@@ -16,7 +16,9 @@ thread_local! {
 }
 
 pub(super) fn count(path: &str, code: Code) {
-    let Some((_, method)) = path.split_once(".WorkflowService/") else { return };
+    let Some((_, method)) = path.split_once(".WorkflowService/") else {
+        return;
+    };
     BY_METHOD.with_borrow_mut(|all| {
         let answers = all.entry(method.into()).or_default();
         answers.ok += u64::from(code == Code::Ok);

@@ -10,7 +10,11 @@ use crate::conventions::seed_of;
 
 impl Kind {
     fn crash(prng: &mut Prng) -> Crash {
-        if prng.below(2) == 0 { Crash::Power } else { Crash::Process }
+        if prng.below(2) == 0 {
+            Crash::Power
+        } else {
+            Crash::Process
+        }
     }
 
     /// The kind with this number, below [`Kind::ALL`].
@@ -24,9 +28,18 @@ impl Kind {
             5 => Self::DiskError(1 + prng.below(300)),
             6 => Self::FullDisk,
             7 => match prng.below(3) {
-                0 => Self::Partition { from: true, to: false },
-                1 => Self::Partition { from: false, to: true },
-                _ => Self::Partition { from: true, to: true },
+                0 => Self::Partition {
+                    from: true,
+                    to: false,
+                },
+                1 => Self::Partition {
+                    from: false,
+                    to: true,
+                },
+                _ => Self::Partition {
+                    from: true,
+                    to: true,
+                },
             },
             8 => Self::WorkerLink,
             9 => Self::Loss(1 + prng.below(100)),
@@ -41,11 +54,20 @@ impl Kind {
             14 => Self::NodeLink(1 + prng.below(4) as usize),
             15 => Self::WorkersDie,
             16 => Self::HungDisk,
-            17 => Self::ClosedPort { inbound: prng.below(3) != 0 },
+            17 => Self::ClosedPort {
+                inbound: prng.below(3) != 0,
+            },
             18 => Self::DistantNode(20 + prng.below(281)),
             19 => Self::SlowLink(1 + prng.below(4) as usize, 20 + prng.below(281)),
             // Sparse and dense graphs.
-            20 => Self::Graph(prng.next_u64() & if prng.below(2) == 0 { prng.next_u64() } else { u64::MAX }),
+            20 => Self::Graph(
+                prng.next_u64()
+                    & if prng.below(2) == 0 {
+                        prng.next_u64()
+                    } else {
+                        u64::MAX
+                    },
+            ),
             21 => Self::NewAddress,
             22 => Self::Drain,
             23 => Self::LostAnswers(5 + prng.below(30)),
@@ -78,8 +100,12 @@ impl Kind {
 
     fn aim(prng: &mut Prng, targets: std::ops::Range<usize>) -> (usize, Blow) {
         let crash = Self::crash(prng);
-        let blow = [Blow::Crash(crash), Blow::CrashInDisk(crash), Blow::Stall][prng.below(3) as usize];
-        (targets.start + prng.below(targets.len() as u64) as usize, blow)
+        let blow =
+            [Blow::Crash(crash), Blow::CrashInDisk(crash), Blow::Stall][prng.below(3) as usize];
+        (
+            targets.start + prng.below(targets.len() as u64) as usize,
+            blow,
+        )
     }
 
     /// The first so many kinds are crashes, partitions and other clean failures.
@@ -92,7 +118,10 @@ impl Fault {
     /// A crash within a time.
     #[must_use]
     pub fn crash(prng: &mut Prng, within: Duration) -> Self {
-        Self { kind: Kind::Crash(Kind::crash(prng)), ..Self::plain(prng, within) }
+        Self {
+            kind: Kind::Crash(Kind::crash(prng)),
+            ..Self::plain(prng, within)
+        }
     }
 
     /// What a change of the cluster should bear: a node that dies, stands still, or is cut off.
@@ -100,13 +129,22 @@ impl Fault {
     pub fn on_the_way(prng: &mut Prng, nodes: usize) -> Self {
         let number = [0, 0, 1, 1, 3, 7, 12, 14][prng.below(8) as usize];
         let kind = Kind::draw(prng, number);
-        Self { kind, node: prng.below(nodes as u64) as usize, ..Self::plain(prng, Duration::from_secs(1)) }
+        Self {
+            kind,
+            node: prng.below(nodes as u64) as usize,
+            ..Self::plain(prng, Duration::from_secs(1))
+        }
     }
 
     fn plain(prng: &mut Prng, within: Duration) -> Self {
         let at = Duration::from_micros(1 + prng.below(within.as_micros() as u64));
         let lasts = Duration::from_millis(1 + prng.below(3000));
-        Self { at, lasts, node: 0, kind: Kind::Pause }
+        Self {
+            at,
+            lasts,
+            node: 0,
+            kind: Kind::Pause,
+        }
     }
 
     /// A fault of any kind that lasts longer than any failover may take.
@@ -115,8 +153,16 @@ impl Fault {
         // Every other one is a partial failure: those do their harm only by lasting.
         let first = if prng.below(2) == 0 { 0 } else { Kind::CLEAN };
         let number = first + prng.below((Kind::ALL - first) as u64) as usize;
-        let (kind, lasts) = (Kind::draw(prng, number), Duration::from_millis(15_000 + prng.below(15_000)));
-        Self { kind, lasts, node: prng.below(nodes as u64) as usize, ..Self::plain(prng, within) }
+        let (kind, lasts) = (
+            Kind::draw(prng, number),
+            Duration::from_millis(15_000 + prng.below(15_000)),
+        );
+        Self {
+            kind,
+            lasts,
+            node: prng.below(nodes as u64) as usize,
+            ..Self::plain(prng, within)
+        }
     }
 
     /// Clean failures within a time.
@@ -132,8 +178,16 @@ impl Fault {
     }
 
     /// Each kind has a weight of its own, so that runs differ in character.
-    fn draw_of(prng: &mut Prng, kinds: usize, count: u64, nodes: usize, within: Duration) -> Vec<Self> {
-        let weights: Vec<u64> = (0..kinds).map(|_| [0, 0, 1, 1, 4][prng.below(5) as usize]).collect();
+    fn draw_of(
+        prng: &mut Prng,
+        kinds: usize,
+        count: u64,
+        nodes: usize,
+        within: Duration,
+    ) -> Vec<Self> {
+        let weights: Vec<u64> = (0..kinds)
+            .map(|_| [0, 0, 1, 1, 4][prng.below(5) as usize])
+            .collect();
         let sum: u64 = weights.iter().sum();
         let mut faults: Vec<Self> = (0..if sum == 0 { 0 } else { count })
             .map(|_| {
@@ -146,8 +200,17 @@ impl Fault {
                 let kind = Kind::draw(prng, number.unwrap_or_default());
                 let plain = Self::plain(prng, within);
                 // Some last long enough for keep-alives and deadlines to act.
-                let lasts = if prng.below(4) == 0 { plain.lasts * 6 } else { plain.lasts };
-                Self { lasts, kind, node: prng.below(nodes as u64) as usize, ..plain }
+                let lasts = if prng.below(4) == 0 {
+                    plain.lasts * 6
+                } else {
+                    plain.lasts
+                };
+                Self {
+                    lasts,
+                    kind,
+                    node: prng.below(nodes as u64) as usize,
+                    ..plain
+                }
             })
             .collect();
         faults.sort_by_key(|fault| fault.at);

@@ -231,7 +231,9 @@ impl Kind {
             Self::SlowDisk => "slow-disk",
             Self::DiskError(_) => "disk-error",
             Self::FullDisk | Self::FullLaggard => "full-disk",
-            Self::DamagedLog | Self::DamagedState | Self::FailingDisk(_) | Self::DamagedBlock => "damage",
+            Self::DamagedLog | Self::DamagedState | Self::FailingDisk(_) | Self::DamagedBlock => {
+                "damage"
+            }
             Self::Partition { .. } => "partition",
             Self::NodeLink(_) => "node-link",
             Self::WorkerLink => "worker-link",

@@ -39,10 +39,20 @@ pub fn begin(name: &'static str) -> Disturbance {
 
 /// Whether a fault that counts may have been active at or after this time.
 pub fn any_since(time: Duration, counts: impl Fn(&str) -> bool) -> bool {
-    FAULTS.with_borrow(|faults| faults.is_empty() || faults.iter().any(|(name, end)| *end >= time && counts(name)))
+    FAULTS.with_borrow(|faults| {
+        faults.is_empty()
+            || faults
+                .iter()
+                .any(|(name, end)| *end >= time && counts(name))
+    })
 }
 
 /// How many faults that count were active at or after this time.
 pub fn count_since(time: Duration, counts: impl Fn(&str) -> bool) -> usize {
-    FAULTS.with_borrow(|faults| faults.iter().filter(|(name, end)| *end >= time && counts(name)).count())
+    FAULTS.with_borrow(|faults| {
+        faults
+            .iter()
+            .filter(|(name, end)| *end >= time && counts(name))
+            .count()
+    })
 }

@@ -48,7 +48,9 @@ impl Period {
         !self.faults.is_empty()
             && self.faults.iter().all(|scope| match scope {
                 Scope::Node(own) | Scope::SlowNode(own) => nodes.contains(own),
-                Scope::Links(links) => links.iter().all(|(from, to)| nodes.contains(from) || nodes.contains(to)),
+                Scope::Links(links) => links
+                    .iter()
+                    .all(|(from, to)| nodes.contains(from) || nodes.contains(to)),
                 Scope::SlowLink(one, other) => nodes.contains(one) || nodes.contains(other),
                 Scope::Cluster => false,
             })
@@ -60,7 +62,9 @@ impl Period {
         let is_lost = |other: usize| {
             self.faults.iter().any(|scope| match scope {
                 Scope::Node(own) => *own == node,
-                Scope::Links(links) => links.contains(&(node, other)) || links.contains(&(other, node)),
+                Scope::Links(links) => {
+                    links.contains(&(node, other)) || links.contains(&(other, node))
+                }
                 Scope::SlowNode(_) | Scope::SlowLink(..) | Scope::Cluster => false,
             })
         };
@@ -76,7 +80,12 @@ impl Period {
     /// Whether calls may be slow although nothing has failed.
     #[must_use]
     pub fn is_slow(&self) -> bool {
-        self.faults.iter().any(|scope| matches!(scope, Scope::SlowNode(_) | Scope::SlowLink(..) | Scope::Cluster))
+        self.faults.iter().any(|scope| {
+            matches!(
+                scope,
+                Scope::SlowNode(_) | Scope::SlowLink(..) | Scope::Cluster
+            )
+        })
     }
 }
 
@@ -90,7 +99,10 @@ struct Inner {
 
 impl Inner {
     fn changed(&mut self) {
-        self.periods.push(Period { since: trace::now(), faults: self.active.values().cloned().collect() });
+        self.periods.push(Period {
+            since: trace::now(),
+            faults: self.active.values().cloned().collect(),
+        });
     }
 }
 
@@ -157,10 +169,23 @@ impl Timeline {
 
     /// The longest part of a span that lies within one period of which `counts` is true.
     pub fn longest(&self, span: &Range<Duration>, counts: impl Fn(&Period) -> bool) -> Duration {
-        let periods: Vec<Period> = [Period::default()].into_iter().chain(lock(&self.0).periods.clone()).collect();
-        let ends = periods.iter().skip(1).map(|next| next.since).chain([Duration::MAX]);
-        let counted = periods.iter().zip(ends).filter(|(period, _)| counts(period));
-        let parts = counted.map(|(period, end)| end.min(span.end).saturating_sub(period.since.max(span.start)));
+        let periods: Vec<Period> = [Period::default()]
+            .into_iter()
+            .chain(lock(&self.0).periods.clone())
+            .collect();
+        let ends = periods
+            .iter()
+            .skip(1)
+            .map(|next| next.since)
+            .chain([Duration::MAX]);
+        let counted = periods
+            .iter()
+            .zip(ends)
+            .filter(|(period, _)| counts(period));
+        let parts = counted.map(|(period, end)| {
+            end.min(span.end)
+                .saturating_sub(period.since.max(span.start))
+        });
         parts.max().unwrap_or_default()
     }
 }
@@ -171,12 +196,18 @@ mod tests {
 
     #[test]
     fn a_majority_remains_while_one_node_can_be_blamed() {
-        let period = |faults: &[Scope]| Period { since: Duration::ZERO, faults: faults.to_vec() };
+        let period = |faults: &[Scope]| Period {
+            since: Duration::ZERO,
+            faults: faults.to_vec(),
+        };
         let link = Scope::Links(vec![(0, 1)]);
         assert!(period(&[]).has_majority(1) && !period(&[Scope::Node(0)]).has_majority(1));
         assert!(period(&[link.clone(), Scope::Node(1)]).has_majority(3));
         assert!(!period(&[link.clone(), Scope::Node(2)]).has_majority(3));
         assert!(!period(&[Scope::Cluster]).has_majority(5));
-        assert_eq!([0, 1, 2].map(|node| period(std::slice::from_ref(&link)).blames(node)), [true, true, false]);
+        assert_eq!(
+            [0, 1, 2].map(|node| period(std::slice::from_ref(&link)).blames(node)),
+            [true, true, false]
+        );
     }
 }

@@ -10,7 +10,8 @@ use mainstay_api::record::SlotsRecord;
 use mainstay_base::features;
 use mainstay_engine::Table;
 use mainstay_storage::{
-    LogBounds, LogOp, LogStore, StateBatch, StateOp, StateStore, StateView, StorageError, Usage, Visit,
+    LogBounds, LogOp, LogStore, StateBatch, StateOp, StateStore, StateView, StorageError, Usage,
+    Visit,
 };
 
 use mainstay_sim_node::Around;
@@ -44,7 +45,10 @@ pub fn around(mutant: Option<Mutant>) -> Option<Arc<dyn Around>> {
 }
 
 fn of_logs(mutant: Mutant) -> bool {
-    matches!(mutant, Mutant::SyncLate | Mutant::LoseLogSuffix | Mutant::PurgeTooFar | Mutant::ForgetVote)
+    matches!(
+        mutant,
+        Mutant::SyncLate | Mutant::LoseLogSuffix | Mutant::PurgeTooFar | Mutant::ForgetVote
+    )
 }
 
 fn of_states(mutant: Mutant) -> bool {
@@ -83,7 +87,11 @@ impl Around for Stores {
         if self.0 == Mutant::LoseLogSuffix {
             lose_suffix(inner.as_ref());
         }
-        Arc::new(Log { inner, mutant: self.0, held: Mutex::default() })
+        Arc::new(Log {
+            inner,
+            mutant: self.0,
+            held: Mutex::default(),
+        })
     }
 
     fn state(&self, inner: Arc<dyn StateStore>, newest: u32) -> Arc<dyn StateStore> {
@@ -93,7 +101,13 @@ impl Around for Stores {
         if self.0 == Mutant::IndexWhenOpened && newest > features::FIRST {
             add_index(inner.as_ref());
         }
-        Arc::new(State { inner, mutant: self.0, newest, batches: AtomicU64::new(0), flushed: Mutex::default() })
+        Arc::new(State {
+            inner,
+            mutant: self.0,
+            newest,
+            batches: AtomicU64::new(0),
+            flushed: Mutex::default(),
+        })
     }
 }
 
@@ -122,7 +136,11 @@ fn space(key: &[u8]) -> u8 {
 
 fn lose_suffix(log: &dyn LogStore) {
     for group in 1..8 {
-        if let Ok(LogBounds { first: Some(first), last: Some(last), .. }) = log.bounds(group)
+        if let Ok(LogBounds {
+            first: Some(first),
+            last: Some(last),
+            ..
+        }) = log.bounds(group)
             && last > first
         {
             let _ = log.write(&[LogOp::Truncate { group, from: last }]);
@@ -141,15 +159,29 @@ impl LogStore for Log {
     fn write(&self, ops: &[LogOp]) -> Result<(), StorageError> {
         if self.mutant == Mutant::PurgeTooFar {
             let further = |op: &LogOp| match op {
-                LogOp::Purge { group, upto, mark, position } => {
-                    LogOp::Purge { group: *group, upto: upto + 2, mark: mark.clone(), position: position.clone() }
-                }
+                LogOp::Purge {
+                    group,
+                    upto,
+                    mark,
+                    position,
+                } => LogOp::Purge {
+                    group: *group,
+                    upto: upto + 2,
+                    mark: mark.clone(),
+                    position: position.clone(),
+                },
                 other => other.clone(),
             };
-            return self.inner.write(&ops.iter().map(further).collect::<Vec<_>>());
+            return self
+                .inner
+                .write(&ops.iter().map(further).collect::<Vec<_>>());
         }
         if self.mutant == Mutant::ForgetVote {
-            let kept: Vec<LogOp> = ops.iter().filter(|op| !matches!(op, LogOp::Vote { .. })).cloned().collect();
+            let kept: Vec<LogOp> = ops
+                .iter()
+                .filter(|op| !matches!(op, LogOp::Vote { .. }))
+                .cloned()
+                .collect();
             return self.inner.write(&kept);
         }
         self.inner.write(ops)
@@ -219,7 +251,9 @@ impl State {
         };
         let space = space(key);
         match self.mutant {
-            Mutant::TearBatch => number.is_multiple_of(20) && place as u64 == number / 20 % 4 && space == ENTITY,
+            Mutant::TearBatch => {
+                number.is_multiple_of(20) && place as u64 == number / 20 % 4 && space == ENTITY
+            }
             Mutant::DropTimerRow => number.is_multiple_of(20) && space == TIMER,
             Mutant::DropTaskRow => number.is_multiple_of(20) && space == TASK,
             Mutant::DropListRow => number.is_multiple_of(20) && space == LIST,
@@ -252,7 +286,9 @@ impl State {
 
 /// What a shard says of its slots, with a base of its sequences that is too low.
 fn restarted(value: Bytes) -> Bytes {
-    let Ok(mut record) = SlotsRecord::decode(value.clone()) else { return value };
+    let Ok(mut record) = SlotsRecord::decode(value.clone()) else {
+        return value;
+    };
     record.sequence_base = record.sequence_base.min(1);
     record.encode_to_vec().into()
 }
@@ -263,14 +299,24 @@ fn is_row_of(key: &[u8], table: Table) -> bool {
         return false;
     }
     let rest = &key[SPACE + 3..];
-    let end = |from: usize| rest[from..].windows(2).position(|pair| pair == [0, 1]).map(|place| from + place + 2);
-    let Some(run) = end(0).and_then(end) else { return false };
+    let end = |from: usize| {
+        rest[from..]
+            .windows(2)
+            .position(|pair| pair == [0, 1])
+            .map(|place| from + place + 2)
+    };
+    let Some(run) = end(0).and_then(end) else {
+        return false;
+    };
     rest.get(run) == Some(&1) && rest.get(run + 17) == Some(&(table as u8))
 }
 
 impl StateView for State {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        if self.mutant == Mutant::TakeOwnLevel && self.newest > features::FIRST && is_of_cluster(key, LEVEL) {
+        if self.mutant == Mutant::TakeOwnLevel
+            && self.newest > features::FIRST
+            && is_of_cluster(key, LEVEL)
+        {
             return Ok(Some(Bytes::copy_from_slice(&self.newest.to_be_bytes())));
         }
         self.inner.get(key)
@@ -313,11 +359,19 @@ impl StateStore for State {
                 flushed.pop_front();
             }
         }
-        if self.mutant == Mutant::SkipStateFlush { Ok(()) } else { self.inner.flush() }
+        if self.mutant == Mutant::SkipStateFlush {
+            Ok(())
+        } else {
+            self.inner.flush()
+        }
     }
 
     fn get_persisted(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        if self.mutant == Mutant::SkipStateFlush { self.inner.get(key) } else { self.inner.get_persisted(key) }
+        if self.mutant == Mutant::SkipStateFlush {
+            self.inner.get(key)
+        } else {
+            self.inner.get_persisted(key)
+        }
     }
 
     fn view(&self) -> Box<dyn StateView + '_> {
@@ -327,11 +381,24 @@ impl StateStore for State {
     fn export(&self) -> Result<Box<dyn StateView>, StorageError> {
         let view = self.inner.export()?;
         Ok(match self.mutant {
-            mutant @ (Mutant::ExportWithoutOutcomes | Mutant::ExportTorn) => Box::new(Exported { view, mutant }),
+            mutant @ (Mutant::ExportWithoutOutcomes | Mutant::ExportTorn) => {
+                Box::new(Exported { view, mutant })
+            }
             Mutant::GoOnEarly | Mutant::BackUpBehind => {
-                let behind = self.flushed.lock().unwrap_or_else(PoisonError::into_inner).front().cloned();
+                let behind = self
+                    .flushed
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .front()
+                    .cloned();
                 let store = Arc::clone(&self.inner);
-                Box::new(InTurns { view, store, behind, asked: Mutex::default(), own: Mutex::default() })
+                Box::new(InTurns {
+                    view,
+                    store,
+                    behind,
+                    asked: Mutex::default(),
+                    own: Mutex::default(),
+                })
             }
             _ => view,
         })
@@ -357,7 +424,13 @@ struct InTurns {
 impl InTurns {
     fn of(&self, from: &[u8]) -> Result<Option<Arc<dyn StateView>>, StorageError> {
         let group = from.get(..SPACE).unwrap_or_default().to_vec();
-        if self.asked.lock().unwrap_or_else(PoisonError::into_inner).len() < 2 {
+        if self
+            .asked
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .len()
+            < 2
+        {
             return Ok(None);
         }
         let mut own = self.own.lock().unwrap_or_else(PoisonError::into_inner);
@@ -377,7 +450,10 @@ impl InTurns {
 impl StateView for InTurns {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
         let group = key.get(..SPACE).unwrap_or_default().to_vec();
-        self.asked.lock().unwrap_or_else(PoisonError::into_inner).insert(group);
+        self.asked
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .insert(group);
         self.view.get(key)
     }
 
@@ -415,10 +491,14 @@ impl StateView for Exported {
     }
 
     fn scan(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
-        self.view.scan(from, to, &mut |key, value| !self.shows(key) || visit(key, value))
+        self.view.scan(from, to, &mut |key, value| {
+            !self.shows(key) || visit(key, value)
+        })
     }
 
     fn scan_reverse(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
-        self.view.scan_reverse(from, to, &mut |key, value| !self.shows(key) || visit(key, value))
+        self.view.scan_reverse(from, to, &mut |key, value| {
+            !self.shows(key) || visit(key, value)
+        })
     }
 }

@@ -23,7 +23,9 @@ pub(super) fn observe() -> DefaultGuard {
 impl<S: Subscriber> Layer<S> for Counter {
     fn enabled(&self, metadata: &Metadata<'_>, _: Context<'_, S>) -> bool {
         let target = metadata.target();
-        *metadata.level() <= Level::DEBUG && target.starts_with("mainstay") && !target.starts_with("mainstay_sim")
+        *metadata.level() <= Level::DEBUG
+            && target.starts_with("mainstay")
+            && !target.starts_with("mainstay_sim")
     }
 
     fn on_new_span(&self, span: &Attributes<'_>, _: &Id, _: Context<'_, S>) {
@@ -32,19 +34,26 @@ impl<S: Subscriber> Layer<S> for Counter {
 
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         let (mut message, mut fields) = (String::new(), Vec::new());
-        event.record(&mut |field: &Field, value: &dyn fmt::Debug| match field.name() {
-            "message" => message = format!("{value:?}"),
-            name => fields.push((name, format!("{value:?}"))),
-        });
+        event.record(
+            &mut |field: &Field, value: &dyn fmt::Debug| match field.name() {
+                "message" => message = format!("{value:?}"),
+                name => fields.push((name, format!("{value:?}"))),
+            },
+        );
         let level = event.metadata().level();
-        trace::event(format!("log of {}: {level}: {message} {fields:?}", marks::machine()));
+        trace::event(format!(
+            "log of {}: {level}: {message} {fields:?}",
+            marks::machine()
+        ));
         super::count_event(&format!("{level}: {message}"));
         // Without the first letter, so that a search for the message counts it once.
         let about: String = message.chars().skip(1).take(ABOUT_LENGTH).collect();
         for (name, value) in fields {
             match value.parse::<u32>() {
                 Ok(number) => super::count(&format!("sum of {name} in …{about}"), number.into()),
-                Err(_) if CAUSES.contains(&name) => super::count(&format!("{name} in …{about}: {value}"), 1),
+                Err(_) if CAUSES.contains(&name) => {
+                    super::count(&format!("{name} in …{about}: {value}"), 1)
+                }
                 Err(_) => {}
             }
         }

@@ -55,7 +55,10 @@ thread_local! {
 
 /// Observes this run. In lockstep, times and the identity of UUIDs repeat, and so they count. Logs are observed until the result is dropped.
 pub(crate) fn begin(is_lockstep: bool) -> DefaultGuard {
-    OBSERVER.set(Some(Observer { is_lockstep, ..Observer::default() }));
+    OBSERVER.set(Some(Observer {
+        is_lockstep,
+        ..Observer::default()
+    }));
     logs::observe()
 }
 
@@ -79,14 +82,18 @@ pub(crate) fn note(text: &str) {
     OBSERVER.with_borrow_mut(|observer| {
         let Some(observer) = observer else { return };
         let text = without_uuids(text, |uuid| match observer.is_lockstep {
-            true => *observer.steps.entry(uuid.into()).or_insert(trace::now().as_micros() / STEP.as_micros()),
+            true => *observer
+                .steps
+                .entry(uuid.into())
+                .or_insert(trace::now().as_micros() / STEP.as_micros()),
             false => 0,
         });
         let hash = seed_of(&text);
         let repetitions = observer.repetitions.entry(hash).or_default();
         if *repetitions < REPETITIONS_MAX {
             *repetitions += 1;
-            let digest = (seed_of(&format!("{repetitions} {hash}")) % (1 << (4 * DIGEST_DIGITS))) as u32;
+            let digest =
+                (seed_of(&format!("{repetitions} {hash}")) % (1 << (4 * DIGEST_DIGITS))) as u32;
             observer.seen.digests.insert(digest);
             trace::event(format!("observed {digest:0DIGEST_DIGITS$x}: {text}"));
         }
@@ -107,16 +114,20 @@ pub(crate) fn count(name: &str, amount: u64) {
 pub(crate) fn sum_of(text: &str) -> u64 {
     OBSERVER.with_borrow(|observer| {
         let all = observer.iter().flat_map(|it| &it.seen.amounts);
-        all.filter(|(name, _)| name.contains(text) && !name.starts_with("first ")).map(|(_, amount)| amount).sum()
+        all.filter(|(name, _)| name.contains(text) && !name.starts_with("first "))
+            .map(|(_, amount)| amount)
+            .sum()
     })
 }
 
 /// Also notes when it first happened.
 pub(crate) fn count_event(name: &str) {
     let first = format!("first millisecond: {name}");
-    if !OBSERVER
-        .with_borrow(|observer| observer.as_ref().is_some_and(|it| it.seen.amounts.contains_key(&masked(&first))))
-    {
+    if !OBSERVER.with_borrow(|observer| {
+        observer
+            .as_ref()
+            .is_some_and(|it| it.seen.amounts.contains_key(&masked(&first)))
+    }) {
         count(&first, trace::now().as_millis() as u64);
     }
     count(name, 1);
@@ -124,11 +135,18 @@ pub(crate) fn count_event(name: &str) {
 
 fn masked(name: &str) -> String {
     let name = without_uuids(name, |_| 0);
-    let is_id = |word: &str| word.len() >= ID_LENGTH_MIN && word.bytes().all(|it| it.is_ascii_hexdigit());
-    let words = name.split_inclusive(|it: char| !it.is_ascii_alphanumeric()).map(|part| {
-        let word = part.trim_end_matches(|it: char| !it.is_ascii_alphanumeric());
-        if is_id(word) { part.replacen(word, "0", 1) } else { part.into() }
-    });
+    let is_id =
+        |word: &str| word.len() >= ID_LENGTH_MIN && word.bytes().all(|it| it.is_ascii_hexdigit());
+    let words = name
+        .split_inclusive(|it: char| !it.is_ascii_alphanumeric())
+        .map(|part| {
+            let word = part.trim_end_matches(|it: char| !it.is_ascii_alphanumeric());
+            if is_id(word) {
+                part.replacen(word, "0", 1)
+            } else {
+                part.into()
+            }
+        });
     without_numbers(&String::from_iter(words))
 }
 
@@ -139,11 +157,24 @@ pub(crate) fn take() -> Observations {
         work::count_all();
     }
     if is_lockstep() {
-        let amounts = OBSERVER.with_borrow(|observer| observer.as_ref().map(|it| it.seen.amounts.clone()));
+        let amounts =
+            OBSERVER.with_borrow(|observer| observer.as_ref().map(|it| it.seen.amounts.clone()));
         let is_count = |name: &str| {
-            ["metric: ", "peer calls: ", "rows: ", "WARN", "INFO", "DEBUG"].iter().any(|it| name.starts_with(it))
+            [
+                "metric: ",
+                "peer calls: ",
+                "rows: ",
+                "WARN",
+                "INFO",
+                "DEBUG",
+            ]
+            .iter()
+            .any(|it| name.starts_with(it))
         };
-        for (name, amount) in amounts.iter().flatten().filter(|(name, amount)| is_count(name) && EXACT.contains(amount))
+        for (name, amount) in amounts
+            .iter()
+            .flatten()
+            .filter(|(name, amount)| is_count(name) && EXACT.contains(amount))
         {
             note(&format!("exactly {amount} of {name}"));
         }
@@ -153,13 +184,24 @@ pub(crate) fn take() -> Observations {
 
 fn without_uuids(text: &str, mut name: impl FnMut(&str) -> u128) -> String {
     let is_uuid = |part: &&str| {
-        part.bytes()
-            .enumerate()
-            .all(|(at, it)| if [8, 13, 18, 23].contains(&at) { it == b'-' } else { it.is_ascii_hexdigit() })
+        part.bytes().enumerate().all(|(at, it)| {
+            if [8, 13, 18, 23].contains(&at) {
+                it == b'-'
+            } else {
+                it.is_ascii_hexdigit()
+            }
+        })
     };
     let (mut masked, mut done) = (String::new(), 0);
-    for start in text.match_indices('-').filter_map(|(dash, _)| dash.checked_sub(8)) {
-        if let Some(uuid) = text.get(start..start + UUID_LENGTH).filter(|_| start >= done).filter(is_uuid) {
+    for start in text
+        .match_indices('-')
+        .filter_map(|(dash, _)| dash.checked_sub(8))
+    {
+        if let Some(uuid) = text
+            .get(start..start + UUID_LENGTH)
+            .filter(|_| start >= done)
+            .filter(is_uuid)
+        {
             masked += &format!("{}<{}>", &text[done..start], name(uuid));
             done = start + UUID_LENGTH;
         }
@@ -169,14 +211,25 @@ fn without_uuids(text: &str, mut name: impl FnMut(&str) -> u128) -> String {
 
 fn without_numbers(text: &str) -> String {
     let mut masked = String::new();
-    for letter in text.chars().map(|it| if it.is_control() { ' ' } else { it }).take(NAME_LENGTH_MAX * 2) {
+    for letter in text
+        .chars()
+        .map(|it| if it.is_control() { ' ' } else { it })
+        .take(NAME_LENGTH_MAX * 2)
+    {
         match masked.chars().last() {
             Some('#') if letter.is_ascii_digit() || letter == '.' => {}
-            last if letter.is_ascii_digit() && !last.is_some_and(char::is_alphanumeric) => masked.push('#'),
+            last if letter.is_ascii_digit() && !last.is_some_and(char::is_alphanumeric) => {
+                masked.push('#')
+            }
             _ => masked.push(letter),
         }
     }
-    masked.chars().take(NAME_LENGTH_MAX).collect::<String>().trim_end().into()
+    masked
+        .chars()
+        .take(NAME_LENGTH_MAX)
+        .collect::<String>()
+        .trim_end()
+        .into()
 }
 
 #[cfg(test)]
@@ -185,8 +238,12 @@ mod tests {
 
     #[test]
     fn masks_keep_all_but_uuids_and_numbers() {
-        let text = "é-run 0326e115-df89-446c-976a-25a277b82dae of node12 took 1.25 s, 0326e115-df89";
-        assert_eq!(without_uuids(text, |_| 7), "é-run <7> of node12 took 1.25 s, 0326e115-df89");
+        let text =
+            "é-run 0326e115-df89-446c-976a-25a277b82dae of node12 took 1.25 s, 0326e115-df89";
+        assert_eq!(
+            without_uuids(text, |_| 7),
+            "é-run <7> of node12 took 1.25 s, 0326e115-df89"
+        );
         assert_eq!(without_numbers("node12 took 1.25 s\n"), "node12 took # s");
     }
 }

@@ -59,15 +59,28 @@ pub struct Probe {
 /// # Errors
 /// What did not hold, and how.
 pub fn judge(probe: &Probe, validity: Validity) -> Result<(), (Invariant, String)> {
-    let must = probe.may && probe.began >= validity.from && validity.ends.is_none_or(|ends| probe.ended < ends);
-    let late = validity.ended.map(|ended| probe.began.saturating_sub(ended)).filter(|late| *late > GRACE);
+    let must = probe.may
+        && probe.began >= validity.from
+        && validity.ends.is_none_or(|ends| probe.ended < ends);
+    let late = validity
+        .ended
+        .map(|ended| probe.began.saturating_sub(ended))
+        .filter(|late| *late > GRACE);
     match probe.answer {
-        Outcome::Allowed if !probe.may => Err((Invariant::RolesHold, "its roles do not allow that".into())),
+        Outcome::Allowed if !probe.may => {
+            Err((Invariant::RolesHold, "its roles do not allow that".into()))
+        }
         Outcome::Allowed => match late {
-            Some(late) => Err((Invariant::EndedKeysClose, format!("it was accepted {late:?} after its end"))),
+            Some(late) => Err((
+                Invariant::EndedKeysClose,
+                format!("it was accepted {late:?} after its end"),
+            )),
             None => Ok(()),
         },
-        Outcome::Denied if must => Err((Invariant::GoodKeysOpen, format!("it was denied and is valid: {validity:?}"))),
+        Outcome::Denied if must => Err((
+            Invariant::GoodKeysOpen,
+            format!("it was denied and is valid: {validity:?}"),
+        )),
         Outcome::Denied | Outcome::Unknown => Ok(()),
     }
 }
@@ -84,29 +97,55 @@ mod tests {
 
     fn told(began: u64, may: bool, answer: Outcome) -> Result<(), Invariant> {
         let (began, ended) = (Duration::from_secs(began), Duration::from_secs(began + 1));
-        judge(&Probe { began, ended, may, answer }, VALIDITY).map_err(|(invariant, _)| invariant)
+        judge(
+            &Probe {
+                began,
+                ended,
+                may,
+                answer,
+            },
+            VALIDITY,
+        )
+        .map_err(|(invariant, _)| invariant)
     }
 
     #[test]
     fn a_valid_key_is_accepted() {
-        assert_eq!(told(11, true, Outcome::Denied), Err(Invariant::GoodKeysOpen));
+        assert_eq!(
+            told(11, true, Outcome::Denied),
+            Err(Invariant::GoodKeysOpen)
+        );
         assert_eq!(told(11, true, Outcome::Unknown), Ok(()));
         assert_eq!(told(11, false, Outcome::Denied), Ok(()));
-        assert_eq!(told(9, true, Outcome::Denied), Ok(()), "nobody was told of it yet");
-        assert_eq!(told(19, true, Outcome::Denied), Ok(()), "its end was under way when the answer came");
+        assert_eq!(
+            told(9, true, Outcome::Denied),
+            Ok(()),
+            "nobody was told of it yet"
+        );
+        assert_eq!(
+            told(19, true, Outcome::Denied),
+            Ok(()),
+            "its end was under way when the answer came"
+        );
     }
 
     #[test]
     fn a_revoked_key_is_denied_in_time() {
         assert_eq!(told(31, true, Outcome::Allowed), Ok(()));
-        assert_eq!(told(32, true, Outcome::Allowed), Err(Invariant::EndedKeysClose));
+        assert_eq!(
+            told(32, true, Outcome::Allowed),
+            Err(Invariant::EndedKeysClose)
+        );
         assert_eq!(told(32, true, Outcome::Denied), Ok(()));
     }
 
     #[test]
     fn roles_hold_at_any_time() {
         for began in [1, 11, 25, 50] {
-            assert_eq!(told(began, false, Outcome::Allowed), Err(Invariant::RolesHold));
+            assert_eq!(
+                told(began, false, Outcome::Allowed),
+                Err(Invariant::RolesHold)
+            );
         }
     }
 }

@@ -20,35 +20,74 @@ use crate::violation::{Invariant, ensure, violated};
 /// At the first promise that was not kept.
 pub fn check(ledger: &Ledger, entries: &[Entry], runs: &[Run], level: u32) {
     let promises = ledger.promises();
-    let by_id: BTreeMap<&str, &Run> = runs.iter().map(|run| (run.execution.run_id.as_str(), run)).collect();
-    let named = promises.seen.keys().chain(&promises.closed).chain(promises.workflow_tasks.iter().map(|(run, _)| run));
+    let by_id: BTreeMap<&str, &Run> = runs
+        .iter()
+        .map(|run| (run.execution.run_id.as_str(), run))
+        .collect();
+    let named = promises
+        .seen
+        .keys()
+        .chain(&promises.closed)
+        .chain(promises.workflow_tasks.iter().map(|(run, _)| run));
     for (run, deleted) in &promises.doomed {
-        ensure(!deleted || !by_id.contains_key(run.as_str()), Invariant::AcknowledgedEffects, || {
-            format!("run {run} was deleted, and is there")
-        });
+        ensure(
+            !deleted || !by_id.contains_key(run.as_str()),
+            Invariant::AcknowledgedEffects,
+            || format!("run {run} was deleted, and is there"),
+        );
     }
     for run in named.filter(|run| !promises.doomed.contains_key(*run)) {
-        ensure(by_id.contains_key(run.as_str()), Invariant::AcknowledgedEffects, || format!("run {run} is gone"));
+        ensure(
+            by_id.contains_key(run.as_str()),
+            Invariant::AcknowledgedEffects,
+            || format!("run {run} is gone"),
+        );
     }
     for run in runs {
         let run_id = &run.execution.run_id;
-        let seen = promises.seen.get(run_id).map(Vec::as_slice).unwrap_or_default();
+        let seen = promises
+            .seen
+            .get(run_id)
+            .map(Vec::as_slice)
+            .unwrap_or_default();
         let raw = as_shown(&run.raw);
-        ensure(raw.get(..seen.len()) == Some(seen), Invariant::HistoryIsStable, || {
-            let differs = difference(seen, &raw);
-            format!("a worker saw {} events of {:?}, which are others now: {differs}", seen.len(), run.execution)
-        });
+        ensure(
+            raw.get(..seen.len()) == Some(seen),
+            Invariant::HistoryIsStable,
+            || {
+                let differs = difference(seen, &raw);
+                format!(
+                    "a worker saw {} events of {:?}, which are others now: {differs}",
+                    seen.len(),
+                    run.execution
+                )
+            },
+        );
         let facts = Facts::of(&run.events);
         for (_, activity) in promises.activities.iter().filter(|(of, _)| of == run_id) {
             let times = facts.activities.get(activity).copied().unwrap_or_default();
             ensure(times == 1, Invariant::AcknowledgedEffects, || {
-                format!("activity {activity} of {:?} was acknowledged and completed {times} times", run.execution)
+                format!(
+                    "activity {activity} of {:?} was acknowledged and completed {times} times",
+                    run.execution
+                )
             });
         }
-        for (_, started) in promises.workflow_tasks.iter().filter(|(of, _)| of == run_id) {
-            ensure(facts.workflow_tasks.contains(started), Invariant::AcknowledgedEffects, || {
-                format!("the completion of task {started} of {:?} was acknowledged and is lost", run.execution)
-            });
+        for (_, started) in promises
+            .workflow_tasks
+            .iter()
+            .filter(|(of, _)| of == run_id)
+        {
+            ensure(
+                facts.workflow_tasks.contains(started),
+                Invariant::AcknowledgedEffects,
+                || {
+                    format!(
+                        "the completion of task {started} of {:?} was acknowledged and is lost",
+                        run.execution
+                    )
+                },
+            );
         }
     }
     signals(&promises, entries, runs, level);
@@ -60,9 +99,15 @@ fn signals(promises: &Promises, entries: &[Entry], runs: &[Run], level: u32) {
     let mut tries: BTreeMap<&str, usize> = BTreeMap::new();
     let mut sent_at_level_1 = BTreeSet::new();
     for entry in entries {
-        if let Call::Signal { name } | Call::Start { signal: Some(name), .. } = &entry.call {
+        if let Call::Signal { name }
+        | Call::Start {
+            signal: Some(name), ..
+        } = &entry.call
+        {
             *tries.entry(name).or_default() += 1;
-            if level < features::REQUESTS_PER_WORKFLOW && recent::any_since(entry.invoked, |it| it == "old-level") {
+            if level < features::REQUESTS_PER_WORKFLOW
+                && recent::any_since(entry.invoked, |it| it == "old-level")
+            {
                 sent_at_level_1.insert(name.as_str());
             }
         }
@@ -71,22 +116,37 @@ fn signals(promises: &Promises, entries: &[Entry], runs: &[Run], level: u32) {
     for run in runs {
         for event in &run.events {
             // Signals of other workflows and of batch jobs have oracles of their own.
-            if let Some(Event::WorkflowExecutionSignaledEventAttributes(it)) = event.attributes.as_ref()
+            if let Some(Event::WorkflowExecutionSignaledEventAttributes(it)) =
+                event.attributes.as_ref()
                 && tries.contains_key(it.signal_name.as_str())
             {
-                places.entry((&run.execution.workflow_id, &it.signal_name)).or_default().push(run);
+                places
+                    .entry((&run.execution.workflow_id, &it.signal_name))
+                    .or_default()
+                    .push(run);
             }
         }
     }
     for (workflow, signal) in &promises.signals {
         if !places.contains_key(&(workflow.as_str(), signal.as_str())) {
-            violated(Invariant::AcknowledgedEffects, format!("{signal} to {workflow} was acknowledged and is lost"));
+            violated(
+                Invariant::AcknowledgedEffects,
+                format!("{signal} to {workflow} was acknowledged and is lost"),
+            );
         }
     }
     for ((workflow, signal), runs) in places {
         let own = runs.iter().filter(|run| run.reset.is_none()).count();
-        let discarded = promises.discarded_signals.get(signal).copied().unwrap_or_default();
-        let sent = tries.get(signal).copied().unwrap_or_default().saturating_sub(discarded);
+        let discarded = promises
+            .discarded_signals
+            .get(signal)
+            .copied()
+            .unwrap_or_default();
+        let sent = tries
+            .get(signal)
+            .copied()
+            .unwrap_or_default()
+            .saturating_sub(discarded);
         let mut times: BTreeMap<&str, usize> = BTreeMap::new();
         let fits = runs.iter().all(|run| {
             let times = times.entry(&run.execution.run_id).or_default();
@@ -94,19 +154,35 @@ fn signals(promises: &Promises, entries: &[Entry], runs: &[Run], level: u32) {
             *times <= 1
         });
         // A run knows the request ids of the one that continued as it, unless that one took them at feature level 1.
-        let continued = runs.iter().filter(|run| run.fate.status == WorkflowExecutionStatus::ContinuedAsNew);
-        let is_repeated =
-            continued.filter_map(|run| run.fate.successor.as_deref()).any(|next| times.contains_key(next));
+        let continued = runs
+            .iter()
+            .filter(|run| run.fate.status == WorkflowExecutionStatus::ContinuedAsNew);
+        let is_repeated = continued
+            .filter_map(|run| run.fate.successor.as_deref())
+            .any(|next| times.contains_key(next));
         let is_excused = is_repeated && sent_at_level_1.contains(signal);
-        sometimes!(is_excused, "rare excuse: at level 1 a retried signal reaches the continued run too");
-        sometimes!(own > 1, "excuse: a retried signal has found another workflow of its id");
-        ensure(own <= sent && fits && (!is_repeated || is_excused), Invariant::AcknowledgedEffects, || {
-            let places: Vec<_> = runs.iter().map(|run| (&run.execution.run_id, &run.starter, &run.reset)).collect();
-            format!(
-                "{signal} to {workflow} is there {} times, and {discarded} tries were discarded: {places:?}",
-                runs.len()
-            )
-        });
+        sometimes!(
+            is_excused,
+            "rare excuse: at level 1 a retried signal reaches the continued run too"
+        );
+        sometimes!(
+            own > 1,
+            "excuse: a retried signal has found another workflow of its id"
+        );
+        ensure(
+            own <= sent && fits && (!is_repeated || is_excused),
+            Invariant::AcknowledgedEffects,
+            || {
+                let places: Vec<_> = runs
+                    .iter()
+                    .map(|run| (&run.execution.run_id, &run.starter, &run.reset))
+                    .collect();
+                format!(
+                    "{signal} to {workflow} is there {} times, and {discarded} tries were discarded: {places:?}",
+                    runs.len()
+                )
+            },
+        );
     }
 }
 
@@ -127,7 +203,10 @@ impl Facts {
                     scheduled.insert(event.event_id, it.activity_id.clone());
                 }
                 Some(Event::ActivityTaskCompletedEventAttributes(it)) => {
-                    let id = scheduled.get(&it.scheduled_event_id).cloned().unwrap_or_default();
+                    let id = scheduled
+                        .get(&it.scheduled_event_id)
+                        .cloned()
+                        .unwrap_or_default();
                     *facts.activities.entry(id).or_default() += 1;
                 }
                 Some(Event::WorkflowTaskCompletedEventAttributes(it)) => {

@@ -17,9 +17,31 @@ pub const BOUND: Duration = Duration::from_secs(10);
 /// The bounds of kinds of faults that must cost less. With several of them the largest counts.
 const BOUNDS: [(Duration, &[&str]); 2] = [
     // Nothing has to be detected: leaders and queues are handed over, or not touched.
-    (Duration::from_secs(3), &["planned-stop", "drain", "move", "join", "worker-link", "workers-die", "store-outage"]),
+    (
+        Duration::from_secs(3),
+        &[
+            "planned-stop",
+            "drain",
+            "move",
+            "join",
+            "worker-link",
+            "workers-die",
+            "store-outage",
+        ],
+    ),
     // One node is silent to all others.
-    (Duration::from_secs(8), &["boot", "crash", "crash-in-disk", "crash-in-start", "new-address", "pause", "release"]),
+    (
+        Duration::from_secs(8),
+        &[
+            "boot",
+            "crash",
+            "crash-in-disk",
+            "crash-in-start",
+            "new-address",
+            "pause",
+            "release",
+        ],
+    ),
 ];
 /// Without faults, a task reaches a waiting poll within this time.
 const DISPATCH_WITHIN: Duration = Duration::from_millis(1_500);
@@ -41,27 +63,40 @@ pub struct Observation {
 fn bound_since(began: Duration) -> Duration {
     let has_only = |last: &usize| {
         !recent::any_since(began.saturating_sub(BOUND), |fault| {
-            !BOUNDS[..=*last].iter().any(|(_, kinds)| kinds.contains(&fault))
+            !BOUNDS[..=*last]
+                .iter()
+                .any(|(_, kinds)| kinds.contains(&fault))
         })
     };
-    (0..BOUNDS.len()).find(has_only).map_or(BOUND, |last| BOUNDS[last].0)
+    (0..BOUNDS.len())
+        .find(has_only)
+        .map_or(BOUND, |last| BOUNDS[last].0)
 }
 
 /// Judges the probes of the cluster's members, each with its node's number. `pairs`: those on which the faults can be blamed, where two may fail.
 pub fn check(period: &Period, pairs: &[[usize; 2]], probes: &[(usize, Observation)]) {
     let lasted = |since: Duration| trace::now().saturating_sub(since.max(period.since));
     let is_late = |since: Duration| lasted(since) > bound_since(since);
-    let stalled = Vec::from_iter(probes.iter().filter(|(_, seen)| seen.waits.is_some_and(|(_, since)| is_late(since))));
+    let stalled = Vec::from_iter(
+        probes
+            .iter()
+            .filter(|(_, seen)| seen.waits.is_some_and(|(_, since)| is_late(since))),
+    );
     if stalled.is_empty() {
         return;
     }
     let has_majority = period.faults.is_empty() || (probes.len() >= 3 && period.has_majority(8));
     let is_owed = has_majority || !pairs.is_empty();
-    sometimes!(!is_owed, "excuse: a probe waits while more nodes fail than the replicas bear");
+    sometimes!(
+        !is_owed,
+        "excuse: a probe waits while more nodes fail than the replicas bear"
+    );
     ensure(
         !is_owed
             || matches!(stalled[..], [(node, _)] if period.blames(*node))
-            || pairs.iter().any(|pair| stalled.iter().all(|(node, _)| pair.contains(node))),
+            || pairs
+                .iter()
+                .any(|pair| stalled.iter().all(|(node, _)| pair.contains(node))),
         Invariant::MajorityServes,
         || {
             format!(
@@ -72,13 +107,18 @@ pub fn check(period: &Period, pairs: &[[usize; 2]], probes: &[(usize, Observatio
     );
     for (node, seen) in stalled.into_iter().filter(|_| !period.is_slow()) {
         let waited = seen.waits.map_or(Duration::ZERO, |(_, since)| since);
-        let claims = |since: Option<Duration>| since.is_some_and(|since| lasted(since.max(waited)) > BOUND);
-        ensure(!claims(seen.ready_since) && !claims(seen.content_since), Invariant::HealthIsTrue, || {
-            format!(
-                "under {:?} node {node} serves nothing for {BOUND:?} and reports no problem: {seen:?}",
-                period.faults
-            )
-        });
+        let claims =
+            |since: Option<Duration>| since.is_some_and(|since| lasted(since.max(waited)) > BOUND);
+        ensure(
+            !claims(seen.ready_since) && !claims(seen.content_since),
+            Invariant::HealthIsTrue,
+            || {
+                format!(
+                    "under {:?} node {node} serves nothing for {BOUND:?} and reports no problem: {seen:?}",
+                    period.faults
+                )
+            },
+        );
     }
 }
 
@@ -86,7 +126,13 @@ pub fn check(period: &Period, pairs: &[[usize; 2]], probes: &[(usize, Observatio
 pub fn check_dispatch(timeline: &Timeline, workflow_id: &str, span: &Range<Duration>) {
     let period = timeline.now();
     let is_calm = period.faults.is_empty() && period.since + BOUND < span.start;
-    ensure(!is_calm || span.end.saturating_sub(span.start) < DISPATCH_WITHIN, Invariant::PromptDispatch, || {
-        format!("the task of {workflow_id} was there during {span:?}, and the poll that waited got nothing")
-    });
+    ensure(
+        !is_calm || span.end.saturating_sub(span.start) < DISPATCH_WITHIN,
+        Invariant::PromptDispatch,
+        || {
+            format!(
+                "the task of {workflow_id} was there during {span:?}, and the poll that waited got nothing"
+            )
+        },
+    );
 }

@@ -8,15 +8,30 @@ use crate::violation::Invariant;
 
 pub async fn check(nodes: &[SimNode], groups: u32) {
     memory::check(nodes, Invariant::LoadIsBalanced, &|_| {
-        let holders =
-            Vec::from_iter((1..groups).flat_map(|group| replicas_agree::holders(group, &Vec::from_iter(nodes))));
-        let replicas =
-            Vec::from_iter(nodes.iter().map(|node| holders.iter().filter(|it| it.name == node.name).count()));
-        let led =
-            Vec::from_iter(nodes.iter().map(|node| Scrape::of(&[node.handle.id()]).sum("numshards_gauge") as usize));
-        let is_uneven = |counts: &[usize]| counts.iter().any(|one| counts.iter().any(|other| *one > other + 1));
-        let uneven = [("replicas", replicas), ("leaders", led)].into_iter().filter(|(_, counts)| is_uneven(counts));
-        uneven.map(|(what, counts)| format!("the nodes have {counts:?} {what}")).collect()
+        let holders = Vec::from_iter(
+            (1..groups).flat_map(|group| replicas_agree::holders(group, &Vec::from_iter(nodes))),
+        );
+        let replicas = Vec::from_iter(
+            nodes
+                .iter()
+                .map(|node| holders.iter().filter(|it| it.name == node.name).count()),
+        );
+        let led = Vec::from_iter(
+            nodes
+                .iter()
+                .map(|node| Scrape::of(&[node.handle.id()]).sum("numshards_gauge") as usize),
+        );
+        let is_uneven = |counts: &[usize]| {
+            counts
+                .iter()
+                .any(|one| counts.iter().any(|other| *one > other + 1))
+        };
+        let uneven = [("replicas", replicas), ("leaders", led)]
+            .into_iter()
+            .filter(|(_, counts)| is_uneven(counts));
+        uneven
+            .map(|(what, counts)| format!("the nodes have {counts:?} {what}"))
+            .collect()
     })
     .await;
 }

@@ -36,24 +36,51 @@ struct Told {
 pub fn check(runs: &[Run], quiet_since: Option<Duration>) {
     let mut begun: BTreeMap<(String, i64), Vec<&Run>> = BTreeMap::new();
     for run in runs {
-        let Some(Event::WorkflowExecutionStartedEventAttributes(it)) = first(run) else { continue };
-        let Some(parent) = it.parent_workflow_execution.as_ref() else { continue };
+        let Some(Event::WorkflowExecutionStartedEventAttributes(it)) = first(run) else {
+            continue;
+        };
+        let Some(parent) = it.parent_workflow_execution.as_ref() else {
+            continue;
+        };
         if it.continued_execution_run_id.is_empty() && run.reset.is_none() {
-            begun.entry((parent.run_id.clone(), it.parent_initiated_event_id)).or_default().push(run);
+            begun
+                .entry((parent.run_id.clone(), it.parent_initiated_event_id))
+                .or_default()
+                .push(run);
         }
     }
-    let by_id: BTreeMap<&str, &Run> = runs.iter().map(|run| (run.execution.run_id.as_str(), run)).collect();
+    let by_id: BTreeMap<&str, &Run> = runs
+        .iter()
+        .map(|run| (run.execution.run_id.as_str(), run))
+        .collect();
     for ((parent, initiated), children) in &begun {
-        must(children.len() == 1, || format!("event {initiated} of {parent} began {} children", children.len()));
-        let known = by_id.get(parent.as_str()).is_some_and(|parent| told(&parent.events).contains_key(initiated));
-        must(known, || format!("{:?} has a parent {parent} that does not know it", children[0].execution));
+        must(children.len() == 1, || {
+            format!(
+                "event {initiated} of {parent} began {} children",
+                children.len()
+            )
+        });
+        let known = by_id
+            .get(parent.as_str())
+            .is_some_and(|parent| told(&parent.events).contains_key(initiated));
+        must(known, || {
+            format!(
+                "{:?} has a parent {parent} that does not know it",
+                children[0].execution
+            )
+        });
     }
     for parent in runs {
         for (initiated, told) in told(&parent.events) {
-            let child = begun.get(&(parent.execution.run_id.clone(), initiated)).map(|children| children[0]);
+            let child = begun
+                .get(&(parent.execution.run_id.clone(), initiated))
+                .map(|children| children[0]);
             one(parent, initiated, &told, child, &by_id);
-            let reset =
-                runs.iter().any(|run| run.reset.as_ref().is_some_and(|(base, _)| *base == parent.execution.run_id));
+            let reset = runs.iter().any(|run| {
+                run.reset
+                    .as_ref()
+                    .is_some_and(|(base, _)| *base == parent.execution.run_id)
+            });
             if let (Some(child), Some(quiet_since), false) = (child, quiet_since, reset) {
                 policy(parent, &told, last(child, &by_id), quiet_since);
             }
@@ -72,25 +99,41 @@ pub fn check(runs: &[Run], quiet_since: Option<Duration>) {
 pub fn check_recovered(runs: &[Run], left: &Remembered) {
     let mut begun: BTreeMap<&str, Vec<&Run>> = BTreeMap::new();
     for run in runs {
-        let Some(Event::WorkflowExecutionStartedEventAttributes(it)) = first(run) else { continue };
+        let Some(Event::WorkflowExecutionStartedEventAttributes(it)) = first(run) else {
+            continue;
+        };
         let is_first = it.continued_execution_run_id.is_empty() && run.reset.is_none();
         if is_first && it.parent_workflow_execution.is_some() {
-            begun.entry(&run.execution.workflow_id).or_default().push(run);
+            begun
+                .entry(&run.execution.workflow_id)
+                .or_default()
+                .push(run);
         }
     }
     for (workflow_id, children) in &begun {
-        must(children.len() == 1, || format!("{workflow_id} began {} times", children.len()));
+        must(children.len() == 1, || {
+            format!("{workflow_id} began {} times", children.len())
+        });
     }
     for parent in runs {
         for (initiated, told) in told(&parent.events) {
-            let found = begun.get(told.workflow_id.as_str()).map(|children| &children[0].execution.run_id);
+            let found = begun
+                .get(told.workflow_id.as_str())
+                .map(|children| &children[0].execution.run_id);
             let what = || format!("event {initiated} of {:?}", parent.execution);
-            must(!told.failed_to_start || found.is_none(), || format!("{} failed, and began a child", what()));
-            let Some(first) = told.first_run.as_ref().filter(|_| parent.reset.is_none()) else { continue };
+            must(!told.failed_to_start || found.is_none(), || {
+                format!("{} failed, and began a child", what())
+            });
+            let Some(first) = told.first_run.as_ref().filter(|_| parent.reset.is_none()) else {
+                continue;
+            };
             let has_ended = told.end.is_some() || left.ended.contains(&told.workflow_id);
             let is_over = has_ended || told.policy != ParentClosePolicy::Abandon;
             must(found == Some(first) || (found.is_none() && is_over), || {
-                format!("{} is told to have begun {first}, and began {found:?}", what())
+                format!(
+                    "{} is told to have begun {first}, and began {found:?}",
+                    what()
+                )
             });
         }
     }
@@ -107,87 +150,148 @@ fn first(run: &Run) -> Option<&Event> {
 /// The last run of a chain.
 fn last<'a>(run: &'a Run, by_id: &BTreeMap<&str, &'a Run>) -> &'a Run {
     let mut run = run;
-    while let Some(next) = run.fate.successor.as_deref().and_then(|next| by_id.get(next)) {
+    while let Some(next) = run
+        .fate
+        .successor
+        .as_deref()
+        .and_then(|next| by_id.get(next))
+    {
         run = next;
     }
     run
 }
 
-fn one(parent: &Run, initiated: i64, told: &Told, child: Option<&Run>, by_id: &BTreeMap<&str, &Run>) {
+fn one(
+    parent: &Run,
+    initiated: i64,
+    told: &Told,
+    child: Option<&Run>,
+    by_id: &BTreeMap<&str, &Run>,
+) {
     let what = || format!("event {initiated} of {:?}", parent.execution);
     if told.failed_to_start {
-        must(child.is_none(), || format!("{} is told to have failed and began a child", what()));
+        must(child.is_none(), || {
+            format!("{} is told to have failed and began a child", what())
+        });
     }
     // A parent that was reset copies what another run initiated.
     let own = parent.reset.is_none();
     if let (Some(run_id), true) = (&told.first_run, own) {
         let found = child.map(|child| child.execution.run_id.as_str());
-        must(found == Some(run_id), || format!("{} is told to have begun {run_id}, and began {found:?}", what()));
+        must(found == Some(run_id), || {
+            format!(
+                "{} is told to have begun {run_id}, and began {found:?}",
+                what()
+            )
+        });
     }
     if let (Some((status, result)), Some(child)) = (&told.end, child) {
         let last = last(child, by_id);
         must(last.fate.status == *status, || {
-            format!("{} is told to have ended as {status:?}, and is {:?}", what(), last.fate)
+            format!(
+                "{} is told to have ended as {status:?}, and is {:?}",
+                what(),
+                last.fate
+            )
         });
         if *status == Status::Completed {
-            let own = match last.events.last().and_then(|event| event.attributes.as_ref()) {
-                Some(Event::WorkflowExecutionCompletedEventAttributes(it)) => text(it.result.as_ref()),
+            let own = match last
+                .events
+                .last()
+                .and_then(|event| event.attributes.as_ref())
+            {
+                Some(Event::WorkflowExecutionCompletedEventAttributes(it)) => {
+                    text(it.result.as_ref())
+                }
                 _ => String::new(),
             };
-            must(own == *result, || format!("{} is told the result {result} of {own}", what()));
+            must(own == *result, || {
+                format!("{} is told the result {result} of {own}", what())
+            });
         }
     }
 }
 
 fn time(event: &HistoryEvent) -> i64 {
-    event.event_time.as_ref().map_or(0, |time| time.seconds * 1_000_000_000 + i64::from(time.nanos))
+    event.event_time.as_ref().map_or(0, |time| {
+        time.seconds * 1_000_000_000 + i64::from(time.nanos)
+    })
 }
 
 /// A child that outlived its parent for long, once faults were over, was not told of its end.
 fn policy(parent: &Run, told: &Told, child: &Run, quiet_since: Duration) {
     let close = |run: &Run| run.events.last().map_or(0, time);
-    let must_end = matches!(told.policy, ParentClosePolicy::Terminate | ParentClosePolicy::RequestCancel);
+    let must_end = matches!(
+        told.policy,
+        ParentClosePolicy::Terminate | ParentClosePolicy::RequestCancel
+    );
     if must_end && told.end.is_none() {
         let latest = server_time::latest(close(parent)).max(quiet_since) + WITHIN;
         // Who was asked to cancel ends when its workers see to it, and those may forget their tasks.
         let asked = told.policy == ParentClosePolicy::RequestCancel
-            && child
-                .events
-                .iter()
-                .any(|event| is_cancel_request(event) && server_time::earliest(time(event)) <= latest);
-        must(asked || server_time::earliest(close(child)) <= latest, || {
-            let policy = told.policy;
-            format!("{:?} went on after the end of {:?}, against {policy:?}", child.execution, parent.execution)
-        });
+            && child.events.iter().any(|event| {
+                is_cancel_request(event) && server_time::earliest(time(event)) <= latest
+            });
+        must(
+            asked || server_time::earliest(close(child)) <= latest,
+            || {
+                let policy = told.policy;
+                format!(
+                    "{:?} went on after the end of {:?}, against {policy:?}",
+                    child.execution, parent.execution
+                )
+            },
+        );
     }
 }
 
 fn is_cancel_request(event: &HistoryEvent) -> bool {
-    matches!(event.attributes, Some(Event::WorkflowExecutionCancelRequestedEventAttributes(_)))
+    matches!(
+        event.attributes,
+        Some(Event::WorkflowExecutionCancelRequestedEventAttributes(_))
+    )
 }
 
 fn told(events: &[HistoryEvent]) -> BTreeMap<i64, Told> {
     let mut children: BTreeMap<i64, Told> = BTreeMap::new();
-    let run_id = |execution: &Option<WorkflowExecution>| execution.clone().unwrap_or_default().run_id;
+    let run_id =
+        |execution: &Option<WorkflowExecution>| execution.clone().unwrap_or_default().run_id;
     for event in events {
         let mut over = |initiated: i64, status, result| {
             let child = children.entry(initiated).or_default();
-            must(child.end.is_none(), || format!("child {} ended twice", child.workflow_id));
+            must(child.end.is_none(), || {
+                format!("child {} ended twice", child.workflow_id)
+            });
             child.end = Some((status, result));
         };
         match event.attributes.as_ref() {
             Some(Event::StartChildWorkflowExecutionInitiatedEventAttributes(it)) => {
                 let (workflow_id, policy) = (it.workflow_id.clone(), it.parent_close_policy());
-                children.insert(event.event_id, Told { workflow_id, policy, ..Told::default() });
+                children.insert(
+                    event.event_id,
+                    Told {
+                        workflow_id,
+                        policy,
+                        ..Told::default()
+                    },
+                );
             }
             Some(Event::StartChildWorkflowExecutionFailedEventAttributes(it)) => {
-                children.entry(it.initiated_event_id).or_default().failed_to_start = true;
+                children
+                    .entry(it.initiated_event_id)
+                    .or_default()
+                    .failed_to_start = true;
             }
             Some(Event::ChildWorkflowExecutionStartedEventAttributes(it)) => {
-                children.entry(it.initiated_event_id).or_default().first_run = Some(run_id(&it.workflow_execution));
+                children.entry(it.initiated_event_id).or_default().first_run =
+                    Some(run_id(&it.workflow_execution));
             }
             Some(Event::ChildWorkflowExecutionCompletedEventAttributes(it)) => {
-                over(it.initiated_event_id, Status::Completed, text(it.result.as_ref()));
+                over(
+                    it.initiated_event_id,
+                    Status::Completed,
+                    text(it.result.as_ref()),
+                );
             }
             Some(Event::ChildWorkflowExecutionFailedEventAttributes(it)) => {
                 over(it.initiated_event_id, Status::Failed, String::new());

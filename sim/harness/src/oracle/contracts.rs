@@ -29,12 +29,19 @@ thread_local! {
 
 /// Watches the nodes of one cluster.
 pub fn begin(machines: Vec<NodeId>) {
-    FACTS.set(Facts { machines, ..Facts::default() });
+    FACTS.set(Facts {
+        machines,
+        ..Facts::default()
+    });
     mark::observe_facts(Some(|fact| {
         FACTS.with_borrow_mut(|facts| {
-            let Some(node) = facts.machines.iter().position(|id| *id == marks::machine()) else { return };
+            let Some(node) = facts.machines.iter().position(|id| *id == marks::machine()) else {
+                return;
+            };
             if !facts.admits(node, fact) {
-                facts.breach.get_or_insert_with(|| format!("at {:?} node {node} is wrong: {fact:?}", trace::now()));
+                facts.breach.get_or_insert_with(|| {
+                    format!("at {:?} node {node} is wrong: {fact:?}", trace::now())
+                });
             }
         })
     }));
@@ -44,11 +51,22 @@ impl Facts {
     fn admits(&mut self, node: usize, fact: Fact<'_>) -> bool {
         match fact {
             Fact::Clock { ns } => server_time::note(node, ns),
-            Fact::Applied { group, index } => _ = self.applied.entry((group, index)).or_insert_with(trace::now),
+            Fact::Applied { group, index } => {
+                _ = self
+                    .applied
+                    .entry((group, index))
+                    .or_insert_with(trace::now)
+            }
             Fact::Delivered { slot, sequence } => _ = self.delivered.insert((slot, sequence)),
             Fact::Called { service, body } => observations::count_peer_call(service, body),
-            Fact::Acknowledged { slot, sequence } => return self.delivered.contains(&(slot, sequence)),
-            Fact::Read { group, index, waited } => {
+            Fact::Acknowledged { slot, sequence } => {
+                return self.delivered.contains(&(slot, sequence));
+            }
+            Fact::Read {
+                group,
+                index,
+                waited,
+            } => {
                 // The node's clock drifts.
                 let began = trace::now().saturating_sub(waited + waited / 1_000);
                 return self

@@ -13,11 +13,16 @@ use mainstay_api::temporal::history::v1::history_event::Attributes as Event;
 
 /// Nanoseconds of a message's time or span.
 fn nanos(seconds: i64, nanos: i32) -> i64 {
-    seconds.saturating_mul(1_000_000_000).saturating_add(nanos.into())
+    seconds
+        .saturating_mul(1_000_000_000)
+        .saturating_add(nanos.into())
 }
 
 fn time(event: &HistoryEvent) -> i64 {
-    event.event_time.as_ref().map_or(0, |time| nanos(time.seconds, time.nanos))
+    event
+        .event_time
+        .as_ref()
+        .map_or(0, |time| nanos(time.seconds, time.nanos))
 }
 
 /// Whether such an event may have come while a worker held a task.
@@ -78,7 +83,10 @@ pub fn check(events: &[HistoryEvent]) -> Result<(), String> {
             walk.now = time(event);
         }
         if walk.closed {
-            return Err(format!("event {expected} ({:?}) comes after the end", event.event_type()));
+            return Err(format!(
+                "event {expected} ({:?}) comes after the end",
+                event.event_type()
+            ));
         }
         walk.at = time(event);
         // An id is free when its holder ends, which may be written after the commands of a task that was running then.
@@ -86,14 +94,20 @@ pub fn check(events: &[HistoryEvent]) -> Result<(), String> {
             || walk.at > walk.completed_at
             || expected == events.len() as i64
         {
-            walk.check_ids().map_err(|offence| format!("before event {expected}: {offence}"))?;
+            walk.check_ids()
+                .map_err(|offence| format!("before event {expected}: {offence}"))?;
         }
         if event.event_type() == EventType::WorkflowTaskCompleted {
             walk.completed_at = walk.at;
         }
-        walk.take(event).map_err(|offence| format!("event {expected} ({:?}): {offence}", event.event_type()))?;
+        walk.take(event)
+            .map_err(|offence| format!("event {expected} ({:?}): {offence}", event.event_type()))?;
     }
-    if walk.closed { Ok(()) } else { Err("the last event closes nothing".into()) }
+    if walk.closed {
+        Ok(())
+    } else {
+        Err("the last event closes nothing".into())
+    }
 }
 
 #[derive(Default)]
@@ -130,7 +144,10 @@ fn expect(holds: bool, offence: &str) -> Result<(), String> {
 impl<'a> Walk<'a> {
     fn check_ids(&self) -> Result<(), String> {
         let timers: BTreeSet<&str> = self.timers.values().map(|(id, _)| *id).collect();
-        expect(timers.len() == self.timers.len(), "two open timers have one id")?;
+        expect(
+            timers.len() == self.timers.len(),
+            "two open timers have one id",
+        )?;
         expect(
             BTreeSet::from_iter(self.activities.values()).len() == self.activities.len(),
             "two open activities have one id",
@@ -141,7 +158,9 @@ impl<'a> Walk<'a> {
         let id = event.event_id;
         let attributes = event.attributes.as_ref().ok_or("no attributes")?;
         match attributes {
-            Event::WorkflowExecutionStartedEventAttributes(_) => expect(id == 1, "not the first event"),
+            Event::WorkflowExecutionStartedEventAttributes(_) => {
+                expect(id == 1, "not the first event")
+            }
             Event::WorkflowTaskScheduledEventAttributes(_)
             | Event::WorkflowTaskStartedEventAttributes(_)
             | Event::WorkflowTaskCompletedEventAttributes(_)
@@ -150,9 +169,15 @@ impl<'a> Walk<'a> {
             Event::TimerStartedEventAttributes(_)
             | Event::TimerFiredEventAttributes(_)
             | Event::TimerCanceledEventAttributes(_) => self.timer(id, attributes),
-            Event::WorkflowExecutionCompletedEventAttributes(it) => self.close(it.workflow_task_completed_event_id),
-            Event::WorkflowExecutionFailedEventAttributes(it) => self.close(it.workflow_task_completed_event_id),
-            Event::WorkflowExecutionCanceledEventAttributes(it) => self.close(it.workflow_task_completed_event_id),
+            Event::WorkflowExecutionCompletedEventAttributes(it) => {
+                self.close(it.workflow_task_completed_event_id)
+            }
+            Event::WorkflowExecutionFailedEventAttributes(it) => {
+                self.close(it.workflow_task_completed_event_id)
+            }
+            Event::WorkflowExecutionCanceledEventAttributes(it) => {
+                self.close(it.workflow_task_completed_event_id)
+            }
             Event::WorkflowExecutionContinuedAsNewEventAttributes(it) => {
                 self.close(it.workflow_task_completed_event_id)
             }
@@ -161,24 +186,34 @@ impl<'a> Walk<'a> {
                 self.closed = true;
                 Ok(())
             }
-            Event::WorkflowExecutionPausedEventAttributes(_) => {
-                expect(self.paused.replace(self.at).is_none(), "it is paused already")
-            }
+            Event::WorkflowExecutionPausedEventAttributes(_) => expect(
+                self.paused.replace(self.at).is_none(),
+                "it is paused already",
+            ),
             Event::WorkflowExecutionUnpausedEventAttributes(_) => {
                 expect(self.paused.take().is_some(), "it is not paused")
             }
-            Event::MarkerRecordedEventAttributes(it) => {
-                self.is(it.workflow_task_completed_event_id, EventType::WorkflowTaskCompleted)
-            }
-            Event::WorkflowPropertiesModifiedEventAttributes(it) => {
-                self.is(it.workflow_task_completed_event_id, EventType::WorkflowTaskCompleted)
-            }
+            Event::MarkerRecordedEventAttributes(it) => self.is(
+                it.workflow_task_completed_event_id,
+                EventType::WorkflowTaskCompleted,
+            ),
+            Event::WorkflowPropertiesModifiedEventAttributes(it) => self.is(
+                it.workflow_task_completed_event_id,
+                EventType::WorkflowTaskCompleted,
+            ),
             Event::WorkflowExecutionUpdateAcceptedEventAttributes(_)
-            | Event::WorkflowExecutionUpdateCompletedEventAttributes(_) => self.update(id, attributes),
-            _ => self.activity(id, attributes).and_then(|()| self.other_workflow(id, attributes)),
+            | Event::WorkflowExecutionUpdateCompletedEventAttributes(_) => {
+                self.update(id, attributes)
+            }
+            _ => self
+                .activity(id, attributes)
+                .and_then(|()| self.other_workflow(id, attributes)),
         }?;
         self.events.insert(id, event);
-        expect(id == 1 || self.events.contains_key(&1), "the run has no beginning")
+        expect(
+            id == 1 || self.events.contains_key(&1),
+            "the run has no beginning",
+        )
     }
 
     /// The workflow ends by a command.
@@ -189,13 +224,19 @@ impl<'a> Walk<'a> {
 
     fn is(&self, id: i64, kind: EventType) -> Result<(), String> {
         let found = self.events.get(&id).map(|event| event.event_type());
-        expect(found == Some(kind), &format!("names event {id} as {kind:?}, which is {found:?}"))
+        expect(
+            found == Some(kind),
+            &format!("names event {id} as {kind:?}, which is {found:?}"),
+        )
     }
 
     fn task(&mut self, id: i64, attributes: &Event) -> Result<(), String> {
         let over = |walk: &mut Self, scheduled, started| {
             let pending = walk.task.take();
-            expect(pending == Some((scheduled, started)), &format!("ends a task while {pending:?} is pending"))
+            expect(
+                pending == Some((scheduled, started)),
+                &format!("ends a task while {pending:?} is pending"),
+            )
         };
         match attributes {
             Event::WorkflowTaskScheduledEventAttributes(_) => {
@@ -204,10 +245,16 @@ impl<'a> Walk<'a> {
                 Ok(())
             }
             Event::WorkflowTaskStartedEventAttributes(it) => {
-                expect(self.task == Some((it.scheduled_event_id, None)), "no such task waits")?;
+                expect(
+                    self.task == Some((it.scheduled_event_id, None)),
+                    "no such task waits",
+                )?;
                 // What a worker held when the workflow was paused may be written later.
                 let by_reset = it.request_id == NO_REQUEST;
-                expect(by_reset || self.paused.is_none_or(|since| self.at <= since), "the workflow is paused")?;
+                expect(
+                    by_reset || self.paused.is_none_or(|since| self.at <= since),
+                    "the workflow is paused",
+                )?;
                 self.task = Some((it.scheduled_event_id, Some(id)));
                 Ok(())
             }
@@ -215,12 +262,16 @@ impl<'a> Walk<'a> {
                 over(self, it.scheduled_event_id, Some(it.started_event_id))
             }
             // One that nobody had started ends when the workflow is paused.
-            Event::WorkflowTaskFailedEventAttributes(it) => {
-                over(self, it.scheduled_event_id, (it.started_event_id != 0).then_some(it.started_event_id))
-            }
-            Event::WorkflowTaskTimedOutEventAttributes(it) => {
-                over(self, it.scheduled_event_id, (it.started_event_id != 0).then_some(it.started_event_id))
-            }
+            Event::WorkflowTaskFailedEventAttributes(it) => over(
+                self,
+                it.scheduled_event_id,
+                (it.started_event_id != 0).then_some(it.started_event_id),
+            ),
+            Event::WorkflowTaskTimedOutEventAttributes(it) => over(
+                self,
+                it.scheduled_event_id,
+                (it.started_event_id != 0).then_some(it.started_event_id),
+            ),
             _ => Ok(()),
         }
     }
@@ -228,18 +279,36 @@ impl<'a> Walk<'a> {
     fn timer(&mut self, id: i64, attributes: &'a Event) -> Result<(), String> {
         match attributes {
             Event::TimerStartedEventAttributes(it) => {
-                self.is(it.workflow_task_completed_event_id, EventType::WorkflowTaskCompleted)?;
-                let span = it.start_to_fire_timeout.as_ref().map_or(0, |span| nanos(span.seconds, span.nanos));
-                self.timers.insert(id, (&it.timer_id, self.at.saturating_add(span)));
+                self.is(
+                    it.workflow_task_completed_event_id,
+                    EventType::WorkflowTaskCompleted,
+                )?;
+                let span = it
+                    .start_to_fire_timeout
+                    .as_ref()
+                    .map_or(0, |span| nanos(span.seconds, span.nanos));
+                self.timers
+                    .insert(id, (&it.timer_id, self.at.saturating_add(span)));
                 Ok(())
             }
             Event::TimerFiredEventAttributes(it) => {
-                let (timer_id, due) = self.timers.remove(&it.started_event_id).ok_or("no such timer is open")?;
-                expect(timer_id == it.timer_id, "it names another event as its start")?;
-                expect(self.at >= due, &format!("it fires {} ns early", due - self.at))
+                let (timer_id, due) = self
+                    .timers
+                    .remove(&it.started_event_id)
+                    .ok_or("no such timer is open")?;
+                expect(
+                    timer_id == it.timer_id,
+                    "it names another event as its start",
+                )?;
+                expect(
+                    self.at >= due,
+                    &format!("it fires {} ns early", due - self.at),
+                )
             }
             Event::TimerCanceledEventAttributes(it) => expect(
-                self.timers.remove(&it.started_event_id).is_some_and(|(id, _)| id == it.timer_id),
+                self.timers
+                    .remove(&it.started_event_id)
+                    .is_some_and(|(id, _)| id == it.timer_id),
                 "no such timer is open",
             ),
             _ => Ok(()),
@@ -253,10 +322,23 @@ impl<'a> Walk<'a> {
                 expect(old.is_none(), "it was accepted before")
             }
             Event::WorkflowExecutionUpdateCompletedEventAttributes(it) => {
-                let name = it.meta.as_ref().map(|meta| meta.update_id.as_str()).unwrap_or_default();
-                let (accepted, completed) = self.updates.get_mut(name).ok_or("no such update was accepted")?;
-                expect(*accepted == it.accepted_event_id, "it names another event as its acceptance")?;
-                expect(!std::mem::replace(completed, true), "it was completed before")
+                let name = it
+                    .meta
+                    .as_ref()
+                    .map(|meta| meta.update_id.as_str())
+                    .unwrap_or_default();
+                let (accepted, completed) = self
+                    .updates
+                    .get_mut(name)
+                    .ok_or("no such update was accepted")?;
+                expect(
+                    *accepted == it.accepted_event_id,
+                    "it names another event as its acceptance",
+                )?;
+                expect(
+                    !std::mem::replace(completed, true),
+                    "it was completed before",
+                )
             }
             _ => Ok(()),
         }
@@ -266,17 +348,25 @@ impl<'a> Walk<'a> {
     fn other_workflow(&mut self, id: i64, attributes: &'a Event) -> Result<(), String> {
         let mut over = |initiated: i64, started: i64| {
             let known = self.children.remove(&initiated);
-            expect(known == Some(Some(started)), &format!("the child of event {initiated} is {known:?}"))
+            expect(
+                known == Some(Some(started)),
+                &format!("the child of event {initiated} is {known:?}"),
+            )
         };
-        let mut answered = |initiated: i64| expect(self.externals.remove(&initiated), "no such request is open");
+        let mut answered =
+            |initiated: i64| expect(self.externals.remove(&initiated), "no such request is open");
         match attributes {
             Event::StartChildWorkflowExecutionInitiatedEventAttributes(it) => {
                 self.children.insert(id, None);
-                self.is(it.workflow_task_completed_event_id, EventType::WorkflowTaskCompleted)
+                self.is(
+                    it.workflow_task_completed_event_id,
+                    EventType::WorkflowTaskCompleted,
+                )
             }
-            Event::StartChildWorkflowExecutionFailedEventAttributes(it) => {
-                expect(self.children.remove(&it.initiated_event_id) == Some(None), "no such child waits for its start")
-            }
+            Event::StartChildWorkflowExecutionFailedEventAttributes(it) => expect(
+                self.children.remove(&it.initiated_event_id) == Some(None),
+                "no such child waits for its start",
+            ),
             Event::ChildWorkflowExecutionStartedEventAttributes(it) => {
                 let old = self.children.insert(it.initiated_event_id, Some(id));
                 expect(old == Some(None), "no such child waits for its start")
@@ -284,7 +374,9 @@ impl<'a> Walk<'a> {
             Event::ChildWorkflowExecutionCompletedEventAttributes(it) => {
                 over(it.initiated_event_id, it.started_event_id)
             }
-            Event::ChildWorkflowExecutionFailedEventAttributes(it) => over(it.initiated_event_id, it.started_event_id),
+            Event::ChildWorkflowExecutionFailedEventAttributes(it) => {
+                over(it.initiated_event_id, it.started_event_id)
+            }
             Event::ChildWorkflowExecutionCanceledEventAttributes(it) => {
                 over(it.initiated_event_id, it.started_event_id)
             }
@@ -296,16 +388,30 @@ impl<'a> Walk<'a> {
             }
             Event::SignalExternalWorkflowExecutionInitiatedEventAttributes(it) => {
                 self.externals.insert(id);
-                self.is(it.workflow_task_completed_event_id, EventType::WorkflowTaskCompleted)
+                self.is(
+                    it.workflow_task_completed_event_id,
+                    EventType::WorkflowTaskCompleted,
+                )
             }
             Event::RequestCancelExternalWorkflowExecutionInitiatedEventAttributes(it) => {
                 self.externals.insert(id);
-                self.is(it.workflow_task_completed_event_id, EventType::WorkflowTaskCompleted)
+                self.is(
+                    it.workflow_task_completed_event_id,
+                    EventType::WorkflowTaskCompleted,
+                )
             }
-            Event::ExternalWorkflowExecutionSignaledEventAttributes(it) => answered(it.initiated_event_id),
-            Event::SignalExternalWorkflowExecutionFailedEventAttributes(it) => answered(it.initiated_event_id),
-            Event::ExternalWorkflowExecutionCancelRequestedEventAttributes(it) => answered(it.initiated_event_id),
-            Event::RequestCancelExternalWorkflowExecutionFailedEventAttributes(it) => answered(it.initiated_event_id),
+            Event::ExternalWorkflowExecutionSignaledEventAttributes(it) => {
+                answered(it.initiated_event_id)
+            }
+            Event::SignalExternalWorkflowExecutionFailedEventAttributes(it) => {
+                answered(it.initiated_event_id)
+            }
+            Event::ExternalWorkflowExecutionCancelRequestedEventAttributes(it) => {
+                answered(it.initiated_event_id)
+            }
+            Event::RequestCancelExternalWorkflowExecutionFailedEventAttributes(it) => {
+                answered(it.initiated_event_id)
+            }
             _ => Ok(()),
         }
     }
@@ -314,35 +420,64 @@ impl<'a> Walk<'a> {
         let at = self.at;
         let since = |walk: &BTreeMap<i64, &HistoryEvent>, cause: i64| {
             let before = walk.get(&cause).is_some_and(|event| time(event) > at);
-            expect(!before, &format!("it is earlier than event {cause}, from which it follows"))
+            expect(
+                !before,
+                &format!("it is earlier than event {cause}, from which it follows"),
+            )
         };
         let mut over = |scheduled: i64, started: i64| {
             since(&self.events, scheduled)?;
             since(&self.events, started)?;
             let known = self.activities.remove(&scheduled).is_some();
-            expect(known, &format!("no activity scheduled by event {scheduled} is open"))?;
-            let start = self.events.get(&started).and_then(|event| event.attributes.as_ref());
+            expect(
+                known,
+                &format!("no activity scheduled by event {scheduled} is open"),
+            )?;
+            let start = self
+                .events
+                .get(&started)
+                .and_then(|event| event.attributes.as_ref());
             let own = matches!(start, Some(Event::ActivityTaskStartedEventAttributes(it))
                 if it.scheduled_event_id == scheduled);
-            expect(started == 0 || own, &format!("event {started} does not start it"))
+            expect(
+                started == 0 || own,
+                &format!("event {started} does not start it"),
+            )
         };
         match attributes {
             Event::ActivityTaskScheduledEventAttributes(it) => {
                 self.activities.insert(id, &it.activity_id);
-                self.is(it.workflow_task_completed_event_id, EventType::WorkflowTaskCompleted)
+                self.is(
+                    it.workflow_task_completed_event_id,
+                    EventType::WorkflowTaskCompleted,
+                )
             }
             Event::ActivityTaskCancelRequestedEventAttributes(it) => {
                 self.is(it.scheduled_event_id, EventType::ActivityTaskScheduled)
             }
             Event::ActivityTaskStartedEventAttributes(it) => {
                 since(&self.events, it.scheduled_event_id)?;
-                expect(self.activities.contains_key(&it.scheduled_event_id), "no such activity is open")?;
-                expect(self.started_activities.insert(it.scheduled_event_id), "it is started twice")
+                expect(
+                    self.activities.contains_key(&it.scheduled_event_id),
+                    "no such activity is open",
+                )?;
+                expect(
+                    self.started_activities.insert(it.scheduled_event_id),
+                    "it is started twice",
+                )
             }
-            Event::ActivityTaskCompletedEventAttributes(it) => over(it.scheduled_event_id, it.started_event_id),
-            Event::ActivityTaskFailedEventAttributes(it) => over(it.scheduled_event_id, it.started_event_id),
-            Event::ActivityTaskTimedOutEventAttributes(it) => over(it.scheduled_event_id, it.started_event_id),
-            Event::ActivityTaskCanceledEventAttributes(it) => over(it.scheduled_event_id, it.started_event_id),
+            Event::ActivityTaskCompletedEventAttributes(it) => {
+                over(it.scheduled_event_id, it.started_event_id)
+            }
+            Event::ActivityTaskFailedEventAttributes(it) => {
+                over(it.scheduled_event_id, it.started_event_id)
+            }
+            Event::ActivityTaskTimedOutEventAttributes(it) => {
+                over(it.scheduled_event_id, it.started_event_id)
+            }
+            Event::ActivityTaskCanceledEventAttributes(it) => {
+                over(it.scheduled_event_id, it.started_event_id)
+            }
             _ => Ok(()),
         }
     }

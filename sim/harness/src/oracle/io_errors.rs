@@ -9,7 +9,9 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use mainstay_base::Prng;
 use mainstay_base::sync::lock;
-use mainstay_storage::{Scan, Scratch, StateBatch, StateStore, StateView, StorageError, Usage, Visit};
+use mainstay_storage::{
+    Scan, Scratch, StateBatch, StateStore, StateView, StorageError, Usage, Visit,
+};
 
 use crate::violation::{Invariant, ensure};
 
@@ -39,20 +41,29 @@ struct Shared {
 impl DefectiveState {
     pub(super) fn over(state: &dyn StateStore, defect: Defect) -> Arc<Self> {
         let rows = Scratch::over(state.export().expect("a state in memory is exported"));
-        Arc::new(Self(Arc::new(Shared { rows, defect, accesses: AtomicU64::new(0), written: Mutex::default() })))
+        Arc::new(Self(Arc::new(Shared {
+            rows,
+            defect,
+            accesses: AtomicU64::new(0),
+            written: Mutex::default(),
+        })))
     }
 
     fn access(&self) -> Result<&Scratch, StorageError> {
         let number = self.0.accesses.fetch_add(1, Ordering::Relaxed);
         match self.0.defect {
-            Defect::Access(failing) if failing == number => Err(StorageError::Io("an injected error".into())),
+            Defect::Access(failing) if failing == number => {
+                Err(StorageError::Io("an injected error".into()))
+            }
             _ => Ok(&self.0.rows),
         }
     }
 
     fn verify(&self, key: &[u8]) -> Result<(), StorageError> {
         match &self.0.defect {
-            Defect::Row(damaged) if damaged == key => Err(StorageError::Corrupt("checksum mismatch".into())),
+            Defect::Row(damaged) if damaged == key => {
+                Err(StorageError::Corrupt("checksum mismatch".into()))
+            }
             _ => Ok(()),
         }
     }
@@ -74,11 +85,25 @@ impl StateView for DefectiveState {
     }
 
     fn scan(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
-        self.read(Scan { from, to, is_reverse: false }, visit)
+        self.read(
+            Scan {
+                from,
+                to,
+                is_reverse: false,
+            },
+            visit,
+        )
     }
 
     fn scan_reverse(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
-        self.read(Scan { from, to, is_reverse: true }, visit)
+        self.read(
+            Scan {
+                from,
+                to,
+                is_reverse: true,
+            },
+            visit,
+        )
     }
 }
 
@@ -120,14 +145,28 @@ pub(super) fn check<T: PartialEq + Debug>(
     let attempt = |defect| {
         let copy = DefectiveState::over(state, defect);
         let result = operation(copy.clone());
-        (result, std::mem::take(&mut *lock(&copy.0.written)), copy.0.accesses.load(Ordering::Relaxed))
+        (
+            result,
+            std::mem::take(&mut *lock(&copy.0.written)),
+            copy.0.accesses.load(Ordering::Relaxed),
+        )
     };
     let (usual, batches, accesses) = attempt(Defect::None);
-    ensure(usual.is_ok(), Invariant::IoErrorsAreReported, || format!("{what} fails on a sound state: {usual:?}"));
+    ensure(usual.is_ok(), Invariant::IoErrorsAreReported, || {
+        format!("{what} fails on a sound state: {usual:?}")
+    });
     for turn in 0..accesses.min(ERRORS_MAX) {
-        let failing = if accesses <= ERRORS_MAX { turn } else { prng.below(accesses) };
+        let failing = if accesses <= ERRORS_MAX {
+            turn
+        } else {
+            prng.below(accesses)
+        };
         let (result, written, _) = attempt(Defect::Access(failing));
-        let holds = if result.is_ok() { result == usual && written == batches } else { batches.starts_with(&written) };
+        let holds = if result.is_ok() {
+            result == usual && written == batches
+        } else {
+            batches.starts_with(&written)
+        };
         ensure(holds, Invariant::IoErrorsAreReported, || {
             format!(
                 "{what} with an error at access {failing} of {accesses}: expected {usual:?} and the same rows, got {result:?}"
@@ -145,10 +184,13 @@ mod tests {
     #[test]
     #[should_panic(expected = "[io-errors-are-reported] a lenient read")]
     fn error_that_is_taken_for_a_missing_row_is_found() {
-        let (state, mut batch, prng) = (MemoryState::default(), StateBatch::new(), &mut Prng::new(1));
+        let (state, mut batch, prng) =
+            (MemoryState::default(), StateBatch::new(), &mut Prng::new(1));
         batch.put("key", "value");
         state.write(batch).expect("it is written");
         check("a strict read", &state, prng, &|state| state.get(b"key"));
-        check("a lenient read", &state, prng, &|state| Ok(state.get(b"key").unwrap_or_default()));
+        check("a lenient read", &state, prng, &|state| {
+            Ok(state.get(b"key").unwrap_or_default())
+        });
     }
 }

@@ -9,7 +9,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mainstay_api::temporal::enums::v1::{
-    WorkflowExecutionStatus as Status, WorkflowIdConflictPolicy as Conflict, WorkflowIdReusePolicy as Reuse,
+    WorkflowExecutionStatus as Status, WorkflowIdConflictPolicy as Conflict,
+    WorkflowIdReusePolicy as Reuse,
 };
 
 use super::Run;
@@ -24,15 +25,28 @@ use crate::violation::{Invariant, violated};
 pub fn check(entries: &[Entry], runs: &[Run]) {
     let mut by_workflow: BTreeMap<&str, Vec<&Entry>> = BTreeMap::new();
     for entry in entries {
-        by_workflow.entry(&entry.workflow_id).or_default().push(entry);
+        by_workflow
+            .entry(&entry.workflow_id)
+            .or_default()
+            .push(entry);
     }
     for (workflow_id, entries) in by_workflow {
-        let runs: Vec<&Run> = runs.iter().filter(|run| run.execution.workflow_id == workflow_id).collect();
+        let runs: Vec<&Run> = runs
+            .iter()
+            .filter(|run| run.execution.workflow_id == workflow_id)
+            .collect();
         let search = Search::new(&entries, &runs);
         if let Err(best) = search.run() {
             let mut told: Vec<String> = Vec::new();
             for (place, entry) in entries.iter().enumerate() {
-                told.push(format!("  {} {entry}", if best.contains(&place) { "placed" } else { "open  " }));
+                told.push(format!(
+                    "  {} {entry}",
+                    if best.contains(&place) {
+                        "placed"
+                    } else {
+                        "open  "
+                    }
+                ));
             }
             for run in runs {
                 told.push(format!(
@@ -40,13 +54,19 @@ pub fn check(entries: &[Entry], runs: &[Run]) {
                     run.execution.run_id, run.starter, run.reset, run.fate
                 ));
             }
-            violated(Invariant::Linearizable, format!("no order explains {workflow_id}:\n{}", told.join("\n")));
+            violated(
+                Invariant::Linearizable,
+                format!("no order explains {workflow_id}:\n{}", told.join("\n")),
+            );
         }
     }
 }
 
 fn is_same_unanswered(one: &Entry, other: &Entry) -> bool {
-    one.returned.is_none() && other.returned.is_none() && one.label == other.label && one.call == other.call
+    one.returned.is_none()
+        && other.returned.is_none()
+        && one.label == other.label
+        && one.call == other.call
 }
 
 /// What the model knows.
@@ -66,18 +86,37 @@ struct Search<'a> {
 
 impl<'a> Search<'a> {
     fn new(entries: &'a [&'a Entry], runs: &'a [&'a Run]) -> Self {
-        let index = runs.iter().enumerate().map(|(place, run)| (run.execution.run_id.as_str(), place)).collect();
-        Self { entries, runs, index }
+        let index = runs
+            .iter()
+            .enumerate()
+            .map(|(place, run)| (run.execution.run_id.as_str(), place))
+            .collect();
+        Self {
+            entries,
+            runs,
+            index,
+        }
     }
 
     /// The best that was reached, if there is no order.
     fn run(&self) -> Result<(), Placed> {
-        let mut stack = vec![(Placed::new(), State { current: None, open: false })];
+        let mut stack = vec![(
+            Placed::new(),
+            State {
+                current: None,
+                open: false,
+            },
+        )];
         let mut known = BTreeSet::new();
         let mut best = Placed::new();
         while let Some((mut placed, state)) = stack.pop() {
             self.look(&mut placed, state);
-            if self.entries.iter().enumerate().all(|(n, entry)| entry.returned.is_none() || placed.contains(&n)) {
+            if self
+                .entries
+                .iter()
+                .enumerate()
+                .all(|(n, entry)| entry.returned.is_none() || placed.contains(&n))
+            {
                 return Ok(());
             }
             if !known.insert((placed.clone(), state)) {
@@ -108,16 +147,27 @@ impl<'a> Search<'a> {
 
     /// Operations that may come next: none that was answered before they were asked is left out.
     fn eligible(&self, placed: &Placed) -> Vec<usize> {
-        let open = || self.entries.iter().enumerate().filter(|(place, _)| !placed.contains(place));
+        let open = || {
+            self.entries
+                .iter()
+                .enumerate()
+                .filter(|(place, _)| !placed.contains(place))
+        };
         let first = open().filter_map(|(_, entry)| entry.returned).min();
-        open().filter(|(_, entry)| first.is_none_or(|first| entry.invoked <= first)).map(|(place, _)| place).collect()
+        open()
+            .filter(|(_, entry)| first.is_none_or(|first| entry.invoked <= first))
+            .map(|(place, _)| place)
+            .collect()
     }
 
     /// Places everything that looks and is right.
     fn look(&self, placed: &mut Placed, state: State) {
         loop {
-            let right: Vec<usize> =
-                self.eligible(placed).into_iter().filter(|place| self.is_right(state, self.entries[*place])).collect();
+            let right: Vec<usize> = self
+                .eligible(placed)
+                .into_iter()
+                .filter(|place| self.is_right(state, self.entries[*place]))
+                .collect();
             if right.is_empty() {
                 return;
             }
@@ -131,26 +181,45 @@ impl<'a> Search<'a> {
         if matches!(fate.status, Status::Terminated | Status::Running) {
             return None;
         }
-        let successor = fate.successor.as_deref().and_then(|run| self.index.get(run).copied());
-        Some(State { current: successor.or(state.current), open: successor.is_some() })
+        let successor = fate
+            .successor
+            .as_deref()
+            .and_then(|run| self.index.get(run).copied());
+        Some(State {
+            current: successor.or(state.current),
+            open: successor.is_some(),
+        })
     }
 
     /// Whether an answer that changes nothing is right now.
     fn is_right(&self, state: State, entry: &Entry) -> bool {
-        let is_current =
-            |run_id: &String| state.current.is_some() && state.current == self.index.get(run_id.as_str()).copied();
+        let is_current = |run_id: &String| {
+            state.current.is_some() && state.current == self.index.get(run_id.as_str()).copied()
+        };
         match (&entry.call, &entry.outcome) {
             (_, Outcome::Refused(reason)) if reason.contains("set aside") => {
                 engine_panic::has_struck(&entry.workflow_id)
             }
-            (Call::Start { conflict, reuse, .. }, Outcome::Refused(_)) => {
-                (*conflict, *reuse) == (Conflict::TerminateExisting, Reuse::RejectDuplicate)
-            }
+            (
+                Call::Start {
+                    conflict, reuse, ..
+                },
+                Outcome::Refused(_),
+            ) => (*conflict, *reuse) == (Conflict::TerminateExisting, Reuse::RejectDuplicate),
             // The event is not there yet, or ends no workflow task.
             (Call::Reset, Outcome::Refused(reason)) => {
-                state.current.is_some() && reason.starts_with("InvalidArgument") && reason.contains("event ID")
+                state.current.is_some()
+                    && reason.starts_with("InvalidArgument")
+                    && reason.contains("event ID")
             }
-            (Call::Start { conflict, reuse, signal }, outcome) => match outcome {
+            (
+                Call::Start {
+                    conflict,
+                    reuse,
+                    signal,
+                },
+                outcome,
+            ) => match outcome {
                 // The same request again finds its run, open or closed; another one uses an open run.
                 Outcome::Run { run_id, .. } if is_current(run_id) => {
                     let own = state.current.and_then(|run| self.starter(run)) == Some(&entry.label);
@@ -162,20 +231,26 @@ impl<'a> Search<'a> {
                     let uses = *conflict == Conflict::UseExisting || signal.is_some();
                     self.tried_before(entry)
                         && self.follows(state, run_id, |run| {
-                            self.starter(run) == Some(&entry.label) || (uses && self.used_before(entry, run_id))
+                            self.starter(run) == Some(&entry.label)
+                                || (uses && self.used_before(entry, run_id))
                         })
                 }
-                Outcome::AlreadyStarted { run_id } => is_current(run_id) && !self.allows(state, *conflict, *reuse),
+                Outcome::AlreadyStarted { run_id } => {
+                    is_current(run_id) && !self.allows(state, *conflict, *reuse)
+                }
                 _ => false,
             },
             (Call::Reset, Outcome::Run { run_id, .. }) => {
-                is_current(run_id) || self.follows(state, run_id, |run| self.is_reset_by(run, entry))
+                is_current(run_id)
+                    || self.follows(state, run_id, |run| self.is_reset_by(run, entry))
             }
             (Call::Reset, Outcome::NotFound) => state.current.is_none(),
             (Call::Signal { .. }, Outcome::Done) => state.open || self.tried_before(entry),
             // A run that is over needs no cancelling.
             (Call::Cancel, Outcome::Done) => state.current.is_some(),
-            (Call::Signal { .. } | Call::Cancel | Call::Terminate, Outcome::NotFound) => !state.open,
+            (Call::Signal { .. } | Call::Cancel | Call::Terminate, Outcome::NotFound) => {
+                !state.open
+            }
             (Call::Describe, Outcome::NotFound) => state.current.is_none(),
             (Call::Describe, Outcome::Status { run_id, status }) => {
                 let fate = state.current.map(|run| self.runs[run].fate.status);
@@ -192,14 +267,19 @@ impl<'a> Search<'a> {
 
     /// Whether the current run came after this one, which this request began.
     fn follows(&self, state: State, run_id: &str, begun: impl Fn(usize) -> bool) -> bool {
-        let (Some(current), Some(run)) = (state.current, self.index.get(run_id)) else { return false };
+        let (Some(current), Some(run)) = (state.current, self.index.get(run_id)) else {
+            return false;
+        };
         // Run ids begin with their time.
         let time = |run_id: &str| run_id.get(..13).unwrap_or(run_id).to_string();
         current != *run && time(run_id) <= time(&self.runs[current].execution.run_id) && begun(*run)
     }
 
     fn is_reset_by(&self, run: usize, entry: &Entry) -> bool {
-        self.runs[run].reset.as_ref().is_some_and(|(_, reason)| reason.contains(&entry.label))
+        self.runs[run]
+            .reset
+            .as_ref()
+            .is_some_and(|(_, reason)| reason.contains(&entry.label))
     }
 
     /// Who started a run; a run that was reset keeps the request of the one that it comes from.
@@ -213,15 +293,28 @@ impl<'a> Search<'a> {
 
     /// Whether another try of the same operation came first: its effect is this one's.
     fn tried_before(&self, entry: &Entry) -> bool {
-        self.entries.iter().any(|other| other.label == entry.label && other.invoked < entry.invoked)
+        self.entries
+            .iter()
+            .any(|other| other.label == entry.label && other.invoked < entry.invoked)
     }
 
     /// Whether another try of the same start came first and used this run, or may have: then this one is told the same, whatever became of it.
     fn used_before(&self, entry: &Entry, run_id: &str) -> bool {
         // A reset copies the requests of its base.
-        let base = |run_id: &&str| Some(self.runs[*self.index.get(*run_id)?].reset.as_ref()?.0.as_str());
+        let base = |run_id: &&str| {
+            Some(
+                self.runs[*self.index.get(*run_id)?]
+                    .reset
+                    .as_ref()?
+                    .0
+                    .as_str(),
+            )
+        };
         let origins: Vec<&str> = std::iter::successors(Some(run_id), base).collect();
-        let tries = self.entries.iter().filter(|other| other.label == entry.label && other.invoked < entry.invoked);
+        let tries = self
+            .entries
+            .iter()
+            .filter(|other| other.label == entry.label && other.invoked < entry.invoked);
         tries.into_iter().any(|other| match &other.outcome {
             Outcome::Run { run_id: used, .. } => origins.contains(&used.as_str()),
             outcome => *outcome == Outcome::Unknown,
@@ -230,13 +323,17 @@ impl<'a> Search<'a> {
 
     /// Whether the policies let a new run begin.
     fn allows(&self, state: State, conflict: Conflict, reuse: Reuse) -> bool {
-        let Some(run) = state.current.map(|run| self.runs[run]) else { return true };
+        let Some(run) = state.current.map(|run| self.runs[run]) else {
+            return true;
+        };
         if state.open {
             return conflict == Conflict::TerminateExisting;
         }
         match reuse {
             Reuse::RejectDuplicate => false,
-            Reuse::AllowDuplicateFailedOnly => !matches!(run.fate.status, Status::Completed | Status::ContinuedAsNew),
+            Reuse::AllowDuplicateFailedOnly => {
+                !matches!(run.fate.status, Status::Completed | Status::ContinuedAsNew)
+            }
             _ => true,
         }
     }
@@ -244,7 +341,12 @@ impl<'a> Search<'a> {
     /// The models that an operation may lead to, if it changes something.
     fn changes(&self, state: State, entry: &Entry) -> Vec<State> {
         match (&entry.call, &entry.outcome) {
-            (Call::Start { conflict, reuse, .. }, outcome) => {
+            (
+                Call::Start {
+                    conflict, reuse, ..
+                },
+                outcome,
+            ) => {
                 let begun = |run: usize| self.runs[run].starter.as_ref() == Some(&entry.label);
                 let ends = !state.open || self.is_terminated(state, None);
                 if !ends || !self.allows(state, *conflict, *reuse) {
@@ -259,27 +361,54 @@ impl<'a> Search<'a> {
                 }
                 self.becomes(state, outcome, begun)
             }
-            (Call::Terminate, Outcome::Done | Outcome::Unknown) if self.is_terminated(state, Some(&entry.label)) => {
-                vec![State { open: false, ..state }]
+            (Call::Terminate, Outcome::Done | Outcome::Unknown)
+                if self.is_terminated(state, Some(&entry.label)) =>
+            {
+                vec![State {
+                    open: false,
+                    ..state
+                }]
             }
             _ => Vec::new(),
         }
     }
 
     /// A new run begins: the one that was answered, or any that this operation can have begun.
-    fn becomes(&self, state: State, outcome: &Outcome, begun: impl Fn(usize) -> bool) -> Vec<State> {
+    fn becomes(
+        &self,
+        state: State,
+        outcome: &Outcome,
+        begun: impl Fn(usize) -> bool,
+    ) -> Vec<State> {
         let candidates: Vec<usize> = match outcome {
-            Outcome::Run { run_id, .. } => self.index.get(run_id.as_str()).copied().into_iter().collect(),
+            Outcome::Run { run_id, .. } => self
+                .index
+                .get(run_id.as_str())
+                .copied()
+                .into_iter()
+                .collect(),
             Outcome::Unknown => (0..self.runs.len()).collect(),
             _ => Vec::new(),
         };
-        let new = candidates.into_iter().filter(|run| state.current != Some(*run) && begun(*run));
-        new.map(|run| State { current: Some(run), open: true }).collect()
+        let new = candidates
+            .into_iter()
+            .filter(|run| state.current != Some(*run) && begun(*run));
+        new.map(|run| State {
+            current: Some(run),
+            open: true,
+        })
+        .collect()
     }
 
     /// Whether the open run is one that a client terminates: this operation, or (none) one that begins another run.
     fn is_terminated(&self, state: State, label: Option<&str>) -> bool {
-        let Some(fate) = state.current.filter(|_| state.open).map(|run| &self.runs[run].fate) else { return false };
+        let Some(fate) = state
+            .current
+            .filter(|_| state.open)
+            .map(|run| &self.runs[run].fate)
+        else {
+            return false;
+        };
         fate.status == Status::Terminated && label.is_none_or(|label| fate.reason == label)
     }
 }
@@ -294,27 +423,48 @@ mod tests {
 
     fn run(run_id: &str, starter: &str, status: Status, reason: &str) -> Run {
         Run {
-            execution: WorkflowExecution { workflow_id: "w".into(), run_id: run_id.into() },
+            execution: WorkflowExecution {
+                workflow_id: "w".into(),
+                run_id: run_id.into(),
+            },
             raw: Vec::new(),
             events: Vec::new(),
             starter: Some(starter.into()),
             reset: None,
-            fate: Fate { status, reason: reason.into(), successor: None },
+            fate: Fate {
+                status,
+                reason: reason.into(),
+                successor: None,
+            },
         }
     }
 
     fn entry(label: &str, from: u64, to: Option<u64>, call: Call, outcome: Outcome) -> Entry {
         let returned = to.map(Duration::from_secs);
         let (label, workflow_id) = (label.into(), "w".into());
-        Entry { label, workflow_id, call, invoked: Duration::from_secs(from), returned, outcome }
+        Entry {
+            label,
+            workflow_id,
+            call,
+            invoked: Duration::from_secs(from),
+            returned,
+            outcome,
+        }
     }
 
     fn start() -> Call {
-        Call::Start { conflict: Conflict::Fail, reuse: Reuse::AllowDuplicate, signal: None }
+        Call::Start {
+            conflict: Conflict::Fail,
+            reuse: Reuse::AllowDuplicate,
+            signal: None,
+        }
     }
 
     fn ok(run_id: &str) -> Outcome {
-        Outcome::Run { run_id: run_id.into(), fresh: true }
+        Outcome::Run {
+            run_id: run_id.into(),
+            fresh: true,
+        }
     }
 
     fn explains(entries: &[Entry], runs: &[Run]) -> bool {
@@ -324,35 +474,76 @@ mod tests {
 
     #[test]
     fn an_unanswered_terminate_may_explain_a_second_start() {
-        let runs = [run("1", "a", Status::Terminated, "t"), run("2", "b", Status::Completed, "")];
+        let runs = [
+            run("1", "a", Status::Terminated, "t"),
+            run("2", "b", Status::Completed, ""),
+        ];
         let first = entry("a", 1, Some(2), start(), ok("1"));
         let unknown = entry("t", 3, None, Call::Terminate, Outcome::Unknown);
         let second = entry("b", 4, Some(5), start(), ok("2"));
         assert!(explains(&[first.clone(), unknown, second.clone()], &runs));
-        assert!(!explains(&[first, second], &runs), "nobody terminated the first run");
+        assert!(
+            !explains(&[first, second], &runs),
+            "nobody terminated the first run"
+        );
     }
 
     #[test]
     fn a_repeated_start_finds_its_run_behind_others() {
-        let runs = [run("1", "a", Status::Completed, ""), run("2", "b", Status::Running, "")];
+        let runs = [
+            run("1", "a", Status::Completed, ""),
+            run("2", "b", Status::Running, ""),
+        ];
         let first = entry("a", 1, Some(2), start(), ok("1"));
         let second = entry("b", 3, Some(4), start(), ok("2"));
-        assert!(explains(&[first.clone(), second.clone(), entry("a", 5, Some(6), start(), ok("1"))], &runs));
-        assert!(!explains(&[first, second, entry("c", 5, Some(6), start(), ok("1"))], &runs), "another request");
+        assert!(explains(
+            &[
+                first.clone(),
+                second.clone(),
+                entry("a", 5, Some(6), start(), ok("1"))
+            ],
+            &runs
+        ));
+        assert!(
+            !explains(
+                &[first, second, entry("c", 5, Some(6), start(), ok("1"))],
+                &runs
+            ),
+            "another request"
+        );
     }
 
     #[test]
     fn a_repeated_start_that_used_a_run_is_told_of_it_when_it_is_over() {
-        let runs = [run("1", "a", Status::Completed, ""), run("2", "c", Status::Running, "")];
-        let using = Call::Start { conflict: Conflict::UseExisting, reuse: Reuse::AllowDuplicate, signal: None };
-        let used = |run_id: &str| Outcome::Run { run_id: run_id.into(), fresh: false };
+        let runs = [
+            run("1", "a", Status::Completed, ""),
+            run("2", "c", Status::Running, ""),
+        ];
+        let using = Call::Start {
+            conflict: Conflict::UseExisting,
+            reuse: Reuse::AllowDuplicate,
+            signal: None,
+        };
+        let used = |run_id: &str| Outcome::Run {
+            run_id: run_id.into(),
+            fresh: false,
+        };
         let begun = entry("a", 1, Some(2), start(), ok("1"));
         let first = entry("b", 1, Some(3), using.clone(), used("1"));
         let next = entry("c", 4, Some(5), start(), ok("2"));
         let again = entry("b", 6, Some(7), using, used("1"));
-        assert!(explains(&[begun.clone(), first.clone(), again.clone()], &runs[..1]));
-        assert!(explains(&[begun.clone(), first, next.clone(), again.clone()], &runs));
-        assert!(!explains(&[begun, next, again], &runs), "it was never asked before");
+        assert!(explains(
+            &[begun.clone(), first.clone(), again.clone()],
+            &runs[..1]
+        ));
+        assert!(explains(
+            &[begun.clone(), first, next.clone(), again.clone()],
+            &runs
+        ));
+        assert!(
+            !explains(&[begun, next, again], &runs),
+            "it was never asked before"
+        );
     }
 
     #[test]
@@ -360,16 +551,31 @@ mod tests {
         let runs = [run("1", "a", Status::Terminated, "t")];
         let begun = entry("a", 1, Some(2), start(), ok("1"));
         let ended = entry("t", 3, Some(4), Call::Terminate, Outcome::Done);
-        let status = |status| Outcome::Status { run_id: "1".into(), status };
+        let status = |status| Outcome::Status {
+            run_id: "1".into(),
+            status,
+        };
         let read = |from, to, found| entry("d", from, Some(to), Call::Describe, status(found));
-        assert!(explains(&[begun.clone(), ended.clone(), read(3, 4, Status::Running)], &runs));
-        assert!(explains(&[begun.clone(), ended.clone(), read(5, 6, Status::Terminated)], &runs));
-        assert!(!explains(&[begun, ended, read(5, 6, Status::Running)], &runs));
+        assert!(explains(
+            &[begun.clone(), ended.clone(), read(3, 4, Status::Running)],
+            &runs
+        ));
+        assert!(explains(
+            &[begun.clone(), ended.clone(), read(5, 6, Status::Terminated)],
+            &runs
+        ));
+        assert!(!explains(
+            &[begun, ended, read(5, 6, Status::Running)],
+            &runs
+        ));
     }
 
     #[test]
     fn two_starts_cannot_both_find_nothing() {
-        let runs = [run("1", "a", Status::Running, ""), run("2", "b", Status::Running, "")];
+        let runs = [
+            run("1", "a", Status::Running, ""),
+            run("2", "b", Status::Running, ""),
+        ];
         let first = entry("a", 1, Some(4), start(), ok("1"));
         let second = entry("b", 2, Some(3), start(), ok("2"));
         assert!(!explains(&[first, second], &runs));

@@ -18,8 +18,10 @@ const FILTERED: usize = 12;
 /// If they differ.
 pub async fn check(client: &Client, listed: &[WorkflowExecutionInfo], runs: &[Run]) {
     let mut counts: BTreeMap<&str, i64> = BTreeMap::new();
-    let rows: BTreeMap<String, &WorkflowExecutionInfo> =
-        listed.iter().map(|row| (row.execution.clone().unwrap_or_default().run_id, row)).collect();
+    let rows: BTreeMap<String, &WorkflowExecutionInfo> = listed
+        .iter()
+        .map(|row| (row.execution.clone().unwrap_or_default().run_id, row))
+        .collect();
     let ids: BTreeSet<&String> = runs.iter().map(|run| &run.execution.run_id).collect();
     ensure(
         rows.len() == listed.len() && rows.keys().collect::<BTreeSet<_>>() == ids,
@@ -27,7 +29,9 @@ pub async fn check(client: &Client, listed: &[WorkflowExecutionInfo], runs: &[Ru
         || format!("{} rows are listed of {} runs", listed.len(), ids.len()),
     );
     for run in runs {
-        let Some(row) = rows.get(&run.execution.run_id) else { continue };
+        let Some(row) = rows.get(&run.execution.run_id) else {
+            continue;
+        };
         let same = row.status() == run.fate.status && row.history_length == run.events.len() as i64;
         ensure(same, Invariant::ListsFollowHistories, || {
             format!(
@@ -41,9 +45,20 @@ pub async fn check(client: &Client, listed: &[WorkflowExecutionInfo], runs: &[Ru
         });
         *counts.entry(name(run.fate.status)).or_default() += 1;
     }
-    for status in ["Completed", "Failed", "Canceled", "Terminated", "ContinuedAsNew", "TimedOut", "Running"] {
+    for status in [
+        "Completed",
+        "Failed",
+        "Canceled",
+        "Terminated",
+        "ContinuedAsNew",
+        "TimedOut",
+        "Running",
+    ] {
         let query = format!("ExecutionStatus = '{status}'");
-        let counted = client.count(&query).await.unwrap_or_else(|refusal| panic!("{query}: {refusal:?}"));
+        let counted = client
+            .count(&query)
+            .await
+            .unwrap_or_else(|refusal| panic!("{query}: {refusal:?}"));
         let expected = counts.get(status).copied().unwrap_or_default();
         ensure(counted == expected, Invariant::ListsFollowHistories, || {
             format!("{query} counts {counted} of {expected} runs")
@@ -57,37 +72,81 @@ pub async fn check(client: &Client, listed: &[WorkflowExecutionInfo], runs: &[Ru
 async fn filters(client: &Client, runs: &[Run]) {
     let mut by_workflow: BTreeMap<&str, Vec<&Run>> = BTreeMap::new();
     for run in runs {
-        by_workflow.entry(&run.execution.workflow_id).or_default().push(run);
+        by_workflow
+            .entry(&run.execution.workflow_id)
+            .or_default()
+            .push(run);
     }
     for (workflow_id, runs) in by_workflow.iter().take(FILTERED) {
         exact(client, &format!("WorkflowId = '{workflow_id}'"), runs).await;
-        let completed: Vec<&Run> = runs.iter().copied().filter(|run| run.fate.status == Status::Completed).collect();
+        let completed: Vec<&Run> = runs
+            .iter()
+            .copied()
+            .filter(|run| run.fate.status == Status::Completed)
+            .collect();
         let query = format!("WorkflowId = '{workflow_id}' AND ExecutionStatus = 'Completed'");
         exact(client, &query, &completed).await;
     }
     let some: Vec<(&&str, &Vec<&Run>)> = by_workflow.iter().take(3).collect();
     if !some.is_empty() {
-        let parts: Vec<String> = some.iter().map(|(workflow_id, _)| format!("WorkflowId = '{workflow_id}'")).collect();
-        let of_any: Vec<&Run> = some.iter().flat_map(|(_, runs)| runs.iter().copied()).collect();
+        let parts: Vec<String> = some
+            .iter()
+            .map(|(workflow_id, _)| format!("WorkflowId = '{workflow_id}'"))
+            .collect();
+        let of_any: Vec<&Run> = some
+            .iter()
+            .flat_map(|(_, runs)| runs.iter().copied())
+            .collect();
         exact(client, &parts.join(" OR "), &of_any).await;
     }
     let all: Vec<&Run> = runs.iter().collect();
-    exact(client, "WorkflowType = 'planned' AND StartTime > '2001-01-01T00:00:00Z'", &all).await;
+    exact(
+        client,
+        "WorkflowType = 'planned' AND StartTime > '2001-01-01T00:00:00Z'",
+        &all,
+    )
+    .await;
     exact(client, "StartTime < '2001-01-01T00:00:00Z'", &[]).await;
-    let others: Vec<&Run> = runs.iter().filter(|run| run.fate.status != Status::Completed).collect();
-    exact(client, "ExecutionStatus != 'Completed' AND CloseTime IS NOT NULL", &others).await;
+    let others: Vec<&Run> = runs
+        .iter()
+        .filter(|run| run.fate.status != Status::Completed)
+        .collect();
+    exact(
+        client,
+        "ExecutionStatus != 'Completed' AND CloseTime IS NOT NULL",
+        &others,
+    )
+    .await;
 }
 
 /// Ranges of start and close times that end amid the runs, at the second of the median start.
-async fn time_ranges(client: &Client, runs: &[Run], rows: &BTreeMap<String, &WorkflowExecutionInfo>) {
-    let mut starts: Vec<i64> = rows.values().filter_map(|row| Some(row.start_time?.seconds)).collect();
+async fn time_ranges(
+    client: &Client,
+    runs: &[Run],
+    rows: &BTreeMap<String, &WorkflowExecutionInfo>,
+) {
+    let mut starts: Vec<i64> = rows
+        .values()
+        .filter_map(|row| Some(row.start_time?.seconds))
+        .collect();
     starts.sort_unstable();
-    let Some(&seconds) = starts.get(starts.len() / 2) else { return };
+    let Some(&seconds) = starts.get(starts.len() / 2) else {
+        return;
+    };
     let bound = prost_types::Timestamp { seconds, nanos: 0 };
-    for (field, operator) in [("StartTime", "<"), ("StartTime", ">="), ("CloseTime", "<"), ("CloseTime", ">=")] {
+    for (field, operator) in [
+        ("StartTime", "<"),
+        ("StartTime", ">="),
+        ("CloseTime", "<"),
+        ("CloseTime", ">="),
+    ] {
         let is_within = |run: &&Run| {
             let row = rows[&run.execution.run_id];
-            let time = if field == "StartTime" { row.start_time } else { row.close_time };
+            let time = if field == "StartTime" {
+                row.start_time
+            } else {
+                row.close_time
+            };
             time.is_some_and(|time| (time.seconds < seconds) == (operator == "<"))
         };
         let within: Vec<&Run> = runs.iter().filter(is_within).collect();
@@ -97,16 +156,32 @@ async fn time_ranges(client: &Client, runs: &[Run], rows: &BTreeMap<String, &Wor
 
 /// A filter must list these runs and no others, and count as many.
 async fn exact(client: &Client, query: &str, runs: &[&Run]) {
-    let listed = client.list(query).await.unwrap_or_else(|refusal| panic!("{query}: {refusal:?}"));
-    let found: BTreeSet<String> = listed.iter().filter_map(|row| Some(row.execution.clone()?.run_id)).collect();
-    let expected: BTreeSet<String> = runs.iter().map(|run| run.execution.run_id.clone()).collect();
-    ensure(found == expected && found.len() == listed.len(), Invariant::ListsFollowHistories, || {
-        format!("{query} lists {} rows of {} runs", listed.len(), runs.len())
-    });
-    let counted = client.count(query).await.unwrap_or_else(|refusal| panic!("{query}: {refusal:?}"));
-    ensure(counted == runs.len() as i64, Invariant::ListsFollowHistories, || {
-        format!("{query} counts {counted} of {} runs", runs.len())
-    });
+    let listed = client
+        .list(query)
+        .await
+        .unwrap_or_else(|refusal| panic!("{query}: {refusal:?}"));
+    let found: BTreeSet<String> = listed
+        .iter()
+        .filter_map(|row| Some(row.execution.clone()?.run_id))
+        .collect();
+    let expected: BTreeSet<String> = runs
+        .iter()
+        .map(|run| run.execution.run_id.clone())
+        .collect();
+    ensure(
+        found == expected && found.len() == listed.len(),
+        Invariant::ListsFollowHistories,
+        || format!("{query} lists {} rows of {} runs", listed.len(), runs.len()),
+    );
+    let counted = client
+        .count(query)
+        .await
+        .unwrap_or_else(|refusal| panic!("{query}: {refusal:?}"));
+    ensure(
+        counted == runs.len() as i64,
+        Invariant::ListsFollowHistories,
+        || format!("{query} counts {counted} of {} runs", runs.len()),
+    );
 }
 
 fn name(status: Status) -> &'static str {

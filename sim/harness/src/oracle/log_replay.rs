@@ -31,15 +31,21 @@ type Case = (&'static str, usize);
 /// Replays each group of which some node still has the whole log.
 pub async fn check(nodes: &[&SimNode], groups: u32) {
     // A node that has just restarted may have the rows of a snapshot, and not yet have removed its mark.
-    let installs =
-        |node: &&SimNode| (0..groups).any(|group| state_follows_history::is_being_replaced(&node.disk.state(), group));
+    let installs = |node: &&SimNode| {
+        (0..groups).any(|group| state_follows_history::is_being_replaced(&node.disk.state(), group))
+    };
     let deadline = trace::now() + INSTALL_WITHIN;
     while nodes.iter().any(installs) && trace::now() < deadline {
         SimRuntime::sleep(Duration::from_millis(50)).await;
     }
     let mut tried = BTreeSet::new();
     for group in 0..groups {
-        let has_all = |node: &&SimNode| node.disk.log().entries(group, 0..1).is_ok_and(|first| !first.is_empty());
+        let has_all = |node: &&SimNode| {
+            node.disk
+                .log()
+                .entries(group, 0..1)
+                .is_ok_and(|first| !first.is_empty())
+        };
         let holders = replicas_agree::holders(group, nodes);
         for node in &holders {
             let problem = offline_problem(&node.disk, group);
@@ -47,63 +53,109 @@ pub async fn check(nodes: &[&SimNode], groups: u32) {
                 format!("group {group} of {}: {problem:?}", node.name)
             });
         }
-        let Some(node) = holders.into_iter().find(has_all) else { continue };
+        let Some(node) = holders.into_iter().find(has_all) else {
+            continue;
+        };
         sometimes!("replay: whole log applied again");
         let replayed = marks::unobserved(|| replay(&node.disk, group, &mut tried));
-        ensure(replayed.is_ok(), Invariant::StateFollowsLog, || format!("group {group}: {replayed:?}"));
+        ensure(replayed.is_ok(), Invariant::StateFollowsLog, || {
+            format!("group {group}: {replayed:?}")
+        });
     }
 }
 
 /// What `mainstay data check` would find wrong with a replica's log.
 fn offline_problem(disk: &Disk, group: u32) -> Result<Option<String>, StorageError> {
     let (log, shard) = (disk.log(), Shard::new(group, disk.state()));
-    let (stand, applied) = (offline::stand(&*log, group)?, offline::applied(shard.applied()?)?);
+    let (stand, applied) = (
+        offline::stand(&*log, group)?,
+        offline::applied(shard.applied()?)?,
+    );
     let count = offline::read(&*log, group)?;
     let stored = log.entries(group, 0..u64::MAX)?.len() as u64;
     if count != stored || stand.last.max(stand.purged) < applied.index || stand.vote.is_none() {
-        return Ok(Some(format!("{count} of {stored} entries are read; {stand:?}, {applied:?}")));
+        return Ok(Some(format!(
+            "{count} of {stored} entries are read; {stand:?}, {applied:?}"
+        )));
     }
     let (store, from, to, mark) = shard.range();
-    let range = StateRange { store, from, to, mark };
+    let range = StateRange {
+        store,
+        from,
+        to,
+        mark,
+    };
     Ok(offline::quarantined(group, &range)?.or(offline::set_aside(group, &range)?))
 }
 
 fn replay(disk: &Disk, group: u32, tried: &mut BTreeSet<Case>) -> Result<(), StorageError> {
     let replica = Shard::new(group, disk.state());
-    let Some(position) = replica.applied()? else { return Ok(()) };
+    let Some(position) = replica.applied()? else {
+        return Ok(());
+    };
     let (mut entries, mut is_reached) = (Vec::new(), false);
     offline::replay(&*disk.log(), group, None, &mut |read, after| {
-        entries.extend(read.into_iter().filter(|_| !is_reached).filter_map(|entry| Some((entry.index, entry.data?))));
+        entries.extend(
+            read.into_iter()
+                .filter(|_| !is_reached)
+                .filter_map(|entry| Some((entry.index, entry.data?))),
+        );
         is_reached |= after == position;
         Ok(())
     })?;
     ensure(is_reached, Invariant::StateFollowsLog, || {
         format!("the log of group {group} does not lead to {position:?}")
     });
-    let discards: BTreeSet<u64> = entries.iter().flat_map(|(_, entry)| confirmed_by(entry)).collect();
+    let discards: BTreeSet<u64> = entries
+        .iter()
+        .flat_map(|(_, entry)| confirmed_by(entry))
+        .collect();
     let apply = |state: Arc<dyn StateStore>, entries: &[(u64, Bytes)]| {
-        let outcomes = Shard::new(group, state).discarding(discards.clone()).apply(entries, position.clone())?;
-        Ok(Vec::from_iter(outcomes.into_iter().map(|outcome| (outcome.reply, outcome.effects))))
+        let outcomes = Shard::new(group, state)
+            .discarding(discards.clone())
+            .apply(entries, position.clone())?;
+        Ok(Vec::from_iter(
+            outcomes
+                .into_iter()
+                .map(|outcome| (outcome.reply, outcome.effects)),
+        ))
     };
     // The second stays behind, since only the outcome tells whether a case is new.
     let [state, before] = [(); 2].map(|()| Arc::new(MemoryState::default()) as Arc<dyn StateStore>);
-    let (shard, prng) = (Shard::new(group, Arc::clone(&state)), &mut Prng::new(replica.digest()?.into()));
+    let (shard, prng) = (
+        Shard::new(group, Arc::clone(&state)),
+        &mut Prng::new(replica.digest()?.into()),
+    );
     let mut behind = 0;
     for (at, (index, encoded)) in entries.iter().enumerate() {
         let entry = &entries[at..=at];
-        let effects = apply(Arc::clone(&state), entry)?.pop().map_or(0, |(_, effects)| effects.len());
-        let op = Entry::decode(encoded.clone()).ok().and_then(|entry| entry.command?.op);
+        let effects = apply(Arc::clone(&state), entry)?
+            .pop()
+            .map_or(0, |(_, effects)| effects.len());
+        let op = Entry::decode(encoded.clone())
+            .ok()
+            .and_then(|entry| entry.command?.op);
         let name = OpSpec::of(op.as_ref()).metric;
         if tried.insert((name, effects)) {
-            apply(Arc::clone(&before), &entries[std::mem::replace(&mut behind, at)..at])?;
+            apply(
+                Arc::clone(&before),
+                &entries[std::mem::replace(&mut behind, at)..at],
+            )?;
             let what = format!("entry {index} of group {group} ({name})");
             // A NaN in a reply differs from itself.
-            io_errors::check(&what, &*before, prng, &|state| Ok(format!("{:?}", apply(state, entry)?)));
+            io_errors::check(&what, &*before, prng, &|state| {
+                Ok(format!("{:?}", apply(state, entry)?))
+            });
         }
         if prng.below(entries.len() as u64) < LOOKS_AT_ROWS {
             state_follows_history::check_shard(group, &shard, &format!("at entry {index}"));
         }
     }
     apply(state, &[])?;
-    repairs::ensure_same(Invariant::StateFollowsLog, &format!("a replay of group {group}"), &replica, &shard)
+    repairs::ensure_same(
+        Invariant::StateFollowsLog,
+        &format!("a replay of group {group}"),
+        &replica,
+        &shard,
+    )
 }

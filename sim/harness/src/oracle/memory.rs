@@ -22,14 +22,21 @@ type Audits<'a> = [(&'a str, MemoryAudit)];
 
 /// While workers still work.
 pub async fn check_follows_rows(nodes: &[SimNode], had_faults: bool) {
-    check(nodes, Invariant::MemoryFollowsRows, &|audits| differences(audits, had_faults)).await;
+    check(nodes, Invariant::MemoryFollowsRows, &|audits| {
+        differences(audits, had_faults)
+    })
+    .await;
 }
 
 /// When all clients and workers have gone.
 pub async fn check_is_released(nodes: &[SimNode], had_faults: bool) {
     check(nodes, Invariant::MemoryIsReleased, &|audits| {
-        let held =
-            audits.iter().flat_map(|(name, audit)| audit.in_use.iter().map(move |it| format!("{name} has {it}")));
+        let held = audits.iter().flat_map(|(name, audit)| {
+            audit
+                .in_use
+                .iter()
+                .map(move |it| format!("{name} has {it}"))
+        });
         held.chain(differences(audits, had_faults)).collect()
     })
     .await;
@@ -37,32 +44,57 @@ pub async fn check_is_released(nodes: &[SimNode], had_faults: bool) {
 
 fn differences(audits: &Audits<'_>, had_faults: bool) -> BTreeSet<String> {
     let queued: BTreeSet<_> = audits.iter().flat_map(|(_, audit)| &audit.queued).collect();
-    let offered: BTreeSet<_> = audits.iter().flat_map(|(_, audit)| &audit.offered).collect();
-    let own = audits.iter().flat_map(|(name, audit)| audit.differences.iter().map(move |it| format!("{name}: {it}")));
-    let lost = offered.difference(&queued).map(|task| format!("task {task:?} is in no queue"));
+    let offered: BTreeSet<_> = audits
+        .iter()
+        .flat_map(|(_, audit)| &audit.offered)
+        .collect();
+    let own = audits.iter().flat_map(|(name, audit)| {
+        audit
+            .differences
+            .iter()
+            .map(move |it| format!("{name}: {it}"))
+    });
+    let lost = offered
+        .difference(&queued)
+        .map(|task| format!("task {task:?} is in no queue"));
     // The notice that a task is gone may be lost with its leader, or come before a poll that has ended gives the task back. The task then
     // stays until a poller tries to start it.
-    let is_excused = (had_faults && audits.len() > 1) || marks::was_reached("matching: task given back unstarted");
-    sometimes!(is_excused && !queued.is_subset(&offered), "excuse: a task that is gone stays in its queue");
+    let is_excused = (had_faults && audits.len() > 1)
+        || marks::was_reached("matching: task given back unstarted");
+    sometimes!(
+        is_excused && !queued.is_subset(&offered),
+        "excuse: a task that is gone stays in its queue"
+    );
     let stale = queued.difference(&offered).filter(|_| !is_excused);
-    own.chain(lost).chain(stale.map(|task| format!("task {task:?} is in a queue, and no leader offers it"))).collect()
+    own.chain(lost)
+        .chain(stale.map(|task| format!("task {task:?} is in a queue, and no leader offers it")))
+        .collect()
 }
 
 /// Audits the nodes until no finding has lasted.
-pub(super) async fn check(nodes: &[SimNode], invariant: Invariant, find: &dyn Fn(&Audits<'_>) -> BTreeSet<String>) {
+pub(super) async fn check(
+    nodes: &[SimNode],
+    invariant: Invariant,
+    find: &dyn Fn(&Audits<'_>) -> BTreeSet<String>,
+) {
     let (began, mut lasting) = (trace::now(), None::<BTreeSet<String>>);
     loop {
         let audit = async |node: &SimNode| node.audit_memory().await;
         let up: Vec<&SimNode> = nodes.iter().filter(|node| node.is_up()).collect();
         let audits = join_all(up.iter().copied().map(audit)).await;
-        let audits: Vec<_> =
-            up.iter().zip(audits).filter_map(|(node, audit)| Some((node.name.as_str(), audit?))).collect();
+        let audits: Vec<_> = up
+            .iter()
+            .zip(audits)
+            .filter_map(|(node, audit)| Some((node.name.as_str(), audit?)))
+            .collect();
         let found = find(&audits);
         let left = lasting.map_or_else(|| found.clone(), |before| &before & &found);
         if left.is_empty() {
             return;
         }
-        ensure(trace::now() < began + GONE_WITHIN, invariant, || format!("for {GONE_WITHIN:?}: {left:?}"));
+        ensure(trace::now() < began + GONE_WITHIN, invariant, || {
+            format!("for {GONE_WITHIN:?}: {left:?}")
+        });
         lasting = Some(left);
         SimRuntime::sleep(LOOK_EVERY).await;
     }

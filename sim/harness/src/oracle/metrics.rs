@@ -52,8 +52,7 @@ const ZERO_AT_REST: &str = "mainstay_admission_waiting mainstay_matching_pollers
     mainstay_outbound_connections mainstay_raft_divergences_total mainstay_memory_used_bytes,part=requests \
     mainstay_memory_used_bytes,part=apply_batches";
 
-const ALWAYS_POSITIVE: &str =
-    "mainstay_admission_window mainstay_disk_used_bytes mainstay_disk_room_bytes mainstay_memory_share_bytes";
+const ALWAYS_POSITIVE: &str = "mainstay_admission_window mainstay_disk_used_bytes mainstay_disk_room_bytes mainstay_memory_share_bytes";
 
 /// Events of the main namespace, and the metric that counts each.
 const EVENTS: [(EventType, &str); 11] = [
@@ -62,15 +61,26 @@ const EVENTS: [(EventType, &str); 11] = [
     (EventType::WorkflowExecutionTimedOut, "workflow_timeout"),
     (EventType::WorkflowExecutionTerminated, "workflow_terminate"),
     (EventType::WorkflowExecutionCanceled, "workflow_cancel"),
-    (EventType::WorkflowExecutionContinuedAsNew, "workflow_continued_as_new"),
+    (
+        EventType::WorkflowExecutionContinuedAsNew,
+        "workflow_continued_as_new",
+    ),
     (EventType::WorkflowTaskTimedOut, TIMEOUTS),
     (EventType::ActivityTaskTimedOut, TIMEOUTS),
-    (EventType::TimerFired, "task_requests,operation=TimerActiveTaskUserTimer"),
-    (EventType::ChildWorkflowExecutionStarted, "task_requests,operation=TransferActiveTaskStartChildExecution"),
-    (EventType::ActivityTaskScheduled, "command,commandType=ScheduleActivityTask"),
+    (
+        EventType::TimerFired,
+        "task_requests,operation=TimerActiveTaskUserTimer",
+    ),
+    (
+        EventType::ChildWorkflowExecutionStarted,
+        "task_requests,operation=TransferActiveTaskStartChildExecution",
+    ),
+    (
+        EventType::ActivityTaskScheduled,
+        "command,commandType=ScheduleActivityTask",
+    ),
 ];
-const TIMEOUTS: &str =
-    "schedule_to_start_timeout + start_to_close_timeout + schedule_to_close_timeout + heartbeat_timeout";
+const TIMEOUTS: &str = "schedule_to_start_timeout + start_to_close_timeout + schedule_to_close_timeout + heartbeat_timeout";
 
 /// A latency of decades is the difference of a time and an unset one, or the sum of two.
 const SAMPLE_MAX: f64 = 1e9;
@@ -83,12 +93,23 @@ pub async fn check(nodes: &[SimNode], groups: u32, has_chaos: bool) {
     memory::check(nodes, Invariant::MetricsAreTrue, &|audits| {
         let mut found = BTreeSet::new();
         for (name, audit) in audits {
-            let node = up.iter().find(|node| node.name == *name).expect("it was audited");
-            let is_held = |group: &u32| replicas_agree::holders(*group, &up).iter().any(|it| it.name == *name);
+            let node = up
+                .iter()
+                .find(|node| node.name == *name)
+                .expect("it was audited");
+            let is_held = |group: &u32| {
+                replicas_agree::holders(*group, &up)
+                    .iter()
+                    .any(|it| it.name == *name)
+            };
             let scrape = Scrape::of(&[node.handle.id()]);
             let gauges = gauges(node, (0..groups).filter(is_held)).unwrap_or_default();
             let backlogs = backlogs(&up, groups, &audit.queued).unwrap_or_default();
-            found.extend(mistakes(&scrape, &gauges, &backlogs).into_iter().map(|it| format!("{name}: {it}")));
+            found.extend(
+                mistakes(&scrape, &gauges, &backlogs)
+                    .into_iter()
+                    .map(|it| format!("{name}: {it}")),
+            );
         }
         found
     })
@@ -101,37 +122,77 @@ pub async fn check(nodes: &[SimNode], groups: u32, has_chaos: bool) {
     }
 }
 
-fn mistakes(scrape: &Scrape, gauges: &[(String, u64)], backlogs: &BTreeMap<String, u64>) -> Vec<String> {
-    let sides = |law: &str, sign: &str| Vec::from_iter(law.split(sign).map(|side| scrape.sum(side) as u64));
-    let unequal = EQUATIONS.iter().filter(|law| sides(law, " == ").windows(2).any(|pair| pair[0] != pair[1]));
-    let broken = unequal.chain(INEQUALITIES.iter().filter(|law| !sides(law, " <= ").is_sorted()));
+fn mistakes(
+    scrape: &Scrape,
+    gauges: &[(String, u64)],
+    backlogs: &BTreeMap<String, u64>,
+) -> Vec<String> {
+    let sides =
+        |law: &str, sign: &str| Vec::from_iter(law.split(sign).map(|side| scrape.sum(side) as u64));
+    let unequal = EQUATIONS
+        .iter()
+        .filter(|law| sides(law, " == ").windows(2).any(|pair| pair[0] != pair[1]));
+    let broken = unequal.chain(
+        INEQUALITIES
+            .iter()
+            .filter(|law| !sides(law, " <= ").is_sorted()),
+    );
     let mut found = Vec::from_iter(broken.map(|law| format!("expected {law}")));
     let mut expect = |selector: &str, expected: &str, holds: &dyn Fn(f64) -> bool| {
         let got = scrape.get(selector);
-        found.extend((!got.is_some_and(holds)).then(|| format!("{selector}: expected {expected}, got {got:?}")));
+        found.extend(
+            (!got.is_some_and(holds))
+                .then(|| format!("{selector}: expected {expected}, got {got:?}")),
+        );
     };
-    ZERO_AT_REST.split(' ').for_each(|selector| expect(selector, "0", &|got| got == 0.0));
-    ALWAYS_POSITIVE.split(' ').for_each(|selector| expect(selector, "more than 0", &|got| got > 0.0));
-    gauges.iter().for_each(|(selector, value)| expect(selector, &value.to_string(), &|got| got as u64 == *value));
-    if scrape.0.iter().filter(|(key, _)| key.name() == "approximate_backlog_count").count() < LABELLED_QUEUES {
+    ZERO_AT_REST
+        .split(' ')
+        .for_each(|selector| expect(selector, "0", &|got| got == 0.0));
+    ALWAYS_POSITIVE
+        .split(' ')
+        .for_each(|selector| expect(selector, "more than 0", &|got| got > 0.0));
+    gauges.iter().for_each(|(selector, value)| {
+        expect(selector, &value.to_string(), &|got| got as u64 == *value)
+    });
+    if scrape
+        .0
+        .iter()
+        .filter(|(key, _)| key.name() == "approximate_backlog_count")
+        .count()
+        < LABELLED_QUEUES
+    {
         for (labels, count) in backlogs {
-            let counts = [&format!("approximate_backlog_count,{labels}"), "mainstay_matching_tasks"];
-            counts.iter().for_each(|it| expect(it, &format!("{count} or more"), &|got| got as u64 >= *count));
+            let counts = [
+                &format!("approximate_backlog_count,{labels}"),
+                "mainstay_matching_tasks",
+            ];
+            counts.iter().for_each(|it| {
+                expect(it, &format!("{count} or more"), &|got| got as u64 >= *count)
+            });
         }
     }
-    let pending = scrape.0.iter().filter(|(key, it)| key.name() == "service_pending_requests" && it.value > 0.0);
+    let pending = scrape
+        .0
+        .iter()
+        .filter(|(key, it)| key.name() == "service_pending_requests" && it.value > 0.0);
     found.extend(pending.map(|(key, _)| format!("{key} stays above 0")));
     found
 }
 
 /// What a node's disk says.
-fn gauges(node: &SimNode, groups: impl Iterator<Item = u32>) -> Result<Vec<(String, u64)>, StorageError> {
+fn gauges(
+    node: &SimNode,
+    groups: impl Iterator<Item = u32>,
+) -> Result<Vec<(String, u64)>, StorageError> {
     let (metadata, mut gauges) = (Shard::new(METADATA_GROUP, node.disk.state()), Vec::new());
     let cluster = metadata.members()?;
     let members = cluster.members.iter().filter(|member| !member.removed);
     let of_cluster = [
         ("cluster_members", members.clone().count().max(1) as u64),
-        ("cluster_members_alive", members.filter(|member| member.alive).count().max(1) as u64),
+        (
+            "cluster_members_alive",
+            members.filter(|member| member.alive).count().max(1) as u64,
+        ),
         ("cluster_epoch", cluster.epoch),
         ("namespaces", namespace_names(node)?.len() as u64),
     ];
@@ -148,8 +209,12 @@ fn gauges(node: &SimNode, groups: impl Iterator<Item = u32>) -> Result<Vec<(Stri
             ("applied_index", applied),
             ("lag_entries", Some(0)),
         ];
-        gauges
-            .extend(of_group.map(|(name, value)| (format!("mainstay_raft_{name},group={group}"), value.unwrap_or(0))));
+        gauges.extend(of_group.map(|(name, value)| {
+            (
+                format!("mainstay_raft_{name},group={group}"),
+                value.unwrap_or(0),
+            )
+        }));
     }
     Ok(gauges)
 }
@@ -162,13 +227,23 @@ fn backlogs(
 ) -> Result<BTreeMap<String, u64>, StorageError> {
     let mut backlogs = BTreeMap::new();
     for group in 1..groups {
-        let Some(holder) = replicas_agree::holders(group, up).pop() else { continue };
+        let Some(holder) = replicas_agree::holders(group, up).pop() else {
+            continue;
+        };
         let names = namespace_names(holder)?;
         Shard::new(group, holder.disk.state()).tasks(&mut |row| {
-            let is_counted = row.kind() == Kind::Workflow && !row.sticky && queued.contains(&(group, row.sequence));
-            if let Some(name) = names.get(&row.namespace_id).filter(|_| is_counted && !row.task_queue.contains(',')) {
+            let is_counted = row.kind() == Kind::Workflow
+                && !row.sticky
+                && queued.contains(&(group, row.sequence));
+            if let Some(name) = names
+                .get(&row.namespace_id)
+                .filter(|_| is_counted && !row.task_queue.contains(','))
+            {
                 *backlogs
-                    .entry(format!("task_type=Workflow,namespace={name},taskqueue={}", row.task_queue))
+                    .entry(format!(
+                        "task_type=Workflow,namespace={name},taskqueue={}",
+                        row.task_queue
+                    ))
                     .or_default() += 1;
             }
             true
@@ -179,7 +254,8 @@ fn backlogs(
 
 fn namespace_names(node: &SimNode) -> Result<BTreeMap<String, String>, StorageError> {
     let mut names = BTreeMap::new();
-    Shard::new(METADATA_GROUP, node.disk.state()).namespaces(&mut |it| names.insert(it.id, it.name).is_none())?;
+    Shard::new(METADATA_GROUP, node.disk.state())
+        .namespaces(&mut |it| names.insert(it.id, it.name).is_none())?;
     Ok(names)
 }
 
@@ -188,24 +264,35 @@ fn check_ranges(scrape: &Scrape) {
         // A workflow that skips time may take centuries.
         let is_bounded = it.count > 0.0 && key.name() != "workflow_schedule_to_close_latency";
         let is_signed = key.name() == "mainstay_disk_room_bytes";
-        let is_possible = !it.value.is_nan() && (it.min >= 0.0 || is_signed) && (it.max < SAMPLE_MAX || !is_bounded);
-        ensure(is_possible, Invariant::MetricsAreTrue, || format!("{key} has {it:?}"));
+        let is_possible = !it.value.is_nan()
+            && (it.min >= 0.0 || is_signed)
+            && (it.max < SAMPLE_MAX || !is_bounded);
+        ensure(is_possible, Invariant::MetricsAreTrue, || {
+            format!("{key} has {it:?}")
+        });
     }
 }
 
 fn check_answers(scrape: &Scrape) {
     for (method, answers) in tally::all() {
-        let of = |name: &str| scrape.sum(&format!("{name},service_name=frontend,operation={method}")) as u64;
+        let of = |name: &str| {
+            scrape.sum(&format!("{name},service_name=frontend,operation={method}")) as u64
+        };
         // The error of update-with-start has the code of one of its parts.
         let not_found = if method == "ExecuteMultiOperation" {
             "service_error_with_type"
         } else {
             "service_errors_entity_not_found"
         };
-        let counted = [of("#service_latency") - of("service_error_with_type"), of(not_found)];
-        ensure(counted[0] >= answers.ok && counted[1] >= answers.not_found, Invariant::MetricsAreTrue, || {
-            format!("callers of {method} have got {answers:?}, and the nodes count {counted:?}")
-        });
+        let counted = [
+            of("#service_latency") - of("service_error_with_type"),
+            of(not_found),
+        ];
+        ensure(
+            counted[0] >= answers.ok && counted[1] >= answers.not_found,
+            Invariant::MetricsAreTrue,
+            || format!("callers of {method} have got {answers:?}, and the nodes count {counted:?}"),
+        );
     }
 }
 
@@ -217,15 +304,29 @@ pub fn check_events(runs: &[Run], groups: u32) {
     }
     sometimes!("metrics: compared with histories");
     // The call counts the commands of a workflow task, and they may be applied after it has ended.
-    let ended_by = |name| scrape.sum(&format!("{name},service_name=frontend,operation=RespondWorkflowTaskCompleted"));
-    let abandoned = ended_by("service_errors_context_timeout") + ended_by("service_errors_context_canceled");
+    let ended_by = |name| {
+        scrape.sum(&format!(
+            "{name},service_name=frontend,operation=RespondWorkflowTaskCompleted"
+        ))
+    };
+    let abandoned =
+        ended_by("service_errors_context_timeout") + ended_by("service_errors_context_canceled");
     for (kind, selector) in EVENTS {
         // A reset copies events, and one timer task fires all that are due.
-        let has = |run: &&Run| run.reset.is_none() && run.events.iter().any(|event| event.event_type() == kind);
+        let has = |run: &&Run| {
+            run.reset.is_none() && run.events.iter().any(|event| event.event_type() == kind)
+        };
         let (expected, got) = (runs.iter().filter(has).count(), scrape.sum(selector));
-        let uncounted = if selector.starts_with("command,") { abandoned } else { 0.0 };
+        let uncounted = if selector.starts_with("command,") {
+            abandoned
+        } else {
+            0.0
+        };
         let is_enough = got + uncounted >= expected as f64;
-        sometimes!(is_enough && got < expected as f64, "rare excuse: a metric lacks the commands of an abandoned call");
+        sometimes!(
+            is_enough && got < expected as f64,
+            "rare excuse: a metric lacks the commands of an abandoned call"
+        );
         ensure(is_enough, Invariant::MetricsAreTrue, || {
             format!("{expected} runs of {NAMESPACE} have {kind:?}, and {selector} is {got}")
         });

@@ -24,16 +24,26 @@ pub const TOLERANCE: Duration = Duration::from_millis(500);
 pub fn timers(ledger: &Ledger, execution: &WorkflowExecution, events: &[HistoryEvent]) {
     let promises = ledger.promises();
     for event in events {
-        let Some(Event::TimerFiredEventAttributes(fired)) = event.attributes.as_ref() else { continue };
+        let Some(Event::TimerFiredEventAttributes(fired)) = event.attributes.as_ref() else {
+            continue;
+        };
         let key = (execution.run_id.clone(), fired.timer_id.clone());
-        let Some(due) = promises.timers.get(&key) else { continue };
+        let Some(due) = promises.timers.get(&key) else {
+            continue;
+        };
         let early = due.saturating_sub(trace::now() + promises.tolerance);
         // Two nodes cannot tell which clock is right, and the time jumps ahead when the third returns.
-        let is_excused =
-            early <= promises.clock_behind && marks::was_reached("clock: the earlier of two clocks decides");
-        sometimes!(!early.is_zero() && is_excused, "rare excuse: a timer was set by the earlier of two clocks");
+        let is_excused = early <= promises.clock_behind
+            && marks::was_reached("clock: the earlier of two clocks decides");
+        sometimes!(
+            !early.is_zero() && is_excused,
+            "rare excuse: a timer was set by the earlier of two clocks"
+        );
         ensure(early.is_zero() || is_excused, Invariant::NeverEarly, || {
-            format!("timer {} of {execution:?} fired {early:?} before {due:?}, tolerance included", fired.timer_id)
+            format!(
+                "timer {} of {execution:?} fired {early:?} before {due:?}, tolerance included",
+                fired.timer_id
+            )
         });
     }
 }

@@ -20,27 +20,50 @@ pub(super) fn check(group: u32, shard: &Shard, prng: &mut Prng) -> Read<()> {
     let (mut namespaces, mut runs) = (Vec::new(), Vec::new());
     shard.namespaces(&mut |namespace| push(&mut namespaces, namespace.id))?;
     for namespace_id in namespaces {
-        SPACES
-            .into_iter()
-            .try_for_each(|space| shard.list(&namespace_id, space, None, &mut |row| push(&mut runs, row)))?;
+        SPACES.into_iter().try_for_each(|space| {
+            shard.list(&namespace_id, space, None, &mut |row| push(&mut runs, row))
+        })?;
     }
-    let [run, filter, order] = [runs.len().max(1), 5, 5].map(|choices| prng.below(choices as u64) as usize);
+    let [run, filter, order] =
+        [runs.len().max(1), 5, 5].map(|choices| prng.below(choices as u64) as usize);
     let state = shard.range().0;
     let mut check = |what: &str, read: &dyn Fn(&Shard) -> Read| {
-        io_errors::check(what, &*state, prng, &|state| read(&Shard::new(group, state)));
+        io_errors::check(what, &*state, prng, &|state| {
+            read(&Shard::new(group, state))
+        });
     };
     check("reading settings", &settings);
     check("reading rows for a split", &|shard| {
         let empty = Shard::new(group + 1, Arc::new(MemoryState::default()));
-        Ok(shard.differences(&empty, (0, u32::from(SLOT_COUNT) / 8), &[])?.rows.len().to_string())
+        Ok(shard
+            .differences(&empty, (0, u32::from(SLOT_COUNT) / 8), &[])?
+            .rows
+            .len()
+            .to_string())
     });
-    let Some(run) = runs.get(run) else { return Ok(()) };
+    let Some(run) = runs.get(run) else {
+        return Ok(());
+    };
     check("reading a run", &|shard| history(shard, run));
     let of_run = format!("RunId = '{}'", run.run_id);
-    let filter = ["", &of_run, "WorkflowType = 'planned'", "TaskQueue > 'a'", "WorkflowId > 'a'"][filter];
-    let order = ["StartTime", "CloseTime DESC", "WorkflowId", "WorkflowType DESC, RunId", "HistoryLength"][order];
+    let filter = [
+        "",
+        &of_run,
+        "WorkflowType = 'planned'",
+        "TaskQueue > 'a'",
+        "WorkflowId > 'a'",
+    ][filter];
+    let order = [
+        "StartTime",
+        "CloseTime DESC",
+        "WorkflowId",
+        "WorkflowType DESC, RunId",
+        "HistoryLength",
+    ][order];
     for query in [filter.to_owned(), format!("{filter} ORDER BY {order}")] {
-        check(&format!("listing `{query}`"), &|shard| list(shard, &run.namespace_id, query.trim()));
+        check(&format!("listing `{query}`"), &|shard| {
+            list(shard, &run.namespace_id, query.trim())
+        });
     }
     Ok(())
 }
@@ -51,22 +74,49 @@ fn push<T>(all: &mut Vec<T>, item: T) -> bool {
 }
 
 fn settings(shard: &Shard) -> Read {
-    let cluster = (shard.members()?, shard.replicas()?, shard.splits()?, shard.serving()?, shard.discards()?);
+    let cluster = (
+        shard.members()?,
+        shard.replicas()?,
+        shard.splits()?,
+        shard.serving()?,
+        shard.discards()?,
+    );
     let backups = (shard.archive()?, shard.last_backup()?, shard.restored()?);
-    let tenants = (shard.access_keys()?, shard.access_settings()?, shard.deployments()?, shard.nexus_endpoints()?);
-    Ok(format!("{cluster:?} {backups:?} {tenants:?} {}", shard.complete_index()?))
+    let tenants = (
+        shard.access_keys()?,
+        shard.access_settings()?,
+        shard.deployments()?,
+        shard.nexus_endpoints()?,
+    );
+    Ok(format!(
+        "{cluster:?} {backups:?} {tenants:?} {}",
+        shard.complete_index()?
+    ))
 }
 
 fn history(shard: &Shard, row: &VisibilityRecord) -> Read {
-    let entity = EntityKey { namespace_id: row.namespace_id.clone(), workflow_id: row.workflow_id.clone() };
-    let (run, mut batches) = (row.run_id.parse().expect("a listed run has an id"), Vec::new());
+    let entity = EntityKey {
+        namespace_id: row.namespace_id.clone(),
+        workflow_id: row.workflow_id.clone(),
+    };
+    let (run, mut batches) = (
+        row.run_id.parse().expect("a listed run has an id"),
+        Vec::new(),
+    );
     let record: RunRecord = shard.run(&entity, run)?.unwrap_or_default();
     for is_reverse in [false, true] {
         let end = record.next_event_id;
-        shard.history(&entity, run, end / 2, end, is_reverse, &mut |_| push(&mut batches, is_reverse))?;
+        shard.history(&entity, run, end / 2, end, is_reverse, &mut |_| {
+            push(&mut batches, is_reverse)
+        })?;
     }
-    let is_isolated = shard.isolated_entities()?.has(&row.namespace_id, &row.workflow_id)?;
-    Ok(format!("{:?} {batches:?} {is_isolated}", shard.execution(&entity)?))
+    let is_isolated = shard
+        .isolated_entities()?
+        .has(&row.namespace_id, &row.workflow_id)?;
+    Ok(format!(
+        "{:?} {batches:?} {is_isolated}",
+        shard.execution(&entity)?
+    ))
 }
 
 fn list(shard: &Shard, namespace_id: &str, query: &str) -> Read {
@@ -93,7 +143,12 @@ fn list(shard: &Shard, namespace_id: &str, query: &str) -> Read {
         };
     } else {
         for space in SPACES {
-            let section = Section { namespace_id, space, access: &plan.access, span: space.span(plan) };
+            let section = Section {
+                namespace_id,
+                space,
+                access: &plan.access,
+                span: space.span(plan),
+            };
             counts.push(lists[0].count(&section, 5)?);
             let mut cursor = lists[0].cursor(&section, None)?;
             while cursor.peek().is_some() {
@@ -101,5 +156,8 @@ fn list(shard: &Shard, namespace_id: &str, query: &str) -> Read {
             }
         }
     }
-    Ok(format!("{counts:?} {:?}", Vec::from_iter(rows.iter().map(|row| &row.run_id))))
+    Ok(format!(
+        "{counts:?} {:?}",
+        Vec::from_iter(rows.iter().map(|row| &row.run_id))
+    ))
 }

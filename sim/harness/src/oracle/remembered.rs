@@ -27,13 +27,17 @@ impl Remembered {
         for group in &remains.groups[1..] {
             let serving = group.shard.serving().expect("memory can be read");
             let read = group.shard.rows(&mut |entity, row, value| match row.table {
-                _ if !serving.serves(mainstay_base::Slot::of(&entity.namespace_id, &entity.workflow_id).get()) => {}
+                _ if !serving.serves(
+                    mainstay_base::Slot::of(&entity.namespace_id, &entity.workflow_id).get(),
+                ) => {}
                 Table::Execution => _ = known.workflows.insert(entity.workflow_id),
                 Table::Child => {
                     let child = ChildRecord::decode(value).expect("it is a child");
                     known.ended.extend(child.closed.map(|_| child.workflow_id));
                 }
-                Table::Schedule if row.is_schedule() => known.add(ScheduleRecord::decode(value).expect("it is one")),
+                Table::Schedule if row.is_schedule() => {
+                    known.add(ScheduleRecord::decode(value).expect("it is one"))
+                }
                 _ => {}
             });
             read.expect("memory can be read");
@@ -42,10 +46,18 @@ impl Remembered {
     }
 
     fn add(&mut self, schedule: ScheduleRecord) {
-        let ended = schedule.recent.iter().filter(|action| action.status() != Status::Running);
-        self.ended.extend(ended.map(|action| action.workflow_id.clone()));
-        let starting = schedule.starting.into_iter().map(|action| action.workflow_id);
+        let ended = schedule
+            .recent
+            .iter()
+            .filter(|action| action.status() != Status::Running);
+        self.ended
+            .extend(ended.map(|action| action.workflow_id.clone()));
+        let starting = schedule
+            .starting
+            .into_iter()
+            .map(|action| action.workflow_id);
         let started = schedule.recent.into_iter().map(|action| action.workflow_id);
-        self.schedules.insert(schedule.schedule_id, starting.chain(started).collect());
+        self.schedules
+            .insert(schedule.schedule_id, starting.chain(started).collect());
     }
 }

@@ -32,7 +32,12 @@ const LISTS: [ListSpace; 6] = [
     ListSpace::Activities,
 ];
 /// Kinds of rows without which a workflow hangs, or is shown wrongly.
-const NEEDED: [&str; 4] = ["a task", "a timer", "a part of a history", "an entry of a list"];
+const NEEDED: [&str; 4] = [
+    "a task",
+    "a timer",
+    "a part of a history",
+    "an entry of a list",
+];
 
 type Checked<T = ()> = Result<T, StorageError>;
 
@@ -50,7 +55,11 @@ pub(super) fn check(group: u32, shard: &Shard) -> Checked {
     let kinds = by_kind(&rows);
     // A rare kind of row is drawn as often as a common one.
     let mut draw_row = |among: &dyn Fn(&str) -> bool| {
-        let keys = pick(&mut prng, kinds.iter().filter(|((kind, _), _)| among(kind)).collect())?.1;
+        let keys = pick(
+            &mut prng,
+            kinds.iter().filter(|((kind, _), _)| among(kind)).collect(),
+        )?
+        .1;
         pick(&mut prng, keys.clone())
     };
     draw_row(&|kind| NEEDED.contains(&kind)).map_or(Ok(()), |key| check_loss(group, &copy, key))?;
@@ -65,7 +74,9 @@ pub(super) fn check(group: u32, shard: &Shard) -> Checked {
         }
     }
     let alarms = copy.audit(&mut |_| {}).problems;
-    ensure(alarms.is_empty(), Invariant::RepairsAreExact, || format!("after removals: {alarms:?}"));
+    ensure(alarms.is_empty(), Invariant::RepairsAreExact, || {
+        format!("after removals: {alarms:?}")
+    });
     Ok(())
 }
 
@@ -73,7 +84,11 @@ pub(super) fn check(group: u32, shard: &Shard) -> Checked {
 pub(crate) type Unnoticed = BTreeMap<&'static str, BTreeSet<&'static str>>;
 
 /// Loses, garbles, damages and mixes up the first and the last row of each kind, each time in a copy, and tells what the tools find.
-pub(crate) fn check_each_kind_of_row(group: u32, shard: &Shard, tell: &mut dyn FnMut(&str)) -> Checked<Unnoticed> {
+pub(crate) fn check_each_kind_of_row(
+    group: u32,
+    shard: &Shard,
+    tell: &mut dyn FnMut(&str),
+) -> Checked<Unnoticed> {
     // An export of a running node's state would write its dirty rows past its cache.
     let rows = raw_rows(shard)?;
     let store = state_with(rows.clone())?;
@@ -81,49 +96,80 @@ pub(crate) fn check_each_kind_of_row(group: u32, shard: &Shard, tell: &mut dyn F
     let kinds = by_kind(&rows);
     tell(&format!("audit: {:?}", shard.audit(&mut |_| {})));
     let mut unnoticed = Unnoticed::new();
-    for ((kind, space), keys, key) in kinds.iter().flat_map(|(kind, keys)| ends(keys).map(move |key| (kind, keys, key)))
+    for ((kind, space), keys, key) in kinds
+        .iter()
+        .flat_map(|(kind, keys)| ends(keys).map(move |key| (kind, keys, key)))
     {
         check_damage(group, shard, key)?;
         let (mut loss, mut garbage) = (StateBatch::new(), StateBatch::new());
         loss.delete(&key[..]);
         garbage.put(&key[..], vec![u8::MAX; 3]);
         // As a write that went to the wrong place. Settings are of different types.
-        if let Some(other) = ends(keys).find(|other| rows[*other] != rows[key]).filter(|_| *kind != "a setting") {
-            let (state, mut change) = (DefectiveState::over(&*store, Defect::None), StateBatch::new());
+        if let Some(other) = ends(keys)
+            .find(|other| rows[*other] != rows[key])
+            .filter(|_| *kind != "a setting")
+        {
+            let (state, mut change) = (
+                DefectiveState::over(&*store, Defect::None),
+                StateBatch::new(),
+            );
             change.put(&key[..], rows[other].clone());
             state.write(change)?;
             let counts = Shard::new(group, state).audit(&mut |_| {}).counts;
-            tell(&format!("{kind} in space {space} has the value of another: {counts:?}"));
+            tell(&format!(
+                "{kind} in space {space} has the value of another: {counts:?}"
+            ));
         }
         let damage = (Defect::Row(key.clone()), StateBatch::new());
-        for (what, (defect, change)) in
-            [("lost", (Defect::None, loss)), ("garbled", (Defect::None, garbage)), ("damaged", damage)]
-        {
+        for (what, (defect, change)) in [
+            ("lost", (Defect::None, loss)),
+            ("garbled", (Defect::None, garbage)),
+            ("damaged", damage),
+        ] {
             let state = DefectiveState::over(&*store, defect);
             state.write(change)?;
             let copy = Shard::new(group, state);
             let found = copy.audit(&mut |_| {});
-            unnoticed.entry(what).or_default().extend(found.problems.is_empty().then_some(*kind));
-            let rebuilt = copy.rebuild_lists().map(|rows| (rows, copy.audit(&mut |_| {}).counts));
-            let (kinds, named) = (Vec::from_iter(found.problems.iter().map(|(about, _)| about)), found.damaged.len());
+            unnoticed
+                .entry(what)
+                .or_default()
+                .extend(found.problems.is_empty().then_some(*kind));
+            let rebuilt = copy
+                .rebuild_lists()
+                .map(|rows| (rows, copy.audit(&mut |_| {}).counts));
+            let (kinds, named) = (
+                Vec::from_iter(found.problems.iter().map(|(about, _)| about)),
+                found.damaged.len(),
+            );
             tell(&format!(
                 "{kind} in space {space} is {what}: {:?} {kinds:?} {named}; rebuilt lists: {rebuilt:?}",
                 found.counts
             ));
             // Apart, since a text may have a key with random bytes.
-            tell(&format!("{kind} in space {space} is {what}: {:?}", found.problems.first()));
+            tell(&format!(
+                "{kind} in space {space} is {what}: {:?}",
+                found.problems.first()
+            ));
         }
     }
     Ok(unnoticed)
 }
 
 fn ends<T: Copy>(all: &[T]) -> impl Iterator<Item = T> {
-    all.first().into_iter().chain(all.last().filter(|_| all.len() > 1)).copied()
+    all.first()
+        .into_iter()
+        .chain(all.last().filter(|_| all.len() > 1))
+        .copied()
 }
 
 fn by_kind(rows: &BTreeMap<Bytes, Bytes>) -> BTreeMap<(&'static str, u8), Vec<&Bytes>> {
     let mut kinds: BTreeMap<_, Vec<&Bytes>> = BTreeMap::new();
-    rows.keys().for_each(|key| kinds.entry((kind_of_row(key), key[4])).or_default().push(key));
+    rows.keys().for_each(|key| {
+        kinds
+            .entry((kind_of_row(key), key[4]))
+            .or_default()
+            .push(key)
+    });
     kinds
 }
 
@@ -131,61 +177,105 @@ fn pick<T>(prng: &mut Prng, mut all: Vec<T>) -> Option<T> {
     (!all.is_empty()).then(|| all.swap_remove(prng.below(all.len() as u64) as usize))
 }
 
-pub(crate) fn state_with(rows: impl IntoIterator<Item = (impl Into<Vec<u8>>, Bytes)>) -> Checked<Arc<MemoryState>> {
+pub(crate) fn state_with(
+    rows: impl IntoIterator<Item = (impl Into<Vec<u8>>, Bytes)>,
+) -> Checked<Arc<MemoryState>> {
     let (state, mut batch) = (Arc::<MemoryState>::default(), StateBatch::new());
-    rows.into_iter().for_each(|(key, value)| batch.put(key, value));
+    rows.into_iter()
+        .for_each(|(key, value)| batch.put(key, value));
     state.write(batch).map(|()| state)
 }
 
 fn raw_rows(shard: &Shard) -> Checked<BTreeMap<Bytes, Bytes>> {
     let ((store, from, to, _), mut rows) = (shard.range(), BTreeMap::new());
     store.scan(&from, &to, &mut |key, value| {
-        rows.insert(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)).is_none()
+        rows.insert(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value))
+            .is_none()
     })?;
     Ok(rows)
 }
 
-pub(super) fn ensure_same(invariant: Invariant, what: &str, original: &Shard, copy: &Shard) -> Checked {
+pub(super) fn ensure_same(
+    invariant: Invariant,
+    what: &str,
+    original: &Shard,
+    copy: &Shard,
+) -> Checked {
     if original.digest()? == copy.digest()? {
         return Ok(());
     }
     let (rows, copied) = (raw_rows(original)?, raw_rows(copy)?);
-    let changed = rows.keys().chain(copied.keys()).find(|key| rows.get(*key) != copied.get(*key));
+    let changed = rows
+        .keys()
+        .chain(copied.keys())
+        .find(|key| rows.get(*key) != copied.get(*key));
     violated(
         invariant,
-        format!("{what} changes {:?}", changed.map(|key| (kind_of_row(key), key, rows.get(key), copied.get(key)))),
+        format!(
+            "{what} changes {:?}",
+            changed.map(|key| (kind_of_row(key), key, rows.get(key), copied.get(key)))
+        ),
     )
 }
 
 fn check_loss(group: u32, sound: &Shard, key: &Bytes) -> Checked {
-    let (store, mut loss) = (DefectiveState::over(&*sound.range().0, Defect::None), StateBatch::new());
+    let (store, mut loss) = (
+        DefectiveState::over(&*sound.range().0, Defect::None),
+        StateBatch::new(),
+    );
     let value = store.get(key)?;
     loss.delete(&key[..]);
     store.write(loss)?;
     sometimes!("repair: lost row is looked for");
-    ensure(!Shard::new(group, store).audit(&mut |_| {}).problems.is_empty(), Invariant::RepairsAreExact, || {
-        format!("data check does not miss {}: {key:?} = {value:?}", kind_of_row(key))
-    });
+    ensure(
+        !Shard::new(group, store)
+            .audit(&mut |_| {})
+            .problems
+            .is_empty(),
+        Invariant::RepairsAreExact,
+        || {
+            format!(
+                "data check does not miss {}: {key:?} = {value:?}",
+                kind_of_row(key)
+            )
+        },
+    );
     Ok(())
 }
 
 /// The steps of `mainstay data repair` for a row that cannot be read. Only the entities that it names may be lost.
 fn check_damage(group: u32, sound: &Shard, key: &Bytes) -> Checked {
-    let shard = Shard::new(group, DefectiveState::over(&*sound.range().0, Defect::Row(key.clone())));
-    let (state, what) = (Arc::new(MemoryState::default()) as Arc<dyn StateStore>, kind_of_row(key));
+    let shard = Shard::new(
+        group,
+        DefectiveState::over(&*sound.range().0, Defect::Row(key.clone())),
+    );
+    let (state, what) = (
+        Arc::new(MemoryState::default()) as Arc<dyn StateStore>,
+        kind_of_row(key),
+    );
     let salvaged = shard.salvage(&state);
-    ensure(!shard.is_whole() && shard.can_be_salvaged() == salvaged.is_ok(), Invariant::RepairsAreExact, || {
-        format!("{what} is damaged, and against the forecast its salvage gives {salvaged:?}")
-    });
+    ensure(
+        !shard.is_whole() && shard.can_be_salvaged() == salvaged.is_ok(),
+        Invariant::RepairsAreExact,
+        || format!("{what} is damaged, and against the forecast its salvage gives {salvaged:?}"),
+    );
     if salvaged.is_err() {
         return Ok(());
     }
     let (repaired, mut expected) = (Shard::new(group, state), items(sound)?);
     let mut named = shard.audit(&mut |_| {}).damaged;
-    named.extend(shard.damaged_queue_settings()?.into_iter().map(|namespace_id| (namespace_id, String::new())));
+    named.extend(
+        shard
+            .damaged_queue_settings()?
+            .into_iter()
+            .map(|namespace_id| (namespace_id, String::new())),
+    );
     for (namespace_id, workflow_id) in named.clone() {
         sometimes!("repair: damaged entity dropped");
-        let entity = EntityKey { namespace_id, workflow_id };
+        let entity = EntityKey {
+            namespace_id,
+            workflow_id,
+        };
         repaired.drop_entity(&entity)?;
         expected.retain(|item| item.0 != entity);
     }
@@ -193,16 +283,30 @@ fn check_damage(group: u32, sound: &Shard, key: &Bytes) -> Checked {
     // Below level 4 the settings of task queues outlive their namespace, and nothing reads them.
     let mut namespaces = BTreeSet::new();
     sound.namespaces(&mut |namespace| namespaces.insert(namespace.id))?;
-    let was_old = crate::fault::recent::any_since(std::time::Duration::ZERO, |fault| fault == "old-level");
+    let was_old =
+        crate::fault::recent::any_since(std::time::Duration::ZERO, |fault| fault == "old-level");
     let is_leftover = |of: &EntityKey| {
-        let is_leftover = was_old && of.workflow_id.is_empty() && !namespaces.contains(&of.namespace_id);
-        sometimes!(is_leftover, "excuse: a repair drops the queue settings of a deleted namespace");
+        let is_leftover =
+            was_old && of.workflow_id.is_empty() && !namespaces.contains(&of.namespace_id);
+        sometimes!(
+            is_leftover,
+            "excuse: a repair drops the queue settings of a deleted namespace"
+        );
         is_leftover
     };
-    let changed = left.symmetric_difference(&expected).find(|it| !is_leftover(&it.0)).map(|it| (&it.0, &it.1, &it.2));
-    ensure(changed.is_none() && named.len() <= 1, Invariant::RepairsAreExact, || {
-        format!("{what} is damaged ({key:?}); the repair names {named:?} and changes {changed:?}")
-    });
+    let changed = left
+        .symmetric_difference(&expected)
+        .find(|it| !is_leftover(&it.0))
+        .map(|it| (&it.0, &it.1, &it.2));
+    ensure(
+        changed.is_none() && named.len() <= 1,
+        Invariant::RepairsAreExact,
+        || {
+            format!(
+                "{what} is damaged ({key:?}); the repair names {named:?} and changes {changed:?}"
+            )
+        },
+    );
     Ok(())
 }
 
@@ -217,7 +321,10 @@ fn check_io_errors(group: u32, shard: &Shard, prng: &mut Prng) -> Checked {
             (2, Some(entity)) => shard.drop_entity(entity).map(|()| 0),
             _ => {
                 let mut audit = shard.audit(&mut |_| {});
-                audit.problems.pop().map_or(Ok(audit.rows), |(_, text)| Err(StorageError::Io(text)))
+                audit
+                    .problems
+                    .pop()
+                    .map_or(Ok(audit.rows), |(_, text)| Err(StorageError::Io(text)))
             }
         }
     });
@@ -245,20 +352,54 @@ type Item = (EntityKey, String, String, Vec<u8>);
 fn items(shard: &Shard) -> Checked<BTreeSet<Item>> {
     let mut all = BTreeSet::new();
     let mut add = |kind: &str, value, namespace_id, workflow_id, run_id| {
-        all.insert((EntityKey { namespace_id, workflow_id }, run_id, kind.to_owned(), value));
+        all.insert((
+            EntityKey {
+                namespace_id,
+                workflow_id,
+            },
+            run_id,
+            kind.to_owned(),
+            value,
+        ));
         true
     };
     shard.rows(&mut |entity, row, value| {
         let run_id = row.run.map(|run| run.to_string()).unwrap_or_default();
-        add(&format!("{:?} {:?}", row.table, row.id), value.to_vec(), entity.namespace_id, entity.workflow_id, run_id);
+        add(
+            &format!("{:?} {:?}", row.table, row.id),
+            value.to_vec(),
+            entity.namespace_id,
+            entity.workflow_id,
+            run_id,
+        );
     })?;
-    shard.tasks(&mut |row| add("task", row.encode_to_vec(), row.namespace_id, row.workflow_id, row.run_id))?;
+    shard.tasks(&mut |row| {
+        add(
+            "task",
+            row.encode_to_vec(),
+            row.namespace_id,
+            row.workflow_id,
+            row.run_id,
+        )
+    })?;
     shard.timers_from(i64::MIN, &mut |row| {
-        add("timer", row.encode_to_vec(), row.namespace_id, row.workflow_id, row.run_id)
+        add(
+            "timer",
+            row.encode_to_vec(),
+            row.namespace_id,
+            row.workflow_id,
+            row.run_id,
+        )
     })?;
     for space in LISTS {
         for row in listed(shard, space)? {
-            add(&format!("{space:?} list"), row.encode_to_vec(), row.namespace_id, row.workflow_id, row.run_id);
+            add(
+                &format!("{space:?} list"),
+                row.encode_to_vec(),
+                row.namespace_id,
+                row.workflow_id,
+                row.run_id,
+            );
         }
     }
     Ok(all)
@@ -267,55 +408,111 @@ fn items(shard: &Shard) -> Checked<BTreeSet<Item>> {
 /// What ends a listed run by force.
 fn forced(space: ListSpace, row: &VisibilityRecord, prng: &mut Prng) -> Op {
     let run_id = row.run_id.clone();
-    let workflow_execution = Some(WorkflowExecution { workflow_id: row.workflow_id.clone(), run_id: run_id.clone() });
+    let workflow_execution = Some(WorkflowExecution {
+        workflow_id: row.workflow_id.clone(),
+        run_id: run_id.clone(),
+    });
     match space {
         ListSpace::Open if prng.below(2) == 0 => {
-            Op::Terminate(api::TerminateWorkflowExecutionRequest { workflow_execution, ..Default::default() })
+            Op::Terminate(api::TerminateWorkflowExecutionRequest {
+                workflow_execution,
+                ..Default::default()
+            })
         }
-        ListSpace::Open | ListSpace::Closed => {
-            Op::Delete(api::DeleteWorkflowExecutionRequest { workflow_execution, ..Default::default() })
-        }
+        ListSpace::Open | ListSpace::Closed => Op::Delete(api::DeleteWorkflowExecutionRequest {
+            workflow_execution,
+            ..Default::default()
+        }),
         ListSpace::Schedules => Op::DeleteSchedule(Default::default()),
         ListSpace::Batches => Op::EraseEntity(Default::default()),
         ListSpace::NexusOperations => {
-            Op::DeleteNexusOperation(api::DeleteNexusOperationExecutionRequest { run_id, ..Default::default() })
+            Op::DeleteNexusOperation(api::DeleteNexusOperationExecutionRequest {
+                run_id,
+                ..Default::default()
+            })
         }
         ListSpace::Activities => {
-            Op::DeleteStandaloneActivity(api::DeleteActivityExecutionRequest { run_id, ..Default::default() })
+            Op::DeleteStandaloneActivity(api::DeleteActivityExecutionRequest {
+                run_id,
+                ..Default::default()
+            })
         }
     }
 }
 
-fn check_removal(shard: &Shard, space: ListSpace, row: &VisibilityRecord, prng: &mut Prng) -> Checked {
-    let entity = EntityKey { namespace_id: row.namespace_id.clone(), workflow_id: row.workflow_id.clone() };
+fn check_removal(
+    shard: &Shard,
+    space: ListSpace,
+    row: &VisibilityRecord,
+    prng: &mut Prng,
+) -> Checked {
+    let entity = EntityKey {
+        namespace_id: row.namespace_id.clone(),
+        workflow_id: row.workflow_id.clone(),
+    };
     let (before, version) = (items(shard)?, shard.level()?);
-    let op = (version >= features::NARROW_FORCE && prng.below(3) != 0).then(|| forced(space, row, prng));
+    let op =
+        (version >= features::NARROW_FORCE && prng.below(3) != 0).then(|| forced(space, row, prng));
     let mut refusal = None;
     if op.is_some() {
         sometimes!("repair: entity ended by force");
-        let EntityKey { namespace_id, workflow_id } = entity.clone();
-        let command = Some(Command { namespace_id, workflow_id, op: op.clone(), force: true, ..Command::default() });
-        let entry = Entry { version, command, ..Entry::default() }.encode_to_vec().into();
+        let EntityKey {
+            namespace_id,
+            workflow_id,
+        } = entity.clone();
+        let command = Some(Command {
+            namespace_id,
+            workflow_id,
+            op: op.clone(),
+            force: true,
+            ..Command::default()
+        });
+        let entry = Entry {
+            version,
+            command,
+            ..Entry::default()
+        }
+        .encode_to_vec()
+        .into();
         let index = u64::from(u32::MAX) + space as u64;
-        refusal = shard.apply(&[(index, entry)], Bytes::new())?.pop().and_then(|outcome| outcome.reply.err());
+        refusal = shard
+            .apply(&[(index, entry)], Bytes::new())?
+            .pop()
+            .and_then(|outcome| outcome.reply.err());
     } else {
         shard.drop_entity(&entity)?;
     }
-    if refusal.as_ref().is_some_and(|refusal| refusal.to_string().contains("this cluster is fenced")) {
+    if refusal
+        .as_ref()
+        .is_some_and(|refusal| refusal.to_string().contains("this cluster is fenced"))
+    {
         let is_right = shard.fence()?.phase() != Phase::Open && items(shard)? == before;
-        ensure(is_right, Invariant::RepairsAreExact, || format!("{op:?} on {entity:?} is refused: {refusal:?}"));
+        ensure(is_right, Invariant::RepairsAreExact, || {
+            format!("{op:?} on {entity:?} is refused: {refusal:?}")
+        });
         sometimes!("excuse: a fenced shard refuses a forced removal");
         return Ok(());
     }
     let is_whole = op.is_none() || matches!(space, ListSpace::Schedules | ListSpace::Batches);
     let is_meant = |(of, run_id, ..): &Item| *of == entity && (is_whole || *run_id == row.run_id);
-    let must_go = |item: &&Item| is_meant(item) && (!matches!(op, Some(Op::Terminate(_))) || item.2 == "Open list");
+    let must_go = |item: &&Item| {
+        is_meant(item) && (!matches!(op, Some(Op::Terminate(_))) || item.2 == "Open list")
+    };
     let must_stay = |item: &&Item| !is_meant(item) && (item.0 != entity || !item.1.is_empty());
     let after = items(shard)?;
-    let [left, lost] = [after.iter().find(must_go), before.difference(&after).find(must_stay)]
-        .map(|item| item.map(|it| (&it.0, &it.1, &it.2)));
-    ensure(left.is_none() && lost.is_none(), Invariant::RepairsAreExact, || {
-        format!("removing {entity:?} by {op:?} leaves {left:?} and loses {lost:?}; refusal: {refusal:?}")
-    });
+    let [left, lost] = [
+        after.iter().find(must_go),
+        before.difference(&after).find(must_stay),
+    ]
+    .map(|item| item.map(|it| (&it.0, &it.1, &it.2)));
+    ensure(
+        left.is_none() && lost.is_none(),
+        Invariant::RepairsAreExact,
+        || {
+            format!(
+                "removing {entity:?} by {op:?} leaves {left:?} and loses {lost:?}; refusal: {refusal:?}"
+            )
+        },
+    );
     Ok(())
 }

@@ -22,9 +22,11 @@ pub async fn check(nodes: &[&SimNode], groups: u32) {
     for group in 0..groups {
         let shards = converge(group, nodes).await;
         let digests: Vec<_> = shards.iter().map(Shard::digest).collect();
-        ensure(digests.windows(2).all(|pair| pair[0] == pair[1]), Invariant::ReplicasAgree, || {
-            format!("group {group} at one position has the digests {digests:?}")
-        });
+        ensure(
+            digests.windows(2).all(|pair| pair[0] == pair[1]),
+            Invariant::ReplicasAgree,
+            || format!("group {group} at one position has the digests {digests:?}"),
+        );
     }
 }
 
@@ -32,13 +34,19 @@ async fn converge(group: u32, nodes: &[&SimNode]) -> Vec<Shard> {
     let mut waited = Duration::ZERO;
     loop {
         let holders = holders(group, nodes);
-        let shards: Vec<Shard> = holders.iter().map(|node| Shard::new(group, node.disk.state())).collect();
+        let shards: Vec<Shard> = holders
+            .iter()
+            .map(|node| Shard::new(group, node.disk.state()))
+            .collect();
         let positions: Vec<_> = shards.iter().map(Shard::applied).collect();
         if positions.windows(2).all(|pair| pair[0] == pair[1]) {
             return shards;
         }
         if waited > WITHIN {
-            violated(Invariant::ReplicasAgree, format!("replicas of group {group} stay apart: {positions:?}"));
+            violated(
+                Invariant::ReplicasAgree,
+                format!("replicas of group {group} stay apart: {positions:?}"),
+            );
         }
         SimRuntime::sleep(LOOK_EVERY).await;
         waited += LOOK_EVERY;
@@ -49,7 +57,13 @@ async fn converge(group: u32, nodes: &[&SimNode]) -> Vec<Shard> {
 pub fn holders<'a>(group: u32, nodes: &[&'a SimNode]) -> Vec<&'a SimNode> {
     // The metadata group comes first, so any node's record will do.
     let metadata = nodes.first().map(|node| Shard::new(0, node.disk.state()));
-    let record = metadata.and_then(|shard| shard.replicas().ok()).unwrap_or_default();
+    let record = metadata
+        .and_then(|shard| shard.replicas().ok())
+        .unwrap_or_default();
     let known = replicas_of(&record, group);
-    nodes.iter().copied().filter(|node| known.is_none_or(|known| known.nodes.contains(&node.id()))).collect()
+    nodes
+        .iter()
+        .copied()
+        .filter(|node| known.is_none_or(|known| known.nodes.contains(&node.id())))
+        .collect()
 }

@@ -36,7 +36,10 @@ impl Committed {
         loop {
             SimRuntime::sleep(SAMPLE_EVERY.max(trace::now() / 100)).await;
             let applied = furthest(&disks, shards);
-            lock(&self.0).push(Sample { at_ns: SimRuntime::wall_clock().as_nanos(), applied });
+            lock(&self.0).push(Sample {
+                at_ns: SimRuntime::wall_clock().as_nanos(),
+                applied,
+            });
         }
     }
 
@@ -47,16 +50,29 @@ impl Committed {
     pub fn check(&self, archivers: &Archivers, apart_ns: i64) {
         let samples = lock(&self.0);
         for point in archivers.points() {
-            let undecided = point.groups.iter().find(|group| archivers.lacks_verdict(group.group, group.applied));
-            ensure(undecided.is_none(), Invariant::RestorePointsAreWhole, || {
-                format!("a restore point is between a discard and its verdict: {undecided:?}")
-            });
-            let Some(sample) = samples.iter().rfind(|it| it.at_ns < point.taken_ns - apart_ns) else { continue };
+            let undecided = point
+                .groups
+                .iter()
+                .find(|group| archivers.lacks_verdict(group.group, group.applied));
+            ensure(
+                undecided.is_none(),
+                Invariant::RestorePointsAreWhole,
+                || format!("a restore point is between a discard and its verdict: {undecided:?}"),
+            );
+            let Some(sample) = samples
+                .iter()
+                .rfind(|it| it.at_ns < point.taken_ns - apart_ns)
+            else {
+                continue;
+            };
             for (group, applied) in point.groups.iter().zip(&sample.applied) {
                 // Elections and changes of members add entries behind a write barrier, too.
                 let missing = archivers.first_command(group.group, group.applied + 1..=*applied);
                 ensure(missing.is_none(), Invariant::RestorePointsAreWhole, || {
-                    format!("{point:?} lacks entry {missing:?} of group {}, applied by {}", group.group, sample.at_ns)
+                    format!(
+                        "{point:?} lacks entry {missing:?} of group {}, applied by {}",
+                        group.group, sample.at_ns
+                    )
                 });
             }
         }
@@ -69,9 +85,19 @@ fn applied(rows: Arc<dyn StateStore>, group: u32) -> Option<u64> {
 
 /// By group: the last index that any replica has applied, in a cluster with so many first shards.
 pub fn furthest(disks: &[Arc<Disk>], shards: u32) -> Vec<u64> {
-    let shards = disks.iter().map(|disk| slots::table(disk, shards).shards()).max().unwrap_or(shards);
+    let shards = disks
+        .iter()
+        .map(|disk| slots::table(disk, shards).shards())
+        .max()
+        .unwrap_or(shards);
     (0..=shards)
-        .map(|group| disks.iter().filter_map(|disk| applied(disk.state(), group)).max().unwrap_or_default())
+        .map(|group| {
+            disks
+                .iter()
+                .filter_map(|disk| applied(disk.state(), group))
+                .max()
+                .unwrap_or_default()
+        })
         .collect()
 }
 
@@ -83,7 +109,9 @@ pub fn check_backup(rows: &Arc<dyn StateStore>, furthest: &[u64]) {
     for (group, least) in (0..).zip(furthest) {
         let held = applied(Arc::clone(rows), group).unwrap_or_default();
         ensure(held >= *least, Invariant::RestorePointsAreWhole, || {
-            format!("a backup has group {group} at entry {held}, and a replica was at {least} before")
+            format!(
+                "a backup has group {group} at entry {held}, and a replica was at {least} before"
+            )
         });
     }
 }
@@ -95,10 +123,20 @@ pub fn check_backup(rows: &Arc<dyn StateStore>, furthest: &[u64]) {
 /// If it ends elsewhere.
 pub fn check_part(end: &End, points: &[BackupPoint]) {
     let is_its_end = |point: &BackupPoint| {
-        let positions = point.groups.iter().map(|group| (group.group, group.applied));
+        let positions = point
+            .groups
+            .iter()
+            .map(|group| (group.group, group.applied));
         positions.eq(end.groups.iter().map(|group| (group.group, group.upto)))
     };
-    ensure(!end.is_complete || points.iter().any(is_its_end), Invariant::RestorePointsAreWhole, || {
-        format!("log part {} completes a restore point that nobody took: {:?}", end.number, end.groups)
-    });
+    ensure(
+        !end.is_complete || points.iter().any(is_its_end),
+        Invariant::RestorePointsAreWhole,
+        || {
+            format!(
+                "log part {} completes a restore point that nobody took: {:?}",
+                end.number, end.groups
+            )
+        },
+    );
 }

@@ -3,7 +3,9 @@
 use bytes::Bytes;
 use mainstay_api::RawHistory;
 use mainstay_api::temporal::common::v1::WorkflowExecution;
-use mainstay_api::temporal::enums::v1::{WorkflowExecutionStatus as Status, WorkflowTaskFailedCause};
+use mainstay_api::temporal::enums::v1::{
+    WorkflowExecutionStatus as Status, WorkflowTaskFailedCause,
+};
 use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_api::temporal::history::v1::history_event::Attributes as Event;
 
@@ -41,16 +43,26 @@ impl Run {
     /// Reads a history.
     #[must_use]
     pub fn of(execution: WorkflowExecution, raw: Vec<Bytes>) -> Self {
-        let events = decode(Some(&RawHistory { events: raw.clone() }));
-        let reset = events.iter().rev().find_map(|event| match event.attributes.as_ref()? {
-            Event::WorkflowTaskFailedEventAttributes(it)
-                if it.cause() == WorkflowTaskFailedCause::ResetWorkflow && it.new_run_id == execution.run_id =>
-            {
-                let reason = it.failure.as_ref().map(|failure| failure.message.clone()).unwrap_or_default();
-                Some((it.base_run_id.clone(), reason))
-            }
-            _ => None,
-        });
+        let events = decode(Some(&RawHistory {
+            events: raw.clone(),
+        }));
+        let reset = events
+            .iter()
+            .rev()
+            .find_map(|event| match event.attributes.as_ref()? {
+                Event::WorkflowTaskFailedEventAttributes(it)
+                    if it.cause() == WorkflowTaskFailedCause::ResetWorkflow
+                        && it.new_run_id == execution.run_id =>
+                {
+                    let reason = it
+                        .failure
+                        .as_ref()
+                        .map(|failure| failure.message.clone())
+                        .unwrap_or_default();
+                    Some((it.base_run_id.clone(), reason))
+                }
+                _ => None,
+            });
         let starter = match events.first().and_then(|event| event.attributes.as_ref()) {
             Some(Event::WorkflowExecutionStartedEventAttributes(it))
                 if it.continued_execution_run_id.is_empty() && reset.is_none() =>
@@ -60,28 +72,52 @@ impl Run {
             _ => None,
         };
         let fate = fate(&events);
-        Self { execution, raw, events, starter, reset, fate }
+        Self {
+            execution,
+            raw,
+            events,
+            starter,
+            reset,
+            fate,
+        }
     }
 }
 
 fn fate(events: &[HistoryEvent]) -> Fate {
     let next = |run_id: &String| Some(run_id.clone()).filter(|run_id| !run_id.is_empty());
-    let (status, reason, successor) = match events.last().and_then(|event| event.attributes.as_ref()) {
-        Some(Event::WorkflowExecutionCompletedEventAttributes(it)) => {
-            (Status::Completed, String::new(), next(&it.new_execution_run_id))
-        }
-        Some(Event::WorkflowExecutionFailedEventAttributes(it)) => {
-            (Status::Failed, String::new(), next(&it.new_execution_run_id))
-        }
-        Some(Event::WorkflowExecutionTimedOutEventAttributes(it)) => {
-            (Status::TimedOut, String::new(), next(&it.new_execution_run_id))
-        }
-        Some(Event::WorkflowExecutionCanceledEventAttributes(_)) => (Status::Canceled, String::new(), None),
-        Some(Event::WorkflowExecutionTerminatedEventAttributes(it)) => (Status::Terminated, it.reason.clone(), None),
-        Some(Event::WorkflowExecutionContinuedAsNewEventAttributes(it)) => {
-            (Status::ContinuedAsNew, String::new(), next(&it.new_execution_run_id))
-        }
-        _ => (Status::Running, String::new(), None),
-    };
-    Fate { status, reason, successor }
+    let (status, reason, successor) =
+        match events.last().and_then(|event| event.attributes.as_ref()) {
+            Some(Event::WorkflowExecutionCompletedEventAttributes(it)) => (
+                Status::Completed,
+                String::new(),
+                next(&it.new_execution_run_id),
+            ),
+            Some(Event::WorkflowExecutionFailedEventAttributes(it)) => (
+                Status::Failed,
+                String::new(),
+                next(&it.new_execution_run_id),
+            ),
+            Some(Event::WorkflowExecutionTimedOutEventAttributes(it)) => (
+                Status::TimedOut,
+                String::new(),
+                next(&it.new_execution_run_id),
+            ),
+            Some(Event::WorkflowExecutionCanceledEventAttributes(_)) => {
+                (Status::Canceled, String::new(), None)
+            }
+            Some(Event::WorkflowExecutionTerminatedEventAttributes(it)) => {
+                (Status::Terminated, it.reason.clone(), None)
+            }
+            Some(Event::WorkflowExecutionContinuedAsNewEventAttributes(it)) => (
+                Status::ContinuedAsNew,
+                String::new(),
+                next(&it.new_execution_run_id),
+            ),
+            _ => (Status::Running, String::new(), None),
+        };
+    Fate {
+        status,
+        reason,
+        successor,
+    }
 }

@@ -35,7 +35,9 @@ pub fn check_recovered(ledger: &Ledger, runs: &[Run], apart: Duration, left: &Re
         let there = times_in(&id, &left.workflows);
         let Some(known) = left.schedules.get(&id) else {
             once_each(&id, &times);
-            must(times.keys().eq(&there), || format!("{id} is lost, left {there:?}, and acted at {times:?}"));
+            must(times.keys().eq(&there), || {
+                format!("{id} is lost, left {there:?}, and acted at {times:?}")
+            });
             continue;
         };
         for time in times_in(&id, &left.ended) {
@@ -45,9 +47,15 @@ pub fn check_recovered(ledger: &Ledger, runs: &[Run], apart: Duration, left: &Re
         let forgotten = there.difference(&times_in(&id, known)).count() as u64;
         if made.paused && forgotten > 0 {
             once_each(&id, &times);
-            must((made.count..=made.count + forgotten).contains(&(times.len() as u64)), || {
-                format!("{id} is to act {} times, has forgotten {forgotten}, and acted at {times:?}", made.count)
-            });
+            must(
+                (made.count..=made.count + forgotten).contains(&(times.len() as u64)),
+                || {
+                    format!(
+                        "{id} is to act {} times, has forgotten {forgotten}, and acted at {times:?}",
+                        made.count
+                    )
+                },
+            );
         } else {
             one(&id, made, &times);
         }
@@ -68,27 +76,45 @@ fn times_of<'a>(id: &str, runs: &'a [Run], apart: Duration) -> BTreeMap<&'a str,
 
 fn times_in<'a>(id: &str, workflow_ids: &'a BTreeSet<String>) -> BTreeSet<&'a str> {
     let prefix = scheduled_prefix(id);
-    workflow_ids.iter().filter_map(|workflow_id| workflow_id.strip_prefix(&prefix)).collect()
+    workflow_ids
+        .iter()
+        .filter_map(|workflow_id| workflow_id.strip_prefix(&prefix))
+        .collect()
 }
 
 fn once_each(id: &str, times: &BTreeMap<&str, usize>) {
-    must(times.values().all(|count| *count == 1), || format!("{id} acted twice at one time: {times:?}"));
+    must(times.values().all(|count| *count == 1), || {
+        format!("{id} acted twice at one time: {times:?}")
+    });
 }
 
 fn one(id: &str, made: MadeSchedule, times: &BTreeMap<&str, usize>) {
     once_each(id, times);
     let count = times.len() as u64;
-    must(count == made.count || (count == 0 && !made.acknowledged), || {
-        format!("{id} is to act {} times and acted {count} times: {times:?}", made.count)
+    must(
+        count == made.count || (count == 0 && !made.acknowledged),
+        || {
+            format!(
+                "{id} is to act {} times and acted {count} times: {times:?}",
+                made.count
+            )
+        },
+    );
+    let seconds: Vec<i64> = times
+        .keys()
+        .filter_map(|time| second_of_day(time))
+        .collect();
+    must(seconds.len() == times.len(), || {
+        format!("{id} acted at times that are none: {times:?}")
     });
-    let seconds: Vec<i64> = times.keys().filter_map(|time| second_of_day(time)).collect();
-    must(seconds.len() == times.len(), || format!("{id} acted at times that are none: {times:?}"));
     let interval = made.interval as i64;
     let due = |pair: &[i64]| {
         let apart = (pair[1] - pair[0]).rem_euclid(DAY);
         apart == interval || (made.paused && apart % interval == 0)
     };
-    must(seconds.windows(2).all(due), || format!("{id} acts each {interval} s, and acted at {times:?}"));
+    must(seconds.windows(2).all(due), || {
+        format!("{id} acts each {interval} s, and acted at {times:?}")
+    });
 }
 
 fn must(holds: bool, detail: impl FnOnce() -> String) {
@@ -97,13 +123,22 @@ fn must(holds: bool, detail: impl FnOnce() -> String) {
 
 /// An action's run begins no earlier than its time, by the servers' own clocks.
 fn not_early(run: &Run, time: &str, apart: Duration) {
-    let began = run.events.first().and_then(|event: &HistoryEvent| event.event_time.as_ref());
-    let (Some(began), Some(due)) = (began, second_of_day(time)) else { return };
+    let began = run
+        .events
+        .first()
+        .and_then(|event: &HistoryEvent| event.event_time.as_ref());
+    let (Some(began), Some(due)) = (began, second_of_day(time)) else {
+        return;
+    };
     let day = i128::from(DAY) * 1_000_000_000;
     let began = i128::from(began.seconds) * 1_000_000_000 + i128::from(began.nanos);
     let late = (began - i128::from(due) * 1_000_000_000 + apart.as_nanos() as i128).rem_euclid(day);
     must(late < day / 2, || {
-        format!("{:?} began {} ns early, differences of clocks included", run.execution, day - late)
+        format!(
+            "{:?} began {} ns early, differences of clocks included",
+            run.execution,
+            day - late
+        )
     });
 }
 
@@ -121,20 +156,33 @@ mod tests {
     use super::*;
 
     fn made(count: u64) -> MadeSchedule {
-        MadeSchedule { interval: 2, count, acknowledged: true, paused: false }
+        MadeSchedule {
+            interval: 2,
+            count,
+            acknowledged: true,
+            paused: false,
+        }
     }
 
     #[test]
     fn each_time_has_one_action() {
-        let times = |times: &[(&'static str, usize)]| times.iter().copied().collect::<BTreeMap<_, _>>();
-        one("s", made(2), &times(&[("2026-11-26T23:59:58Z", 1), ("2026-11-27T00:00:00Z", 1)]));
+        let times =
+            |times: &[(&'static str, usize)]| times.iter().copied().collect::<BTreeMap<_, _>>();
+        one(
+            "s",
+            made(2),
+            &times(&[("2026-11-26T23:59:58Z", 1), ("2026-11-27T00:00:00Z", 1)]),
+        );
         let bad = [
             times(&[("2026-11-26T23:59:58Z", 1), ("2026-11-27T00:00:02Z", 1)]),
             times(&[("2026-11-26T23:59:58Z", 2), ("2026-11-27T00:00:00Z", 1)]),
             times(&[("2026-11-26T23:59:58Z", 1)]),
         ];
         for times in bad {
-            assert!(std::panic::catch_unwind(|| one("s", made(2), &times)).is_err(), "{times:?}");
+            assert!(
+                std::panic::catch_unwind(|| one("s", made(2), &times)).is_err(),
+                "{times:?}"
+            );
         }
     }
 }

@@ -28,8 +28,11 @@ pub fn earliest(ns: i64) -> Duration {
             let first = readings.iter().position(|(_, shown)| *shown >= ns)?;
             let (at, shown) = readings[first];
             Some(
-                at.saturating_sub(longest(shown - ns))
-                    .max(first.checked_sub(1).map_or(Duration::ZERO, |before| readings[before].0)),
+                at.saturating_sub(longest(shown - ns)).max(
+                    first
+                        .checked_sub(1)
+                        .map_or(Duration::ZERO, |before| readings[before].0),
+                ),
             )
         };
         all.values().filter_map(of_node).min().unwrap_or_default()
@@ -43,7 +46,10 @@ pub fn latest(ns: i64) -> Duration {
         let of_node = |readings: &Vec<(Duration, i64)>| {
             let last = readings.iter().rposition(|(_, shown)| *shown < ns)?;
             let (at, shown) = readings[last];
-            Some((at + longest(ns - shown)).min(readings.get(last + 1).map_or(Duration::MAX, |next| next.0)))
+            Some(
+                (at + longest(ns - shown))
+                    .min(readings.get(last + 1).map_or(Duration::MAX, |next| next.0)),
+            )
         };
         all.values().filter_map(of_node).max().unwrap_or_default()
     })

@@ -23,7 +23,12 @@ use crate::violation::{Invariant, ensure};
 mod activity_rows;
 #[path = "../../../../crates/engine/tests/support/nexus_rows.rs"]
 mod nexus_rows;
-#[allow(dead_code, missing_docs, clippy::unwrap_used, clippy::collapsible_match)]
+#[allow(
+    dead_code,
+    missing_docs,
+    clippy::unwrap_used,
+    clippy::collapsible_match
+)]
 #[path = "../../../../crates/engine/tests/support/rebuild.rs"]
 mod rebuild;
 #[allow(dead_code, missing_docs, clippy::unwrap_used)]
@@ -46,11 +51,24 @@ pub fn check(disk: &Disk, group: u32) -> usize {
     let shard = Shard::new(group, disk.state());
     let (store, problems) = load(&shard);
     // A false alarm of `mainstay data check` makes an operator drop a sound workflow.
-    let alarms = shard.audit(&mut |_| {}).problems.into_iter().map(|(_, text)| format!("data check: {text}"));
-    let problems: Vec<String> = problems.into_iter().chain(rebuild::check_all(&store)).chain(alarms).collect();
-    ensure(problems.is_empty(), Invariant::StateFollowsHistory, || format!("group {group}: {}", problems.join("; ")));
+    let alarms = shard
+        .audit(&mut |_| {})
+        .problems
+        .into_iter()
+        .map(|(_, text)| format!("data check: {text}"));
+    let problems: Vec<String> = problems
+        .into_iter()
+        .chain(rebuild::check_all(&store))
+        .chain(alarms)
+        .collect();
+    ensure(problems.is_empty(), Invariant::StateFollowsHistory, || {
+        format!("group {group}: {}", problems.join("; "))
+    });
     let counted = id_of_namespace(disk, NAMESPACE);
-    let entities = store.rows.keys().filter(|entity| Some(&entity.namespace_id) == counted.as_ref());
+    let entities = store
+        .rows
+        .keys()
+        .filter(|entity| Some(&entity.namespace_id) == counted.as_ref());
     entities.map(|entity| store.runs(entity).len()).sum()
 }
 
@@ -91,25 +109,43 @@ pub fn check_restore_point(state: &Arc<dyn StateStore>, table: &Placement) {
         all.namespaces.extend(store.namespaces);
     }
     let problems = rebuild::check_all(&all).into_iter();
-    let problems: Vec<String> = problems.filter(|problem| ELSEWHERE.iter().any(|end| problem.ends_with(end))).collect();
-    ensure(problems.is_empty(), Invariant::ChildrenFollowParents, || format!("in a backup: {}", problems.join("; ")));
+    let problems: Vec<String> = problems
+        .filter(|problem| ELSEWHERE.iter().any(|end| problem.ends_with(end)))
+        .collect();
+    ensure(
+        problems.is_empty(),
+        Invariant::ChildrenFollowParents,
+        || format!("in a backup: {}", problems.join("; ")),
+    );
 }
 
 /// One shard at any entry. None in the middle of a split.
 pub(super) fn check_shard(group: u32, shard: &Shard, when: &str) -> Option<MemStore> {
-    shard.serving().ok().filter(|serving| !serving.is_splitting())?;
+    shard
+        .serving()
+        .ok()
+        .filter(|serving| !serving.is_splitting())?;
     let (store, mut problems) = load(shard);
-    problems.extend(rebuild::check_all(&store).into_iter().filter(|it| !ELSEWHERE.iter().any(|end| it.ends_with(end))));
+    problems.extend(
+        rebuild::check_all(&store)
+            .into_iter()
+            .filter(|it| !ELSEWHERE.iter().any(|end| it.ends_with(end))),
+    );
     ensure(problems.is_empty(), Invariant::StateFollowsHistory, || {
         format!("group {group} {when}: {}", problems.join("; "))
     });
     let repaired = super::repairs::check(group, shard);
-    ensure(repaired.is_ok(), Invariant::RepairsAreExact, || format!("group {group} {when}: {repaired:?}"));
+    ensure(repaired.is_ok(), Invariant::RepairsAreExact, || {
+        format!("group {group} {when}: {repaired:?}")
+    });
     Some(store)
 }
 
 /// Answers the shards that could be checked.
-fn check_shards(state: &Arc<dyn StateStore>, table: &Placement) -> BTreeMap<u32, (Shard, MemStore)> {
+fn check_shards(
+    state: &Arc<dyn StateStore>,
+    table: &Placement,
+) -> BTreeMap<u32, (Shard, MemStore)> {
     let mut stores = BTreeMap::new();
     for group in 1..=table.shards() {
         let shard = Shard::new(group, Arc::clone(state));
@@ -119,19 +155,35 @@ fn check_shards(state: &Arc<dyn StateStore>, table: &Placement) -> BTreeMap<u32,
             stores.insert(group, (shard, store));
         }
     }
-    for message in stores.values().flat_map(|(_, store)| store.messages.values()) {
-        let entity = EntityKey { namespace_id: message.namespace_id.clone(), workflow_id: message.workflow_id.clone() };
+    for message in stores
+        .values()
+        .flat_map(|(_, store)| store.messages.values())
+    {
+        let entity = EntityKey {
+            namespace_id: message.namespace_id.clone(),
+            workflow_id: message.workflow_id.clone(),
+        };
         let group = table.group_of(Slot::of(&entity.namespace_id, &entity.workflow_id).get());
-        let Some((shard, store)) = stores.get(&group) else { continue };
+        let Some((shard, store)) = stores.get(&group) else {
+            continue;
+        };
         let id = message_id(message);
         let remembers = |rows: &dyn Store| {
-            rows.low_water_mark(id.source_slot).is_ok_and(|floor| floor > id.sequence)
+            rows.low_water_mark(id.source_slot)
+                .is_ok_and(|floor| floor > id.sequence)
                 || rows.outcome(id).is_ok_and(|outcome| outcome.is_some())
         };
-        let began = matches!(message.body, Some(Body::StartChild(_))) && has_child_of(store, &entity, message);
-        ensure(!began || shard.read(remembers), Invariant::ChildrenFollowParents, || {
-            format!("group {group} has begun the child of {message:?}, and does not remember it")
-        });
+        let began = matches!(message.body, Some(Body::StartChild(_)))
+            && has_child_of(store, &entity, message);
+        ensure(
+            !began || shard.read(remembers),
+            Invariant::ChildrenFollowParents,
+            || {
+                format!(
+                    "group {group} has begun the child of {message:?}, and does not remember it"
+                )
+            },
+        );
     }
     stores
 }
@@ -147,7 +199,8 @@ fn has_child_of(store: &MemStore, entity: &EntityKey, message: &EntityMessage) -
     store.runs(entity).into_iter().any(|run| {
         let details: Option<RunDetails> = store.record(entity, Table::RunDetails, Some(run), &[]);
         details.is_some_and(|it| {
-            it.parent_run_id == message.source_run_id && it.parent_initiated_event_id == message.initiated_event_id
+            it.parent_run_id == message.source_run_id
+                && it.parent_initiated_event_id == message.initiated_event_id
         })
     })
 }
@@ -161,15 +214,30 @@ fn load(shard: &Shard) -> (MemStore, Vec<String>) {
     problems.extend(read.err().map(|error| error.to_string()));
     let read = shard.tasks(&mut |row| store.tasks.insert(task_key(&row), row).is_none());
     problems.extend(read.err().map(|error| error.to_string()));
-    let read = shard.timers_from(i64::MIN, &mut |row| store.timers.insert(timer_key(&row), row).is_none());
+    let read = shard.timers_from(i64::MIN, &mut |row| {
+        store.timers.insert(timer_key(&row), row).is_none()
+    });
     problems.extend(read.err().map(|error| error.to_string()));
-    let read = shard.messages(&mut |message| store.messages.insert(message_id(&message), message).is_none());
+    let read = shard.messages(&mut |message| {
+        store
+            .messages
+            .insert(message_id(&message), message)
+            .is_none()
+    });
     problems.extend(read.err().map(|error| error.to_string()));
-    let read = shard.namespaces(&mut |namespace| store.namespaces.insert(namespace.id.clone(), namespace).is_none());
+    let read = shard.namespaces(&mut |namespace| {
+        store
+            .namespaces
+            .insert(namespace.id.clone(), namespace)
+            .is_none()
+    });
     problems.extend(read.err().map(|error| error.to_string()));
     for namespace in store.namespaces.keys().cloned().collect::<Vec<_>>() {
         let read = shard.list(&namespace, ListSpace::Schedules, None, &mut |row| {
-            store.visibility.insert((row.namespace_id.clone(), row.run_id.clone()), row).is_none()
+            store
+                .visibility
+                .insert((row.namespace_id.clone(), row.run_id.clone()), row)
+                .is_none()
         });
         problems.extend(read.err().map(|error| error.to_string()));
     }

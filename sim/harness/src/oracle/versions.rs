@@ -23,22 +23,33 @@ pub fn check(runs: &[Run]) {
         for event in &run.events {
             let next = match event.attributes.as_ref() {
                 // A child that is not pinned goes where its own id belongs, wherever its parent is.
-                Some(Event::WorkflowExecutionStartedEventAttributes(it)) => {
-                    it.inherited_pinned_version.as_ref().map(|version| (place(&version.build_id), true))
-                }
+                Some(Event::WorkflowExecutionStartedEventAttributes(it)) => it
+                    .inherited_pinned_version
+                    .as_ref()
+                    .map(|version| (place(&version.build_id), true)),
                 Some(Event::WorkflowTaskCompletedEventAttributes(it)) => {
                     let version = it.deployment_version.as_ref();
                     let is_pinned = it.versioning_behavior() == VersioningBehavior::Pinned;
-                    Some((place(version.map_or("", |version| &version.build_id)), is_pinned))
+                    Some((
+                        place(version.map_or("", |version| &version.build_id)),
+                        is_pinned,
+                    ))
                 }
                 _ => continue,
             };
             if let (Some((before, is_pinned)), Some((now, _))) = (last, next) {
-                let holds = if is_pinned { now == before } else { follows || now >= before };
+                let holds = if is_pinned {
+                    now == before
+                } else {
+                    follows || now >= before
+                };
                 ensure(holds, Invariant::VersionsHold, || {
                     let how = if is_pinned { "pinned to" } else { "on" };
                     let (before, now) = (BUILDS[before], BUILDS[now]);
-                    format!("{:?} was {how} build {before}, and event {} is of {now}", run.execution, event.event_id)
+                    format!(
+                        "{:?} was {how} build {before}, and event {} is of {now}",
+                        run.execution, event.event_id
+                    )
                 });
             }
             last = next;
@@ -48,7 +59,11 @@ pub fn check(runs: &[Run]) {
 
 /// A run may begin on the version of the one from which it comes, and then goes where its own id belongs.
 fn inherits_version(run: &Run) -> bool {
-    match run.events.first().and_then(|event| event.attributes.as_ref()) {
+    match run
+        .events
+        .first()
+        .and_then(|event| event.attributes.as_ref())
+    {
         Some(Event::WorkflowExecutionStartedEventAttributes(it)) => {
             it.inherited_auto_upgrade_info.is_some() || it.inherited_pinned_version.is_some()
         }
@@ -62,27 +77,43 @@ fn inherits_version(run: &Run) -> bool {
 /// If it got another.
 pub fn check_ramps(runs: &[Run], ledger: &Ledger) {
     let (apart, promotions) = (clocks_apart(ledger), ledger.promises().promotions.clone());
-    for (run, promotion) in runs.iter().flat_map(|run| promotions.iter().map(move |promotion| (run, promotion))) {
+    for (run, promotion) in runs
+        .iter()
+        .flat_map(|run| promotions.iter().map(move |promotion| (run, promotion)))
+    {
         let place = place_in_ramp(&run.execution.workflow_id);
         if inherits_version(run) || place <= promotion.percentage as f64 {
             continue;
         }
         let is_early = |event: &HistoryEvent| match event.attributes.as_ref() {
             Some(Event::WorkflowTaskCompletedEventAttributes(it)) => {
-                it.deployment_version.as_ref().is_some_and(|version| version.build_id == promotion.build)
-                    && event.event_time.is_some_and(|at| time(at) + apart < promotion.at)
+                it.deployment_version
+                    .as_ref()
+                    .is_some_and(|version| version.build_id == promotion.build)
+                    && event
+                        .event_time
+                        .is_some_and(|at| time(at) + apart < promotion.at)
             }
             _ => false,
         };
-        ensure(!run.events.iter().any(is_early), Invariant::VersionsHold, || {
-            format!("{:?} is at {place} % of a ramp, and ran on the version before {promotion:?}", run.execution)
-        });
+        ensure(
+            !run.events.iter().any(is_early),
+            Invariant::VersionsHold,
+            || {
+                format!(
+                    "{:?} is at {place} % of a ramp, and ran on the version before {promotion:?}",
+                    run.execution
+                )
+            },
+        );
     }
 }
 
 /// Runs and deployments are of groups whose leaders have clocks of their own.
 fn clocks_apart(ledger: &Ledger) -> Duration {
-    Duration::from_nanos(2 * i64::try_from(ledger.promises().tolerance.as_nanos()).unwrap_or(i64::MAX / 2))
+    Duration::from_nanos(
+        2 * i64::try_from(ledger.promises().tolerance.as_nanos()).unwrap_or(i64::MAX / 2),
+    )
 }
 
 /// Holds what was said of drained versions against the histories: no run was pinned to one all the time.
@@ -90,13 +121,29 @@ fn clocks_apart(ledger: &Ledger) -> Duration {
 /// # Panics
 /// If one was.
 pub fn check_drained(runs: &[Run], ledger: &Ledger) {
-    let (apart, drained) = (clocks_apart(ledger), ledger.promises().ended.drained.clone());
-    for (run, version) in runs.iter().flat_map(|run| drained.iter().map(move |version| (run, version))) {
-        let Some(pinned) = pinned_to(run, version.build) else { continue };
-        let closed = run.events.last().and_then(|event| event.event_time).map(time);
-        let all_the_time = pinned + apart < version.since && closed.is_none_or(|at| at > version.at + apart);
+    let (apart, drained) = (
+        clocks_apart(ledger),
+        ledger.promises().ended.drained.clone(),
+    );
+    for (run, version) in runs
+        .iter()
+        .flat_map(|run| drained.iter().map(move |version| (run, version)))
+    {
+        let Some(pinned) = pinned_to(run, version.build) else {
+            continue;
+        };
+        let closed = run
+            .events
+            .last()
+            .and_then(|event| event.event_time)
+            .map(time);
+        let all_the_time =
+            pinned + apart < version.since && closed.is_none_or(|at| at > version.at + apart);
         ensure(!all_the_time, Invariant::VersionsEnd, || {
-            format!("{:?} was pinned to build {} while that was said to be drained", run.execution, version.build)
+            format!(
+                "{:?} was pinned to build {} while that was said to be drained",
+                run.execution, version.build
+            )
         });
     }
 }
@@ -107,11 +154,17 @@ fn pinned_to(run: &Run, build: &str) -> Option<Timestamp> {
         Some(Event::WorkflowTaskFailedEventAttributes(it)) => it.new_run_id == run.execution.run_id,
         _ => false,
     };
-    let begun = run.events.iter().rfind(is_reset).and_then(|event| event.event_time).map(time);
+    let begun = run
+        .events
+        .iter()
+        .rfind(is_reset)
+        .and_then(|event| event.event_time)
+        .map(time);
     let pins = |event: &&HistoryEvent| match event.attributes.as_ref() {
         Some(Event::WorkflowTaskCompletedEventAttributes(it)) => {
             let version = it.deployment_version.as_ref();
-            it.versioning_behavior() == VersioningBehavior::Pinned && version.is_some_and(|own| own.build_id == build)
+            it.versioning_behavior() == VersioningBehavior::Pinned
+                && version.is_some_and(|own| own.build_id == build)
         }
         _ => false,
     };
@@ -124,5 +177,8 @@ fn time(given: prost_types::Timestamp) -> Timestamp {
 }
 
 fn place(build: &str) -> usize {
-    BUILDS.iter().position(|known| *known == build).expect("all workers have a build")
+    BUILDS
+        .iter()
+        .position(|known| *known == build)
+        .expect("all workers have a build")
 }

@@ -7,17 +7,33 @@ use mainstay_api::admin::{GetClusterStatusResponse, GroupStatus};
 use mainstay_api::record::ClusterRecord;
 
 /// What is lacking in a cluster whose nodes have these ids, if anything is.
-pub fn check(status: &GetClusterStatusResponse, ids: &BTreeSet<u64>, replicas: u32) -> Result<(), String> {
-    let answering = status.nodes.iter().filter(|node| node.answers).filter_map(|node| node.member.as_ref());
+pub fn check(
+    status: &GetClusterStatusResponse,
+    ids: &BTreeSet<u64>,
+    replicas: u32,
+) -> Result<(), String> {
+    let answering = status
+        .nodes
+        .iter()
+        .filter(|node| node.answers)
+        .filter_map(|node| node.member.as_ref());
     let answering: BTreeSet<u64> = answering.map(|member| member.node_id).collect();
     if answering != *ids || status.nodes.len() != ids.len() {
-        return Err(format!("of {} members {answering:?} answer; the nodes are {ids:?}", status.nodes.len()));
+        return Err(format!(
+            "of {} members {answering:?} answer; the nodes are {ids:?}",
+            status.nodes.len()
+        ));
     }
     for GroupStatus { group, voters, .. } in leaders(status)? {
         let group = *group;
         let usable = status.nodes.iter().filter(|node| {
-            node.member.as_ref().is_some_and(|member| voters.contains(&member.node_id))
-                && node.groups.iter().any(|own| own.group == group && own.voter && own.fenced.is_empty())
+            node.member
+                .as_ref()
+                .is_some_and(|member| voters.contains(&member.node_id))
+                && node
+                    .groups
+                    .iter()
+                    .any(|own| own.group == group && own.voter && own.fenced.is_empty())
         });
         let usable = usable.count();
         if usable < voters.len().max(ids.len().min(replicas as usize)) {
@@ -26,11 +42,17 @@ pub fn check(status: &GetClusterStatusResponse, ids: &BTreeSet<u64>, replicas: u
             ));
         }
         // In a joint configuration the old voters count beside the new ones.
-        if let Some(chosen) = status.replicas.iter().find(|it| it.group == group).map(|it| &it.nodes)
+        if let Some(chosen) = status
+            .replicas
+            .iter()
+            .find(|it| it.group == group)
+            .map(|it| &it.nodes)
             && chosen.iter().all(|id| voters.contains(id))
             && voters.len() > chosen.len()
         {
-            return Err(format!("group {group} has the voters {voters:?}, and is to have only {chosen:?}"));
+            return Err(format!(
+                "group {group} has the voters {voters:?}, and is to have only {chosen:?}"
+            ));
         }
     }
     Ok(())
@@ -40,10 +62,19 @@ pub fn check(status: &GetClusterStatusResponse, ids: &BTreeSet<u64>, replicas: u
 pub fn leaders(status: &GetClusterStatusResponse) -> Result<Vec<&GroupStatus>, String> {
     let leader = |group: u32| {
         let replicas = status.nodes.iter().flat_map(|node| &node.groups);
-        let leader = replicas.filter(|replica| replica.group == group && replica.leads).max_by_key(|it| it.term);
+        let leader = replicas
+            .filter(|replica| replica.group == group && replica.leads)
+            .max_by_key(|it| it.term);
         leader.ok_or_else(|| format!("group {group} has no leader"))
     };
-    (0..=status.shards.iter().map(|shard| shard.group).max().unwrap_or_default()).map(leader).collect()
+    (0..=status
+        .shards
+        .iter()
+        .map(|shard| shard.group)
+        .max()
+        .unwrap_or_default())
+        .map(leader)
+        .collect()
 }
 
 /// The first epoch in which each member, by its id, was seen drained.
@@ -59,9 +90,15 @@ impl Drains {
         let epoch = record.epoch;
         for member in record.members.iter().filter(|member| member.name == name) {
             if member.drained {
-                self.0.entry(member.node_id).and_modify(|since| *since = epoch.min(*since)).or_insert(epoch);
-            } else if let Some(since) = self.0.get(&member.node_id).filter(|since| **since <= epoch) {
-                return Err(format!("{name} was drained in epoch {since} and is not in {epoch}; nobody resumed it"));
+                self.0
+                    .entry(member.node_id)
+                    .and_modify(|since| *since = epoch.min(*since))
+                    .or_insert(epoch);
+            } else if let Some(since) = self.0.get(&member.node_id).filter(|since| **since <= epoch)
+            {
+                return Err(format!(
+                    "{name} was drained in epoch {since} and is not in {epoch}; nobody resumed it"
+                ));
             }
         }
         Ok(())
@@ -78,8 +115,15 @@ mod tests {
     fn a_drain_is_undone_only_by_a_later_record_of_the_same_member() {
         let mut drains = Drains::default();
         let mut holds = |epoch, node_id, drained| {
-            let members = vec![MemberRecord { node_id, name: "a".into(), drained, ..MemberRecord::default() }];
-            drains.observe(&ClusterRecord { epoch, members }, "a").is_ok()
+            let members = vec![MemberRecord {
+                node_id,
+                name: "a".into(),
+                drained,
+                ..MemberRecord::default()
+            }];
+            drains
+                .observe(&ClusterRecord { epoch, members }, "a")
+                .is_ok()
         };
         assert!(holds(5, 1, true));
         assert!(holds(4, 1, false), "a replica that is behind");

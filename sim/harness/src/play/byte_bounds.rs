@@ -52,18 +52,31 @@ pub fn begin() {
     mark::observe_bytes(|name, bytes| {
         MEASURED.with_borrow_mut(|all| {
             let sizes = all.entry(name).or_default();
-            *sizes = Sizes { largest: sizes.largest.max(bytes), sum: sizes.sum + bytes };
+            *sizes = Sizes {
+                largest: sizes.largest.max(bytes),
+                sum: sizes.sum + bytes,
+            };
         });
     });
 }
 
 impl ByteLimits {
     /// As docs/using/resources.md has them.
-    pub const DOCUMENTED: Self = Self { paced: Some(4 << 20), batch: 8 << 20, read: 1 << 20, log: 4 << 20 };
+    pub const DOCUMENTED: Self = Self {
+        paced: Some(4 << 20),
+        batch: 8 << 20,
+        read: 1 << 20,
+        log: 4 << 20,
+    };
 
     fn drawn(shape: &Shape) -> Self {
         let (knobs, usual) = (knob::changed(), Self::DOCUMENTED);
-        let drawn = |name| knobs.get(name)?.split(['[', ',']).find_map(|word| word.parse().ok());
+        let drawn = |name| {
+            knobs
+                .get(name)?
+                .split(['[', ','])
+                .find_map(|word| word.parse().ok())
+        };
         Self {
             paced: drawn("apply: bytes of paced work of an entry")
                 .or(usual.paced)
@@ -83,35 +96,75 @@ impl Measurements {
         let (entry, rows) = (of("entry"), of("rows of an entry"));
         let bounds = [
             // What is written is also read, and a payload is in an event, a record and a message.
-            ("rows of an entry", rows.largest, limits.paced.map(|paced| 2 * paced + 4 * entry.largest + ENTITY_BYTES)),
-            ("rows of a batch", of("rows of a batch").largest, Some(limits.batch + rows.largest)),
-            ("a read of the log", of("log read").largest, Some(limits.read + entry.largest)),
-            ("all reads of the log", of("log read").sum, Some(2 * (of("append").sum + entry.sum))),
-            ("a log at rest", of("log").largest, Some(limits.log + entry.largest + OVERHEAD)),
+            (
+                "rows of an entry",
+                rows.largest,
+                limits
+                    .paced
+                    .map(|paced| 2 * paced + 4 * entry.largest + ENTITY_BYTES),
+            ),
+            (
+                "rows of a batch",
+                of("rows of a batch").largest,
+                Some(limits.batch + rows.largest),
+            ),
+            (
+                "a read of the log",
+                of("log read").largest,
+                Some(limits.read + entry.largest),
+            ),
+            (
+                "all reads of the log",
+                of("log read").sum,
+                Some(2 * (of("append").sum + entry.sum)),
+            ),
+            (
+                "a log at rest",
+                of("log").largest,
+                Some(limits.log + entry.largest + OVERHEAD),
+            ),
         ];
         bounds.into_iter().find_map(|(what, bytes, bound)| {
             let bound = bound? + OVERHEAD;
-            (bytes > bound).then(|| format!("{what}: expected at most {bound} bytes, got {bytes} ({limits:?})"))
+            (bytes > bound).then(|| {
+                format!("{what}: expected at most {bound} bytes, got {bytes} ({limits:?})")
+            })
         })
     }
 }
 
 fn largest_log(world: &World) -> usize {
-    let logs = world.nodes.iter().filter(|node| node.is_up()).map(|node| node.disk.log());
-    let entries = logs.flat_map(|log| (0..world.groups()).flat_map(move |group| log.entries(group, 0..u64::MAX)));
-    entries.map(|entries| entries.iter().map(|(_, entry)| entry.len()).sum()).max().unwrap_or_default()
+    let logs = world
+        .nodes
+        .iter()
+        .filter(|node| node.is_up())
+        .map(|node| node.disk.log());
+    let entries = logs
+        .flat_map(|log| (0..world.groups()).flat_map(move |group| log.entries(group, 0..u64::MAX)));
+    entries
+        .map(|entries| entries.iter().map(|(_, entry)| entry.len()).sum())
+        .max()
+        .unwrap_or_default()
 }
 
 /// Checks a cluster that has recovered and is at rest.
 pub async fn check(shape: &Shape, world: &World) -> Measurements {
-    let mut measured = Measurements(MEASURED.take().into_iter().map(|(name, sizes)| (name.into(), sizes)).collect());
+    let mut measured = Measurements(
+        MEASURED
+            .take()
+            .into_iter()
+            .map(|(name, sizes)| (name.into(), sizes))
+            .collect(),
+    );
     let mut excess = String::new();
     for _ in 0..PURGED_WITHIN_S / 10 {
         // The log stays for the archive for longer than a run lasts.
         if !shape.archives {
             measured.0.entry("log".into()).or_default().largest = largest_log(world);
         }
-        let Some(found) = measured.excess(ByteLimits::drawn(shape)) else { return measured };
+        let Some(found) = measured.excess(ByteLimits::drawn(shape)) else {
+            return measured;
+        };
         excess = found;
         SimRuntime::sleep(Duration::from_secs(10)).await;
     }

@@ -16,7 +16,10 @@ use crate::violation::{Invariant, ensure};
 use crate::world::World;
 
 /// Without these knobs the next comparison is a day away.
-const KNOBS: [&str; 2] = ["digests: time between comparisons", "digests: time between comparisons of an idle group"];
+const KNOBS: [&str; 2] = [
+    "digests: time between comparisons",
+    "digests: time between comparisons of an idle group",
+];
 /// A replica that restarts during a comparison never answers it, and its leader begins no other until that one times out.
 const TIMEOUT: (&str, Duration) = ("digests: time for a comparison", Duration::from_secs(300));
 /// Three comparisons and a rebuild.
@@ -27,7 +30,10 @@ const UNUSED_SPACE: u8 = 200;
 pub async fn check(shape: &Shape, world: &World) {
     // A backup of that replica would have the row.
     let is_copied = shape.archives || shape.backups.is_some();
-    if is_copied || shape.level < features::NEWEST || !KNOBS.iter().all(|name| knob::changed().contains_key(name)) {
+    if is_copied
+        || shape.level < features::NEWEST
+        || !KNOBS.iter().all(|name| knob::changed().contains_key(name))
+    {
         return;
     }
     let nodes: Vec<&SimNode> = world.nodes.iter().filter(|node| node.is_up()).collect();
@@ -36,15 +42,34 @@ pub async fn check(shape: &Shape, world: &World) {
     if holders.len() < 3 {
         return;
     }
-    let (victim, _damage) = (holders[draw(0..holders.len() as u64) as usize], recent::begin("damage"));
-    trace::event(format!("{}: the replica of group {group} diverges", victim.name));
-    let (key, mut batch) = ([&group.to_be_bytes()[..], &[UNUSED_SPACE]].concat(), StateBatch::new());
+    let (victim, _damage) = (
+        holders[draw(0..holders.len() as u64) as usize],
+        recent::begin("damage"),
+    );
+    trace::event(format!(
+        "{}: the replica of group {group} diverges",
+        victim.name
+    ));
+    let (key, mut batch) = (
+        [&group.to_be_bytes()[..], &[UNUSED_SPACE]].concat(),
+        StateBatch::new(),
+    );
     batch.put(key.clone(), "wrong");
-    victim.disk.stored_state().write(batch).expect("the disk is sound");
-    let pending = if knob::changed().contains_key(TIMEOUT.0) { Duration::ZERO } else { TIMEOUT.1 };
+    victim
+        .disk
+        .stored_state()
+        .write(batch)
+        .expect("the disk is sound");
+    let pending = if knob::changed().contains_key(TIMEOUT.0) {
+        Duration::ZERO
+    } else {
+        TIMEOUT.1
+    };
     let until = trace::now() + pending + REBUILT_WITHIN;
     let digest = |node: &SimNode| Shard::new(group, node.disk.state()).digest();
-    let is_wrong = |node: &SimNode| node.disk.state().get(&key) != Ok(None) || digest(node) != digest(holders[0]);
+    let is_wrong = |node: &SimNode| {
+        node.disk.state().get(&key) != Ok(None) || digest(node) != digest(holders[0])
+    };
     while let Some(node) = holders.iter().find(|node| is_wrong(node)) {
         ensure(trace::now() < until, Invariant::ReplicasAgree, || {
             format!("{} still differs in group {group}", node.name)

@@ -18,7 +18,9 @@ use futures_util::future::{Either, OptionFuture, join, join_all, select};
 use mainstay_base::{failpoint, features, knob, sometimes};
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_node::SimNode;
-use mainstay_sim_runtime::{Crash, Outcome, Settings, SimRuntime, draw, fatals, run, script, trace};
+use mainstay_sim_runtime::{
+    Crash, Outcome, Settings, SimRuntime, draw, fatals, run, script, trace,
+};
 
 use crate::client::Client;
 use crate::conventions::BUILDS;
@@ -90,12 +92,21 @@ pub struct Kept {
 impl Report {
     /// Of a run that ends in another cluster, with these runs.
     fn of_successor(shape: &Shape, journal: &Journal, runs: &[Run]) -> Self {
-        Self { runs: runs.len(), faults: shape.faults.len(), tries: journal.all().len(), ..Self::default() }
+        Self {
+            runs: runs.len(),
+            faults: shape.faults.len(),
+            tries: journal.all().len(),
+            ..Self::default()
+        }
     }
 
     /// Of a run that ends here, as a node refuses to go on.
     fn stopped(self) -> Self {
-        Self { stopped: true, coverage: coverage::take(), ..self }
+        Self {
+            stopped: true,
+            coverage: coverage::take(),
+            ..self
+        }
     }
 }
 
@@ -111,21 +122,36 @@ pub fn play_with(shape: &Shape, print: bool, kept: Kept) -> Outcome<Report> {
     // Outside the run, as `descriptors` demands.
     let _ = usage::names();
     let shape = shape.clone();
-    let settings = Settings { messages: kept.messages, ..shape.settings(print) };
+    let settings = Settings {
+        messages: kept.messages,
+        ..shape.settings(print)
+    };
     run(&settings, move || judge(shape, kept))
 }
 
 /// A node may stop itself when its disk fails, or rather than lose an entry, and only then.
 fn needless(shape: &Shape, reason: &str) -> Option<String> {
-    let faults = Vec::from_iter(shape.faults.iter().map(|fault| fault.kind).chain(scripted::faults()));
+    let faults = Vec::from_iter(
+        shape
+            .faults
+            .iter()
+            .map(|fault| fault.kind)
+            .chain(scripted::faults()),
+    );
     let failing = faults.iter().any(|kind| matches!(kind, Kind::DiskError(_)));
     if reason.contains("the store is full") {
         return Some(format!("[{}] {reason}", Invariant::FullDiskRefuses));
     }
-    let is_damaged =
-        shape.beyond || faults.iter().any(|kind| matches!(kind, Kind::FailingDisk(_) | Kind::DamagedBlock));
+    let is_damaged = shape.beyond
+        || faults
+            .iter()
+            .any(|kind| matches!(kind, Kind::FailingDisk(_) | Kind::DamagedBlock));
     let is_removed = faults.contains(&Kind::Remove);
-    if shape.stops_for.iter().any(|expected| reason.contains(expected)) {
+    if shape
+        .stops_for
+        .iter()
+        .any(|expected| reason.contains(expected))
+    {
         return None;
     }
     if reason.contains(failpoint::PANIC) && reason.contains("may have acknowledged") {
@@ -156,10 +182,17 @@ async fn judge(shape: Shape, kept: Kept) -> Report {
             "the knob `{name}` was never read, or lacks that alternative"
         );
     }
-    if let Some(needless) = fatals().iter().find_map(|fatal| needless(&shape, &fatal.reason)) {
+    if let Some(needless) = fatals()
+        .iter()
+        .find_map(|fatal| needless(&shape, &fatal.reason))
+    {
         panic!("{needless}");
     }
-    Report { usage: usage::take(), observations: observations::take(), ..report }
+    Report {
+        usage: usage::take(),
+        observations: observations::take(),
+        ..report
+    }
 }
 
 async fn cluster(shape: &Shape, kept: Kept) -> Report {
@@ -183,38 +216,76 @@ async fn cluster(shape: &Shape, kept: Kept) -> Report {
     oracle::contracts::begin(world.nodes.iter().map(|node| node.handle.id()).collect());
     if let Some(part) = shape.conformance_part {
         conformance::play(&world, &ledger, shape, part).await;
-        return Report { logs: if kept.logs { recorded_log::of(&world) } else { Vec::new() }, ..Report::default() };
+        return Report {
+            logs: if kept.logs {
+                recorded_log::of(&world)
+            } else {
+                Vec::new()
+            },
+            ..Report::default()
+        };
     }
-    let Some(script) = shape.script else { return work_and_verify(shape, &world, ledger, kept).await };
-    let watching = OptionFuture::from((script.extent != Extent::Lockstep).then(|| watching::watch(&world)));
+    let Some(script) = shape.script else {
+        return work_and_verify(shape, &world, ledger, kept).await;
+    };
+    let watching =
+        OptionFuture::from((script.extent != Extent::Lockstep).then(|| watching::watch(&world)));
     let beside = pin!(join(scripted::serve(&world), watching));
-    match select(beside, Box::pin(work_and_verify(shape, &world, ledger, kept))).await {
+    match select(
+        beside,
+        Box::pin(work_and_verify(shape, &world, ledger, kept)),
+    )
+    .await
+    {
         Either::Left(_) => unreachable!("scripts are served for ever"),
         Either::Right((report, _)) => report,
     }
 }
 
 async fn work_and_verify(shape: &Shape, world: &World, ledger: Arc<Ledger>, kept: Kept) -> Report {
-    let (Shape { shards, clients, .. }, journal) = (shape, Arc::new(Journal::default()));
+    let (
+        Shape {
+            shards, clients, ..
+        },
+        journal,
+    ) = (shape, Arc::new(Journal::default()));
     if shape.access {
         access::begin(world).await;
     }
     let addresses = world.addresses();
     if shape.habits.versioned {
         let operator = Client::new(&addresses, 0, "operator");
-        let begun = world.clients.spawn(async move { versions::make_current(&operator, BUILDS[0]).await });
+        let begun = world
+            .clients
+            .spawn(async move { versions::make_current(&operator, BUILDS[0]).await });
         begun.await.expect("the operator lives");
     }
     let mut working = Vec::new();
     for number in 0..*clients {
-        let own: Vec<Operation> = shape.operations.iter().filter(|it| it.client == number).cloned().collect();
+        let own: Vec<Operation> = shape
+            .operations
+            .iter()
+            .filter(|it| it.client == number)
+            .cloned()
+            .collect();
         let performer = Performer::new(&addresses, number, &journal, &ledger);
         working.push(world.clients.spawn(performer.perform(own)));
     }
-    working.extend(shape.tenants.iter().map(|tenant| world.clients.spawn(tenant.clone().work(addresses.clone()))));
+    working.extend(
+        shape
+            .tenants
+            .iter()
+            .map(|tenant| world.clients.spawn(tenant.clone().work(addresses.clone()))),
+    );
     let keeper = Client::new(&addresses, 0, "keeper");
     let copying = shape.backups.map(|span| {
-        world.clients.spawn(backup::keep_making(keeper, Arc::clone(&ledger), world.disks(), *shards, span))
+        world.clients.spawn(backup::keep_making(
+            keeper,
+            Arc::clone(&ledger),
+            world.disks(),
+            *shards,
+            span,
+        ))
     });
     let operator = || Client::new(&addresses, 0, "operator");
     let observed = archive::Observed::default();
@@ -226,15 +297,27 @@ async fn work_and_verify(shape: &Shape, world: &World, ledger: Arc<Ledger>, kept
     let mut old_level = (shape.level < features::NEWEST).then(|| recent::begin("old-level"));
     let upgraded = shape.upgrades.then(|| {
         let old_level = old_level.take();
-        world.clients.spawn(upgrade::finalize(operator()).map(move |()| drop(old_level)))
+        world
+            .clients
+            .spawn(upgrade::finalize(operator()).map(move |()| drop(old_level)))
     });
     let promoted = shape.habits.versioned.then(|| {
         let promoting = versions::promote(operator(), world.workers.id(), Arc::clone(&ledger));
-        [world.clients.spawn(promoting), world.clients.spawn(retirement::come_and_go(operator()))]
+        [
+            world.clients.spawn(promoting),
+            world.clients.spawn(retirement::come_and_go(operator())),
+        ]
     });
     let until = shape.healed_at() + PROBED_AFTER;
-    let partners = shape.tenants.iter().filter(|tenant| tenant.has_partner()).map(|tenant| partner::run(tenant.at));
-    let breaking = join(join_all(shape.faults.iter().map(|fault| fault.strike(world))), join_all(partners));
+    let partners = shape
+        .tenants
+        .iter()
+        .filter(|tenant| tenant.has_partner())
+        .map(|tenant| partner::run(tenant.at));
+    let breaking = join(
+        join_all(shape.faults.iter().map(|fault| fault.strike(world))),
+        join_all(partners),
+    );
     let breaking = async {
         if shape.access {
             join(breaking, access::probe(world, until)).await;
@@ -259,17 +342,36 @@ async fn work_and_verify(shape: &Shape, world: &World, ledger: Arc<Ledger>, kept
     }
     if shape.loses_majority {
         let _loss = recent::begin("lost-disk");
-        let Some((copy, left)) = lost_majority::lose(world, shape).await else { return Report::default() };
-        let (_, runs) = go_on_in_another(shape, world, &ledger, &journal, &Source::Copy(&copy), Some(left)).await;
+        let Some((copy, left)) = lost_majority::lose(world, shape).await else {
+            return Report::default();
+        };
+        let (_, runs) = go_on_in_another(
+            shape,
+            world,
+            &ledger,
+            &journal,
+            &Source::Copy(&copy),
+            Some(left),
+        )
+        .await;
         return Report::of_successor(shape, &journal, &runs);
     }
     if let Some(follower) = follower.take_if(|_| shape.promotes) {
         let _fence = recent::begin("fence");
         let taking_over = async {
-            let tokens = world.clients.spawn(KeptTokens::take(operator())).await.expect("the client lives");
-            (tokens, standby::take_over(world, follower.end().await).await)
+            let tokens = world
+                .clients
+                .spawn(KeptTokens::take(operator()))
+                .await
+                .expect("the client lives");
+            (
+                tokens,
+                standby::take_over(world, follower.end().await).await,
+            )
         };
-        let Some((tokens, (site, promotion))) = patiently(shape, taking_over).await else { return Report::default() };
+        let Some((tokens, (site, promotion))) = patiently(shape, taking_over).await else {
+            return Report::default();
+        };
         // After a planned switchover: all that the old cluster has acknowledged until now, long after its fence.
         let promised = match promotion.is_lossless {
             true => Arc::new(ledger.lasting()),
@@ -277,17 +379,31 @@ async fn work_and_verify(shape: &Shape, world: &World, ledger: Arc<Ledger>, kept
         };
         let source = Source::Standby(&site, promised);
         let (new, runs) = go_on_in_another(shape, world, &ledger, &journal, &source, None).await;
-        let checking = tokens.check(Client::new(&new.addresses(), 0, "reader"), runs.clone(), promotion.is_lossless);
+        let checking = tokens.check(
+            Client::new(&new.addresses(), 0, "reader"),
+            runs.clone(),
+            promotion.is_lossless,
+        );
         patiently(shape, new.clients.spawn(checking)).await;
         return Report::of_successor(shape, &journal, &runs);
     }
     trace::event("no more faults");
     ledger.promises().quiet_since = trace::now();
-    let mut report = Report { faults: shape.faults.len(), ..Report::default() };
-    if shape.script.is_some_and(|script| script.extent != Extent::Whole) {
+    let mut report = Report {
+        faults: shape.faults.len(),
+        ..Report::default()
+    };
+    if shape
+        .script
+        .is_some_and(|script| script.extent != Extent::Whole)
+    {
         patiently(shape, join_all(working)).await;
         watching::set_gauges(world).await;
-        world.nodes.iter().find(|node| node.is_up()).inspect(|node| observations::count_rows(&*node.disk.state()));
+        world
+            .nodes
+            .iter()
+            .find(|node| node.is_up())
+            .inspect(|node| observations::count_rows(&*node.disk.state()));
         return report;
     }
     let done = async {
@@ -300,7 +416,9 @@ async fn work_and_verify(shape: &Shape, world: &World, ledger: Arc<Ledger>, kept
                 clients.await
             }
         };
-        ended.into_iter().for_each(|client| client.expect("the client lives"));
+        ended
+            .into_iter()
+            .for_each(|client| client.expect("the client lives"));
         for operated in upgraded.into_iter().chain(promoted.into_iter().flatten()) {
             operated.await.expect("the operator lives");
         }
@@ -310,9 +428,14 @@ async fn work_and_verify(shape: &Shape, world: &World, ledger: Arc<Ledger>, kept
         }
         let untidy = shape.tenants.iter().filter(|tenant| tenant.leaves_work());
         if untidy.clone().next().is_some() {
-            world.nodes.iter().filter(|node| node.is_up()).for_each(|node| world.check_rows(node));
+            world
+                .nodes
+                .iter()
+                .filter(|node| node.is_up())
+                .for_each(|node| world.check_rows(node));
         }
-        join_all(untidy.map(|tenant| world.clients.spawn(tenant.clone().go_on(world.addresses())))).await;
+        join_all(untidy.map(|tenant| world.clients.spawn(tenant.clone().go_on(world.addresses()))))
+            .await;
         if shape.access {
             access::check_polls_cancelled(world).await;
         }
@@ -328,13 +451,19 @@ async fn work_and_verify(shape: &Shape, world: &World, ledger: Arc<Ledger>, kept
         probing::check_recovery(shape, world).await;
         oracle::timeliness::check_timers(&world.timeline, world.nodes.len(), &end.runs);
     }
-    if verify(shape, world, &ledger, &journal, &end).await.is_none() {
+    if verify(shape, world, &ledger, &journal, &end)
+        .await
+        .is_none()
+    {
         return report.stopped();
     }
     if !shape.beyond {
         report.bytes = byte_bounds::check(shape, world).await;
-        oracle::log_replay::check(&Vec::from_iter(world.nodes.iter().filter(|node| node.is_up())), world.groups())
-            .await;
+        oracle::log_replay::check(
+            &Vec::from_iter(world.nodes.iter().filter(|node| node.is_up())),
+            world.groups(),
+        )
+        .await;
         let _gone = recent::begin("workers-die");
         world.kill_workers();
         oracle::memory::check_is_released(&world.nodes, !shape.faults.is_empty()).await;
@@ -356,25 +485,41 @@ async fn work_and_verify(shape: &Shape, world: &World, ledger: Arc<Ledger>, kept
     again.sort_by(|a, b| a.execution.run_id.cmp(&b.execution.run_id));
     let mut before: Vec<&Run> = runs.iter().collect();
     before.sort_by(|a, b| a.execution.run_id.cmp(&b.execution.run_id));
-    let same = before.len() == again.len() && before.iter().zip(&again).all(|(a, b)| a.raw == b.raw);
+    let same =
+        before.len() == again.len() && before.iter().zip(&again).all(|(a, b)| a.raw == b.raw);
     ensure(same, Invariant::NothingForgotten, || {
-        let changed = before.iter().find(|run| !again.iter().any(|other| other.raw == run.raw));
+        let changed = before
+            .iter()
+            .find(|run| !again.iter().any(|other| other.raw == run.raw));
         let changed = changed.map(|run| (&run.execution, run.events.len()));
-        format!("histories changed over a power loss: {} runs, then {}; {changed:?}", before.len(), again.len())
+        format!(
+            "histories changed over a power loss: {} runs, then {}; {changed:?}",
+            before.len(),
+            again.len()
+        )
     });
     if let Some(follower) = follower {
         world.bucket.iter().for_each(|bucket| bucket.stop_failing());
-        patiently(shape, async { standby::catch_up(follower.end().await).await }).await;
+        patiently(shape, async {
+            standby::catch_up(follower.end().await).await
+        })
+        .await;
     }
     let archived = archive::examine(world, shape, &observed).await;
     // One new cluster takes the place of the old one.
     if let Some(copying) = copying
-        && let Some(copy) = patiently(shape, copying).await.map(|copy| copy.expect("the keeper lives"))
+        && let Some(copy) = patiently(shape, copying)
+            .await
+            .map(|copy| copy.expect("the keeper lives"))
         && (archived.is_none() || draw(0..2) == 0)
     {
         go_on_in_another(shape, world, &ledger, &journal, &Source::Copy(&copy), None).await;
     } else if let Some((archive, point)) = archived {
-        let source = Source::Archive(&archive, &point, observed.acknowledged.by(point.taken_ns, shape));
+        let source = Source::Archive(
+            &archive,
+            &point,
+            observed.acknowledged.by(point.taken_ns, shape),
+        );
         go_on_in_another(shape, world, &ledger, &journal, &source, None).await;
     }
     report.runs = runs.len();
@@ -407,12 +552,25 @@ async fn go_on_in_another(
     drop(recent::begin("restore"));
     let world = backup::restore(old, shape, source, &ledger).await;
     engine_bug::resume_in(&world);
-    lost_majority::end_orphans(&world, left.iter().flat_map(|left| left.orphans.clone()).collect());
+    lost_majority::end_orphans(
+        &world,
+        left.iter().flat_map(|left| left.orphans.clone()).collect(),
+    );
     // After the loss of a majority, shards are at different points, and a handler may have told a caller that has forgotten it.
-    for tenant in shape.tenants.iter().filter(|tenant| left.is_none() || tenant.leaves_work()) {
-        patiently(shape, world.clients.spawn(tenant.clone().go_on(world.addresses()))).await;
+    for tenant in shape
+        .tenants
+        .iter()
+        .filter(|tenant| left.is_none() || tenant.leaves_work())
+    {
+        patiently(
+            shape,
+            world.clients.spawn(tenant.clone().go_on(world.addresses())),
+        )
+        .await;
     }
-    let Some(End { runs, jobs }) = patiently(shape, settle(&world, &ledger)).await else { return (world, Vec::new()) };
+    let Some(End { runs, jobs }) = patiently(shape, settle(&world, &ledger)).await else {
+        return (world, Vec::new());
+    };
     trace::event("the restored cluster is looked at");
     verify_histories(shape, &ledger, journal, &runs);
     let apart = told.promises().tolerance;
@@ -431,7 +589,10 @@ async fn go_on_in_another(
 
 /// Waits, but not for ever. None if a node refuses to go on and may.
 async fn patiently<T>(shape: &Shape, work: impl Future<Output = T>) -> Option<T> {
-    let (work, patience) = (pin!(work), pin!(SimRuntime::sleep(PATIENCE + shape.ahead())));
+    let (work, patience) = (
+        pin!(work),
+        pin!(SimRuntime::sleep(PATIENCE + shape.ahead())),
+    );
     if let Either::Left((done, _)) = select(work, patience).await {
         return Some(done);
     }
@@ -440,11 +601,20 @@ async fn patiently<T>(shape: &Shape, work: impl Future<Output = T>) -> Option<T>
     if shape.beyond {
         return None;
     }
-    violated(Invariant::EverythingCompletes, format!("not everything completed; the last stop: {last:?}"))
+    violated(
+        Invariant::EverythingCompletes,
+        format!("not everything completed; the last stop: {last:?}"),
+    )
 }
 
 /// Asks every oracle. None if a node refuses to go on when lists are read from it, and may.
-async fn verify(shape: &Shape, world: &World, ledger: &Arc<Ledger>, journal: &Arc<Journal>, end: &End) -> Option<()> {
+async fn verify(
+    shape: &Shape,
+    world: &World,
+    ledger: &Arc<Ledger>,
+    journal: &Arc<Journal>,
+    end: &End,
+) -> Option<()> {
     let runs = &end.runs[..];
     verify_histories(shape, ledger, journal, runs);
     oracle::linearizable::check(&journal.all(), runs);
@@ -454,11 +624,22 @@ async fn verify(shape: &Shape, world: &World, ledger: &Arc<Ledger>, journal: &Ar
         oracle::versions::check(runs);
         oracle::versions::check_ramps(runs, ledger);
         oracle::versions::check_drained(runs, ledger);
-        let addresses = world.nodes.iter().filter(|node| node.is_up()).map(|node| node.address).collect();
-        let checking = world.clients.spawn(retirement::check(addresses, Arc::clone(ledger)));
+        let addresses = world
+            .nodes
+            .iter()
+            .filter(|node| node.is_up())
+            .map(|node| node.address)
+            .collect();
+        let checking = world
+            .clients
+            .spawn(retirement::check(addresses, Arc::clone(ledger)));
         patiently(shape, checking).await?.expect("the reader lives");
     }
-    let apart = if world.nodes.len() > 1 { ledger.promises().tolerance } else { Duration::ZERO };
+    let apart = if world.nodes.len() > 1 {
+        ledger.promises().tolerance
+    } else {
+        Duration::ZERO
+    };
     oracle::schedules::check(ledger, runs, apart);
     oracle::jobs::check(&end.jobs, runs, true);
     verify_stored(shape, world, ledger, runs).await
@@ -469,7 +650,10 @@ fn verify_histories(shape: &Shape, ledger: &Ledger, journal: &Journal, runs: &[R
     for run in runs {
         if let Err(offence) = oracle::event_grammar::check(&run.events) {
             show(run);
-            violated(Invariant::EventGrammar, format!("{:?}: {offence}", run.execution));
+            violated(
+                Invariant::EventGrammar,
+                format!("{:?}: {offence}", run.execution),
+            );
         }
         result_follows_history(run);
         oracle::timeliness::check_timeouts(run);
@@ -492,24 +676,35 @@ async fn verify_stored(shape: &Shape, world: &World, ledger: &Ledger, runs: &[Ru
     patiently(shape, checking).await?.expect("the reader lives");
     let nodes: Vec<&SimNode> = world.nodes.iter().filter(|node| node.is_up()).collect();
     oracle::replicas_agree::check(&nodes, world.groups()).await;
-    nodes.iter().for_each(|node| oracle::slots::check(ledger, node, world.shards));
+    nodes
+        .iter()
+        .for_each(|node| oracle::slots::check(ledger, node, world.shards));
     let mut stored = 0;
     for group in 1..world.groups() {
         let holders = oracle::replicas_agree::holders(group, &nodes);
-        let scanned: Vec<_> =
-            holders.iter().map(|node| oracle::state_follows_history::check(&node.disk, group)).collect();
+        let scanned: Vec<_> = holders
+            .iter()
+            .map(|node| oracle::state_follows_history::check(&node.disk, group))
+            .collect();
         // They are equal, as was just shown.
         stored += scanned.first().copied().unwrap_or_default();
     }
-    ensure(stored == runs.len(), Invariant::ListsFollowHistories, || {
-        format!("{stored} runs are stored and {} listed", runs.len())
-    });
+    ensure(
+        stored == runs.len(),
+        Invariant::ListsFollowHistories,
+        || format!("{stored} runs are stored and {} listed", runs.len()),
+    );
     Some(())
 }
 
 fn show(run: &Run) {
     for event in &run.events {
-        trace::event(format!("{} {:?} {:?}", event.event_id, event.event_type(), event.attributes));
+        trace::event(format!(
+            "{} {:?} {:?}",
+            event.event_id,
+            event.event_type(),
+            event.attributes
+        ));
     }
 }
 
@@ -518,16 +713,28 @@ fn result_follows_history(run: &Run) {
     use mainstay_api::temporal::history::v1::history_event::Attributes as Event;
     let progress = Progress::of(&run.events);
     for (id, answer) in progress.answers() {
-        ensure(answer == Plan::answer(id), Invariant::ResultFollowsHistory, || {
-            format!("activity {id} of {:?} answered {answer}", run.execution)
-        });
+        ensure(
+            answer == Plan::answer(id),
+            Invariant::ResultFollowsHistory,
+            || format!("activity {id} of {:?} answered {answer}", run.execution),
+        );
     }
-    if let Some(Event::WorkflowExecutionCompletedEventAttributes(it)) =
-        run.events.last().and_then(|event| event.attributes.as_ref())
+    if let Some(Event::WorkflowExecutionCompletedEventAttributes(it)) = run
+        .events
+        .last()
+        .and_then(|event| event.attributes.as_ref())
     {
         let result = crate::conventions::text(it.result.as_ref());
-        ensure(result == progress.result(), Invariant::ResultFollowsHistory, || {
-            format!("{:?} has the result {result} instead of {}", run.execution, progress.result())
-        });
+        ensure(
+            result == progress.result(),
+            Invariant::ResultFollowsHistory,
+            || {
+                format!(
+                    "{:?} has the result {result} instead of {}",
+                    run.execution,
+                    progress.result()
+                )
+            },
+        );
     }
 }

@@ -10,7 +10,9 @@ use crate::world::World;
 /// # Panics
 /// If a node stored an entry that cannot be read.
 pub fn of(world: &World) -> Vec<(u32, Vec<u8>)> {
-    (0..world.groups()).map(|group| (group, encoded(commands(world, group)))).collect()
+    (0..world.groups())
+        .map(|group| (group, encoded(commands(world, group))))
+        .collect()
 }
 
 /// Counts the operations of what has not been purged.
@@ -21,10 +23,18 @@ pub fn record_usage(world: &World) {
 }
 
 fn commands(world: &World, group: u32) -> impl Iterator<Item = (u64, Bytes)> {
-    let logs = world.nodes.iter().map(|node| node.disk.log().entries(group, 0..u64::MAX).unwrap_or_default());
+    let logs = world.nodes.iter().map(|node| {
+        node.disk
+            .log()
+            .entries(group, 0..u64::MAX)
+            .unwrap_or_default()
+    });
     let longest = logs.max_by_key(Vec::len).unwrap_or_default().into_iter();
     longest.filter_map(|(index, stored)| {
-        Some((index, mainstay_consensus::data_of_entry(stored).expect("a stored entry can be read")?))
+        Some((
+            index,
+            mainstay_consensus::data_of_entry(stored).expect("a stored entry can be read")?,
+        ))
     })
 }
 

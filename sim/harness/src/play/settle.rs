@@ -43,11 +43,15 @@ pub async fn settle(world: &World, ledger: &Arc<Ledger>) -> End {
     let client = Client::new(&world.addresses(), 0, "reader");
     let ledger = ledger.clone();
     let reading = world.clients.spawn(async move {
-        let (mut looks, mut quiet, mut resume_at) = (0_u32, false, Some(trace::now() + RESUME_AFTER));
+        let (mut looks, mut quiet, mut resume_at) =
+            (0_u32, false, Some(trace::now() + RESUME_AFTER));
         let jobs = loop {
             let schedules = open_schedules(&client, &ledger).await;
             let jobs = jobs(&client, &ledger).await;
-            let busy = jobs.values().filter(|job| job.described.state() == BatchOperationState::Running).count();
+            let busy = jobs
+                .values()
+                .filter(|job| job.described.state() == BatchOperationState::Running)
+                .count();
             let open = open_runs(&client).await;
             if open.is_empty() && schedules.is_empty() && busy == 0 {
                 if quiet {
@@ -62,13 +66,21 @@ pub async fn settle(world: &World, ledger: &Arc<Ledger>) -> End {
             looks += 1;
             if looks.is_multiple_of(60) {
                 let open: Vec<_> = open.iter().map(|it| &it.execution).collect();
-                trace::event(format!("still open: {open:?}, {schedules:?}, {busy} batch jobs"));
+                trace::event(format!(
+                    "still open: {open:?}, {schedules:?}, {busy} batch jobs"
+                ));
                 for execution in open.into_iter().flatten() {
                     show(&client, execution).await;
                 }
             }
             if resume_at.take_if(|at| trace::now() >= *at).is_some() {
-                resume(&client, &ledger, open.into_iter().filter_map(|it| it.execution), &schedules).await;
+                resume(
+                    &client,
+                    &ledger,
+                    open.into_iter().filter_map(|it| it.execution),
+                    &schedules,
+                )
+                .await;
             }
             SimRuntime::sleep(LOOK_EVERY).await;
         };
@@ -76,7 +88,8 @@ pub async fn settle(world: &World, ledger: &Arc<Ledger>) -> End {
         for listed in listed(&client).await {
             let execution = listed.execution.unwrap_or_default();
             let raw = client.history(&execution).await;
-            let raw = raw.unwrap_or_else(|status| panic!("the history of {execution:?}: {status:?}"));
+            let raw =
+                raw.unwrap_or_else(|status| panic!("the history of {execution:?}: {status:?}"));
             runs.push(Run::of(execution, raw));
         }
         End { runs, jobs }
@@ -89,29 +102,51 @@ pub async fn go_on(world: &World, ledger: &Arc<Ledger>) {
     let client = Client::new(&world.addresses(), 0, "reader");
     let ledger = ledger.clone();
     let asking = world.clients.spawn(async move {
-        let open = open_runs(&client).await.into_iter().filter_map(|it| it.execution);
-        resume(&client, &ledger, open, &open_schedules(&client, &ledger).await).await;
+        let open = open_runs(&client)
+            .await
+            .into_iter()
+            .filter_map(|it| it.execution);
+        resume(
+            &client,
+            &ledger,
+            open,
+            &open_schedules(&client, &ledger).await,
+        )
+        .await;
     });
     asking.await.expect("the reader lives");
 }
 
 async fn open_runs(client: &Client) -> Vec<WorkflowExecutionInfo> {
-    let open = client.list("ExecutionStatus = 'Running' OR ExecutionStatus = 'Paused'").await;
+    let open = client
+        .list("ExecutionStatus = 'Running' OR ExecutionStatus = 'Paused'")
+        .await;
     open.unwrap_or_else(|status| panic!("a list was refused: {status:?}"))
 }
 
 /// Where a run stands.
 async fn show(client: &Client, execution: &WorkflowExecution) {
-    let Ok(raw) = client.history(execution).await else { return };
+    let Ok(raw) = client.history(execution).await else {
+        return;
+    };
     for event in Run::of(execution.clone(), raw).events {
-        let time = event.event_time.map(|time| (time.seconds, time.nanos / 1_000_000));
-        trace::event(format!("  {} {:?} at {time:?}", event.event_id, event.event_type()));
+        let time = event
+            .event_time
+            .map(|time| (time.seconds, time.nanos / 1_000_000));
+        trace::event(format!(
+            "  {} {:?} at {time:?}",
+            event.event_id,
+            event.event_type()
+        ));
     }
 }
 
 /// All runs as lists show them.
 pub async fn listed(client: &Client) -> Vec<WorkflowExecutionInfo> {
-    client.list("").await.unwrap_or_else(|status| panic!("a list was refused: {status:?}"))
+    client
+        .list("")
+        .await
+        .unwrap_or_else(|status| panic!("a list was refused: {status:?}"))
 }
 
 /// Schedules that have actions left.
@@ -119,8 +154,16 @@ async fn open_schedules(client: &Client, ledger: &Ledger) -> Vec<String> {
     let made = ledger.promises().schedules.clone();
     let mut open = Vec::new();
     for (id, made) in made {
-        let request = api::DescribeScheduleRequest { namespace: NAMESPACE.into(), schedule_id: id.clone() };
-        match insist!(client.stub, CALL_TIMEOUT, describe_schedule, request.clone()) {
+        let request = api::DescribeScheduleRequest {
+            namespace: NAMESPACE.into(),
+            schedule_id: id.clone(),
+        };
+        match insist!(
+            client.stub,
+            CALL_TIMEOUT,
+            describe_schedule,
+            request.clone()
+        ) {
             Ok(described) => {
                 if described.info.unwrap_or_default().action_count < made.count as i64 {
                     open.push(id);
@@ -137,19 +180,39 @@ async fn jobs(client: &Client, ledger: &Ledger) -> BTreeMap<String, Job> {
     let ids = ledger.promises().jobs.clone();
     let mut jobs = BTreeMap::new();
     for (job_id, begun) in ids {
-        let request = api::DescribeBatchOperationRequest { namespace: NAMESPACE.into(), job_id: job_id.clone() };
-        let described = insist!(client.stub, CALL_TIMEOUT, describe_batch_operation, request.clone());
+        let request = api::DescribeBatchOperationRequest {
+            namespace: NAMESPACE.into(),
+            job_id: job_id.clone(),
+        };
+        let described = insist!(
+            client.stub,
+            CALL_TIMEOUT,
+            describe_batch_operation,
+            request.clone()
+        );
         let described = described.unwrap_or_else(|status| panic!("batch job {job_id}: {status:?}"));
         jobs.insert(job_id, Job { begun, described });
     }
     jobs
 }
 
-async fn resume(client: &Client, ledger: &Ledger, open: impl Iterator<Item = WorkflowExecution>, schedules: &[String]) {
+async fn resume(
+    client: &Client,
+    ledger: &Ledger,
+    open: impl Iterator<Item = WorkflowExecution>,
+    schedules: &[String],
+) {
     trace::event("what is paused goes on");
     let may_be_paused = |id: &String| {
-        let is_open = ledger.promises().open_pauses.get(id).is_some_and(|open| *open > 0);
-        mainstay_base::sometimes!(is_open, "excuse: the harness ends a pause of unknown outcome");
+        let is_open = ledger
+            .promises()
+            .open_pauses
+            .get(id)
+            .is_some_and(|open| *open > 0);
+        mainstay_base::sometimes!(
+            is_open,
+            "excuse: the harness ends a pause of unknown outcome"
+        );
         is_open
     };
     for execution in open.filter(|execution| may_be_paused(&execution.workflow_id)) {
@@ -160,7 +223,12 @@ async fn resume(client: &Client, ledger: &Ledger, open: impl Iterator<Item = Wor
             request_id: "go-on".into(),
             ..Default::default()
         };
-        let _ = insist!(client.stub, CALL_TIMEOUT, unpause_workflow_execution, request.clone());
+        let _ = insist!(
+            client.stub,
+            CALL_TIMEOUT,
+            unpause_workflow_execution,
+            request.clone()
+        );
         let request = api::UnpauseActivityRequest {
             namespace: NAMESPACE.into(),
             execution: Some(execution),
@@ -173,7 +241,10 @@ async fn resume(client: &Client, ledger: &Ledger, open: impl Iterator<Item = Wor
         let request = api::PatchScheduleRequest {
             namespace: NAMESPACE.into(),
             schedule_id: id.clone(),
-            patch: Some(SchedulePatch { unpause: "go on".into(), ..SchedulePatch::default() }),
+            patch: Some(SchedulePatch {
+                unpause: "go on".into(),
+                ..SchedulePatch::default()
+            }),
             ..Default::default()
         };
         let _ = insist!(client.stub, CALL_TIMEOUT, patch_schedule, request.clone());

@@ -49,14 +49,21 @@ impl Batch {
         let (began, spent) = (Instant::now(), cpu_seconds());
         let (lines, table) = (Mutex::new(Vec::new()), Mutex::new(coverage::Table::new()));
         let (range, progress) = (Mutex::new(seeds.range()), Mutex::new(Progress::new(seeds)));
-        let next = || lock(&range).next().filter(|_| seeds.minutes.is_none_or(|budget| began.elapsed() < budget));
+        let next = || {
+            lock(&range)
+                .next()
+                .filter(|_| seeds.minutes.is_none_or(|budget| began.elapsed() < budget))
+        };
         std::thread::scope(|scope| {
             for _ in 0..seeds.jobs.max(1) {
                 scope.spawn(|| {
                     let mut player = Player::new(seeds.twice);
                     while let Some(seed) = next() {
                         let mut line = player.play(&shape(what, seed));
-                        coverage::add(&mut lock(&table), &std::mem::take(&mut line.report.coverage));
+                        coverage::add(
+                            &mut lock(&table),
+                            &std::mem::take(&mut line.report.coverage),
+                        );
                         lock(&progress).note(what, &line);
                         lock(&lines).push(line);
                     }
@@ -66,15 +73,32 @@ impl Batch {
         lock(&progress).clear();
         let mut lines = lines.into_inner().unwrap_or_else(PoisonError::into_inner);
         lines.sort_by_key(|line| line.seed);
-        let batch = Self { what, lines, coverage: table.into_inner().unwrap_or_else(PoisonError::into_inner) };
+        let batch = Self {
+            what,
+            lines,
+            coverage: table.into_inner().unwrap_or_else(PoisonError::into_inner),
+        };
         batch.sum(what, began.elapsed().as_secs_f64(), cpu_seconds() - spent);
         batch
     }
 
     fn sum(&self, what: What, real: f64, cpu: f64) {
-        let failed = self.lines.iter().filter(|line| line.failure.is_some()).count();
-        let simulated: f64 = self.lines.iter().map(|line| line.simulated.as_secs_f64()).sum();
-        let count = |of: fn(&Report) -> usize| self.lines.iter().map(|line| of(&line.report)).sum::<usize>();
+        let failed = self
+            .lines
+            .iter()
+            .filter(|line| line.failure.is_some())
+            .count();
+        let simulated: f64 = self
+            .lines
+            .iter()
+            .map(|line| line.simulated.as_secs_f64())
+            .sum();
+        let count = |of: fn(&Report) -> usize| {
+            self.lines
+                .iter()
+                .map(|line| of(&line.report))
+                .sum::<usize>()
+        };
         say!(
             "{}: {} seeds, {failed} failed; {} tries, {} runs, {} events, {} faults, {} stopped by damage",
             name(&what.scenario),
@@ -93,7 +117,11 @@ impl Batch {
         );
         let reached = marks::of(&self.lines);
         let unreached: Vec<_> = reached.iter().filter(|reach| reach.runs == 0).collect();
-        say!("{} of {} coverage marks reached", reached.len() - unreached.len(), reached.len());
+        say!(
+            "{} of {} coverage marks reached",
+            reached.len() - unreached.len(),
+            reached.len()
+        );
         let used = api_coverage::of(&self.lines);
         say!("{}", api_coverage::summary(&used));
         if self.has_gaps() {
@@ -106,10 +134,13 @@ impl Batch {
     }
 
     fn has_gaps(&self) -> bool {
-        let is_long = self.what.scenario == Scenario::Swarm && self.lines.len() >= marks::LONG_SERIES;
+        let is_long =
+            self.what.scenario == Scenario::Swarm && self.lines.len() >= marks::LONG_SERIES;
         is_long
             && (marks::of(&self.lines).iter().any(marks::Reach::is_gap)
-                || api_coverage::of(&self.lines).iter().any(api_coverage::Row::is_gap))
+                || api_coverage::of(&self.lines)
+                    .iter()
+                    .any(api_coverage::Row::is_gap))
     }
 
     /// The worst of all lines. If they are clean: whether a long series has reached every mark, method and field.
@@ -136,7 +167,14 @@ impl Progress {
 
     fn new(seeds: Seeds) -> Self {
         let (began, is_terminal) = (Instant::now(), std::io::stdout().is_terminal());
-        Self { seeds, began, shown: began, is_terminal, played: 0, failed: 0 }
+        Self {
+            seeds,
+            began,
+            shown: began,
+            is_terminal,
+            played: 0,
+            failed: 0,
+        }
     }
 
     fn note(&mut self, what: What, line: &Line) {
@@ -146,10 +184,21 @@ impl Progress {
             self.failed += 1;
             show(what, line);
         }
-        let of = self.seeds.seeds.map(|seeds| format!(" of {seeds}")).unwrap_or_default();
-        let budget = self.seeds.minutes.map(|it| format!(" of {:.1}", it.as_secs_f64() / 60.0)).unwrap_or_default();
+        let of = self
+            .seeds
+            .seeds
+            .map(|seeds| format!(" of {seeds}"))
+            .unwrap_or_default();
+        let budget = self
+            .seeds
+            .minutes
+            .map(|it| format!(" of {:.1}", it.as_secs_f64() / 60.0))
+            .unwrap_or_default();
         let minutes = self.began.elapsed().as_secs_f64() / 60.0;
-        let text = format!("{}{of} seeds, {} failed, {minutes:.1}{budget} minutes", self.played, self.failed);
+        let text = format!(
+            "{}{of} seeds, {} failed, {minutes:.1}{budget} minutes",
+            self.played, self.failed
+        );
         if self.is_terminal {
             output::print(text);
         } else if self.shown.elapsed() >= Self::LOGGED_EVERY {
@@ -169,9 +218,18 @@ impl Progress {
 pub fn show(what: What, line: &Line) {
     show_result(line);
     if line.failure.is_some() {
-        let mutant = what.mutant.map(|mutant| format!(" --mutant {}", name(&mutant))).unwrap_or_default();
-        let level = what.level.map(|level| format!(" --level {level}")).unwrap_or_default();
-        say!("  {}{mutant}{level}", report::replay(&name(&what.scenario), line.seed));
+        let mutant = what
+            .mutant
+            .map(|mutant| format!(" --mutant {}", name(&mutant)))
+            .unwrap_or_default();
+        let level = what
+            .level
+            .map(|level| format!(" --level {level}"))
+            .unwrap_or_default();
+        say!(
+            "  {}{mutant}{level}",
+            report::replay(&name(&what.scenario), line.seed)
+        );
     }
 }
 
@@ -180,7 +238,13 @@ pub fn show_result(line: &Line) {
     let (seed, seconds) = (line.seed, line.simulated.as_secs_f64());
     match &line.failure {
         None => {
-            let Report { runs, events, tries, faults, .. } = &line.report;
+            let Report {
+                runs,
+                events,
+                tries,
+                faults,
+                ..
+            } = &line.report;
             say!(
                 "seed {seed} ok {:016x}: {tries} tries, {runs} runs, {events} events, {faults} faults, {seconds:.1} s",
                 line.hash as u64

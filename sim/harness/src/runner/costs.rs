@@ -22,9 +22,12 @@ pub fn run(seed: u64) -> Code {
     let checked = table(seed).and_then(|table| {
         say!("{}", table.trim_end());
         let remedy = "if that is meant, store these lines in sim/harness/costs.txt";
-        compare(&table, RECORDED).map_err(|excess| format!("[{}] {excess}; {remedy}", Invariant::CostsStayWithinBudget))
+        compare(&table, RECORDED)
+            .map_err(|excess| format!("[{}] {excess}; {remedy}", Invariant::CostsStayWithinBudget))
     });
-    let Err(reason) = checked else { return Code::Clean };
+    let Err(reason) = checked else {
+        return Code::Clean;
+    };
     say!("seed {seed} FAILED at 0 s: {reason}");
     Code::Violation
 }
@@ -32,11 +35,30 @@ pub fn run(seed: u64) -> Code {
 fn table(seed: u64) -> Result<String, String> {
     let mut table = String::new();
     for nodes in [1, 3] {
-        let measured = measure(Setup { nodes, shards: 3, workflows_per_node: WORKFLOWS / u64::from(nodes), seed })?;
-        let loads = measured.loads.iter().map(|(load, counts)| (load.name(), counts));
-        for (load, Counts { cluster, inner, .. }) in [("idle", &measured.idle)].into_iter().chain(loads) {
-            let outer = [("messages", cluster.messages), ("bytes", cluster.bytes), ("entries", cluster.entries)];
-            let amounts = Vec::from_iter(outer.iter().chain(inner).map(|(name, amount)| format!("{name}={amount}")));
+        let measured = measure(Setup {
+            nodes,
+            shards: 3,
+            workflows_per_node: WORKFLOWS / u64::from(nodes),
+            seed,
+        })?;
+        let loads = measured
+            .loads
+            .iter()
+            .map(|(load, counts)| (load.name(), counts));
+        for (load, Counts { cluster, inner, .. }) in
+            [("idle", &measured.idle)].into_iter().chain(loads)
+        {
+            let outer = [
+                ("messages", cluster.messages),
+                ("bytes", cluster.bytes),
+                ("entries", cluster.entries),
+            ];
+            let amounts = Vec::from_iter(
+                outer
+                    .iter()
+                    .chain(inner)
+                    .map(|(name, amount)| format!("{name}={amount}")),
+            );
             let _infallible = writeln!(table, "nodes {nodes}, {load}: {}", amounts.join(" "));
         }
     }
@@ -44,17 +66,30 @@ fn table(seed: u64) -> Result<String, String> {
 }
 
 fn amounts(table: &str) -> impl Iterator<Item = (String, u64)> {
-    table.lines().filter_map(|line| line.split_once(": ")).flat_map(|(case, amounts)| {
-        let pairs = amounts.split(' ').filter_map(|amount| amount.split_once('='));
-        pairs.filter_map(move |(name, amount)| Some((format!("{case}: {name}"), amount.parse().ok()?)))
-    })
+    table
+        .lines()
+        .filter_map(|line| line.split_once(": "))
+        .flat_map(|(case, amounts)| {
+            let pairs = amounts
+                .split(' ')
+                .filter_map(|amount| amount.split_once('='));
+            pairs.filter_map(move |(name, amount)| {
+                Some((format!("{case}: {name}"), amount.parse().ok()?))
+            })
+        })
 }
 
 fn compare(measured: &str, recorded: &str) -> Result<(), String> {
     amounts(measured).try_for_each(|(name, got)| {
-        let (_, usual) = amounts(recorded).find(|(it, _)| *it == name).ok_or(format!("{name} is not recorded"))?;
+        let (_, usual) = amounts(recorded)
+            .find(|(it, _)| *it == name)
+            .ok_or(format!("{name} is not recorded"))?;
         let limit = usual + (usual * MARGIN_PERCENT / 100).max(MARGIN_MIN.min(usual));
-        if got <= limit { Ok(()) } else { Err(format!("{name} must be at most {limit}, got {got}")) }
+        if got <= limit {
+            Ok(())
+        } else {
+            Err(format!("{name} must be at most {limit}, got {got}"))
+        }
     })
 }
 
@@ -65,7 +100,12 @@ mod tests {
     #[test]
     fn comparison_allows_a_margin_and_nothing_new() {
         let passes = |measured| compare(measured, "idle: bytes=1000 entries=0").is_ok();
-        let cases = ["idle: bytes=1150", "idle: bytes=1151", "idle: entries=1", "idle: syncs=0"];
+        let cases = [
+            "idle: bytes=1150",
+            "idle: bytes=1151",
+            "idle: entries=1",
+            "idle: syncs=0",
+        ];
         assert_eq!(cases.map(passes), [true, false, false, false]);
     }
 }

@@ -32,7 +32,11 @@ impl Reach {
 pub fn of(lines: &[Line]) -> Vec<Reach> {
     let reach = |mark: Mark| {
         let counts = lines.iter().filter_map(|line| line.marks.get(mark.name));
-        Reach { mark, runs: counts.clone().count(), times: counts.sum() }
+        Reach {
+            mark,
+            runs: counts.clone().count(),
+            times: counts.sum(),
+        }
     };
     let mut marks = mark::all();
     marks.dedup_by_key(|mark| mark.name);
@@ -45,8 +49,15 @@ pub fn of(lines: &[Line]) -> Vec<Reach> {
 pub fn table<'a>(reached: impl IntoIterator<Item = &'a Reach>) -> String {
     let mut text = format!("{:>7} {:>10}  mark\n", "runs", "times");
     for Reach { mark, runs, times } in reached {
-        let file = mark.file.rsplit_once("/crates/").map_or(mark.file, |(_, inside)| inside);
-        let _ = writeln!(text, "{runs:>7} {times:>10}  {} ({file}:{})", mark.name, mark.line);
+        let file = mark
+            .file
+            .rsplit_once("/crates/")
+            .map_or(mark.file, |(_, inside)| inside);
+        let _ = writeln!(
+            text,
+            "{runs:>7} {times:>10}  {} ({file}:{})",
+            mark.name, mark.line
+        );
     }
     text
 }

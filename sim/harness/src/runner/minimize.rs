@@ -23,7 +23,10 @@ const SIMPLER: [fn(&mut Shape); 9] = [
 /// How a shape fails, if it does.
 #[must_use]
 pub fn failure(shape: &Shape) -> Option<String> {
-    play(shape, false).result.err().map(|reason| kind(&reason).to_string())
+    play(shape, false)
+        .result
+        .err()
+        .map(|reason| kind(&reason).to_string())
 }
 
 /// The smallest shape found that fails in the same way; `told` hears of each step.
@@ -33,15 +36,35 @@ pub fn minimize(shape: &Shape, told: &mut dyn FnMut(&Shape)) -> Option<Shape> {
     for simplify in SIMPLER {
         let mut simpler = best.clone();
         simplify(&mut simpler);
-        if format!("{simpler:?}") != format!("{best:?}") && failure(&simpler).as_ref() == Some(&wanted) {
+        if format!("{simpler:?}") != format!("{best:?}")
+            && failure(&simpler).as_ref() == Some(&wanted)
+        {
             best = simpler;
         }
     }
     loop {
         let before = (best.faults.len(), best.operations.len());
-        shrink(&mut best, &wanted, |shape| shape.faults.len(), |shape, range| drop(shape.faults.drain(range)), told);
-        shrink(&mut best, &wanted, |shape| shape.tenants.len(), |shape, range| drop(shape.tenants.drain(range)), told);
-        shrink(&mut best, &wanted, |it| it.operations.len(), |it, range| drop(it.operations.drain(range)), told);
+        shrink(
+            &mut best,
+            &wanted,
+            |shape| shape.faults.len(),
+            |shape, range| drop(shape.faults.drain(range)),
+            told,
+        );
+        shrink(
+            &mut best,
+            &wanted,
+            |shape| shape.tenants.len(),
+            |shape, range| drop(shape.tenants.drain(range)),
+            told,
+        );
+        shrink(
+            &mut best,
+            &wanted,
+            |it| it.operations.len(),
+            |it, range| drop(it.operations.drain(range)),
+            told,
+        );
         if (best.faults.len(), best.operations.len()) == before {
             return Some(best);
         }

@@ -64,23 +64,37 @@ pub struct Seeds {
 
 /// A value's name on the command line.
 pub fn name(value: &impl ValueEnum) -> String {
-    value.to_possible_value().map(|value| value.get_name().to_string()).unwrap_or_default()
+    value
+        .to_possible_value()
+        .map(|value| value.get_name().to_string())
+        .unwrap_or_default()
 }
 
 /// The shape of a seed.
 pub fn shape(what: What, seed: u64) -> Shape {
     let drawn = Shape::draw(what.scenario, seed);
-    Shape { mutant: what.mutant, level: what.level.unwrap_or(drawn.level), ..drawn }
+    Shape {
+        mutant: what.mutant,
+        level: what.level.unwrap_or(drawn.level),
+        ..drawn
+    }
 }
 
 impl Seeds {
     fn range(&self) -> Range<u64> {
-        let (first, usual) = (self.seed_from.unwrap_or(self.seed), if self.minutes.is_some() { u64::MAX } else { 20 });
+        let (first, usual) = (
+            self.seed_from.unwrap_or(self.seed),
+            if self.minutes.is_some() { u64::MAX } else { 20 },
+        );
         first..first.saturating_add(self.seeds.unwrap_or(usual))
     }
 }
 
 fn minutes(text: &str) -> Result<Duration, String> {
-    let span = text.parse().ok().and_then(|minutes: f64| Duration::try_from_secs_f64(minutes * 60.0).ok());
-    span.filter(|span| !span.is_zero()).ok_or_else(|| "expected a number of minutes above 0, such as 10 or 0.5".into())
+    let span = text
+        .parse()
+        .ok()
+        .and_then(|minutes: f64| Duration::try_from_secs_f64(minutes * 60.0).ok());
+    span.filter(|span| !span.is_zero())
+        .ok_or_else(|| "expected a number of minutes above 0, such as 10 or 0.5".into())
 }

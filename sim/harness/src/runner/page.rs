@@ -38,20 +38,56 @@ fn machine(ip: IpAddr) -> String {
 /// The page. `failure` is the violation's text, if there was one.
 #[must_use]
 pub fn page(title: &str, trace: &Trace, failure: Option<&str>) -> String {
-    let machines = trace.messages.iter().flat_map(|message| [machine(message.from), machine(message.to)]);
-    let lanes: BTreeSet<String> = trace.events.iter().map(|event| lane(&event.what)).chain(machines).collect();
+    let machines = trace
+        .messages
+        .iter()
+        .flat_map(|message| [machine(message.from), machine(message.to)]);
+    let lanes: BTreeSet<String> = trace
+        .events
+        .iter()
+        .map(|event| lane(&event.what))
+        .chain(machines)
+        .collect();
     let order = |name: &String| {
-        (["node", "workers", "clients", "world"].iter().position(|it| name.starts_with(it)), name.clone())
+        (
+            ["node", "workers", "clients", "world"]
+                .iter()
+                .position(|it| name.starts_with(it)),
+            name.clone(),
+        )
     };
     let mut lanes: Vec<String> = lanes.into_iter().collect();
     lanes.sort_by_key(order);
-    let place = |name: &String| lanes.iter().position(|lane| lane == name).unwrap_or_default();
-    let end = trace.events.last().map_or(0.0, |event| event.at.as_secs_f64());
-    let mut data = format!("{{\"end\":{end:.6},\"failed\":{},\"lanes\":[", failure.is_some());
-    data.push_str(&lanes.iter().map(|lane| quoted(lane)).collect::<Vec<_>>().join(","));
+    let place = |name: &String| {
+        lanes
+            .iter()
+            .position(|lane| lane == name)
+            .unwrap_or_default()
+    };
+    let end = trace
+        .events
+        .last()
+        .map_or(0.0, |event| event.at.as_secs_f64());
+    let mut data = format!(
+        "{{\"end\":{end:.6},\"failed\":{},\"lanes\":[",
+        failure.is_some()
+    );
+    data.push_str(
+        &lanes
+            .iter()
+            .map(|lane| quoted(lane))
+            .collect::<Vec<_>>()
+            .join(","),
+    );
     data.push_str("],\"events\":[");
     for event in &trace.events {
-        let _ = write!(data, "[{:.6},{},{}],", event.at.as_secs_f64(), place(&lane(&event.what)), quoted(&event.what));
+        let _ = write!(
+            data,
+            "[{:.6},{},{}],",
+            event.at.as_secs_f64(),
+            place(&lane(&event.what)),
+            quoted(&event.what)
+        );
     }
     data = data.trim_end_matches(',').to_string() + "],\"messages\":[";
     for message in &trace.messages {
@@ -83,12 +119,36 @@ mod tests {
         assert_eq!(lane("workflow-3: op-1 Start"), "clients");
         assert_eq!(lane("fault: Pause at node 0"), "world");
         let at = Duration::from_secs(1);
-        let events = vec![Event { at, what: "node1: </script> \"x\"".into() }];
+        let events = vec![Event {
+            at,
+            what: "node1: </script> \"x\"".into(),
+        }];
         let (from, to) = ([10, 0, 0, 1].into(), [10, 0, 1, 2].into());
-        let messages = vec![Message { sent: at, received: at, from, to, bytes: 9 }];
-        let page = page("seed 1", &Trace { hash: 0, bytes: 0, events, messages }, Some("a & b"));
-        assert!(page.contains("\"node1: <\\/script> \\\"x\\\"\"") && page.contains("a &amp; b"), "{page}");
-        assert!(page.contains("[1.00000,1.00000,0,1]") && page.contains("\"lanes\":[\"node1\",\"clients\"]"));
+        let messages = vec![Message {
+            sent: at,
+            received: at,
+            from,
+            to,
+            bytes: 9,
+        }];
+        let page = page(
+            "seed 1",
+            &Trace {
+                hash: 0,
+                bytes: 0,
+                events,
+                messages,
+            },
+            Some("a & b"),
+        );
+        assert!(
+            page.contains("\"node1: <\\/script> \\\"x\\\"\"") && page.contains("a &amp; b"),
+            "{page}"
+        );
+        assert!(
+            page.contains("[1.00000,1.00000,0,1]")
+                && page.contains("\"lanes\":[\"node1\",\"clients\"]")
+        );
         assert_eq!(page.matches("</script>").count(), 1);
     }
 }

@@ -34,7 +34,11 @@ impl Line {
     /// What an outcome says.
     #[must_use]
     pub fn of(seed: u64, outcome: &Outcome<Report>, real: Duration) -> Self {
-        let failure = outcome.result.as_ref().err().map(|reason| (kind(reason).to_string(), reason.clone()));
+        let failure = outcome
+            .result
+            .as_ref()
+            .err()
+            .map(|reason| (kind(reason).to_string(), reason.clone()));
         let report = outcome.result.clone().unwrap_or_default();
         Self {
             seed,
@@ -42,7 +46,11 @@ impl Line {
             hash: outcome.trace.hash,
             simulated: outcome.simulated,
             real,
-            marks: outcome.marks.iter().map(|(name, times)| (name.to_string(), *times)).collect(),
+            marks: outcome
+                .marks
+                .iter()
+                .map(|(name, times)| (name.to_string(), *times))
+                .collect(),
             report,
         }
     }
@@ -52,7 +60,11 @@ impl Line {
 #[must_use]
 pub fn replay(scenario: &str, seed: u64) -> String {
     // The binary of a release runs without cargo.
-    let program = if std::env::var_os("CARGO").is_some() { "cargo xtask sim" } else { "mainstay-sim" };
+    let program = if std::env::var_os("CARGO").is_some() {
+        "cargo xtask sim"
+    } else {
+        "mainstay-sim"
+    };
     format!("{program} replay {seed} --scenario {scenario}")
 }
 
@@ -78,11 +90,25 @@ pub(crate) fn quoted(text: &str) -> String {
 #[must_use]
 pub fn json(scenario: &str, lines: &[Line], coverage: &Table) -> String {
     let seed = |line: &Line| {
-        let failure = line.failure.as_ref().map_or("null".into(), |(invariant, text)| {
-            let replay = quoted(&replay(scenario, line.seed));
-            format!("{{\"invariant\": {}, \"text\": {}, \"replay\": {replay}}}", quoted(invariant), quoted(text))
-        });
-        let Report { runs, events, tries, faults, stopped, .. } = &line.report;
+        let failure = line
+            .failure
+            .as_ref()
+            .map_or("null".into(), |(invariant, text)| {
+                let replay = quoted(&replay(scenario, line.seed));
+                format!(
+                    "{{\"invariant\": {}, \"text\": {}, \"replay\": {replay}}}",
+                    quoted(invariant),
+                    quoted(text)
+                )
+            });
+        let Report {
+            runs,
+            events,
+            tries,
+            faults,
+            stopped,
+            ..
+        } = &line.report;
         format!(
             "    {{\"seed\": {}, \"trace\": \"{:032x}\", \"simulated_s\": {:.3}, \"real_s\": {:.3}, \"runs\": {runs}, \
              \"events\": {events}, \"tries\": {tries}, \"faults\": {faults}, \"stopped\": {stopped}, \"failure\": {failure}}}",
@@ -93,17 +119,28 @@ pub fn json(scenario: &str, lines: &[Line], coverage: &Table) -> String {
         )
     };
     let pair = |((fault, capability), count): (&(String, String), &u64)| {
-        format!("    {{\"fault\": {}, \"capability\": {}, \"count\": {count}}}", quoted(fault), quoted(capability))
+        format!(
+            "    {{\"fault\": {}, \"capability\": {}, \"count\": {count}}}",
+            quoted(fault),
+            quoted(capability)
+        )
     };
     let mark = |Reach { mark, runs, times }: &Reach| {
-        format!("    {{\"mark\": {}, \"runs\": {runs}, \"times\": {times}}}", quoted(mark.name))
+        format!(
+            "    {{\"mark\": {}, \"runs\": {runs}, \"times\": {times}}}",
+            quoted(mark.name)
+        )
     };
     format!(
         "{{\n  \"scenario\": {},\n  \"seeds\": [\n{}\n  ],\n  \"coverage\": [\n{}\n  ],\n  \"marks\": [\n{}\n  ]\n}}\n",
         quoted(scenario),
         lines.iter().map(seed).collect::<Vec<_>>().join(",\n"),
         coverage.iter().map(pair).collect::<Vec<_>>().join(",\n"),
-        marks::of(lines).iter().map(mark).collect::<Vec<_>>().join(",\n")
+        marks::of(lines)
+            .iter()
+            .map(mark)
+            .collect::<Vec<_>>()
+            .join(",\n")
     )
 }
 
@@ -129,12 +166,18 @@ pub fn junit(scenario: &str, lines: &[Line]) -> String {
     );
     for line in lines {
         let (seed, seconds) = (line.seed, line.real.as_secs_f64());
-        let _ = write!(text, "  <testcase classname=\"{scenario}\" name=\"seed {seed}\" time=\"{seconds:.3}\"");
+        let _ = write!(
+            text,
+            "  <testcase classname=\"{scenario}\" name=\"seed {seed}\" time=\"{seconds:.3}\""
+        );
         match &line.failure {
             None => text.push_str("/>\n"),
             Some((invariant, words)) => {
                 let words = escaped(&format!("{words}\n{}", replay(scenario, seed)));
-                let _ = writeln!(text, ">\n    <failure type=\"{invariant}\">{words}</failure>\n  </testcase>");
+                let _ = writeln!(
+                    text,
+                    ">\n    <failure type=\"{invariant}\">{words}</failure>\n  </testcase>"
+                );
             }
         }
     }
@@ -151,8 +194,19 @@ mod tests {
         let failure = Some(("panic".to_string(), "a \"b\" <c>\n&".to_string()));
         let report = Report::default();
         let (simulated, real) = (Duration::from_secs(1), Duration::from_millis(5));
-        let line = Line { seed: 7, failure, hash: 1, simulated, real, marks: BTreeMap::new(), report };
-        assert!(json("calm", std::slice::from_ref(&line), &Table::new()).contains("a \\\"b\\\" <c>\\n&"));
+        let line = Line {
+            seed: 7,
+            failure,
+            hash: 1,
+            simulated,
+            real,
+            marks: BTreeMap::new(),
+            report,
+        };
+        assert!(
+            json("calm", std::slice::from_ref(&line), &Table::new())
+                .contains("a \\\"b\\\" <c>\\n&")
+        );
         assert!(junit("calm", &[line]).contains("a &quot;b&quot; &lt;c&gt;\n&amp;"));
     }
 }

@@ -25,13 +25,22 @@ pub struct Sizes {
 
 /// Prints the rows of each cluster as soon as it is measured.
 pub fn run(sizes: &Sizes) -> Code {
-    say!("For each workflow: socket writes and bytes between nodes, and log entries. Skew: busiest node / mean.\n");
-    say!("| nodes | shards | load | writes | KB | entries | skew of writes | of bytes | of entries |");
+    say!(
+        "For each workflow: socket writes and bytes between nodes, and log entries. Skew: busiest node / mean.\n"
+    );
+    say!(
+        "| nodes | shards | load | writes | KB | entries | skew of writes | of bytes | of entries |"
+    );
     say!("|---|---|---|---|---|---|---|---|---|");
     let mut idle = Vec::new();
     for nodes in sizes.nodes.iter().copied() {
         let shards = sizes.shards.unwrap_or((2 * u32::from(nodes)).max(16));
-        let setup = Setup { nodes, shards, workflows_per_node: sizes.workflows, seed: sizes.seed };
+        let setup = Setup {
+            nodes,
+            shards,
+            workflows_per_node: sizes.workflows,
+            seed: sizes.seed,
+        };
         match scale_out::measure(setup) {
             Ok(measurement) => {
                 print_loads(setup, &measurement);
@@ -47,7 +56,11 @@ pub fn run(sizes: &Sizes) -> Code {
     say!("| nodes | shards | writes | KB |\n|---|---|---|---|");
     for (Setup { nodes, shards, .. }, work) in idle {
         let rate = |amount: u64| amount as f64 / IDLE_FOR.as_secs_f64() / f64::from(nodes);
-        say!("| {nodes} | {shards} | {:.0} | {:.1} |", rate(work.messages), rate(work.bytes) / 1e3);
+        say!(
+            "| {nodes} | {shards} | {:.0} | {:.1} |",
+            rate(work.messages),
+            rate(work.bytes) / 1e3
+        );
     }
     Code::Clean
 }

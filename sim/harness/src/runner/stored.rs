@@ -27,14 +27,20 @@ pub fn read(path: &Path) -> Result<Shape, Error> {
     let text = std::fs::read_to_string(path).map_err(|error| Error::Read(path.into(), error))?;
     let invalid = |reason: String| Error::Invalid(path.into(), reason);
     // Editors on Windows begin a file with a byte order mark.
-    let shape: Shape =
-        serde_json::from_str(text.trim_start_matches('\u{feff}')).map_err(|it| invalid(it.to_string()))?;
+    let shape: Shape = serde_json::from_str(text.trim_start_matches('\u{feff}'))
+        .map_err(|it| invalid(it.to_string()))?;
     let nodes = shape.clocks.len();
     if !(1..=8).contains(&nodes) || shape.joiners >= nodes {
-        return Err(invalid(format!("`clocks` has {nodes} nodes; it needs 1 to 8, and more than `joiners`")));
+        return Err(invalid(format!(
+            "`clocks` has {nodes} nodes; it needs 1 to 8, and more than `joiners`"
+        )));
     }
     match shape.faults.iter().find(|fault| fault.node >= nodes) {
-        Some(fault) => Err(invalid(format!("a fault has `node` {}; the limit is {}", fault.node, nodes - 1))),
+        Some(fault) => Err(invalid(format!(
+            "a fault has `node` {}; the limit is {}",
+            fault.node,
+            nodes - 1
+        ))),
         None => Ok(shape),
     }
 }
@@ -51,9 +57,19 @@ pub fn write(path: &Path, shape: &Shape) -> Result<(), Error> {
         }
         _ => format!("  \"{name}\": {value}"),
     };
-    let (own, usual) = (serde_json::json!(shape), serde_json::json!(Shape::default()));
-    let fields = own.as_object().into_iter().flatten().filter(|(name, value)| usual[name] != **value);
-    let text = format!("{{\n{}\n}}\n", fields.map(field).collect::<Vec<_>>().join(",\n"));
+    let (own, usual) = (
+        serde_json::json!(shape),
+        serde_json::json!(Shape::default()),
+    );
+    let fields = own
+        .as_object()
+        .into_iter()
+        .flatten()
+        .filter(|(name, value)| usual[name] != **value);
+    let text = format!(
+        "{{\n{}\n}}\n",
+        fields.map(field).collect::<Vec<_>>().join(",\n")
+    );
     std::fs::write(path, text).map_err(|error| Error::Write(path.into(), error))
 }
 
@@ -64,14 +80,23 @@ mod tests {
 
     #[test]
     fn a_shape_is_read_as_it_was_written() {
-        let path = std::env::temp_dir().join(format!("mainstay-sim-{}-shape.json", std::process::id()));
+        let path =
+            std::env::temp_dir().join(format!("mainstay-sim-{}-shape.json", std::process::id()));
         for seed in 1..=100 {
             let shape = Shape::draw(Scenario::Swarm, seed);
             write(&path, &shape).expect("writes");
-            assert_eq!(format!("{:?}", read(&path).expect("reads")), format!("{shape:?}"));
+            assert_eq!(
+                format!("{:?}", read(&path).expect("reads")),
+                format!("{shape:?}")
+            );
         }
         std::fs::write(&path, r#"{"clocks": []}"#).expect("writes");
-        assert!(read(&path).expect_err("has no node").to_string().contains("`clocks` has 0 nodes"));
+        assert!(
+            read(&path)
+                .expect_err("has no node")
+                .to_string()
+                .contains("`clocks` has 0 nodes")
+        );
         std::fs::remove_file(path).expect("removes");
     }
 }

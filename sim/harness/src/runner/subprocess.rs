@@ -34,7 +34,10 @@ pub fn serve(twice: bool) -> io::Result<()> {
         let outcome = play(&shape, false);
         let mut line = Line::of(shape.seed, &outcome, began.elapsed());
         if twice && play(&shape, false).trace.hash != outcome.trace.hash {
-            line.failure = Some((NOT_DETERMINISTIC.into(), "a second run has another trace".into()));
+            line.failure = Some((
+                NOT_DETERMINISTIC.into(),
+                "a second run has another trace".into(),
+            ));
         }
         writeln!(io::stdout(), "{}", serde_json::to_string(&line)?)?;
     }
@@ -49,14 +52,20 @@ pub struct Player {
 
 impl Player {
     pub fn new(twice: bool) -> Self {
-        Self { twice, process: None }
+        Self {
+            twice,
+            process: None,
+        }
     }
 
     pub fn play(&mut self, shape: &Shape) -> Line {
         let began = Instant::now();
         self.try_play(shape).unwrap_or_else(|error| Line {
             seed: shape.seed,
-            failure: Some(("aborted".into(), format!("[aborted] the process of this run has failed: {error}"))),
+            failure: Some((
+                "aborted".into(),
+                format!("[aborted] the process of this run has failed: {error}"),
+            )),
             real: began.elapsed(),
             ..Line::default()
         })
@@ -83,15 +92,31 @@ impl Process {
     fn start(twice: bool) -> io::Result<Self> {
         let mut command = Command::new(own_program()?);
         command.arg(COMMAND).args(twice.then_some("--twice"));
-        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
-        let (answers, errors) = child.stdout.take().zip(child.stderr.take()).ok_or(io::ErrorKind::BrokenPipe)?;
+        let mut child = command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()?;
+        let (answers, errors) = child
+            .stdout
+            .take()
+            .zip(child.stderr.take())
+            .ok_or(io::ErrorKind::BrokenPipe)?;
         std::thread::spawn(move || forward(errors));
-        Ok(Self { child, answers: BufReader::new(answers), runs: 0 })
+        Ok(Self {
+            child,
+            answers: BufReader::new(answers),
+            runs: 0,
+        })
     }
 
     fn play(&mut self, shape: &Shape) -> io::Result<Line> {
         self.runs += 1;
-        writeln!(self.child.stdin.as_mut().ok_or(io::ErrorKind::BrokenPipe)?, "{}", serde_json::to_string(shape)?)?;
+        writeln!(
+            self.child.stdin.as_mut().ok_or(io::ErrorKind::BrokenPipe)?,
+            "{}",
+            serde_json::to_string(shape)?
+        )?;
         let mut answer = String::new();
         if self.answers.read_line(&mut answer)? == 0 {
             return Err(io::Error::other(self.child.wait()?.to_string()));

@@ -6,7 +6,9 @@ use std::time::Duration;
 use mainstay_api::temporal::command::v1::command::Attributes;
 use mainstay_api::temporal::command::v1::{Command, ScheduleActivityTaskCommandAttributes};
 use mainstay_api::temporal::common::v1::{ActivityType, WorkflowExecution, WorkflowType};
-use mainstay_api::temporal::enums::v1::{CommandType, EventType, HistoryEventFilterType, TaskQueueKind};
+use mainstay_api::temporal::enums::v1::{
+    CommandType, EventType, HistoryEventFilterType, TaskQueueKind,
+};
 use mainstay_api::temporal::history::v1::history_event::Attributes as Event;
 use mainstay_api::temporal::taskqueue::v1::{StickyExecutionAttributes, TaskQueue};
 use mainstay_api::temporal::workflowservice::v1 as api;
@@ -60,18 +62,38 @@ pub(super) struct Application {
 impl Application {
     pub(super) fn new(client: Client, load: Load) -> Self {
         let own = format!("{load:?}-{}", client.identity);
-        let name = if load == Load::ManyQueues { own.clone() } else { format!("{load:?}") };
-        let sticky =
-            TaskQueue { name: format!("sticky-{own}"), kind: TaskQueueKind::Sticky as i32, normal_name: name.clone() };
-        let queue = TaskQueue { name, kind: TaskQueueKind::Normal as i32, ..TaskQueue::default() };
-        Self { client, queue, sticky, is_eager: load != Load::OneQueueNotEager }
+        let name = if load == Load::ManyQueues {
+            own.clone()
+        } else {
+            format!("{load:?}")
+        };
+        let sticky = TaskQueue {
+            name: format!("sticky-{own}"),
+            kind: TaskQueueKind::Sticky as i32,
+            normal_name: name.clone(),
+        };
+        let queue = TaskQueue {
+            name,
+            kind: TaskQueueKind::Normal as i32,
+            ..TaskQueue::default()
+        };
+        Self {
+            client,
+            queue,
+            sticky,
+            is_eager: load != Load::OneQueueNotEager,
+        }
     }
 
     /// Polls until its machine is killed.
     pub(super) fn start_worker(&self) {
         for _ in 0..POLLERS {
-            drop(SimRuntime::spawn(self.clone().poll_workflow_tasks(self.queue.clone())));
-            drop(SimRuntime::spawn(self.clone().poll_workflow_tasks(self.sticky.clone())));
+            drop(SimRuntime::spawn(
+                self.clone().poll_workflow_tasks(self.queue.clone()),
+            ));
+            drop(SimRuntime::spawn(
+                self.clone().poll_workflow_tasks(self.sticky.clone()),
+            ));
             drop(SimRuntime::spawn(self.clone().poll_activity_tasks()));
         }
     }
@@ -83,22 +105,40 @@ impl Application {
             namespace: NAMESPACE.into(),
             workflow_id: workflow_id.clone(),
             request_id: workflow_id.clone(),
-            workflow_type: Some(WorkflowType { name: WORKFLOW_TYPE.into() }),
+            workflow_type: Some(WorkflowType {
+                name: WORKFLOW_TYPE.into(),
+            }),
             task_queue: Some(self.queue.clone()),
             identity: self.client.identity.clone(),
             ..Default::default()
         };
-        let started = insist!(self.client.stub, CALL_TIMEOUT, start_workflow_execution, request);
+        let started = insist!(
+            self.client.stub,
+            CALL_TIMEOUT,
+            start_workflow_execution,
+            request
+        );
         let request = api::GetWorkflowExecutionHistoryRequest {
             namespace: NAMESPACE.into(),
-            execution: Some(WorkflowExecution { workflow_id, run_id: started.expect("the start is valid").run_id }),
+            execution: Some(WorkflowExecution {
+                workflow_id,
+                run_id: started.expect("the start is valid").run_id,
+            }),
             wait_new_event: true,
             history_event_filter_type: HistoryEventFilterType::CloseEvent as i32,
             ..Default::default()
         };
-        let closed = insist!(self.client.stub, POLL_TIMEOUT, get_workflow_execution_history, request);
+        let closed = insist!(
+            self.client.stub,
+            POLL_TIMEOUT,
+            get_workflow_execution_history,
+            request
+        );
         let last = decode(closed.expect("the workflow exists").history.as_ref()).pop();
-        assert_eq!(last.map(|event| event.event_type()), Some(EventType::WorkflowExecutionCompleted));
+        assert_eq!(
+            last.map(|event| event.event_type()),
+            Some(EventType::WorkflowExecutionCompleted)
+        );
     }
 
     async fn poll_workflow_tasks(self, queue: TaskQueue) {
@@ -109,7 +149,12 @@ impl Application {
             ..Default::default()
         };
         loop {
-            let task = insist!(self.client.stub, POLL_TIMEOUT, poll_workflow_task_queue, request.clone());
+            let task = insist!(
+                self.client.stub,
+                POLL_TIMEOUT,
+                poll_workflow_task_queue,
+                request.clone()
+            );
             let task = task.expect("the poll is valid");
             if !task.task_token.is_empty() {
                 drop(SimRuntime::spawn(self.clone().complete_workflow_task(task)));
@@ -125,7 +170,12 @@ impl Application {
             ..Default::default()
         };
         loop {
-            let task = insist!(self.client.stub, POLL_TIMEOUT, poll_activity_task_queue, request.clone());
+            let task = insist!(
+                self.client.stub,
+                POLL_TIMEOUT,
+                poll_activity_task_queue,
+                request.clone()
+            );
             let task = task.expect("the poll is valid");
             if !task.task_token.is_empty() {
                 drop(SimRuntime::spawn(self.clone().complete_activity(task)));
@@ -136,23 +186,37 @@ impl Application {
     async fn complete_workflow_task(self, task: api::PollWorkflowTaskQueueResponse) {
         // An activity's id is its number, so the worker needs no cache: a sticky task has the last one too.
         let number_of = |event: Event| match event {
-            Event::ActivityTaskScheduledEventAttributes(scheduled) => scheduled.activity_id.parse().ok(),
+            Event::ActivityTaskScheduledEventAttributes(scheduled) => {
+                scheduled.activity_id.parse().ok()
+            }
             _ => None,
         };
         let events = decode(task.history.as_ref()).into_iter().rev();
-        let done: u32 = events.filter_map(|event| event.attributes).find_map(number_of).unwrap_or_default();
+        let done: u32 = events
+            .filter_map(|event| event.attributes)
+            .find_map(number_of)
+            .unwrap_or_default();
         let request = api::RespondWorkflowTaskCompletedRequest {
             namespace: NAMESPACE.into(),
             task_token: task.task_token,
             identity: self.client.identity.clone(),
-            commands: vec![if done < ACTIVITIES { self.schedule(done + 1) } else { commands::complete("done") }],
+            commands: vec![if done < ACTIVITIES {
+                self.schedule(done + 1)
+            } else {
+                commands::complete("done")
+            }],
             sticky_attributes: Some(StickyExecutionAttributes {
                 worker_task_queue: Some(self.sticky.clone()),
                 schedule_to_start_timeout: STICKY_TIMEOUT.try_into().ok(),
             }),
             ..Default::default()
         };
-        let completed = insist!(self.client.stub, CALL_TIMEOUT, respond_workflow_task_completed, request);
+        let completed = insist!(
+            self.client.stub,
+            CALL_TIMEOUT,
+            respond_workflow_task_completed,
+            request
+        );
         for eager in completed.expect("the task is open").activity_tasks {
             self.clone().complete_activity(eager).await;
         }
@@ -166,13 +230,21 @@ impl Application {
             result: payloads("done"),
             ..Default::default()
         };
-        insist!(self.client.stub, CALL_TIMEOUT, respond_activity_task_completed, request).expect("the task is open");
+        insist!(
+            self.client.stub,
+            CALL_TIMEOUT,
+            respond_activity_task_completed,
+            request
+        )
+        .expect("the task is open");
     }
 
     fn schedule(&self, number: u32) -> Command {
         let attributes = ScheduleActivityTaskCommandAttributes {
             activity_id: number.to_string(),
-            activity_type: Some(ActivityType { name: commands::ACTIVITY_TYPE.into() }),
+            activity_type: Some(ActivityType {
+                name: commands::ACTIVITY_TYPE.into(),
+            }),
             task_queue: Some(self.queue.clone()),
             start_to_close_timeout: commands::START_TO_CLOSE.try_into().ok(),
             request_eager_execution: self.is_eager,

@@ -42,9 +42,18 @@ const LOG_KEPT_FOR: Duration = Duration::from_secs(600);
 
 pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     let shape = backup::draw_shape(prng, seed);
-    let (mut shape, span) = (Shape { backups: None, archives: true, ..shape }, Duration::from_secs(15));
+    let (mut shape, span) = (
+        Shape {
+            backups: None,
+            archives: true,
+            ..shape
+        },
+        Duration::from_secs(15),
+    );
     add_switchovers(&mut shape, prng, span);
-    shape.tenants.extend((prng.below(3) == 0).then(|| Tenant::draw_archival(prng, span)));
+    shape
+        .tenants
+        .extend((prng.below(3) == 0).then(|| Tenant::draw_archival(prng, span)));
     // With production's sizes a restore point is one object.
     shape.knobs = (prng.next_u64(), [0, 50, 90][prng.below(3) as usize]);
     shape
@@ -53,7 +62,10 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
 /// One that is cancelled amid the other faults, and one after them.
 pub(super) fn add_switchovers(shape: &mut Shape, prng: &mut Prng, span: Duration) {
     if prng.below(3) == 0 {
-        shape.faults.push(Fault { kind: Kind::Fence, ..Fault::crash(prng, span) });
+        shape.faults.push(Fault {
+            kind: Kind::Fence,
+            ..Fault::crash(prng, span)
+        });
     }
     // As after quorum loss, these operators would wait for the old cluster for ever.
     if !(shape.access || shape.habits.versioned || shape.loses_majority) && prng.below(3) == 0 {
@@ -67,21 +79,37 @@ pub(super) fn add_switchovers(shape: &mut Shape, prng: &mut Prng, span: Duration
 
 /// Adds the faults that only a cluster with an archive can have.
 pub(super) fn add_faults(shape: &mut Shape, prng: &mut Prng, span: Duration) {
-    let millis = |prng: &mut Prng, from: u64, to: u64| Duration::from_millis(from + prng.below(to - from));
+    let millis =
+        |prng: &mut Prng, from: u64, to: u64| Duration::from_millis(from + prng.below(to - from));
     if prng.below(4) != 0 {
         // Longer than a write barrier lasts, and while clients work.
         let lasts = millis(prng, 5_000, 9_000);
-        shape.faults.push(Fault { kind: Kind::StalledArchiver, lasts, ..Fault::crash(prng, span / 2) });
+        shape.faults.push(Fault {
+            kind: Kind::StalledArchiver,
+            lasts,
+            ..Fault::crash(prng, span / 2)
+        });
     }
     if prng.below(2) == 0 {
-        let outage = Fault { kind: Kind::StoreOutage, lasts: millis(prng, 2_000, 12_000), ..Fault::crash(prng, span) };
+        let outage = Fault {
+            kind: Kind::StoreOutage,
+            lasts: millis(prng, 2_000, 12_000),
+            ..Fault::crash(prng, span)
+        };
         shape.faults.push(outage);
         // Meanwhile only the nodes have the log. One of them fails, or needs the room.
         let failure = Fault::on_the_way(prng, shape.clocks.len() - shape.joiners);
-        let failure = Fault { at: outage.at + millis(prng, 500, 2_000), ..failure };
+        let failure = Fault {
+            at: outage.at + millis(prng, 500, 2_000),
+            ..failure
+        };
         match prng.below(3) {
             0 => shape.faults.push(failure),
-            1 => shape.faults.push(Fault { kind: Kind::FullDisk, lasts: millis(prng, 3_000, 7_000), ..failure }),
+            1 => shape.faults.push(Fault {
+                kind: Kind::FullDisk,
+                lasts: millis(prng, 3_000, 7_000),
+                ..failure
+            }),
             _ => {}
         }
     }
@@ -101,12 +129,22 @@ impl Observed {
     /// Observes until the run ends.
     pub fn begin(&self, world: &World, shape: &Shape, ledger: &Arc<Ledger>) {
         let disks = world.disks();
-        drop(world.clients.spawn(self.acknowledged.clone().record(Arc::clone(ledger))));
-        drop(world.clients.spawn(self.committed.clone().record(disks.clone(), world.shards)));
+        drop(
+            world
+                .clients
+                .spawn(self.acknowledged.clone().record(Arc::clone(ledger))),
+        );
+        drop(
+            world
+                .clients
+                .spawn(self.committed.clone().record(disks.clone(), world.shards)),
+        );
         let machines: Vec<_> = world.nodes.iter().map(|node| node.handle.id()).collect();
         // Since when each node may lack a part of the log. It gives way on a full disk.
         let full = shape.faults.iter().filter(|fault| fault.kind.fills_disk());
-        let lacking = Rc::new(RefCell::new(Vec::from_iter(full.map(|fault| (machines[fault.node], fault.at)))));
+        let lacking = Rc::new(RefCell::new(Vec::from_iter(
+            full.map(|fault| (machines[fault.node], fault.at)),
+        )));
         // A replica that is sent the state never gets the log before it.
         let own = Rc::clone(&lacking);
         marks::break_at("snapshot: install begins", move |machine| {
@@ -115,21 +153,35 @@ impl Observed {
         });
         // A node that has not heard of the archive yet keeps no log for it.
         let own = Rc::clone(&lacking);
-        marks::break_at("flush: state flushed but log not yet purged", move |machine| {
-            let Some(node) = machines.iter().position(|id| *id == machine) else { return false };
-            let is_behind = !knows_archive(&disks[node]) && disks.iter().any(|disk| knows_archive(disk));
-            own.borrow_mut().extend(is_behind.then(|| (machine, trace::now())));
-            false
-        });
+        marks::break_at(
+            "flush: state flushed but log not yet purged",
+            move |machine| {
+                let Some(node) = machines.iter().position(|id| *id == machine) else {
+                    return false;
+                };
+                let is_behind =
+                    !knows_archive(&disks[node]) && disks.iter().any(|disk| knows_archive(disk));
+                own.borrow_mut()
+                    .extend(is_behind.then(|| (machine, trace::now())));
+                false
+            },
+        );
         // Of more than three nodes, the archiver reads some logs from others.
-        let (gaps, nodes, has_jumped) =
-            (Arc::clone(&self.gaps), shape.clocks.len(), shape.trusted_jump() >= LOG_KEPT_FOR);
-        marks::break_at("archive: the log was purged before it was archived", move |archiver| {
-            let lacks =
-                lacking.borrow().iter().any(|(node, since)| (*node == archiver || nodes > 3) && *since <= trace::now());
-            lock(&gaps).push(lacks || (nodes > 1 && has_jumped));
-            false
-        });
+        let (gaps, nodes, has_jumped) = (
+            Arc::clone(&self.gaps),
+            shape.clocks.len(),
+            shape.trusted_jump() >= LOG_KEPT_FOR,
+        );
+        marks::break_at(
+            "archive: the log was purged before it was archived",
+            move |archiver| {
+                let lacks = lacking.borrow().iter().any(|(node, since)| {
+                    (*node == archiver || nodes > 3) && *since <= trace::now()
+                });
+                lock(&gaps).push(lacks || (nodes > 1 && has_jumped));
+                false
+            },
+        );
     }
 
     fn explains_gaps(&self) -> bool {
@@ -138,7 +190,9 @@ impl Observed {
 }
 
 fn knows_archive(disk: &Disk) -> bool {
-    Shard::new(METADATA_GROUP, disk.state()).archive().is_ok_and(|record| record.is_some())
+    Shard::new(METADATA_GROUP, disk.state())
+        .archive()
+        .is_ok_and(|record| record.is_some())
 }
 
 /// An operator has the cluster archive itself.
@@ -152,10 +206,21 @@ pub async fn begin(operator: Client, level: u32) {
         every_s,
         ..ArchiveRecord::default()
     });
-    let begun = insist!(operator.admin, CALL_TIMEOUT, put_archive, PutArchiveRequest { archive: archive.clone() });
+    let begun = insist!(
+        operator.admin,
+        CALL_TIMEOUT,
+        put_archive,
+        PutArchiveRequest {
+            archive: archive.clone()
+        }
+    );
     // If the first answer was lost, the next one says that it does so already.
-    let refusal = begun.err().filter(|status| !status.message().contains("archives itself to"));
-    ensure(refusal.is_none(), Invariant::ArchiveCanBeRestored, || format!("the archive was refused: {refusal:?}"));
+    let refusal = begun
+        .err()
+        .filter(|status| !status.message().contains("archives itself to"));
+    ensure(refusal.is_none(), Invariant::ArchiveCanBeRestored, || {
+        format!("the archive was refused: {refusal:?}")
+    });
 }
 
 /// What clients had been told at some moments of a run, each with its true time.
@@ -176,7 +241,10 @@ impl Acknowledged {
     /// What a restore to this time must have.
     pub fn by(&self, taken_ns: i64, shape: &Shape) -> Arc<Ledger> {
         let surely_ns = taken_ns - clocks_apart_ns(shape);
-        let before = lock(&self.0).iter().rfind(|(at, _)| at.as_nanos() < surely_ns).cloned();
+        let before = lock(&self.0)
+            .iter()
+            .rfind(|(at, _)| at.as_nanos() < surely_ns)
+            .cloned();
         before.map(|(_, ledger)| ledger).unwrap_or_default()
     }
 }
@@ -187,7 +255,12 @@ fn clocks_apart_ns(shape: &Shape) -> i64 {
 
 /// Nothing fails any more when the archive is looked at.
 fn right<T>(found: Result<T, Problem>) -> T {
-    found.unwrap_or_else(|problem| violated(Invariant::ReplicasAgree, format!("in the archive: {problem}")))
+    found.unwrap_or_else(|problem| {
+        violated(
+            Invariant::ReplicasAgree,
+            format!("in the archive: {problem}"),
+        )
+    })
 }
 
 /// Waits until the archive has a full copy, and so a restore point.
@@ -199,33 +272,50 @@ async fn await_copy(bucket: &Arc<Bucket>) -> Archive {
         {
             return archive;
         }
-        ensure(trace::now() < until, Invariant::ArchiveCanBeRestored, || {
-            format!("the archive has no full copy after {COPY_WITHIN:?} without faults")
-        });
+        ensure(
+            trace::now() < until,
+            Invariant::ArchiveCanBeRestored,
+            || format!("the archive has no full copy after {COPY_WITHIN:?} without faults"),
+        );
         SimRuntime::sleep(Duration::from_millis(500)).await;
     }
 }
 
 /// Looks at all of the archive, and draws a restore point of it. None if the cluster does not archive itself.
-pub async fn examine(world: &World, shape: &Shape, observed: &Observed) -> Option<(Archive, RestorePoint)> {
+pub async fn examine(
+    world: &World,
+    shape: &Shape,
+    observed: &Observed,
+) -> Option<(Archive, RestorePoint)> {
     let bucket = world.bucket.as_ref()?;
     bucket.stop_failing();
     let archive = await_copy(bucket).await;
     let whole = right(archive.verify().await);
-    observed.committed.check(&world.archivers, clocks_apart_ns(shape));
+    observed
+        .committed
+        .check(&world.archivers, clocks_apart_ns(shape));
     let points = world.archivers.points();
     for part in bucket.log_parts() {
         let alone = right(Archive::find(Arc::new(part), None, key()).await);
         restore_points::check_part(&right(alone.end().await).expect("it has a part"), &points);
     }
     let unbroken_since = right(archive.end().await).map_or(1, |end| end.unbroken_since);
-    ensure(unbroken_since == 1 || observed.explains_gaps(), Invariant::NothingForgotten, || {
-        format!("the archive has a gap before part {unbroken_since}")
-    });
+    ensure(
+        unbroken_since == 1 || observed.explains_gaps(),
+        Invariant::NothingForgotten,
+        || format!("the archive has a gap before part {unbroken_since}"),
+    );
     sometimes!(unbroken_since != 1, "excuse: an archive has a gap");
     let pairs = right(archive.copy_pairs().await);
-    let ReplayStats { copies, commands, rows } =
-        right(archive.compare(&pairs, Arc::<MemoryState>::default(), async |_| ()).await);
+    let ReplayStats {
+        copies,
+        commands,
+        rows,
+    } = right(
+        archive
+            .compare(&pairs, Arc::<MemoryState>::default(), async |_| ())
+            .await,
+    );
     trace::event(format!(
         "the archive has {} copies and {} parts; Compared {{ copies: {copies}, commands: {commands}, rows: {rows} }}",
         whole.copies, whole.parts
@@ -244,17 +334,33 @@ pub async fn examine(world: &World, shape: &Shape, observed: &Observed) -> Optio
             span.from_ns + draw(0..(span.to_ns - span.from_ns) as u64 + 1) as i64
         };
         let point = right(archive.restore_point(Some(at_ns)).await);
-        let (log, state): (_, Arc<dyn StateStore>) = (MemoryLog::default(), Arc::<MemoryState>::default());
-        let first = FirstNode { node: 1, log: &log, state: Arc::clone(&state) };
+        let (log, state): (_, Arc<dyn StateStore>) =
+            (MemoryLog::default(), Arc::<MemoryState>::default());
+        let first = FirstNode {
+            node: 1,
+            log: &log,
+            state: Arc::clone(&state),
+        };
         right(replay(&archive, &point, first).await);
-        let last_ns = (0..=shape.shards).map(|group| Shard::new(group, Arc::clone(&state)).now().expect("it is there"));
+        let last_ns = (0..=shape.shards).map(|group| {
+            Shard::new(group, Arc::clone(&state))
+                .now()
+                .expect("it is there")
+        });
         let last_ns = last_ns.max().unwrap_or_default();
         ensure(
             point.taken_ns <= at_ns && last_ns <= at_ns + clocks_apart_ns(shape),
             Invariant::RestoreEndsInTime,
-            || format!("a restore to {at_ns} has the point {} and an entry of {last_ns}", point.taken_ns),
+            || {
+                format!(
+                    "a restore to {at_ns} has the point {} and an entry of {last_ns}",
+                    point.taken_ns
+                )
+            },
         );
-        let splits = Shard::new(0, Arc::clone(&state)).splits().expect("the splits can be read");
+        let splits = Shard::new(0, Arc::clone(&state))
+            .splits()
+            .expect("the splits can be read");
         state_follows_history::check_restore_point(&state, &Placement::of(shape.shards, &splits));
         drawn = Some(point);
     }

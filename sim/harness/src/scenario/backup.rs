@@ -79,8 +79,12 @@ pub async fn keep_making(
     while SimInstant::now() < until || last.is_none() {
         SimRuntime::sleep(Duration::from_millis(draw(50..3_000))).await;
         let furthest = restore_points::furthest(&disks, shards);
-        let Some(copy) = make(&client, Arc::new(ledger.lasting())).await else { continue };
-        let splits = Shard::new(0, Arc::clone(&copy.state)).splits().expect("the splits can be read");
+        let Some(copy) = make(&client, Arc::new(ledger.lasting())).await else {
+            continue;
+        };
+        let splits = Shard::new(0, Arc::clone(&copy.state))
+            .splits()
+            .expect("the splits can be read");
         state_follows_history::check_restore_point(&copy.state, &Placement::of(shards, &splits));
         restore_points::check_backup(&copy.state, &furthest);
         made += 1;
@@ -94,41 +98,85 @@ pub async fn keep_making(
 async fn make(client: &Client, promised: Arc<Ledger>) -> Option<Copy> {
     // A part holds at least one row, however large.
     let mut admin = client.admin.clone().max_decoding_message_size(usize::MAX);
-    let asked = SimRuntime::timeout(3 * CALL_TIMEOUT, admin.create_backup(CreateBackupRequest {})).await.ok()?;
-    let mut parts = asked.inspect_err(|status| _ = passing("create_backup", status)).ok()?.into_inner();
+    let asked = SimRuntime::timeout(
+        3 * CALL_TIMEOUT,
+        admin.create_backup(CreateBackupRequest {}),
+    )
+    .await
+    .ok()?;
+    let mut parts = asked
+        .inspect_err(|status| _ = passing("create_backup", status))
+        .ok()?
+        .into_inner();
     let (mut point, state) = (None, MemoryState::default());
     loop {
-        let part = SimRuntime::timeout(CALL_TIMEOUT, parts.message()).await.ok()?;
-        let part = part.inspect_err(|status| _ = passing("create_backup", status)).ok()??;
+        let part = SimRuntime::timeout(CALL_TIMEOUT, parts.message())
+            .await
+            .ok()?;
+        let part = part
+            .inspect_err(|status| _ = passing("create_backup", status))
+            .ok()??;
         if part.point.is_some() {
             point = part.point;
             continue;
         }
         if part.rows.is_empty() {
-            return Some(Copy { point: point?, state: Arc::new(state), promised });
+            return Some(Copy {
+                point: point?,
+                state: Arc::new(state),
+                promised,
+            });
         }
         let mut batch = StateBatch::new();
-        rows(part.rows).expect("rows can be read").into_iter().for_each(|(key, value)| batch.put(key, value));
+        rows(part.rows)
+            .expect("rows can be read")
+            .into_iter()
+            .for_each(|(key, value)| batch.put(key, value));
         state.write(batch).expect("memory can be written");
     }
 }
 
 /// The old cluster is gone with all workers. A new one is made, and released.
-pub async fn restore(old: &World, shape: &Shape, source: &Source<'_>, ledger: &Arc<Ledger>) -> World {
+pub async fn restore(
+    old: &World,
+    shape: &Shape,
+    source: &Source<'_>,
+    ledger: &Arc<Ledger>,
+) -> World {
     old.kill_workers();
-    old.nodes.iter().filter(|node| node.is_up()).for_each(|node| node.crash(Crash::Power));
+    old.nodes
+        .iter()
+        .filter(|node| node.is_up())
+        .for_each(|node| node.crash(Crash::Power));
     let cluster_id = "00000000-0000-4000-8000-000000000002".into();
-    let cluster = Cluster::new(1, Config { cluster_id, shards: shape.shards, ..Config::default() });
+    let cluster = Cluster::new(
+        1,
+        Config {
+            cluster_id,
+            shards: shape.shards,
+            ..Config::default()
+        },
+    );
     let node = SimNode::boot(NUMBER, &cluster, (0, 0));
     node.crash(Crash::Process);
     let (log, state) = node.disk.open();
-    let first = FirstNode { node: NODE_ID, log: &*log, state };
+    let first = FirstNode {
+        node: NODE_ID,
+        log: &*log,
+        state,
+    };
     match source {
         Source::Copy(copy) => fill(first, copy),
-        Source::Archive(archive, point, _) => _ = replay(archive, point, first).await.expect("the archive is whole"),
+        Source::Archive(archive, point, _) => {
+            _ = replay(archive, point, first)
+                .await
+                .expect("the archive is whole")
+        }
         Source::Standby(site, _) => {
             // Once more, on this node's log.
-            site.promote_once(PromotionMode::WithoutArchive, first.log).await.expect("a promotion can be repeated");
+            site.promote_once(PromotionMode::WithoutArchive, first.log)
+                .await
+                .expect("a promotion can be repeated");
             let mut batch = StateBatch::new();
             let scanned = site.state.scan(&[], &[u8::MAX; 4], &mut |key, value| {
                 batch.put(key, value.to_vec());
@@ -142,13 +190,30 @@ pub async fn restore(old: &World, shape: &Shape, source: &Source<'_>, ledger: &A
     }
     node.restart().await;
     let operator = Client::new(&[node.address], 0, "operator");
-    let clients = Handle::current().create_node().name("clients again").build_at([10, 0, 1, 4].into());
+    let clients = Handle::current()
+        .create_node()
+        .name("clients again")
+        .build_at([10, 0, 1, 4].into());
     let released = clients.spawn(async move {
-        let request = ReleaseClusterRequest { missed: MissedActions::Run as i32, ..Default::default() };
-        insist!(operator.admin, CALL_TIMEOUT, release_cluster, ReleaseClusterRequest { dry_run: true, ..request })?;
+        let request = ReleaseClusterRequest {
+            missed: MissedActions::Run as i32,
+            ..Default::default()
+        };
+        insist!(
+            operator.admin,
+            CALL_TIMEOUT,
+            release_cluster,
+            ReleaseClusterRequest {
+                dry_run: true,
+                ..request
+            }
+        )?;
         insist!(operator.admin, CALL_TIMEOUT, release_cluster, request)
     });
-    let released = released.await.expect("the operator lives").expect("the cluster is released");
+    let released = released
+        .await
+        .expect("the operator lives")
+        .expect("the cluster is released");
     trace::event(format!("released: {released:?}"));
     let workers = worker::boot([10, 0, 1, 3].into(), &[node.address], shape.habits, ledger);
     World::of(vec![node], [workers, clients], cluster.config)
@@ -167,8 +232,12 @@ fn fill(first: FirstNode<'_>, copy: &Copy) {
             rows.push((key.to_vec(), value.to_vec().into()));
             true
         });
-        scanned.and_then(|()| first.take(rows)).expect("memory can be written");
-        first.begin(group.group, group.applied, &of).expect("the group begins");
+        scanned
+            .and_then(|()| first.take(rows))
+            .expect("memory can be written");
+        first
+            .begin(group.group, group.applied, &of)
+            .expect("the group begins");
     }
     first.finish().expect("memory can be written");
 }

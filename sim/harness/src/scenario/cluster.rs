@@ -41,7 +41,11 @@ pub(super) fn long_cluster(prng: &mut Prng, seed: u64) -> Shape {
 
 pub(super) fn idle(prng: &mut Prng, seed: u64) -> Shape {
     let shape = Shape::of(prng, seed, Duration::from_secs(1)).on(prng, 3);
-    Shape { operations: Vec::new(), rest: Duration::from_secs(600), ..shape }
+    Shape {
+        operations: Vec::new(),
+        rest: Duration::from_secs(600),
+        ..shape
+    }
 }
 
 pub(super) fn slow_disks(prng: &mut Prng, seed: u64) -> Shape {
@@ -54,7 +58,12 @@ pub(super) fn slow_disks(prng: &mut Prng, seed: u64) -> Shape {
     for _ in 0..1 + prng.below(3) {
         let lasts = Duration::from_secs(5 + prng.below(20));
         let node = prng.below(3) as usize;
-        shape.faults.push(Fault { at, lasts, node, ..Fault::crash(prng, lasts) });
+        shape.faults.push(Fault {
+            at,
+            lasts,
+            node,
+            ..Fault::crash(prng, lasts)
+        });
         at += lasts + Duration::from_secs(10);
     }
     shape
@@ -65,7 +74,12 @@ pub(super) fn rolling_restart(prng: &mut Prng, seed: u64) -> Shape {
     let mut at = Duration::from_millis(500 + prng.below(3000));
     for node in 0..3 {
         let lasts = Duration::from_millis(50 + prng.below(2000));
-        shape.faults.push(Fault { at, lasts, node, kind: Kind::PlannedStop });
+        shape.faults.push(Fault {
+            at,
+            lasts,
+            node,
+            kind: Kind::PlannedStop,
+        });
         // Often the next one is stopped soon after this one serves again.
         at += lasts + Duration::from_millis(1500 + prng.below(4000));
     }
@@ -78,12 +92,22 @@ fn change_members(shape: &mut Shape, prng: &mut Prng, nodes: usize, span: Durati
     if prng.below(4) == 0 {
         let lasts = Duration::from_millis(100 + prng.below(4000));
         let node = prng.below(nodes as u64) as usize;
-        shape.faults.push(Fault { at: at(prng), lasts, node, kind: Kind::LostDisk });
+        shape.faults.push(Fault {
+            at: at(prng),
+            lasts,
+            node,
+            kind: Kind::LostDisk,
+        });
     }
     if prng.below(5) == 0 {
         shape.clocks.push(Shape::clock(prng));
         shape.joiners = 1;
-        shape.faults.push(Fault { at: at(prng), lasts: Duration::from_secs(1), node: nodes, kind: Kind::Join });
+        shape.faults.push(Fault {
+            at: at(prng),
+            lasts: Duration::from_secs(1),
+            node: nodes,
+            kind: Kind::Join,
+        });
     }
     shape.faults.sort_by_key(|fault| fault.at);
 }

@@ -23,14 +23,45 @@ impl KeptTokens {
     /// Reads the first event of some runs, and waits for their results.
     pub async fn take(client: Client) -> Self {
         let mut kept = Vec::new();
-        for run in client.list("").await.unwrap_or_default().into_iter().take(RUNS_MAX) {
-            let first = Request { namespace: NAMESPACE.into(), execution: run.execution, ..Request::default() };
+        for run in client
+            .list("")
+            .await
+            .unwrap_or_default()
+            .into_iter()
+            .take(RUNS_MAX)
+        {
+            let first = Request {
+                namespace: NAMESPACE.into(),
+                execution: run.execution,
+                ..Request::default()
+            };
             let history_event_filter_type = HistoryEventFilterType::CloseEvent as i32;
-            let wait = Request { wait_new_event: true, history_event_filter_type, ..first.clone() };
-            for request in [Request { maximum_page_size: 1, ..first }, wait] {
-                let page = insist!(client.stub, WAIT, get_workflow_execution_history, request.clone());
-                let token = page.ok().map(|page| page.next_page_token).filter(|token| !token.is_empty());
-                kept.extend(token.map(|next_page_token| Request { next_page_token, ..request }));
+            let wait = Request {
+                wait_new_event: true,
+                history_event_filter_type,
+                ..first.clone()
+            };
+            for request in [
+                Request {
+                    maximum_page_size: 1,
+                    ..first
+                },
+                wait,
+            ] {
+                let page = insist!(
+                    client.stub,
+                    WAIT,
+                    get_workflow_execution_history,
+                    request.clone()
+                );
+                let token = page
+                    .ok()
+                    .map(|page| page.next_page_token)
+                    .filter(|token| !token.is_empty());
+                kept.extend(token.map(|next_page_token| Request {
+                    next_page_token,
+                    ..request
+                }));
             }
         }
         Self(kept)
@@ -39,20 +70,36 @@ impl KeptTokens {
     /// Sends them to the new cluster, in which these runs have closed.
     pub async fn check(self, client: Client, runs: Vec<Run>, is_lossless: bool) {
         for request in self.0 {
-            let Some(run) = runs.iter().find(|run| Some(&run.execution) == request.execution.as_ref()) else {
+            let Some(run) = runs
+                .iter()
+                .find(|run| Some(&run.execution) == request.execution.as_ref())
+            else {
                 continue;
             };
-            let page = insist!(client.stub, CALL_TIMEOUT, get_workflow_execution_history, request.clone());
+            let page = insist!(
+                client.stub,
+                CALL_TIMEOUT,
+                get_workflow_execution_history,
+                request.clone()
+            );
             let event = page.map(|page| page.history.unwrap_or_default().events.first().cloned());
             let is_right = match (&event, request.wait_new_event) {
                 // A run that was retried or continued by cron ends with another event for SDKs that do not follow it.
                 (Ok(event), true) => {
-                    event.as_ref() == run.raw.last() || run.fate.successor.is_some() && event.is_some()
+                    event.as_ref() == run.raw.last()
+                        || run.fate.successor.is_some() && event.is_some()
                 }
-                (Ok(event), false) => is_lossless && event.as_ref().is_some_and(|it| run.raw[1..].contains(it)),
-                (Err(status), is_wait) => !is_wait && !is_lossless && status.code() == Code::InvalidArgument,
+                (Ok(event), false) => {
+                    is_lossless && event.as_ref().is_some_and(|it| run.raw[1..].contains(it))
+                }
+                (Err(status), is_wait) => {
+                    !is_wait && !is_lossless && status.code() == Code::InvalidArgument
+                }
             };
-            sometimes!(request.wait_new_event, "standby: a wait for a result goes on in the new cluster");
+            sometimes!(
+                request.wait_new_event,
+                "standby: a wait for a result goes on in the new cluster"
+            );
             ensure(is_right, Invariant::StandbyFollows, || {
                 format!("lossless: {is_lossless}; {request:?} gets {event:?}")
             });

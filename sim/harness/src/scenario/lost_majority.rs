@@ -41,7 +41,9 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     // Work goes on when the last of them is over.
     shape.faults = Fault::draw(prng, count, 3, span / 3);
     // What was lost is told from what was deleted by clocks that are not far apart.
-    shape.faults.retain(|fault| !matches!(fault.kind, Kind::ClockJump(_)));
+    shape
+        .faults
+        .retain(|fault| !matches!(fault.kind, Kind::ClockJump(_)));
     shape.shards += 1;
     add_families(&mut shape, prng, span);
     // Of what a state has, its log cannot lack anything: so most are not flushed.
@@ -65,10 +67,16 @@ pub(super) fn add(shape: &mut Shape, prng: &mut Prng) {
 /// Work that is in progress when the cluster is given up, after all other faults.
 pub(super) fn add_late_work(shape: &mut Shape, prng: &mut Prng) {
     let span = Duration::from_secs(10);
-    let mut families = Shape { operations: Vec::new(), ..shape.clone() };
+    let mut families = Shape {
+        operations: Vec::new(),
+        ..shape.clone()
+    };
     add_families(&mut families, prng, span);
     let healed_at = shape.healed_at();
-    let later = families.operations.into_iter().map(|family| Operation { at: healed_at + family.at, ..family });
+    let later = families.operations.into_iter().map(|family| Operation {
+        at: healed_at + family.at,
+        ..family
+    });
     shape.operations.extend(later);
     shape.operations.sort_by_key(|operation| operation.at);
     shape.rest = Duration::from_millis(1_000 + prng.below(10_000));
@@ -77,8 +85,13 @@ pub(super) fn add_late_work(shape: &mut Shape, prng: &mut Prng) {
 /// More workflows, each of which has many children.
 fn add_families(shape: &mut Shape, prng: &mut Prng, span: Duration) {
     for number in 0..15 + prng.below(25) {
-        let groups = (0..2 + prng.below(4)).map(|_| (0..1 + prng.below(3)).map(|_| Step::child(prng)).collect());
-        let plan = Plan { groups: groups.collect(), end: End::Complete, obeys: true };
+        let groups = (0..2 + prng.below(4))
+            .map(|_| (0..1 + prng.below(3)).map(|_| Step::child(prng)).collect());
+        let plan = Plan {
+            groups: groups.collect(),
+            end: End::Complete,
+            obeys: true,
+        };
         shape.operations.push(Operation {
             label: format!("family-{number}"),
             client: prng.below(shape.clients as u64) as usize,
@@ -101,7 +114,12 @@ fn add_families(shape: &mut Shape, prng: &mut Prng, span: Duration) {
 pub async fn lose(world: &World, shape: &Shape) -> Option<(Copy, Remembered)> {
     membership::await_full_voters(world, 0).await;
     let survivor = draw(0..world.nodes.len() as u64) as usize;
-    for (_, lost) in world.nodes.iter().enumerate().filter(|(number, _)| *number != survivor) {
+    for (_, lost) in world
+        .nodes
+        .iter()
+        .enumerate()
+        .filter(|(number, _)| *number != survivor)
+    {
         lost.lose_disk();
     }
     SimRuntime::sleep(Duration::from_millis(draw(0..200))).await;
@@ -117,7 +135,11 @@ fn recover(node: &SimNode, shape: &Shape) -> Option<(Copy, Remembered)> {
     fall_behind(&*log, &stored);
     let view = stored.export().expect("the state can be read");
     let state: Arc<dyn StateStore> = Arc::new(Scratch::over(view));
-    let survivor = Survivor { node: node.id(), log, state: Arc::clone(&state) };
+    let survivor = Survivor {
+        node: node.id(),
+        log,
+        state: Arc::clone(&state),
+    };
     let mut remains = match SurvivingReplicas::of(&[survivor], shape.shards) {
         Err(RecoveryError::Splitting(group) | RecoveryError::NoReplica { group, .. })
             if disagrees_on_slots(&state, group) =>
@@ -137,7 +159,12 @@ fn recover(node: &SimNode, shape: &Shape) -> Option<(Copy, Remembered)> {
     if shape.mutant == Some(Mutant::KeepMessageOutcomes) {
         state.write(kept).expect("memory can be written");
     }
-    let Reconciliation { started_again, orphans, missing, messages } = &reconciliation;
+    let Reconciliation {
+        started_again,
+        orphans,
+        missing,
+        messages,
+    } = &reconciliation;
     trace::event(format!(
         "what did not fit: Mended {{ started_again: {started_again:?}, orphans: {orphans:?}, missing: {missing:?}, \
          messages: {messages} }}"
@@ -145,20 +172,44 @@ fn recover(node: &SimNode, shape: &Shape) -> Option<(Copy, Remembered)> {
     let group = |(group, applied)| BackupGroup { group, applied };
     let point = BackupPoint {
         cluster_id: "lost".into(),
-        taken_ns: remains.replicas.iter().map(|replica| replica.end_ns).max().unwrap_or_default(),
-        groups: (0..).zip(remains.groups.iter().map(|ended| ended.applied)).map(group).collect(),
+        taken_ns: remains
+            .replicas
+            .iter()
+            .map(|replica| replica.end_ns)
+            .max()
+            .unwrap_or_default(),
+        groups: (0..)
+            .zip(remains.groups.iter().map(|ended| ended.applied))
+            .map(group)
+            .collect(),
         ..BackupPoint::default()
     };
     remembered.orphans = reconciliation.orphans;
-    Some((Copy { point, state, promised: Arc::default() }, remembered))
+    Some((
+        Copy {
+            point,
+            state,
+            promised: Arc::default(),
+        },
+        remembered,
+    ))
 }
 
 /// Whether a shard and the metadata group, which have followed their logs, differ in whether slots were handed over.
 fn disagrees_on_slots(state: &Arc<dyn StateStore>, group: u32) -> bool {
     let shard = |group| Shard::new(group, Arc::clone(state));
-    let (splits, serving) = (shard(0).splits().expect("is read").splits, shard(group).serving().expect("is read"));
-    let served = || splits.iter().filter(|split| split.phase() != Phase::Copying);
-    let differs = |target| serving.has_left_to(target) != served().any(|it| (it.source, it.target) == (group, target));
+    let (splits, serving) = (
+        shard(0).splits().expect("is read").splits,
+        shard(group).serving().expect("is read"),
+    );
+    let served = || {
+        splits
+            .iter()
+            .filter(|split| split.phase() != Phase::Copying)
+    };
+    let differs = |target| {
+        serving.has_left_to(target) != served().any(|it| (it.source, it.target) == (group, target))
+    };
     (1..=2 * mainstay_shard::SPLITS_MAX).any(differs)
         || splits.iter().any(|it| it.target == group) && !serving.has_arrived()
 }
@@ -167,13 +218,27 @@ fn disagrees_on_slots(state: &Arc<dyn StateStore>, group: u32) -> bool {
 /// applied them.
 fn fall_behind(log: &dyn LogStore, state: &Arc<dyn StateStore>) {
     for group in 1.. {
-        let Some(last) = log.bounds(group).expect("memory can be read").last else { return };
-        let applied = offline::applied(Shard::new(group, Arc::clone(state)).applied().expect("memory can be read"));
+        let Some(last) = log.bounds(group).expect("memory can be read").last else {
+            return;
+        };
+        let applied = offline::applied(
+            Shard::new(group, Arc::clone(state))
+                .applied()
+                .expect("memory can be read"),
+        );
         let applied = applied.expect("it can be read").index.unwrap_or_default();
-        let lost = if draw(0..3) == 0 { 0 } else { draw(0..BEHIND_MAX).min(last.saturating_sub(applied)) };
+        let lost = if draw(0..3) == 0 {
+            0
+        } else {
+            draw(0..BEHIND_MAX).min(last.saturating_sub(applied))
+        };
         if lost > 0 {
             trace::event(format!("group {group} is {lost} entries behind"));
-            log.write(&[LogOp::Truncate { group, from: last + 1 - lost }]).expect("memory can be written");
+            log.write(&[LogOp::Truncate {
+                group,
+                from: last + 1 - lost,
+            }])
+            .expect("memory can be written");
         }
     }
 }
@@ -200,11 +265,19 @@ pub fn end_orphans(world: &World, orphans: Vec<String>) {
         for workflow_id in orphans {
             let request = TerminateWorkflowExecutionRequest {
                 namespace: NAMESPACE.into(),
-                workflow_execution: Some(WorkflowExecution { workflow_id, run_id: String::new() }),
+                workflow_execution: Some(WorkflowExecution {
+                    workflow_id,
+                    run_id: String::new(),
+                }),
                 reason: "no parent asked for it".into(),
                 ..TerminateWorkflowExecutionRequest::default()
             };
-            let _may_have_ended = insist!(operator.stub, CALL_TIMEOUT, terminate_workflow_execution, request.clone());
+            let _may_have_ended = insist!(
+                operator.stub,
+                CALL_TIMEOUT,
+                terminate_workflow_execution,
+                request.clone()
+            );
         }
     }));
 }

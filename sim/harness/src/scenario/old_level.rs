@@ -18,5 +18,10 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
         tenants.extend([Tenant::draw(prng, span), Tenant::draw_models(prng, span)].concat());
     }
     tenants.retain(|_| level > features::FIRST);
-    Shape { level, tenants, faults: vec![Fault::crash(prng, span)], ..Shape::of(prng, seed, span) }
+    Shape {
+        level,
+        tenants,
+        faults: vec![Fault::crash(prng, span)],
+        ..Shape::of(prng, seed, span)
+    }
 }

@@ -27,7 +27,12 @@ pub(super) fn smallest(prng: &mut Prng, seed: u64) -> Shape {
         manner: Manner::Insist,
     };
     let faults = vec![Fault::crash(prng, Duration::from_millis(2500))];
-    Shape { seed, operations: action.into_iter().map(start).collect(), faults, ..Shape::default() }
+    Shape {
+        seed,
+        operations: action.into_iter().map(start).collect(),
+        faults,
+        ..Shape::default()
+    }
 }
 
 pub(super) fn calm(prng: &mut Prng, seed: u64) -> Shape {
@@ -36,7 +41,9 @@ pub(super) fn calm(prng: &mut Prng, seed: u64) -> Shape {
 
 pub(super) fn crashes(prng: &mut Prng, seed: u64) -> Shape {
     let mut shape = Shape::of(prng, seed, Duration::from_secs(12));
-    shape.faults = (0..1 + prng.below(5)).map(|_| Fault::crash(prng, Duration::from_secs(12))).collect();
+    shape.faults = (0..1 + prng.below(5))
+        .map(|_| Fault::crash(prng, Duration::from_secs(12)))
+        .collect();
     shape.faults.sort_by_key(|fault| fault.at);
     shape
 }
@@ -62,8 +69,17 @@ pub(super) fn damage(prng: &mut Prng, seed: u64) -> Shape {
     let count = 1 + prng.below(3);
     shape.faults = Fault::draw(prng, count, shape.clocks.len(), Duration::from_secs(10));
     let at = Duration::from_micros(prng.below(12_000_000));
-    let kind = if prng.below(2) == 0 { Kind::DamagedLog } else { Kind::DamagedState };
-    let damage = Fault { at, lasts: Duration::from_millis(1), node: 0, kind };
+    let kind = if prng.below(2) == 0 {
+        Kind::DamagedLog
+    } else {
+        Kind::DamagedState
+    };
+    let damage = Fault {
+        at,
+        lasts: Duration::from_millis(1),
+        node: 0,
+        kind,
+    };
     // A crash behind it: what is damaged is read at a start.
     let after = Fault {
         at: at + Duration::from_millis(prng.below(2000)),
@@ -76,5 +92,10 @@ pub(super) fn damage(prng: &mut Prng, seed: u64) -> Shape {
 }
 
 pub(super) fn invalid_fields(_: &mut Prng, seed: u64) -> Shape {
-    Shape { seed, shards: 1, tenants: Tenant::invalid_fields(), ..Shape::default() }
+    Shape {
+        seed,
+        shards: 1,
+        tenants: Tenant::invalid_fields(),
+        ..Shape::default()
+    }
 }

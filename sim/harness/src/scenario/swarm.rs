@@ -26,11 +26,17 @@ fn pick<T: Copy>(prng: &mut Prng, values: &[T]) -> T {
 const PRODUCTION_VALUE: usize = 100;
 
 fn has_engine_bug(shape: &Shape) -> bool {
-    shape.faults.iter().any(|fault| matches!(fault.kind, Kind::EngineBug(_)))
+    shape
+        .faults
+        .iter()
+        .any(|fault| matches!(fault.kind, Kind::EngineBug(_)))
 }
 
 pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
-    let (nodes, span) = (pick(prng, &[1, 3, 3, 3, 3, 5]), Duration::from_secs(pick(prng, &[8, 15, 15, 30])));
+    let (nodes, span) = (
+        pick(prng, &[1, 3, 3, 3, 3, 5]),
+        Duration::from_secs(pick(prng, &[8, 15, 15, 30])),
+    );
     let mut shape = Shape::of(prng, seed, span).on(prng, nodes);
     let (mix, count, workflows) = (Mix::draw(prng), 10 + prng.below(80), 1 + prng.below(8));
     shape.operations = Operation::draw(prng, mix, count, shape.clients as u64, workflows, span);
@@ -42,19 +48,35 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     if !is_near && shape.knobs.1 > 0 {
         // So do calls of a kilobyte, the first alternative of these, or a replica needs longer to catch up than any bound allows.
         let own = &mut Prng::new(u128::from(seed) << 64 | 19);
-        for knob in ["snapshot: bytes of a part", "replication: bytes of an append"] {
-            shape.chosen_knobs.insert(knob.into(), pick(own, &[1, PRODUCTION_VALUE]));
+        for knob in [
+            "snapshot: bytes of a part",
+            "replication: bytes of an append",
+        ] {
+            shape
+                .chosen_knobs
+                .insert(knob.into(), pick(own, &[1, PRODUCTION_VALUE]));
         }
     }
-    (shape.buffer_bytes, shape.short_io) = (pick(prng, &[smallest, 1 << 20]), pick(prng, &[0, 0, 5, 30]));
+    (shape.buffer_bytes, shape.short_io) =
+        (pick(prng, &[smallest, 1 << 20]), pick(prng, &[0, 0, 5, 30]));
 
     let count = prng.below(7);
     shape.faults = Fault::draw_any(prng, count, nodes, span);
     let has_lasting = one_in(prng, 2);
     if has_lasting {
         // Mostly behind the others: beside them the cluster often owes nothing.
-        let (lasting, after) = (Fault::lasting(prng, nodes, span), shape.healed_at().min(span));
-        shape.faults.push(Fault { at: if one_in(prng, 3) { lasting.at } else { lasting.at.max(after) }, ..lasting });
+        let (lasting, after) = (
+            Fault::lasting(prng, nodes, span),
+            shape.healed_at().min(span),
+        );
+        shape.faults.push(Fault {
+            at: if one_in(prng, 3) {
+                lasting.at
+            } else {
+                lasting.at.max(after)
+            },
+            ..lasting
+        });
     }
     shape.probes = has_lasting || one_in(prng, 3);
     if one_in(prng, 2) {
@@ -75,37 +97,66 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
         // It would strike the same workflow id in their namespaces, where nobody expects a command to be discarded.
         shape.tenants.clear();
         // It may leave a shard one sound replica, and no cluster survives the loss of that one too.
-        shape.faults.retain(|fault| !matches!(fault.kind, Kind::LostDisk | Kind::FailingDisk(_)));
+        shape
+            .faults
+            .retain(|fault| !matches!(fault.kind, Kind::LostDisk | Kind::FailingDisk(_)));
     }
     if one_in(prng, 6) {
         access::add(&mut shape, prng, span);
     }
     if shape.level == features::FIRST {
         // The first level has none of these.
-        (shape.access, shape.habits.versioned, shape.backups, shape.archives) = (false, false, None, false);
+        (
+            shape.access,
+            shape.habits.versioned,
+            shape.backups,
+            shape.archives,
+        ) = (false, false, None, false);
         shape.tenants.clear();
     }
     if shape.level < features::JITTER_SURVIVES_CHANGES {
         shape.tenants.retain(|tenant| !tenant.needs_level_3());
     }
-    if shape.level < features::SHARD_TIME_IN_READ_INDEX && shape.clocks.len() > shape.replicas as usize {
+    if shape.level < features::SHARD_TIME_IN_READ_INDEX
+        && shape.clocks.len() > shape.replicas as usize
+    {
         // A node without a replica goes by its own clock there, which may be behind the close.
-        shape.tenants.iter_mut().for_each(Tenant::order_only_open_runs);
+        shape
+            .tenants
+            .iter_mut()
+            .for_each(Tenant::order_only_open_runs);
     }
     if shape.level > features::FIRST && !has_engine_bug(&shape) {
         add_nexus(&mut shape, &mut Prng::new(u128::from(seed) << 64), span);
         let own = &mut Prng::new(u128::from(seed) << 64 | 1);
-        shape.tenants.extend(one_in(own, 3).then(|| Tenant::draw_activities(own, span, shape.level)));
+        shape
+            .tenants
+            .extend(one_in(own, 3).then(|| Tenant::draw_activities(own, span, shape.level)));
     }
     add_workflow_testing(&mut shape, &mut Prng::new(u128::from(seed) << 64 | 2), span);
     add_large_payloads(&mut shape, &mut Prng::new(u128::from(seed) << 64 | 9), span);
-    add_migration(&mut shape, &mut Prng::new(u128::from(seed) << 64 | 16), span);
-    add_generated_calls(&mut shape, &mut Prng::new(u128::from(seed) << 64 | 10), span);
+    add_migration(
+        &mut shape,
+        &mut Prng::new(u128::from(seed) << 64 | 16),
+        span,
+    );
+    add_generated_calls(
+        &mut shape,
+        &mut Prng::new(u128::from(seed) << 64 | 10),
+        span,
+    );
     // Models know the newest behaviour, and count attempts.
     if shape.level == features::NEWEST && !shape.has_chaos {
-        shape.tenants.extend(Tenant::draw_models(&mut Prng::new(u128::from(seed) << 64 | 12), span));
+        shape.tenants.extend(Tenant::draw_models(
+            &mut Prng::new(u128::from(seed) << 64 | 12),
+            span,
+        ));
     }
-    add_aimed_faults(&mut shape, &mut Prng::new(u128::from(seed) << 64 | 11), span);
+    add_aimed_faults(
+        &mut shape,
+        &mut Prng::new(u128::from(seed) << 64 | 11),
+        span,
+    );
 
     if shape.archives {
         archive::add_faults(&mut shape, prng, span);
@@ -123,16 +174,37 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     };
     let is_plain = shape.clocks.len() == 3 && !shape.faults.iter().any(changes_members);
     // Whoever recovers has no keys, no versions of workers and no other cluster to compare with.
-    let has_operators = shape.access || shape.upgrades || shape.habits.versioned || shape.backups.is_some();
+    let has_operators =
+        shape.access || shape.upgrades || shape.habits.versioned || shape.backups.is_some();
     if is_plain && !has_operators && one_in(prng, 6) {
         lost_majority::add(&mut shape, prng);
     }
     add_damaged_block(&mut shape, &mut Prng::new(u128::from(seed) << 64 | 3), span);
-    add_full_laggard(&mut shape, &mut Prng::new(u128::from(seed) << 64 | 13), span);
-    add_five_replicas(&mut shape, &mut Prng::new(u128::from(seed) << 64 | 14), span);
-    add_scaling(&mut shape, &mut Prng::new(u128::from(seed) << 64 | 15), span);
-    add_disaster_recovery(&mut shape, &mut Prng::new(u128::from(seed) << 64 | 17), span);
-    postpone_models(&mut shape, &mut Prng::new(u128::from(seed) << 64 | 18), span);
+    add_full_laggard(
+        &mut shape,
+        &mut Prng::new(u128::from(seed) << 64 | 13),
+        span,
+    );
+    add_five_replicas(
+        &mut shape,
+        &mut Prng::new(u128::from(seed) << 64 | 14),
+        span,
+    );
+    add_scaling(
+        &mut shape,
+        &mut Prng::new(u128::from(seed) << 64 | 15),
+        span,
+    );
+    add_disaster_recovery(
+        &mut shape,
+        &mut Prng::new(u128::from(seed) << 64 | 17),
+        span,
+    );
+    postpone_models(
+        &mut shape,
+        &mut Prng::new(u128::from(seed) << 64 | 18),
+        span,
+    );
     if shape.faults.iter().any(|fault| fault.kind.fills_disk()) {
         // The simulated reserve is a megabyte, where a real one holds a second of the largest commands.
         shape.tenants.retain(|tenant| !tenant.writes_megabytes());
@@ -147,9 +219,20 @@ fn add_nexus(shape: &mut Shape, prng: &mut Prng, span: Duration) {
         return;
     }
     let tenant = Tenant::draw_nexus(prng, span, shape.access);
-    let blow = pick(prng, &[Blow::Crash(Crash::Power), Blow::Crash(Crash::Process), Blow::Stall]);
+    let blow = pick(
+        prng,
+        &[
+            Blow::Crash(Crash::Power),
+            Blow::Crash(Crash::Process),
+            Blow::Stall,
+        ],
+    );
     let at = tenant.at + Duration::from_millis(prng.below(4_000));
-    let fault = Fault { at, kind: Kind::Aimed(Kind::AT_NEXUS_RESULT, blow), ..Fault::crash(prng, span) };
+    let fault = Fault {
+        at,
+        kind: Kind::Aimed(Kind::AT_NEXUS_RESULT, blow),
+        ..Fault::crash(prng, span)
+    };
     shape.faults.extend(one_in(prng, 2).then_some(fault));
     shape.tenants.push(tenant);
 }
@@ -163,19 +246,26 @@ fn add_scaling(shape: &mut Shape, prng: &mut Prng, span: Duration) {
             delay: Duration::from_secs(pick(prng, &[2, 2, 6])),
             shard_bytes_max: pick(prng, &[u64::MAX, u64::MAX, 20 << 10]),
             shards_max: shape.shards + pick(prng, &[1, 1, 2]),
-            entry_cost: Duration::from_millis(pick(prng, &[0, 5, 15, 15]) * u64::from(shape.shards)),
+            entry_cost: Duration::from_millis(
+                pick(prng, &[0, 5, 15, 15]) * u64::from(shape.shards),
+            ),
         });
     }
     // With production's knobs no simulated queue is hot enough for local matching.
     let has_load_triggers = shape.autoscaling.is_some_and(|it| !it.entry_cost.is_zero());
     let may_match_locally = shape.knobs.1 >= 50 && shape.clocks.len() > 1;
-    let is_drawn = one_in(prng, if has_load_triggers { 2 } else { 4 }) && (has_load_triggers || may_match_locally);
+    let is_drawn = one_in(prng, if has_load_triggers { 2 } else { 4 })
+        && (has_load_triggers || may_match_locally);
     // Chaos hands tasks out twice on purpose.
     if is_drawn && shape.level > features::FIRST && !shape.has_chaos {
         let tenant = Tenant::draw_hot_queue(prng, span);
         // Its order is checked only in a calm cluster.
         let calm = shape.healed_at().max(span) + Duration::from_secs(25);
-        shape.tenants.push(if one_in(prng, 3) { Tenant { at: calm, ..tenant } } else { tenant });
+        shape.tenants.push(if one_in(prng, 3) {
+            Tenant { at: calm, ..tenant }
+        } else {
+            tenant
+        });
     }
 }
 
@@ -184,7 +274,11 @@ fn add_damaged_block(shape: &mut Shape, prng: &mut Prng, span: Duration) {
     // An engine bug or quorum loss may leave a shard one sound replica, and the block may be of that one.
     if founders > 1 && !has_engine_bug(shape) && !shape.loses_majority && one_in(prng, 8) {
         let node = prng.below(founders as u64) as usize;
-        shape.faults.push(Fault { kind: Kind::DamagedBlock, node, ..Fault::crash(prng, span) });
+        shape.faults.push(Fault {
+            kind: Kind::DamagedBlock,
+            node,
+            ..Fault::crash(prng, span)
+        });
     }
 }
 
@@ -195,11 +289,22 @@ fn add_five_replicas(shape: &mut Shape, prng: &mut Prng, span: Duration) {
     }
     shape.replicas = 5;
     // An old copy comes back after all other faults.
-    let is_old_copy =
-        |it: &Fault| matches!(it.kind, Kind::OldCopy | Kind::OldCopyBesideLaggard | Kind::OldCopyDuringRestarts);
+    let is_old_copy = |it: &Fault| {
+        matches!(
+            it.kind,
+            Kind::OldCopy | Kind::OldCopyBesideLaggard | Kind::OldCopyDuringRestarts
+        )
+    };
     if shape.probes && !shape.faults.iter().any(is_old_copy) && one_in(prng, 2) {
-        let at = shape.faults.iter().max_by_key(|fault| fault.lasts).map_or(span, |longest| longest.at);
-        shape.faults.push(Fault { at, ..Fault::lasting(prng, 5, span) });
+        let at = shape
+            .faults
+            .iter()
+            .max_by_key(|fault| fault.lasts)
+            .map_or(span, |longest| longest.at);
+        shape.faults.push(Fault {
+            at,
+            ..Fault::lasting(prng, 5, span)
+        });
     }
 }
 
@@ -214,7 +319,12 @@ fn add_full_laggard(shape: &mut Shape, prng: &mut Prng, span: Duration) {
         && one_in(prng, 4)
     {
         let (node, lasts) = (prng.below(founders as u64) as usize, Duration::from_secs(4));
-        shape.faults.push(Fault { kind: Kind::FullLaggard, node, lasts, ..Fault::crash(prng, span / 2) });
+        shape.faults.push(Fault {
+            kind: Kind::FullLaggard,
+            node,
+            lasts,
+            ..Fault::crash(prng, span / 2)
+        });
     }
 }
 
@@ -230,9 +340,14 @@ fn add_workflow_testing(shape: &mut Shape, prng: &mut Prng, span: Duration) {
 }
 
 fn add_large_payloads(shape: &mut Shape, prng: &mut Prng, span: Duration) {
-    if shape.level >= features::STANDALONE_ACTIVITIES && !shape.has_chaos && !has_engine_bug(shape) {
-        shape.tenants.extend(one_in(prng, 8).then(|| Tenant::draw_large_inputs(prng, span)));
-        shape.tenants.extend(one_in(prng, 6).then(|| Tenant::draw_large_results(prng, span)));
+    if shape.level >= features::STANDALONE_ACTIVITIES && !shape.has_chaos && !has_engine_bug(shape)
+    {
+        shape
+            .tenants
+            .extend(one_in(prng, 8).then(|| Tenant::draw_large_inputs(prng, span)));
+        shape
+            .tenants
+            .extend(one_in(prng, 6).then(|| Tenant::draw_large_results(prng, span)));
     }
 }
 
@@ -241,7 +356,10 @@ fn add_disaster_recovery(shape: &mut Shape, prng: &mut Prng, span: Duration) {
         archive::add_switchovers(shape, prng, span);
     }
     // After a large jump of a clock, retention waits for longer than a run lasts.
-    let has_jump = shape.faults.iter().any(|fault| matches!(fault.kind, Kind::ClockJump(by) if by.abs() > 60_000));
+    let has_jump = shape
+        .faults
+        .iter()
+        .any(|fault| matches!(fault.kind, Kind::ClockJump(by) if by.abs() > 60_000));
     if shape.level >= features::ARCHIVAL && !shape.has_chaos && !has_jump && one_in(prng, 7) {
         shape.tenants.push(Tenant::draw_archival(prng, span));
     }
@@ -252,13 +370,21 @@ fn postpone_models(shape: &mut Shape, prng: &mut Prng, span: Duration) {
     let calm = shape.healed_at().max(span) + Duration::from_secs(15);
     // By then another cluster would have taken its place.
     if !shape.loses_majority && !shape.promotes && one_in(prng, 3) {
-        shape.tenants.iter_mut().filter(|tenant| tenant.is_model()).for_each(|tenant| tenant.at = calm);
+        shape
+            .tenants
+            .iter_mut()
+            .filter(|tenant| tenant.is_model())
+            .for_each(|tenant| tenant.at = calm);
     }
 }
 
 fn add_migration(shape: &mut Shape, prng: &mut Prng, span: Duration) {
     // Chaos hands tasks out twice on purpose.
-    if shape.level >= features::MIGRATIONS && !shape.has_chaos && !has_engine_bug(shape) && one_in(prng, 6) {
+    if shape.level >= features::MIGRATIONS
+        && !shape.has_chaos
+        && !has_engine_bug(shape)
+        && one_in(prng, 6)
+    {
         shape.tenants.push(Tenant::draw_migration(prng, span));
     }
 }
@@ -274,20 +400,33 @@ fn add_aimed_faults(shape: &mut Shape, prng: &mut Prng, span: Duration) {
     let marks = mark::all();
     for _ in 0..pick(prng, &[0, 0, 0, 0, 6]) {
         let mark = pick(prng, &marks).name;
-        shape.faults.push(Fault { kind: Kind::aimed_at_mark(prng, mark), ..Fault::crash(prng, span / 2) });
+        shape.faults.push(Fault {
+            kind: Kind::aimed_at_mark(prng, mark),
+            ..Fault::crash(prng, span / 2)
+        });
     }
 }
 
 fn add_cluster_features(shape: &mut Shape, prng: &mut Prng, span: Duration) {
     let nodes = shape.clocks.len();
-    let fault =
-        |prng: &mut Prng, kind| Fault { kind, node: prng.below(nodes as u64) as usize, ..Fault::crash(prng, span) };
+    let fault = |prng: &mut Prng, kind| Fault {
+        kind,
+        node: prng.below(nodes as u64) as usize,
+        ..Fault::crash(prng, span)
+    };
     if one_in(prng, 3) {
         shape.split(prng, nodes, span);
         let kind = Kind::aimed(prng, Kind::AT_SPLITS);
-        shape.faults.extend(one_in(prng, 2).then(|| fault(prng, kind)));
+        shape
+            .faults
+            .extend(one_in(prng, 2).then(|| fault(prng, kind)));
     }
-    if let Some(begins) = shape.tenants.iter().find(|tenant| tenant.sends_messages()).map(|tenant| tenant.at) {
+    if let Some(begins) = shape
+        .tenants
+        .iter()
+        .find(|tenant| tenant.sends_messages())
+        .map(|tenant| tenant.at)
+    {
         // A leader that stands still for longer than a failover comes back with calls and messages that are out of
         // date, and one that is cut off goes on believing that it leads.
         let deposing = match one_in(prng, 2) {
@@ -297,19 +436,42 @@ fn add_cluster_features(shape: &mut Shape, prng: &mut Prng, span: Duration) {
         for kind in [deposing, Kind::LostAnswers(15)] {
             let at = begins + Duration::from_millis(prng.below(3_000));
             let lasts = Duration::from_millis(3_000 + prng.below(5_000));
-            shape.faults.extend((!one_in(prng, 4)).then(|| Fault { at, lasts, ..fault(prng, kind) }));
+            shape.faults.extend((!one_in(prng, 4)).then(|| Fault {
+                at,
+                lasts,
+                ..fault(prng, kind)
+            }));
         }
     }
     let (joins, replaces) = (one_in(prng, 5), one_in(prng, 4));
     if joins {
         shape.clocks.push(Shape::clock(prng));
         shape.joiners = 1;
-        shape.faults.push(Fault { node: nodes, ..fault(prng, Kind::Join) });
+        shape.faults.push(Fault {
+            node: nodes,
+            ..fault(prng, Kind::Join)
+        });
     }
     if replaces {
-        let (first, count) = (prng.below(nodes as u64) as usize, pick(prng, &[1, 1, 2, nodes]));
-        let kind = pick(prng, &[Kind::LostDisk, Kind::LostDisk, Kind::FailingDisk(3), Kind::FailingDisk(40)]);
-        shape.faults.extend((first..first + count).map(|node| Fault { node: node % nodes, ..fault(prng, kind) }));
+        let (first, count) = (
+            prng.below(nodes as u64) as usize,
+            pick(prng, &[1, 1, 2, nodes]),
+        );
+        let kind = pick(
+            prng,
+            &[
+                Kind::LostDisk,
+                Kind::LostDisk,
+                Kind::FailingDisk(3),
+                Kind::FailingDisk(40),
+            ],
+        );
+        shape
+            .faults
+            .extend((first..first + count).map(|node| Fault {
+                node: node % nodes,
+                ..fault(prng, kind)
+            }));
     }
     let has_spare = shape.clocks.len() > 3;
     let removes = has_spare && one_in(prng, 3);
@@ -337,7 +499,10 @@ fn add_cluster_features(shape: &mut Shape, prng: &mut Prng, span: Duration) {
         // A copy is of one member, at one feature level. It comes back after everything else.
         let mut copy = fault(prng, Kind::OldCopy);
         // Below level 3 nobody is asked for commits, and over a lossy network no answer may come in time.
-        if copy.at.as_micros().is_multiple_of(2) && shape.level == features::NEWEST && shape.loss == 0 {
+        if copy.at.as_micros().is_multiple_of(2)
+            && shape.level == features::NEWEST
+            && shape.loss == 0
+        {
             copy.kind = match copy.at.as_micros().is_multiple_of(4) {
                 true => Kind::OldCopyBesideLaggard,
                 false => Kind::OldCopyDuringRestarts,
@@ -345,7 +510,10 @@ fn add_cluster_features(shape: &mut Shape, prng: &mut Prng, span: Duration) {
             // Probes write what the laggard misses.
             shape.probes = true;
         }
-        shape.faults.push(Fault { lasts: copy.lasts + shape.healed_at().max(span).saturating_sub(copy.at), ..copy });
+        shape.faults.push(Fault {
+            lasts: copy.lasts + shape.healed_at().max(span).saturating_sub(copy.at),
+            ..copy
+        });
     }
     if one_in(prng, 12) {
         wrong_clock::add(shape, prng, span);

@@ -37,10 +37,20 @@ pub(super) fn add(shape: &mut Shape, prng: &mut Prng, span: Duration) {
     for node in 0..shape.clocks.len() {
         let at = Duration::from_micros(prng.below(span.as_micros() as u64 * 2 / 3));
         let lasts = Duration::from_millis(1 + prng.below(4_000));
-        shape.faults.push(Fault { at, lasts, node, kind: Kind::Release(features::NEWEST) });
+        shape.faults.push(Fault {
+            at,
+            lasts,
+            node,
+            kind: Kind::Release(features::NEWEST),
+        });
         if prng.below(2) == 0 {
             let at = at + Duration::from_micros(prng.below(8_000_000));
-            shape.faults.push(Fault { at, lasts, node, kind: Kind::Release(old) });
+            shape.faults.push(Fault {
+                at,
+                lasts,
+                node,
+                kind: Kind::Release(old),
+            });
         }
     }
     shape.faults.sort_by_key(|fault| fault.at);
@@ -50,14 +60,20 @@ pub(super) fn add(shape: &mut Shape, prng: &mut Prng, span: Duration) {
 pub async fn finalize(client: Client) {
     let mut admin = client.admin;
     loop {
-        let status = SimRuntime::timeout(CALL_TIMEOUT, admin.get_cluster_status(GetClusterStatusRequest {})).await;
+        let status = SimRuntime::timeout(
+            CALL_TIMEOUT,
+            admin.get_cluster_status(GetClusterStatusRequest {}),
+        )
+        .await;
         if let Ok(Ok(status)) = status
             && status.get_ref().level >= features::NEWEST
         {
             trace::event("the newest feature level is in force");
             return;
         }
-        let request = UpgradeClusterRequest { action: UpgradeAction::Finalize as i32 };
+        let request = UpgradeClusterRequest {
+            action: UpgradeAction::Finalize as i32,
+        };
         // Refused as long as a node is down or runs the old release.
         let _asked = SimRuntime::timeout(CALL_TIMEOUT, admin.upgrade_cluster(request)).await;
         SimRuntime::sleep(Duration::from_millis(draw(100..2_000))).await;

@@ -15,7 +15,9 @@ use super::commands::SHORT;
 use super::plan::{Habit, Plan, Step};
 use super::versions;
 use super::{Habits, happens, must_be_stale, refused};
-use crate::client::{CALL_TIMEOUT, Client, NAMESPACE, POLL_TIMEOUT, call, insist, passing, task_queue};
+use crate::client::{
+    CALL_TIMEOUT, Client, NAMESPACE, POLL_TIMEOUT, call, insist, passing, task_queue,
+};
 use crate::conventions::{payloads, text};
 use crate::coverage;
 use crate::ledger::Ledger;
@@ -37,10 +39,18 @@ pub(crate) async fn poll(client: Client, habits: Habits, build: &str, ledger: Ar
             ..Default::default()
         };
         let (mut stub, polled) = (client.stub.clone(), trace::now());
-        match call(POLL_TIMEOUT, request, |request| async move { stub.poll_activity_task_queue(request).await }).await {
+        match call(POLL_TIMEOUT, request, |request| async move {
+            stub.poll_activity_task_queue(request).await
+        })
+        .await
+        {
             Ok(task) if task.task_token.is_empty() => {}
             Ok(task) => {
-                ledger.fenced(&task.workflow_execution.clone().unwrap_or_default(), &task.task_token, polled);
+                ledger.fenced(
+                    &task.workflow_execution.clone().unwrap_or_default(),
+                    &task.task_token,
+                    polled,
+                );
                 handle(&client, habits, &ledger, task).await;
             }
             Err(status) => refused("PollActivityTaskQueue", &status).await,
@@ -56,7 +66,12 @@ enum Ending {
     Silence,
 }
 
-async fn handle(client: &Client, habits: Habits, ledger: &Ledger, task: api::PollActivityTaskQueueResponse) {
+async fn handle(
+    client: &Client,
+    habits: Habits,
+    ledger: &Ledger,
+    task: api::PollActivityTaskQueueResponse,
+) {
     coverage::met("activity-task");
     let execution = task.workflow_execution.clone().unwrap_or_default();
     trace::event(format!(
@@ -94,15 +109,29 @@ async fn handle(client: &Client, habits: Habits, ledger: &Ledger, task: api::Pol
     };
     match answer {
         Ok(()) => {}
-        Err(status) if status.code() == Code::NotFound => trace::event(format!("{}: too late", client.identity)),
-        Err(status) => panic!("the answer to activity {} of {execution:?}: {status:?}", task.activity_id),
+        Err(status) if status.code() == Code::NotFound => {
+            trace::event(format!("{}: too late", client.identity))
+        }
+        Err(status) => panic!(
+            "the answer to activity {} of {execution:?}: {status:?}",
+            task.activity_id
+        ),
     }
 }
 
-async fn work(client: &Client, habits: Habits, ledger: &Ledger, task: &api::PollActivityTaskQueueResponse) -> Ending {
+async fn work(
+    client: &Client,
+    habits: Habits,
+    ledger: &Ledger,
+    task: &api::PollActivityTaskQueueResponse,
+) -> Ending {
     let step: Step = text(task.input.as_ref()).parse().expect("a step");
     let (millis, failures, habit) = match step {
-        Step::Activity { millis, failures, habit } => (Duration::from_millis(millis), failures, habit),
+        Step::Activity {
+            millis,
+            failures,
+            habit,
+        } => (Duration::from_millis(millis), failures, habit),
         Step::Abandon { .. } => (ABANDONED, 0, Habit::Heartbeats),
         other => panic!("{other} is no activity"),
     };
@@ -129,11 +158,19 @@ async fn work(client: &Client, habits: Habits, ledger: &Ledger, task: &api::Poll
     } else {
         SimRuntime::sleep(millis).await;
     }
-    if task.attempt <= failures as i32 { Ending::Failed } else { Ending::Done }
+    if task.attempt <= failures as i32 {
+        Ending::Failed
+    } else {
+        Ending::Done
+    }
 }
 
 /// A sign of life; answers whether the activity is to be cancelled.
-async fn heartbeat(client: &Client, ledger: &Ledger, task: &api::PollActivityTaskQueueResponse) -> bool {
+async fn heartbeat(
+    client: &Client,
+    ledger: &Ledger,
+    task: &api::PollActivityTaskQueueResponse,
+) -> bool {
     coverage::met("heartbeat");
     let sent = trace::now();
     let request = api::RecordActivityTaskHeartbeatRequest {
@@ -143,14 +180,20 @@ async fn heartbeat(client: &Client, ledger: &Ledger, task: &api::PollActivityTas
         ..Default::default()
     };
     let mut stub = client.stub.clone();
-    match call(CALL_TIMEOUT, request, |request| async move { stub.record_activity_task_heartbeat(request).await }).await
+    match call(CALL_TIMEOUT, request, |request| async move {
+        stub.record_activity_task_heartbeat(request).await
+    })
+    .await
     {
         Ok(answer) => {
-            ledger.note_attempt(task, |attempt| attempt.heartbeat_after = sent - attempt.received);
+            ledger.note_attempt(task, |attempt| {
+                attempt.heartbeat_after = sent - attempt.received
+            });
             answer.cancel_requested
         }
         Err(status) => {
-            let known = status.code() == Code::NotFound || passing("RecordActivityTaskHeartbeat", &status);
+            let known =
+                status.code() == Code::NotFound || passing("RecordActivityTaskHeartbeat", &status);
             assert!(known, "RecordActivityTaskHeartbeat was refused: {status:?}");
             false
         }
@@ -159,16 +202,23 @@ async fn heartbeat(client: &Client, ledger: &Ledger, task: &api::PollActivityTas
 
 /// Completes an activity again that was completed before.
 async fn confuse(client: &Client, ledger: &Ledger) {
-    let Some(task_token) = ledger.spent(true) else { return };
+    let Some(task_token) = ledger.spent(true) else {
+        return;
+    };
     coverage::met("stale-activity-token");
     let request = completion(client, task_token, "again");
     let mut stub = client.stub.clone();
-    let sent =
-        call(CALL_TIMEOUT, request, |request| async move { stub.respond_activity_task_completed(request).await });
+    let sent = call(CALL_TIMEOUT, request, |request| async move {
+        stub.respond_activity_task_completed(request).await
+    });
     must_be_stale("RespondActivityTaskCompleted", sent.await);
 }
 
-fn completion(client: &Client, task_token: Bytes, result: &str) -> api::RespondActivityTaskCompletedRequest {
+fn completion(
+    client: &Client,
+    task_token: Bytes,
+    result: &str,
+) -> api::RespondActivityTaskCompletedRequest {
     api::RespondActivityTaskCompletedRequest {
         namespace: NAMESPACE.into(),
         task_token,
@@ -181,7 +231,13 @@ fn completion(client: &Client, task_token: Bytes, result: &str) -> api::RespondA
 async fn complete(client: &Client, task_token: Bytes, result: &str) -> Result<(), Status> {
     coverage::met("complete-activity");
     let request = completion(client, task_token, result);
-    insist!(client.stub, CALL_TIMEOUT, respond_activity_task_completed, request.clone()).map(drop)
+    insist!(
+        client.stub,
+        CALL_TIMEOUT,
+        respond_activity_task_completed,
+        request.clone()
+    )
+    .map(drop)
 }
 
 async fn cancel(client: &Client, task_token: Bytes) -> Result<(), Status> {
@@ -192,12 +248,21 @@ async fn cancel(client: &Client, task_token: Bytes) -> Result<(), Status> {
         identity: client.identity.clone(),
         ..Default::default()
     };
-    insist!(client.stub, CALL_TIMEOUT, respond_activity_task_canceled, request.clone()).map(drop)
+    insist!(
+        client.stub,
+        CALL_TIMEOUT,
+        respond_activity_task_canceled,
+        request.clone()
+    )
+    .map(drop)
 }
 
 async fn fail(client: &Client, task_token: Bytes) -> Result<(), Status> {
     coverage::met("fail-activity");
-    let application = ApplicationFailureInfo { r#type: "Planned".into(), ..Default::default() };
+    let application = ApplicationFailureInfo {
+        r#type: "Planned".into(),
+        ..Default::default()
+    };
     let failure = Failure {
         message: "this attempt fails by plan".into(),
         failure_info: Some(FailureInfo::ApplicationFailureInfo(application)),
@@ -213,5 +278,11 @@ async fn fail(client: &Client, task_token: Bytes) -> Result<(), Status> {
         identity: client.identity.clone(),
         ..Default::default()
     };
-    insist!(client.stub, CALL_TIMEOUT, respond_activity_task_failed, request.clone()).map(drop)
+    insist!(
+        client.stub,
+        CALL_TIMEOUT,
+        respond_activity_task_failed,
+        request.clone()
+    )
+    .map(drop)
 }

@@ -32,7 +32,8 @@ use mainstay_sim_runtime::{Attach, Handle, NodeHandle, SimRuntime, draw, trace};
 use tonic::{Code, Status};
 
 use crate::client::{
-    Bearer, CALL_TIMEOUT, Client, NAMESPACE, POLL_TIMEOUT, TASK_QUEUE, call, decode, insist, passing, task_queue,
+    Bearer, CALL_TIMEOUT, Client, NAMESPACE, POLL_TIMEOUT, TASK_QUEUE, call, decode, insist,
+    passing, task_queue,
 };
 use crate::conventions::{BUILDS, payloads};
 use crate::ledger::Ledger;
@@ -71,7 +72,12 @@ impl Habits {
 
 /// Starts a machine with a worker that has some pollers of each kind. It can be killed and restarted.
 #[must_use]
-pub fn boot(ip: IpAddr, servers: &[SocketAddr], habits: Habits, ledger: &Arc<Ledger>) -> NodeHandle {
+pub fn boot(
+    ip: IpAddr,
+    servers: &[SocketAddr],
+    habits: Habits,
+    ledger: &Arc<Ledger>,
+) -> NodeHandle {
     let ledger = ledger.clone();
     let servers: Arc<[SocketAddr]> = servers.into();
     let start = move || {
@@ -79,20 +85,46 @@ pub fn boot(ip: IpAddr, servers: &[SocketAddr], habits: Habits, ledger: &Arc<Led
         async move {
             trace::event("workers start");
             let off_duty = ledger.promises().ended.off_duty.clone();
-            let builds = habits.builds().iter().filter(|build| !off_duty.contains(**build));
-            for (build, number) in builds.flat_map(|build| (0..habits.pollers).map(move |number| (*build, number))) {
-                let client = Client::of(Bearer::Worker, &servers, number, &format!("activities{build}-{number}"));
-                drop(SimRuntime::spawn(activities::poll(client, habits, build, ledger.clone())));
-                let worker = Arc::new(Worker::new(&servers, (number, build), habits, ledger.clone()));
+            let builds = habits
+                .builds()
+                .iter()
+                .filter(|build| !off_duty.contains(**build));
+            for (build, number) in
+                builds.flat_map(|build| (0..habits.pollers).map(move |number| (*build, number)))
+            {
+                let client = Client::of(
+                    Bearer::Worker,
+                    &servers,
+                    number,
+                    &format!("activities{build}-{number}"),
+                );
+                drop(SimRuntime::spawn(activities::poll(
+                    client,
+                    habits,
+                    build,
+                    ledger.clone(),
+                )));
+                let worker = Arc::new(Worker::new(
+                    &servers,
+                    (number, build),
+                    habits,
+                    ledger.clone(),
+                ));
                 drop(SimRuntime::spawn(worker.clone().poll(task_queue())));
                 for _ in (0..=habits.more_sticky_polls).filter(|_| habits.sticky) {
-                    drop(SimRuntime::spawn(worker.clone().poll(Some(worker.sticky_queue()))));
+                    drop(SimRuntime::spawn(
+                        worker.clone().poll(Some(worker.sticky_queue())),
+                    ));
                 }
             }
             std::future::pending::<()>().await
         }
     };
-    Handle::current().create_node().name("workers").init(start).build_at(ip)
+    Handle::current()
+        .create_node()
+        .name("workers")
+        .init(start)
+        .build_at(ip)
 }
 
 /// A refused poll is repeated after a pause.
@@ -109,11 +141,15 @@ pub(crate) fn happens(per_mille: u64) -> bool {
 /// The answer to a token of the past must be that it is unknown.
 pub(crate) fn must_be_stale<T>(name: &str, answer: Result<T, Status>) {
     match answer {
-        Ok(_) => violated(Invariant::StaleTokensRefused, format!("{name} took a token that was spent")),
+        Ok(_) => violated(
+            Invariant::StaleTokensRefused,
+            format!("{name} took a token that was spent"),
+        ),
         Err(status) if status.code() == Code::NotFound || passing(name, &status) => {}
-        Err(status) => {
-            violated(Invariant::StaleTokensRefused, format!("{name} answered a spent token with {status:?}"))
-        }
+        Err(status) => violated(
+            Invariant::StaleTokensRefused,
+            format!("{name} answered a spent token with {status:?}"),
+        ),
     }
 }
 
@@ -145,12 +181,28 @@ impl Worker {
     ) -> Self {
         // A new process has a new sticky queue.
         let sticky = format!("sticky{build}-{number}-{:08x}", draw(0..1 << 32));
-        let client = Client::of(Bearer::Worker, servers, number, &format!("workflows{build}-{number}"));
-        Self { client, habits, build, ledger, sticky, cache: Mutex::default() }
+        let client = Client::of(
+            Bearer::Worker,
+            servers,
+            number,
+            &format!("workflows{build}-{number}"),
+        );
+        Self {
+            client,
+            habits,
+            build,
+            ledger,
+            sticky,
+            cache: Mutex::default(),
+        }
     }
 
     fn sticky_queue(&self) -> TaskQueue {
-        TaskQueue { name: self.sticky.clone(), kind: TaskQueueKind::Sticky as i32, normal_name: TASK_QUEUE.into() }
+        TaskQueue {
+            name: self.sticky.clone(),
+            kind: TaskQueueKind::Sticky as i32,
+            normal_name: TASK_QUEUE.into(),
+        }
     }
 
     async fn poll(self: Arc<Self>, queue: Option<TaskQueue>) {
@@ -163,8 +215,9 @@ impl Worker {
                 ..Default::default()
             };
             let mut stub = self.client.stub.clone();
-            let polled =
-                call(POLL_TIMEOUT, request, |request| async move { stub.poll_workflow_task_queue(request).await });
+            let polled = call(POLL_TIMEOUT, request, |request| async move {
+                stub.poll_workflow_task_queue(request).await
+            });
             match polled.await {
                 Ok(task) if task.task_token.is_empty() => {}
                 Ok(task) => self.handle(task).await,
@@ -175,8 +228,12 @@ impl Worker {
 
     async fn handle(&self, task: api::PollWorkflowTaskQueueResponse) {
         let execution = task.workflow_execution.clone().unwrap_or_default();
-        let Some(mut raw) = self.whole_history(&execution, &task).await else { return };
-        let events = decode(Some(&RawHistory { events: raw.clone() }));
+        let Some(mut raw) = self.whole_history(&execution, &task).await else {
+            return;
+        };
+        let events = decode(Some(&RawHistory {
+            events: raw.clone(),
+        }));
         if task.query.is_some() {
             coverage::met("answer-query");
             return self.answer(task, &events).await;
@@ -184,12 +241,20 @@ impl Worker {
         coverage::met("workflow-task");
         // The task's own events are sure only when it completes, if it is a repeated one or one for updates alone.
         // Its event says so also where chaos shows every task as a first attempt.
-        let attempt = events.iter().rev().find_map(|event| match &event.attributes {
-            Some(Event::WorkflowTaskScheduledEventAttributes(it)) => Some(it.attempt),
-            _ => None,
-        });
-        let own = if attempt > Some(1) || !task.messages.is_empty() { 2 } else { 0 };
-        self.ledger.saw(&execution, &raw[..raw.len().saturating_sub(own)]);
+        let attempt = events
+            .iter()
+            .rev()
+            .find_map(|event| match &event.attributes {
+                Some(Event::WorkflowTaskScheduledEventAttributes(it)) => Some(it.attempt),
+                _ => None,
+            });
+        let own = if attempt > Some(1) || !task.messages.is_empty() {
+            2
+        } else {
+            0
+        };
+        self.ledger
+            .saw(&execution, &raw[..raw.len().saturating_sub(own)]);
         oracle::never_early::timers(&self.ledger, &execution, &events);
         trace::event(format!(
             "{}: {} attempt {} of task {} with {} events",
@@ -218,7 +283,8 @@ impl Worker {
         match self.complete(&execution, task, &events).await {
             Completed::No => {}
             Completed::Written => {
-                self.ledger.workflow_task_completed(&execution, started, token);
+                self.ledger
+                    .workflow_task_completed(&execution, started, token);
                 self.remember(&execution, Some(raw));
             }
             Completed::Dropped(last) => {
@@ -231,7 +297,9 @@ impl Worker {
 
     /// Completes a task again that was completed before.
     async fn confuse(&self) {
-        let Some(task_token) = self.ledger.spent(false) else { return };
+        let Some(task_token) = self.ledger.spent(false) else {
+            return;
+        };
         coverage::met("stale-task-token");
         let request = api::RespondWorkflowTaskCompletedRequest {
             namespace: NAMESPACE.into(),
@@ -240,7 +308,9 @@ impl Worker {
             ..Default::default()
         };
         let mut stub = self.client.stub.clone();
-        let sent = call(CALL_TIMEOUT, request, |it| async move { stub.respond_workflow_task_completed(it).await });
+        let sent = call(CALL_TIMEOUT, request, |it| async move {
+            stub.respond_workflow_task_completed(it).await
+        });
         must_be_stale("RespondWorkflowTaskCompleted", sent.await);
     }
 
@@ -261,12 +331,15 @@ impl Worker {
     ) -> Option<Vec<Bytes>> {
         let mut events = task.history.clone().unwrap_or_default().events;
         let mut token = task.next_page_token.clone();
-        let first = decode(Some(&RawHistory { events: events.iter().take(1).cloned().collect() }));
+        let first = decode(Some(&RawHistory {
+            events: events.iter().take(1).cloned().collect(),
+        }));
         let first = first.first().map(|event| event.event_id);
         if first != Some(1) {
             let cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
-            let known =
-                cache.get(&execution.run_id).filter(|known| first.is_none_or(|id| known.len() as i64 == id - 1));
+            let known = cache
+                .get(&execution.run_id)
+                .filter(|known| first.is_none_or(|id| known.len() as i64 == id - 1));
             match known {
                 Some(known) => events = [known.as_slice(), events.as_slice()].concat(),
                 None => (events, token) = (Vec::new(), Bytes::new()),
@@ -279,7 +352,12 @@ impl Worker {
                 next_page_token: token,
                 ..Default::default()
             };
-            match insist!(self.client.stub, CALL_TIMEOUT, get_workflow_execution_history, request.clone()) {
+            match insist!(
+                self.client.stub,
+                CALL_TIMEOUT,
+                get_workflow_execution_history,
+                request.clone()
+            ) {
                 Ok(page) => {
                     events.extend(page.history.unwrap_or_default().events);
                     token = page.next_page_token;
@@ -309,10 +387,18 @@ impl Worker {
         };
         let sticky = StickyExecutionAttributes {
             worker_task_queue: Some(self.sticky_queue()),
-            schedule_to_start_timeout: Some(prost_types::Duration { seconds: 5, nanos: 0 }),
+            schedule_to_start_timeout: Some(prost_types::Duration {
+                seconds: 5,
+                nanos: 0,
+            }),
         };
-        task.messages.iter().for_each(|_| coverage::met("answer-update"));
-        let Answers { mut commands, messages } = Answers::of(&progress, &task.messages);
+        task.messages
+            .iter()
+            .for_each(|_| coverage::met("answer-update"));
+        let Answers {
+            mut commands,
+            messages,
+        } = Answers::of(&progress, &task.messages);
         commands.extend(decide(&execution.run_id, events));
         self.note_timers(execution, &commands);
         let request = api::RespondWorkflowTaskCompletedRequest {
@@ -324,10 +410,19 @@ impl Worker {
             sticky_attributes: self.habits.sticky.then_some(sticky),
             deployment_options: versions::options(self.build),
             versioning_behavior: versions::behavior(self.build, &execution.workflow_id) as i32,
-            query_results: task.queries.keys().map(|id| (id.clone(), answer.clone())).collect(),
+            query_results: task
+                .queries
+                .keys()
+                .map(|id| (id.clone(), answer.clone()))
+                .collect(),
             ..Default::default()
         };
-        match insist!(self.client.stub, CALL_TIMEOUT, respond_workflow_task_completed, request.clone()) {
+        match insist!(
+            self.client.stub,
+            CALL_TIMEOUT,
+            respond_workflow_task_completed,
+            request.clone()
+        ) {
             Ok(answer) if answer.reset_history_event_id > 0 => {
                 return Completed::Dropped(answer.reset_history_event_id as usize);
             }
@@ -337,9 +432,13 @@ impl Worker {
                 trace::event(format!("{}: too late", self.client.identity));
             }
             // Something came that the worker did not know of when it decided to close the run: it will be asked again.
-            Err(status) if status.message() == "UnhandledCommand" => trace::event("unhandled command"),
+            Err(status) if status.message() == "UnhandledCommand" => {
+                trace::event("unhandled command")
+            }
             // The server no longer knows an update that the worker answers: it will be sent again.
-            Err(status) if status.message().contains("wasn't found on the server") => trace::event("update forgotten"),
+            Err(status) if status.message().contains("wasn't found on the server") => {
+                trace::event("update forgotten")
+            }
             Err(status) => panic!("RespondWorkflowTaskCompleted of {execution:?}: {status:?}"),
         }
         Completed::No
@@ -347,10 +446,20 @@ impl Worker {
 
     fn note_timers(&self, execution: &WorkflowExecution, commands: &[Command]) {
         for command in commands {
-            coverage::met(command.command_type().as_str_name().trim_start_matches("COMMAND_TYPE_"));
-            if let Some(Attributes::StartTimerCommandAttributes(timer)) = command.attributes.as_ref() {
-                let span = timer.start_to_fire_timeout.and_then(|span| Duration::try_from(span).ok());
-                self.ledger.timer_wanted(execution, &timer.timer_id, span.unwrap_or_default());
+            coverage::met(
+                command
+                    .command_type()
+                    .as_str_name()
+                    .trim_start_matches("COMMAND_TYPE_"),
+            );
+            if let Some(Attributes::StartTimerCommandAttributes(timer)) =
+                command.attributes.as_ref()
+            {
+                let span = timer
+                    .start_to_fire_timeout
+                    .and_then(|span| Duration::try_from(span).ok());
+                self.ledger
+                    .timer_wanted(execution, &timer.timer_id, span.unwrap_or_default());
             }
         }
     }
@@ -366,7 +475,12 @@ impl Worker {
             failure: commands::causes().map(|failure| *failure),
             ..Default::default()
         };
-        match insist!(self.client.stub, CALL_TIMEOUT, respond_workflow_task_failed, request.clone()) {
+        match insist!(
+            self.client.stub,
+            CALL_TIMEOUT,
+            respond_workflow_task_failed,
+            request.clone()
+        ) {
             Ok(_) => {}
             Err(status) if status.code() == Code::NotFound => {
                 trace::event(format!("{}: too late", self.client.identity));
@@ -384,11 +498,13 @@ impl Worker {
             ..Default::default()
         };
         let mut stub = self.client.stub.clone();
-        let sent =
-            call(CALL_TIMEOUT, request, |request| async move { stub.respond_query_task_completed(request).await });
+        let sent = call(CALL_TIMEOUT, request, |request| async move {
+            stub.respond_query_task_completed(request).await
+        });
         if let Err(status) = sent.await {
             // The caller or the server is gone.
-            let known = passing("RespondQueryTaskCompleted", &status) || status.code() == Code::NotFound;
+            let known =
+                passing("RespondQueryTaskCompleted", &status) || status.code() == Code::NotFound;
             assert!(known, "RespondQueryTaskCompleted was refused: {status:?}");
         }
     }

@@ -118,7 +118,8 @@ impl serde::Serialize for Plan {
 impl<'a> serde::Deserialize<'a> for Plan {
     fn deserialize<D: serde::Deserializer<'a>>(from: D) -> Result<Self, D::Error> {
         let text = String::deserialize(from)?;
-        text.parse().map_err(|_| serde::de::Error::custom(format!("{text:?} is no plan")))
+        text.parse()
+            .map_err(|_| serde::de::Error::custom(format!("{text:?} is no plan")))
     }
 }
 
@@ -127,13 +128,19 @@ impl Plan {
     #[must_use]
     pub fn draw(prng: &mut Prng) -> Self {
         let groups = 1 + prng.below(3);
-        let groups = (0..groups).map(|_| (0..1 + prng.below(3)).map(|_| Step::draw(prng)).collect()).collect();
+        let groups = (0..groups)
+            .map(|_| (0..1 + prng.below(3)).map(|_| Step::draw(prng)).collect())
+            .collect();
         let end = match prng.below(8) {
             0 => End::Fail,
             1 => End::Again(1 + prng.below(3)),
             _ => End::Complete,
         };
-        Self { groups, end, obeys: prng.below(4) != 0 }
+        Self {
+            groups,
+            end,
+            obeys: prng.below(4) != 0,
+        }
     }
 
     /// Ids of steps are their places; each is unique in a run.
@@ -151,8 +158,15 @@ impl Plan {
     /// The plan of the next run.
     #[must_use]
     pub fn next(&self, left: u64) -> Self {
-        let end = if left == 0 { End::Complete } else { End::Again(left) };
-        Self { end, ..self.clone() }
+        let end = if left == 0 {
+            End::Complete
+        } else {
+            End::Again(left)
+        };
+        Self {
+            end,
+            ..self.clone()
+        }
     }
 }
 
@@ -162,22 +176,39 @@ impl Step {
     #[must_use]
     pub fn child_plan(millis: u64, policy: ParentClosePolicy, awaited: bool) -> Plan {
         let patient = !awaited && policy != ParentClosePolicy::Abandon;
-        let timer = Self::Timer { millis: if patient { CHILD_PATIENCE.as_millis() as u64 } else { millis } };
-        let work = Self::Activity { millis: millis % 300, failures: 0, habit: Habit::Plain };
+        let timer = Self::Timer {
+            millis: if patient {
+                CHILD_PATIENCE.as_millis() as u64
+            } else {
+                millis
+            },
+        };
+        let work = Self::Activity {
+            millis: millis % 300,
+            failures: 0,
+            habit: Habit::Plain,
+        };
         let end = match millis % 6 {
             0 if !patient => End::Fail,
             1 if !patient => End::Again(1),
             _ => End::Complete,
         };
-        Plan { groups: vec![vec![work, timer]], end, obeys: true }
+        Plan {
+            groups: vec![vec![work, timer]],
+            end,
+            obeys: true,
+        }
     }
 
     /// A child workflow.
     pub fn child(prng: &mut Prng) -> Self {
         Self::Child {
             millis: 1 + prng.below(3000),
-            policy: [ParentClosePolicy::Terminate, ParentClosePolicy::Abandon, ParentClosePolicy::RequestCancel]
-                [prng.below(3) as usize],
+            policy: [
+                ParentClosePolicy::Terminate,
+                ParentClosePolicy::Abandon,
+                ParentClosePolicy::RequestCancel,
+            ][prng.below(3) as usize],
             awaited: prng.below(3) != 0,
         }
     }
@@ -185,18 +216,36 @@ impl Step {
     fn draw(prng: &mut Prng) -> Self {
         match prng.below(26) {
             20..=22 => Self::child(prng),
-            23 | 24 => Self::SignalOther { workflow: prng.below(8) },
-            25 => Self::CancelOther { workflow: prng.below(8) },
-            0..4 => Self::Timer { millis: 1 + prng.below(6000) },
+            23 | 24 => Self::SignalOther {
+                workflow: prng.below(8),
+            },
+            25 => Self::CancelOther {
+                workflow: prng.below(8),
+            },
+            0..4 => Self::Timer {
+                millis: 1 + prng.below(6000),
+            },
             4 => {
                 let most = if prng.below(8) == 0 { 300 } else { 20 };
-                Self::Timers { count: 2 + prng.below(most), millis: 1 + prng.below(4000) }
+                Self::Timers {
+                    count: 2 + prng.below(most),
+                    millis: 1 + prng.below(4000),
+                }
             }
-            5..8 => Self::Signals { count: 1 + prng.below(3), millis: 500 + prng.below(8000) },
-            8 => Self::Abandon { millis: 1 + prng.below(3000) },
+            5..8 => Self::Signals {
+                count: 1 + prng.below(3),
+                millis: 500 + prng.below(8000),
+            },
+            8 => Self::Abandon {
+                millis: 1 + prng.below(3000),
+            },
             9 => Self::Note,
             _ => {
-                let failures = if prng.below(4) == 0 { 1 + prng.below(2) as u32 } else { 0 };
+                let failures = if prng.below(4) == 0 {
+                    1 + prng.below(2) as u32
+                } else {
+                    0
+                };
                 let habit = match prng.below(12) {
                     0 => Habit::Silent,
                     1 => Habit::Late,
@@ -204,8 +253,16 @@ impl Step {
                     _ => Habit::Plain,
                 };
                 // Half of those with heartbeats outlast their heartbeat time-out.
-                let millis = prng.below(if habit == Habit::Heartbeats { 6000 } else { 1500 });
-                Self::Activity { millis, failures, habit }
+                let millis = prng.below(if habit == Habit::Heartbeats {
+                    6000
+                } else {
+                    1500
+                });
+                Self::Activity {
+                    millis,
+                    failures,
+                    habit,
+                }
             }
         }
     }
@@ -214,7 +271,11 @@ impl Step {
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Activity { millis, failures, habit } => {
+            Self::Activity {
+                millis,
+                failures,
+                habit,
+            } => {
                 let habit = match habit {
                     Habit::Plain => "",
                     Habit::Heartbeats => "h",
@@ -228,7 +289,11 @@ impl fmt::Display for Step {
             Self::Signals { count, millis } => write!(f, "s{count}x{millis}"),
             Self::Abandon { millis } => write!(f, "x{millis}"),
             Self::Note => f.write_str("m"),
-            Self::Child { millis, policy, awaited } => {
+            Self::Child {
+                millis,
+                policy,
+                awaited,
+            } => {
                 let policy = match policy {
                     ParentClosePolicy::Abandon => "a",
                     ParentClosePolicy::RequestCancel => "c",
@@ -254,21 +319,37 @@ impl FromStr for Step {
         };
         let (kind, rest) = text.split_at_checked(1).ok_or_else(wrong)?;
         Ok(match kind {
-            "t" => Self::Timer { millis: number(rest)? },
-            "x" => Self::Abandon { millis: number(rest)? },
+            "t" => Self::Timer {
+                millis: number(rest)?,
+            },
+            "x" => Self::Abandon {
+                millis: number(rest)?,
+            },
             "m" if rest.is_empty() => Self::Note,
-            "e" => Self::SignalOther { workflow: number(rest)? },
-            "k" => Self::CancelOther { workflow: number(rest)? },
+            "e" => Self::SignalOther {
+                workflow: number(rest)?,
+            },
+            "k" => Self::CancelOther {
+                workflow: number(rest)?,
+            },
             "c" => {
-                let (rest, awaited) = rest.strip_suffix('w').map_or((rest, false), |rest| (rest, true));
-                let (digits, policy) = rest.split_at_checked(rest.len().saturating_sub(1)).ok_or_else(wrong)?;
+                let (rest, awaited) = rest
+                    .strip_suffix('w')
+                    .map_or((rest, false), |rest| (rest, true));
+                let (digits, policy) = rest
+                    .split_at_checked(rest.len().saturating_sub(1))
+                    .ok_or_else(wrong)?;
                 let policy = match policy {
                     "a" => ParentClosePolicy::Abandon,
                     "c" => ParentClosePolicy::RequestCancel,
                     "t" => ParentClosePolicy::Terminate,
                     _ => return Err(wrong()),
                 };
-                Self::Child { millis: number(digits)?, policy, awaited }
+                Self::Child {
+                    millis: number(digits)?,
+                    policy,
+                    awaited,
+                }
             }
             "T" => {
                 let (count, millis) = pair(rest, 'x')?;
@@ -279,7 +360,8 @@ impl FromStr for Step {
                 Self::Signals { count, millis }
             }
             "a" => {
-                let digits = rest.trim_end_matches(|letter: char| letter != 'f' && !letter.is_ascii_digit());
+                let digits =
+                    rest.trim_end_matches(|letter: char| letter != 'f' && !letter.is_ascii_digit());
                 let (millis, failures) = pair(digits, 'f')?;
                 let habit = match &rest[digits.len()..] {
                     "" => Habit::Plain,
@@ -288,7 +370,11 @@ impl FromStr for Step {
                     "l" => Habit::Late,
                     _ => return Err(wrong()),
                 };
-                Self::Activity { millis, failures: failures as u32, habit }
+                Self::Activity {
+                    millis,
+                    failures: failures as u32,
+                    habit,
+                }
             }
             _ => return Err(wrong()),
         })
@@ -297,7 +383,13 @@ impl FromStr for Step {
 
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let groups = self.groups.iter().map(|steps| steps.iter().map(Step::to_string).collect::<Vec<_>>().join(","));
+        let groups = self.groups.iter().map(|steps| {
+            steps
+                .iter()
+                .map(Step::to_string)
+                .collect::<Vec<_>>()
+                .join(",")
+        });
         f.write_str(&groups.collect::<Vec<_>>().join(";"))?;
         match self.end {
             End::Complete => f.write_str("!c")?,
@@ -314,14 +406,21 @@ impl FromStr for Plan {
     fn from_str(text: &str) -> Result<Self, String> {
         let wrong = || format!("{text:?} is no plan");
         let (steps, end) = text.split_once('!').ok_or_else(wrong)?;
-        let (end, obeys) = end.strip_suffix('~').map_or((end, true), |end| (end, false));
+        let (end, obeys) = end
+            .strip_suffix('~')
+            .map_or((end, true), |end| (end, false));
         let end = match end.split_at_checked(1).ok_or_else(wrong)? {
             ("c", "") => End::Complete,
             ("f", "") => End::Fail,
             ("n", times) => End::Again(times.parse().map_err(|_| wrong())?),
             _ => return Err(wrong()),
         };
-        let group = |steps: &str| steps.split(',').map(Step::from_str).collect::<Result<Vec<_>, _>>();
+        let group = |steps: &str| {
+            steps
+                .split(',')
+                .map(Step::from_str)
+                .collect::<Result<Vec<_>, _>>()
+        };
         let groups = steps.split(';').map(group).collect::<Result<_, _>>()?;
         Ok(Self { groups, end, obeys })
     }

@@ -56,7 +56,11 @@ pub(crate) struct Update {
 
 /// What an update asks for.
 pub(crate) fn wish(request: Option<&Request>) -> String {
-    text(request.and_then(|request| request.input.as_ref()).and_then(|input| input.args.as_ref()))
+    text(
+        request
+            .and_then(|request| request.input.as_ref())
+            .and_then(|input| input.args.as_ref()),
+    )
 }
 
 /// The step that a name ends with: names of children and signals do.
@@ -85,27 +89,46 @@ impl Progress {
             }
             Event::ActivityTaskScheduledEventAttributes(it) => {
                 ids.insert(id, it.activity_id.clone());
-                let activity = Activity { scheduled: id, ..Activity::default() };
+                let activity = Activity {
+                    scheduled: id,
+                    ..Activity::default()
+                };
                 self.activities.insert(it.activity_id.clone(), activity);
             }
             Event::ActivityTaskCompletedEventAttributes(it) => {
                 self.over(ids, it.scheduled_event_id, Some(text(it.result.as_ref())));
             }
-            Event::ActivityTaskFailedEventAttributes(it) => self.over(ids, it.scheduled_event_id, None),
-            Event::ActivityTaskTimedOutEventAttributes(it) => self.over(ids, it.scheduled_event_id, None),
-            Event::ActivityTaskCanceledEventAttributes(it) => self.over(ids, it.scheduled_event_id, None),
+            Event::ActivityTaskFailedEventAttributes(it) => {
+                self.over(ids, it.scheduled_event_id, None)
+            }
+            Event::ActivityTaskTimedOutEventAttributes(it) => {
+                self.over(ids, it.scheduled_event_id, None)
+            }
+            Event::ActivityTaskCanceledEventAttributes(it) => {
+                self.over(ids, it.scheduled_event_id, None)
+            }
             Event::ActivityTaskCancelRequestedEventAttributes(it) => {
-                let activity = ids.get(&it.scheduled_event_id).and_then(|id| self.activities.get_mut(id));
+                let activity = ids
+                    .get(&it.scheduled_event_id)
+                    .and_then(|id| self.activities.get_mut(id));
                 if let Some(activity) = activity {
                     activity.cancel_requested = true;
                 }
             }
             Event::TimerStartedEventAttributes(it) => drop(self.timers.insert(it.timer_id.clone())),
-            Event::TimerFiredEventAttributes(it) => drop(self.timers_over.insert(it.timer_id.clone())),
-            Event::TimerCanceledEventAttributes(it) => drop(self.timers_over.insert(it.timer_id.clone())),
-            Event::MarkerRecordedEventAttributes(it) => drop(self.markers.insert(it.marker_name.clone())),
+            Event::TimerFiredEventAttributes(it) => {
+                drop(self.timers_over.insert(it.timer_id.clone()))
+            }
+            Event::TimerCanceledEventAttributes(it) => {
+                drop(self.timers_over.insert(it.timer_id.clone()))
+            }
+            Event::MarkerRecordedEventAttributes(it) => {
+                drop(self.markers.insert(it.marker_name.clone()))
+            }
             Event::WorkflowExecutionSignaledEventAttributes(_) => self.signals += 1,
-            Event::WorkflowExecutionCancelRequestedEventAttributes(_) => self.cancel_requested = true,
+            Event::WorkflowExecutionCancelRequestedEventAttributes(_) => {
+                self.cancel_requested = true
+            }
             _ => {
                 self.take_other_workflows(id, attributes, ids);
                 self.take_update(attributes);
@@ -113,9 +136,17 @@ impl Progress {
         }
     }
 
-    fn take_other_workflows(&mut self, id: i64, attributes: &Event, ids: &mut BTreeMap<i64, String>) {
+    fn take_other_workflows(
+        &mut self,
+        id: i64,
+        attributes: &Event,
+        ids: &mut BTreeMap<i64, String>,
+    ) {
         let mut child = |initiated: i64, over: bool| {
-            if let Some(child) = ids.get(&initiated).and_then(|step| self.children.get_mut(step)) {
+            if let Some(child) = ids
+                .get(&initiated)
+                .and_then(|step| self.children.get_mut(step))
+            {
                 child.answered = true;
                 child.over |= over;
             }
@@ -123,15 +154,30 @@ impl Progress {
         match attributes {
             Event::StartChildWorkflowExecutionInitiatedEventAttributes(it) => {
                 ids.insert(id, step_of(&it.workflow_id));
-                self.children.insert(step_of(&it.workflow_id), Child::default());
+                self.children
+                    .insert(step_of(&it.workflow_id), Child::default());
             }
-            Event::ChildWorkflowExecutionStartedEventAttributes(it) => child(it.initiated_event_id, false),
-            Event::StartChildWorkflowExecutionFailedEventAttributes(it) => child(it.initiated_event_id, true),
-            Event::ChildWorkflowExecutionCompletedEventAttributes(it) => child(it.initiated_event_id, true),
-            Event::ChildWorkflowExecutionFailedEventAttributes(it) => child(it.initiated_event_id, true),
-            Event::ChildWorkflowExecutionCanceledEventAttributes(it) => child(it.initiated_event_id, true),
-            Event::ChildWorkflowExecutionTimedOutEventAttributes(it) => child(it.initiated_event_id, true),
-            Event::ChildWorkflowExecutionTerminatedEventAttributes(it) => child(it.initiated_event_id, true),
+            Event::ChildWorkflowExecutionStartedEventAttributes(it) => {
+                child(it.initiated_event_id, false)
+            }
+            Event::StartChildWorkflowExecutionFailedEventAttributes(it) => {
+                child(it.initiated_event_id, true)
+            }
+            Event::ChildWorkflowExecutionCompletedEventAttributes(it) => {
+                child(it.initiated_event_id, true)
+            }
+            Event::ChildWorkflowExecutionFailedEventAttributes(it) => {
+                child(it.initiated_event_id, true)
+            }
+            Event::ChildWorkflowExecutionCanceledEventAttributes(it) => {
+                child(it.initiated_event_id, true)
+            }
+            Event::ChildWorkflowExecutionTimedOutEventAttributes(it) => {
+                child(it.initiated_event_id, true)
+            }
+            Event::ChildWorkflowExecutionTerminatedEventAttributes(it) => {
+                child(it.initiated_event_id, true)
+            }
             Event::SignalExternalWorkflowExecutionInitiatedEventAttributes(it) => {
                 ids.insert(id, step_of(&it.signal_name));
                 self.externals.insert(step_of(&it.signal_name), false);
@@ -140,7 +186,9 @@ impl Progress {
                 ids.insert(id, step_of(&it.reason));
                 self.externals.insert(step_of(&it.reason), false);
             }
-            Event::ExternalWorkflowExecutionSignaledEventAttributes(it) => self.answered(ids, it.initiated_event_id),
+            Event::ExternalWorkflowExecutionSignaledEventAttributes(it) => {
+                self.answered(ids, it.initiated_event_id)
+            }
             Event::SignalExternalWorkflowExecutionFailedEventAttributes(it) => {
                 self.answered(ids, it.initiated_event_id);
             }
@@ -163,19 +211,33 @@ impl Progress {
     fn take_update(&mut self, attributes: &Event) {
         match attributes {
             Event::WorkflowExecutionUpdateAdmittedEventAttributes(it) => {
-                let id = it.request.as_ref().and_then(|request| request.meta.as_ref()).map(|meta| &meta.update_id);
-                let update = Update { wish: wish(it.request.as_ref()), ..Update::default() };
+                let id = it
+                    .request
+                    .as_ref()
+                    .and_then(|request| request.meta.as_ref())
+                    .map(|meta| &meta.update_id);
+                let update = Update {
+                    wish: wish(it.request.as_ref()),
+                    ..Update::default()
+                };
                 self.updates.insert(id.cloned().unwrap_or_default(), update);
             }
             Event::WorkflowExecutionUpdateAcceptedEventAttributes(it) => {
-                let update = self.updates.entry(it.protocol_instance_id.clone()).or_default();
+                let update = self
+                    .updates
+                    .entry(it.protocol_instance_id.clone())
+                    .or_default();
                 update.accepted = true;
                 if it.accepted_request.is_some() {
                     update.wish = wish(it.accepted_request.as_ref());
                 }
             }
             Event::WorkflowExecutionUpdateCompletedEventAttributes(it) => {
-                let id = it.meta.as_ref().map(|meta| meta.update_id.clone()).unwrap_or_default();
+                let id = it
+                    .meta
+                    .as_ref()
+                    .map(|meta| meta.update_id.clone())
+                    .unwrap_or_default();
                 self.updates.entry(id).or_default().completed = true;
             }
             _ => {}
@@ -183,7 +245,10 @@ impl Progress {
     }
 
     fn over(&mut self, ids: &BTreeMap<i64, String>, scheduled: i64, answer: Option<String>) {
-        if let Some(activity) = ids.get(&scheduled).and_then(|id| self.activities.get_mut(id)) {
+        if let Some(activity) = ids
+            .get(&scheduled)
+            .and_then(|id| self.activities.get_mut(id))
+        {
             activity.over = true;
             activity.answer = answer;
         }
@@ -192,7 +257,10 @@ impl Progress {
     /// The result of a run: what its activities answered.
     #[must_use]
     pub fn result(&self) -> String {
-        let answers = self.activities.values().filter_map(|activity| activity.answer.clone());
+        let answers = self
+            .activities
+            .values()
+            .filter_map(|activity| activity.answer.clone());
         answers.collect::<Vec<_>>().join(" ")
     }
 

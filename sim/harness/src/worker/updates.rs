@@ -41,7 +41,11 @@ impl Wish {
     }
 
     fn of(text: &str) -> Self {
-        match (text, text.strip_prefix("later").and_then(|millis| millis.parse().ok())) {
+        match (
+            text,
+            text.strip_prefix("later")
+                .and_then(|millis| millis.parse().ok()),
+        ) {
             (_, Some(millis)) => Self::Later(Duration::from_millis(millis)),
             ("fail", _) => Self::Fail,
             ("reject", _) => Self::Reject,
@@ -61,12 +65,18 @@ impl Answers {
     /// The answers to updates that were sent with a task, and to those that were accepted before and are due now.
     pub(crate) fn of(progress: &Progress, sent: &[Message]) -> Self {
         let mut answers = Self::default();
-        for (id, update) in progress.updates.iter().filter(|(_, update)| update.accepted && !update.completed) {
+        for (id, update) in progress
+            .updates
+            .iter()
+            .filter(|(_, update)| update.accepted && !update.completed)
+        {
             answers.go_on(progress, id, Wish::of(&update.wish));
         }
         for message in sent {
             let body = message.body.clone().unwrap_or_default();
-            let Ok(request) = Request::decode(body.value.as_slice()) else { panic!("{body:?} is no update") };
+            let Ok(request) = Request::decode(body.value.as_slice()) else {
+                panic!("{body:?} is no update")
+            };
             answers.first(progress, message, request);
         }
         answers
@@ -80,7 +90,11 @@ impl Answers {
             _ => 0,
         };
         if wish == Wish::Reject {
-            let failure = Failure { message: "rejected by plan".into(), cause: causes(), ..Failure::default() };
+            let failure = Failure {
+                message: "rejected by plan".into(),
+                cause: causes(),
+                ..Failure::default()
+            };
             let body = Rejection {
                 rejected_request_message_id: sent.id.clone(),
                 rejected_request_sequencing_event_id: event_id,
@@ -104,29 +118,50 @@ impl Answers {
         let value = match wish {
             Wish::Later(pause) if !progress.timers_over.contains(&timer) => {
                 if !progress.timers.contains(&timer) {
-                    self.commands.push(start_timer(&timer, pause.as_millis() as u64));
+                    self.commands
+                        .push(start_timer(&timer, pause.as_millis() as u64));
                 }
                 return;
             }
-            Wish::Fail => {
-                Value::Failure(Failure { message: "failed by plan".into(), cause: causes(), ..Failure::default() })
-            }
+            Wish::Fail => Value::Failure(Failure {
+                message: "failed by plan".into(),
+                cause: causes(),
+                ..Failure::default()
+            }),
             _ => Value::Success(payloads(&update_result(id)).unwrap_or_default()),
         };
         let body = Response {
-            meta: Some(Meta { update_id: id.into(), identity: String::new() }),
+            meta: Some(Meta {
+                update_id: id.into(),
+                identity: String::new(),
+            }),
             outcome: Some(Outcome { value: Some(value) }),
         };
         self.say(id, "complete", "Response", &body, true);
     }
 
-    fn say(&mut self, id: &str, suffix: &str, kind: &str, body: &impl prost::Message, placed: bool) {
+    fn say(
+        &mut self,
+        id: &str,
+        suffix: &str,
+        kind: &str,
+        body: &impl prost::Message,
+        placed: bool,
+    ) {
         let message_id = format!("{id}/{suffix}");
         if placed {
             self.commands.push(message(&message_id));
         }
         let type_url = format!("type.googleapis.com/temporal.api.update.v1.{kind}");
-        let body = Some(Any { type_url, value: body.encode_to_vec() });
-        self.messages.push(Message { id: message_id, protocol_instance_id: id.into(), body, sequencing_id: None });
+        let body = Some(Any {
+            type_url,
+            value: body.encode_to_vec(),
+        });
+        self.messages.push(Message {
+            id: message_id,
+            protocol_instance_id: id.into(),
+            body,
+            sequencing_id: None,
+        });
     }
 }

@@ -28,9 +28,18 @@ impl Performer {
             reuse: WorkflowIdReusePolicy::RejectDuplicate,
             follow: Follow::Nothing,
         };
-        let plan = Plan { groups: vec![vec![Step::Timer { millis }]], end: End::Complete, obeys: true };
+        let plan = Plan {
+            groups: vec![vec![Step::Timer { millis }]],
+            end: End::Complete,
+            obeys: true,
+        };
         let request = start.request(&plan);
-        let begun = insist!(self.client.stub, CALL_TIMEOUT, start_workflow_execution, request.clone());
+        let begun = insist!(
+            self.client.stub,
+            CALL_TIMEOUT,
+            start_workflow_execution,
+            request.clone()
+        );
         let run_id = match begun {
             Ok(begun) => begun.run_id,
             Err(status) if status.code() == Code::AlreadyExists => return true,
@@ -38,23 +47,41 @@ impl Performer {
         };
         SimRuntime::sleep(pause).await;
         self.ledger.promises().doomed.insert(run_id.clone(), false);
-        let execution = WorkflowExecution { run_id: run_id.clone(), ..current(&workflow_id) };
+        let execution = WorkflowExecution {
+            run_id: run_id.clone(),
+            ..current(&workflow_id)
+        };
         let request = api::DeleteWorkflowExecutionRequest {
             namespace: NAMESPACE.into(),
             workflow_execution: Some(execution.clone()),
         };
-        match insist!(self.client.stub, CALL_TIMEOUT, delete_workflow_execution, request.clone()) {
+        match insist!(
+            self.client.stub,
+            CALL_TIMEOUT,
+            delete_workflow_execution,
+            request.clone()
+        ) {
             Ok(_) => {}
             // An earlier try did it.
             Err(status) if status.code() == Code::NotFound => {}
             Err(status) => panic!("a deletion was refused: {status:?}"),
         }
         self.ledger.promises().doomed.insert(run_id, true);
-        let request =
-            api::DescribeWorkflowExecutionRequest { namespace: NAMESPACE.into(), execution: Some(execution.clone()) };
-        match insist!(self.client.stub, CALL_TIMEOUT, describe_workflow_execution, request.clone()) {
+        let request = api::DescribeWorkflowExecutionRequest {
+            namespace: NAMESPACE.into(),
+            execution: Some(execution.clone()),
+        };
+        match insist!(
+            self.client.stub,
+            CALL_TIMEOUT,
+            describe_workflow_execution,
+            request.clone()
+        ) {
             Err(status) if status.code() == Code::NotFound => true,
-            other => violated(Invariant::AcknowledgedEffects, format!("{execution:?} was deleted, and is {other:?}")),
+            other => violated(
+                Invariant::AcknowledgedEffects,
+                format!("{execution:?} was deleted, and is {other:?}"),
+            ),
         }
     }
 }

@@ -7,7 +7,8 @@ use mainstay_api::temporal::common::v1::WorkflowType;
 use mainstay_api::temporal::enums::v1::ScheduleOverlapPolicy;
 use mainstay_api::temporal::schedule::v1::schedule_action::Action as Does;
 use mainstay_api::temporal::schedule::v1::{
-    IntervalSpec, Schedule, ScheduleAction, SchedulePatch, SchedulePolicies, ScheduleSpec, ScheduleState,
+    IntervalSpec, Schedule, ScheduleAction, SchedulePatch, SchedulePolicies, ScheduleSpec,
+    ScheduleState,
 };
 use mainstay_api::temporal::workflow::v1::NewWorkflowExecutionInfo;
 use mainstay_api::temporal::workflowservice::v1 as api;
@@ -28,10 +29,25 @@ fn schedule_id(label: &str) -> String {
 
 impl Performer {
     /// Makes a schedule that acts so many times.
-    pub(super) async fn schedule(&self, label: &str, interval: u64, count: u64, pause: Option<Duration>) -> bool {
+    pub(super) async fn schedule(
+        &self,
+        label: &str,
+        interval: u64,
+        count: u64,
+        pause: Option<Duration>,
+    ) -> bool {
         let id = schedule_id(label);
-        let made = MadeSchedule { interval, count, acknowledged: false, paused: pause.is_some() };
-        self.ledger.promises().schedules.entry(id.clone()).or_insert(made);
+        let made = MadeSchedule {
+            interval,
+            count,
+            acknowledged: false,
+            paused: pause.is_some(),
+        };
+        self.ledger
+            .promises()
+            .schedules
+            .entry(id.clone())
+            .or_insert(made);
         let request = api::CreateScheduleRequest {
             namespace: NAMESPACE.into(),
             schedule_id: id.clone(),
@@ -41,13 +57,19 @@ impl Performer {
             ..Default::default()
         };
         let mut stub = self.client.stub.clone();
-        let answer = call(CALL_TIMEOUT, request, |it| async move { stub.create_schedule(it).await }).await;
+        let answer = call(CALL_TIMEOUT, request, |it| async move {
+            stub.create_schedule(it).await
+        })
+        .await;
         match answer {
             Ok(_) => {}
             // An earlier try made it, and nobody heard.
             Err(status) if status.code() == Code::AlreadyExists => {}
             Err(status) => {
-                assert!(passing("CreateSchedule", &status), "a schedule was refused: {status:?}");
+                assert!(
+                    passing("CreateSchedule", &status),
+                    "a schedule was refused: {status:?}"
+                );
                 return false;
             }
         }
@@ -56,10 +78,24 @@ impl Performer {
         }
         if let Some(pause) = pause {
             self.ledger.pause_begins(&id);
-            let is_certain =
-                self.patch(&id, SchedulePatch { pause: "for a while".into(), ..SchedulePatch::default() }).await;
+            let is_certain = self
+                .patch(
+                    &id,
+                    SchedulePatch {
+                        pause: "for a while".into(),
+                        ..SchedulePatch::default()
+                    },
+                )
+                .await;
             SimRuntime::sleep(pause).await;
-            self.patch(&id, SchedulePatch { unpause: "go on".into(), ..SchedulePatch::default() }).await;
+            self.patch(
+                &id,
+                SchedulePatch {
+                    unpause: "go on".into(),
+                    ..SchedulePatch::default()
+                },
+            )
+            .await;
             if is_certain {
                 self.ledger.pause_ends(&id);
             }
@@ -77,9 +113,18 @@ impl Performer {
             ..Default::default()
         };
         let mut stub = self.client.stub.clone();
-        let first = call(CALL_TIMEOUT, request.clone(), |it| async move { stub.patch_schedule(it).await }).await;
-        let is_certain = !first.as_ref().is_err_and(|status| passing("PatchSchedule", status));
-        let answer = if is_certain { first } else { insist!(self.client.stub, CALL_TIMEOUT, patch_schedule, request) };
+        let first = call(CALL_TIMEOUT, request.clone(), |it| async move {
+            stub.patch_schedule(it).await
+        })
+        .await;
+        let is_certain = !first
+            .as_ref()
+            .is_err_and(|status| passing("PatchSchedule", status));
+        let answer = if is_certain {
+            first
+        } else {
+            insist!(self.client.stub, CALL_TIMEOUT, patch_schedule, request)
+        };
         // It may have done its last action.
         if let Err(status) = answer.map(drop).or_else(unless_gone) {
             panic!("a patch of {schedule_id} was refused: {status:?}");
@@ -89,10 +134,13 @@ impl Performer {
 
     /// Begins a batch job on one workflow of the pool or on all open ones.
     pub(super) async fn batch(&self, label: &str, workflow: Option<u64>, cancels: bool) -> bool {
-        let filter = workflow
-            .map_or("WorkflowType = 'planned'".into(), |number| format!("WorkflowId = '{}'", workflow_id(number)));
+        let filter = workflow.map_or("WorkflowType = 'planned'".into(), |number| {
+            format!("WorkflowId = '{}'", workflow_id(number))
+        });
         let operation = if cancels {
-            Each::CancellationOperation(BatchOperationCancellation { identity: label.into() })
+            Each::CancellationOperation(BatchOperationCancellation {
+                identity: label.into(),
+            })
         } else {
             Each::SignalOperation(BatchOperationSignal {
                 signal: signal_name(label),
@@ -109,41 +157,67 @@ impl Performer {
             ..Default::default()
         };
         let mut stub = self.client.stub.clone();
-        let answer = call(CALL_TIMEOUT, request, |it| async move { stub.start_batch_operation(it).await }).await;
+        let answer = call(CALL_TIMEOUT, request, |it| async move {
+            stub.start_batch_operation(it).await
+        })
+        .await;
         match answer {
             Ok(_) => {}
             Err(status) if status.code() == Code::AlreadyExists => {}
             Err(status) => {
-                assert!(passing("StartBatchOperation", &status), "a batch job was refused: {status:?}");
+                assert!(
+                    passing("StartBatchOperation", &status),
+                    "a batch job was refused: {status:?}"
+                );
                 return false;
             }
         }
         trace::event(format!("batch job {label} began"));
-        self.ledger.promises().jobs.insert(label.into(), BegunJob { cancels, workflow_id: workflow.map(workflow_id) });
+        self.ledger.promises().jobs.insert(
+            label.into(),
+            BegunJob {
+                cancels,
+                workflow_id: workflow.map(workflow_id),
+            },
+        );
         true
     }
 }
 
 fn unless_gone(status: Status) -> Result<(), Status> {
-    if status.code() == Code::NotFound { Ok(()) } else { Err(status) }
+    if status.code() == Code::NotFound {
+        Ok(())
+    } else {
+        Err(status)
+    }
 }
 
 fn definition(id: &str, interval: u64, count: u64) -> Schedule {
-    let every = prost_types::Duration { seconds: interval as i64, nanos: 0 };
+    let every = prost_types::Duration {
+        seconds: interval as i64,
+        nanos: 0,
+    };
     let prefix = scheduled_prefix(id);
     let workflow = NewWorkflowExecutionInfo {
         workflow_id: prefix.trim_end_matches('-').into(),
-        workflow_type: Some(WorkflowType { name: WORKFLOW_TYPE.into() }),
+        workflow_type: Some(WorkflowType {
+            name: WORKFLOW_TYPE.into(),
+        }),
         task_queue: task_queue(),
         input: payloads("a100f0!c"),
         ..Default::default()
     };
     Schedule {
         spec: Some(ScheduleSpec {
-            interval: vec![IntervalSpec { interval: Some(every), phase: None }],
+            interval: vec![IntervalSpec {
+                interval: Some(every),
+                phase: None,
+            }],
             ..ScheduleSpec::default()
         }),
-        action: Some(ScheduleAction { action: Some(Does::StartWorkflow(workflow)) }),
+        action: Some(ScheduleAction {
+            action: Some(Does::StartWorkflow(workflow)),
+        }),
         policies: Some(SchedulePolicies {
             overlap_policy: ScheduleOverlapPolicy::AllowAll as i32,
             ..SchedulePolicies::default()

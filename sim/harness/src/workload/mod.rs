@@ -17,7 +17,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use mainstay_api::temporal::common::v1::{RetryPolicy, WorkflowExecution, WorkflowType};
 use mainstay_api::temporal::enums::v1::{
-    HistoryEventFilterType, TaskQueueType, WorkflowExecutionStatus, WorkflowIdConflictPolicy, WorkflowIdReusePolicy,
+    HistoryEventFilterType, TaskQueueType, WorkflowExecutionStatus, WorkflowIdConflictPolicy,
+    WorkflowIdReusePolicy,
 };
 use mainstay_api::temporal::errordetails::v1::WorkflowExecutionAlreadyStartedFailure;
 use mainstay_api::temporal::query::v1::WorkflowQuery;
@@ -27,7 +28,9 @@ use mainstay_sim_runtime::{SimRuntime, draw, trace};
 use prost::Message;
 use tonic::{Code, Status};
 
-use crate::client::{CALL_TIMEOUT, Client, NAMESPACE, WORKFLOW_TYPE, call, decode, passing, task_queue};
+use crate::client::{
+    CALL_TIMEOUT, Client, NAMESPACE, WORKFLOW_TYPE, call, decode, passing, task_queue,
+};
 use crate::conventions::{TRIES_OF_A_RUN, payloads, signal_name, text, workflow_id};
 use crate::coverage;
 use crate::journal::{Call, Journal, Outcome};
@@ -66,7 +69,10 @@ struct Start<'a> {
 impl Start<'_> {
     fn request(&self, plan: &Plan) -> api::StartWorkflowExecutionRequest {
         let retry_policy = (self.follow == Follow::Retry).then(|| RetryPolicy {
-            initial_interval: Some(prost_types::Duration { seconds: 0, nanos: 300_000_000 }),
+            initial_interval: Some(prost_types::Duration {
+                seconds: 0,
+                nanos: 300_000_000,
+            }),
             backoff_coefficient: 2.0,
             maximum_attempts: TRIES_OF_A_RUN,
             ..RetryPolicy::default()
@@ -75,7 +81,9 @@ impl Start<'_> {
         api::StartWorkflowExecutionRequest {
             namespace: NAMESPACE.into(),
             workflow_id: self.workflow_id.into(),
-            workflow_type: Some(WorkflowType { name: WORKFLOW_TYPE.into() }),
+            workflow_type: Some(WorkflowType {
+                name: WORKFLOW_TYPE.into(),
+            }),
             task_queue: task_queue(),
             input: payloads(&plan.to_string()),
             identity: self.label.into(),
@@ -84,7 +92,10 @@ impl Start<'_> {
             workflow_id_reuse_policy: self.reuse as i32,
             retry_policy,
             cron_schedule: if cron { CRON.0.into() } else { String::new() },
-            workflow_execution_timeout: cron.then_some(prost_types::Duration { seconds: CRON.1, nanos: 0 }),
+            workflow_execution_timeout: cron.then_some(prost_types::Duration {
+                seconds: CRON.1,
+                nanos: 0,
+            }),
             ..Default::default()
         }
     }
@@ -93,9 +104,19 @@ impl Start<'_> {
 impl Performer {
     /// A client with a connection of its own.
     #[must_use]
-    pub fn new(servers: &[SocketAddr], number: usize, journal: &Arc<Journal>, ledger: &Arc<Ledger>) -> Self {
+    pub fn new(
+        servers: &[SocketAddr],
+        number: usize,
+        journal: &Arc<Journal>,
+        ledger: &Arc<Ledger>,
+    ) -> Self {
         let client = Client::new(servers, number, &format!("client-{number}"));
-        Self { client, servers: servers.to_vec(), journal: journal.clone(), ledger: ledger.clone() }
+        Self {
+            client,
+            servers: servers.to_vec(),
+            journal: journal.clone(),
+            ledger: ledger.clone(),
+        }
     }
 
     /// Performs operations in order, none before its time.
@@ -142,13 +163,31 @@ impl Performer {
         let workflow_id = workflow_id(operation.workflow);
         let label = operation.label.as_str();
         match &operation.action {
-            Action::Start { plan, conflict, reuse, signal, follow } => {
-                let start =
-                    Start { label, workflow_id: &workflow_id, conflict: *conflict, reuse: *reuse, follow: *follow };
-                if *signal { self.signal_with_start(start, plan).await } else { self.start(start, plan).await }
+            Action::Start {
+                plan,
+                conflict,
+                reuse,
+                signal,
+                follow,
+            } => {
+                let start = Start {
+                    label,
+                    workflow_id: &workflow_id,
+                    conflict: *conflict,
+                    reuse: *reuse,
+                    follow: *follow,
+                };
+                if *signal {
+                    self.signal_with_start(start, plan).await
+                } else {
+                    self.start(start, plan).await
+                }
             }
             Action::Signal => self.signal(label, &workflow_id, operation.manner).await,
-            Action::Storm { count } => self.storm(label, &workflow_id, *count, operation.manner).await,
+            Action::Storm { count } => {
+                self.storm(label, &workflow_id, *count, operation.manner)
+                    .await
+            }
             Action::Cancel => self.cancel(label, &workflow_id).await,
             Action::Terminate => self.terminate(label, &workflow_id).await,
             Action::Query => self.query(&workflow_id).await,
@@ -158,21 +197,43 @@ impl Performer {
             Action::Watch => self.watch(&workflow_id).await,
             Action::Reset => self.reset(label, &workflow_id).await,
             Action::DescribeTaskQueue => self.describe_task_queue().await,
-            Action::Update { wish, to_the_end } => self.update(label, &workflow_id, *wish, *to_the_end).await,
-            Action::Schedule { interval, count, pause } => self.schedule(label, *interval, *count, *pause).await,
-            Action::Batch { all, cancels } => self.batch(label, (!all).then_some(operation.workflow), *cancels).await,
+            Action::Update { wish, to_the_end } => {
+                self.update(label, &workflow_id, *wish, *to_the_end).await
+            }
+            Action::Schedule {
+                interval,
+                count,
+                pause,
+            } => self.schedule(label, *interval, *count, *pause).await,
+            Action::Batch { all, cancels } => {
+                self.batch(label, (!all).then_some(operation.workflow), *cancels)
+                    .await
+            }
             Action::PauseActivities { pause } => self.pause(label, &workflow_id, *pause).await,
             Action::Split { shard } => self.split(*shard).await,
-            Action::PauseWorkflow { pause } => self.pause_workflow(label, &workflow_id, *pause).await,
-            Action::UpdateWithStart { plan, wish, to_the_end } => {
-                self.update_with_start(label, &workflow_id, plan, *wish, *to_the_end).await
+            Action::PauseWorkflow { pause } => {
+                self.pause_workflow(label, &workflow_id, *pause).await
+            }
+            Action::UpdateWithStart {
+                plan,
+                wish,
+                to_the_end,
+            } => {
+                self.update_with_start(label, &workflow_id, plan, *wish, *to_the_end)
+                    .await
             }
             Action::Delete { millis, pause } => self.delete(label, *millis, *pause).await,
         }
     }
 
     /// Writes what was answered; says whether it stands.
-    fn write<T>(&self, place: usize, name: &str, answer: Result<T, Status>, read: impl FnOnce(T) -> Outcome) -> bool {
+    fn write<T>(
+        &self,
+        place: usize,
+        name: &str,
+        answer: Result<T, Status>,
+        read: impl FnOnce(T) -> Outcome,
+    ) -> bool {
         let outcome = match answer {
             Ok(answer) => read(answer),
             Err(status) if passing(name, &status) => Outcome::Unknown,
@@ -186,13 +247,33 @@ impl Performer {
     }
 
     async fn start(&self, start: Start<'_>, plan: &Plan) -> bool {
-        let Start { label, workflow_id, conflict, reuse, .. } = start;
-        let place = self.journal.invoke(label, workflow_id, Call::Start { conflict, reuse, signal: None });
+        let Start {
+            label,
+            workflow_id,
+            conflict,
+            reuse,
+            ..
+        } = start;
+        let place = self.journal.invoke(
+            label,
+            workflow_id,
+            Call::Start {
+                conflict,
+                reuse,
+                signal: None,
+            },
+        );
         let mut stub = self.client.stub.clone();
         let request = start.request(plan);
-        let answer = call(CALL_TIMEOUT, request, |it| async move { stub.start_workflow_execution(it).await }).await;
+        let answer = call(CALL_TIMEOUT, request, |it| async move {
+            stub.start_workflow_execution(it).await
+        })
+        .await;
         self.begun(answer.as_ref().ok().map(|it| &it.run_id));
-        self.write(place, "StartWorkflowExecution", answer, |it| Outcome::Run { run_id: it.run_id, fresh: it.started })
+        self.write(place, "StartWorkflowExecution", answer, |it| Outcome::Run {
+            run_id: it.run_id,
+            fresh: it.started,
+        })
     }
 
     /// Somebody is told of a run.
@@ -201,7 +282,13 @@ impl Performer {
     }
 
     async fn signal_with_start(&self, start: Start<'_>, plan: &Plan) -> bool {
-        let Start { label, workflow_id, conflict, reuse, .. } = start;
+        let Start {
+            label,
+            workflow_id,
+            conflict,
+            reuse,
+            ..
+        } = start;
         let name = signal_name(label);
         let plain = start.request(plan);
         let request = api::SignalWithStartWorkflowExecutionRequest {
@@ -220,18 +307,26 @@ impl Performer {
             workflow_execution_timeout: plain.workflow_execution_timeout,
             ..Default::default()
         };
-        let asked = Call::Start { conflict, reuse, signal: Some(name.clone()) };
+        let asked = Call::Start {
+            conflict,
+            reuse,
+            signal: Some(name.clone()),
+        };
         let place = self.journal.invoke(label, workflow_id, asked);
         let mut stub = self.client.stub.clone();
-        let answer =
-            call(CALL_TIMEOUT, request, |it| async move { stub.signal_with_start_workflow_execution(it).await }).await;
+        let answer = call(CALL_TIMEOUT, request, |it| async move {
+            stub.signal_with_start_workflow_execution(it).await
+        })
+        .await;
         if answer.is_ok() {
             self.ledger.signaled(workflow_id, &name);
         }
         self.begun(answer.as_ref().ok().map(|it| &it.run_id));
-        self.write(place, "SignalWithStartWorkflowExecution", answer, |it| Outcome::Run {
-            run_id: it.run_id,
-            fresh: it.started,
+        self.write(place, "SignalWithStartWorkflowExecution", answer, |it| {
+            Outcome::Run {
+                run_id: it.run_id,
+                fresh: it.started,
+            }
         })
     }
 
@@ -243,16 +338,30 @@ impl Performer {
             workflow_execution: Some(current(workflow_id)),
             signal_name: name.clone(),
             identity: label.into(),
-            request_id: if manner == Manner::Once { String::new() } else { name.clone() },
+            request_id: if manner == Manner::Once {
+                String::new()
+            } else {
+                name.clone()
+            },
             ..Default::default()
         };
-        let place = self.journal.invoke(label, workflow_id, Call::Signal { name: name.clone() });
+        let place = self
+            .journal
+            .invoke(label, workflow_id, Call::Signal { name: name.clone() });
         let mut stub = self.client.stub.clone();
-        let answer = call(CALL_TIMEOUT, request, |it| async move { stub.signal_workflow_execution(it).await }).await;
+        let answer = call(CALL_TIMEOUT, request, |it| async move {
+            stub.signal_workflow_execution(it).await
+        })
+        .await;
         match &answer {
             Ok(_) => self.ledger.signaled(workflow_id, &name),
             Err(status) if crate::engine_panic::explains(status) => {
-                *self.ledger.promises().discarded_signals.entry(name).or_default() += 1;
+                *self
+                    .ledger
+                    .promises()
+                    .discarded_signals
+                    .entry(name)
+                    .or_default() += 1;
             }
             Err(_) => {}
         }
@@ -262,8 +371,14 @@ impl Performer {
     async fn storm(&self, label: &str, workflow_id: &str, count: u64, manner: Manner) -> bool {
         let mut storming = Vec::new();
         for number in 0..count {
-            let (performer, label, workflow_id) = (self.clone(), format!("{label}.{number}"), workflow_id.to_string());
-            storming.push(SimRuntime::spawn(async move { performer.signal(&label, &workflow_id, manner).await }));
+            let (performer, label, workflow_id) = (
+                self.clone(),
+                format!("{label}.{number}"),
+                workflow_id.to_string(),
+            );
+            storming.push(SimRuntime::spawn(async move {
+                performer.signal(&label, &workflow_id, manner).await
+            }));
         }
         for one in storming {
             let _ = one.await;
@@ -282,8 +397,15 @@ impl Performer {
         };
         let place = self.journal.invoke(label, workflow_id, Call::Cancel);
         let mut stub = self.client.stub.clone();
-        let answer = call(CALL_TIMEOUT, request, |it| async move { stub.request_cancel_workflow_execution(it).await });
-        self.write(place, "RequestCancelWorkflowExecution", answer.await, |_| Outcome::Done)
+        let answer = call(CALL_TIMEOUT, request, |it| async move {
+            stub.request_cancel_workflow_execution(it).await
+        });
+        self.write(
+            place,
+            "RequestCancelWorkflowExecution",
+            answer.await,
+            |_| Outcome::Done,
+        )
     }
 
     async fn terminate(&self, label: &str, workflow_id: &str) -> bool {
@@ -296,8 +418,13 @@ impl Performer {
         };
         let place = self.journal.invoke(label, workflow_id, Call::Terminate);
         let mut stub = self.client.stub.clone();
-        let answer = call(CALL_TIMEOUT, request, |it| async move { stub.terminate_workflow_execution(it).await }).await;
-        self.write(place, "TerminateWorkflowExecution", answer, |_| Outcome::Done)
+        let answer = call(CALL_TIMEOUT, request, |it| async move {
+            stub.terminate_workflow_execution(it).await
+        })
+        .await;
+        self.write(place, "TerminateWorkflowExecution", answer, |_| {
+            Outcome::Done
+        })
     }
 
     async fn describe(&self, label: &str, workflow_id: &str) -> bool {
@@ -307,14 +434,26 @@ impl Performer {
         };
         let place = self.journal.invoke(label, workflow_id, Call::Describe);
         let mut stub = self.client.stub.clone();
-        let answer = call(CALL_TIMEOUT, request, |it| async move { stub.describe_workflow_execution(it).await }).await;
+        let answer = call(CALL_TIMEOUT, request, |it| async move {
+            stub.describe_workflow_execution(it).await
+        })
+        .await;
         self.write(place, "DescribeWorkflowExecution", answer, |it| {
             let info = it.workflow_execution_info.unwrap_or_default();
             let status = info.status();
-            if !matches!(status, WorkflowExecutionStatus::Running | WorkflowExecutionStatus::Paused) {
-                self.ledger.promises().closed.insert(info.execution.clone().unwrap_or_default().run_id);
+            if !matches!(
+                status,
+                WorkflowExecutionStatus::Running | WorkflowExecutionStatus::Paused
+            ) {
+                self.ledger
+                    .promises()
+                    .closed
+                    .insert(info.execution.clone().unwrap_or_default().run_id);
             }
-            Outcome::Status { run_id: info.execution.unwrap_or_default().run_id, status }
+            Outcome::Status {
+                run_id: info.execution.unwrap_or_default().run_id,
+                status,
+            }
         })
     }
 
@@ -330,8 +469,14 @@ impl Performer {
         };
         let place = self.journal.invoke(label, workflow_id, Call::Reset);
         let mut stub = self.client.stub.clone();
-        let answer = call(CALL_TIMEOUT, request, |it| async move { stub.reset_workflow_execution(it).await }).await;
-        self.write(place, "ResetWorkflowExecution", answer, |it| Outcome::Run { run_id: it.run_id, fresh: true })
+        let answer = call(CALL_TIMEOUT, request, |it| async move {
+            stub.reset_workflow_execution(it).await
+        })
+        .await;
+        self.write(place, "ResetWorkflowExecution", answer, |it| Outcome::Run {
+            run_id: it.run_id,
+            fresh: true,
+        })
     }
 
     /// A query sees every signal that was acknowledged before it was asked. The current run may be a later one than
@@ -340,28 +485,49 @@ impl Performer {
         let known = self.signals_of_current(workflow_id).await;
         let request = api::QueryWorkflowRequest {
             namespace: NAMESPACE.into(),
-            execution: known.as_ref().map(|(execution, _)| execution.clone()).or_else(|| Some(current(workflow_id))),
-            query: Some(WorkflowQuery { query_type: "signals".into(), ..Default::default() }),
+            execution: known
+                .as_ref()
+                .map(|(execution, _)| execution.clone())
+                .or_else(|| Some(current(workflow_id))),
+            query: Some(WorkflowQuery {
+                query_type: "signals".into(),
+                ..Default::default()
+            }),
             ..Default::default()
         };
         let mut stub = self.client.stub.clone();
-        match call(CALL_TIMEOUT, request, |it| async move { stub.query_workflow(it).await }).await {
+        match call(CALL_TIMEOUT, request, |it| async move {
+            stub.query_workflow(it).await
+        })
+        .await
+        {
             // One that is paused answers nothing.
             Ok(answer)
-                if answer.query_rejected.as_ref().is_some_and(|it| it.status() == WorkflowExecutionStatus::Paused) => {}
+                if answer
+                    .query_rejected
+                    .as_ref()
+                    .is_some_and(|it| it.status() == WorkflowExecutionStatus::Paused) => {}
             Ok(answer) => {
                 let answer = text(answer.query_result.as_ref());
-                let seen: usize = answer.parse().unwrap_or_else(|_| panic!("a query was answered {answer:?}"));
+                let seen: usize = answer
+                    .parse()
+                    .unwrap_or_else(|_| panic!("a query was answered {answer:?}"));
                 if let Some((execution, known)) = known {
                     ensure(seen >= known, Invariant::FreshQueries, || {
-                        format!("{execution:?} answers {seen} signals of {known} that were shown before")
+                        format!(
+                            "{execution:?} answers {seen} signals of {known} that were shown before"
+                        )
                     });
                 }
             }
             // No such workflow yet, no worker, or the wire.
             Err(status) => {
                 let _ = passing("QueryWorkflow", &status);
-                trace::event(format!("query of {workflow_id}: {:?} {}", status.code(), status.message()));
+                trace::event(format!(
+                    "query of {workflow_id}: {:?} {}",
+                    status.code(),
+                    status.message()
+                ));
             }
         }
         true
@@ -374,15 +540,26 @@ impl Performer {
             execution: Some(current(workflow_id)),
         };
         let mut stub = self.client.stub.clone();
-        let answer = call(CALL_TIMEOUT, request, |it| async move { stub.describe_workflow_execution(it).await }).await;
+        let answer = call(CALL_TIMEOUT, request, |it| async move {
+            stub.describe_workflow_execution(it).await
+        })
+        .await;
         let execution = answer.ok()?.workflow_execution_info?.execution?;
         let raw = self.client.history(&execution).await.ok()?;
         let events = decode(Some(&mainstay_api::RawHistory { events: raw }));
-        Some((execution, crate::worker::progress::Progress::of(&events).signals as usize))
+        Some((
+            execution,
+            crate::worker::progress::Progress::of(&events).signals as usize,
+        ))
     }
 
     async fn list(&self) -> bool {
-        let query = ["", "ExecutionStatus = 'Running'", "ExecutionStatus = 'Completed'", "WorkflowType = 'planned'"];
+        let query = [
+            "",
+            "ExecutionStatus = 'Running'",
+            "ExecutionStatus = 'Completed'",
+            "WorkflowType = 'planned'",
+        ];
         let query = query[draw(0..query.len() as u64) as usize];
         if query.is_empty() {
             return self.list_all().await;
@@ -394,10 +571,17 @@ impl Performer {
             ..Default::default()
         };
         let mut stub = self.client.stub.clone();
-        match call(CALL_TIMEOUT, request, |it| async move { stub.list_workflow_executions(it).await }).await {
+        match call(CALL_TIMEOUT, request, |it| async move {
+            stub.list_workflow_executions(it).await
+        })
+        .await
+        {
             Ok(_) => true,
             Err(status) => {
-                assert!(passing("ListWorkflowExecutions", &status), "a list was refused: {status:?}");
+                assert!(
+                    passing("ListWorkflowExecutions", &status),
+                    "a list was refused: {status:?}"
+                );
                 false
             }
         }
@@ -406,10 +590,19 @@ impl Performer {
     /// A list of everything has every run that somebody was told of before.
     async fn list_all(&self) -> bool {
         let begun = self.ledger.promises().begun.clone();
-        let listed = self.client.list("").await.unwrap_or_else(|status| panic!("a list was refused: {status:?}"));
-        let listed: BTreeSet<String> = listed.into_iter().filter_map(|row| Some(row.execution?.run_id)).collect();
+        let listed = self
+            .client
+            .list("")
+            .await
+            .unwrap_or_else(|status| panic!("a list was refused: {status:?}"));
+        let listed: BTreeSet<String> = listed
+            .into_iter()
+            .filter_map(|row| Some(row.execution?.run_id))
+            .collect();
         let missing: Vec<&String> = begun.iter().filter(|run| !listed.contains(*run)).collect();
-        ensure(missing.is_empty(), Invariant::ListsFollowHistories, || format!("a list leaves out {missing:?}"));
+        ensure(missing.is_empty(), Invariant::ListsFollowHistories, || {
+            format!("a list leaves out {missing:?}")
+        });
         true
     }
 
@@ -423,15 +616,29 @@ impl Performer {
             ..Default::default()
         };
         let mut stub = self.client.stub.clone();
-        match call(CALL_TIMEOUT, request, |it| async move { stub.get_workflow_execution_history(it).await }).await {
+        match call(CALL_TIMEOUT, request, |it| async move {
+            stub.get_workflow_execution_history(it).await
+        })
+        .await
+        {
             Ok(page) => {
-                let has_events = page.history.is_some_and(|history| !history.events.is_empty());
-                ensure(has_events || !page.next_page_token.is_empty(), Invariant::LongPollsGoOn, || {
-                    format!("a wait for the end of {workflow_id} ended without an event and without a token")
-                });
+                let has_events = page
+                    .history
+                    .is_some_and(|history| !history.events.is_empty());
+                ensure(
+                    has_events || !page.next_page_token.is_empty(),
+                    Invariant::LongPollsGoOn,
+                    || {
+                        format!(
+                            "a wait for the end of {workflow_id} ended without an event and without a token"
+                        )
+                    },
+                );
                 true
             }
-            Err(status) => passing("GetWorkflowExecutionHistory", &status) || status.code() == Code::NotFound,
+            Err(status) => {
+                passing("GetWorkflowExecutionHistory", &status) || status.code() == Code::NotFound
+            }
         }
     }
 
@@ -447,28 +654,31 @@ impl Performer {
         let (until, mut next_id) = (trace::now() + 2 * FOLLOW_TIMEOUT, 1);
         while trace::now() < until {
             let mut stub = self.client.stub.clone();
-            let asked =
-                call(
-                    FOLLOW_TIMEOUT,
-                    request.clone(),
-                    |it| async move { stub.get_workflow_execution_history(it).await },
-                );
+            let asked = call(FOLLOW_TIMEOUT, request.clone(), |it| async move {
+                stub.get_workflow_execution_history(it).await
+            });
             let page = match asked.await {
                 Ok(page) => page,
                 Err(status) => {
-                    return passing("GetWorkflowExecutionHistory", &status) || status.code() == Code::NotFound;
+                    return passing("GetWorkflowExecutionHistory", &status)
+                        || status.code() == Code::NotFound;
                 }
             };
             let events = decode(page.history.as_ref());
             for event in &events {
                 ensure(event.event_id == next_id, Invariant::LongPollsGoOn, || {
-                    format!("a long poll of {workflow_id} gave event {} where {next_id} was next", event.event_id)
+                    format!(
+                        "a long poll of {workflow_id} gave event {} where {next_id} was next",
+                        event.event_id
+                    )
                 });
                 next_id += 1;
             }
             if page.next_page_token.is_empty() {
                 ensure(!events.is_empty(), Invariant::LongPollsGoOn, || {
-                    format!("a long poll of {workflow_id} ended without an event and without a token")
+                    format!(
+                        "a long poll of {workflow_id} ended without an event and without a token"
+                    )
                 });
                 break;
             }
@@ -485,10 +695,17 @@ impl Performer {
             ..Default::default()
         };
         let mut stub = self.client.stub.clone();
-        match call(CALL_TIMEOUT, request, |it| async move { stub.describe_task_queue(it).await }).await {
+        match call(CALL_TIMEOUT, request, |it| async move {
+            stub.describe_task_queue(it).await
+        })
+        .await
+        {
             Ok(_) => true,
             Err(status) => {
-                assert!(passing("DescribeTaskQueue", &status), "DescribeTaskQueue was refused: {status:?}");
+                assert!(
+                    passing("DescribeTaskQueue", &status),
+                    "DescribeTaskQueue was refused: {status:?}"
+                );
                 false
             }
         }
@@ -497,12 +714,23 @@ impl Performer {
 
 /// The current run of a workflow.
 fn current(workflow_id: &str) -> WorkflowExecution {
-    WorkflowExecution { workflow_id: workflow_id.into(), run_id: String::new() }
+    WorkflowExecution {
+        workflow_id: workflow_id.into(),
+        run_id: String::new(),
+    }
 }
 
 fn already_started(status: &Status) -> Outcome {
-    let details = mainstay_api::pb::google::rpc::Status::decode(status.details()).unwrap_or_default();
-    let failure = details.details.first().map(|any| any.value.clone()).unwrap_or_default();
-    let failure = WorkflowExecutionAlreadyStartedFailure::decode(failure.as_slice()).unwrap_or_default();
-    Outcome::AlreadyStarted { run_id: failure.run_id }
+    let details =
+        mainstay_api::pb::google::rpc::Status::decode(status.details()).unwrap_or_default();
+    let failure = details
+        .details
+        .first()
+        .map(|any| any.value.clone())
+        .unwrap_or_default();
+    let failure =
+        WorkflowExecutionAlreadyStartedFailure::decode(failure.as_slice()).unwrap_or_default();
+    Outcome::AlreadyStarted {
+        run_id: failure.run_id,
+    }
 }

@@ -152,8 +152,14 @@ impl Action {
     #[must_use]
     pub fn name(&self) -> &'static str {
         match self {
-            Self::Start { follow: Follow::Retry, .. } => "start-with-retries",
-            Self::Start { follow: Follow::Cron, .. } => "start-cron",
+            Self::Start {
+                follow: Follow::Retry,
+                ..
+            } => "start-with-retries",
+            Self::Start {
+                follow: Follow::Cron,
+                ..
+            } => "start-cron",
             Self::Start { signal: true, .. } => "signal-with-start",
             Self::Start { .. } => "start",
             Self::Signal => "signal",
@@ -191,13 +197,23 @@ impl Action {
         };
         // A signal that comes along has to go somewhere.
         let forbidden = signal && conflict == WorkflowIdConflictPolicy::Fail;
-        let conflict = if forbidden { WorkflowIdConflictPolicy::UseExisting } else { conflict };
+        let conflict = if forbidden {
+            WorkflowIdConflictPolicy::UseExisting
+        } else {
+            conflict
+        };
         let follow = match prng.below(8) {
             0 => Follow::Retry,
             1 => Follow::Cron,
             _ => Follow::Nothing,
         };
-        Self::Start { plan: Plan::draw(prng), conflict, reuse, signal, follow }
+        Self::Start {
+            plan: Plan::draw(prng),
+            conflict,
+            reuse,
+            signal,
+            follow,
+        }
     }
 
     fn wish(prng: &mut Prng) -> Wish {
@@ -211,25 +227,48 @@ impl Action {
 
     fn draw(prng: &mut Prng) -> Self {
         match prng.below(128) {
-            100..110 => Self::Update { wish: Self::wish(prng), to_the_end: prng.below(2) == 0 },
+            100..110 => Self::Update {
+                wish: Self::wish(prng),
+                to_the_end: prng.below(2) == 0,
+            },
             110 => {
                 let pause = (prng.below(3) == 0).then(|| Duration::from_millis(prng.below(5000)));
-                Self::Schedule { interval: 1 + prng.below(4), count: 1 + prng.below(4), pause }
+                Self::Schedule {
+                    interval: 1 + prng.below(4),
+                    count: 1 + prng.below(4),
+                    pause,
+                }
             }
-            111 | 112 => Self::Batch { all: prng.below(2) == 0, cancels: prng.below(4) == 0 },
-            113..116 => Self::PauseActivities { pause: Duration::from_millis(prng.below(3000)) },
-            116..120 => Self::PauseWorkflow { pause: Duration::from_millis(prng.below(3000)) },
+            111 | 112 => Self::Batch {
+                all: prng.below(2) == 0,
+                cancels: prng.below(4) == 0,
+            },
+            113..116 => Self::PauseActivities {
+                pause: Duration::from_millis(prng.below(3000)),
+            },
+            116..120 => Self::PauseWorkflow {
+                pause: Duration::from_millis(prng.below(3000)),
+            },
             120..124 => {
                 let plan = Plan::draw(prng);
-                Self::UpdateWithStart { plan, wish: Self::wish(prng), to_the_end: prng.below(2) == 0 }
+                Self::UpdateWithStart {
+                    plan,
+                    wish: Self::wish(prng),
+                    to_the_end: prng.below(2) == 0,
+                }
             }
             124..128 => {
-                let (millis, pause) = (1 + prng.below(4000), Duration::from_millis(prng.below(4000)));
+                let (millis, pause) = (
+                    1 + prng.below(4000),
+                    Duration::from_millis(prng.below(4000)),
+                );
                 Self::Delete { millis, pause }
             }
             0..38 => Self::start(prng),
             38..60 => Self::Signal,
-            60..62 => Self::Storm { count: 10 + prng.below(60) },
+            60..62 => Self::Storm {
+                count: 10 + prng.below(60),
+            },
             62..66 => Self::Cancel,
             66..70 => Self::Terminate,
             70..79 => Self::Query,
@@ -259,10 +298,19 @@ impl Mix {
         loop {
             let action = Action::draw(prng);
             let Some(seed) = self.0 else { return action };
-            let kind = action.name().bytes().fold(seed, |hash, letter| hash.rotate_left(7) ^ u64::from(letter));
+            let kind = action
+                .name()
+                .bytes()
+                .fold(seed, |hash, letter| hash.rotate_left(7) ^ u64::from(letter));
             let weight = [0, 1, 1, 8][Prng::new(kind.into()).below(4) as usize];
             // Nothing else has a workflow to act on without starts.
-            if prng.below(8) < if action.name() == "start" { weight.max(2) } else { weight } {
+            if prng.below(8)
+                < if action.name() == "start" {
+                    weight.max(2)
+                } else {
+                    weight
+                }
+            {
                 return action;
             }
         }
@@ -274,20 +322,31 @@ mod by_number {
     use serde::de::Error;
     use serde::{Deserialize, Deserializer, Serializer};
 
-    pub fn serialize<T: Copy + Into<i32>, S: Serializer>(value: &T, to: S) -> Result<S::Ok, S::Error> {
+    pub fn serialize<T: Copy + Into<i32>, S: Serializer>(
+        value: &T,
+        to: S,
+    ) -> Result<S::Ok, S::Error> {
         to.serialize_i32((*value).into())
     }
 
     pub fn deserialize<'a, T: TryFrom<i32>, D: Deserializer<'a>>(from: D) -> Result<T, D::Error> {
         let number = i32::deserialize(from)?;
-        T::try_from(number).map_err(|_| D::Error::custom(format!("no policy has the number {number}")))
+        T::try_from(number)
+            .map_err(|_| D::Error::custom(format!("no policy has the number {number}")))
     }
 }
 
 impl Operation {
     /// Operations of some clients over some time, on few enough workflows that they meet.
     #[must_use]
-    pub fn draw(prng: &mut Prng, mix: Mix, count: u64, clients: u64, workflows: u64, span: Duration) -> Vec<Self> {
+    pub fn draw(
+        prng: &mut Prng,
+        mix: Mix,
+        count: u64,
+        clients: u64,
+        workflows: u64,
+        span: Duration,
+    ) -> Vec<Self> {
         let mut operations: Vec<Self> = (0..count)
             .map(|number| Self {
                 label: format!("op-{number}"),

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use mainstay_api::temporal::workflowservice::v1 as api;
-use mainstay_api::temporal::workflowservice::v1::{pause_activity_request, unpause_activity_request};
+use mainstay_api::temporal::workflowservice::v1::{
+    pause_activity_request, unpause_activity_request,
+};
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{SimRuntime, trace};
 use tonic::{Code, Status};
@@ -26,7 +28,10 @@ impl Performer {
         };
         self.ledger.pause_begins(workflow_id);
         let mut stub = self.client.stub.clone();
-        let answer = call(CALL_TIMEOUT, request, |it| async move { stub.pause_activity(it).await }).await;
+        let answer = call(CALL_TIMEOUT, request, |it| async move {
+            stub.pause_activity(it).await
+        })
+        .await;
         let is_paused = answer.is_ok();
         let wait = match answer {
             Ok(_) => pause,
@@ -45,7 +50,12 @@ impl Performer {
             activity: Some(unpause_activity_request::Activity::UnpauseAll(true)),
             ..Default::default()
         };
-        let answer = insist!(self.client.stub, CALL_TIMEOUT, unpause_activity, request.clone());
+        let answer = insist!(
+            self.client.stub,
+            CALL_TIMEOUT,
+            unpause_activity,
+            request.clone()
+        );
         if is_paused && answer.is_ok() {
             self.ledger.pause_ends(workflow_id);
         }
@@ -55,7 +65,12 @@ impl Performer {
 
 impl Performer {
     /// Pauses the workflow's current run for a while.
-    pub(super) async fn pause_workflow(&self, label: &str, workflow_id: &str, pause: Duration) -> bool {
+    pub(super) async fn pause_workflow(
+        &self,
+        label: &str,
+        workflow_id: &str,
+        pause: Duration,
+    ) -> bool {
         let request = api::PauseWorkflowExecutionRequest {
             namespace: NAMESPACE.into(),
             workflow_id: workflow_id.into(),
@@ -66,7 +81,10 @@ impl Performer {
         };
         self.ledger.pause_begins(workflow_id);
         let mut stub = self.client.stub.clone();
-        let answer = call(CALL_TIMEOUT, request, |it| async move { stub.pause_workflow_execution(it).await }).await;
+        let answer = call(CALL_TIMEOUT, request, |it| async move {
+            stub.pause_workflow_execution(it).await
+        })
+        .await;
         tell(label, "pause", workflow_id, &answer);
         let is_paused = answer.is_ok();
         let wait = match answer {
@@ -86,7 +104,12 @@ impl Performer {
             request_id: format!("{label}-over"),
             ..Default::default()
         };
-        let answer = insist!(self.client.stub, CALL_TIMEOUT, unpause_workflow_execution, request.clone());
+        let answer = insist!(
+            self.client.stub,
+            CALL_TIMEOUT,
+            unpause_workflow_execution,
+            request.clone()
+        );
         tell(label, "unpause", workflow_id, &answer);
         if is_paused && answer.is_ok() {
             self.ledger.pause_ends(workflow_id);
@@ -96,14 +119,19 @@ impl Performer {
 }
 
 fn tell<T>(label: &str, what: &str, workflow_id: &str, answer: &Result<T, Status>) {
-    let answer =
-        answer.as_ref().map_or_else(|status| format!("{:?} {}", status.code(), status.message()), |_| "Done".into());
+    let answer = answer.as_ref().map_or_else(
+        |status| format!("{:?} {}", status.code(), status.message()),
+        |_| "Done".into(),
+    );
     trace::event(format!("{label}: {what} {workflow_id}: {answer}"));
 }
 
 /// There is no such workflow, or it is over, or it has no such activity.
 fn expected(status: &Status) -> bool {
-    let known = matches!(status.code(), Code::NotFound | Code::FailedPrecondition | Code::InvalidArgument);
+    let known = matches!(
+        status.code(),
+        Code::NotFound | Code::FailedPrecondition | Code::InvalidArgument
+    );
     assert!(known, "a pause was refused: {status:?}");
     true
 }

@@ -39,7 +39,11 @@ const QUEUES: u64 = 4;
 macro_rules! attempt {
     ($stub:expr, $deadline:expr, $method:ident, $request:expr) => {{
         let mut stub = $stub.clone();
-        match call($deadline, $request, |request| async move { stub.$method(request).await }).await {
+        match call($deadline, $request, |request| async move {
+            stub.$method(request).await
+        })
+        .await
+        {
             Err(status) if passing(stringify!($method), &status) => {
                 SimRuntime::sleep(Duration::from_millis(draw(100..300))).await;
                 Err(status)
@@ -61,7 +65,12 @@ pub struct Probe {
 impl Probe {
     pub fn new(node: usize, address: SocketAddr, timeline: &Timeline) -> Self {
         let client = Client::new(&[address], 0, &format!("probe-{node}"));
-        Self { node, client, timeline: timeline.clone(), seen: Arc::default() }
+        Self {
+            node,
+            client,
+            timeline: timeline.clone(),
+            seen: Arc::default(),
+        }
     }
 
     pub fn observation(&self) -> Observation {
@@ -86,12 +95,16 @@ impl Probe {
     pub async fn watch_health(self) {
         loop {
             SimRuntime::sleep(Duration::from_secs(1)).await;
-            let waits = self.observation().waits.map_or(Duration::ZERO, |(_, since)| trace::now() - since);
+            let waits = self
+                .observation()
+                .waits
+                .map_or(Duration::ZERO, |(_, since)| trace::now() - since);
             let claims = waits > Duration::from_millis(500) && self.is_ready().await;
             // Noted at once: a node that is cut off takes seconds to answer the next question.
             let ready_since = self.observation().ready_since.unwrap_or_else(trace::now);
             lock(&self.seen).ready_since = claims.then_some(ready_since);
-            let is_content = waits > availability::BOUND / 2 && self.problems().await.is_some_and(|all| all.is_empty());
+            let is_content = waits > availability::BOUND / 2
+                && self.problems().await.is_some_and(|all| all.is_empty());
             let mut seen = lock(&self.seen);
             seen.content_since = is_content.then(|| seen.content_since.unwrap_or_else(trace::now));
         }
@@ -99,25 +112,59 @@ impl Probe {
 
     /// What a load balancer is told.
     pub async fn is_ready(&self) -> bool {
-        let health = attempt!(self.client.health, DEADLINE, check, HealthCheckRequest::default());
+        let health = attempt!(
+            self.client.health,
+            DEADLINE,
+            check,
+            HealthCheckRequest::default()
+        );
         matches!(health, Ok(Ok(health)) if health.status() == ServingStatus::Serving)
     }
 
     /// What `cluster check` says, if it answers.
     pub async fn problems(&self) -> Option<Vec<String>> {
-        Some(attempt!(self.client.admin, 3 * DEADLINE, check_cluster, CheckClusterRequest {}).ok()?.ok()?.problems)
+        Some(
+            attempt!(
+                self.client.admin,
+                3 * DEADLINE,
+                check_cluster,
+                CheckClusterRequest {}
+            )
+            .ok()?
+            .ok()?
+            .problems,
+        )
     }
 
     /// How many of the probes' workflows the cluster has closed and still keeps, if their retention is short.
     pub async fn kept(&self) -> Option<i64> {
-        let request = api::DescribeNamespaceRequest { namespace: NAMESPACE.into(), ..Default::default() };
-        let config = attempt!(self.client.stub, DEADLINE, describe_namespace, request).ok()?.ok()?.config?;
+        let request = api::DescribeNamespaceRequest {
+            namespace: NAMESPACE.into(),
+            ..Default::default()
+        };
+        let config = attempt!(self.client.stub, DEADLINE, describe_namespace, request)
+            .ok()?
+            .ok()?
+            .config?;
         if config.workflow_execution_retention_ttl != RETENTION.try_into().ok() {
             return Some(0);
         }
         let query = "ExecutionStatus = 'Completed'".into();
-        let request = api::CountWorkflowExecutionsRequest { namespace: NAMESPACE.into(), query };
-        Some(attempt!(self.client.stub, DEADLINE, count_workflow_executions, request).ok()?.ok()?.count)
+        let request = api::CountWorkflowExecutionsRequest {
+            namespace: NAMESPACE.into(),
+            query,
+        };
+        Some(
+            attempt!(
+                self.client.stub,
+                DEADLINE,
+                count_workflow_executions,
+                request
+            )
+            .ok()?
+            .ok()?
+            .count,
+        )
     }
 
     fn begin(&self, step: &'static str) {
@@ -138,10 +185,14 @@ impl Probe {
             };
             match attempt!(self.client.stub, DEADLINE, register_namespace, request) {
                 Err(status) => self.failed(&status),
-                Ok(Err(status)) if status.code() == Code::InvalidArgument && retention == RETENTION => {
+                Ok(Err(status))
+                    if status.code() == Code::InvalidArgument && retention == RETENTION =>
+                {
                     retention = Duration::from_hours(24 * 30);
                 }
-                Ok(Err(status)) => return assert_eq!(status.code(), Code::AlreadyExists, "{status:?}"),
+                Ok(Err(status)) => {
+                    return assert_eq!(status.code(), Code::AlreadyExists, "{status:?}");
+                }
                 Ok(Ok(_)) => return,
             }
         }
@@ -149,11 +200,15 @@ impl Probe {
 
     async fn run_workflow(&self) {
         let workflow_id = format!("probe-{}-{:08x}", self.node, draw(0..1 << 32));
-        let queue = TaskQueue { name: format!("probe-{}-{}", self.node, draw(0..QUEUES)), ..TaskQueue::default() };
+        let queue = TaskQueue {
+            name: format!("probe-{}-{}", self.node, draw(0..QUEUES)),
+            ..TaskQueue::default()
+        };
         let began = trace::now();
         self.begin("start a workflow");
         // The poll waits already when the task comes.
-        let (first, started) = futures_util::future::join(self.poll(&queue), self.start(&workflow_id, &queue)).await;
+        let (first, started) =
+            futures_util::future::join(self.poll(&queue), self.start(&workflow_id, &queue)).await;
         self.begin("get its task");
         if let Ok((None, ended)) = first {
             availability::check_dispatch(&self.timeline, &workflow_id, &(started..ended));
@@ -180,14 +235,21 @@ impl Probe {
             namespace: NAMESPACE.into(),
             workflow_id: workflow_id.into(),
             request_id: workflow_id.into(),
-            workflow_type: Some(WorkflowType { name: "probe".into() }),
+            workflow_type: Some(WorkflowType {
+                name: "probe".into(),
+            }),
             task_queue: Some(queue.clone()),
             workflow_task_timeout: TASK_TIMEOUT.try_into().ok(),
             workflow_id_reuse_policy: WorkflowIdReusePolicy::RejectDuplicate as i32,
             ..Default::default()
         };
         loop {
-            match attempt!(self.client.stub, DEADLINE, start_workflow_execution, request.clone()) {
+            match attempt!(
+                self.client.stub,
+                DEADLINE,
+                start_workflow_execution,
+                request.clone()
+            ) {
                 Err(status) => self.failed(&status),
                 Ok(Err(status)) => panic!("the start of {workflow_id} was refused: {status:?}"),
                 Ok(Ok(_)) => return trace::now(),
@@ -196,16 +258,29 @@ impl Probe {
     }
 
     /// A task or none, and when the poll ended.
-    async fn poll(&self, queue: &TaskQueue) -> Result<(Option<api::PollWorkflowTaskQueueResponse>, Duration), ()> {
+    async fn poll(
+        &self,
+        queue: &TaskQueue,
+    ) -> Result<(Option<api::PollWorkflowTaskQueueResponse>, Duration), ()> {
         let request = api::PollWorkflowTaskQueueRequest {
             namespace: NAMESPACE.into(),
             task_queue: Some(queue.clone()),
             identity: self.client.identity.clone(),
             ..Default::default()
         };
-        let task = attempt!(self.client.stub, POLL_DEADLINE, poll_workflow_task_queue, request);
-        let task = task.map_err(|status| self.failed(&status))?.expect("a probe may poll");
-        Ok((Some(task).filter(|task| !task.task_token.is_empty()), trace::now()))
+        let task = attempt!(
+            self.client.stub,
+            POLL_DEADLINE,
+            poll_workflow_task_queue,
+            request
+        );
+        let task = task
+            .map_err(|status| self.failed(&status))?
+            .expect("a probe may poll");
+        Ok((
+            Some(task).filter(|task| !task.task_token.is_empty()),
+            trace::now(),
+        ))
     }
 
     async fn complete(&self, task: api::PollWorkflowTaskQueueResponse) {
@@ -215,16 +290,32 @@ impl Probe {
             commands: vec![commands::complete("probed")],
             ..Default::default()
         };
-        while let Err(status) = attempt!(self.client.stub, DEADLINE, respond_workflow_task_completed, request.clone()) {
+        while let Err(status) = attempt!(
+            self.client.stub,
+            DEADLINE,
+            respond_workflow_task_completed,
+            request.clone()
+        ) {
             self.failed(&status);
         }
     }
 
     async fn is_closed(&self, workflow_id: &str, began: Duration) -> bool {
-        let execution = Some(WorkflowExecution { workflow_id: workflow_id.into(), run_id: String::new() });
-        let request = api::DescribeWorkflowExecutionRequest { namespace: NAMESPACE.into(), execution };
+        let execution = Some(WorkflowExecution {
+            workflow_id: workflow_id.into(),
+            run_id: String::new(),
+        });
+        let request = api::DescribeWorkflowExecutionRequest {
+            namespace: NAMESPACE.into(),
+            execution,
+        };
         loop {
-            match attempt!(self.client.stub, DEADLINE, describe_workflow_execution, request.clone()) {
+            match attempt!(
+                self.client.stub,
+                DEADLINE,
+                describe_workflow_execution,
+                request.clone()
+            ) {
                 Err(status) => self.failed(&status),
                 Ok(Ok(it)) => {
                     return it.workflow_execution_info.unwrap_or_default().status()
@@ -232,10 +323,17 @@ impl Probe {
                 }
                 Ok(Err(status)) => {
                     // A clock that has jumped ahead brings retention forward.
-                    let is_due = trace::now() - began > RETENTION / 2 || self.timeline.has_permanent();
-                    ensure(status.code() == Code::NotFound && is_due, Invariant::RetentionHolds, || {
-                        format!("{workflow_id} was started at {began:?} and is not there: {status:?}")
-                    });
+                    let is_due =
+                        trace::now() - began > RETENTION / 2 || self.timeline.has_permanent();
+                    ensure(
+                        status.code() == Code::NotFound && is_due,
+                        Invariant::RetentionHolds,
+                        || {
+                            format!(
+                                "{workflow_id} was started at {began:?} and is not there: {status:?}"
+                            )
+                        },
+                    );
                     return true;
                 }
             }

@@ -12,13 +12,24 @@ use crate::client::{CALL_TIMEOUT, call, passing};
 impl Performer {
     /// Has a shard split. Another split may be under way: then it is asked for again.
     pub(super) async fn split(&self, shard: u32) -> bool {
-        let writers = if draw(0..4) == 0 { None } else { Some(MovingSlots::prepare(self.servers.clone()).await) };
+        let writers = if draw(0..4) == 0 {
+            None
+        } else {
+            Some(MovingSlots::prepare(self.servers.clone()).await)
+        };
         let mut stub = self.client.admin.clone();
         let request = SplitShardRequest { shard };
-        match call(CALL_TIMEOUT, request, |it| async move { stub.split_shard(it).await }).await {
+        match call(CALL_TIMEOUT, request, |it| async move {
+            stub.split_shard(it).await
+        })
+        .await
+        {
             Ok(answer) => {
                 trace::event(format!("shard {shard} is to be split: {:?}", answer.split));
-                self.ledger.promises().splits.extend(answer.split.as_ref().map(|split| split.target));
+                self.ledger
+                    .promises()
+                    .splits
+                    .extend(answer.split.as_ref().map(|split| split.target));
                 if let Some((writers, split)) = writers.zip(answer.split) {
                     writers.write_during(&split).await;
                 }
@@ -30,7 +41,11 @@ impl Performer {
                 false
             }
             Err(status) => {
-                assert_eq!(status.code(), Code::FailedPrecondition, "a split was refused: {status:?}");
+                assert_eq!(
+                    status.code(),
+                    Code::FailedPrecondition,
+                    "a split was refused: {status:?}"
+                );
                 false
             }
         }

@@ -21,73 +21,151 @@ const AT_REST_WITHIN: Duration = Duration::from_secs(200);
 const AT_REST_FOR: u32 = 12;
 
 pub(super) fn settings(drawn: Option<Autoscaling>) -> Scaling {
-    let Some(Autoscaling { delay, shard_bytes_max, shards_max, entry_cost }) = drawn else {
-        return Scaling { allows_splits: false, ..Scaling::default() };
+    let Some(Autoscaling {
+        delay,
+        shard_bytes_max,
+        shards_max,
+        entry_cost,
+    }) = drawn
+    else {
+        return Scaling {
+            allows_splits: false,
+            ..Scaling::default()
+        };
     };
-    Scaling { allows_splits: true, delay, shard_bytes_max, shards_max, entry_cost, cores: 4 }
+    Scaling {
+        allows_splits: true,
+        delay,
+        shard_bytes_max,
+        shards_max,
+        entry_cost,
+        cores: 4,
+    }
 }
 
 /// Ends the triggers of size and load, waits until nothing changes any more, and turns the autoscaler off for the other oracles.
 pub async fn check(world: &World, drawn: Autoscaling) {
-    let calm = Autoscaling { shard_bytes_max: u64::MAX, entry_cost: Duration::ZERO, ..drawn };
+    let calm = Autoscaling {
+        shard_bytes_max: u64::MAX,
+        entry_cost: Duration::ZERO,
+        ..drawn
+    };
     world.config.scaling.set(settings(Some(calm)));
     let (until, mut seconds, mut last) = (trace::now() + AT_REST_WITHIN, 0, Err(String::new()));
     while seconds < AT_REST_FOR {
         SimRuntime::sleep(Duration::from_secs(1)).await;
-        let status = membership::status(world).await.ok_or_else(|| "no node tells its status".to_owned());
-        status.iter().for_each(|status| check_causes(status, world, drawn));
+        let status = membership::status(world)
+            .await
+            .ok_or_else(|| "no node tells its status".to_owned());
+        status
+            .iter()
+            .for_each(|status| check_causes(status, world, drawn));
         let now = status.and_then(|status| terms_at_rest(&status, drawn));
-        seconds = if now.is_ok() && now == last { seconds + 1 } else { 0 };
-        ensure(now.is_ok() && seconds > 0 || trace::now() < until, Invariant::LoadIsBalanced, || {
-            format!("{last:?}, then {now:?}")
-        });
+        seconds = if now.is_ok() && now == last {
+            seconds + 1
+        } else {
+            0
+        };
+        ensure(
+            now.is_ok() && seconds > 0 || trace::now() < until,
+            Invariant::LoadIsBalanced,
+            || format!("{last:?}, then {now:?}"),
+        );
         last = now;
     }
     world.config.scaling.set(settings(None));
 }
 
 fn needed(nodes: usize, status: &GetClusterStatusResponse) -> u32 {
-    nodes as u32 * if nodes as u32 > status.replicas_per_shard { 2 } else { 1 }
+    nodes as u32
+        * if nodes as u32 > status.replicas_per_shard {
+            2
+        } else {
+            1
+        }
 }
 
 fn check_causes(status: &GetClusterStatusResponse, world: &World, drawn: Autoscaling) {
-    for split in status.splits.iter().filter(|split| !split.reason.is_empty() && !split.reason.contains("operator")) {
+    for split in status
+        .splits
+        .iter()
+        .filter(|split| !split.reason.is_empty() && !split.reason.contains("operator"))
+    {
         let has_cause = match &split.reason {
-            reason if reason.contains("nodes need") => split.target <= needed(world.nodes.len(), status),
+            reason if reason.contains("nodes need") => {
+                split.target <= needed(world.nodes.len(), status)
+            }
             reason if reason.contains("MiB") => drawn.shard_bytes_max < u64::MAX,
             _ => !drawn.entry_cost.is_zero(),
         };
-        ensure(has_cause && split.target <= drawn.shards_max, Invariant::SplitsHaveCauses, || {
-            format!("{split:?} with {drawn:?}")
-        });
+        ensure(
+            has_cause && split.target <= drawn.shards_max,
+            Invariant::SplitsHaveCauses,
+            || format!("{split:?} with {drawn:?}"),
+        );
     }
 }
 
 /// The terms of all groups, or what is still to happen.
-fn terms_at_rest(status: &GetClusterStatusResponse, drawn: Autoscaling) -> Result<Vec<u64>, String> {
+fn terms_at_rest(
+    status: &GetClusterStatusResponse,
+    drawn: Autoscaling,
+) -> Result<Vec<u64>, String> {
     let groups = voters::leaders(status)?;
     let terms = Ok(groups.iter().map(|group| group.term).collect());
-    if status.splits.iter().any(|it| it.phase() != Phase::Done) || status.replicas.iter().any(|it| !it.placed) {
-        return Err(format!("{:?} or {:?} are under way", status.splits.last(), status.replicas));
+    if status.splits.iter().any(|it| it.phase() != Phase::Done)
+        || status.replicas.iter().any(|it| !it.placed)
+    {
+        return Err(format!(
+            "{:?} or {:?} are under way",
+            status.splits.last(),
+            status.replicas
+        ));
     }
     if status.level < features::AUTO_SCALING {
         return terms;
     }
-    if status.nodes.iter().flat_map(|node| &node.member).any(|it| it.drained) {
+    if status
+        .nodes
+        .iter()
+        .flat_map(|node| &node.member)
+        .any(|it| it.drained)
+    {
         sometimes!("excuse: a cluster with a drained node does not scale");
         return terms;
     }
     if (status.shards.len() as u32) < needed(status.nodes.len(), status).min(drawn.shards_max) {
-        return Err(format!("{} nodes have {} shards", status.nodes.len(), status.shards.len()));
+        return Err(format!(
+            "{} nodes have {} shards",
+            status.nodes.len(),
+            status.shards.len()
+        ));
     }
-    let slots = |group| status.shards.iter().find(|it| it.group == group).map_or(0, |it| it.to - it.from);
+    let slots = |group| {
+        status
+            .shards
+            .iter()
+            .find(|it| it.group == group)
+            .map_or(0, |it| it.to - it.from)
+    };
     let mut led: BTreeMap<u64, u32> = BTreeMap::new();
-    groups.iter().for_each(|group| *led.entry(group.leader).or_default() += slots(group.group));
+    groups
+        .iter()
+        .for_each(|group| *led.entry(group.leader).or_default() += slots(group.group));
     let by_weight = status.replicas.iter().all(|it| it.load_move.is_none());
-    sometimes!(!by_weight, "excuse: leaders are not even by slots after a move for load");
+    sometimes!(
+        !by_weight,
+        "excuse: leaders are not even by slots after a move for load"
+    );
     for group in groups.iter().filter(|group| group.group > 0 && by_weight) {
-        if group.voters.iter().any(|id| led.get(id).unwrap_or(&0) + slots(group.group) * 3 / 2 < led[&group.leader]) {
-            return Err(format!("the nodes lead {led:?} slots, and another leader of {group:?} would even that out"));
+        if group
+            .voters
+            .iter()
+            .any(|id| led.get(id).unwrap_or(&0) + slots(group.group) * 3 / 2 < led[&group.leader])
+        {
+            return Err(format!(
+                "the nodes lead {led:?} slots, and another leader of {group:?} would even that out"
+            ));
         }
     }
     terms

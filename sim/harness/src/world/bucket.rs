@@ -50,17 +50,27 @@ enum Outcome {
 
 impl Bucket {
     pub fn new(mutant: Option<Mutant>) -> Self {
-        Self { phantom_sizes: (mutant == Some(Mutant::CompleteBeforeObjects)).then(Mutex::default), ..Self::default() }
+        Self {
+            phantom_sizes: (mutant == Some(Mutant::CompleteBeforeObjects)).then(Mutex::default),
+            ..Self::default()
+        }
     }
 
     /// For archived histories.
     pub fn steady() -> Self {
-        Self { is_steady: true, ..Self::default() }
+        Self {
+            is_steady: true,
+            ..Self::default()
+        }
     }
 
     /// A store without faults that has these objects.
     pub fn calm(objects: BTreeMap<String, Bytes>) -> Self {
-        Self { objects: Mutex::new(objects), is_calm: AtomicBool::new(true), ..Self::default() }
+        Self {
+            objects: Mutex::new(objects),
+            is_calm: AtomicBool::new(true),
+            ..Self::default()
+        }
     }
 
     /// Its objects now.
@@ -94,8 +104,13 @@ impl Bucket {
 
     /// For each part of a log that was ever created, a store without faults in which the log ends with that part.
     pub fn log_parts(&self) -> Vec<Self> {
-        let parts = lock(&self.created).clone().into_iter().filter(|(name, _)| name.contains("/log/"));
-        parts.map(|part| Self::calm([(MARK.to_owned(), Bytes::new()), part].into())).collect()
+        let parts = lock(&self.created)
+            .clone()
+            .into_iter()
+            .filter(|(name, _)| name.contains("/log/"));
+        parts
+            .map(|part| Self::calm([(MARK.to_owned(), Bytes::new()), part].into()))
+            .collect()
     }
 
     /// For each part of a log, a store without faults that has what was created up to that part.
@@ -103,14 +118,21 @@ impl Bucket {
         let (order, created) = (lock(&self.order).clone(), lock(&self.created).clone());
         let ends = Vec::from_iter((0..order.len()).filter(|at| order[*at].contains("/log/")));
         ends.into_iter().map(move |end| {
-            Self::calm(order[..=end].iter().map(|name| (name.clone(), created[name].clone())).collect())
+            Self::calm(
+                order[..=end]
+                    .iter()
+                    .map(|name| (name.clone(), created[name].clone()))
+                    .collect(),
+            )
         })
     }
 
     /// Creates an object, unless there is one of that name.
     fn insert(&self, name: &str, content: Bytes) {
         self.objects().entry(name.into()).or_insert_with(|| {
-            lock(&self.created).entry(name.into()).or_insert_with(|| content.clone());
+            lock(&self.created)
+                .entry(name.into())
+                .or_insert_with(|| content.clone());
             lock(&self.order).push(name.into());
             content
         });
@@ -141,7 +163,10 @@ impl Bucket {
     }
 
     /// What a call that changes nothing answers.
-    async fn look<T>(&self, at: impl FnOnce(&BTreeMap<String, Bytes>) -> T) -> Result<T, StoreError> {
+    async fn look<T>(
+        &self,
+        at: impl FnOnce(&BTreeMap<String, Bytes>) -> T,
+    ) -> Result<T, StoreError> {
         match self.outcome().await {
             Outcome::Fails | Outcome::AnswerIsLost => Err(away()),
             Outcome::Works | Outcome::Lies => Ok(at(&self.objects())),
@@ -158,11 +183,16 @@ impl Store for Bucket {
         ADDRESS
     }
 
-    fn create<'a>(&'a self, name: &'a str, content: Bytes) -> BoxFuture<'a, Result<(), StoreError>> {
+    fn create<'a>(
+        &'a self,
+        name: &'a str,
+        content: Bytes,
+    ) -> BoxFuture<'a, Result<(), StoreError>> {
         Box::pin(async move {
             // A late write matters only if it arrives just before another writer's.
             let earlier = lock(&self.in_flight).insert(name.into(), content.clone());
-            if let Some(earlier) = earlier.filter(|earlier| *earlier != content && draw(0..4) != 0) {
+            if let Some(earlier) = earlier.filter(|earlier| *earlier != content && draw(0..4) != 0)
+            {
                 self.insert(name, earlier);
             }
             let outcome = self.outcome().await;
@@ -190,22 +220,38 @@ impl Store for Bucket {
     }
 
     fn size<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<u64>, StoreError>> {
-        let phantom_sizes = self.phantom_sizes().and_then(|sizes| sizes.get(name).copied());
-        Box::pin(self.look(move |objects| objects.get(name).map(|content| content.len() as u64).or(phantom_sizes)))
+        let phantom_sizes = self
+            .phantom_sizes()
+            .and_then(|sizes| sizes.get(name).copied());
+        Box::pin(self.look(move |objects| {
+            objects
+                .get(name)
+                .map(|content| content.len() as u64)
+                .or(phantom_sizes)
+        }))
     }
 
     fn list<'a>(&'a self, folder: &'a str) -> BoxFuture<'a, Result<Vec<ListEntry>, StoreError>> {
         Box::pin(self.look(move |objects| {
-            let prefix = if folder.is_empty() { String::new() } else { format!("{folder}/") };
+            let prefix = if folder.is_empty() {
+                String::new()
+            } else {
+                format!("{folder}/")
+            };
             let mut found = BTreeMap::new();
             for (name, content) in objects {
-                let Some(rest) = name.strip_prefix(&prefix) else { continue };
+                let Some(rest) = name.strip_prefix(&prefix) else {
+                    continue;
+                };
                 match rest.split_once('/') {
                     Some((inner, _)) => found.insert(format!("{prefix}{inner}"), None),
                     None => found.insert(name.clone(), Some(content.len() as u64)),
                 };
             }
-            found.into_iter().map(|(name, bytes)| ListEntry { name, bytes }).collect()
+            found
+                .into_iter()
+                .map(|(name, bytes)| ListEntry { name, bytes })
+                .collect()
         }))
     }
 

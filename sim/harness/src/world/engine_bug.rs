@@ -43,9 +43,18 @@ pub(crate) async fn inject(world: &World, workflow: u64, lasts: Duration) {
     world.config.failpoint.set(Some(workflow_id(workflow)));
     while trace::now() < over {
         SimRuntime::sleep(LOOK_EVERY.min(over - trace::now())).await;
-        for fatal in fatals().iter().skip(earlier).filter(|fatal| fatal.reason.contains(failpoint::PANIC)) {
-            if let Some(node) = world.nodes.iter().position(|node| node.handle.id() == fatal.node) {
-                down.entry(node).or_insert_with(|| world.timeline.begin(Scope::Node(node)));
+        for fatal in fatals()
+            .iter()
+            .skip(earlier)
+            .filter(|fatal| fatal.reason.contains(failpoint::PANIC))
+        {
+            if let Some(node) = world
+                .nodes
+                .iter()
+                .position(|node| node.handle.id() == fatal.node)
+            {
+                down.entry(node)
+                    .or_insert_with(|| world.timeline.begin(Scope::Node(node)));
             }
         }
     }
@@ -63,10 +72,19 @@ pub(crate) async fn inject(world: &World, workflow: u64, lasts: Duration) {
 /// A replica that failed an entry which another one applied is quarantined. Until it is rebuilt, its node is as good as down.
 async fn blame_diverged(world: &World) {
     let (begun, mut diverged) = (trace::now(), BTreeMap::new());
-    while trace::now() < begun + if diverged.is_empty() { QUARANTINED_WITHIN } else { REBUILT_WITHIN } {
+    while trace::now()
+        < begun
+            + if diverged.is_empty() {
+                QUARANTINED_WITHIN
+            } else {
+                REBUILT_WITHIN
+            }
+    {
         for (number, node) in world.nodes.iter().enumerate() {
             if node.is_up() && (0..world.groups()).any(|group| has_diverged(node, group)) {
-                diverged.entry(number).or_insert_with(|| world.timeline.begin(Scope::Node(number)));
+                diverged
+                    .entry(number)
+                    .or_insert_with(|| world.timeline.begin(Scope::Node(number)));
             } else {
                 diverged.remove(&number);
             }
@@ -76,14 +94,24 @@ async fn blame_diverged(world: &World) {
 }
 
 fn has_diverged(node: &SimNode, group: u32) -> bool {
-    let reason = offline::quarantined(group, &mainstay_node::range_of(&Shard::new(group, node.disk.state())));
-    reason.ok().flatten().is_some_and(|reason| reason.contains("failed here"))
+    let reason = offline::quarantined(
+        group,
+        &mainstay_node::range_of(&Shard::new(group, node.disk.state())),
+    );
+    reason
+        .ok()
+        .flatten()
+        .is_some_and(|reason| reason.contains("failed here"))
 }
 
 /// Also for a cluster that was restored from a time when the bug was there.
 pub(crate) fn resume_in(world: &World) {
     if engine_panic::was_injected() {
-        drop(world.clients.spawn(keep_resuming(Client::new(&world.addresses(), 0, "operator"))));
+        drop(world.clients.spawn(keep_resuming(Client::new(
+            &world.addresses(),
+            0,
+            "operator",
+        ))));
     }
 }
 
@@ -92,12 +120,26 @@ async fn keep_resuming(client: Client) {
     let mut admin = client.admin;
     loop {
         SimRuntime::sleep(LOOK_EVERY).await;
-        let status = SimRuntime::timeout(CALL_TIMEOUT, admin.get_cluster_status(GetClusterStatusRequest {})).await;
+        let status = SimRuntime::timeout(
+            CALL_TIMEOUT,
+            admin.get_cluster_status(GetClusterStatusRequest {}),
+        )
+        .await;
         let Ok(Ok(status)) = status else { continue };
-        let groups = status.into_inner().nodes.into_iter().flat_map(|node| node.groups);
+        let groups = status
+            .into_inner()
+            .nodes
+            .into_iter()
+            .flat_map(|node| node.groups);
         for workflow in groups.flat_map(|group| group.set_aside) {
-            trace::event(format!("{} was set aside, and is resumed", workflow.workflow_id));
-            let request = ResumeWorkflowRequest { namespace: workflow.namespace, workflow_id: workflow.workflow_id };
+            trace::event(format!(
+                "{} was set aside, and is resumed",
+                workflow.workflow_id
+            ));
+            let request = ResumeWorkflowRequest {
+                namespace: workflow.namespace,
+                workflow_id: workflow.workflow_id,
+            };
             let _asked = SimRuntime::timeout(CALL_TIMEOUT, admin.resume_workflow(request)).await;
         }
     }
@@ -106,8 +148,10 @@ async fn keep_resuming(client: Client) {
 /// Nodes survive a panic in the engine, so the run must look for it: no entry fails but by this bug.
 pub(crate) fn check_no_other(world: &World) {
     for (reason, _) in world.config.discards.reasons() {
-        ensure(reason.contains(failpoint::PANIC), Invariant::EntriesApply, || {
-            format!("an entry was discarded: {reason}")
-        });
+        ensure(
+            reason.contains(failpoint::PANIC),
+            Invariant::EntriesApply,
+            || format!("an entry was discarded: {reason}"),
+        );
     }
 }

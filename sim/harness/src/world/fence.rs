@@ -21,11 +21,17 @@ const WITHIN: Duration = Duration::from_secs(240);
 const STORE_FAILS_FOR: Duration = Duration::from_secs(90);
 
 /// Runs something as the operator.
-pub async fn operate<T: Send + 'static, F>(world: &World, what: &str, work: impl FnOnce(Client) -> F) -> T
+pub async fn operate<T: Send + 'static, F>(
+    world: &World,
+    what: &str,
+    work: impl FnOnce(Client) -> F,
+) -> T
 where
     F: Future<Output = T> + Send + 'static,
 {
-    let mut working = world.clients.spawn(work(Client::new(&world.addresses(), 0, "operator")));
+    let mut working = world
+        .clients
+        .spawn(work(Client::new(&world.addresses(), 0, "operator")));
     let mut ended = SimRuntime::timeout(STORE_FAILS_FOR, &mut working).await;
     if ended.is_err() {
         world.bucket.iter().for_each(|bucket| bucket.stop_failing());
@@ -40,16 +46,27 @@ where
 /// The fence, and whether the archive has everything up to it.
 pub async fn status(operator: &Client) -> (FenceRecord, bool) {
     SimRuntime::sleep(LOOK_EVERY).await;
-    let status =
-        insist!(operator.admin, CALL_TIMEOUT, get_cluster_status, GetClusterStatusRequest {}).unwrap_or_default();
+    let status = insist!(
+        operator.admin,
+        CALL_TIMEOUT,
+        get_cluster_status,
+        GetClusterStatusRequest {}
+    )
+    .unwrap_or_default();
     let fence = status.fence.unwrap_or_default();
-    let is_archived = status.nodes.iter().flat_map(|node| &node.archive).any(|it| it.fenced_epoch == fence.epoch);
+    let is_archived = status
+        .nodes
+        .iter()
+        .flat_map(|node| &node.archive)
+        .any(|it| it.fenced_epoch == fence.epoch);
     (fence.clone(), is_archived && fence.phase() == Phase::Fenced)
 }
 
 /// Returns when the archive has everything.
 pub async fn raise(operator: Client) {
-    let request = FenceClusterRequest { drain_ms: draw(0..3) * 700 };
+    let request = FenceClusterRequest {
+        drain_ms: draw(0..3) * 700,
+    };
     // It is refused until the archive is open.
     loop {
         let is_accepted = insist!(operator.admin, CALL_TIMEOUT, fence_cluster, request).is_ok();
@@ -77,14 +94,22 @@ pub(super) async fn inject(world: &World, lasts: Duration) {
     operate(world, "the fence", raise).await;
     SimRuntime::sleep(lasts).await;
     let flag = draw(0..8);
-    let request = ReleaseClusterRequest { force: flag == 0, without_archive: flag == 1, ..Default::default() };
+    let request = ReleaseClusterRequest {
+        force: flag == 0,
+        without_archive: flag == 1,
+        ..Default::default()
+    };
     operate(world, "the release", |operator| lift(operator, request)).await;
 }
 
 /// The batches of history on all disks, by their keys without the shard, which a split may change.
 pub fn histories(world: &World) -> BTreeSet<Vec<u8>> {
     let mut found = BTreeSet::new();
-    for (disk, group) in world.disks().iter().flat_map(|disk| (1..world.groups()).map(move |group| (disk, group))) {
+    for (disk, group) in world
+        .disks()
+        .iter()
+        .flat_map(|disk| (1..world.groups()).map(move |group| (disk, group)))
+    {
         let (rows, from, to, _) = Shard::new(group, disk.state()).range();
         let scanned = rows.scan(&from, &to, &mut |key, _| {
             found.extend((kind_of_row(key) == "a part of a history").then(|| key[4..].to_vec()));

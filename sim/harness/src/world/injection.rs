@@ -11,7 +11,9 @@ use mainstay_runtime::AsyncRuntime;
 use mainstay_shard::Shard;
 use mainstay_sim_node::{RESERVE_BYTES, SimNode, USUAL_DISK};
 use mainstay_sim_runtime::net::{self, Effect, Rule};
-use mainstay_sim_runtime::{Crash, Handle, NodeId, SimRuntime, draw, fatals, hang_disk, marks, trace};
+use mainstay_sim_runtime::{
+    Crash, Handle, NodeId, SimRuntime, draw, fatals, hang_disk, marks, trace,
+};
 use tokio::sync::oneshot;
 
 use super::{SUPERVISOR_WITHIN, World, engine_bug, membership};
@@ -56,7 +58,10 @@ impl Fault {
         if world.is_removed(self.node) {
             return;
         }
-        trace::event(format!("fault: {:?} at node {} for {:?}", self.kind, self.node, self.lasts));
+        trace::event(format!(
+            "fault: {:?} at node {} for {:?}",
+            self.kind, self.node, self.lasts
+        ));
         coverage::begins(self.kind.name());
         let _disturbance = recent::begin(self.kind.name());
         let impairment = self.scope(world).map(|scope| world.timeline.begin(scope));
@@ -91,16 +96,32 @@ impl Fault {
             | Kind::ClosedPort { .. }
             | Kind::NewAddress
             | Kind::Remove => Some(Scope::Node(self.node)),
-            Kind::ClockJump(millis) => (millis.unsigned_abs() > CLOCK_OFF_MILLIS).then_some(Scope::Node(self.node)),
-            Kind::StalledDisk | Kind::SlowDisk | Kind::Resets(_) | Kind::LostAnswers(_) | Kind::DistantNode(_) => {
-                Some(Scope::SlowNode(self.node))
+            Kind::ClockJump(millis) => {
+                (millis.unsigned_abs() > CLOCK_OFF_MILLIS).then_some(Scope::Node(self.node))
             }
-            Kind::NodeLink(further) => other(further).map(|other| Scope::Links(vec![(self.node, other)])),
-            Kind::SlowLink(further, _) => other(further).map(|other| Scope::SlowLink(self.node, other)),
-            Kind::Graph(bits) => Some(edges(bits, world)).filter(|edges| !edges.is_empty()).map(Scope::Links),
+            Kind::StalledDisk
+            | Kind::SlowDisk
+            | Kind::Resets(_)
+            | Kind::LostAnswers(_)
+            | Kind::DistantNode(_) => Some(Scope::SlowNode(self.node)),
+            Kind::NodeLink(further) => {
+                other(further).map(|other| Scope::Links(vec![(self.node, other)]))
+            }
+            Kind::SlowLink(further, _) => {
+                other(further).map(|other| Scope::SlowLink(self.node, other))
+            }
+            Kind::Graph(bits) => Some(edges(bits, world))
+                .filter(|edges| !edges.is_empty())
+                .map(Scope::Links),
             // Leaders refuse commands while any replica's disk is full.
-            Kind::FullDisk | Kind::FullLaggard | Kind::Loss(_) | Kind::SlowNetwork => Some(Scope::Cluster),
-            Kind::WorkerLink | Kind::WorkersDie | Kind::EngineBug(_) | Kind::Drain | Kind::Move(_) => None,
+            Kind::FullDisk | Kind::FullLaggard | Kind::Loss(_) | Kind::SlowNetwork => {
+                Some(Scope::Cluster)
+            }
+            Kind::WorkerLink
+            | Kind::WorkersDie
+            | Kind::EngineBug(_)
+            | Kind::Drain
+            | Kind::Move(_) => None,
             // The write barrier holds all proposals back until it expires.
             Kind::StalledArchiver => Some(Scope::Cluster),
             Kind::Fence => Some(Scope::Cluster),
@@ -134,12 +155,22 @@ impl Fault {
                 node.crash(Crash::Power);
                 node.restart().await;
                 SimRuntime::sleep(Duration::from_micros(micros)).await;
-                let crash = if draw(0..2) == 0 { Crash::Power } else { Crash::Process };
+                let crash = if draw(0..2) == 0 {
+                    Crash::Power
+                } else {
+                    Crash::Process
+                };
                 world.kill(node, crash);
                 self.stay_down(world, self.node, crash).await;
             }
-            Kind::StalledDisk => self.slow(node, Duration::from_millis(100)..Duration::from_secs(3)).await,
-            Kind::SlowDisk => self.slow(node, Duration::from_millis(5)..Duration::from_millis(60)).await,
+            Kind::StalledDisk => {
+                self.slow(node, Duration::from_millis(100)..Duration::from_secs(3))
+                    .await
+            }
+            Kind::SlowDisk => {
+                self.slow(node, Duration::from_millis(5)..Duration::from_millis(60))
+                    .await
+            }
             Kind::HungDisk => {
                 hang_disk(node.handle.id(), true);
                 lasting().await;
@@ -187,7 +218,11 @@ impl Fault {
                 }
             }
             Kind::LostAnswers(percent) => {
-                let (own, port, over) = (node.handle.id(), node.peer_address().port(), trace::now() + self.lasts);
+                let (own, port, over) = (
+                    node.handle.id(),
+                    node.peer_address().port(),
+                    trace::now() + self.lasts,
+                );
                 marks::break_at(TARGETS[Kind::AT_ANSWER], move |machine| {
                     let is_over = trace::now() >= over;
                     if machine == own && !is_over && draw(0..100) < percent {
@@ -219,8 +254,10 @@ impl Fault {
             }
             Kind::DamagedBlock => {
                 // Half of the time at an applied position, without which a group cannot start.
-                let (.., position) = Shard::new(draw(0..world.groups().into()) as u32, node.disk.state()).range();
-                node.disk.damage_block((draw(0..2) == 0).then_some(position));
+                let (.., position) =
+                    Shard::new(draw(0..world.groups().into()) as u32, node.disk.state()).range();
+                node.disk
+                    .damage_block((draw(0..2) == 0).then_some(position));
                 lasting().await;
                 world.kill(node, Crash::Process);
                 self.stay_down(world, self.node, Crash::Process).await;
@@ -249,16 +286,24 @@ impl Fault {
                 self.aim(world, TARGETS[target % TARGETS.len()], blow).await;
             }
             Kind::AimedAtMark(hash, blow) => {
-                if let Some(mark) = mark::all().into_iter().find(|mark| seed_of(mark.name) == hash) {
+                if let Some(mark) = mark::all()
+                    .into_iter()
+                    .find(|mark| seed_of(mark.name) == hash)
+                {
                     self.aim(world, mark.name, blow).await;
                 }
             }
-            Kind::OldCopy | Kind::OldCopyBesideLaggard | Kind::OldCopyDuringRestarts => self.go_back(world).await,
+            Kind::OldCopy | Kind::OldCopyBesideLaggard | Kind::OldCopyDuringRestarts => {
+                self.go_back(world).await
+            }
             Kind::Drain => membership::drain(world, self.node, self.lasts).await,
             Kind::Move(shard) => membership::move_away(world, self.node, shard).await,
             Kind::Remove => membership::remove(world, self.node).await,
             Kind::StoreOutage => {
-                world.bucket.iter().for_each(|bucket| bucket.fail_for(self.lasts));
+                world
+                    .bucket
+                    .iter()
+                    .for_each(|bucket| bucket.fail_for(self.lasts));
                 lasting().await;
             }
             Kind::Fence => super::fence::inject(world, self.lasts).await,
@@ -272,28 +317,56 @@ impl Fault {
     /// The firewall's rules for a fault of the network.
     fn rules(&self, world: &World) -> Vec<Rule> {
         let id = |node: usize| world.nodes[node].handle.id();
-        let (own, peers) = (id(self.node), (0..world.nodes.len()).filter(|other| *other != self.node));
-        let both = |other, effect: Effect| [Rule::link(own, other, effect.clone()), Rule::link(other, own, effect)];
-        let delay = |millis| Effect::Delay(Duration::from_millis(millis * 9 / 10)..Duration::from_millis(millis));
+        let (own, peers) = (
+            id(self.node),
+            (0..world.nodes.len()).filter(|other| *other != self.node),
+        );
+        let both = |other, effect: Effect| {
+            [
+                Rule::link(own, other, effect.clone()),
+                Rule::link(other, own, effect),
+            ]
+        };
+        let delay = |millis| {
+            Effect::Delay(Duration::from_millis(millis * 9 / 10)..Duration::from_millis(millis))
+        };
         let port = |node: usize| Some(world.nodes[node].peer_address().port());
-        let link = |further, effect| world.another(self.node, further).map(|other| both(id(other), effect));
+        let link = |further, effect| {
+            world
+                .another(self.node, further)
+                .map(|other| both(id(other), effect))
+        };
         match self.kind {
             Kind::Partition { from, to } => isolation(own, from, to),
             Kind::NodeLink(further) => link(further, Effect::Drop).into_iter().flatten().collect(),
-            Kind::SlowLink(further, millis) => link(further, delay(millis)).into_iter().flatten().collect(),
-            Kind::DistantNode(millis) => peers.flat_map(|other| both(id(other), delay(millis))).collect(),
+            Kind::SlowLink(further, millis) => {
+                link(further, delay(millis)).into_iter().flatten().collect()
+            }
+            Kind::DistantNode(millis) => peers
+                .flat_map(|other| both(id(other), delay(millis)))
+                .collect(),
             Kind::WorkerLink => both(world.workers.id(), Effect::Drop).into(),
             Kind::Loss(per_mille) => vec![Rule::all(Effect::Loss(per_mille))],
-            Kind::SlowNetwork => vec![Rule::all(Effect::Delay(Duration::ZERO..Duration::from_millis(500)))],
+            Kind::SlowNetwork => vec![Rule::all(Effect::Delay(
+                Duration::ZERO..Duration::from_millis(500),
+            ))],
             Kind::ClosedPort { inbound: true } => {
-                vec![Rule { to: Some(own), port: port(self.node), ..Rule::all(Effect::Drop) }]
+                vec![Rule {
+                    to: Some(own),
+                    port: port(self.node),
+                    ..Rule::all(Effect::Drop)
+                }]
             }
-            Kind::ClosedPort { inbound: false } => {
-                peers.map(|other| Rule { port: port(other), ..Rule::link(own, id(other), Effect::Drop) }).collect()
-            }
-            Kind::Graph(bits) => {
-                edges(bits, world).into_iter().map(|(from, to)| Rule::link(id(from), id(to), Effect::Drop)).collect()
-            }
+            Kind::ClosedPort { inbound: false } => peers
+                .map(|other| Rule {
+                    port: port(other),
+                    ..Rule::link(own, id(other), Effect::Drop)
+                })
+                .collect(),
+            Kind::Graph(bits) => edges(bits, world)
+                .into_iter()
+                .map(|(from, to)| Rule::link(id(from), id(to), Effect::Drop))
+                .collect(),
             _ => Vec::new(),
         }
     }
@@ -307,7 +380,8 @@ impl Fault {
     /// The kernel of a dead process resets its connections; a machine without power is a black hole.
     async fn stay_down(&self, world: &World, node: usize, crash: Crash) {
         let is_off = crash == Crash::Power;
-        self.apply(isolation(world.nodes[node].handle.id(), is_off, is_off)).await;
+        self.apply(isolation(world.nodes[node].handle.id(), is_off, is_off))
+            .await;
         world.restart(node).await;
     }
 
@@ -328,13 +402,19 @@ impl Fault {
     }
 
     async fn aim(&self, world: &World, mark: &'static str, blow: Blow) {
-        let disks: Vec<_> = world.nodes.iter().map(|node| (node.handle.id(), node.disk.clone())).collect();
+        let disks: Vec<_> = world
+            .nodes
+            .iter()
+            .map(|node| (node.handle.id(), node.disk.clone()))
+            .collect();
         let (tell, told) = oneshot::channel();
         let tell = Rc::new(Cell::new(Some(tell)));
         let (own, old_copies) = (Rc::clone(&tell), Rc::clone(&world.old_copies));
         let (awaits_second, mut first) = (matches!(self.kind, Kind::AimedAtFirst(..)), None);
         marks::break_at(mark, move |machine| {
-            let Some(here) = disks.iter().position(|(id, _)| *id == machine) else { return false };
+            let Some(here) = disks.iter().position(|(id, _)| *id == machine) else {
+                return false;
+            };
             let victim = *first.get_or_insert(here);
             if (awaits_second && victim == here) || old_copies.get() > 0 {
                 return false;
@@ -347,9 +427,14 @@ impl Fault {
             }
             tell.send(victim).is_ok()
         });
-        let Ok(Ok(victim)) = SimRuntime::timeout(AIM_FOR, told).await else { return drop(tell.take()) };
+        let Ok(Ok(victim)) = SimRuntime::timeout(AIM_FOR, told).await else {
+            return drop(tell.take());
+        };
         trace::event(format!("node {victim} is struck at \"{mark}\""));
-        let (node, _impairment) = (&world.nodes[victim], world.timeline.begin(Scope::Node(victim)));
+        let (node, _impairment) = (
+            &world.nodes[victim],
+            world.timeline.begin(Scope::Node(victim)),
+        );
         match blow {
             Blow::Crash(crash) => {
                 world.kill(node, crash);
@@ -389,25 +474,45 @@ impl Fault {
             restore();
             world.restart(self.node).await;
         };
-        let laggard = world.another(self.node, 1).filter(|_| self.kind != Kind::OldCopy);
+        let laggard = world
+            .another(self.node, 1)
+            .filter(|_| self.kind != Kind::OldCopy);
         let Some(laggard) = laggard else {
             world.kill(node, Crash::Process);
             SimRuntime::sleep(OLD_COPY_DOWN).await;
             return restart().await;
         };
         let others = (0..world.nodes.len()).filter(|other| *other != self.node);
-        let _impairments: Vec<_> = others.clone().map(|other| world.timeline.begin(Scope::SlowNode(other))).collect();
-        let fault = |node, kind| Self { node, kind, lasts: OLD_COPY_DOWN, ..*self };
-        let cut_off = fault(laggard, Kind::Partition { from: true, to: true });
+        let _impairments: Vec<_> = others
+            .clone()
+            .map(|other| world.timeline.begin(Scope::SlowNode(other)))
+            .collect();
+        let fault = |node, kind| Self {
+            node,
+            kind,
+            lasts: OLD_COPY_DOWN,
+            ..*self
+        };
+        let cut_off = fault(
+            laggard,
+            Kind::Partition {
+                from: true,
+                to: true,
+            },
+        );
         cut_off.apply(cut_off.rules(world)).await;
         if self.kind == Kind::OldCopyDuringRestarts && !is_lag_known(world, laggard, self.node) {
             // The restarts would erase the only knowledge of those commits. The manual says that they may be lost then.
-            return trace::event("the old copy is not used: no other node has stored that the laggard lacks commits");
+            return trace::event(
+                "the old copy is not used: no other node has stored that the laggard lacks commits",
+            );
         }
         world.kill(node, Crash::Process);
         let muted = others.filter(|other| *other != laggard);
-        let rules =
-            muted.clone().flat_map(|other| fault(other, Kind::ClosedPort { inbound: false }).rules(world)).collect();
+        let rules = muted
+            .clone()
+            .flat_map(|other| fault(other, Kind::ClosedPort { inbound: false }).rules(world))
+            .collect();
         let restarts = async {
             if self.kind == Kind::OldCopyDuringRestarts {
                 // Their greetings get no answer, so they open their groups two seconds after the copy.
@@ -418,29 +523,55 @@ impl Fault {
             }
             restart().await;
         };
-        join(Self { lasts: 2 * OLD_COPY_DOWN, ..*self }.apply(rules), restarts).await;
+        join(
+            Self {
+                lasts: 2 * OLD_COPY_DOWN,
+                ..*self
+            }
+            .apply(rules),
+            restarts,
+        )
+        .await;
     }
 }
 
 /// Whether in each group in which the laggard lacks entries, a third node has stored that one of them is committed.
 fn is_lag_known(world: &World, laggard: usize, copy: usize) -> bool {
     (0..world.groups()).all(|group| {
-        let stand = |node: usize| offline::stand(&*world.nodes[node].disk.log(), group).unwrap_or_default();
-        let thirds = Vec::from_iter((0..world.nodes.len()).filter(|node| ![laggard, copy].contains(node)).map(stand));
+        let stand =
+            |node: usize| offline::stand(&*world.nodes[node].disk.log(), group).unwrap_or_default();
+        let thirds = Vec::from_iter(
+            (0..world.nodes.len())
+                .filter(|node| ![laggard, copy].contains(node))
+                .map(stand),
+        );
         let last = stand(laggard).last;
-        thirds.iter().all(|third| third.last <= last) || thirds.iter().any(|third| third.committed > last)
+        thirds.iter().all(|third| third.last <= last)
+            || thirds.iter().any(|third| third.committed > last)
     })
 }
 
 /// The directed links that a [`Kind::Graph`] drops.
 fn edges(bits: u64, world: &World) -> Vec<(usize, usize)> {
-    let pairs = (0..world.nodes.len()).flat_map(|from| (0..world.nodes.len()).map(move |to| (from, to)));
-    pairs.filter(|(from, to)| from != to && (bits >> (8 * from + to)) & 1 == 1).collect()
+    let pairs =
+        (0..world.nodes.len()).flat_map(|from| (0..world.nodes.len()).map(move |to| (from, to)));
+    pairs
+        .filter(|(from, to)| from != to && (bits >> (8 * from + to)) & 1 == 1)
+        .collect()
 }
 
 /// Drops all that comes from a machine, all that goes to it, or both.
 fn isolation(machine: NodeId, from: bool, to: bool) -> Vec<Rule> {
     let (machine, all) = (Some(machine), Rule::all(Effect::Drop));
-    let (outgoing, incoming) = (Rule { from: machine, ..all.clone() }, Rule { to: machine, ..all });
-    from.then_some(outgoing).into_iter().chain(to.then_some(incoming)).collect()
+    let (outgoing, incoming) = (
+        Rule {
+            from: machine,
+            ..all.clone()
+        },
+        Rule { to: machine, ..all },
+    );
+    from.then_some(outgoing)
+        .into_iter()
+        .chain(to.then_some(incoming))
+        .collect()
 }

@@ -82,7 +82,12 @@ impl World {
     #[must_use]
     pub fn boot(shape: &Shape, ledger: &Arc<Ledger>) -> Self {
         let cluster_id = "00000000-0000-4000-8000-000000000001".into();
-        let mut config = Config { cluster_id, shards: shape.shards, replicas: shape.replicas, ..Config::default() };
+        let mut config = Config {
+            cluster_id,
+            shards: shape.shards,
+            replicas: shape.replicas,
+            ..Config::default()
+        };
         if let Some(purges) = shape.purges {
             config.flush_every = purges.every;
             (config.keep_entries, config.hold_entries) = (purges.keep, purges.hold);
@@ -111,8 +116,17 @@ impl World {
             _ => None,
         };
         let archive = bucket.clone().map(|bucket| bucket as Arc<dyn Store>);
-        let for_tenants = || shape.tenants.iter().any(Tenant::has_archival).then(Bucket::steady);
-        let archival = shape.has_archival.then(|| Bucket::calm(BTreeMap::new())).or_else(for_tenants);
+        let for_tenants = || {
+            shape
+                .tenants
+                .iter()
+                .any(Tenant::has_archival)
+                .then(Bucket::steady)
+        };
+        let archival = shape
+            .has_archival
+            .then(|| Bucket::calm(BTreeMap::new()))
+            .or_else(for_tenants);
         let chaos_seed = shape.script.map_or(shape.seed, |script| script.seed);
         let cluster = Cluster {
             machines: shape.clocks.len() as u8,
@@ -120,12 +134,21 @@ impl World {
             forgets_locks,
             preparation: shape.script.map(|_| {
                 calls::preparation(
-                    shape.tenants.iter().find_map(Tenant::script).unwrap_or_default(),
+                    shape
+                        .tenants
+                        .iter()
+                        .find_map(Tenant::script)
+                        .unwrap_or_default(),
                     &config,
                     shape.chaos_plan.clone(),
                 )
             }),
-            chaos: shape.has_chaos.then(|| (chaos_seed, Arc::new(chaos::Observer(Arc::clone(ledger))) as _)),
+            chaos: shape.has_chaos.then(|| {
+                (
+                    chaos_seed,
+                    Arc::new(chaos::Observer(Arc::clone(ledger))) as _,
+                )
+            }),
             around,
             archive,
             archival: archival.map(|bucket| Arc::new(bucket) as _),
@@ -135,14 +158,25 @@ impl World {
         configuration::begin(
             shape.level,
             &cluster.overrides,
-            shape.tenants.iter().filter_map(|tenant| tenant.own_limits()).collect(),
+            shape
+                .tenants
+                .iter()
+                .filter_map(|tenant| tenant.own_limits())
+                .collect(),
         );
         let boot = |(number, clock): (u8, &(i64, i64))| {
-            let clock = if shape.mutant == Some(Mutant::FastClock) { (clock.0, 250_000) } else { *clock };
+            let clock = if shape.mutant == Some(Mutant::FastClock) {
+                (clock.0, 250_000)
+            } else {
+                *clock
+            };
             let node = SimNode::boot(number, &cluster, clock);
             if let Some(delay) = &shape.disks {
                 node.slow(delay.clone());
-            } else if shape.script.is_some_and(|script| script.extent == Extent::Lockstep) {
+            } else if shape
+                .script
+                .is_some_and(|script| script.extent == Extent::Lockstep)
+            {
                 node.slow(FAST_DISK);
             }
             if shape.mutant == Some(Mutant::SkipLogSync) {
@@ -152,10 +186,15 @@ impl World {
         };
         let nodes: Vec<SimNode> = (1..).zip(&shape.clocks).map(boot).collect();
         // A machine that nobody switched on yet.
-        nodes[founders..].iter().for_each(|node| node.crash(Crash::Process));
+        nodes[founders..]
+            .iter()
+            .for_each(|node| node.crash(Crash::Process));
         let addresses: Vec<SocketAddr> = nodes.iter().map(|node| node.address).collect();
         let workers = worker::boot([10, 0, 1, 1].into(), &addresses, shape.habits, ledger);
-        let clients = Handle::current().create_node().name("clients").build_at([10, 0, 1, 2].into());
+        let clients = Handle::current()
+            .create_node()
+            .name("clients")
+            .build_at([10, 0, 1, 2].into());
         script::assign(clients.id());
         let unborn = RefCell::new((founders..nodes.len()).collect());
         let archivers = cluster.archivers;
@@ -202,29 +241,45 @@ impl World {
     /// Of all nodes.
     #[must_use]
     pub fn disks(&self) -> Vec<Arc<Disk>> {
-        self.nodes.iter().map(|node| Arc::clone(&node.disk)).collect()
+        self.nodes
+            .iter()
+            .map(|node| Arc::clone(&node.disk))
+            .collect()
     }
 
     /// Where those of the cluster's members listen.
     #[must_use]
     pub fn member_addresses(&self) -> Vec<SocketAddr> {
-        self.members().into_iter().map(|node| self.nodes[node].address).collect()
+        self.members()
+            .into_iter()
+            .map(|node| self.nodes[node].address)
+            .collect()
     }
 
     /// Raft groups of a node, if all are at rest.
     #[must_use]
     pub fn groups(&self) -> u32 {
         let tables = self.nodes.iter().filter(|node| node.is_up());
-        tables.map(|node| slots::table(&node.disk, self.shards).shards()).max().unwrap_or(self.shards) + 1
+        tables
+            .map(|node| slots::table(&node.disk, self.shards).shards())
+            .max()
+            .unwrap_or(self.shards)
+            + 1
     }
 
     /// Whether a shard is being split, as far as any node that is up knows, or some know of fewer splits than others.
     #[must_use]
     pub fn is_split_under_way(&self) -> bool {
-        let tables = self.nodes.iter().filter(|node| node.is_up()).map(|node| slots::table(&node.disk, self.shards));
+        let tables = self
+            .nodes
+            .iter()
+            .filter(|node| node.is_up())
+            .map(|node| slots::table(&node.disk, self.shards));
         let tables: Vec<Placement> = tables.collect();
         tables.iter().any(|table| table.under_way().is_some())
-            || tables.windows(2).any(|pair| pair[0].splits() != pair[1].splits())
+            || tables
+                .windows(2)
+                .any(|pair| pair[0].splits() != pair[1].splits())
     }
 
     /// A node dies, and what it leaves must be sound.
@@ -257,7 +312,8 @@ impl World {
     /// Waits until the founders have formed the cluster. A machine that starts before could become one of them.
     pub async fn await_founding(&self) {
         // Not for joiners: one with an old release may be refused until it is upgraded, which waits here.
-        let has_not_agreed = |node: &usize| *node < self.founders && self.nodes[*node].cluster_id().is_none();
+        let has_not_agreed =
+            |node: &usize| *node < self.founders && self.nodes[*node].cluster_id().is_none();
         while self.nodes.len() > 1 && self.members().iter().any(has_not_agreed) {
             SimRuntime::sleep(Duration::from_millis(100)).await;
         }
@@ -270,7 +326,9 @@ impl World {
     /// The nodes that belong to the cluster now, whether they are up or not.
     #[must_use]
     pub fn members(&self) -> Vec<usize> {
-        (0..self.nodes.len()).filter(|node| !self.is_removed(*node) && !self.unborn.borrow().contains(node)).collect()
+        (0..self.nodes.len())
+            .filter(|node| !self.is_removed(*node) && !self.unborn.borrow().contains(node))
+            .collect()
     }
 
     /// The pairs of nodes on which all faults can be blamed now, if one node is not enough and the cluster must bear two.
@@ -278,7 +336,11 @@ impl World {
     pub fn blamed_pairs(&self) -> Vec<[usize; 2]> {
         let (period, nodes) = (self.timeline.now(), self.nodes.len());
         let pairs = (0..nodes).flat_map(|one| (0..one).map(move |other| [other, one]));
-        pairs.filter(|pair| self.tolerates_two && !period.has_majority(nodes) && period.blames_any_of(pair)).collect()
+        pairs
+            .filter(|pair| {
+                self.tolerates_two && !period.has_majority(nodes) && period.blames_any_of(pair)
+            })
+            .collect()
     }
 
     /// The node so many places further, if that is another one.

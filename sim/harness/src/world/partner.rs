@@ -15,13 +15,27 @@ const SHARDS: u32 = 2;
 /// Boots it, and kills it up to three times after `from`.
 pub async fn run(from: Duration) -> SimNode {
     let cluster_id = "00000000-0000-4000-8000-000000000003".into();
-    let node =
-        SimNode::boot(PARTNER, &Cluster::new(1, Config { cluster_id, shards: SHARDS, ..Config::default() }), (0, 0));
+    let node = SimNode::boot(
+        PARTNER,
+        &Cluster::new(
+            1,
+            Config {
+                cluster_id,
+                shards: SHARDS,
+                ..Config::default()
+            },
+        ),
+        (0, 0),
+    );
     SimRuntime::sleep(from).await;
     for _ in 0..draw(0..4) {
         SimRuntime::sleep(Duration::from_millis(draw(100..5_000))).await;
         let _crash = recent::begin("crash");
-        node.crash(if draw(0..2) == 0 { Crash::Power } else { Crash::Process });
+        node.crash(if draw(0..2) == 0 {
+            Crash::Power
+        } else {
+            Crash::Process
+        });
         state_follows_history::check_dead(&node.disk, &slots::table(&node.disk, SHARDS));
         SimRuntime::sleep(Duration::from_millis(draw(1..3_000))).await;
         node.restart().await;

@@ -35,7 +35,12 @@ pub struct Site {
 
 impl Site {
     pub fn new(archive: Archive, failpoint: Failpoint) -> Self {
-        Self { archive, state: Arc::default(), spool: Arc::new(Bucket::calm([].into())), failpoint }
+        Self {
+            archive,
+            state: Arc::default(),
+            spool: Arc::new(Bucket::calm([].into())),
+            failpoint,
+        }
     }
 
     /// A new standby with the same release.
@@ -45,43 +50,77 @@ impl Site {
 
     /// Another machine with a copy of its disk.
     pub fn copy(&self) -> Self {
-        let (state, spool) = (Arc::new(self.state.after_crash(self.state.unflushed())), Arc::new(self.spool.copy()));
-        Self { state, spool, archive: self.archive.clone(), failpoint: self.failpoint.clone() }
+        let (state, spool) = (
+            Arc::new(self.state.after_crash(self.state.unflushed())),
+            Arc::new(self.spool.copy()),
+        );
+        Self {
+            state,
+            spool,
+            archive: self.archive.clone(),
+            failpoint: self.failpoint.clone(),
+        }
     }
 
     async fn open(&self) -> Standby {
         let state: Arc<dyn StateStore> = self.state.clone();
         // Without the cache, a crash may cut the writes anywhere.
-        let state = if draw(0..2) == 0 { Replay::cached(state) } else { state };
+        let state = if draw(0..2) == 0 {
+            Replay::cached(state)
+        } else {
+            state
+        };
         let opened = Standby::open(
             self.archive.clone(),
             self.spool.clone(),
-            Replay { state, failpoint: self.failpoint.clone() },
+            Replay {
+                state,
+                failpoint: self.failpoint.clone(),
+            },
         );
-        opened.await.unwrap_or_else(|error| violated(Invariant::StandbyFollows, format!("it does not open: {error}")))
+        opened.await.unwrap_or_else(|error| {
+            violated(
+                Invariant::StandbyFollows,
+                format!("it does not open: {error}"),
+            )
+        })
     }
 
     fn crash(&self) {
-        self.state.crash_keeping(draw(0..self.state.unflushed() as u64 + 1) as usize);
+        self.state
+            .crash_keeping(draw(0..self.state.unflushed() as u64 + 1) as usize);
     }
 
     /// One process, until it is killed.
     pub async fn follow(&self, lasts: Duration) -> StandbyStatus {
         let mut standby = self.open().await;
         if let Some(error) = run_for(lasts, standby.follow::<SimRuntime>()).await {
-            violated(Invariant::StandbyFollows, format!("it has stopped: {error}"));
+            violated(
+                Invariant::StandbyFollows,
+                format!("it has stopped: {error}"),
+            );
         }
         self.crash();
         lock(&standby.status()).clone()
     }
 
     /// Repeats a promotion until it has an answer. The first `kills` attempts are cut short.
-    pub async fn promote(&self, mode: PromotionMode, mut kills: u64) -> Result<Promotion, StandbyError> {
+    pub async fn promote(
+        &self,
+        mode: PromotionMode,
+        mut kills: u64,
+    ) -> Result<Promotion, StandbyError> {
         loop {
-            let lasts = if kills > 0 { Duration::from_micros(1 << draw(9..20)) } else { Duration::from_secs(60) };
+            let lasts = if kills > 0 {
+                Duration::from_micros(1 << draw(9..20))
+            } else {
+                Duration::from_secs(60)
+            };
             let ended = run_for(lasts, self.promote_once(mode, &MemoryLog::default())).await;
             match ended {
-                Some(Err(StandbyError::Archive(Problem::Unreachable { .. } | Problem::Lost(_)))) => {}
+                Some(Err(StandbyError::Archive(
+                    Problem::Unreachable { .. } | Problem::Lost(_),
+                ))) => {}
                 Some(ended) if kills == 0 => return ended,
                 _ => self.crash(),
             }
@@ -89,7 +128,11 @@ impl Site {
         }
     }
 
-    pub async fn promote_once(&self, mode: PromotionMode, log: &dyn LogStore) -> Result<Promotion, StandbyError> {
+    pub async fn promote_once(
+        &self,
+        mode: PromotionMode,
+        log: &dyn LogStore,
+    ) -> Result<Promotion, StandbyError> {
         self.open().await.promote::<SimRuntime>(mode, 1, log).await
     }
 }

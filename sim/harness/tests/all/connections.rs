@@ -11,19 +11,28 @@ use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflowservice::v1::PollWorkflowTaskQueueRequest;
 use mainstay_runtime::{AsyncRuntime, Instant, Runtime};
 use mainstay_sim_node::{Cluster, Config, SimNode};
-use mainstay_sim_runtime::{Attach, Handle, HyperExecutor, HyperTimer, Settings, SimInstant, SimRuntime, run};
+use mainstay_sim_runtime::{
+    Attach, Handle, HyperExecutor, HyperTimer, Settings, SimInstant, SimRuntime, run,
+};
 use prost::Message;
 
-const POLL: &str = "http://node/temporal.api.workflowservice.v1.WorkflowService/PollWorkflowTaskQueue";
+const POLL: &str =
+    "http://node/temporal.api.workflowservice.v1.WorkflowService/PollWorkflowTaskQueue";
 
 async fn connect(address: SocketAddr) -> SendRequest<Full<Bytes>> {
     loop {
         SimRuntime::sleep(Duration::from_millis(100)).await;
-        let Ok(stream) = SimRuntime::connect(address).await else { continue };
+        let Ok(stream) = SimRuntime::connect(address).await else {
+            continue;
+        };
         let mut http = Builder::new(HyperExecutor);
         http.timer(HyperTimer);
-        let Ok((sender, driver)) = http.handshake(TokioIo::new(stream)).await else { continue };
-        drop(SimRuntime::spawn(async move { driver.await.expect("the server closes in order") }));
+        let Ok((sender, driver)) = http.handshake(TokioIo::new(stream)).await else {
+            continue;
+        };
+        drop(SimRuntime::spawn(async move {
+            driver.await.expect("the server closes in order")
+        }));
         return sender;
     }
 }
@@ -34,7 +43,10 @@ async fn poll(address: SocketAddr) -> (Duration, usize) {
     let (begun, mut answered) = (SimInstant::now(), 0);
     let poll = PollWorkflowTaskQueueRequest {
         namespace: "default".into(),
-        task_queue: Some(TaskQueue { name: "idle".into(), ..TaskQueue::default() }),
+        task_queue: Some(TaskQueue {
+            name: "idle".into(),
+            ..TaskQueue::default()
+        }),
         ..PollWorkflowTaskQueueRequest::default()
     };
     while sender.ready().await.is_ok() {
@@ -55,7 +67,13 @@ async fn poll(address: SocketAddr) -> (Duration, usize) {
             Err(error) => panic!("a call that was taken is answered: {}", error.into_error()),
         };
         let status = answer.headers().get("grpc-status").cloned();
-        let trailers = answer.into_body().collect().await.expect("a whole answer").trailers().cloned();
+        let trailers = answer
+            .into_body()
+            .collect()
+            .await
+            .expect("a whole answer")
+            .trailers()
+            .cloned();
         let status = status.or_else(|| trailers?.get("grpc-status").cloned());
         assert_eq!(status.expect("a status"), "0");
         answered += 1;
@@ -68,10 +86,20 @@ fn a_connection_ends_after_some_minutes_and_no_call_with_it() {
     for seed in 1..4 {
         let outcome = run(&Settings::new(seed), || async {
             let cluster_id = "00000000-0000-4000-8000-000000000001".into();
-            let config = Config { cluster_id, shards: 1, ..Config::default() };
+            let config = Config {
+                cluster_id,
+                shards: 1,
+                ..Config::default()
+            };
             let node = SimNode::boot(1, &Cluster::new(1, config), (0, 0));
-            let client = Handle::current().create_node().name("client").build_at([10, 0, 1, 1].into());
-            client.spawn(poll(node.address)).await.expect("the client lives")
+            let client = Handle::current()
+                .create_node()
+                .name("client")
+                .build_at([10, 0, 1, 1].into());
+            client
+                .spawn(poll(node.address))
+                .await
+                .expect("the client lives")
         });
         let (age, answered) = outcome.result.expect("nothing is violated");
         // Temporal's five minutes, more or less, and the last poll.

@@ -4,7 +4,11 @@ use mainstay_sim::{Scenario, Shape, play};
 
 fn passes(scenario: Scenario, seed: u64) {
     let outcome = play(&Shape::draw(scenario, seed), false);
-    assert!(outcome.result.is_ok(), "{scenario:?} seed {seed}: {:?}", outcome.result);
+    assert!(
+        outcome.result.is_ok(),
+        "{scenario:?} seed {seed}: {:?}",
+        outcome.result
+    );
 }
 
 #[test]

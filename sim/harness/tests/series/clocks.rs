@@ -17,18 +17,35 @@ async fn start(mut client: Client, id: &str, timeout_s: u64) {
     let start = api::StartWorkflowExecutionRequest {
         namespace: NAMESPACE.into(),
         workflow_id: id.into(),
-        workflow_type: Some(WorkflowType { name: WORKFLOW_TYPE.into() }),
+        workflow_type: Some(WorkflowType {
+            name: WORKFLOW_TYPE.into(),
+        }),
         task_queue: task_queue(),
         workflow_run_timeout: Duration::from_secs(timeout_s).try_into().ok(),
         ..Default::default()
     };
-    client.stub.start_workflow_execution(start).await.expect("starts");
+    client
+        .stub
+        .start_workflow_execution(start)
+        .await
+        .expect("starts");
 }
 
 async fn describe(mut client: Client, id: &str) -> WorkflowExecutionInfo {
-    let execution = Some(WorkflowExecution { workflow_id: id.into(), run_id: String::new() });
-    let describe = api::DescribeWorkflowExecutionRequest { namespace: NAMESPACE.into(), execution };
-    let response = client.stub.describe_workflow_execution(describe).await.expect("exists").into_inner();
+    let execution = Some(WorkflowExecution {
+        workflow_id: id.into(),
+        run_id: String::new(),
+    });
+    let describe = api::DescribeWorkflowExecutionRequest {
+        namespace: NAMESPACE.into(),
+        execution,
+    };
+    let response = client
+        .stub
+        .describe_workflow_execution(describe)
+        .await
+        .expect("exists")
+        .into_inner();
     response.workflow_execution_info.unwrap_or_default()
 }
 
@@ -37,13 +54,26 @@ fn timers_do_not_fire_early_after_two_nodes_restart_with_one_wrong_clock() {
     for (wrong, error_ms) in [(0, -DAY_MS), (1, -DAY_MS), (0, DAY_MS)] {
         let outcome = run(&Settings::new(1), move || async move {
             let cluster_id = "00000000-0000-4000-8000-000000000001".into();
-            let cluster = Cluster::new(3, Config { cluster_id, shards: 1, ..Config::default() });
+            let cluster = Cluster::new(
+                3,
+                Config {
+                    cluster_id,
+                    shards: 1,
+                    ..Config::default()
+                },
+            );
             let nodes = [1, 2, 3].map(|number| SimNode::boot(number, &cluster, (0, 0)));
-            let machine = Handle::current().create_node().name("client").build_at([10, 0, 1, 1].into());
+            let machine = Handle::current()
+                .create_node()
+                .name("client")
+                .build_at([10, 0, 1, 1].into());
             let client = || Client::new(&[nodes[0].address], 0, "client");
             let sleep = |seconds| SimRuntime::sleep(Duration::from_secs(seconds));
             sleep(10).await;
-            machine.spawn(start(client(), "before", 3_600)).await.expect("the client lives");
+            machine
+                .spawn(start(client(), "before", 3_600))
+                .await
+                .expect("the client lives");
             for node in &nodes {
                 node.stop().await;
             }
@@ -52,12 +82,23 @@ fn timers_do_not_fire_early_after_two_nodes_restart_with_one_wrong_clock() {
             nodes[0].restart().await;
             nodes[1].restart().await;
             sleep(15).await;
-            machine.spawn(start(client(), "after", 60)).await.expect("the client lives");
+            machine
+                .spawn(start(client(), "after", 60))
+                .await
+                .expect("the client lives");
             nodes[2].restart().await;
             sleep(30).await;
             for id in ["before", "after"] {
-                let status = machine.spawn(describe(client(), id)).await.expect("the client lives").status();
-                assert_eq!(status, Status::Running, "{id}, with clock {wrong} wrong by {error_ms} ms");
+                let status = machine
+                    .spawn(describe(client(), id))
+                    .await
+                    .expect("the client lives")
+                    .status();
+                assert_eq!(
+                    status,
+                    Status::Running,
+                    "{id}, with clock {wrong} wrong by {error_ms} ms"
+                );
             }
         });
         outcome.result.expect("the run ends");
@@ -70,9 +111,19 @@ fn joining_node_with_a_clock_that_is_behind_takes_the_time_of_the_cluster() {
     for seed in 1..=4 {
         let outcome = run(&Settings::new(seed), move || async move {
             let cluster_id = "00000000-0000-4000-8000-000000000001".into();
-            let cluster = Cluster::new(3, Config { cluster_id, shards: 6, ..Config::default() });
+            let cluster = Cluster::new(
+                3,
+                Config {
+                    cluster_id,
+                    shards: 6,
+                    ..Config::default()
+                },
+            );
             let nodes = [1, 2, 3].map(|number| SimNode::boot(number, &cluster, (0, 0)));
-            let machine = Handle::current().create_node().name("client").build_at([10, 0, 1, 1].into());
+            let machine = Handle::current()
+                .create_node()
+                .name("client")
+                .build_at([10, 0, 1, 1].into());
             SimRuntime::sleep(Duration::from_secs(10)).await;
             nodes[2].lose_disk();
             nodes[2].jump(-DAY_MS);
@@ -82,9 +133,16 @@ fn joining_node_with_a_clock_that_is_behind_takes_the_time_of_the_cluster() {
             let check = async move {
                 for id in (0..20).map(|number| format!("workflow-{number}")) {
                     start(Client::new(&[address], 0, "client"), &id, 60).await;
-                    let started = describe(Client::new(&[address], 0, "client"), &id).await.start_time.expect("a time");
-                    let lag_s = SimRuntime::wall_clock().as_nanos() / 1_000_000_000 - started.seconds;
-                    assert!(lag_s.abs() <= 2, "seed {seed}: {id} is dated {lag_s} s too early");
+                    let started = describe(Client::new(&[address], 0, "client"), &id)
+                        .await
+                        .start_time
+                        .expect("a time");
+                    let lag_s =
+                        SimRuntime::wall_clock().as_nanos() / 1_000_000_000 - started.seconds;
+                    assert!(
+                        lag_s.abs() <= 2,
+                        "seed {seed}: {id} is dated {lag_s} s too early"
+                    );
                 }
             };
             machine.spawn(check).await.expect("the client lives");

@@ -4,11 +4,18 @@ use std::path::PathBuf;
 use std::process::{Command, Output};
 
 fn sim(arguments: &[&str]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_mainstay-sim")).args(arguments).output().expect("the simulator runs")
+    Command::new(env!("CARGO_BIN_EXE_mainstay-sim"))
+        .args(arguments)
+        .output()
+        .expect("the simulator runs")
 }
 
 fn said(output: &Output) -> String {
-    [String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr)].concat()
+    [
+        String::from_utf8_lossy(&output.stdout),
+        String::from_utf8_lossy(&output.stderr),
+    ]
+    .concat()
 }
 
 fn code(output: &Output) -> i32 {
@@ -17,7 +24,8 @@ fn code(output: &Output) -> i32 {
 
 /// A directory of this test's own, empty.
 fn directory(name: &str) -> PathBuf {
-    let directory = std::env::temp_dir().join(format!("mainstay-sim-{}-{name}", std::process::id()));
+    let directory =
+        std::env::temp_dir().join(format!("mainstay-sim-{}-{name}", std::process::id()));
     std::fs::create_dir_all(&directory).expect("a directory");
     directory
 }
@@ -31,10 +39,19 @@ fn costs_are_as_recorded() {
 /// The gate plays the scripts, since they also state what must happen.
 #[test]
 fn baseline_is_as_recorded() {
-    let prefix = if crate::sample::is_long() { "" } else { "script-" };
+    let prefix = if crate::sample::is_long() {
+        ""
+    } else {
+        "script-"
+    };
     let ran = sim(&["baseline", prefix, "--in", "baseline", "--jobs", "2"]);
     let text = said(&ran);
-    assert_eq!(code(&ran), 0, "{}", Vec::from_iter(text.lines().filter(|it| !it.contains("as recorded"))).join("\n"));
+    assert_eq!(
+        code(&ran),
+        0,
+        "{}",
+        Vec::from_iter(text.lines().filter(|it| !it.contains("as recorded"))).join("\n")
+    );
 }
 
 #[test]
@@ -42,22 +59,51 @@ fn baseline_names_a_changed_response_until_it_is_recorded() {
     let folder = directory("baseline");
     let write = |name: &str, text: &str| std::fs::write(folder.join(name), text).expect("written");
     std::fs::create_dir_all(folder.join("scripts")).expect("a directory");
-    ["recordings.txt", "names.txt"].into_iter().for_each(|name| write(name, ""));
+    ["recordings.txt", "names.txt"]
+        .into_iter()
+        .for_each(|name| write(name, ""));
     let run = |more: &[&str]| {
-        let ran = sim(&[&["baseline", "script-own", "--in", folder.to_str().expect("text")], more].concat());
+        let ran = sim(&[
+            &[
+                "baseline",
+                "script-own",
+                "--in",
+                folder.to_str().expect("text"),
+            ],
+            more,
+        ]
+        .concat());
         (code(&ran), said(&ran))
     };
-    write("scripts/own.txt", "UpdateNamespace update_info: {description: a}\n");
+    write(
+        "scripts/own.txt",
+        "UpdateNamespace update_info: {description: a}\n",
+    );
     let (new, recorded, other_seeds) = (run(&[]), run(&["--record"]), run(&["--seed", "50"]));
-    write("scripts/own.txt", "UpdateNamespace update_info: {description: b}\n");
+    write(
+        "scripts/own.txt",
+        "UpdateNamespace update_info: {description: b}\n",
+    );
     let changed = run(&[]);
     write("scripts/own.txt", "DescribeNamespace => NotFound\n");
     let wrong = run(&["--record"]);
     std::fs::remove_dir_all(&folder).expect("removed");
-    assert!(new.0 == 1 && new.1.contains("it is not recorded"), "{new:?}");
-    assert!(recorded.0 == 0 && other_seeds.0 == 0, "{recorded:?} {other_seeds:?}");
-    assert!(changed.0 == 1 && changed.1.contains("is missing"), "{changed:?}");
-    assert!(wrong.0 == 1 && wrong.1.contains("expected NotFound"), "{wrong:?}");
+    assert!(
+        new.0 == 1 && new.1.contains("it is not recorded"),
+        "{new:?}"
+    );
+    assert!(
+        recorded.0 == 0 && other_seeds.0 == 0,
+        "{recorded:?} {other_seeds:?}"
+    );
+    assert!(
+        changed.0 == 1 && changed.1.contains("is missing"),
+        "{changed:?}"
+    );
+    assert!(
+        wrong.0 == 1 && wrong.1.contains("expected NotFound"),
+        "{wrong:?}"
+    );
 }
 
 #[test]
@@ -68,41 +114,94 @@ fn invalid_fields_are_refused() {
 
 #[test]
 fn a_clean_batch_says_its_sum() {
-    let ran = sim(&["run", "--seeds", "2", "--scenario", "smallest", "--twice", "--coverage"]);
+    let ran = sim(&[
+        "run",
+        "--seeds",
+        "2",
+        "--scenario",
+        "smallest",
+        "--twice",
+        "--coverage",
+    ]);
     assert_eq!(code(&ran), 0, "{}", said(&ran));
-    assert!(said(&ran).contains("smallest: 2 seeds, 0 failed"), "{}", said(&ran));
-    assert!(said(&ran).contains("runs a minute and core") && said(&ran).contains("capability"), "{}", said(&ran));
+    assert!(
+        said(&ran).contains("smallest: 2 seeds, 0 failed"),
+        "{}",
+        said(&ran)
+    );
+    assert!(
+        said(&ran).contains("runs a minute and core") && said(&ran).contains("capability"),
+        "{}",
+        said(&ran)
+    );
 }
 
 #[test]
 fn a_series_outlasts_its_child_processes_and_hides_simulated_crashes() {
     let ran = sim(&["run", "--seeds", "30", "--scenario", "smallest"]);
-    assert!(said(&ran).contains("smallest: 30 seeds, 0 failed") && ran.stderr.is_empty(), "{}", said(&ran));
+    assert!(
+        said(&ran).contains("smallest: 30 seeds, 0 failed") && ran.stderr.is_empty(),
+        "{}",
+        said(&ran)
+    );
 }
 
 #[cfg(target_os = "linux")]
 #[test]
 fn a_run_that_aborts_its_process_fails_only_its_seed() {
     let mut command = Command::new(env!("CARGO_BIN_EXE_mainstay-sim"));
-    command.args(["run", "--seeds", "3", "--scenario", "calm"]).stdout(std::process::Stdio::piped());
+    command
+        .args(["run", "--seeds", "3", "--scenario", "calm"])
+        .stdout(std::process::Stdio::piped());
     let series = command.spawn().expect("the simulator runs");
     let child = || {
-        let threads = std::fs::read_dir(format!("/proc/{}/task", series.id())).expect("it runs").flatten();
-        let children = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("children")).ok());
-        children.map(|ids| ids.trim().to_owned()).find(|id| !id.is_empty())
+        let threads = std::fs::read_dir(format!("/proc/{}/task", series.id()))
+            .expect("it runs")
+            .flatten();
+        let children = threads
+            .filter_map(|thread| std::fs::read_to_string(thread.path().join("children")).ok());
+        children
+            .map(|ids| ids.trim().to_owned())
+            .find(|id| !id.is_empty())
     };
-    let id = std::iter::repeat_with(child).take(1_000_000).flatten().next().expect("a child process");
-    assert!(Command::new("sh").args(["-c", &format!("kill -KILL {id}")]).status().expect("a shell").success());
+    let id = std::iter::repeat_with(child)
+        .take(1_000_000)
+        .flatten()
+        .next()
+        .expect("a child process");
+    assert!(
+        Command::new("sh")
+            .args(["-c", &format!("kill -KILL {id}")])
+            .status()
+            .expect("a shell")
+            .success()
+    );
     let ran = series.wait_with_output().expect("it ends");
     assert_eq!(code(&ran), 1, "{}", said(&ran));
-    assert!(said(&ran).contains("[aborted]") && said(&ran).contains("3 seeds, 1 failed"), "{}", said(&ran));
+    assert!(
+        said(&ran).contains("[aborted]") && said(&ran).contains("3 seeds, 1 failed"),
+        "{}",
+        said(&ran)
+    );
 }
 
 #[test]
 fn a_violation_says_which_and_how_to_see_it_again() {
-    let ran = sim(&["run", "--seeds", "6", "--scenario", "crashes", "--mutant", "skip-log-sync"]);
+    let ran = sim(&[
+        "run",
+        "--seeds",
+        "6",
+        "--scenario",
+        "crashes",
+        "--mutant",
+        "skip-log-sync",
+    ]);
     assert_eq!(code(&ran), 1, "{}", said(&ran));
-    assert!(said(&ran).contains("FAILED at") && said(&ran).contains("cargo xtask sim replay"), "{}", said(&ran));
+    assert!(
+        said(&ran).contains("FAILED at") && said(&ran).contains("cargo xtask sim replay"),
+        "{}",
+        said(&ran)
+    );
 }
 
 #[test]
@@ -111,36 +210,71 @@ fn a_reader_that_leaves_early_changes_no_exit_code() {
         let (reader, writer) = std::io::pipe().expect("a pipe");
         drop(reader);
         let mut command = Command::new(env!("CARGO_BIN_EXE_mainstay-sim"));
-        let ran = command.args(task).args(["--scenario", "smallest"]).stdout(writer).output().expect("it runs");
+        let ran = command
+            .args(task)
+            .args(["--scenario", "smallest"])
+            .stdout(writer)
+            .output()
+            .expect("it runs");
         assert_eq!(code(&ran), 0, "{}", said(&ran));
     }
 }
 
 #[test]
 fn wrong_usage_is_a_sentence_and_code_two() {
-    for wrong in
-        [&["run", "--scenario", "none"][..], &["replay"], &["replay", "seven"], &["dance"], &["mutants", "--only", "x"]]
-    {
+    for wrong in [
+        &["run", "--scenario", "none"][..],
+        &["replay"],
+        &["replay", "seven"],
+        &["dance"],
+        &["mutants", "--only", "x"],
+    ] {
         let ran = sim(wrong);
         assert_eq!(code(&ran), 2, "{wrong:?}: {}", said(&ran));
-        assert!(said(&ran).starts_with("error:"), "{wrong:?}: {}", said(&ran));
+        assert!(
+            said(&ran).starts_with("error:"),
+            "{wrong:?}: {}",
+            said(&ran)
+        );
     }
     let ran = sim(&["report", "--seeds", "1", "--to", "/dev/null/nowhere"]);
     assert_eq!(code(&ran), 2);
     assert!(said(&ran).contains("cannot be written"), "{}", said(&ran));
-    let ran = sim(&["replay", "1", "--scenario", "smallest", "--quiet", "--page", "/dev/null/nowhere"]);
+    let ran = sim(&[
+        "replay",
+        "1",
+        "--scenario",
+        "smallest",
+        "--quiet",
+        "--page",
+        "/dev/null/nowhere",
+    ]);
     assert_eq!(code(&ran), 2);
 }
 
 #[test]
 fn a_report_is_json_and_junit() {
     let to = directory("report");
-    let ran = sim(&["report", "--seeds", "2", "--scenario", "smallest", "--to", &to.to_string_lossy()]);
+    let ran = sim(&[
+        "report",
+        "--seeds",
+        "2",
+        "--scenario",
+        "smallest",
+        "--to",
+        &to.to_string_lossy(),
+    ]);
     assert_eq!(code(&ran), 0, "{}", said(&ran));
     let json = std::fs::read_to_string(to.join("report.json")).expect("a report");
     let junit = std::fs::read_to_string(to.join("junit.xml")).expect("a report");
-    assert!(json.contains("\"seed\": 2") && json.contains("\"failure\": null"), "{json}");
-    assert!(junit.contains("tests=\"2\" failures=\"0\"") && junit.contains("name=\"seed 1\""), "{junit}");
+    assert!(
+        json.contains("\"seed\": 2") && json.contains("\"failure\": null"),
+        "{json}"
+    );
+    assert!(
+        junit.contains("tests=\"2\" failures=\"0\"") && junit.contains("name=\"seed 1\""),
+        "{junit}"
+    );
     std::fs::remove_dir_all(to).expect("removes");
 }
 
@@ -148,13 +282,30 @@ fn a_report_is_json_and_junit() {
 fn a_time_budget_ends_a_series_that_writes_junit_and_counts_marks() {
     let to = directory("budget");
     let junit = to.join("junit.xml");
-    let mut series = vec!["run", "--scenario", "smallest", "--minutes", "0.01", "--seed-from", "abc", "--marks"];
+    let mut series = vec![
+        "run",
+        "--scenario",
+        "smallest",
+        "--minutes",
+        "0.01",
+        "--seed-from",
+        "abc",
+        "--marks",
+    ];
     series.extend(["--junit", junit.to_str().expect("plain text")]);
     let ran = sim(&series);
     assert_eq!(code(&ran), 0, "{}", said(&ran));
-    assert!(said(&ran).contains("coverage marks reached") && said(&ran).contains("log: synced"), "{}", said(&ran));
+    assert!(
+        said(&ran).contains("coverage marks reached") && said(&ran).contains("log: synced"),
+        "{}",
+        said(&ran)
+    );
     let first = format!("name=\"seed {}\"", mainstay_sim::runner::seed_of("abc"));
-    assert!(std::fs::read_to_string(&junit).expect("a report").contains(&first));
+    assert!(
+        std::fs::read_to_string(&junit)
+            .expect("a report")
+            .contains(&first)
+    );
     assert_eq!(code(&sim(&["run", "--minutes", "0"])), 2);
     std::fs::remove_dir_all(to).expect("removes");
 }
@@ -163,11 +314,25 @@ fn a_time_budget_ends_a_series_that_writes_junit_and_counts_marks() {
 fn a_page_shows_what_happened() {
     let to = directory("page");
     let file = to.join("page.html");
-    let ran = sim(&["replay", "1", "--scenario", "smallest", "--quiet", "--page", &file.to_string_lossy()]);
+    let ran = sim(&[
+        "replay",
+        "1",
+        "--scenario",
+        "smallest",
+        "--quiet",
+        "--page",
+        &file.to_string_lossy(),
+    ]);
     assert_eq!(code(&ran), 0, "{}", said(&ran));
     let page = std::fs::read_to_string(&file).expect("a page");
-    assert!(page.contains("\"lanes\":[\"node1\"") && page.contains("fault: "), "no lanes or no faults");
-    assert!(!page.contains("src=") && !page.contains("href="), "it needs nothing from elsewhere");
+    assert!(
+        page.contains("\"lanes\":[\"node1\"") && page.contains("fault: "),
+        "no lanes or no faults"
+    );
+    assert!(
+        !page.contains("src=") && !page.contains("href="),
+        "it needs nothing from elsewhere"
+    );
     std::fs::remove_dir_all(to).expect("removes");
 }
 
@@ -175,30 +340,83 @@ fn a_page_shows_what_happened() {
 fn a_failure_gets_smaller_and_stays_the_same() {
     let ran = sim(&["minimize", "1", "--scenario", "smallest"]);
     assert_eq!(code(&ran), 0, "{}", said(&ran));
-    assert!(said(&ran).contains("seed 1 does not fail"), "{}", said(&ran));
+    assert!(
+        said(&ran).contains("seed 1 does not fail"),
+        "{}",
+        said(&ran)
+    );
     // The mutant spoils every twentieth batch, so any change of timing changes the seeds in which that has a timer.
-    let minimize =
-        |seed: u64| (seed, sim(&["minimize", &seed.to_string(), "--scenario", "calm", "--mutant", "drop-timer-row"]));
-    let (seed, ran) = (3..=10).map(minimize).find(|(_, ran)| code(ran) != 0).expect("a seed fails");
+    let minimize = |seed: u64| {
+        (
+            seed,
+            sim(&[
+                "minimize",
+                &seed.to_string(),
+                "--scenario",
+                "calm",
+                "--mutant",
+                "drop-timer-row",
+            ]),
+        )
+    };
+    let (seed, ran) = (3..=10)
+        .map(minimize)
+        .find(|(_, ran)| code(ran) != 0)
+        .expect("a seed fails");
     let text = said(&ran);
     assert_eq!(code(&ran), 1, "{text}");
-    let operations = |line: &str| line.split(", ").nth(1)?.strip_suffix(" operations")?.parse::<u32>().ok();
+    let operations = |line: &str| {
+        line.split(", ")
+            .nth(1)?
+            .strip_suffix(" operations")?
+            .parse::<u32>()
+            .ok()
+    };
     let counts: Vec<u32> = text.lines().filter_map(operations).collect();
-    assert!(counts.len() > 1 && counts.last() < counts.first(), "{counts:?}");
-    assert!(text.contains(&format!("what is left of seed {seed}")), "{text}");
+    assert!(
+        counts.len() > 1 && counts.last() < counts.first(),
+        "{counts:?}"
+    );
+    assert!(
+        text.contains(&format!("what is left of seed {seed}")),
+        "{text}"
+    );
 }
 
 #[test]
 fn search_resumes_its_corpus_and_stores_failures() {
     let to = directory("search");
-    let search = |more: &[&str]| sim(&[&["search", to.to_str().expect("plain text")], more].concat());
-    assert_eq!(code(&search(&["--scenario", "smallest", "--seeds", "6"])), 0);
+    let search =
+        |more: &[&str]| sim(&[&["search", to.to_str().expect("plain text")], more].concat());
+    assert_eq!(
+        code(&search(&["--scenario", "smallest", "--seeds", "6"])),
+        0
+    );
     let kept = std::fs::read_dir(&to).expect("the corpus").count() - 1;
-    assert!(kept > 1 && said(&search(&["--seeds", "0"])).starts_with(&format!("{kept} runs; {kept} shapes")));
+    assert!(
+        kept > 1
+            && said(&search(&["--seeds", "0"])).starts_with(&format!("{kept} runs; {kept} shapes"))
+    );
     std::fs::remove_dir_all(&to).expect("removes");
-    let ran = search(&["--scenario", "crashes", "--mutant", "skip-log-sync", "--seeds", "4"]);
+    let ran = search(&[
+        "--scenario",
+        "crashes",
+        "--mutant",
+        "skip-log-sync",
+        "--seeds",
+        "4",
+    ]);
     let text = said(&ran);
-    let replay = text.lines().find(|line| line.contains("replay --shape")).expect("a failure");
-    assert_eq!([code(&ran), code(&sim(&replay.split_whitespace().collect::<Vec<_>>()))], [1, 1]);
+    let replay = text
+        .lines()
+        .find(|line| line.contains("replay --shape"))
+        .expect("a failure");
+    assert_eq!(
+        [
+            code(&ran),
+            code(&sim(&replay.split_whitespace().collect::<Vec<_>>()))
+        ],
+        [1, 1]
+    );
     std::fs::remove_dir_all(to).expect("removes");
 }

@@ -8,7 +8,11 @@ use crate::sample::{self, is_long};
 
 fn passes(scenario: Scenario, seed: u64) -> u128 {
     let outcome = play(&Shape::draw(scenario, seed), false);
-    assert!(outcome.result.is_ok(), "{scenario:?} seed {seed}: {:?}", outcome.result);
+    assert!(
+        outcome.result.is_ok(),
+        "{scenario:?} seed {seed}: {:?}",
+        outcome.result
+    );
     outcome.trace.hash
 }
 
@@ -55,7 +59,10 @@ fn work_with_every_fault_passes() {
 /// A hundred seeds have all recorded scenarios.
 #[test]
 fn conformance_passes_and_repeats() {
-    assert_eq!(passes(Scenario::Conformance, 1), passes(Scenario::Conformance, 1));
+    assert_eq!(
+        passes(Scenario::Conformance, 1),
+        passes(Scenario::Conformance, 1)
+    );
     all_pass(Scenario::Conformance, 2..=if is_long() { 100 } else { 14 });
 }
 
@@ -101,7 +108,11 @@ fn a_bug_in_the_engine_costs_one_workflow_until_it_is_fixed() {
     let resumed = (1..=12).filter(|seed| {
         let outcome = play(&Shape::draw(Scenario::EngineBug, *seed), false);
         assert!(outcome.result.is_ok(), "seed {seed}: {:?}", outcome.result);
-        outcome.trace.events.iter().any(|event| event.what.contains("was set aside"))
+        outcome
+            .trace
+            .events
+            .iter()
+            .any(|event| event.what.contains("was set aside"))
     });
     assert!(resumed.count() >= 2);
 }
@@ -124,42 +135,150 @@ fn leaders_are_found_on_slow_disks() {
 /// Seeds that once failed, and what was wrong then. What a seed draws changes when the scenarios change, so each of them is now one more run
 /// of its scenario. Where a bug can be shown directly, it also has a test beside the code that was mended.
 const ONCE_FAILED: &[(Scenario, u64, &str)] = &[
-    (Scenario::Cluster, 29, "a split copied for ever after a late repeat of its beginning"),
-    (Scenario::Cluster, 36, "a speculative task was dated before an earlier event of its history"),
-    (Scenario::Cluster, 527, "a new cluster never came to be after its first founder was lost"),
-    (Scenario::Cluster, 1003, "a schedule acted early by the clock of another node, which is allowed within limits"),
-    (Scenario::Cluster, 1006, "a query of a closed run was answered without the run's last events"),
-    (Scenario::Cluster, 1026, "a node that started again forgot tasks that were offered to it"),
+    (
+        Scenario::Cluster,
+        29,
+        "a split copied for ever after a late repeat of its beginning",
+    ),
+    (
+        Scenario::Cluster,
+        36,
+        "a speculative task was dated before an earlier event of its history",
+    ),
+    (
+        Scenario::Cluster,
+        527,
+        "a new cluster never came to be after its first founder was lost",
+    ),
+    (
+        Scenario::Cluster,
+        1003,
+        "a schedule acted early by the clock of another node, which is allowed within limits",
+    ),
+    (
+        Scenario::Cluster,
+        1006,
+        "a query of a closed run was answered without the run's last events",
+    ),
+    (
+        Scenario::Cluster,
+        1026,
+        "a node that started again forgot tasks that were offered to it",
+    ),
     (Scenario::Cluster, 2431, "a command was applied twice"),
-    (Scenario::Cluster, 2432, "a quiesced group had no leader for ever after a lost hand-over"),
-    (Scenario::Cluster, 3006, "a node that had just started did not know a namespace that all others knew"),
-    (Scenario::Cluster, 3007, "a process found the address in use that an earlier one had left open"),
-    (Scenario::Cluster, 12_269, "a command was applied twice after its leader had lost the group"),
-    (Scenario::Cluster, 12_757, "a replica left its group before the one that replaced it had come"),
-    (Scenario::Cluster, 31_104, "a shard's time stood still after its leader's clock had been an hour behind"),
-    (Scenario::Cluster, 44_376, "an update that was already completed was sent to a worker again"),
-    (Scenario::Cluster, 60_003, "a group had no leader for ever because only a quarantined replica had the whole log"),
+    (
+        Scenario::Cluster,
+        2432,
+        "a quiesced group had no leader for ever after a lost hand-over",
+    ),
+    (
+        Scenario::Cluster,
+        3006,
+        "a node that had just started did not know a namespace that all others knew",
+    ),
+    (
+        Scenario::Cluster,
+        3007,
+        "a process found the address in use that an earlier one had left open",
+    ),
+    (
+        Scenario::Cluster,
+        12_269,
+        "a command was applied twice after its leader had lost the group",
+    ),
+    (
+        Scenario::Cluster,
+        12_757,
+        "a replica left its group before the one that replaced it had come",
+    ),
+    (
+        Scenario::Cluster,
+        31_104,
+        "a shard's time stood still after its leader's clock had been an hour behind",
+    ),
+    (
+        Scenario::Cluster,
+        44_376,
+        "an update that was already completed was sent to a worker again",
+    ),
+    (
+        Scenario::Cluster,
+        60_003,
+        "a group had no leader for ever because only a quarantined replica had the whole log",
+    ),
     (
         Scenario::Cluster,
         80_422,
         "the caller of an update that a reset brought back heard that a worker had passed it over",
     ),
-    (Scenario::CalmCluster, 2025, "a batch job gave up a target that could not be reached just then"),
-    (Scenario::LostMajority, 34, "a lost child was missed that its closed parent had abandoned"),
-    (Scenario::LostMajority, 72, "a child waited for ever to be told that it may begin"),
-    (Scenario::Faults, 138, "a speculative task became void while its worker held it"),
-    (Scenario::Faults, 2000, "a process found the address in use that an earlier one had left open"),
+    (
+        Scenario::CalmCluster,
+        2025,
+        "a batch job gave up a target that could not be reached just then",
+    ),
+    (
+        Scenario::LostMajority,
+        34,
+        "a lost child was missed that its closed parent had abandoned",
+    ),
+    (
+        Scenario::LostMajority,
+        72,
+        "a child waited for ever to be told that it may begin",
+    ),
+    (
+        Scenario::Faults,
+        138,
+        "a speculative task became void while its worker held it",
+    ),
+    (
+        Scenario::Faults,
+        2000,
+        "a process found the address in use that an earlier one had left open",
+    ),
     (Scenario::Faults, 2054, "the same, at another moment"),
-    (Scenario::Damage, 2027, "the same, on a node whose disk was damaged"),
+    (
+        Scenario::Damage,
+        2027,
+        "the same, on a node whose disk was damaged",
+    ),
     (Scenario::Damage, 2049, "the same"),
     (Scenario::Damage, 2051, "the same"),
-    (Scenario::EngineBug, 29, "a replica that differed in its very first batch stopped its node"),
-    (Scenario::EngineBug, 32, "a terminate that was forced ended two runs"),
-    (Scenario::EngineBug, 121, "a release with a new bug discarded, on replay, what the one before had acknowledged"),
-    (Scenario::EngineBug, 290, "a replica that had refused an entry for its own hold was believed to have applied it"),
-    (Scenario::EngineBug, 529, "a follower that had discarded what its leader applied answered a list"),
-    (Scenario::LostMajority, 1461, "leaders on other nodes filled a full disk until its node stopped"),
-    (Scenario::Swarm, 700_223, "a snapshot was installed behind the end of a log that had overtaken it"),
+    (
+        Scenario::EngineBug,
+        29,
+        "a replica that differed in its very first batch stopped its node",
+    ),
+    (
+        Scenario::EngineBug,
+        32,
+        "a terminate that was forced ended two runs",
+    ),
+    (
+        Scenario::EngineBug,
+        121,
+        "a release with a new bug discarded, on replay, what the one before had acknowledged",
+    ),
+    (
+        Scenario::EngineBug,
+        290,
+        "a replica that had refused an entry for its own hold was believed to have applied it",
+    ),
+    (
+        Scenario::EngineBug,
+        529,
+        "a follower that had discarded what its leader applied answered a list",
+    ),
+    (
+        Scenario::LostMajority,
+        1461,
+        "leaders on other nodes filled a full disk until its node stopped",
+    ),
+    (
+        Scenario::Swarm,
+        700_223,
+        "a snapshot was installed behind the end of a log that had overtaken it",
+    ),
 ];
 
 #[test]
@@ -176,7 +295,10 @@ fn damage_is_not_served_and_a_node_that_meets_it_stops() {
     let stopped = (1..=15).filter(|seed| {
         let outcome = play(&Shape::draw(Scenario::Damage, *seed), false);
         assert!(outcome.result.is_ok(), "seed {seed}: {:?}", outcome.result);
-        outcome.fatals.iter().any(|fatal| fatal.reason.contains("the stored state is damaged"))
+        outcome
+            .fatals
+            .iter()
+            .any(|fatal| fatal.reason.contains("the stored state is damaged"))
     });
     assert!(stopped.count() >= 1);
 }
@@ -184,8 +306,14 @@ fn damage_is_not_served_and_a_node_that_meets_it_stops() {
 #[test]
 fn a_disk_that_does_not_sync_is_found_out() {
     let mut found = (1..=10).filter(|seed| {
-        let shape = Shape { mutant: Some(Mutant::SkipLogSync), ..Shape::draw(Scenario::Crashes, *seed) };
+        let shape = Shape {
+            mutant: Some(Mutant::SkipLogSync),
+            ..Shape::draw(Scenario::Crashes, *seed)
+        };
         play(&shape, false).result.is_err()
     });
-    assert!(found.nth(2).is_some(), "fewer than three of ten seeds find it");
+    assert!(
+        found.nth(2).is_some(),
+        "fewer than three of ten seeds find it"
+    );
 }

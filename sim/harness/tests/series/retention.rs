@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use mainstay_api::temporal::common::v1::{WorkflowExecution, WorkflowType};
 use mainstay_api::temporal::workflowservice::v1::{
-    DescribeWorkflowExecutionRequest, StartWorkflowExecutionRequest, TerminateWorkflowExecutionRequest,
+    DescribeWorkflowExecutionRequest, StartWorkflowExecutionRequest,
+    TerminateWorkflowExecutionRequest,
 };
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim::client::{CALL_TIMEOUT, Client, NAMESPACE, WORKFLOW_TYPE, call, task_queue};
@@ -29,15 +30,35 @@ impl World {
     async fn new(size: u8) -> Self {
         let cluster_id = "00000000-0000-4000-8000-000000000001".into();
         let retention_ns = RETENTION.as_nanos() as i64;
-        let cluster = Cluster::new(size, Config { cluster_id, shards: 2, retention_ns, ..Config::default() });
-        let nodes: Vec<SimNode> = (1..=size).map(|number| SimNode::boot(number, &cluster, (0, 0))).collect();
-        let clients = Handle::current().create_node().name("clients").build_at([10, 0, 1, 1].into());
+        let cluster = Cluster::new(
+            size,
+            Config {
+                cluster_id,
+                shards: 2,
+                retention_ns,
+                ..Config::default()
+            },
+        );
+        let nodes: Vec<SimNode> = (1..=size)
+            .map(|number| SimNode::boot(number, &cluster, (0, 0)))
+            .collect();
+        let clients = Handle::current()
+            .create_node()
+            .name("clients")
+            .build_at([10, 0, 1, 1].into());
         let client = Client::new(&[nodes[0].address], 0, "client");
         SimRuntime::sleep(SETTLE).await;
         for number in 0..WORKFLOWS {
-            clients.spawn(start_and_close(client.clone(), number)).await.expect("the client lives");
+            clients
+                .spawn(start_and_close(client.clone(), number))
+                .await
+                .expect("the client lives");
         }
-        Self { nodes, clients, client }
+        Self {
+            nodes,
+            clients,
+            client,
+        }
     }
 
     /// Restarts every node, with its wall clock moved by so many hours.
@@ -55,7 +76,10 @@ impl World {
     /// Writes the nodes' time into the log of every shard.
     async fn work(&self) {
         for number in WORKFLOWS..2 * WORKFLOWS {
-            self.clients.spawn(start_and_close(self.client.clone(), number)).await.expect("the client lives");
+            self.clients
+                .spawn(start_and_close(self.client.clone(), number))
+                .await
+                .expect("the client lives");
         }
     }
 
@@ -71,7 +95,10 @@ impl World {
 }
 
 fn execution(number: usize) -> Option<WorkflowExecution> {
-    Some(WorkflowExecution { workflow_id: format!("w{number}"), run_id: String::new() })
+    Some(WorkflowExecution {
+        workflow_id: format!("w{number}"),
+        run_id: String::new(),
+    })
 }
 
 async fn start_and_close(client: Client, number: usize) {
@@ -80,26 +107,43 @@ async fn start_and_close(client: Client, number: usize) {
     let start = StartWorkflowExecutionRequest {
         namespace: NAMESPACE.into(),
         workflow_id: format!("w{number}"),
-        workflow_type: Some(WorkflowType { name: WORKFLOW_TYPE.into() }),
+        workflow_type: Some(WorkflowType {
+            name: WORKFLOW_TYPE.into(),
+        }),
         task_queue: task_queue(),
         ..Default::default()
     };
     let mut stub = client.stub.clone();
-    call(CALL_TIMEOUT, start, |it| async move { stub.start_workflow_execution(it).await }).await.expect("starts");
+    call(CALL_TIMEOUT, start, |it| async move {
+        stub.start_workflow_execution(it).await
+    })
+    .await
+    .expect("starts");
     let end = TerminateWorkflowExecutionRequest {
         namespace: NAMESPACE.into(),
         workflow_execution: execution(number),
         ..Default::default()
     };
     let mut stub = client.stub.clone();
-    call(CALL_TIMEOUT, end, |it| async move { stub.terminate_workflow_execution(it).await }).await.expect("ends");
+    call(CALL_TIMEOUT, end, |it| async move {
+        stub.terminate_workflow_execution(it).await
+    })
+    .await
+    .expect("ends");
 }
 
 async fn exists(client: Client, number: usize) -> bool {
     for _ in 0..5 {
-        let request = DescribeWorkflowExecutionRequest { namespace: NAMESPACE.into(), execution: execution(number) };
+        let request = DescribeWorkflowExecutionRequest {
+            namespace: NAMESPACE.into(),
+            execution: execution(number),
+        };
         let mut stub = client.stub.clone();
-        match call(CALL_TIMEOUT, request, |it| async move { stub.describe_workflow_execution(it).await }).await {
+        match call(CALL_TIMEOUT, request, |it| async move {
+            stub.describe_workflow_execution(it).await
+        })
+        .await
+        {
             Ok(_) => return true,
             Err(status) if status.code() == Code::NotFound => return false,
             Err(_) => SimRuntime::sleep(Duration::from_secs(1)).await,
@@ -109,8 +153,13 @@ async fn exists(client: Client, number: usize) -> bool {
 }
 
 fn play<F: Future<Output = ()> + 'static>(story: fn() -> F) {
-    let settings = Settings { limit: Duration::from_hours(30), ..Settings::new(1) };
-    run(&settings, story).result.unwrap_or_else(|reason| panic!("{reason}"));
+    let settings = Settings {
+        limit: Duration::from_hours(30),
+        ..Settings::new(1)
+    };
+    run(&settings, story)
+        .result
+        .unwrap_or_else(|reason| panic!("{reason}"));
 }
 
 #[test]
@@ -130,7 +179,11 @@ fn a_single_node_with_a_wrong_clock_deletes_by_the_corrected_one() {
         let world = World::new(1).await;
         world.restart(48).await;
         world.work().await;
-        assert_eq!(world.histories_after(SETTLE).await, WORKFLOWS, "after the start");
+        assert_eq!(
+            world.histories_after(SETTLE).await,
+            WORKFLOWS,
+            "after the start"
+        );
         world.restart(0).await;
         assert_eq!(
             world.histories_after(SETTLE).await,
@@ -138,8 +191,16 @@ fn a_single_node_with_a_wrong_clock_deletes_by_the_corrected_one() {
             "after a second start, whose log has the wrong time"
         );
         world.nodes[0].jump(-48 * HOUR_MS);
-        assert_eq!(world.histories_after(RETENTION - 10 * SETTLE).await, WORKFLOWS, "after the correction");
-        assert_eq!(world.histories_after(10 * SETTLE).await, 0, "when retention is really over");
+        assert_eq!(
+            world.histories_after(RETENTION - 10 * SETTLE).await,
+            WORKFLOWS,
+            "after the correction"
+        );
+        assert_eq!(
+            world.histories_after(10 * SETTLE).await,
+            0,
+            "when retention is really over"
+        );
     });
 }
 
@@ -149,9 +210,17 @@ fn after_a_weekend_off_a_single_node_serves_at_once_and_deletes_a_day_later() {
         let world = World::new(1).await;
         world.restart(60).await;
         world.work().await;
-        assert_eq!(world.histories_after(Duration::from_hours(12)).await, WORKFLOWS);
+        assert_eq!(
+            world.histories_after(Duration::from_hours(12)).await,
+            WORKFLOWS
+        );
         world.restart(0).await;
-        assert_eq!(world.histories_after(Duration::from_mins(11 * 60 + 50)).await, WORKFLOWS);
+        assert_eq!(
+            world
+                .histories_after(Duration::from_mins(11 * 60 + 50))
+                .await,
+            WORKFLOWS
+        );
         assert_eq!(world.histories_after(Duration::from_mins(20)).await, 0);
     });
 }
@@ -161,11 +230,20 @@ fn a_cluster_whose_log_is_ahead_deletes_by_its_clocks() {
     play(|| async {
         let world = World::new(3).await;
         // Not far enough to end the retention, but the log keeps the lead.
-        world.nodes.iter().for_each(|node| node.jump(HOUR_MS * 9 / 10));
+        world
+            .nodes
+            .iter()
+            .for_each(|node| node.jump(HOUR_MS * 9 / 10));
         world.restart(0).await;
         world.work().await;
-        world.nodes.iter().for_each(|node| node.jump(-HOUR_MS * 9 / 10));
-        assert_eq!(world.histories_after(RETENTION - 10 * SETTLE).await, WORKFLOWS);
+        world
+            .nodes
+            .iter()
+            .for_each(|node| node.jump(-HOUR_MS * 9 / 10));
+        assert_eq!(
+            world.histories_after(RETENTION - 10 * SETTLE).await,
+            WORKFLOWS
+        );
         assert_eq!(world.histories_after(10 * SETTLE).await, 0);
     });
 }

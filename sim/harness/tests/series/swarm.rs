@@ -30,7 +30,12 @@ fn stored_regression_cases_pass() {
     cases.rotate_left(first);
     for case in sample::of(cases) {
         let outcome = play(&stored::read(&case).expect("a shape"), false);
-        assert!(outcome.result.is_ok(), "cargo xtask sim replay --shape {}: {:?}", case.display(), outcome.result);
+        assert!(
+            outcome.result.is_ok(),
+            "cargo xtask sim replay --shape {}: {:?}",
+            case.display(),
+            outcome.result
+        );
     }
 }
 
@@ -40,7 +45,11 @@ fn fresh_seeds_pass() {
     let first = seed_of_commit();
     for seed in first..first + FRESH_SEEDS {
         let outcome = play(&Shape::draw(Scenario::Swarm, seed), false);
-        assert!(outcome.result.is_ok(), "cargo xtask sim replay {seed}: {:?}", outcome.result);
+        assert!(
+            outcome.result.is_ok(),
+            "cargo xtask sim replay {seed}: {:?}",
+            outcome.result
+        );
     }
 }
 
@@ -48,7 +57,11 @@ fn fresh_seeds_pass() {
 fn one_seed_gives_one_trace() {
     for seed in sample::of(1..=3) {
         let [first, second] = [(); 2].map(|()| play(&Shape::draw(Scenario::Swarm, seed), false));
-        assert_eq!((first.trace.hash, first.marks), (second.trace.hash, second.marks), "seed {seed}");
+        assert_eq!(
+            (first.trace.hash, first.marks),
+            (second.trace.hash, second.marks),
+            "seed {seed}"
+        );
     }
 }
 
@@ -56,6 +69,9 @@ fn one_seed_gives_one_trace() {
 fn marks_have_unique_names_and_faults_aim_at_marks_that_exist() {
     let marks = mark::all();
     let names: BTreeSet<&str> = marks.iter().map(|mark| mark.name).collect();
-    assert_eq!(marks.windows(2).find(|pair| pair[0].name == pair[1].name), None);
+    assert_eq!(
+        marks.windows(2).find(|pair| pair[0].name == pair[1].name),
+        None
+    );
     assert_eq!(TARGETS.iter().find(|target| !names.contains(*target)), None);
 }

@@ -76,8 +76,14 @@ impl Network {
     }
 
     fn send(&mut self, End(id, side): End, signal: Signal) {
-        let Some(sockets) = self.connections.get_mut(&id) else { return };
-        let path = (sockets[side].machine, sockets[1 - side].machine, sockets[1 - side].address.port());
+        let Some(sockets) = self.connections.get_mut(&id) else {
+            return;
+        };
+        let path = (
+            sockets[side].machine,
+            sockets[1 - side].machine,
+            sockets[1 - side].address.port(),
+        );
         if let Signal::Data(data) = &signal {
             let traffic = self.traffic.entry((path.0, path.1)).or_default();
             traffic.writes += 1;
@@ -87,30 +93,52 @@ impl Network {
     }
 
     fn close(&mut self, end @ End(id, side): End, signal: Signal) {
-        let Some(sockets) = self.connections.get_mut(&id) else { return };
+        let Some(sockets) = self.connections.get_mut(&id) else {
+            return;
+        };
         if !std::mem::take(&mut sockets[side].is_open) {
             return;
         }
         sockets[1 - side].sent.clear();
-        if sockets[1 - side].is_open { self.send(end, signal) } else { drop(self.connections.remove(&id)) }
+        if sockets[1 - side].is_open {
+            self.send(end, signal)
+        } else {
+            drop(self.connections.remove(&id))
+        }
     }
 
     fn stop_listening(&mut self, address: SocketAddr) {
-        let waiting = self.listeners.remove(&address).into_iter().flat_map(|backlog| backlog.waiting);
+        let waiting = self
+            .listeners
+            .remove(&address)
+            .into_iter()
+            .flat_map(|backlog| backlog.waiting);
         waiting.for_each(|end| self.close(end, Signal::Reset));
     }
 
     fn ends_on(&self, machine: NodeId) -> Vec<End> {
-        let ends =
-            self.connections.iter().flat_map(|(id, sockets)| [0, 1].map(|side| (End(*id, side), &sockets[side])));
-        ends.filter(|(_, socket)| socket.machine == machine && socket.is_open).map(|(end, _)| end).collect()
+        let ends = self
+            .connections
+            .iter()
+            .flat_map(|(id, sockets)| [0, 1].map(|side| (End(*id, side), &sockets[side])));
+        ends.filter(|(_, socket)| socket.machine == machine && socket.is_open)
+            .map(|(end, _)| end)
+            .collect()
     }
 
     /// What the kernel does for a process that has ended.
     fn close_all(&mut self, machine: NodeId) {
-        let own = self.listeners.iter().filter(|(_, backlog)| backlog.machine == machine);
-        own.map(|(address, _)| *address).collect::<Vec<_>>().into_iter().for_each(|at| self.stop_listening(at));
-        self.ends_on(machine).into_iter().for_each(|end| self.close(end, Signal::Reset));
+        let own = self
+            .listeners
+            .iter()
+            .filter(|(_, backlog)| backlog.machine == machine);
+        own.map(|(address, _)| *address)
+            .collect::<Vec<_>>()
+            .into_iter()
+            .for_each(|at| self.stop_listening(at));
+        self.ends_on(machine)
+            .into_iter()
+            .for_each(|end| self.close(end, Signal::Reset));
     }
 }
 
@@ -129,7 +157,10 @@ impl madsim::plugin::Simulator for Kernel {
 
 /// Begins a run's network, or ends it.
 pub(crate) fn reset(conditions: Conditions) {
-    drop(NETWORK.replace(Network { routes: Routes::new(conditions), ..Network::default() }));
+    drop(NETWORK.replace(Network {
+        routes: Routes::new(conditions),
+        ..Network::default()
+    }));
 }
 
 /// The traffic of the run so far, by sender and receiver.
@@ -160,15 +191,25 @@ pub fn add_rule(rule: Rule) -> RuleId {
 
 /// Ends a rule. What it dropped is retransmitted, unless another rule drops it too.
 pub fn remove_rule(rule: RuleId) {
-    NETWORK.with_borrow_mut(|Network { routes, connections, .. }| {
-        routes.remove(rule);
-        for sockets in connections.values_mut() {
-            for side in 0..2 {
-                let path = (sockets[side].machine, sockets[1 - side].machine, sockets[1 - side].address.port());
-                sockets[side].sent.retransmit(|| routes.transit(path));
+    NETWORK.with_borrow_mut(
+        |Network {
+             routes,
+             connections,
+             ..
+         }| {
+            routes.remove(rule);
+            for sockets in connections.values_mut() {
+                for side in 0..2 {
+                    let path = (
+                        sockets[side].machine,
+                        sockets[1 - side].machine,
+                        sockets[1 - side].address.port(),
+                    );
+                    sockets[side].sent.retransmit(|| routes.transit(path));
+                }
             }
-        }
-    });
+        },
+    );
 }
 
 /// Resets a share of the connections that end on a machine, in percent.
@@ -184,7 +225,11 @@ pub fn reset_accepted(machine: NodeId, port: u16) {
 fn reset_where(machine: NodeId, is_hit: impl Fn(&Socket) -> bool) {
     NETWORK.with_borrow_mut(|network| {
         for end @ End(id, side) in network.ends_on(machine) {
-            if !network.connections.get(&id).is_some_and(|sockets| is_hit(&sockets[side])) {
+            if !network
+                .connections
+                .get(&id)
+                .is_some_and(|sockets| is_hit(&sockets[side]))
+            {
                 continue;
             }
             network.send(end, Signal::Reset);

@@ -50,7 +50,11 @@ impl Pipe {
             self.bytes += data.len();
         }
         let sent = trace::now();
-        self.segments.push_back(Segment { signal, sent, arrives: transit.map(|transit| sent + transit) });
+        self.segments.push_back(Segment {
+            signal,
+            sent,
+            arrives: transit.map(|transit| sent + transit),
+        });
         // Behind another segment, the reader's timer is set already.
         if self.segments.len() == 1 {
             self.reader.take().into_iter().for_each(Waker::wake);
@@ -59,16 +63,29 @@ impl Pipe {
 
     /// Sends the dropped segments again, if they get through now.
     pub fn retransmit(&mut self, transit: impl FnOnce() -> Option<Duration>) {
-        let Some(first) = self.segments.iter().find(|segment| segment.arrives.is_none()) else { return };
+        let Some(first) = self
+            .segments
+            .iter()
+            .find(|segment| segment.arrives.is_none())
+        else {
+            return;
+        };
         let Some(transit) = transit() else { return };
         let backoff = (trace::now() - first.sent).min(BACKOFF_MAX) + Duration::from_nanos(1);
         let arrives = trace::now() + draw_span(&(Duration::ZERO..backoff)) + transit;
-        self.segments.iter_mut().for_each(|segment| _ = segment.arrives.get_or_insert(arrives));
+        self.segments
+            .iter_mut()
+            .for_each(|segment| _ = segment.arrives.get_or_insert(arrives));
         self.wake();
     }
 
     pub fn peek(&self) -> Arrival {
-        let Some(Segment { signal, arrives: Some(arrives), .. }) = self.segments.front() else {
+        let Some(Segment {
+            signal,
+            arrives: Some(arrives),
+            ..
+        }) = self.segments.front()
+        else {
             return Arrival::Pending(None);
         };
         match signal {
@@ -83,7 +100,10 @@ impl Pipe {
     pub fn read(&mut self, buffer: &mut ReadBuf<'_>, portion: impl Fn(usize) -> usize) {
         while buffer.remaining() > 0
             && matches!(self.peek(), Arrival::Data)
-            && let Some(Segment { signal: Signal::Data(data), .. }) = self.segments.front_mut()
+            && let Some(Segment {
+                signal: Signal::Data(data),
+                ..
+            }) = self.segments.front_mut()
         {
             let taken = portion(data.len().min(buffer.remaining()));
             buffer.put_slice(&data[..taken]);
@@ -105,6 +125,10 @@ impl Pipe {
     }
 
     pub fn wake(&mut self) {
-        self.reader.take().into_iter().chain(self.writer.take()).for_each(Waker::wake);
+        self.reader
+            .take()
+            .into_iter()
+            .chain(self.writer.take())
+            .for_each(Waker::wake);
     }
 }

@@ -27,7 +27,12 @@ pub struct Conditions {
 impl Default for Conditions {
     fn default() -> Self {
         let latency = Duration::from_micros(200)..Duration::from_millis(3);
-        Self { latency, loss: 0, buffer_bytes: 1 << 20, short_io: 0 }
+        Self {
+            latency,
+            loss: 0,
+            buffer_bytes: 1 << 20,
+            short_io: 0,
+        }
     }
 }
 
@@ -59,13 +64,23 @@ impl Rule {
     /// For every packet.
     #[must_use]
     pub fn all(effect: Effect) -> Self {
-        Self { from: None, to: None, port: None, effect }
+        Self {
+            from: None,
+            to: None,
+            port: None,
+            effect,
+        }
     }
 
     /// For one direction of one link.
     #[must_use]
     pub fn link(from: NodeId, to: NodeId, effect: Effect) -> Self {
-        Self { from: Some(from), to: Some(to), port: None, effect }
+        Self {
+            from: Some(from),
+            to: Some(to),
+            port: None,
+            effect,
+        }
     }
 
     fn matches(&self, (from, to, port): Path) -> bool {
@@ -92,7 +107,10 @@ pub(super) struct Routes {
 
 impl Routes {
     pub fn new(conditions: Conditions) -> Self {
-        Self { conditions, ..Self::default() }
+        Self {
+            conditions,
+            ..Self::default()
+        }
     }
 
     pub fn add(&mut self, rule: Rule) -> RuleId {
@@ -123,7 +141,12 @@ impl Routes {
 
     /// How many of so many bytes a read or write takes.
     pub fn portion(&self, bytes: usize) -> usize {
-        let is_short = bytes > 1 && self.conditions.short_io > 0 && jitter(0..100) < self.conditions.short_io;
-        if is_short { jitter(1..bytes as u64) as usize } else { bytes }
+        let is_short =
+            bytes > 1 && self.conditions.short_io > 0 && jitter(0..100) < self.conditions.short_io;
+        if is_short {
+            jitter(1..bytes as u64) as usize
+        } else {
+            bytes
+        }
     }
 }

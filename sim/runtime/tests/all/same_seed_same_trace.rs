@@ -19,7 +19,8 @@ use hyper_util::rt::TokioIo;
 use mainstay_runtime::{AsyncRuntime, Runtime};
 use mainstay_sim_runtime::net::{self, Effect, Rule};
 use mainstay_sim_runtime::{
-    Attach, Crash, Disk, Handle, HyperExecutor, HyperTimer, Outcome, Settings, SimRuntime, draw, run, set_clock, trace,
+    Attach, Crash, Disk, Handle, HyperExecutor, HyperTimer, Outcome, Settings, SimRuntime, draw,
+    run, set_clock, trace,
 };
 use mainstay_storage::LogOp;
 use openraft_rt::Watch;
@@ -32,12 +33,29 @@ fn address() -> SocketAddr {
 }
 
 /// Writes the request to the log, syncs, answers how many entries the log holds.
-async fn echo(request: Request<Incoming>, disk: Arc<Disk>) -> Result<Response<Full<Bytes>>, Infallible> {
-    let body = request.into_body().collect().await.map(|body| body.to_bytes()).unwrap_or_default();
+async fn echo(
+    request: Request<Incoming>,
+    disk: Arc<Disk>,
+) -> Result<Response<Full<Bytes>>, Infallible> {
+    let body = request
+        .into_body()
+        .collect()
+        .await
+        .map(|body| body.to_bytes())
+        .unwrap_or_default();
     let (log, _) = disk.open();
-    let first = log.bounds(1).expect("reads").last.map_or(0, |last| last + 1);
+    let first = log
+        .bounds(1)
+        .expect("reads")
+        .last
+        .map_or(0, |last| last + 1);
     let size = body.len();
-    log.write(&[LogOp::Append { group: 1, first, entries: vec![body] }]).expect("writes");
+    log.write(&[LogOp::Append {
+        group: 1,
+        first,
+        entries: vec![body],
+    }])
+    .expect("writes");
     let _ = SimRuntime::disk(move || log.sync()).await;
     Ok(Response::new(Full::from(format!("{first} {size}"))))
 }
@@ -50,7 +68,8 @@ async fn serve(disk: Arc<Disk>) {
         let service = service_fn(move |request| echo(request, disk.clone()));
         SimRuntime::spawn(async move {
             let mut http = hyper::server::conn::http2::Builder::new(HyperExecutor);
-            http.timer(HyperTimer).keep_alive_interval(Some(Duration::from_secs(1)));
+            http.timer(HyperTimer)
+                .keep_alive_interval(Some(Duration::from_secs(1)));
             let ended = http.serve_connection(TokioIo::new(stream), service).await;
             trace::event(format!("connection ended {}", ended.is_ok()));
         });
@@ -64,11 +83,16 @@ async fn ask(client: u64, count: u64, progress: Arc<WatchOf<u64>>) {
     while done < count {
         let Some(open) = &mut sender else {
             SimRuntime::sleep(Duration::from_millis(50)).await;
-            let Ok(stream) = SimRuntime::connect(address()).await else { continue };
+            let Ok(stream) = SimRuntime::connect(address()).await else {
+                continue;
+            };
             let mut http = hyper::client::conn::http2::Builder::new(HyperExecutor);
-            http.timer(HyperTimer).keep_alive_interval(Some(Duration::from_millis(700)));
+            http.timer(HyperTimer)
+                .keep_alive_interval(Some(Duration::from_millis(700)));
             http.keep_alive_timeout(Duration::from_millis(900));
-            let Ok((opened, connection)) = http.handshake::<_, Full<Bytes>>(TokioIo::new(stream)).await else {
+            let Ok((opened, connection)) =
+                http.handshake::<_, Full<Bytes>>(TokioIo::new(stream)).await
+            else {
                 continue;
             };
             SimRuntime::spawn(async move { drop(connection.await) });
@@ -79,8 +103,16 @@ async fn ask(client: u64, count: u64, progress: Arc<WatchOf<u64>>) {
         let request = Request::post("http://echo/").body(body).expect("a request");
         match SimRuntime::timeout(Duration::from_secs(2), open.send_request(request)).await {
             Ok(Ok(response)) => {
-                let body = response.into_body().collect().await.map(|body| body.to_bytes()).unwrap_or_default();
-                trace::event(format!("client {client}: {}", String::from_utf8_lossy(&body)));
+                let body = response
+                    .into_body()
+                    .collect()
+                    .await
+                    .map(|body| body.to_bytes())
+                    .unwrap_or_default();
+                trace::event(format!(
+                    "client {client}: {}",
+                    String::from_utf8_lossy(&body)
+                ));
                 done += 1;
                 progress.send_if_modified(|total| {
                     *total += 1;
@@ -99,12 +131,21 @@ async fn scenario() -> u64 {
     let disk = Disk::new();
     let own = disk.clone();
     let handle = Handle::current();
-    let server = handle.create_node().name("server").init(move || serve(own.clone())).build_at(address().ip());
-    let clients = handle.create_node().name("clients").build_at([10, 0, 0, 2].into());
+    let server = handle
+        .create_node()
+        .name("server")
+        .init(move || serve(own.clone()))
+        .build_at(address().ip());
+    let clients = handle
+        .create_node()
+        .name("clients")
+        .build_at([10, 0, 0, 2].into());
     set_clock(server.id(), 300_000_000, 50);
     let (progress, mut seen) = <SimRuntime as AsyncRuntime>::Watch::channel(0_u64);
     let progress = Arc::new(progress);
-    let asking: Vec<_> = (0..5).map(|client| clients.spawn(ask(client, 20, progress.clone()))).collect();
+    let asking: Vec<_> = (0..5)
+        .map(|client| clients.spawn(ask(client, 20, progress.clone())))
+        .collect();
     while *seen.borrow_watched() < 30 {
         seen.changed().await.expect("the sender lives");
     }
@@ -122,7 +163,11 @@ async fn scenario() -> u64 {
         client.await.expect("the client ends");
     }
     let map: HashMap<u64, u64> = (0..64).map(|n| (n, n)).collect();
-    trace::event(format!("{:?} {:?}", map.keys().collect::<Vec<_>>(), std::time::SystemTime::now()));
+    trace::event(format!(
+        "{:?} {:?}",
+        map.keys().collect::<Vec<_>>(),
+        std::time::SystemTime::now()
+    ));
     *seen.borrow_watched()
 }
 
@@ -143,7 +188,8 @@ fn the_same_seed_gives_the_same_trace_in_one_process() {
 
 #[test]
 fn other_seeds_give_other_traces() {
-    let hashes: std::collections::BTreeSet<u128> = (1..=5).map(|seed| once(seed).trace.hash).collect();
+    let hashes: std::collections::BTreeSet<u128> =
+        (1..=5).map(|seed| once(seed).trace.hash).collect();
     assert_eq!(hashes.len(), 5);
 }
 
@@ -157,7 +203,11 @@ fn the_same_seed_gives_the_same_trace_in_two_processes() {
         return;
     }
     let child = std::process::Command::new(std::env::current_exe().expect("this test's file"))
-        .args(["--exact", "same_seed_same_trace::the_same_seed_gives_the_same_trace_in_two_processes", "--nocapture"])
+        .args([
+            "--exact",
+            "same_seed_same_trace::the_same_seed_gives_the_same_trace_in_two_processes",
+            "--nocapture",
+        ])
         .env(CHILD, "1")
         .output()
         .expect("the child runs");
@@ -172,14 +222,20 @@ fn a_panic_is_the_outcome_and_names_its_place() {
         assert_eq!(1, 2, "arithmetic");
     });
     let reason = outcome.result.expect_err("it panicked");
-    assert!(reason.contains("arithmetic") && reason.contains("same_seed_same_trace.rs"), "{reason}");
+    assert!(
+        reason.contains("arithmetic") && reason.contains("same_seed_same_trace.rs"),
+        "{reason}"
+    );
 }
 
 #[test]
 fn a_node_that_stops_itself_dies_alone_and_comes_back() {
     let outcome = run(&Settings::new(1), || async {
         let handle = Handle::current();
-        let node = handle.create_node().name("n").restart_on_panic_matching(mainstay_sim_runtime::FATAL);
+        let node = handle
+            .create_node()
+            .name("n")
+            .restart_on_panic_matching(mainstay_sim_runtime::FATAL);
         let starts = Arc::new(std::sync::atomic::AtomicU64::new(0));
         let own = starts.clone();
         let _node = node

@@ -4,7 +4,9 @@
 mod shown;
 
 use mainstay_api::log::{self, Reply, reply};
-use mainstay_api::record::{NexusCancellation, NexusOperationRecord, StandaloneOperationRecord, TimerRow, timer_row};
+use mainstay_api::record::{
+    NexusCancellation, NexusOperationRecord, StandaloneOperationRecord, TimerRow, timer_row,
+};
 use mainstay_api::temporal::enums::v1::{
     NexusOperationExecutionStatus as Status, NexusOperationIdConflictPolicy as Conflict,
 };
@@ -30,8 +32,13 @@ pub fn row(run: RunId) -> Row {
 }
 
 /// A run, or the current one if `run_id` is empty.
-pub(crate) fn find(tx: &Transaction<'_>, run_id: &str) -> Result<Option<StandaloneOperationRecord>, Fault> {
-    OPERATIONS.resolve(tx, run_id)?.map_or(Ok(None), |id| tx.get(&row(id)))
+pub(crate) fn find(
+    tx: &Transaction<'_>,
+    run_id: &str,
+) -> Result<Option<StandaloneOperationRecord>, Fault> {
+    OPERATIONS
+        .resolve(tx, run_id)?
+        .map_or(Ok(None), |id| tx.get(&row(id)))
 }
 
 /// Reads a run, or the current one if `run_id` is empty.
@@ -52,11 +59,17 @@ fn load(tx: &Transaction<'_>, run_id: &str) -> ApplyResult<StandaloneOperationRe
 }
 
 fn of(record: &mut StandaloneOperationRecord) -> Operation<'_> {
-    Operation { run_id: &record.run_id, record: record.operation.get_or_insert_default() }
+    Operation {
+        run_id: &record.run_id,
+        record: record.operation.get_or_insert_default(),
+    }
 }
 
 fn run_of(record: &StandaloneOperationRecord) -> Result<RunId, Fault> {
-    record.run_id.parse().map_err(|_| Fault("a stored operation has no run id".into()))
+    record
+        .run_id
+        .parse()
+        .map_err(|_| Fault("a stored operation has no run id".into()))
 }
 
 fn save(tx: &mut Transaction<'_>, mut record: StandaloneOperationRecord) -> ApplyResult<()> {
@@ -68,10 +81,15 @@ fn save(tx: &mut Transaction<'_>, mut record: StandaloneOperationRecord) -> Appl
     Ok(())
 }
 
-pub(crate) fn start(tx: &mut Transaction<'_>, command: &log::StartNexusOperation) -> ApplyResult<Reply> {
+pub(crate) fn start(
+    tx: &mut Transaction<'_>,
+    command: &log::StartNexusOperation,
+) -> ApplyResult<Reply> {
     let request = or_default(&command.request);
     let answer = |run_id: String, started| {
-        reply_of(reply::Reply::StartNexusOperation(api::StartNexusOperationExecutionResponse { run_id, started }))
+        reply_of(reply::Reply::StartNexusOperation(
+            api::StartNexusOperationExecutionResponse { run_id, started },
+        ))
     };
     if let Some(known) = OPERATIONS.started_by(tx, &request.request_id)? {
         sometimes!("nexus: duplicate start of a standalone operation answered");
@@ -82,7 +100,12 @@ pub(crate) fn start(tx: &mut Transaction<'_>, command: &log::StartNexusOperation
         if is_open && request.id_conflict_policy() == Conflict::UseExisting {
             return Ok(answer(current.run_id, false));
         }
-        if is_open || !allows_reuse(request.id_reuse_policy, current.status() == Status::Completed) {
+        if is_open
+            || !allows_reuse(
+                request.id_reuse_policy,
+                current.status() == Status::Completed,
+            )
+        {
             return Err(already_started(current).into());
         }
     }
@@ -127,9 +150,20 @@ fn scheduled(
 }
 
 fn already_started(current: StandaloneOperationRecord) -> Error {
-    let StandaloneOperationRecord { start_request_id, run_id, .. } = current;
-    let message = format!("nexus operation execution already started: request_id={start_request_id}, run_id={run_id}");
-    Error::AlreadyStarted { message, start_request_id, run_id, first_execution_run_id: String::new() }
+    let StandaloneOperationRecord {
+        start_request_id,
+        run_id,
+        ..
+    } = current;
+    let message = format!(
+        "nexus operation execution already started: request_id={start_request_id}, run_id={run_id}"
+    );
+    Error::AlreadyStarted {
+        message,
+        start_request_id,
+        run_id,
+        first_execution_run_id: String::new(),
+    }
 }
 
 pub(crate) fn request_cancel(
@@ -140,14 +174,22 @@ pub(crate) fn request_cancel(
     let refusal = match &or_default(&record.operation).cancellation {
         Some(earlier) if earlier.request_id == request.request_id => return Ok(empty()),
         _ if record.close_ns != 0 => Some("operation already completed".to_owned()),
-        Some(earlier) => Some(format!("cancellation already requested with request ID {}", earlier.request_id)),
+        Some(earlier) => Some(format!(
+            "cancellation already requested with request ID {}",
+            earlier.request_id
+        )),
         None => None,
     };
     if let Some(text) = refusal {
         return Err(Error::FailedPrecondition(text).into());
     }
     let (request_id, reason) = (request.request_id.clone(), request.reason.clone());
-    let cancellation = NexusCancellation { requested_ns: tx.now(), request_id, reason, ..Default::default() };
+    let cancellation = NexusCancellation {
+        requested_ns: tx.now(),
+        request_id,
+        reason,
+        ..Default::default()
+    };
     of(&mut record).request_cancel(tx, cancellation);
     save(tx, record)?;
     Ok(empty())
@@ -160,8 +202,13 @@ pub(crate) fn terminate(
     let mut record = load(tx, &request.run_id)?;
     let refusal = match record.status() {
         Status::Running | Status::Unspecified => None,
-        Status::Terminated if record.terminate_request_id == request.request_id => return Ok(empty()),
-        Status::Terminated => Some(format!("already terminated with request ID {}", record.terminate_request_id)),
+        Status::Terminated if record.terminate_request_id == request.request_id => {
+            return Ok(empty());
+        }
+        Status::Terminated => Some(format!(
+            "already terminated with request ID {}",
+            record.terminate_request_id
+        )),
         Status::Completed => Some("invalid transition from Succeeded".into()),
         Status::Failed => Some("invalid transition from Failed".into()),
         Status::Canceled => Some("invalid transition from Canceled".into()),
@@ -171,8 +218,14 @@ pub(crate) fn terminate(
         return Err(Error::FailedPrecondition(text).into());
     }
     of(&mut record).stop(tx);
-    let info = FailureInfo::TerminatedFailureInfo(TerminatedFailureInfo { identity: request.identity.clone() });
-    record.failure = Some(Failure { message: request.reason.clone(), failure_info: Some(info), ..Failure::default() });
+    let info = FailureInfo::TerminatedFailureInfo(TerminatedFailureInfo {
+        identity: request.identity.clone(),
+    });
+    record.failure = Some(Failure {
+        message: request.reason.clone(),
+        failure_info: Some(info),
+        ..Failure::default()
+    });
     record.terminate_request_id.clone_from(&request.request_id);
     close(tx, &mut record, Status::Terminated)?;
     save(tx, record)?;
@@ -191,14 +244,20 @@ pub(crate) fn delete(tx: &mut Transaction<'_>, run_id: &str) -> ApplyResult<Repl
 }
 
 /// The leader has made a call for it.
-pub(crate) fn end_attempt(tx: &mut Transaction<'_>, report: &log::EndNexusAttempt) -> ApplyResult<()> {
+pub(crate) fn end_attempt(
+    tx: &mut Transaction<'_>,
+    report: &log::EndNexusAttempt,
+) -> ApplyResult<()> {
     let mut record = find(tx, &report.run_id)?.ok_or_else(attempts::not_awaited)?;
     let progress = of(&mut record).end_attempt(tx, report)?;
     record_progress(tx, record, progress)
 }
 
 /// Its handler completes it.
-pub(crate) fn complete(tx: &mut Transaction<'_>, command: &log::CompleteNexusOperation) -> ApplyResult<()> {
+pub(crate) fn complete(
+    tx: &mut Transaction<'_>,
+    command: &log::CompleteNexusOperation,
+) -> ApplyResult<()> {
     let mut record = load(tx, &or_default(&command.operation).run_id)?;
     if record.close_ns != 0 {
         // As recorded.
@@ -214,7 +273,9 @@ pub(crate) fn timer_fired(tx: &mut Transaction<'_>, row: &TimerRow) -> ApplyResu
         return Ok(());
     }
     tx.remove_timer(row.clone());
-    let Some(mut record) = find(tx, &row.run_id)? else { return Ok(()) };
+    let Some(mut record) = find(tx, &row.run_id)? else {
+        return Ok(());
+    };
     if row.kind() == timer_row::Kind::StandaloneRetention {
         return delete(tx, &row.run_id).map(drop);
     }
@@ -247,11 +308,20 @@ fn record_progress(
     save(tx, record)
 }
 
-fn close(tx: &mut Transaction<'_>, record: &mut StandaloneOperationRecord, status: Status) -> ApplyResult<()> {
+fn close(
+    tx: &mut Transaction<'_>,
+    record: &mut StandaloneOperationRecord,
+    status: Status,
+) -> ApplyResult<()> {
     debug_assert!(record.close_ns == 0, "an operation ends once");
     record.set_status(status);
     record.close_ns = tx.now();
     let retention_ns = tx.namespace()?.retention_ns;
-    OPERATIONS.keep_for(tx, &record.run_id, &mut record.retention_timer_ns, retention_ns);
+    OPERATIONS.keep_for(
+        tx,
+        &record.run_id,
+        &mut record.retention_timer_ns,
+        retention_ns,
+    );
     Ok(())
 }

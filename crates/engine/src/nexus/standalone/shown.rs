@@ -4,9 +4,12 @@
 
 use mainstay_api::record::call_attempts::State;
 use mainstay_api::record::{CallAttempts, ListSpace, StandaloneOperationRecord, VisibilityRecord};
-use mainstay_api::temporal::enums::v1::{NexusOperationExecutionStatus as Status, WorkflowExecutionStatus as Listed};
+use mainstay_api::temporal::enums::v1::{
+    NexusOperationExecutionStatus as Status, WorkflowExecutionStatus as Listed,
+};
 use mainstay_api::temporal::nexus::v1::{
-    NexusOperationExecutionCancellationInfo, NexusOperationExecutionInfo, NexusOperationExecutionListInfo,
+    NexusOperationExecutionCancellationInfo, NexusOperationExecutionInfo,
+    NexusOperationExecutionListInfo,
 };
 use mainstay_base::EntityKind;
 use prost::Message;
@@ -27,7 +30,10 @@ const STATUSES: [(Status, Listed); 6] = [
     (Status::TimedOut, Listed::TimedOut),
 ];
 
-pub(super) fn visibility(entity: &EntityKey, record: &StandaloneOperationRecord) -> VisibilityRecord {
+pub(super) fn visibility(
+    entity: &EntityKey,
+    record: &StandaloneOperationRecord,
+) -> VisibilityRecord {
     let operation = or_default(&record.operation);
     let mut attributes = record.search_attributes.clone().unwrap_or_default();
     put_division(&mut attributes, OWN_DIVISION);
@@ -40,12 +46,19 @@ pub(super) fn visibility(entity: &EntityKey, record: &StandaloneOperationRecord)
         root_workflow_id: operation.service.clone(),
         workflow_type: operation.operation.clone(),
         root_run_id: operation.request_id.clone(),
-        status: STATUSES.iter().find(|(own, _)| *own == record.status()).map_or(0, |(_, listed)| *listed as i32),
+        status: STATUSES
+            .iter()
+            .find(|(own, _)| *own == record.status())
+            .map_or(0, |(_, listed)| *listed as i32),
         start_ns: operation.scheduled_ns,
         execution_ns: operation.scheduled_ns,
         close_ns: record.close_ns,
         state_transition_count: if is_closed { record.transitions } else { 0 },
-        history_size_bytes: if is_closed { record.encoded_len() as i64 } else { 0 },
+        history_size_bytes: if is_closed {
+            record.encoded_len() as i64
+        } else {
+            0
+        },
         search_attributes: Some(attributes),
         space: ListSpace::NexusOperation as i32,
         ..VisibilityRecord::default()
@@ -55,10 +68,15 @@ pub(super) fn visibility(entity: &EntityKey, record: &StandaloneOperationRecord)
 /// What a list shows of such a row.
 #[must_use]
 pub fn list_info(mut row: VisibilityRecord) -> NexusOperationExecutionListInfo {
-    row.search_attributes.iter_mut().for_each(|attributes| drop(attributes.indexed_fields.remove(DIVISION)));
+    row.search_attributes
+        .iter_mut()
+        .for_each(|attributes| drop(attributes.indexed_fields.remove(DIVISION)));
     NexusOperationExecutionListInfo {
         operation_id: EntityKind::NexusOperation.id_of(&row.workflow_id).into(),
-        status: STATUSES.iter().find(|(_, listed)| *listed == row.status()).map_or(0, |(own, _)| *own as i32),
+        status: STATUSES
+            .iter()
+            .find(|(_, listed)| *listed == row.status())
+            .map_or(0, |(own, _)| *own as i32),
         run_id: row.run_id,
         endpoint: row.task_queue,
         service: row.root_workflow_id,
@@ -74,12 +92,17 @@ pub fn list_info(mut row: VisibilityRecord) -> NexusOperationExecutionListInfo {
 
 /// Unlike those of a workflow's operation, they count from the moment that they are scheduled.
 fn begun(attempts: &CallAttempts) -> i32 {
-    attempts.ended.saturating_add(i32::from(attempts.state() == State::Scheduled))
+    attempts
+        .ended
+        .saturating_add(i32::from(attempts.state() == State::Scheduled))
 }
 
 /// What DescribeNexusOperationExecution shows.
 #[must_use]
-pub fn execution_info(operation_id: &str, record: &StandaloneOperationRecord) -> NexusOperationExecutionInfo {
+pub fn execution_info(
+    operation_id: &str,
+    record: &StandaloneOperationRecord,
+) -> NexusOperationExecutionInfo {
     let (operation, is_open) = (or_default(&record.operation), record.close_ns == 0);
     let start = or_default(&operation.start);
     let cancellation_info = operation.cancellation.as_ref().map(|cancellation| {
@@ -101,13 +124,20 @@ pub fn execution_info(operation_id: &str, record: &StandaloneOperationRecord) ->
         service: operation.service.clone(),
         operation: operation.operation.clone(),
         status: record.status,
-        state: if is_open { state_of(&operation) as i32 } else { 0 },
+        state: if is_open {
+            state_of(&operation) as i32
+        } else {
+            0
+        },
         schedule_to_close_timeout: timeout(operation.schedule_to_close_ns),
         schedule_to_start_timeout: timeout(operation.schedule_to_start_ns),
         start_to_close_timeout: timeout(operation.start_to_close_ns),
         attempt: begun(&start),
         schedule_time: time(operation.scheduled_ns),
-        expiration_time: time(deadline(operation.scheduled_ns, operation.schedule_to_close_ns)),
+        expiration_time: time(deadline(
+            operation.scheduled_ns,
+            operation.schedule_to_close_ns,
+        )),
         close_time: time(record.close_ns),
         last_attempt_complete_time: time(start.last_ended_ns),
         last_attempt_failure: start.last_failure.clone(),

@@ -8,7 +8,9 @@
 //! something.
 
 use mainstay_api::log::{StartActivityTask, TaskToken, task_token};
-use mainstay_api::record::{ActivityRecord, TaskRow, TaskVersioning, TimerRow, task_row, timer_row};
+use mainstay_api::record::{
+    ActivityRecord, TaskRow, TaskVersioning, TimerRow, task_row, timer_row,
+};
 use mainstay_api::temporal::common::v1::{ActivityType, Priority};
 use mainstay_api::temporal::enums::v1::TimeoutType;
 use mainstay_api::temporal::workflowservice::v1::PollActivityTaskQueueResponse;
@@ -46,8 +48,13 @@ pub(crate) fn is_standalone(activity: &ActivityRecord) -> bool {
 }
 
 /// An activity's or child's own priority, filled field by field from the workflow's.
-pub(crate) fn merged_priority(workflow: Option<&Priority>, own: Option<&Priority>) -> Option<Priority> {
-    let (Some(base), Some(own)) = (workflow, own) else { return own.or(workflow).cloned() };
+pub(crate) fn merged_priority(
+    workflow: Option<&Priority>,
+    own: Option<&Priority>,
+) -> Option<Priority> {
+    let (Some(base), Some(own)) = (workflow, own) else {
+        return own.or(workflow).cloned();
+    };
     let mut priority = own.clone();
     if priority.priority_key == 0 {
         priority.priority_key = base.priority_key;
@@ -66,7 +73,10 @@ pub(crate) fn dispatch(tx: &mut Transaction<'_>, home: &dyn Home, activity: &mut
     if is_dispatch_paused(home, activity) {
         return;
     }
-    debug_assert!(activity.started_ns == 0 && activity.task_sequence == 0, "an attempt is offered once");
+    debug_assert!(
+        activity.started_ns == 0 && activity.task_sequence == 0,
+        "an attempt is offered once"
+    );
     activity.task_sequence = tx.next_task_sequence();
     let row = task(tx, home, activity);
     tx.add_task(row);
@@ -82,7 +92,11 @@ pub(crate) fn withdraw(tx: &mut Transaction<'_>, home: &dyn Home, activity: &mut
 }
 
 /// Removes the rows that other parts of the shard see: its task, its timer, and what its attempt holds.
-pub(crate) fn remove_rows(tx: &mut Transaction<'_>, home: &dyn Home, activity: &mut ActivityRecord) {
+pub(crate) fn remove_rows(
+    tx: &mut Transaction<'_>,
+    home: &dyn Home,
+    activity: &mut ActivityRecord,
+) {
     withdraw(tx, home, activity);
     claims::release(tx, activity);
     if activity.timer_ns != 0 {
@@ -92,7 +106,12 @@ pub(crate) fn remove_rows(tx: &mut Transaction<'_>, home: &dyn Home, activity: &
 }
 
 fn timer(tx: &Transaction<'_>, home: &dyn Home, activity: &ActivityRecord) -> TimerRow {
-    tx.timer(home.run_id(), timer_row::Kind::Activity, activity.scheduled_event_id, activity.timer_ns)
+    tx.timer(
+        home.run_id(),
+        timer_row::Kind::Activity,
+        activity.scheduled_event_id,
+        activity.timer_ns,
+    )
 }
 
 /// Whether the activity waits for its next attempt.
@@ -106,28 +125,51 @@ pub(crate) fn is_dispatch_paused(home: &dyn Home, activity: &ActivityRecord) -> 
 }
 
 /// When the earliest deadline is acted on, and what it means; 0 if there is none.
-fn next_deadline(tx: &Transaction<'_>, home: &dyn Home, activity: &ActivityRecord) -> (i64, TimeoutType) {
+fn next_deadline(
+    tx: &Transaction<'_>,
+    home: &dyn Home,
+    activity: &ActivityRecord,
+) -> (i64, TimeoutType) {
     let close = deadline(activity.scheduled_ns, activity.schedule_to_close_ns);
     let candidates = if activity.started_ns == 0 {
         // A paused activity does not wait for a worker.
-        let waits = if is_dispatch_paused(home, activity) { 0 } else { activity.schedule_to_start_ns };
+        let waits = if is_dispatch_paused(home, activity) {
+            0
+        } else {
+            activity.schedule_to_start_ns
+        };
         let start = deadline(activity.attempt_scheduled_ns, waits);
-        [(start, TimeoutType::ScheduleToStart), (close, TimeoutType::ScheduleToClose), (0, TimeoutType::Unspecified)]
+        [
+            (start, TimeoutType::ScheduleToStart),
+            (close, TimeoutType::ScheduleToClose),
+            (0, TimeoutType::Unspecified),
+        ]
     } else {
         // Of deadlines at one moment the first here counts: an activity whose time is up has no further attempt.
         let alive = activity.started_ns.max(activity.last_heartbeat_ns);
         let mut candidates = [
             (close, TimeoutType::ScheduleToClose),
-            (deadline(activity.started_ns, activity.start_to_close_ns), TimeoutType::StartToClose),
-            (deadline(alive, activity.heartbeat_ns), TimeoutType::Heartbeat),
+            (
+                deadline(activity.started_ns, activity.start_to_close_ns),
+                TimeoutType::StartToClose,
+            ),
+            (
+                deadline(alive, activity.heartbeat_ns),
+                TimeoutType::Heartbeat,
+            ),
         ];
         if !tx.has(features::LAST_DEADLINE_FIRST) {
             candidates.rotate_left(1);
         }
         candidates
     };
-    let found = candidates.into_iter().filter(|(due, _)| *due != 0).min_by_key(|(due, _)| *due);
-    let Some((due, kind)) = found else { return (0, TimeoutType::Unspecified) };
+    let found = candidates
+        .into_iter()
+        .filter(|(due, _)| *due != 0)
+        .min_by_key(|(due, _)| *due);
+    let Some((due, kind)) = found else {
+        return (0, TimeoutType::Unspecified);
+    };
     if activity.started_ns == 0 {
         return (due, kind);
     }
@@ -139,9 +181,10 @@ fn next_deadline(tx: &Transaction<'_>, home: &dyn Home, activity: &ActivityRecor
 pub(crate) fn arm(tx: &mut Transaction<'_>, home: &dyn Home, activity: &mut ActivityRecord) {
     let due = match is_backing_off(home, activity) {
         false => next_deadline(tx, home, activity).0,
-        true if tx.has(features::TASKS_OBEY_OPERATORS) => {
-            least(activity.attempt_scheduled_ns, deadline(activity.scheduled_ns, activity.schedule_to_close_ns))
-        }
+        true if tx.has(features::TASKS_OBEY_OPERATORS) => least(
+            activity.attempt_scheduled_ns,
+            deadline(activity.scheduled_ns, activity.schedule_to_close_ns),
+        ),
         true => activity.attempt_scheduled_ns,
     };
     if due == activity.timer_ns {
@@ -172,7 +215,10 @@ pub(crate) fn timer_fired(
         if due != 0 && due <= tx.now() {
             return Some(kind);
         }
-        sometimes!(kind == TimeoutType::Heartbeat, "activity: deadline extended by a heartbeat");
+        sometimes!(
+            kind == TimeoutType::Heartbeat,
+            "activity: deadline extended by a heartbeat"
+        );
     }
     arm(tx, home, activity);
     None
@@ -188,7 +234,8 @@ pub(crate) enum TaskLookup {
 }
 
 pub(crate) fn found_by(activity: &ActivityRecord, command: &StartActivityTask) -> TaskLookup {
-    let same_poll = !command.poll_request_id.is_empty() && activity.poll_request_id == command.poll_request_id;
+    let same_poll =
+        !command.poll_request_id.is_empty() && activity.poll_request_id == command.poll_request_id;
     if activity.started_ns != 0 && same_poll {
         sometimes!("activity: repeated start answered again");
         return TaskLookup::Started;
@@ -208,7 +255,10 @@ pub(crate) fn start(
     identity: &str,
     request_id: &str,
 ) {
-    debug_assert!(activity.started_ns == 0, "two workers would have the attempt");
+    debug_assert!(
+        activity.started_ns == 0,
+        "two workers would have the attempt"
+    );
     withdraw(tx, home, activity);
     activity.started_ns = tx.now();
     activity.is_imported = false;
@@ -221,7 +271,8 @@ pub(crate) fn start(
 /// Whether a token is that of the running attempt.
 pub(crate) fn is_current(activity: &ActivityRecord, token: &TaskToken) -> bool {
     // Temporal's tokens have no start time.
-    let is_of_start = activity.started_ns == token.started_ns || (activity.is_imported && token.started_ns == 0);
+    let is_of_start =
+        activity.started_ns == token.started_ns || (activity.is_imported && token.started_ns == 0);
     let current = activity.started_ns != 0 && is_of_start && activity.attempt == token.attempt;
     sometimes!(!current, "activity: stale token refused");
     current
@@ -233,7 +284,10 @@ pub(crate) fn describe_started(
     home: &dyn Home,
     activity: &ActivityRecord,
 ) -> ApplyResult<(TaskToken, PollActivityTaskQueueResponse)> {
-    debug_assert!(activity.started_ns != 0, "the worker's answer would be refused");
+    debug_assert!(
+        activity.started_ns != 0,
+        "the worker's answer would be refused"
+    );
     let token = TaskToken {
         kind: task_token::Kind::ActivityTask as i32,
         namespace_id: tx.entity.namespace_id.clone(),
@@ -247,7 +301,9 @@ pub(crate) fn describe_started(
     };
     let response = PollActivityTaskQueueResponse {
         workflow_namespace: tx.namespace()?.name.clone(),
-        activity_type: Some(ActivityType { name: activity.activity_type.clone() }),
+        activity_type: Some(ActivityType {
+            name: activity.activity_type.clone(),
+        }),
         activity_id: activity.activity_id.clone(),
         header: decoded(activity.header.as_ref())?,
         input: decoded(inputs::read(tx, home.run_id(), activity)?.as_ref())?,

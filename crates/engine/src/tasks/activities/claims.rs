@@ -33,10 +33,17 @@ pub(crate) fn needs_queue(tx: &Transaction<'_>, task_queue: &str) -> ApplyResult
 }
 
 /// Refuses a start in a paused queue, or in a limited one without a permit. The shard has checked that a permit is valid.
-pub(crate) fn check(tx: &Transaction<'_>, activity: &ActivityRecord, permit: Option<Permit>) -> ApplyResult<()> {
+pub(crate) fn check(
+    tx: &Transaction<'_>,
+    activity: &ActivityRecord,
+    permit: Option<Permit>,
+) -> ApplyResult<()> {
     let namespace = tx.namespace()?;
-    let Some(limit) = namespace.queue_limits.get(&activity.task_queue) else { return Ok(()) };
-    if limit.is_paused || (permit.is_none() && limit.running_max.max(limit.running_per_key_max) > 0) {
+    let Some(limit) = namespace.queue_limits.get(&activity.task_queue) else {
+        return Ok(());
+    };
+    if limit.is_paused || (permit.is_none() && limit.running_max.max(limit.running_per_key_max) > 0)
+    {
         return Err(not_permitted().into());
     }
     Ok(())
@@ -61,19 +68,37 @@ pub(crate) fn take(
     if !tx.has(features::ACTIVITY_CONTROLS) {
         return Ok(());
     }
-    debug_assert!(activity.permit.is_none() && activity.worker_sequence == 0, "an earlier attempt has leaked a row");
+    debug_assert!(
+        activity.permit.is_none() && activity.worker_sequence == 0,
+        "an earlier attempt has leaked a row"
+    );
     if let permit @ Some(_) = taker.permit {
         let sequence = tx.next_task_sequence();
-        tx.add_task(TaskRow { kind: Kind::Permit as i32, sequence, permit, ..attempts::task(tx, home, activity) });
-        activity.permit = Some(PermitClaim { permit, task_queue: activity.task_queue.clone(), sequence });
+        tx.add_task(TaskRow {
+            kind: Kind::Permit as i32,
+            sequence,
+            permit,
+            ..attempts::task(tx, home, activity)
+        });
+        activity.permit = Some(PermitClaim {
+            permit,
+            task_queue: activity.task_queue.clone(),
+            sequence,
+        });
     }
     if !taker.instance_key.is_empty() && tx.namespace()?.lost_worker_timeout_ns > 0 {
         let (sequence, task_queue) = (tx.next_task_sequence(), taker.instance_key.to_owned());
         (activity.worker_sequence, activity.worker_instance_key) = (sequence, task_queue.clone());
-        tx.add_task(TaskRow { kind: Kind::Worker as i32, sequence, task_queue, ..attempts::task(tx, home, activity) });
+        tx.add_task(TaskRow {
+            kind: Kind::Worker as i32,
+            sequence,
+            task_queue,
+            ..attempts::task(tx, home, activity)
+        });
     }
     if let Some(token) = token.filter(|_| !taker.control_queue.is_empty()) {
-        (activity.control_queue, activity.token) = (taker.control_queue.into(), token.encode_to_vec().into());
+        (activity.control_queue, activity.token) =
+            (taker.control_queue.into(), token.encode_to_vec().into());
     }
     Ok(())
 }
@@ -88,13 +113,23 @@ pub(crate) fn release(tx: &mut Transaction<'_>, activity: &mut ActivityRecord) {
         sequence,
         ..TaskRow::default()
     };
-    if let Some(PermitClaim { permit, task_queue, sequence }) = activity.permit.take() {
+    if let Some(PermitClaim {
+        permit,
+        task_queue,
+        sequence,
+    }) = activity.permit.take()
+    {
         sometimes!("permits: returned with the end of an attempt");
-        tx.remove_task(TaskRow { permit, ..row(tx, Kind::Permit, task_queue, sequence) });
+        tx.remove_task(TaskRow {
+            permit,
+            ..row(tx, Kind::Permit, task_queue, sequence)
+        });
     }
     if activity.worker_sequence != 0 {
-        let (key, sequence) =
-            (std::mem::take(&mut activity.worker_instance_key), std::mem::take(&mut activity.worker_sequence));
+        let (key, sequence) = (
+            std::mem::take(&mut activity.worker_instance_key),
+            std::mem::take(&mut activity.worker_sequence),
+        );
         tx.remove_task(row(tx, Kind::Worker, key, sequence));
     }
     activity.control_queue.clear();

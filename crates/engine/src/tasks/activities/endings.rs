@@ -18,8 +18,7 @@ use crate::tasks::activities::claims;
 use crate::tasks::retry::{self, Decision};
 use crate::{Error, Note};
 
-const NO_TIME_FOR_RETRY: &str =
-    "Not enough time to schedule next retry before activity ScheduleToClose timeout, giving up retrying";
+const NO_TIME_FOR_RETRY: &str = "Not enough time to schedule next retry before activity ScheduleToClose timeout, giving up retrying";
 
 /// There is no further attempt: the activity's home closes it.
 pub(crate) struct FinalFailure {
@@ -49,17 +48,27 @@ pub(crate) fn fail(
             None
         }
         Decision::Stop(RetryState::NonRetryableFailure)
-            if is_schedule_timeout(&failure) && !is_standalone(activity) && tx.has(features::FAITHFUL_TIMEOUTS) =>
+            if is_schedule_timeout(&failure)
+                && !is_standalone(activity)
+                && tx.has(features::FAITHFUL_TIMEOUTS) =>
         {
-            Some(FinalFailure { failure, state: RetryState::Timeout })
+            Some(FinalFailure {
+                failure,
+                state: RetryState::Timeout,
+            })
         }
         Decision::Stop(state) => Some(FinalFailure { failure, state }),
     }
 }
 
 fn is_schedule_timeout(failure: &Failure) -> bool {
-    let Some(FailureInfo::TimeoutFailureInfo(info)) = &failure.failure_info else { return false };
-    matches!(info.timeout_type(), TimeoutType::ScheduleToStart | TimeoutType::ScheduleToClose)
+    let Some(FailureInfo::TimeoutFailureInfo(info)) = &failure.failure_info else {
+        return false;
+    };
+    matches!(
+        info.timeout_type(),
+        TimeoutType::ScheduleToStart | TimeoutType::ScheduleToClose
+    )
 }
 
 /// The time of an attempt or of the whole activity is up. None if there will be another attempt.
@@ -69,22 +78,39 @@ pub(crate) fn time_out(
     activity: &mut ActivityRecord,
     lapse: Lapse,
 ) -> Option<FinalFailure> {
-    let kind = if let Lapse::Deadline(kind) = lapse { kind } else { TimeoutType::Heartbeat };
-    debug_assert!(kind != TimeoutType::Unspecified, "the workflow would not learn which time is up");
-    sometimes!(kind == TimeoutType::StartToClose, "activity: start-to-close time-out");
-    sometimes!(kind == TimeoutType::Heartbeat, "activity: heartbeat time-out");
+    let kind = if let Lapse::Deadline(kind) = lapse {
+        kind
+    } else {
+        TimeoutType::Heartbeat
+    };
+    debug_assert!(
+        kind != TimeoutType::Unspecified,
+        "the workflow would not learn which time is up"
+    );
+    sometimes!(
+        kind == TimeoutType::StartToClose,
+        "activity: start-to-close time-out"
+    );
+    sometimes!(
+        kind == TimeoutType::Heartbeat,
+        "activity: heartbeat time-out"
+    );
     let namespace_id = tx.entity.namespace_id.clone();
     tx.notes.push(Note::ActivityTimedOut { namespace_id, kind });
     let mut failure = timeout_failure(kind, activity);
     if lapse == Lapse::LostWorker {
-        failure.message.push_str(": its worker has stopped sending heartbeats");
+        failure
+            .message
+            .push_str(": its worker has stopped sending heartbeats");
     }
     let is_of_attempt = matches!(kind, TimeoutType::StartToClose | TimeoutType::Heartbeat);
     if is_of_attempt && is_standalone(activity) {
         activity.last_attempt_complete_ns = tx.now();
     }
     let state = match is_of_attempt.then(|| after_attempt(tx, activity, &failure)) {
-        None if activity.cancel_requested && tx.has(features::FAITHFUL_TIMEOUTS) => RetryState::CancelRequested,
+        None if activity.cancel_requested && tx.has(features::FAITHFUL_TIMEOUTS) => {
+            RetryState::CancelRequested
+        }
         None => RetryState::Timeout,
         Some(Decision::Stop(state)) => state,
         Some(Decision::Retry(interval)) => {
@@ -93,9 +119,16 @@ pub(crate) fn time_out(
         }
     };
     let cause = activity.last_failure.clone().map(Box::new);
-    let lacks_time = if is_standalone(activity) { is_of_attempt } else { kind != TimeoutType::ScheduleToStart };
+    let lacks_time = if is_standalone(activity) {
+        is_of_attempt
+    } else {
+        kind != TimeoutType::ScheduleToStart
+    };
     if state == RetryState::Timeout && lacks_time {
-        let own = std::mem::replace(&mut failure, timeout_failure(TimeoutType::ScheduleToClose, activity));
+        let own = std::mem::replace(
+            &mut failure,
+            timeout_failure(TimeoutType::ScheduleToClose, activity),
+        );
         failure.message = NO_TIME_FOR_RETRY.into();
         if is_standalone(activity) {
             activity.last_failure = Some(without_heartbeat(own));
@@ -103,12 +136,21 @@ pub(crate) fn time_out(
     }
     failure.cause = cause;
     let is_cancelled = is_standalone(activity) && activity.cancel_requested;
-    Some(FinalFailure { failure, state: if is_cancelled { RetryState::CancelRequested } else { state } })
+    Some(FinalFailure {
+        failure,
+        state: if is_cancelled {
+            RetryState::CancelRequested
+        } else {
+            state
+        },
+    })
 }
 
 /// The answer to a worker that cancels an attempt by itself.
 pub(crate) fn not_asked_to_cancel() -> Error {
-    Error::invalid("unable to mark activity as canceled without activity being request canceled first")
+    Error::invalid(
+        "unable to mark activity as canceled without activity being request canceled first",
+    )
 }
 
 /// A standalone activity's reset takes effect when its running attempt ends.
@@ -120,7 +162,9 @@ fn after_attempt(tx: &Transaction<'_>, activity: &ActivityRecord, failure: &Fail
     if is_reset_pending(activity) {
         return Decision::Retry(0);
     }
-    let Some(policy) = &activity.retry_policy else { return Decision::Stop(RetryState::RetryPolicyNotSet) };
+    let Some(policy) = &activity.retry_policy else {
+        return Decision::Stop(RetryState::RetryPolicyNotSet);
+    };
     if activity.cancel_requested {
         return Decision::Stop(RetryState::CancelRequested);
     }
@@ -131,13 +175,29 @@ fn after_attempt(tx: &Transaction<'_>, activity: &ActivityRecord, failure: &Fail
         // It is not dispatched before it is unpaused, however many attempts there were.
         return Decision::Retry(0);
     }
-    retry::decide(&retry::Attempt { policy, attempt: activity.attempt, now: tx.now(), expiration, failure })
+    retry::decide(&retry::Attempt {
+        policy,
+        attempt: activity.attempt,
+        now: tx.now(),
+        expiration,
+        failure,
+    })
 }
 
 /// Sets the activity back for its next attempt.
-fn retry(tx: &mut Transaction<'_>, home: &dyn Home, activity: &mut ActivityRecord, failure: Failure, interval: i64) {
+fn retry(
+    tx: &mut Transaction<'_>,
+    home: &dyn Home,
+    activity: &mut ActivityRecord,
+    failure: Failure,
+    interval: i64,
+) {
     let is_reset = is_reset_pending(activity);
-    activity.attempt = if is_reset { 1 } else { activity.attempt.saturating_add(1) };
+    activity.attempt = if is_reset {
+        1
+    } else {
+        activity.attempt.saturating_add(1)
+    };
     end_attempt(tx, activity);
     activity.attempt_scheduled_ns = tx.now().saturating_add(interval);
     activity.last_failure = Some(match failure.encoded_len() {
@@ -196,19 +256,34 @@ fn cut_standalone(failure: &Failure) -> Failure {
     };
     let failure_info = match &failure.failure_info {
         Some(FailureInfo::ApplicationFailureInfo(info)) => {
-            let (r#type, non_retryable, next_retry_delay) =
-                (kept(&info.r#type), info.non_retryable, info.next_retry_delay);
-            Some(FailureInfo::ApplicationFailureInfo(ApplicationFailureInfo {
-                r#type,
-                non_retryable,
-                next_retry_delay,
-                ..Default::default()
-            }))
+            let (r#type, non_retryable, next_retry_delay) = (
+                kept(&info.r#type),
+                info.non_retryable,
+                info.next_retry_delay,
+            );
+            Some(FailureInfo::ApplicationFailureInfo(
+                ApplicationFailureInfo {
+                    r#type,
+                    non_retryable,
+                    next_retry_delay,
+                    ..Default::default()
+                },
+            ))
         }
         _ => None,
     };
-    let (source, message, stack_trace) = (kept(&failure.source), kept(&failure.message), kept(&failure.stack_trace));
-    Failure { message, source, stack_trace, failure_info, ..Failure::default() }
+    let (source, message, stack_trace) = (
+        kept(&failure.source),
+        kept(&failure.message),
+        kept(&failure.stack_trace),
+    );
+    Failure {
+        message,
+        source,
+        stack_trace,
+        failure_info,
+        ..Failure::default()
+    }
 }
 
 fn exceeding(truncated: Failure) -> Failure {
@@ -236,11 +311,18 @@ fn timeout_failure(kind: TimeoutType, activity: &ActivityRecord) -> Failure {
         TimeoutType::Heartbeat => "Heartbeat",
         _ => "StartToClose",
     };
-    let info =
-        TimeoutFailureInfo { timeout_type: kind as i32, last_heartbeat_details: activity.heartbeat_details.clone() };
+    let info = TimeoutFailureInfo {
+        timeout_type: kind as i32,
+        last_heartbeat_details: activity.heartbeat_details.clone(),
+    };
     Failure {
         message: format!("activity {name} timeout"),
-        source: if is_standalone(activity) { "" } else { "Server" }.into(),
+        source: if is_standalone(activity) {
+            ""
+        } else {
+            "Server"
+        }
+        .into(),
         failure_info: Some(FailureInfo::TimeoutFailureInfo(info)),
         ..Failure::default()
     }

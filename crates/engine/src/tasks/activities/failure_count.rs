@@ -33,7 +33,10 @@ pub(crate) fn changed(tx: &Transaction<'_>, run: &mut Run, before: i32, after: i
             Err(fault) => tx.fail(fault),
         }
     }
-    (run.record.activity_failures, run.record.most_failed_activities) = found;
+    (
+        run.record.activity_failures,
+        run.record.most_failed_activities,
+    ) = found;
     if found.0 != shown {
         run.mark_listed();
     }

@@ -3,14 +3,19 @@
 //! The Started event is written only when the activity closes for good, beside the close event: attempts that are retried leave no
 //! trace in history.
 
-use mainstay_api::log::{self, ActivityTarget, ActivityTaskStarted, Reply, activity_target::Target, reply};
+use mainstay_api::log::{
+    self, ActivityTarget, ActivityTaskStarted, Reply, activity_target::Target, reply,
+};
 use mainstay_api::record::{ActivityRecord, QueueTarget, TaskVersioning, TimerRow};
-use mainstay_api::temporal::common::v1::{Payloads, Priority, WorkerVersionStamp, WorkflowExecution, WorkflowType};
+use mainstay_api::temporal::common::v1::{
+    Payloads, Priority, WorkerVersionStamp, WorkflowExecution, WorkflowType,
+};
 use mainstay_api::temporal::deployment::v1::WorkerDeploymentVersion;
 use mainstay_api::temporal::enums::v1::VersioningBehavior;
 use mainstay_api::temporal::history::v1::{
-    ActivityTaskCanceledEventAttributes, ActivityTaskCompletedEventAttributes, ActivityTaskFailedEventAttributes,
-    ActivityTaskScheduledEventAttributes, ActivityTaskStartedEventAttributes, ActivityTaskTimedOutEventAttributes,
+    ActivityTaskCanceledEventAttributes, ActivityTaskCompletedEventAttributes,
+    ActivityTaskFailedEventAttributes, ActivityTaskScheduledEventAttributes,
+    ActivityTaskStartedEventAttributes, ActivityTaskTimedOutEventAttributes,
 };
 use mainstay_api::temporal::workflowservice::v1::RecordActivityTaskHeartbeatResponse;
 use mainstay_base::{features, sometimes};
@@ -24,7 +29,9 @@ use crate::state::run::Run;
 use crate::state::store::{Fault, Table};
 use crate::state::transaction::{Transaction, named, numbered};
 use crate::state::{run_clock, run_version};
-use crate::tasks::activities::attempts::{self, Home, TaskLookup, arm, dispatch, remove_rows, withdraw};
+use crate::tasks::activities::attempts::{
+    self, Home, TaskLookup, arm, dispatch, remove_rows, withdraw,
+};
 use crate::tasks::activities::claims::{self, Taker};
 use crate::tasks::activities::endings::{self, FinalFailure, Lapse};
 use crate::tasks::activities::{failure_count, inputs, workflow_rules};
@@ -51,7 +58,9 @@ impl Home for Run {
 }
 
 fn gone() -> Error {
-    Error::not_found("invalid activityID or activity already timed out or invoking workflow is completed")
+    Error::not_found(
+        "invalid activityID or activity already timed out or invoking workflow is completed",
+    )
 }
 
 /// Stores an activity.
@@ -59,8 +68,14 @@ pub(crate) fn put(tx: &mut Transaction<'_>, run: &Run, activity: &ActivityRecord
     let row = numbered(Table::Activity, run.id, activity.scheduled_event_id);
     let stays = |holds: fn(&ActivityRecord) -> bool| row_stays(tx, &row, activity, holds);
     debug_assert!(stays(|a| a.attempt > 0), "the first attempt is 1");
-    debug_assert!(stays(|a| a.started_ns == 0 || a.task_sequence == 0), "a second worker would get the attempt");
-    debug_assert!(stays(|a| a.pause.is_none() || a.task_sequence == 0), "a worker would get a paused activity");
+    debug_assert!(
+        stays(|a| a.started_ns == 0 || a.task_sequence == 0),
+        "a second worker would get the attempt"
+    );
+    debug_assert!(
+        stays(|a| a.pause.is_none() || a.task_sequence == 0),
+        "a worker would get a paused activity"
+    );
     let detached = inputs::detach(tx, run.id, activity);
     tx.put(row, detached.as_ref().unwrap_or(activity));
 }
@@ -87,8 +102,15 @@ pub(crate) fn scheduled(now: i64, a: &ActivityTaskScheduledEventAttributes) -> A
 }
 
 /// Checks a priority in a command, from the level on at which it is checked.
-pub(crate) fn check_priority(tx: &Transaction<'_>, priority: Option<&Priority>) -> Result<(), &'static str> {
-    if tx.has(features::CHECKED_COMMANDS) { rules::check_priority(priority) } else { Ok(()) }
+pub(crate) fn check_priority(
+    tx: &Transaction<'_>,
+    priority: Option<&Priority>,
+) -> Result<(), &'static str> {
+    if tx.has(features::CHECKED_COMMANDS) {
+        rules::check_priority(priority)
+    } else {
+        Ok(())
+    }
 }
 
 /// Checks the name of a task queue in a command, from the level on at which it is checked.
@@ -96,26 +118,44 @@ pub(crate) fn check_queue(tx: &Transaction<'_>, name: &str) -> Result<(), &'stat
     if name.len() > mainstay_base::limits::ID_LENGTH_MAX && tx.has(features::POLLABLE_QUEUES) {
         return Err("taskQueue length exceeds limit");
     }
-    if tx.has(features::CHECKED_COMMANDS) { rules::check_queue(name) } else { Ok(()) }
+    if tx.has(features::CHECKED_COMMANDS) {
+        rules::check_queue(name)
+    } else {
+        Ok(())
+    }
 }
 
 /// Adds a pending activity.
 pub(crate) fn add(tx: &mut Transaction<'_>, run: &mut Run, activity: &ActivityRecord) {
-    debug_assert!(activity.scheduled_event_id > 0 && activity.attempt > 0, "an activity has an event and an attempt");
+    debug_assert!(
+        activity.scheduled_event_id > 0 && activity.attempt > 0,
+        "an activity has an event and an attempt"
+    );
     let id_row = named(Table::ActivityId, run.id, &activity.activity_id);
-    tx.put_bytes(id_row, activity.scheduled_event_id.to_be_bytes().to_vec().into());
+    tx.put_bytes(
+        id_row,
+        activity.scheduled_event_id.to_be_bytes().to_vec().into(),
+    );
     put(tx, run, activity);
     run.record.activity_count += 1;
 }
 
 /// The pending activity with this id.
-pub(crate) fn by_id(tx: &Transaction<'_>, run: &Run, activity_id: &str) -> ApplyResult<Option<ActivityRecord>> {
+pub(crate) fn by_id(
+    tx: &Transaction<'_>,
+    run: &Run,
+    activity_id: &str,
+) -> ApplyResult<Option<ActivityRecord>> {
     // Of what nobody has asked for lately, nothing is in memory: also a look-up of what is not there costs.
     if run.record.activity_count == 0 {
         return Ok(None);
     }
-    let Some(id) = tx.get_bytes(&named(Table::ActivityId, run.id, activity_id))? else { return Ok(None) };
-    let id = <[u8; 8]>::try_from(id.as_ref()).map(i64::from_be_bytes).unwrap_or_default();
+    let Some(id) = tx.get_bytes(&named(Table::ActivityId, run.id, activity_id))? else {
+        return Ok(None);
+    };
+    let id = <[u8; 8]>::try_from(id.as_ref())
+        .map(i64::from_be_bytes)
+        .unwrap_or_default();
     by_event(tx, run, id)
 }
 
@@ -129,13 +169,18 @@ pub(crate) fn by_event(
 }
 
 /// A poller takes the activity that its row offered.
-pub(crate) fn start_polled(tx: &mut Transaction<'_>, command: &log::StartActivityTask) -> ApplyResult<Reply> {
+pub(crate) fn start_polled(
+    tx: &mut Transaction<'_>,
+    command: &log::StartActivityTask,
+) -> ApplyResult<Reply> {
     let mut run = Run::load_open(tx, &command.run_id)?;
     let mut activity = by_event(tx, &run, command.scheduled_event_id)?.ok_or_else(gone)?;
     match attempts::found_by(&activity, command) {
         TaskLookup::Offered => {}
         TaskLookup::Started => {
-            return Ok(reply_of(reply::Reply::ActivityTaskStarted(describe_started(tx, &run, &activity)?)));
+            return Ok(reply_of(reply::Reply::ActivityTaskStarted(
+                describe_started(tx, &run, &activity)?,
+            )));
         }
         TaskLookup::Gone => return Err(gone().into()),
     }
@@ -157,19 +202,37 @@ pub(crate) fn start_polled(tx: &mut Transaction<'_>, command: &log::StartActivit
         }
         activity.last_version = version;
     }
-    let (instance_key, control_queue) = (&poll.worker_instance_key, &poll.worker_control_task_queue);
-    let taker = Taker { permit: command.permit, instance_key, control_queue };
-    let started = start(tx, &run, &mut activity, &poll.identity, &command.poll_request_id, taker)?;
+    let (instance_key, control_queue) =
+        (&poll.worker_instance_key, &poll.worker_control_task_queue);
+    let taker = Taker {
+        permit: command.permit,
+        instance_key,
+        control_queue,
+    };
+    let started = start(
+        tx,
+        &run,
+        &mut activity,
+        &poll.identity,
+        &command.poll_request_id,
+        taker,
+    )?;
     run.save(tx);
     Ok(reply_of(reply::Reply::ActivityTaskStarted(started)))
 }
 
 /// Pauses and stores an activity that waits for an attempt, if a workflow rule says so. Answers whether one did.
-fn pause_by_rule(tx: &mut Transaction<'_>, run: &mut Run, activity: &mut ActivityRecord) -> ApplyResult<bool> {
+fn pause_by_rule(
+    tx: &mut Transaction<'_>,
+    run: &mut Run,
+    activity: &mut ActivityRecord,
+) -> ApplyResult<bool> {
     if !tx.has(features::ACTIVITY_CONTROLS) || activity.pause.is_some() {
         return Ok(false);
     }
-    let Some(pause) = workflow_rules::pause_of(tx, run, activity)? else { return Ok(false) };
+    let Some(pause) = workflow_rules::pause_of(tx, run, activity)? else {
+        return Ok(false);
+    };
     sometimes!("activity: paused by a workflow rule");
     activity.pause = Some(pause);
     withdraw(tx, run, activity);
@@ -180,9 +243,15 @@ fn pause_by_rule(tx: &mut Transaction<'_>, run: &mut Run, activity: &mut Activit
 }
 
 /// Whether the run itself goes to the version of the worker that would have an activity of it.
-fn goes_first(run: &Run, version: Option<&WorkerDeploymentVersion>, target: Option<&QueueTarget>) -> bool {
+fn goes_first(
+    run: &Run,
+    version: Option<&WorkerDeploymentVersion>,
+    target: Option<&QueueTarget>,
+) -> bool {
     let (behavior, own) = run_version::of(&run.record);
-    behavior != VersioningBehavior::Pinned && own != version && target.is_some_and(|to| to.version.as_ref() == version)
+    behavior != VersioningBehavior::Pinned
+        && own != version
+        && target.is_some_and(|to| to.version.as_ref() == version)
 }
 
 /// The run goes there first: its activities wait for a workflow task that completes there.
@@ -229,13 +298,21 @@ pub(crate) fn start(
 }
 
 /// What a worker is told of the started attempt.
-fn describe_started(tx: &Transaction<'_>, run: &Run, activity: &ActivityRecord) -> ApplyResult<ActivityTaskStarted> {
+fn describe_started(
+    tx: &Transaction<'_>,
+    run: &Run,
+    activity: &ActivityRecord,
+) -> ApplyResult<ActivityTaskStarted> {
     let (mut token, mut response) = attempts::describe_started(tx, run, activity)?;
     token.workflow_task_queue = workflow_task::queue_of_next(&run.record).to_string();
     token.workflow_task_sticky = !run.record.sticky_queue.is_empty();
-    response.workflow_type = Some(WorkflowType { name: run.record.workflow_type.clone() });
-    response.workflow_execution =
-        Some(WorkflowExecution { workflow_id: token.workflow_id.clone(), run_id: token.run_id.clone() });
+    response.workflow_type = Some(WorkflowType {
+        name: run.record.workflow_type.clone(),
+    });
+    response.workflow_execution = Some(WorkflowExecution {
+        workflow_id: token.workflow_id.clone(),
+        run_id: token.run_id.clone(),
+    });
     // Changed time-outs hold inside the server; a worker is told those of the Scheduled event.
     if let Some(original) = &activity.original_options {
         response.schedule_to_close_timeout = original.schedule_to_close_timeout;
@@ -243,16 +320,27 @@ fn describe_started(tx: &Transaction<'_>, run: &Run, activity: &ActivityRecord) 
         response.heartbeat_timeout = original.heartbeat_timeout;
     }
     let skipped_ns = run_clock::skipped_ns(&run.record);
-    Ok(ActivityTaskStarted { token: Some(token), response: Some(Box::new(response)), skipped_ns })
+    Ok(ActivityTaskStarted {
+        token: Some(token),
+        response: Some(Box::new(response)),
+        skipped_ns,
+    })
 }
 
 /// Finds the attempt that a worker or client means.
-fn find(tx: &Transaction<'_>, target: Option<&ActivityTarget>) -> ApplyResult<(Run, ActivityRecord)> {
+fn find(
+    tx: &Transaction<'_>,
+    target: Option<&ActivityTarget>,
+) -> ApplyResult<(Run, ActivityRecord)> {
     match target.and_then(|t| t.target.as_ref()) {
         Some(Target::Token(token)) => {
             let run = Run::load_open(tx, &token.run_id)?;
             let activity = by_event(tx, &run, token.scheduled_event_id)?.ok_or_else(gone)?;
-            if attempts::is_current(&activity, token) { Ok((run, activity)) } else { Err(gone().into()) }
+            if attempts::is_current(&activity, token) {
+                Ok((run, activity))
+            } else {
+                Err(gone().into())
+            }
         }
         Some(Target::ById(by)) => {
             let run = Run::load_open(tx, &by.run_id)?;
@@ -279,37 +367,76 @@ struct Closer<'a> {
 
 /// Writes the Started event of an activity that closes, with the time at which a worker took the attempt. One that nobody took was
 /// started by whoever closes it.
-fn write_started(tx: &mut Transaction<'_>, run: &mut Run, activity: &ActivityRecord, closer: Closer<'_>) -> i64 {
-    let identity = if activity.started_ns == 0 { closer.identity } else { &activity.identity };
+fn write_started(
+    tx: &mut Transaction<'_>,
+    run: &mut Run,
+    activity: &ActivityRecord,
+    closer: Closer<'_>,
+) -> i64 {
+    let identity = if activity.started_ns == 0 {
+        closer.identity
+    } else {
+        &activity.identity
+    };
     #[allow(deprecated)]
     let attributes = ActivityTaskStartedEventAttributes {
         scheduled_event_id: activity.scheduled_event_id,
         identity: identity.to_string(),
-        request_id: if activity.started_ns == 0 { String::new() } else { activity.poll_request_id.clone() },
+        request_id: if activity.started_ns == 0 {
+            String::new()
+        } else {
+            activity.poll_request_id.clone()
+        },
         attempt: activity.attempt,
-        last_failure: activity.last_failure.clone().filter(|_| activity.attempt > 1),
+        last_failure: activity
+            .last_failure
+            .clone()
+            .filter(|_| activity.attempt > 1),
         worker_version: closer.worker.cloned(),
         ..ActivityTaskStartedEventAttributes::default()
     };
-    let at_ns = if activity.started_ns == 0 { tx.now() } else { activity.started_ns };
-    run.add_at(tx, Attributes::ActivityTaskStartedEventAttributes(attributes), at_ns).id()
+    let at_ns = if activity.started_ns == 0 {
+        tx.now()
+    } else {
+        activity.started_ns
+    };
+    run.add_at(
+        tx,
+        Attributes::ActivityTaskStartedEventAttributes(attributes),
+        at_ns,
+    )
+    .id()
 }
 
 /// Forgets a closed activity.
 pub(crate) fn forget(tx: &mut Transaction<'_>, run: &mut Run, mut activity: ActivityRecord) {
     remove_rows(tx, run, &mut activity);
     inputs::remove(tx, run.id, &activity);
-    tx.delete(numbered(Table::Activity, run.id, activity.scheduled_event_id));
+    tx.delete(numbered(
+        Table::Activity,
+        run.id,
+        activity.scheduled_event_id,
+    ));
     tx.delete(named(Table::ActivityId, run.id, &activity.activity_id));
     run.record.activity_count -= 1;
     run.record.large_details_bytes -= activity.counted_bytes;
     failure_count::changed(tx, run, failure_count::of(&activity), 0);
 }
 
-pub(crate) fn complete(tx: &mut Transaction<'_>, command: &log::CompleteActivity) -> ApplyResult<Reply> {
+pub(crate) fn complete(
+    tx: &mut Transaction<'_>,
+    command: &log::CompleteActivity,
+) -> ApplyResult<Reply> {
     let (mut run, activity) = find(tx, command.target.as_ref())?;
-    let started_event_id =
-        write_started(tx, &mut run, &activity, Closer { identity: &command.identity, worker: command.worker.as_ref() });
+    let started_event_id = write_started(
+        tx,
+        &mut run,
+        &activity,
+        Closer {
+            identity: &command.identity,
+            worker: command.worker.as_ref(),
+        },
+    );
     let attributes = ActivityTaskCompletedEventAttributes {
         result: command.result.clone(),
         scheduled_event_id: activity.scheduled_event_id,
@@ -317,7 +444,10 @@ pub(crate) fn complete(tx: &mut Transaction<'_>, command: &log::CompleteActivity
         identity: command.identity.clone(),
         ..ActivityTaskCompletedEventAttributes::default()
     };
-    run.add(tx, Attributes::ActivityTaskCompletedEventAttributes(attributes));
+    run.add(
+        tx,
+        Attributes::ActivityTaskCompletedEventAttributes(attributes),
+    );
     closed(tx, run, activity)
 }
 
@@ -328,7 +458,10 @@ fn closed(tx: &mut Transaction<'_>, mut run: Run, activity: ActivityRecord) -> A
     Ok(empty())
 }
 
-pub(crate) fn cancel(tx: &mut Transaction<'_>, command: &log::CancelActivity) -> ApplyResult<Reply> {
+pub(crate) fn cancel(
+    tx: &mut Transaction<'_>,
+    command: &log::CancelActivity,
+) -> ApplyResult<Reply> {
     let (mut run, activity) = find(tx, command.target.as_ref())?;
     if activity.started_ns == 0 {
         return Err(gone().into());
@@ -337,8 +470,23 @@ pub(crate) fn cancel(tx: &mut Transaction<'_>, command: &log::CancelActivity) ->
         return Err(endings::not_asked_to_cancel().into());
     }
     sometimes!("activity: cancellation confirmed by the worker");
-    let started_event_id = write_started(tx, &mut run, &activity, Closer { identity: &command.identity, worker: None });
-    write_canceled(tx, &mut run, &activity, started_event_id, command.details.clone(), &command.identity);
+    let started_event_id = write_started(
+        tx,
+        &mut run,
+        &activity,
+        Closer {
+            identity: &command.identity,
+            worker: None,
+        },
+    );
+    write_canceled(
+        tx,
+        &mut run,
+        &activity,
+        started_event_id,
+        command.details.clone(),
+        &command.identity,
+    );
     closed(tx, run, activity)
 }
 
@@ -352,7 +500,10 @@ pub(crate) fn write_canceled(
     identity: &str,
 ) {
     let attributes = canceled_attributes(activity, started_event_id, details, identity);
-    run.add(tx, Attributes::ActivityTaskCanceledEventAttributes(attributes));
+    run.add(
+        tx,
+        Attributes::ActivityTaskCanceledEventAttributes(attributes),
+    );
 }
 
 pub(crate) fn canceled_attributes(
@@ -372,14 +523,20 @@ pub(crate) fn canceled_attributes(
 }
 
 /// An ordinary heartbeat need not write the run.
-pub(crate) fn heartbeat(tx: &mut Transaction<'_>, command: &log::HeartbeatActivity) -> ApplyResult<Reply> {
+pub(crate) fn heartbeat(
+    tx: &mut Transaction<'_>,
+    command: &log::HeartbeatActivity,
+) -> ApplyResult<Reply> {
     let (mut run, mut activity) = find(tx, command.target.as_ref())?;
     if activity.started_ns == 0 {
         return Err(gone().into());
     }
     activity.last_heartbeat_ns = tx.now();
     activity.heartbeat_details = command.details.clone();
-    if activity.identity.is_empty() && !command.identity.is_empty() && tx.has(features::FAITHFUL_DETAILS) {
+    if activity.identity.is_empty()
+        && !command.identity.is_empty()
+        && tx.has(features::FAITHFUL_DETAILS)
+    {
         activity.last_worker_identity.clone_from(&command.identity);
     }
     let is_counted = early_limits::count_details(tx, &mut run, &mut activity);
@@ -405,14 +562,25 @@ pub(crate) fn fail(tx: &mut Transaction<'_>, command: &log::FailActivity) -> App
         activity.last_heartbeat_ns = tx.now();
         early_limits::count_details(tx, &mut run, &mut activity);
     }
-    let (failure, failures) = (command.failure.clone().unwrap_or_default(), failure_count::of(&activity));
-    let Some(FinalFailure { failure, state }) = endings::fail(tx, &run, &mut activity, failure) else {
+    let (failure, failures) = (
+        command.failure.clone().unwrap_or_default(),
+        failure_count::of(&activity),
+    );
+    let Some(FinalFailure { failure, state }) = endings::fail(tx, &run, &mut activity, failure)
+    else {
         retried(tx, &mut run, activity, failures)?;
         run.save(tx);
         return Ok(empty());
     };
-    let started_event_id =
-        write_started(tx, &mut run, &activity, Closer { identity: &command.identity, worker: command.worker.as_ref() });
+    let started_event_id = write_started(
+        tx,
+        &mut run,
+        &activity,
+        Closer {
+            identity: &command.identity,
+            worker: command.worker.as_ref(),
+        },
+    );
     let attributes = ActivityTaskFailedEventAttributes {
         failure: Some(failure),
         scheduled_event_id: activity.scheduled_event_id,
@@ -421,12 +589,20 @@ pub(crate) fn fail(tx: &mut Transaction<'_>, command: &log::FailActivity) -> App
         retry_state: state as i32,
         ..ActivityTaskFailedEventAttributes::default()
     };
-    run.add(tx, Attributes::ActivityTaskFailedEventAttributes(attributes));
+    run.add(
+        tx,
+        Attributes::ActivityTaskFailedEventAttributes(attributes),
+    );
     closed(tx, run, activity)
 }
 
 /// Stores an activity that waits for its next attempt. `failures`: its count before the attempt that has ended.
-fn retried(tx: &mut Transaction<'_>, run: &mut Run, mut activity: ActivityRecord, failures: i32) -> ApplyResult<()> {
+fn retried(
+    tx: &mut Transaction<'_>,
+    run: &mut Run,
+    mut activity: ActivityRecord,
+    failures: i32,
+) -> ApplyResult<()> {
     if !pause_by_rule(tx, run, &mut activity)? {
         put(tx, run, &activity);
     }
@@ -435,7 +611,11 @@ fn retried(tx: &mut Transaction<'_>, run: &mut Run, mut activity: ActivityRecord
 }
 
 /// The activity's timer fired. Answers whether the workflow must be told.
-pub(crate) fn timer_fired(tx: &mut Transaction<'_>, run: &mut Run, row: &TimerRow) -> ApplyResult<bool> {
+pub(crate) fn timer_fired(
+    tx: &mut Transaction<'_>,
+    run: &mut Run,
+    row: &TimerRow,
+) -> ApplyResult<bool> {
     let Some(mut activity) = by_event(tx, run, row.id)?.filter(|a| a.timer_ns == row.due_ns) else {
         return Ok(false);
     };
@@ -447,10 +627,15 @@ pub(crate) fn timer_fired(tx: &mut Transaction<'_>, run: &mut Run, row: &TimerRo
 }
 
 /// The worker of a running attempt is lost.
-pub(crate) fn abandon(tx: &mut Transaction<'_>, command: &log::AbandonAttempt) -> ApplyResult<Reply> {
+pub(crate) fn abandon(
+    tx: &mut Transaction<'_>,
+    command: &log::AbandonAttempt,
+) -> ApplyResult<Reply> {
     let mut run = Run::load_open(tx, &command.run_id)?;
     let found = by_event(tx, &run, command.scheduled_event_id)?;
-    let activity = found.filter(|activity| activity.worker_sequence == command.sequence).ok_or_else(gone)?;
+    let activity = found
+        .filter(|activity| activity.worker_sequence == command.sequence)
+        .ok_or_else(gone)?;
     if time_out(tx, &mut run, activity, Lapse::LostWorker)? {
         workflow_task::wake(tx, &mut run)?;
     }
@@ -459,20 +644,32 @@ pub(crate) fn abandon(tx: &mut Transaction<'_>, command: &log::AbandonAttempt) -
 }
 
 /// An attempt timed out: retried, or the activity closes. Answers whether it closed.
-fn time_out(tx: &mut Transaction<'_>, run: &mut Run, mut activity: ActivityRecord, lapse: Lapse) -> ApplyResult<bool> {
+fn time_out(
+    tx: &mut Transaction<'_>,
+    run: &mut Run,
+    mut activity: ActivityRecord,
+    lapse: Lapse,
+) -> ApplyResult<bool> {
     let failures = failure_count::of(&activity);
-    let Some(FinalFailure { failure, state }) = endings::time_out(tx, run, &mut activity, lapse) else {
+    let Some(FinalFailure { failure, state }) = endings::time_out(tx, run, &mut activity, lapse)
+    else {
         return retried(tx, run, activity, failures).map(|()| false);
     };
-    let started_event_id =
-        if activity.started_ns == 0 { 0 } else { write_started(tx, run, &activity, Closer::default()) };
+    let started_event_id = if activity.started_ns == 0 {
+        0
+    } else {
+        write_started(tx, run, &activity, Closer::default())
+    };
     let attributes = ActivityTaskTimedOutEventAttributes {
         failure: Some(failure),
         scheduled_event_id: activity.scheduled_event_id,
         started_event_id,
         retry_state: state as i32,
     };
-    run.add(tx, Attributes::ActivityTaskTimedOutEventAttributes(attributes));
+    run.add(
+        tx,
+        Attributes::ActivityTaskTimedOutEventAttributes(attributes),
+    );
     forget(tx, run, activity);
     Ok(true)
 }

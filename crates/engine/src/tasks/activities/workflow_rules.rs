@@ -21,9 +21,17 @@ pub(super) fn pause_of(
     for record in &tx.namespace()?.rules {
         let rule = or_default(&record.rule);
         let spec = or_default(&rule.spec);
-        let is_over = spec.expiration_time.as_ref().is_some_and(|end| time_ns(Some(end)) <= tx.context.now.as_nanos());
+        let is_over = spec
+            .expiration_time
+            .as_ref()
+            .is_some_and(|end| time_ns(Some(end)) <= tx.context.now.as_nanos());
         let compare = |comparison: &RuleComparison| compare(tx, run, activity, comparison);
-        if !is_over && record.condition.as_ref().is_some_and(|condition| evaluate(condition, &compare)) {
+        if !is_over
+            && record
+                .condition
+                .as_ref()
+                .is_some_and(|condition| evaluate(condition, &compare))
+        {
             return Ok(Some(ActivityPause {
                 time_ns: tx.now(),
                 identity: rule.created_by_identity.clone(),
@@ -49,7 +57,12 @@ fn evaluate(condition: &RuleCondition, compare: &dyn Fn(&RuleComparison) -> bool
     results == [true]
 }
 
-fn compare(tx: &Transaction<'_>, run: &Run, activity: &ActivityRecord, comparison: &RuleComparison) -> bool {
+fn compare(
+    tx: &Transaction<'_>,
+    run: &Run,
+    activity: &ActivityRecord,
+    comparison: &RuleComparison,
+) -> bool {
     let ordered = |order: Ordering| match comparison.operator() {
         Operator::Equal => order.is_eq(),
         Operator::Less => order.is_lt(),
@@ -67,9 +80,10 @@ fn compare(tx: &Transaction<'_>, run: &Run, activity: &ActivityRecord, compariso
         Field::TaskQueue => text(&activity.task_queue),
         Field::ActivityState => text("Scheduled"),
         Field::Attempts => number(activity.attempt.into()),
-        Field::BackoffInterval if activity.attempt > 1 => {
-            number(retry::interval(&or_default(&activity.retry_policy), activity.attempt - 1) / NANOS_PER_SECOND)
-        }
+        Field::BackoffInterval if activity.attempt > 1 => number(
+            retry::interval(&or_default(&activity.retry_policy), activity.attempt - 1)
+                / NANOS_PER_SECOND,
+        ),
         Field::StartedTime => number(activity.started_ns / 1_000),
         Field::WorkflowType => text(&run.record.workflow_type),
         Field::WorkflowId => text(&tx.entity.workflow_id),

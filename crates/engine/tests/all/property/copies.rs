@@ -18,7 +18,9 @@ fn steps(most: usize) -> impl Strategy<Value = Vec<Step>> {
     let movable = step().prop_map(|mut step| {
         match &mut step {
             Step::Start { callbacks, .. } => *callbacks = 0,
-            Step::Poll { sticky } | Step::Complete { sticky, .. } | Step::PollSpeculative { sticky } => *sticky = false,
+            Step::Poll { sticky }
+            | Step::Complete { sticky, .. }
+            | Step::PollSpeculative { sticky } => *sticky = false,
             _ => {}
         }
         step
@@ -31,17 +33,31 @@ fn runs(talk: &Talk) -> Vec<(String, RunCopy, Description)> {
     let (Machine { store, now_ns, .. }, mut all) = (&talk.machine, Vec::new());
     for entity in store.rows.keys() {
         for run in store.runs(entity) {
-            let shown =
-                describe(store, entity, &run.to_string(), &[], Timestamp::from_nanos(*now_ns)).unwrap().unwrap();
+            let shown = describe(
+                store,
+                entity,
+                &run.to_string(),
+                &[],
+                Timestamp::from_nanos(*now_ns),
+            )
+            .unwrap()
+            .unwrap();
             let events = store
                 .records::<RawHistory>(entity, Table::History, run)
                 .into_iter()
                 .flat_map(|(_, it)| it.events)
                 .collect();
-            let is_current = talk.machine.current(&entity.workflow_id).is_some_and(|it| it.run_id == run.to_string());
+            let is_current = talk
+                .machine
+                .current(&entity.workflow_id)
+                .is_some_and(|it| it.run_id == run.to_string());
             all.push((
                 entity.workflow_id.clone(),
-                RunCopy { description: shown.encode_to_vec().into(), events, is_current },
+                RunCopy {
+                    description: shown.encode_to_vec().into(),
+                    events,
+                    is_current,
+                },
                 shown,
             ));
         }
@@ -52,51 +68,124 @@ fn runs(talk: &Talk) -> Vec<(String, RunCopy, Description)> {
 
 fn held() -> Talk {
     let mut target = talk(&[], false, false).unwrap();
-    let migration = MigrationRecord { phase: Phase::Copying as i32, pass: 1, ..Default::default() };
-    target.machine.store.namespaces.values_mut().next().unwrap().migration = Some(Box::new(migration));
+    let migration = MigrationRecord {
+        phase: Phase::Copying as i32,
+        pass: 1,
+        ..Default::default()
+    };
+    target
+        .machine
+        .store
+        .namespaces
+        .values_mut()
+        .next()
+        .unwrap()
+        .migration = Some(Box::new(migration));
     target
 }
 
 fn import(target: &mut Talk, workflow_id: &str, change: Change) -> Result<Reply, Error> {
-    target.machine.apply(workflow_id, Op::ImportCopy(ImportCopy { pass: 1, change: Some(change) })).0
+    target
+        .machine
+        .apply(
+            workflow_id,
+            Op::ImportCopy(ImportCopy {
+                pass: 1,
+                change: Some(change),
+            }),
+        )
+        .0
 }
 
 /// Returns whether all runs could be copied.
 fn copy_all(source: &Talk, target: &mut Talk) -> bool {
     target.machine.now_ns = source.machine.now_ns;
-    for entity in target.machine.store.rows.keys().cloned().collect::<Vec<_>>() {
-        for gone in target.machine.store.runs(&entity).difference(&source.machine.store.runs(&entity)) {
-            import(target, &entity.workflow_id, Change::RemovedRunId(gone.to_string())).unwrap();
+    for entity in target
+        .machine
+        .store
+        .rows
+        .keys()
+        .cloned()
+        .collect::<Vec<_>>()
+    {
+        for gone in target
+            .machine
+            .store
+            .runs(&entity)
+            .difference(&source.machine.store.runs(&entity))
+        {
+            import(
+                target,
+                &entity.workflow_id,
+                Change::RemovedRunId(gone.to_string()),
+            )
+            .unwrap();
         }
     }
-    let refusals = runs(source).into_iter().filter_map(|(id, copy, _)| import(target, &id, Change::Run(copy)).err());
+    let refusals = runs(source)
+        .into_iter()
+        .filter_map(|(id, copy, _)| import(target, &id, Change::Run(copy)).err());
     let is_busy = |refusal: &Error| {
-        ["must not be started", "must be answered", "Nexus operation"].iter().any(|it| refusal.to_string().contains(it))
+        ["must not be started", "must be answered", "Nexus operation"]
+            .iter()
+            .any(|it| refusal.to_string().contains(it))
     };
-    refusals.inspect(|refusal| assert!(is_busy(refusal), "{refusal}")).count() == 0
+    refusals
+        .inspect(|refusal| assert!(is_busy(refusal), "{refusal}"))
+        .count()
+        == 0
 }
 
 fn events(copy: &RunCopy) -> Vec<(EventType, i64)> {
-    let decoded = copy.events.iter().map(|event| HistoryEvent::decode(event.clone()).unwrap());
-    decoded.map(|event| (event.event_type(), mainstay_api::time::time_ns(event.event_time.as_ref()))).collect()
+    let decoded = copy
+        .events
+        .iter()
+        .map(|event| HistoryEvent::decode(event.clone()).unwrap());
+    decoded
+        .map(|event| {
+            (
+                event.event_type(),
+                mainstay_api::time::time_ns(event.event_time.as_ref()),
+            )
+        })
+        .collect()
 }
 
 /// Without what a closed run has left pending, and without the search attributes that the server derives.
 fn comparable(mut shown: Description) -> Description {
     let info = shown.workflow_execution_info.as_mut().unwrap();
-    info.search_attributes.as_mut().unwrap().indexed_fields.retain(|name, _| !name.starts_with("Temporal"));
-    let Description { workflow_execution_info, workflow_extended_info, execution_config, .. } = shown.clone();
+    info.search_attributes
+        .as_mut()
+        .unwrap()
+        .indexed_fields
+        .retain(|name, _| !name.starts_with("Temporal"));
+    let Description {
+        workflow_execution_info,
+        workflow_extended_info,
+        execution_config,
+        ..
+    } = shown.clone();
     match workflow_execution_info.as_ref().unwrap().close_time {
-        Some(_) => {
-            Description { workflow_execution_info, workflow_extended_info, execution_config, ..Default::default() }
-        }
+        Some(_) => Description {
+            workflow_execution_info,
+            workflow_extended_info,
+            execution_config,
+            ..Default::default()
+        },
         None => shown,
     }
 }
 
 fn settle(talk: &mut Talk) {
     talk.take(&Step::FailTask);
-    (0..6).for_each(|_| talk.take(&Step::Deliver { from: 0, count: 100, floors: false, acknowledge: true }));
+    (0..6).for_each(|_| {
+        talk.take(&Step::Deliver {
+            from: 0,
+            count: 100,
+            floors: false,
+            acknowledge: true,
+        })
+    });
     talk.machine.speculative = None;
     talk.delivered.clear();
 }

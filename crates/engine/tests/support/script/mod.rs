@@ -20,7 +20,8 @@ use bytes::Bytes;
 use mainstay_api::RawHistory;
 use mainstay_api::log::{self, Reply, TaskToken, activity_target::Target, command::Op, reply};
 use mainstay_api::record::{
-    ActivityRecord, ChildRecord, EntityMessage, MessageOutcome, QueueTarget, TaskRow, UserTimerRecord, task_row,
+    ActivityRecord, ChildRecord, EntityMessage, MessageOutcome, QueueTarget, TaskRow,
+    UserTimerRecord, task_row,
 };
 use mainstay_api::temporal::command::v1::Command;
 use mainstay_api::temporal::deployment::v1::{WorkerDeploymentOptions, WorkerDeploymentVersion};
@@ -77,7 +78,10 @@ struct Line {
 /// `d:1`; anything else is no version.
 fn version(text: &str) -> Option<WorkerDeploymentVersion> {
     let (deployment, build) = text.split_once(':')?;
-    Some(WorkerDeploymentVersion { deployment_name: deployment.to_string(), build_id: build.to_string() })
+    Some(WorkerDeploymentVersion {
+        deployment_name: deployment.to_string(),
+        build_id: build.to_string(),
+    })
 }
 
 /// Runs a script's commands at a feature level, and answers the script with fresh outputs.
@@ -104,7 +108,9 @@ pub fn run(level: u32, text: &str) -> String {
         if line.starts_with('#') {
             script.say(line);
         }
-        let Some(command) = line.strip_prefix("> ") else { continue };
+        let Some(command) = line.strip_prefix("> ") else {
+            continue;
+        };
         let mut more = Vec::new();
         while let Some(next) = lines.peek().and_then(|next| next.strip_prefix(">  ")) {
             more.push(next.trim().to_string());
@@ -112,9 +118,15 @@ pub fn run(level: u32, text: &str) -> String {
         }
         script.say("");
         script.say(line);
-        more.iter().map(|m| format!(">   {m}")).for_each(|m| script.say(&m));
+        more.iter()
+            .map(|m| format!(">   {m}"))
+            .for_each(|m| script.say(&m));
         let (word, rest) = command.split_once(' ').unwrap_or((command, ""));
-        script.run(&Line { word: word.to_string(), rest: rest.to_string(), more });
+        script.run(&Line {
+            word: word.to_string(),
+            rest: rest.to_string(),
+            more,
+        });
     }
     script.out.trim_start().to_string()
 }
@@ -152,12 +164,21 @@ impl Script {
             }
             "import" => {
                 let text = format!("reason: \"back\" identity: \"admin\" {}", line.rest);
-                let import: log::ImportWorkflow = self.texts.parse("mainstay.log.v1.ImportWorkflow", &text);
-                let events = self.past.get(&self.workflow).cloned().expect("there is a backup");
+                let import: log::ImportWorkflow =
+                    self.texts.parse("mainstay.log.v1.ImportWorkflow", &text);
+                let events = self
+                    .past
+                    .get(&self.workflow)
+                    .cloned()
+                    .expect("there is a backup");
                 self.apply_current(Op::ImportWorkflow(log::ImportWorkflow { events, ..import }));
             }
             "options" => {
-                let request = self.request("UpdateWorkflowExecutionOptionsRequest", line, "identity: \"client\" ");
+                let request = self.request(
+                    "UpdateWorkflowExecutionOptionsRequest",
+                    line,
+                    "identity: \"client\" ",
+                );
                 self.apply_to("wf", Op::UpdateOptions(request));
             }
             "operate" => {
@@ -166,15 +187,27 @@ impl Script {
                 self.apply_to("wf", Op::OperateActivities(op));
             }
             "pause" => {
-                let request = self.request("PauseWorkflowExecutionRequest", line, "identity: \"client\" ");
+                let request = self.request(
+                    "PauseWorkflowExecutionRequest",
+                    line,
+                    "identity: \"client\" ",
+                );
                 self.apply_to("wf", Op::PauseWorkflow(request));
             }
             "unpause" => {
-                let request = self.request("UnpauseWorkflowExecutionRequest", line, "identity: \"client\" ");
+                let request = self.request(
+                    "UnpauseWorkflowExecutionRequest",
+                    line,
+                    "identity: \"client\" ",
+                );
                 self.apply_to("wf", Op::UnpauseWorkflow(request));
             }
             "configure-queue" => {
-                let request = self.request("UpdateTaskQueueConfigRequest", line, "identity: \"client\" ");
+                let request = self.request(
+                    "UpdateTaskQueueConfigRequest",
+                    line,
+                    "identity: \"client\" ",
+                );
                 self.apply_to("", Op::UpdateTaskQueueConfig(request));
             }
             "reset-sticky" => {
@@ -182,7 +215,9 @@ impl Script {
                 self.apply_current(Op::ResetSticky(log::ResetStickyTaskQueue { run_id }));
             }
             "on" => self.workflow.clone_from(&line.rest),
-            "create-schedule" | "update-schedule" | "patch-schedule" | "delete-schedule" => self.schedule(line),
+            "create-schedule" | "update-schedule" | "patch-schedule" | "delete-schedule" => {
+                self.schedule(line)
+            }
             "describe-schedule" => self.describe_schedule(),
             "start-batch" | "stop-batch" | "advance-batch" => self.batch(line),
             "describe-batch" => self.describe_batch(),
@@ -210,7 +245,9 @@ impl Script {
             "time-out-speculative" => self.time_out_speculative(),
             "fail" => self.fail(line),
             "poll-activity" => self.poll_activity(line),
-            "complete-activity" | "fail-activity" | "cancel-activity" | "heartbeat" => self.close_activity(line),
+            "complete-activity" | "fail-activity" | "cancel-activity" | "heartbeat" => {
+                self.close_activity(line)
+            }
             "advance" => self.advance(line),
             "late" => self.late(line),
             "suggest-from" => {
@@ -224,7 +261,9 @@ impl Script {
             word => panic!("unknown word {word}"),
         }
         let problems = rebuild::check_all(&self.machine.store);
-        problems.iter().for_each(|problem| self.say(&format!("  PROBLEM {problem}")));
+        problems
+            .iter()
+            .for_each(|problem| self.say(&format!("  PROBLEM {problem}")));
     }
 
     fn request<M: Message + Default>(&self, kind: &str, line: &Line, defaults: &str) -> M {
@@ -244,7 +283,9 @@ impl Script {
 
     fn start(&mut self, line: &Line) {
         let id = self.fresh_request_id();
-        let defaults = format!("namespace: \"ns\" workflow_id: \"wf\" identity: \"client\" request_id: \"{id}\" ");
+        let defaults = format!(
+            "namespace: \"ns\" workflow_id: \"wf\" identity: \"client\" request_id: \"{id}\" "
+        );
         let mut request: api::StartWorkflowExecutionRequest =
             self.request("StartWorkflowExecutionRequest", line, &defaults);
         request.workflow_type.get_or_insert_default().name = "T".into();
@@ -253,12 +294,19 @@ impl Script {
             queue.name = "tq".into();
         }
         let workflow_id = request.workflow_id.clone();
-        self.apply_to(&workflow_id, Op::StartWorkflow(log::StartWorkflow { request: Some(request) }));
+        self.apply_to(
+            &workflow_id,
+            Op::StartWorkflow(log::StartWorkflow {
+                request: Some(request),
+            }),
+        );
     }
 
     fn signal(&mut self, line: &Line) {
         let id = self.fresh_request_id();
-        let defaults = format!("namespace: \"ns\" signal_name: \"sig\" identity: \"client\" request_id: \"{id}\" ");
+        let defaults = format!(
+            "namespace: \"ns\" signal_name: \"sig\" identity: \"client\" request_id: \"{id}\" "
+        );
         let request: api::SignalWorkflowExecutionRequest =
             self.request("SignalWorkflowExecutionRequest", line, &defaults);
         self.apply_current(Op::SignalWorkflow(request));
@@ -276,7 +324,9 @@ impl Script {
             if at == count {
                 self.apply_current(Op::SignalWorkflow(request));
             } else {
-                let (reply, _) = self.machine.apply(&self.workflow, Op::SignalWorkflow(request));
+                let (reply, _) = self
+                    .machine
+                    .apply(&self.workflow, Op::SignalWorkflow(request));
                 reply.expect("signals are accepted");
             }
         }
@@ -296,13 +346,19 @@ impl Script {
 
     fn offered(&self, kind: task_row::Kind, queue: &str) -> Option<TaskRow> {
         let rows = self.machine.store.tasks.values();
-        rows.filter(|row| row.kind() == kind && row.task_queue == queue).min_by_key(|row| row.sequence).cloned()
+        rows.filter(|row| row.kind() == kind && row.task_queue == queue)
+            .min_by_key(|row| row.sequence)
+            .cloned()
     }
 
     /// `poll`, `poll sticky`: takes the first workflow task of a queue.
     fn poll(&mut self, line: &Line) {
         let sticky = line.rest.starts_with("sticky");
-        let queue = if line.rest.is_empty() { "tq" } else { &line.rest };
+        let queue = if line.rest.is_empty() {
+            "tq"
+        } else {
+            &line.rest
+        };
         let Some(row) = self.offered(task_row::Kind::Workflow, queue) else {
             self.say("  no task");
             return;
@@ -310,10 +366,12 @@ impl Script {
         self.polls += 1;
         let kind = if sticky { 2 } else { 1 };
         let own = line.more.join(" ");
-        let poll =
-            format!("identity: \"worker\" task_queue {{ name: \"{queue}\" kind: {kind} normal_name: \"tq\" }} {own}");
-        let mut poll: api::PollWorkflowTaskQueueRequest =
-            self.texts.parse(&format!("{SERVICE}.PollWorkflowTaskQueueRequest"), &poll);
+        let poll = format!(
+            "identity: \"worker\" task_queue {{ name: \"{queue}\" kind: {kind} normal_name: \"tq\" }} {own}"
+        );
+        let mut poll: api::PollWorkflowTaskQueueRequest = self
+            .texts
+            .parse(&format!("{SERVICE}.PollWorkflowTaskQueueRequest"), &poll);
         poll.deployment_options.clone_from(&self.worker);
         let start = log::StartWorkflowTask {
             run_id: row.run_id.clone(),
@@ -329,7 +387,9 @@ impl Script {
 
     /// The same poll again, as after a lost answer.
     fn poll_again(&mut self) {
-        let Some(token) = self.workflow_task.clone() else { panic!("no task was polled") };
+        let Some(token) = self.workflow_task.clone() else {
+            panic!("no task was polled")
+        };
         let start = log::StartWorkflowTask {
             run_id: token.run_id.clone(),
             scheduled_event_id: token.scheduled_event_id,
@@ -344,15 +404,23 @@ impl Script {
     /// looks.
     fn route(&mut self, line: &Line) {
         let (to, revision) = line.rest.split_once(' ').unwrap_or_default();
-        let target = || QueueTarget { version: version(to), revision: revision.parse().expect("route d:2 5") };
+        let target = || QueueTarget {
+            version: version(to),
+            revision: revision.parse().expect("route d:2 5"),
+        };
         self.machine.target = (!line.rest.is_empty()).then(target);
     }
 
     /// `known tq d:2 yes`: whether a version is in a task queue.
     fn known(&mut self, line: &Line) {
-        let [queue, named, is_there] = line.rest.split(' ').collect::<Vec<_>>()[..] else { panic!("known tq d:2 yes") };
-        let known =
-            log::QueueVersion { task_queue: queue.to_string(), version: version(named), is_there: is_there == "yes" };
+        let [queue, named, is_there] = line.rest.split(' ').collect::<Vec<_>>()[..] else {
+            panic!("known tq d:2 yes")
+        };
+        let known = log::QueueVersion {
+            task_queue: queue.to_string(),
+            version: version(named),
+            is_there: is_there == "yes",
+        };
         self.machine.queue_versions.push(known);
     }
 
@@ -360,8 +428,12 @@ impl Script {
     fn update(&mut self, line: &Line) {
         self.updates.push(updates::request(&line.rest));
         if self.machine.speculate("wf") {
-            let id =
-                self.machine.speculative.as_ref().and_then(|s| s.task.as_ref()).map_or(0, |t| t.scheduled_event_id);
+            let id = self
+                .machine
+                .speculative
+                .as_ref()
+                .and_then(|s| s.task.as_ref())
+                .map_or(0, |t| t.scheduled_event_id);
             self.say(&format!("  speculative task {id}"));
         }
     }
@@ -369,7 +441,10 @@ impl Script {
     fn poll_speculative(&mut self, line: &Line) {
         self.polls += 1;
         let request_id = format!("poll-{}", self.polls);
-        match self.machine.start_speculative("wf", &request_id, line.rest == "sticky") {
+        match self
+            .machine
+            .start_speculative("wf", &request_id, line.rest == "sticky")
+        {
             Some(task) => self.show_task("speculative task", &task),
             None => self.say("  no task"),
         }
@@ -389,18 +464,34 @@ impl Script {
     /// Each further line is one command's attributes; a line that begins with `+` adds to the request instead, one with `@` is
     /// an answer to an update.
     fn complete(&mut self, line: &Line) {
-        let (answers, more): (Vec<&String>, Vec<&String>) = line.more.iter().partition(|l| l.starts_with('@'));
-        let line = &Line { word: String::new(), rest: line.rest.clone(), more: more.into_iter().cloned().collect() };
-        let (own, commands): (Vec<&String>, Vec<&String>) = line.more.iter().partition(|l| l.starts_with('+'));
+        let (answers, more): (Vec<&String>, Vec<&String>) =
+            line.more.iter().partition(|l| l.starts_with('@'));
+        let line = &Line {
+            word: String::new(),
+            rest: line.rest.clone(),
+            more: more.into_iter().cloned().collect(),
+        };
+        let (own, commands): (Vec<&String>, Vec<&String>) =
+            line.more.iter().partition(|l| l.starts_with('+'));
         let own: String = own.iter().map(|l| l.trim_start_matches('+')).collect();
-        let own = Line { word: String::new(), rest: line.rest.clone() + &own, more: Vec::new() };
-        let mut request: api::RespondWorkflowTaskCompletedRequest =
-            self.request("RespondWorkflowTaskCompletedRequest", &own, "identity: \"worker\" ");
+        let own = Line {
+            word: String::new(),
+            rest: line.rest.clone() + &own,
+            more: Vec::new(),
+        };
+        let mut request: api::RespondWorkflowTaskCompletedRequest = self.request(
+            "RespondWorkflowTaskCompletedRequest",
+            &own,
+            "identity: \"worker\" ",
+        );
         request.deployment_options.clone_from(&self.worker);
         for text in commands {
             let mut command: Command = self.texts.parse("temporal.api.command.v1.Command", text);
             if command.command_type == 0 {
-                command.command_type = command.attributes.as_ref().map_or(0, |a| command_type(a) as i32);
+                command.command_type = command
+                    .attributes
+                    .as_ref()
+                    .map_or(0, |a| command_type(a) as i32);
             }
             request.commands.push(command);
         }
@@ -410,35 +501,56 @@ impl Script {
                 updates_wait = true;
                 continue;
             }
-            let (how, id) = answer.trim_start_matches('@').split_once(' ').expect("@accept u1");
+            let (how, id) = answer
+                .trim_start_matches('@')
+                .split_once(' ')
+                .expect("@accept u1");
             request.messages.push(updates::message(how, id));
         }
         let token = self.workflow_task.clone().unwrap_or_default();
         let workflow_id = token.workflow_id.clone();
         let sent_updates = self.updates.clone();
         let nexus = Some(super::nexus::facts());
-        let op =
-            log::CompleteWorkflowTask { token: Some(token), request: Some(request), sent_updates, updates_wait, nexus };
+        let op = log::CompleteWorkflowTask {
+            token: Some(token),
+            request: Some(request),
+            sent_updates,
+            updates_wait,
+            nexus,
+        };
         self.apply_to(&workflow_id, Op::CompleteWorkflowTask(op));
     }
 
     fn fail(&mut self, line: &Line) {
-        let request = self.request("RespondWorkflowTaskFailedRequest", line, "identity: \"worker\" ");
+        let request = self.request(
+            "RespondWorkflowTaskFailedRequest",
+            line,
+            "identity: \"worker\" ",
+        );
         let token = self.workflow_task.clone().unwrap_or_default();
         let workflow_id = token.workflow_id.clone();
-        let op = log::FailWorkflowTask { token: Some(token), request: Some(request) };
+        let op = log::FailWorkflowTask {
+            token: Some(token),
+            request: Some(request),
+        };
         self.apply_to(&workflow_id, Op::FailWorkflowTask(op));
     }
 
     fn poll_activity(&mut self, line: &Line) {
-        let queue = if line.rest.is_empty() { "tq" } else { &line.rest };
+        let queue = if line.rest.is_empty() {
+            "tq"
+        } else {
+            &line.rest
+        };
         let Some(row) = self.offered(task_row::Kind::Activity, queue) else {
             self.say("  no task");
             return;
         };
         self.polls += 1;
-        let mut poll: api::PollActivityTaskQueueRequest =
-            self.texts.parse(&format!("{SERVICE}.PollActivityTaskQueueRequest"), "identity: \"worker\"");
+        let mut poll: api::PollActivityTaskQueueRequest = self.texts.parse(
+            &format!("{SERVICE}.PollActivityTaskQueueRequest"),
+            "identity: \"worker\"",
+        );
         poll.deployment_options.clone_from(&self.worker);
         let start = log::StartActivityTask {
             run_id: row.run_id.clone(),
@@ -458,28 +570,42 @@ impl Script {
         let (target, fields) = match line.rest.strip_prefix("by ") {
             Some(rest) => {
                 let (id, fields) = rest.split_once(' ').unwrap_or((rest, ""));
-                let by = log::ActivityById { activity_id: id.to_string(), ..Default::default() };
+                let by = log::ActivityById {
+                    activity_id: id.to_string(),
+                    ..Default::default()
+                };
                 (Target::ById(by), fields.to_string())
             }
-            None => (Target::Token(self.activity_task.clone().unwrap_or_default()), line.rest.clone()),
+            None => (
+                Target::Token(self.activity_task.clone().unwrap_or_default()),
+                line.rest.clone(),
+            ),
         };
         let fields = format!("identity: \"worker\" {fields} {}", line.more.join(" "));
-        let target = Some(log::ActivityTarget { target: Some(target) });
+        let target = Some(log::ActivityTarget {
+            target: Some(target),
+        });
         let op = match line.word.as_str() {
             "complete-activity" => {
-                let command: log::CompleteActivity = self.texts.parse("mainstay.log.v1.CompleteActivity", &fields);
+                let command: log::CompleteActivity = self
+                    .texts
+                    .parse("mainstay.log.v1.CompleteActivity", &fields);
                 Op::CompleteActivity(log::CompleteActivity { target, ..command })
             }
             "fail-activity" => {
-                let command: log::FailActivity = self.texts.parse("mainstay.log.v1.FailActivity", &fields);
+                let command: log::FailActivity =
+                    self.texts.parse("mainstay.log.v1.FailActivity", &fields);
                 Op::FailActivity(log::FailActivity { target, ..command })
             }
             "cancel-activity" => {
-                let command: log::CancelActivity = self.texts.parse("mainstay.log.v1.CancelActivity", &fields);
+                let command: log::CancelActivity =
+                    self.texts.parse("mainstay.log.v1.CancelActivity", &fields);
                 Op::CancelActivity(log::CancelActivity { target, ..command })
             }
             _ => {
-                let command: log::HeartbeatActivity = self.texts.parse("mainstay.log.v1.HeartbeatActivity", &fields);
+                let command: log::HeartbeatActivity = self
+                    .texts
+                    .parse("mainstay.log.v1.HeartbeatActivity", &fields);
                 Op::HeartbeatActivity(log::HeartbeatActivity { target, ..command })
             }
         };
@@ -490,12 +616,20 @@ impl Script {
     fn advance(&mut self, line: &Line) {
         let span = match line.rest.strip_suffix("ms") {
             Some(n) => n.parse::<i64>().map(|n| n * 1_000_000),
-            None => line.rest.trim_end_matches('s').parse::<i64>().map(|n| n * 1_000_000_000),
+            None => line
+                .rest
+                .trim_end_matches('s')
+                .parse::<i64>()
+                .map(|n| n * 1_000_000_000),
         };
         let until = self.machine.now_ns + span.expect("advance 5s or advance 200ms");
         while let Some((due, rows)) = self.machine.next_due(until) {
             let kinds: Vec<String> = rows.iter().map(timer_name).collect();
-            self.say(&format!("  {} fires {}", since_start(due), kinds.join(", ")));
+            self.say(&format!(
+                "  {} fires {}",
+                since_start(due),
+                kinds.join(", ")
+            ));
             let (reply, changes) = self.machine.fire(due, rows);
             self.show(&reply, &changes);
         }
@@ -504,7 +638,12 @@ impl Script {
 
     /// Moves the clock at once, as after a time without a leader, and then fires what is due.
     fn late(&mut self, line: &Line) {
-        self.machine.now_ns += line.rest.trim_end_matches('s').parse::<i64>().expect("late 60s") * 1_000_000_000;
+        self.machine.now_ns += line
+            .rest
+            .trim_end_matches('s')
+            .parse::<i64>()
+            .expect("late 60s")
+            * 1_000_000_000;
         while let Some((due, rows)) = self.machine.next_due(self.machine.now_ns) {
             self.say(&format!("  {} fires late", since_start(due)));
             let (reply, changes) = self.machine.fire(due, rows);
@@ -516,7 +655,8 @@ impl Script {
     fn keep(&mut self, line: &Line) {
         for (kind, token) in [("w", &self.workflow_task), ("a", &self.activity_task)] {
             if let Some(token) = token {
-                self.kept.push((format!("{kind}-{}", line.rest), token.clone()));
+                self.kept
+                    .push((format!("{kind}-{}", line.rest), token.clone()));
             }
         }
     }
@@ -524,7 +664,11 @@ impl Script {
     fn restore(&mut self, line: &Line) {
         let find = |kind: &str| {
             let name = format!("{kind}-{}", line.rest);
-            self.kept.iter().rev().find(|(n, _)| *n == name).map(|(_, token)| token.clone())
+            self.kept
+                .iter()
+                .rev()
+                .find(|(n, _)| *n == name)
+                .map(|(_, token)| token.clone())
         };
         (self.workflow_task, self.activity_task) = (find("w"), find("a"));
     }
@@ -540,7 +684,10 @@ impl Script {
         );
         match answer.expect("memory does not fail") {
             Ok(response) => {
-                let text = self.texts.show(&format!("{SERVICE}.DescribeWorkflowExecutionResponse"), &response);
+                let text = self.texts.show(
+                    &format!("{SERVICE}.DescribeWorkflowExecutionResponse"),
+                    &response,
+                );
                 self.say(&format!("  {text}"));
             }
             Err(error) => self.show_error(&error),
@@ -551,42 +698,65 @@ impl Script {
     fn schedule(&mut self, line: &Line) {
         use mainstay_api::temporal::schedule::v1::{ScheduleAction, schedule_action::Action};
         let action = || {
-            let text = "workflow_id: \"wf\" workflow_type { name: \"T\" } task_queue { name: \"tq\" }";
-            let workflow = self.texts.parse("temporal.api.workflow.v1.NewWorkflowExecutionInfo", text);
-            ScheduleAction { action: Some(Action::StartWorkflow(workflow)) }
+            let text =
+                "workflow_id: \"wf\" workflow_type { name: \"T\" } task_queue { name: \"tq\" }";
+            let workflow = self
+                .texts
+                .parse("temporal.api.workflow.v1.NewWorkflowExecutionInfo", text);
+            ScheduleAction {
+                action: Some(Action::StartWorkflow(workflow)),
+            }
         };
         let defaults = "namespace: \"ns\" schedule_id: \"s\" request_id: \"q\" ";
         let op = match line.word.as_str() {
             "create-schedule" => {
-                let mut request: api::CreateScheduleRequest = self.request("CreateScheduleRequest", line, defaults);
-                request.schedule.get_or_insert_default().action.get_or_insert_with(action);
+                let mut request: api::CreateScheduleRequest =
+                    self.request("CreateScheduleRequest", line, defaults);
+                request
+                    .schedule
+                    .get_or_insert_default()
+                    .action
+                    .get_or_insert_with(action);
                 Op::CreateSchedule(request)
             }
             "update-schedule" => {
-                let mut request: api::UpdateScheduleRequest = self.request("UpdateScheduleRequest", line, defaults);
-                request.schedule.get_or_insert_default().action.get_or_insert_with(action);
+                let mut request: api::UpdateScheduleRequest =
+                    self.request("UpdateScheduleRequest", line, defaults);
+                request
+                    .schedule
+                    .get_or_insert_default()
+                    .action
+                    .get_or_insert_with(action);
                 Op::UpdateSchedule(request)
             }
-            "patch-schedule" => Op::PatchSchedule(self.request("PatchScheduleRequest", line, defaults)),
+            "patch-schedule" => {
+                Op::PatchSchedule(self.request("PatchScheduleRequest", line, defaults))
+            }
             _ => Op::DeleteSchedule(self.request("DeleteScheduleRequest", line, "")),
         };
         self.apply_to(&EntityKind::Schedule.entity_id("s"), op);
     }
 
     fn describe_schedule(&mut self) {
-        let (entity, now) =
-            (Machine::entity(&EntityKind::Schedule.entity_id("s")), Timestamp::from_nanos(self.machine.now_ns));
+        let (entity, now) = (
+            Machine::entity(&EntityKind::Schedule.entity_id("s")),
+            Timestamp::from_nanos(self.machine.now_ns),
+        );
         match schedule::describe(&self.machine.store, &entity, now).expect("memory does not fail") {
             Ok(response) => {
                 let response = api::DescribeScheduleResponse {
-                    schedule: response.schedule.map(|s| mainstay_api::temporal::schedule::v1::Schedule {
-                        spec: None,
-                        action: None,
-                        ..s
+                    schedule: response.schedule.map(|s| {
+                        mainstay_api::temporal::schedule::v1::Schedule {
+                            spec: None,
+                            action: None,
+                            ..s
+                        }
                     }),
                     ..response
                 };
-                let text = self.texts.show(&format!("{SERVICE}.DescribeScheduleResponse"), &response);
+                let text = self
+                    .texts
+                    .show(&format!("{SERVICE}.DescribeScheduleResponse"), &response);
                 self.say(&format!("  {text}"));
             }
             Err(error) => self.show_error(&error),
@@ -596,15 +766,21 @@ impl Script {
     /// A command to the batch job `b`.
     fn batch(&mut self, line: &Line) {
         let op = match line.word.as_str() {
-            "start-batch" => {
-                Op::StartBatch(self.request("StartBatchOperationRequest", line, "job_id: \"b\" reason: \"why\" "))
+            "start-batch" => Op::StartBatch(self.request(
+                "StartBatchOperationRequest",
+                line,
+                "job_id: \"b\" reason: \"why\" ",
+            )),
+            "stop-batch" => {
+                Op::StopBatch(self.request("StopBatchOperationRequest", line, "job_id: \"b\" "))
             }
-            "stop-batch" => Op::StopBatch(self.request("StopBatchOperationRequest", line, "job_id: \"b\" ")),
             _ => {
-                let mut report: log::AdvanceBatch = self.texts.parse("mainstay.log.v1.AdvanceBatch", &line.rest);
-                if let Ok(Ok(job)) =
-                    batch::read(&self.machine.store, &Machine::entity(&EntityKind::BatchJob.entity_id("b")))
-                {
+                let mut report: log::AdvanceBatch =
+                    self.texts.parse("mainstay.log.v1.AdvanceBatch", &line.rest);
+                if let Ok(Ok(job)) = batch::read(
+                    &self.machine.store,
+                    &Machine::entity(&EntityKind::BatchJob.entity_id("b")),
+                ) {
                     report.run_id = job.record.run_id;
                 }
                 Op::AdvanceBatch(report)
@@ -617,7 +793,10 @@ impl Script {
         let entity = Machine::entity(&EntityKind::BatchJob.entity_id("b"));
         match batch::read(&self.machine.store, &entity).expect("memory does not fail") {
             Ok(job) => {
-                let text = self.texts.show(&format!("{SERVICE}.DescribeBatchOperationResponse"), &job.description());
+                let text = self.texts.show(
+                    &format!("{SERVICE}.DescribeBatchOperationResponse"),
+                    &job.description(),
+                );
                 self.say(&format!("  {text}"));
             }
             Err(error) => self.show_error(&error),
@@ -628,12 +807,17 @@ impl Script {
     /// what was not acknowledged once more.
     fn deliver(&mut self, line: &Line) {
         let messages = match line.rest.as_str() {
-            "again" => std::mem::take(&mut self.delivered).into_iter().map(|(message, _)| message).collect(),
+            "again" => std::mem::take(&mut self.delivered)
+                .into_iter()
+                .map(|(message, _)| message)
+                .collect(),
             _ => self.machine.outbox(),
         };
         let (outcomes, changes) = self.machine.deliver(messages.clone(), line.rest != "again");
         for (message, outcome) in messages.iter().zip(&outcomes) {
-            let text = self.texts.show("mainstay.record.v1.MessageOutcome", outcome);
+            let text = self
+                .texts
+                .show("mainstay.record.v1.MessageOutcome", outcome);
             self.say(&format!("  {} {text}", message_name(message)));
         }
         self.delivered = messages.into_iter().zip(outcomes).collect();
@@ -661,7 +845,10 @@ impl Script {
     }
 
     fn show_error(&mut self, error: &Error) {
-        let kind = format!("{:?}", mainstay_api::log::Refusal::from(error.clone()).kind());
+        let kind = format!(
+            "{:?}",
+            mainstay_api::log::Refusal::from(error.clone()).kind()
+        );
         let text = self.texts.names.shorten(&error.to_string());
         self.say(&format!("  {kind}: {text}"));
     }
@@ -682,14 +869,19 @@ impl Script {
             Some(reply::Reply::WorkflowTaskStarted(task)) => self.show_task("task", task),
             Some(reply::Reply::ActivityTaskStarted(task)) => self.show_activity("activity", task),
             Some(reply::Reply::WorkflowTaskCompleted(done)) => {
-                let answered = done.response.as_ref().is_some_and(|r| r.reset_history_event_id != 0);
+                let answered = done
+                    .response
+                    .as_ref()
+                    .is_some_and(|r| r.reset_history_event_id != 0);
                 if answered {
                     self.say("  worker resets");
                 }
                 if let Some(task) = &done.workflow_task {
                     self.show_task("inline task", task);
                 }
-                done.activity_tasks.iter().for_each(|task| self.show_activity("eager activity", task));
+                done.activity_tasks
+                    .iter()
+                    .for_each(|task| self.show_activity("eager activity", task));
             }
             Some(reply::Reply::Empty(_)) | None => {}
             Some(_) => {
@@ -702,7 +894,11 @@ impl Script {
     fn show_task(&mut self, what: &str, task: &log::WorkflowTaskStarted) {
         self.workflow_task = task.token.clone();
         let response = task.response.clone().unwrap_or_default();
-        let unwritten: Vec<String> = task.unwritten_events.iter().map(|e| self.event(e)).collect();
+        let unwritten: Vec<String> = task
+            .unwritten_events
+            .iter()
+            .map(|e| self.event(e))
+            .collect();
         self.say(&format!(
             "  {what} {}..{} previous:{} started:{} attempt:{}",
             task.first_event_id,
@@ -711,28 +907,43 @@ impl Script {
             response.started_event_id,
             response.attempt
         ));
-        unwritten.iter().for_each(|event| self.say(&format!("  unwritten {event}")));
+        unwritten
+            .iter()
+            .for_each(|event| self.say(&format!("  unwritten {event}")));
     }
 
     fn show_activity(&mut self, what: &str, task: &log::ActivityTaskStarted) {
         self.activity_task = task.token.clone();
         let response = task.response.clone().unwrap_or_default();
-        let text = self.texts.show(&format!("{SERVICE}.PollActivityTaskQueueResponse"), &response);
+        let text = self.texts.show(
+            &format!("{SERVICE}.PollActivityTaskQueueResponse"),
+            &response,
+        );
         self.say(&format!("  {what} {text}"));
     }
 
     fn event(&mut self, encoded: &[u8]) -> String {
         let event = HistoryEvent::decode(encoded).expect("events decode");
-        let kind = EventType::try_from(event.event_type).map_or("UNKNOWN", |kind| kind.as_str_name());
-        let text = self.texts.show("temporal.api.history.v1.HistoryEvent", &event);
-        format!("{} {} {text}", event.event_id, kind.trim_start_matches("EVENT_TYPE_"))
+        let kind =
+            EventType::try_from(event.event_type).map_or("UNKNOWN", |kind| kind.as_str_name());
+        let text = self
+            .texts
+            .show("temporal.api.history.v1.HistoryEvent", &event);
+        format!(
+            "{} {} {text}",
+            event.event_id,
+            kind.trim_start_matches("EVENT_TYPE_")
+        )
     }
 
     fn show_change(&mut self, change: &Change) {
         match change {
             Change::Put { row, value, .. } if row.table == Table::History => {
                 let batch = RawHistory::decode(value.clone()).expect("batches decode");
-                let run = self.texts.names.run(&row.run.map(|r| r.to_string()).unwrap_or_default());
+                let run = self
+                    .texts
+                    .names
+                    .run(&row.run.map(|r| r.to_string()).unwrap_or_default());
                 for event in batch.events {
                     let text = self.event(&event);
                     self.say(&format!("  {run} {text}"));
@@ -754,14 +965,27 @@ impl Script {
             }
             Change::Put { row, value, .. } if row.table == Table::UserTimer => {
                 let t = UserTimerRecord::decode(value.clone()).expect("timers decode");
-                self.say(&format!("  timer {} due:{}", t.timer_id, since_start(t.due_ns)));
+                self.say(&format!(
+                    "  timer {} due:{}",
+                    t.timer_id,
+                    since_start(t.due_ns)
+                ));
             }
             Change::Put { row, value, .. } if row.table == Table::Child => {
                 let c = ChildRecord::decode(value.clone()).expect("children decode");
-                let run = if c.run_id.is_empty() { "-".into() } else { self.texts.names.run(&c.run_id) };
-                self.say(&format!("  child {} run:{run} started:{}", c.workflow_id, c.started_event_id));
+                let run = if c.run_id.is_empty() {
+                    "-".into()
+                } else {
+                    self.texts.names.run(&c.run_id)
+                };
+                self.say(&format!(
+                    "  child {} run:{run} started:{}",
+                    c.workflow_id, c.started_event_id
+                ));
             }
-            Change::PutMessage(message) => self.say(&format!("  +message {}", message_name(message))),
+            Change::PutMessage(message) => {
+                self.say(&format!("  +message {}", message_name(message)))
+            }
             Change::RemoveMessage(_) => self.say("  -message"),
             Change::RaiseLowWaterMark(_) => self.say("  floor raised"),
             Change::Delete { row, .. } if row.table == Table::Run => self.say("  run erased"),
@@ -770,16 +994,23 @@ impl Script {
             Change::AddTimer(row) => self.say(&format!("  +timer {}", timer_name(row))),
             Change::RemoveTimer(row) => self.say(&format!("  -timer {}", timer_name(row))),
             Change::PutVisibility(record) => {
-                let status = WorkflowExecutionStatus::try_from(record.status).map_or("?", |s| s.as_str_name());
+                let status = WorkflowExecutionStatus::try_from(record.status)
+                    .map_or("?", |s| s.as_str_name());
                 let run = self.texts.names.run(&record.run_id);
-                self.say(&format!("  listed {run} {}", status.trim_start_matches("WORKFLOW_EXECUTION_STATUS_")));
+                self.say(&format!(
+                    "  listed {run} {}",
+                    status.trim_start_matches("WORKFLOW_EXECUTION_STATUS_")
+                ));
             }
             Change::RemoveVisibility(record) => {
                 let run = self.texts.names.run(&record.run_id);
                 self.say(&format!("  unlisted {run}"));
             }
             Change::PutOutcome(..) => {}
-            Change::Put { .. } | Change::Delete { .. } | Change::PutNamespace(_) | Change::RemoveNamespace(_) => {}
+            Change::Put { .. }
+            | Change::Delete { .. }
+            | Change::PutNamespace(_)
+            | Change::RemoveNamespace(_) => {}
         }
     }
 }

@@ -16,9 +16,15 @@ impl Script {
         if line.word == "call" {
             self.call = nexus::calls(&self.machine.store).into_iter().next();
         }
-        let Some(row) = self.call.clone() else { return self.say("  no call") };
-        if let Some(Call::Callback(target, completion, _)) = outbound::read(&self.machine.store, &row).expect("reads") {
-            let outcome = self.texts.show(RESULT, &completion.outcome.unwrap_or_default());
+        let Some(row) = self.call.clone() else {
+            return self.say("  no call");
+        };
+        if let Some(Call::Callback(target, completion, _)) =
+            outbound::read(&self.machine.store, &row).expect("reads")
+        {
+            let outcome = self
+                .texts
+                .show(RESULT, &completion.outcome.unwrap_or_default());
             self.say(&format!("  sends to {}: {outcome}", target.url));
         }
         let result = self.texts.parse(RESULT, &line.rest);
@@ -29,10 +35,15 @@ impl Script {
     pub(super) fn handler_completes(&mut self, line: &Line) {
         if self.operation.is_none() {
             self.operation =
-                nexus::references(&self.machine.store, &Machine::entity(&self.workflow)).into_iter().next();
+                nexus::references(&self.machine.store, &Machine::entity(&self.workflow))
+                    .into_iter()
+                    .next();
         }
         let outcome = self.texts.parse(RESULT, &line.rest);
-        self.apply_current(nexus::complete(self.operation.clone().unwrap_or_default(), outcome));
+        self.apply_current(nexus::complete(
+            self.operation.clone().unwrap_or_default(),
+            outcome,
+        ));
     }
 
     /// A command to the standalone operation `o`.
@@ -40,16 +51,28 @@ impl Script {
         let op = match line.word.as_str() {
             "start-operation" => {
                 let defaults = "operation_id: \"o\" endpoint: \"ep\" service: \"s\" ";
-                let request = Some(self.request("StartNexusOperationExecutionRequest", line, defaults));
-                Op::StartNexusOperation(log::StartNexusOperation { request, endpoint_id: "ep-id".into() })
+                let request =
+                    Some(self.request("StartNexusOperationExecutionRequest", line, defaults));
+                Op::StartNexusOperation(log::StartNexusOperation {
+                    request,
+                    endpoint_id: "ep-id".into(),
+                })
             }
-            "cancel-operation" => {
-                Op::CancelNexusOperation(self.request("RequestCancelNexusOperationExecutionRequest", line, ""))
-            }
-            "terminate-operation" => {
-                Op::TerminateNexusOperation(self.request("TerminateNexusOperationExecutionRequest", line, ""))
-            }
-            _ => Op::DeleteNexusOperation(self.request("DeleteNexusOperationExecutionRequest", line, "")),
+            "cancel-operation" => Op::CancelNexusOperation(self.request(
+                "RequestCancelNexusOperationExecutionRequest",
+                line,
+                "",
+            )),
+            "terminate-operation" => Op::TerminateNexusOperation(self.request(
+                "TerminateNexusOperationExecutionRequest",
+                line,
+                "",
+            )),
+            _ => Op::DeleteNexusOperation(self.request(
+                "DeleteNexusOperationExecutionRequest",
+                line,
+                "",
+            )),
         };
         self.apply_to(&EntityKind::NexusOperation.entity_id("o"), op);
     }

@@ -52,24 +52,45 @@ impl Autoscaler {
         let is_stable = seen.is_stable();
         // A copy makes load, and leaves samples of shards that were wider.
         wanted.retain(|(trigger, _)| is_stable || matches!(trigger, Trigger::Nodes(_)));
-        self.since =
-            wanted.iter().map(|(trigger, _)| (*trigger, self.since.get(trigger).copied().unwrap_or(now))).collect();
+        self.since = wanted
+            .iter()
+            .map(|(trigger, _)| (*trigger, self.since.get(trigger).copied().unwrap_or(now)))
+            .collect();
         let is_due = |(trigger, change): &(Trigger, Change)| {
-            let delay = if matches!(trigger, Trigger::Nodes(_)) { seen.scaling.delay } else { seen.scaling.delay / 2 };
+            let delay = if matches!(trigger, Trigger::Nodes(_)) {
+                seen.scaling.delay
+            } else {
+                seen.scaling.delay / 2
+            };
             let is_possible = match change {
                 Change::Split { shard, .. } => {
-                    seen.allows_splits() && !seen.is_shedding() && split_triggers::obstacle(seen, *shard).is_none()
+                    seen.allows_splits()
+                        && !seen.is_shedding()
+                        && split_triggers::obstacle(seen, *shard).is_none()
                 }
                 Change::Move(_) => true,
             };
             is_stable && is_possible && now - self.since[trigger] >= delay
         };
         let (trigger, change) = wanted.into_iter().find(is_due)?;
-        sometimes!(matches!(trigger, Trigger::Nodes(_)), "autoscaler: split for more nodes");
-        sometimes!(matches!(trigger, Trigger::LargeShard(_)), "autoscaler: large shard split");
-        sometimes!(matches!(trigger, Trigger::BusyShard(_)), "autoscaler: busy shard split");
-        sometimes!(matches!(trigger, Trigger::BusyNode(_)), "autoscaler: work taken from a busy node");
-        self.since.retain(|trigger, _| matches!(trigger, Trigger::Nodes(_)));
+        sometimes!(
+            matches!(trigger, Trigger::Nodes(_)),
+            "autoscaler: split for more nodes"
+        );
+        sometimes!(
+            matches!(trigger, Trigger::LargeShard(_)),
+            "autoscaler: large shard split"
+        );
+        sometimes!(
+            matches!(trigger, Trigger::BusyShard(_)),
+            "autoscaler: busy shard split"
+        );
+        sometimes!(
+            matches!(trigger, Trigger::BusyNode(_)),
+            "autoscaler: work taken from a busy node"
+        );
+        self.since
+            .retain(|trigger, _| matches!(trigger, Trigger::Nodes(_)));
         self.settles_at = now + seen.scaling.delay / 2;
         Some(change)
     }
@@ -80,31 +101,66 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     let (begun, mut autoscaler) = (R::Instant::now(), Autoscaler::default());
     while node.every(node.config().scaling.get().sample_every()).await {
         let state = node.state();
-        if !state.leads(METADATA_GROUP) || state.restored.is_held() || node.level().now() < features::AUTO_SCALING {
+        if !state.leads(METADATA_GROUP)
+            || state.restored.is_held()
+            || node.level().now() < features::AUTO_SCALING
+        {
             autoscaler = Autoscaler::default();
             continue;
         }
         let (status, placement) = (status::status_of_all(&node).await, state.slots.placement());
-        let seen = Observation { status: &status, placement: &placement, scaling: node.config().scaling.get() };
+        let seen = Observation {
+            status: &status,
+            placement: &placement,
+            scaling: node.config().scaling.get(),
+        };
         let (shard, reason, decided) = match autoscaler.decide(&seen, begun.elapsed()) {
-            Some(Change::Split { shard, reason }) => {
-                (shard, reason.clone(), splits::decide_split(&node, shard, reason).await.map(drop))
-            }
-            Some(Change::Move(to)) => (to.group, to.reason.clone(), replica_planner::put_replicas(&node, to).await),
+            Some(Change::Split { shard, reason }) => (
+                shard,
+                reason.clone(),
+                splits::decide_split(&node, shard, reason).await.map(drop),
+            ),
+            Some(Change::Move(to)) => (
+                to.group,
+                to.reason.clone(),
+                replica_planner::put_replicas(&node, to).await,
+            ),
             None => continue,
         };
         match decided {
-            Ok(()) => tracing::info!(component = "autoscaler", "shard-id" = shard, reason, "decided"),
-            Err(error) => tracing::info!(component = "autoscaler", "shard-id" = shard, reason, %error, "postponed"),
+            Ok(()) => tracing::info!(
+                component = "autoscaler",
+                "shard-id" = shard,
+                reason,
+                "decided"
+            ),
+            Err(error) => {
+                tracing::info!(component = "autoscaler", "shard-id" = shard, reason, %error, "postponed")
+            }
         }
     }
 }
 
 /// Tells operators of a split that is needed and will not happen by itself.
-pub(super) fn remark<R: Runtime>(node: &Node<R>, status: &GetClusterStatusResponse) -> Option<String> {
-    let seen = Observation { status, placement: &node.state().slots.placement(), scaling: node.config().scaling.get() };
-    split_triggers::all(&seen).into_iter().filter(|_| seen.allows_splits()).find_map(|(_, change)| {
-        let Change::Split { shard, reason } = change else { return None };
-        Some(format!("shard {shard} should be split ({reason}), but {}", split_triggers::obstacle(&seen, shard)?))
-    })
+pub(super) fn remark<R: Runtime>(
+    node: &Node<R>,
+    status: &GetClusterStatusResponse,
+) -> Option<String> {
+    let seen = Observation {
+        status,
+        placement: &node.state().slots.placement(),
+        scaling: node.config().scaling.get(),
+    };
+    split_triggers::all(&seen)
+        .into_iter()
+        .filter(|_| seen.allows_splits())
+        .find_map(|(_, change)| {
+            let Change::Split { shard, reason } = change else {
+                return None;
+            };
+            Some(format!(
+                "shard {shard} should be split ({reason}), but {}",
+                split_triggers::obstacle(&seen, shard)?
+            ))
+        })
 }

@@ -27,7 +27,10 @@ impl Report<'_> {
     }
 
     pub(super) fn leads(&self, group: u32) -> bool {
-        self.status.groups.iter().any(|it| it.group == group && it.leads)
+        self.status
+            .groups
+            .iter()
+            .any(|it| it.group == group && it.leads)
     }
 
     pub(super) fn replica(&self, group: u32) -> Option<&ShardLoad> {
@@ -43,14 +46,24 @@ impl Report<'_> {
 impl<'a> Observation<'a> {
     pub(super) fn reports(&self) -> impl Iterator<Item = Report<'a>> + Clone + use<'a> {
         let nodes = self.status.nodes.iter();
-        nodes.filter_map(|status| Some(Report { member: status.member.as_ref()?, status, load: status.load.as_ref()? }))
+        nodes.filter_map(|status| {
+            Some(Report {
+                member: status.member.as_ref()?,
+                status,
+                load: status.load.as_ref()?,
+            })
+        })
     }
 
     /// False while a node is down, drained, leaving or of another release, a replica moves or is rebuilt, a shard is split, or a
     /// discard lacks its verdict.
     pub(super) fn is_stable(&self) -> bool {
         let release = self.reports().next().map(|first| &first.member.version);
-        let is_sound = |Report { member, status, load }: &Report<'_>| {
+        let is_sound = |Report {
+                            member,
+                            status,
+                            load,
+                        }: &Report<'_>| {
             (member.alive && !member.drained && !member.leaving)
                 && Some(&member.version) == release
                 && status.groups.iter().all(|group| group.fenced.is_empty())

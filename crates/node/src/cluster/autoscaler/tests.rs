@@ -29,7 +29,11 @@ fn idle() -> Status {
         };
         let shards = own.clone().map(load).collect();
         NodeStatus {
-            member: Some(MemberRecord { node_id, alive: true, ..Default::default() }),
+            member: Some(MemberRecord {
+                node_id,
+                alive: true,
+                ..Default::default()
+            }),
             groups: own.map(role).collect(),
             load: Some(NodeLoad {
                 cores: 4,
@@ -61,9 +65,18 @@ fn load(status: &mut Status, at: usize) -> &mut NodeLoad {
 
 /// The first change while the status stays the same, and its minute.
 fn first_change(status: &Status, scaling: Scaling) -> Option<(u64, Change)> {
-    let seen = Observation { status, placement: &Placement::of(SHARDS, &SplitsRecord::default()), scaling };
+    let seen = Observation {
+        status,
+        placement: &Placement::of(SHARDS, &SplitsRecord::default()),
+        scaling,
+    };
     let mut autoscaler = Autoscaler::default();
-    (0..30).find_map(|minute| Some((minute, autoscaler.decide(&seen, Duration::from_secs(60 * minute))?)))
+    (0..30).find_map(|minute| {
+        Some((
+            minute,
+            autoscaler.decide(&seen, Duration::from_secs(60 * minute))?,
+        ))
+    })
 }
 
 #[test]
@@ -71,9 +84,21 @@ fn large_shard_is_split_unless_something_is_in_the_way() {
     let mut large = idle();
     assert_eq!(first_change(&large, Scaling::default()), None);
     load(&mut large, 0).shards[0].bytes = 5 << 30;
-    let split = Change::Split { shard: 1, reason: "it had 5120 MiB, and the limit is 4096".into() };
+    let split = Change::Split {
+        shard: 1,
+        reason: "it had 5120 MiB, and the limit is 4096".into(),
+    };
     assert_eq!(first_change(&large, Scaling::default()), Some((5, split)));
-    assert_eq!(first_change(&large, Scaling { shards_max: SHARDS, ..Scaling::default() }), None);
+    assert_eq!(
+        first_change(
+            &large,
+            Scaling {
+                shards_max: SHARDS,
+                ..Scaling::default()
+            }
+        ),
+        None
+    );
     let obstacles: [fn(&mut Status); 9] = [
         |it| it.nodes[2].load = None,
         |it| it.nodes[2].member.get_or_insert_default().version = "newer".into(),
@@ -96,7 +121,10 @@ fn large_shard_is_split_unless_something_is_in_the_way() {
 fn busy_shard_is_not_split_without_idle_cpus() {
     let mut status = idle();
     load(&mut status, 0).shards[0].busy = 0.7;
-    assert!(matches!(first_change(&status, Scaling::default()), Some((5, Change::Split { shard: 1, .. }))));
+    assert!(matches!(
+        first_change(&status, Scaling::default()),
+        Some((5, Change::Split { shard: 1, .. }))
+    ));
     (0..4).for_each(|at| load(&mut status, at).busy_cores = 3.5);
     assert_eq!(first_change(&status, Scaling::default()), None);
 }
@@ -107,20 +135,48 @@ fn load_moves_take_leaderships_first_and_end_though_they_do_not_help() {
     load(&mut status, 0).busy_cores = 3.0;
     status.replicas[2].by_operator = true;
     while let Some((_, Change::Move(moved))) = first_change(&status, Scaling::default()) {
-        let (group, is_of_replica) = (moved.group, moved.load_move.is_some_and(|it| it.is_of_replica));
-        assert_eq!((moved.nodes.len(), moved.nodes.contains(&1)), (3, !is_of_replica));
+        let (group, is_of_replica) = (
+            moved.group,
+            moved.load_move.is_some_and(|it| it.is_of_replica),
+        );
+        assert_eq!(
+            (moved.nodes.len(), moved.nodes.contains(&1)),
+            (3, !is_of_replica)
+        );
         moves.push((group, is_of_replica));
         assert!(moves.len() <= SHARDS as usize, "{moves:?}");
-        status.replicas[group as usize - 1] = ShardReplicas { placed: true, ..moved };
+        status.replicas[group as usize - 1] = ShardReplicas {
+            placed: true,
+            ..moved
+        };
     }
-    assert_eq!(moves, [(1, false), (5, false), (4, true), (7, true), (8, true)]);
+    assert_eq!(
+        moves,
+        [(1, false), (5, false), (4, true), (7, true), (8, true)]
+    );
 }
 
 #[test]
 fn initial_shards_follow_cores_and_nodes() {
-    let shards = |(nodes, cores)| Scaling { cores, ..Scaling::default() }.initial_shards(nodes, 3);
+    let shards = |(nodes, cores)| {
+        Scaling {
+            cores,
+            ..Scaling::default()
+        }
+        .initial_shards(nodes, 3)
+    };
     assert_eq!(
-        [(1, 1), (1, 2), (1, 8), (1, 32), (3, 2), (3, 32), (5, 2), (5, 32)].map(shards),
+        [
+            (1, 1),
+            (1, 2),
+            (1, 8),
+            (1, 32),
+            (3, 2),
+            (3, 32),
+            (5, 2),
+            (5, 32)
+        ]
+        .map(shards),
         [1, 1, 4, 16, 3, 18, 10, 30]
     );
 }

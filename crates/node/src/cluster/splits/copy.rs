@@ -18,7 +18,8 @@ use crate::routing::reads;
 use crate::{groups, unreadable};
 
 /// The slots are frozen when no more rows than this changed during the last round, or after this many rounds.
-const ROWS_LEFT: Knob<usize> = Knob::new("split: rows left when slots are frozen", 100, &[0, 100_000]);
+const ROWS_LEFT: Knob<usize> =
+    Knob::new("split: rows left when slots are frozen", 100, &[0, 100_000]);
 const ROUNDS_MAX: usize = 8;
 
 /// One leader's attempt. The target's log names the session that may copy, and refuses others.
@@ -33,18 +34,37 @@ struct Session<'a, R: Runtime> {
 }
 
 /// Copies all rows to the target and lets it serve the slots.
-pub(super) async fn move_slots<R: Runtime>(node: &Node<R>, split: &SplitRecord) -> Result<(), Error> {
+pub(super) async fn move_slots<R: Runtime>(
+    node: &Node<R>,
+    split: &SplitRecord,
+) -> Result<(), Error> {
     let leadership = node.group(split.source)?.leadership();
-    let mut session = Session { node, split, leadership, id: (R::random() as u64).max(1), number: 0 };
+    let mut session = Session {
+        node,
+        split,
+        leadership,
+        id: (R::random() as u64).max(1),
+        number: 0,
+    };
     if session.target_slots().await?.has_arrived() {
         sometimes!("split: resumed after all rows were imported");
         return Ok(());
     }
     session.await_verdicts().await?;
-    session.propose(Op::BeginArrival(BeginArrival { session: session.id })).await?;
+    session
+        .propose(Op::BeginArrival(BeginArrival {
+            session: session.id,
+        }))
+        .await?;
     let source = node.shard(split.source)?;
-    let is_frozen = source.serving().map_err(unreadable)?.has_left_to(split.target);
-    let changes = (!is_frozen).then(|| source.track_changes(session.slots())).transpose().map_err(unreadable)?;
+    let is_frozen = source
+        .serving()
+        .map_err(unreadable)?
+        .has_left_to(split.target);
+    let changes = (!is_frozen)
+        .then(|| source.track_changes(session.slots()))
+        .transpose()
+        .map_err(unreadable)?;
     if let Some(changes) = &changes {
         session.copy_ahead(changes).await?;
     }
@@ -53,18 +73,29 @@ pub(super) async fn move_slots<R: Runtime>(node: &Node<R>, split: &SplitRecord) 
     // Tracking ends here. The other slots go on writing, and must not make a frozen split begin again.
     let last_keys = changes.and_then(|changes| changes.take());
     session.await_verdicts().await?;
-    sometimes!(last_keys.is_none(), "split: all rows compared during the freeze");
+    sometimes!(
+        last_keys.is_none(),
+        "split: all rows compared during the freeze"
+    );
     let last_rows = match last_keys {
         Some(keys) => session.copy_keys(keys).await?,
         None => session.copy_all(None).await?,
     };
-    sometimes!(last_rows > 0, "split: changed rows copied during the freeze");
+    sometimes!(
+        last_rows > 0,
+        "split: changed rows copied during the freeze"
+    );
     session.ensure_imported().await?;
-    debug_assert_ne!(session.has_differences(), Some(true), "a row has changed whose key was not tracked");
+    debug_assert_ne!(
+        session.has_differences(),
+        Some(true),
+        "a row has changed whose key was not tracked"
+    );
     let end = EndArrival {
         session: session.id,
         now_ns: source.now().map_err(unreadable)?,
-        sequence_base: source.serving().map_err(unreadable)?.sequence_base() + node.applied(split.source)?,
+        sequence_base: source.serving().map_err(unreadable)?.sequence_base()
+            + node.applied(split.source)?,
     };
     sometimes!("split: about to hand over");
     session.propose(Op::EndArrival(end)).await?;
@@ -72,7 +103,13 @@ pub(super) async fn move_slots<R: Runtime>(node: &Node<R>, split: &SplitRecord) 
         return Err(Error::Moved);
     }
     let frozen_ms = frozen.elapsed().as_millis() as u64;
-    tracing::info!(component = "splits", "shard-id" = split.target, frozen_ms, last_rows, "all rows are imported");
+    tracing::info!(
+        component = "splits",
+        "shard-id" = split.target,
+        frozen_ms,
+        last_rows,
+        "all rows are imported"
+    );
     Ok(())
 }
 
@@ -83,31 +120,47 @@ impl<R: Runtime> Session<'_, R> {
 
     fn ensure_leads(&self) -> Result<(), Error> {
         let now = self.node.group(self.split.source)?.leadership();
-        if now == self.leadership && now.leading && !self.node.is_stopped() { Ok(()) } else { Err(Error::Moved) }
+        if now == self.leadership && now.leading && !self.node.is_stopped() {
+            Ok(())
+        } else {
+            Err(Error::Moved)
+        }
     }
 
     /// Proposes to the target.
     async fn propose(&self, op: Op) -> Result<(), Error> {
         self.ensure_leads()?;
-        propose::propose(self.node, self.split.target, command(op)).await.map(drop)
+        propose::propose(self.node, self.split.target, command(op))
+            .await
+            .map(drop)
     }
 
     async fn target_slots(&self) -> Result<ServedSlots, Error> {
-        while self.node.group(self.split.target).is_err() && self.node.every(LOOK_EVERY.get()).await {}
+        while self.node.group(self.split.target).is_err() && self.node.every(LOOK_EVERY.get()).await
+        {
+        }
         reads::catch_up(self.node, self.split.target).await?;
-        self.node.shard(self.split.target)?.serving().map_err(unreadable)
+        self.node
+            .shard(self.split.target)?
+            .serving()
+            .map_err(unreadable)
     }
 
     /// Fails if another leader copies, or began to.
     async fn ensure_imported(&self) -> Result<(), Error> {
-        if self.target_slots().await?.has_taken(self.id, self.number) { self.ensure_leads() } else { Err(Error::Moved) }
+        if self.target_slots().await?.has_taken(self.id, self.number) {
+            self.ensure_leads()
+        } else {
+            Err(Error::Moved)
+        }
     }
 
     /// Rows with a discard that has no verdict may not be what the log leads to.
     async fn await_verdicts(&self) -> Result<(), Error> {
         loop {
             self.ensure_leads()?;
-            match groups::ensure_confirmed(self.node, self.split.source, &*self.node.0.stores.state) {
+            match groups::ensure_confirmed(self.node, self.split.source, &*self.node.0.stores.state)
+            {
                 Err(Error::Aborted(_)) => self.node.sleep(LOOK_EVERY.get()).await,
                 confirmed => return confirmed,
             }
@@ -116,11 +169,36 @@ impl<R: Runtime> Session<'_, R> {
 
     /// Afterwards the rows of the slots do not change any more, and this replica has all of them.
     async fn freeze(&self) -> Result<(), Error> {
-        let SplitRecord { source, target, from, to, .. } = *self.split;
-        let hold = HoldSlots { slots: Some(SlotsLeft { target, from, to, ..SlotsLeft::default() }) };
+        let SplitRecord {
+            source,
+            target,
+            from,
+            to,
+            ..
+        } = *self.split;
+        let hold = HoldSlots {
+            slots: Some(SlotsLeft {
+                target,
+                from,
+                to,
+                ..SlotsLeft::default()
+            }),
+        };
         self.ensure_imported().await?;
-        propose::propose_here(self.node, source, command(Op::HoldSlots(hold)), Proposal::default()).await?;
-        if !self.node.shard(source)?.serving().map_err(unreadable)?.has_left_to(target) {
+        propose::propose_here(
+            self.node,
+            source,
+            command(Op::HoldSlots(hold)),
+            Proposal::default(),
+        )
+        .await?;
+        if !self
+            .node
+            .shard(source)?
+            .serving()
+            .map_err(unreadable)?
+            .has_left_to(target)
+        {
             return Err(Error::Moved);
         }
         sometimes!("split: slots frozen");
@@ -132,7 +210,12 @@ impl<R: Runtime> Session<'_, R> {
             return self.ensure_leads();
         }
         self.number += 1;
-        self.propose(Op::ImportRows(ImportRows { session: self.id, number: self.number, rows })).await
+        self.propose(Op::ImportRows(ImportRows {
+            session: self.id,
+            number: self.number,
+            rows,
+        }))
+        .await
     }
 
     /// Copies while the slots are served, until few rows are left.
@@ -155,12 +238,17 @@ impl<R: Runtime> Session<'_, R> {
         self.ensure_imported().await?;
         while let Some(position) = next {
             let (node, installs) = (self.node.clone(), self.node.group(target)?.installs());
-            let compare =
-                move || node.shard(source)?.differences(node.shard(target)?, slots, &position).map_err(unreadable);
+            let compare = move || {
+                node.shard(source)?
+                    .differences(node.shard(target)?, slots, &position)
+                    .map_err(unreadable)
+            };
             let found = R::disk(compare).await?;
             // While a snapshot is installed, rows that the target must lose may be missing here.
             if installs.is_none() || self.node.group(target)?.installs() != installs {
-                return Err(Error::Aborted("the new shard's replica here was replaced during the comparison".into()));
+                return Err(Error::Aborted(
+                    "the new shard's replica here was replaced during the comparison".into(),
+                ));
             }
             count += found.rows.len();
             self.import(found.rows).await?;
@@ -175,7 +263,8 @@ impl<R: Runtime> Session<'_, R> {
 
     /// Sends the rows that were written since the last call. Returns their number.
     async fn copy_changes(&mut self, changes: &ChangeTracker<'_>) -> Result<usize, Error> {
-        let too_many = || Error::Aborted("the shard's rows change faster than they are copied".into());
+        let too_many =
+            || Error::Aborted("the shard's rows change faster than they are copied".into());
         self.copy_keys(changes.take().ok_or_else(too_many)?).await
     }
 
@@ -183,8 +272,14 @@ impl<R: Runtime> Session<'_, R> {
         let mut count = 0;
         while !keys.is_empty() {
             let (node, source, slots) = (self.node.clone(), self.split.source, self.slots());
-            let read =
-                move || Ok::<_, Error>((node.shard(source)?.changed_rows(slots, &mut keys).map_err(unreadable)?, keys));
+            let read = move || {
+                Ok::<_, Error>((
+                    node.shard(source)?
+                        .changed_rows(slots, &mut keys)
+                        .map_err(unreadable)?,
+                    keys,
+                ))
+            };
             let (rows, rest) = R::disk(read).await?;
             (keys, count) = (rest, count + rows.len());
             self.import(rows).await?;
@@ -195,7 +290,10 @@ impl<R: Runtime> Session<'_, R> {
     /// By a full comparison. None if a replica cannot be read.
     fn has_differences(&self) -> Option<bool> {
         self.node.group(self.split.target).ok()?.installs()?;
-        let (source, target) = (self.node.shard(self.split.source).ok()?, self.node.shard(self.split.target).ok()?);
+        let (source, target) = (
+            self.node.shard(self.split.source).ok()?,
+            self.node.shard(self.split.target).ok()?,
+        );
         let (mut next, mut count) = (Some(Vec::new()), 0);
         while let Some(position) = next {
             let found = source.differences(target, self.slots(), &position).ok()?;

@@ -34,14 +34,22 @@ use crate::routing::{leader_calls, propose, reads};
 use crate::{groups, unreadable};
 
 /// How often nodes look for work if nothing wakes them: while a split is under way, and otherwise.
-const LOOK_EVERY: Knob<Duration> = Knob::near("cluster splits: look every", Duration::from_millis(250));
-pub(crate) const IDLE_FOR: Knob<Duration> =
-    Knob::new("cluster splits: idle for", Duration::from_secs(60), &[Duration::from_secs(5)]);
-const RETRY_AFTER: Knob<Duration> = Knob::near("cluster splits: retry after", Duration::from_secs(1));
+const LOOK_EVERY: Knob<Duration> =
+    Knob::near("cluster splits: look every", Duration::from_millis(250));
+pub(crate) const IDLE_FOR: Knob<Duration> = Knob::new(
+    "cluster splits: idle for",
+    Duration::from_secs(60),
+    &[Duration::from_secs(5)],
+);
+const RETRY_AFTER: Knob<Duration> =
+    Knob::near("cluster splits: retry after", Duration::from_secs(1));
 
 /// How long lists may read by the old table. Not less: a list may wait ten seconds for a replica before it reads.
-const DROP_AFTER: Knob<Duration> =
-    Knob::new("split: time before moved rows are dropped", Duration::from_secs(15), &[Duration::from_secs(30)]);
+const DROP_AFTER: Knob<Duration> = Knob::new(
+    "split: time before moved rows are dropped",
+    Duration::from_secs(15),
+    &[Duration::from_secs(30)],
+);
 
 /// How many rows one entry deletes.
 const DROPPED_TOGETHER: Knob<u32> = Knob::new("split: rows dropped by an entry", 1_000, &[16, 128]);
@@ -63,7 +71,8 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
         }
         let mut rest = LOOK_EVERY.get();
         // A release must find each schedule in one shard, so a held cluster only ends a freeze.
-        let is_held = node.state().restored.is_held() && !node.state().serving(split.source).has_left_to(split.target);
+        let is_held = node.state().restored.is_held()
+            && !node.state().serving(split.source).has_left_to(split.target);
         if node.state().leads(split.source)
             && !is_held
             && let Err(error) = go_on_with(&node, &split, served.map(|(_, since)| since)).await
@@ -78,7 +87,10 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
 }
 
 fn command(op: Op) -> Command {
-    Command { op: Some(op), ..Command::default() }
+    Command {
+        op: Some(op),
+        ..Command::default()
+    }
 }
 
 /// Decides to split a shard.
@@ -97,10 +109,17 @@ pub(crate) async fn decide_split<R: Runtime>(
     reads::catch_up(node, METADATA_GROUP).await?;
     let placement = node.state().slots.placement();
     if let Some(split) = placement.under_way() {
-        return refused(format!("shard {} is being split; one at a time", split.source));
+        return refused(format!(
+            "shard {} is being split; one at a time",
+            split.source
+        ));
     }
-    if replicas_of(&node.state().replica_assignments.now(), shard).is_some_and(|known| !known.placed) {
-        return refused(format!("a replica of shard {shard} is moving; when that is done it can be split"));
+    if replicas_of(&node.state().replica_assignments.now(), shard)
+        .is_some_and(|known| !known.placed)
+    {
+        return refused(format!(
+            "a replica of shard {shard} is moving; when that is done it can be split"
+        ));
     }
     let (from, to) = match placement.half_of(shard) {
         Ok(half) => half,
@@ -113,20 +132,47 @@ pub(crate) async fn decide_split<R: Runtime>(
     }
     let voters = voters_of(node, shard)?;
     let (source, target) = (shard, placement.shards() + 1);
-    let split = SplitRecord { source, target, from, to, phase: Phase::Copying as i32, voters, reason };
+    let split = SplitRecord {
+        source,
+        target,
+        from,
+        to,
+        phase: Phase::Copying as i32,
+        voters,
+        reason,
+    };
     let shards = placement.first_shards();
-    propose::propose(node, METADATA_GROUP, command(Op::PutSplit(PutSplit { split: Some(split.clone()), shards })))
-        .await?;
+    propose::propose(
+        node,
+        METADATA_GROUP,
+        command(Op::PutSplit(PutSplit {
+            split: Some(split.clone()),
+            shards,
+        })),
+    )
+    .await?;
     reads::catch_up(node, METADATA_GROUP).await?;
-    match node.state().slots.placement().splits().iter().find(|known| known.target == target) {
-        Some(known) if (known.source, known.from) == (source, from) => Ok(SplitShardResponse { split: Some(split) }),
+    match node
+        .state()
+        .slots
+        .placement()
+        .splits()
+        .iter()
+        .find(|known| known.target == target)
+    {
+        Some(known) if (known.source, known.from) == (source, from) => {
+            Ok(SplitShardResponse { split: Some(split) })
+        }
         _ => refused("another split was decided at the same time; try again".into()),
     }
 }
 
 /// The voters of a group, its leader first.
 fn voters_of<R: Runtime>(node: &Node<R>, group: u32) -> Result<Vec<SplitVoter>, Error> {
-    let (assignments, cluster) = (node.state().replica_assignments.now(), node.state().members.now());
+    let (assignments, cluster) = (
+        node.state().replica_assignments.now(),
+        node.state().members.now(),
+    );
     let leader = groups::known_leader(node, group);
     // In a joint configuration, the old voters may include one that is gone for good.
     let mut nodes: Vec<u64> = node.group(group)?.members().target.into_iter().collect();
@@ -136,9 +182,17 @@ fn voters_of<R: Runtime>(node: &Node<R>, group: u32) -> Result<Vec<SplitVoter>, 
     }
     let mut voters: Vec<SplitVoter> = Vec::new();
     for node_id in nodes {
-        let member = cluster.members.iter().find(|member| member.node_id == node_id);
-        let peer_address = member.map(|member| member.peer_address.clone()).unwrap_or_default();
-        voters.push(SplitVoter { node_id, peer_address });
+        let member = cluster
+            .members
+            .iter()
+            .find(|member| member.node_id == node_id);
+        let peer_address = member
+            .map(|member| member.peer_address.clone())
+            .unwrap_or_default();
+        voters.push(SplitVoter {
+            node_id,
+            peer_address,
+        });
     }
     voters.sort_by_key(|voter| (Some(voter.node_id) != leader, voter.node_id));
     Ok(voters)
@@ -170,24 +224,61 @@ async fn go_on_with<R: Runtime>(
         put_phase(node, split, Phase::Served).await?;
         let took_ms = (R::Instant::now() - begun).as_millis() as u64;
         let (shard, target) = (split.source, split.target);
-        tracing::info!(component = "splits", "shard-id" = shard, target, took_ms, "the new shard serves its slots");
+        tracing::info!(
+            component = "splits",
+            "shard-id" = shard,
+            target,
+            took_ms,
+            "the new shard serves its slots"
+        );
     }
-    node.sleep(DROP_AFTER.get().saturating_sub(served_since.map_or(Duration::ZERO, |since| since.elapsed()))).await;
-    while !node.shard(split.source)?.serving().map_err(unreadable)?.has_dropped(split.target) {
+    node.sleep(
+        DROP_AFTER
+            .get()
+            .saturating_sub(served_since.map_or(Duration::ZERO, |since| since.elapsed())),
+    )
+    .await;
+    while !node
+        .shard(split.source)?
+        .serving()
+        .map_err(unreadable)?
+        .has_dropped(split.target)
+    {
         let began = R::Instant::now();
-        let some = DropSlots { target: split.target, rows_max: DROPPED_TOGETHER.get() };
-        leader_calls::led(node, split.source, propose::propose(node, split.source, command(Op::DropSlots(some))))
-            .await?;
+        let some = DropSlots {
+            target: split.target,
+            rows_max: DROPPED_TOGETHER.get(),
+        };
+        leader_calls::led(
+            node,
+            split.source,
+            propose::propose(node, split.source, command(Op::DropSlots(some))),
+        )
+        .await?;
         // Leaves half of the time to others.
         node.sleep(began.elapsed()).await;
     }
     put_phase(node, split, Phase::Done).await
 }
 
-async fn put_phase<R: Runtime>(node: &Node<R>, split: &SplitRecord, phase: Phase) -> Result<(), Error> {
+async fn put_phase<R: Runtime>(
+    node: &Node<R>,
+    split: &SplitRecord,
+    phase: Phase,
+) -> Result<(), Error> {
     let shards = node.state().slots.placement().first_shards();
-    let split = SplitRecord { phase: phase as i32, ..split.clone() };
-    propose::propose(node, METADATA_GROUP, command(Op::PutSplit(PutSplit { split: Some(split), shards })))
-        .await
-        .map(drop)
+    let split = SplitRecord {
+        phase: phase as i32,
+        ..split.clone()
+    };
+    propose::propose(
+        node,
+        METADATA_GROUP,
+        command(Op::PutSplit(PutSplit {
+            split: Some(split),
+            shards,
+        })),
+    )
+    .await
+    .map(drop)
 }

@@ -20,7 +20,10 @@ impl LeaderCall for peer::Query {
     type Response = api::QueryWorkflowResponse;
 
     fn place(&self) -> Place {
-        let execution = self.request.as_ref().and_then(|request| request.execution.as_ref());
+        let execution = self
+            .request
+            .as_ref()
+            .and_then(|request| request.execution.as_ref());
         Place::of_execution(&self.namespace_id, execution)
     }
 
@@ -28,9 +31,19 @@ impl LeaderCall for peer::Query {
         Call::Query(self.clone())
     }
 
-    async fn run<R: Runtime>(self, node: &Node<R>, attempt: Attempt) -> Result<Self::Response, Error> {
+    async fn run<R: Runtime>(
+        self,
+        node: &Node<R>,
+        attempt: Attempt,
+    ) -> Result<Self::Response, Error> {
         let namespace = reads::named_namespace(node, &self.namespace_id).await?;
-        query::ask(node, namespace, self.request.unwrap_or_default(), attempt.time_left).await
+        query::ask(
+            node,
+            namespace,
+            self.request.unwrap_or_default(),
+            attempt.time_left,
+        )
+        .await
     }
 }
 
@@ -43,8 +56,14 @@ pub(crate) struct AnswerQuery {
 
 impl From<peer::AnswerQuery> for AnswerQuery {
     fn from(asked: peer::AnswerQuery) -> Self {
-        let token = TaskToken { query_id: asked.query_id, ..TaskToken::default() };
-        Self { token, request: asked.request.unwrap_or_default() }
+        let token = TaskToken {
+            query_id: asked.query_id,
+            ..TaskToken::default()
+        };
+        Self {
+            token,
+            request: asked.request.unwrap_or_default(),
+        }
     }
 }
 

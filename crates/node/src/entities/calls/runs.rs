@@ -32,7 +32,10 @@ impl LeaderCall for peer::Describe {
 
     async fn run<R: Runtime>(self, node: &Node<R>, _: Attempt) -> Result<Self::Response, Error> {
         let execution = self.execution.unwrap_or_default();
-        let entity = EntityKey { namespace_id: self.namespace_id, workflow_id: execution.workflow_id };
+        let entity = EntityKey {
+            namespace_id: self.namespace_id,
+            workflow_id: execution.workflow_id,
+        };
         history::describe_here(node, &entity, &execution.run_id)
     }
 }
@@ -49,9 +52,18 @@ impl LeaderCall for peer::HistoryQuery {
         Call::History(self.clone())
     }
 
-    async fn run<R: Runtime>(self, node: &Node<R>, attempt: Attempt) -> Result<Self::Response, Error> {
+    async fn run<R: Runtime>(
+        self,
+        node: &Node<R>,
+        attempt: Attempt,
+    ) -> Result<Self::Response, Error> {
         let namespace = reads::named_namespace(node, &self.namespace_id).await?;
-        history::read_history(node, namespace, peer_messages::own_history_query(self, attempt.time_left)).await
+        history::read_history(
+            node,
+            namespace,
+            peer_messages::own_history_query(self, attempt.time_left),
+        )
+        .await
     }
 }
 
@@ -67,25 +79,41 @@ impl LeaderCall for AwaitFastForward {
         Call::AwaitFastForward(self.clone())
     }
 
-    async fn run<R: Runtime>(self, node: &Node<R>, attempt: Attempt) -> Result<Self::Response, Error> {
+    async fn run<R: Runtime>(
+        self,
+        node: &Node<R>,
+        attempt: Attempt,
+    ) -> Result<Self::Response, Error> {
         let deadline = R::Instant::now() + attempt.time_left;
         let execution = self.execution.unwrap_or_default();
-        let entity = EntityKey { namespace_id: self.namespace_id, workflow_id: execution.workflow_id };
+        let entity = EntityKey {
+            namespace_id: self.namespace_id,
+            workflow_id: execution.workflow_id,
+        };
         let read = |run_id: &str| {
             let shard = node.shard(attempt.group)?;
             shard
-                .read(|store| mainstay_engine::fast_forward(store, &entity, run_id, &self.fast_forward_id))
+                .read(|store| {
+                    mainstay_engine::fast_forward(store, &entity, run_id, &self.fast_forward_id)
+                })
                 .map_err(unreadable)?
         };
         let (mut run, mut progress) = read(&execution.run_id)?;
-        let goes_on = |progress: &Self::Response| progress.fast_forward_polling_result() == Polled::PollTimeout;
+        let goes_on = |progress: &Self::Response| {
+            progress.fast_forward_polling_result() == Polled::PollTimeout
+        };
         // Once for each run of the chain.
         while goes_on(&progress) {
-            let latest = wait_for_run(node, node.state().watchers.register(entity.clone(), run), deadline, || {
-                let latest;
-                (latest, progress) = read(&run.to_string())?;
-                Ok((latest != run || !goes_on(&progress)).then_some(latest))
-            });
+            let latest = wait_for_run(
+                node,
+                node.state().watchers.register(entity.clone(), run),
+                deadline,
+                || {
+                    let latest;
+                    (latest, progress) = read(&run.to_string())?;
+                    Ok((latest != run || !goes_on(&progress)).then_some(latest))
+                },
+            );
             let Some(latest) = latest.await? else { break };
             run = latest;
         }

@@ -17,9 +17,14 @@ use crate::routing::reads;
 use crate::state::slots::Place;
 
 /// How long a description waits for actions that are being started.
-const STARTED_WITHIN: Knob<Duration> =
-    Knob::near("entities calls schedules: started within", Duration::from_millis(500));
-const STARTED_PAUSE: Knob<Duration> = Knob::near("entities calls schedules: started pause", Duration::from_millis(5));
+const STARTED_WITHIN: Knob<Duration> = Knob::near(
+    "entities calls schedules: started within",
+    Duration::from_millis(500),
+);
+const STARTED_PAUSE: Knob<Duration> = Knob::near(
+    "entities calls schedules: started pause",
+    Duration::from_millis(5),
+);
 
 /// Names a schedule.
 #[derive(Clone)]
@@ -30,7 +35,10 @@ impl LeaderCall for DescribeSchedule {
     type Response = api::DescribeScheduleResponse;
 
     fn place(&self) -> Place {
-        Place::of_workflow(&self.0.namespace_id, &EntityKind::Schedule.entity_id(&self.0.id))
+        Place::of_workflow(
+            &self.0.namespace_id,
+            &EntityKind::Schedule.entity_id(&self.0.id),
+        )
     }
 
     fn message(&self) -> Call {
@@ -41,12 +49,15 @@ impl LeaderCall for DescribeSchedule {
         let namespace = reads::named_namespace(node, &self.0.namespace_id).await?;
         // A client that has just triggered the schedule wants to see the result.
         let deadline = R::Instant::now() + STARTED_WITHIN.get();
-        while R::Instant::now() < deadline && shown::read_schedule(node, &namespace, &self.0.id, schedule::is_starting)?
+        while R::Instant::now() < deadline
+            && shown::read_schedule(node, &namespace, &self.0.id, schedule::is_starting)?
         {
             R::sleep(STARTED_PAUSE.get()).await;
         }
         let now = node.now();
-        shown::read_schedule(node, &namespace, &self.0.id, |store, entity| schedule::describe(store, entity, now))
+        shown::read_schedule(node, &namespace, &self.0.id, |store, entity| {
+            schedule::describe(store, entity, now)
+        })
     }
 }
 
@@ -56,7 +67,10 @@ impl LeaderCall for peer::ScheduleTimes {
 
     fn place(&self) -> Place {
         let named = self.schedule.clone().unwrap_or_default();
-        Place::of_workflow(&named.namespace_id, &EntityKind::Schedule.entity_id(&named.id))
+        Place::of_workflow(
+            &named.namespace_id,
+            &EntityKind::Schedule.entity_id(&named.id),
+        )
     }
 
     fn message(&self) -> Call {
@@ -66,7 +80,10 @@ impl LeaderCall for peer::ScheduleTimes {
     async fn run<R: Runtime>(self, node: &Node<R>, _: Attempt) -> Result<Self::Response, Error> {
         let named = self.schedule.unwrap_or_default();
         let namespace = reads::named_namespace(node, &named.namespace_id).await?;
-        let (from, to) = (Timestamp::from_nanos(self.from_ns), Timestamp::from_nanos(self.to_ns));
+        let (from, to) = (
+            Timestamp::from_nanos(self.from_ns),
+            Timestamp::from_nanos(self.to_ns),
+        );
         let times = shown::read_schedule(node, &namespace, &named.id, |store, entity| {
             schedule::matching_times(store, entity, from, to)
         })?;

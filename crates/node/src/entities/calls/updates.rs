@@ -19,7 +19,10 @@ impl LeaderCall for peer::Update {
     type Response = api::UpdateWorkflowExecutionResponse;
 
     fn place(&self) -> Place {
-        let execution = self.request.as_ref().and_then(|request| request.workflow_execution.as_ref());
+        let execution = self
+            .request
+            .as_ref()
+            .and_then(|request| request.workflow_execution.as_ref());
         Place::of_execution(&self.namespace_id, execution)
     }
 
@@ -27,10 +30,23 @@ impl LeaderCall for peer::Update {
         Call::Update(self.clone())
     }
 
-    async fn run<R: Runtime>(self, node: &Node<R>, attempt: Attempt) -> Result<Self::Response, Error> {
+    async fn run<R: Runtime>(
+        self,
+        node: &Node<R>,
+        attempt: Attempt,
+    ) -> Result<Self::Response, Error> {
         let namespace = reads::named_namespace(node, &self.namespace_id).await?;
-        let wait_limit = WaitLimit { timeout: attempt.time_left, is_callers: self.is_callers };
-        update::update_workflow(node, namespace, self.request.unwrap_or_default(), wait_limit).await
+        let wait_limit = WaitLimit {
+            timeout: attempt.time_left,
+            is_callers: self.is_callers,
+        };
+        update::update_workflow(
+            node,
+            namespace,
+            self.request.unwrap_or_default(),
+            wait_limit,
+        )
+        .await
     }
 }
 
@@ -39,18 +55,37 @@ impl LeaderCall for peer::PollUpdate {
     type Response = api::PollWorkflowExecutionUpdateResponse;
 
     fn place(&self) -> Place {
-        let update = self.request.as_ref().and_then(|request| request.update_ref.as_ref());
-        Place::of_execution(&self.namespace_id, update.and_then(|update| update.workflow_execution.as_ref()))
+        let update = self
+            .request
+            .as_ref()
+            .and_then(|request| request.update_ref.as_ref());
+        Place::of_execution(
+            &self.namespace_id,
+            update.and_then(|update| update.workflow_execution.as_ref()),
+        )
     }
 
     fn message(&self) -> Call {
         Call::PollUpdate(self.clone())
     }
 
-    async fn run<R: Runtime>(self, node: &Node<R>, attempt: Attempt) -> Result<Self::Response, Error> {
+    async fn run<R: Runtime>(
+        self,
+        node: &Node<R>,
+        attempt: Attempt,
+    ) -> Result<Self::Response, Error> {
         let namespace = reads::named_namespace(node, &self.namespace_id).await?;
-        let wait_limit = WaitLimit { timeout: attempt.time_left, is_callers: self.is_callers };
-        update::await_known_update(node, namespace, self.request.unwrap_or_default(), wait_limit).await
+        let wait_limit = WaitLimit {
+            timeout: attempt.time_left,
+            is_callers: self.is_callers,
+        };
+        update::await_known_update(
+            node,
+            namespace,
+            self.request.unwrap_or_default(),
+            wait_limit,
+        )
+        .await
     }
 }
 
@@ -61,7 +96,9 @@ impl LeaderCall for peer::UpdateWithStart {
     fn place(&self) -> Place {
         Place::of_execution(
             &self.namespace_id,
-            self.update.as_ref().and_then(|update| update.workflow_execution.as_ref()),
+            self.update
+                .as_ref()
+                .and_then(|update| update.workflow_execution.as_ref()),
         )
     }
 
@@ -69,11 +106,23 @@ impl LeaderCall for peer::UpdateWithStart {
         Call::UpdateWithStart(self.clone())
     }
 
-    async fn run<R: Runtime>(self, node: &Node<R>, attempt: Attempt) -> Result<Self::Response, Error> {
+    async fn run<R: Runtime>(
+        self,
+        node: &Node<R>,
+        attempt: Attempt,
+    ) -> Result<Self::Response, Error> {
         let namespace = reads::named_namespace(node, &self.namespace_id).await?;
-        let wait_limit = WaitLimit { timeout: attempt.time_left, is_callers: self.is_callers };
-        let (start, update) = (self.start.unwrap_or_default(), self.update.unwrap_or_default());
-        update_with_start::start_and_update_here(node, namespace, start, update, wait_limit).await.map(MultiAnswer)
+        let wait_limit = WaitLimit {
+            timeout: attempt.time_left,
+            is_callers: self.is_callers,
+        };
+        let (start, update) = (
+            self.start.unwrap_or_default(),
+            self.update.unwrap_or_default(),
+        );
+        update_with_start::start_and_update_here(node, namespace, start, update, wait_limit)
+            .await
+            .map(MultiAnswer)
     }
 
     fn response_of_repetition(answer: MultiAnswer) -> MultiAnswer {
@@ -94,8 +143,16 @@ mod tests {
 
     #[test]
     fn a_repeated_start_that_is_shed_has_an_unknown_outcome() {
-        let shed = Error::ResourceExhausted { cause: ResourceExhaustedCause::SystemOverloaded, message: "busy".into() };
-        let answer = peer::UpdateWithStart::response_of_repetition(MultiAnswer(Err(MultiError::Start(shed))));
-        assert!(matches!(answer.0, Err(MultiError::Start(Error::Unavailable(_)))));
+        let shed = Error::ResourceExhausted {
+            cause: ResourceExhaustedCause::SystemOverloaded,
+            message: "busy".into(),
+        };
+        let answer = peer::UpdateWithStart::response_of_repetition(MultiAnswer(Err(
+            MultiError::Start(shed),
+        )));
+        assert!(matches!(
+            answer.0,
+            Err(MultiError::Start(Error::Unavailable(_)))
+        ));
     }
 }

@@ -14,7 +14,9 @@ use mainstay_api::log::command::Op;
 use mainstay_api::log::{AdvanceBatch, Command};
 use mainstay_api::record::VisibilityRecord;
 use mainstay_api::temporal::enums::v1::{BatchOperationState as State, ResourceExhaustedCause};
-use mainstay_api::temporal::workflowservice::v1::{DescribeBatchOperationResponse, StartBatchOperationRequest};
+use mainstay_api::temporal::workflowservice::v1::{
+    DescribeBatchOperationResponse, StartBatchOperationRequest,
+};
 use mainstay_base::{EntityKind, Knob, sometimes};
 use mainstay_engine::Error;
 use mainstay_engine::batch::Job;
@@ -45,7 +47,8 @@ const TARGETS_MAX: Knob<f32> = Knob::new("batch job: targets of a step", 100.0, 
 
 /// How often the node looks for jobs, besides in a shard where one starts or that it takes over.
 const LOOK_EVERY: Knob<Duration> = Knob::near("jobs batches: look every", Duration::from_secs(10));
-const RETRY_AFTER: Knob<Duration> = Knob::near("jobs batches: retry after", Duration::from_millis(200));
+const RETRY_AFTER: Knob<Duration> =
+    Knob::near("jobs batches: retry after", Duration::from_millis(200));
 
 /// How often a busy target is tried before it counts as failed, as with Temporal.
 const TRIES_MAX: u32 = 50;
@@ -60,7 +63,9 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
             next_look = now + LOOK_EVERY.get();
         }
         // If a shard cannot be read now, the next look reads it.
-        for (namespace, job_id) in running_jobs(&node, |group| is_due || changed.contains(&group)).unwrap_or_default() {
+        for (namespace, job_id) in
+            running_jobs(&node, |group| is_due || changed.contains(&group)).unwrap_or_default()
+        {
             let key = (namespace.id.clone(), job_id.clone());
             if lock(&node.state().batches.working).insert(key.clone()) {
                 let node = node.clone();
@@ -70,7 +75,8 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
                 });
             }
         }
-        node.within(next_look, node.state().batches.changed.notified()).await;
+        node.within(next_look, node.state().batches.changed.notified())
+            .await;
     }
 }
 
@@ -79,10 +85,15 @@ async fn work<R: Runtime>(node: &Node<R>, namespace: &Namespace, job_id: &str) {
     let entity = job_entity(namespace, job_id);
     let mut tries = 0;
     while node.until_released().await && node.state().leads(node.route(&entity)) {
-        let Some(job) = shown::read_job(node, &entity).ok().filter(Job::is_running) else { return };
+        let Some(job) = shown::read_job(node, &entity).ok().filter(Job::is_running) else {
+            return;
+        };
         match step(node, namespace, &job, tries >= TRIES_MAX).await {
             Ok(report) => {
-                sometimes!(!job.record.position.is_empty(), "batch job: continued from a recorded position");
+                sometimes!(
+                    !job.record.position.is_empty(),
+                    "batch job: continued from a recorded position"
+                );
                 tries = 0;
                 let command = Command {
                     namespace_id: namespace.id.clone(),
@@ -114,7 +125,11 @@ async fn step<R: Runtime>(
     mut given_up: bool,
 ) -> Result<AdvanceBatch, Error> {
     let asked = job.request.max_operations_per_second;
-    let rate = if asked > 0.0 { asked.max(RATE_MIN) } else { RATE_DEFAULT };
+    let rate = if asked > 0.0 {
+        asked.max(RATE_MIN)
+    } else {
+        RATE_DEFAULT
+    };
     let size = (rate / REPORTS_PER_SECOND).clamp(1.0, TARGETS_MAX.get()) as usize;
     let mut report = AdvanceBatch {
         run_id: job.record.run_id.clone(),
@@ -162,7 +177,14 @@ async fn step<R: Runtime>(
 /// Whether the target may accept the operation later, as when it is about to close.
 fn is_busy(error: &Error) -> bool {
     use ResourceExhaustedCause::BusyWorkflow;
-    matches!(error, Error::Aborted(_) | Error::ResourceExhausted { cause: BusyWorkflow, .. })
+    matches!(
+        error,
+        Error::Aborted(_)
+            | Error::ResourceExhausted {
+                cause: BusyWorkflow,
+                ..
+            }
+    )
 }
 
 /// Whether the operation may work later: the target is busy, or the server lacks a leader, room or time.
@@ -170,7 +192,11 @@ fn cannot_be_done_now(error: &Error) -> bool {
     use Error as E;
     matches!(
         error,
-        E::Unavailable(_) | E::DiscardPending | E::Moved | E::DeadlineExceeded(_) | E::ResourceExhausted { .. }
+        E::Unavailable(_)
+            | E::DiscardPending
+            | E::Moved
+            | E::DeadlineExceeded(_)
+            | E::ResourceExhausted { .. }
     ) || is_busy(error)
 }
 
@@ -181,14 +207,20 @@ fn running_jobs<R: Runtime>(
 ) -> Result<Vec<(Namespace, String)>, Error> {
     let (mut found, shown) = (Vec::new(), node.shown());
     for namespace in node.state().registry.all() {
-        for group in shown.groups().into_iter().filter(|group| is_chosen(*group) && node.state().leads(*group)) {
+        for group in shown
+            .groups()
+            .into_iter()
+            .filter(|group| is_chosen(*group) && node.state().leads(*group))
+        {
             let visit = &mut |row: VisibilityRecord| {
                 if row.close_ns == 0 && shown.has(group, &row) {
                     found.push((namespace.clone(), row.workflow_id));
                 }
                 true
             };
-            node.shard(group)?.list(&namespace.id, ListSpace::Batches, None, visit).map_err(unreadable)?;
+            node.shard(group)?
+                .list(&namespace.id, ListSpace::Batches, None, visit)
+                .map_err(unreadable)?;
         }
     }
     Ok(found)
@@ -201,7 +233,10 @@ pub(crate) async fn begin_batch<R: Runtime>(
     request: StartBatchOperationRequest,
 ) -> Result<(), Error> {
     let cloned = node.clone();
-    namespaces::in_turn(node, async move { begin_batch_now(&cloned, namespace, request).await }).await
+    namespaces::in_turn(node, async move {
+        begin_batch_now(&cloned, namespace, request).await
+    })
+    .await
 }
 
 async fn begin_batch_now<R: Runtime>(
@@ -210,7 +245,8 @@ async fn begin_batch_now<R: Runtime>(
     request: StartBatchOperationRequest,
 ) -> Result<(), Error> {
     let mut running = 0;
-    let mut ask = ListRequest::new(&namespace, ListKind::Batches, EVERY_JOB).page(JOBS_TOGETHER.get(), Vec::new());
+    let mut ask = ListRequest::new(&namespace, ListKind::Batches, EVERY_JOB)
+        .page(JOBS_TOGETHER.get(), Vec::new());
     loop {
         let read = gather::gather_rows(node, ask.clone()).await?;
         ask.token = read.token.to_vec();
@@ -219,7 +255,8 @@ async fn begin_batch_now<R: Runtime>(
             break;
         }
     }
-    if running >= limits::of_namespace(node, &namespace.id, node.level().now()).batch_jobs as usize {
+    if running >= limits::of_namespace(node, &namespace.id, node.level().now()).batch_jobs as usize
+    {
         return Err(Error::ResourceExhausted {
             cause: ResourceExhaustedCause::ConcurrentLimit,
             message: "Max concurrent batch operations is reached".into(),
@@ -227,9 +264,17 @@ async fn begin_batch_now<R: Runtime>(
     }
     let workflow_id = EntityKind::BatchJob.entity_id(&request.job_id);
     let op = Some(Op::StartBatch(request));
-    propose::run_command(node, Command { namespace_id: namespace.id.clone(), workflow_id, op, ..Command::default() })
-        .await
-        .map(drop)
+    propose::run_command(
+        node,
+        Command {
+            namespace_id: namespace.id.clone(),
+            workflow_id,
+            op,
+            ..Command::default()
+        },
+    )
+    .await
+    .map(drop)
 }
 
 pub(crate) fn batch_description<R: Runtime>(

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use mainstay_api::log::command::Op;
-use mainstay_api::log::operate_activities::{Operation as Activities, Reset, Unpause, UpdateOptions, Which};
+use mainstay_api::log::operate_activities::{
+    Operation as Activities, Reset, Unpause, UpdateOptions, Which,
+};
 use mainstay_api::log::{Command, OperateActivities};
 use mainstay_api::peer::{self, FoundResetPoint, call};
 use mainstay_api::temporal::batch::v1::BatchOperationReset;
@@ -14,9 +16,11 @@ use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_api::temporal::workflow::v1::ResetPoints;
 use mainstay_api::temporal::workflowservice::v1::start_batch_operation_request::Operation;
 use mainstay_api::temporal::workflowservice::v1::{
-    DeleteActivityExecutionRequest, DeleteWorkflowExecutionRequest, RequestCancelActivityExecutionRequest,
-    RequestCancelWorkflowExecutionRequest, ResetWorkflowExecutionRequest, SignalWorkflowExecutionRequest,
-    TerminateActivityExecutionRequest, TerminateWorkflowExecutionRequest, UpdateWorkflowExecutionOptionsRequest,
+    DeleteActivityExecutionRequest, DeleteWorkflowExecutionRequest,
+    RequestCancelActivityExecutionRequest, RequestCancelWorkflowExecutionRequest,
+    ResetWorkflowExecutionRequest, SignalWorkflowExecutionRequest,
+    TerminateActivityExecutionRequest, TerminateWorkflowExecutionRequest,
+    UpdateWorkflowExecutionOptionsRequest,
 };
 use mainstay_base::{EntityKind, RunId, Timestamp};
 use mainstay_engine::batch::{Job, request_id, target_type};
@@ -37,7 +41,11 @@ use crate::unreadable;
 fn activities_command(operation: &Operation, execution: &WorkflowExecution) -> Result<Op, Error> {
     use mainstay_api::temporal::batch::v1 as batch;
     let nanos = |duration: Option<&prost_types::Duration>| {
-        duration.map_or(0, |d| d.seconds.saturating_mul(1_000_000_000).saturating_add(i64::from(d.nanos)))
+        duration.map_or(0, |d| {
+            d.seconds
+                .saturating_mul(1_000_000_000)
+                .saturating_add(i64::from(d.nanos))
+        })
     };
     let (identity, which, what) = match operation {
         Operation::UnpauseActivitiesOperation(o) => {
@@ -80,7 +88,11 @@ fn activities_command(operation: &Operation, execution: &WorkflowExecution) -> R
             };
             (&o.identity, which, Activities::UpdateOptions(what))
         }
-        _ => return Err(Error::Unimplemented("this batch operation is not implemented".into())),
+        _ => {
+            return Err(Error::Unimplemented(
+                "this batch operation is not implemented".into(),
+            ));
+        }
     };
     Ok(Op::OperateActivities(OperateActivities {
         run_id: execution.run_id.clone(),
@@ -108,14 +120,21 @@ pub(super) async fn operate<R: Runtime>(
         return Err(Error::invalid("Invalid RunId."));
     }
     let op = match &job.request.operation {
-        Some(Operation::ResetOperation(reset)) => reset_command(node, namespace, job, reset, execution).await?,
+        Some(Operation::ResetOperation(reset)) => {
+            reset_command(node, namespace, job, reset, execution).await?
+        }
         _ => command_for(namespace, job, execution)?,
     };
     let workflow_id = match target_type(job.request.operation.as_ref()) {
         ExecutionType::Activity => EntityKind::Activity.entity_id(&execution.workflow_id),
         _ => execution.workflow_id.clone(),
     };
-    let command = Command { namespace_id: namespace.id.clone(), workflow_id, op: Some(op), ..Command::default() };
+    let command = Command {
+        namespace_id: namespace.id.clone(),
+        workflow_id,
+        op: Some(op),
+        ..Command::default()
+    };
     match propose::run_command(node, command).await {
         Ok(_) | Err(Error::NotFound(_)) => Ok(()),
         Err(error) => Err(error),
@@ -132,11 +151,19 @@ async fn reset_command<R: Runtime>(
 ) -> Result<Op, Error> {
     let options = operation.options.clone().unwrap_or_default();
     let request_id = request_id(&job.record, &execution.workflow_id, &execution.run_id);
-    let FoundResetPoint { run_id, event_id } = find_reset_point(node, namespace, operation, execution).await?;
-    let reapply = if operation.options.is_some() { options.reset_reapply_type } else { operation.reset_reapply_type };
+    let FoundResetPoint { run_id, event_id } =
+        find_reset_point(node, namespace, operation, execution).await?;
+    let reapply = if operation.options.is_some() {
+        options.reset_reapply_type
+    } else {
+        operation.reset_reapply_type
+    };
     Ok(Op::Reset(ResetWorkflowExecutionRequest {
         namespace: namespace.name.clone(),
-        workflow_execution: Some(WorkflowExecution { run_id, ..execution.clone() }),
+        workflow_execution: Some(WorkflowExecution {
+            run_id,
+            ..execution.clone()
+        }),
         reason: job.request.reason.clone(),
         workflow_task_finish_event_id: event_id,
         request_id,
@@ -171,7 +198,11 @@ impl LeaderCall for FindResetPoint {
     type Response = FoundResetPoint;
 
     fn place(&self) -> Place {
-        let workflow_id = self.0.execution.as_ref().map_or("", |execution| execution.workflow_id.as_str());
+        let workflow_id = self
+            .0
+            .execution
+            .as_ref()
+            .map_or("", |execution| execution.workflow_id.as_str());
         Place::of_workflow(&self.0.namespace_id, workflow_id)
     }
 
@@ -180,7 +211,10 @@ impl LeaderCall for FindResetPoint {
     }
 
     async fn run<R: Runtime>(self, node: &Node<R>, _: Attempt) -> Result<FoundResetPoint, Error> {
-        let (operation, execution) = (self.0.operation.unwrap_or_default(), self.0.execution.unwrap_or_default());
+        let (operation, execution) = (
+            self.0.operation.unwrap_or_default(),
+            self.0.execution.unwrap_or_default(),
+        );
         reset_point(node, &self.0.namespace_id, &operation, &execution)
     }
 }
@@ -193,21 +227,41 @@ fn reset_point<R: Runtime>(
     operation: &BatchOperationReset,
     execution: &WorkflowExecution,
 ) -> Result<FoundResetPoint, Error> {
-    let entity = EntityKey { namespace_id: namespace_id.to_owned(), workflow_id: execution.workflow_id.clone() };
+    let entity = EntityKey {
+        namespace_id: namespace_id.to_owned(),
+        workflow_id: execution.workflow_id.clone(),
+    };
     let shard = node.shard(node.route(&entity))?;
-    let missing = || Error::not_found(format!("workflow not found for ID: {}", execution.workflow_id));
+    let missing = || {
+        Error::not_found(format!(
+            "workflow not found for ID: {}",
+            execution.workflow_id
+        ))
+    };
     let run_id = if execution.run_id.is_empty() {
-        shard.execution(&entity).map_err(unreadable)?.ok_or_else(missing)?.current_run_id
+        shard
+            .execution(&entity)
+            .map_err(unreadable)?
+            .ok_or_else(missing)?
+            .current_run_id
     } else {
         execution.run_id.clone()
     };
     let run: RunId = run_id.parse().map_err(|_| missing())?;
-    let target = operation.options.as_ref().and_then(|options| options.target.clone());
+    let target = operation
+        .options
+        .as_ref()
+        .and_then(|options| options.target.clone());
     let is_first = match target {
         Some(Target::WorkflowTaskId(event_id)) => return Ok(FoundResetPoint { run_id, event_id }),
         Some(Target::BuildId(build_id)) => {
-            let points = history::read_details(node, node.route(&entity), &entity, run)?.reset_points;
-            let only_in = operation.options.as_ref().filter(|options| options.current_run_only).map(|_| &*run_id);
+            let points =
+                history::read_details(node, node.route(&entity), &entity, run)?.reset_points;
+            let only_in = operation
+                .options
+                .as_ref()
+                .filter(|options| options.current_run_only)
+                .map(|_| &*run_id);
             return point_of_build(points.unwrap_or_default(), &build_id, only_in, node.now());
         }
         Some(Target::FirstWorkflowTask(())) => true,
@@ -217,7 +271,9 @@ fn reset_point<R: Runtime>(
     let (mut completed, mut scheduled) = (None, None);
     let mut visit = |(first, batch): (i64, mainstay_api::RawHistory)| {
         for (encoded, id) in batch.events.iter().zip(first..) {
-            let kind = HistoryEvent::decode(encoded.clone()).map(|event| event.event_type()).unwrap_or_default();
+            let kind = HistoryEvent::decode(encoded.clone())
+                .map(|event| event.event_type())
+                .unwrap_or_default();
             match kind {
                 EventType::WorkflowTaskCompleted => completed = Some(id),
                 EventType::WorkflowTaskScheduled => scheduled = Some(id + 1),
@@ -226,8 +282,11 @@ fn reset_point<R: Runtime>(
         }
         !(is_first && completed.is_some())
     };
-    shard.history(&entity, run, 1, i64::MAX, false, &mut visit).map_err(unreadable)?;
-    let none = || Error::FailedPrecondition("unable to find any scheduled or completed task".into());
+    shard
+        .history(&entity, run, 1, i64::MAX, false, &mut visit)
+        .map_err(unreadable)?;
+    let none =
+        || Error::FailedPrecondition("unable to find any scheduled or completed task".into());
     let event_id = completed.or(scheduled).ok_or_else(none)?;
     Ok(FoundResetPoint { run_id, event_id })
 }
@@ -239,38 +298,60 @@ fn point_of_build(
     only_in_run: Option<&str>,
     now: Timestamp,
 ) -> Result<FoundResetPoint, Error> {
-    let refused = |why: &str| Error::FailedPrecondition(format!("the reset point of build {build_id} {why}"));
-    let point =
-        all.points.into_iter().find(|point| point.build_id == build_id).ok_or_else(|| refused("does not exist"))?;
-    if point.expire_time.is_some_and(|at| Timestamp::from_parts(at.seconds, at.nanos) < now) {
+    let refused =
+        |why: &str| Error::FailedPrecondition(format!("the reset point of build {build_id} {why}"));
+    let point = all
+        .points
+        .into_iter()
+        .find(|point| point.build_id == build_id)
+        .ok_or_else(|| refused("does not exist"))?;
+    if point
+        .expire_time
+        .is_some_and(|at| Timestamp::from_parts(at.seconds, at.nanos) < now)
+    {
         return Err(refused("has expired"));
     }
     if only_in_run.is_some_and(|run_id| run_id != point.run_id) {
         return Err(refused("is in an earlier run, and current_run_only is set"));
     }
-    Ok(FoundResetPoint { run_id: point.run_id, event_id: point.first_workflow_task_completed_id })
+    Ok(FoundResetPoint {
+        run_id: point.run_id,
+        event_id: point.first_workflow_task_completed_id,
+    })
 }
 
 /// The command for one target, except for a reset.
-fn command_for(namespace: &Namespace, job: &Job, execution: &WorkflowExecution) -> Result<Op, Error> {
-    let (name, target, run_id) = (namespace.name.clone(), Some(execution.clone()), execution.run_id.clone());
+fn command_for(
+    namespace: &Namespace,
+    job: &Job,
+    execution: &WorkflowExecution,
+) -> Result<Op, Error> {
+    let (name, target, run_id) = (
+        namespace.name.clone(),
+        Some(execution.clone()),
+        execution.run_id.clone(),
+    );
     let request_id = request_id(&job.record, &execution.workflow_id, &execution.run_id);
     Ok(match job.request.operation.as_ref() {
-        Some(Operation::TerminationOperation(o)) => Op::Terminate(TerminateWorkflowExecutionRequest {
-            namespace: name,
-            workflow_execution: target,
-            reason: job.request.reason.clone(),
-            details: o.details.clone(),
-            identity: WORKER.into(),
-            ..TerminateWorkflowExecutionRequest::default()
-        }),
-        Some(Operation::CancellationOperation(_)) => Op::RequestCancel(RequestCancelWorkflowExecutionRequest {
-            namespace: name,
-            workflow_execution: target,
-            identity: WORKER.into(),
-            request_id,
-            ..RequestCancelWorkflowExecutionRequest::default()
-        }),
+        Some(Operation::TerminationOperation(o)) => {
+            Op::Terminate(TerminateWorkflowExecutionRequest {
+                namespace: name,
+                workflow_execution: target,
+                reason: job.request.reason.clone(),
+                details: o.details.clone(),
+                identity: WORKER.into(),
+                ..TerminateWorkflowExecutionRequest::default()
+            })
+        }
+        Some(Operation::CancellationOperation(_)) => {
+            Op::RequestCancel(RequestCancelWorkflowExecutionRequest {
+                namespace: name,
+                workflow_execution: target,
+                identity: WORKER.into(),
+                request_id,
+                ..RequestCancelWorkflowExecutionRequest::default()
+            })
+        }
         Some(Operation::SignalOperation(o)) => Op::SignalWorkflow(SignalWorkflowExecutionRequest {
             namespace: name,
             workflow_execution: target,
@@ -281,9 +362,10 @@ fn command_for(namespace: &Namespace, job: &Job, execution: &WorkflowExecution) 
             request_id,
             ..SignalWorkflowExecutionRequest::default()
         }),
-        Some(Operation::DeletionOperation(_)) => {
-            Op::Delete(DeleteWorkflowExecutionRequest { namespace: name, workflow_execution: target })
-        }
+        Some(Operation::DeletionOperation(_)) => Op::Delete(DeleteWorkflowExecutionRequest {
+            namespace: name,
+            workflow_execution: target,
+        }),
         Some(Operation::UpdateWorkflowOptionsOperation(o)) => {
             Op::UpdateOptions(UpdateWorkflowExecutionOptionsRequest {
                 namespace: name,
@@ -312,9 +394,16 @@ fn command_for(namespace: &Namespace, job: &Job, execution: &WorkflowExecution) 
             })
         }
         Some(Operation::DeleteActivitiesOperation(_)) => {
-            Op::DeleteStandaloneActivity(DeleteActivityExecutionRequest { run_id, ..Default::default() })
+            Op::DeleteStandaloneActivity(DeleteActivityExecutionRequest {
+                run_id,
+                ..Default::default()
+            })
         }
         Some(other) => return activities_command(other, execution),
-        None => return Err(Error::Unimplemented("this batch operation is not implemented".into())),
+        None => {
+            return Err(Error::Unimplemented(
+                "this batch operation is not implemented".into(),
+            ));
+        }
     })
 }

@@ -41,11 +41,27 @@ pub(super) async fn targets<R: Runtime>(
         return Ok(named(job, size, begins));
     }
     let are_activities = target_type(job.request.operation.as_ref()) == ExecutionType::Activity;
-    let ask =
-        ListRequest::new(namespace, if are_activities { ListKind::Activities } else { ListKind::Targets }, filter(job));
-    let id_of =
-        |entity_id: String| if are_activities { EntityKind::Activity.id_of(&entity_id).into() } else { entity_id };
-    let total = if begins { gather::gather_counts(node, ask.clone()).await?.count } else { 0 };
+    let ask = ListRequest::new(
+        namespace,
+        if are_activities {
+            ListKind::Activities
+        } else {
+            ListKind::Targets
+        },
+        filter(job),
+    );
+    let id_of = |entity_id: String| {
+        if are_activities {
+            EntityKind::Activity.id_of(&entity_id).into()
+        } else {
+            entity_id
+        }
+    };
+    let total = if begins {
+        gather::gather_counts(node, ask.clone()).await?.count
+    } else {
+        0
+    };
     let since = changed_since(job);
     let mut ask = ask.page(size, job.record.position.to_vec());
     loop {
@@ -55,7 +71,10 @@ pub(super) async fn targets<R: Runtime>(
         let targets: Vec<Target> = rows
             .map(|row| Target {
                 position: write_token(&row),
-                execution: WorkflowExecution { workflow_id: id_of(row.workflow_id), run_id: row.run_id },
+                execution: WorkflowExecution {
+                    workflow_id: id_of(row.workflow_id),
+                    run_id: row.run_id,
+                },
             })
             .collect();
         if !targets.is_empty() || ask.token.is_empty() {
@@ -71,12 +90,24 @@ fn named(job: &Job, size: usize, begins: bool) -> TargetPage {
         .request
         .target_executions
         .iter()
-        .map(|target| WorkflowExecution { workflow_id: target.business_id.clone(), run_id: target.run_id.clone() });
+        .map(|target| WorkflowExecution {
+            workflow_id: target.business_id.clone(),
+            run_id: target.run_id.clone(),
+        });
     let all: Vec<WorkflowExecution> = listed.chain(targets).collect();
     let done = <[u8; 8]>::try_from(job.record.position.as_ref()).map_or(0, u64::from_be_bytes);
     let total = if begins { all.len() as i64 } else { 0 };
-    let left = all.into_iter().zip(1u64..).skip(usize::try_from(done).unwrap_or(usize::MAX)).take(size);
-    let targets = left.map(|(execution, count)| Target { execution, position: count.to_be_bytes().to_vec() }).collect();
+    let left = all
+        .into_iter()
+        .zip(1u64..)
+        .skip(usize::try_from(done).unwrap_or(usize::MAX))
+        .take(size);
+    let targets = left
+        .map(|(execution, count)| Target {
+            execution,
+            position: count.to_be_bytes().to_vec(),
+        })
+        .collect();
     TargetPage { targets, total }
 }
 
@@ -94,9 +125,13 @@ fn filter(job: &Job) -> String {
     let query = &job.request.visibility_query;
     match &job.request.operation {
         Some(
-            Operation::DeletionOperation(_) | Operation::DeleteActivitiesOperation(_) | Operation::ResetOperation(_),
+            Operation::DeletionOperation(_)
+            | Operation::DeleteActivitiesOperation(_)
+            | Operation::ResetOperation(_),
         )
         | None => query.clone(),
-        Some(_) => format!("({query}) AND (ExecutionStatus = 'Running' OR ExecutionStatus = 'Paused')"),
+        Some(_) => {
+            format!("({query}) AND (ExecutionStatus = 'Running' OR ExecutionStatus = 'Paused')")
+        }
     }
 }

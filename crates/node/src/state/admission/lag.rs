@@ -8,16 +8,22 @@ use mainstay_base::{Duration, Knob};
 use mainstay_consensus::CpuLoad;
 
 /// Timers count in milliseconds, so on an idle machine a task is up to two of them late.
-const LATE_FROM: Knob<Duration> =
-    Knob::new("state admission lag: late from", Duration::from_millis(3), &[Duration::from_millis(4)]);
+const LATE_FROM: Knob<Duration> = Knob::new(
+    "state admission lag: late from",
+    Duration::from_millis(3),
+    &[Duration::from_millis(4)],
+);
 /// The CPU is saturated if this fraction of about so many recent wake-ups was late. How late does not count: one stall
 /// is not saturation.
 const SATURATED_FROM: f64 = 0.25;
 const LAST_WAKE_UPS: f64 = 32.0;
 /// Batching begins long before load is shed: by the fraction of wake-ups that have waited for a CPU at all, over a longer time. With a
 /// lone client it is below 0.02.
-const DELAYED_FROM: Knob<Duration> =
-    Knob::new("state admission lag: delayed from", Duration::from_millis(2), &[Duration::from_millis(3)]);
+const DELAYED_FROM: Knob<Duration> = Knob::new(
+    "state admission lag: delayed from",
+    Duration::from_millis(2),
+    &[Duration::from_millis(3)],
+);
 const BUSY_FROM: f64 = 0.06;
 const CONTENDED_FROM: f64 = 0.18;
 
@@ -31,9 +37,10 @@ pub(crate) struct Lag {
 impl Lag {
     /// Records that a task ran this long after it was due.
     pub(crate) fn record(&mut self, after: Duration) {
-        self.late_fraction += (f64::from(after >= LATE_FROM.get()) - self.late_fraction) / LAST_WAKE_UPS;
-        self.delayed_fraction +=
-            (f64::from(after >= DELAYED_FROM.get()) - self.delayed_fraction) / (3.0 * LAST_WAKE_UPS);
+        self.late_fraction +=
+            (f64::from(after >= LATE_FROM.get()) - self.late_fraction) / LAST_WAKE_UPS;
+        self.delayed_fraction += (f64::from(after >= DELAYED_FROM.get()) - self.delayed_fraction)
+            / (3.0 * LAST_WAKE_UPS);
     }
 
     pub(crate) fn cpu_load(self) -> CpuLoad {
@@ -57,18 +64,35 @@ mod tests {
     fn cpu_load_rises_before_saturation() {
         let mut lag = Lag::default();
         let loads = [100, 10, 3, 100].map(|one_in| {
-            (0..600).for_each(|number| lag.record(Duration::from_millis(if number % one_in == 0 { 2 } else { 1 })));
+            (0..600).for_each(|number| {
+                lag.record(Duration::from_millis(if number % one_in == 0 {
+                    2
+                } else {
+                    1
+                }))
+            });
             assert!(!lag.is_cpu_saturated());
             lag.cpu_load()
         });
-        assert_eq!(loads, [CpuLoad::Light, CpuLoad::Busy, CpuLoad::Contended, CpuLoad::Light]);
+        assert_eq!(
+            loads,
+            [
+                CpuLoad::Light,
+                CpuLoad::Busy,
+                CpuLoad::Contended,
+                CpuLoad::Light
+            ]
+        );
     }
 
     #[test]
     fn the_cpu_is_saturated_while_many_wake_ups_are_late() {
         let mut lag = Lag::default();
         let mut after = |times: usize, late_ms: &[i64]| {
-            late_ms.repeat(times).into_iter().for_each(|ms| lag.record(Duration::from_millis(ms)));
+            late_ms
+                .repeat(times)
+                .into_iter()
+                .for_each(|ms| lag.record(Duration::from_millis(ms)));
             lag.is_cpu_saturated()
         };
         assert!(!after(100, &[1, 2]));

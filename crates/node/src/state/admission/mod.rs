@@ -128,7 +128,11 @@ impl Limiter {
         let shed: Vec<Waiter> = std::iter::from_fn(|| inner.queue.shed()).collect();
         drop(inner);
         drop(shed);
-        Acquisition::Queued(PermitFuture { limiter: Arc::clone(self), ticket, receiver })
+        Acquisition::Queued(PermitFuture {
+            limiter: Arc::clone(self),
+            ticket,
+            receiver,
+        })
     }
 
     /// Feeds the latency of a completed command to the adaptive limit.
@@ -171,14 +175,21 @@ impl Limiter {
     /// Grants permits to as many queued calls as there is room for.
     fn grant_queued(self: &Arc<Self>, mut inner: std::sync::MutexGuard<'_, Inner>) {
         let mut grants = Vec::new();
-        while inner.queue.next_bytes().is_some_and(|bytes| inner.has_room(bytes)) {
+        while inner
+            .queue
+            .next_bytes()
+            .is_some_and(|bytes| inner.has_room(bytes))
+        {
             let Some(next) = inner.queue.pop() else { break };
             if !next.sender.is_closed() {
                 let permit = inner.grant(self, next.bytes);
                 grants.push((next.sender, permit));
             }
         }
-        debug_assert!(inner.queue.is_empty() || inner.in_flight > 0, "no call waits while nothing is in flight");
+        debug_assert!(
+            inner.queue.is_empty() || inner.in_flight > 0,
+            "no call waits while nothing is in flight"
+        );
         drop(inner);
         for (sender, permit) in grants {
             // If the caller has gone, the permit is dropped here, which takes the lock again.
@@ -189,7 +200,12 @@ impl Limiter {
 
 impl Inner {
     fn is_queue_short(&self, namespace: &str) -> bool {
-        self.queue.len_of(namespace) < if self.window.pace().is_some() { QUEUED_MAX_PACED } else { QUEUED_MAX.get() }
+        self.queue.len_of(namespace)
+            < if self.window.pace().is_some() {
+                QUEUED_MAX_PACED
+            } else {
+                QUEUED_MAX.get()
+            }
     }
 
     /// A call that is larger than the byte limit may go alone.
@@ -198,11 +214,18 @@ impl Inner {
     }
 
     fn grant(&mut self, limiter: &Arc<Limiter>, bytes: usize) -> Permit {
-        debug_assert!(self.has_room(bytes), "a permit is granted only within the limits");
+        debug_assert!(
+            self.has_room(bytes),
+            "a permit is granted only within the limits"
+        );
         self.in_flight += 1;
         self.bytes += bytes;
         self.window.record_in_flight(self.in_flight);
-        Permit { limiter: Arc::clone(limiter), bytes, pace: self.window.pace() }
+        Permit {
+            limiter: Arc::clone(limiter),
+            bytes,
+            pace: self.window.pace(),
+        }
     }
 }
 
@@ -216,10 +239,16 @@ impl Permit {
 impl Drop for Permit {
     fn drop(&mut self) {
         let mut inner = lock(&self.limiter.0);
-        assert!(inner.in_flight > 0 && inner.bytes >= self.bytes, "a permit is counted until it is dropped");
+        assert!(
+            inner.in_flight > 0 && inner.bytes >= self.bytes,
+            "a permit is counted until it is dropped"
+        );
         inner.in_flight -= 1;
         inner.bytes -= self.bytes;
-        debug_assert!(inner.in_flight > 0 || inner.bytes == 0, "only permits hold bytes");
+        debug_assert!(
+            inner.in_flight > 0 || inner.bytes == 0,
+            "only permits hold bytes"
+        );
         if !inner.queue.is_empty() {
             self.limiter.grant_queued(inner);
         }
@@ -275,7 +304,10 @@ mod tests {
         assert!((&mut gone).now_or_never().is_none());
         drop(gone);
         drop(first);
-        let permit = (&mut greedy).now_or_never().flatten().expect("it waited longest");
+        let permit = (&mut greedy)
+            .now_or_never()
+            .flatten()
+            .expect("it waited longest");
         assert!((&mut modest).now_or_never().is_none());
         drop(second);
         // Granted, and cancelled before it is polled again.
@@ -288,10 +320,15 @@ mod tests {
     #[test]
     fn large_calls_wait_for_each_other_and_too_many_are_shed() {
         let limiter = Limiter::new(1_000);
-        let Acquisition::Granted(large) = limiter.acquire("a", 2 * BYTES_MAX) else { panic!("it is alone") };
+        let Acquisition::Granted(large) = limiter.acquire("a", 2 * BYTES_MAX) else {
+            panic!("it is alone")
+        };
         let mut waiting = queued(&limiter, "a", BYTES_MAX);
         let mut refused = queued(&limiter, "a", 2 * BYTES_MAX);
-        assert!(matches!((&mut refused).now_or_never(), Some(None)), "more than can be kept");
+        assert!(
+            matches!((&mut refused).now_or_never(), Some(None)),
+            "more than can be kept"
+        );
         drop(large);
         assert!(matches!((&mut waiting).now_or_never(), Some(Some(_))));
     }
@@ -300,15 +337,22 @@ mod tests {
     fn a_long_queue_is_fed_from_the_pre_decode_queue_one_by_one() {
         let limiter = Limiter::new(1);
         let _permit = granted(&limiter, "greedy");
-        let mut queue: Vec<PermitFuture> = (1..QUEUED_MAX.get()).map(|_| queued(&limiter, "greedy", 10)).collect();
+        let mut queue: Vec<PermitFuture> = (1..QUEUED_MAX.get())
+            .map(|_| queued(&limiter, "greedy", 10))
+            .collect();
         assert!(limiter.pre_decode_queue("greedy").is_none());
         // The queue stays long, as it does when other nodes forward calls.
         queue.extend((0..10).map(|_| queued(&limiter, "greedy", 10)));
-        let pre_decode_queues = [(); 3].map(|()| limiter.pre_decode_queue("greedy").expect("the queue is long"));
+        let pre_decode_queues = [(); 3].map(|()| {
+            limiter
+                .pre_decode_queue("greedy")
+                .expect("the queue is long")
+        });
         assert!(limiter.pre_decode_queue("modest").is_none());
         assert_eq!(limiter.queued_and_limit().0, queue.len() + 3);
-        let mut turns =
-            pre_decode_queues.each_ref().map(|calls| Box::pin(limiter.wait_pre_decode(calls, "greedy").fuse()));
+        let mut turns = pre_decode_queues
+            .each_ref()
+            .map(|calls| Box::pin(limiter.wait_pre_decode(calls, "greedy").fuse()));
         let mut have_turn = || turns.each_mut().map(|turn| turn.now_or_never().is_some());
         assert_eq!(have_turn(), [false; 3]);
         drop(queued(&limiter, "modest", 10));
@@ -318,8 +362,15 @@ mod tests {
         queue.pop();
         assert_eq!(have_turn(), [true, false, false]);
         queue.clear();
-        assert!(limiter.pre_decode_queue("greedy").is_some(), "no call overtakes those that wait");
-        assert_eq!(have_turn(), [false, true, true], "also if the first of them never reaches the limiter");
+        assert!(
+            limiter.pre_decode_queue("greedy").is_some(),
+            "no call overtakes those that wait"
+        );
+        assert_eq!(
+            have_turn(),
+            [false, true, true],
+            "also if the first of them never reaches the limiter"
+        );
         drop(turns);
         drop(pre_decode_queues);
         assert!(limiter.pre_decode_queue("greedy").is_none());
@@ -332,7 +383,10 @@ mod tests {
             let limiter = Limiter::new(1);
             limiter.limit_memory(memory);
             let _permit = granted(&limiter, "a");
-            assert_eq!(matches!(queued(&limiter, "a", BYTES_MAX).now_or_never(), Some(None)), is_shed);
+            assert_eq!(
+                matches!(queued(&limiter, "a", BYTES_MAX).now_or_never(), Some(None)),
+                is_shed
+            );
         }
     }
 
@@ -364,21 +418,38 @@ mod tests {
         let limiter = Limiter::for_commands();
         assert_eq!(granted(&limiter, "a").pace(), None);
         for ms in (10_000..11_000).step_by(10) {
-            let completion = Completion { latency: Duration::from_millis(40), is_new_work: false, was_alone: false };
-            limiter.record_completion(completion, Timestamp::from_nanos(ms * 1_000_000), || Workers::AreBehind);
+            let completion = Completion {
+                latency: Duration::from_millis(40),
+                is_new_work: false,
+                was_alone: false,
+            };
+            limiter.record_completion(completion, Timestamp::from_nanos(ms * 1_000_000), || {
+                Workers::AreBehind
+            });
         }
         let permit = granted(&limiter, "a");
-        assert_eq!(permit.pace(), Some(Duration::from_millis(160)), "one for sixteen responses");
-        let _queue: Vec<PermitFuture> = (0..QUEUED_MAX_PACED).map(|_| queued(&limiter, "a", 10)).collect();
+        assert_eq!(
+            permit.pace(),
+            Some(Duration::from_millis(160)),
+            "one for sixteen responses"
+        );
+        let _queue: Vec<PermitFuture> = (0..QUEUED_MAX_PACED)
+            .map(|_| queued(&limiter, "a", 10))
+            .collect();
         assert!(limiter.pre_decode_queue("a").is_some());
     }
 
     /// A worker's command completes every ten milliseconds, and tasks wait for workers.
     fn complete_commands(limiter: &Arc<Limiter>, latency_ms: i64, during_ms: std::ops::Range<i64>) {
         for ms in during_ms.step_by(10) {
-            let completion =
-                Completion { latency: Duration::from_millis(latency_ms), is_new_work: false, was_alone: false };
-            limiter.record_completion(completion, Timestamp::from_nanos(ms * 1_000_000), || Workers::HaveTasks);
+            let completion = Completion {
+                latency: Duration::from_millis(latency_ms),
+                is_new_work: false,
+                was_alone: false,
+            };
+            limiter.record_completion(completion, Timestamp::from_nanos(ms * 1_000_000), || {
+                Workers::HaveTasks
+            });
         }
     }
 }

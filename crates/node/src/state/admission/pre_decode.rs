@@ -49,7 +49,11 @@ impl PreDecodeQueues {
 
     /// The pre-decode queue in which a new call has to wait, if any: behind the calls that wait there, or as the first
     /// one if the limiter's queue is long.
-    pub(super) fn enter(&mut self, namespace: &str, is_limiter_queue_short: bool) -> Option<Arc<PreDecodeQueue>> {
+    pub(super) fn enter(
+        &mut self,
+        namespace: &str,
+        is_limiter_queue_short: bool,
+    ) -> Option<Arc<PreDecodeQueue>> {
         let existing = self.0.get(namespace).and_then(Weak::upgrade);
         if (existing.is_none() && is_limiter_queue_short) || self.len() > CALLS_MAX {
             return None;

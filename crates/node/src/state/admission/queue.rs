@@ -9,7 +9,11 @@ use mainstay_base::Knob;
 /// The memory that a queued call needs besides its own bytes: its stream, and the future of its handler.
 const CALL_BYTES: usize = 16 << 10;
 /// The limit for all queued calls together.
-const BYTES_MAX: Knob<usize> = Knob::new("admission: bytes of queued calls", 64 << 20, &[64 << 10, 256 << 10]);
+const BYTES_MAX: Knob<usize> = Knob::new(
+    "admission: bytes of queued calls",
+    64 << 20,
+    &[64 << 10, 256 << 10],
+);
 
 /// Identifies a queued call: its namespace, and its number in the order of arrival.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,7 +46,13 @@ pub(super) struct FairQueue<T> {
 
 impl<T> Default for FairQueue<T> {
     fn default() -> Self {
-        Self { namespaces: BTreeMap::new(), served: String::new(), last_number: 0, bytes: 0, percent: 100 }
+        Self {
+            namespaces: BTreeMap::new(),
+            served: String::new(),
+            last_number: 0,
+            bytes: 0,
+            percent: 100,
+        }
     }
 }
 
@@ -52,31 +62,49 @@ impl<T> FairQueue<T> {
     }
 
     pub(super) fn len(&self) -> usize {
-        self.namespaces.values().map(|calls| calls.by_number.len()).sum()
+        self.namespaces
+            .values()
+            .map(|calls| calls.by_number.len())
+            .sum()
     }
 
     pub(super) fn len_of(&self, namespace: &str) -> usize {
-        self.namespaces.get(namespace).map_or(0, |calls| calls.by_number.len())
+        self.namespaces
+            .get(namespace)
+            .map_or(0, |calls| calls.by_number.len())
     }
 
     pub(super) fn push(&mut self, namespace: &str, bytes: usize, call: T) -> Ticket {
         self.last_number += 1;
         let (number, bytes) = (self.last_number, bytes + CALL_BYTES);
         if !self.namespaces.contains_key(namespace) {
-            self.namespaces.insert(namespace.to_owned(), NamespaceQueue { by_number: BTreeMap::new(), bytes: 0 });
+            self.namespaces.insert(
+                namespace.to_owned(),
+                NamespaceQueue {
+                    by_number: BTreeMap::new(),
+                    bytes: 0,
+                },
+            );
         }
         if let Some(calls) = self.namespaces.get_mut(namespace) {
             calls.by_number.insert(number, Item { call, bytes });
             calls.bytes += bytes;
         }
         self.bytes += bytes;
-        Ticket { namespace: namespace.to_owned(), number }
+        Ticket {
+            namespace: namespace.to_owned(),
+            number,
+        }
     }
 
     /// The size of the call that is next.
     pub(super) fn next_bytes(&self) -> Option<usize> {
         let ticket = self.next()?;
-        let item = self.namespaces.get(&ticket.namespace)?.by_number.get(&ticket.number)?;
+        let item = self
+            .namespaces
+            .get(&ticket.namespace)?
+            .by_number
+            .get(&ticket.number)?;
         Some(item.bytes - CALL_BYTES)
     }
 
@@ -89,10 +117,16 @@ impl<T> FairQueue<T> {
     }
 
     fn next(&self) -> Option<Ticket> {
-        let after = self.namespaces.range::<str, _>((Excluded(self.served.as_str()), Unbounded)).next();
+        let after = self
+            .namespaces
+            .range::<str, _>((Excluded(self.served.as_str()), Unbounded))
+            .next();
         let (namespace, calls) = after.or_else(|| self.namespaces.first_key_value())?;
         let number = *calls.by_number.first_key_value()?.0;
-        Some(Ticket { namespace: namespace.clone(), number })
+        Some(Ticket {
+            namespace: namespace.clone(),
+            number,
+        })
     }
 
     /// Removes a call, if it is still queued.
@@ -102,10 +136,17 @@ impl<T> FairQueue<T> {
         calls.bytes -= bytes;
         self.bytes -= bytes;
         if calls.by_number.is_empty() {
-            debug_assert_eq!(calls.bytes, 0, "a namespace is charged only for its queued calls");
+            debug_assert_eq!(
+                calls.bytes, 0,
+                "a namespace is charged only for its queued calls"
+            );
             self.namespaces.remove(&ticket.namespace);
         }
-        debug_assert_eq!(self.is_empty(), self.bytes == 0, "exactly the queued calls are charged");
+        debug_assert_eq!(
+            self.is_empty(),
+            self.bytes == 0,
+            "exactly the queued calls are charged"
+        );
         Some(call)
     }
 
@@ -114,9 +155,15 @@ impl<T> FairQueue<T> {
         if self.bytes <= BYTES_MAX.get() * self.percent / 100 {
             return None;
         }
-        let (namespace, calls) = self.namespaces.iter().max_by_key(|(_, calls)| calls.bytes)?;
+        let (namespace, calls) = self
+            .namespaces
+            .iter()
+            .max_by_key(|(_, calls)| calls.bytes)?;
         let number = *calls.by_number.last_key_value()?.0;
-        let ticket = Ticket { namespace: namespace.clone(), number };
+        let ticket = Ticket {
+            namespace: namespace.clone(),
+            number,
+        };
         self.remove(&ticket)
     }
 }
@@ -140,7 +187,11 @@ mod tests {
         assert!(queue.is_empty() && queue.bytes == 0);
         queue.push("a", 0, "a5");
         queue.push("b", 0, "b3");
-        assert_eq!(all(&mut queue), ["b3", "a5"], "it is the turn of the one that was not served last");
+        assert_eq!(
+            all(&mut queue),
+            ["b3", "a5"],
+            "it is the turn of the one that was not served last"
+        );
     }
 
     #[test]
@@ -148,7 +199,11 @@ mod tests {
         let mut queue = FairQueue::default();
         let tickets = ["a1", "a2", "b1"].map(|call| queue.push(&call[..1], 10, call));
         assert_eq!(
-            [queue.remove(&tickets[0]), queue.remove(&tickets[0]), queue.remove(&tickets[2])],
+            [
+                queue.remove(&tickets[0]),
+                queue.remove(&tickets[0]),
+                queue.remove(&tickets[2])
+            ],
             [Some("a1"), None, Some("b1")]
         );
         assert_eq!(all(&mut queue), ["a2"]);

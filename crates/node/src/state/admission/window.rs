@@ -14,12 +14,18 @@
 use mainstay_base::{Duration, Knob, Timestamp};
 
 /// A command is slow if it takes longer than this queueing delay plus a multiple of the unloaded latency.
-const QUEUEING_MAX: Knob<Duration> =
-    Knob::new("state admission window: queueing max", Duration::from_millis(5), &[Duration::from_millis(10)]);
+const QUEUEING_MAX: Knob<Duration> = Knob::new(
+    "state admission window: queueing max",
+    Duration::from_millis(5),
+    &[Duration::from_millis(10)],
+);
 const SLOW_FACTOR: i64 = 2;
 /// The length of a sample, after which the window changes, and the fewest completions that make it significant.
-const SAMPLE_PERIOD: Knob<Duration> =
-    Knob::new("state admission window: sample period", Duration::from_millis(200), &[Duration::from_millis(100)]);
+const SAMPLE_PERIOD: Knob<Duration> = Knob::new(
+    "state admission window: sample period",
+    Duration::from_millis(200),
+    &[Duration::from_millis(100)],
+);
 const COMPLETIONS_MIN: u32 = 4;
 /// A busy server admits one new command for so many others: while tasks wait for workers, and while workers wait for
 /// tasks. A workflow of a few activities takes about as many commands.
@@ -137,21 +143,32 @@ impl Window {
         now: Timestamp,
         workers: impl FnOnce() -> Workers,
     ) {
-        let Completion { latency, is_new_work, was_alone } = completion;
+        let Completion {
+            latency,
+            is_new_work,
+            was_alone,
+        } = completion;
         if was_alone {
-            let average = self
-                .unloaded_latency
-                .map_or(latency.as_nanos(), |before| (7 * before.as_nanos() + latency.as_nanos()) / 8);
+            let average = self.unloaded_latency.map_or(latency.as_nanos(), |before| {
+                (7 * before.as_nanos() + latency.as_nanos()) / 8
+            });
             self.unloaded_latency = Some(Duration::from_nanos(average));
         }
         let is_slow = latency > self.slow_from();
-        let latencies = if is_new_work { &mut self.sample.new_work } else { &mut self.sample.others };
+        let latencies = if is_new_work {
+            &mut self.sample.new_work
+        } else {
+            &mut self.sample.others
+        };
         latencies.count += 1;
         latencies.slow += u32::from(is_slow);
         latencies.total_ns = latencies.total_ns.saturating_add(latency.as_nanos());
         if now - self.sample.since >= SAMPLE_PERIOD.get() {
             self.adjust(now, workers());
-            self.sample = Sample { since: now, ..Sample::default() };
+            self.sample = Sample {
+                since: now,
+                ..Sample::default()
+            };
         }
     }
 
@@ -162,14 +179,29 @@ impl Window {
     }
 
     fn adjust(&mut self, now: Timestamp, workers: Workers) {
-        let Sample { new_work, others, peak, since } = &self.sample;
+        let Sample {
+            new_work,
+            others,
+            peak,
+            since,
+        } = &self.sample;
         let (peak, elapsed) = (*peak as f64, (now - *since).as_nanos() as f64);
         let are_behind = workers == Workers::AreBehind;
-        let backed_off = (self.size.min(peak.max(SIZE_MIN)) * BACKOFF_WHILE_BEHIND).max(SIZE_MIN_PACED);
+        let backed_off =
+            (self.size.min(peak.max(SIZE_MIN)) * BACKOFF_WHILE_BEHIND).max(SIZE_MIN_PACED);
         // Pacing begins and ends step by step.
-        let least = SIZE_MIN.min(if are_behind { backed_off } else { self.size * GROWTH });
+        let least = SIZE_MIN.min(if are_behind {
+            backed_off
+        } else {
+            self.size * GROWTH
+        });
         let others_in_flight = others.total_ns as f64 / elapsed;
-        let share = others_in_flight / if workers == Workers::Wait { OTHERS } else { OTHERS_WHILE_TASKS_WAIT };
+        let share = others_in_flight
+            / if workers == Workers::Wait {
+                OTHERS
+            } else {
+                OTHERS_WHILE_TASKS_WAIT
+            };
         self.size = if others.are_slow() {
             share.clamp(least, SIZE_MAX)
         } else if are_behind && self.is_cpu_saturated {
@@ -185,12 +217,21 @@ impl Window {
             // An unused window decays: the capacity has to be probed again.
             self.size.min(2.0 * peak).max(SIZE_INITIAL.get())
         };
-        debug_assert!((SIZE_MIN_PACED..=SIZE_MAX).contains(&self.size), "the window stays within its bounds");
-        let is_paced = self.size < if are_behind { SIZE_INITIAL.get() } else { SIZE_MIN };
+        debug_assert!(
+            (SIZE_MIN_PACED..=SIZE_MAX).contains(&self.size),
+            "the window stays within its bounds"
+        );
+        let is_paced = self.size
+            < if are_behind {
+                SIZE_INITIAL.get()
+            } else {
+                SIZE_MIN
+            };
         self.pace = is_paced.then(|| {
             // Workers may be busy with the tasks of other leaders.
             let mean_latency = others.average().or(new_work.average()).unwrap_or_default();
-            Duration::from_nanos((mean_latency * self.size() as f64 / self.size) as i64).min(SAMPLE_PERIOD.get())
+            Duration::from_nanos((mean_latency * self.size() as f64 / self.size) as i64)
+                .min(SAMPLE_PERIOD.get())
         });
         if self.size < SIZE_INITIAL.get() {
             let (size, pace, slow_from) = (self.size, self.pace, self.slow_from());
@@ -248,8 +289,13 @@ mod tests {
         fn complete(&mut self, count: usize, seconds: f64, is_new_work: bool, was_alone: bool) {
             let latency = Duration::from_nanos((seconds * 1e9) as i64);
             for _ in 0..count {
-                let completion = Completion { latency, is_new_work, was_alone };
-                self.window.record_completion(completion, self.now, || self.workers);
+                let completion = Completion {
+                    latency,
+                    is_new_work,
+                    was_alone,
+                };
+                self.window
+                    .record_completion(completion, self.now, || self.workers);
             }
         }
 
@@ -261,15 +307,24 @@ mod tests {
             for _ in 0..(seconds / STEP).round() as usize {
                 let in_flight = self.window.size().min(wanted);
                 self.window.record_in_flight(in_flight);
-                let takes = self.alone.max((in_flight + others) as f64 / self.per_second);
+                let takes = self
+                    .alone
+                    .max((in_flight + others) as f64 / self.per_second);
                 let before = (new_done as usize, others_done as usize);
                 let new_takes = takes * self.new_part;
-                let pace = self.window.pace().map_or(0.0, |pace| pace.as_nanos() as f64 / 1e9);
-                let (new_rate, others_rate) = (in_flight as f64 / new_takes.max(pace), others as f64 / takes);
+                let pace = self
+                    .window
+                    .pace()
+                    .map_or(0.0, |pace| pace.as_nanos() as f64 / 1e9);
+                let (new_rate, others_rate) = (
+                    in_flight as f64 / new_takes.max(pace),
+                    others as f64 / takes,
+                );
                 new_done += new_rate * STEP;
                 others_done += others_rate * STEP;
                 let is_full = self.follows + (new_rate + others_rate) / self.per_second > 0.9;
-                self.lag.record(Duration::from_millis(if is_full { 5 } else { 1 }));
+                self.lag
+                    .record(Duration::from_millis(if is_full { 5 } else { 1 }));
                 self.window.is_cpu_saturated = self.lag.is_cpu_saturated();
                 self.now = self.now + Duration::from_nanos((STEP * 1e9) as i64);
                 self.complete(new_done as usize - before.0, new_takes, true, false);
@@ -287,16 +342,28 @@ mod tests {
 
     #[test]
     fn load_within_capacity_is_admitted() {
-        for (per_second, alone) in [(200.0, 0.002), (2_000.0, 0.002), (50_000.0, 0.001), (2_000.0, 0.15)] {
+        for (per_second, alone) in [
+            (200.0, 0.002),
+            (2_000.0, 0.002),
+            (50_000.0, 0.001),
+            (2_000.0, 0.15),
+        ] {
             let mut server = Server::new(per_second, alone);
             server.workers = Workers::HaveTasks;
             let others = (per_second * 0.002) as usize;
             server.run(30, others, others);
-            assert!(server.window.size() >= 256, "{per_second} a second, {alone} s");
+            assert!(
+                server.window.size() >= 256,
+                "{per_second} a second, {alone} s"
+            );
         }
         let mut far = Server::new(50_000.0, 0.1);
         far.run(10, 5_000, 0);
-        assert_eq!(far.window.size(), 4_096, "a long round trip needs many commands in flight");
+        assert_eq!(
+            far.window.size(),
+            4_096,
+            "a long round trip needs many commands in flight"
+        );
         far.run(1, 10, 0);
         assert_eq!(far.window.size(), 256, "it may be needed no more");
     }
@@ -307,7 +374,10 @@ mod tests {
         server.workers = Workers::HaveTasks;
         let (started, _) = server.run(30, 5_000, 0);
         assert!(started > 1_800, "{started}");
-        assert!(server.window.size() < 60, "a response that came now would not wait for long");
+        assert!(
+            server.window.size() < 60,
+            "a response that came now would not wait for long"
+        );
     }
 
     #[test]
@@ -317,11 +387,17 @@ mod tests {
             // As many as take a while together, whatever the server is.
             let others = (per_second * 0.04) as usize;
             let (new, responses) = server.run(30, 5_000, others);
-            assert!(new > responses / 2, "workers need tasks: {new} and {responses}");
+            assert!(
+                new > responses / 2,
+                "workers need tasks: {new} and {responses}"
+            );
             server.workers = Workers::HaveTasks;
             server.run(2, 5_000, others);
             let (new, responses) = server.run(30, 5_000, others);
-            assert!(responses as f64 > 0.9 * per_second, "{responses} of {per_second}");
+            assert!(
+                responses as f64 > 0.9 * per_second,
+                "{responses} of {per_second}"
+            );
             assert!(new > responses / 30, "{new} and {responses}");
         }
     }
@@ -339,11 +415,16 @@ mod tests {
                     ..=150.0 => Workers::HaveTasks,
                     _ => Workers::AreBehind,
                 };
-                let (started, responded) = server.run_for(0.01, (clients - open) as usize, open.min(40.0) as usize);
+                let (started, responded) =
+                    server.run_for(0.01, (clients - open) as usize, open.min(40.0) as usize);
                 ended += responded / 8.0;
                 open = (open + started - responded / 8.0).clamp(0.0, clients);
             }
-            assert!(ended / 60.0 > 0.95 * 2_000.0 / 9.0, "{clients} clients: {} a second", ended / 60.0);
+            assert!(
+                ended / 60.0 > 0.95 * 2_000.0 / 9.0,
+                "{clients} clients: {} a second",
+                ended / 60.0
+            );
         }
     }
 
@@ -363,7 +444,10 @@ mod tests {
         (server.workers, server.new_part) = (Workers::AreBehind, 0.25);
         server.run(2, 5_000, 6);
         let (new, responses) = server.run(30, 5_000, 6);
-        assert!((responses / 18..responses / 14).contains(&new), "{new} and {responses}");
+        assert!(
+            (responses / 18..responses / 14).contains(&new),
+            "{new} and {responses}"
+        );
         server.workers = Workers::HaveTasks;
         server.run(1, 5_000, 6);
         assert_eq!(server.window.pace(), None, "workers have caught up");
@@ -413,7 +497,10 @@ mod tests {
             server.run_for(0.2, 20, 2 * server.window.size().min(20));
             server.window.size()
         });
-        assert!(sizes[0] < 20 && sizes[6..].iter().all(|size| *size >= 20), "{sizes:?}");
+        assert!(
+            sizes[0] < 20 && sizes[6..].iter().all(|size| *size >= 20),
+            "{sizes:?}"
+        );
     }
 
     #[test]

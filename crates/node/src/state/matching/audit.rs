@@ -13,25 +13,55 @@ impl Dispatch {
     /// The rows that wait in this node's queues, or whose start a poller has yet to report.
     pub(crate) fn queued_rows(&self) -> BTreeSet<(u32, u64)> {
         let Inner { tasks, local, .. } = &*lock(&self.inner);
-        tasks.by_row.keys().chain(tasks.unstarted.keys()).chain(&local.matched).copied().collect()
+        tasks
+            .by_row
+            .keys()
+            .chain(tasks.unstarted.keys())
+            .chain(&local.matched)
+            .copied()
+            .collect()
     }
 
     /// What operators have set.
     pub(crate) fn settings(&self) -> (BTreeMap<QueueKey, Weights>, BTreeMap<QueueKey, QueueLimit>) {
-        let Inner { weights, ledgers, .. } = &*lock(&self.inner);
-        let limits = ledgers.iter().map(|(queue, ledger)| (queue.clone(), ledger.limit.clone()));
+        let Inner {
+            weights, ledgers, ..
+        } = &*lock(&self.inner);
+        let limits = ledgers
+            .iter()
+            .map(|(queue, ledger)| (queue.clone(), ledger.limit.clone()));
         (weights.clone().into_iter().collect(), limits.collect())
     }
 
     /// Whether each is in use.
     pub(crate) fn usage(&self) -> [(&'static str, bool); 6] {
-        let Inner { tasks, matching, local, .. } = &*lock(&self.inner);
+        let Inner {
+            tasks,
+            matching,
+            local,
+            ..
+        } = &*lock(&self.inner);
         [
-            ("polls", !tasks.pollers.is_empty() || matching.poller_count() > 0),
-            ("tasks that a poller has not started", !tasks.unstarted.is_empty() || !local.matched.is_empty()),
-            ("queries in queues", tasks.offered.values().any(|it| matches!(it.matched, MatchedTask::Query(_)))),
+            (
+                "polls",
+                !tasks.pollers.is_empty() || matching.poller_count() > 0,
+            ),
+            (
+                "tasks that a poller has not started",
+                !tasks.unstarted.is_empty() || !local.matched.is_empty(),
+            ),
+            (
+                "queries in queues",
+                tasks
+                    .offered
+                    .values()
+                    .any(|it| matches!(it.matched, MatchedTask::Query(_))),
+            ),
             ("speculative tasks at other nodes", !tasks.lent.is_empty()),
-            ("tasks outside their queue", tasks.offered.len() != matching.task_count()),
+            (
+                "tasks outside their queue",
+                tasks.offered.len() != matching.task_count(),
+            ),
             ("offers to other nodes", !self.outbox.is_empty()),
         ]
     }

@@ -16,7 +16,11 @@ use crate::state::matching::{Dispatch, Inner};
 use crate::{lock, peer_messages};
 
 fn queue(namespace_id: &str, name: &str) -> QueueKey {
-    QueueKey { namespace_id: namespace_id.into(), name: name.into(), kind: QueueKind::Activity }
+    QueueKey {
+        namespace_id: namespace_id.into(),
+        name: name.into(),
+        kind: QueueKind::Activity,
+    }
 }
 
 /// The right to keep the count of a queue. It ends when the queue loses its limit or gets another owner.
@@ -37,21 +41,41 @@ impl Inner {
     }
 
     fn ledger(&mut self, tenure: &Tenure) -> Option<&mut Ledger> {
-        self.ledgers.get_mut(&tenure.queue).filter(|ledger| ledger.tenure == Some(tenure.number))
+        self.ledgers
+            .get_mut(&tenure.queue)
+            .filter(|ledger| ledger.tenure == Some(tenure.number))
     }
 }
 
 impl Dispatch {
     /// These are all limits of a namespace.
-    pub(crate) fn set_limits(&self, namespace_id: &str, limits: &BTreeMap<String, QueueLimit>, now: Timestamp) {
+    pub(crate) fn set_limits(
+        &self,
+        namespace_id: &str,
+        limits: &BTreeMap<String, QueueLimit>,
+        now: Timestamp,
+    ) {
         let mut inner = lock(&self.inner);
-        let is_gone = |key: &&QueueKey| key.namespace_id == namespace_id && !limits.contains_key(&key.name);
-        for gone in inner.ledgers.keys().filter(is_gone).cloned().collect::<Vec<_>>() {
-            self.reconfigure(&mut inner, &gone, now, |inner| drop(inner.ledgers.remove(&gone)));
+        let is_gone =
+            |key: &&QueueKey| key.namespace_id == namespace_id && !limits.contains_key(&key.name);
+        for gone in inner
+            .ledgers
+            .keys()
+            .filter(is_gone)
+            .cloned()
+            .collect::<Vec<_>>()
+        {
+            self.reconfigure(&mut inner, &gone, now, |inner| {
+                drop(inner.ledgers.remove(&gone))
+            });
         }
         for (name, limit) in limits {
             let key = queue(namespace_id, name);
-            if inner.ledgers.get(&key).is_some_and(|ledger| ledger.limit == *limit) {
+            if inner
+                .ledgers
+                .get(&key)
+                .is_some_and(|ledger| ledger.limit == *limit)
+            {
                 continue;
             }
             self.reconfigure(&mut inner, &key, now, |inner| {
@@ -67,7 +91,13 @@ impl Dispatch {
     }
 
     /// Changes a ledger, and then has the matching engine count as it does.
-    fn reconfigure(&self, inner: &mut Inner, key: &QueueKey, now: Timestamp, change: impl FnOnce(&mut Inner)) {
+    fn reconfigure(
+        &self,
+        inner: &mut Inner,
+        key: &QueueKey,
+        now: Timestamp,
+        change: impl FnOnce(&mut Inner),
+    ) {
         // What is due is matched under the setting that the ledger still has.
         let outputs = inner.matching.handle(Event::Tick, now);
         self.carry_out(inner, outputs, now);
@@ -84,8 +114,16 @@ impl Dispatch {
 
     /// The queues have other owners: gives up the counts of those that have left.
     pub(super) fn reassign_ledgers(&self, inner: &mut Inner, now: Timestamp) {
-        let has_left = |(key, ledger): &(&QueueKey, &Ledger)| ledger.tenure.is_some() && !inner.owners.is_mine(key);
-        for key in inner.ledgers.iter().filter(has_left).map(|(key, _)| key.clone()).collect::<Vec<_>>() {
+        let has_left = |(key, ledger): &(&QueueKey, &Ledger)| {
+            ledger.tenure.is_some() && !inner.owners.is_mine(key)
+        };
+        for key in inner
+            .ledgers
+            .iter()
+            .filter(has_left)
+            .map(|(key, _)| key.clone())
+            .collect::<Vec<_>>()
+        {
             self.reconfigure(inner, &key, now, |inner| {
                 inner.ledgers.get_mut(&key).into_iter().for_each(|ledger| {
                     ledger.tenure = None;
@@ -98,20 +136,36 @@ impl Dispatch {
 
     /// The limited queues of this node whose count nobody keeps yet. The caller does from now on.
     pub(crate) fn new_tenures(&self) -> Vec<Tenure> {
-        let Inner { ledgers, owners, tasks, .. } = &mut *lock(&self.inner);
-        let vacant =
-            ledgers.iter_mut().filter(|(key, it)| it.has_permits() && it.tenure.is_none() && owners.is_mine(key));
+        let Inner {
+            ledgers,
+            owners,
+            tasks,
+            ..
+        } = &mut *lock(&self.inner);
+        let vacant = ledgers
+            .iter_mut()
+            .filter(|(key, it)| it.has_permits() && it.tenure.is_none() && owners.is_mine(key));
         vacant
-            .map(|(key, ledger)| Tenure { queue: key.clone(), number: *ledger.tenure.insert(tasks.next_id()) })
+            .map(|(key, ledger)| Tenure {
+                queue: key.clone(),
+                number: *ledger.tenure.insert(tasks.next_id()),
+            })
             .collect()
     }
 
     /// Changes the count of a queue as a whole. False if the tenure is over.
-    pub(crate) fn recount(&self, tenure: &Tenure, now: Timestamp, change: impl FnOnce(&mut Ledger)) -> bool {
+    pub(crate) fn recount(
+        &self,
+        tenure: &Tenure,
+        now: Timestamp,
+        change: impl FnOnce(&mut Ledger),
+    ) -> bool {
         let mut inner = lock(&self.inner);
         let lasts = inner.ledger(tenure).is_some();
         if lasts {
-            self.reconfigure(&mut inner, &tenure.queue, now, |inner| inner.ledger(tenure).map_or((), change));
+            self.reconfigure(&mut inner, &tenure.queue, now, |inner| {
+                inner.ledger(tenure).map_or((), change)
+            });
         }
         lasts
     }
@@ -124,9 +178,12 @@ impl Dispatch {
         overdue: u64,
         all: bool,
     ) -> Option<(Vec<Reconciliation>, u64)> {
-        lock(&self.inner)
-            .ledger(tenure)
-            .map(|ledger| (ledger.reconciliations(founding, overdue, all), ledger.next_number()))
+        lock(&self.inner).ledger(tenure).map(|ledger| {
+            (
+                ledger.reconciliations(founding, overdue, all),
+                ledger.next_number(),
+            )
+        })
     }
 
     /// Takes a shard's answer. False if the session is over.
@@ -138,20 +195,39 @@ impl Dispatch {
         now: Timestamp,
     ) -> bool {
         let mut inner = lock(&self.inner);
-        let Some(keys) = inner.ledger(tenure).and_then(|ledger| ledger.reconciled(asked, fenced)) else { return false };
+        let Some(keys) = inner
+            .ledger(tenure)
+            .and_then(|ledger| ledger.reconciled(asked, fenced))
+        else {
+            return false;
+        };
         // A task whose start is overdue has lost its permit. Back in its queue, it stays ahead of the younger ones.
         let is_voided = |(group, _): &(u32, u64), (row, queue): &mut (TaskRow, QueueKey)| {
-            *group == asked.group && *queue == tenure.queue && keys.contains(&fairness_key(&row.fairness_key))
+            *group == asked.group
+                && *queue == tenure.queue
+                && keys.contains(&fairness_key(&row.fairness_key))
         };
-        for ((group, _), (row, queue)) in inner.tasks.unstarted.extract_if(is_voided).collect::<BTreeMap<_, _>>() {
+        for ((group, _), (row, queue)) in inner
+            .tasks
+            .unstarted
+            .extract_if(is_voided)
+            .collect::<BTreeMap<_, _>>()
+        {
             self.offer_locked(&mut inner, MatchedTask::Row { group, row }, queue, now);
         }
-        keys.into_iter().for_each(|key| self.free(&mut inner, &tenure.queue, key, now));
+        keys.into_iter()
+            .for_each(|key| self.free(&mut inner, &tenure.queue, key, now));
         true
     }
 
     fn free(&self, inner: &mut Inner, queue: &QueueKey, key: u64, now: Timestamp) {
-        let outputs = inner.matching.handle(Event::ReturnPermit { queue: queue.clone(), key }, now);
+        let outputs = inner.matching.handle(
+            Event::ReturnPermit {
+                queue: queue.clone(),
+                key,
+            },
+            now,
+        );
         self.carry_out(inner, outputs, now);
     }
 
@@ -162,7 +238,13 @@ impl Dispatch {
 
     /// The permit of this row, if it has one, is free: its attempt has ended, or it is certain that none starts with it.
     pub(crate) fn permit_returned(&self, group: u32, row: &TaskRow, now: Timestamp) {
-        self.tell_of_row(&mut lock(&self.inner), group, row, What::PermitReturned, now);
+        self.tell_of_row(
+            &mut lock(&self.inner),
+            group,
+            row,
+            What::PermitReturned,
+            now,
+        );
     }
 
     pub(super) fn tell_of_row(
@@ -174,14 +256,23 @@ impl Dispatch {
         now: Timestamp,
     ) {
         if let Some(permit) = row.permit {
-            self.tell(inner, group, &queue(&row.namespace_id, &row.task_queue), what(permit), now);
+            self.tell(
+                inner,
+                group,
+                &queue(&row.namespace_id, &row.task_queue),
+                what(permit),
+                now,
+            );
         }
     }
 
     /// Notices of a group may have been lost, with its earlier leader or with the outbox.
     pub(crate) fn doubt_permits(&self, group: u32, now: Timestamp) {
         let mut inner = lock(&self.inner);
-        let limited = inner.ledgers.iter().filter(|(_, ledger)| ledger.has_permits());
+        let limited = inner
+            .ledgers
+            .iter()
+            .filter(|(_, ledger)| ledger.has_permits());
         for key in limited.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
             self.tell(&mut inner, group, &key, What::PermitsInDoubt(true), now);
         }
@@ -189,25 +280,44 @@ impl Dispatch {
 
     /// A shard has not answered, and is to be asked again.
     pub(crate) fn doubt_again(&self, tenure: &Tenure, group: u32) {
-        lock(&self.inner).ledger(tenure).into_iter().for_each(|ledger| ledger.doubt(group));
+        lock(&self.inner)
+            .ledger(tenure)
+            .into_iter()
+            .for_each(|ledger| ledger.doubt(group));
     }
 
     fn tell(&self, inner: &mut Inner, group: u32, key: &QueueKey, what: What, now: Timestamp) {
         if inner.owners.is_mine(key) {
             self.note_permit(inner, group, key, &what, now);
         } else {
-            let offer = Offer { group, what: Some(what), queue: Some(peer_messages::queue(key)) };
+            let offer = Offer {
+                group,
+                what: Some(what),
+                queue: Some(peer_messages::queue(key)),
+            };
             self.outbox.push(inner.owners.of(key), offer);
         }
     }
 
     /// Takes a notice about the permits of a queue of this node.
-    pub(super) fn note_permit(&self, inner: &mut Inner, group: u32, key: &QueueKey, what: &What, now: Timestamp) {
-        let Some(ledger) = inner.ledgers.get_mut(key) else { return };
+    pub(super) fn note_permit(
+        &self,
+        inner: &mut Inner,
+        group: u32,
+        key: &QueueKey,
+        what: &What,
+        now: Timestamp,
+    ) {
+        let Some(ledger) = inner.ledgers.get_mut(key) else {
+            return;
+        };
         match what {
             What::PermitTaken(permit) => ledger.taken(permit),
             What::PermitReturned(permit) => {
-                ledger.returned(permit).into_iter().for_each(|freed| self.free(inner, key, freed, now));
+                ledger
+                    .returned(permit)
+                    .into_iter()
+                    .for_each(|freed| self.free(inner, key, freed, now));
             }
             _ => ledger.doubt(group),
         }
@@ -217,13 +327,21 @@ impl Dispatch {
         let inner = lock(&self.inner);
         let count = inner.ledgers.get(key).and_then(Ledger::count);
         let full_keys = inner.matching.full_key_count(key) as u32;
-        PermitUsage { is_counted: count.is_some(), in_use: count.unwrap_or_default() as u32, full_keys }
+        PermitUsage {
+            is_counted: count.is_some(),
+            in_use: count.unwrap_or_default() as u32,
+            full_keys,
+        }
     }
 
     /// The limited or paused queues that this node owns.
     pub(crate) fn own_limits(&self) -> Vec<(QueueKey, QueueLimit)> {
         let inner = lock(&self.inner);
-        let own = inner.ledgers.iter().filter(|(key, _)| inner.owners.is_mine(key));
-        own.map(|(key, ledger)| (key.clone(), ledger.limit.clone())).collect()
+        let own = inner
+            .ledgers
+            .iter()
+            .filter(|(key, _)| inner.owners.is_mine(key));
+        own.map(|(key, ledger)| (key.clone(), ledger.limit.clone()))
+            .collect()
     }
 }

@@ -14,15 +14,25 @@ impl Dispatch {
         if config.fairness_weight_overrides.is_empty() {
             inner.weights.remove(queue);
         } else {
-            inner.weights.insert(queue.clone(), config.fairness_weight_overrides.clone());
+            inner
+                .weights
+                .insert(queue.clone(), config.fairness_weight_overrides.clone());
         }
         if queue.kind == QueueKind::Workflow {
             return;
         }
-        let rate = |limit: &Option<RateLimitConfig>| Some(f64::from(limit.as_ref()?.rate_limit?.requests_per_second));
+        let rate = |limit: &Option<RateLimitConfig>| {
+            Some(f64::from(limit.as_ref()?.rate_limit?.requests_per_second))
+        };
         for event in [
-            Event::SetRate { queue: queue.clone(), per_second: rate(&config.queue_rate_limit) },
-            Event::SetKeyRate { queue: queue.clone(), per_second: rate(&config.fairness_keys_rate_limit_default) },
+            Event::SetRate {
+                queue: queue.clone(),
+                per_second: rate(&config.queue_rate_limit),
+            },
+            Event::SetKeyRate {
+                queue: queue.clone(),
+                per_second: rate(&config.fairness_keys_rate_limit_default),
+            },
         ] {
             let outputs = inner.matching.handle(event, now);
             self.carry_out(&mut inner, outputs, now);

@@ -11,14 +11,20 @@ use std::collections::BTreeMap;
 use mainstay_base::{Duration, Knob, Timestamp};
 
 /// A task is late if it has waited for so long. Up to twice of that may go unnoticed.
-const LATE_FROM: Knob<Duration> =
-    Knob::new("state matching late tasks: late from", Duration::from_millis(500), &[Duration::from_millis(100)]);
+const LATE_FROM: Knob<Duration> = Knob::new(
+    "state matching late tasks: late from",
+    Duration::from_millis(500),
+    &[Duration::from_millis(100)],
+);
 /// Workers are behind if this part of about so many last tasks was late. Often only the first task of a workflow waits.
 const BEHIND_FROM: f64 = 1.0 / 16.0;
 const LAST_TASKS: f64 = 64.0;
 /// For how long after a late task.
-const BEHIND_FOR: Knob<Duration> =
-    Knob::new("state matching late tasks: behind for", Duration::from_millis(1_000), &[Duration::from_millis(200)]);
+const BEHIND_FOR: Knob<Duration> = Knob::new(
+    "state matching late tasks: behind for",
+    Duration::from_millis(1_000),
+    &[Duration::from_millis(200)],
+);
 
 /// What the last tasks have shown.
 #[derive(Debug, Default)]
@@ -60,7 +66,8 @@ impl LateTasks {
     fn sequences(&mut self, group: u32, now: Timestamp) -> &mut Sequences {
         let sequences = self.groups.entry(group).or_default();
         if now - sequences.marked_at >= LATE_FROM.get() {
-            (sequences.late, sequences.marked, sequences.marked_at) = (sequences.marked, sequences.newest, now);
+            (sequences.late, sequences.marked, sequences.marked_at) =
+                (sequences.marked, sequences.newest, now);
         }
         sequences
     }
@@ -80,7 +87,11 @@ mod tests {
                 late.came(1, ms, at(ms));
                 late.left(1, ms - if ms % one_of == 0 { 1_100 } else { 400 }, at(ms));
             }
-            assert_eq!(late.are_workers_behind(at(9_000)), are_behind, "one of {one_of}");
+            assert_eq!(
+                late.are_workers_behind(at(9_000)),
+                are_behind,
+                "one of {one_of}"
+            );
             assert!(!late.are_workers_behind(at(10_000)));
         }
     }

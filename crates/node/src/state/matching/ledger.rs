@@ -33,7 +33,11 @@ struct InUse {
 type Handoff = (u32, u32, u32);
 
 fn handoffs(fenced: &FencedPermits) -> Vec<Handoff> {
-    fenced.left.iter().map(|left| (left.target, left.from, left.to)).collect()
+    fenced
+        .left
+        .iter()
+        .map(|left| (left.target, left.from, left.to))
+        .collect()
 }
 
 /// A question to one shard about permits whose state is uncertain.
@@ -69,7 +73,9 @@ impl Ledger {
     pub(crate) fn concurrency(&self) -> Concurrency {
         let set = |most: u32| (most > 0).then_some(most);
         Concurrency {
-            total: self.has_permits().then(|| set(self.limit.running_max).unwrap_or(PERMITS_MAX)),
+            total: self
+                .has_permits()
+                .then(|| set(self.limit.running_max).unwrap_or(PERMITS_MAX)),
             per_key: set(self.limit.running_per_key_max),
             is_stopped: self.limit.is_paused || (self.has_permits() && self.next.is_none()),
         }
@@ -91,7 +97,11 @@ impl Ledger {
 
     /// Forgets the count. Nothing is granted until [`Self::counted`].
     pub(crate) fn forget(&mut self) {
-        *self = Self { limit: std::mem::take(&mut self.limit), tenure: self.tenure, ..Self::default() };
+        *self = Self {
+            limit: std::mem::take(&mut self.limit),
+            tenure: self.tenure,
+            ..Self::default()
+        };
     }
 
     /// Every shard has begun the session whose first permit this is, and has answered so.
@@ -102,10 +112,20 @@ impl Ledger {
             if !returned.contains(&id) {
                 sometimes!("permits: taken over from an earlier session");
                 let (key, slot) = (fairness_key(&held.fairness_key), held.slot as u16);
-                self.in_use.insert(id, InUse { key, slot, is_taken: true });
+                self.in_use.insert(
+                    id,
+                    InUse {
+                        key,
+                        slot,
+                        is_taken: true,
+                    },
+                );
             }
         }
-        self.handoffs = answers.iter().map(|(group, fenced)| (*group, handoffs(fenced))).collect();
+        self.handoffs = answers
+            .iter()
+            .map(|(group, fenced)| (*group, handoffs(fenced)))
+            .collect();
         self.next = Some(first);
     }
 
@@ -115,13 +135,26 @@ impl Ledger {
         next.number += 1;
         debug_assert!(!self.limit.is_paused, "a paused queue starts no task");
         let is_below = |count: usize, max: u32| max == 0 || count < max as usize;
-        debug_assert!(is_below(self.in_use.len(), self.limit.running_max), "a permit is within the queue's limit");
-        self.in_use.insert(id_of(&permit), InUse { key, slot, is_taken: false });
+        debug_assert!(
+            is_below(self.in_use.len(), self.limit.running_max),
+            "a permit is within the queue's limit"
+        );
+        self.in_use.insert(
+            id_of(&permit),
+            InUse {
+                key,
+                slot,
+                is_taken: false,
+            },
+        );
         Some(permit)
     }
 
     pub(crate) fn taken(&mut self, permit: &Permit) {
-        self.in_use.get_mut(&id_of(permit)).into_iter().for_each(|it| it.is_taken = true);
+        self.in_use
+            .get_mut(&id_of(permit))
+            .into_iter()
+            .for_each(|it| it.is_taken = true);
     }
 
     /// Answers the fairness key that has one permit less now.
@@ -140,39 +173,83 @@ impl Ledger {
     fn group_of(&self, founding: &Placement, slot: u16) -> u32 {
         let mut group = founding.group_of(slot);
         let has_slot = |(_, from, to): &&Handoff| (*from..*to).contains(&u32::from(slot));
-        while let Some((target, ..)) = self.handoffs.get(&group).and_then(|all| all.iter().find(has_slot)) {
+        while let Some((target, ..)) = self
+            .handoffs
+            .get(&group)
+            .and_then(|all| all.iter().find(has_slot))
+        {
             group = *target;
         }
         group
     }
 
     /// What to ask now. A grant below `overdue` should have been reported as taken. `all`: also ask where nothing seems wrong.
-    pub(crate) fn reconciliations(&mut self, founding: &Placement, overdue: u64, all: bool) -> Vec<Reconciliation> {
-        let Some(next) = self.next else { return Vec::new() };
+    pub(crate) fn reconciliations(
+        &mut self,
+        founding: &Placement,
+        overdue: u64,
+        all: bool,
+    ) -> Vec<Reconciliation> {
+        let Some(next) = self.next else {
+            return Vec::new();
+        };
         let is_overdue = |id: &PermitId, it: &InUse| !it.is_taken && id.2 < overdue;
         let mut groups = std::mem::take(&mut self.in_doubt);
-        let uncertain = self.in_use.iter().filter(|(id, it)| all || is_overdue(id, it));
+        let uncertain = self
+            .in_use
+            .iter()
+            .filter(|(id, it)| all || is_overdue(id, it));
         groups.extend(uncertain.map(|(_, it)| self.group_of(founding, it.slot)));
         let question = |group| {
             // Whatever is younger may start after the shard has answered.
-            let settled = self.in_use.iter().filter(|(id, it)| it.is_taken || is_overdue(id, it));
-            let suspects =
-                settled.filter(|(_, it)| self.group_of(founding, it.slot) == group).map(|(id, _)| *id).collect();
-            Reconciliation { group, lowest: Permit { number: overdue, ..next }, suspects }
+            let settled = self
+                .in_use
+                .iter()
+                .filter(|(id, it)| it.is_taken || is_overdue(id, it));
+            let suspects = settled
+                .filter(|(_, it)| self.group_of(founding, it.slot) == group)
+                .map(|(id, _)| *id)
+                .collect();
+            Reconciliation {
+                group,
+                lowest: Permit {
+                    number: overdue,
+                    ..next
+                },
+                suspects,
+            }
         };
         groups.into_iter().map(question).collect()
     }
 
     /// Takes a shard's answer, and returns the fairness keys of the permits that are free now. None if the session is over: another one has
     /// begun, or the shard was split.
-    pub(crate) fn reconciled(&mut self, asked: &Reconciliation, fenced: &FencedPermits) -> Option<Vec<u64>> {
-        let is_own = fenced.lowest.is_some_and(|lowest| is_same_session(&lowest, &asked.lowest));
+    pub(crate) fn reconciled(
+        &mut self,
+        asked: &Reconciliation,
+        fenced: &FencedPermits,
+    ) -> Option<Vec<u64>> {
+        let is_own = fenced
+            .lowest
+            .is_some_and(|lowest| is_same_session(&lowest, &asked.lowest));
         if !is_own || self.handoffs.get(&asked.group) != Some(&handoffs(fenced)) {
             return None;
         }
-        let held: BTreeSet<PermitId> = fenced.held.iter().map(|held| id_of(&held.permit.unwrap_or_default())).collect();
-        fenced.held.iter().filter_map(|held| held.permit.as_ref()).for_each(|permit| self.taken(permit));
-        let free = asked.suspects.iter().filter(|id| !held.contains(id)).filter_map(|id| self.in_use.remove(id));
+        let held: BTreeSet<PermitId> = fenced
+            .held
+            .iter()
+            .map(|held| id_of(&held.permit.unwrap_or_default()))
+            .collect();
+        fenced
+            .held
+            .iter()
+            .filter_map(|held| held.permit.as_ref())
+            .for_each(|permit| self.taken(permit));
+        let free = asked
+            .suspects
+            .iter()
+            .filter(|id| !held.contains(id))
+            .filter_map(|id| self.in_use.remove(id));
         let keys: Vec<u64> = free.map(|it| it.key).collect();
         sometimes!(!keys.is_empty(), "permits: freed by a reconciliation");
         Some(keys)
@@ -186,15 +263,33 @@ mod tests {
 
     use super::*;
 
-    const FIRST: Permit = Permit { term: 2, nonce: 7, number: 0 };
+    const FIRST: Permit = Permit {
+        term: 2,
+        nonce: 7,
+        number: 0,
+    };
 
     fn answer(held: &[Permit]) -> FencedPermits {
-        let held = held.iter().map(|permit| HeldPermit { permit: Some(*permit), ..HeldPermit::default() });
-        FencedPermits { lowest: Some(FIRST), held: held.collect(), left: Vec::new() }
+        let held = held.iter().map(|permit| HeldPermit {
+            permit: Some(*permit),
+            ..HeldPermit::default()
+        });
+        FencedPermits {
+            lowest: Some(FIRST),
+            held: held.collect(),
+            left: Vec::new(),
+        }
     }
 
     fn uncounted() -> Ledger {
-        Ledger { limit: QueueLimit { running_max: 5, ..QueueLimit::default() }, tenure: Some(1), ..Ledger::default() }
+        Ledger {
+            limit: QueueLimit {
+                running_max: 5,
+                ..QueueLimit::default()
+            },
+            tenure: Some(1),
+            ..Ledger::default()
+        }
     }
 
     fn counted() -> (Ledger, Placement) {
@@ -205,23 +300,37 @@ mod tests {
 
     #[test]
     fn a_return_that_overtakes_the_count_is_not_lost() {
-        let [ended, running] = [0, 1].map(|number| Permit { term: 1, nonce: 9, number });
+        let [ended, running] = [0, 1].map(|number| Permit {
+            term: 1,
+            nonce: 9,
+            number,
+        });
         let mut ledger = uncounted();
         assert!(ledger.concurrency().is_stopped && ledger.grant(0, 0).is_none());
         ledger.returned(&ended);
         ledger.counted(FIRST, &[(1, answer(&[ended, running]))].into());
-        assert_eq!((ledger.count(), ledger.concurrency().is_stopped), (Some(1), false));
+        assert_eq!(
+            (ledger.count(), ledger.concurrency().is_stopped),
+            (Some(1), false)
+        );
     }
 
     #[test]
     fn only_a_permit_that_the_fence_has_voided_is_freed() {
         let (mut ledger, founding) = counted();
-        let [_lost, started, _young] = [10, 11, 12].map(|key| ledger.grant(key, 0).expect("it is counted"));
+        let [_lost, started, _young] =
+            [10, 11, 12].map(|key| ledger.grant(key, 0).expect("it is counted"));
         assert!(ledger.reconciliations(&founding, 0, false).is_empty());
         let asked = ledger.reconciliations(&founding, 2, false).remove(0);
         assert_eq!(asked.lowest.number, 2);
-        assert_eq!(ledger.reconciled(&asked, &answer(&[started])), Some(vec![10]));
-        assert!(ledger.reconciliations(&founding, 2, false).is_empty(), "the other one is known to be taken");
+        assert_eq!(
+            ledger.reconciled(&asked, &answer(&[started])),
+            Some(vec![10])
+        );
+        assert!(
+            ledger.reconciliations(&founding, 2, false).is_empty(),
+            "the other one is known to be taken"
+        );
     }
 
     #[test]
@@ -239,9 +348,32 @@ mod tests {
         let (mut ledger, founding) = counted();
         ledger.doubt(1);
         let asked = ledger.reconciliations(&founding, 0, false).remove(0);
-        let left = vec![SlotsLeft { target: 2, from: 0, to: 9, ..SlotsLeft::default() }];
-        assert_eq!(ledger.reconciled(&asked, &FencedPermits { left, ..answer(&[]) }), None);
+        let left = vec![SlotsLeft {
+            target: 2,
+            from: 0,
+            to: 9,
+            ..SlotsLeft::default()
+        }];
+        assert_eq!(
+            ledger.reconciled(
+                &asked,
+                &FencedPermits {
+                    left,
+                    ..answer(&[])
+                }
+            ),
+            None
+        );
         let lowest = Some(Permit { term: 3, ..FIRST });
-        assert_eq!(ledger.reconciled(&asked, &FencedPermits { lowest, ..answer(&[]) }), None);
+        assert_eq!(
+            ledger.reconciled(
+                &asked,
+                &FencedPermits {
+                    lowest,
+                    ..answer(&[])
+                }
+            ),
+            None
+        );
     }
 }

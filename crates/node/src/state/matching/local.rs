@@ -19,8 +19,11 @@ use crate::clock::Now;
 use crate::{lock, peer_messages};
 
 /// For so long after a worker has set a rate limit, tasks may still bypass it.
-const LEASE: Knob<Duration> =
-    Knob::new("matching: lease for local matches", Duration::from_secs(1), &[Duration::from_millis(300)]);
+const LEASE: Knob<Duration> = Knob::new(
+    "matching: lease for local matches",
+    Duration::from_secs(1),
+    &[Duration::from_millis(300)],
+);
 /// Below so many tasks a second the owner costs little, and spreads them evenly over all workers.
 const RATE_MIN: Knob<f64> = Knob::new("matching: tasks a second for a lease", 100.0, &[0.0]);
 
@@ -54,7 +57,10 @@ struct Worker {
 
 impl Worker {
     fn waits_at_owner(&self, round_trip: Duration, now: Timestamp) -> bool {
-        self.sent.values().next().is_some_and(|sent| *sent + round_trip <= now)
+        self.sent
+            .values()
+            .next()
+            .is_some_and(|sent| *sent + round_trip <= now)
     }
 }
 
@@ -95,31 +101,72 @@ impl Dispatch {
     }
 
     /// Lets a poll of another node's queue wait here, if it may. The wait fails when the poll is to go to the owner after all.
-    pub(crate) fn poll_locally(&self, queue: &QueueKey, poller: &Poller, now: Now) -> Option<WaitingPoll<'_>> {
+    pub(crate) fn poll_locally(
+        &self,
+        queue: &QueueKey,
+        poller: &Poller,
+        now: Now,
+    ) -> Option<WaitingPoll<'_>> {
         let Inner { local, tasks, .. } = &mut *lock(&self.inner);
-        let remote = local.queues.get_mut(queue).filter(|remote| now() < remote.lease_until)?;
+        let remote = local
+            .queues
+            .get_mut(queue)
+            .filter(|remote| now() < remote.lease_until)?;
         let worker = remote.workers.get_mut(&poller.identity)?;
-        let is_versioned = poller.deployed.as_ref().is_some_and(|deployed| deployed.is_versioned);
+        let is_versioned = poller
+            .deployed
+            .as_ref()
+            .is_some_and(|deployed| deployed.is_versioned);
         if is_versioned || worker.rate_per_second != poller.rate_per_second {
             return None;
         }
         let (id, (sender, receiver)) = (tasks.next_id(), oneshot::channel());
-        tasks
-            .pollers
-            .insert(id, Waiter { sender, principal: None, queue: queue.clone(), is_reserved: false, is_ending: false });
+        tasks.pollers.insert(
+            id,
+            Waiter {
+                sender,
+                principal: None,
+                queue: queue.clone(),
+                is_reserved: false,
+                is_ending: false,
+            },
+        );
         worker.local.retain(|id| tasks.pollers.contains_key(id));
         worker.local.push_back(id);
-        Some(WaitingPoll { dispatch: self, id, receiver, now })
+        Some(WaitingPoll {
+            dispatch: self,
+            id,
+            receiver,
+            now,
+        })
     }
 
     /// Notes that a poll is sent to the owner.
-    pub(crate) fn poll_remotely<'a>(&'a self, queue: &'a QueueKey, poller: &'a Poller, now: Now) -> RemotePoll<'a> {
+    pub(crate) fn poll_remotely<'a>(
+        &'a self,
+        queue: &'a QueueKey,
+        poller: &'a Poller,
+        now: Now,
+    ) -> RemotePoll<'a> {
         let Inner { local, tasks, .. } = &mut *lock(&self.inner);
-        let worker = local.queues.entry(queue.clone()).or_default().workers.entry(poller.identity.clone()).or_default();
+        let worker = local
+            .queues
+            .entry(queue.clone())
+            .or_default()
+            .workers
+            .entry(poller.identity.clone())
+            .or_default();
         let id = tasks.next_id();
         worker.sent.insert(id, now());
         worker.rate_per_second = poller.rate_per_second;
-        RemotePoll { dispatch: self, queue, identity: &poller.identity, id, now, ends_worker: false }
+        RemotePoll {
+            dispatch: self,
+            queue,
+            identity: &poller.identity,
+            id,
+            now,
+            ends_worker: false,
+        }
     }
 
     /// Gives a task to the poll that has waited longest here. False if it must go to the owner.
@@ -138,18 +185,37 @@ impl Dispatch {
         {
             return false;
         }
-        let Inner { local, tasks, owners, .. } = inner;
-        let Some(remote) = local.queues.get_mut(queue) else { return false };
+        let Inner {
+            local,
+            tasks,
+            owners,
+            ..
+        } = inner;
+        let Some(remote) = local.queues.get_mut(queue) else {
+            return false;
+        };
         while now < remote.lease_until {
             let able = remote
                 .workers
                 .values_mut()
                 .filter(|it| !it.local.is_empty() && it.waits_at_owner(remote.round_trip, now));
-            let Some(id) = able.min_by_key(|it| it.local.front().copied()).and_then(|it| it.local.pop_front()) else {
+            let Some(id) = able
+                .min_by_key(|it| it.local.front().copied())
+                .and_then(|it| it.local.pop_front())
+            else {
                 break;
             };
-            let task = || Some(MatchedTask::Row { group, row: row.clone() });
-            if tasks.pollers.remove(&id).is_some_and(|waiter| waiter.sender.send(task()).is_ok()) {
+            let task = || {
+                Some(MatchedTask::Row {
+                    group,
+                    row: row.clone(),
+                })
+            };
+            if tasks
+                .pollers
+                .remove(&id)
+                .is_some_and(|waiter| waiter.sender.send(task()).is_ok())
+            {
                 sometimes!("matching: task matched on its leader's node");
                 self.queues.of(queue, false).started_with_its_creation();
                 local.matched.insert((group, row.sequence));
@@ -161,7 +227,14 @@ impl Dispatch {
         }
         if remote.unreported > 0 && !owners.is_mine(queue) {
             let what = Some(What::MatchedLocally(std::mem::take(&mut remote.unreported)));
-            self.outbox.push(owners.of(queue), Offer { group, what, queue: Some(peer_messages::queue(queue)) });
+            self.outbox.push(
+                owners.of(queue),
+                Offer {
+                    group,
+                    what,
+                    queue: Some(peer_messages::queue(queue)),
+                },
+            );
         }
         false
     }
@@ -178,12 +251,15 @@ impl Dispatch {
 impl LocalMatching {
     /// Forgets the queues that have neither a poll nor a lease.
     pub(super) fn expire(&mut self, now: Timestamp) {
-        self.queues.retain(|_, remote| !remote.workers.is_empty() || now < remote.lease_until);
+        self.queues
+            .retain(|_, remote| !remote.workers.is_empty() || now < remote.lease_until);
     }
 
     /// The queues may have other owners.
     pub(super) fn end_leases(&mut self) {
-        self.queues.values_mut().for_each(|remote| remote.lease_until = Timestamp::default());
+        self.queues
+            .values_mut()
+            .for_each(|remote| remote.lease_until = Timestamp::default());
     }
 }
 
@@ -191,14 +267,26 @@ impl Drop for RemotePoll<'_> {
     fn drop(&mut self) {
         let now = (self.now)();
         let Inner { local, tasks, .. } = &mut *lock(&self.dispatch.inner);
-        let Some(remote) = local.queues.get_mut(self.queue) else { return };
-        let Some(worker) = remote.workers.get_mut(self.identity) else { return };
-        if worker.sent.remove(&self.id).is_some_and(|sent| now < sent + remote.round_trip + remote.round_trip) {
+        let Some(remote) = local.queues.get_mut(self.queue) else {
+            return;
+        };
+        let Some(worker) = remote.workers.get_mut(self.identity) else {
+            return;
+        };
+        if worker
+            .sent
+            .remove(&self.id)
+            .is_some_and(|sent| now < sent + remote.round_trip + remote.round_trip)
+        {
             remote.lease_until = Timestamp::default();
         }
         if self.ends_worker || worker.sent.is_empty() || now >= remote.lease_until {
             for id in worker.local.drain(..) {
-                if self.ends_worker { _ = tasks.end(id) } else { _ = tasks.pollers.remove(&id) }
+                if self.ends_worker {
+                    _ = tasks.end(id)
+                } else {
+                    _ = tasks.pollers.remove(&id)
+                }
             }
         }
         if worker.sent.is_empty() {

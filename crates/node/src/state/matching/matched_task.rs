@@ -35,7 +35,13 @@ pub(crate) enum MatchedTask {
 }
 
 impl MatchedTask {
-    pub(super) fn task(&self, id: TaskId, sticky: bool, weights: Option<&Weights>, now: Timestamp) -> Task {
+    pub(super) fn task(
+        &self,
+        id: TaskId,
+        sticky: bool,
+        weights: Option<&Weights>,
+        now: Timestamp,
+    ) -> Task {
         match self {
             Self::Row { row, .. } => {
                 let created = Timestamp::from_nanos(row.created_ns);
@@ -81,14 +87,34 @@ impl MatchedTask {
             Self::Query(pending) => {
                 let asked = pending.of_run.get();
                 let normal_queue = asked.map_or(&queue.name, |asked| &asked.task_queue);
-                (&pending.entity.workflow_id, normal_queue, asked.and_then(|asked| asked.versioning.as_ref()))
+                (
+                    &pending.entity.workflow_id,
+                    normal_queue,
+                    asked.and_then(|asked| asked.versioning.as_ref()),
+                )
             }
-            Self::RemoteQuery(query) => (&query.workflow_id, &query.normal_queue, query.versioning.as_ref()),
-            Self::Speculative(offer) => (&offer.workflow_id, &offer.normal_queue, offer.versioning.as_ref()),
+            Self::RemoteQuery(query) => (
+                &query.workflow_id,
+                &query.normal_queue,
+                query.versioning.as_ref(),
+            ),
+            Self::Speculative(offer) => (
+                &offer.workflow_id,
+                &offer.normal_queue,
+                offer.versioning.as_ref(),
+            ),
             Self::Started(_) => return None,
         };
-        let task_queue = if normal_queue.is_empty() { &queue.name } else { normal_queue };
-        Some(OfTask { workflow_id, task_queue, versioning })
+        let task_queue = if normal_queue.is_empty() {
+            &queue.name
+        } else {
+            normal_queue
+        };
+        Some(OfTask {
+            workflow_id,
+            task_queue,
+            versioning,
+        })
     }
 
     /// Tells the worker who gets the task where its queue sends the workflow.
@@ -113,7 +139,11 @@ impl MatchedTask {
             // A started task belongs to a poll of this node.
             Self::Started(_) => return Offer::default(),
         };
-        Offer { group, what: Some(what), queue: Some(peer_messages::queue(queue)) }
+        Offer {
+            group,
+            what: Some(what),
+            queue: Some(peer_messages::queue(queue)),
+        }
     }
 }
 
@@ -125,10 +155,20 @@ pub(super) fn fairness(row: &TaskRow, weights: Option<&Weights>) -> Fairness {
     if row.fairness_key.is_empty() {
         return Fairness::default();
     }
-    let own = if row.fairness_weight > 0.0 { row.fairness_weight } else { 1.0 };
-    let weight = weights.and_then(|weights| weights.get(&row.fairness_key)).copied().unwrap_or(own);
+    let own = if row.fairness_weight > 0.0 {
+        row.fairness_weight
+    } else {
+        1.0
+    };
+    let weight = weights
+        .and_then(|weights| weights.get(&row.fairness_key))
+        .copied()
+        .unwrap_or(own);
     let weight_thousandths = (weight.clamp(WEIGHT_MIN, WEIGHT_MAX) * 1_000.0) as u32;
-    Fairness { key: fairness_key(&row.fairness_key), weight_thousandths }
+    Fairness {
+        key: fairness_key(&row.fairness_key),
+        weight_thousandths,
+    }
 }
 
 /// A fairness key as the matching engine knows it. No key is 0.
@@ -142,12 +182,24 @@ pub(crate) fn fairness_key(text: &str) -> u64 {
 }
 
 pub(crate) fn queue_of(row: &TaskRow, name: &str) -> QueueKey {
-    let kind = if row.kind() == task_row::Kind::Activity { QueueKind::Activity } else { QueueKind::Workflow };
-    QueueKey { namespace_id: row.namespace_id.clone(), name: name.to_string(), kind }
+    let kind = if row.kind() == task_row::Kind::Activity {
+        QueueKind::Activity
+    } else {
+        QueueKind::Workflow
+    };
+    QueueKey {
+        namespace_id: row.namespace_id.clone(),
+        name: name.to_string(),
+        kind,
+    }
 }
 
 pub(super) fn queue_of_speculative(offer: &SpeculativeOffer, name: &str) -> QueueKey {
-    QueueKey { namespace_id: offer.namespace_id.clone(), name: name.to_string(), kind: QueueKind::Workflow }
+    QueueKey {
+        namespace_id: offer.namespace_id.clone(),
+        name: name.to_string(),
+        kind: QueueKind::Workflow,
+    }
 }
 
 /// Whether a speculative task waits in this queue for the one worker that has the run in its cache.

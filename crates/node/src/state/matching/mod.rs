@@ -32,7 +32,8 @@ use mainstay_api::record::TaskRow;
 use mainstay_api::temporal::common::v1::Principal;
 use mainstay_base::{Duration, Knob, Timestamp, sometimes};
 use mainstay_matching::{
-    Event, Limits, Matching, Output, Poller, PollerId, QueueInfo, QueueKey, Reservation, TaskId, VersionKey,
+    Event, Limits, Matching, Output, Poller, PollerId, QueueInfo, QueueKey, Reservation, TaskId,
+    VersionKey,
 };
 use tokio::sync::{Notify, oneshot};
 
@@ -137,7 +138,12 @@ pub(crate) struct Dispatch {
 
 impl Dispatch {
     /// `clustered`: there are, or may be, other nodes.
-    pub(crate) fn new(me: u64, clustered: bool, queues: Queues, deployments: Arc<KnownDeployments>) -> Self {
+    pub(crate) fn new(
+        me: u64,
+        clustered: bool,
+        queues: Queues,
+        deployments: Arc<KnownDeployments>,
+    ) -> Self {
         let inner = Inner {
             matching: Matching::new(Limits::default()),
             tasks: TaskIndex::default(),
@@ -184,23 +190,35 @@ impl Dispatch {
             self.reassign_ledgers(&mut inner, now);
             return;
         }
-        let Inner { matching, tasks, .. } = &mut *inner;
-        let gone: Vec<TaskId> =
-            tasks.offered.iter().filter(|(_, offered)| !owners.is_mine(&offered.queue)).map(|(id, _)| *id).collect();
+        let Inner {
+            matching, tasks, ..
+        } = &mut *inner;
+        let gone: Vec<TaskId> = tasks
+            .offered
+            .iter()
+            .filter(|(_, offered)| !owners.is_mine(&offered.queue))
+            .map(|(id, _)| *id)
+            .collect();
         let mut outputs = Vec::new();
         for task in gone {
             sometimes!("matching: task dropped with its queue's ownership");
             tasks.forget(task);
             outputs.extend(matching.handle(Event::Retract { task }, now));
         }
-        let gone: Vec<PollerId> =
-            tasks.pollers.iter().filter(|(_, waiter)| !owners.is_mine(&waiter.queue)).map(|(id, _)| *id).collect();
+        let gone: Vec<PollerId> = tasks
+            .pollers
+            .iter()
+            .filter(|(_, waiter)| !owners.is_mine(&waiter.queue))
+            .map(|(id, _)| *id)
+            .collect();
         for poller in gone {
             sometimes!("matching: poll ended with its queue's ownership");
             tasks.pollers.remove(&poller);
             outputs.extend(matching.handle(Event::EndPoll { poller }, now));
         }
-        tasks.unstarted.retain(|_, (_, queue)| owners.is_mine(queue));
+        tasks
+            .unstarted
+            .retain(|_, (_, queue)| owners.is_mine(queue));
         self.outbox.clear(owners.epoch);
         inner.owners = owners;
         self.carry_out(&mut inner, outputs, now);
@@ -216,7 +234,9 @@ impl Dispatch {
         for offer in offers.offers {
             let queue = offer.queue.map(peer_messages::own_queue);
             match (offer.what, queue) {
-                (Some(What::Gone(sequence)), _) => self.retract_here(&mut inner, offer.group, sequence, now),
+                (Some(What::Gone(sequence)), _) => {
+                    self.retract_here(&mut inner, offer.group, sequence, now)
+                }
                 (Some(What::AllOffered(shards)), _) => {
                     self.note_all_offered(&mut inner, (offer.group, offers.epoch), shards, now)
                 }
@@ -236,29 +256,57 @@ impl Dispatch {
                     inner.tasks.unstarted.remove(&key);
                     if !inner.tasks.by_row.contains_key(&key) {
                         let sticky = is_sticky_row(&row, &queue);
-                        self.enqueue_here(&mut inner, MatchedTask::Row { group, row }, queue, sticky, now);
+                        self.enqueue_here(
+                            &mut inner,
+                            MatchedTask::Row { group, row },
+                            queue,
+                            sticky,
+                            now,
+                        );
                     }
                 }
                 (Some(What::Query(query)), Some(queue)) => {
                     let sticky = query.sticky;
-                    self.enqueue_here(&mut inner, MatchedTask::RemoteQuery(query), queue, sticky, now);
+                    self.enqueue_here(
+                        &mut inner,
+                        MatchedTask::RemoteQuery(query),
+                        queue,
+                        sticky,
+                        now,
+                    );
                 }
-                (Some(What::SpeculativeGone(key)), _) => self.retract_speculative_here(&mut inner, key, now),
+                (Some(What::SpeculativeGone(key)), _) => {
+                    self.retract_speculative_here(&mut inner, key, now)
+                }
                 (Some(What::Speculative(offer)), Some(queue)) => {
                     let key = offer.key.unwrap_or_default();
                     if !inner.tasks.by_speculative.contains_key(&key) {
                         let sticky = is_sticky(&offer, &queue);
-                        self.enqueue_here(&mut inner, MatchedTask::Speculative(offer), queue, sticky, now);
+                        self.enqueue_here(
+                            &mut inner,
+                            MatchedTask::Speculative(offer),
+                            queue,
+                            sticky,
+                            now,
+                        );
                     }
                 }
                 (
-                    Some(what @ (What::PermitTaken(_) | What::PermitReturned(_) | What::PermitsInDoubt(_))),
+                    Some(
+                        what @ (What::PermitTaken(_)
+                        | What::PermitReturned(_)
+                        | What::PermitsInDoubt(_)),
+                    ),
                     Some(queue),
                 ) => {
                     self.note_permit(&mut inner, offer.group, &queue, &what, now);
                 }
-                (Some(What::Spilled(spilled)), Some(queue)) => inner.spilled.reported(queue, offer.group, spilled, now),
-                (Some(What::MatchedLocally(tasks)), Some(queue)) => inner.matching.count_matches(&queue, tasks, now),
+                (Some(What::Spilled(spilled)), Some(queue)) => {
+                    inner.spilled.reported(queue, offer.group, spilled, now)
+                }
+                (Some(What::MatchedLocally(tasks)), Some(queue)) => {
+                    inner.matching.count_matches(&queue, tasks, now)
+                }
                 (Some(What::StickyUnavailable(_)) | None, _) | (_, None) => {}
             }
         }
@@ -271,7 +319,9 @@ impl Dispatch {
 
     /// The same for its group's leader. That hears when the row is gone, so it may also match it with a poll of its own node.
     pub(crate) fn offer_new_row(&self, group: u32, row: TaskRow, now: Timestamp) {
-        self.offer_row_unless(group, row, now, |inner, queue, row| self.match_locally(inner, queue, group, row, now));
+        self.offer_row_unless(group, row, now, |inner, queue, row| {
+            self.match_locally(inner, queue, group, row, now)
+        });
     }
 
     fn offer_row_unless(
@@ -281,7 +331,10 @@ impl Dispatch {
         now: Timestamp,
         is_matched: impl FnOnce(&mut Inner, &QueueKey, &TaskRow) -> bool,
     ) {
-        let row = TaskRow { permit: None, ..row };
+        let row = TaskRow {
+            permit: None,
+            ..row
+        };
         let queue = queue_of(&row, &row.task_queue);
         let mut inner = lock(&self.inner);
         // A task that waits for a permit says nothing about whether workers keep up.
@@ -297,10 +350,21 @@ impl Dispatch {
     /// Offers a speculative task in its own queue. Does nothing if it waits there already.
     pub(crate) fn offer_speculative(&self, offer: SpeculativeOffer, now: Timestamp) {
         let queue = queue_of_speculative(&offer, &offer.task_queue);
-        self.offer_locked(&mut lock(&self.inner), MatchedTask::Speculative(offer), queue, now);
+        self.offer_locked(
+            &mut lock(&self.inner),
+            MatchedTask::Speculative(offer),
+            queue,
+            now,
+        );
     }
 
-    fn offer_locked(&self, inner: &mut Inner, matched: MatchedTask, queue: QueueKey, now: Timestamp) {
+    fn offer_locked(
+        &self,
+        inner: &mut Inner,
+        matched: MatchedTask,
+        queue: QueueKey,
+        now: Timestamp,
+    ) {
         if let MatchedTask::Row { group, row } = &matched
             && inner.tasks.by_row.contains_key(&(*group, row.sequence))
         {
@@ -338,7 +402,10 @@ impl Dispatch {
         now: Timestamp,
     ) -> TaskId {
         if inner.clustered && !inner.owners.is_mine(&queue) {
-            self.outbox.push(inner.owners.of(&queue), matched.offer(&queue, sticky, inner.owners.me()));
+            self.outbox.push(
+                inner.owners.of(&queue),
+                matched.offer(&queue, sticky, inner.owners.me()),
+            );
             return 0;
         }
         self.enqueue_here(inner, matched, queue, sticky, now)
@@ -375,8 +442,13 @@ impl Dispatch {
         let mut task = matched.task(id, sticky, inner.weights.get(&queue), now);
         (task.version, task.priority) = (choice.version, self.priority(task.priority));
         let earlier = match &matched {
-            MatchedTask::Row { group, row } => inner.tasks.by_row.insert((*group, row.sequence), id),
-            MatchedTask::Speculative(offer) => inner.tasks.by_speculative.insert(offer.key.unwrap_or_default(), id),
+            MatchedTask::Row { group, row } => {
+                inner.tasks.by_row.insert((*group, row.sequence), id)
+            }
+            MatchedTask::Speculative(offer) => inner
+                .tasks
+                .by_speculative
+                .insert(offer.key.unwrap_or_default(), id),
             MatchedTask::RemoteQuery(query) => {
                 // A peer may send a query twice. Its caller lets only one poller take it.
                 inner.tasks.by_query.insert(query.id.clone(), id);
@@ -385,14 +457,30 @@ impl Dispatch {
             MatchedTask::Query(_) | MatchedTask::Started(_) => None,
         };
         debug_assert_eq!(earlier, None, "a task is offered once");
-        debug_assert!(!inner.tasks.offered.contains_key(&id), "an id names one task");
+        debug_assert!(
+            !inner.tasks.offered.contains_key(&id),
+            "an id names one task"
+        );
         let measured = self.queues.of(&queue, sticky);
         let has_pollers = inner.matching.has_recent_poller(&queue, now);
         let (created, version) = (task.created, task.version);
-        inner.tasks.offered.insert(id, OfferedTask { matched, queue: queue.clone(), sticky, created, version });
+        inner.tasks.offered.insert(
+            id,
+            OfferedTask {
+                matched,
+                queue: queue.clone(),
+                sticky,
+                created,
+                version,
+            },
+        );
         let is_ordered = !sticky && (task.fairness.key != 0 || inner.ledgers.contains_key(&queue));
         let is_held = is_ordered && inner.takeover.hold(task, now);
-        let outputs = if is_held { Vec::new() } else { inner.matching.handle(Event::Offer { queue, task }, now) };
+        let outputs = if is_held {
+            Vec::new()
+        } else {
+            inner.matching.handle(Event::Offer { queue, task }, now)
+        };
         measured.offered(!outputs.is_empty(), has_pollers);
         inner.offering = Some(id);
         self.carry_out(inner, outputs, now);
@@ -405,18 +493,37 @@ impl Dispatch {
         self.retract_here(&mut inner, group, row.sequence, now);
         if inner.clustered && !inner.local.matched.remove(&(group, row.sequence)) {
             let normal = (row.sticky && !row.normal_queue.is_empty()).then_some(&row.normal_queue);
-            let queues = [Some(&row.task_queue), normal].into_iter().flatten().map(|name| queue_of(row, name));
+            let queues = [Some(&row.task_queue), normal]
+                .into_iter()
+                .flatten()
+                .map(|name| queue_of(row, name));
             self.tell_owners(&inner, queues, group, &What::Gone(row.sequence));
         }
         inner.late.left(group, row.sequence, now);
     }
 
     /// Tells the other nodes that own one of a task's queues that the task is gone.
-    fn tell_owners(&self, inner: &Inner, queues: impl Iterator<Item = QueueKey>, group: u32, what: &What) {
+    fn tell_owners(
+        &self,
+        inner: &Inner,
+        queues: impl Iterator<Item = QueueKey>,
+        group: u32,
+        what: &What,
+    ) {
         let mut owners: Vec<u64> = queues.map(|queue| inner.owners.of(&queue)).collect();
         owners.dedup();
-        for owner in owners.into_iter().filter(|owner| *owner != inner.owners.me()) {
-            self.outbox.push(owner, Offer { group, what: Some(what.clone()), queue: None });
+        for owner in owners
+            .into_iter()
+            .filter(|owner| *owner != inner.owners.me())
+        {
+            self.outbox.push(
+                owner,
+                Offer {
+                    group,
+                    what: Some(what.clone()),
+                    queue: None,
+                },
+            );
         }
     }
 
@@ -432,10 +539,14 @@ impl Dispatch {
     /// A speculative task of this node is gone: it became a normal task, or is not needed any more.
     pub(crate) fn retract_speculative(&self, id: u64, now: Timestamp) {
         let mut inner = lock(&self.inner);
-        let key = SpeculativeKey { node: inner.owners.me(), id };
+        let key = SpeculativeKey {
+            node: inner.owners.me(),
+            id,
+        };
         self.retract_speculative_here(&mut inner, key, now);
         if let Some(lent) = inner.tasks.lent.remove(&id) {
-            let queues = [&lent.task_queue, &lent.normal_queue].map(|name| queue_of_speculative(&lent, name));
+            let queues = [&lent.task_queue, &lent.normal_queue]
+                .map(|name| queue_of_speculative(&lent, name));
             self.tell_owners(&inner, queues.into_iter(), 0, &What::SpeculativeGone(key));
         }
     }
@@ -476,12 +587,23 @@ impl Dispatch {
         let mut inner = lock(&self.inner);
         let id = inner.tasks.next_id();
         poller.id = id;
-        let waiter = Waiter { sender, principal, queue: queue.clone(), is_reserved: false, is_ending: false };
+        let waiter = Waiter {
+            sender,
+            principal,
+            queue: queue.clone(),
+            is_reserved: false,
+            is_ending: false,
+        };
         inner.tasks.pollers.insert(id, waiter);
         let outputs = inner.matching.handle(Event::Poll { queue, poller }, now());
         self.carry_out(&mut inner, outputs, now());
         drop(inner);
-        WaitingPoll { dispatch: self, id, receiver, now }
+        WaitingPoll {
+            dispatch: self,
+            id,
+            receiver,
+            now,
+        }
     }
 
     /// Offers a task again that a poller took and could not start.
@@ -489,7 +611,10 @@ impl Dispatch {
         match matched {
             MatchedTask::Row { group, row } => {
                 sometimes!("matching: task given back unstarted");
-                lock(&self.inner).tasks.unstarted.remove(&(group, row.sequence));
+                lock(&self.inner)
+                    .tasks
+                    .unstarted
+                    .remove(&(group, row.sequence));
                 self.offer_row(group, row, now);
             }
             MatchedTask::Speculative(offer) => self.offer_speculative(offer, now),
@@ -502,7 +627,11 @@ impl Dispatch {
     }
 
     /// Takes a poll out of its queue, because a command is about to create a task for it. Answers on whose behalf it waits, too.
-    pub(crate) fn reserve(&self, queue: &QueueKey, now: Timestamp) -> Option<(Reservation, Option<Principal>)> {
+    pub(crate) fn reserve(
+        &self,
+        queue: &QueueKey,
+        now: Timestamp,
+    ) -> Option<(Reservation, Option<Principal>)> {
         // Nobody has chosen a version for the task that is to come.
         if self.deployments.exist_in(&queue.namespace_id) {
             return None;
@@ -511,7 +640,10 @@ impl Dispatch {
         let reservation = inner.matching.reserve(queue, now)?;
         let waiter = inner.tasks.pollers.get_mut(&reservation.poller().id);
         let principal = waiter.and_then(|waiter| {
-            debug_assert!(!waiter.is_reserved, "a poll is reserved for one command at a time");
+            debug_assert!(
+                !waiter.is_reserved,
+                "a poll is reserved for one command at a time"
+            );
             waiter.is_reserved = true;
             waiter.principal.clone()
         });
@@ -519,12 +651,19 @@ impl Dispatch {
     }
 
     /// Gives a reserved poll the task that was started for it.
-    pub(crate) fn fulfil(&self, reservation: &Reservation, task: started_task::Task, now: Timestamp) {
+    pub(crate) fn fulfil(
+        &self,
+        reservation: &Reservation,
+        task: started_task::Task,
+        now: Timestamp,
+    ) {
         let mut inner = lock(&self.inner);
         inner.matching.fulfil(reservation, now);
         if let Some(waiter) = inner.tasks.pollers.remove(&reservation.poller().id) {
             // If the poll has just ended, the task times out as if its worker had died.
-            let _ = waiter.sender.send(Some(MatchedTask::Started(Box::new(task))));
+            let _ = waiter
+                .sender
+                .send(Some(MatchedTask::Started(Box::new(task))));
         }
     }
 
@@ -532,7 +671,9 @@ impl Dispatch {
     pub(crate) fn release(&self, reservation: Reservation, now: Timestamp) {
         let mut inner = lock(&self.inner);
         let id = reservation.poller().id;
-        let Some(waiter) = inner.tasks.pollers.get_mut(&id) else { return };
+        let Some(waiter) = inner.tasks.pollers.get_mut(&id) else {
+            return;
+        };
         debug_assert!(waiter.is_reserved, "only a reserved poll is released");
         waiter.is_reserved = false;
         if waiter.is_ending {
@@ -555,7 +696,11 @@ impl Dispatch {
     /// The worker of a queue is gone. Its polls end empty.
     pub(crate) fn unload(&self, queue: QueueKey, now: Timestamp) {
         let mut inner = lock(&self.inner);
-        let polls = inner.tasks.pollers.iter().filter(|(_, waiter)| waiter.queue == queue);
+        let polls = inner
+            .tasks
+            .pollers
+            .iter()
+            .filter(|(_, waiter)| waiter.queue == queue);
         for id in polls.map(|(id, _)| *id).collect::<Vec<_>>() {
             inner.tasks.end(id);
         }
@@ -566,7 +711,12 @@ impl Dispatch {
     /// A worker has shut down: its polls of a queue end empty, and it is no longer described.
     pub(crate) fn forget_poller(&self, queue: &QueueKey, identity: &str, now: Timestamp) {
         let own = |poller: &&Poller| poller.identity == identity;
-        let polls: Vec<PollerId> = lock(&self.inner).matching.waiting_in(queue).filter(own).map(|it| it.id).collect();
+        let polls: Vec<PollerId> = lock(&self.inner)
+            .matching
+            .waiting_in(queue)
+            .filter(own)
+            .map(|it| it.id)
+            .collect();
         polls.into_iter().for_each(|id| self.end_poll(id, now));
         lock(&self.inner).matching.forget_poller(queue, identity);
     }
@@ -579,7 +729,9 @@ impl Dispatch {
     /// The node's clock was stepped forward.
     pub(crate) fn clock_stepped(&self, by_ns: i64) {
         if by_ns > 0 {
-            lock(&self.inner).matching.clock_stepped(mainstay_base::Duration::from_nanos(by_ns));
+            lock(&self.inner)
+                .matching
+                .clock_stepped(mainstay_base::Duration::from_nanos(by_ns));
         }
     }
 
@@ -588,12 +740,23 @@ impl Dispatch {
         let mut inner = lock(&self.inner);
         let outputs = inner.matching.handle(Event::Tick, now);
         self.carry_out(&mut inner, outputs, now);
-        while let Some((_, key)) = inner.tasks.unstarted_until.front().copied().filter(|(until, _)| *until <= now) {
+        while let Some((_, key)) = inner
+            .tasks
+            .unstarted_until
+            .front()
+            .copied()
+            .filter(|(until, _)| *until <= now)
+        {
             inner.tasks.unstarted_until.pop_front();
             if let Some((row, queue)) = inner.tasks.unstarted.remove(&key) {
                 sometimes!("matching: task offered again after no start");
                 inner.local.matched.remove(&key);
-                self.offer_locked(&mut inner, MatchedTask::Row { group: key.0, row }, queue, now);
+                self.offer_locked(
+                    &mut inner,
+                    MatchedTask::Row { group: key.0, row },
+                    queue,
+                    now,
+                );
             }
         }
         inner.spilled.expire(now);
@@ -602,9 +765,18 @@ impl Dispatch {
             sometimes!("matching: takeover ends without a shard");
             self.release_held(&mut inner, now);
         }
-        let TaskIndex { by_row, by_speculative, by_query, offered, .. } = &inner.tasks;
+        let TaskIndex {
+            by_row,
+            by_speculative,
+            by_query,
+            offered,
+            ..
+        } = &inner.tasks;
         let indexed = by_row.len() + by_speculative.len() + by_query.len();
-        debug_assert!(indexed <= offered.len(), "a task that leaves its queue leaves the indexes");
+        debug_assert!(
+            indexed <= offered.len(),
+            "a task that leaves its queue leaves the indexes"
+        );
         inner.armed = inner.next_deadline();
         inner.armed
     }
@@ -612,7 +784,10 @@ impl Dispatch {
     /// How many tasks wait in a queue, and since when the oldest does.
     pub(crate) fn backlog(&self, queue: &QueueKey, now: Timestamp) -> (usize, Duration) {
         let inner = lock(&self.inner);
-        (inner.matching.backlog_count(queue) + inner.spilled.count(queue, now), inner.matching.backlog_age(queue, now))
+        (
+            inner.matching.backlog_count(queue) + inner.spilled.count(queue, now),
+            inner.matching.backlog_age(queue, now),
+        )
     }
 
     /// The same of every queue that is in use.
@@ -630,7 +805,10 @@ impl Dispatch {
     /// Whether workers have enough to do without new work.
     pub(crate) fn workers(&self, now: Timestamp) -> Workers {
         let inner = lock(&self.inner);
-        match (inner.late.are_workers_behind(now), inner.matching.task_count()) {
+        match (
+            inner.late.are_workers_behind(now),
+            inner.matching.task_count(),
+        ) {
             (true, _) => Workers::AreBehind,
             (false, 0) => Workers::Wait,
             (false, _) => Workers::HaveTasks,
@@ -640,12 +818,18 @@ impl Dispatch {
     /// How many queues, tasks and polls are in memory.
     pub(crate) fn sizes(&self) -> (usize, usize, usize) {
         let inner = lock(&self.inner);
-        (inner.matching.queue_count(), inner.matching.task_count(), inner.matching.poller_count())
+        (
+            inner.matching.queue_count(),
+            inner.matching.task_count(),
+            inner.matching.poller_count(),
+        )
     }
 
     pub(crate) fn describe(&self, queue: &QueueKey, now: Timestamp) -> QueueInfo {
         let inner = lock(&self.inner);
-        inner.spilled.add_to(inner.matching.describe(queue, now), queue, None, now)
+        inner
+            .spilled
+            .add_to(inner.matching.describe(queue, now), queue, None, now)
     }
 
     pub(crate) fn has_recent_poller(&self, queue: &QueueKey, now: Timestamp) -> bool {
@@ -656,7 +840,9 @@ impl Dispatch {
         for output in outputs {
             match output {
                 Output::Match { task, poller } => {
-                    let Some(offered) = inner.tasks.forget(task) else { continue };
+                    let Some(offered) = inner.tasks.forget(task) else {
+                        continue;
+                    };
                     let waiter = inner.tasks.pollers.remove(&poller);
                     let matched = Some(inner.permitted(&offered.queue, offered.matched.clone()));
                     let sent = match waiter {
@@ -670,8 +856,11 @@ impl Dispatch {
                         self.offer_locked(inner, offered.matched, offered.queue, now);
                     } else {
                         let at_once = inner.offering == Some(task);
-                        let age = latency(offered.created.as_nanos(), now.as_nanos()).unwrap_or_default();
-                        self.queues.of(&offered.queue, offered.sticky).matched(age, at_once);
+                        let age =
+                            latency(offered.created.as_nanos(), now.as_nanos()).unwrap_or_default();
+                        self.queues
+                            .of(&offered.queue, offered.sticky)
+                            .matched(age, at_once);
                         if inner.clustered {
                             inner.tasks.taken(offered, now);
                         }
@@ -699,7 +888,14 @@ impl Dispatch {
 impl Inner {
     fn next_deadline(&self) -> Option<Timestamp> {
         let unstarted = self.tasks.unstarted_until.front().map(|(until, _)| *until);
-        [self.matching.next_deadline(), unstarted, self.takeover.until].into_iter().flatten().min()
+        [
+            self.matching.next_deadline(),
+            unstarted,
+            self.takeover.until,
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 }
 
@@ -715,7 +911,8 @@ impl TaskIndex {
     fn await_start(&mut self, group: u32, row: TaskRow, queue: QueueKey, now: Timestamp) {
         let key = (group, row.sequence);
         self.unstarted.insert(key, (row, queue));
-        self.unstarted_until.push_back((now + START_WITHIN.get(), key));
+        self.unstarted_until
+            .push_back((now + START_WITHIN.get(), key));
     }
 
     fn next_id(&mut self) -> u64 {
@@ -745,7 +942,9 @@ impl TaskIndex {
         match &offered.matched {
             MatchedTask::Row { group, row } => drop(self.by_row.remove(&(*group, row.sequence))),
             MatchedTask::RemoteQuery(query) => drop(self.by_query.remove(&query.id)),
-            MatchedTask::Speculative(offer) => drop(self.by_speculative.remove(&offer.key.unwrap_or_default())),
+            MatchedTask::Speculative(offer) => {
+                drop(self.by_speculative.remove(&offer.key.unwrap_or_default()))
+            }
             MatchedTask::Query(_) | MatchedTask::Started(_) => {}
         }
         Some(offered)

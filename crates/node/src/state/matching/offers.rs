@@ -32,7 +32,11 @@ pub(crate) struct OfferOutbox {
 
 impl OfferOutbox {
     pub(crate) fn push(&self, node: u64, offer: Offer) {
-        lock(&self.lists).waiting.entry(node).or_default().push_back(offer);
+        lock(&self.lists)
+            .waiting
+            .entry(node)
+            .or_default()
+            .push_back(offer);
         self.ready.notify_one();
     }
 
@@ -51,13 +55,23 @@ impl OfferOutbox {
     /// The next batch for each node to which none is on its way.
     pub(crate) fn take(&self) -> Vec<(u64, Offers)> {
         let mut lists = lock(&self.lists);
-        let Lists { waiting, busy, epoch } = &mut *lists;
+        let Lists {
+            waiting,
+            busy,
+            epoch,
+        } = &mut *lists;
         let mut batches = Vec::new();
         for (node, list) in waiting.iter_mut() {
             if !list.is_empty() && busy.insert(*node) {
                 let count = list.len().min(BATCH.get());
                 sometimes!(count < list.len(), "matching: offers cut into batches");
-                batches.push((*node, Offers { epoch: *epoch, offers: list.drain(..count).collect() }));
+                batches.push((
+                    *node,
+                    Offers {
+                        epoch: *epoch,
+                        offers: list.drain(..count).collect(),
+                    },
+                ));
             }
         }
         batches
@@ -72,7 +86,10 @@ impl OfferOutbox {
             && epoch == lists.epoch
         {
             let list = lists.waiting.entry(node).or_default();
-            offers.into_iter().rev().for_each(|offer| list.push_front(offer));
+            offers
+                .into_iter()
+                .rev()
+                .for_each(|offer| list.push_front(offer));
         }
         drop(lists);
         self.ready.notify_one();

@@ -20,12 +20,23 @@ pub(crate) struct Owners {
 impl Owners {
     /// A node without a cluster owns every queue.
     pub(crate) fn single_node(me: u64) -> Self {
-        Self { epoch: 0, me, live: Vec::new() }
+        Self {
+            epoch: 0,
+            me,
+            live: Vec::new(),
+        }
     }
 
     pub(crate) fn new(me: u64, cluster: &ClusterRecord) -> Self {
-        let live = mainstay_shard::working(cluster).into_iter().map(|member| member.node_id).collect();
-        Self { epoch: cluster.epoch, me, live }
+        let live = mainstay_shard::working(cluster)
+            .into_iter()
+            .map(|member| member.node_id)
+            .collect();
+        Self {
+            epoch: cluster.epoch,
+            me,
+            live,
+        }
     }
 
     /// The node where the queue's tasks and pollers meet.
@@ -34,7 +45,11 @@ impl Owners {
             return self.me;
         }
         let slot = u64::from(Slot::of(&queue.namespace_id, &queue.name).get());
-        self.live.iter().copied().max_by_key(|node| mix(slot, *node)).unwrap_or(self.me)
+        self.live
+            .iter()
+            .copied()
+            .max_by_key(|node| mix(slot, *node))
+            .unwrap_or(self.me)
     }
 
     pub(crate) fn is_mine(&self, queue: &QueueKey) -> bool {
@@ -66,8 +81,18 @@ mod tests {
     use super::*;
 
     fn owners(live: &[u64]) -> Owners {
-        let members = live.iter().map(|id| MemberRecord { node_id: *id, alive: true, ..MemberRecord::default() });
-        Owners::new(11, &ClusterRecord { epoch: 1, members: members.collect() })
+        let members = live.iter().map(|id| MemberRecord {
+            node_id: *id,
+            alive: true,
+            ..MemberRecord::default()
+        });
+        Owners::new(
+            11,
+            &ClusterRecord {
+                epoch: 1,
+                members: members.collect(),
+            },
+        )
     }
 
     #[test]
@@ -75,7 +100,11 @@ mod tests {
         let (before, after) = (owners(&[11, 22, 33]), owners(&[11, 33]));
         let mut share = 0;
         for number in 0..300 {
-            let queue = QueueKey { namespace_id: "n".into(), name: format!("q{number}"), kind: QueueKind::Workflow };
+            let queue = QueueKey {
+                namespace_id: "n".into(),
+                name: format!("q{number}"),
+                kind: QueueKind::Workflow,
+            };
             let owner = before.of(&queue);
             share += u32::from(owner == 22);
             assert!(owner == 22 || after.of(&queue) == owner);

@@ -35,23 +35,43 @@ impl Dispatch {
         let (namespace_id, name) = (offer.namespace_id.clone(), offer.normal_queue.clone());
         self.offer_while_awaited(
             MatchedTask::RemoteQuery(offer),
-            QueueKey { namespace_id, name, kind: QueueKind::Nexus },
+            QueueKey {
+                namespace_id,
+                name,
+                kind: QueueKind::Nexus,
+            },
             false,
             now,
         )
     }
 
-    fn offer_while_awaited(&self, matched: MatchedTask, queue: QueueKey, sticky: bool, now: Timestamp) -> OfferedQuery {
+    fn offer_while_awaited(
+        &self,
+        matched: MatchedTask,
+        queue: QueueKey,
+        sticky: bool,
+        now: Timestamp,
+    ) -> OfferedQuery {
         let mut inner = lock(&self.inner);
         let owner = inner.owners.of(&queue);
-        OfferedQuery { task: self.enqueue(&mut inner, matched, queue, sticky, now), owner }
+        OfferedQuery {
+            task: self.enqueue(&mut inner, matched, queue, sticky, now),
+            owner,
+        }
     }
 
     /// Takes a query or Nexus task back. Returns whether no poller had taken it, as far as this node knows.
     pub(crate) fn retract_query(&self, asked: &OfferedQuery, id: &str, now: Timestamp) -> bool {
         let mut inner = lock(&self.inner);
         if asked.owner != inner.owners.me() {
-            self.outbox.push(asked.owner, Offer { group: 0, what: Some(What::QueryGone(id.into())), queue: None });
+            self.outbox.push(
+                asked.owner,
+                Offer {
+                    group: 0,
+                    what: Some(What::QueryGone(id.into())),
+                    queue: None,
+                },
+            );
             return true;
         }
         // A Nexus task that a poller gave back is in its queue under a new number.

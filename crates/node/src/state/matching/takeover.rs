@@ -13,8 +13,11 @@ use crate::lock;
 use crate::state::matching::{Dispatch, Inner};
 
 /// Longer than a failover. A shard that stays down must not stop the tasks of the others.
-const HOLD_MAX: Knob<Duration> =
-    Knob::new("state matching takeover: hold max", Duration::from_secs(5), &[Duration::from_secs(6)]);
+const HOLD_MAX: Knob<Duration> = Knob::new(
+    "state matching takeover: hold max",
+    Duration::from_secs(5),
+    &[Duration::from_secs(6)],
+);
 
 #[derive(Default)]
 pub(super) struct Takeover {
@@ -29,7 +32,9 @@ pub(super) struct Takeover {
 
 impl Takeover {
     fn is_enabled(&self) -> bool {
-        self.level.as_ref().is_some_and(|level| level.now() >= features::ORDERED_TAKEOVER)
+        self.level
+            .as_ref()
+            .is_some_and(|level| level.now() >= features::ORDERED_TAKEOVER)
     }
 
     pub(super) fn note_epoch(&mut self, epoch: u64) {
@@ -60,29 +65,65 @@ impl Dispatch {
         let mut inner = lock(&self.inner);
         if inner.takeover.is_enabled() && inner.owners.epoch == epoch {
             for node in inner.owners.others() {
-                self.outbox.push(node, Offer { group, what: Some(What::AllOffered(shards)), queue: None });
+                self.outbox.push(
+                    node,
+                    Offer {
+                        group,
+                        what: Some(What::AllOffered(shards)),
+                        queue: None,
+                    },
+                );
             }
             self.note_all_offered(&mut inner, (group, epoch), shards, now);
         }
     }
 
-    pub(super) fn note_all_offered(&self, inner: &mut Inner, (group, epoch): (u32, u64), shards: u32, now: Timestamp) {
+    pub(super) fn note_all_offered(
+        &self,
+        inner: &mut Inner,
+        (group, epoch): (u32, u64),
+        shards: u32,
+        now: Timestamp,
+    ) {
         let takeover = &mut inner.takeover;
-        takeover.offered.entry(group).and_modify(|known| *known = epoch.max(*known)).or_insert(epoch);
-        if takeover.offered.values().filter(|epoch| **epoch >= takeover.epoch).count() >= shards as usize {
+        takeover
+            .offered
+            .entry(group)
+            .and_modify(|known| *known = epoch.max(*known))
+            .or_insert(epoch);
+        if takeover
+            .offered
+            .values()
+            .filter(|epoch| **epoch >= takeover.epoch)
+            .count()
+            >= shards as usize
+        {
             self.release_held(inner, now);
         }
     }
 
     pub(super) fn release_held(&self, inner: &mut Inner, now: Timestamp) {
         (inner.takeover.is_holding, inner.takeover.until) = (false, None);
-        let mut held: Vec<Task> = std::mem::take(&mut inner.takeover.held).into_values().collect();
+        let mut held: Vec<Task> = std::mem::take(&mut inner.takeover.held)
+            .into_values()
+            .collect();
         held.sort_by_key(|task| (task.priority, task.created, task.sequence));
         for task in held {
-            let Some(offered) = inner.tasks.offered.get(&task.id) else { continue };
+            let Some(offered) = inner.tasks.offered.get(&task.id) else {
+                continue;
+            };
             sometimes!("matching: task held during a takeover");
-            debug_assert_eq!(offered.version, task.version, "a held task would go to workers of an earlier version");
-            let outputs = inner.matching.handle(Event::Offer { queue: offered.queue.clone(), task }, now);
+            debug_assert_eq!(
+                offered.version, task.version,
+                "a held task would go to workers of an earlier version"
+            );
+            let outputs = inner.matching.handle(
+                Event::Offer {
+                    queue: offered.queue.clone(),
+                    task,
+                },
+                now,
+            );
             self.carry_out(inner, outputs, now);
         }
     }

@@ -52,24 +52,35 @@ pub(super) fn choose(
     matched: &MatchedTask,
     sticky: bool,
 ) -> Option<Choice> {
-    let Some(task) = matched.of_task(queue) else { return Some(Choice::default()) };
+    let Some(task) = matched.of_task(queue) else {
+        return Some(Choice::default());
+    };
     if task.versioning.is_none() && !known.exist_in(&queue.namespace_id) {
         return Some(Choice::default());
     }
     let queue_type = type_of(queue);
-    let (pinned, own) = task.versioning.map_or((false, None), |v| (v.pinned, v.version.as_ref().and_then(Version::of)));
+    let (pinned, own) = task.versioning.map_or((false, None), |v| {
+        (v.pinned, v.version.as_ref().and_then(Version::of))
+    });
     let (to, revision) = target(known, &queue.namespace_id, queue_type, task);
     let of = |version: &Version| version_key(&version.deployment, &version.build);
     // An activity in a queue that the version does not have goes to whoever works there.
     let is_there = |own: &&Version| {
-        queue_type == TaskQueueType::Workflow || known.has_queue(own, &queue.namespace_id, task.task_queue, queue_type)
+        queue_type == TaskQueueType::Workflow
+            || known.has_queue(own, &queue.namespace_id, task.task_queue, queue_type)
     };
     let version = match own.as_ref().filter(|_| pinned).filter(is_there) {
         Some(own) => of(own),
         None if sticky && !pinned && to != own => return None,
         None => to.as_ref().map_or(0, of),
     };
-    Some(Choice { version, target: Some(QueueTarget { version: to.as_ref().map(Version::message), revision }) })
+    Some(Choice {
+        version,
+        target: Some(QueueTarget {
+            version: to.as_ref().map(Version::message),
+            revision,
+        }),
+    })
 }
 
 /// Where a queue sends a workflow if it is not pinned, and by which revision of the routing. A workflow that has moved by a later one does not
@@ -86,7 +97,9 @@ pub(crate) fn target(
         _ => routing.choice(task.workflow_id),
     };
     let revision = revision as i64;
-    let own = task.versioning.filter(|v| !v.pinned && v.revision > revision);
+    let own = task
+        .versioning
+        .filter(|v| !v.pinned && v.revision > revision);
     let own = own.and_then(|v| Some((v.version.as_ref().and_then(Version::of)?, v.revision)));
     match own.filter(|(own, _)| to.is_some_and(|to| to.deployment == own.deployment)) {
         Some((own, revision)) => (Some(own), revision),
@@ -96,17 +109,33 @@ pub(crate) fn target(
 
 impl Dispatch {
     /// The backlog that waits for workers of one version.
-    pub(crate) fn describe_version(&self, queue: &QueueKey, version: Option<&Version>, now: Timestamp) -> QueueInfo {
-        let version = version.map_or(0, |version| version_key(&version.deployment, &version.build));
+    pub(crate) fn describe_version(
+        &self,
+        queue: &QueueKey,
+        version: Option<&Version>,
+        now: Timestamp,
+    ) -> QueueInfo {
+        let version = version.map_or(0, |version| {
+            version_key(&version.deployment, &version.build)
+        });
         let inner = lock(&self.inner);
-        inner.spilled.add_to(inner.matching.describe_version(queue, version, now), queue, Some(version), now)
+        inner.spilled.add_to(
+            inner.matching.describe_version(queue, version, now),
+            queue,
+            Some(version),
+            now,
+        )
     }
 
     /// The builds of a deployment whose workers wait for tasks in this node's queues.
     pub(crate) fn waiting_builds(&self, namespace_id: &str, deployment: &str) -> Vec<String> {
         let inner = lock(&self.inner);
-        let waiting = inner.matching.waiting(namespace_id).filter_map(|poller| poller.deployed.as_ref());
-        let own = waiting.filter(|deployed| deployed.is_versioned && deployed.deployment == deployment);
+        let waiting = inner
+            .matching
+            .waiting(namespace_id)
+            .filter_map(|poller| poller.deployed.as_ref());
+        let own =
+            waiting.filter(|deployed| deployed.is_versioned && deployed.deployment == deployment);
         let builds: BTreeSet<&String> = own.map(|deployed| &deployed.build).collect();
         builds.into_iter().cloned().collect()
     }
@@ -122,7 +151,14 @@ impl Dispatch {
             MatchedTask::Started(_) => {}
             MatchedTask::RemoteQuery(query) => {
                 let what = Some(What::StickyUnavailable(query.id));
-                self.outbox.push(query.node, Offer { group: 0, what, queue: None });
+                self.outbox.push(
+                    query.node,
+                    Offer {
+                        group: 0,
+                        what,
+                        queue: None,
+                    },
+                );
             }
             MatchedTask::Speculative(offer) => {
                 let queue = queue_of_speculative(&offer, &offer.normal_queue);
@@ -138,19 +174,36 @@ impl Dispatch {
         }
         let mut inner = lock(&self.inner);
         let offered = inner.tasks.offered.iter();
-        let mut concerned: Vec<TaskId> =
-            offered.filter(|(_, offered)| offered.is_routed_by(queues)).map(|(id, _)| *id).collect();
+        let mut concerned: Vec<TaskId> = offered
+            .filter(|(_, offered)| offered.is_routed_by(queues))
+            .map(|(id, _)| *id)
+            .collect();
         concerned.sort_unstable();
         for id in concerned {
-            let Some(offered) = inner.tasks.offered.get_mut(&id) else { continue };
-            let choice = choose(&self.deployments, &offered.queue, &offered.matched, offered.sticky);
+            let Some(offered) = inner.tasks.offered.get_mut(&id) else {
+                continue;
+            };
+            let choice = choose(
+                &self.deployments,
+                &offered.queue,
+                &offered.matched,
+                offered.sticky,
+            );
             if let Some(choice) = choice
                 && choice.version == offered.version
             {
                 offered.matched.set_target(choice.target);
                 continue;
             }
-            let Some(OfferedTask { matched, queue, sticky, .. }) = inner.tasks.forget(id) else { continue };
+            let Some(OfferedTask {
+                matched,
+                queue,
+                sticky,
+                ..
+            }) = inner.tasks.forget(id)
+            else {
+                continue;
+            };
             let outputs = inner.matching.handle(Event::Retract { task: id }, now);
             self.carry_out(&mut inner, outputs, now);
             self.enqueue_as(&mut inner, id, matched, queue, sticky, now);
@@ -162,7 +215,10 @@ impl OfferedTask {
     /// Whether the routing of one of these queues decides who gets the task.
     fn is_routed_by(&self, queues: &[RoutedQueue]) -> bool {
         let queue_type = type_of(&self.queue);
-        let name = self.matched.of_task(&self.queue).map(|task| task.task_queue);
+        let name = self
+            .matched
+            .of_task(&self.queue)
+            .map(|task| task.task_queue);
         queues.iter().any(|queue| {
             name == Some(queue.name.as_str())
                 && queue.queue_type == queue_type
@@ -177,7 +233,8 @@ mod tests {
 
     use futures_util::FutureExt;
     use mainstay_api::record::{
-        DeploymentQueue, DeploymentRecord, DeploymentRouting, DeploymentVersionRecord, TaskRow, task_row,
+        DeploymentQueue, DeploymentRecord, DeploymentRouting, DeploymentVersionRecord, TaskRow,
+        task_row,
     };
     use mainstay_matching::{Poller, WorkerDeployment};
 
@@ -191,13 +248,19 @@ mod tests {
     fn deployment(current: &str, revision: u64) -> DeploymentRecord {
         let version = |build: &str, types: &[i32]| DeploymentVersionRecord {
             build_id: build.into(),
-            queues: vec![DeploymentQueue { name: "q".into(), types: types.to_vec() }],
+            queues: vec![DeploymentQueue {
+                name: "q".into(),
+                types: types.to_vec(),
+            }],
             ..DeploymentVersionRecord::default()
         };
         DeploymentRecord {
             namespace_id: "n".into(),
             name: "d".into(),
-            versions: vec![version("1", &[WORKFLOW, ACTIVITY]), version("2", &[WORKFLOW])],
+            versions: vec![
+                version("1", &[WORKFLOW, ACTIVITY]),
+                version("2", &[WORKFLOW]),
+            ],
             routing: Some(DeploymentRouting {
                 current_build_id: current.into(),
                 current_changed_ns: revision as i64,
@@ -210,12 +273,24 @@ mod tests {
 
     fn row(kind: task_row::Kind, sequence: u64, versioning: Option<TaskVersioning>) -> TaskRow {
         let (namespace_id, task_queue) = ("n".into(), "q".into());
-        TaskRow { kind: kind as i32, namespace_id, task_queue, sequence, versioning, ..TaskRow::default() }
+        TaskRow {
+            kind: kind as i32,
+            namespace_id,
+            task_queue,
+            sequence,
+            versioning,
+            ..TaskRow::default()
+        }
     }
 
     fn on(build: &str, pinned: bool, revision: i64) -> Option<TaskVersioning> {
         let version = Some(Version::new("d", build).message());
-        Some(TaskVersioning { pinned, version, revision, ..TaskVersioning::default() })
+        Some(TaskVersioning {
+            pinned,
+            version,
+            revision,
+            ..TaskVersioning::default()
+        })
     }
 
     struct Place {
@@ -226,21 +301,40 @@ mod tests {
     impl Place {
         fn new() -> Self {
             let known = Arc::<KnownDeployments>::default();
-            Self { dispatch: Dispatch::new(1, false, Queues::new(Arc::default()), Arc::clone(&known)), known }
+            Self {
+                dispatch: Dispatch::new(1, false, Queues::new(Arc::default()), Arc::clone(&known)),
+                known,
+            }
         }
 
         fn route(&self, current: &str, revision: u64) {
-            self.dispatch.reroute(&self.known.put(deployment(current, revision)), now());
+            self.dispatch
+                .reroute(&self.known.put(deployment(current, revision)), now());
         }
 
         /// The sequence of the task that a worker of this build gets at once, and where that task is told that its queue sends it.
         fn poll(&self, queue: &str, kind: QueueKind, build: &str) -> Option<(u64, String)> {
             let poller = poller_of(build);
-            let queue = QueueKey { namespace_id: "n".into(), name: queue.into(), kind };
-            match self.dispatch.poll(queue, poller, Arc::new(now)).matched().now_or_never() {
+            let queue = QueueKey {
+                namespace_id: "n".into(),
+                name: queue.into(),
+                kind,
+            };
+            match self
+                .dispatch
+                .poll(queue, poller, Arc::new(now))
+                .matched()
+                .now_or_never()
+            {
                 Some(Ok(Some(MatchedTask::Row { row, .. }))) => {
-                    let target = row.versioning.and_then(|v| v.target).and_then(|target| target.version);
-                    Some((row.sequence, target.map(|version| version.build_id).unwrap_or_default()))
+                    let target = row
+                        .versioning
+                        .and_then(|v| v.target)
+                        .and_then(|target| target.version);
+                    Some((
+                        row.sequence,
+                        target.map(|version| version.build_id).unwrap_or_default(),
+                    ))
                 }
                 _ => None,
             }
@@ -248,9 +342,15 @@ mod tests {
     }
 
     fn poller_of(build: &str) -> Poller {
-        let deployed =
-            WorkerDeployment { deployment: "d".into(), build: build.into(), is_versioned: !build.is_empty() };
-        Poller { deployed: Some(deployed), ..Poller::default() }
+        let deployed = WorkerDeployment {
+            deployment: "d".into(),
+            build: build.into(),
+            is_versioned: !build.is_empty(),
+        };
+        Poller {
+            deployed: Some(deployed),
+            ..Poller::default()
+        }
     }
 
     fn now() -> Timestamp {
@@ -262,10 +362,16 @@ mod tests {
         use QueueKind::Workflow;
         let place = Place::new();
         for sequence in 1..=3 {
-            place.dispatch.offer_row(1, row(task_row::Kind::Workflow, sequence, None), now());
+            place
+                .dispatch
+                .offer_row(1, row(task_row::Kind::Workflow, sequence, None), now());
         }
         let waits = place.dispatch.poll(
-            QueueKey { namespace_id: "n".into(), name: "r".into(), kind: Workflow },
+            QueueKey {
+                namespace_id: "n".into(),
+                name: "r".into(),
+                kind: Workflow,
+            },
             poller_of("1"),
             Arc::new(now),
         );
@@ -281,8 +387,16 @@ mod tests {
         place.route("2", 2);
         assert_eq!(place.poll("q", Workflow, "1"), None);
         assert_eq!(place.poll("q", Workflow, "2"), Some((3, "2".into())));
-        place.dispatch.offer_row(1, row(task_row::Kind::Workflow, 4, on("3", false, 5)), now());
-        assert_eq!(place.poll("q", Workflow, "2"), None, "the workflow has moved by a later revision");
+        place.dispatch.offer_row(
+            1,
+            row(task_row::Kind::Workflow, 4, on("3", false, 5)),
+            now(),
+        );
+        assert_eq!(
+            place.poll("q", Workflow, "2"),
+            None,
+            "the workflow has moved by a later revision"
+        );
         assert_eq!(place.poll("q", Workflow, "3"), Some((4, "3".into())));
     }
 
@@ -290,20 +404,37 @@ mod tests {
     fn pinned_tasks_wait_for_their_version_where_it_works() {
         let place = Place::new();
         place.route("1", 1);
-        place.dispatch.offer_row(1, row(task_row::Kind::Workflow, 1, on("2", true, 0)), now());
-        place.dispatch.offer_row(1, row(task_row::Kind::Activity, 2, on("2", true, 0)), now());
+        place
+            .dispatch
+            .offer_row(1, row(task_row::Kind::Workflow, 1, on("2", true, 0)), now());
+        place
+            .dispatch
+            .offer_row(1, row(task_row::Kind::Activity, 2, on("2", true, 0)), now());
         assert_eq!(place.poll("q", QueueKind::Workflow, "1"), None);
-        assert_eq!(place.poll("q", QueueKind::Workflow, "2"), Some((1, "1".into())));
+        assert_eq!(
+            place.poll("q", QueueKind::Workflow, "2"),
+            Some((1, "1".into()))
+        );
         assert_eq!(place.poll("q", QueueKind::Activity, "2"), None);
-        assert_eq!(place.poll("q", QueueKind::Activity, "1"), Some((2, "1".into())));
+        assert_eq!(
+            place.poll("q", QueueKind::Activity, "1"),
+            Some((2, "1".into()))
+        );
     }
 
     #[test]
     fn sticky_queue_with_the_normal_name_keeps_its_task() {
         let place = Place::new();
-        let row = TaskRow { normal_queue: "q".into(), sticky: true, ..row(task_row::Kind::Workflow, 1, None) };
+        let row = TaskRow {
+            normal_queue: "q".into(),
+            sticky: true,
+            ..row(task_row::Kind::Workflow, 1, None)
+        };
         place.dispatch.offer_row(1, row, now());
-        assert_eq!(place.poll("q", QueueKind::Workflow, ""), Some((1, String::new())));
+        assert_eq!(
+            place.poll("q", QueueKind::Workflow, ""),
+            Some((1, String::new()))
+        );
     }
 
     #[test]
@@ -321,7 +452,13 @@ mod tests {
         place.dispatch.offer_row(1, sticky(1, false), now());
         place.dispatch.offer_row(1, sticky(2, true), now());
         place.route("2", 2);
-        assert_eq!(place.poll("q", QueueKind::Workflow, "2"), Some((1, "2".into())));
-        assert_eq!(place.poll("sticky", QueueKind::Workflow, "1"), Some((2, "2".into())));
+        assert_eq!(
+            place.poll("q", QueueKind::Workflow, "2"),
+            Some((1, "2".into()))
+        );
+        assert_eq!(
+            place.poll("sticky", QueueKind::Workflow, "1"),
+            Some((2, "2".into()))
+        );
     }
 }

@@ -41,7 +41,9 @@ impl Drop for WaitingPoll<'_> {
         let now = (self.now)();
         let mut inner = lock(&self.dispatch.inner);
         if inner.tasks.pollers.remove(&self.id).is_some() {
-            let outputs = inner.matching.handle(Event::EndPoll { poller: self.id }, now);
+            let outputs = inner
+                .matching
+                .handle(Event::EndPoll { poller: self.id }, now);
             self.dispatch.carry_out(&mut inner, outputs, now);
         }
         drop(inner);

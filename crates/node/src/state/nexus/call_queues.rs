@@ -17,12 +17,16 @@ use tokio::sync::Notify;
 use crate::lock;
 
 /// Calls to one destination that a node makes at a time.
-const CONCURRENCY: Knob<usize> = Knob::new("nexus: concurrent calls to a destination", 128, &[1, 4]);
+const CONCURRENCY: Knob<usize> =
+    Knob::new("nexus: concurrent calls to a destination", 128, &[1, 4]);
 /// A waiting call has 24 bytes in each of two trees, whose nodes are half full.
 const CALL_BYTES: usize = 100;
 /// A destination that has had no call for this long is forgotten, with its failures.
-const IDLE_FOR: Knob<Duration> =
-    Knob::new("state nexus call queues: idle for", Duration::from_secs(600), &[Duration::from_secs(5)]);
+const IDLE_FOR: Knob<Duration> = Knob::new(
+    "state nexus call queues: idle for",
+    Duration::from_secs(600),
+    &[Duration::from_secs(5)],
+);
 
 /// An endpoint or the origin of callbacks, as one namespace calls it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,7 +38,10 @@ pub(crate) struct Destination {
 
 impl Destination {
     pub(crate) fn new(namespace_id: &str, name: &str) -> Self {
-        Self { namespace_id: namespace_id.into(), name: name.into() }
+        Self {
+            namespace_id: namespace_id.into(),
+            name: name.into(),
+        }
     }
 
     /// Calls within the cluster go to many workflows, so the failure of one says nothing about the next.
@@ -114,11 +121,30 @@ impl CallQueues {
             return;
         }
         inner.last_ticket += 1;
-        let (ticket, TaskRow { namespace_id, task_queue, kind, sequence, .. }) = (inner.last_ticket, row);
-        let destination = Destination { namespace_id, name: task_queue };
+        let (
+            ticket,
+            TaskRow {
+                namespace_id,
+                task_queue,
+                kind,
+                sequence,
+                ..
+            },
+        ) = (inner.last_ticket, row);
+        let destination = Destination {
+            namespace_id,
+            name: task_queue,
+        };
         inner.tickets.insert((group, sequence), ticket);
         inner.due.insert((Duration::ZERO, destination.clone()));
-        inner.queues.entry(destination).or_default().waiting.insert(ticket, WaitingCall { group, kind, sequence });
+        inner.queues.entry(destination).or_default().waiting.insert(
+            ticket,
+            WaitingCall {
+                group,
+                kind,
+                sequence,
+            },
+        );
         self.changed.notify_one();
     }
 
@@ -126,7 +152,9 @@ impl CallQueues {
     pub(crate) fn remove(&self, group: u32, row: &TaskRow) {
         let mut inner = lock(&self.inner);
         if let Some(ticket) = inner.tickets.remove(&(group, row.sequence))
-            && let Some(queue) = inner.queues.get_mut(&Destination::new(&row.namespace_id, &row.task_queue))
+            && let Some(queue) = inner
+                .queues
+                .get_mut(&Destination::new(&row.namespace_id, &row.task_queue))
         {
             queue.waiting.remove(&ticket);
         }
@@ -136,7 +164,10 @@ impl CallQueues {
     pub(crate) fn remove_group(&self, group: u32) {
         let mut inner = lock(&self.inner);
         inner.tickets.retain(|(of, _), _| *of != group);
-        inner.queues.values_mut().for_each(|queue| queue.waiting.retain(|_, call| call.group != group));
+        inner
+            .queues
+            .values_mut()
+            .for_each(|queue| queue.waiting.retain(|_, call| call.group != group));
     }
 
     /// An estimate.
@@ -146,42 +177,88 @@ impl CallQueues {
 
     /// The sequences of a group's rows whose calls wait or are under way.
     pub(crate) fn sequences(&self, group: u32) -> BTreeSet<u64> {
-        lock(&self.inner).tickets.range((group, 0)..=(group, u64::MAX)).map(|((_, sequence), _)| *sequence).collect()
+        lock(&self.inner)
+            .tickets
+            .range((group, 0)..=(group, u64::MAX))
+            .map(|((_, sequence), _)| *sequence)
+            .collect()
     }
 
     /// Whether anything waits for the result of a call.
     pub(crate) fn is_wanted(&self, call: &QueuedCall) -> bool {
-        lock(&self.inner).tickets.get(&(call.group, call.row.sequence)) == Some(&call.ticket)
+        lock(&self.inner)
+            .tickets
+            .get(&(call.group, call.row.sequence))
+            == Some(&call.ticket)
     }
 
     /// The calls that may start now, and how long it is until a breaker lets another one through. Each must be [`Self::ended`].
     pub(crate) fn take(&self, now: Timestamp) -> (Vec<QueuedCall>, Duration) {
         let (mut inner, now, mut started) = (lock(&self.inner), monotonic(now), Vec::new());
-        let Inner { queues, due, swept, .. } = &mut *inner;
+        let Inner {
+            queues, due, swept, ..
+        } = &mut *inner;
         while due.first().is_some_and(|(from, _)| *from <= now) {
-            let Some((_, destination)) = due.pop_first() else { break };
-            let Some(queue) = queues.get_mut(&destination) else { continue };
+            let Some((_, destination)) = due.pop_first() else {
+                break;
+            };
+            let Some(queue) = queues.get_mut(&destination) else {
+                continue;
+            };
             while queue.running < queue.breaker.calls_max(CONCURRENCY.get(), now)
-                && let Some((ticket, WaitingCall { group, kind, sequence })) = queue.waiting.pop_first()
+                && let Some((
+                    ticket,
+                    WaitingCall {
+                        group,
+                        kind,
+                        sequence,
+                    },
+                )) = queue.waiting.pop_first()
             {
                 queue.running += 1;
-                let Destination { namespace_id, name: task_queue } = destination.clone();
-                let row = TaskRow { namespace_id, task_queue, kind, sequence, ..TaskRow::default() };
+                let Destination {
+                    namespace_id,
+                    name: task_queue,
+                } = destination.clone();
+                let row = TaskRow {
+                    namespace_id,
+                    task_queue,
+                    kind,
+                    sequence,
+                    ..TaskRow::default()
+                };
                 started.push(QueuedCall { group, row, ticket });
             }
-            sometimes!(!queue.waiting.is_empty(), "nexus: call waits for its destination");
+            sometimes!(
+                !queue.waiting.is_empty(),
+                "nexus: call waits for its destination"
+            );
         }
         if now >= *swept + IDLE_FOR.get() {
             *swept = now;
             queues.retain(|_, queue| !queue.is_idle() || now < queue.used + IDLE_FOR.get());
         }
-        (started, due.first().map_or(IDLE_FOR.get(), |(from, _)| *from - now))
+        (
+            started,
+            due.first().map_or(IDLE_FOR.get(), |(from, _)| *from - now),
+        )
     }
 
     /// The destination has responded to a call, or has failed to. Returns whether that has opened its breaker.
-    pub(crate) fn responded(&self, destination: &Destination, is_final: bool, now: Timestamp) -> bool {
+    pub(crate) fn responded(
+        &self,
+        destination: &Destination,
+        is_final: bool,
+        now: Timestamp,
+    ) -> bool {
         let mut inner = lock(&self.inner);
-        let Some(queue) = inner.queues.get_mut(destination).filter(|_| destination.has_breaker()) else { return false };
+        let Some(queue) = inner
+            .queues
+            .get_mut(destination)
+            .filter(|_| destination.has_breaker())
+        else {
+            return false;
+        };
         queue.used = monotonic(now);
         if is_final {
             queue.breaker.succeeded();
@@ -204,7 +281,9 @@ impl CallQueues {
         if is_wanted {
             inner.tickets.remove(&key);
         }
-        let Some(queue) = inner.queues.get_mut(&destination) else { return is_wanted };
+        let Some(queue) = inner.queues.get_mut(&destination) else {
+            return is_wanted;
+        };
         queue.running -= 1;
         if !queue.waiting.is_empty() {
             inner.due.insert((Duration::ZERO, destination));
@@ -218,7 +297,10 @@ impl CallQueues {
     /// Whether the breaker of a destination lets no call through.
     pub(crate) fn is_blocked(&self, destination: &Destination, now: Timestamp) -> bool {
         let inner = lock(&self.inner);
-        inner.queues.get(destination).is_some_and(|queue| queue.breaker.calls_max(1, monotonic(now)) == 0)
+        inner
+            .queues
+            .get(destination)
+            .is_some_and(|queue| queue.breaker.calls_max(1, monotonic(now)) == 0)
     }
 }
 
@@ -233,7 +315,11 @@ mod tests {
     use super::*;
 
     fn row(destination: &str, sequence: u64) -> TaskRow {
-        TaskRow { task_queue: destination.into(), sequence, ..TaskRow::default() }
+        TaskRow {
+            task_queue: destination.into(),
+            sequence,
+            ..TaskRow::default()
+        }
     }
 
     fn at(seconds: i64) -> Timestamp {
@@ -241,7 +327,12 @@ mod tests {
     }
 
     fn sequences(queues: &CallQueues, seconds: i64) -> Vec<u64> {
-        queues.take(at(seconds)).0.iter().map(|call| call.row.sequence).collect()
+        queues
+            .take(at(seconds))
+            .0
+            .iter()
+            .map(|call| call.row.sequence)
+            .collect()
     }
 
     #[test]
@@ -268,7 +359,9 @@ mod tests {
         }
         (6..9).for_each(|sequence| queues.add(1, row("dead", sequence)));
         let (none, wait) = queues.take(at(2));
-        assert!(none.is_empty() && wait == Duration::from_secs(4) && queues.is_blocked(&dead, at(2)));
+        assert!(
+            none.is_empty() && wait == Duration::from_secs(4) && queues.is_blocked(&dead, at(2))
+        );
         let (trial, _) = queues.take(at(6));
         assert_eq!(trial.len(), 1);
         queues.responded(&dead, true, at(6));

@@ -36,11 +36,24 @@ pub(crate) struct TaskGuard<'a> {
 }
 
 impl PendingTasks {
-    pub(crate) fn register<'a>(&'a self, id: &'a str, namespace_id: &str, request: PendingRequest) -> TaskGuard<'a> {
+    pub(crate) fn register<'a>(
+        &'a self,
+        id: &'a str,
+        namespace_id: &str,
+        request: PendingRequest,
+    ) -> TaskGuard<'a> {
         let (sender, reply) = oneshot::channel();
-        let pending = PendingTask { namespace_id: namespace_id.into(), request: Some(request), reply: sender };
+        let pending = PendingTask {
+            namespace_id: namespace_id.into(),
+            request: Some(request),
+            reply: sender,
+        };
         lock(&self.0).insert(id.into(), pending);
-        TaskGuard { tasks: self, id, reply }
+        TaskGuard {
+            tasks: self,
+            id,
+            reply,
+        }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -54,14 +67,20 @@ impl PendingTasks {
 
     /// Whether the task still waits for a poller.
     pub(crate) fn is_waiting(&self, id: &str) -> bool {
-        lock(&self.0).get(id).is_some_and(|pending| pending.request.is_some())
+        lock(&self.0)
+            .get(id)
+            .is_some_and(|pending| pending.request.is_some())
     }
 
     /// Gives the caller a reply of a worker in this namespace. Returns whether it waited for one.
     pub(crate) fn answer(&self, id: &str, namespace_id: &str, reply: Reply) -> bool {
         let mut inner = lock(&self.0);
-        inner.get(id).is_some_and(|pending| pending.namespace_id == namespace_id)
-            && inner.remove(id).is_some_and(|pending| pending.reply.send(reply).is_ok())
+        inner
+            .get(id)
+            .is_some_and(|pending| pending.namespace_id == namespace_id)
+            && inner
+                .remove(id)
+                .is_some_and(|pending| pending.reply.send(reply).is_ok())
     }
 }
 
@@ -79,10 +98,18 @@ mod tests {
     #[test]
     fn one_poller_gets_the_request_and_one_reply_of_its_namespace_counts() {
         let (tasks, now) = (PendingTasks::default(), Timestamp::default());
-        let mut task =
-            tasks.register("a", "n", PendingRequest { request: Request::default(), since: now, deadline: now });
+        let mut task = tasks.register(
+            "a",
+            "n",
+            PendingRequest {
+                request: Request::default(),
+                since: now,
+                deadline: now,
+            },
+        );
         assert!(tasks.take("a").is_some() && tasks.take("a").is_none());
-        let answer = |namespace_id| tasks.answer("a", namespace_id, Reply::Response(Default::default()));
+        let answer =
+            |namespace_id| tasks.answer("a", namespace_id, Reply::Response(Default::default()));
         assert!(!answer("other") && answer("n") && !answer("n"));
         assert!(task.reply.try_recv().is_ok());
     }

@@ -65,15 +65,38 @@ pub fn run(global: &Global, command: &ArchivalCommand) -> Result<(), Failure> {
 
 async fn put(client: &ClientFlags, record: ArchivalRecord) -> Result<(), Failure> {
     let target = Target::new(&client.connect, None)?;
-    let answer = target.admin().await?.put_archival(PutArchivalRequest { archival: Some(record) }).await;
+    let answer = target
+        .admin()
+        .await?
+        .put_archival(PutArchivalRequest {
+            archival: Some(record),
+        })
+        .await;
     answer.map(drop).map_err(|refusal| target.explain(&refusal))
 }
 
 async fn start(flags: &Start) -> Result<(), Failure> {
     let address = whole_address(&flags.place)?;
-    let key_file = flags.key_file.as_deref().map(absolute).transpose()?.unwrap_or_default();
-    put(&flags.client, ArchivalRecord { address: address.clone(), key_file, every_s: flags.every }).await?;
-    let encrypted = if flags.key_file.is_some() { "encrypted" } else { "not encrypted (see --key-file)" };
+    let key_file = flags
+        .key_file
+        .as_deref()
+        .map(absolute)
+        .transpose()?
+        .unwrap_or_default();
+    put(
+        &flags.client,
+        ArchivalRecord {
+            address: address.clone(),
+            key_file,
+            every_s: flags.every,
+        },
+    )
+    .await?;
+    let encrypted = if flags.key_file.is_some() {
+        "encrypted"
+    } else {
+        "not encrypted (see --key-file)"
+    };
     say(format_args!(
         "expired histories go to {address}, {encrypted}. To enable that for a namespace:\n  \
          temporal operator namespace update -n NAME --history-archival-state enabled"
@@ -83,10 +106,22 @@ async fn start(flags: &Start) -> Result<(), Failure> {
 
 async fn show_status(client: &ClientFlags, is_json: bool) -> Result<(), Failure> {
     let status = status::of(&Target::new(&client.connect, None)?).await?;
-    let problems = status.nodes.iter().filter(|node| !node.archival_problem.is_empty()).map(|node| {
-        let name = node.member.as_ref().filter(|it| !it.name.is_empty()).map(|it| format!("node {}: ", it.name));
-        format!("{}{}", name.unwrap_or_default(), printable(&node.archival_problem))
-    });
+    let problems = status
+        .nodes
+        .iter()
+        .filter(|node| !node.archival_problem.is_empty())
+        .map(|node| {
+            let name = node
+                .member
+                .as_ref()
+                .filter(|it| !it.name.is_empty())
+                .map(|it| format!("node {}: ", it.name));
+            format!(
+                "{}{}",
+                name.unwrap_or_default(),
+                printable(&node.archival_problem)
+            )
+        });
     if is_json {
         say(
             serde_json::json!({"address": status.archival.as_ref().map(|it| &it.address), "problems": Vec::from_iter(problems)}),
@@ -94,7 +129,10 @@ async fn show_status(client: &ClientFlags, is_json: bool) -> Result<(), Failure>
         return Ok(());
     }
     match &status.archival {
-        Some(record) => say(format_args!("expired histories go to {}, every {} s", record.address, record.every_s)),
+        Some(record) => say(format_args!(
+            "expired histories go to {}, every {} s",
+            record.address, record.every_s
+        )),
         None => say("archival is off; to start it: mainstay archival start DIRECTORY|URL"),
     }
     problems.for_each(|problem| say(format_args!("problem: {problem}")));

@@ -72,14 +72,24 @@ fn text(problem: Problem) -> Failure {
 
 impl Source {
     async fn open(&self) -> Result<(Location, Vec<NamespaceFolder>), Failure> {
-        let name = self.namespace.clone().or_else(|| std::env::var(NAMESPACE).ok().filter(|name| !name.is_empty()));
+        let name = self.namespace.clone().or_else(|| {
+            std::env::var(NAMESPACE)
+                .ok()
+                .filter(|name| !name.is_empty())
+        });
         let name = name.unwrap_or_else(|| LOCAL_NAMESPACE.into());
-        let location =
-            Location::new(open_store(&self.place)?, key_of(self.key_file.as_deref())?, Resources::default().archival);
+        let location = Location::new(
+            open_store(&self.place)?,
+            key_of(self.key_file.as_deref())?,
+            Resources::default().archival,
+        );
         location.check().await.map_err(text)?;
         let folders = location.folders(&name).await.map_err(text)?;
         if folders.is_empty() {
-            return Err(format!("{} has no archived workflows of namespace {name:?}", self.place));
+            return Err(format!(
+                "{} has no archived workflows of namespace {name:?}",
+                self.place
+            ));
         }
         Ok((location, folders))
     }
@@ -95,7 +105,10 @@ async fn scan(
 ) -> Result<(), Failure> {
     let mut after = None;
     while *left > 0 {
-        let (rows, next) = location.list(folder, query, PAGE_SIZE.min(*left), after).await.map_err(text)?;
+        let (rows, next) = location
+            .list(folder, query, PAGE_SIZE.min(*left), after)
+            .await
+            .map_err(text)?;
         *left -= rows.len();
         if !visit(rows) {
             *left = 0;
@@ -112,7 +125,10 @@ pub async fn list(flags: &List, is_json: bool) -> Result<(), Failure> {
         types.extend(location.attributes(folder).await.map_err(text)?);
     }
     let query = Query::parse_filter(flags.query.as_deref().unwrap_or_default(), &types)?;
-    let mut writer = Writer::new(io::stdout(), flags.export.or(is_json.then_some(Export::Jsonl)));
+    let mut writer = Writer::new(
+        io::stdout(),
+        flags.export.or(is_json.then_some(Export::Jsonl)),
+    );
     let (mut left, mut written) = (flags.limit.unwrap_or(usize::MAX), Ok(()));
     for folder in &folders {
         let visit = &mut |rows: Vec<_>| {
@@ -122,24 +138,45 @@ pub async fn list(flags: &List, is_json: bool) -> Result<(), Failure> {
         scan(&location, folder, &query, &mut left, visit).await?;
     }
     match written {
-        Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(format!("the output cannot be written: {error}")),
+        Err(error) if error.kind() != ErrorKind::BrokenPipe => {
+            Err(format!("the output cannot be written: {error}"))
+        }
         _ => Ok(()),
     }
 }
 
 pub async fn show(flags: &Show) -> Result<(), Failure> {
     let ((location, folders), workflow_id) = (flags.source.open().await?, &flags.workflow_id);
-    let missing = || format!("{} has no such run of workflow {workflow_id:?}", flags.source.place);
+    let missing = || {
+        format!(
+            "{} has no such run of workflow {workflow_id:?}",
+            flags.source.place
+        )
+    };
     let run_id = match &flags.run_id {
-        Some(id) => id.parse::<RunId>().map_err(|_| format!("--run-id must be a UUID, got {id:?}"))?.to_string(),
-        None => last_run(&location, &folders, workflow_id).await?.ok_or_else(missing)?,
+        Some(id) => id
+            .parse::<RunId>()
+            .map_err(|_| format!("--run-id must be a UUID, got {id:?}"))?
+            .to_string(),
+        None => last_run(&location, &folders, workflow_id)
+            .await?
+            .ok_or_else(missing)?,
     };
     for folder in &folders {
-        let Some(history) = location.history(folder, workflow_id, &run_id).await.map_err(text)? else { continue };
+        let Some(history) = location
+            .history(folder, workflow_id, &run_id)
+            .await
+            .map_err(text)?
+        else {
+            continue;
+        };
         let (events, mut separator) = (Events::new()?, "{\"events\":[\n");
         for event in history {
             let json = events.json(readable_event(event))?;
-            print(format_args!("{separator}{}", printable_json(&String::from_utf8_lossy(&json))));
+            print(format_args!(
+                "{separator}{}",
+                printable_json(&String::from_utf8_lossy(&json))
+            ));
             separator = ",\n";
         }
         print("\n]}\n");
@@ -153,8 +190,14 @@ async fn last_run(
     folders: &[NamespaceFolder],
     workflow_id: &str,
 ) -> Result<Option<String>, Failure> {
-    let filter = format!("WorkflowId = '{}'", workflow_id.replace('\\', "\\\\").replace('\'', "\\'"));
-    let (query, mut found) = (Query::parse_filter::<i32>(&filter, &BTreeMap::new())?, Vec::new());
+    let filter = format!(
+        "WorkflowId = '{}'",
+        workflow_id.replace('\\', "\\\\").replace('\'', "\\'")
+    );
+    let (query, mut found) = (
+        Query::parse_filter::<i32>(&filter, &BTreeMap::new())?,
+        Vec::new(),
+    );
     for folder in folders {
         let visit = &mut |rows| {
             found.extend(rows);
@@ -162,5 +205,8 @@ async fn last_run(
         };
         scan(location, folder, &query, &mut 1, visit).await?;
     }
-    Ok(found.into_iter().max_by_key(|row| row.close_ns).map(|row| row.run_id))
+    Ok(found
+        .into_iter()
+        .max_by_key(|row| row.close_ns)
+        .map(|row| row.run_id))
 }

@@ -47,16 +47,38 @@ pub async fn run(flags: &Can, json_wanted: bool) -> Result<(), Failure> {
     } else if answer.allowed {
         say("yes");
     }
-    let Decision { method, needs, has, .. } = &answer;
-    if answer.allowed { Ok(()) } else { Err(format!("no: {} has {has}; {method} needs {needs}", who.name)) }
+    let Decision {
+        method, needs, has, ..
+    } = &answer;
+    if answer.allowed {
+        Ok(())
+    } else {
+        Err(format!(
+            "no: {} has {has}; {method} needs {needs}",
+            who.name
+        ))
+    }
 }
 
 impl Decision {
-    fn of(who: &WhoAmIResponse, method: &str, needs: Needs, namespace: &str) -> Result<Self, Failure> {
-        let grants = who.grants.iter().map(|grant| grant.parse()).collect::<Result<_, _>>();
-        let grants =
-            grants.map_err(|problem| format!("the server names a role that this release does not know: {problem}"))?;
-        let caller = Caller { grants, ..Caller::admin(CallerKind::Anonymous, who.name.clone()) };
+    fn of(
+        who: &WhoAmIResponse,
+        method: &str,
+        needs: Needs,
+        namespace: &str,
+    ) -> Result<Self, Failure> {
+        let grants = who
+            .grants
+            .iter()
+            .map(|grant| grant.parse())
+            .collect::<Result<_, _>>();
+        let grants = grants.map_err(|problem| {
+            format!("the server names a role that this release does not know: {problem}")
+        })?;
+        let caller = Caller {
+            grants,
+            ..Caller::admin(CallerKind::Anonymous, who.name.clone())
+        };
         let least = |rights: Rights| rights.least_role().map_or("", mainstay_access::Role::name);
         let (place, needs_text) = match needs {
             Needs::Nothing | Needs::Credentials => ("", ""),
@@ -74,16 +96,31 @@ impl Decision {
     }
 
     pub fn json(&self) -> Value {
-        let Self { allowed, method, namespace, needs, has } = self;
+        let Self {
+            allowed,
+            method,
+            namespace,
+            needs,
+            has,
+        } = self;
         json!({ "allowed": allowed, "method": method, "namespace": namespace, "needs": needs, "has": has })
     }
 }
 
 fn all() -> impl Iterator<Item = (&'static str, &'static str, Needs)> {
-    let tables = [methods::WORKFLOW_SERVICE, methods::OPERATOR_SERVICE, methods::ADMIN_SERVICE];
-    SERVICES.into_iter().zip(tables).flat_map(|(service, table)| {
-        table.iter().flat_map(move |(needs, names)| names.iter().map(move |name| (service, *name, *needs)))
-    })
+    let tables = [
+        methods::WORKFLOW_SERVICE,
+        methods::OPERATOR_SERVICE,
+        methods::ADMIN_SERVICE,
+    ];
+    SERVICES
+        .into_iter()
+        .zip(tables)
+        .flat_map(|(service, table)| {
+            table.iter().flat_map(move |(needs, names)| {
+                names.iter().map(move |name| (service, *name, *needs))
+            })
+        })
 }
 
 /// A method by its name, with or without its service, as `SERVICE/METHOD`.
@@ -91,7 +128,8 @@ fn find(text: &str) -> Result<(&'static str, Needs), Failure> {
     let (service, name) = text.rsplit_once('/').unwrap_or(("", text));
     let service = service.rsplit(['.', '/']).next().unwrap_or_default();
     let mut found = all().filter(|(known, method, _)| {
-        method.eq_ignore_ascii_case(name) && (service.is_empty() || known.eq_ignore_ascii_case(service))
+        method.eq_ignore_ascii_case(name)
+            && (service.is_empty() || known.eq_ignore_ascii_case(service))
     });
     if let Some((_, method, needs)) = found.next() {
         return Ok((method, needs));
@@ -99,7 +137,9 @@ fn find(text: &str) -> Result<(&'static str, Needs), Failure> {
     let name = name.to_lowercase();
     // A substring of the name is more likely than a typo.
     let distance = |method: &str| (!method.contains(&name), edit_distance(method, &name));
-    let near = all().map(|(_, method, _)| (distance(&method.to_lowercase()), method)).min();
+    let near = all()
+        .map(|(_, method, _)| (distance(&method.to_lowercase()), method))
+        .min();
     let near = near.map_or("", |(_, method)| method);
     Err(format!("there is no method {text}; did you mean {near}?"))
 }
@@ -131,7 +171,10 @@ mod tests {
             "WorkflowService/TerminateWorkflowExecution",
             "/temporal.api.workflowservice.v1.WorkflowService/TerminateWorkflowExecution",
         ] {
-            assert_eq!(find(text).map(|(method, _)| method), Ok("TerminateWorkflowExecution"));
+            assert_eq!(
+                find(text).map(|(method, _)| method),
+                Ok("TerminateWorkflowExecution")
+            );
         }
         let near = |text: &str| find(text).expect_err("is none");
         assert!(near("TerminateWorkflow").ends_with("did you mean TerminateWorkflowExecution?"));
@@ -139,22 +182,36 @@ mod tests {
         assert!(near("CreateKye").ends_with("did you mean CreateKey?"));
         assert!(find("OperatorService/CreateKey").is_err());
         assert_eq!(
-            (edit_distance("abc", "abc"), edit_distance("", "ab"), edit_distance("kitten", "sitting")),
+            (
+                edit_distance("abc", "abc"),
+                edit_distance("", "ab"),
+                edit_distance("kitten", "sitting")
+            ),
             (0, 2, 3)
         );
     }
 
     #[test]
     fn a_refusal_says_what_is_missing() {
-        let who = WhoAmIResponse { grants: vec!["billing:worker".into()], ..WhoAmIResponse::default() };
+        let who = WhoAmIResponse {
+            grants: vec!["billing:worker".into()],
+            ..WhoAmIResponse::default()
+        };
         let answer = |method: &str, namespace: &str| {
             let (method, needs) = find(method).expect("is one");
             Decision::of(&who, method, needs, namespace).expect("answers")
         };
-        assert!(answer("PollWorkflowTaskQueue", "billing").allowed && answer("GetSystemInfo", "other").allowed);
+        assert!(
+            answer("PollWorkflowTaskQueue", "billing").allowed
+                && answer("GetSystemInfo", "other").allowed
+        );
         let refused = answer("TerminateWorkflowExecution", "billing");
         assert_eq!(
-            (refused.allowed, refused.needs.as_str(), refused.has.as_str()),
+            (
+                refused.allowed,
+                refused.needs.as_str(),
+                refused.has.as_str()
+            ),
             (false, "write", "worker in billing")
         );
         assert_eq!(answer("MoveShard", "billing").has, "no role in the cluster");

@@ -23,9 +23,15 @@ pub struct Enforce {
 
 pub async fn run(flags: &Enforce, json_wanted: bool) -> Result<(), Failure> {
     let target = Target::new(&flags.client.connect, None)?;
-    let request = EnforceAccessRequest { enforce: !flags.off, dry_run: flags.dry_run };
+    let request = EnforceAccessRequest {
+        enforce: !flags.off,
+        dry_run: flags.dry_run,
+    };
     let answer = target.admin().await?.enforce_access(request).await;
-    let remarks = answer.map_err(|refusal| target.explain(&refusal))?.into_inner().remarks;
+    let remarks = answer
+        .map_err(|refusal| target.explain(&refusal))?
+        .into_inner()
+        .remarks;
     if json_wanted {
         say(json!({ "enforced": !flags.off && !flags.dry_run, "remarks": remarks }).to_string());
         return Ok(());

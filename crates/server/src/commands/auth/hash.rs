@@ -26,7 +26,11 @@ pub struct Hash {
 
 pub fn run(flags: &Hash, json_wanted: bool) -> Result<(), Failure> {
     let key = if flags.new {
-        ApiKey::new([TokioRuntime::random(), TokioRuntime::random(), TokioRuntime::random()])
+        ApiKey::new([
+            TokioRuntime::random(),
+            TokioRuntime::random(),
+            TokioRuntime::random(),
+        ])
     } else {
         read()?
     };
@@ -35,7 +39,10 @@ pub fn run(flags: &Hash, json_wanted: bool) -> Result<(), Failure> {
         (true, true) => say(json!({ "hash": hash, "key": key.reveal() }).to_string()),
         (true, false) => say(json!({ "hash": hash }).to_string()),
         (false, true) => {
-            tell(format_args!("{}\nThis key is shown only now; the server gets its hash:", key.reveal()));
+            tell(format_args!(
+                "{}\nThis key is shown only now; the server gets its hash:",
+                key.reveal()
+            ));
             say(&hash);
         }
         (false, false) => say(&hash),
@@ -48,7 +55,11 @@ fn read() -> Result<ApiKey, Failure> {
         tell("paste the key, then press Enter and Ctrl-D; --new makes one:");
     }
     let mut text = String::new();
-    let read = io::stdin().lock().take(INPUT_MAX_BYTES).read_to_string(&mut text);
+    let read = io::stdin()
+        .lock()
+        .take(INPUT_MAX_BYTES)
+        .read_to_string(&mut text);
     read.map_err(|error| format!("stdin cannot be read: {error}"))?;
-    ApiKey::parse(text.trim()).map_err(|problem| format!("stdin holds no API key: {problem}; --new makes one"))
+    ApiKey::parse(text.trim())
+        .map_err(|problem| format!("stdin holds no API key: {problem}; --new makes one"))
 }

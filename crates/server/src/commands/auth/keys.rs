@@ -49,7 +49,12 @@ pub struct Create {
     #[arg(long)]
     pub no_expiry: bool,
     /// The key's rate limit, in calls per second. Default: no limit.
-    #[arg(long, value_name = "CALLS", default_value_t = 0, hide_default_value = true)]
+    #[arg(
+        long,
+        value_name = "CALLS",
+        default_value_t = 0,
+        hide_default_value = true
+    )]
     pub calls_per_second: u32,
     #[command(flatten)]
     pub client: ClientFlags,
@@ -94,11 +99,23 @@ async fn create(flags: &Create, json_wanted: bool) -> Result<(), Failure> {
     };
     let target = Target::new(&flags.client.connect, None)?;
     let made = target.admin().await?.create_key(request).await;
-    let made = made.map_err(|refusal| target.explain(&refusal))?.into_inner();
+    let made = made
+        .map_err(|refusal| target.explain(&refusal))?
+        .into_inner();
     let record = made.record.unwrap_or_default();
-    show(&target, &flags.client.connect, &made.key, &record, json_wanted).await;
+    show(
+        &target,
+        &flags.client.connect,
+        &made.key,
+        &record,
+        json_wanted,
+    )
+    .await;
     if let Some(namespaces) = scopes::namespaces(&target).await {
-        let grants = record.grants.iter().filter_map(|grant| grant.parse::<Grant>().ok());
+        let grants = record
+            .grants
+            .iter()
+            .filter_map(|grant| grant.parse::<Grant>().ok());
         for warning in grants.filter_map(|grant| scopes::warning(&grant, &namespaces)) {
             tell(format_args!("warning: {warning}"));
         }
@@ -109,9 +126,20 @@ async fn create(flags: &Create, json_wanted: bool) -> Result<(), Failure> {
 /// What the flags give, as `SCOPE:ROLE`.
 fn grants(flags: &Create) -> Result<Vec<String>, Failure> {
     let role = flags.role.as_deref().unwrap_or_default();
-    let by_namespace = flags.namespace.iter().map(|namespace| format!("{namespace}:{role}"));
-    let all = by_namespace.chain(flags.grant.iter().flat_map(|list| split_grants(list)).map(str::to_owned));
-    let all = all.map(|text| text.parse::<Grant>().map(|grant| grant.to_string())).collect::<Result<Vec<_>, _>>()?;
+    let by_namespace = flags
+        .namespace
+        .iter()
+        .map(|namespace| format!("{namespace}:{role}"));
+    let all = by_namespace.chain(
+        flags
+            .grant
+            .iter()
+            .flat_map(|list| split_grants(list))
+            .map(str::to_owned),
+    );
+    let all = all
+        .map(|text| text.parse::<Grant>().map(|grant| grant.to_string()))
+        .collect::<Result<Vec<_>, _>>()?;
     if all.is_empty() {
         return Err("the key needs a role: pass --role worker --namespace NAMESPACE, or --grant cluster:admin".into());
     }
@@ -131,23 +159,48 @@ fn lifetime(flags: &Create) -> Result<u64, Failure> {
 
 async fn rotate(flags: &Rotate, json_wanted: bool) -> Result<(), Failure> {
     let target = Target::new(&flags.client.connect, None)?;
-    let request = RotateKeyRequest { key: flags.key.clone(), overlap_s: flags.overlap };
+    let request = RotateKeyRequest {
+        key: flags.key.clone(),
+        overlap_s: flags.overlap,
+    };
     let made = target.admin().await?.rotate_key(request).await;
-    let made = made.map_err(|refusal| target.explain(&refusal))?.into_inner();
-    show(&target, &flags.client.connect, &made.key, &made.record.unwrap_or_default(), json_wanted).await;
+    let made = made
+        .map_err(|refusal| target.explain(&refusal))?
+        .into_inner();
+    show(
+        &target,
+        &flags.client.connect,
+        &made.key,
+        &made.record.unwrap_or_default(),
+        json_wanted,
+    )
+    .await;
     Ok(())
 }
 
 /// Shows a new secret: alone on stdout, so that scripts can take it, with all that people want to know on stderr.
-async fn show(target: &Target, flags: &ConnectFlags, key: &str, record: &KeyRecord, json_wanted: bool) {
+async fn show(
+    target: &Target,
+    flags: &ConnectFlags,
+    key: &str,
+    record: &KeyRecord,
+    json_wanted: bool,
+) {
     if json_wanted {
         return say(json(record, Some(key)).to_string());
     }
     say(key);
     let KeyRecord { name, grants, .. } = record;
-    tell(format_args!("\nThis is {name}, {}: {}. It is shown only now.", grants.join(" "), expiry(record)));
+    tell(format_args!(
+        "\nThis is {name}, {}: {}. It is shown only now.",
+        grants.join(" "),
+        expiry(record)
+    ));
     if let Some(until) = older_until(record) {
-        tell(format_args!("Its previous secret is valid until {}.", durations::shown(until)));
+        tell(format_args!(
+            "Its previous secret is valid until {}.",
+            durations::shown(until)
+        ));
     }
     let lines = programs::lines(target, flags, grants).await;
     tell(format_args!("\n{}", lines.trim_end()));
@@ -155,11 +208,24 @@ async fn show(target: &Target, flags: &ConnectFlags, key: &str, record: &KeyReco
 
 async fn revoke(flags: &Revoke, json_wanted: bool) -> Result<(), Failure> {
     let target = Target::new(&flags.client.connect, None)?;
-    let revoked = target.admin().await?.revoke_key(RevokeKeyRequest { key: flags.key.clone() }).await;
-    let record = revoked.map_err(|refusal| target.explain(&refusal))?.into_inner().record.unwrap_or_default();
+    let revoked = target
+        .admin()
+        .await?
+        .revoke_key(RevokeKeyRequest {
+            key: flags.key.clone(),
+        })
+        .await;
+    let record = revoked
+        .map_err(|refusal| target.explain(&refusal))?
+        .into_inner()
+        .record
+        .unwrap_or_default();
     say(match json_wanted {
         true => json(&record, None).to_string(),
-        false => format!("{} ({}) is revoked; all nodes refuse it within seconds", record.name, record.id),
+        false => format!(
+            "{} ({}) is revoked; all nodes refuse it within seconds",
+            record.name, record.id
+        ),
     });
     Ok(())
 }
@@ -167,8 +233,13 @@ async fn revoke(flags: &Revoke, json_wanted: bool) -> Result<(), Failure> {
 async fn list(flags: &ClientFlags, json_wanted: bool) -> Result<(), Failure> {
     let target = Target::new(&flags.connect, None)?;
     let answer = target.admin().await?.list_keys(ListKeysRequest {}).await;
-    let mut keys = answer.map_err(|refusal| target.explain(&refusal))?.into_inner().keys;
-    keys.sort_by(|a, b| (a.revoked_ns != 0, &a.name, &a.id).cmp(&(b.revoked_ns != 0, &b.name, &b.id)));
+    let mut keys = answer
+        .map_err(|refusal| target.explain(&refusal))?
+        .into_inner()
+        .keys;
+    keys.sort_by(|a, b| {
+        (a.revoked_ns != 0, &a.name, &a.id).cmp(&(b.revoked_ns != 0, &b.name, &b.id))
+    });
     if json_wanted {
         let keys: Vec<Value> = keys.iter().map(|key| json(key, None)).collect();
         say(json!({ "keys": keys }).to_string());
@@ -181,8 +252,16 @@ async fn list(flags: &ClientFlags, json_wanted: bool) -> Result<(), Failure> {
 }
 
 fn table(keys: &[KeyRecord], now: Timestamp) -> String {
-    let wide = keys.iter().map(|key| key.name.chars().count()).max().unwrap_or_default().max(4);
-    let mut text = format!("{:<wide$}  {:<12}  {:<32}  {:<10}  roles\n", "name", "id", "state", "last used");
+    let wide = keys
+        .iter()
+        .map(|key| key.name.chars().count())
+        .max()
+        .unwrap_or_default()
+        .max(4);
+    let mut text = format!(
+        "{:<wide$}  {:<12}  {:<32}  {:<10}  roles\n",
+        "name", "id", "state", "last used"
+    );
     for key in keys {
         let state = match (key.revoked_ns, key.expires_ns) {
             (0, expires) if expires != 0 && expires <= now.as_nanos() => {
@@ -192,7 +271,12 @@ fn table(keys: &[KeyRecord], now: Timestamp) -> String {
             (revoked, _) => format!("revoked {}", durations::shown(revoked)),
         };
         let used = last_used(key).unwrap_or_else(|| "never".into());
-        text += &format!("{:<wide$}  {:<12}  {state:<32}  {used:<10}  {}\n", key.name, key.id, key.grants.join(" "));
+        text += &format!(
+            "{:<wide$}  {:<12}  {state:<32}  {used:<10}  {}\n",
+            key.name,
+            key.id,
+            key.grants.join(" ")
+        );
     }
     text
 }
@@ -206,14 +290,20 @@ fn expiry(key: &KeyRecord) -> String {
 
 /// The day, as `2026-12-20`.
 fn last_used(key: &KeyRecord) -> Option<String> {
-    let day = rfc3339(Timestamp::from_nanos(i64::from(key.last_used_day).saturating_mul(durations::DAY_NS)));
+    let day = rfc3339(Timestamp::from_nanos(
+        i64::from(key.last_used_day).saturating_mul(durations::DAY_NS),
+    ));
     (key.last_used_day != 0).then(|| day.get(..10).unwrap_or(&day).to_owned())
 }
 
 /// When the previous secret expires, if it is still valid.
 fn older_until(key: &KeyRecord) -> Option<i64> {
     let until = key.secrets.get(1).map(|secret| secret.until_ns)?;
-    let until = if key.expires_ns == 0 { until } else { until.min(key.expires_ns) };
+    let until = if key.expires_ns == 0 {
+        until
+    } else {
+        until.min(key.expires_ns)
+    };
     (until > TokioRuntime::wall_clock().as_nanos()).then_some(until)
 }
 
@@ -252,17 +342,27 @@ mod tests {
     }
 
     fn create(flags: &str) -> Create {
-        One::try_parse_from(flags.split(' ')).unwrap_or_else(|error| panic!("{error}")).create
+        One::try_parse_from(flags.split(' '))
+            .unwrap_or_else(|error| panic!("{error}"))
+            .create
     }
 
     #[test]
     fn a_key_needs_roles_and_an_end() {
         let both = create("create a --role worker -n b -n c* --grant cluster:read --ttl 1h");
-        assert_eq!(grants(&both).as_deref(), Ok(&["b:worker", "c*:worker", "cluster:read"].map(str::to_owned)[..]));
-        assert_eq!((lifetime(&both), lifetime(&create("create a --no-expiry"))), (Ok(3_600), Ok(0)));
+        assert_eq!(
+            grants(&both).as_deref(),
+            Ok(&["b:worker", "c*:worker", "cluster:read"].map(str::to_owned)[..])
+        );
+        assert_eq!(
+            (lifetime(&both), lifetime(&create("create a --no-expiry"))),
+            (Ok(3_600), Ok(0))
+        );
         assert!(lifetime(&create("create a")).is_err_and(|text| text.contains("--no-expiry")));
         assert!(grants(&create("create a")).is_err_and(|text| text.contains("--role")));
-        assert!(grants(&create("create a --role boss -n b")).is_err_and(|text| text.contains("boss")));
+        assert!(
+            grants(&create("create a --role boss -n b")).is_err_and(|text| text.contains("boss"))
+        );
         assert!(One::try_parse_from(["create", "a", "--role", "read"]).is_err());
     }
 
@@ -277,11 +377,24 @@ mod tests {
             revoked_ns,
             ..KeyRecord::default()
         };
-        let all = [key("one", 0, 0), key("another", 60_000_000_000, 0), key("gone", 0, 120_000_000_000)];
+        let all = [
+            key("one", 0, 0),
+            key("another", 60_000_000_000, 0),
+            key("gone", 0, 120_000_000_000),
+        ];
         let text = table(&all, Timestamp::from_nanos(90_000_000_000));
         let lines: Vec<&str> = text.lines().collect();
-        assert_eq!(lines[1], "one      0123456789ab  does not expire                   1970-01-02  a:read b:worker");
-        assert!(lines[2].contains("  expired 1970-01-01 00:01 UTC"), "{text}");
-        assert!(lines[3].contains("  revoked 1970-01-01 00:02 UTC"), "{text}");
+        assert_eq!(
+            lines[1],
+            "one      0123456789ab  does not expire                   1970-01-02  a:read b:worker"
+        );
+        assert!(
+            lines[2].contains("  expired 1970-01-01 00:01 UTC"),
+            "{text}"
+        );
+        assert!(
+            lines[3].contains("  revoked 1970-01-01 00:02 UTC"),
+            "{text}"
+        );
     }
 }

@@ -76,7 +76,9 @@ pub fn run(global: &Global, command: &AuthCommand) -> Result<(), Failure> {
             AuthCommand::Whoami(flags) => whoami::run(flags, json_wanted).await,
             AuthCommand::Can(flags) => can::run(flags, json_wanted).await,
             AuthCommand::Enforce(flags) => enforce::run(flags, json_wanted).await,
-            AuthCommand::Sessions { command: SessionsCommand::End(flags) } => end_sessions(flags, json_wanted).await,
+            AuthCommand::Sessions {
+                command: SessionsCommand::End(flags),
+            } => end_sessions(flags, json_wanted).await,
             AuthCommand::Hash(_) | AuthCommand::Try(_) => Ok(()),
         }
     })
@@ -84,7 +86,13 @@ pub fn run(global: &Global, command: &AuthCommand) -> Result<(), Failure> {
 
 async fn end_sessions(flags: &EndSessions, json_wanted: bool) -> Result<(), Failure> {
     let target = Target::new(&flags.client.connect, None)?;
-    let ended = target.admin().await?.end_sessions(EndSessionsRequest { name: flags.name.clone() }).await;
+    let ended = target
+        .admin()
+        .await?
+        .end_sessions(EndSessionsRequest {
+            name: flags.name.clone(),
+        })
+        .await;
     ended.map_err(|refusal| target.explain(&refusal))?;
     say(match json_wanted {
         true => json!({ "ended": flags.name }).to_string(),

@@ -41,23 +41,48 @@ fn named_ca(flags: &ConnectFlags) -> Option<String> {
     let environment: Environment = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
         .collect();
-    let of_profile = || Some(Profile::load(flags, &environment).ok()?.tls?.server_ca_cert_path);
-    let path = flags.tls_ca_path.clone().or_else(of_profile).filter(|path| !path.is_empty())?;
+    let of_profile = || {
+        Some(
+            Profile::load(flags, &environment)
+                .ok()?
+                .tls?
+                .server_ca_cert_path,
+        )
+    };
+    let path = flags
+        .tls_ca_path
+        .clone()
+        .or_else(of_profile)
+        .filter(|path| !path.is_empty())?;
     Some(std::path::absolute(path).ok()?.display().to_string())
 }
 
 /// Whether none of the system's CAs has signed the server's certificate.
 async fn has_private_ca(address: &str) -> bool {
     let refusal = async {
-        let client = Client::new(&ClientOptions { protocols: vec![HTTP_2], ..ClientOptions::default() }).ok()?;
+        let client = Client::new(&ClientOptions {
+            protocols: vec![HTTP_2],
+            ..ClientOptions::default()
+        })
+        .ok()?;
         let (host, _) = address.rsplit_once(':')?;
         let stream = TcpStream::connect(address).await.ok()?;
         client.connect(host, stream).await.err()
     };
-    let refusal = tokio::time::timeout(HANDSHAKE_WITHIN, refusal).await.ok().flatten();
+    let refusal = tokio::time::timeout(HANDSHAKE_WITHIN, refusal)
+        .await
+        .ok()
+        .flatten();
     refusal.is_some_and(|error| {
-        let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
-        matches!(cause, Some(rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer)))
+        let cause = error
+            .get_ref()
+            .and_then(|cause| cause.downcast_ref::<rustls::Error>());
+        matches!(
+            cause,
+            Some(rustls::Error::InvalidCertificate(
+                rustls::CertificateError::UnknownIssuer
+            ))
+        )
     })
 }
 
@@ -65,14 +90,23 @@ async fn has_private_ca(address: &str) -> bool {
 async fn listens(target: &Target) -> Option<String> {
     let status = status::of(target).await.ok()?;
     let members = status.nodes.into_iter().filter_map(|node| node.member);
-    let mut own = members.filter(|member| member.node_id == status.asked_node && !member.address.is_empty());
+    let mut own =
+        members.filter(|member| member.node_id == status.asked_node && !member.address.is_empty());
     own.next().map(|member| member.address)
 }
 
 /// A namespace that the key is for.
 fn namespace(grants: &[String]) -> String {
-    let scopes = grants.iter().filter_map(|grant| Some(grant.parse::<Grant>().ok()?.scope));
-    let mut named = scopes.filter_map(|scope| if let Scope::Namespace(name) = scope { Some(name) } else { None });
+    let scopes = grants
+        .iter()
+        .filter_map(|grant| Some(grant.parse::<Grant>().ok()?.scope));
+    let mut named = scopes.filter_map(|scope| {
+        if let Scope::Namespace(name) = scope {
+            Some(name)
+        } else {
+            None
+        }
+    });
     named.next().unwrap_or_else(|| LOCAL_NAMESPACE.to_owned())
 }
 
@@ -118,32 +152,53 @@ impl TlsOptions {
 
     fn private_ca(path: &str) -> Self {
         Self {
-            shell: format!(" TEMPORAL_TLS_SERVER_CA_CERT_PATH='{}'", path.replace('\'', r"'\''")),
+            shell: format!(
+                " TEMPORAL_TLS_SERVER_CA_CERT_PATH='{}'",
+                path.replace('\'', r"'\''")
+            ),
             go_setup: format!(
                 "ca, _ := os.ReadFile({path:?}); roots := x509.NewCertPool(); roots.AppendCertsFromPEM(ca); "
             ),
-            go: ", ConnectionOptions: client.ConnectionOptions{TLS: &tls.Config{RootCAs: roots}}".into(),
-            java: format!("setSslContext(GrpcSslContexts.forClient().trustManager(new File({path:?})).build())"),
+            go: ", ConnectionOptions: client.ConnectionOptions{TLS: &tls.Config{RootCAs: roots}}"
+                .into(),
+            java: format!(
+                "setSslContext(GrpcSslContexts.forClient().trustManager(new File({path:?})).build())"
+            ),
             python: format!("TLSConfig(server_root_ca_cert=Path({path:?}).read_bytes())"),
             typescript: format!("{{ serverRootCACertificate: readFileSync({path:?}) }}"),
             net: format!("new() {{ ServerRootCACert = File.ReadAllBytes({path:?}) }}"),
-            ruby: format!("Temporalio::Client::Connection::TLSOptions.new(server_root_ca_cert: File.read({path:?}))"),
+            ruby: format!(
+                "Temporalio::Client::Connection::TLSOptions.new(server_root_ca_cert: File.read({path:?}))"
+            ),
         }
     }
 }
 
 /// `ca` is the file of the server's CA, unless the system trusts it.
 fn for_server(address: &str, has_tls: bool, ca: Option<&str>, namespace: &str) -> String {
-    let TlsOptions { shell, go_setup, go, java, python, typescript, net, ruby } = match ca {
+    let TlsOptions {
+        shell,
+        go_setup,
+        go,
+        java,
+        python,
+        typescript,
+        net,
+        ruby,
+    } = match ca {
         _ if !has_tls => TlsOptions::off(),
         Some(path) => TlsOptions::private_ca(path),
         None => TlsOptions::public_ca(),
     };
     let note = match ca {
         _ if !has_tls => String::new(),
-        Some(path) => format!("{path} is the certificate of the server's CA; copy it to where programs run.\n"),
+        Some(path) => format!(
+            "{path} is the certificate of the server's CA; copy it to where programs run.\n"
+        ),
         None => {
-            format!("If its certificate is not from a public CA, `mainstay certs show {address}` says what to add.\n")
+            format!(
+                "If its certificate is not from a public CA, `mainstay certs show {address}` says what to add.\n"
+            )
         }
     };
     format!(
@@ -167,11 +222,20 @@ mod tests {
     fn every_line_knows_whether_there_is_tls() {
         let grants = ["cluster:read", "b*:read", "billing:worker"].map(str::to_owned);
         let plain = for_server("a:1", false, None, &namespace(&grants));
-        for part in ["TEMPORAL_TLS=false", "TLSDisabled: true", "tls=False", "tls: false", "Disabled = true"] {
+        for part in [
+            "TEMPORAL_TLS=false",
+            "TLSDisabled: true",
+            "tls=False",
+            "tls: false",
+            "Disabled = true",
+        ] {
             assert!(plain.contains(part), "{part}: {plain}");
         }
         assert_eq!(plain.matches("billing").count(), 5);
         let secure = for_server("a:1", true, None, "billing");
-        assert!(!secure.contains("alse") && secure.contains("certs show"), "{secure}");
+        assert!(
+            !secure.contains("alse") && secure.contains("certs show"),
+            "{secure}"
+        );
     }
 }

@@ -18,8 +18,16 @@ pub async fn namespaces(target: &Target) -> Option<Vec<String>> {
     let mut client = WorkflowServiceClient::new(target.connect(Some(ANSWER_WITHIN)).await.ok()?);
     let (mut names, mut request) = (Vec::new(), ListNamespacesRequest::default());
     for _ in 0..PAGES_MAX {
-        let page = client.list_namespaces(request.clone()).await.ok()?.into_inner();
-        names.extend(page.namespaces.into_iter().filter_map(|namespace| Some(namespace.namespace_info?.name)));
+        let page = client
+            .list_namespaces(request.clone())
+            .await
+            .ok()?
+            .into_inner();
+        names.extend(
+            page.namespaces
+                .into_iter()
+                .filter_map(|namespace| Some(namespace.namespace_info?.name)),
+        );
         if page.next_page_token.is_empty() {
             return Some(names);
         }
@@ -32,16 +40,28 @@ pub async fn namespaces(target: &Target) -> Option<Vec<String>> {
 pub fn warning(grant: &Grant, namespaces: &[String]) -> Option<String> {
     match &grant.scope {
         Scope::Namespace(name) if !namespaces.contains(name) => {
-            let similar = namespaces.iter().find(|known| known.eq_ignore_ascii_case(name.trim()));
+            let similar = namespaces
+                .iter()
+                .find(|known| known.eq_ignore_ascii_case(name.trim()));
             let hint = match similar {
                 Some(similar) => format!("; did you mean {similar:?}?"),
-                None if name.contains(',') => "; each namespace needs a grant of its own".to_owned(),
+                None if name.contains(',') => {
+                    "; each namespace needs a grant of its own".to_owned()
+                }
                 None => String::new(),
             };
-            Some(format!("there is no namespace {name:?}, so the role {} there has no effect yet{hint}", grant.role))
+            Some(format!(
+                "there is no namespace {name:?}, so the role {} there has no effect yet{hint}",
+                grant.role
+            ))
         }
-        Scope::Prefix(prefix) if !prefix.is_empty() && !namespaces.iter().any(|name| name.starts_with(prefix)) => {
-            Some(format!("no namespace begins with {prefix:?}, so the role {} there has no effect yet", grant.role))
+        Scope::Prefix(prefix)
+            if !prefix.is_empty() && !namespaces.iter().any(|name| name.starts_with(prefix)) =>
+        {
+            Some(format!(
+                "no namespace begins with {prefix:?}, so the role {} there has no effect yet",
+                grant.role
+            ))
         }
         _ => None,
     }

@@ -12,14 +12,20 @@ use crate::durations;
 
 pub async fn run(flags: &ClientFlags, json_wanted: bool) -> Result<(), Failure> {
     let answer = ask(&Target::new(&flags.connect, None)?).await?;
-    say(if json_wanted { json(&answer).to_string() } else { describe(&answer) });
+    say(if json_wanted {
+        json(&answer).to_string()
+    } else {
+        describe(&answer)
+    });
     Ok(())
 }
 
 /// Asks a server.
 pub async fn ask(target: &Target) -> Result<WhoAmIResponse, Failure> {
     let answer = target.admin().await?.who_am_i(WhoAmIRequest {}).await;
-    Ok(answer.map_err(|refusal| target.explain(&refusal))?.into_inner())
+    Ok(answer
+        .map_err(|refusal| target.explain(&refusal))?
+        .into_inner())
 }
 
 fn describe(who: &WhoAmIResponse) -> String {
@@ -33,11 +39,25 @@ fn describe(who: &WhoAmIResponse) -> String {
         "local" => "as a user of the server's machine",
         other => other,
     };
-    let until = if who.until_ns == 0 { String::new() } else { format!(", until {}", durations::shown(who.until_ns)) };
-    let roles = if who.grants.is_empty() { "no role".to_owned() } else { who.grants.join(" ") };
-    let open =
-        if who.asked_for_credentials { "" } else { "\nothers need no credentials here; see `mainstay auth enforce`" };
-    format!("you are {}, authenticated {known_by}{until}\nroles: {roles}{open}", who.name)
+    let until = if who.until_ns == 0 {
+        String::new()
+    } else {
+        format!(", until {}", durations::shown(who.until_ns))
+    };
+    let roles = if who.grants.is_empty() {
+        "no role".to_owned()
+    } else {
+        who.grants.join(" ")
+    };
+    let open = if who.asked_for_credentials {
+        ""
+    } else {
+        "\nothers need no credentials here; see `mainstay auth enforce`"
+    };
+    format!(
+        "you are {}, authenticated {known_by}{until}\nroles: {roles}{open}",
+        who.name
+    )
 }
 
 pub fn json(who: &WhoAmIResponse) -> Value {

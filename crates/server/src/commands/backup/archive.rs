@@ -69,33 +69,60 @@ pub struct Expire {
 
 /// The object store at an address, for a command: it retries.
 pub fn open_store(address: &str) -> Result<Arc<dyn Store>, Failure> {
-    mainstay_backup_store::open_with_retries(address, &|name| std::env::var(name).ok(), |notice| tell(notice))
-        .map_err(|problem| problem.to_string())
+    mainstay_backup_store::open_with_retries(address, &|name| std::env::var(name).ok(), |notice| {
+        tell(notice)
+    })
+    .map_err(|problem| problem.to_string())
 }
 
 /// The archive at an address.
-pub async fn find(address: &str, cluster: Option<&str>, key: Option<Key>) -> Result<Archive, Failure> {
-    Archive::find(open_store(address)?, cluster, key).await.map_err(|problem| problem.to_string())
+pub async fn find(
+    address: &str,
+    cluster: Option<&str>,
+    key: Option<Key>,
+) -> Result<Archive, Failure> {
+    Archive::find(open_store(address)?, cluster, key)
+        .await
+        .map_err(|problem| problem.to_string())
 }
 
 /// Whether there is an archive, and not a single backup.
 pub fn is_archive(address: &Path) -> bool {
-    address.to_str().is_some_and(mainstay_backup_store::is_remote) || mainstay_backup::archive::is_in_directory(address)
+    address
+        .to_str()
+        .is_some_and(mainstay_backup_store::is_remote)
+        || mainstay_backup::archive::is_in_directory(address)
 }
 
 /// An address that means the same wherever a command is typed.
 pub fn whole_address(place: &str) -> Result<String, Failure> {
-    if mainstay_backup_store::is_remote(place) { Ok(place.to_owned()) } else { absolute(Path::new(place)) }
+    if mainstay_backup_store::is_remote(place) {
+        Ok(place.to_owned())
+    } else {
+        absolute(Path::new(place))
+    }
 }
 
 pub fn absolute(path: &Path) -> Result<String, Failure> {
-    let whole = std::path::absolute(path).map_err(|error| format!("{}: {error}", path.display()))?;
-    whole.into_os_string().into_string().map_err(|_| format!("{} is no text", path.display()))
+    let whole =
+        std::path::absolute(path).map_err(|error| format!("{}: {error}", path.display()))?;
+    whole
+        .into_os_string()
+        .into_string()
+        .map_err(|_| format!("{} is no text", path.display()))
 }
 
 async fn put(target: &Target, archive: ArchiveRecord) -> Result<(), Failure> {
-    let answer = target.admin().await?.put_archive(PutArchiveRequest { archive: Some(archive) }).await;
-    answer.map(|_| ()).map_err(|refusal| target.explain(&refusal))
+    let answer = target
+        .admin()
+        .await?
+        .put_archive(PutArchiveRequest {
+            archive: Some(archive),
+        })
+        .await;
+    answer
+        .map(|_| ())
+        .map_err(|refusal| target.explain(&refusal))
 }
 
 /// The cluster's current archive and its status, once the archiver has reported.
@@ -108,7 +135,12 @@ pub fn written(status: &GetClusterStatusResponse) -> Option<(&ArchiveRecord, &Ar
 /// Starts continuous backup, and waits until the archive is open. On failure it is stopped again.
 pub fn start(flags: &Start) -> Result<(), Failure> {
     let address = whole_address(&flags.place)?;
-    let key_file = flags.key_file.as_deref().map(absolute).transpose()?.unwrap_or_default();
+    let key_file = flags
+        .key_file
+        .as_deref()
+        .map(absolute)
+        .transpose()?
+        .unwrap_or_default();
     let record = ArchiveRecord {
         address,
         keep_s: flags.keep.unwrap_or_default(),
@@ -129,7 +161,11 @@ pub fn start(flags: &Start) -> Result<(), Failure> {
                     TokioRuntime::sleep(LOOK_EVERY).await;
                     continue;
                 }
-                _ => Some(format!("{} was not opened within {} s", record.address, BEGIN_WITHIN.as_secs())),
+                _ => Some(format!(
+                    "{} was not opened within {} s",
+                    record.address,
+                    BEGIN_WITHIN.as_secs()
+                )),
             };
             return match problem {
                 None => Ok(()),
@@ -145,9 +181,13 @@ pub fn start(flags: &Start) -> Result<(), Failure> {
         "continuous backup to {} has started, with a restore point every {every} seconds",
         record.address
     ));
-    say("The first full copy has begun; you can restore as soon as it is complete: mainstay backup status");
+    say(
+        "The first full copy has begun; you can restore as soon as it is complete: mainstay backup status",
+    );
     if !record.key_file.is_empty() {
-        say("Keep a copy of the key away from the archive and from the servers: without it nobody can restore.");
+        say(
+            "Keep a copy of the key away from the archive and from the servers: without it nobody can restore.",
+        );
     }
     Ok(())
 }
@@ -156,11 +196,16 @@ pub fn start(flags: &Start) -> Result<(), Failure> {
 pub fn stop(client: &ClientFlags) -> Result<(), Failure> {
     let target = Target::new(&client.connect, None)?;
     let address = TokioRuntime::new(1).block_on(async {
-        let archive = status::of(&target).await?.archive.ok_or("continuous backup is off")?;
+        let archive = status::of(&target)
+            .await?
+            .archive
+            .ok_or("continuous backup is off")?;
         put(&target, ArchiveRecord::default()).await?;
         Ok::<_, Failure>(archive.address)
     })?;
-    say(format_args!("continuous backup has stopped; the archive stays at {address}"));
+    say(format_args!(
+        "continuous backup has stopped; the archive stays at {address}"
+    ));
     Ok(())
 }
 
@@ -170,7 +215,11 @@ pub fn status(global: &Global, client: &ClientFlags) -> Result<(), Failure> {
     let target = Target::new(&client.connect, None)?;
     let status = TokioRuntime::new(1).block_on(status::of(&target))?;
     let now_ns = TokioRuntime::wall_clock().as_nanos();
-    print(if is_json { json(&status) + "\n" } else { describe(&status, now_ns) });
+    print(if is_json {
+        json(&status) + "\n"
+    } else {
+        describe(&status, now_ns)
+    });
     Ok(())
 }
 
@@ -190,13 +239,24 @@ pub fn age(nanos: i64) -> String {
 
 fn describe(status: &GetClusterStatusResponse, now_ns: i64) -> String {
     let Some(record) = &status.archive else {
-        return "continuous backup is off; to start it: mainstay backup start DIRECTORY|URL\n".into();
+        return "continuous backup is off; to start it: mainstay backup start DIRECTORY|URL\n"
+            .into();
     };
-    if let Some(fence) = status.fence.as_ref().filter(|fence| !fence.successor.is_empty()) {
-        return format!("{}: it was closed by the promotion of cluster {}\n", record.address, fence.successor);
+    if let Some(fence) = status
+        .fence
+        .as_ref()
+        .filter(|fence| !fence.successor.is_empty())
+    {
+        return format!(
+            "{}: it was closed by the promotion of cluster {}\n",
+            record.address, fence.successor
+        );
     }
     let Some((_, note)) = written(status) else {
-        return format!("{}: the node that writes it has not reported yet\n", record.address);
+        return format!(
+            "{}: the node that writes it has not reported yet\n",
+            record.address
+        );
     };
     let mut text = format!("{}: ", record.address);
     match note.spans.split_last() {
@@ -204,22 +264,41 @@ fn describe(status: &GetClusterStatusResponse, now_ns: i64) -> String {
         Some((last, earlier)) => {
             text += "you can restore to any time\n";
             for span in earlier {
-                text += &format!("  from {} to {}, and then there is a gap\n", time(span.from_ns), time(span.to_ns));
+                text += &format!(
+                    "  from {} to {}, and then there is a gap\n",
+                    time(span.from_ns),
+                    time(span.to_ns)
+                );
             }
             // Nothing has happened since the last restore point.
             let until = last.to_ns.max(note.complete_ns);
-            text += &format!("  from {} to {} ({} ago)\n", time(last.from_ns), time(until), age(now_ns - until));
+            text += &format!(
+                "  from {} to {} ({} ago)\n",
+                time(last.from_ns),
+                time(until),
+                age(now_ns - until)
+            );
         }
     }
     if note.base_bytes > 0 {
-        text += &format!("a full copy is in progress, and has written {}\n", ByteSize(note.base_bytes));
+        text += &format!(
+            "a full copy is in progress, and has written {}\n",
+            ByteSize(note.base_bytes)
+        );
     }
     if !note.problem.is_empty() {
         text += &format!("problem: {}\n", note.problem);
     }
-    for node in status.nodes.iter().filter(|node| !node.archive_hindrance.is_empty() && node.archive.is_none()) {
+    for node in status
+        .nodes
+        .iter()
+        .filter(|node| !node.archive_hindrance.is_empty() && node.archive.is_none())
+    {
         let name = node.member.as_ref().map_or("", |member| &member.name);
-        text += &format!("node {name} cannot write the archive: {}\n", node.archive_hindrance);
+        text += &format!(
+            "node {name} cannot write the archive: {}\n",
+            node.archive_hindrance
+        );
     }
     text
 }
@@ -227,9 +306,14 @@ fn describe(status: &GetClusterStatusResponse, now_ns: i64) -> String {
 /// Times are exact, so that they can be given to `restore --at`.
 fn json(status: &GetClusterStatusResponse) -> String {
     let time = |nanos| rfc3339_nanos(Timestamp::from_nanos(nanos));
-    let note = written(status).map(|(_, note)| note.clone()).unwrap_or_default();
-    let spans: Vec<_> =
-        note.spans.iter().map(|span| json!({"from": time(span.from_ns), "to": time(span.to_ns)})).collect();
+    let note = written(status)
+        .map(|(_, note)| note.clone())
+        .unwrap_or_default();
+    let spans: Vec<_> = note
+        .spans
+        .iter()
+        .map(|span| json!({"from": time(span.from_ns), "to": time(span.to_ns)}))
+        .collect();
     json!({
         "address": status.archive.as_ref().map(|record| &record.address),
         "spans": spans,
@@ -244,23 +328,42 @@ fn json(status: &GetClusterStatusResponse) -> String {
 #[cfg(test)]
 pub fn json_example() -> String {
     use mainstay_api::admin::{ArchivedSpan, NodeStatus};
-    let note = ArchiveStatus { spans: vec![ArchivedSpan::default()], complete_ns: 1, ..ArchiveStatus::default() };
-    let node = NodeStatus { archive: Some(note), ..NodeStatus::default() };
+    let note = ArchiveStatus {
+        spans: vec![ArchivedSpan::default()],
+        complete_ns: 1,
+        ..ArchiveStatus::default()
+    };
+    let node = NodeStatus {
+        archive: Some(note),
+        ..NodeStatus::default()
+    };
     let archive = Some(ArchiveRecord::default());
-    json(&GetClusterStatusResponse { nodes: vec![node], archive, ..GetClusterStatusResponse::default() })
+    json(&GetClusterStatusResponse {
+        nodes: vec![node],
+        archive,
+        ..GetClusterStatusResponse::default()
+    })
 }
 
 /// Deletes what is older than the retention.
 pub fn expire(flags: &Expire) -> Result<(), Failure> {
     let key = key_of(flags.key_file.as_deref())?;
     let now_ns = TokioRuntime::wall_clock().as_nanos();
-    let keep_ns = i64::try_from(flags.keep).unwrap_or(i64::MAX).saturating_mul(SECOND_NS);
+    let keep_ns = i64::try_from(flags.keep)
+        .unwrap_or(i64::MAX)
+        .saturating_mul(SECOND_NS);
     let expired = TokioRuntime::new(1).block_on(async {
         let archive = find(&flags.place, flags.cluster.as_deref(), key).await?;
-        archive.expire(now_ns.saturating_sub(keep_ns), now_ns).await.map_err(|problem| problem.to_string())
+        archive
+            .expire(now_ns.saturating_sub(keep_ns), now_ns)
+            .await
+            .map_err(|problem| problem.to_string())
     })?;
     let Some(first_ns) = expired.first_ns else {
-        return Err(format!("{} has no full copy yet, so nothing was removed", flags.place));
+        return Err(format!(
+            "{} has no full copy yet, so nothing was removed",
+            flags.place
+        ));
     };
     say(format_args!(
         "removed: full copies: {}, parts of the log: {}; the archive begins at {}",

@@ -53,10 +53,15 @@ impl Retention {
     fn parse(text: &str) -> Result<Self, String> {
         match text.parse::<i128>().map(u32::try_from) {
             Ok(Ok(count @ 1..)) => Ok(Self::Count(count)),
-            Ok(_) => Err(format!("the number of backups must be from 1 to {}", u32::MAX)),
+            Ok(_) => Err(format!(
+                "the number of backups must be from 1 to {}",
+                u32::MAX
+            )),
             Err(_) => durations::some_seconds(text)
                 .map(Self::Seconds)
-                .map_err(|reason| format!("it is neither a number of backups nor a valid duration: {reason}")),
+                .map_err(|reason| {
+                    format!("it is neither a number of backups nor a valid duration: {reason}")
+                }),
         }
     }
 
@@ -65,8 +70,13 @@ impl Retention {
         match self {
             Self::Count(count) => series::keep_newest(folder, &newest.cluster, count as usize),
             Self::Seconds(seconds) => {
-                let span_ns = i64::try_from(Duration::from_secs(seconds).as_nanos()).unwrap_or(i64::MAX);
-                series::keep_since(folder, &newest.cluster, newest.taken_ns.saturating_sub(span_ns))
+                let span_ns =
+                    i64::try_from(Duration::from_secs(seconds).as_nanos()).unwrap_or(i64::MAX);
+                series::keep_since(
+                    folder,
+                    &newest.cluster,
+                    newest.taken_ns.saturating_sub(span_ns),
+                )
             }
         }
     }
@@ -90,7 +100,11 @@ pub fn run(flags: &Create) -> Result<(), Failure> {
             () = stopped() => Err("the backup was interrupted, and what there was of it is removed".into()),
         }
     })?;
-    say(format_args!("{} has {}", directory.display(), describe(&manifest)));
+    say(format_args!(
+        "{} has {}",
+        directory.display(),
+        describe(&manifest)
+    ));
     say(format_args!(
         "written {}; new work waited {} ms for it",
         pace(manifest.unpacked(), took),
@@ -100,31 +114,55 @@ pub fn run(flags: &Create) -> Result<(), Failure> {
         mainstay_backup::verify(&directory, key.as_ref()).map_err(sentence)?;
     }
     if let Err(reason) = runtime.block_on(report(&target, &manifest)) {
-        tell(format_args!("the backup is complete, but metrics and `doctor` do not count it: {reason}"));
+        tell(format_args!(
+            "the backup is complete, but metrics and `doctor` do not count it: {reason}"
+        ));
     }
     if let (Some(folder), Some(keep)) = (&flags.into, flags.keep) {
         let removed = keep.apply(folder, &manifest).map_err(sentence)?;
         say("the new backup was verified");
-        removed.iter().for_each(|old| say(format_args!("removed {}", old.display())));
+        removed
+            .iter()
+            .for_each(|old| say(format_args!("removed {}", old.display())));
     }
     Ok(())
 }
 
 /// Returns where the backup is, what it is of, and how long it took to write.
-async fn copy(flags: &Create, target: &Target, key: Option<&Key>) -> Result<(PathBuf, Manifest, Duration), Failure> {
+async fn copy(
+    flags: &Create,
+    target: &Target,
+    key: Option<&Key>,
+) -> Result<(PathBuf, Manifest, Duration), Failure> {
     // Without a time limit: the whole takes as long as it takes.
-    let mut admin = AdminServiceClient::new(target.connect(None).await?).max_decoding_message_size(PART_MAX);
-    let answer = admin.create_backup(CreateBackupRequest {}).await.map_err(|refusal| target.explain(&refusal))?;
+    let mut admin =
+        AdminServiceClient::new(target.connect(None).await?).max_decoding_message_size(PART_MAX);
+    let answer = admin
+        .create_backup(CreateBackupRequest {})
+        .await
+        .map_err(|refusal| target.explain(&refusal))?;
     let mut parts = answer.into_inner();
-    let first = parts.message().await.map_err(|refusal| target.explain(&refusal))?;
-    let point = first.and_then(|part| part.point).ok_or("the server sent no backup; try again")?;
+    let first = parts
+        .message()
+        .await
+        .map_err(|refusal| target.explain(&refusal))?;
+    let point = first
+        .and_then(|part| part.point)
+        .ok_or("the server sent no backup; try again")?;
     let directory = match (&flags.directory, &flags.into) {
         (Some(directory), _) => directory.clone(),
-        (None, folder) => folder.clone().unwrap_or_default().join(series::name(point.taken_ns)),
+        (None, folder) => folder
+            .clone()
+            .unwrap_or_default()
+            .join(series::name(point.taken_ns)),
     };
     let begun = Instant::now();
     let mut writer = Writer::new(&directory, &point, key).map_err(|problem| problem.to_string())?;
-    while let Some(part) = parts.message().await.map_err(|refusal| target.explain(&refusal))? {
+    while let Some(part) = parts
+        .message()
+        .await
+        .map_err(|refusal| target.explain(&refusal))?
+    {
         writer.take(part).map_err(|problem| problem.to_string())?;
     }
     let manifest = writer.finish().map_err(|problem| problem.to_string())?;
@@ -145,7 +183,16 @@ pub(super) async fn stopped() {
 
 /// Tells the cluster that it has a backup.
 async fn report(target: &Target, manifest: &Manifest) -> Result<(), Failure> {
-    let backup = Some(BackupRecord { taken_ns: manifest.taken_ns, bytes: manifest.bytes() });
-    let answer = target.admin().await?.report_backup(ReportBackupRequest { backup }).await;
-    answer.map(|_| ()).map_err(|refusal| target.explain(&refusal))
+    let backup = Some(BackupRecord {
+        taken_ns: manifest.taken_ns,
+        bytes: manifest.bytes(),
+    });
+    let answer = target
+        .admin()
+        .await?
+        .report_backup(ReportBackupRequest { backup })
+        .await;
+    answer
+        .map(|_| ())
+        .map_err(|refusal| target.explain(&refusal))
 }

@@ -51,19 +51,27 @@ pub fn run(global: &Global, command: &BackupCommand) -> Result<(), Failure> {
 
 /// Reads a key, if there is one.
 pub fn key_of(path: Option<&Path>) -> Result<Option<Key>, Failure> {
-    path.map(Key::read).transpose().map_err(|problem| problem.to_string())
+    path.map(Key::read)
+        .transpose()
+        .map_err(|problem| problem.to_string())
 }
 
 /// How long something took with so many bytes of rows, and how fast that was.
 fn pace(bytes: u64, took: Duration) -> String {
     let (seconds, bytes) = (took.as_secs_f64(), bytes as f64);
-    format!("in {seconds:.1} s, {:.1} MiB/s", bytes / f64::from(1 << 20) / seconds.max(1e-3))
+    format!(
+        "in {seconds:.1} s, {:.1} MiB/s",
+        bytes / f64::from(1 << 20) / seconds.max(1e-3)
+    )
 }
 
 /// What a backup is of, in a line.
 pub fn describe(manifest: &Manifest) -> String {
     let rows: u64 = manifest.groups.iter().map(|group| group.rows).sum();
-    let key = manifest.sealed.as_ref().map(|sealed| format!(", encrypted with the key {}", sealed.key));
+    let key = manifest
+        .sealed
+        .as_ref()
+        .map(|sealed| format!(", encrypted with the key {}", sealed.key));
     format!(
         "cluster {} as of {}, {rows} rows, {} in {} of files{}",
         manifest.cluster,

@@ -53,7 +53,11 @@ pub struct Restore {
 pub fn run(flags: &Restore) -> Result<(), Failure> {
     let key = key_of(flags.key_file.as_deref())?;
     create::examine(&flags.data_dir)?;
-    if super::archive::is_archive(&flags.directory) { of_archive(flags, key) } else { of_backup(flags, key.as_ref()) }
+    if super::archive::is_archive(&flags.directory) {
+        of_archive(flags, key)
+    } else {
+        of_backup(flags, key.as_ref())
+    }
 }
 
 /// Checks the whole backup before anything is written.
@@ -65,16 +69,35 @@ fn of_backup(flags: &Restore, key: Option<&Key>) -> Result<(), Failure> {
             directory.display()
         ));
     }
-    let manifest = mainstay_backup::verify(directory, key).map_err(|problem| problem.to_string())?;
+    let manifest =
+        mainstay_backup::verify(directory, key).map_err(|problem| problem.to_string())?;
     if let (Some(sealed), None) = (&manifest.sealed, &key) {
-        return Err(Problem::NeedsKey { path: directory.clone(), key: sealed.key.clone() }.to_string());
+        return Err(Problem::NeedsKey {
+            path: directory.clone(),
+            key: sealed.key.clone(),
+        }
+        .to_string());
     }
     check_room(manifest.bytes(), &flags.data_dir)?;
     let begun = Instant::now();
     let (level, shards, replicas) = (manifest.level, manifest.shards, manifest.replicas);
-    make(flags, level, shards, replicas, |_| false, |first| mainstay_backup::restore(directory, key, first))?;
-    say(format_args!("{} has {}", flags.data_dir.display(), describe(&manifest)));
-    say(format_args!("restored {}", pace(manifest.unpacked(), begun.elapsed())));
+    make(
+        flags,
+        level,
+        shards,
+        replicas,
+        |_| false,
+        |first| mainstay_backup::restore(directory, key, first),
+    )?;
+    say(format_args!(
+        "{} has {}",
+        flags.data_dir.display(),
+        describe(&manifest)
+    ));
+    say(format_args!(
+        "restored {}",
+        pace(manifest.unpacked(), begun.elapsed())
+    ));
     tell_next_steps(flags);
     Ok(())
 }
@@ -83,10 +106,9 @@ fn of_backup(flags: &Restore, key: Option<&Key>) -> Result<(), Failure> {
 /// object store fails, the directory keeps what it has, and the next restore resumes.
 fn of_archive(flags: &Restore, key: Option<Key>) -> Result<(), Failure> {
     let now = TokioRuntime::wall_clock();
-    let at = flags
-        .at
-        .as_deref()
-        .map(|text| times::parse(text, now).map_err(|reason| format!("--at {text} is not a time: {reason}")));
+    let at = flags.at.as_deref().map(|text| {
+        times::parse(text, now).map_err(|reason| format!("--at {text} is not a time: {reason}"))
+    });
     let at = at.transpose()?;
     let mut runtime = TokioRuntime::new(2);
     let (archive, point) = runtime.block_on(async {
@@ -95,32 +117,53 @@ fn of_archive(flags: &Restore, key: Option<Key>) -> Result<(), Failure> {
         if let Some(at) = at {
             check_not_future(&archive, at, now).await?;
         }
-        let point =
-            archive.restore_point(at.map(|time| time.as_nanos())).await.map_err(|problem| problem.to_string())?;
+        let point = archive
+            .restore_point(at.map(|time| time.as_nanos()))
+            .await
+            .map_err(|problem| problem.to_string())?;
         Ok::<_, Failure>((archive, point))
     })?;
     let copy = &point.copy;
-    let can_resume =
-        |state: &Path| open_for_reading(state).is_ok_and(|state| Progress::toward(&point, &*state).is_some());
+    let can_resume = |state: &Path| {
+        open_for_reading(state).is_ok_and(|state| Progress::toward(&point, &*state).is_some())
+    };
     if create::is_resumable(&flags.data_dir, can_resume) {
-        say(format_args!("resuming the unfinished restore in {}", flags.data_dir.display()));
+        say(format_args!(
+            "resuming the unfinished restore in {}",
+            flags.data_dir.display()
+        ));
     } else {
         check_room(copy.bytes, &flags.data_dir)?;
         if flags.data_dir.join(MARK).exists() {
-            say("the unfinished restore in the data directory cannot be resumed to this restore point; starting over");
+            say(
+                "the unfinished restore in the data directory cannot be resumed to this restore point; starting over",
+            );
         }
     }
     let begun = Instant::now();
     let mut commands = 0;
-    make(flags, point.level, copy.shards, copy.replicas, can_resume, |first| {
-        let state = Replay::cached(first.state);
-        commands = runtime.block_on(replay(&archive, &point, FirstNode { state, ..first }))?;
-        Ok(())
-    })?;
+    make(
+        flags,
+        point.level,
+        copy.shards,
+        copy.replicas,
+        can_resume,
+        |first| {
+            let state = Replay::cached(first.state);
+            commands = runtime.block_on(replay(&archive, &point, FirstNode { state, ..first }))?;
+            Ok(())
+        },
+    )?;
     let time = rfc3339_nanos(Timestamp::from_nanos(point.taken_ns));
-    say(format_args!("{} has cluster {} as of {time}", flags.data_dir.display(), copy.cluster));
+    say(format_args!(
+        "{} has cluster {} as of {time}",
+        flags.data_dir.display(),
+        copy.cluster
+    ));
     if at.is_some() && point.last == point.newest {
-        say("that is the archive's newest restore point; if you meant an earlier one, check the time zone of --at");
+        say(
+            "that is the archive's newest restore point; if you meant an earlier one, check the time zone of --at",
+        );
     }
     say(format_args!(
         "restored in {:.1} s, from a full copy of {} and {commands} commands that were logged after it",
@@ -159,21 +202,40 @@ fn make(
     can_resume: impl Fn(&Path) -> bool,
     fill: impl FnOnce(FirstNode<'_>) -> Result<(), Problem>,
 ) -> Result<(), Failure> {
-    let beginning = ClusterShape { name: flags.node_name.clone().unwrap_or_default(), level, shards, replicas };
-    create::make(&flags.data_dir, beginning, can_resume, |node, log, state| {
-        let unopened = |error: StorageError| FillError::Failed(error.to_string());
-        let log = RocksLog::open(log).map_err(unopened)?;
-        let state: Arc<dyn StateStore> = Arc::new(RocksState::open(state).map_err(unopened)?);
-        fill(FirstNode { node, log: &log, state }).map_err(|problem| match problem.is_interruption() {
-            true => FillError::Interrupted(problem.to_string()),
-            false => FillError::Failed(explain(problem, &flags.data_dir)),
-        })
-    })
+    let beginning = ClusterShape {
+        name: flags.node_name.clone().unwrap_or_default(),
+        level,
+        shards,
+        replicas,
+    };
+    create::make(
+        &flags.data_dir,
+        beginning,
+        can_resume,
+        |node, log, state| {
+            let unopened = |error: StorageError| FillError::Failed(error.to_string());
+            let log = RocksLog::open(log).map_err(unopened)?;
+            let state: Arc<dyn StateStore> = Arc::new(RocksState::open(state).map_err(unopened)?);
+            fill(FirstNode {
+                node,
+                log: &log,
+                state,
+            })
+            .map_err(|problem| match problem.is_interruption() {
+                true => FillError::Interrupted(problem.to_string()),
+                false => FillError::Failed(explain(problem, &flags.data_dir)),
+            })
+        },
+    )
 }
 
 fn tell_next_steps(flags: &Restore) {
     let path = flags.data_dir.display();
-    let cluster = flags.node_name.as_ref().map(|name| format!(" --node-name {name} …")).unwrap_or_default();
+    let cluster = flags
+        .node_name
+        .as_ref()
+        .map(|name| format!(" --node-name {name} …"))
+        .unwrap_or_default();
     print(format_args!(
         "It is a new cluster. Until you release it, it can only be read, and no workflow runs:\n\
          \x20 mainstay server start --data-dir {path}{cluster}\n\
@@ -184,8 +246,13 @@ fn tell_next_steps(flags: &Restore) {
 
 /// The stores take at least as much room as the files, since they are compressed in the same way.
 pub(super) fn check_room(bytes: u64, data_dir: &Path) -> Result<(), Failure> {
-    let place = data_dir.ancestors().find(|path| path.is_dir()).unwrap_or(Path::new("."));
-    let Ok(disk) = rustix::fs::statvfs(place) else { return Ok(()) };
+    let place = data_dir
+        .ancestors()
+        .find(|path| path.is_dir())
+        .unwrap_or(Path::new("."));
+    let Ok(disk) = rustix::fs::statvfs(place) else {
+        return Ok(());
+    };
     let free = disk.f_bavail.saturating_mul(disk.f_frsize);
     if free >= bytes {
         return Ok(());

@@ -40,7 +40,11 @@ pub struct Verify {
 /// Verifies a backup or an archive.
 pub fn run(flags: &Verify) -> Result<(), Failure> {
     let key = key_of(flags.key_file.as_deref())?;
-    if archive::is_archive(&flags.directory) { of_archive(flags, key) } else { of_backup(flags, key.as_ref()) }
+    if archive::is_archive(&flags.directory) {
+        of_archive(flags, key)
+    } else {
+        of_backup(flags, key.as_ref())
+    }
 }
 
 fn of_backup(flags: &Verify, key: Option<&Key>) -> Result<(), Failure> {
@@ -53,7 +57,11 @@ fn of_backup(flags: &Verify, key: Option<&Key>) -> Result<(), Failure> {
         ));
     }
     let manifest = mainstay_backup::verify(directory, key).map_err(sentence)?;
-    say(format_args!("{} is intact: {}", directory.display(), describe(&manifest)));
+    say(format_args!(
+        "{} is intact: {}",
+        directory.display(),
+        describe(&manifest)
+    ));
     if manifest.sealed.is_some() && key.is_none() {
         say("only its checksums were verified; with --key-file it is decrypted as well");
     }
@@ -80,10 +88,16 @@ fn of_archive(flags: &Verify, key: Option<Key>) -> Result<(), Failure> {
         return Ok(());
     }
     if stretches.is_empty() {
-        say("there is nothing to compare yet: that takes two full copies, and an unbroken log from one to the other");
+        say(
+            "there is nothing to compare yet: that takes two full copies, and an unbroken log from one to the other",
+        );
         return Ok(());
     }
-    let ReplayStats { copies, commands, rows } = replay(&mut runtime, &archive, &stretches)?;
+    let ReplayStats {
+        copies,
+        commands,
+        rows,
+    } = replay(&mut runtime, &archive, &stretches)?;
     say(format_args!(
         "its log leads from each full copy to the next: copies compared: {copies}, commands applied: {commands}, rows compared: {rows}"
     ));
@@ -95,10 +109,16 @@ fn of_archive(flags: &Verify, key: Option<Key>) -> Result<(), Failure> {
 
 fn tell_whole(address: &str, found: &ArchiveSummary) {
     let (copies, parts, bytes) = (found.copies, found.parts, ByteSize(found.bytes));
-    say(format_args!("{address} is intact: full copies: {copies}, parts of the log: {parts}, together {bytes}"));
+    say(format_args!(
+        "{address} is intact: full copies: {copies}, parts of the log: {parts}, together {bytes}"
+    ));
     let time = |nanos| rfc3339(Timestamp::from_nanos(nanos));
     for span in &found.spans {
-        say(format_args!("  you can restore to any time from {} to {}", time(span.from_ns), time(span.to_ns)));
+        say(format_args!(
+            "  you can restore to any time from {} to {}",
+            time(span.from_ns),
+            time(span.to_ns)
+        ));
     }
     if !found.is_opened {
         say("only its checksums were verified; with --key-file it is decrypted as well");
@@ -107,11 +127,25 @@ fn tell_whole(address: &str, found: &ArchiveSummary) {
 
 /// Compares full copies in a directory that nobody else can read, and that is removed at the end. What a killed process
 /// left, the next one removes.
-fn replay(runtime: &mut TokioRuntime, archive: &Archive, stretches: &[CopyPair]) -> Result<ReplayStats, Failure> {
+fn replay(
+    runtime: &mut TokioRuntime,
+    archive: &Archive,
+    stretches: &[CopyPair],
+) -> Result<ReplayStats, Failure> {
     let name = RunId::from_random(TokioRuntime::random()).to_string();
-    let scratch = DataDirectory::temporary(&name, &Identity { shards: 1, ..Identity::default() })?;
+    let scratch = DataDirectory::temporary(
+        &name,
+        &Identity {
+            shards: 1,
+            ..Identity::default()
+        },
+    )?;
     let place = scratch.path().display();
-    let bytes = stretches.iter().map(|stretch| stretch.from.bytes.max(stretch.to.bytes)).max().unwrap_or_default();
+    let bytes = stretches
+        .iter()
+        .map(|stretch| stretch.from.bytes.max(stretch.to.bytes))
+        .max()
+        .unwrap_or_default();
     let compared = check_room(bytes, scratch.path()).and_then(|()| {
         runtime.block_on(async {
             tokio::select! {
@@ -129,8 +163,14 @@ fn replay(runtime: &mut TokioRuntime, archive: &Archive, stretches: &[CopyPair])
     compared
 }
 
-async fn compare(archive: &Archive, stretches: &[CopyPair], state: &Path) -> Result<ReplayStats, Failure> {
-    let store = mainstay_node::Replay::cached(Arc::new(RocksState::open(state).map_err(|error| error.to_string())?));
+async fn compare(
+    archive: &Archive,
+    stretches: &[CopyPair],
+    state: &Path,
+) -> Result<ReplayStats, Failure> {
+    let store = mainstay_node::Replay::cached(Arc::new(
+        RocksState::open(state).map_err(|error| error.to_string())?,
+    ));
     let mut progress = Progress::new();
     let compared = archive.compare(stretches, store, async |done: ReplayStats| {
         let ReplayStats { copies, commands, rows } = done;

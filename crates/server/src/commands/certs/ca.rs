@@ -14,13 +14,19 @@ const AUTHORITIES_FOR_YEARS: u32 = 10;
 
 pub fn run(flags: &CreateCa) -> Result<Outcome, Failure> {
     let directory = &flags.directory.dir;
-    if flags.retire_old { retire(directory) } else { create(directory, flags.renew) }
+    if flags.retire_old {
+        retire(directory)
+    } else {
+        create(directory, flags.renew)
+    }
 }
 
 /// Creates the CAs. With `renew` the old ones stay in the files after the new ones, so their certificates remain
 /// trusted.
 pub fn create(directory: &Path, renew: bool) -> Result<Outcome, Failure> {
-    let there = [CA, PEER_CA].into_iter().find(|name| files::certificate(directory, name).exists());
+    let there = [CA, PEER_CA]
+        .into_iter()
+        .find(|name| files::certificate(directory, name).exists());
     if let Some(name) = there.filter(|_| !renew) {
         return Err(format!(
             "{} is there already, and what it signed would no longer be trusted; --renew makes another beside it",
@@ -30,7 +36,8 @@ pub fn create(directory: &Path, renew: bool) -> Result<Outcome, Failure> {
     files::prepare(directory)?;
     let clients = files::certificate(directory, CLIENT_CA);
     // The client CA may be an external one.
-    let is_ours = !clients.exists() && there.is_none() || same(&clients, &files::certificate(directory, CA));
+    let is_ours =
+        !clients.exists() && there.is_none() || same(&clients, &files::certificate(directory, CA));
     let mut made = Vec::new();
     for (name, what) in [(CA, "CA"), (PEER_CA, "CA of nodes")] {
         let mut pair = issue::authority(what, AUTHORITIES_FOR_YEARS * YEAR)?;
@@ -41,7 +48,10 @@ pub fn create(directory: &Path, renew: bool) -> Result<Outcome, Failure> {
         files::write_certificates(&clients, &files::read(&files::certificate(directory, CA))?)?;
         made.push(clients);
     }
-    Ok(Outcome { told: told(directory, there.is_some()), files: made })
+    Ok(Outcome {
+        told: told(directory, there.is_some()),
+        files: made,
+    })
 }
 
 fn told(directory: &Path, was_there: bool) -> String {
@@ -85,9 +95,13 @@ fn retire(directory: &Path) -> Result<Outcome, Failure> {
     let told = if retired.is_empty() {
         "There is no old CA.".to_owned()
     } else {
-        "Only the newest CAs are trusted. Copy ca.crt, client-ca.crt and peer-ca.crt to every node.".to_owned()
+        "Only the newest CAs are trusted. Copy ca.crt, client-ca.crt and peer-ca.crt to every node."
+            .to_owned()
     };
-    Ok(Outcome { files: retired, told })
+    Ok(Outcome {
+        files: retired,
+        told,
+    })
 }
 
 /// A certificate in this directory that an old CA signed, and its subject.
@@ -95,10 +109,17 @@ fn signed_by_old(directory: &Path) -> Result<Option<(PathBuf, String)>, Failure>
     let mut old = Vec::new();
     for name in [CA, PEER_CA] {
         let authorities = read_certificates(&files::certificate(directory, name))?;
-        old.extend(authorities.into_iter().skip(1).map(|authority| authority.subject.common_name));
+        old.extend(
+            authorities
+                .into_iter()
+                .skip(1)
+                .map(|authority| authority.subject.common_name),
+        );
     }
     for path in files::certificates(directory)? {
-        let first = read_certificates(&path).ok().and_then(|dated| dated.into_iter().next());
+        let first = read_certificates(&path)
+            .ok()
+            .and_then(|dated| dated.into_iter().next());
         if let Some(first) = first.filter(|first| !first.is_ca && old.contains(&first.issuer)) {
             return Ok(Some((path, first.subject.common_name)));
         }
@@ -108,10 +129,14 @@ fn signed_by_old(directory: &Path) -> Result<Option<(PathBuf, String)>, Failure>
 
 /// The certificates of a file that have not expired.
 fn still_good(path: &Path, now: Duration) -> String {
-    let (Ok(text), Ok(dated)) = (files::read(path), read_certificates(path)) else { return String::new() };
+    let (Ok(text), Ok(dated)) = (files::read(path), read_certificates(path)) else {
+        return String::new();
+    };
     let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
-    let good =
-        files::split(&text).into_iter().zip(dated).filter(|(_, dated)| dated.subject.not_after.to_parts().0 > now);
+    let good = files::split(&text)
+        .into_iter()
+        .zip(dated)
+        .filter(|(_, dated)| dated.subject.not_after.to_parts().0 > now);
     good.map(|(text, _)| format!("{text}\n")).collect()
 }
 

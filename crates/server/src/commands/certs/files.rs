@@ -37,21 +37,35 @@ pub fn key(directory: &Path, name: &str) -> PathBuf {
 /// All certificates of a directory, by name.
 pub fn certificates(directory: &Path) -> Result<Vec<PathBuf>, Failure> {
     let failed = |error: std::io::Error| format!("{} cannot be read: {error}", directory.display());
-    let found = fs::read_dir(directory).map_err(failed)?.collect::<Result<Vec<_>, _>>().map_err(failed)?;
+    let found = fs::read_dir(directory)
+        .map_err(failed)?
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(failed)?;
     let is_certificate = |path: &PathBuf| path.extension().is_some_and(|ending| ending == "crt");
-    let mut paths: Vec<PathBuf> = found.into_iter().map(|entry| entry.path()).filter(is_certificate).collect();
+    let mut paths: Vec<PathBuf> = found
+        .into_iter()
+        .map(|entry| entry.path())
+        .filter(is_certificate)
+        .collect();
     paths.sort();
     Ok(paths)
 }
 
 /// Makes the directory, for its owner only, if it is not there.
 pub fn prepare(directory: &Path) -> Result<(), Failure> {
-    let made = DirBuilder::new().recursive(true).mode(DIRECTORY).create(directory);
+    let made = DirBuilder::new()
+        .recursive(true)
+        .mode(DIRECTORY)
+        .create(directory);
     made.map_err(|error| format!("{} cannot be made: {error}", directory.display()))
 }
 
 /// Writes a certificate and its key. Each file is whole at any time, for a server that reads it meanwhile.
-pub fn write_pair(directory: &Path, name: &str, pair: &super::issue::Pair) -> Result<[PathBuf; 2], Failure> {
+pub fn write_pair(
+    directory: &Path,
+    name: &str,
+    pair: &super::issue::Pair,
+) -> Result<[PathBuf; 2], Failure> {
     let (certificate, key) = (certificate(directory, name), key(directory, name));
     write(&key, &pair.key, FOR_OWNER)?;
     write(&certificate, &pair.certificate, FOR_ALL)?;
@@ -72,8 +86,15 @@ fn write(path: &Path, text: &str, mode: u32) -> Result<(), Failure> {
         Err(error) if error.kind() != ErrorKind::NotFound => return Err(failed(error)),
         _ => {}
     }
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&new).map_err(failed)?;
-    file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).map_err(failed)?;
+    let mut file = OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(mode)
+        .open(&new)
+        .map_err(failed)?;
+    file.write_all(text.as_bytes())
+        .and_then(|()| file.sync_all())
+        .map_err(failed)?;
     fs::rename(&new, path).map_err(failed)
 }
 
@@ -89,7 +110,9 @@ pub fn read(path: &Path) -> Result<String, Failure> {
 /// Whether a file exists. Fails if this user may not look.
 pub fn exists(path: &Path) -> Result<bool, Failure> {
     match path.try_exists() {
-        Err(error) if error.kind() == ErrorKind::PermissionDenied => Err(pem::unreadable(path, &error)),
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+            Err(pem::unreadable(path, &error))
+        }
         found => Ok(found.unwrap_or(false)),
     }
 }
@@ -97,10 +120,17 @@ pub fn exists(path: &Path) -> Result<bool, Failure> {
 /// The certificates of a file, each as the text that it has there.
 pub fn split(text: &str) -> Vec<&str> {
     const END: &str = "-----END CERTIFICATE-----";
-    text.split_inclusive(END).filter(|part| part.ends_with(END)).map(str::trim_start).collect()
+    text.split_inclusive(END)
+        .filter(|part| part.ends_with(END))
+        .map(str::trim_start)
+        .collect()
 }
 
 /// The flag that says the directory, if it is not the usual one; for commands that are proposed.
 pub fn flag(directory: &Path) -> String {
-    if directory == Path::new("certs") { String::new() } else { format!(" --dir {}", directory.display()) }
+    if directory == Path::new("certs") {
+        String::new()
+    } else {
+        format!(" --dir {}", directory.display())
+    }
 }

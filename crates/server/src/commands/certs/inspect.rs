@@ -6,7 +6,9 @@ use std::time::Duration;
 use mainstay_base::Timestamp;
 use mainstay_tls::chain::{self, Side};
 use mainstay_tls::expiry::{Chain, Urgency};
-use mainstay_tls::{CertificateInfo, ClientCertificates, Pair, Server, ServerFiles, read_certificates, rejection};
+use mainstay_tls::{
+    CertificateInfo, ClientCertificates, Pair, Server, ServerFiles, read_certificates, rejection,
+};
 
 use super::files::{self, CA, CLIENT_CA, NODE, PEER, PEER_CA};
 use super::make::day;
@@ -40,8 +42,16 @@ pub struct Inspection {
 
 /// Sees that a key belongs to a certificate.
 pub fn fit(certificate: &Path, key: &Path) -> Result<(), Failure> {
-    let pair = Pair { certificate: certificate.to_owned(), key: key.to_owned() };
-    Server::open(ServerFiles { pair, clients: ClientCertificates::No, protocols: Vec::new() }).map(drop)
+    let pair = Pair {
+        certificate: certificate.to_owned(),
+        key: key.to_owned(),
+    };
+    Server::open(ServerFiles {
+        pair,
+        clients: ClientCertificates::No,
+        protocols: Vec::new(),
+    })
+    .map(drop)
 }
 
 /// Inspects a file, with its key and its CA, which are expected in the same directory.
@@ -63,7 +73,14 @@ pub fn dated(path: &Path, now: Duration) -> Result<Inspection, Failure> {
         chain.issuers.clear();
     }
     let at = path.display().to_string();
-    let mut inspection = Inspection { at, kind, chain, signed_by: None, problems: Vec::new(), remarks: Vec::new() };
+    let mut inspection = Inspection {
+        at,
+        kind,
+        chain,
+        signed_by: None,
+        problems: Vec::new(),
+        remarks: Vec::new(),
+    };
     inspection.dates(now, path.parent().unwrap_or(Path::new("")));
     Ok(inspection)
 }
@@ -74,7 +91,11 @@ fn kind(path: &Path, certificate: &CertificateInfo) -> Kind {
         Some(PEER) => Kind::Peer,
         Some(NODE) => Kind::Node,
         _ if certificate.is_ca => Kind::Authority,
-        _ if certificate.subject.dns_names.is_empty() && certificate.subject.addresses.is_empty() => Kind::Client,
+        _ if certificate.subject.dns_names.is_empty()
+            && certificate.subject.addresses.is_empty() =>
+        {
+            Kind::Client
+        }
         _ => Kind::Node,
     }
 }
@@ -84,13 +105,22 @@ impl Inspection {
     pub fn name(&self) -> &str {
         let holder = &self.chain.leaf.subject;
         let names = holder.nodes().chain([holder.common_name.as_str()]);
-        names.chain(holder.dns_names.iter().map(String::as_str)).find(|name| !name.is_empty()).unwrap_or("nobody")
+        names
+            .chain(holder.dns_names.iter().map(String::as_str))
+            .find(|name| !name.is_empty())
+            .unwrap_or("nobody")
     }
 
     /// Every name that it is good for.
     pub fn names(&self) -> Vec<&str> {
         let holder = &self.chain.leaf.subject;
-        holder.dns_names.iter().chain(&holder.addresses).chain(&holder.uris).map(String::as_str).collect()
+        holder
+            .dns_names
+            .iter()
+            .chain(&holder.addresses)
+            .chain(&holder.uris)
+            .map(String::as_str)
+            .collect()
     }
 
     /// When the first certificate of its chain expires.
@@ -104,7 +134,9 @@ impl Inspection {
 
     /// The same for people, in days or hours.
     pub fn time_left(&self, now: Duration) -> String {
-        self.chain.first_to_expire().time_left(Timestamp::from_nanos(nanos(now)))
+        self.chain
+            .first_to_expire()
+            .time_left(Timestamp::from_nanos(nanos(now)))
     }
 
     /// Reports problems with the validity period, and the command that fixes them.
@@ -118,7 +150,10 @@ impl Inspection {
             ));
             return;
         }
-        let Some((urgency, ending)) = self.chain.most_urgent(Timestamp::from_nanos(nanos(now))) else { return };
+        let Some((urgency, ending)) = self.chain.most_urgent(Timestamp::from_nanos(nanos(now)))
+        else {
+            return;
+        };
         let name = self.name();
         let flag = files::flag(directory);
         let renew_command = match self.kind {
@@ -130,13 +165,22 @@ impl Inspection {
             (at.clone(), format!("renew it with {renew_command}"))
         } else {
             let name = &ending.subject.common_name;
-            (format!("the intermediate CA {name:?} in {at}"), "get a new chain from its issuer".to_owned())
+            (
+                format!("the intermediate CA {name:?} in {at}"),
+                "get a new chain from its issuer".to_owned(),
+            )
         };
         let end = day(ending.subject.not_after);
         match urgency {
-            Urgency::Expired => self.problems.push(format!("{what} expired on {end}, and today is {today}: {cure}")),
-            Urgency::Problem => self.problems.push(format!("{what} expires on {end}: {cure}")),
-            Urgency::Warning => self.remarks.push(format!("{what} expires on {end}: {cure}")),
+            Urgency::Expired => self.problems.push(format!(
+                "{what} expired on {end}, and today is {today}: {cure}"
+            )),
+            Urgency::Problem => self
+                .problems
+                .push(format!("{what} expires on {end}: {cure}")),
+            Urgency::Warning => self
+                .remarks
+                .push(format!("{what} expires on {end}: {cure}")),
         }
     }
 
@@ -155,17 +199,21 @@ impl Inspection {
         self.problems.extend(fit(path, &key).err());
         if files::is_open_to_all(&key) {
             let key = key.display();
-            self.problems.push(format!("{key} can be read by every user of this machine: chmod 600 {key}"));
+            self.problems.push(format!(
+                "{key} can be read by every user of this machine: chmod 600 {key}"
+            ));
         }
     }
 
     fn verify(&mut self, path: &Path, now: Duration) {
         if self.kind != Kind::Authority && self.chain.leaf.is_ca {
-            self.problems.push(format!("{} {}", self.at, rejection::MARKED_AS_CA));
+            self.problems
+                .push(format!("{} {}", self.at, rejection::MARKED_AS_CA));
             return;
         }
         let directory = path.parent().unwrap_or(Path::new(""));
-        let there = |name: &str| Some(files::certificate(directory, name)).filter(|path| path.exists());
+        let there =
+            |name: &str| Some(files::certificate(directory, name)).filter(|path| path.exists());
         let (authority, sides) = match self.kind {
             Kind::Authority => return self.authority(path, there(PEER_CA)),
             Kind::Node => (there(CA), &[Side::Server][..]),
@@ -183,7 +231,9 @@ impl Inspection {
             }
             return;
         };
-        let wrong = sides.iter().find_map(|side| chain::check(path, &authority, *side, now).err());
+        let wrong = sides
+            .iter()
+            .find_map(|side| chain::check(path, &authority, *side, now).err());
         match wrong {
             None => self.signed_by = Some(authority),
             // Loading it with its key may have failed for the same reason.
@@ -200,9 +250,16 @@ impl Inspection {
                 self.at
             ));
         }
-        let Some(of_nodes) = of_nodes.filter(|of_nodes| of_nodes != path) else { return };
-        let Ok(nodes) = read_certificates(&of_nodes) else { return };
-        if nodes.iter().any(|node| node.subject.fingerprint == self.chain.leaf.subject.fingerprint) {
+        let Some(of_nodes) = of_nodes.filter(|of_nodes| of_nodes != path) else {
+            return;
+        };
+        let Ok(nodes) = read_certificates(&of_nodes) else {
+            return;
+        };
+        if nodes
+            .iter()
+            .any(|node| node.subject.fingerprint == self.chain.leaf.subject.fingerprint)
+        {
             let of_nodes = of_nodes.display();
             self.problems.push(format!(
                 "{of_nodes} is the same CA as {}: whoever may issue client certificates could impersonate nodes. Put the peer-ca.crt \

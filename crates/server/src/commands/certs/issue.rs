@@ -7,8 +7,8 @@ use std::time::{Duration, SystemTime};
 use mainstay_base::Timestamp;
 use mainstay_base::certificate::uri_of_node;
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType, date_time_ymd,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
+    Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType, date_time_ymd,
 };
 
 use super::files;
@@ -41,25 +41,41 @@ pub struct Authority {
 }
 
 pub fn now() -> Duration {
-    SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()
+    SystemTime::now()
+        .duration_since(SystemTime::UNIX_EPOCH)
+        .unwrap_or_default()
 }
 
 /// Creates a self-signed CA.
 pub fn authority(what: &str, lifetime: Duration) -> Result<Pair, Failure> {
     let key = new_key()?;
     // Each CA has a unique name, so that the issuer is unambiguous.
-    let mark: String = key.public_key_raw().iter().rev().take(4).map(|byte| format!("{byte:02x}")).collect();
+    let mark: String = key
+        .public_key_raw()
+        .iter()
+        .rev()
+        .take(4)
+        .map(|byte| format!("{byte:02x}"))
+        .collect();
     let mut wanted = params(&format!("Mainstay {what} {mark}"), now() + lifetime);
     wanted.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     wanted.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    let made = wanted.self_signed(&key).map_err(|error| format!("the CA cannot be created: {error}"))?;
-    Ok(Pair { certificate: made.pem(), key: key.serialize_pem() })
+    let made = wanted
+        .self_signed(&key)
+        .map_err(|error| format!("the CA cannot be created: {error}"))?;
+    Ok(Pair {
+        certificate: made.pem(),
+        key: key.serialize_pem(),
+    })
 }
 
 impl Authority {
     /// Reads a CA and its key.
     pub fn read(directory: &Path, name: &str) -> Result<Self, Failure> {
-        let (certificate, key) = (files::certificate(directory, name), files::key(directory, name));
+        let (certificate, key) = (
+            files::certificate(directory, name),
+            files::key(directory, name),
+        );
         if !files::exists(&key)? {
             let flag = files::flag(directory);
             return Err(format!(
@@ -68,8 +84,12 @@ impl Authority {
             ));
         }
         super::inspect::fit(&certificate, &key)?;
-        let dated = mainstay_tls::read_certificates(&certificate)?.into_iter().next();
-        let until = dated.map(|authority| seconds(authority.subject.not_after)).unwrap_or_default();
+        let dated = mainstay_tls::read_certificates(&certificate)?
+            .into_iter()
+            .next();
+        let until = dated
+            .map(|authority| seconds(authority.subject.not_after))
+            .unwrap_or_default();
         if until <= now() {
             let flag = files::flag(directory);
             return Err(format!(
@@ -79,7 +99,8 @@ impl Authority {
         }
         let wrong = |error: rcgen::Error| format!("{} cannot be used: {error}", key.display());
         let signing = KeyPair::from_pem(&files::read(&key)?).map_err(wrong)?;
-        let issuer = Issuer::from_ca_cert_pem(&files::read(&certificate)?, signing).map_err(wrong)?;
+        let issuer =
+            Issuer::from_ca_cert_pem(&files::read(&certificate)?, signing).map_err(wrong)?;
         Ok(Self { issuer, until })
     }
 
@@ -92,26 +113,39 @@ impl Authority {
         let mut wanted = params(name, (now() + lifetime).min(self.until));
         wanted.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         wanted.use_authority_key_identifier_extension = true;
-        let (server, client) = (ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth);
+        let (server, client) = (
+            ExtendedKeyUsagePurpose::ServerAuth,
+            ExtendedKeyUsagePurpose::ClientAuth,
+        );
         wanted.extended_key_usages = match holder {
             Subject::Node(..) => vec![server],
             Subject::Peer(..) => vec![server, client],
             Subject::Client(_) => vec![client],
         };
         if !matches!(holder, Subject::Client(_)) {
-            wanted.subject_alt_names = hosts.iter().map(|host| subject(host)).collect::<Result<_, _>>()?;
-            let uri = uri_of_node(name).try_into().map_err(|_| format!("{name} cannot be written into a URI"))?;
+            wanted.subject_alt_names = hosts
+                .iter()
+                .map(|host| subject(host))
+                .collect::<Result<_, _>>()?;
+            let uri = uri_of_node(name)
+                .try_into()
+                .map_err(|_| format!("{name} cannot be written into a URI"))?;
             wanted.subject_alt_names.push(SanType::URI(uri));
         }
         let key = new_key()?;
         let signed = wanted.signed_by(&key, &self.issuer);
-        let signed = signed.map_err(|error| format!("the certificate of {name} cannot be made: {error}"))?;
-        Ok(Pair { certificate: signed.pem(), key: key.serialize_pem() })
+        let signed =
+            signed.map_err(|error| format!("the certificate of {name} cannot be made: {error}"))?;
+        Ok(Pair {
+            certificate: signed.pem(),
+            key: key.serialize_pem(),
+        })
     }
 }
 
 fn new_key() -> Result<KeyPair, Failure> {
-    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(|error| format!("no key can be made: {error}"))
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
+        .map_err(|error| format!("no key can be made: {error}"))
 }
 
 fn params(name: &str, until: Duration) -> CertificateParams {
@@ -128,7 +162,10 @@ fn subject(host: &str) -> Result<SanType, Failure> {
     if let Ok(address) = host.parse::<IpAddr>() {
         return Ok(SanType::IpAddress(address));
     }
-    host.to_owned().try_into().map(SanType::DnsName).map_err(|_| format!("--host {host} is not a host name"))
+    host.to_owned()
+        .try_into()
+        .map(SanType::DnsName)
+        .map_err(|_| format!("--host {host} is not a host name"))
 }
 
 fn seconds(at: Timestamp) -> Duration {

@@ -24,17 +24,25 @@ pub fn authorities(directory: &Path) -> Result<Outcome, Failure> {
 pub fn is_good_for_long(directory: &Path) -> bool {
     [NODE, PEER].into_iter().all(|name| {
         let inspection = inspect::file(&files::certificate(directory, name), issue::now());
-        inspection.is_ok_and(|inspection| inspection.problems.is_empty() && inspection.remarks.is_empty())
+        inspection
+            .is_ok_and(|inspection| inspection.problems.is_empty() && inspection.remarks.is_empty())
     })
 }
 
 pub fn node(flags: &CreateNode) -> Result<Outcome, Failure> {
     let (name, authorities) = (&flags.name, &flags.issue.directory.dir);
     must_be_name(name, "-_.")?;
-    let (for_clients, for_nodes) = (Authority::read(authorities, CA)?, Authority::read(authorities, PEER_CA)?);
+    let (for_clients, for_nodes) = (
+        Authority::read(authorities, CA)?,
+        Authority::read(authorities, PEER_CA)?,
+    );
     let directory = flags.to.as_ref().unwrap_or(authorities);
     let known = hosts_there(directory, name, flags.issue.renew)?;
-    let asked = flags.host.iter().map(|host| host_of(host)).collect::<Result<Vec<_>, _>>()?;
+    let asked = flags
+        .host
+        .iter()
+        .map(|host| host_of(host))
+        .collect::<Result<Vec<_>, _>>()?;
     let mut hosts: Vec<String> = LOCAL.map(str::to_owned).to_vec();
     for host in if asked.is_empty() { known } else { asked } {
         if !hosts.contains(&host) {
@@ -49,7 +57,10 @@ pub fn node(flags: &CreateNode) -> Result<Outcome, Failure> {
     made.extend(files::write_pair(directory, PEER, &pair)?);
     if directory != authorities {
         for authority in [CA, CLIENT_CA, PEER_CA] {
-            let (from, to) = (files::certificate(authorities, authority), files::certificate(directory, authority));
+            let (from, to) = (
+                files::certificate(authorities, authority),
+                files::certificate(directory, authority),
+            );
             if from.exists() {
                 files::write_certificates(&to, &files::read(&from)?)?;
                 made.push(to);
@@ -57,10 +68,12 @@ pub fn node(flags: &CreateNode) -> Result<Outcome, Failure> {
         }
     }
     let until = until(&files::certificate(directory, NODE))?;
-    let mut told = format!("Node {name}, until {until}, reached at {}.\n", hosts.join(", "));
+    let mut told = format!(
+        "Node {name}, until {until}, reached at {}.\n",
+        hosts.join(", ")
+    );
     if hosts.len() == LOCAL.len() {
-        told +=
-            "Other machines cannot reach it by these names; add --host HOST for each name or address that they use.\n";
+        told += "Other machines cannot reach it by these names; add --host HOST for each name or address that they use.\n";
     }
     told += &which_go_where(authorities, directory, name);
     Ok(Outcome { files: made, told })
@@ -69,14 +82,24 @@ pub fn node(flags: &CreateNode) -> Result<Outcome, Failure> {
 fn which_go_where(authorities: &Path, directory: &Path, name: &str) -> String {
     let at = directory.display();
     if directory != authorities {
-        return format!("{at} has all that node {name} needs: copy it there, and start the node with --certs-dir {at}");
+        return format!(
+            "{at} has all that node {name} needs: copy it there, and start the node with --certs-dir {at}"
+        );
     }
-    let mut told = format!("On this machine, start it with --certs-dir {at}. On another it needs of these files:\n");
+    let mut told = format!(
+        "On this machine, start it with --certs-dir {at}. On another it needs of these files:\n"
+    );
     let of_node = [
         ("node.crt, node.key", "its server certificate"),
-        ("peer.crt, peer.key", "its certificate for mTLS between nodes"),
+        (
+            "peer.crt, peer.key",
+            "its certificate for mTLS between nodes",
+        ),
         ("peer-ca.crt", "the CA of nodes"),
-        ("client-ca.crt", "the CA of clients; without it the node does not ask for client certificates"),
+        (
+            "client-ca.crt",
+            "the CA of clients; without it the node does not ask for client certificates",
+        ),
     ];
     for (file, what) in of_node {
         let _ = writeln!(told, "  {file:<20} {what}");
@@ -88,20 +111,32 @@ pub fn client(flags: &CreateClient) -> Result<Outcome, Failure> {
     let (name, directory) = (&flags.name, &flags.issue.directory.dir);
     must_be_name(name, "-_.@")?;
     if files::FIXED.contains(&name.as_str()) {
-        return Err(format!("{name}.crt is another file of this directory; choose another name"));
+        return Err(format!(
+            "{name}.crt is another file of this directory; choose another name"
+        ));
     }
     let authority = Authority::read(directory, CA)?;
     let path = files::certificate(directory, name);
     if path.exists() && !flags.issue.renew {
-        return Err(format!("{} is there already; --renew replaces it", path.display()));
+        return Err(format!(
+            "{} is there already; --renew replaces it",
+            path.display()
+        ));
     }
-    let made = files::write_pair(directory, name, &authority.issue(Subject::Client(name), flags.issue.ttl)?)?;
+    let made = files::write_pair(
+        directory,
+        name,
+        &authority.issue(Subject::Client(name), flags.issue.ttl)?,
+    )?;
     let (at, until) = (directory.display(), until(&path)?);
     let told = format!(
         "Client {name}, until {until}. It needs {at}/{name}.crt, {at}/{name}.key and {at}/ca.crt.\n\
          A [[rule]] of the server's file says what it may do; `mainstay certs show {at}/{name}.crt` has the lines for SDKs."
     );
-    Ok(Outcome { files: made.to_vec(), told })
+    Ok(Outcome {
+        files: made.to_vec(),
+        told,
+    })
 }
 
 /// The hosts that a node's certificate names already, if it may be replaced.
@@ -110,7 +145,11 @@ fn hosts_there(directory: &Path, name: &str, renew: bool) -> Result<Vec<String>,
     if !path.exists() {
         return Ok(Vec::new());
     }
-    let there = read_certificates(&path)?.into_iter().next().map(|dated| dated.subject).unwrap_or_default();
+    let there = read_certificates(&path)?
+        .into_iter()
+        .next()
+        .map(|dated| dated.subject)
+        .unwrap_or_default();
     let file = path.display();
     if let Some(other) = there.nodes().find(|other| *other != name) {
         return Err(format!(
@@ -129,7 +168,10 @@ fn must_be_name(name: &str, also: &str) -> Result<(), Failure> {
         return Ok(());
     }
     let also: Vec<String> = also.chars().map(|c| format!("'{c}'")).collect();
-    Err(format!("{name:?} is not a valid name: it may have letters, digits and {}", also.join(", ")))
+    Err(format!(
+        "{name:?} is not a valid name: it may have letters, digits and {}",
+        also.join(", ")
+    ))
 }
 
 /// A host as it stands in certificates.
@@ -137,7 +179,9 @@ fn host_of(text: &str) -> Result<String, Failure> {
     let host = text.trim_matches(['[', ']']);
     if let Ok(address) = host.parse::<IpAddr>() {
         if address.is_unspecified() {
-            return Err(format!("--host {text} stands for all addresses; say those that clients and nodes connect to"));
+            return Err(format!(
+                "--host {text} stands for all addresses; say those that clients and nodes connect to"
+            ));
         }
         return Ok(address.to_string());
     }
@@ -156,7 +200,9 @@ fn host_of(text: &str) -> Result<String, Failure> {
 
 fn until(certificate: &Path) -> Result<String, Failure> {
     let dated = read_certificates(certificate)?.into_iter().next();
-    Ok(dated.map(|dated| day(dated.subject.not_after)).unwrap_or_default())
+    Ok(dated
+        .map(|dated| day(dated.subject.not_after))
+        .unwrap_or_default())
 }
 
 /// The day of a time, as 2026-12-20.

@@ -137,8 +137,11 @@ pub struct Outcome {
 
 /// Reads a certificate's lifetime.
 fn span(text: &str) -> Result<Duration, String> {
-    let seconds = Some(durations::seconds(text)?).filter(|seconds| (1..=3_650 * DAY_S).contains(seconds));
-    seconds.map(Duration::from_secs).ok_or_else(|| format!("{text} is not between 1s and 3650d"))
+    let seconds =
+        Some(durations::seconds(text)?).filter(|seconds| (1..=3_650 * DAY_S).contains(seconds));
+    seconds
+        .map(Duration::from_secs)
+        .ok_or_else(|| format!("{text} is not between 1s and 3650d"))
 }
 
 #[cfg(test)]

@@ -39,24 +39,41 @@ pub fn lines_for(way: &Way<'_>, namespace: &str) -> [Lines; 5] {
 
 /// A text as one word of a shell.
 fn quoted(text: &str) -> String {
-    let is_plain = !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_./@".contains(c));
-    if is_plain { text.to_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }
+    let is_plain = !text.is_empty()
+        && text
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "-_./@".contains(c));
+    if is_plain {
+        text.to_owned()
+    } else {
+        format!("'{}'", text.replace('\'', r"'\''"))
+    }
 }
 
 fn files<'a>(way: &Way<'a>) -> (Option<String>, Option<(String, String)>) {
     let text = |path: &Path| path.display().to_string();
-    let pair = way.certificate.map(|path| (text(path), text(&path.with_extension("key"))));
+    let pair = way
+        .certificate
+        .map(|path| (text(path), text(&path.with_extension("key"))));
     (way.ca.map(text), pair)
 }
 
 fn command(way: &Way<'_>, namespace: &str) -> String {
     let (ca, pair) = files(way);
-    let mut line = format!("temporal workflow list --address {} --namespace {} --tls", way.address, quoted(namespace));
+    let mut line = format!(
+        "temporal workflow list --address {} --namespace {} --tls",
+        way.address,
+        quoted(namespace)
+    );
     if let Some(ca) = ca {
         line += &format!(" --tls-ca-path {}", quoted(&ca));
     }
     if let Some((certificate, key)) = pair {
-        line += &format!(" --tls-cert-path {} --tls-key-path {}", quoted(&certificate), quoted(&key));
+        line += &format!(
+            " --tls-cert-path {} --tls-key-path {}",
+            quoted(&certificate),
+            quoted(&key)
+        );
     }
     if let Some(key) = way.key {
         line += &format!(" --api-key {key}");
@@ -67,27 +84,48 @@ fn command(way: &Way<'_>, namespace: &str) -> String {
 fn python(way: &Way<'_>, namespace: &str) -> String {
     let (ca, pair) = files(way);
     let read = |path: &str| format!("Path({path:?}).read_bytes()");
-    let mut tls: Vec<String> = ca.iter().map(|ca| format!("server_root_ca_cert={}", read(ca))).collect();
+    let mut tls: Vec<String> = ca
+        .iter()
+        .map(|ca| format!("server_root_ca_cert={}", read(ca)))
+        .collect();
     if let Some((certificate, key)) = &pair {
-        tls.push(format!("client_cert={}, client_private_key={}", read(certificate), read(key)));
+        tls.push(format!(
+            "client_cert={}, client_private_key={}",
+            read(certificate),
+            read(key)
+        ));
     }
-    let tls = if tls.is_empty() { "True".to_owned() } else { format!("TLSConfig({})", tls.join(", ")) };
-    let key = way.key.map(|key| format!(", api_key={key:?}")).unwrap_or_default();
-    format!("await Client.connect({:?}, namespace={namespace:?}, tls={tls}{key})", way.address)
+    let tls = if tls.is_empty() {
+        "True".to_owned()
+    } else {
+        format!("TLSConfig({})", tls.join(", "))
+    };
+    let key = way
+        .key
+        .map(|key| format!(", api_key={key:?}"))
+        .unwrap_or_default();
+    format!(
+        "await Client.connect({:?}, namespace={namespace:?}, tls={tls}{key})",
+        way.address
+    )
 }
 
 fn go(way: &Way<'_>, namespace: &str) -> String {
     let (ca, pair) = files(way);
     let (mut before, mut config) = (String::new(), Vec::new());
     if let Some(ca) = ca {
-        before += &format!("ca, _ := os.ReadFile({ca:?})\nroots := x509.NewCertPool()\nroots.AppendCertsFromPEM(ca)\n");
+        before += &format!(
+            "ca, _ := os.ReadFile({ca:?})\nroots := x509.NewCertPool()\nroots.AppendCertsFromPEM(ca)\n"
+        );
         config.push("RootCAs: roots");
     }
     if let Some((certificate, key)) = pair {
         before += &format!("own, _ := tls.LoadX509KeyPair({certificate:?}, {key:?})\n");
         config.push("Certificates: []tls.Certificate{own}");
     }
-    let key = way.key.map(|key| format!(",\n\tCredentials: client.NewAPIKeyStaticCredentials({key:?})"));
+    let key = way
+        .key
+        .map(|key| format!(",\n\tCredentials: client.NewAPIKeyStaticCredentials({key:?})"));
     format!(
         "{before}client.Dial(client.Options{{HostPort: {:?}, Namespace: {namespace:?},\n\tConnectionOptions: client.ConnectionOptions{{TLS: &tls.Config{{{}}}}}{}}})",
         way.address,
@@ -98,12 +136,24 @@ fn go(way: &Way<'_>, namespace: &str) -> String {
 
 fn typescript(way: &Way<'_>, namespace: &str) -> String {
     let (ca, pair) = files(way);
-    let mut tls: Vec<String> = ca.iter().map(|ca| format!("serverRootCACertificate: readFileSync({ca:?})")).collect();
+    let mut tls: Vec<String> = ca
+        .iter()
+        .map(|ca| format!("serverRootCACertificate: readFileSync({ca:?})"))
+        .collect();
     if let Some((certificate, key)) = &pair {
-        tls.push(format!("clientCertPair: {{ crt: readFileSync({certificate:?}), key: readFileSync({key:?}) }}"));
+        tls.push(format!(
+            "clientCertPair: {{ crt: readFileSync({certificate:?}), key: readFileSync({key:?}) }}"
+        ));
     }
-    let tls = if tls.is_empty() { "true".to_owned() } else { format!("{{ {} }}", tls.join(", ")) };
-    let key = way.key.map(|key| format!(", apiKey: {key:?}")).unwrap_or_default();
+    let tls = if tls.is_empty() {
+        "true".to_owned()
+    } else {
+        format!("{{ {} }}", tls.join(", "))
+    };
+    let key = way
+        .key
+        .map(|key| format!(", apiKey: {key:?}"))
+        .unwrap_or_default();
     format!(
         "const connection = await Connection.connect({{ address: {:?}, tls: {tls}{key} }});\nnew Client({{ connection, namespace: {namespace:?} }})",
         way.address
@@ -119,7 +169,10 @@ fn java(way: &Way<'_>, namespace: &str) -> String {
     if let Some((certificate, key)) = pair {
         context += &format!(".keyManager(new File({certificate:?}), new File({key:?}))");
     }
-    let key = way.key.map(|key| format!(".addApiKey(() -> {key:?})")).unwrap_or_default();
+    let key = way
+        .key
+        .map(|key| format!(".addApiKey(() -> {key:?})"))
+        .unwrap_or_default();
     format!(
         "WorkflowClient.newInstance(WorkflowServiceStubs.newServiceStubs(WorkflowServiceStubsOptions.newBuilder().setTarget({:?})\n    .setSslContext({context}.build()){key}.build()),\n    WorkflowClientOptions.newBuilder().setNamespace({namespace:?}).build())",
         way.address

@@ -15,7 +15,9 @@ use crate::cli::{Cli, Command};
 fn type_in(directory: &Path, words: &str) -> Result<Outcome, Failure> {
     let line = format!("mainstay certs {words} --dir {}", directory.display());
     let cli = Cli::try_parse_from(line.split(' ')).map_err(|error| error.to_string())?;
-    let Command::Certs { command } = cli.command else { panic!("{line}") };
+    let Command::Certs { command } = cli.command else {
+        panic!("{line}")
+    };
     match command {
         CertsCommand::CreateCa(flags) => ca::run(&flags),
         CertsCommand::CreateNode(flags) => make::node(&flags),
@@ -33,24 +35,50 @@ fn directory(commands: &[&str]) -> TempDir {
 }
 
 fn problems(directory: &Path, name: &str, now: Duration) -> Vec<String> {
-    inspect::file(&files::certificate(directory, name), now).expect("it can be read").problems
+    inspect::file(&files::certificate(directory, name), now)
+        .expect("it can be read")
+        .problems
 }
 
-const ALL: [&str; 3] =
-    ["create-ca", "create-node a --host a.example --host 10.0.0.7,[fd00::1]", "create-client billing"];
+const ALL: [&str; 3] = [
+    "create-ca",
+    "create-node a --host a.example --host 10.0.0.7,[fd00::1]",
+    "create-client billing",
+];
 
 #[test]
 fn what_is_made_fits_together() {
     let made = directory(&ALL);
     let at = made.path();
-    for name in [files::CA, files::CLIENT_CA, files::PEER_CA, files::NODE, files::PEER, "billing"] {
-        assert_eq!(problems(at, name, issue::now()), Vec::<String>::new(), "{name}");
+    for name in [
+        files::CA,
+        files::CLIENT_CA,
+        files::PEER_CA,
+        files::NODE,
+        files::PEER,
+        "billing",
+    ] {
+        assert_eq!(
+            problems(at, name, issue::now()),
+            Vec::<String>::new(),
+            "{name}"
+        );
     }
-    for name in [files::CA, files::PEER_CA, files::NODE, files::PEER, "billing"] {
-        let mode = std::fs::metadata(files::key(at, name)).expect(name).permissions().mode();
+    for name in [
+        files::CA,
+        files::PEER_CA,
+        files::NODE,
+        files::PEER,
+        "billing",
+    ] {
+        let mode = std::fs::metadata(files::key(at, name))
+            .expect(name)
+            .permissions()
+            .mode();
         assert_eq!(mode & 0o777, 0o600, "{name}");
     }
-    let node = &read_certificates(&files::certificate(at, files::NODE)).expect("it can be read")[0].subject;
+    let node = &read_certificates(&files::certificate(at, files::NODE)).expect("it can be read")[0]
+        .subject;
     assert!(node.is_of_node("a", "anywhere") && !node.is_of_node("b", "a.example"));
     assert_eq!(node.dns_names, ["localhost", "a.example"]);
     assert_eq!(node.addresses, ["127.0.0.1", "::1", "10.0.0.7", "fd00::1"]);
@@ -65,10 +93,30 @@ fn clients_and_nodes_cannot_stand_for_each_other() {
     assert_eq!(check(files::NODE, files::CA, Side::Server), Ok(()));
     assert_eq!(check(files::PEER, files::PEER_CA, Side::Client), Ok(()));
     for (certificate, ca, side, reason) in [
-        ("billing", files::PEER_CA, Side::Client, "was not signed by a CA"),
-        ("billing", files::CA, Side::Server, "may not be used by servers"),
-        (files::NODE, files::PEER_CA, Side::Client, "may not be used by clients"),
-        (files::NODE, files::CA, Side::Client, "may not be used by clients"),
+        (
+            "billing",
+            files::PEER_CA,
+            Side::Client,
+            "was not signed by a CA",
+        ),
+        (
+            "billing",
+            files::CA,
+            Side::Server,
+            "may not be used by servers",
+        ),
+        (
+            files::NODE,
+            files::PEER_CA,
+            Side::Client,
+            "may not be used by clients",
+        ),
+        (
+            files::NODE,
+            files::CA,
+            Side::Client,
+            "may not be used by clients",
+        ),
     ] {
         let refusal = check(certificate, ca, side).expect_err(reason);
         assert!(refusal.contains(reason), "{refusal}");
@@ -104,15 +152,46 @@ fn mistakes_are_told_with_their_cure() {
 fn a_node_elsewhere_gets_all_it_needs_and_no_authority_s_key() {
     let made = directory(&["create-ca", "create-node a"]);
     let other = made.path().join("for-b");
-    type_in(made.path(), &format!("create-node b --host b.example --to {}", other.display())).expect("made");
+    type_in(
+        made.path(),
+        &format!("create-node b --host b.example --to {}", other.display()),
+    )
+    .expect("made");
     let mut names: Vec<String> = std::fs::read_dir(&other)
         .expect("is there")
-        .map(|entry| entry.expect("read").file_name().into_string().expect("text"))
+        .map(|entry| {
+            entry
+                .expect("read")
+                .file_name()
+                .into_string()
+                .expect("text")
+        })
         .collect();
     names.sort();
-    assert_eq!(names, ["ca.crt", "client-ca.crt", "node.crt", "node.key", "peer-ca.crt", "peer.crt", "peer.key"]);
-    assert_eq!(std::fs::metadata(&other).expect("is there").permissions().mode() & 0o777, 0o700);
-    assert_eq!(problems(&other, files::PEER, issue::now()), Vec::<String>::new());
+    assert_eq!(
+        names,
+        [
+            "ca.crt",
+            "client-ca.crt",
+            "node.crt",
+            "node.key",
+            "peer-ca.crt",
+            "peer.crt",
+            "peer.key"
+        ]
+    );
+    assert_eq!(
+        std::fs::metadata(&other)
+            .expect("is there")
+            .permissions()
+            .mode()
+            & 0o777,
+        0o700
+    );
+    assert_eq!(
+        problems(&other, files::PEER, issue::now()),
+        Vec::<String>::new()
+    );
 }
 
 #[test]
@@ -121,17 +200,32 @@ fn renewing_keeps_names_and_old_certificates_good() {
     let at = made.path();
     let before = std::fs::read_to_string(files::certificate(at, files::NODE)).expect("is there");
     type_in(at, "create-ca --renew").expect("renewed");
-    assert_eq!(problems(at, files::NODE, issue::now()), Vec::<String>::new(), "the old CA is still trusted");
+    assert_eq!(
+        problems(at, files::NODE, issue::now()),
+        Vec::<String>::new(),
+        "the old CA is still trusted"
+    );
     type_in(at, "create-node a --renew").expect("renewed");
-    let node = &read_certificates(&files::certificate(at, files::NODE)).expect("it can be read")[0].subject;
-    assert_eq!(node.dns_names, ["localhost", "a.example"], "the names are those from before");
-    assert_ne!(before, std::fs::read_to_string(files::certificate(at, files::NODE)).expect("is there"));
+    let node = &read_certificates(&files::certificate(at, files::NODE)).expect("it can be read")[0]
+        .subject;
+    assert_eq!(
+        node.dns_names,
+        ["localhost", "a.example"],
+        "the names are those from before"
+    );
+    assert_ne!(
+        before,
+        std::fs::read_to_string(files::certificate(at, files::NODE)).expect("is there")
+    );
     let refused = type_in(at, "create-ca --retire-old").expect_err("a client hangs on it");
     assert!(refused.contains("renew billing first"), "{refused}");
     let client = std::fs::read(files::certificate(at, "billing")).expect("is there");
     type_in(at, "create-client billing --renew").expect("renewed");
     type_in(at, "create-ca --retire-old").expect("retired");
-    assert_eq!(problems(at, files::NODE, issue::now()), Vec::<String>::new());
+    assert_eq!(
+        problems(at, files::NODE, issue::now()),
+        Vec::<String>::new()
+    );
     std::fs::write(files::certificate(at, "old"), client).expect("is written");
     assert!(problems(at, "old", issue::now())[0].contains("was not signed by a CA"));
 }
@@ -150,9 +244,21 @@ fn what_is_wrong_is_shown() {
     assert!(of_node(now).contains("chmod 600"));
     std::fs::copy(files::key(at, files::PEER), &key).expect("is copied");
     assert!(of_node(now).contains("is not the key of"));
-    std::fs::copy(files::certificate(at, files::CA), files::certificate(at, files::PEER_CA)).expect("is copied");
-    assert!(problems(at, files::CLIENT_CA, now).join("\n").contains("could impersonate nodes"));
-    assert!(problems(at, files::PEER, now).join("\n").contains("was not signed by a CA"));
+    std::fs::copy(
+        files::certificate(at, files::CA),
+        files::certificate(at, files::PEER_CA),
+    )
+    .expect("is copied");
+    assert!(
+        problems(at, files::CLIENT_CA, now)
+            .join("\n")
+            .contains("could impersonate nodes")
+    );
+    assert!(
+        problems(at, files::PEER, now)
+            .join("\n")
+            .contains("was not signed by a CA")
+    );
 }
 
 #[test]
@@ -160,7 +266,17 @@ fn spans_are_read() {
     assert_eq!(span("90d"), Ok(Duration::from_secs(90 * DAY_S)));
     assert_eq!(span("12h"), Ok(Duration::from_secs(43_200)));
     assert_eq!(span("1h 30m"), Ok(Duration::from_mins(90)));
-    for wrong in ["", "d", "0s", "5", "3651d", "99999d", "-1d", "99999999999999999999d", "1ä"] {
+    for wrong in [
+        "",
+        "d",
+        "0s",
+        "5",
+        "3651d",
+        "99999d",
+        "-1d",
+        "99999999999999999999d",
+        "1ä",
+    ] {
         assert!(span(wrong).is_err(), "{wrong}");
     }
 }

@@ -45,7 +45,10 @@ pub fn run(global: &Global, flags: &ClusterDev) -> Result<(), Failure> {
     let (path, temporary) = match &flags.data_dir {
         Some(path) => (path.clone(), false),
         None => (
-            std::env::temp_dir().join(format!("mainstay-cluster-{}", RunId::from_random(TokioRuntime::random()))),
+            std::env::temp_dir().join(format!(
+                "mainstay-cluster-{}",
+                RunId::from_random(TokioRuntime::random())
+            )),
             true,
         ),
     };
@@ -61,7 +64,10 @@ async fn run_in(global: &Global, flags: &ClusterDev, path: &Path) -> Result<(), 
     let failed = |error: io::Error| format!("signals cannot be handled: {error}");
     let mut interrupt = signal(SignalKind::interrupt()).map_err(failed)?;
     let mut terminate = signal(SignalKind::terminate()).map_err(failed)?;
-    let secured = flags.secure.then(|| SecureSetup::prepare(path, &names(flags))).transpose()?;
+    let secured = flags
+        .secure
+        .then(|| SecureSetup::prepare(path, &names(flags)))
+        .transpose()?;
     let mut nodes = Vec::new();
     let started = tokio::select! {
         biased;
@@ -71,8 +77,14 @@ async fn run_in(global: &Global, flags: &ClusterDev, path: &Path) -> Result<(), 
     };
     if let Ok(true) = started {
         let told = match &secured {
-            Some(secured) => secured.open(&node_directory(path, &name(1)), &address(flags, 1)).await,
-            None => status::ask(&address(flags, 1)).await.map(|status| status::nodes(&status)),
+            Some(secured) => {
+                secured
+                    .open(&node_directory(path, &name(1)), &address(flags, 1))
+                    .await
+            }
+            None => status::ask(&address(flags, 1))
+                .await
+                .map(|status| status::nodes(&status)),
         };
         match told {
             Ok(told) => print(told),
@@ -85,7 +97,10 @@ async fn run_in(global: &Global, flags: &ClusterDev, path: &Path) -> Result<(), 
         }
         if !flags.headless {
             let scheme = if flags.secure { "https" } else { "http" };
-            say(format_args!("web interface of the first node: {scheme}://127.0.0.1:{}/cluster", ui_port(flags, 1)));
+            say(format_args!(
+                "web interface of the first node: {scheme}://127.0.0.1:{}/cluster",
+                ui_port(flags, 1)
+            ));
         }
         say("Ctrl-C stops all nodes.");
         tokio::select! {
@@ -111,11 +126,20 @@ fn address(flags: &ClusterDev, number: u16) -> String {
 }
 
 fn peer_address(flags: &ClusterDev, number: u16) -> String {
-    format!("127.0.0.1:{}", flags.port.saturating_add(PEER_PORTS).saturating_add(number - 1))
+    format!(
+        "127.0.0.1:{}",
+        flags
+            .port
+            .saturating_add(PEER_PORTS)
+            .saturating_add(number - 1)
+    )
 }
 
 fn ui_port(flags: &ClusterDev, number: u16) -> u16 {
-    flags.port.saturating_add(UI_PORTS).saturating_add(number - 1)
+    flags
+        .port
+        .saturating_add(UI_PORTS)
+        .saturating_add(number - 1)
 }
 
 async fn start_all(
@@ -125,48 +149,86 @@ async fn start_all(
     secured: Option<&SecureSetup>,
     nodes: &mut Vec<NodeProcess>,
 ) -> Result<(), Failure> {
-    let binary = std::env::current_exe().map_err(|error| format!("the binary cannot be found: {error}"))?;
-    let join: Vec<String> = (1..=flags.nodes).map(|number| peer_address(flags, number)).collect();
+    let binary =
+        std::env::current_exe().map_err(|error| format!("the binary cannot be found: {error}"))?;
+    let join: Vec<String> = (1..=flags.nodes)
+        .map(|number| peer_address(flags, number))
+        .collect();
     let (ready, mut waiting) = tokio::sync::mpsc::unbounded_channel();
     for number in 1..=flags.nodes {
         let name = name(number);
         let mut command = Command::new(&binary);
         // Variables for a server would give all nodes the same ports.
-        for name in config::of_process().keys().filter(|name| *name != LOG_FILTER) {
+        for name in config::of_process()
+            .keys()
+            .filter(|name| *name != LOG_FILTER)
+        {
             command.env_remove(name);
         }
         command.args(["server", "start", "--stop-with-stdin", "--node-name", &name]);
         command.arg("--data-dir").arg(node_directory(path, &name));
-        command.args(["--listen", &address(flags, number), "--peer-listen", &peer_address(flags, number)]);
-        command.args(["--join", &join.join(","), "--bootstrap-expect", &flags.nodes.min(5).to_string()]);
+        command.args([
+            "--listen",
+            &address(flags, number),
+            "--peer-listen",
+            &peer_address(flags, number),
+        ]);
+        command.args([
+            "--join",
+            &join.join(","),
+            "--bootstrap-expect",
+            &flags.nodes.min(5).to_string(),
+        ]);
         // They share the machine's cores.
         let shards = flags
             .new
             .shards
-            .unwrap_or(mainstay_node::Scaling::shards_for_nodes(flags.nodes.into(), flags.new.replicas));
-        command.args(["--shards", &shards.to_string(), "--replicas", &flags.new.replicas.to_string()]);
+            .unwrap_or(mainstay_node::Scaling::shards_for_nodes(
+                flags.nodes.into(),
+                flags.new.replicas,
+            ));
+        command.args([
+            "--shards",
+            &shards.to_string(),
+            "--replicas",
+            &flags.new.replicas.to_string(),
+        ]);
         if !flags.headless {
             command.args(["--ui-port", &ui_port(flags, number).to_string()]);
         }
-        command.args(["--log-level", level(global.log.log_level.unwrap_or(LogLevel::Warn))]);
+        command.args([
+            "--log-level",
+            level(global.log.log_level.unwrap_or(LogLevel::Warn)),
+        ]);
         command.args(["--log-format", format(global.log.log_format)]);
         command.args(["--metrics-port", &metrics_port(flags, number).to_string()]);
         if let Some(secured) = secured {
-            command.arg("--certs-dir").arg(secured.certificates_of(&name));
+            command
+                .arg("--certs-dir")
+                .arg(secured.certificates_of(&name));
         }
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut process = command.spawn().map_err(|error| format!("{name} cannot be started: {error}"))?;
+        let mut process = command
+            .spawn()
+            .map_err(|error| format!("{name} cannot be started: {error}"))?;
         let lines = process.stdout.take();
         let ready = ready.clone();
         thread::spawn(move || {
             let mut line = String::new();
             let mut lines = lines.map(BufReader::new);
             let read = lines.as_mut().map(|lines| lines.read_line(&mut line));
-            let _ = ready.send(matches!(read, Some(Ok(bytes)) if bytes > 0).then_some(()).ok_or(name));
+            let _ = ready.send(
+                matches!(read, Some(Ok(bytes)) if bytes > 0)
+                    .then_some(())
+                    .ok_or(name),
+            );
             // Read on, or the node would block when the pipe is full.
             let _ = lines.map(|mut lines| io::copy(&mut lines, &mut io::sink()));
         });
-        nodes.push(NodeProcess { name: self::name(number), process });
+        nodes.push(NodeProcess {
+            name: self::name(number),
+            process,
+        });
     }
     for _ in 0..flags.nodes {
         match TokioRuntime::timeout(READY_WITHIN, waiting.recv()).await {
@@ -179,7 +241,10 @@ async fn start_all(
 }
 
 fn metrics_port(flags: &ClusterDev, number: u16) -> u16 {
-    flags.port.saturating_add(METRICS_PORTS).saturating_add(number - 1)
+    flags
+        .port
+        .saturating_add(METRICS_PORTS)
+        .saturating_add(number - 1)
 }
 
 fn node_directory(path: &Path, name: &str) -> PathBuf {
@@ -213,7 +278,10 @@ fn stop_all(mut nodes: Vec<NodeProcess>) {
     for node in &mut nodes {
         while matches!(node.process.try_wait(), Ok(None)) {
             if begun.elapsed() > STOP_WITHIN {
-                tell(format_args!("mainstay: {} does not stop and is killed", node.name));
+                tell(format_args!(
+                    "mainstay: {} does not stop and is killed",
+                    node.name
+                ));
                 let _ = node.process.kill();
                 let _ = node.process.wait();
                 break;

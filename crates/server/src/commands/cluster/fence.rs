@@ -37,7 +37,9 @@ pub fn run(flags: &Fence) -> Result<(), Failure> {
     let target = Target::new(&flags.client.connect, None)?;
     let fence = TokioRuntime::new(1).block_on(async {
         await_archive(&target).await?;
-        let request = FenceClusterRequest { drain_ms: flags.drain.saturating_mul(1_000) };
+        let request = FenceClusterRequest {
+            drain_ms: flags.drain.saturating_mul(1_000),
+        };
         let mut tries = 1;
         while let Err(refusal) = target.admin().await?.fence_cluster(request).await {
             if refusal.code() != Code::Aborted || tries == TRIES {
@@ -64,7 +66,9 @@ async fn await_archive(target: &Target) -> Result<(), Failure> {
     let begun = Instant::now();
     loop {
         let status = status::of(target).await?;
-        let Some(problem) = archive_problem(&status).filter(|_| active(&status).is_none()) else { return Ok(()) };
+        let Some(problem) = archive_problem(&status).filter(|_| active(&status).is_none()) else {
+            return Ok(());
+        };
         if begun.elapsed() > REPORTED_WITHIN {
             return Err(format!(
                 "the cluster was not fenced, since a standby would not get its last changes: {problem}"
@@ -76,7 +80,10 @@ async fn await_archive(target: &Target) -> Result<(), Failure> {
 
 /// The cluster's fence, unless it is open.
 pub fn active(status: &GetClusterStatusResponse) -> Option<&FenceRecord> {
-    status.fence.as_ref().filter(|fence| fence.phase() != Phase::Open)
+    status
+        .fence
+        .as_ref()
+        .filter(|fence| fence.phase() != Phase::Open)
 }
 
 fn archive_problem(status: &GetClusterStatusResponse) -> Option<&str> {
@@ -95,32 +102,51 @@ async fn settled(target: &Target, drain: Duration, advice: &str) -> Result<Fence
     loop {
         let status = status::of(target).await?;
         let fence = status.fence.clone().unwrap_or_default();
-        let is_archived = written(&status).is_some_and(|(_, note)| note.fenced_epoch == fence.epoch);
+        let is_archived =
+            written(&status).is_some_and(|(_, note)| note.fenced_epoch == fence.epoch);
         if is_archived || matches!(fence.phase(), Phase::Open | Phase::Superseded) {
             return Ok(fence);
         }
         if begun.elapsed() > drain + ARCHIVED_WITHIN {
             let problem = archive_problem(&status).unwrap_or("see mainstay cluster check");
-            return Err(format!("the cluster is fenced, and cannot complete its archive ({problem}); {advice}"));
+            return Err(format!(
+                "the cluster is fenced, and cannot complete its archive ({problem}); {advice}"
+            ));
         }
         TokioRuntime::sleep(LOOK_EVERY).await;
     }
 }
 
 /// Lifts a fence, unless a standby was promoted and the flags do not name it.
-pub async fn lift(target: &Target, fence: &FenceRecord, flags: &SplitBrainFlags, dry_run: bool) -> Result<(), Failure> {
+pub async fn lift(
+    target: &Target,
+    fence: &FenceRecord,
+    flags: &SplitBrainFlags,
+    dry_run: bool,
+) -> Result<(), Failure> {
     let lifted = try_lift(target, fence, flags, dry_run).await;
     if lifted.is_ok() || fence.phase() == Phase::Superseded {
         return lifted;
     }
     // The cluster learns of a promotion from its archive, and may have done so since `fence` was read.
-    match status::of(target).await.ok().and_then(|status| status.fence) {
-        Some(fence) if fence.phase() == Phase::Superseded => try_lift(target, &fence, flags, dry_run).await,
+    match status::of(target)
+        .await
+        .ok()
+        .and_then(|status| status.fence)
+    {
+        Some(fence) if fence.phase() == Phase::Superseded => {
+            try_lift(target, &fence, flags, dry_run).await
+        }
         _ => lifted,
     }
 }
 
-async fn try_lift(target: &Target, fence: &FenceRecord, flags: &SplitBrainFlags, dry_run: bool) -> Result<(), Failure> {
+async fn try_lift(
+    target: &Target,
+    fence: &FenceRecord,
+    flags: &SplitBrainFlags,
+    dry_run: bool,
+) -> Result<(), Failure> {
     let superseded = |FenceRecord { successor, .. }: &FenceRecord| {
         format!(
             "the standby was promoted to cluster {successor}, and two clusters do everything twice; if that one is gone for \
@@ -135,15 +161,23 @@ async fn try_lift(target: &Target, fence: &FenceRecord, flags: &SplitBrainFlags,
         say("the fence would be lifted; nothing was changed");
         return Ok(());
     }
-    let request =
-        ReleaseClusterRequest { force: is_superseded, without_archive: flags.without_archive, ..Default::default() };
-    target.admin().await?.release_cluster(request).await.map_err(|refusal| target.explain(&refusal))?;
+    let request = ReleaseClusterRequest {
+        force: is_superseded,
+        without_archive: flags.without_archive,
+        ..Default::default()
+    };
+    target
+        .admin()
+        .await?
+        .release_cluster(request)
+        .await
+        .map_err(|refusal| target.explain(&refusal))?;
     let advice = "it resumes as soon as it can. If you are sure that no standby is promoted, add --without-archive";
     let fence = settled(target, Duration::ZERO, advice).await?;
     match fence.phase() {
-        Phase::Open if is_superseded => {
-            say("the fence is lifted. Continuous backup and archival are off, and need new locations")
-        }
+        Phase::Open if is_superseded => say(
+            "the fence is lifted. Continuous backup and archival are off, and need new locations",
+        ),
         Phase::Open => say("the fence is lifted, and the cluster works again"),
         Phase::Superseded => return Err(superseded(&fence)),
         _ => return Err("the cluster was fenced again meanwhile".into()),

@@ -85,7 +85,11 @@ pub fn status(status: &GetClusterStatusResponse) -> String {
         cluster_id: &status.cluster_id,
         epoch: status.epoch,
         asked_node: status.asked_node,
-        shards: status.shards.iter().map(|&ShardSlots { group, from, to }| Slots { group, from, to }).collect(),
+        shards: status
+            .shards
+            .iter()
+            .map(|&ShardSlots { group, from, to }| Slots { group, from, to })
+            .collect(),
         splits: status.splits.iter().map(split).collect(),
         replicas: status.replicas.iter().map(replicas).collect(),
         next_move: &status.next_move,
@@ -96,13 +100,41 @@ pub fn status(status: &GetClusterStatusResponse) -> String {
 }
 
 fn split(split: &SplitRecord) -> Split {
-    let SplitRecord { source, target, from, to, .. } = *split;
-    Split { source, target, from, to, phase: split.phase().as_str_name(), reason: split.reason.clone() }
+    let SplitRecord {
+        source,
+        target,
+        from,
+        to,
+        ..
+    } = *split;
+    Split {
+        source,
+        target,
+        from,
+        to,
+        phase: split.phase().as_str_name(),
+        reason: split.reason.clone(),
+    }
 }
 
 fn replicas(replicas: &ShardReplicas) -> Replicas<'_> {
-    let ShardReplicas { group, ref nodes, version, placed, ref reason, by_operator, .. } = *replicas;
-    Replicas { group, nodes, version, placed, by_operator, reason }
+    let ShardReplicas {
+        group,
+        ref nodes,
+        version,
+        placed,
+        ref reason,
+        by_operator,
+        ..
+    } = *replicas;
+    Replicas {
+        group,
+        nodes,
+        version,
+        placed,
+        by_operator,
+        reason,
+    }
 }
 
 fn node<'a>(status: &GetClusterStatusResponse, node: &'a NodeStatus) -> Node<'a> {
@@ -120,7 +152,32 @@ fn node<'a>(status: &GetClusterStatusResponse, node: &'a NodeStatus) -> Node<'a>
 }
 
 fn group(status: &GroupStatus) -> Group<'_> {
-    let GroupStatus { group, term, leader, leads, voter, learner, last, applied, durable, quiet, .. } = *status;
+    let GroupStatus {
+        group,
+        term,
+        leader,
+        leads,
+        voter,
+        learner,
+        last,
+        applied,
+        durable,
+        quiet,
+        ..
+    } = *status;
     let (voters, fenced) = (&status.voters, &status.fenced);
-    Group { group, term, leader, leads, voter, learner, last, applied, durable, quiet, voters, fenced }
+    Group {
+        group,
+        term,
+        leader,
+        leads,
+        voter,
+        learner,
+        last,
+        applied,
+        durable,
+        quiet,
+        voters,
+        fenced,
+    }
 }

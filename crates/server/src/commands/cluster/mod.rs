@@ -28,8 +28,12 @@ pub fn run(global: &Global, command: ClusterCommand) -> Result<(), Failure> {
     match command {
         ClusterCommand::Dev(flags) => dev::run(global, &flags),
         ClusterCommand::Status(flags) => status::run(global, &flags, false, status::nodes),
-        ClusterCommand::Nodes(flags) => status::run(global, &flags.client, flags.watch, status::nodes),
-        ClusterCommand::Shards(flags) => status::run(global, &flags.client, flags.watch, status::shards),
+        ClusterCommand::Nodes(flags) => {
+            status::run(global, &flags.client, flags.watch, status::nodes)
+        }
+        ClusterCommand::Shards(flags) => {
+            status::run(global, &flags.client, flags.watch, status::shards)
+        }
         ClusterCommand::Check(flags) => check::run(global, &flags),
         ClusterCommand::Add(flags) => members::run(MemberChange::Add, &flags, None, None),
         ClusterCommand::Promote(flags) => members::run(MemberChange::Promote, &flags, None, None),
@@ -37,7 +41,9 @@ pub fn run(global: &Global, command: ClusterCommand) -> Result<(), Failure> {
             let force = flags.cluster.as_deref().filter(|_| flags.force_quorum_loss);
             members::run(MemberChange::Remove, &flags.member, None, force)
         }
-        ClusterCommand::Replace(flags) => members::run(MemberChange::Replace, &flags.member, Some(&flags.by), None),
+        ClusterCommand::Replace(flags) => {
+            members::run(MemberChange::Replace, &flags.member, Some(&flags.by), None)
+        }
         ClusterCommand::Drain(flags) => members::run(MemberChange::Drain, &flags, None, None),
         ClusterCommand::Resume(flags) => members::run(MemberChange::Resume, &flags, None, None),
         ClusterCommand::Upgrade(flags) => upgrade::run(global, &flags),

@@ -73,12 +73,22 @@ pub fn run(flags: &Recover) -> Result<(), Failure> {
     }
     let survivors = held.iter().map(survivor).collect::<Result<Vec<_>, _>>()?;
     let shards = held.first().map_or(0, |held| held.identity.shards);
-    let mut remains = SurvivingReplicas::of(&survivors, shards).map_err(|reason| reason.to_string())?;
-    let end_ns = remains.replicas.iter().map(|replica| replica.end_ns).max().unwrap_or_default();
+    let mut remains =
+        SurvivingReplicas::of(&survivors, shards).map_err(|reason| reason.to_string())?;
+    let end_ns = remains
+        .replicas
+        .iter()
+        .map(|replica| replica.end_ns)
+        .max()
+        .unwrap_or_default();
     if let Some(backup) = &flags.diverged {
         let reconciled = remains.reconcile().map_err(|error| error.to_string())?;
         let manifest = write(&remains, &held, end_ns, backup, key.as_ref())?;
-        say(format_args!("{} has {}", backup.display(), describe(&manifest)));
+        say(format_args!(
+            "{} has {}",
+            backup.display(),
+            describe(&manifest)
+        ));
         print(describe_reconciliation(&reconciled));
         print(format_args!(
             "Leave the other nodes running, and do not start a cluster from this backup. To bring back the workflows that they lack:\n\
@@ -90,7 +100,12 @@ pub fn run(flags: &Recover) -> Result<(), Failure> {
     }
     let lost = lost(&remains, &held)?;
     check(&remains, &held, &lost)?;
-    let names = |lost: &[LostNode]| lost.iter().map(|lost| lost.name.as_str()).collect::<Vec<_>>().join(", ");
+    let names = |lost: &[LostNode]| {
+        lost.iter()
+            .map(|lost| lost.name.as_str())
+            .collect::<Vec<_>>()
+            .join(", ")
+    };
     let lost = names(&lost);
     let Some(backup) = &flags.accept_loss else {
         print(format_args!(
@@ -110,16 +125,23 @@ pub fn run(flags: &Recover) -> Result<(), Failure> {
     for held in &held {
         give_up(&held.path, backup)?;
     }
-    let written = remains.reconcile().map_err(|error| error.to_string()).and_then(|reconciled| {
-        let manifest = write(&remains, &held, end_ns, backup, key.as_ref())?;
-        Ok((reconciled, manifest))
-    });
+    let written = remains
+        .reconcile()
+        .map_err(|error| error.to_string())
+        .and_then(|reconciled| {
+            let manifest = write(&remains, &held, end_ns, backup, key.as_ref())?;
+            Ok((reconciled, manifest))
+        });
     let (reconciled, manifest) = written.map_err(|reason| {
         format!(
             "{reason}. There is no backup yet: run this command again, or let the nodes go on as before with --undo"
         )
     })?;
-    say(format_args!("{} has {}", backup.display(), describe(&manifest)));
+    say(format_args!(
+        "{} has {}",
+        backup.display(),
+        describe(&manifest)
+    ));
     print(describe_reconciliation(&reconciled));
     print(format_args!(
         "{} will not run in the old cluster any more. See that {lost} never run again: two clusters would do everything twice\n\
@@ -132,11 +154,15 @@ pub fn run(flags: &Recover) -> Result<(), Failure> {
 }
 
 fn title(held: &[OfflineDirectory]) -> String {
-    held.iter().map(|held| held.identity.name.as_str()).collect::<Vec<_>>().join(", ")
+    held.iter()
+        .map(|held| held.identity.name.as_str())
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
 fn cluster_of(held: &[OfflineDirectory]) -> &str {
-    held.first().map_or("", |held| held.identity.cluster_id.as_str())
+    held.first()
+        .map_or("", |held| held.identity.cluster_id.as_str())
 }
 
 fn count(number: usize, what: &str) -> String {
@@ -147,8 +173,14 @@ fn count(number: usize, what: &str) -> String {
 fn take(paths: &[PathBuf]) -> Result<Vec<OfflineDirectory>, Failure> {
     let mut all: Vec<OfflineDirectory> = Vec::new();
     for path in paths {
-        if all.iter().any(|other| other.path.canonicalize().ok() == path.canonicalize().ok()) {
-            return Err(format!("{} is named twice; name each node once", path.display()));
+        if all
+            .iter()
+            .any(|other| other.path.canonicalize().ok() == path.canonicalize().ok())
+        {
+            return Err(format!(
+                "{} is named twice; name each node once",
+                path.display()
+            ));
         }
         let held = OfflineDirectory::take(path, true)?;
         let (path, name) = (path.display(), &held.identity.name);
@@ -158,9 +190,14 @@ fn take(paths: &[PathBuf]) -> Result<Vec<OfflineDirectory>, Failure> {
             ));
         }
         if held.identity.cluster_id.is_empty() {
-            return Err(format!("{path} is the data of {name}, which has no cluster yet: there is nothing to recover"));
+            return Err(format!(
+                "{path} is the data of {name}, which has no cluster yet: there is nothing to recover"
+            ));
         }
-        if let Some(first) = all.first().filter(|first| first.identity.cluster_id != held.identity.cluster_id) {
+        if let Some(first) = all
+            .first()
+            .filter(|first| first.identity.cluster_id != held.identity.cluster_id)
+        {
             return Err(format!(
                 "{path} is of cluster {}, and {} of cluster {}: name directories of one cluster",
                 held.identity.cluster_id,
@@ -168,8 +205,13 @@ fn take(paths: &[PathBuf]) -> Result<Vec<OfflineDirectory>, Failure> {
                 first.identity.cluster_id
             ));
         }
-        if all.iter().any(|other| other.identity.node_id == held.identity.node_id) {
-            return Err(format!("{path} is the data of {name} once more; name each node once"));
+        if all
+            .iter()
+            .any(|other| other.identity.node_id == held.identity.node_id)
+        {
+            return Err(format!(
+                "{path} is the data of {name} once more; name each node once"
+            ));
         }
         all.push(held);
     }
@@ -182,7 +224,10 @@ fn undo(held: &[OfflineDirectory]) -> Result<(), Failure> {
         undone |= take_back(&held.path)?;
     }
     if !undone {
-        return Err(format!("{} may run in the old cluster as it is: there is nothing to undo", title(held)));
+        return Err(format!(
+            "{} may run in the old cluster as it is: there is nothing to undo",
+            title(held)
+        ));
     }
     print(format_args!(
         "{} may run in the old cluster again. Nobody can know whether a cluster works that was recovered from it: if one was released, \
@@ -195,23 +240,44 @@ fn undo(held: &[OfflineDirectory]) -> Result<(), Failure> {
 fn survivor(held: &OfflineDirectory) -> Result<Survivor, Failure> {
     let failed = |error: mainstay_storage::StorageError| {
         let path = held.path.display();
-        format!("the data in {path} cannot be used as they are: {error}; see mainstay data check {path}")
+        format!(
+            "the data in {path} cannot be used as they are: {error}; see mainstay data check {path}"
+        )
     };
     held.check_pair().map_err(failed)?;
     let (log, rows) = (held.log().map_err(failed)?, held.scratch().map_err(failed)?);
-    Ok(Survivor { node: held.identity.node_id, log: Arc::new(log), state: rows })
+    Ok(Survivor {
+        node: held.identity.node_id,
+        log: Arc::new(log),
+        state: rows,
+    })
 }
 
 /// The voters that are not among the survivors.
 fn lost(remains: &SurvivingReplicas, held: &[OfflineDirectory]) -> Result<Vec<LostNode>, Failure> {
-    let members = remains.members().map_err(|error| error.to_string())?.members;
-    let mut voters: Vec<(u64, String)> = remains.replicas.iter().flat_map(|replica| replica.voters.clone()).collect();
+    let members = remains
+        .members()
+        .map_err(|error| error.to_string())?
+        .members;
+    let mut voters: Vec<(u64, String)> = remains
+        .replicas
+        .iter()
+        .flat_map(|replica| replica.voters.clone())
+        .collect();
     voters.sort();
     voters.dedup_by_key(|(id, _)| *id);
     voters.retain(|(id, _)| held.iter().all(|held| held.identity.node_id != *id));
-    let named = voters.into_iter().map(|(id, address)| match members.iter().find(|member| member.node_id == id) {
-        Some(member) => LostNode { name: member.name.clone(), address: member.peer_address.clone() },
-        None => LostNode { name: format!("node {id}"), address },
+    let named = voters.into_iter().map(|(id, address)| {
+        match members.iter().find(|member| member.node_id == id) {
+            Some(member) => LostNode {
+                name: member.name.clone(),
+                address: member.peer_address.clone(),
+            },
+            None => LostNode {
+                name: format!("node {id}"),
+                address,
+            },
+        }
     });
     let mut named: Vec<LostNode> = named.collect();
     named.sort_by(|one, other| one.name.cmp(&other.name));
@@ -219,10 +285,17 @@ fn lost(remains: &SurvivingReplicas, held: &[OfflineDirectory]) -> Result<Vec<Lo
 }
 
 /// Refuses if nothing is lost, or may come back.
-fn check(remains: &SurvivingReplicas, held: &[OfflineDirectory], lost: &[LostNode]) -> Result<(), Failure> {
+fn check(
+    remains: &SurvivingReplicas,
+    held: &[OfflineDirectory],
+    lost: &[LostNode],
+) -> Result<(), Failure> {
     let ids: Vec<u64> = held.iter().map(|held| held.identity.node_id).collect();
     if remains.alive(&ids) == remains.groups.len() {
-        return Err(format!("{} are a majority: start them, and the cluster goes on without a loss", title(held)));
+        return Err(format!(
+            "{} are a majority: start them, and the cluster goes on without a loss",
+            title(held)
+        ));
     }
     if let Some(LostNode { name, address }) = lost.iter().find(|lost| answers(&lost.address)) {
         return Err(format!(
@@ -232,7 +305,12 @@ fn check(remains: &SurvivingReplicas, held: &[OfflineDirectory], lost: &[LostNod
             title(held)
         ));
     }
-    let end_ns = remains.replicas.iter().map(|replica| replica.end_ns).max().unwrap_or_default();
+    let end_ns = remains
+        .replicas
+        .iter()
+        .map(|replica| replica.end_ns)
+        .max()
+        .unwrap_or_default();
     let gone_for = TokioRuntime::wall_clock().as_nanos().saturating_sub(end_ns);
     if gone_for < GONE_FOR {
         return Err(format!(
@@ -246,8 +324,12 @@ fn check(remains: &SurvivingReplicas, held: &[OfflineDirectory], lost: &[LostNod
 
 /// Whether somebody listens where a node was reached.
 fn answers(address: &str) -> bool {
-    let Ok(addresses) = address.to_socket_addrs() else { return false };
-    addresses.into_iter().any(|address| TcpStream::connect_timeout(&address, ANSWERS_WITHIN).is_ok())
+    let Ok(addresses) = address.to_socket_addrs() else {
+        return false;
+    };
+    addresses
+        .into_iter()
+        .any(|address| TcpStream::connect_timeout(&address, ANSWERS_WITHIN).is_ok())
 }
 
 fn write(
@@ -257,8 +339,14 @@ fn write(
     backup: &Path,
     key: Option<&mainstay_backup::Key>,
 ) -> Result<Manifest, Failure> {
-    let identity = held.first().map(|held| held.identity.clone()).unwrap_or_default();
-    let group = |(group, ended): (u32, &mainstay_shard::RecoveredShard)| BackupGroup { group, applied: ended.applied };
+    let identity = held
+        .first()
+        .map(|held| held.identity.clone())
+        .unwrap_or_default();
+    let group = |(group, ended): (u32, &mainstay_shard::RecoveredShard)| BackupGroup {
+        group,
+        applied: ended.applied,
+    };
     let point = BackupPoint {
         fence: None,
         cluster_id: identity.cluster_id,
@@ -273,8 +361,16 @@ fn write(
     let mut writer = Writer::new(backup, &point, key).map_err(sentence)?;
     for (group, ended) in (0..).zip(&remains.groups) {
         let (rows, mut from, to, _) = ended.shard.range();
-        while let Some((rows, next)) = read_part(&*rows, &from, &to).map_err(|error| error.to_string())? {
-            writer.take(BackupPart { point: None, group, rows }).map_err(sentence)?;
+        while let Some((rows, next)) =
+            read_part(&*rows, &from, &to).map_err(|error| error.to_string())?
+        {
+            writer
+                .take(BackupPart {
+                    point: None,
+                    group,
+                    rows,
+                })
+                .map_err(sentence)?;
             from = next;
         }
     }
@@ -284,21 +380,46 @@ fn write(
 
 /// Describes what was reconciled, if anything.
 fn describe_reconciliation(reconciled: &Reconciliation) -> String {
-    let Reconciliation { started_again, orphans, missing, messages } = reconciled;
+    let Reconciliation {
+        started_again,
+        orphans,
+        missing,
+        messages,
+    } = reconciled;
     let mut text = String::new();
     let mut list = |ids: &[String], what: &str| {
         if !ids.is_empty() {
             let named: Vec<&str> = ids.iter().take(NAMED_MAX).map(String::as_str).collect();
             let more = ids.len().saturating_sub(NAMED_MAX);
-            let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-            text += &format!("  {} {what}: {}{more}\n", count(ids.len(), "workflow"), printable(&named.join(", ")));
+            let more = if more > 0 {
+                format!(" and {more} more")
+            } else {
+                String::new()
+            };
+            text += &format!(
+                "  {} {what}: {}{more}\n",
+                count(ids.len(), "workflow"),
+                printable(&named.join(", "))
+            );
         }
     };
-    list(started_again, "had been started by others and were lost; they begin again");
-    list(orphans, "are children that their parents have forgotten; who starts them again finds them");
-    list(missing, "are gone, and others wait for them; end or reset those");
+    list(
+        started_again,
+        "had been started by others and were lost; they begin again",
+    );
+    list(
+        orphans,
+        "are children that their parents have forgotten; who starts them again finds them",
+    );
+    list(
+        missing,
+        "are gone, and others wait for them; end or reset those",
+    );
     if *messages > 0 {
-        text += &format!("  {} between workflows and their children are sent again\n", count(*messages, "message"));
+        text += &format!(
+            "  {} between workflows and their children are sent again\n",
+            count(*messages, "message")
+        );
     }
     if text.is_empty() {
         return text;
@@ -314,8 +435,15 @@ mod tests {
     fn what_did_not_fit_is_told() {
         assert_eq!(describe_reconciliation(&Reconciliation::default()), "");
         let orphans = (0..25).map(|number| format!("w-{number}")).collect();
-        let text = describe_reconciliation(&Reconciliation { orphans, messages: 1, ..Reconciliation::default() });
-        assert!(text.contains("25 workflows are children") && text.contains("w-19 and 5 more\n"), "{text}");
+        let text = describe_reconciliation(&Reconciliation {
+            orphans,
+            messages: 1,
+            ..Reconciliation::default()
+        });
+        assert!(
+            text.contains("25 workflows are children") && text.contains("w-19 and 5 more\n"),
+            "{text}"
+        );
         assert!(text.contains("1 message between"), "{text}");
     }
 }

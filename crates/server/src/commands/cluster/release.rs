@@ -16,8 +16,7 @@ use crate::client::{ClientFlags, Target};
 use crate::output::{print, say};
 
 /// What a restore undoes that nobody wanted undone.
-pub const REVOKED_KEYS: &str =
-    "API keys that were revoked after the restore point are valid again; see mainstay auth key list, and revoke them";
+pub const REVOKED_KEYS: &str = "API keys that were revoked after the restore point are valid again; see mainstay auth key list, and revoke them";
 
 /// Flags of `cluster release`.
 #[derive(Debug, Args)]
@@ -54,11 +53,25 @@ pub fn run(flags: &Release) -> Result<(), Failure> {
         let answer = target
             .admin()
             .await?
-            .release_cluster(ReleaseClusterRequest { dry_run, missed: missed as i32, ..Default::default() })
+            .release_cluster(ReleaseClusterRequest {
+                dry_run,
+                missed: missed as i32,
+                ..Default::default()
+            })
             .await;
-        Ok::<_, Failure>(answer.map_err(|refusal| target.explain(&refusal))?.into_inner())
+        Ok::<_, Failure>(
+            answer
+                .map_err(|refusal| target.explain(&refusal))?
+                .into_inner(),
+        )
     };
-    let tell = |answer| print(describe(&answer, flags.dry_run, TokioRuntime::wall_clock().as_nanos()));
+    let tell = |answer| {
+        print(describe(
+            &answer,
+            flags.dry_run,
+            TokioRuntime::wall_clock().as_nanos(),
+        ))
+    };
     TokioRuntime::new(1).block_on(async {
         let foreseen = ask(true).await?;
         let status = status::of(&target).await?;
@@ -87,14 +100,26 @@ pub fn run(flags: &Release) -> Result<(), Failure> {
 }
 
 fn has_single_replica(status: &GetClusterStatusResponse) -> bool {
-    let members = status.nodes.iter().filter(|node| node.member.as_ref().is_some_and(|it| !it.name.is_empty()));
-    members.flat_map(|node| &node.groups).any(|group| group.voters.len() == 1)
+    let members = status
+        .nodes
+        .iter()
+        .filter(|node| node.member.as_ref().is_some_and(|it| !it.name.is_empty()));
+    members
+        .flat_map(|node| &node.groups)
+        .any(|group| group.voters.len() == 1)
 }
 
 fn describe(answer: &ReleaseClusterResponse, dry_run: bool, now_ns: i64) -> String {
-    let Some(restored) = &answer.restored else { return "this cluster works, and is not fenced\n".into() };
+    let Some(restored) = &answer.restored else {
+        return "this cluster works, and is not fenced\n".into();
+    };
     let time = |nanos| rfc3339(Timestamp::from_nanos(nanos));
-    let Some(DueWork { timers, schedules, closed }) = answer.due else {
+    let Some(DueWork {
+        timers,
+        schedules,
+        closed,
+    }) = answer.due
+    else {
         return format!("this cluster works since {}\n", time(restored.released_ns));
     };
     let minutes = now_ns.saturating_sub(restored.taken_ns).max(0) / 60_000_000_000;
@@ -118,7 +143,11 @@ fn describe(answer: &ReleaseClusterResponse, dry_run: bool, now_ns: i64) -> Stri
             "  cluster {} must not run any more: two clusters that serve the same workflows do everything twice\n\
              nothing was changed; to let it work: mainstay cluster release{}\n",
             restored.cluster_id,
-            if schedules > 0 { " --missed run (or skip)" } else { "" }
+            if schedules > 0 {
+                " --missed run (or skip)"
+            } else {
+                ""
+            }
         );
     } else {
         text += "the cluster works now\n";
@@ -133,10 +162,26 @@ mod tests {
 
     #[test]
     fn what_will_happen_is_told() {
-        let restored = Some(RestoredRecord { cluster_id: "c".into(), ..RestoredRecord::default() });
-        let due = Some(DueWork { timers: 3, schedules: 2, closed: 1 });
-        let text = describe(&ReleaseClusterResponse { restored, due }, true, 3_660_000_000_000);
-        assert!(text.contains("1 h 1 min") && text.contains("3 timers") && text.contains("--missed run"), "{text}");
+        let restored = Some(RestoredRecord {
+            cluster_id: "c".into(),
+            ..RestoredRecord::default()
+        });
+        let due = Some(DueWork {
+            timers: 3,
+            schedules: 2,
+            closed: 1,
+        });
+        let text = describe(
+            &ReleaseClusterResponse { restored, due },
+            true,
+            3_660_000_000_000,
+        );
+        assert!(
+            text.contains("1 h 1 min")
+                && text.contains("3 timers")
+                && text.contains("--missed run"),
+            "{text}"
+        );
         assert!(text.contains("cluster c must not run"), "{text}");
     }
 }

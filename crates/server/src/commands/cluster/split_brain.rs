@@ -27,19 +27,37 @@ pub struct SplitBrainFlags {
 impl SplitBrainFlags {
     /// Fails if there is a conflicting cluster that was not named. Otherwise records the release of the cluster `own`,
     /// if it `is_meant`.
-    pub async fn check(&self, own: &str, restored: &RestoredRecord, is_meant: bool) -> Result<(), Failure> {
+    pub async fn check(
+        &self,
+        own: &str,
+        restored: &RestoredRecord,
+        is_meant: bool,
+    ) -> Result<(), Failure> {
         if self.without_archive || restored.archive.is_empty() {
             return Ok(());
         }
-        let archive = find(&restored.archive, Some(&restored.cluster_id), None).await.map_err(unusable)?;
+        let archive = find(&restored.archive, Some(&restored.cluster_id), None)
+            .await
+            .map_err(unusable)?;
         loop {
-            let conflicts = archive.check_split_brain(own, restored.archive_end).await.map_err(unusable)?;
-            let unnamed: Vec<&ConflictingCluster> =
-                conflicts.known.iter().filter(|conflict| !self.beside.contains(&conflict.cluster)).collect();
+            let conflicts = archive
+                .check_split_brain(own, restored.archive_end)
+                .await
+                .map_err(unusable)?;
+            let unnamed: Vec<&ConflictingCluster> = conflicts
+                .known
+                .iter()
+                .filter(|conflict| !self.beside.contains(&conflict.cluster))
+                .collect();
             if !unnamed.is_empty() {
                 return Err(refusal(&unnamed));
             }
-            if !is_meant || archive.note_release(own, &conflicts).await.map_err(unusable)? {
+            if !is_meant
+                || archive
+                    .note_release(own, &conflicts)
+                    .await
+                    .map_err(unusable)?
+            {
                 return Ok(());
             }
         }
@@ -54,15 +72,21 @@ fn unusable(reason: impl std::fmt::Display) -> Failure {
 }
 
 fn refusal(conflicts: &[&ConflictingCluster]) -> Failure {
-    let describe = |ConflictingCluster { cluster, worked_ns }: &&ConflictingCluster| match worked_ns {
+    let describe = |ConflictingCluster { cluster, worked_ns }: &&ConflictingCluster| match worked_ns
+    {
         Some(nanos) => {
             let until = rfc3339(Timestamp::from_nanos(*nanos));
-            format!("cluster {cluster} has worked on after this one was restored from it, until {until} at least")
+            format!(
+                "cluster {cluster} has worked on after this one was restored from it, until {until} at least"
+            )
         }
         None => format!("cluster {cluster} was restored from the same archive and released"),
     };
     let who: Vec<String> = conflicts.iter().map(describe).collect();
-    let flags: Vec<String> = conflicts.iter().map(|conflict| format!("--beside {}", conflict.cluster)).collect();
+    let flags: Vec<String> = conflicts
+        .iter()
+        .map(|conflict| format!("--beside {}", conflict.cluster))
+        .collect();
     format!(
         "{}, and two clusters do everything twice; see that workers reach only this one, and add {}",
         who.join(", and "),

@@ -20,10 +20,22 @@ pub fn run(flags: &SplitShard) -> Result<(), Failure> {
 
 async fn split(flags: &SplitShard) -> Result<(), Failure> {
     let target = Target::new(&flags.client.connect, None)?;
-    let decided = target.admin().await?.split_shard(SplitShardRequest { shard: flags.shard }).await;
-    let split = decided.map_err(|refusal| target.explain(&refusal))?.into_inner().split.unwrap_or_default();
+    let decided = target
+        .admin()
+        .await?
+        .split_shard(SplitShardRequest { shard: flags.shard })
+        .await;
+    let split = decided
+        .map_err(|refusal| target.explain(&refusal))?
+        .into_inner()
+        .split
+        .unwrap_or_default();
     let progress = |status: &GetClusterStatusResponse| {
-        let known = status.splits.iter().find(|known| known.target == split.target).unwrap_or(&split);
+        let known = status
+            .splits
+            .iter()
+            .find(|known| known.target == split.target)
+            .unwrap_or(&split);
         (known.phase() == Phase::Done, progress(known))
     };
     status::follow(&target, flags.wait_s, "mainstay cluster shards", progress).await
@@ -31,13 +43,20 @@ async fn split(flags: &SplitShard) -> Result<(), Failure> {
 
 /// How far a split is, in a line.
 pub fn progress(split: &SplitRecord) -> String {
-    let SplitRecord { source, target, from, .. } = split;
+    let SplitRecord {
+        source,
+        target,
+        from,
+        ..
+    } = split;
     let last = split.to.saturating_sub(1);
     match split.phase() {
         Phase::Copying | Phase::Unspecified => {
             format!("slots {from} to {last} are copied from shard {source} to shard {target}")
         }
-        Phase::Served => format!("shard {target} serves slots {from} to {last}; shard {source} forgets them"),
+        Phase::Served => {
+            format!("shard {target} serves slots {from} to {last}; shard {source} forgets them")
+        }
         Phase::Done => format!("shard {target} serves slots {from} to {last}"),
     }
 }

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use mainstay_api::admin::{GetClusterStatusRequest, GetClusterStatusResponse, GroupStatus, NodeStatus};
+use mainstay_api::admin::{
+    GetClusterStatusRequest, GetClusterStatusResponse, GroupStatus, NodeStatus,
+};
 use mainstay_api::record::split_record::Phase;
 use mainstay_base::Reason;
 use mainstay_node::{lost_majority, without_usable_replica};
@@ -35,8 +37,11 @@ pub fn run(
     runtime.block_on(async {
         loop {
             let status = of(&target).await?;
-            let text =
-                if json_wanted { json::status(&status) + "\n" } else { printable_lines(&table(&status)).into_owned() };
+            let text = if json_wanted {
+                json::status(&status) + "\n"
+            } else {
+                printable_lines(&table(&status)).into_owned()
+            };
             let clear = if watch && !json_wanted { CLEAR } else { "" };
             if !watch {
                 print(text);
@@ -53,8 +58,14 @@ pub fn run(
 
 /// Asks a node.
 pub async fn of(target: &Target) -> Result<GetClusterStatusResponse, Failure> {
-    let answer = target.admin().await?.get_cluster_status(GetClusterStatusRequest {}).await;
-    Ok(answer.map_err(|refusal| target.explain(&refusal))?.into_inner())
+    let answer = target
+        .admin()
+        .await?
+        .get_cluster_status(GetClusterStatusRequest {})
+        .await;
+    Ok(answer
+        .map_err(|refusal| target.explain(&refusal))?
+        .into_inner())
 }
 
 /// Asks a node that needs neither TLS nor credentials.
@@ -86,7 +97,9 @@ pub async fn follow(
             }
         }
         if begun.elapsed() > Duration::from_secs(wait_s) {
-            return Err(format!("it is not done after {wait_s} s; the cluster goes on with it: {also}"));
+            return Err(format!(
+                "it is not done after {wait_s} s; the cluster goes on with it: {also}"
+            ));
         }
         TokioRuntime::sleep(FOLLOW_EVERY).await;
     }
@@ -95,13 +108,22 @@ pub async fn follow(
 /// One line for each shard.
 pub fn shards(status: &GetClusterStatusResponse) -> String {
     let name = |id: u64| {
-        let known = status.nodes.iter().filter_map(|node| node.member.as_ref()).find(|member| member.node_id == id);
+        let known = status
+            .nodes
+            .iter()
+            .filter_map(|node| node.member.as_ref())
+            .find(|member| member.node_id == id);
         known.map_or_else(|| id.to_string(), |member| member.name.clone())
     };
     let mut groups: BTreeMap<u32, Vec<(String, &GroupStatus)>> = BTreeMap::new();
     for node in &status.nodes {
         let member = node.member.clone().unwrap_or_default();
-        node.groups.iter().for_each(|group| groups.entry(group.group).or_default().push((member.name.clone(), group)));
+        node.groups.iter().for_each(|group| {
+            groups
+                .entry(group.group)
+                .or_default()
+                .push((member.name.clone(), group))
+        });
     }
     let mut text = format!(
         "{:<9} {:<12} {:<13} {:>5} {:>9} {:<8} {:<28} applied (durable)\n",
@@ -117,13 +139,23 @@ pub fn shards(status: &GetClusterStatusResponse) -> String {
         let applied: Vec<String> = replicas
             .iter()
             .map(|(name, group)| {
-                let quarantined = if group.fenced.is_empty() { "" } else { " quarantined" };
+                let quarantined = if group.fenced.is_empty() {
+                    ""
+                } else {
+                    " quarantined"
+                };
                 format!("{name} {} ({}){quarantined}", group.applied, group.durable)
             })
             .collect();
-        let shard = if number == 0 { "metadata".to_owned() } else { number.to_string() };
+        let shard = if number == 0 {
+            "metadata".to_owned()
+        } else {
+            number.to_string()
+        };
         let slots = status.shards.iter().find(|range| range.group == number);
-        let slots = slots.map_or("-".to_owned(), |range| format!("{}-{}", range.from, range.to.saturating_sub(1)));
+        let slots = slots.map_or("-".to_owned(), |range| {
+            format!("{}-{}", range.from, range.to.saturating_sub(1))
+        });
         let activity = if best.quiet { "quiesced" } else { "active" };
         text += &format!(
             "{shard:<9} {slots:<12} {leader:<13} {:>5} {:>9} {activity:<8} {:<28} {}\n",
@@ -139,7 +171,11 @@ pub fn shards(status: &GetClusterStatusResponse) -> String {
     if !status.next_move.is_empty() {
         text += &format!("next: {}\n", status.next_move);
     }
-    for split in status.splits.iter().filter(|split| split.phase() != Phase::Done) {
+    for split in status
+        .splits
+        .iter()
+        .filter(|split| split.phase() != Phase::Done)
+    {
         text += &format!("{}\n", split_shard::progress(split));
     }
     text + &decisions(status, usize::MAX) + &unusable(status)
@@ -154,7 +190,11 @@ pub fn nodes(status: &GetClusterStatusResponse) -> String {
     );
     for node in &status.nodes {
         let member = node.member.clone().unwrap_or_default();
-        let leads = node.groups.iter().filter(|group| group.leads && group.group > 0).count();
+        let leads = node
+            .groups
+            .iter()
+            .filter(|group| group.leads && group.group > 0)
+            .count();
         let metadata = match node.groups.first() {
             Some(group) if group.leads => "leader",
             Some(group) if group.voter => "voter",
@@ -177,28 +217,60 @@ pub fn nodes(status: &GetClusterStatusResponse) -> String {
 
 /// Why the last shards were split, and which were moved for their load.
 fn decisions(status: &GetClusterStatusResponse, splits_max: usize) -> String {
-    let splits =
-        status.splits.iter().skip(status.splits.len().saturating_sub(splits_max)).filter(|it| !it.reason.is_empty());
-    let splits = splits.map(|it| format!("split of shard {} into shard {}: {}\n", it.source, it.target, it.reason));
-    let moves = status.replicas.iter().filter(|known| known.load_move.is_some());
-    splits.chain(moves.map(|known| format!("move of shard {}: {}\n", known.group, known.reason))).collect()
+    let splits = status
+        .splits
+        .iter()
+        .skip(status.splits.len().saturating_sub(splits_max))
+        .filter(|it| !it.reason.is_empty());
+    let splits = splits.map(|it| {
+        format!(
+            "split of shard {} into shard {}: {}\n",
+            it.source, it.target, it.reason
+        )
+    });
+    let moves = status
+        .replicas
+        .iter()
+        .filter(|known| known.load_move.is_some());
+    splits
+        .chain(moves.map(|known| format!("move of shard {}: {}\n", known.group, known.reason)))
+        .collect()
 }
 
 /// A line if there is no majority or the cluster is held, and one for each group that has no usable replica.
 fn unusable(status: &GetClusterStatusResponse) -> String {
     let line = |group| {
-        let name = if group == 0 { "the metadata group".to_owned() } else { format!("shard {group}") };
-        format!("{name} has no usable replica, so its workflows are unavailable: mainstay cluster check\n")
+        let name = if group == 0 {
+            "the metadata group".to_owned()
+        } else {
+            format!("shard {group}")
+        };
+        format!(
+            "{name} has no usable replica, so its workflows are unavailable: mainstay cluster check\n"
+        )
     };
-    let majority = lost_majority(status).map(|problem| format!("{problem}: mainstay cluster check\n"));
+    let majority =
+        lost_majority(status).map(|problem| format!("{problem}: mainstay cluster check\n"));
     let held = hold(status).map(|remark| format!("{remark}\n"));
-    let fence = status.fence.as_ref().filter(|fence| fence.phase() != mainstay_api::record::fence_record::Phase::Open);
+    let fence = status
+        .fence
+        .as_ref()
+        .filter(|fence| fence.phase() != mainstay_api::record::fence_record::Phase::Open);
     let fence = fence.map(|fence| mainstay_shard::describe_fence(fence) + "\n");
-    majority.into_iter().chain(held).chain(fence).chain(without_usable_replica(status).into_iter().map(line)).collect()
+    majority
+        .into_iter()
+        .chain(held)
+        .chain(fence)
+        .chain(without_usable_replica(status).into_iter().map(line))
+        .collect()
 }
 
 fn hold(status: &GetClusterStatusResponse) -> Option<&String> {
-    status.nodes.iter().flat_map(|node| &node.remarks).find(|remark| Reason::of(remark) == Some(Reason::ClusterHeld))
+    status
+        .nodes
+        .iter()
+        .flat_map(|node| &node.remarks)
+        .find(|remark| Reason::of(remark) == Some(Reason::ClusterHeld))
 }
 
 /// Whether the cluster was restored and is not released yet.
@@ -215,7 +287,11 @@ pub(super) fn state(status: &GetClusterStatusResponse, node: &NodeStatus) -> &'s
     }
     let alive = node.member.as_ref().is_some_and(|member| member.alive);
     match (node.answers, alive) {
-        (true, true) if lost_majority(status).is_some() || !without_usable_replica(status).is_empty() => "impaired",
+        (true, true)
+            if lost_majority(status).is_some() || !without_usable_replica(status).is_empty() =>
+        {
+            "impaired"
+        }
         (true, true) => "serves",
         (true, false) => "joins",
         (false, true) => "silent",
@@ -230,13 +306,28 @@ pub fn behind(status: &GetClusterStatusResponse, node: &NodeStatus) -> u64 {
 
 /// How many entries the node of this name is behind in one group; none if it has no replica of it yet.
 pub fn behind_of(status: &GetClusterStatusResponse, name: &str, group: u32) -> Option<u64> {
-    let named = |node: &&NodeStatus| node.member.as_ref().is_some_and(|member| member.name == name);
-    let groups = status.nodes.iter().filter(named).flat_map(|node| &node.groups);
+    let named = |node: &&NodeStatus| {
+        node.member
+            .as_ref()
+            .is_some_and(|member| member.name == name)
+    };
+    let groups = status
+        .nodes
+        .iter()
+        .filter(named)
+        .flat_map(|node| &node.groups);
     let mut held = groups.filter(|known| known.group == group && (known.voter || known.learner));
     held.next().map(|known| missed(status, known))
 }
 
 fn missed(status: &GetClusterStatusResponse, group: &GroupStatus) -> u64 {
-    let all = status.nodes.iter().flat_map(|node| &node.groups).filter(|other| other.group == group.group);
-    all.map(|other| other.applied).max().unwrap_or_default().saturating_sub(group.applied)
+    let all = status
+        .nodes
+        .iter()
+        .flat_map(|node| &node.groups)
+        .filter(|other| other.group == group.group);
+    all.map(|other| other.applied)
+        .max()
+        .unwrap_or_default()
+        .saturating_sub(group.applied)
 }

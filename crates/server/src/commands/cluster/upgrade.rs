@@ -1,7 +1,9 @@
 //! `cluster upgrade`: which releases the nodes run, and when the feature level of the cluster rises; `--finalize` has
 //! it now.
 
-use mainstay_api::admin::{GetClusterStatusResponse, NodeStatus, UpgradeAction, UpgradeClusterRequest};
+use mainstay_api::admin::{
+    GetClusterStatusResponse, NodeStatus, UpgradeAction, UpgradeClusterRequest,
+};
 use mainstay_base::features;
 use mainstay_node::LEVEL_RISES_AFTER;
 use mainstay_runtime::AsyncRuntime;
@@ -27,7 +29,13 @@ pub fn run(global: &Global, flags: &Upgrade) -> Result<(), Failure> {
     let status = runtime.block_on(async {
         let target = Target::new(&flags.client.connect, None)?;
         if let Some(action) = action {
-            let asked = target.admin().await?.upgrade_cluster(UpgradeClusterRequest { action: action as i32 }).await;
+            let asked = target
+                .admin()
+                .await?
+                .upgrade_cluster(UpgradeClusterRequest {
+                    action: action as i32,
+                })
+                .await;
             asked.map_err(|refusal| target.explain(&refusal))?;
         }
         status::of(&target).await
@@ -45,7 +53,9 @@ fn knows(node: &NodeStatus) -> u32 {
 }
 
 fn name_and_release(node: &NodeStatus) -> (&str, &str) {
-    node.member.as_ref().map_or(("", ""), |member| (&member.name, features::release_of(&member.version)))
+    node.member.as_ref().map_or(("", ""), |member| {
+        (&member.name, features::release_of(&member.version))
+    })
 }
 
 fn hours(seconds: u64) -> String {
@@ -62,15 +72,21 @@ fn describe(status: &GetClusterStatusResponse) -> String {
     let next = status.nodes.iter().map(knows).min().unwrap_or(level);
     let newest = status.nodes.iter().map(knows).max().unwrap_or(level);
     let mut text = match next {
-        next if next > level => format!("feature level {level} is in force; every node knows level {next}\n"),
-        _ if newest > level => format!("feature level {level} is in force; not every node knows level {newest}\n"),
+        next if next > level => {
+            format!("feature level {level} is in force; every node knows level {next}\n")
+        }
+        _ if newest > level => {
+            format!("feature level {level} is in force; not every node knows level {newest}\n")
+        }
         _ => format!("feature level {level} is in force, the newest that the nodes know\n"),
     };
     for node in &status.nodes {
         let (name, release) = name_and_release(node);
         let known = match node {
             node if !node.answers => "does not answer".into(),
-            node if knows(node) > level => format!("knows {}, for {}", knows(node), hours(node.release_ran_s)),
+            node if knows(node) > level => {
+                format!("knows {}, for {}", knows(node), hours(node.release_ran_s))
+            }
             node => format!("knows {}", knows(node)),
         };
         let name = if name.is_empty() { "this node" } else { name };
@@ -121,9 +137,19 @@ fn json(status: &GetClusterStatusResponse) -> String {
     let nodes = status.nodes.iter().map(|node| {
         let (name, release) = name_and_release(node);
         let (answers, ran_s, held) = (node.answers, node.release_ran_s, node.holds_level);
-        NodeReport { name, release, answers, knows: knows(node), ran_s, held }
+        NodeReport {
+            name,
+            release,
+            answers,
+            knows: knows(node),
+            ran_s,
+            held,
+        }
     });
-    to_json(&Report { level: status.level.max(features::FIRST), nodes: nodes.collect() })
+    to_json(&Report {
+        level: status.level.max(features::FIRST),
+        nodes: nodes.collect(),
+    })
 }
 
 #[cfg(test)]
@@ -133,22 +159,39 @@ mod tests {
 
     fn cluster(knows: [u32; 2]) -> GetClusterStatusResponse {
         let node = |(name, knows_level): (&str, u32)| NodeStatus {
-            member: Some(MemberRecord { name: name.into(), version: "0.1.1+2".into(), ..MemberRecord::default() }),
+            member: Some(MemberRecord {
+                name: name.into(),
+                version: "0.1.1+2".into(),
+                ..MemberRecord::default()
+            }),
             answers: true,
             knows_level,
             release_ran_s: 4 * 3_600,
             ..NodeStatus::default()
         };
         let nodes = ["a", "b"].into_iter().zip(knows).map(node).collect();
-        GetClusterStatusResponse { nodes, level: 1, ..GetClusterStatusResponse::default() }
+        GetClusterStatusResponse {
+            nodes,
+            level: 1,
+            ..GetClusterStatusResponse::default()
+        }
     }
 
     #[test]
     fn people_are_told_what_comes_next() {
         let text = describe(&cluster([2, 2]));
-        assert!(text.starts_with("feature level 1 is in force; every node knows level 2\n"), "{text}");
-        assert!(text.contains("a            0.1.1    knows 2, for 4 hours\n"), "{text}");
-        assert!(text.contains("go back to release 0.1.0") && text.contains("--finalize"), "{text}");
+        assert!(
+            text.starts_with("feature level 1 is in force; every node knows level 2\n"),
+            "{text}"
+        );
+        assert!(
+            text.contains("a            0.1.1    knows 2, for 4 hours\n"),
+            "{text}"
+        );
+        assert!(
+            text.contains("go back to release 0.1.0") && text.contains("--finalize"),
+            "{text}"
+        );
         assert!(describe(&cluster([2, 1])).contains("restart the nodes that do not know level 2"));
         assert!(describe(&cluster([1, 1])).starts_with("feature level 1 is in force, the newest"));
         let mut held = cluster([2, 2]);

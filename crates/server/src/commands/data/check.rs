@@ -20,14 +20,21 @@ use crate::telemetry::line::is_unprintable;
 pub fn run(global: &Global, path: &Path) -> Result<ExitCode, Failure> {
     let is_json = wants_json(global)?;
     let found = check(path)?;
-    print(if is_json { printable_json(&found.json()) + "\n" } else { found.text() });
+    print(if is_json {
+        printable_json(&found.json()) + "\n"
+    } else {
+        found.text()
+    });
     Ok(ExitCode::from(found.exit_code()))
 }
 
 /// What `data check -o json` prints.
 #[cfg(test)]
 pub fn json_example() -> String {
-    let mut found = Findings { facts: vec![("log", String::new())], ..Findings::default() };
+    let mut found = Findings {
+        facts: vec![("log", String::new())],
+        ..Findings::default()
+    };
     found.add(Severity::Remark, "", "");
     found.add(Severity::Damage, "", "");
     found.json()
@@ -38,10 +45,16 @@ pub fn json_example() -> String {
 pub fn exit_codes() -> [(u8, &'static str); 3] {
     let code = |severity: Option<Severity>| {
         let mut found = Findings::default();
-        severity.into_iter().for_each(|severity| found.add(severity, "", ""));
+        severity
+            .into_iter()
+            .for_each(|severity| found.add(severity, "", ""));
         found.exit_code()
     };
-    [(code(None), "nothing wrong"), (code(Some(Severity::Remark)), "remarks"), (code(Some(Severity::Damage)), "damage")]
+    [
+        (code(None), "nothing wrong"),
+        (code(Some(Severity::Remark)), "remarks"),
+        (code(Some(Severity::Damage)), "damage"),
+    ]
 }
 
 /// Advice for one directory.
@@ -60,7 +73,10 @@ impl Advice {
                 "put the missing files back if you have them, or restore a backup (`mainstay backup restore`) or a copy of the whole directory. \
                  To go on without them: mainstay data repair {path} --accept-loss"
             ),
-            Some(_) => format!("put the missing files back if you have them. {}", self.another_node()),
+            Some(_) => format!(
+                "put the missing files back if you have them. {}",
+                self.another_node()
+            ),
         }
     }
 
@@ -89,39 +105,63 @@ impl Advice {
         match &self.node {
             None => self.restore(),
             Some(_) => {
-                format!("get it from the other nodes: mainstay data repair {} --rebuild-shard {group}", self.path)
+                format!(
+                    "get it from the other nodes: mainstay data repair {} --rebuild-shard {group}",
+                    self.path
+                )
             }
         }
     }
 }
 
 fn check(path: &Path) -> Result<Findings, Failure> {
-    let mut found = Findings { title: path.display().to_string(), ..Findings::default() };
+    let mut found = Findings {
+        title: path.display().to_string(),
+        ..Findings::default()
+    };
     // A server that runs is no finding.
     drop(data_dir::lock_directory(path, false)?);
     let held = match OfflineDirectory::take(path, false) {
         Ok(held) => held,
         Err(sentence) if path.join("identity").exists() => {
-            found.add(Severity::Damage, sentence, "restore the file `identity` from a copy of this directory");
+            found.add(
+                Severity::Damage,
+                sentence,
+                "restore the file `identity` from a copy of this directory",
+            );
             return Ok(found);
         }
         Err(sentence) => return Err(sentence),
     };
     found.title = held.title();
-    let advice =
-        Advice { path: path.display().to_string(), node: (!held.is_single()).then(|| held.identity.name.clone()) };
+    let advice = Advice {
+        path: path.display().to_string(),
+        node: (!held.is_single()).then(|| held.identity.name.clone()),
+    };
     if let Err(error) = stores::place(path).check() {
         found.add(Severity::Damage, error.to_string(), advice.lost());
     }
     if stores::place(path).has_damaged_note() {
         let text = "the file `stores` is damaged, so a lost end of the log would not be noticed";
-        found.add(Severity::Remark, text, "check the disk; the next start writes the file anew");
+        found.add(
+            Severity::Remark,
+            text,
+            "check the disk; the next start writes the file anew",
+        );
     }
     let log = match held.log() {
         Ok(log) => Some(log),
         Err(error) => {
-            if !found.wrong.iter().any(|finding| finding.text == error.to_string()) {
-                found.add(Severity::Damage, format!("the log cannot be read: {error}"), advice.lost());
+            if !found
+                .wrong
+                .iter()
+                .any(|finding| finding.text == error.to_string())
+            {
+                found.add(
+                    Severity::Damage,
+                    format!("the log cannot be read: {error}"),
+                    advice.lost(),
+                );
             }
             None
         }
@@ -134,7 +174,11 @@ fn check(path: &Path) -> Result<Findings, Failure> {
             }
             check_state(&rows, &advice, &mut found);
         }
-        Err(error) => found.add(Severity::Damage, format!("the state cannot be read: {error}"), advice.restore()),
+        Err(error) => found.add(
+            Severity::Damage,
+            format!("the state cannot be read: {error}"),
+            advice.restore(),
+        ),
     }
     Ok(found)
 }
@@ -161,8 +205,19 @@ fn check_log(log: &dyn LogStore, rows: &Rows, advice: &Advice, found: &mut Findi
             }
         }
     }
-    let how = if damaged == 0 { "all can be read".to_owned() } else { format!("{damaged} groups are damaged") };
-    found.facts.push(("log", format!("{} groups, {} entries; {how}", rows.groups().count(), number(entries))));
+    let how = if damaged == 0 {
+        "all can be read".to_owned()
+    } else {
+        format!("{damaged} groups are damaged")
+    };
+    found.facts.push((
+        "log",
+        format!(
+            "{} groups, {} entries; {how}",
+            rows.groups().count(),
+            number(entries)
+        ),
+    ));
 }
 
 /// Whether a group has applied more than its log has. Such a node does not start.
@@ -174,9 +229,16 @@ fn is_behind(log: &dyn LogStore, rows: &Rows, group: u32) -> Result<bool, Storag
 
 fn check_state(rows: &Rows, advice: &Advice, found: &mut Findings) {
     for (group, error) in &rows.behind {
-        let next =
-            if matches!(error, StorageError::TooNew(_)) { "start that release".into() } else { advice.shard(*group) };
-        found.add(Severity::Damage, format!("the log of {} does not fit its rows: {error}", name(*group)), next);
+        let next = if matches!(error, StorageError::TooNew(_)) {
+            "start that release".into()
+        } else {
+            advice.shard(*group)
+        };
+        found.add(
+            Severity::Damage,
+            format!("the log of {} does not fit its rows: {error}", name(*group)),
+            next,
+        );
     }
     let (mut all, mut progress) = (0, Progress::new());
     let (mut open, mut closed, before) = (0, 0, found.wrong.len());
@@ -186,8 +248,12 @@ fn check_state(rows: &Rows, advice: &Advice, found: &mut Findings) {
         match offline::set_aside(group, &range_of(&shard)) {
             Ok(None) => {}
             Ok(Some(reason)) => {
-                found.facts.push(("state", format!("{} is not used: {reason}", name(group))));
-                if offline::quarantined(group, &range_of(&shard)).is_ok_and(|reason| reason.is_some()) {
+                found
+                    .facts
+                    .push(("state", format!("{} is not used: {reason}", name(group))));
+                if offline::quarantined(group, &range_of(&shard))
+                    .is_ok_and(|reason| reason.is_some())
+                {
                     let next = "start the node: it gets the shard from another replica. If `mainstay cluster check` then finds \
                                 no usable replica: mainstay backup restore";
                     found.add(
@@ -200,15 +266,23 @@ fn check_state(rows: &Rows, advice: &Advice, found: &mut Findings) {
             }
             Err(error) => found.add(Severity::Damage, error.to_string(), advice.shard(group)),
         }
-        let audit = shard.audit(&mut |rows| progress.tell(|| format!("{} rows read", number(all + rows))));
+        let audit =
+            shard.audit(&mut |rows| progress.tell(|| format!("{} rows read", number(all + rows))));
         (all, open, closed) = (all + audit.rows, open + audit.open, closed + audit.closed);
         damaged.extend(audit.damaged.iter().cloned());
         tell_problems(group, &audit, advice, found);
         // The audit has told of rows that cannot be read.
         let _read = shard.set_aside(&mut |record| {
             let (id, namespace) = (record.workflow_id, rows.name_of(&record.namespace_id));
-            let text = format!("workflow {id:?} in namespace {namespace:?} is set aside ({:?})", record.reason);
-            found.add(Severity::Remark, text, "terminate or delete it, or after a fix: mainstay workflow resume");
+            let text = format!(
+                "workflow {id:?} in namespace {namespace:?} is set aside ({:?})",
+                record.reason
+            );
+            found.add(
+                Severity::Remark,
+                text,
+                "terminate or delete it, or after a fix: mainstay workflow resume",
+            );
             true
         });
     }
@@ -219,41 +293,85 @@ fn check_state(rows: &Rows, advice: &Advice, found: &mut Findings) {
         "not all is well"
     };
     let groups = rows.groups().count();
-    found.facts.push(("state", format!("{groups} groups, {} rows; {how}", number(all))));
-    found.facts.push(("runs", format!("{} open, {} closed", number(open), number(closed))));
+    found.facts.push((
+        "state",
+        format!("{groups} groups, {} rows; {how}", number(all)),
+    ));
+    found.facts.push((
+        "runs",
+        format!("{} open, {} closed", number(open), number(closed)),
+    ));
 }
 
 /// Names the workflows that cannot be read. A single node can go on without them.
-fn tell_damaged(rows: &Rows, damaged: Vec<(String, String)>, advice: &Advice, found: &mut Findings) {
+fn tell_damaged(
+    rows: &Rows,
+    damaged: Vec<(String, String)>,
+    advice: &Advice,
+    found: &mut Findings,
+) {
     let is_alone = advice.node.is_none();
-    let can_be_salvaged = || rows.groups().all(|group| rows.shard(group).can_be_salvaged());
-    if let Some(settings) = rows.damaged_settings().filter(|_| is_alone && can_be_salvaged()) {
-        let repair = if damaged.is_empty() { advice.rebuild_lists() } else { "the repair of the workflows".into() };
+    let can_be_salvaged = || {
+        rows.groups()
+            .all(|group| rows.shard(group).can_be_salvaged())
+    };
+    if let Some(settings) = rows
+        .damaged_settings()
+        .filter(|_| is_alone && can_be_salvaged())
+    {
+        let repair = if damaged.is_empty() {
+            advice.rebuild_lists()
+        } else {
+            "the repair of the workflows".into()
+        };
         let next = format!("if there is no copy, set them again after {repair}");
-        found.add(Severity::Damage, format!("some {settings} cannot be read"), next);
+        found.add(
+            Severity::Damage,
+            format!("some {settings} cannot be read"),
+            next,
+        );
     } else if is_alone
         && damaged.is_empty()
         && !rows.groups().all(|group| rows.shard(group).is_whole())
         && can_be_salvaged()
     {
-        let next = format!("if there is no copy, make it again, which loses nothing: {}", advice.rebuild_lists());
-        return found.add(Severity::Damage, "what is damaged is only what lists are made from", next);
+        let next = format!(
+            "if there is no copy, make it again, which loses nothing: {}",
+            advice.rebuild_lists()
+        );
+        return found.add(
+            Severity::Damage,
+            "what is damaged is only what lists are made from",
+            next,
+        );
     }
     let mut by_namespace: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (namespace_id, workflow_id) in damaged {
-        by_namespace.entry(namespace_id).or_default().push(workflow_id);
+        by_namespace
+            .entry(namespace_id)
+            .or_default()
+            .push(workflow_id);
     }
     for (namespace_id, workflow_ids) in by_namespace {
         let namespace = rows.name_of(&namespace_id);
-        let more = if workflow_ids.len() >= DAMAGED_MAX { " and more" } else { "" };
-        let text =
-            format!("these workflows of namespace {namespace} cannot be read whole: {}{more}", workflow_ids.join(", "));
+        let more = if workflow_ids.len() >= DAMAGED_MAX {
+            " and more"
+        } else {
+            ""
+        };
+        let text = format!(
+            "these workflows of namespace {namespace} cannot be read whole: {}{more}",
+            workflow_ids.join(", ")
+        );
         let next = if !is_alone {
             "get their shards from the other nodes, as said here".into()
         } else if !can_be_salvaged() {
             advice.restore()
         } else {
-            let flags: String = workflow_ids.iter().map(|id| format!(" --drop-workflow {}", quoted(id))).collect();
+            let flags: String = workflow_ids
+                .iter()
+                .map(|id| format!(" --drop-workflow {}", quoted(id)))
+                .collect();
             format!(
                 "if there is no copy, go on without them: mainstay data repair {} -n {namespace}{flags}",
                 advice.path
@@ -270,8 +388,13 @@ fn quoted(word: &str) -> String {
         word.to_owned()
     } else if word.contains(is_unprintable) {
         // Printed escaped between plain quotes, it would name another workflow.
-        let byte =
-            |byte: u8| if is_plain(byte.into()) { char::from(byte).to_string() } else { format!("\\x{byte:02x}") };
+        let byte = |byte: u8| {
+            if is_plain(byte.into()) {
+                char::from(byte).to_string()
+            } else {
+                format!("\\x{byte:02x}")
+            }
+        };
         format!("$'{}'", word.bytes().map(byte).collect::<String>())
     } else {
         format!("'{}'", word.replace('\'', "'\\''"))
@@ -281,9 +404,13 @@ fn quoted(word: &str) -> String {
 fn tell_problems(group: u32, audit: &Audit, advice: &Advice, found: &mut Findings) {
     for (about, text) in &audit.problems {
         let (severity, next) = match about {
-            About::Lists if advice.node.is_none() => {
-                (Severity::Remark, format!("make the lists again, which loses nothing: {}", advice.rebuild_lists()))
-            }
+            About::Lists if advice.node.is_none() => (
+                Severity::Remark,
+                format!(
+                    "make the lists again, which loses nothing: {}",
+                    advice.rebuild_lists()
+                ),
+            ),
             About::Lists => (Severity::Remark, advice.shard(group)),
             About::Rows => (Severity::Damage, advice.shard(group)),
             About::History | About::Work if advice.node.is_none() => (
@@ -300,13 +427,20 @@ fn tell_problems(group: u32, audit: &Audit, advice: &Advice, found: &mut Finding
     }
     let more = audit.counts.iter().sum::<u64>() - audit.problems.len() as u64;
     if more > 0 {
-        found.facts.push(("state", format!("{} has {} problems more", name(group), number(more))));
+        found.facts.push((
+            "state",
+            format!("{} has {} problems more", name(group), number(more)),
+        ));
     }
 }
 
 /// A group, for people.
 fn name(group: u32) -> String {
-    if group == 0 { "the metadata".into() } else { format!("shard {group}") }
+    if group == 0 {
+        "the metadata".into()
+    } else {
+        format!("shard {group}")
+    }
 }
 
 #[cfg(test)]
@@ -315,6 +449,9 @@ mod tests {
 
     #[test]
     fn an_id_can_be_pasted_into_a_shell() {
-        assert_eq!(["a-1", "a'b", "a\u{1b}'\n"].map(quoted), ["a-1", r"'a'\''b'", r"$'a\x1b\x27\x0a'"]);
+        assert_eq!(
+            ["a-1", "a'b", "a\u{1b}'\n"].map(quoted),
+            ["a-1", r"'a'\''b'", r"$'a\x1b\x27\x0a'"]
+        );
     }
 }

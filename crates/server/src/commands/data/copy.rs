@@ -13,14 +13,18 @@ const PARTS: [&str; 3] = ["log", "state", "stores"];
 
 /// Copies the stores of a data directory into a new folder in it.
 pub fn make(data: &Path) -> Result<PathBuf, Failure> {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
+    let now = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .map_or(0, |since| since.as_secs());
     // Two repairs may follow each other quickly.
     let folders = (now..).map(|number| data.join(format!("before-repair-{number}")));
     let Some(folder) = folders.into_iter().find(|folder| !folder.exists()) else {
         return Err("there is no name for a copy".into());
     };
     let copied = fs::create_dir(&folder).and_then(|()| {
-        PARTS.iter().try_for_each(|part| copy(&data.join(part), &folder.join(part)))?;
+        PARTS
+            .iter()
+            .try_for_each(|part| copy(&data.join(part), &folder.join(part)))?;
         fs::File::open(&folder)?.sync_all()
     });
     copied.map_err(|error| cannot("copy the data to", &folder, &error))?;
@@ -36,10 +40,16 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
         fs::create_dir(to)?;
         return fs::read_dir(from)?.try_for_each(|entry| {
             let name = entry?.file_name();
-            if is_of_file_system(&name) { Ok(()) } else { copy(&from.join(&name), &to.join(&name)) }
+            if is_of_file_system(&name) {
+                Ok(())
+            } else {
+                copy(&from.join(&name), &to.join(&name))
+            }
         });
     }
-    let is_table = from.extension().is_some_and(|ending| ending == "sst" || ending == "blob");
+    let is_table = from
+        .extension()
+        .is_some_and(|ending| ending == "sst" || ending == "blob");
     if is_table && fs::hard_link(from, to).is_ok() {
         return Ok(());
     }

@@ -32,7 +32,11 @@ pub struct Findings {
 
 impl Findings {
     pub fn add(&mut self, severity: Severity, text: impl Into<String>, next: impl Into<String>) {
-        self.wrong.push(Finding { severity, text: text.into(), next: next.into() });
+        self.wrong.push(Finding {
+            severity,
+            text: text.into(),
+            next: next.into(),
+        });
     }
 
     /// 0: fine; 1: remarks; 2: damage.
@@ -47,27 +51,46 @@ impl Findings {
     /// For people. What several findings have in common is said once.
     pub fn text(&self) -> String {
         let mut text = format!("{}\n", self.title);
-        self.facts.iter().for_each(|(about, fact)| text += &format!("  {about:<6} {}\n", printable(fact)));
+        self.facts
+            .iter()
+            .for_each(|(about, fact)| text += &format!("  {about:<6} {}\n", printable(fact)));
         let mut next: Vec<&str> = Vec::new();
         for finding in &self.wrong {
-            let word = if finding.severity == Severity::Damage { "damage" } else { "remark" };
+            let word = if finding.severity == Severity::Damage {
+                "damage"
+            } else {
+                "remark"
+            };
             text += &format!("{word}: {}\n", printable(&finding.text));
             if !next.contains(&finding.next.as_str()) {
                 next.push(&finding.next);
             }
         }
-        text += if next.is_empty() { "nothing is wrong\n" } else { "what to do:\n" };
-        next.into_iter().for_each(|next| text += &format!("- {}\n", printable(next)));
+        text += if next.is_empty() {
+            "nothing is wrong\n"
+        } else {
+            "what to do:\n"
+        };
+        next.into_iter()
+            .for_each(|next| text += &format!("- {}\n", printable(next)));
         text
     }
 
     /// For programs.
     pub fn json(&self) -> String {
-        let facts: Vec<Value> =
-            self.facts.iter().map(|(about, text)| json!({ "about": about, "text": text })).collect();
+        let facts: Vec<Value> = self
+            .facts
+            .iter()
+            .map(|(about, text)| json!({ "about": about, "text": text }))
+            .collect();
         let of = |severity| {
-            let wrong = self.wrong.iter().filter(|finding| finding.severity == severity);
-            wrong.map(|finding| json!({ "text": finding.text, "next": finding.next })).collect::<Vec<Value>>()
+            let wrong = self
+                .wrong
+                .iter()
+                .filter(|finding| finding.severity == severity);
+            wrong
+                .map(|finding| json!({ "text": finding.text, "next": finding.next }))
+                .collect::<Vec<Value>>()
         };
         json!({
             "title": self.title,
@@ -107,7 +130,9 @@ mod tests {
         found.add(Severity::Remark, "c", "do y");
         assert_eq!(found.exit_code(), 2);
         assert!(
-            found.text().ends_with("remark: a\ndamage: b\nremark: c\nwhat to do:\n- do x\n- do y\n"),
+            found
+                .text()
+                .ends_with("remark: a\ndamage: b\nremark: c\nwhat to do:\n- do x\n- do y\n"),
             "{}",
             found.text()
         );
@@ -115,6 +140,9 @@ mod tests {
 
     #[test]
     fn large_numbers_can_be_read() {
-        assert_eq!([0, 999, 1_000, 1_204_331].map(number), ["0", "999", "1,000", "1,204,331"]);
+        assert_eq!(
+            [0, 999, 1_000, 1_204_331].map(number),
+            ["0", "999", "1,000", "1,204,331"]
+        );
     }
 }

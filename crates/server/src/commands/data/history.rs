@@ -23,11 +23,25 @@ pub fn run(flags: &HistoryFlags) -> Result<(), Failure> {
     let rows = held.rows(Some(&log as &dyn LogStore)).map_err(unreadable)?;
     let workflow_id = printable(&flags.workflow_id);
     let find = |namespace: &str| {
-        let entity = EntityKey { namespace_id: rows.namespace(namespace)?.id, workflow_id: flags.workflow_id.clone() };
-        let group = rows.placement.group_of(Slot::of(&entity.namespace_id, &entity.workflow_id).get());
+        let entity = EntityKey {
+            namespace_id: rows.namespace(namespace)?.id,
+            workflow_id: flags.workflow_id.clone(),
+        };
+        let group = rows
+            .placement
+            .group_of(Slot::of(&entity.namespace_id, &entity.workflow_id).get());
         let execution = rows.shard(group).execution(&entity).map_err(unreadable)?;
-        let missing = || format!("namespace {} has no workflow {workflow_id} in this directory", printable(namespace));
-        let run_id = flags.run_id.clone().or(execution.map(|found| found.current_run_id)).ok_or_else(missing)?;
+        let missing = || {
+            format!(
+                "namespace {} has no workflow {workflow_id} in this directory",
+                printable(namespace)
+            )
+        };
+        let run_id = flags
+            .run_id
+            .clone()
+            .or(execution.map(|found| found.current_run_id))
+            .ok_or_else(missing)?;
         Ok::<_, Failure>((namespace.to_owned(), entity, group, run_id))
     };
     let typed = flags.namespace.typed();
@@ -35,22 +49,31 @@ pub fn run(flags: &HistoryFlags) -> Result<(), Failure> {
         // Earlier releases did not read the variable, and scripts set it for the import that follows.
         (None, Ok(name)) if !name.is_empty() => find(&name).or_else(|missing| {
             let found = find(LOCAL_NAMESPACE).map_err(|_| missing.clone())?;
-            tell(format_args!("warning: {missing}; this history is from namespace {LOCAL_NAMESPACE}"));
+            tell(format_args!(
+                "warning: {missing}; this history is from namespace {LOCAL_NAMESPACE}"
+            ));
             Ok::<_, Failure>(found)
         })?,
         (typed, _) => find(typed.unwrap_or(LOCAL_NAMESPACE))?,
     };
     let shard = rows.shard(group);
-    let run: RunId = run_id.parse().map_err(|_| format!("--run-id {run_id} is not a run id"))?;
+    let run: RunId = run_id
+        .parse()
+        .map_err(|_| format!("--run-id {run_id} is not a run id"))?;
     if shard.run(&entity, run).map_err(unreadable)?.is_none() {
-        return Err(format!("workflow {workflow_id} has no run {run_id} in this directory"));
+        return Err(format!(
+            "workflow {workflow_id} has no run {run_id} in this directory"
+        ));
     }
     let events = Events::new()?;
     let (mut separator, mut failed) = ("{\"events\":[\n", None);
     let read = shard.history(&entity, run, 1, i64::MAX, false, &mut |(_, batch)| {
         for event in batch.events {
             match events.json(event) {
-                Ok(json) => print(format_args!("{separator}{}", printable_json(&String::from_utf8_lossy(&json)))),
+                Ok(json) => print(format_args!(
+                    "{separator}{}",
+                    printable_json(&String::from_utf8_lossy(&json))
+                )),
                 Err(error) => failed = Some(error),
             }
             separator = ",\n";
@@ -58,14 +81,21 @@ pub fn run(flags: &HistoryFlags) -> Result<(), Failure> {
         failed.is_none()
     });
     // What had arrived while a worker had a workflow task comes into history behind its answer.
-    let waiting = read.and_then(|()| shard.records_of::<HistoryEvent>(&entity, Table::Buffered, Some(run)));
+    let waiting =
+        read.and_then(|()| shard.records_of::<HistoryEvent>(&entity, Table::Buffered, Some(run)));
     separator = "\n],\"waiting\":[\n";
     for (_, event) in waiting.iter().flatten() {
         let json = events.json(event.encode_to_vec().into())?;
-        print(format_args!("{separator}{}", printable_json(&String::from_utf8_lossy(&json))));
+        print(format_args!(
+            "{separator}{}",
+            printable_json(&String::from_utf8_lossy(&json))
+        ));
         separator = ",\n";
     }
-    print(format_args!("\n],\"namespace\":{}}}\n", serde_json::Value::from(namespace)));
+    print(format_args!(
+        "\n],\"namespace\":{}}}\n",
+        serde_json::Value::from(namespace)
+    ));
     waiting.map_err(unreadable)?;
     let stand = offline::stand(&log, group).map_err(unreadable)?;
     if !held.is_single() && stand.committed < stand.last {
@@ -74,5 +104,9 @@ pub fn run(flags: &HistoryFlags) -> Result<(), Failure> {
              if other nodes are there, ask them for the newest events",
         );
     }
-    failed.map_or(Ok(()), |error| Err(format!("the history ends early, since an event cannot be read: {error}")))
+    failed.map_or(Ok(()), |error| {
+        Err(format!(
+            "the history ends early, since an event cannot be read: {error}"
+        ))
+    })
 }

@@ -43,7 +43,10 @@ pub fn run(flags: &RepairFlags) -> Result<(), Failure> {
         return Err("nothing was changed".into());
     }
     let kept = copy::make(&held.path)?;
-    say(format_args!("the data as they were are in {}", kept.display()));
+    say(format_args!(
+        "the data as they were are in {}",
+        kept.display()
+    ));
     let done = (plan.act)(&held)?;
     say(format_args!(
         "{done}. If all is well, delete the copy. To undo it, put its parts back in the place of log, state and stores"
@@ -53,16 +56,26 @@ pub fn run(flags: &RepairFlags) -> Result<(), Failure> {
 
 fn agrees() -> Result<bool, Failure> {
     if !io::stdin().is_terminal() {
-        return Err("there is no terminal to confirm on; add --yes if this is what you want".into());
+        return Err(
+            "there is no terminal to confirm on; add --yes if this is what you want".into(),
+        );
     }
     tell("Go on? Type yes:");
     let mut answer = String::new();
-    io::stdin().lock().read_line(&mut answer).map_err(|error| error.to_string())?;
+    io::stdin()
+        .lock()
+        .read_line(&mut answer)
+        .map_err(|error| error.to_string())?;
     Ok(answer.trim() == "yes")
 }
 
 fn plan(held: &OfflineDirectory, flags: &RepairFlags) -> Result<Plan, Failure> {
-    let Repairs { accept_loss, rebuild_lists, rebuild_shard, drop_workflow } = &flags.what;
+    let Repairs {
+        accept_loss,
+        rebuild_lists,
+        rebuild_shard,
+        drop_workflow,
+    } = &flags.what;
     if let Some(group) = rebuild_shard {
         return rebuild(held, *group);
     }
@@ -99,7 +112,11 @@ fn accept(held: &OfflineDirectory) -> Result<Plan, Failure> {
             };
             let short: Result<Vec<u32>, StorageError> = rows
                 .groups()
-                .filter_map(|group| is_short(group).map(|short| short.then_some(group)).transpose())
+                .filter_map(|group| {
+                    is_short(group)
+                        .map(|short| short.then_some(group))
+                        .transpose()
+                })
                 .collect();
             let short = short.map_err(failed)?;
             if short.is_empty() {
@@ -115,8 +132,14 @@ fn accept(held: &OfflineDirectory) -> Result<Plan, Failure> {
         log => Some(log.map_err(failed)?),
     };
     for group in rows.groups().filter(|_| log.is_some()) {
-        let applied = offline::applied(rows.shard(group).applied().map_err(failed)?).map_err(failed)?.index;
-        let purged = log.as_ref().map(|log| offline::stand(log, group)).transpose().map_err(failed)?;
+        let applied = offline::applied(rows.shard(group).applied().map_err(failed)?)
+            .map_err(failed)?
+            .index;
+        let purged = log
+            .as_ref()
+            .map(|log| offline::stand(log, group))
+            .transpose()
+            .map_err(failed)?;
         if applied < purged.unwrap_or_default().purged {
             return Err(format!(
                 "the rows of group {group} are older than the beginning of its log, so what is between them is nowhere: \
@@ -125,7 +148,10 @@ fn accept(held: &OfflineDirectory) -> Result<Plan, Failure> {
         }
     }
     drop(log);
-    let when = held.last_synced().map(|at| format!(" Its last change was at {at}.")).unwrap_or_default();
+    let when = held
+        .last_synced()
+        .map(|at| format!(" Its last change was at {at}."))
+        .unwrap_or_default();
     Ok(Plan {
         loses: format!(
             "{lost}.{when}\nWhat these changes were is gone: workflows go back to what they were before, and what clients and workers were told \
@@ -142,7 +168,9 @@ fn go_on(held: &OfflineDirectory) -> Result<String, Failure> {
     let state: Arc<dyn StateStore> = Arc::new(RocksState::open(&place.state).map_err(failed)?);
     let rows = held.rows(None).map_err(failed)?;
     for group in rows.groups() {
-        let position = Shard::new(group, Arc::clone(&state)).applied().map_err(failed)?;
+        let position = Shard::new(group, Arc::clone(&state))
+            .applied()
+            .map_err(failed)?;
         offline::go_on_from_state(&log, group, held.identity.node_id, position).map_err(failed)?;
     }
     forget_pair(&place).map_err(|error| error.to_string())?;
@@ -150,14 +178,18 @@ fn go_on(held: &OfflineDirectory) -> Result<String, Failure> {
 }
 
 fn lost_settings(rows: &Rows) -> Option<String> {
-    Some(format!(" Some {} are lost: set them again.", rows.damaged_settings()?))
+    Some(format!(
+        " Some {} are lost: set them again.",
+        rows.damaged_settings()?
+    ))
 }
 
 fn lists(held: &OfflineDirectory) -> Result<Plan, Failure> {
     let log = held.log().map_err(failed)?;
     let rows = held.rows(Some(&log as &dyn LogStore)).map_err(failed)?;
     let groups = rows.groups();
-    let is_damaged = !rows.behind.is_empty() || groups.clone().any(|group| !rows.shard(group).is_whole());
+    let is_damaged =
+        !rows.behind.is_empty() || groups.clone().any(|group| !rows.shard(group).is_whole());
     Ok(Plan {
         loses: format!(
             "Lists, counts and filters are made again from the workflows.{}",
@@ -170,7 +202,9 @@ fn lists(held: &OfflineDirectory) -> Result<Plan, Failure> {
             let state = caught_up(held)?;
             let mut count = 0;
             for group in groups {
-                count += Shard::new(group, Arc::clone(&state)).rebuild_lists().map_err(failed)?;
+                count += Shard::new(group, Arc::clone(&state))
+                    .rebuild_lists()
+                    .map_err(failed)?;
             }
             Ok(format!("{} rows of lists were made", number(count)))
         }),
@@ -183,7 +217,9 @@ fn caught_up(held: &OfflineDirectory) -> Result<Arc<dyn StateStore>, Failure> {
     let place = stores::place(&held.path);
     let log = held.log().map_err(failed)?;
     let state: Arc<dyn StateStore> = Arc::new(RocksState::open(&place.state).map_err(failed)?);
-    let behind = catch_up(&state, &log, held.identity.shards).map_err(failed)?.1;
+    let behind = catch_up(&state, &log, held.identity.shards)
+        .map_err(failed)?
+        .1;
     match behind.into_iter().next() {
         Some((_, error)) => Err(failed(error)),
         None => Ok(state),
@@ -193,33 +229,51 @@ fn caught_up(held: &OfflineDirectory) -> Result<Arc<dyn StateStore>, Failure> {
 /// Workflows with the groups that have them.
 type DroppedWorkflows = Vec<(u32, EntityKey)>;
 
-fn drop_workflows(held: &OfflineDirectory, namespace: &str, workflow_ids: &[String]) -> Result<Plan, Failure> {
+fn drop_workflows(
+    held: &OfflineDirectory,
+    namespace: &str,
+    workflow_ids: &[String],
+) -> Result<Plan, Failure> {
     let log = held.log().map_err(failed)?;
     // What the log says about a damaged workflow cannot be applied.
     let rows = held.rows(Some(&log as &dyn LogStore)).map_err(failed)?;
     let namespace_id = rows.namespace(namespace)?.id;
-    let (mut dropped, mut count, mut is_damaged) = (DroppedWorkflows::new(), 0, !rows.behind.is_empty());
+    let (mut dropped, mut count, mut is_damaged) =
+        (DroppedWorkflows::new(), 0, !rows.behind.is_empty());
     for workflow_id in workflow_ids {
-        let entity = EntityKey { namespace_id: namespace_id.clone(), workflow_id: workflow_id.clone() };
-        let group = rows.placement.group_of(Slot::of(&namespace_id, workflow_id).get());
+        let entity = EntityKey {
+            namespace_id: namespace_id.clone(),
+            workflow_id: workflow_id.clone(),
+        };
+        let group = rows
+            .placement
+            .group_of(Slot::of(&namespace_id, workflow_id).get());
         let before = count;
         match rows.shard(group).rows_of(&entity, &mut |_| count += 1) {
             Ok(()) if count == before => {
-                return Err(format!("namespace {namespace} has no workflow {workflow_id} in this directory"));
+                return Err(format!(
+                    "namespace {namespace} has no workflow {workflow_id} in this directory"
+                ));
             }
             Ok(()) => {}
             Err(_) => is_damaged = true,
         }
         dropped.push((group, entity));
     }
-    let unreadable = if is_damaged { ", and what cannot be read" } else { "" };
+    let unreadable = if is_damaged {
+        ", and what cannot be read"
+    } else {
+        ""
+    };
     Ok(Plan {
         loses: format!(
             "From namespace {namespace} these workflows are removed with all of their runs and histories ({} rows{unreadable}): {}. \
              A parent that waits for one of them will wait for ever.{}",
             number(count),
             workflow_ids.join(", "),
-            lost_settings(&rows).filter(|_| is_damaged).unwrap_or_default()
+            lost_settings(&rows)
+                .filter(|_| is_damaged)
+                .unwrap_or_default()
         ),
         act: Box::new(move |held| {
             if is_damaged {
@@ -258,23 +312,40 @@ fn rewrite(held: &OfflineDirectory, dropped: &DroppedWorkflows) -> Result<String
     };
     // The copy that was made before has the old one.
     let swap = fs::remove_dir_all(&place.state).and_then(|()| fs::rename(&new, &place.state));
-    swap.and_then(|()| forget_pair(&place)).map_err(|error| error.to_string())?;
-    let dropped = if dropped.is_empty() { "" } else { "the workflows were removed, and " };
-    Ok(format!("{dropped}{} rows were written anew, and the lists made from them", number(count)))
+    swap.and_then(|()| forget_pair(&place))
+        .map_err(|error| error.to_string())?;
+    let dropped = if dropped.is_empty() {
+        ""
+    } else {
+        "the workflows were removed, and "
+    };
+    Ok(format!(
+        "{dropped}{} rows were written anew, and the lists made from them",
+        number(count)
+    ))
 }
 
 /// Fills a new state with what is left. It is as sound as any other, or this fails.
-fn salvage(held: &OfflineDirectory, dropped: &DroppedWorkflows, new: &Path) -> Result<u64, Failure> {
+fn salvage(
+    held: &OfflineDirectory,
+    dropped: &DroppedWorkflows,
+    new: &Path,
+) -> Result<u64, Failure> {
     let old = held.rows(None).map_err(|error| error.to_string())?;
-    let state: Arc<dyn StateStore> = Arc::new(RocksState::open(new).map_err(|error| error.to_string())?);
+    let state: Arc<dyn StateStore> =
+        Arc::new(RocksState::open(new).map_err(|error| error.to_string())?);
     let mut count = 0;
     for group in old.groups() {
-        count += old.shard(group).salvage(&state).map_err(|error| error.to_string())?;
+        count += old
+            .shard(group)
+            .salvage(&state)
+            .map_err(|error| error.to_string())?;
     }
     // Before the log is applied, since it may change them, and after it, since it may start them again.
     drop_all(&state, dropped)?;
     let log = held.log().map_err(|error| error.to_string())?;
-    let (placement, behind) = catch_up(&state, &log, held.identity.shards).map_err(|error| error.to_string())?;
+    let (placement, behind) =
+        catch_up(&state, &log, held.identity.shards).map_err(|error| error.to_string())?;
     if let Some((_, error)) = behind.into_iter().next() {
         return Err(error.to_string());
     }
@@ -305,7 +376,10 @@ fn rebuild(held: &OfflineDirectory, group: u32) -> Result<Plan, Failure> {
     }
     let groups = held.rows(None).map_err(failed)?.groups();
     if !groups.contains(&group) {
-        return Err(format!("there is no shard {group}; the last one is {}", groups.end()));
+        return Err(format!(
+            "there is no shard {group}; the last one is {}",
+            groups.end()
+        ));
     }
     Ok(Plan {
         loses: format!(
@@ -315,7 +389,8 @@ fn rebuild(held: &OfflineDirectory, group: u32) -> Result<Plan, Failure> {
             let state: Arc<dyn StateStore> =
                 Arc::new(RocksState::open(&stores::place(&held.path).state).map_err(failed)?);
             let range = range_of(&Shard::new(group, state));
-            offline::request_rebuild(group, &range, "an operator has asked for it").map_err(failed)?;
+            offline::request_rebuild(group, &range, "an operator has asked for it")
+                .map_err(failed)?;
             Ok(format!("shard {group} is rebuilt at the next start"))
         }),
     })

@@ -66,9 +66,17 @@ struct History {
 pub fn run(global: &Global, path: &Path) -> Result<(), Failure> {
     let is_json = wants_json(global)?;
     let held = OfflineDirectory::take(path, false)?;
-    let shown = look(&held)
-        .map_err(|error| format!("{error}; see what else is wrong: mainstay data check {}", path.display()))?;
-    print(if is_json { printable_json(&shown.json()) + "\n" } else { shown.text() });
+    let shown = look(&held).map_err(|error| {
+        format!(
+            "{error}; see what else is wrong: mainstay data check {}",
+            path.display()
+        )
+    })?;
+    print(if is_json {
+        printable_json(&shown.json()) + "\n"
+    } else {
+        shown.text()
+    });
     Ok(())
 }
 
@@ -100,7 +108,13 @@ fn look(held: &OfflineDirectory) -> Result<DirectorySummary, StorageError> {
     let name = |id: u64| {
         let member = members.iter().find(|member| member.node_id == id);
         member.map_or_else(
-            || if held.is_single() { "this node".into() } else { id.to_string() },
+            || {
+                if held.is_single() {
+                    "this node".into()
+                } else {
+                    id.to_string()
+                }
+            },
             |member| member.name.clone(),
         )
     };
@@ -129,7 +143,9 @@ fn look(held: &OfflineDirectory) -> Result<DirectorySummary, StorageError> {
 /// Bytes of the files in a directory. What cannot be read counts nothing.
 fn size_of(directory: &Path) -> u64 {
     let files = fs::read_dir(directory).into_iter().flatten().flatten();
-    files.filter_map(|file| Some(file.metadata().ok()?.len())).sum()
+    files
+        .filter_map(|file| Some(file.metadata().ok()?.len()))
+        .sum()
 }
 
 impl DirectorySummary {
@@ -166,13 +182,33 @@ impl DirectorySummary {
     }
 
     /// Lists do not have the size of an open run's history.
-    fn open_history(&self, shard: &mainstay_shard::Shard, row: &VisibilityRecord) -> Result<(i64, i64), StorageError> {
-        let entity = EntityKey { namespace_id: row.namespace_id.clone(), workflow_id: row.workflow_id.clone() };
-        let run = row.run_id.parse::<RunId>().ok().map(|run| shard.run(&entity, run)).transpose()?.flatten();
-        Ok(run.map_or((0, 0), |run| (run.history_size_bytes, run.next_event_id - 1)))
+    fn open_history(
+        &self,
+        shard: &mainstay_shard::Shard,
+        row: &VisibilityRecord,
+    ) -> Result<(i64, i64), StorageError> {
+        let entity = EntityKey {
+            namespace_id: row.namespace_id.clone(),
+            workflow_id: row.workflow_id.clone(),
+        };
+        let run = row
+            .run_id
+            .parse::<RunId>()
+            .ok()
+            .map(|run| shard.run(&entity, run))
+            .transpose()?
+            .flatten();
+        Ok(run.map_or((0, 0), |run| {
+            (run.history_size_bytes, run.next_event_id - 1)
+        }))
     }
 
-    fn consider(&mut self, namespace: &NamespaceRecord, row: VisibilityRecord, (bytes, events): (i64, i64)) {
+    fn consider(
+        &mut self,
+        namespace: &NamespaceRecord,
+        row: VisibilityRecord,
+        (bytes, events): (i64, i64),
+    ) {
         let at = self.largest.partition_point(|known| known.bytes >= bytes);
         if at < LARGEST {
             let history = History {
@@ -202,9 +238,15 @@ impl DirectorySummary {
         );
         for group in &self.groups {
             let index = |index: Option<u64>| index.map_or_else(|| "-".into(), number);
-            let name =
-                if group.number == METADATA_GROUP { "metadata".into() } else { format!("shard {}", group.number) };
-            let from = group.stand.last.map(|last| group.stand.purged.map_or(0, |purged| purged + 1).min(last));
+            let name = if group.number == METADATA_GROUP {
+                "metadata".into()
+            } else {
+                format!("shard {}", group.number)
+            };
+            let from = group
+                .stand
+                .last
+                .map(|last| group.stand.purged.map_or(0, |purged| purged + 1).min(last));
             let term = group.stand.vote.map_or(0, |(term, _)| term);
             text += &format!(
                 "{name:<9} {:>12} {:>12} {:>12} {term:>6}  {}{}\n",
@@ -219,10 +261,24 @@ impl DirectorySummary {
                     .unwrap_or_default()
             );
         }
-        text += &format!("\n{:<30} {:>10} {:>10} {:>10}\n", "namespace", "open", "closed", "schedules");
-        for Namespace { name, open, closed, schedules } in &self.namespaces {
+        text += &format!(
+            "\n{:<30} {:>10} {:>10} {:>10}\n",
+            "namespace", "open", "closed", "schedules"
+        );
+        for Namespace {
+            name,
+            open,
+            closed,
+            schedules,
+        } in &self.namespaces
+        {
             let name = printable(name);
-            text += &format!("{name:<30} {:>10} {:>10} {:>10}\n", number(*open), number(*closed), number(*schedules));
+            text += &format!(
+                "{name:<30} {:>10} {:>10} {:>10}\n",
+                number(*open),
+                number(*closed),
+                number(*schedules)
+            );
         }
         if !self.largest.is_empty() {
             text += "\nlargest histories\n";
@@ -244,7 +300,12 @@ impl DirectorySummary {
     fn json(&self) -> String {
         let groups: Vec<Value> = self.groups.iter().map(Group::json).collect();
         let namespaces = self.namespaces.iter().map(|namespace| {
-            let Namespace { name, open, closed, schedules } = namespace;
+            let Namespace {
+                name,
+                open,
+                closed,
+                schedules,
+            } = namespace;
             json!({ "name": name, "open": open, "closed": closed, "schedules": schedules })
         });
         let largest = self.largest.iter().map(|history| {

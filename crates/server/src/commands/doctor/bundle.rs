@@ -44,12 +44,19 @@ pub struct Evidence<'a> {
 
 /// Writes the archive; answers the names of its files.
 pub async fn write(path: &Path, known: &Evidence<'_>) -> Result<Vec<&'static str>, Failure> {
-    let mut files =
-        vec![("doctor.txt", known.found.text()), ("doctor.json", known.found.json()), ("versions.txt", versions())];
+    let mut files = vec![
+        ("doctor.txt", known.found.text()),
+        ("doctor.json", known.found.json()),
+        ("versions.txt", versions()),
+    ];
     if let Some(Ok(looked)) = &known.subject.start {
         files.push(("settings.txt", looked.lines.clone()));
     }
-    files.extend(known.status.map(|found| ("status.json", json::status(found))));
+    files.extend(
+        known
+            .status
+            .map(|found| ("status.json", json::status(found))),
+    );
     let metrics = metrics(known).await.unwrap_or_else(|reasons| {
         tell(
             "the bundle has no metrics, and metrics.txt says why: the server needs --metrics-port, and this command \
@@ -60,14 +67,26 @@ pub async fn write(path: &Path, known: &Evidence<'_>) -> Result<Vec<&'static str
     files.push(("metrics.txt", metrics));
     files.extend(log(known)?.map(|text| ("log.txt", text)));
     let written = archive(path, &files);
-    written.map_err(|error| format!("{} cannot be written: {error}; choose another --bundle", path.display()))?;
+    written.map_err(|error| {
+        format!(
+            "{} cannot be written: {error}; choose another --bundle",
+            path.display()
+        )
+    })?;
     Ok(files.into_iter().map(|(name, _)| name).collect())
 }
 
 fn archive(path: &Path, files: &[(&'static str, String)]) -> io::Result<()> {
-    let file = OpenOptions::new().write(true).create(true).truncate(true).mode(FOR_OWNER).open(path)?;
+    let file = OpenOptions::new()
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(FOR_OWNER)
+        .open(path)?;
     let mut archive = tar::Builder::new(GzEncoder::new(file, Compression::default()));
-    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_secs());
+    let now = SystemTime::now()
+        .duration_since(SystemTime::UNIX_EPOCH)
+        .map_or(0, |since| since.as_secs());
     for (name, text) in files {
         let text = secrets::without(text);
         let mut header = tar::Header::new_gnu();
@@ -98,12 +117,22 @@ async fn metrics(known: &Evidence<'_>) -> Result<String, String> {
         return Ok(text);
     }
     let named = known.subject.settings().into_iter().flat_map(ports::of);
-    let named = named.filter(|(_, purpose)| *purpose == "metrics").map(|(address, _)| address);
+    let named = named
+        .filter(|(_, purpose)| *purpose == "metrics")
+        .map(|(address, _)| address);
     let process = known.subject.process.as_ref();
-    let own = known.listeners.iter().filter(|known| process.is_some() && known.process.as_ref() == process);
+    let own = known
+        .listeners
+        .iter()
+        .filter(|known| process.is_some() && known.process.as_ref() == process);
     let mut missing = String::from("no port with metrics was found\n");
     for address in named.chain(own.map(|known| known.address)) {
-        match timeout(ANSWER_WITHIN, page(known.target, &address.to_string(), "/metrics")).await {
+        match timeout(
+            ANSWER_WITHIN,
+            page(known.target, &address.to_string(), "/metrics"),
+        )
+        .await
+        {
             Ok(Ok(text)) => return Ok(text),
             Ok(Err(reason)) => missing += &format!("{reason}\n"),
             // It speaks something else.
@@ -117,9 +146,13 @@ async fn metrics(known: &Evidence<'_>) -> Result<String, String> {
 fn log(known: &Evidence<'_>) -> Result<Option<String>, Failure> {
     let process = known.subject.process.as_ref();
     if let Some(path) = known.log {
-        return tail(path).map(Some).map_err(|error| format!("the log {} cannot be read: {error}", path.display()));
+        return tail(path)
+            .map(Some)
+            .map_err(|error| format!("the log {} cannot be read: {error}", path.display()));
     }
-    let own = process.and_then(Process::log).and_then(|path| tail(&path).ok());
+    let own = process
+        .and_then(Process::log)
+        .and_then(|path| tail(&path).ok());
     Ok(own.or_else(|| process.and_then(journal)))
 }
 
@@ -134,14 +167,18 @@ fn tail(path: &Path) -> io::Result<String> {
     Ok(if from == 0 {
         text.into_owned()
     } else {
-        text.split_once('\n').map(|(_, rest)| rest.to_owned()).unwrap_or_default()
+        text.split_once('\n')
+            .map(|(_, rest)| rest.to_owned())
+            .unwrap_or_default()
     })
 }
 
 /// What systemd has of a process.
 fn journal(process: &Process) -> Option<String> {
     let of = format!("_PID={}", process.id);
-    let output =
-        Command::new("journalctl").args(["--quiet", "--no-pager", "--lines", JOURNAL_LINES, &of]).output().ok()?;
+    let output = Command::new("journalctl")
+        .args(["--quiet", "--no-pager", "--lines", JOURNAL_LINES, &of])
+        .output()
+        .ok()?;
     Some(String::from_utf8_lossy(&output.stdout).into_owned()).filter(|text| !text.is_empty())
 }

@@ -17,14 +17,31 @@ pub fn check(flags: &TlsFlags, found: &mut Findings) {
             Vec::new()
         }
         (Ok(_), Ok(files)) => {
-            let pairs = files.server.iter().chain(files.peer.iter().map(|(pair, _)| pair));
-            pairs.map(|pair| pair.certificate.clone()).chain(files.client_ca.clone()).collect::<Vec<_>>()
+            let pairs = files
+                .server
+                .iter()
+                .chain(files.peer.iter().map(|(pair, _)| pair));
+            pairs
+                .map(|pair| pair.certificate.clone())
+                .chain(files.client_ca.clone())
+                .collect::<Vec<_>>()
         }
     };
-    let folder = flags.certs_dir.as_deref().and_then(|folder| files::certificates(folder).ok()).unwrap_or_default();
+    let folder = flags
+        .certs_dir
+        .as_deref()
+        .and_then(|folder| files::certificates(folder).ok())
+        .unwrap_or_default();
     // Flags may name keys and CAs anywhere; in a directory they are beside the certificates.
-    let named = files.iter().filter(|path| !folder.contains(path)).map(|path| inspect::dated(path, issue::now()));
-    let looks: Vec<_> = folder.iter().map(|path| inspect::file(path, issue::now())).chain(named).collect();
+    let named = files
+        .iter()
+        .filter(|path| !folder.contains(path))
+        .map(|path| inspect::dated(path, issue::now()));
+    let looks: Vec<_> = folder
+        .iter()
+        .map(|path| inspect::file(path, issue::now()))
+        .chain(named)
+        .collect();
     if looks.is_empty() && can_start {
         found.fact(ABOUT, "none, so clients connect without TLS");
     }
@@ -38,7 +55,10 @@ pub fn check(flags: &TlsFlags, found: &mut Findings) {
                     0.. => format!("is valid for {}", look.time_left(now)),
                 };
                 found.fact(ABOUT, format!("{} {left}", look.at));
-                look.problems.into_iter().chain(look.remarks).for_each(|wrong| found.remark(ABOUT, wrong));
+                look.problems
+                    .into_iter()
+                    .chain(look.remarks)
+                    .for_each(|wrong| found.remark(ABOUT, wrong));
             }
         }
     }

@@ -23,9 +23,18 @@ const ROOM_LEAST: u64 = 1 << 30;
 
 /// Looks at the disk of a directory, which may not exist yet.
 pub fn check(data: &Path, found: &mut Findings) {
-    let Some(place) = data.ancestors().find(|path| path.is_dir()) else { return };
+    let Some(place) = data.ancestors().find(|path| path.is_dir()) else {
+        return;
+    };
     let kind = mainstay_platform::file_system(place);
-    found.fact(ABOUT, format!("{} is on {}", data.display(), kind.as_deref().unwrap_or("a disk of unknown kind")));
+    found.fact(
+        ABOUT,
+        format!(
+            "{} is on {}",
+            data.display(),
+            kind.as_deref().unwrap_or("a disk of unknown kind")
+        ),
+    );
     if let Some(risk) = kind.as_deref().and_then(risk) {
         found.remark(ABOUT, format!("{} is on {risk}", data.display()));
     }
@@ -34,9 +43,13 @@ pub fn check(data: &Path, found: &mut Findings) {
         Ok(times) => judge(&times, place, found),
         // `data_directory` says whose it is.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
-        Err(error) => {
-            found.remark(ABOUT, format!("nothing can be written to {}: {error}; repair that first", place.display()))
-        }
+        Err(error) => found.remark(
+            ABOUT,
+            format!(
+                "nothing can be written to {}: {error}; repair that first",
+                place.display()
+            ),
+        ),
     }
 }
 
@@ -57,7 +70,9 @@ fn risk(kind: &str) -> Option<&'static str> {
 }
 
 fn room(place: &Path, found: &mut Findings) {
-    let Ok(disk) = rustix::fs::statvfs(place) else { return };
+    let Ok(disk) = rustix::fs::statvfs(place) else {
+        return;
+    };
     let free = disk.f_bavail.saturating_mul(disk.f_frsize);
     found.fact(ABOUT, format!("{} are free", ByteSize(free)));
     if free < ROOM_LEAST {
@@ -83,7 +98,10 @@ impl Drop for Scratch<'_> {
 
 fn time_syncs(place: &Path) -> io::Result<Vec<Duration>> {
     let path = place.join(format!(".mainstay-doctor-{}", std::process::id()));
-    let mut file: File = OpenOptions::new().write(true).create_new(true).open(&path)?;
+    let mut file: File = OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .open(&path)?;
     let _scratch = Scratch(&path);
     let (begun, mut times) = (Instant::now(), Vec::new());
     while times.len() < SYNCS && begun.elapsed() < SYNC_FOR {
@@ -98,9 +116,14 @@ fn time_syncs(place: &Path) -> io::Result<Vec<Duration>> {
 
 /// `times` are sorted.
 fn judge(times: &[Duration], place: &Path, found: &mut Findings) {
-    let (Some(middle), Some(worst)) = (times.get(times.len() / 2), times.last()) else { return };
+    let (Some(middle), Some(worst)) = (times.get(times.len() / 2), times.last()) else {
+        return;
+    };
     let ms = |time: &Duration| format!("{:.1} ms", time.as_secs_f64() * 1_000.0);
-    found.fact(ABOUT, format!("an fsync takes {}, at worst {}", ms(middle), ms(worst)));
+    found.fact(
+        ABOUT,
+        format!("an fsync takes {}, at worst {}", ms(middle), ms(worst)),
+    );
     if *middle > SLOW {
         found.remark(
             ABOUT,

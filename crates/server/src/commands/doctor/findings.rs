@@ -22,11 +22,17 @@ pub struct Findings {
 
 impl Findings {
     pub fn fact(&mut self, about: &'static str, text: impl Into<String>) {
-        self.facts.push(Line { about, text: text.into() });
+        self.facts.push(Line {
+            about,
+            text: text.into(),
+        });
     }
 
     pub fn remark(&mut self, about: &'static str, text: impl Into<String>) {
-        let line = Line { about, text: text.into() };
+        let line = Line {
+            about,
+            text: text.into(),
+        };
         // Two checks may come upon the same thing.
         if !self.remarks.contains(&line) {
             self.remarks.push(line);
@@ -35,22 +41,37 @@ impl Findings {
 
     /// For people.
     pub fn text(&self) -> String {
-        let facts = self.facts.iter().map(|line| format!("{:<13} {}\n", line.about, printable_lines(&line.text)));
-        let remarks = self.remarks.iter().map(|line| format!("- {}\n", printable_lines(&line.text)));
+        let facts = self
+            .facts
+            .iter()
+            .map(|line| format!("{:<13} {}\n", line.about, printable_lines(&line.text)));
+        let remarks = self
+            .remarks
+            .iter()
+            .map(|line| format!("- {}\n", printable_lines(&line.text)));
         let end = match self.remarks.len() {
             0 => "nothing to do\n".to_owned(),
             1 => "one thing to do\n".to_owned(),
             count => format!("{count} things to do\n"),
         };
-        facts.chain(["\n".to_owned()]).chain(remarks).chain([end]).collect()
+        facts
+            .chain(["\n".to_owned()])
+            .chain(remarks)
+            .chain([end])
+            .collect()
     }
 
     /// For programs.
     pub fn json(&self) -> String {
         let lines = |lines: &[Line]| {
-            lines.iter().map(|line| json!({ "about": line.about, "text": line.text })).collect::<Vec<Value>>()
+            lines
+                .iter()
+                .map(|line| json!({ "about": line.about, "text": line.text }))
+                .collect::<Vec<Value>>()
         };
-        printable_json(&json!({ "facts": lines(&self.facts), "remarks": lines(&self.remarks) }).to_string())
+        printable_json(
+            &json!({ "facts": lines(&self.facts), "remarks": lines(&self.remarks) }).to_string(),
+        )
     }
 }
 
@@ -65,6 +86,12 @@ mod tests {
         assert_eq!(found.text(), "disk          is large\n\nnothing to do\n");
         found.remark("disk", "it is full: make room");
         found.remark("disk", "it is full: make room");
-        assert!(found.text().ends_with("\n- it is full: make room\none thing to do\n"), "{}", found.text());
+        assert!(
+            found
+                .text()
+                .ends_with("\n- it is full: make room\none thing to do\n"),
+            "{}",
+            found.text()
+        );
     }
 }

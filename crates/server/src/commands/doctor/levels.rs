@@ -16,7 +16,13 @@ pub fn check(status: &GetClusterStatusResponse, found: &mut Findings) {
     let releases: BTreeSet<&str> = status.nodes.iter().filter_map(release).collect();
     let level = status.level.max(features::FIRST);
     let releases = releases.into_iter().collect::<Vec<_>>().join(" and ");
-    found.fact(ABOUT, format!("{releases} at feature level {level}, nodes: {}", status.nodes.len()));
+    found.fact(
+        ABOUT,
+        format!(
+            "{releases} at feature level {level}, nodes: {}",
+            status.nodes.len()
+        ),
+    );
     let holds = |node: &&NodeStatus| node.holds_level && node.release_ran_s > HELD_FOR_DAYS * DAY_S;
     if let Some(node) = status.nodes.iter().find(holds) {
         found.remark(
@@ -42,10 +48,20 @@ mod tests {
     #[test]
     fn a_level_that_somebody_forgot_is_told() {
         let told = |days: u64| {
-            let node =
-                NodeStatus { holds_level: true, knows_level: 3, release_ran_s: days * DAY_S, ..NodeStatus::default() };
+            let node = NodeStatus {
+                holds_level: true,
+                knows_level: 3,
+                release_ran_s: days * DAY_S,
+                ..NodeStatus::default()
+            };
             let mut found = Findings::default();
-            check(&GetClusterStatusResponse { nodes: vec![node], ..GetClusterStatusResponse::default() }, &mut found);
+            check(
+                &GetClusterStatusResponse {
+                    nodes: vec![node],
+                    ..GetClusterStatusResponse::default()
+                },
+                &mut found,
+            );
             found.remarks.len()
         };
         assert_eq!((told(29), told(31)), (0, 1));

@@ -80,7 +80,12 @@ async fn look(cli: &Command, global: &Global, flags: &DoctorFlags) -> Result<Fin
     let status = server::check(&target, is_named, &mut found).await;
     settings::check(&subject, &mut found);
     match subject.settings() {
-        Some(settings) => ports::check(&ports::of(settings), &listeners, status.is_some(), &mut found),
+        Some(settings) => ports::check(
+            &ports::of(settings),
+            &listeners,
+            status.is_some(),
+            &mut found,
+        ),
         None if status.is_none() => ports::check(&ports::usual(), &listeners, false, &mut found),
         None => {}
     }
@@ -89,12 +94,24 @@ async fn look(cli: &Command, global: &Global, flags: &DoctorFlags) -> Result<Fin
         data_directory::check(data, &mut found);
         disk::check(data, &mut found);
     }
-    subject.settings().iter().for_each(|settings| certificates::check(&settings.tls, &mut found));
+    subject
+        .settings()
+        .iter()
+        .for_each(|settings| certificates::check(&settings.tls, &mut found));
     if let Some(settings) = subject.settings() {
-        tokens::check(&settings.callers, status.is_some().then_some(&target), &mut found).await;
+        tokens::check(
+            &settings.callers,
+            status.is_some().then_some(&target),
+            &mut found,
+        )
+        .await;
     }
 
-    print(if is_json { found.json() + "\n" } else { found.text() });
+    print(if is_json {
+        found.json() + "\n"
+    } else {
+        found.text()
+    });
     if let Some(path) = &path {
         let known = Evidence {
             found: &found,
@@ -105,7 +122,11 @@ async fn look(cli: &Command, global: &Global, flags: &DoctorFlags) -> Result<Fin
             log: log.as_deref(),
         };
         let files = bundle::write(path, &known).await?;
-        tell(format_args!("wrote {}; look into it before you pass it on: {}", path.display(), files.join(", ")));
+        tell(format_args!(
+            "wrote {}; look into it before you pass it on: {}",
+            path.display(),
+            files.join(", ")
+        ));
     }
     Ok(found)
 }

@@ -16,14 +16,28 @@ pub fn check(server: Option<&Process>, found: &mut Findings) {
     let most = getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX);
     judge(server.and_then(Process::files_max).unwrap_or(most), found);
     let limits = ResourceLimits::of(server.map_or_else(std::process::id, |server| server.id));
-    found.fact(RESOURCES, format!("{} has {limits}", if server.is_some() { "the server" } else { "this command" }));
+    found.fact(
+        RESOURCES,
+        format!(
+            "{} has {limits}",
+            if server.is_some() {
+                "the server"
+            } else {
+                "this command"
+            }
+        ),
+    );
     if let Some(problem) = limits.problem().filter(|_| server.is_some()) {
         found.remark(RESOURCES, problem);
     }
 }
 
 fn judge(files: u64, found: &mut Findings) {
-    let told = if files == u64::MAX { "any number".to_owned() } else { files.to_string() };
+    let told = if files == u64::MAX {
+        "any number".to_owned()
+    } else {
+        files.to_string()
+    };
     found.fact(ABOUT, format!("{told} at a time"));
     if files < LEAST {
         found.remark(

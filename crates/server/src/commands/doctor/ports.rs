@@ -10,11 +10,22 @@ const ABOUT: &str = "ports";
 
 /// The ports that settings name, and what each is for.
 pub fn of(settings: &Settings) -> Vec<(SocketAddr, &'static str)> {
-    let http = settings.http.as_ref().map(|http| (http.listen, "the HTTP API"));
-    let pages = settings.ui.as_ref().map(|ui| (ui.listen, "the web interface"));
+    let http = settings
+        .http
+        .as_ref()
+        .map(|http| (http.listen, "the HTTP API"));
+    let pages = settings
+        .ui
+        .as_ref()
+        .map(|ui| (ui.listen, "the web interface"));
     let ops = settings.ops.map(|listen| (listen, "metrics"));
-    let peers = settings.cluster.as_ref().map(|cluster| (cluster.peer_listen, "the other nodes"));
-    let all = [Some((settings.listen, "gRPC")), http, pages, ops, peers].into_iter().flatten();
+    let peers = settings
+        .cluster
+        .as_ref()
+        .map(|cluster| (cluster.peer_listen, "the other nodes"));
+    let all = [Some((settings.listen, "gRPC")), http, pages, ops, peers]
+        .into_iter()
+        .flatten();
     // For 0 the system finds a free one.
     all.filter(|(address, _)| address.port() != 0).collect()
 }
@@ -26,7 +37,12 @@ pub fn usual() -> Vec<(SocketAddr, &'static str)> {
 }
 
 /// `is_served` says that a server answers: then a port that another user's process has is its own.
-pub fn check(ports: &[(SocketAddr, &'static str)], listeners: &[Listener], is_served: bool, found: &mut Findings) {
+pub fn check(
+    ports: &[(SocketAddr, &'static str)],
+    listeners: &[Listener],
+    is_served: bool,
+    found: &mut Findings,
+) {
     let mut told = Vec::new();
     for (address, purpose) in ports {
         let port = address.port();
@@ -59,8 +75,14 @@ mod tests {
     use crate::processes::Process;
 
     fn checked(name: Option<&str>, is_served: bool) -> Findings {
-        let process = name.map(|name| Process { id: 5, name: name.into() });
-        let listener = Listener { address: "0.0.0.0:8233".parse().expect("parses"), process };
+        let process = name.map(|name| Process {
+            id: 5,
+            name: name.into(),
+        });
+        let listener = Listener {
+            address: "0.0.0.0:8233".parse().expect("parses"),
+            process,
+        };
         let mut found = Findings::default();
         check(&usual(), &[listener], is_served, &mut found);
         found
@@ -74,6 +96,10 @@ mod tests {
         assert_eq!(other.remarks[0].text, wanted);
         assert!(checked(Some("mainstay"), false).remarks.is_empty());
         assert!(checked(None, true).remarks.is_empty());
-        assert!(checked(None, false).remarks[0].text.contains("another user's program"));
+        assert!(
+            checked(None, false).remarks[0]
+                .text
+                .contains("another user's program")
+        );
     }
 }

@@ -9,8 +9,12 @@ use super::findings::Findings;
 const ABOUT: &str = "quorum";
 
 pub fn check(status: &GetClusterStatusResponse, found: &mut Findings) {
-    let led: Vec<&GroupStatus> =
-        status.nodes.iter().flat_map(|node| &node.groups).filter(|group| group.leads).collect();
+    let led: Vec<&GroupStatus> = status
+        .nodes
+        .iter()
+        .flat_map(|node| &node.groups)
+        .filter(|group| group.leads)
+        .collect();
     let answering: BTreeSet<u64> = status
         .nodes
         .iter()
@@ -18,10 +22,16 @@ pub fn check(status: &GetClusterStatusResponse, found: &mut Findings) {
         .filter_map(|node| node.member.as_ref().map(|member| member.node_id))
         .collect();
     let spare = |group: &GroupStatus| {
-        let there = group.voters.iter().filter(|voter| answering.contains(voter)).count();
+        let there = group
+            .voters
+            .iter()
+            .filter(|voter| answering.contains(voter))
+            .count();
         there.saturating_sub(group.voters.len() / 2 + 1)
     };
-    let Some(least) = led.iter().map(|group| spare(group)).min() else { return };
+    let Some(least) = led.iter().map(|group| spare(group)).min() else {
+        return;
+    };
     found.fact(
         ABOUT,
         match least {
@@ -31,8 +41,11 @@ pub fn check(status: &GetClusterStatusResponse, found: &mut Findings) {
         },
     );
     // A single node has nothing to lose but itself, and says so at its start.
-    let at_risk: Vec<String> =
-        led.iter().filter(|group| group.voters.len() > 1 && spare(group) == 0).map(|group| name(group.group)).collect();
+    let at_risk: Vec<String> = led
+        .iter()
+        .filter(|group| group.voters.len() > 1 && spare(group) == 0)
+        .map(|group| name(group.group))
+        .collect();
     if !at_risk.is_empty() {
         found.remark(
             ABOUT,
@@ -45,7 +58,11 @@ pub fn check(status: &GetClusterStatusResponse, found: &mut Findings) {
 }
 
 fn name(group: u32) -> String {
-    if group == 0 { "the metadata group".into() } else { format!("shard {group}") }
+    if group == 0 {
+        "the metadata group".into()
+    } else {
+        format!("shard {group}")
+    }
 }
 
 #[cfg(test)]
@@ -57,8 +74,16 @@ mod tests {
 
     fn checked(answering: &[u64], voters: &[u64]) -> Findings {
         let node = |id: &u64| {
-            let group = GroupStatus { group: 2, leads: *id == 1, voters: voters.to_vec(), ..GroupStatus::default() };
-            let member = Some(MemberRecord { node_id: *id, ..MemberRecord::default() });
+            let group = GroupStatus {
+                group: 2,
+                leads: *id == 1,
+                voters: voters.to_vec(),
+                ..GroupStatus::default()
+            };
+            let member = Some(MemberRecord {
+                node_id: *id,
+                ..MemberRecord::default()
+            });
             let answers = answering.contains(id);
             NodeStatus {
                 member,
@@ -69,7 +94,13 @@ mod tests {
         };
         let mut found = Findings::default();
         let nodes = voters.iter().map(node).collect();
-        check(&GetClusterStatusResponse { nodes, ..GetClusterStatusResponse::default() }, &mut found);
+        check(
+            &GetClusterStatusResponse {
+                nodes,
+                ..GetClusterStatusResponse::default()
+            },
+            &mut found,
+        );
         found
     }
 
@@ -79,6 +110,11 @@ mod tests {
         assert_eq!(checked(&[1], &[1]).remarks, []);
         assert_eq!(checked(&[1, 2, 3, 4], &[1, 2, 3, 4, 5]).remarks, []);
         let told = checked(&[1, 3], &[1, 2, 3]).remarks;
-        assert!(told[0].text.starts_with("one more node that stops will stop shard 2: start the nodes"), "{told:?}");
+        assert!(
+            told[0]
+                .text
+                .starts_with("one more node that stops will stop shard 2: start the nodes"),
+            "{told:?}"
+        );
     }
 }

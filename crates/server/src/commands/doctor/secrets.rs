@@ -27,7 +27,11 @@ fn of_line(line: &str) -> String {
     while !rest.is_empty() {
         let end = rest.find(|c| !is_part(c)).unwrap_or(rest.len());
         let (word, behind) = rest.split_at(end);
-        clean += &if follows_bearer && !word.is_empty() { GONE.to_owned() } else { of_word(word) };
+        clean += &if follows_bearer && !word.is_empty() {
+            GONE.to_owned()
+        } else {
+            of_word(word)
+        };
         if !word.is_empty() {
             follows_bearer = word.eq_ignore_ascii_case("bearer");
         }
@@ -47,10 +51,15 @@ fn of_word(word: &str) -> String {
     if let Some(at) = word.find("eyJ").filter(|at| word[*at..].contains('.')) {
         return word[..at].to_owned() + GONE;
     }
-    let user =
-        word.split_once("://").and_then(|(scheme, rest)| Some((scheme, rest.split('/').next()?.rsplit_once('@')?.0)));
+    let user = word
+        .split_once("://")
+        .and_then(|(scheme, rest)| Some((scheme, rest.split('/').next()?.rsplit_once('@')?.0)));
     match user {
-        Some((scheme, user)) => word.replacen(&format!("{scheme}://{user}@"), &format!("{scheme}://{GONE}@"), 1),
+        Some((scheme, user)) => word.replacen(
+            &format!("{scheme}://{user}@"),
+            &format!("{scheme}://{GONE}@"),
+            1,
+        ),
         None => word.to_owned(),
     }
 }
@@ -65,12 +74,24 @@ mod tests {
     fn secrets_go_and_all_else_stays() {
         let key = ApiKey::new([1, 2, 3]).reveal();
         for (text, wanted) in [
-            ("mainstay_apply_entries_total{node=\"a\"} 7", "mainstay_apply_entries_total{node=\"a\"} 7"),
+            (
+                "mainstay_apply_entries_total{node=\"a\"} 7",
+                "mainstay_apply_entries_total{node=\"a\"} 7",
+            ),
             (&format!("key={key}, x"), "key=[removed], x"),
-            ("authorization: Bearer abc.def, x", "authorization: Bearer [removed], x"),
+            (
+                "authorization: Bearer abc.def, x",
+                "authorization: Bearer [removed], x",
+            ),
             ("token eyJhbGci.eyJzdWIi.c2ln", "token [removed]"),
-            ("at http://me:word@host:1/x@y", "at http://[removed]@host:1/x@y"),
-            ("a\n-----BEGIN PRIVATE KEY-----\nMIIE\n-----END PRIVATE KEY-----\nb", "a\n[removed]\nb"),
+            (
+                "at http://me:word@host:1/x@y",
+                "at http://[removed]@host:1/x@y",
+            ),
+            (
+                "a\n-----BEGIN PRIVATE KEY-----\nMIIE\n-----END PRIVATE KEY-----\nb",
+                "a\n[removed]\nb",
+            ),
             ("größe=1 µs", "größe=1 µs"),
         ] {
             assert_eq!(without(text), format!("{wanted}\n"));

@@ -15,15 +15,24 @@ const ABOUT: &str = "server";
 const CLOCKS_APART_MS: i64 = 500;
 
 /// Asks the server. That none answers is a remark only if somebody said where it is.
-pub async fn check(target: &Target, is_named: bool, found: &mut Findings) -> Option<GetClusterStatusResponse> {
+pub async fn check(
+    target: &Target,
+    is_named: bool,
+    found: &mut Findings,
+) -> Option<GetClusterStatusResponse> {
     let mut admin = match target.admin().await {
         Ok(admin) => admin,
         Err(reason) => {
             if is_named || !target.is_silent().await {
                 found.remark(ABOUT, reason);
             } else {
-                let place = target.address().map_or("here".to_owned(), |(address, _)| format!("at {address}"));
-                found.fact(ABOUT, format!("none runs {place}, so only this machine was looked at"));
+                let place = target
+                    .address()
+                    .map_or("here".to_owned(), |(address, _)| format!("at {address}"));
+                found.fact(
+                    ABOUT,
+                    format!("none runs {place}, so only this machine was looked at"),
+                );
             }
             return None;
         }
@@ -38,10 +47,19 @@ pub async fn check(target: &Target, is_named: bool, found: &mut Findings) -> Opt
     };
     clock(&status, (before, TokioRuntime::wall_clock()), target, found);
     match admin.check_cluster(CheckClusterRequest {}).await {
-        Ok(checked) => checked.into_inner().problems.into_iter().for_each(|problem| found.remark("cluster", problem)),
+        Ok(checked) => checked
+            .into_inner()
+            .problems
+            .into_iter()
+            .for_each(|problem| found.remark("cluster", problem)),
         Err(refusal) => found.remark(ABOUT, target.explain(&refusal)),
     }
-    status.nodes.iter().cloned().flat_map(remarks).for_each(|remark| found.remark("cluster", remark));
+    status
+        .nodes
+        .iter()
+        .cloned()
+        .flat_map(remarks)
+        .for_each(|remark| found.remark("cluster", remark));
     levels::check(&status, found);
     quorum::check(&status, found);
     backups::check(&status, TokioRuntime::wall_clock(), found);
@@ -56,8 +74,13 @@ fn clock(
     found: &mut Findings,
 ) {
     let is_asked = |id: Option<u64>| id == Some(status.asked_node) || status.nodes.len() == 1;
-    let asked = status.nodes.iter().find(|node| is_asked(node.member.as_ref().map(|member| member.node_id)));
-    let Some(there) = asked.map(|node| node.clock_ns).filter(|clock| *clock != 0) else { return };
+    let asked = status
+        .nodes
+        .iter()
+        .find(|node| is_asked(node.member.as_ref().map(|member| member.node_id)));
+    let Some(there) = asked.map(|node| node.clock_ns).filter(|clock| *clock != 0) else {
+        return;
+    };
     let ahead_ms = (there - there.min(after.as_nanos()).max(before.as_nanos())) / 1_000_000;
     if ahead_ms.abs() > CLOCKS_APART_MS {
         let side = if ahead_ms > 0 { "behind" } else { "ahead of" };
@@ -82,11 +105,21 @@ mod tests {
         let at = |ms: i64| Timestamp::from_nanos(ms * 1_000_000);
         let target = Target::plain("a:1").expect("is an address");
         let told = |ms| {
-            let node = NodeStatus { clock_ns: at(ms).as_nanos(), ..NodeStatus::default() };
-            let status = GetClusterStatusResponse { nodes: vec![node], ..GetClusterStatusResponse::default() };
+            let node = NodeStatus {
+                clock_ns: at(ms).as_nanos(),
+                ..NodeStatus::default()
+            };
+            let status = GetClusterStatusResponse {
+                nodes: vec![node],
+                ..GetClusterStatusResponse::default()
+            };
             let mut found = Findings::default();
             clock(&status, (at(10_000), at(12_000)), &target, &mut found);
-            found.remarks.into_iter().map(|line| line.text).collect::<String>()
+            found
+                .remarks
+                .into_iter()
+                .map(|line| line.text)
+                .collect::<String>()
         };
         assert_eq!([told(9_600), told(11_000), told(12_400)], [""; 3]);
         assert!(told(13_000).starts_with("this machine's clock is 1000 ms behind that of a:1:"));

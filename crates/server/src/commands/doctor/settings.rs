@@ -15,13 +15,23 @@ pub fn check(subject: &Subject, found: &mut Findings) {
     };
     match &looked.settings {
         Ok(settings) => check_more(settings, found),
-        Err(wrong) => found.remark(ABOUT, format!("a server does not start with these settings: {wrong}")),
+        Err(wrong) => found.remark(
+            ABOUT,
+            format!("a server does not start with these settings: {wrong}"),
+        ),
     }
     for warning in &looked.warnings {
         found.remark(ABOUT, warning.as_str());
     }
-    let given = looked.lines.lines().filter(|line| !line.ends_with("# default")).count();
-    let place = looked.file.as_ref().map_or("no file".to_owned(), |file| file.display().to_string());
+    let given = looked
+        .lines
+        .lines()
+        .filter(|line| !line.ends_with("# default"))
+        .count();
+    let place = looked
+        .file
+        .as_ref()
+        .map_or("no file".to_owned(), |file| file.display().to_string());
     found.fact(ABOUT, format!("{place}; {given} are not at their defaults"));
 }
 
@@ -30,13 +40,25 @@ fn check_more(settings: &Settings, found: &mut Findings) {
         found.remark(ABOUT, warning.as_str());
     }
     // A pipe is the server's to read.
-    let Some(path) = settings.dynamic_file.as_ref().filter(|path| !path.exists() || path.is_file()) else { return };
+    let Some(path) = settings
+        .dynamic_file
+        .as_ref()
+        .filter(|path| !path.exists() || path.is_file())
+    else {
+        return;
+    };
     match DynamicFile::read(path) {
         Ok(file) => {
             for line in file.report(&settings.dynamic_values).not_obeyed {
-                found.remark(ABOUT, format!("not obeyed, or only in part: {}, {line}", path.display()));
+                found.remark(
+                    ABOUT,
+                    format!("not obeyed, or only in part: {}, {line}", path.display()),
+                );
             }
         }
-        Err(wrong) => found.remark(ABOUT, format!("a server does not start with these settings: {wrong}")),
+        Err(wrong) => found.remark(
+            ABOUT,
+            format!("a server does not start with these settings: {wrong}"),
+        ),
     }
 }

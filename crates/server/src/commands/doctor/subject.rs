@@ -29,24 +29,47 @@ pub struct Subject {
 
 impl Subject {
     /// Looks for it. `asked` is the address at which the server is spoken to.
-    pub fn find(cli: &Command, flags: &DoctorFlags, asked: Option<&str>, listeners: &[Listener]) -> Self {
+    pub fn find(
+        cli: &Command,
+        flags: &DoctorFlags,
+        asked: Option<&str>,
+        listeners: &[Listener],
+    ) -> Self {
         let variables = config::of_process();
-        let said =
-            |name: &str| variables.get(name).and_then(|value| value.clone().ok()).filter(|value| !value.is_empty());
-        let file = flags.config.config.clone().or_else(|| said(variables::CONFIG).map(PathBuf::from));
-        let data = flags.client.connect.data_dir.clone().or_else(|| said(profile::DATA_DIR).map(PathBuf::from));
+        let said = |name: &str| {
+            variables
+                .get(name)
+                .and_then(|value| value.clone().ok())
+                .filter(|value| !value.is_empty())
+        };
+        let file = flags
+            .config
+            .config
+            .clone()
+            .or_else(|| said(variables::CONFIG).map(PathBuf::from));
+        let data = flags
+            .client
+            .connect
+            .data_dir
+            .clone()
+            .or_else(|| said(profile::DATA_DIR).map(PathBuf::from));
         let data = data.map(whole);
         let mut found = match file {
             Some(file) => {
                 let mut words = vec![OsString::from("--config"), whole(file).into()];
-                words.extend(data.iter().flat_map(|data| [OsString::from("--data-dir"), data.into()]));
+                words.extend(
+                    data.iter()
+                        .flat_map(|data| [OsString::from("--data-dir"), data.into()]),
+                );
                 Self::started(cli, &words, &variables)
             }
             None => Self::default(),
         };
         found.data = data.or(found.data);
         found.process = match &found.data {
-            Some(data) => data_dir::holder(data).and_then(Process::of).filter(processes::is_server),
+            Some(data) => data_dir::holder(data)
+                .and_then(Process::of)
+                .filter(processes::is_server),
             None if found.start.is_some() => None,
             None => listeners
                 .iter()
@@ -61,7 +84,10 @@ impl Subject {
 
     /// From the flags of `server start`.
     fn started(cli: &Command, words: &[OsString], variables: &Variables) -> Self {
-        let typed = ["mainstay", "server", "start"].map(OsString::from).into_iter().chain(words.iter().cloned());
+        let typed = ["mainstay", "server", "start"]
+            .map(OsString::from)
+            .into_iter()
+            .chain(words.iter().cloned());
         Self::look(cli, &typed.collect::<Vec<_>>(), variables)
     }
 
@@ -79,9 +105,18 @@ impl Subject {
 
     fn look(cli: &Command, typed: &[OsString], variables: &Variables) -> Self {
         let start = config::look(cli, typed, variables);
-        let settings = start.as_ref().ok().and_then(|looked| looked.settings.as_ref().ok());
-        let data = settings.and_then(|settings| settings.data.clone()).map(whole);
-        Self { process: None, start: Some(start), data }
+        let settings = start
+            .as_ref()
+            .ok()
+            .and_then(|looked| looked.settings.as_ref().ok());
+        let data = settings
+            .and_then(|settings| settings.data.clone())
+            .map(whole);
+        Self {
+            process: None,
+            start: Some(start),
+            data,
+        }
     }
 
     /// What the server works with, if it can be told.
@@ -92,9 +127,18 @@ impl Subject {
     /// The way to the server: that of the flags, or if they name none, the socket beside the data, where nobody needs a
     /// key.
     pub fn target(&self, flags: &ConnectFlags, target: Target) -> Result<Target, Failure> {
-        let near = self.data.as_ref().filter(|data| !is_named(flags, &target) && data.join(socket::NAME).exists());
+        let near = self
+            .data
+            .as_ref()
+            .filter(|data| !is_named(flags, &target) && data.join(socket::NAME).exists());
         match near {
-            Some(data) => Target::new(&ConnectFlags { data_dir: Some(data.clone()), ..ConnectFlags::default() }, None),
+            Some(data) => Target::new(
+                &ConnectFlags {
+                    data_dir: Some(data.clone()),
+                    ..ConnectFlags::default()
+                },
+                None,
+            ),
             None => Ok(target),
         }
     }
@@ -102,8 +146,14 @@ impl Subject {
 
 /// Whether somebody said where the server is.
 pub fn is_named(flags: &ConnectFlags, target: &Target) -> bool {
-    let is_typed = flags.address.as_ref().is_some_and(|address| address.typed().is_some());
-    is_typed || target.address().is_some_and(|address| address != (LOCAL.to_owned(), false))
+    let is_typed = flags
+        .address
+        .as_ref()
+        .is_some_and(|address| address.typed().is_some());
+    is_typed
+        || target
+            .address()
+            .is_some_and(|address| address != (LOCAL.to_owned(), false))
 }
 
 /// Paths are used after this process has gone elsewhere.
@@ -113,7 +163,9 @@ pub fn whole(path: impl AsRef<Path>) -> PathBuf {
 
 /// Whether somebody listens at the address that is asked, on this machine.
 fn is_asked(listener: &Listener, asked: Option<&str>) -> bool {
-    let Some((host, port)) = asked.and_then(|asked| asked.rsplit_once(':')) else { return false };
+    let Some((host, port)) = asked.and_then(|asked| asked.rsplit_once(':')) else {
+        return false;
+    };
     let host = host.trim_matches(['[', ']']);
     let is_here = host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
     is_here && port.parse() == Ok(listener.address.port())

@@ -11,17 +11,35 @@ const RULES: &str = "access rules";
 /// `server` is the running server, if it answers.
 pub async fn check(flags: &AuthFlags, server: Option<&Target>, found: &mut Findings) {
     match flags.check() {
-        Ok(warnings) => warnings.into_iter().for_each(|warning| found.remark(TOKENS, warning)),
+        Ok(warnings) => warnings
+            .into_iter()
+            .for_each(|warning| found.remark(TOKENS, warning)),
         Err(wrong) => return found.remark(RULES, wrong),
     }
-    let Ok((rules, jwt)) = flags.rules() else { return };
+    let Ok((rules, jwt)) = flags.rules() else {
+        return;
+    };
     if !jwt.key_sources.is_empty() {
-        let issuers = if jwt.issuers.is_empty() { "any issuer".to_owned() } else { jwt.issuers.join(" or ") };
-        found.fact(TOKENS, format!("from {issuers}, for {}", jwt.audience.as_deref().unwrap_or("any audience")));
+        let issuers = if jwt.issuers.is_empty() {
+            "any issuer".to_owned()
+        } else {
+            jwt.issuers.join(" or ")
+        };
+        found.fact(
+            TOKENS,
+            format!(
+                "from {issuers}, for {}",
+                jwt.audience.as_deref().unwrap_or("any audience")
+            ),
+        );
     }
     let grants: Vec<_> = rules.literal_grants().collect();
-    let Some(server) = server.filter(|_| !grants.is_empty()) else { return };
-    let Some(namespaces) = scopes::namespaces(server).await else { return };
+    let Some(server) = server.filter(|_| !grants.is_empty()) else {
+        return;
+    };
+    let Some(namespaces) = scopes::namespaces(server).await else {
+        return;
+    };
     for (line, grant) in grants {
         if let Some(warning) = scopes::warning(&grant, &namespaces) {
             found.remark(RULES, format!("the access rule in line {line}: {warning}"));

@@ -92,7 +92,10 @@ impl MigrateFlags {
         ConnectFlags {
             address: it.from.as_deref().map(FlagValue::of),
             data_dir: None,
-            api_key: it.from_api_key.clone().or_else(|| std::env::var(KEY_VARIABLE).ok()),
+            api_key: it
+                .from_api_key
+                .clone()
+                .or_else(|| std::env::var(KEY_VARIABLE).ok()),
             tls: it.from_tls,
             tls_ca_path: it.from_tls_ca_path.clone(),
             tls_cert_path: it.from_tls_cert_path.clone(),
@@ -100,7 +103,12 @@ impl MigrateFlags {
             tls_server_name: it.from_tls_server_name.clone(),
             tls_disable_host_verification: it.from_tls_disable_host_verification,
             profile: it.from_profile.clone(),
-            config_file: self.client.connect.config_file.clone().filter(|_| it.from_profile.is_some()),
+            config_file: self
+                .client
+                .connect
+                .config_file
+                .clone()
+                .filter(|_| it.from_profile.is_some()),
         }
     }
 }

@@ -40,17 +40,28 @@ fn of_source(problem: impl Into<Failure>) -> Failure {
         ("--address", "--from"),
         ("TEMPORAL_API_KEY", KEY_VARIABLE),
     ];
-    let text = renamed.iter().fold(problem.into(), |text, (own, source)| text.replace(own, source));
-    format!("the source: {}", text.split("; on the server's own machine").next().unwrap_or_default())
+    let text = renamed.iter().fold(problem.into(), |text, (own, source)| {
+        text.replace(own, source)
+    });
+    format!(
+        "the source: {}",
+        text.split("; on the server's own machine")
+            .next()
+            .unwrap_or_default()
+    )
 }
 
 impl Connections {
     pub(super) async fn open(flags: &MigrateFlags) -> Result<Self, Failure> {
-        let (source, target) =
-            (Target::second(&flags.of_source()).map_err(of_source)?, Target::new(&flags.client.connect, None)?);
+        let (source, target) = (
+            Target::second(&flags.of_source()).map_err(of_source)?,
+            Target::new(&flags.client.connect, None)?,
+        );
         let to_source = source.connect(None).await.map_err(of_source)?;
-        let to_target =
-            target.connect(None).await.map_err(|problem| format!("the target: {}", Failure::from(problem)))?;
+        let to_target = target
+            .connect(None)
+            .await
+            .map_err(|problem| format!("the target: {}", Failure::from(problem)))?;
         Ok(Self {
             source,
             target,
@@ -62,13 +73,26 @@ impl Connections {
 
     pub(super) fn explain(&self, error: &Error) -> Failure {
         let text = match error {
-            Error::Call { side: Side::Source, method, status } if status.code() == Code::Unimplemented => {
-                format!("the source: {method}: {}; Temporal 1.29 and later are supported", status.message())
+            Error::Call {
+                side: Side::Source,
+                method,
+                status,
+            } if status.code() == Code::Unimplemented => {
+                format!(
+                    "the source: {method}: {}; Temporal 1.29 and later are supported",
+                    status.message()
+                )
             }
-            Error::Call { side: Side::Source, method, status } => {
-                of_source(format!("{method}: {}", self.source.explain(status)))
-            }
-            Error::Call { side: Side::Target, method, status } => {
+            Error::Call {
+                side: Side::Source,
+                method,
+                status,
+            } => of_source(format!("{method}: {}", self.source.explain(status))),
+            Error::Call {
+                side: Side::Target,
+                method,
+                status,
+            } => {
                 format!("the target: {method}: {}", self.target.explain(status))
             }
             Error::Refused(text) => text.clone(),
@@ -78,13 +102,22 @@ impl Connections {
 }
 
 impl Host for Connections {
-    fn send(&self, side: Side, path: String, request: Request<Frame>) -> BoxFuture<'_, Result<Bytes, Status>> {
+    fn send(
+        &self,
+        side: Side,
+        path: String,
+        request: Request<Frame>,
+    ) -> BoxFuture<'_, Result<Bytes, Status>> {
         let mut grpc = Grpc::new(self.channels[usize::from(side == Side::Target)].clone())
             .max_decoding_message_size(RESPONSE_BYTES_MAX);
         let broken = |text: &str| Status::unavailable(format!("the connection broke: {text}"));
         Box::pin(async move {
-            grpc.ready().await.map_err(|error| broken(&error.to_string()))?;
-            let path = path.parse().map_err(|_| Status::internal(format!("{path} is not a path")))?;
+            grpc.ready()
+                .await
+                .map_err(|error| broken(&error.to_string()))?;
+            let path = path
+                .parse()
+                .map_err(|_| Status::internal(format!("{path} is not a path")))?;
             match grpc.unary(request, path, BytesCodec).await {
                 Ok(response) => Ok(response.into_inner()),
                 Err(status) if status.source().is_some() => Err(broken(status.message())),
@@ -109,8 +142,18 @@ impl Host for Connections {
         TokioRuntime::random()
     }
 
-    fn show(&self, Progress { namespace, subject, done, total, time_left }: Progress<'_>) {
+    fn show(
+        &self,
+        Progress {
+            namespace,
+            subject,
+            done,
+            total,
+            time_left,
+        }: Progress<'_>,
+    ) {
         let left = super::shown(time_left.as_secs_f64());
-        lock(&self.progress).tell(|| format!("{namespace}: {done} of {total} {subject}, about {left} left"));
+        lock(&self.progress)
+            .tell(|| format!("{namespace}: {done} of {total} {subject}, about {left} left"));
     }
 }

@@ -48,8 +48,13 @@ pub fn run(global: &Global, flags: &MigrateFlags) -> Result<(), Failure> {
 }
 
 async fn load(host: &Arc<Connections>, flags: &MigrateFlags) -> Result<Vec<Migration>, Error> {
-    let closed_since = flags.closed_since.as_ref().map(|text| times::parse(text, host.now())).transpose();
-    let closed_since = closed_since.map_err(|problem| Error::Refused(format!("--closed-since: {problem}")))?;
+    let closed_since = flags
+        .closed_since
+        .as_ref()
+        .map(|text| times::parse(text, host.now()))
+        .transpose();
+    let closed_since =
+        closed_since.map_err(|problem| Error::Refused(format!("--closed-since: {problem}")))?;
     let mut all = Vec::new();
     for name in BTreeSet::from_iter(&flags.namespace) {
         let (source, target, namespaces) = (name.clone(), name.clone(), flags.namespace.clone());
@@ -69,27 +74,48 @@ async fn load(host: &Arc<Connections>, flags: &MigrateFlags) -> Result<Vec<Migra
             is_known |= one.skip(id).await?;
         }
         if !is_known {
-            return Err(Error::Refused(format!("--skip must name a workflow of the source, got {id:?}")));
+            return Err(Error::Refused(format!(
+                "--skip must name a workflow of the source, got {id:?}"
+            )));
         }
     }
     Ok(all)
 }
 
-async fn take_steps(host: &Connections, flags: &MigrateFlags, all: &mut [Migration]) -> Result<(), Error> {
+async fn take_steps(
+    host: &Connections,
+    flags: &MigrateFlags,
+    all: &mut [Migration],
+) -> Result<(), Error> {
     if flags.abort || flags.finish {
-        all.iter()
-            .try_for_each(|one| if flags.abort { one.check_abort(flags.accept_repeats) } else { one.check_finish() })?;
+        all.iter().try_for_each(|one| {
+            if flags.abort {
+                one.check_abort(flags.accept_repeats)
+            } else {
+                one.check_finish()
+            }
+        })?;
         for one in all {
-            if flags.abort { one.abort(flags.accept_repeats).await? } else { one.finish().await? }
+            if flags.abort {
+                one.abort(flags.accept_repeats).await?
+            } else {
+                one.finish().await?
+            }
         }
         return Ok(());
     }
     let is_cutover = !flags.dry_run && !flags.prepare;
-    let mut held: Vec<_> = all.iter_mut().filter(|one| !is_cutover || one.phase() != Phase::Open).collect();
+    let mut held: Vec<_> = all
+        .iter_mut()
+        .filter(|one| !is_cutover || one.phase() != Phase::Open)
+        .collect();
     for one in &mut held {
         one.begin().await?;
     }
-    for one in held.iter().filter(|one| !is_cutover || one.phase() != Phase::Fenced) {
+    for one in held
+        .iter()
+        .filter(|one| !is_cutover || one.phase() != Phase::Fenced)
+    {
         one.prepare().await?;
     }
     if !is_cutover || held.iter().any(|one| one.is_blocked()) {
@@ -107,21 +133,39 @@ async fn take_steps(host: &Connections, flags: &MigrateFlags, all: &mut [Migrati
     for one in &held {
         one.open().await?;
     }
-    tell(format_args!("The target is open. Start workers and clients with the address of {}.", host.target));
+    tell(format_args!(
+        "The target is open. Start workers and clients with the address of {}.",
+        host.target
+    ));
     watch(host, all, Duration::from_secs(flags.watch)).await
 }
 
 /// It reads a pipe too, so that a script can stop its workers as late as a person would.
 fn confirm(host: &Connections, held: &[&mut Migration]) -> Result<(), Error> {
-    held.iter().flat_map(|one| lines("warning", &one.report().warnings)).for_each(tell);
-    if let Some(seconds) = held.iter().map(|one| one.report().estimated_pause_seconds).sum() {
-        tell(format_args!("Nothing blocks the cutover. It will take about {}.", shown(seconds)));
+    held.iter()
+        .flat_map(|one| lines("warning", &one.report().warnings))
+        .for_each(tell);
+    if let Some(seconds) = held
+        .iter()
+        .map(|one| one.report().estimated_pause_seconds)
+        .sum()
+    {
+        tell(format_args!(
+            "Nothing blocks the cutover. It will take about {}.",
+            shown(seconds)
+        ));
     }
-    tell(format_args!("Stop all workers and clients that use {}. Then type yes:", host.source));
+    tell(format_args!(
+        "Stop all workers and clients that use {}. Then type yes:",
+        host.source
+    ));
     let mut answer = String::new();
     match std::io::stdin().read_line(&mut answer) {
         Ok(_) if answer.trim().eq_ignore_ascii_case("yes") => Ok(()),
-        _ => Err(Error::Refused(format!("expected yes, got {:?}; --yes does not ask", answer.trim()))),
+        _ => Err(Error::Refused(format!(
+            "expected yes, got {:?}; --yes does not ask",
+            answer.trim()
+        ))),
     }
 }
 
@@ -131,7 +175,10 @@ async fn watch(host: &Connections, all: &[Migration], duration: Duration) -> Res
     if duration.is_zero() {
         return Ok(());
     }
-    tell(format_args!("Looking for forgotten workers for {}.", shown(duration.as_secs_f64())));
+    tell(format_args!(
+        "Looking for forgotten workers for {}.",
+        shown(duration.as_secs_f64())
+    ));
     while let Some(left) = deadline.checked_sub(host.uptime()) {
         host.sleep(left.min(WATCH_EVERY)).await;
         for one in all {
@@ -142,26 +189,48 @@ async fn watch(host: &Connections, all: &[Migration], duration: Duration) -> Res
                 .listed
                 .into_iter()
                 .filter(|it| it.kind == "worker" && named.insert(it.id.clone()));
-            pollers.for_each(|it| tell(format_args!("warning: worker {:?} still polls the source", it.id)));
+            pollers.for_each(|it| {
+                tell(format_args!(
+                    "warning: worker {:?} still polls the source",
+                    it.id
+                ))
+            });
         }
     }
     Ok(())
 }
 
 fn shown(seconds: f64) -> String {
-    if seconds < 120.0 { format!("{} s", seconds.ceil()) } else { format!("{} min", (seconds / 60.0).ceil()) }
+    if seconds < 120.0 {
+        format!("{} s", seconds.ceil())
+    } else {
+        format!("{} min", (seconds / 60.0).ceil())
+    }
 }
 
 fn lines(label: &str, findings: &Findings) -> Vec<String> {
-    let line = |Finding { kind, id, problem, remedy }: &Finding| {
-        format!("  {label}: {kind} {id:?}: {}\n    remedy: {}", printable(problem), printable(remedy))
+    let line = |Finding {
+                    kind,
+                    id,
+                    problem,
+                    remedy,
+                }: &Finding| {
+        format!(
+            "  {label}: {kind} {id:?}: {}\n    remedy: {}",
+            printable(problem),
+            printable(remedy)
+        )
     };
     let more = (findings.omitted > 0).then(|| format!("  and {} more {label}s", findings.omitted));
     findings.listed.iter().map(line).chain(more).collect()
 }
 
 fn show(report: &Report) {
-    say(format_args!("namespace {}, phase: {}", printable(&report.namespace), report.phase));
+    say(format_args!(
+        "namespace {}, phase: {}",
+        printable(&report.namespace),
+        report.phase
+    ));
     let counts = [
         ("open runs", report.open_runs),
         ("closed runs", report.closed_runs),
@@ -171,9 +240,22 @@ fn show(report: &Report) {
         ("terminated runs", report.terminated_runs),
         ("delivered requests", report.delivered_requests),
     ];
-    let counts = counts.into_iter().filter(|(_, count)| *count > 0).map(|(label, count)| (label, count.to_string()));
-    let times = [("estimated pause", report.estimated_pause_seconds), ("pause", report.pause_seconds)];
-    let times = times.into_iter().filter_map(|(label, seconds)| Some((label, shown(seconds?))));
-    counts.chain(times).for_each(|(label, value)| say(format_args!("  {label}: {value}")));
-    lines("warning", &report.warnings).into_iter().chain(lines("blocker", &report.blockers)).for_each(say);
+    let counts = counts
+        .into_iter()
+        .filter(|(_, count)| *count > 0)
+        .map(|(label, count)| (label, count.to_string()));
+    let times = [
+        ("estimated pause", report.estimated_pause_seconds),
+        ("pause", report.pause_seconds),
+    ];
+    let times = times
+        .into_iter()
+        .filter_map(|(label, seconds)| Some((label, shown(seconds?))));
+    counts
+        .chain(times)
+        .for_each(|(label, value)| say(format_args!("  {label}: {value}")));
+    lines("warning", &report.warnings)
+        .into_iter()
+        .chain(lines("blocker", &report.blockers))
+        .for_each(say);
 }

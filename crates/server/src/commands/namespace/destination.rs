@@ -36,7 +36,10 @@ impl Destination {
     }
 
     pub async fn exists(&self) -> Result<bool, Status> {
-        let request = api::DescribeNamespaceRequest { namespace: self.name.clone(), ..Default::default() };
+        let request = api::DescribeNamespaceRequest {
+            namespace: self.name.clone(),
+            ..Default::default()
+        };
         is_found(self.workflows().describe_namespace(request).await)
     }
 
@@ -62,18 +65,30 @@ impl Destination {
             namespace: self.name.clone(),
             search_attributes: source.search_attributes.clone(),
         };
-        OperatorServiceClient::new(self.connection.clone()).add_search_attributes(request).await.map(drop)
+        OperatorServiceClient::new(self.connection.clone())
+            .add_search_attributes(request)
+            .await
+            .map(drop)
     }
 
     /// Whether it has a run of this workflow, open or closed.
     pub async fn has_workflow(&self, id: &str) -> Result<bool, Status> {
-        let execution = Some(WorkflowExecution { workflow_id: id.to_owned(), run_id: String::new() });
-        let request = api::DescribeWorkflowExecutionRequest { namespace: self.name.clone(), execution };
+        let execution = Some(WorkflowExecution {
+            workflow_id: id.to_owned(),
+            run_id: String::new(),
+        });
+        let request = api::DescribeWorkflowExecutionRequest {
+            namespace: self.name.clone(),
+            execution,
+        };
         is_found(self.workflows().describe_workflow_execution(request).await)
     }
 
     pub async fn has_schedule(&self, id: &str) -> Result<bool, Status> {
-        let request = api::DescribeScheduleRequest { namespace: self.name.clone(), schedule_id: id.to_owned() };
+        let request = api::DescribeScheduleRequest {
+            namespace: self.name.clone(),
+            schedule_id: id.to_owned(),
+        };
         is_found(self.workflows().describe_schedule(request).await)
     }
 
@@ -89,31 +104,56 @@ impl Destination {
     /// Starts a standalone activity again, with what is left of its start delay. Attempts and time-outs start over.
     pub async fn import_activity(&self, record: StandaloneActivityRecord) -> Result<(), Status> {
         let activity = record.activity.unwrap_or_default();
-        let damaged = |error| Status::invalid_argument(format!("its input or header is damaged: {error}"));
+        let damaged =
+            |error| Status::invalid_argument(format!("its input or header is damaged: {error}"));
         let positive = |nanos: i64| span(nanos).filter(|_| nanos > 0);
         let request = api::StartActivityExecutionRequest {
             namespace: self.name.clone(),
             identity: IDENTITY.into(),
             request_id: request_id(),
             activity_id: activity.activity_id,
-            activity_type: Some(ActivityType { name: activity.activity_type }),
-            task_queue: Some(TaskQueue { name: activity.task_queue, ..Default::default() }),
+            activity_type: Some(ActivityType {
+                name: activity.activity_type,
+            }),
+            task_queue: Some(TaskQueue {
+                name: activity.task_queue,
+                ..Default::default()
+            }),
             schedule_to_close_timeout: positive(activity.schedule_to_close_ns),
             schedule_to_start_timeout: positive(activity.schedule_to_start_ns),
             start_to_close_timeout: positive(activity.start_to_close_ns),
             heartbeat_timeout: positive(activity.heartbeat_ns),
-            start_delay: positive(activity.scheduled_ns.saturating_sub(TokioRuntime::wall_clock().as_nanos())),
+            start_delay: positive(
+                activity
+                    .scheduled_ns
+                    .saturating_sub(TokioRuntime::wall_clock().as_nanos()),
+            ),
             retry_policy: activity.retry_policy,
             priority: activity.priority,
-            input: activity.input.map(Message::decode).transpose().map_err(damaged)?,
-            header: activity.header.map(Message::decode).transpose().map_err(damaged)?,
+            input: activity
+                .input
+                .map(Message::decode)
+                .transpose()
+                .map_err(damaged)?,
+            header: activity
+                .header
+                .map(Message::decode)
+                .transpose()
+                .map_err(damaged)?,
             search_attributes: record.search_attributes,
             user_metadata: record.user_metadata,
             links: record.links,
-            completion_callbacks: record.callbacks.into_iter().filter_map(|it| it.callback).collect(),
+            completion_callbacks: record
+                .callbacks
+                .into_iter()
+                .filter_map(|it| it.callback)
+                .collect(),
             ..Default::default()
         };
-        self.workflows().start_activity_execution(request).await.map(drop)
+        self.workflows()
+            .start_activity_execution(request)
+            .await
+            .map(drop)
     }
 
     pub async fn import_workflow(
@@ -123,18 +163,24 @@ impl Destination {
         accept_lost_children: bool,
     ) -> Result<(), Status> {
         if let Some((first, rest)) = history.events.split_first()
-            && let Some(signals) = rest.iter().map(|event| self.signal_of(id, event)).collect::<Option<Vec<_>>>()
+            && let Some(signals) = rest
+                .iter()
+                .map(|event| self.signal_of(id, event))
+                .collect::<Option<Vec<_>>>()
             && let Some(start) = self.start_of(first)
         {
             self.workflows().start_workflow_execution(start).await?;
             for signal in signals {
-                self.workflows().signal_workflow_execution(signal).await.map_err(|status| {
-                    // The next attempt would find the workflow, and pass it over.
-                    Status::failed_precondition(format!(
-                        "it was started, and lacks signals ({}): delete it first",
-                        status.message()
-                    ))
-                })?;
+                self.workflows()
+                    .signal_workflow_execution(signal)
+                    .await
+                    .map_err(|status| {
+                        // The next attempt would find the workflow, and pass it over.
+                        Status::failed_precondition(format!(
+                            "it was started, and lacks signals ({}): delete it first",
+                            status.message()
+                        ))
+                    })?;
             }
             return Ok(());
         }
@@ -152,11 +198,18 @@ impl Destination {
             accept_lost_children,
             fork: None,
         };
-        Admin::new(self.connection.clone()).import_workflow(request).await.map(drop)
+        Admin::new(self.connection.clone())
+            .import_workflow(request)
+            .await
+            .map(drop)
     }
 
     /// It arrives paused: it knows neither what it missed nor which of its workflows run.
-    pub async fn import_schedule(&self, id: &str, source: api::DescribeScheduleResponse) -> Result<(), Status> {
+    pub async fn import_schedule(
+        &self,
+        id: &str,
+        source: api::DescribeScheduleResponse,
+    ) -> Result<(), Status> {
         let mut schedule = source.schedule.unwrap_or_default();
         let state = schedule.state.get_or_insert_default();
         // One that people had paused keeps their reason, by which they know that it is to stay so.
@@ -179,10 +232,15 @@ impl Destination {
     /// What is sent again to a run that is started anew.
     fn signal_of(&self, id: &str, event: &[u8]) -> Option<api::SignalWorkflowExecutionRequest> {
         let event = HistoryEvent::decode(event).ok()?;
-        let Attributes::WorkflowExecutionSignaledEventAttributes(signal) = event.attributes? else { return None };
+        let Attributes::WorkflowExecutionSignaledEventAttributes(signal) = event.attributes? else {
+            return None;
+        };
         Some(api::SignalWorkflowExecutionRequest {
             namespace: self.name.clone(),
-            workflow_execution: Some(WorkflowExecution { workflow_id: id.to_owned(), run_id: String::new() }),
+            workflow_execution: Some(WorkflowExecution {
+                workflow_id: id.to_owned(),
+                run_id: String::new(),
+            }),
             signal_name: signal.signal_name,
             input: signal.input,
             identity: signal.identity,
@@ -197,14 +255,23 @@ impl Destination {
     /// child: its parent would not know it.
     fn start_of(&self, first: &[u8]) -> Option<api::StartWorkflowExecutionRequest> {
         let event = HistoryEvent::decode(first).ok()?;
-        let Attributes::WorkflowExecutionStartedEventAttributes(started) = event.attributes? else { return None };
+        let Attributes::WorkflowExecutionStartedEventAttributes(started) = event.attributes? else {
+            return None;
+        };
         if started.parent_workflow_execution.is_some() {
             return None;
         }
-        let (begun, waits) = (event.event_time?, started.first_workflow_task_backoff.unwrap_or_default());
-        let due =
-            Timestamp::from_parts(begun.seconds.saturating_add(waits.seconds), begun.nanos.saturating_add(waits.nanos));
-        let left_ns = due.as_nanos().saturating_sub(TokioRuntime::wall_clock().as_nanos());
+        let (begun, waits) = (
+            event.event_time?,
+            started.first_workflow_task_backoff.unwrap_or_default(),
+        );
+        let due = Timestamp::from_parts(
+            begun.seconds.saturating_add(waits.seconds),
+            begun.nanos.saturating_add(waits.nanos),
+        );
+        let left_ns = due
+            .as_nanos()
+            .saturating_sub(TokioRuntime::wall_clock().as_nanos());
         Some(api::StartWorkflowExecutionRequest {
             namespace: self.name.clone(),
             workflow_id: started.workflow_id,
@@ -243,7 +310,9 @@ fn is_found<T>(answer: Result<T, Status>) -> Result<bool, Status> {
 
 /// None for less than nothing.
 fn span(nanos: i64) -> Option<prost_types::Duration> {
-    Duration::from_nanos(u64::try_from(nanos).ok()?).try_into().ok()
+    Duration::from_nanos(u64::try_from(nanos).ok()?)
+        .try_into()
+        .ok()
 }
 
 fn request_id() -> String {

@@ -55,42 +55,89 @@ pub fn run(flags: &ImportFlags) -> Result<(), Failure> {
 }
 
 async fn import(flags: &ImportFlags, target: &Target, source: &Source) -> Result<(), Failure> {
-    let (workflows, schedules, name) = (source.workflows()?, source.schedules()?, target.namespace());
-    let destination = Destination { connection: target.connect(Some(ANSWER_WITHIN)).await?, name: name.to_owned() };
+    let (workflows, schedules, name) =
+        (source.workflows()?, source.schedules()?, target.namespace());
+    let destination = Destination {
+        connection: target.connect(Some(ANSWER_WITHIN)).await?,
+        name: name.to_owned(),
+    };
     let explain = |status| target.explain(&status);
     match (destination.exists().await.map_err(explain)?, flags.dry_run) {
         (true, _) => {}
         (false, true) => say(format_args!("namespace {name} is missing")),
         (false, false) => {
-            destination.register(&source.record).await.map_err(explain)?;
+            destination
+                .register(&source.record)
+                .await
+                .map_err(explain)?;
             say(format_args!("namespace {name} is there again"));
         }
     }
     if !flags.dry_run {
-        destination.add_search_attributes(&source.record).await.map_err(explain)?;
+        destination
+            .add_search_attributes(&source.record)
+            .await
+            .map_err(explain)?;
     }
-    let importer = Importer { target, dry_run: flags.dry_run };
+    let importer = Importer {
+        target,
+        dry_run: flags.dry_run,
+    };
     let take = async |id: &str| {
-        let imported = destination.import_workflow(id, source.history(id)?, flags.accept_lost_children).await;
+        let imported = destination
+            .import_workflow(id, source.history(id)?, flags.accept_lost_children)
+            .await;
         if imported.is_ok() {
             warn_of_operations(source, id)?;
         }
         Ok(imported)
     };
-    let workflows =
-        importer.import_all("workflow", &workflows, async |id| destination.has_workflow(id).await, take).await?;
+    let workflows = importer
+        .import_all(
+            "workflow",
+            &workflows,
+            async |id| destination.has_workflow(id).await,
+            take,
+        )
+        .await?;
     let take = async |id: &str| Ok(destination.import_schedule(id, source.schedule(id)?).await);
-    let schedules =
-        importer.import_all("schedule", &schedules, async |id| destination.has_schedule(id).await, take).await?;
+    let schedules = importer
+        .import_all(
+            "schedule",
+            &schedules,
+            async |id| destination.has_schedule(id).await,
+            take,
+        )
+        .await?;
     let take = async |id: &str| Ok(destination.import_activity(source.activity(id)?).await);
     let ids = activities_to_start(source)?;
-    let activities = importer.import_all("activity", &ids, async |id| destination.has_activity(id).await, take).await?;
+    let activities = importer
+        .import_all(
+            "activity",
+            &ids,
+            async |id| destination.has_activity(id).await,
+            take,
+        )
+        .await?;
     for id in source.open_runs(EntityKind::NexusOperation, ListSpace::NexusOperations)? {
-        say(format_args!("standalone Nexus operation {} is not imported", printable(&id)));
+        say(format_args!(
+            "standalone Nexus operation {} is not imported",
+            printable(&id)
+        ));
     }
-    let (went, came) = if flags.dry_run { ("are missing", "are missing") } else { ("go on", "are back, paused") };
-    say(format_args!("open workflows: {} {went}, {} are there already", workflows.missing, workflows.there));
-    say(format_args!("schedules: {} {came}, {} are there already", schedules.missing, schedules.there));
+    let (went, came) = if flags.dry_run {
+        ("are missing", "are missing")
+    } else {
+        ("go on", "are back, paused")
+    };
+    say(format_args!(
+        "open workflows: {} {went}, {} are there already",
+        workflows.missing, workflows.there
+    ));
+    say(format_args!(
+        "schedules: {} {came}, {} are there already",
+        schedules.missing, schedules.there
+    ));
     if !ids.is_empty() {
         say(format_args!(
             "standalone activities: {} {went}, {} are there already",
@@ -99,9 +146,9 @@ async fn import(flags: &ImportFlags, target: &Target, source: &Source) -> Result
     }
     match workflows.refused + schedules.refused + activities.refused {
         0 => Ok(()),
-        refused => {
-            Err(format!("{refused} did not come back, for the reasons above; run this again when these are fixed"))
-        }
+        refused => Err(format!(
+            "{refused} did not come back, for the reasons above; run this again when these are fixed"
+        )),
     }
 }
 
@@ -124,8 +171,15 @@ fn warn_of_operations(source: &Source, workflow_id: &str) -> Result<(), Failure>
 fn activities_to_start(source: &Source) -> Result<Vec<String>, Failure> {
     let mut ids = Vec::new();
     for id in source.open_runs(EntityKind::Activity, ListSpace::Activities)? {
-        if source.activity(&id)?.activity.is_some_and(|it| it.pause.is_some() || it.cancel_requested) {
-            say(format_args!("activity {} is not imported: it was paused or asked to cancel", printable(&id)));
+        if source
+            .activity(&id)?
+            .activity
+            .is_some_and(|it| it.pause.is_some() || it.cancel_requested)
+        {
+            say(format_args!(
+                "activity {} is not imported: it was paused or asked to cancel",
+                printable(&id)
+            ));
         } else {
             ids.push(id);
         }
@@ -152,8 +206,12 @@ impl Importer<'_> {
         for (done, id) in ids.iter().enumerate() {
             progress.tell(|| format!("{kind} {done} of {}", ids.len()));
             let shown = printable(id);
-            let ended =
-                |status| format!("at {kind} {shown}: {}; run this again to go on", self.target.explain(&status));
+            let ended = |status| {
+                format!(
+                    "at {kind} {shown}: {}; run this again to go on",
+                    self.target.explain(&status)
+                )
+            };
             if is_there(id).await.map_err(ended)? {
                 counts.there += 1;
             } else if self.dry_run {
@@ -163,8 +221,16 @@ impl Importer<'_> {
                 match take(id).await? {
                     Ok(()) => counts.missing += 1,
                     Err(status) if status.code() == Code::AlreadyExists => counts.there += 1,
-                    Err(status) if matches!(status.code(), Code::InvalidArgument | Code::FailedPrecondition) => {
-                        say(format_args!("{kind} {shown} is refused: {}", printable(status.message())));
+                    Err(status)
+                        if matches!(
+                            status.code(),
+                            Code::InvalidArgument | Code::FailedPrecondition
+                        ) =>
+                    {
+                        say(format_args!(
+                            "{kind} {shown} is refused: {}",
+                            printable(status.message())
+                        ));
                         counts.refused += 1;
                     }
                     Err(status) => return Err(ended(status)),

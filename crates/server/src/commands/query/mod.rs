@@ -15,7 +15,9 @@ use clap::{Args, ValueEnum};
 use mainstay_api::admin::ExplainQueryRequest;
 use mainstay_api::admin::admin_service_client::AdminServiceClient;
 use mainstay_api::temporal::workflowservice::v1::workflow_service_client::WorkflowServiceClient;
-use mainstay_api::temporal::workflowservice::v1::{CountWorkflowExecutionsRequest, ListWorkflowExecutionsRequest};
+use mainstay_api::temporal::workflowservice::v1::{
+    CountWorkflowExecutionsRequest, ListWorkflowExecutionsRequest,
+};
 use mainstay_load_generator::Connection;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_runtime_tokio::TokioRuntime;
@@ -92,7 +94,9 @@ pub fn run(global: &Global, flags: &QueryFlags) -> ExitCode {
     match runtime.block_on(answer(global, flags)) {
         Ok(()) => ExitCode::SUCCESS,
         // The reader has closed the pipe, as `head` does.
-        Err(Trouble::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => ExitCode::SUCCESS,
+        Err(Trouble::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => {
+            ExitCode::SUCCESS
+        }
         Err(trouble) => {
             let (code, text) = explained(trouble);
             tell(format_args!("mainstay: {text}"));
@@ -118,7 +122,10 @@ fn refused(status: &Status, query: &str) -> (u8, String) {
         Code::NotFound | Code::FailedPrecondition => (5, text),
         Code::Unauthenticated | Code::PermissionDenied => (4, text),
         Code::Unavailable => (3, text),
-        Code::DeadlineExceeded | Code::Cancelled => (124, "the server did not respond in time; see --timeout".into()),
+        Code::DeadlineExceeded | Code::Cancelled => (
+            124,
+            "the server did not respond in time; see --timeout".into(),
+        ),
         _ => (1, text),
     }
 }
@@ -140,16 +147,25 @@ async fn answer(global: &Global, flags: &QueryFlags) -> Result<(), Trouble> {
         (Some(export), _) => Some(export),
         (None, None | Some("table" | "text")) => None,
         (None, Some("json" | "jsonl")) => Some(Export::Jsonl),
-        (None, Some(other)) => return Err(Trouble::Wrong(format!("-o {other} is not table, json or jsonl"))),
+        (None, Some(other)) => {
+            return Err(Trouble::Wrong(format!(
+                "-o {other} is not table, json or jsonl"
+            )));
+        }
     };
     let target = Target::new(&flags.connect, flags.namespace.as_deref()).map_err(Trouble::Wrong)?;
     let (namespace, query) = (target.namespace().to_owned(), query_of(flags));
-    let connection =
-        target.connect(Some(Duration::from_secs(flags.timeout))).await.map_err(|problem| match problem {
+    let connection = target
+        .connect(Some(Duration::from_secs(flags.timeout)))
+        .await
+        .map_err(|problem| match problem {
             Problem::Unreachable(sentence) => Trouble::Unreachable(sentence),
-            Problem::Late(sentence) => Trouble::Refused(Status::deadline_exceeded(sentence), String::new()),
+            Problem::Late(sentence) => {
+                Trouble::Refused(Status::deadline_exceeded(sentence), String::new())
+            }
         })?;
-    let client = WorkflowServiceClient::new(connection.clone()).max_decoding_message_size(usize::MAX);
+    let client =
+        WorkflowServiceClient::new(connection.clone()).max_decoding_message_size(usize::MAX);
     let answered = if flags.explain {
         explain(AdminServiceClient::new(connection), namespace, query).await
     } else if flags.count || flags.group_by.is_some() {
@@ -158,16 +174,32 @@ async fn answer(global: &Global, flags: &QueryFlags) -> Result<(), Trouble> {
         list(client, namespace, query, export, flags.limit).await
     };
     answered.map_err(|trouble| match trouble {
-        Trouble::Refused(status, query) if matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated) => {
+        Trouble::Refused(status, query)
+            if matches!(
+                status.code(),
+                Code::PermissionDenied | Code::Unauthenticated
+            ) =>
+        {
             Trouble::Refused(Status::new(status.code(), target.explain(&status)), query)
         }
         trouble => trouble,
     })
 }
 
-async fn explain(mut client: AdminServiceClient<Connection>, namespace: String, query: String) -> Result<(), Trouble> {
-    let explained = client.explain_query(ExplainQueryRequest { namespace, query: query.clone() }).await;
-    let explained = explained.map_err(|status| Trouble::Refused(status, query))?.into_inner();
+async fn explain(
+    mut client: AdminServiceClient<Connection>,
+    namespace: String,
+    query: String,
+) -> Result<(), Trouble> {
+    let explained = client
+        .explain_query(ExplainQueryRequest {
+            namespace,
+            query: query.clone(),
+        })
+        .await;
+    let explained = explained
+        .map_err(|status| Trouble::Refused(status, query))?
+        .into_inner();
     let mut out = io::stdout().lock();
     writeln!(out, "list:  {}\ncount: {}", explained.list, explained.count)?;
     Ok(())
@@ -191,7 +223,9 @@ async fn list(
             query: query.clone(),
         };
         let page = client.list_workflow_executions(request).await;
-        let page = page.map_err(|status| Trouble::Refused(status, query.clone()))?.into_inner();
+        let page = page
+            .map_err(|status| Trouble::Refused(status, query.clone()))?
+            .into_inner();
         let count = page.executions.len().min(left);
         writer.page(&page.executions[..count])?;
         left -= count;
@@ -210,9 +244,14 @@ async fn count(
     query: String,
     export: Option<Export>,
 ) -> Result<(), Trouble> {
-    let request = CountWorkflowExecutionsRequest { namespace, query: query.clone() };
+    let request = CountWorkflowExecutionsRequest {
+        namespace,
+        query: query.clone(),
+    };
     let counted = client.count_workflow_executions(request).await;
-    let counted = counted.map_err(|status| Trouble::Refused(status, query))?.into_inner();
+    let counted = counted
+        .map_err(|status| Trouble::Refused(status, query))?
+        .into_inner();
     let mut out = io::stdout().lock();
     out.write_all(rows::counts(&counted, export).as_bytes())?;
     out.flush()?;
@@ -237,7 +276,10 @@ mod tests {
             timeout: 1,
             connect: ConnectFlags::default(),
         };
-        assert_eq!(query_of(&flags("A = 1 ", Some("B DESC"), None)), "A = 1 ORDER BY B DESC");
+        assert_eq!(
+            query_of(&flags("A = 1 ", Some("B DESC"), None)),
+            "A = 1 ORDER BY B DESC"
+        );
         assert_eq!(query_of(&flags("", None, Some("B"))), "GROUP BY B");
     }
 }

@@ -13,7 +13,14 @@ use super::Export;
 use crate::output::{printable, printable_json, printable_record};
 
 /// Columns of the table.
-const SHOWN: [&str; 6] = ["status", "workflow id", "type", "started", "closed", "task queue"];
+const SHOWN: [&str; 6] = [
+    "status",
+    "workflow id",
+    "type",
+    "started",
+    "closed",
+    "task queue",
+];
 /// Columns of CSV; custom attributes follow as one JSON object.
 pub const EXPORTED: [&str; 14] = [
     "workflowId",
@@ -43,7 +50,12 @@ pub struct Writer<W> {
 
 impl<W: Write> Writer<W> {
     pub fn new(out: W, export: Option<Export>) -> Self {
-        Self { out, export, widths: None, begun: false }
+        Self {
+            out,
+            export,
+            widths: None,
+            begun: false,
+        }
     }
 
     /// Writes a page.
@@ -51,8 +63,13 @@ impl<W: Write> Writer<W> {
         let text = match self.export {
             None => self.table(rows),
             Some(Export::Csv) => {
-                let head = if self.begun { String::new() } else { EXPORTED.join(",") + "\r\n" };
-                rows.iter().fold(head, |text, row| text + &csv(&exported(row)))
+                let head = if self.begun {
+                    String::new()
+                } else {
+                    EXPORTED.join(",") + "\r\n"
+                };
+                rows.iter()
+                    .fold(head, |text, row| text + &csv(&exported(row)))
             }
             Some(Export::Jsonl) => rows.iter().map(|row| json(&exported(row))).collect(),
         };
@@ -69,7 +86,9 @@ impl<W: Write> Writer<W> {
     /// A page as a table; later pages are at least as wide as the first, and have no head.
     fn table(&mut self, rows: &[WorkflowExecutionInfo]) -> String {
         let mut table = Table::new();
-        table.load_style(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
+        table
+            .load_style(presets::NOTHING)
+            .set_content_arrangement(ContentArrangement::Disabled);
         if self.widths.is_none() {
             table.set_header(SHOWN);
         } else if rows.is_empty() {
@@ -80,9 +99,16 @@ impl<W: Write> Writer<W> {
         }
         let own = table.column_max_content_widths();
         let least = self.widths.clone().unwrap_or_else(|| own.clone());
-        let bounds = least.iter().map(|width| ColumnConstraint::LowerBoundary(Width::Fixed(width + 2)));
+        let bounds = least
+            .iter()
+            .map(|width| ColumnConstraint::LowerBoundary(Width::Fixed(width + 2)));
         table.set_constraints(bounds.collect::<Vec<_>>());
-        self.widths = Some(own.iter().zip(&least).map(|(own, least)| *own.max(least)).collect());
+        self.widths = Some(
+            own.iter()
+                .zip(&least)
+                .map(|(own, least)| *own.max(least))
+                .collect(),
+        );
         table.trim_fmt() + "\n"
     }
 }
@@ -111,21 +137,34 @@ fn shown(row: &WorkflowExecutionInfo) -> Vec<String> {
 }
 
 fn status(row: &WorkflowExecutionInfo) -> String {
-    let name = row.status().as_str_name().trim_start_matches("WORKFLOW_EXECUTION_STATUS_");
+    let name = row
+        .status()
+        .as_str_name()
+        .trim_start_matches("WORKFLOW_EXECUTION_STATUS_");
     mainstay_api::camel(name)
 }
 
 fn time(time: Option<&prost_types::Timestamp>) -> Option<String> {
     time.map(|time| {
         let whole = rfc3339(Timestamp::from_parts(time.seconds, 0));
-        let fraction = if time.nanos == 0 { String::new() } else { format!(".{:09}", time.nanos) };
+        let fraction = if time.nanos == 0 {
+            String::new()
+        } else {
+            format!(".{:09}", time.nanos)
+        };
         whole.replace('Z', &format!("{fraction}Z"))
     })
 }
 
 fn exported(row: &WorkflowExecutionInfo) -> [(&'static str, Cell); 14] {
     let execution = row.execution.clone().unwrap_or_default();
-    let text = |text: String| if text.is_empty() { Cell::Nothing } else { Cell::Text(text) };
+    let text = |text: String| {
+        if text.is_empty() {
+            Cell::Nothing
+        } else {
+            Cell::Text(text)
+        }
+    };
     let at = |value: Option<&prost_types::Timestamp>| time(value).map_or(Cell::Nothing, Cell::Text);
     let values = [
         text(execution.workflow_id),
@@ -141,7 +180,9 @@ fn exported(row: &WorkflowExecutionInfo) -> [(&'static str, Cell); 14] {
         Cell::Number(row.state_transition_count),
         text(row.parent_execution.clone().unwrap_or_default().workflow_id),
         text(row.root_execution.clone().unwrap_or_default().workflow_id),
-        row.search_attributes.as_ref().map_or(Cell::Nothing, |all| Cell::Json(attributes(all))),
+        row.search_attributes
+            .as_ref()
+            .map_or(Cell::Nothing, |all| Cell::Json(attributes(all))),
     ];
     let mut values = values.into_iter();
     EXPORTED.map(|name| (name, values.next().unwrap_or(Cell::Nothing)))
@@ -149,7 +190,10 @@ fn exported(row: &WorkflowExecutionInfo) -> [(&'static str, Cell); 14] {
 
 /// Search attributes are never encoded: their payloads are JSON.
 fn attributes(all: &SearchAttributes) -> String {
-    let fields = all.indexed_fields.iter().map(|(name, value)| format!("{}:{}", quoted(name), json_of(value)));
+    let fields = all
+        .indexed_fields
+        .iter()
+        .map(|(name, value)| format!("{}:{}", quoted(name), json_of(value)));
     format!("{{{}}}", fields.collect::<Vec<_>>().join(","))
 }
 
@@ -168,7 +212,10 @@ fn json(cells: &[(&'static str, Cell)]) -> String {
         Cell::Json(text) => Some(format!("\"{name}\":{text}")),
         Cell::Nothing => None,
     };
-    printable_json(&format!("{{{}}}\n", cells.iter().filter_map(field).collect::<Vec<_>>().join(",")))
+    printable_json(&format!(
+        "{{{}}}\n",
+        cells.iter().filter_map(field).collect::<Vec<_>>().join(",")
+    ))
 }
 
 fn csv(cells: &[(&'static str, Cell)]) -> String {
@@ -185,8 +232,16 @@ fn csv(cells: &[(&'static str, Cell)]) -> String {
 fn csv_text(text: &str) -> String {
     let text = printable_record(text);
     let formula = text.starts_with(['=', '+', '-', '@', '\t', '\r']);
-    let text = if formula { format!("'{text}") } else { text.into_owned() };
-    if text.contains([',', '"', '\n', '\r']) { format!("\"{}\"", text.replace('"', "\"\"")) } else { text }
+    let text = if formula {
+        format!("'{text}")
+    } else {
+        text.into_owned()
+    };
+    if text.contains([',', '"', '\n', '\r']) {
+        format!("\"{}\"", text.replace('"', "\"\""))
+    } else {
+        text
+    }
 }
 
 /// Counts, by group if there are groups.
@@ -204,17 +259,23 @@ pub fn counts(counted: &CountWorkflowExecutionsResponse, export: Option<Export>)
         groups.push((printable_json(&values.join(",")), group.count));
     }
     groups.sort_by(|(a, a_count), (b, b_count)| b_count.cmp(a_count).then_with(|| a.cmp(b)));
-    let plain = |json: &str| serde_json::from_str::<String>(json).unwrap_or_else(|_| json.to_owned());
+    let plain =
+        |json: &str| serde_json::from_str::<String>(json).unwrap_or_else(|_| json.to_owned());
     match export {
-        Some(Export::Jsonl) => {
-            groups.iter().map(|(group, count)| format!("{{\"group\":{group},\"count\":{count}}}\n")).collect()
-        }
-        Some(Export::Csv) => groups.iter().fold("group,count\r\n".to_owned(), |text, (group, count)| {
-            text + &format!("{},{count}\r\n", csv_text(&plain(group)))
-        }),
+        Some(Export::Jsonl) => groups
+            .iter()
+            .map(|(group, count)| format!("{{\"group\":{group},\"count\":{count}}}\n"))
+            .collect(),
+        Some(Export::Csv) => groups
+            .iter()
+            .fold("group,count\r\n".to_owned(), |text, (group, count)| {
+                text + &format!("{},{count}\r\n", csv_text(&plain(group)))
+            }),
         None => {
             let mut table = Table::new();
-            table.load_style(presets::NOTHING).set_header(["count", "group"]);
+            table
+                .load_style(presets::NOTHING)
+                .set_header(["count", "group"]);
             for (group, count) in &groups {
                 table.add_row([count.to_string(), printable(&plain(group)).into_owned()]);
             }
@@ -229,7 +290,11 @@ mod tests {
 
     #[test]
     fn csv_is_quoted_and_no_formula() {
-        let cells = [("a", Cell::Text("x,\"y\"".into())), ("b", Cell::Text("=1+1".into())), ("c", Cell::Nothing)];
+        let cells = [
+            ("a", Cell::Text("x,\"y\"".into())),
+            ("b", Cell::Text("=1+1".into())),
+            ("c", Cell::Nothing),
+        ];
         assert_eq!(csv(&cells), "\"x,\"\"y\"\"\",'=1+1,\r\n");
         assert_eq!(json(&cells), "{\"a\":\"x,\\\"y\\\"\",\"b\":\"=1+1\"}\n");
     }

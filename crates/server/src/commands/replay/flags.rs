@@ -52,7 +52,12 @@ pub struct ReplayFlags {
     #[arg(long, conflicts_with = "queries_only")]
     pub probe_activities: bool,
     /// Fails a run whose answer to this query differs from that of the source's workers.
-    #[arg(long, value_name = "QUERY", group = "question", conflicts_with = "files")]
+    #[arg(
+        long,
+        value_name = "QUERY",
+        group = "question",
+        conflicts_with = "files"
+    )]
     pub compare: Option<String>,
     /// Prints the answer to this query of one workflow, instead of checking it.
     #[arg(long, value_name = "QUERY", group = "question", conflicts_with_all = ["query", "limit", "junit", "queries_only"])]

@@ -44,13 +44,25 @@ pub fn run(flags: &ReplayFlags) -> ExitCode {
     supervised::run(async {
         let source = Source::open(flags).await?;
         let question = match &flags.ask {
-            Some(name) => Some((query_of(name, &flags.input)?, only_run(flags, &source).await?)),
+            Some(name) => Some((
+                query_of(name, &flags.input)?,
+                only_run(flags, &source).await?,
+            )),
             None => None,
         };
-        let compared = flags.compare.as_ref().map(|name| query_of(name, &flags.input)).transpose()?;
+        let compared = flags
+            .compare
+            .as_ref()
+            .map(|name| query_of(name, &flags.input))
+            .transpose()?;
         let stand_in = Arc::new(StandIn::new(Duration::from_secs(flags.timeout)));
-        let server =
-            TestServer::start(flags.port.unwrap_or(0), &TestServerFlags::default(), 1, [stand_in.clone() as _]).await?;
+        let server = TestServer::start(
+            flags.port.unwrap_or(0),
+            &TestServerFlags::default(),
+            1,
+            [stand_in.clone() as _],
+        )
+        .await?;
         let mut command = child::command(&flags.command, server.address);
         command.envs(source.namespace().map(|name| ("TEMPORAL_NAMESPACE", name)));
         let mut worker = Child::spawn(&mut command, unnamed_file()?)?;
@@ -79,18 +91,25 @@ pub fn run(flags: &ReplayFlags) -> ExitCode {
                 Err(Stop::Usage(sentence + &worker.tail()))
             }
             Ok(verdict) => verdict,
-            Err(status) => {
-                Err(Stop::Usage(format!("the worker ended ({status}) before the check did{}", worker.tail())))
-            }
+            Err(status) => Err(Stop::Usage(format!(
+                "the worker ended ({status}) before the check did{}",
+                worker.tail()
+            ))),
         }
     })
 }
 
 /// For the worker's output, which is full of the refusals that make it replay.
 fn unnamed_file() -> Result<File, Failure> {
-    let path = std::env::temp_dir().join(format!("mainstay-replay-{:032x}", TokioRuntime::random()));
-    let file = File::options().read(true).append(true).create_new(true).open(&path);
-    file.and_then(|file| fs::remove_file(&path).map(|()| file)).map_err(|error| format!("{}: {error}", path.display()))
+    let path =
+        std::env::temp_dir().join(format!("mainstay-replay-{:032x}", TokioRuntime::random()));
+    let file = File::options()
+        .read(true)
+        .append(true)
+        .create_new(true)
+        .open(&path);
+    file.and_then(|file| fs::remove_file(&path).map(|()| file))
+        .map_err(|error| format!("{}: {error}", path.display()))
 }
 
 fn query_of(name: &str, input: &[String]) -> Result<WorkflowQuery, Failure> {
@@ -103,7 +122,10 @@ fn query_of(name: &str, input: &[String]) -> Result<WorkflowQuery, Failure> {
             ..Payload::default()
         })
     };
-    let payloads = input.iter().map(payload).collect::<Result<Vec<_>, Failure>>()?;
+    let payloads = input
+        .iter()
+        .map(payload)
+        .collect::<Result<Vec<_>, Failure>>()?;
     Ok(WorkflowQuery {
         query_type: name.into(),
         query_args: (!payloads.is_empty()).then_some(Payloads { payloads }),
@@ -112,11 +134,17 @@ fn query_of(name: &str, input: &[String]) -> Result<WorkflowQuery, Failure> {
 }
 
 async fn only_run(flags: &ReplayFlags, source: &Source) -> Result<Run, Failure> {
-    const NOT_ONE: &str = "--ask is about one workflow: name it with --workflow-id, or give one file";
+    const NOT_ONE: &str =
+        "--ask is about one workflow: name it with --workflow-id, or give one file";
     let is_chosen = flags.workflow_id.is_some() || !flags.files.is_empty();
-    let listed: Vec<RunSource> =
-        source.list(flags, String::new()).take(if is_chosen { 2 } else { 0 }).try_collect().await?;
-    let [listed] = &listed[..] else { return Err(NOT_ONE.into()) };
+    let listed: Vec<RunSource> = source
+        .list(flags, String::new())
+        .take(if is_chosen { 2 } else { 0 })
+        .try_collect()
+        .await?;
+    let [listed] = &listed[..] else {
+        return Err(NOT_ONE.into());
+    };
     Ok(source.read(listed, true).await?.ok_or(NOT_ONE)?.1)
 }
 
@@ -154,8 +182,13 @@ impl Check<'_> {
             if polled.iter().any(|queue| queue == run.task_queue()) {
                 return None;
             }
-            self.last_new_queue
-                .replace_with(|last| if last.0 == polled.len() { *last } else { (polled.len(), Instant::now()) });
+            self.last_new_queue.replace_with(|last| {
+                if last.0 == polled.len() {
+                    *last
+                } else {
+                    (polled.len(), Instant::now())
+                }
+            });
             if self.last_new_queue.borrow().1.elapsed() >= QUEUES_WITHIN {
                 return Some(format!(
                     "the worker does not poll task queue {}, only {}",
@@ -169,33 +202,56 @@ impl Check<'_> {
 
     fn too_slow(&self, run: &Run) -> Stop {
         let (workflow_id, seconds) = (&run.execution.workflow_id, self.flags.timeout);
-        Stop::TooSlow(format!("the worker gave no answer about workflow {workflow_id} within {seconds} s"))
+        Stop::TooSlow(format!(
+            "the worker gave no answer about workflow {workflow_id} within {seconds} s"
+        ))
     }
 
     async fn ask(&self, run: &Run, query: WorkflowQuery) -> Result<bool, Stop> {
         let length = run.history.events().len();
         let at = self.flags.at.map_or(length, |at| at as usize);
         if at > length {
-            return Err(Stop::Usage(format!("there is no event {at}: the history has events 1 to {length}")));
+            return Err(Stop::Usage(format!(
+                "there is no event {at}: the history has events 1 to {length}"
+            )));
         }
-        let task = run.history.completed_tasks().into_iter().rfind(|task| task.completed <= at);
-        let task = task
-            .ok_or_else(|| format!("no workflow task had completed by event {at}, so the workflow had no state yet"))?;
+        let task = run
+            .history
+            .completed_tasks()
+            .into_iter()
+            .rfind(|task| task.completed <= at);
+        let task = task.ok_or_else(|| {
+            format!(
+                "no workflow task had completed by event {at}, so the workflow had no state yet"
+            )
+        })?;
         self.unpolled(run).await.map_or(Ok(()), Err)?;
-        let answer = self.stand_in.query(run, task, query).await.map_err(|_| self.too_slow(run))?;
+        let answer = self
+            .stand_in
+            .query(run, task, query)
+            .await
+            .map_err(|_| self.too_slow(run))?;
         if !(task.completed..=task.last).contains(&at) {
-            tell(format_args!("as of event {}: the code had not seen the events behind it", task.last));
+            tell(format_args!(
+                "as of event {}: the code had not seen the events behind it",
+                task.last
+            ));
         }
         match &answer {
             Ok(result) => say(printable_json(&shown(result.as_ref()))),
-            Err(message) => tell(format_args!("mainstay: the query failed: {}", printable(message))),
+            Err(message) => tell(format_args!(
+                "mainstay: the query failed: {}",
+                printable(message)
+            )),
         }
         Ok(answer.is_ok())
     }
 
     async fn all(&self) -> Result<bool, Stop> {
         let flags = self.flags;
-        let listed = self.source.list(flags, flags.query.clone().unwrap_or_else(|| OPEN.into()));
+        let listed = self
+            .source
+            .list(flags, flags.query.clone().unwrap_or_else(|| OPEN.into()));
         let mut tallies = vec![self.tally(listed, Tally::new("run", true)).await?];
         tallies[0].print();
         if flags.closed != Closed::Skip
@@ -203,10 +259,22 @@ impl Check<'_> {
             && flags.workflow_id.is_none()
             && flags.files.is_empty()
         {
-            let query =
-                format!("ExecutionStatus != 'Running' AND CloseTime > '{}'", jiff::Timestamp::now() - CLOSED_WITHIN);
-            let listed = self.source.list(flags, query).take(CLOSED_MAX).boxed_local();
-            match self.tally(listed, Tally::new("recently closed run", flags.closed == Closed::Fail)).await {
+            let query = format!(
+                "ExecutionStatus != 'Running' AND CloseTime > '{}'",
+                jiff::Timestamp::now() - CLOSED_WITHIN
+            );
+            let listed = self
+                .source
+                .list(flags, query)
+                .take(CLOSED_MAX)
+                .boxed_local();
+            match self
+                .tally(
+                    listed,
+                    Tally::new("recently closed run", flags.closed == Closed::Fail),
+                )
+                .await
+            {
                 Ok(closed) if closed.is_empty() => {}
                 Ok(closed) => {
                     closed.print();
@@ -214,7 +282,10 @@ impl Check<'_> {
                 }
                 Err(stop) if flags.closed == Closed::Fail => return Err(stop),
                 Err(Stop::Usage(why) | Stop::TooSlow(why)) => {
-                    say(format_args!("warning: not all closed runs were checked: {}", printable(&why)));
+                    say(format_args!(
+                        "warning: not all closed runs were checked: {}",
+                        printable(&why)
+                    ));
                 }
             }
         }
@@ -233,20 +304,31 @@ impl Check<'_> {
         Ok(has_passed)
     }
 
-    async fn tally(&self, listed: LocalBoxStream<'_, Result<RunSource, Failure>>, tally: Tally) -> Result<Tally, Stop> {
+    async fn tally(
+        &self,
+        listed: LocalBoxStream<'_, Result<RunSource, Failure>>,
+        tally: Tally,
+    ) -> Result<Tally, Stop> {
         let tally = RefCell::new(tally);
         let limit = self.flags.limit.map_or(usize::MAX, |limit| limit as usize);
         let (mut shapes, mut alike) = (BTreeSet::new(), Vec::new());
         let mut is_first = |listed: &RunSource, run: &Run| {
-            let is_first =
-                self.flags.limit.is_none() || shapes.insert(xxhash_rust::xxh3::xxh3_64(run.shape().as_bytes()));
+            let is_first = self.flags.limit.is_none()
+                || shapes.insert(xxhash_rust::xxh3::xxh3_64(run.shape().as_bytes()));
             alike.extend((!is_first && alike.len() < limit).then(|| listed.clone()));
             is_first
         };
         let mut checked = self.check(listed, &mut is_first, limit, &tally).await;
         if checked.is_ok() {
             let left = limit - tally.borrow().checked();
-            checked = self.check(stream::iter(alike).map(Ok).boxed_local(), &mut |_, _| true, left, &tally).await;
+            checked = self
+                .check(
+                    stream::iter(alike).map(Ok).boxed_local(),
+                    &mut |_, _| true,
+                    left,
+                    &tally,
+                )
+                .await;
         }
         let mut tally = tally.into_inner();
         tally.clear_progress();
@@ -265,24 +347,40 @@ impl Check<'_> {
         tally: &RefCell<Tally>,
     ) -> Result<(), Stop> {
         let read = |listed: RunSource| async move {
-            let Some((name, run)) = self.source.read(&listed, self.flags.workflow_id.is_some()).await? else {
+            let Some((name, run)) = self
+                .source
+                .read(&listed, self.flags.workflow_id.is_some())
+                .await?
+            else {
                 return Ok(None);
             };
-            let unpolled = self.unpolled(&run).await.map(|reason| tally.borrow_mut().leave_out(reason));
+            let unpolled = self
+                .unpolled(&run)
+                .await
+                .map(|reason| tally.borrow_mut().leave_out(reason));
             Ok::<_, Failure>(unpolled.is_none().then_some((listed, name, run)))
         };
         let runs = listed
             .map_ok(read)
             .try_buffered(AT_ONCE)
-            .try_filter_map(|read| std::future::ready(Ok(read.filter(|(listed, _, run)| is_wanted(listed, run)))));
+            .try_filter_map(|read| {
+                std::future::ready(Ok(read.filter(|(listed, _, run)| is_wanted(listed, run))))
+            });
         let one = |(_, name, run): (RunSource, String, Run)| async move {
-            while !self.running.borrow_mut().insert(run.execution.run_id.clone()) {
+            while !self
+                .running
+                .borrow_mut()
+                .insert(run.execution.run_id.clone())
+            {
                 sleep(Duration::from_millis(1)).await;
             }
             self.judge(name, &run, tally).await?;
             self.running.borrow_mut().remove(&run.execution.run_id);
             Ok(())
         };
-        runs.take(limit).map_err(Stop::from).try_for_each_concurrent(AT_ONCE, one).await
+        runs.take(limit)
+            .map_err(Stop::from)
+            .try_for_each_concurrent(AT_ONCE, one)
+            .await
     }
 }

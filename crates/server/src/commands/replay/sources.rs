@@ -8,7 +8,9 @@ use futures_util::stream::{self, LocalBoxStream, StreamExt, TryStreamExt};
 use mainstay_api::temporal::common::v1::{Payloads, WorkflowExecution};
 use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_api::temporal::query::v1::WorkflowQuery;
-use mainstay_api::temporal::workflowservice::v1::{ListWorkflowExecutionsRequest, QueryWorkflowRequest};
+use mainstay_api::temporal::workflowservice::v1::{
+    ListWorkflowExecutionsRequest, QueryWorkflowRequest,
+};
 use mainstay_base::RunId;
 use mainstay_histories::{Channel, History};
 use mainstay_http::Events;
@@ -55,25 +57,47 @@ impl Source {
         }
     }
 
-    pub fn list<'a>(&'a self, flags: &'a ReplayFlags, query: String) -> LocalBoxStream<'a, Result<RunSource, Failure>> {
+    pub fn list<'a>(
+        &'a self,
+        flags: &'a ReplayFlags,
+        query: String,
+    ) -> LocalBoxStream<'a, Result<RunSource, Failure>> {
         let Self::Server(target, channel) = self else {
-            let files = stream::iter(&flags.files)
-                .map(|path| files_of(path).map(|files| stream::iter(files).map(|it| Ok(RunSource::File(it)))));
+            let files = stream::iter(&flags.files).map(|path| {
+                files_of(path).map(|files| stream::iter(files).map(|it| Ok(RunSource::File(it))))
+            });
             return files.try_flatten().boxed_local();
         };
         if let Some(workflow_id) = flags.workflow_id.clone() {
             let run_id = flags.run_id.clone().unwrap_or_default();
-            return stream::iter([Ok(RunSource::OfServer(WorkflowExecution { workflow_id, run_id }))]).boxed_local();
+            return stream::iter([Ok(RunSource::OfServer(WorkflowExecution {
+                workflow_id,
+                run_id,
+            }))])
+            .boxed_local();
         }
-        let first = ListWorkflowExecutionsRequest { namespace: target.namespace().into(), query, ..Default::default() };
+        let first = ListWorkflowExecutionsRequest {
+            namespace: target.namespace().into(),
+            query,
+            ..Default::default()
+        };
         let pages = stream::try_unfold(Some(first), move |request| async move {
-            let Some(request) = request else { return Ok::<_, Failure>(None) };
-            let page = channel.workflows().list_workflow_executions(request.clone()).await;
+            let Some(request) = request else {
+                return Ok::<_, Failure>(None);
+            };
+            let page = channel
+                .workflows()
+                .list_workflow_executions(request.clone())
+                .await;
             let page = page.map_err(|status| target.explain(&status))?.into_inner();
-            let next = (!page.next_page_token.is_empty())
-                .then_some(ListWorkflowExecutionsRequest { next_page_token: page.next_page_token, ..request });
+            let next =
+                (!page.next_page_token.is_empty()).then_some(ListWorkflowExecutionsRequest {
+                    next_page_token: page.next_page_token,
+                    ..request
+                });
             Ok(Some((
-                stream::iter(page.executions).map(|info| Ok(RunSource::OfServer(info.execution.unwrap_or_default()))),
+                stream::iter(page.executions)
+                    .map(|info| Ok(RunSource::OfServer(info.execution.unwrap_or_default()))),
                 next,
             )))
         });
@@ -81,35 +105,73 @@ impl Source {
     }
 
     /// What the source's workers answer about a run as it was read.
-    pub async fn query(&self, run: &Run, query: WorkflowQuery) -> Result<Option<Payloads>, Failure> {
-        let Self::Server(target, channel) = self else { return Err("files have no workers".into()) };
+    pub async fn query(
+        &self,
+        run: &Run,
+        query: WorkflowQuery,
+    ) -> Result<Option<Payloads>, Failure> {
+        let Self::Server(target, channel) = self else {
+            return Err("files have no workers".into());
+        };
         let request = QueryWorkflowRequest {
             namespace: target.namespace().into(),
             execution: Some(run.execution.clone()),
             query: Some(query),
             ..Default::default()
         };
-        let answer = channel.workflows().query_workflow(request).await.map_err(|status| target.explain(&status))?;
-        let now = History::read(channel, target.namespace(), &run.execution).await.map_err(|it| target.explain(&it))?;
+        let answer = channel
+            .workflows()
+            .query_workflow(request)
+            .await
+            .map_err(|status| target.explain(&status))?;
+        let now = History::read(channel, target.namespace(), &run.execution)
+            .await
+            .map_err(|it| target.explain(&it))?;
         let has_moved = now.completed_tasks().len() != run.history.completed_tasks().len();
-        if has_moved { Err("the run went on meanwhile".into()) } else { Ok(answer.into_inner().query_result) }
+        if has_moved {
+            Err("the run went on meanwhile".into())
+        } else {
+            Ok(answer.into_inner().query_result)
+        }
     }
 
     /// Answers how the run is called in a report, too. None if it was deleted after it was listed.
-    pub async fn read(&self, listed: &RunSource, is_named: bool) -> Result<Option<(String, Run)>, Failure> {
+    pub async fn read(
+        &self,
+        listed: &RunSource,
+        is_named: bool,
+    ) -> Result<Option<(String, Run)>, Failure> {
         match (self, listed) {
             (Self::Server(target, channel), RunSource::OfServer(execution)) => {
                 let history = match History::read(channel, target.namespace(), execution).await {
                     Err(status) if status.code() == Code::NotFound && !is_named => return Ok(None),
-                    read => read
-                        .map_err(|status| format!("workflow {}: {}", execution.workflow_id, target.explain(&status)))?,
+                    read => read.map_err(|status| {
+                        format!(
+                            "workflow {}: {}",
+                            execution.workflow_id,
+                            target.explain(&status)
+                        )
+                    })?,
                 };
-                let run_id = if execution.run_id.is_empty() { history.run_id() } else { &execution.run_id }.to_owned();
+                let run_id = if execution.run_id.is_empty() {
+                    history.run_id()
+                } else {
+                    &execution.run_id
+                }
+                .to_owned();
                 let name = format!("{} (run {run_id})", execution.workflow_id);
-                let execution = WorkflowExecution { run_id, ..execution.clone() };
+                let execution = WorkflowExecution {
+                    run_id,
+                    ..execution.clone()
+                };
                 Ok(Some((
                     name,
-                    Run { execution, namespace: Some(target.namespace().into()), task_queue: None, history },
+                    Run {
+                        execution,
+                        namespace: Some(target.namespace().into()),
+                        task_queue: None,
+                        history,
+                    },
                 )))
             }
             (Self::Files(events, namespace), RunSource::File(path)) => {
@@ -131,25 +193,53 @@ fn files_of(path: &Path) -> Result<Vec<PathBuf>, Failure> {
     let all: std::io::Result<Vec<PathBuf>> =
         fs::read_dir(path).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
     let mut all = all.map_err(|error| format!("{}: {error}", path.display()))?;
-    all.retain(|file| file.extension().is_some_and(|it| it.eq_ignore_ascii_case("json")));
+    all.retain(|file| {
+        file.extension()
+            .is_some_and(|it| it.eq_ignore_ascii_case("json"))
+    });
     all.sort();
     Ok(all)
 }
 
 pub fn read_file(events: &Events, path: &Path, namespace: Option<String>) -> Result<Run, String> {
     let file = events.read_history(&import::read(path).map_err(|error| error.to_string())?)?;
-    let (count, last) = (file.events.len(), file.events.last().cloned().unwrap_or_default());
+    let (count, last) = (
+        file.events.len(),
+        file.events.last().cloned().unwrap_or_default(),
+    );
     let history = History::new(file.events).map_err(|status| status.message().to_owned())?;
     // Only events at the end may be unwritten. Otherwise the rest of the file would be left out.
-    if history.events().len() < count && HistoryEvent::decode(last).is_ok_and(|event| event.event_id != 0) {
-        return Err(format!("event {} must have an eventId, since a later one has", history.events().len() + 1));
+    if history.events().len() < count
+        && HistoryEvent::decode(last).is_ok_and(|event| event.event_id != 0)
+    {
+        return Err(format!(
+            "event {} must have an eventId, since a later one has",
+            history.events().len() + 1
+        ));
     }
-    let or = |own: &str, other: String| if own.is_empty() { other } else { own.to_owned() };
-    let workflow_id =
-        or(&history.started().workflow_id, path.file_stem().unwrap_or_default().to_string_lossy().into_owned());
-    let run_id = or(history.run_id(), RunId::from_random(TokioRuntime::random()).to_string());
+    let or = |own: &str, other: String| {
+        if own.is_empty() {
+            other
+        } else {
+            own.to_owned()
+        }
+    };
+    let workflow_id = or(
+        &history.started().workflow_id,
+        path.file_stem()
+            .unwrap_or_default()
+            .to_string_lossy()
+            .into_owned(),
+    );
+    let run_id = or(
+        history.run_id(),
+        RunId::from_random(TokioRuntime::random()).to_string(),
+    );
     Ok(Run {
-        execution: WorkflowExecution { workflow_id, run_id },
+        execution: WorkflowExecution {
+            workflow_id,
+            run_id,
+        },
         namespace: file.namespace.or(namespace),
         task_queue: None,
         history,

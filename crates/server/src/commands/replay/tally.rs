@@ -24,7 +24,10 @@ struct Group {
 }
 
 fn group_of(run: &Run, message: &str) -> (String, String) {
-    (run.history.workflow_type().to_owned(), masked(&first_line(message)).replace(|c: char| c.is_ascii_digit(), ""))
+    (
+        run.history.workflow_type().to_owned(),
+        masked(&first_line(message)).replace(|c: char| c.is_ascii_digit(), ""),
+    )
 }
 
 pub struct Tally {
@@ -89,7 +92,14 @@ impl Tally {
     pub fn note(&mut self, label: &'static str, text: String) {
         let key = (label, text);
         let is_kept = self.notes.len() < NOTES_MAX || self.notes.contains_key(&key);
-        *self.notes.entry(if is_kept { key } else { (label, "for other reasons".into()) }).or_default() += 1;
+        *self
+            .notes
+            .entry(if is_kept {
+                key
+            } else {
+                (label, "for other reasons".into())
+            })
+            .or_default() += 1;
     }
 
     pub fn add(&mut self, name: String, run: &Run, verdict: Verdict, details: String) {
@@ -100,8 +110,16 @@ impl Tally {
                 self.other_results.push(name);
             }
             Verdict::Fails(message) => {
-                let group = Group { count: 0, message: first_line(&message), first: name, details };
-                self.failed.entry(group_of(run, &message)).or_insert(group).count += 1;
+                let group = Group {
+                    count: 0,
+                    message: first_line(&message),
+                    first: name,
+                    details,
+                };
+                self.failed
+                    .entry(group_of(run, &message))
+                    .or_insert(group)
+                    .count += 1;
             }
             Verdict::NotBegun => self.leave_out("no workflow task has completed yet".into()),
             Verdict::Pinned => self.leave_out("pinned to another version than the worker's".into()),
@@ -114,8 +132,12 @@ impl Tally {
     }
 
     fn show_progress(&mut self) {
-        let line =
-            format!("{} checked, {} do not replay, {:.0} a second", self.checked(), self.failures(), self.per_second());
+        let line = format!(
+            "{} checked, {} do not replay, {:.0} a second",
+            self.checked(),
+            self.failures(),
+            self.per_second()
+        );
         if !std::io::stderr().is_terminal() {
             self.progress.tell(|| line);
         } else if self.drawn.is_none_or(|at| at.elapsed() >= REDRAW_EVERY) {
@@ -132,31 +154,52 @@ impl Tally {
     }
 
     fn lines(&self) -> impl Iterator<Item = (&str, String)> {
-        let line = |kind: &str, it: &Group| printable(&format!("{} × {kind}: {}", it.count, it.message)).into_owned();
+        let line = |kind: &str, it: &Group| {
+            printable(&format!("{} × {kind}: {}", it.count, it.message)).into_owned()
+        };
         self.failed.iter().map(move |((kind, _), it)| {
             (
                 kind.as_str(),
-                format!("{}\n    first: {}\n    {}", line(kind, it), printable(&it.first), printable(&it.details)),
+                format!(
+                    "{}\n    first: {}\n    {}",
+                    line(kind, it),
+                    printable(&it.first),
+                    printable(&it.details)
+                ),
             )
         })
     }
 
     pub fn print(&self) {
         let (runs, rate) = (counted(self.checked(), self.noun), self.per_second());
-        say(format_args!("{runs}: {} replay, {} do not ({rate:.0} a second)", self.replayed, self.failures()));
-        self.lines().for_each(|(_, line)| say(format_args!("  {line}")));
+        say(format_args!(
+            "{runs}: {} replay, {} do not ({rate:.0} a second)",
+            self.replayed,
+            self.failures()
+        ));
+        self.lines()
+            .for_each(|(_, line)| say(format_args!("  {line}")));
         if !self.is_strict && !self.failed.is_empty() {
-            say("warning: running workflows may yet take these ways; --closed fail makes that a failure");
+            say(
+                "warning: running workflows may yet take these ways; --closed fail makes that a failure",
+            );
         }
         if self.answers > 0 {
             say(format_args!("{} compared", counted(self.answers, "answer")));
         }
         if let Some(first) = self.other_results.first() {
             let runs = counted(self.other_results.len(), "closed run");
-            say(format_args!("note: the code gives another result for {runs}; first: {}", printable(first)));
+            say(format_args!(
+                "note: the code gives another result for {runs}; first: {}",
+                printable(first)
+            ));
         }
         for ((label, reason), count) in &self.notes {
-            say(format_args!("{label}, {}: {}", counted(*count, "run"), printable(reason)));
+            say(format_args!(
+                "{label}, {}: {}",
+                counted(*count, "run"),
+                printable(reason)
+            ));
         }
     }
 
@@ -167,11 +210,14 @@ impl Tally {
             time: self.began.elapsed(),
             failure: None,
         };
-        let failed = self.lines().filter(|_| self.is_strict).map(|(kind, text)| Case {
-            name: kind.into(),
-            time: Duration::ZERO,
-            failure: Some((first_line(&text), text)),
-        });
+        let failed = self
+            .lines()
+            .filter(|_| self.is_strict)
+            .map(|(kind, text)| Case {
+                name: kind.into(),
+                time: Duration::ZERO,
+                failure: Some((first_line(&text), text)),
+            });
         [passed].into_iter().chain(failed).collect()
     }
 }

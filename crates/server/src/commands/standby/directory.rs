@@ -37,9 +37,15 @@ pub struct Source {
 /// Fails unless there is a standby.
 pub fn examine(path: &Path) -> Result<(), Failure> {
     if path.join(data_dir::IDENTITY).exists() {
-        Err(format!("{} holds the data of a server: it was promoted, or never was a standby", path.display()))
+        Err(format!(
+            "{} holds the data of a server: it was promoted, or never was a standby",
+            path.display()
+        ))
     } else if !path.join(STANDBY).exists() {
-        Err(format!("{} holds no standby; start one: mainstay standby follow", path.display()))
+        Err(format!(
+            "{} holds no standby; start one: mainstay standby follow",
+            path.display()
+        ))
     } else {
         Ok(())
     }
@@ -50,7 +56,8 @@ pub fn create(path: &Path) -> Result<(), Failure> {
     if !path.join(STANDBY).exists() {
         data_dir::create::examine(path).and_then(|()| data_dir::examine(path))?;
     }
-    fs::create_dir_all(path.join(STANDBY).join(SPOOL)).map_err(|error| data_dir::cannot("create", path, &error))?;
+    fs::create_dir_all(path.join(STANDBY).join(SPOOL))
+        .map_err(|error| data_dir::cannot("create", path, &error))?;
     data_dir::sync_directory(path);
     Ok(())
 }
@@ -60,7 +67,10 @@ pub fn read<T: DeserializeOwned>(path: &Path, name: &str) -> Result<Option<T>, F
     let file = path.join(STANDBY).join(name);
     match fs::read_to_string(&file) {
         Ok(text) => serde_json::from_str(text.trim_start_matches('\u{feff}')).map_err(|error| {
-            format!("{} is damaged ({error}); delete it, and mainstay standby follow writes it again", file.display())
+            format!(
+                "{} is damaged ({error}); delete it, and mainstay standby follow writes it again",
+                file.display()
+            )
         }),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(data_dir::cannot("read", &file, &error)),
@@ -78,12 +88,18 @@ impl StandbyDirectory {
         examine(path)?;
         let (lock, _) = data_dir::lock(path).map_err(|failure| match data_dir::holder(path) {
             Some(id) if failure.contains("in use") => {
-                format!("{} is in use by process {id}; stop mainstay standby follow first", path.display())
+                format!(
+                    "{} is in use by process {id}; stop mainstay standby follow first",
+                    path.display()
+                )
             }
             _ => failure,
         })?;
         // A promotion may have ended meanwhile.
-        examine(path).map(|()| Self { path: path.to_owned(), _lock: lock })
+        examine(path).map(|()| Self {
+            path: path.to_owned(),
+            _lock: lock,
+        })
     }
 
     pub fn write(&self, name: &str, value: &impl Serialize) -> Result<(), Failure> {
@@ -92,11 +108,22 @@ impl StandbyDirectory {
     }
 
     pub async fn open(&self, source: &Source, store: Arc<dyn Store>) -> Result<Standby, Failure> {
-        let archive = Archive::of(store, &source.cluster, key_of(source.key_file.as_deref().map(Path::new))?);
-        let spool = mainstay_backup_store::open(&self.path.join(STANDBY).join(SPOOL).to_string_lossy(), &|_| None);
+        let archive = Archive::of(
+            store,
+            &source.cluster,
+            key_of(source.key_file.as_deref().map(Path::new))?,
+        );
+        let spool = mainstay_backup_store::open(
+            &self.path.join(STANDBY).join(SPOOL).to_string_lossy(),
+            &|_| None,
+        );
         data_dir::resources::size_stores();
-        let state = RocksState::open(&self.path.join("state")).map_err(|error| error.to_string())?;
-        let rows = Replay { state: Replay::cached(Arc::new(state)), failpoint: crate::serve::failpoint() };
+        let state =
+            RocksState::open(&self.path.join("state")).map_err(|error| error.to_string())?;
+        let rows = Replay {
+            state: Replay::cached(Arc::new(state)),
+            failpoint: crate::serve::failpoint(),
+        };
         Standby::open(archive, spool.map_err(|problem| problem.to_string())?, rows)
             .await
             .map_err(|error| error.to_string())

@@ -61,19 +61,39 @@ pub fn run(global: &Global, flags: &Follow) -> Result<(), Failure> {
         let store = mainstay_backup_store::open(&address, &|name| std::env::var(name).ok());
         let store = store.map_err(|problem| problem.to_string())?;
         let cluster = cluster_to_follow(flags, &store).await?;
-        let source = Source { address, cluster, key_file: flags.key_file.as_deref().map(absolute).transpose()? };
+        let source = Source {
+            address,
+            cluster,
+            key_file: flags.key_file.as_deref().map(absolute).transpose()?,
+        };
         directory::create(&flags.data_dir)?;
         let directory = StandbyDirectory::lock(&flags.data_dir)?;
         let mut standby = directory.open(&source, store).await?;
         directory.write(SOURCE, &source)?;
-        let probes = Arc::new(Probes { status: standby.status(), begun_ns: TokioRuntime::wall_clock().as_nanos() });
+        let probes = Arc::new(Probes {
+            status: standby.status(),
+            begun_ns: TokioRuntime::wall_clock().as_nanos(),
+        });
         if let Some(listen) = flags.metrics_address {
-            let socket = Socket::bind(listen, Port::Plain).await.map_err(|error| not_bound(listen, &error))?;
-            let serving = ops::run(socket, CONNECTIONS_MAX, mainstay_ops::install(is_unprintable)?, probes.clone());
+            let socket = Socket::bind(listen, Port::Plain)
+                .await
+                .map_err(|error| not_bound(listen, &error))?;
+            let serving = ops::run(
+                socket,
+                CONNECTIONS_MAX,
+                mainstay_ops::install(is_unprintable)?,
+                probes.clone(),
+            );
             TokioRuntime::spawn_supervised("ops listener", serving);
         }
-        let stop = stop_signal(false).map_err(|error| format!("signals cannot be handled: {error}"))?;
-        tracing::info!(component = "standby", archive = source.address, cluster = source.cluster, "following");
+        let stop =
+            stop_signal(false).map_err(|error| format!("signals cannot be handled: {error}"))?;
+        tracing::info!(
+            component = "standby",
+            archive = source.address,
+            cluster = source.cluster,
+            "following"
+        );
         let reporting = async {
             loop {
                 // A full disk must not end the metrics, and `status` notices an old report.
@@ -88,8 +108,13 @@ pub fn run(global: &Global, flags: &Follow) -> Result<(), Failure> {
             never = reporting => never,
         };
         // So that a promotion has less to apply again.
-        let flushed = standby.flush::<TokioRuntime>().await.map_err(|error| error.to_string());
-        ended.and(flushed).and(directory.write(STATUS, &probes.report(false)))
+        let flushed = standby
+            .flush::<TokioRuntime>()
+            .await
+            .map_err(|error| error.to_string());
+        ended
+            .and(flushed)
+            .and(directory.write(STATUS, &probes.report(false)))
     })
 }
 
@@ -104,19 +129,28 @@ async fn cluster_to_follow(flags: &Follow, store: &Arc<dyn Store>) -> Result<Str
             _ => Ok(cluster),
         };
     }
-    let (key, text) = (key_of(flags.key_file.as_deref())?, |problem: Problem| problem.to_string());
+    let (key, text) = (key_of(flags.key_file.as_deref())?, |problem: Problem| {
+        problem.to_string()
+    });
     let (mut open, mut was_told) = (Vec::from_iter(flags.cluster.clone()), false);
     while open.is_empty() {
-        open = Archive::open_clusters(Arc::clone(store)).await.map_err(text)?;
+        open = Archive::open_clusters(Arc::clone(store))
+            .await
+            .map_err(text)?;
         if open.is_empty() {
             if !std::mem::replace(&mut was_told, true) {
-                tracing::warn!(component = "standby", "no cluster writes there yet; waiting for mainstay backup start");
+                tracing::warn!(
+                    component = "standby",
+                    "no cluster writes there yet; waiting for mainstay backup start"
+                );
             }
             TokioRuntime::sleep(LOOK_EVERY).await;
         }
     }
     let cluster = open.first().filter(|_| open.len() == 1).map(String::as_str);
-    let archive = Archive::find(Arc::clone(store), cluster, key).await.map_err(text)?;
+    let archive = Archive::find(Arc::clone(store), cluster, key)
+        .await
+        .map_err(text)?;
     archive.end().await.map_err(text)?;
     Ok(archive.cluster().to_owned())
 }
@@ -128,8 +162,16 @@ struct Probes {
 
 impl Probes {
     fn report(&self, is_running: bool) -> Report {
-        let (status, written_ns) = (lock(&self.status).clone(), TokioRuntime::wall_clock().as_nanos());
-        Report { status, begun_ns: self.begun_ns, written_ns, is_running }
+        let (status, written_ns) = (
+            lock(&self.status).clone(),
+            TokioRuntime::wall_clock().as_nanos(),
+        );
+        Report {
+            status,
+            begun_ns: self.begun_ns,
+            written_ns,
+            is_running,
+        }
     }
 }
 
@@ -142,13 +184,28 @@ impl Host for Probes {
     }
 
     fn readiness(&self) -> Pin<Box<dyn Future<Output = Readiness> + Send + '_>> {
-        let StandbyStatus { problem, restore_point_ns, .. } = lock(&self.status).clone();
+        let StandbyStatus {
+            problem,
+            restore_point_ns,
+            ..
+        } = lock(&self.status).clone();
         // Probes are for everybody, and a problem names the bucket.
-        let problem = (problem.is_some() || restore_point_ns.is_none()).then(|| "see mainstay standby status".into());
-        Box::pin(async { Readiness { checks: vec![Check { name: "standby".into(), problem }] } })
+        let problem = (problem.is_some() || restore_point_ns.is_none())
+            .then(|| "see mainstay standby status".into());
+        Box::pin(async {
+            Readiness {
+                checks: vec![Check {
+                    name: "standby".into(),
+                    problem,
+                }],
+            }
+        })
     }
 
     fn version(&self) -> Version {
-        Version { version: env!("CARGO_PKG_VERSION"), server_version: SERVER_VERSION }
+        Version {
+            version: env!("CARGO_PKG_VERSION"),
+            server_version: SERVER_VERSION,
+        }
     }
 }

@@ -43,10 +43,20 @@ pub struct Promote {
 pub fn run(flags: &Promote) -> Result<(), Failure> {
     let path = &flags.data_dir;
     let directory = StandbyDirectory::lock(path)?;
-    let mut source: Source = directory::read(path, SOURCE)?.ok_or_else(|| StandbyError::NotLoaded.to_string())?;
-    source.key_file = flags.key_file.as_deref().map(absolute).transpose()?.or(source.key_file);
+    let mut source: Source =
+        directory::read(path, SOURCE)?.ok_or_else(|| StandbyError::NotLoaded.to_string())?;
+    source.key_file = flags
+        .key_file
+        .as_deref()
+        .map(absolute)
+        .transpose()?
+        .or(source.key_file);
     let name = flags.node_name.clone().unwrap_or_default();
-    let node = if name.is_empty() { 1 } else { data_dir::new_node_id() };
+    let node = if name.is_empty() {
+        1
+    } else {
+        data_dir::new_node_id()
+    };
     let mode = match (flags.accept_loss, flags.without_archive) {
         (_, true) => PromotionMode::WithoutArchive,
         (true, _) => PromotionMode::AcceptLoss,
@@ -61,12 +71,34 @@ pub fn run(flags: &Promote) -> Result<(), Failure> {
         // Only an interrupted promotion has left one.
         let _absent = fs::remove_dir_all(path.join("log"));
         let log = RocksLog::open(&path.join("log")).map_err(|error| error.to_string())?;
-        standby.promote::<TokioRuntime>(mode, node, &log).await.map_err(explain)
+        standby
+            .promote::<TokioRuntime>(mode, node, &log)
+            .await
+            .map_err(explain)
     })?;
-    let Promotion { level, shards, replicas, .. } = promotion;
-    let identity = create::identity(ClusterShape { name, level, shards, replicas }, node);
-    data_dir::write_identity(path, &Identity { cluster_id: promotion.cluster_id.clone(), ..identity })
-        .map_err(|error| data_dir::cannot("write to", path, &error))?;
+    let Promotion {
+        level,
+        shards,
+        replicas,
+        ..
+    } = promotion;
+    let identity = create::identity(
+        ClusterShape {
+            name,
+            level,
+            shards,
+            replicas,
+        },
+        node,
+    );
+    data_dir::write_identity(
+        path,
+        &Identity {
+            cluster_id: promotion.cluster_id.clone(),
+            ..identity
+        },
+    )
+    .map_err(|error| data_dir::cannot("write to", path, &error))?;
     // It means nothing beside an identity, so it may stay.
     let _removed = fs::remove_dir_all(path.join(STANDBY));
     report(flags, &source, &promotion);
@@ -79,7 +111,9 @@ fn explain(error: StandbyError) -> Failure {
         StandbyError::Closed(cluster) => format!(
             "another standby was promoted first, to cluster {cluster}; if that one is gone for good, add --accept-loss --without-archive"
         ),
-        StandbyError::Archive(Unreachable { .. } | Denied { .. } | NoArchive(_) | Damaged { .. }) => {
+        StandbyError::Archive(
+            Unreachable { .. } | Denied { .. } | NoArchive(_) | Damaged { .. },
+        ) => {
             format!("{error}; {OFFLINE}")
         }
         StandbyError::Gap(_) | StandbyError::Stalled(..) => {
@@ -90,8 +124,14 @@ fn explain(error: StandbyError) -> Failure {
 }
 
 fn report(flags: &Promote, source: &Source, promotion: &Promotion) {
-    let (path, time) = (flags.data_dir.display(), rfc3339_nanos(Timestamp::from_nanos(promotion.point.taken_ns)));
-    say(format_args!("{path} is now cluster {}, with cluster {} as of {time}", promotion.cluster_id, source.cluster));
+    let (path, time) = (
+        flags.data_dir.display(),
+        rfc3339_nanos(Timestamp::from_nanos(promotion.point.taken_ns)),
+    );
+    say(format_args!(
+        "{path} is now cluster {}, with cluster {} as of {time}",
+        promotion.cluster_id, source.cluster
+    ));
     say(match (promotion.is_lossless, promotion.is_closed) {
         (true, _) => "nothing is lost, and the old primary stays fenced",
         (_, true) => {
@@ -103,12 +143,25 @@ fn report(flags: &Promote, source: &Source, promotion: &Promotion) {
               or work runs twice"
         }
     });
-    promotion.warnings.iter().for_each(|warning| say(format_args!("warning: {}", printable(warning))));
+    promotion
+        .warnings
+        .iter()
+        .for_each(|warning| say(format_args!("warning: {}", printable(warning))));
     for workflow in &promotion.incomplete_workflows {
-        say(format_args!("warning: workflow {workflow:?} may lack work that the primary acknowledged"));
+        say(format_args!(
+            "warning: workflow {workflow:?} may lack work that the primary acknowledged"
+        ));
     }
-    let name = flags.node_name.as_ref().map(|name| format!(" --node-name {name} …")).unwrap_or_default();
-    let offline = if flags.without_archive { " --without-archive" } else { "" };
+    let name = flags
+        .node_name
+        .as_ref()
+        .map(|name| format!(" --node-name {name} …"))
+        .unwrap_or_default();
+    let offline = if flags.without_archive {
+        " --without-archive"
+    } else {
+        ""
+    };
     say(format_args!(
         "Next:\n  mainstay server start --data-dir {path}{name}\n  mainstay cluster release --missed run{offline}\n  mainstay backup start …"
     ));

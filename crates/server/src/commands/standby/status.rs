@@ -33,7 +33,11 @@ pub struct Report {
 impl Report {
     /// How far it may be behind the archive. An idle primary writes nothing, so this is not the age of the restore point.
     pub fn lag_seconds(&self, now_ns: i64) -> f64 {
-        let since_ns = self.status.caught_up_ns.max(self.status.restore_point_ns).unwrap_or(self.begun_ns);
+        let since_ns = self
+            .status
+            .caught_up_ns
+            .max(self.status.restore_point_ns)
+            .unwrap_or(self.begun_ns);
         now_ns.saturating_sub(since_ns).max(0) as f64 / 1e9
     }
 
@@ -41,8 +45,15 @@ impl Report {
         if self.is_running && now_ns.saturating_sub(self.written_ns) < STALE_NS {
             return self.status.problem.clone();
         }
-        let last = self.status.problem.as_ref().map(|problem| format!("; its last problem: {problem}"));
-        Some(format!("mainstay standby follow is not running{}", last.unwrap_or_default()))
+        let last = self
+            .status
+            .problem
+            .as_ref()
+            .map(|problem| format!("; its last problem: {problem}"));
+        Some(format!(
+            "mainstay standby follow is not running{}",
+            last.unwrap_or_default()
+        ))
     }
 
     pub fn json(&self, now_ns: i64) -> String {
@@ -57,24 +68,49 @@ impl Report {
     }
 
     fn text(&self, now_ns: i64) -> String {
-        let StandbyStatus { restore_point_ns, is_fenced, caught_up_ns, backlog_bytes, .. } = self.status;
+        let StandbyStatus {
+            restore_point_ns,
+            is_fenced,
+            caught_up_ns,
+            backlog_bytes,
+            ..
+        } = self.status;
         let Some(point_ns) = restore_point_ns else {
             return "has no restore point yet: the full copy is not loaded".into();
         };
-        let (time, ago) = (rfc3339(Timestamp::from_nanos(point_ns)), |nanos: i64| age(now_ns.saturating_sub(nanos)));
-        let mut lines = vec![format!("has everything up to {time} ({} ago)", ago(point_ns))];
-        lines.extend(caught_up_ns.map(|nanos| format!("was at the end of the archive {} ago", ago(nanos))));
-        lines
-            .extend((backlog_bytes > 0).then(|| format!("{} are downloaded and not applied", ByteSize(backlog_bytes))));
-        lines.extend(is_fenced.then(|| "the primary is fenced, so a promotion loses nothing".into()));
+        let (time, ago) = (rfc3339(Timestamp::from_nanos(point_ns)), |nanos: i64| {
+            age(now_ns.saturating_sub(nanos))
+        });
+        let mut lines = vec![format!(
+            "has everything up to {time} ({} ago)",
+            ago(point_ns)
+        )];
+        lines.extend(
+            caught_up_ns.map(|nanos| format!("was at the end of the archive {} ago", ago(nanos))),
+        );
+        lines.extend(
+            (backlog_bytes > 0)
+                .then(|| format!("{} are downloaded and not applied", ByteSize(backlog_bytes))),
+        );
+        lines.extend(
+            is_fenced.then(|| "the primary is fenced, so a promotion loses nothing".into()),
+        );
         lines.join("\n")
     }
 }
 
 pub fn run(global: &Global, path: &Path) -> Result<(), Failure> {
     directory::examine(path)?;
-    let (report, now_ns): (Report, _) =
-        (directory::read(path, STATUS)?.unwrap_or_default(), TokioRuntime::wall_clock().as_nanos());
-    say(if wants_json(global)? { report.json(now_ns) } else { report.text(now_ns) });
-    report.problem(now_ns).map_or(Ok(()), |problem| Err(printable(&problem).into_owned()))
+    let (report, now_ns): (Report, _) = (
+        directory::read(path, STATUS)?.unwrap_or_default(),
+        TokioRuntime::wall_clock().as_nanos(),
+    );
+    say(if wants_json(global)? {
+        report.json(now_ns)
+    } else {
+        report.text(now_ns)
+    });
+    report
+        .problem(now_ns)
+        .map_or(Ok(()), |problem| Err(printable(&problem).into_owned()))
 }

@@ -105,9 +105,18 @@ impl TestFlags {
 
     /// The command line that runs the same tests with the faults of a file.
     pub fn repeat_line(&self, faults: &Path) -> String {
-        let mut words: Vec<OsString> = vec!["mainstay".into(), "test".into(), "--faults".into(), faults.into()];
+        let mut words: Vec<OsString> = vec![
+            "mainstay".into(),
+            "test".into(),
+            "--faults".into(),
+            faults.into(),
+        ];
         let port = self.port.iter().map(ToString::to_string).collect();
-        let timeout = self.timeout.iter().map(|seconds| format!("{seconds}s")).collect();
+        let timeout = self
+            .timeout
+            .iter()
+            .map(|seconds| format!("{seconds}s"))
+            .collect();
         let kept = [
             ("--port", &port),
             ("--timeout", &timeout),
@@ -116,9 +125,11 @@ impl TestFlags {
             ("--search-attribute", &self.server.search_attribute),
             ("--dynamic-config-value", &self.server.dynamic_config_value),
         ];
-        words.extend(
-            kept.iter().flat_map(|(flag, values)| values.iter().flat_map(move |value| [flag.into(), value.into()])),
-        );
+        words.extend(kept.iter().flat_map(|(flag, values)| {
+            values
+                .iter()
+                .flat_map(move |value| [flag.into(), value.into()])
+        }));
         child::quoted(&[words, vec!["--".into()], self.command.clone()].concat())
     }
 }
@@ -130,14 +141,28 @@ pub fn read_faults(file: &Path) -> Result<BTreeSet<Fault>, Failure> {
         .map(|it| it.is_file() && it.len() <= FAULTS_FILE_MAX)
         .map_err(|error| named(error.to_string()))?
     {
-        return Err(named(format!("it is not a file of at most {FAULTS_FILE_MAX} bytes")));
+        return Err(named(format!(
+            "it is not a file of at most {FAULTS_FILE_MAX} bytes"
+        )));
     }
     let bytes = fs::read(file).map_err(|error| named(error.to_string()))?;
     let text = mainstay_base::text::to_utf8(&bytes).map_err(|_| named("invalid UTF-16".into()))?;
-    let text = str::from_utf8(&text).map_err(|_| named("it is not UTF-8".into()))?.replace("\r\n", "\n");
-    let lines =
-        text.split(['\n', '\r']).map(str::trim).zip(1..).filter(|(line, _)| !line.is_empty() && !line.starts_with('#'));
-    let faults = lines.map(|(line, number)| line.parse().map_err(|wrong| named(format!("line {number}: {wrong}"))));
+    let text = str::from_utf8(&text)
+        .map_err(|_| named("it is not UTF-8".into()))?
+        .replace("\r\n", "\n");
+    let lines = text
+        .split(['\n', '\r'])
+        .map(str::trim)
+        .zip(1..)
+        .filter(|(line, _)| !line.is_empty() && !line.starts_with('#'));
+    let faults = lines.map(|(line, number)| {
+        line.parse()
+            .map_err(|wrong| named(format!("line {number}: {wrong}")))
+    });
     let faults: BTreeSet<Fault> = faults.collect::<Result<_, _>>()?;
-    if faults.is_empty() { Err(named("it has no fault".into())) } else { Ok(faults) }
+    if faults.is_empty() {
+        Err(named("it has no fault".into()))
+    } else {
+        Ok(faults)
+    }
 }

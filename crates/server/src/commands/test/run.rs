@@ -54,32 +54,59 @@ impl Drop for Scratch {
 
 impl Run {
     pub async fn of(
-        Suite { flags, cache, profile }: &Suite,
+        Suite {
+            flags,
+            cache,
+            profile,
+        }: &Suite,
         faults: Faults,
         timeout: Duration,
     ) -> Result<Self, Failure> {
         static RUNS: AtomicU32 = AtomicU32::new(0);
-        let unusable = |error: std::io::Error| format!("--report-dir {}: {error}", flags.report_dir.display());
-        let name = format!("run-{}-{}", std::process::id(), RUNS.fetch_add(1, Ordering::Relaxed));
-        let directory = Scratch(std::path::absolute(flags.report_dir.join(name)).map_err(unusable)?);
+        let unusable =
+            |error: std::io::Error| format!("--report-dir {}: {error}", flags.report_dir.display());
+        let name = format!(
+            "run-{}-{}",
+            std::process::id(),
+            RUNS.fetch_add(1, Ordering::Relaxed)
+        );
+        let directory =
+            Scratch(std::path::absolute(flags.report_dir.join(name)).map_err(unusable)?);
         journal::create(&directory.0, &flags.plan(faults, profile.clone())).map_err(unusable)?;
-        let output =
-            File::options().read(true).append(true).create(true).open(directory.0.join("output")).map_err(unusable)?;
-        let server =
-            TestServer::start(flags.port.unwrap_or(0), &flags.server, 1, chaos(None, Some(&directory.0), false)?)
-                .await?;
+        let output = File::options()
+            .read(true)
+            .append(true)
+            .create(true)
+            .open(directory.0.join("output"))
+            .map_err(unusable)?;
+        let server = TestServer::start(
+            flags.port.unwrap_or(0),
+            &flags.server,
+            1,
+            chaos(None, Some(&directory.0), false)?,
+        )
+        .await?;
         let began = Instant::now();
         let mut command = child::command(&flags.command, server.address);
         cache.apply(&mut command);
         let mut child = Child::spawn(command.env(RUN_VARIABLE, &directory.0), output)?;
         let status = tokio::time::timeout(timeout, child.ended()).await.ok();
         let (took, tail) = (began.elapsed(), child.tail());
-        let failed_test =
-            status.is_none_or(|it| !it.success()).then(|| FailedTest::find(&child.output(SEARCHED_BYTES))).flatten();
+        let failed_test = status
+            .is_none_or(|it| !it.success())
+            .then(|| FailedTest::find(&child.output(SEARCHED_BYTES)))
+            .flatten();
         drop(child);
         server.stop().await;
         let seen = Observation::read(&directory.0, None).map_err(unusable)?;
-        Ok(Self { status, took, seen, tail, failed_test, directory })
+        Ok(Self {
+            status,
+            took,
+            seen,
+            tail,
+            failed_test,
+            directory,
+        })
     }
 
     /// What it would have seen if its servers had had a mask.
@@ -91,7 +118,9 @@ impl Run {
     /// Whether the command crashed without a failed test, as Python does now and then when its SDK's threads outlive it.
     pub fn has_crashed(&self) -> bool {
         // A shell in between reports a signal as 128 and its number.
-        let signal = self.status.and_then(|it| it.signal().or(it.code().map(|code| code - 128)));
+        let signal = self
+            .status
+            .and_then(|it| it.signal().or(it.code().map(|code| code - 128)));
         self.failed_test.is_none() && signal.is_some_and(|signal| CRASHES.contains(&signal))
     }
 
@@ -103,7 +132,10 @@ impl Run {
                 Some(test) => format!("{} failed", printable(&first_line(&test.name))),
                 None => format!("the command failed ({status})"),
             }),
-            None => Some(format!("the command did not end within {} s", self.took.as_secs())),
+            None => Some(format!(
+                "the command did not end within {} s",
+                self.took.as_secs()
+            )),
         }
     }
 

@@ -39,17 +39,30 @@ pub struct SdkCache {
 impl SdkCache {
     pub fn create(versions: &BTreeSet<String>, flags: &TestServerFlags) -> io::Result<Self> {
         // Short, since tests make Unix sockets in it.
-        let directory =
-            std::path::absolute(std::env::temp_dir().join(format!("mainstay-{:08x}", TokioRuntime::random() as u32)))?;
+        let directory = std::path::absolute(
+            std::env::temp_dir().join(format!("mainstay-{:08x}", TokioRuntime::random() as u32)),
+        )?;
         DirBuilder::new().mode(0o700).create(&directory)?;
-        let cache = Self { directory, go_flags: go_flags() };
+        let cache = Self {
+            directory,
+            go_flags: go_flags(),
+        };
         fs::write(cache.directory.join(LAUNCHER), launcher(flags)?)?;
-        fs::set_permissions(cache.directory.join(LAUNCHER), Permissions::from_mode(0o700))?;
-        for (minor, patch) in (0..=MINOR_MAX).flat_map(|minor| (0..=PATCH_MAX).map(move |patch| (minor, patch))) {
-            OF_SDKS.iter().try_for_each(|prefix| cache.link(&format!("{prefix}1.{minor}.{patch}")))?;
+        fs::set_permissions(
+            cache.directory.join(LAUNCHER),
+            Permissions::from_mode(0o700),
+        )?;
+        for (minor, patch) in
+            (0..=MINOR_MAX).flat_map(|minor| (0..=PATCH_MAX).map(move |patch| (minor, patch)))
+        {
+            OF_SDKS
+                .iter()
+                .try_for_each(|prefix| cache.link(&format!("{prefix}1.{minor}.{patch}")))?;
         }
         for version in versions.iter().map(String::as_str).chain(["latest"]) {
-            OF_SERVERS.iter().try_for_each(|prefix| cache.link(&format!("{prefix}{version}")))?;
+            OF_SERVERS
+                .iter()
+                .try_for_each(|prefix| cache.link(&format!("{prefix}{version}")))?;
         }
         Ok(cache)
     }
@@ -59,15 +72,24 @@ impl SdkCache {
     }
 
     pub fn apply(&self, command: &mut Command) {
-        command.env("TMPDIR", &self.directory).env("GOFLAGS", &self.go_flags);
+        command
+            .env("TMPDIR", &self.directory)
+            .env("GOFLAGS", &self.go_flags);
     }
 
     /// Replaces the servers that an SDK has downloaded under a name without a link. Answers whether there was one.
     pub fn replace_downloads(&self) -> io::Result<bool> {
         let mut has_replaced = false;
         for entry in fs::read_dir(&self.directory)?.collect::<io::Result<Vec<_>>>()? {
-            let (name, about) = (entry.file_name().to_string_lossy().into_owned(), entry.metadata()?);
-            if name.starts_with("temporal-") && about.is_file() && about.nlink() == 1 && about.mode() & 0o100 != 0 {
+            let (name, about) = (
+                entry.file_name().to_string_lossy().into_owned(),
+                entry.metadata()?,
+            );
+            if name.starts_with("temporal-")
+                && about.is_file()
+                && about.nlink() == 1
+                && about.mode() & 0o100 != 0
+            {
                 fs::remove_file(entry.path())?;
                 self.link(&name)?;
                 has_replaced = true;
@@ -85,15 +107,32 @@ impl Drop for SdkCache {
 
 /// A script, since TypeScript's SDK replaces a file that is a day old, and since the servers need the flags.
 fn launcher(flags: &TestServerFlags) -> io::Result<String> {
-    let attributes = flags.search_attribute.iter().map(|value| format!("--search-attribute={value}"));
-    let values = flags.dynamic_config_value.iter().map(|value| format!("--dynamic-config-value={value}"));
+    let attributes = flags
+        .search_attribute
+        .iter()
+        .map(|value| format!("--search-attribute={value}"));
+    let values = flags
+        .dynamic_config_value
+        .iter()
+        .map(|value| format!("--dynamic-config-value={value}"));
     let flags: Vec<OsString> = attributes.chain(values).map(Into::into).collect();
-    Ok(format!("#!/bin/sh\nexec {} \"$@\" {}\n", quoted(&[std::env::current_exe()?.into()]), quoted(&flags)))
+    Ok(format!(
+        "#!/bin/sh\nexec {} \"$@\" {}\n",
+        quoted(&[std::env::current_exe()?.into()]),
+        quoted(&flags)
+    ))
 }
 
 /// Without `-count`, `go test` repeats a cached result and runs nothing. The variable hides what `go env -w` has set.
 fn go_flags() -> String {
-    let asked = Command::new("go").args(["env", "GOFLAGS"]).env("GOTOOLCHAIN", "local").output();
-    let stored = || String::from_utf8_lossy(&asked.map(|it| it.stdout).unwrap_or_default()).into_owned();
-    format!("-count=1 {}", std::env::var("GOFLAGS").unwrap_or_else(|_| stored()).trim())
+    let asked = Command::new("go")
+        .args(["env", "GOFLAGS"])
+        .env("GOTOOLCHAIN", "local")
+        .output();
+    let stored =
+        || String::from_utf8_lossy(&asked.map(|it| it.stdout).unwrap_or_default()).into_owned();
+    format!(
+        "-count=1 {}",
+        std::env::var("GOFLAGS").unwrap_or_else(|_| stored()).trim()
+    )
 }

@@ -56,21 +56,33 @@ pub struct ImportFlags {
 }
 
 pub fn run(flags: &ImportFlags) -> Result<(), Failure> {
-    let of_file = |wrong: String| printable(&format!("{}: {wrong}", flags.file.display())).into_owned();
+    let of_file =
+        |wrong: String| printable(&format!("{}: {wrong}", flags.file.display())).into_owned();
     let text = read(&flags.file).map_err(|error| of_file(error.to_string()))?;
     let mut file = Events::new()?.read_history(&text).map_err(of_file)?;
     warn_of_unknown(&file.unknown);
     let workflow_id = complete_start(&mut file, flags.workflow_id.as_deref()).map_err(of_file)?;
-    let HistoryFile { mut events, namespace, .. } = file;
+    let HistoryFile {
+        mut events,
+        namespace,
+        ..
+    } = file;
     // Without the flag there is no warning: the whole history of nearly every waiting workflow ends this way.
-    let (redone, count) = (last_task::unconfirmed(&events).filter(|_| flags.redo_last_task), events.len());
+    let (redone, count) = (
+        last_task::unconfirmed(&events).filter(|_| flags.redo_last_task),
+        events.len(),
+    );
     if let Some(completed) = redone {
         events.truncate(completed - 1);
     }
     // The server checks too, but a history that is too large would not reach it.
-    mainstay_engine::check_past(&workflow_id, &events).map_err(|refusal| of_file(refusal.to_string()))?;
+    mainstay_engine::check_past(&workflow_id, &events)
+        .map_err(|refusal| of_file(refusal.to_string()))?;
     warn_of_operations(&events);
-    let target = Target::new(&flags.client.connect, choose_namespace(flags, namespace)?.as_deref())?;
+    let target = Target::new(
+        &flags.client.connect,
+        choose_namespace(flags, namespace)?.as_deref(),
+    )?;
     let namespace = target.namespace().to_owned();
     let request = ImportWorkflowRequest {
         namespace: namespace.clone(),
@@ -86,12 +98,21 @@ pub fn run(flags: &ImportFlags) -> Result<(), Failure> {
     let mut runtime = TokioRuntime::new(1);
     let made = runtime.block_on(async {
         let answer = target.admin().await?.import_workflow(request).await;
-        Ok::<_, Failure>(answer.map_err(|refusal| printable(&target.explain(&refusal)).into_owned())?.into_inner())
+        Ok::<_, Failure>(
+            answer
+                .map_err(|refusal| printable(&target.explain(&refusal)).into_owned())?
+                .into_inner(),
+        )
     })?;
     let (workflow_id, namespace) = (printable(&workflow_id), printable(&namespace));
-    say(format_args!("workflow {workflow_id} goes on in namespace {namespace}, as run {}", made.run_id));
+    say(format_args!(
+        "workflow {workflow_id} goes on in namespace {namespace}, as run {}",
+        made.run_id
+    ));
     if let Some(completed) = redone {
-        say(format_args!("events {completed} to {count} are left out: a worker runs the last workflow task again"));
+        say(format_args!(
+            "events {completed} to {count} are left out: a worker runs the last workflow task again"
+        ));
     } else if flags.redo_last_task {
         say("no event is left out: the file does not end within the commands of a workflow task");
     }
@@ -100,8 +121,11 @@ pub fn run(flags: &ImportFlags) -> Result<(), Failure> {
 
 pub fn read(file: &Path) -> io::Result<Vec<u8>> {
     let (max, mut text) = (IMPORT_FILE_SIZE_MAX as u64, Vec::new());
-    let too_large =
-        || io::Error::other(format!("it has more than {max} bytes, which is the limit for a history as JSON"));
+    let too_large = || {
+        io::Error::other(format!(
+            "it has more than {max} bytes, which is the limit for a history as JSON"
+        ))
+    };
     if file == Path::new("-") {
         io::stdin().lock().take(max + 1).read_to_end(&mut text)?;
     } else if fs::metadata(file)?.len() > max {
@@ -110,19 +134,36 @@ pub fn read(file: &Path) -> io::Result<Vec<u8>> {
         // A pipe has no length.
         fs::File::open(file)?.take(max + 1).read_to_end(&mut text)?;
     }
-    if text.len() as u64 > max { Err(too_large()) } else { Ok(text) }
+    if text.len() as u64 > max {
+        Err(too_large())
+    } else {
+        Ok(text)
+    }
 }
 
 /// Handlers send results to the cluster that called them, with a token that only it accepts.
 fn warn_of_operations(events: &[prost::bytes::Bytes]) {
     let mut started = BTreeSet::new();
-    for event in events.iter().filter_map(|event| HistoryEvent::decode(event.clone()).ok()?.attributes) {
+    for event in events
+        .iter()
+        .filter_map(|event| HistoryEvent::decode(event.clone()).ok()?.attributes)
+    {
         match event {
-            Attributes::NexusOperationStartedEventAttributes(a) => started.insert(a.scheduled_event_id),
-            Attributes::NexusOperationCompletedEventAttributes(a) => started.remove(&a.scheduled_event_id),
-            Attributes::NexusOperationFailedEventAttributes(a) => started.remove(&a.scheduled_event_id),
-            Attributes::NexusOperationCanceledEventAttributes(a) => started.remove(&a.scheduled_event_id),
-            Attributes::NexusOperationTimedOutEventAttributes(a) => started.remove(&a.scheduled_event_id),
+            Attributes::NexusOperationStartedEventAttributes(a) => {
+                started.insert(a.scheduled_event_id)
+            }
+            Attributes::NexusOperationCompletedEventAttributes(a) => {
+                started.remove(&a.scheduled_event_id)
+            }
+            Attributes::NexusOperationFailedEventAttributes(a) => {
+                started.remove(&a.scheduled_event_id)
+            }
+            Attributes::NexusOperationCanceledEventAttributes(a) => {
+                started.remove(&a.scheduled_event_id)
+            }
+            Attributes::NexusOperationTimedOutEventAttributes(a) => {
+                started.remove(&a.scheduled_event_id)
+            }
             _ => false,
         };
     }
@@ -136,9 +177,16 @@ since. Otherwise reset the workflow to before that event"
 
 fn warn_of_unknown(unknown: &UnknownNames) {
     if !unknown.names.is_empty() {
-        let names = unknown.names.iter().map(|name| printable(name)).collect::<Vec<_>>().join(", ");
+        let names = unknown
+            .names
+            .iter()
+            .map(|name| printable(name))
+            .collect::<Vec<_>>()
+            .join(", ");
         let more = if unknown.has_more { ", and more" } else { "" };
-        tell(format_args!("warning: fields and values that this release does not know are left out: {names}{more}"));
+        tell(format_args!(
+            "warning: fields and values that this release does not know are left out: {names}{more}"
+        ));
     }
 }
 
@@ -147,7 +195,8 @@ fn complete_start(file: &mut HistoryFile, given_id: Option<&str>) -> Result<Stri
     const NO_START: &str = "this is no history that begins with a workflow's start";
     let first = file.events.first_mut().ok_or(NO_START)?;
     let mut event = HistoryEvent::decode(first.clone()).map_err(|_| NO_START)?;
-    let Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) = &mut event.attributes else {
+    let Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) = &mut event.attributes
+    else {
         return Err(NO_START.into());
     };
     if started.workflow_id.is_empty() {
@@ -155,9 +204,10 @@ fn complete_start(file: &mut HistoryFile, given_id: Option<&str>) -> Result<Stri
         id.clone_into(&mut started.workflow_id);
     }
     // Go's zero time, in the year 1, stood for no deadline.
-    started.workflow_execution_expiration_time.take_if(|time| time.seconds < 0);
-    let is_within_cluster =
-        |callback: &Callback| matches!(&callback.variant, Some(Variant::Nexus(to)) if to.url == SYSTEM_CALLBACK);
+    started
+        .workflow_execution_expiration_time
+        .take_if(|time| time.seconds < 0);
+    let is_within_cluster = |callback: &Callback| matches!(&callback.variant, Some(Variant::Nexus(to)) if to.url == SYSTEM_CALLBACK);
     if started.completion_callbacks.iter().any(is_within_cluster) {
         tell(
             "warning: a Nexus operation waits for this workflow; it hears of its end only if this cluster started that operation",
@@ -171,10 +221,15 @@ fn complete_start(file: &mut HistoryFile, given_id: Option<&str>) -> Result<Stri
 
 /// The flag, then the environment or a profile, then the file. Scripts that set `TEMPORAL_NAMESPACE` to import into
 /// another namespace keep working, with a warning, since the variable may also be left over in a shell.
-fn choose_namespace(flags: &ImportFlags, of_file: Option<String>) -> Result<Option<String>, Failure> {
-    let (None, Some(of_file)) = (&flags.namespace, of_file) else { return Ok(flags.namespace.clone()) };
-    let environment =
-        std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
+fn choose_namespace(
+    flags: &ImportFlags,
+    of_file: Option<String>,
+) -> Result<Option<String>, Failure> {
+    let (None, Some(of_file)) = (&flags.namespace, of_file) else {
+        return Ok(flags.namespace.clone());
+    };
+    let environment = std::env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
     let configured = Profile::load(&flags.client.connect, &environment.collect())?.namespace;
     if configured.is_empty() || configured == of_file {
         return Ok(Some(of_file));

@@ -11,8 +11,13 @@ use prost::Message;
 pub fn unconfirmed(events: &[impl AsRef<[u8]>]) -> Option<usize> {
     let may_have_more = |kind| History::is_of_command(kind) && !is_closing_command(kind);
 
-    let decoded = events.iter().rev().map_while(|event| HistoryEvent::decode(event.as_ref()).ok());
-    let (after, event) = decoded.enumerate().find(|(_, event)| !may_have_more(event.event_type()))?;
+    let decoded = events
+        .iter()
+        .rev()
+        .map_while(|event| HistoryEvent::decode(event.as_ref()).ok());
+    let (after, event) = decoded
+        .enumerate()
+        .find(|(_, event)| !may_have_more(event.event_type()))?;
     // The checks of the import refuse a history whose ids are not its positions.
     (event.event_type() == EventType::WorkflowTaskCompleted).then(|| events.len() - after)
 }

@@ -39,9 +39,19 @@ pub fn run(flags: &ResumeFlags) -> Result<(), Failure> {
 }
 
 async fn resume(target: &Target, namespace: &str, workflow_id: &str) -> Result<(), Failure> {
-    let request = ResumeWorkflowRequest { namespace: namespace.to_owned(), workflow_id: workflow_id.to_owned() };
-    target.admin().await?.resume_workflow(request).await.map_err(|refusal| target.explain(&refusal))?;
-    say(format_args!("workflow {workflow_id:?} in namespace {namespace:?} is resumed"));
+    let request = ResumeWorkflowRequest {
+        namespace: namespace.to_owned(),
+        workflow_id: workflow_id.to_owned(),
+    };
+    target
+        .admin()
+        .await?
+        .resume_workflow(request)
+        .await
+        .map_err(|refusal| target.explain(&refusal))?;
+    say(format_args!(
+        "workflow {workflow_id:?} in namespace {namespace:?} is resumed"
+    ));
     Ok(())
 }
 
@@ -51,9 +61,18 @@ async fn resume_all(target: &Target) -> Result<(), Failure> {
     let (mut tried, mut refusals) = (BTreeSet::new(), Vec::new());
     loop {
         let (status, before) = (status::of(target).await?, tried.len());
-        for workflow in status.nodes.iter().flat_map(|node| &node.groups).flat_map(|group| &group.set_aside) {
+        for workflow in status
+            .nodes
+            .iter()
+            .flat_map(|node| &node.groups)
+            .flat_map(|group| &group.set_aside)
+        {
             if tried.insert((workflow.namespace.clone(), workflow.workflow_id.clone())) {
-                refusals.extend(resume(target, &workflow.namespace, &workflow.workflow_id).await.err());
+                refusals.extend(
+                    resume(target, &workflow.namespace, &workflow.workflow_id)
+                        .await
+                        .err(),
+                );
             }
         }
         if tried.len() == before {
@@ -63,5 +82,10 @@ async fn resume_all(target: &Target) -> Result<(), Failure> {
     if tried.is_empty() {
         say("no workflow is set aside");
     }
-    refusals.first().map_or(Ok(()), |first| Err(format!("{} were not resumed; the first: {first}", refusals.len())))
+    refusals.first().map_or(Ok(()), |first| {
+        Err(format!(
+            "{} were not resumed; the first: {first}",
+            refusals.len()
+        ))
+    })
 }

@@ -80,9 +80,15 @@ impl Entry {
         // A call that was allowed without a caller was anonymous.
         let nobody = if outcome == "refused" { "" } else { "anybody" };
         let what = Details {
-            caller: event.caller.map(|caller| caller.name.clone()).unwrap_or_default(),
+            caller: event
+                .caller
+                .map(|caller| caller.name.clone())
+                .unwrap_or_default(),
             how: event.caller.map_or(nobody, |caller| caller.kind.name()),
-            key_id: event.caller.map(|caller| caller.key_id.clone()).unwrap_or_default(),
+            key_id: event
+                .caller
+                .map(|caller| caller.key_id.clone())
+                .unwrap_or_default(),
             method: event.method.to_owned(),
             namespace: event.namespace.to_owned(),
             subject: event.subject.to_owned(),
@@ -92,13 +98,27 @@ impl Entry {
             outcome,
             reason: reason.to_owned(),
         };
-        Self { at: event.at, address: event.address, repeated: 0, what }
+        Self {
+            at: event.at,
+            address: event.address,
+            repeated: 0,
+            what,
+        }
     }
 
     /// A line that reports dropped events.
     pub fn lost(count: u64, now: Timestamp) -> Self {
         let reason = format!("{count} audit events could not be written, and are missing here");
-        Self { at: now, address: None, repeated: 0, what: Details { outcome: "lost", reason, ..Details::default() } }
+        Self {
+            at: now,
+            address: None,
+            repeated: 0,
+            what: Details {
+                outcome: "lost",
+                reason,
+                ..Details::default()
+            },
+        }
     }
 
     pub fn is_refusal(&self) -> bool {
@@ -153,5 +173,11 @@ pub fn example() -> String {
         reason: word(),
     };
     let at = Timestamp::from_nanos(0);
-    Entry { at, address: Some(([127, 0, 0, 1], 1).into()), repeated: 1, what }.line("a")
+    Entry {
+        at,
+        address: Some(([127, 0, 0, 1], 1).into()),
+        repeated: 1,
+        what,
+    }
+    .line("a")
 }

@@ -22,13 +22,22 @@ pub struct Output {
 
 fn open(path: &Path) -> Result<File, Failure> {
     // Readable by the owner, and by the group that collects logs.
-    let file = OpenOptions::new().append(true).create(true).mode(0o640).open(path);
+    let file = OpenOptions::new()
+        .append(true)
+        .create(true)
+        .mode(0o640)
+        .open(path);
     file.map_err(|error| format!("the audit log {} cannot be opened: {error}", path.display()))
 }
 
 impl Output {
     pub fn open(path: &Path) -> Result<Self, Failure> {
-        Ok(Self { path: path.to_owned(), file: open(path)?, waiting: Vec::new(), begun: 0 })
+        Ok(Self {
+            path: path.to_owned(),
+            file: open(path)?,
+            waiting: Vec::new(),
+            begun: 0,
+        })
     }
 
     /// Whether too much waits for the disk.
@@ -61,18 +70,26 @@ impl Output {
     /// Forgets the lines that the file has wholly.
     pub(super) fn written(&mut self, count: usize) {
         self.begun += count;
-        let whole = self.waiting[..self.begun].iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
+        let whole = self.waiting[..self.begun]
+            .iter()
+            .rposition(|byte| *byte == b'\n')
+            .map_or(0, |end| end + 1);
         self.waiting.drain(..whole);
         self.begun -= whole;
     }
 
     fn failed(&self, error: &io::Error) -> Failure {
-        format!("the audit log {} cannot be written: {error}", self.path.display())
+        format!(
+            "the audit log {} cannot be written: {error}",
+            self.path.display()
+        )
     }
 
     /// Whether the path leads to another file now, or to none.
     fn was_moved(&self) -> bool {
-        let same = |there: Metadata, ours: Metadata| (there.dev(), there.ino()) == (ours.dev(), ours.ino());
+        let same = |there: Metadata, ours: Metadata| {
+            (there.dev(), there.ino()) == (ours.dev(), ours.ino())
+        };
         match (std::fs::metadata(&self.path), self.file.metadata()) {
             (Ok(there), Ok(ours)) => !same(there, ours),
             (Err(error), _) => error.kind() == io::ErrorKind::NotFound,

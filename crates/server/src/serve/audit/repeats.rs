@@ -34,7 +34,14 @@ impl Repeats {
             return None;
         }
         if self.0.len() < KINDS_MAX {
-            self.0.insert(key, Repeat { since: now, count: 0, last: entry.clone() });
+            self.0.insert(
+                key,
+                Repeat {
+                    since: now,
+                    count: 0,
+                    last: entry.clone(),
+                },
+            );
         }
         Some(entry)
     }
@@ -48,7 +55,10 @@ impl Repeats {
             }
             let is_going_on = repeat.count > 0;
             if is_going_on {
-                due.push(Entry { repeated: repeat.count, ..repeat.last.clone() });
+                due.push(Entry {
+                    repeated: repeat.count,
+                    ..repeat.last.clone()
+                });
                 (repeat.since, repeat.count) = (now, 0);
             }
             is_going_on
@@ -58,7 +68,14 @@ impl Repeats {
 
     /// Lines for all that was counted.
     pub fn all(&mut self) -> Vec<Entry> {
-        let repeats = std::mem::take(&mut self.0).into_values().filter(|repeat| repeat.count > 0);
-        repeats.map(|repeat| Entry { repeated: repeat.count, ..repeat.last }).collect()
+        let repeats = std::mem::take(&mut self.0)
+            .into_values()
+            .filter(|repeat| repeat.count > 0);
+        repeats
+            .map(|repeat| Entry {
+                repeated: repeat.count,
+                ..repeat.last
+            })
+            .collect()
     }
 }

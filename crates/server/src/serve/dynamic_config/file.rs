@@ -19,8 +19,7 @@ const TEXT_MAX: usize = 1_000;
 const RULES_MAX: usize = 1_000;
 /// A wrong value is an error only for keys that are obeyed since this level, whose release was the first to read the file.
 const FILE_SINCE: u32 = 3;
-const SHAPE: &str =
-    "each key takes a list, as in: frontend.namespaceRPS: [{value: 500, constraints: {namespace: billing}}]";
+const SHAPE: &str = "each key takes a list, as in: frontend.namespaceRPS: [{value: 500, constraints: {namespace: billing}}]";
 
 /// The values of a file, in its order.
 #[derive(Debug, Default)]
@@ -57,7 +56,9 @@ impl DynamicFile {
     /// From what the file at `path` holds. The error is its first mistake.
     pub fn of(path: &Path, content: &[u8]) -> Result<Self, Failure> {
         Self::parse(content).map_err(|mistakes| {
-            let said = mistakes.first().map(|first| format!(", line {}: {}", first.line, first.what));
+            let said = mistakes
+                .first()
+                .map(|first| format!(", line {}: {}", first.line, first.what));
             format!("{}{}", path.display(), said.unwrap_or_default())
         })
     }
@@ -65,9 +66,14 @@ impl DynamicFile {
     /// The values, or all that is wrong.
     pub fn parse(content: &[u8]) -> Result<Self, Vec<Mistake>> {
         let text = settings_file::text(content).map_err(|mistake| vec![mistake])?;
-        let Some(root) = yaml::parse(&text).map_err(|mistake| vec![mistake])? else { return Ok(Self::default()) };
+        let Some(root) = yaml::parse(&text).map_err(|mistake| vec![mistake])? else {
+            return Ok(Self::default());
+        };
         let Content::Map(keys) = &*root.content else {
-            return Err(vec![mistake(&root, format!("this is no dynamic configuration: {SHAPE}"))]);
+            return Err(vec![mistake(
+                &root,
+                format!("this is no dynamic configuration: {SHAPE}"),
+            )]);
         };
         let mut reader = Reader::default();
         for (key, list) in keys {
@@ -75,23 +81,34 @@ impl DynamicFile {
                 reader.mistakes.push(wrong);
             }
             if reader.items > ITEMS_MAX {
-                return Err(vec![mistake(key, format!("the file has more than {ITEMS_MAX} values and constraints"))]);
+                return Err(vec![mistake(
+                    key,
+                    format!("the file has more than {ITEMS_MAX} values and constraints"),
+                )]);
             }
         }
         reader.file.drop_replaced();
-        if reader.mistakes.is_empty() { Ok(reader.file) } else { Err(reader.mistakes) }
+        if reader.mistakes.is_empty() {
+            Ok(reader.file)
+        } else {
+            Err(reader.mistakes)
+        }
     }
 
     /// Of the two names of a setting, the later one counts.
     fn drop_replaced(&mut self) {
         let mut lines = BTreeMap::new();
-        for (value, verdict) in
-            self.values.iter_mut().rev().filter(|(_, verdict)| !matches!(verdict, Verdict::NotObeyed(_)))
+        for (value, verdict) in self
+            .values
+            .iter_mut()
+            .rev()
+            .filter(|(_, verdict)| !matches!(verdict, Verdict::NotObeyed(_)))
         {
-            if let Some(later) =
-                setting_of(&value.key).and_then(|name| lines.insert((name, value.namespace.clone()), value.line))
+            if let Some(later) = setting_of(&value.key)
+                .and_then(|name| lines.insert((name, value.namespace.clone()), value.line))
             {
-                *verdict = Verdict::NotObeyed(format!("line {later} replaces it, under another name"));
+                *verdict =
+                    Verdict::NotObeyed(format!("line {later} replaces it, under another name"));
             }
         }
     }
@@ -105,7 +122,10 @@ impl DynamicFile {
         let (mut for_all, mut own) = (defaults.to_vec(), BTreeMap::<&str, Vec<String>>::new());
         for (value, verdict) in &self.values {
             if let (Verdict::Obeyed | Verdict::Partly(_), Some(text)) = (verdict, &value.text) {
-                let list = value.namespace.as_deref().map_or(&mut for_all, |name| own.entry(name).or_default());
+                let list = value
+                    .namespace
+                    .as_deref()
+                    .map_or(&mut for_all, |name| own.entry(name).or_default());
                 list.push(format!("{}={text}", value.key));
             }
         }
@@ -115,7 +135,9 @@ impl DynamicFile {
         config.capped = DynamicConfig::parse(pairs)?.capped;
         for (name, own) in own {
             let own = DynamicConfig::parse(&[for_all.as_slice(), &own].concat())?;
-            config.namespaces.insert(name.to_owned(), own.of_namespace());
+            config
+                .namespaces
+                .insert(name.to_owned(), own.of_namespace());
             if own.limits != config.limits {
                 config.namespace_limits.insert(name.to_owned(), own.limits);
             }
@@ -127,13 +149,19 @@ impl DynamicFile {
     pub fn report(&self, pairs: &[String]) -> Report {
         let mut report = Report::default();
         for (value, verdict) in &self.values {
-            let is_same =
-                |pair: &String| pair.split_once('=').is_some_and(|(key, _)| setting_of(key) == setting_of(&value.key));
-            let is_replaced = value.namespace.is_none() && key_of(&value.key).is_some() && pairs.iter().any(is_same);
+            let is_same = |pair: &String| {
+                pair.split_once('=')
+                    .is_some_and(|(key, _)| setting_of(key) == setting_of(&value.key))
+            };
+            let is_replaced = value.namespace.is_none()
+                && key_of(&value.key).is_some()
+                && pairs.iter().any(is_same);
             let shown = value.shown();
             match verdict {
                 Verdict::Obeyed | Verdict::Partly(_) if is_replaced => {
-                    report.not_obeyed.push(format!("{shown}: --dynamic-config-value or [dynamic] replaces it"));
+                    report.not_obeyed.push(format!(
+                        "{shown}: --dynamic-config-value or [dynamic] replaces it"
+                    ));
                 }
                 Verdict::Obeyed => report.obeyed.push(shown),
                 Verdict::Partly(why) => report.not_obeyed.push(format!("{shown}: {why}")),
@@ -154,14 +182,21 @@ impl Report {
             ("without a meaning here", &self.meaningless),
         ];
         let sections = sections.iter().filter(|(_, lines)| !lines.is_empty());
-        sections.map(|(title, lines)| format!("\n{title}:\n  {}", lines.join("\n  "))).collect::<Vec<_>>().concat()
+        sections
+            .map(|(title, lines)| format!("\n{title}:\n  {}", lines.join("\n  ")))
+            .collect::<Vec<_>>()
+            .concat()
     }
 
     /// One line for each section, since the log drops lines that come from the same place too often.
     pub fn log(&self, path: &Path) {
         let name = path.display();
         if !self.obeyed.is_empty() {
-            tracing::info!(component = "settings", "{name}: obeyed: {}", self.obeyed.join("; "));
+            tracing::info!(
+                component = "settings",
+                "{name}: obeyed: {}",
+                self.obeyed.join("; ")
+            );
         }
         if !self.not_obeyed.is_empty() {
             tracing::warn!(
@@ -171,7 +206,11 @@ impl Report {
             );
         }
         if !self.meaningless.is_empty() {
-            tracing::info!(component = "settings", "{name}: without a meaning here: {}", self.meaningless.join("; "));
+            tracing::info!(
+                component = "settings",
+                "{name}: without a meaning here: {}",
+                self.meaningless.join("; ")
+            );
         }
     }
 }
@@ -187,19 +226,34 @@ struct Reader {
 
 impl Reader {
     fn key(&mut self, name: &Node, list: &Node) -> Result<(), Mistake> {
-        let key = short_text(name).ok_or_else(|| mistake(name, format!("this is no key: {SHAPE}")))?;
+        let key =
+            short_text(name).ok_or_else(|| mistake(name, format!("this is no key: {SHAPE}")))?;
         let shown = key.escape_debug();
         // Pasted from a page, and a key that looks right would have no meaning.
         if let Some(c) = key.chars().find(|c| !c.is_ascii_graphic()) {
-            return Err(mistake(name, format!("the key {shown} has the character U+{:04X}; delete it", u32::from(c))));
+            return Err(mistake(
+                name,
+                format!(
+                    "the key {shown} has the character U+{:04X}; delete it",
+                    u32::from(c)
+                ),
+            ));
         }
         if let Some(first) = self.keys.insert(key.to_ascii_lowercase(), name.line) {
-            return Err(mistake(name, format!("{shown} is in line {first} already; put all its values into one list")));
+            return Err(mistake(
+                name,
+                format!("{shown} is in line {first} already; put all its values into one list"),
+            ));
         }
         let items = match &*list.content {
             Content::List(items) => items.as_slice(),
             Content::Null => &[],
-            _ => return Err(mistake(name, format!("{shown} has no list of values: {SHAPE}"))),
+            _ => {
+                return Err(mistake(
+                    name,
+                    format!("{shown} has no list of values: {SHAPE}"),
+                ));
+            }
         };
         // The line of the value that counts for all namespaces, or for one.
         let mut firsts = BTreeMap::new();
@@ -208,7 +262,10 @@ impl Reader {
                 break;
             }
             let value = self.value(key, item)?;
-            let verdict = value.judge(&mut firsts).map_err(|what| Mistake { line: value.line, what });
+            let verdict = value.judge(&mut firsts).map_err(|what| Mistake {
+                line: value.line,
+                what,
+            });
             match verdict {
                 Ok(verdict) => self.file.values.push((value, verdict)),
                 Err(wrong) => self.mistakes.push(wrong),
@@ -220,16 +277,27 @@ impl Reader {
     fn value(&mut self, key: &str, item: &Node) -> Result<Value, Mistake> {
         let shown = key.escape_debug();
         let Content::Map(fields) = &*item.content else {
-            return Err(mistake(item, format!("an item of {shown} has no value: {SHAPE}")));
+            return Err(mistake(
+                item,
+                format!("an item of {shown} has no value: {SHAPE}"),
+            ));
         };
         self.items += fields.len().max(1);
-        let mut value =
-            Value { line: item.line, key: key.into(), namespace: None, constraints: Vec::new(), text: None };
+        let mut value = Value {
+            line: item.line,
+            key: key.into(),
+            namespace: None,
+            constraints: Vec::new(),
+            text: None,
+        };
         let mut seen = Vec::new();
         for (name, field) in fields {
             let called = short_text(name).unwrap_or_default();
             if seen.contains(&called) {
-                return Err(mistake(name, format!("an item of {shown} has {called} twice; begin each item with -")));
+                return Err(mistake(
+                    name,
+                    format!("an item of {shown} has {called} twice; begin each item with -"),
+                ));
             }
             match (called, &*field.content) {
                 ("value", Content::List(rules)) if takes_list(key) => {
@@ -240,10 +308,15 @@ impl Reader {
                 ("constraints", Content::Null) => {}
                 ("constraints", Content::Map(constraints)) => {
                     self.items += constraints.len();
-                    constraints.iter().try_for_each(|(name, wanted)| value.constrain(name, wanted))?;
+                    constraints
+                        .iter()
+                        .try_for_each(|(name, wanted)| value.constrain(name, wanted))?;
                 }
                 ("constraints", _) => {
-                    return Err(mistake(name, format!("the constraints of {shown} are no map: {SHAPE}")));
+                    return Err(mistake(
+                        name,
+                        format!("the constraints of {shown} are no map: {SHAPE}"),
+                    ));
                 }
                 // Temporal passes over it, and so a misplaced constraint makes the value count for everybody.
                 _ if is_constraint(called) => {
@@ -254,7 +327,9 @@ impl Reader {
                     if key_of(key).is_some_and(|key| key.since <= FILE_SINCE) {
                         return Err(mistake(name, what));
                     }
-                    value.constraints.push((called.into(), "(outside of constraints)".into()));
+                    value
+                        .constraints
+                        .push((called.into(), "(outside of constraints)".into()));
                 }
                 _ => continue,
             }
@@ -267,14 +342,24 @@ impl Reader {
 impl Value {
     fn constrain(&mut self, name: &Node, wanted: &Node) -> Result<(), Mistake> {
         let (Some(called), Some(text)) = (short_text(name), short_text(wanted)) else {
-            return Err(mistake(name, "a constraint takes one value, as in: namespace: billing".into()));
+            return Err(mistake(
+                name,
+                "a constraint takes one value, as in: namespace: billing".into(),
+            ));
         };
         if !called.eq_ignore_ascii_case("namespace") {
             self.constraints.push((called.into(), text.into()));
         } else if self.namespace.is_some() {
-            return Err(mistake(name, "duplicate `namespace` constraint; add one entry for each namespace".into()));
-        } else if let Some(quote) = text.chars().next().filter(|c| "“”„«‘’‚".contains(*c)) {
-            return Err(mistake(name, format!("{quote} is a quote of a word processor; write \" instead")));
+            return Err(mistake(
+                name,
+                "duplicate `namespace` constraint; add one entry for each namespace".into(),
+            ));
+        } else if let Some(quote) = text.chars().next().filter(|c| "“”„«‘’‚".contains(*c))
+        {
+            return Err(mistake(
+                name,
+                format!("{quote} is a quote of a word processor; write \" instead"),
+            ));
         } else if !text.is_empty() {
             self.namespace = Some(text.into());
         }
@@ -283,13 +368,20 @@ impl Value {
 
     /// An error is a value that would be obeyed, and is wrong.
     fn judge(&self, firsts: &mut BTreeMap<Option<String>, usize>) -> Result<Verdict, Failure> {
-        let Some(known) = key_of(&self.key) else { return Ok(others::judge(&self.key, self.text.as_deref())) };
+        let Some(known) = key_of(&self.key) else {
+            return Ok(others::judge(&self.key, self.text.as_deref()));
+        };
         match (self.constraints.first(), &self.namespace, known.scope) {
             (Some((name, _)), ..) => {
-                return Ok(Verdict::NotObeyed(format!("this key takes no constraint {}", name.escape_debug())));
+                return Ok(Verdict::NotObeyed(format!(
+                    "this key takes no constraint {}",
+                    name.escape_debug()
+                )));
             }
             (None, Some(_), Scope::Server) => {
-                return Ok(Verdict::NotObeyed("this key has one value for all namespaces here".into()));
+                return Ok(Verdict::NotObeyed(
+                    "this key has one value for all namespaces here".into(),
+                ));
             }
             (None, ..) => {}
         }
@@ -299,7 +391,10 @@ impl Value {
             )));
         }
         firsts.insert(self.namespace.clone(), self.line);
-        match self.judge_text(known.name).map_err(|wrong| printable(&wrong)) {
+        match self
+            .judge_text(known.name)
+            .map_err(|wrong| printable(&wrong))
+        {
             Err(wrong) if known.since > FILE_SINCE => Ok(Verdict::NotObeyed(wrong)),
             verdict => verdict,
         }
@@ -316,9 +411,16 @@ impl Value {
         let mut config = DynamicConfig::parse(&[format!("{key}={text}")])?;
         config.invalid.pop().map_or(Ok(()), Err)?;
         if key == "frontend.namespaceRPS" && config.namespace_rps == 0 {
-            return Ok(Verdict::Partly("0 means no limit here, where Temporal refuses every call".into()));
+            return Ok(Verdict::Partly(
+                "0 means no limit here, where Temporal refuses every call".into(),
+            ));
         }
-        Ok(config.capped.first().map_or(Verdict::Obeyed, |(_, ceiling)| Verdict::Partly(at_most(*ceiling))))
+        Ok(config
+            .capped
+            .first()
+            .map_or(Verdict::Obeyed, |(_, ceiling)| {
+                Verdict::Partly(at_most(*ceiling))
+            }))
     }
 
     /// As `line 3: frontend.namespaceRPS = 5 for namespace billing`.
@@ -328,9 +430,17 @@ impl Value {
             let _ = write!(shown, " = {text}");
         }
         let namespace = self.namespace.iter().map(|name| ("namespace", name));
-        let constraints = namespace.chain(self.constraints.iter().map(|(name, wanted)| (name.as_str(), wanted)));
+        let constraints = namespace.chain(
+            self.constraints
+                .iter()
+                .map(|(name, wanted)| (name.as_str(), wanted)),
+        );
         for (index, (name, wanted)) in constraints.enumerate() {
-            let _ = write!(shown, "{} {name} {wanted}", if index == 0 { " for" } else { "," });
+            let _ = write!(
+                shown,
+                "{} {name} {wanted}",
+                if index == 0 { " for" } else { "," }
+            );
         }
         printable(&shown)
     }
@@ -338,39 +448,63 @@ impl Value {
 
 /// Whether a field beside `value` is a misplaced or misspelt constraint.
 fn is_constraint(field: &str) -> bool {
-    ["constraints", "namespace", "taskqueuename", "tasktype"].iter().any(|known| others::is_typo(field, known))
+    ["constraints", "namespace", "taskqueuename", "tasktype"]
+        .iter()
+        .any(|known| others::is_typo(field, known))
 }
 
 /// A list of texts or flat maps, as `--dynamic-config-value` takes it.
 fn list_as_json(items: &[Node]) -> Option<String> {
     let field = |(name, value): &(Node, Node)| {
         let (name, text) = (short_text(name)?, short_text(value)?);
-        let as_truth = truth(name, text).ok().filter(|_| name.eq_ignore_ascii_case("AllowInsecure"));
-        let name =
-            ["Pattern", "AllowInsecure"].into_iter().find(|known| known.eq_ignore_ascii_case(name)).unwrap_or(name);
-        Some((name.to_owned(), as_truth.map_or_else(|| text.into(), serde_json::Value::from)))
+        let as_truth = truth(name, text)
+            .ok()
+            .filter(|_| name.eq_ignore_ascii_case("AllowInsecure"));
+        let name = ["Pattern", "AllowInsecure"]
+            .into_iter()
+            .find(|known| known.eq_ignore_ascii_case(name))
+            .unwrap_or(name);
+        Some((
+            name.to_owned(),
+            as_truth.map_or_else(|| text.into(), serde_json::Value::from),
+        ))
     };
     let item = |item: &Node| match &*item.content {
-        Content::Map(fields) if fields.len() <= 2 => {
-            fields.iter().map(field).collect::<Option<serde_json::Map<_, _>>>().map(serde_json::Value::from)
-        }
+        Content::Map(fields) if fields.len() <= 2 => fields
+            .iter()
+            .map(field)
+            .collect::<Option<serde_json::Map<_, _>>>()
+            .map(serde_json::Value::from),
         _ => short_text(item).map(serde_json::Value::from),
     };
-    let items: Vec<_> = (items.len() <= RULES_MAX).then(|| items.iter().map(item).collect::<Option<_>>())??;
+    let items: Vec<_> =
+        (items.len() <= RULES_MAX).then(|| items.iter().map(item).collect::<Option<_>>())??;
     serde_json::to_string(&items).ok()
 }
 
 fn short_text(node: &Node) -> Option<&str> {
-    node.text().filter(|text| text.len() <= 4 * TEXT_MAX && text.chars().count() <= TEXT_MAX)
+    node.text()
+        .filter(|text| text.len() <= 4 * TEXT_MAX && text.chars().count() <= TEXT_MAX)
 }
 
 fn mistake(node: &Node, what: String) -> Mistake {
-    Mistake { line: node.line, what }
+    Mistake {
+        line: node.line,
+        what,
+    }
 }
 
 /// YAML's escapes let a text hold control characters.
 fn printable(text: &str) -> String {
-    text.chars().map(|c| if c.is_control() { c.escape_default().to_string() } else { c.to_string() }).collect()
+    text.chars()
+        .map(|c| {
+            if c.is_control() {
+                c.escape_default().to_string()
+            } else {
+                c.to_string()
+            }
+        })
+        .collect()
 }
 
 #[cfg(test)]

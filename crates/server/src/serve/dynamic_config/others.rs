@@ -1,7 +1,8 @@
 //! Keys of Temporal's dynamic configuration that cannot be set here. Only those that are known to be harmless are called so.
 
 use mainstay_base::limits::{
-    HISTORY_COUNT_MAX, ID_LENGTH_MAX, MEMO_SIZE_MAX, PENDING_MAX, SIGNALS_MAX, UPDATES_IN_FLIGHT_MAX, UPDATES_MAX,
+    HISTORY_COUNT_MAX, ID_LENGTH_MAX, MEMO_SIZE_MAX, PENDING_MAX, SIGNALS_MAX,
+    UPDATES_IN_FLIGHT_MAX, UPDATES_MAX,
 };
 use mainstay_base::wildcard;
 
@@ -17,7 +18,10 @@ const FIXED: [(&str, u64); 10] = [
     ("limit.numPendingChildExecutions.error", PENDING_MAX as u64),
     ("limit.numPendingSignals.error", PENDING_MAX as u64),
     ("limit.numPendingCancelRequests.error", PENDING_MAX as u64),
-    ("history.maximumSignalsPerExecution", SIGNALS_MAX.unsigned_abs()),
+    (
+        "history.maximumSignalsPerExecution",
+        SIGNALS_MAX.unsigned_abs(),
+    ),
     ("history.maxInFlightUpdates", UPDATES_IN_FLIGHT_MAX as u64),
     ("history.maxTotalUpdates", UPDATES_MAX as u64),
 ];
@@ -32,20 +36,32 @@ fn temporal_keys() -> impl Iterator<Item = &'static str> {
 /// The kind of the decision for a key, and its text.
 fn decision(key: &str) -> Option<(&'static str, &'static str)> {
     let listed = temporal_keys().find(|known| key.eq_ignore_ascii_case(known));
-    let is_meant =
-        |pattern: &str| listed.map_or(key.eq_ignore_ascii_case(pattern), |name| wildcard::matches(pattern, name));
-    let mut sections = include_str!("decisions.txt").split("\n\n").filter_map(|section| section.split_once('\n'));
-    sections.find(|(_, patterns)| patterns.split_whitespace().any(is_meant))?.0.split_once(": ")
+    let is_meant = |pattern: &str| {
+        listed.map_or(key.eq_ignore_ascii_case(pattern), |name| {
+            wildcard::matches(pattern, name)
+        })
+    };
+    let mut sections = include_str!("decisions.txt")
+        .split("\n\n")
+        .filter_map(|section| section.split_once('\n'));
+    sections
+        .find(|(_, patterns)| patterns.split_whitespace().any(is_meant))?
+        .0
+        .split_once(": ")
 }
 
 pub(super) fn is_typo(written: &str, known: &str) -> bool {
     known.len().abs_diff(written.len()) <= TYPO_EDITS
-        && strsim::osa_distance(&known.to_ascii_lowercase(), &written.to_ascii_lowercase()) <= TYPO_EDITS
+        && strsim::osa_distance(&known.to_ascii_lowercase(), &written.to_ascii_lowercase())
+            <= TYPO_EDITS
 }
 
 /// `value`: none for a list or a map.
 pub(super) fn judge(key: &str, value: Option<&str>) -> Verdict {
-    if let Some((_, fixed)) = FIXED.iter().find(|(known, _)| key.eq_ignore_ascii_case(known)) {
+    if let Some((_, fixed)) = FIXED
+        .iter()
+        .find(|(known, _)| key.eq_ignore_ascii_case(known))
+    {
         return if value.and_then(size) == Some(*fixed) {
             Verdict::Obeyed
         } else {
@@ -54,7 +70,9 @@ pub(super) fn judge(key: &str, value: Option<&str>) -> Verdict {
     }
     Verdict::NotObeyed(match decision(key) {
         Some(("harmless", _)) => return Verdict::Meaningless,
-        Some(("fixed", fixed)) if value.map(|value| truth(key, value)) == Some(truth(key, fixed)) => {
+        Some(("fixed", fixed))
+            if value.map(|value| truth(key, value)) == Some(truth(key, fixed)) =>
+        {
             return Verdict::Obeyed;
         }
         Some(("fixed", fixed)) => format!("this switch is fixed at {fixed}"),
@@ -72,9 +90,12 @@ mod tests {
 
     #[test]
     fn every_key_of_temporal_has_a_decision() {
-        let is_known =
-            |key: &str| KEYS.iter().any(|known| known.name == key) || FIXED.iter().any(|(name, _)| *name == key);
-        let undecided: Vec<_> = temporal_keys().filter(|key| !is_known(key) && decision(key).is_none()).collect();
+        let is_known = |key: &str| {
+            KEYS.iter().any(|known| known.name == key) || FIXED.iter().any(|(name, _)| *name == key)
+        };
+        let undecided: Vec<_> = temporal_keys()
+            .filter(|key| !is_known(key) && decision(key).is_none())
+            .collect();
         assert_eq!((temporal_keys().count(), undecided), (695, Vec::new()));
     }
 }

@@ -22,14 +22,19 @@ pub fn blob_size(key: &str, value: &str) -> Result<u64, Failure> {
 }
 
 pub fn bytes(key: &str, value: &str) -> Result<i64, Failure> {
-    size(value).and_then(|size| size.try_into().ok()).map_or_else(|| parsed(key, value, "a number of bytes"), Ok)
+    size(value)
+        .and_then(|size| size.try_into().ok())
+        .map_or_else(|| parsed(key, value, "a number of bytes"), Ok)
 }
 
 /// A number, or a size with its unit as `--disk-budget` takes it.
 pub fn size(value: &str) -> Option<u64> {
     match number(value) {
         Some(number) => number.try_into().ok(),
-        None => unquoted(value).parse::<ByteSize>().ok().map(|size| size.as_u64()),
+        None => unquoted(value)
+            .parse::<ByteSize>()
+            .ok()
+            .map(|size| size.as_u64()),
     }
 }
 
@@ -46,8 +51,15 @@ pub fn duration(key: &str, value: &str) -> Result<Duration, Failure> {
     let wrong = || format!("{key} must be a duration such as \"3m\" or \"15s\", not {value}");
     let text = unquoted(value);
     let fraction = || Duration::try_from_secs_f64(text.parse().ok()?).ok();
-    let span = durations::parse_or_number(text, Duration::from_secs(1)).ok().or_else(fraction).ok_or_else(wrong)?;
-    if span.is_zero() && number(text) != Some(0) { Err(wrong()) } else { Ok(span) }
+    let span = durations::parse_or_number(text, Duration::from_secs(1))
+        .ok()
+        .or_else(fraction)
+        .ok_or_else(wrong)?;
+    if span.is_zero() && number(text) != Some(0) {
+        Err(wrong())
+    } else {
+        Ok(span)
+    }
 }
 
 pub fn truth(key: &str, value: &str) -> Result<bool, Failure> {
@@ -59,15 +71,29 @@ pub fn truth(key: &str, value: &str) -> Result<bool, Failure> {
 }
 
 pub fn parsed<T: TryFrom<i64>>(key: &str, value: &str, what: &str) -> Result<T, Failure> {
-    number(value).and_then(|number| number.try_into().ok()).ok_or_else(|| format!("{key} must be {what}, not {value}"))
+    number(value)
+        .and_then(|number| number.try_into().ok())
+        .ok_or_else(|| format!("{key} must be {what}, not {value}"))
 }
 
 /// A whole number, also as `1_000`, or as Helm writes a large one: `2.097152e+06`. `1.000` may mean 1 or 1000, and is none.
 fn number(value: &str) -> Option<i64> {
     let text = unquoted(value).replace('_', "");
-    let scientific = || text.parse::<f64>().ok().filter(|_| text.contains(['e', 'E']))?.to_string().parse().ok();
-    let prefixed = |(prefix, radix): &(&str, u32)| i64::from_str_radix(text.strip_prefix(prefix)?, *radix).ok();
-    text.parse().ok().or_else(scientific).or_else(|| [("0x", 16), ("0o", 8), ("0b", 2)].iter().find_map(prefixed))
+    let scientific = || {
+        text.parse::<f64>()
+            .ok()
+            .filter(|_| text.contains(['e', 'E']))?
+            .to_string()
+            .parse()
+            .ok()
+    };
+    let prefixed = |(prefix, radix): &(&str, u32)| {
+        i64::from_str_radix(text.strip_prefix(prefix)?, *radix).ok()
+    };
+    text.parse()
+        .ok()
+        .or_else(scientific)
+        .or_else(|| [("0x", 16), ("0o", 8), ("0b", 2)].iter().find_map(prefixed))
 }
 
 /// The flag takes JSON, in which a text has quotes.
@@ -84,5 +110,6 @@ pub fn nanos(key: &str, value: &str) -> Result<i64, Failure> {
 }
 
 pub fn texts(key: &str, value: &str) -> Result<Vec<String>, Failure> {
-    serde_json::from_str(value).map_err(|_| format!(r#"{key} must be a list such as ["a", "b"], not {value}"#))
+    serde_json::from_str(value)
+        .map_err(|_| format!(r#"{key} must be a list such as ["a", "b"], not {value}"#))
 }

@@ -30,7 +30,11 @@ pub enum Content {
 
 impl Node {
     pub fn text(&self) -> Option<&str> {
-        if let Content::Text(text) = &*self.content { Some(text) } else { None }
+        if let Content::Text(text) = &*self.content {
+            Some(text)
+        } else {
+            None
+        }
     }
 }
 
@@ -45,39 +49,93 @@ struct Collection {
 pub fn parse(text: &str) -> Result<Option<Node>, Mistake> {
     check_pasted(text)?;
     let mut merges_left = MERGED_MAX;
-    let (mut open, mut anchors, mut root) = (Vec::<Collection>::new(), BTreeMap::<usize, Node>::new(), None);
+    let (mut open, mut anchors, mut root) = (
+        Vec::<Collection>::new(),
+        BTreeMap::<usize, Node>::new(),
+        None,
+    );
     for event in Parser::new_from_str(text) {
-        let (event, span) = event.map_err(|error| not_yaml(text, error.marker().line(), error.info()))?;
+        let (event, span) =
+            event.map_err(|error| not_yaml(text, error.marker().line(), error.info()))?;
         let line = span.start.line();
-        let wrong = |what: &str| Mistake { line, what: what.into() };
+        let wrong = |what: &str| Mistake {
+            line,
+            what: what.into(),
+        };
         let (node, anchor) = match event {
             Event::SequenceStart(anchor, _) | Event::MappingStart(anchor, _) => {
-                open.push(Collection { line, anchor, children: Vec::new() });
+                open.push(Collection {
+                    line,
+                    anchor,
+                    children: Vec::new(),
+                });
                 continue;
             }
             Event::SequenceEnd | Event::MappingEnd => {
-                let Some(Collection { line, anchor, children }) = open.pop() else { continue };
-                let depth = 1 + children.iter().map(|child| child.depth).max().unwrap_or_default();
+                let Some(Collection {
+                    line,
+                    anchor,
+                    children,
+                }) = open.pop()
+                else {
+                    continue;
+                };
+                let depth = 1 + children
+                    .iter()
+                    .map(|child| child.depth)
+                    .max()
+                    .unwrap_or_default();
                 if depth > DEPTH_MAX {
-                    return Err(Mistake { line, what: format!("values are nested more than {DEPTH_MAX} levels deep") });
+                    return Err(Mistake {
+                        line,
+                        what: format!("values are nested more than {DEPTH_MAX} levels deep"),
+                    });
                 }
-                let content =
-                    match event {
-                        Event::SequenceEnd => Content::List(children),
-                        _ => Content::Map(merged(&children, &mut merges_left).ok_or_else(|| {
-                            wrong(&format!("<< takes maps, with at most {MERGED_MAX} keys in the file"))
-                        })?),
-                    };
-                (Node { line, content: Rc::new(content), depth }, anchor)
+                let content = match event {
+                    Event::SequenceEnd => Content::List(children),
+                    _ => Content::Map(merged(&children, &mut merges_left).ok_or_else(|| {
+                        wrong(&format!(
+                            "<< takes maps, with at most {MERGED_MAX} keys in the file"
+                        ))
+                    })?),
+                };
+                (
+                    Node {
+                        line,
+                        content: Rc::new(content),
+                        depth,
+                    },
+                    anchor,
+                )
             }
             Event::Scalar(text, style, anchor, _) => {
-                let is_null = style == ScalarStyle::Plain && matches!(&*text, "" | "~" | "null" | "Null" | "NULL");
-                let content = if is_null { Content::Null } else { Content::Text(text.into_owned()) };
-                (Node { line, content: Rc::new(content), depth: 0 }, anchor)
+                let is_null = style == ScalarStyle::Plain
+                    && matches!(&*text, "" | "~" | "null" | "Null" | "NULL");
+                let content = if is_null {
+                    Content::Null
+                } else {
+                    Content::Text(text.into_owned())
+                };
+                (
+                    Node {
+                        line,
+                        content: Rc::new(content),
+                        depth: 0,
+                    },
+                    anchor,
+                )
             }
             Event::Alias(anchor) => {
-                let node = anchors.get(&anchor).ok_or_else(|| wrong("an alias stands inside of its own anchor"))?;
-                (Node { line, ..node.clone() }, 0)
+                let node = anchors
+                    .get(&anchor)
+                    .ok_or_else(|| wrong("an alias stands inside of its own anchor"))?;
+                (
+                    Node {
+                        line,
+                        ..node.clone()
+                    },
+                    0,
+                )
             }
             _ => continue,
         };
@@ -89,7 +147,10 @@ pub fn parse(text: &str) -> Result<Option<Node>, Mistake> {
             Some(parent) => parent.children.push(node),
             None if matches!(*node.content, Content::Null) => {}
             None if root.is_some() => {
-                return Err(Mistake { line: node.line, what: "a second document begins; delete the --- above".into() });
+                return Err(Mistake {
+                    line: node.line,
+                    what: "a second document begins; delete the --- above".into(),
+                });
             }
             None => root = Some(node),
         }
@@ -99,16 +160,32 @@ pub fn parse(text: &str) -> Result<Option<Node>, Mistake> {
 
 /// The pairs of a map, and then those of its merge keys that it lacks.
 fn merged(children: &[Node], left: &mut usize) -> Option<Vec<(Node, Node)>> {
-    let (merges, own): (Vec<_>, Vec<_>) =
-        children.as_chunks::<2>().0.iter().partition(|[key, _]| key.text() == Some("<<"));
+    let (merges, own): (Vec<_>, Vec<_>) = children
+        .as_chunks::<2>()
+        .0
+        .iter()
+        .partition(|[key, _]| key.text() == Some("<<"));
     let mut names: BTreeSet<_> = own.iter().map(|[key, _]| key.text()).collect();
-    let mut pairs: Vec<_> = own.iter().map(|[key, value]| (key.clone(), value.clone())).collect();
+    let mut pairs: Vec<_> = own
+        .iter()
+        .map(|[key, value]| (key.clone(), value.clone()))
+        .collect();
     for [_, merge] in merges {
-        let maps = if let Content::List(maps) = &*merge.content { maps } else { std::slice::from_ref(merge) };
+        let maps = if let Content::List(maps) = &*merge.content {
+            maps
+        } else {
+            std::slice::from_ref(merge)
+        };
         for map in maps {
-            let Content::Map(more) = &*map.content else { return None };
+            let Content::Map(more) = &*map.content else {
+                return None;
+            };
             *left = left.checked_sub(more.len().max(1))?;
-            pairs.extend(more.iter().filter(|(key, _)| names.insert(key.text())).cloned());
+            pairs.extend(
+                more.iter()
+                    .filter(|(key, _)| names.insert(key.text()))
+                    .cloned(),
+            );
         }
     }
     Some(pairs)
@@ -118,13 +195,21 @@ fn merged(children: &[Node], left: &mut usize) -> Option<Vec<(Node, Node)>> {
 fn check_pasted(text: &str) -> Result<(), Mistake> {
     for (line, written) in (1..).zip(text.lines()) {
         if written.starts_with("```") {
-            return Err(Mistake { line, what: "this line belongs to a page about the file; delete it".into() });
+            return Err(Mistake {
+                line,
+                what: "this line belongs to a page about the file; delete it".into(),
+            });
         }
         let code = written.split('#').next().unwrap_or_default();
         // Where YAML needs a space: in the indentation, and behind `:` and `-`.
         let mut pairs = " ".chars().chain(code.chars()).zip(code.chars());
-        if let Some((_, c)) = pairs.find(|(before, c)| " :-".contains(*before) && c.is_whitespace() && !c.is_ascii()) {
-            let what = format!("it has an invisible character (U+{:04X}); write a space instead", u32::from(c));
+        if let Some((_, c)) =
+            pairs.find(|(before, c)| " :-".contains(*before) && c.is_whitespace() && !c.is_ascii())
+        {
+            let what = format!(
+                "it has an invisible character (U+{:04X}); write a space instead",
+                u32::from(c)
+            );
             return Err(Mistake { line, what });
         }
     }
@@ -134,7 +219,13 @@ fn check_pasted(text: &str) -> Result<(), Mistake> {
 fn not_yaml(text: &str, line: usize, said: &str) -> Mistake {
     let written = text.lines().nth(line.saturating_sub(1)).unwrap_or_default();
     if written.trim_start_matches(' ').starts_with('\t') {
-        return Mistake { line, what: "it is indented with a tab; YAML takes spaces only".into() };
+        return Mistake {
+            line,
+            what: "it is indented with a tab; YAML takes spaces only".into(),
+        };
     }
-    Mistake { line, what: format!("this is not YAML: {said}") }
+    Mistake {
+        line,
+        what: format!("this is not YAML: {said}"),
+    }
 }

@@ -19,7 +19,9 @@ impl LinkSecret {
 }
 
 fn used() -> Problem {
-    Problem::unauthenticated("This link was already used or has expired. The command mainstay ui login prints another.")
+    Problem::unauthenticated(
+        "This link was already used or has expired. The command mainstay ui login prints another.",
+    )
 }
 
 /// The confirmation page, which names the user.
@@ -29,7 +31,10 @@ pub async fn confirm(
     Query(given): Query<LinkSecret>,
 ) -> Result<Response, Problem> {
     let links = auth(&ui)?.settings().login_links;
-    let link = links.iter().find(|link| given.is_of(link)).ok_or_else(used)?;
+    let link = links
+        .iter()
+        .find(|link| given.is_of(link))
+        .ok_or_else(used)?;
     let body = html! {
         section.panel.narrow.login {
             h1 { "Log in as " (link.name) "?" }
@@ -41,7 +46,12 @@ pub async fn confirm(
             }
         }
     };
-    let shell = Shell { section: Section::None, namespace: None, title: "Log in", events: None };
+    let shell = Shell {
+        section: Section::None,
+        namespace: None,
+        title: "Log in",
+        events: None,
+    };
     Ok(shell.page(&ui, &context, &[], &body))
 }
 
@@ -55,14 +65,20 @@ pub async fn by_link(
     let mut failure = String::new();
     for _ in 0..TRIES {
         let mut settings = auth.settings();
-        let place = settings.login_links.iter().position(|link| given.is_of(link)).ok_or_else(used)?;
+        let place = settings
+            .login_links
+            .iter()
+            .position(|link| given.is_of(link))
+            .ok_or_else(used)?;
         let link = settings.login_links.remove(place);
         match auth.store(settings).await {
             Ok(()) => return begin(&ui, &host, &session(auth, &link)?, "").await,
             Err(problem) => failure = problem,
         }
     }
-    Err(Problem::unavailable(format!("Login is unavailable: {failure}")))
+    Err(Problem::unavailable(format!(
+        "Login is unavailable: {failure}"
+    )))
 }
 
 /// A session for the link's creator, with the roles held at that time; for an API key, with the key's current roles.
@@ -71,11 +87,21 @@ fn session(auth: &dyn AuthBackend, link: &LoginLink) -> Result<Session, Problem>
         kind: kind_of(&link.kind),
         name: link.name.clone(),
         key_id: String::new(),
-        grants: link.grants.iter().filter_map(|grant| grant.parse().ok()).collect(),
-        until: Some(link.session_until_ns).filter(|until| *until != 0).map(Timestamp::from_nanos),
+        grants: link
+            .grants
+            .iter()
+            .filter_map(|grant| grant.parse().ok())
+            .collect(),
+        until: Some(link.session_until_ns)
+            .filter(|until| *until != 0)
+            .map(Timestamp::from_nanos),
     };
     let csrf_token = CsrfToken::random().ok_or_else(Problem::no_randomness)?;
     let session = Session::begin(&caller, csrf_token.0, now());
     // Bootstrap admin keys have no row in the cluster.
-    Ok(if auth.key(&link.key_id).is_none() { session } else { session.of_key(&link.key_id, &[]) })
+    Ok(if auth.key(&link.key_id).is_none() {
+        session
+    } else {
+        session.of_key(&link.key_id, &[])
+    })
 }

@@ -16,7 +16,9 @@ pub struct Callback {
 }
 
 fn provider(auth: &dyn AuthBackend) -> Result<&OpenId, Problem> {
-    auth.open_id().ok_or_else(|| Problem::not_found("No identity provider is configured; log in with an API key."))
+    auth.open_id().ok_or_else(|| {
+        Problem::not_found("No identity provider is configured; log in with an API key.")
+    })
 }
 
 /// The OAuth redirect URI, on the host that the browser used.
@@ -48,8 +50,13 @@ fn report(auth: &dyn AuthBackend, error: AuthError) -> Problem {
 
 /// A display name, since the subject is often an opaque id.
 fn display_name(claims: &Claims) -> &str {
-    let names = ["preferred_username", "email", "name"].into_iter().filter_map(|name| claims.get(name)?.as_str());
-    names.into_iter().find(|name| !name.is_empty()).unwrap_or_default()
+    let names = ["preferred_username", "email", "name"]
+        .into_iter()
+        .filter_map(|name| claims.get(name)?.as_str());
+    names
+        .into_iter()
+        .find(|name| !name.is_empty())
+        .unwrap_or_default()
 }
 
 /// Redirects the browser to the identity provider.
@@ -66,7 +73,13 @@ pub async fn begin_login(
         .map_err(|why| report(auth, why))?;
     let pending = sessions::sealed(auth, Purpose::Login, &request.pending).await?;
     let mut response = Redirect::to(&request.address).into_response();
-    sessions::set(auth, response.headers_mut(), &name(auth, &host, &request.state), &pending, Some(LOGIN_TIMEOUT_S));
+    sessions::set(
+        auth,
+        response.headers_mut(),
+        &name(auth, &host, &request.state),
+        &pending,
+        Some(LOGIN_TIMEOUT_S),
+    );
     Ok(response)
 }
 
@@ -79,7 +92,8 @@ pub async fn finish_login(
 ) -> Result<Response, Problem> {
     let auth = auth(&ui)?;
     let name = name(auth, &host, &callback.state);
-    let pending = cookie(&headers, &name).and_then(|text| sessions::unseal::<PendingLogin>(auth, Purpose::Login, text));
+    let pending = cookie(&headers, &name)
+        .and_then(|text| sessions::unseal::<PendingLogin>(auth, Purpose::Login, text));
     let pending = pending.filter(|pending| !pending.is_expired(now()));
     let pending = pending.ok_or_else(|| {
         Problem::unauthenticated(
@@ -87,14 +101,29 @@ pub async fn finish_login(
         )
     })?;
     if !callback.error.is_empty() {
-        auth.login_failed(&format!("the identity provider returned {:?}", callback.error));
-        return Err(Problem::unauthenticated("The identity provider did not log you in."));
+        auth.login_failed(&format!(
+            "the identity provider returned {:?}",
+            callback.error
+        ));
+        return Err(Problem::unauthenticated(
+            "The identity provider did not log you in.",
+        ));
     }
-    let finished = provider(auth)?.finish_login(&pending, &redirect_uri(&ui, auth, &host), &callback.code, now()).await;
+    let finished = provider(auth)?
+        .finish_login(
+            &pending,
+            &redirect_uri(&ui, auth, &host),
+            &callback.code,
+            now(),
+        )
+        .await;
     let claims = finished.map_err(|why| report(auth, why))?;
-    let caller = auth.caller_from_claims(&claims).map_err(|why| report(auth, why))?;
+    let caller = auth
+        .caller_from_claims(&claims)
+        .map_err(|why| report(auth, why))?;
     let csrf_token = CsrfToken::random().ok_or_else(Problem::no_randomness)?;
-    let session = Session::begin(&caller, csrf_token.0, now()).with_display_name(display_name(&claims));
+    let session =
+        Session::begin(&caller, csrf_token.0, now()).with_display_name(display_name(&claims));
     let mut response = begin(&ui, &host, &session, &pending.to).await?;
     sessions::set(auth, response.headers_mut(), &name, "", Some(0));
     Ok(response)

@@ -21,8 +21,14 @@ pub async fn page(
     token: Bytes,
     context: &RequestContext,
 ) -> Result<Response, Problem> {
-    let history =
-        Page::read(&ui.api, &shown.namespace, execution(&shown.workflow_id, &shown.run_id), token, false).await?;
+    let history = Page::read(
+        &ui.api,
+        &shown.namespace,
+        execution(&shown.workflow_id, &shown.run_id),
+        token,
+        false,
+    )
+    .await?;
     let until = history.events.last().map_or(0, |event| event.at);
     let picture = super::drawn(ui, Timeline::of(&history.events, &[], until), asked).await;
     let body = html! {

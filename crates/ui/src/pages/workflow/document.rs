@@ -44,16 +44,29 @@ pub struct DocumentRun {
 
 impl DocumentRun {
     fn page(&self, from: usize) -> Page {
-        let events = self.events.iter().skip(from).take(PAGE as usize).filter_map(|event| Event::read(event)).collect();
-        let next = Some(from.saturating_add(PAGE as usize)).filter(|next| *next < self.events.len());
-        Page { events, next: next.map(|next| next.to_string().into()).unwrap_or_default() }
+        let events = self
+            .events
+            .iter()
+            .skip(from)
+            .take(PAGE as usize)
+            .filter_map(|event| Event::read(event))
+            .collect();
+        let next =
+            Some(from.saturating_add(PAGE as usize)).filter(|next| *next < self.events.len());
+        Page {
+            events,
+            next: next.map(|next| next.to_string().into()).unwrap_or_default(),
+        }
     }
 
     /// The timeline of a page, and how the run ended. `events`: where those are listed.
     fn markup(&self, page: &Page, asked: &PageQuery, events: &str) -> Markup {
         let mut picture = Timeline::of(&page.events, &[], 0);
         for (id, title) in &self.faults {
-            page.events.iter().filter(|event| event.id == *id).for_each(|event| picture.mark_fault(event, title));
+            page.events
+                .iter()
+                .filter(|event| event.id == *id)
+                .for_each(|event| picture.mark_fault(event, title));
         }
         html! {
             (picture.markup(asked, Place { base: None, events }))
@@ -76,7 +89,11 @@ pub async fn page(
         [only] => one(only, &asked)?,
         all if asked.run.is_empty() => side_by_side(all, &asked),
         all => {
-            let run = asked.run.parse().ok().and_then(|number: usize| all.get(number));
+            let run = asked
+                .run
+                .parse()
+                .ok()
+                .and_then(|number: usize| all.get(number));
             let run = run.ok_or_else(|| Problem::not_found("The report has no such run."))?;
             html! { p { (run.column) ": " (run.title) " · " a href=(DOCUMENT) { "All runs" } } (one(run, &asked)?) }
         }
@@ -88,16 +105,20 @@ pub async fn page(
         }
         section #timeline { (timeline::filter(&asked)) (runs) }
     };
-    Ok(Shell { section: Section::None, namespace: None, title: &document.title, events: None }.page(
-        &ui,
-        &context,
-        &[],
-        &body,
-    ))
+    Ok(Shell {
+        section: Section::None,
+        namespace: None,
+        title: &document.title,
+        events: None,
+    }
+    .page(&ui, &context, &[], &body))
 }
 
 fn one(run: &DocumentRun, asked: &PageQuery) -> Result<Markup, Problem> {
-    let from = URL_SAFE_NO_PAD.decode(&asked.token).ok().and_then(|from| str::from_utf8(&from).ok()?.parse().ok());
+    let from = URL_SAFE_NO_PAD
+        .decode(&asked.token)
+        .ok()
+        .and_then(|from| str::from_utf8(&from).ok()?.parse().ok());
     let from = from
         .or(asked.token.is_empty().then_some(0))
         .ok_or_else(|| Problem::invalid("The page's URL is incomplete."))?;

@@ -28,7 +28,12 @@ pub struct EventList<'a> {
 
 impl EventList<'_> {
     fn address(&self, view: &str, order: &str, token: &str) -> String {
-        let asked = PageQuery { view: view.into(), order: order.into(), token: token.into(), ..self.asked.clone() };
+        let asked = PageQuery {
+            view: view.into(),
+            order: order.into(),
+            token: token.into(),
+            ..self.asked.clone()
+        };
         self.address.to_owned() + &parameters(&asked.pairs()) + "#history"
     }
 
@@ -82,8 +87,16 @@ impl EventList<'_> {
     }
 
     fn group(&self, first: &Event, group: &[&Event]) -> Markup {
-        let last = group.iter().copied().max_by_key(|event| event.id).unwrap_or(first);
-        let what = if first.is_workflow_task() { "Workflow task".into() } else { first.name() };
+        let last = group
+            .iter()
+            .copied()
+            .max_by_key(|event| event.id)
+            .unwrap_or(first);
+        let what = if first.is_workflow_task() {
+            "Workflow task".into()
+        } else {
+            first.name()
+        };
         html! {
             li.quiet[first.is_workflow_task()] id={ "e" (first.id) } {
                 details {
@@ -116,7 +129,9 @@ impl EventList<'_> {
 
     /// A run goes back to a workflow task; the dialog asks for a reason and says what it means.
     fn reset_button(&self, event: &Event) -> Markup {
-        let Some(lack) = &self.reset else { return html! {} };
+        let Some(lack) = &self.reset else {
+            return html! {};
+        };
         html! {
             @if event.is_reset_point() && event.kind != EventType::WorkflowTaskStarted {
                 button.small type="button" popovertarget="reset" data-reset=(event.id) disabled[lack.is_some()] title=[lack] { "Reset to here" }

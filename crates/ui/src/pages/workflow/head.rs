@@ -36,12 +36,19 @@ pub struct Head<'a> {
 
 impl Head<'_> {
     pub fn is_running(&self) -> bool {
-        self.described.workflow_execution_info.as_ref().is_some_and(|info| is_open(info.status()))
+        self.described
+            .workflow_execution_info
+            .as_ref()
+            .is_some_and(|info| is_open(info.status()))
     }
 
     /// Title, summary and tabs. `done` is a word about what was just done.
     pub fn markup(&self, tab: &str, done: Option<&str>) -> Markup {
-        let info = self.described.workflow_execution_info.clone().unwrap_or_default();
+        let info = self
+            .described
+            .workflow_execution_info
+            .clone()
+            .unwrap_or_default();
         let address = self.shown.address(self.ui);
         let children = self.described.pending_children.len();
         let link = |name: &str, path: &str, words: Markup| {
@@ -71,13 +78,19 @@ impl Head<'_> {
     }
 
     fn is_paused(&self) -> bool {
-        self.described.workflow_extended_info.as_ref().is_some_and(|more| more.pause_info.is_some())
+        self.described
+            .workflow_extended_info
+            .as_ref()
+            .is_some_and(|more| more.pause_info.is_some())
             && self.is_running()
     }
 
     /// What is missing for a dialog's action.
     fn lack(&self, action: &str) -> Lack {
-        let method = METHODS.iter().find(|(known, _)| *known == action).map(|(_, method)| *method)?;
+        let method = METHODS
+            .iter()
+            .find(|(known, _)| *known == action)
+            .map(|(_, method)| *method)?;
         self.context.lacks(method, &self.shown.namespace)
     }
 
@@ -104,8 +117,16 @@ impl Head<'_> {
     }
 
     fn facts(&self) -> Markup {
-        let info = self.described.workflow_execution_info.clone().unwrap_or_default();
-        let more = self.described.workflow_extended_info.clone().unwrap_or_default();
+        let info = self
+            .described
+            .workflow_execution_info
+            .clone()
+            .unwrap_or_default();
+        let more = self
+            .described
+            .workflow_extended_info
+            .clone()
+            .unwrap_or_default();
         let config = self.described.execution_config.clone().unwrap_or_default();
         let links = self.shown.links(self.ui);
         let ended = info.close_time.as_ref().map_or_else(format::now, nanos);
@@ -116,7 +137,10 @@ impl Head<'_> {
             }
         };
         let own = |run_id: &str| html! { a.mono href=(links.run(&self.shown.workflow_id, run_id)) { (run_id) } };
-        let root = info.root_execution.clone().filter(|root| root.workflow_id != self.shown.workflow_id);
+        let root = info
+            .root_execution
+            .clone()
+            .filter(|root| root.workflow_id != self.shown.workflow_id);
         html! {
             dl.facts {
                 (fact("Type", &html! { (info.r#type.clone().unwrap_or_default().name) }))
@@ -147,18 +171,31 @@ impl Head<'_> {
     /// What went in and what came out, where the page has these events; and the runs before and after.
     pub fn outcome(&self, history: &Page) -> Markup {
         let first = history.events.iter().find(|event| event.id == 1);
-        let last = history.events.iter().max_by_key(|event| event.id).filter(|event| {
-            let name = event.kind.as_str_name();
-            name.starts_with("EVENT_TYPE_WORKFLOW_EXECUTION_") && event.id > 1 && !self.is_running()
-        });
+        let last = history
+            .events
+            .iter()
+            .max_by_key(|event| event.id)
+            .filter(|event| {
+                let name = event.kind.as_str_name();
+                name.starts_with("EVENT_TYPE_WORKFLOW_EXECUTION_")
+                    && event.id > 1
+                    && !self.is_running()
+            });
         let own = |run_id: &str| {
             html! {
                 a.mono href=(self.shown.links(self.ui).run(&self.shown.workflow_id, run_id)) { (run_id) }
             }
         };
-        let previous = first.map(|event| text(&event.attributes, &["continuedExecutionRunId"])).unwrap_or_default();
-        let next = last.map(|event| text(&event.attributes, &["newExecutionRunId"])).unwrap_or_default();
-        let field = |name: &'static str| last.map(|event| at(&event.attributes, &[name])).unwrap_or(&Value::Null);
+        let previous = first
+            .map(|event| text(&event.attributes, &["continuedExecutionRunId"]))
+            .unwrap_or_default();
+        let next = last
+            .map(|event| text(&event.attributes, &["newExecutionRunId"]))
+            .unwrap_or_default();
+        let field = |name: &'static str| {
+            last.map(|event| at(&event.attributes, &[name]))
+                .unwrap_or(&Value::Null)
+        };
         html! {
             section.io #outcome data-region {
                 @if !previous.is_empty() { p { "Previous run " (own(previous)) } }
@@ -187,7 +224,10 @@ impl Head<'_> {
             .iter()
             .filter(|event| event.is_reset_point() && event.name().ends_with("completed"))
             .collect();
-        let input = Input { codec: &self.context.codec, ..Input::default() };
+        let input = Input {
+            codec: &self.context.codec,
+            ..Input::default()
+        };
         html! {
             (self.dialog("signal", "Send a signal", "", html! {
                 label { "Name" input name="name" required autocomplete="off"; }
@@ -222,7 +262,14 @@ impl Head<'_> {
         }
     }
 
-    fn dialog(&self, action: &str, title: &str, warning: &str, fields: Markup, button: &str) -> Markup {
+    fn dialog(
+        &self,
+        action: &str,
+        title: &str,
+        warning: &str,
+        fields: Markup,
+        button: &str,
+    ) -> Markup {
         let danger = matches!(action, "terminate" | "delete");
         if self.lack(action).is_some() {
             return html! {};

@@ -20,7 +20,12 @@ const WITHIN: Duration = Duration::from_secs(3);
 
 /// The page's script fetches the current details, so that the page never waits for a worker.
 pub fn section(head: &Head<'_>) -> Markup {
-    let written = head.described.execution_config.as_ref().and_then(|it| it.user_metadata.clone()).unwrap_or_default();
+    let written = head
+        .described
+        .execution_config
+        .as_ref()
+        .and_then(|it| it.user_metadata.clone())
+        .unwrap_or_default();
     let address = head.shown.address(head.ui);
     html! {
         section #metadata {
@@ -39,19 +44,41 @@ fn text(title: &str, value: &PayloadView) -> Markup {
 }
 
 /// A fragment, which is empty if there are none or no worker answers.
-pub async fn current_details(State(ui): State<Arc<Ui>>, Path(shown): Path<RunAddress>) -> Result<Markup, Problem> {
-    let info = shown.describe(&ui).await?.workflow_execution_info.unwrap_or_default();
+pub async fn current_details(
+    State(ui): State<Arc<Ui>>,
+    Path(shown): Path<RunAddress>,
+) -> Result<Markup, Problem> {
+    let info = shown
+        .describe(&ui)
+        .await?
+        .workflow_execution_info
+        .unwrap_or_default();
     let asked = async {
-        let queue =
-            task_queues::describe(&ui, &shown.namespace, &info.task_queue, TaskQueueType::Workflow).await.ok()?;
+        let queue = task_queues::describe(
+            &ui,
+            &shown.namespace,
+            &info.task_queue,
+            TaskQueueType::Workflow,
+        )
+        .await
+        .ok()?;
         queue.pollers.first()?;
-        match payload::of(inspect::query(&ui, &shown, QUERY, None).await.ok()?.first()?) {
-            PayloadView::Json(json) => {
-                Some(PayloadView::Text(serde_json::from_str::<Value>(&json).ok()?["currentDetails"].as_str()?.into()))
-            }
+        match payload::of(
+            inspect::query(&ui, &shown, QUERY, None)
+                .await
+                .ok()?
+                .first()?,
+        ) {
+            PayloadView::Json(json) => Some(PayloadView::Text(
+                serde_json::from_str::<Value>(&json).ok()?["currentDetails"]
+                    .as_str()?
+                    .into(),
+            )),
             encoded => Some(encoded),
         }
     };
     let details = tokio::time::timeout(WITHIN, asked).await.ok().flatten();
-    Ok(details.map(|details| text("Current details", &details)).unwrap_or_default())
+    Ok(details
+        .map(|details| text("Current details", &details))
+        .unwrap_or_default())
 }

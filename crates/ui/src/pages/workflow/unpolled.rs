@@ -25,7 +25,11 @@ const WITHIN: Duration = Duration::from_secs(2);
 pub struct UnpolledQueues(Vec<(TaskQueueType, String)>);
 
 impl UnpolledQueues {
-    pub async fn of(ui: &Ui, namespace: &str, described: &DescribeWorkflowExecutionResponse) -> Self {
+    pub async fn of(
+        ui: &Ui,
+        namespace: &str,
+        described: &DescribeWorkflowExecutionResponse,
+    ) -> Self {
         // In a held cluster the hold is the reason, and the banner says so.
         if ui.api.is_held() {
             return Self::default();
@@ -33,7 +37,9 @@ impl UnpolledQueues {
         let mut asked = Vec::new();
         for (kind, name) in waiting(described).into_iter().take(QUEUES_MAX) {
             asked.push(async move {
-                let queue = tokio::time::timeout(WITHIN, task_queues::describe(ui, namespace, &name, kind)).await;
+                let queue =
+                    tokio::time::timeout(WITHIN, task_queues::describe(ui, namespace, &name, kind))
+                        .await;
                 matches!(queue, Ok(Ok(queue)) if queue.pollers.is_empty()).then_some((kind, name))
             });
         }
@@ -76,5 +82,7 @@ fn waiting(described: &DescribeWorkflowExecutionResponse) -> BTreeSet<(TaskQueue
         .filter(|activity| activity.state() == PendingActivityState::Scheduled)
         .filter_map(|activity| activity.activity_options.as_ref()?.task_queue.as_ref())
         .map(|queue| (TaskQueueType::Activity, queue.name.clone()));
-    task.map(|_| (TaskQueueType::Workflow, info.task_queue.clone())).chain(activities).collect()
+    task.map(|_| (TaskQueueType::Workflow, info.task_queue.clone()))
+        .chain(activities)
+        .collect()
 }

@@ -44,38 +44,68 @@ impl Files {
                 .filter_map(|line| line.split_once(' '))
                 .map(|(case, it)| (case.into(), it.into()))
                 .collect(),
-            names: names?.lines().map(|name| (key_of(name), name.into())).collect(),
+            names: names?
+                .lines()
+                .map(|name| (key_of(name), name.into()))
+                .collect(),
         })
     }
 
     /// By name, each behind the prelude.
     pub fn scripts(&self) -> Result<BTreeMap<String, String>, Error> {
         let folder = self.directory.join("scripts");
-        let paths = fs::read_dir(&folder).map_err(|error| Error::File(folder, error))?.flatten().map(|it| it.path());
-        let named = paths.map(|path| Ok((path.file_stem().unwrap_or_default().to_string_lossy().into(), read(path)?)));
+        let paths = fs::read_dir(&folder)
+            .map_err(|error| Error::File(folder, error))?
+            .flatten()
+            .map(|it| it.path());
+        let named = paths.map(|path| {
+            Ok((
+                path.file_stem()
+                    .unwrap_or_default()
+                    .to_string_lossy()
+                    .into(),
+                read(path)?,
+            ))
+        });
         let mut scripts: BTreeMap<String, String> = named.collect::<Result<_, Error>>()?;
         let prelude = scripts.remove(PRELUDE).unwrap_or_default();
-        Ok(scripts.into_iter().map(|(name, script)| (name, format!("{prelude}{script}"))).collect())
+        Ok(scripts
+            .into_iter()
+            .map(|(name, script)| (name, format!("{prelude}{script}")))
+            .collect())
     }
 
     pub fn recording(&self, case: &str) -> Result<Option<Recording>, Error> {
-        self.lines.get(case).map(|line| Recording::parse(line).ok_or_else(|| Error::Damaged(case.into()))).transpose()
+        self.lines
+            .get(case)
+            .map(|line| Recording::parse(line).ok_or_else(|| Error::Damaged(case.into())))
+            .transpose()
     }
 
     /// Also forgets the cases that are not among `all`, and the names that no case has.
     pub fn store(&mut self, case: &str, recording: &Recording, all: &[&str]) -> Result<(), Error> {
         self.lines.insert(case.into(), recording.to_string());
         self.lines.retain(|case, _| all.contains(&case.as_str()));
-        let recordings = Vec::from_iter(self.lines.values().filter_map(|line| Recording::parse(line)));
+        let recordings = Vec::from_iter(
+            self.lines
+                .values()
+                .filter_map(|line| Recording::parse(line)),
+        );
         let keys = BTreeSet::from_iter(recordings.iter().flat_map(Recording::keys));
         let names = BTreeSet::from_iter(keys.iter().filter_map(|key| self.names.get(key)));
         let texts: [String; 2] = [
-            self.lines.iter().map(|(case, line)| format!("{case} {line}\n")).collect(),
+            self.lines
+                .iter()
+                .map(|(case, line)| format!("{case} {line}\n"))
+                .collect(),
             names.into_iter().map(|name| format!("{name}\n")).collect(),
         ];
-        [RECORDINGS, NAMES].into_iter().zip(texts).try_for_each(|(name, text)| {
-            let path = self.directory.join(name);
-            fs::write(&path, text).map_err(|error| Error::File(path, error))
-        })
+        [RECORDINGS, NAMES]
+            .into_iter()
+            .zip(texts)
+            .try_for_each(|(name, text)| {
+                let path = self.directory.join(name);
+                fs::write(&path, text).map_err(|error| Error::File(path, error))
+            })
     }
 }

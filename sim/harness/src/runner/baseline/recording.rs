@@ -35,7 +35,10 @@ pub fn key_of(name: &str) -> u32 {
 
 fn steps(seen: &Observations) -> BTreeMap<u32, u8> {
     let step = |amount: u64| (STEPS_PER_DOUBLING * (1.0 + amount as f64).log2()).round() as u8;
-    seen.amounts.iter().map(|(name, amount)| (key_of(name), step(*amount))).collect()
+    seen.amounts
+        .iter()
+        .map(|(name, amount)| (key_of(name), step(*amount)))
+        .collect()
 }
 
 impl Recording {
@@ -43,10 +46,22 @@ impl Recording {
         let all = Vec::from_iter(runs.iter().map(steps));
         let band = |key: &u32| {
             let of_runs = all.iter().map(|run| run.get(key).copied().unwrap_or(0));
-            (*key, (of_runs.clone().min().unwrap_or(0), of_runs.max().unwrap_or(0)))
+            (
+                *key,
+                (
+                    of_runs.clone().min().unwrap_or(0),
+                    of_runs.max().unwrap_or(0),
+                ),
+            )
         };
-        let digests = runs.iter().map(|run| run.digests.clone()).reduce(|common, run| &common & &run);
-        Self { bands: all.iter().flat_map(BTreeMap::keys).map(band).collect(), digests: digests.unwrap_or_default() }
+        let digests = runs
+            .iter()
+            .map(|run| run.digests.clone())
+            .reduce(|common, run| &common & &run);
+        Self {
+            bands: all.iter().flat_map(BTreeMap::keys).map(band).collect(),
+            digests: digests.unwrap_or_default(),
+        }
     }
 
     pub fn keys(&self) -> impl Iterator<Item = u32> {
@@ -58,27 +73,48 @@ impl Recording {
         let steps = steps(seen);
         let outside = self.keys().chain(steps.keys().copied()).filter_map(|key| {
             let ((low, high), step) = (self.band(key), steps.get(&key).copied().unwrap_or(0));
-            let margin = if low == high { 1 } else { MARGIN_STEPS.max((high - low) / 2) };
+            let margin = if low == high {
+                1
+            } else {
+                MARGIN_STEPS.max((high - low) / 2)
+            };
             let less = (step < low.saturating_sub(margin)).then_some(Deviation::Less(key));
             less.or((step > high.saturating_add(margin)).then_some(Deviation::More(key)))
         });
-        outside.chain(self.digests.difference(&seen.digests).copied().map(Deviation::Missing)).collect()
+        outside
+            .chain(
+                self.digests
+                    .difference(&seen.digests)
+                    .copied()
+                    .map(Deviation::Missing),
+            )
+            .collect()
     }
 
     fn band(&self, key: u32) -> Band {
         self.bands.get(&key).copied().unwrap_or_default()
     }
 
-    pub fn explain(&self, deviation: Deviation, seen: &Observations, names: &BTreeMap<u32, String>) -> String {
+    pub fn explain(
+        &self,
+        deviation: Deviation,
+        seen: &Observations,
+        names: &BTreeMap<u32, String>,
+    ) -> String {
         match deviation {
             Deviation::Missing(digest) => format!("the text {digest:0DIGEST_DIGITS$x} is missing"),
             Deviation::Less(key) | Deviation::More(key) => {
                 let own = seen.amounts.iter().find(|(name, _)| key_of(name) == key);
-                let name =
-                    own.map(|(name, _)| name).or(names.get(&key)).map_or("an amount without a name", String::as_str);
-                let [low, high] =
-                    <[u8; 2]>::from(self.band(key)).map(|it| (f64::from(it) / STEPS_PER_DOUBLING).exp2() - 1.0);
-                format!("`{name}`: expected about {low:.0} to {high:.0}, got {}", own.map_or(0, |(_, amount)| *amount))
+                let name = own
+                    .map(|(name, _)| name)
+                    .or(names.get(&key))
+                    .map_or("an amount without a name", String::as_str);
+                let [low, high] = <[u8; 2]>::from(self.band(key))
+                    .map(|it| (f64::from(it) / STEPS_PER_DOUBLING).exp2() - 1.0);
+                format!(
+                    "`{name}`: expected about {low:.0} to {high:.0}, got {}",
+                    own.map_or(0, |(_, amount)| *amount)
+                )
             }
         }
     }
@@ -87,22 +123,35 @@ impl Recording {
     pub fn parse(text: &str) -> Option<Self> {
         let numbers = |digits: &str, each: usize| -> Option<Vec<u64>> {
             let starts = (0..digits.len()).step_by(each);
-            starts.map(|at| u64::from_str_radix(digits.get(at..at + each)?, 16).ok()).collect()
+            starts
+                .map(|at| u64::from_str_radix(digits.get(at..at + each)?, 16).ok())
+                .collect()
         };
         let (bands, digests) = text.split_once('/')?;
-        let bands =
-            numbers(bands, KEY_DIGITS + 4)?.into_iter().map(|it| ((it >> 16) as u32, ((it >> 8) as u8, it as u8)));
+        let bands = numbers(bands, KEY_DIGITS + 4)?
+            .into_iter()
+            .map(|it| ((it >> 16) as u32, ((it >> 8) as u8, it as u8)));
         let bands: BTreeMap<u32, Band> = bands.collect();
-        let digests = numbers(digests, DIGEST_DIGITS)?.into_iter().map(|it| it as u32).collect();
-        bands.values().all(|(low, high)| low <= high).then_some(Self { bands, digests })
+        let digests = numbers(digests, DIGEST_DIGITS)?
+            .into_iter()
+            .map(|it| it as u32)
+            .collect();
+        bands
+            .values()
+            .all(|(low, high)| low <= high)
+            .then_some(Self { bands, digests })
     }
 }
 
 impl fmt::Display for Recording {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.bands.iter().try_for_each(|(key, (low, high))| write!(out, "{key:0KEY_DIGITS$x}{low:02x}{high:02x}"))?;
+        self.bands.iter().try_for_each(|(key, (low, high))| {
+            write!(out, "{key:0KEY_DIGITS$x}{low:02x}{high:02x}")
+        })?;
         out.write_char('/')?;
-        self.digests.iter().try_for_each(|digest| write!(out, "{digest:0DIGEST_DIGITS$x}"))
+        self.digests
+            .iter()
+            .try_for_each(|digest| write!(out, "{digest:0DIGEST_DIGITS$x}"))
     }
 }
 
@@ -111,23 +160,41 @@ mod tests {
     use super::*;
 
     fn seen(amounts: &[(&str, u64)], digests: &[u32]) -> Observations {
-        let amounts = amounts.iter().map(|(name, amount)| ((*name).into(), *amount)).collect();
-        Observations { amounts, digests: digests.iter().copied().collect() }
+        let amounts = amounts
+            .iter()
+            .map(|(name, amount)| ((*name).into(), *amount))
+            .collect();
+        Observations {
+            amounts,
+            digests: digests.iter().copied().collect(),
+        }
     }
 
     #[test]
     fn deviations_are_amounts_beyond_the_margin_and_texts_that_all_runs_had() {
-        let recording = Recording::of(&[seen(&[("a", 100), ("rare", 1)], &[1, 2]), seen(&[("a", 110)], &[1, 3])]);
+        let recording = Recording::of(&[
+            seen(&[("a", 100), ("rare", 1)], &[1, 2]),
+            seen(&[("a", 110)], &[1, 3]),
+        ]);
         let found = |run| Vec::from_iter(recording.deviations(&run));
         assert_eq!(found(seen(&[("a", 125)], &[1, 4])), []);
-        assert_eq!(found(seen(&[("a", 150)], &[2, 3])), [Deviation::More(key_of("a")), Deviation::Missing(1)]);
-        assert_eq!(found(seen(&[("new", 1)], &[1])), [Deviation::Less(key_of("a")), Deviation::More(key_of("new"))]);
+        assert_eq!(
+            found(seen(&[("a", 150)], &[2, 3])),
+            [Deviation::More(key_of("a")), Deviation::Missing(1)]
+        );
+        assert_eq!(
+            found(seen(&[("new", 1)], &[1])),
+            [Deviation::Less(key_of("a")), Deviation::More(key_of("new"))]
+        );
     }
 
     #[test]
     fn text_reads_back_and_is_refused_when_it_is_cut() {
         let recording = Recording::of(&[seen(&[("a", u64::MAX), ("b", 1)], &[0, 0xfffff])]);
         let text = recording.to_string();
-        assert_eq!([&text[..], &text[1..]].map(Recording::parse), [Some(recording), None]);
+        assert_eq!(
+            [&text[..], &text[1..]].map(Recording::parse),
+            [Some(recording), None]
+        );
     }
 }

@@ -20,9 +20,17 @@ pub(super) async fn make_key(client: &Client, name: &str, grant: &str) -> Create
         // Another name each time: a key whose response was lost has taken the last one.
         tries += 1;
         let (name, grants) = (format!("{name}-{tries}"), vec![grant.into()]);
-        let request = CreateKeyRequest { name, grants, ..CreateKeyRequest::default() };
+        let request = CreateKeyRequest {
+            name,
+            grants,
+            ..CreateKeyRequest::default()
+        };
         let mut admin = client.admin.clone();
-        match call(CALL_TIMEOUT, request, |request| async move { admin.create_key(request).await }).await {
+        match call(CALL_TIMEOUT, request, |request| async move {
+            admin.create_key(request).await
+        })
+        .await
+        {
             Ok(made) => return made,
             Err(status) => assert!(passing("create_key", &status), "no key: {status:?}"),
         }
@@ -33,18 +41,30 @@ pub(super) async fn make_key(client: &Client, name: &str, grant: &str) -> Create
 /// Creates the keys and enforces authentication.
 pub(super) async fn begin(addresses: &[SocketAddr]) {
     let client = Client::new(addresses, 0, "founder");
-    let roles = [(Bearer::Operator, "cluster:admin"), (Bearer::Worker, "default:worker")];
+    let roles = [
+        (Bearer::Operator, "cluster:admin"),
+        (Bearer::Worker, "default:worker"),
+    ];
     let mut keys = BTreeMap::new();
     for (bearer, grant) in roles {
         let made = make_key(&client, &format!("{bearer:?}"), grant).await;
-        keys.insert(bearer, format!("Bearer {}", made.key).parse().expect("a key is plain text"));
+        keys.insert(
+            bearer,
+            format!("Bearer {}", made.key)
+                .parse()
+                .expect("a key is plain text"),
+        );
     }
     credentials::install(keys);
     SimRuntime::sleep(DRAIN_TIME).await;
     for dry_run in [true, false] {
-        let enforce = EnforceAccessRequest { enforce: true, dry_run };
+        let enforce = EnforceAccessRequest {
+            enforce: true,
+            dry_run,
+        };
         let enforced = insist!(client.admin, CALL_TIMEOUT, enforce_access, enforce);
-        enforced.unwrap_or_else(|status| panic!("the operator would not be locked out: {status:?}"));
+        enforced
+            .unwrap_or_else(|status| panic!("the operator would not be locked out: {status:?}"));
     }
     trace::event("credentials are asked for");
 }

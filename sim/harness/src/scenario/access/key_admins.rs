@@ -15,13 +15,25 @@ use crate::oracle::access::Validity;
 /// How many keys are valid at a time.
 const VALID_KEYS: usize = 6;
 /// What keys may do.
-const GRANTS: [&str; 7] =
-    ["default:read", "default:worker", "default:write", "default:admin", "cluster:read", "other:admin", "de*:worker"];
+const GRANTS: [&str; 7] = [
+    "default:read",
+    "default:worker",
+    "default:write",
+    "default:admin",
+    "cluster:read",
+    "other:admin",
+    "de*:worker",
+];
 /// Wall clocks of two nodes differ by less.
 const CLOCK_SKEW: Duration = Duration::from_millis(500);
 
 /// Changes keys until a time.
-pub(super) async fn churn(addresses: &[SocketAddr], number: usize, registry: &KeyRegistry, until: Duration) {
+pub(super) async fn churn(
+    addresses: &[SocketAddr],
+    number: usize,
+    registry: &KeyRegistry,
+    until: Duration,
+) {
     let client = Client::new(addresses, number, &format!("keeper-{number}"));
     let mut made = 0;
     while trace::now() < until {
@@ -42,16 +54,31 @@ pub(super) async fn churn(addresses: &[SocketAddr], number: usize, registry: &Ke
 
 async fn make(client: &Client, name: String, registry: &KeyRegistry) {
     let grant = GRANTS[draw(0..GRANTS.len() as u64) as usize];
-    let request = CreateKeyRequest { name: name.clone(), grants: vec![grant.into()], ..CreateKeyRequest::default() };
+    let request = CreateKeyRequest {
+        name: name.clone(),
+        grants: vec![grant.into()],
+        ..CreateKeyRequest::default()
+    };
     let mut admin = client.admin.clone();
-    let asked = call(CALL_TIMEOUT, request, |request| async move { admin.create_key(request).await }).await;
+    let asked = call(CALL_TIMEOUT, request, |request| async move {
+        admin.create_key(request).await
+    })
+    .await;
     match asked {
         Ok(answer) => {
             coverage::met("make-key");
             trace::event(format!("{name} may {grant}"));
-            let validity = Validity { from: trace::now(), ..Validity::default() };
+            let validity = Validity {
+                from: trace::now(),
+                ..Validity::default()
+            };
             let id = answer.record.unwrap_or_default().id;
-            registry.add(Key { id, grant, secrets: vec![(answer.key, validity)], is_taken: false });
+            registry.add(Key {
+                id,
+                grant,
+                secrets: vec![(answer.key, validity)],
+                is_taken: false,
+            });
         }
         // If it was made all the same, nobody ever knows its secret.
         Err(status) => assert!(passing("create_key", &status), "no key {name}: {status:?}"),
@@ -62,22 +89,47 @@ async fn make(client: &Client, name: String, registry: &KeyRegistry) {
 async fn rotate(client: &Client, id: &str, registry: &KeyRegistry) {
     let overlap_s = draw(0..6);
     let overlap = Duration::from_secs(overlap_s);
-    let request = RotateKeyRequest { key: id.into(), overlap_s };
+    let request = RotateKeyRequest {
+        key: id.into(),
+        overlap_s,
+    };
     let mut tries = 0;
     loop {
         let asked = trace::now();
         // A rotation whose response was lost left a secret between: the one before it may end with the next.
-        let end = if tries == 0 { (asked + overlap).saturating_sub(CLOCK_SKEW) } else { asked };
-        registry.change(id, |key| key.secrets.iter_mut().for_each(|(_, validity)| validity.ends_from(end)));
+        let end = if tries == 0 {
+            (asked + overlap).saturating_sub(CLOCK_SKEW)
+        } else {
+            asked
+        };
+        registry.change(id, |key| {
+            key.secrets
+                .iter_mut()
+                .for_each(|(_, validity)| validity.ends_from(end))
+        });
         let (mut admin, request) = (client.admin.clone(), request.clone());
-        match call(CALL_TIMEOUT, request, |request| async move { admin.rotate_key(request).await }).await {
+        match call(CALL_TIMEOUT, request, |request| async move {
+            admin.rotate_key(request).await
+        })
+        .await
+        {
             Ok(answer) => {
                 coverage::met("rotate-key");
-                trace::event(format!("key {id} has another secret; the last one is good for {overlap_s} s"));
+                trace::event(format!(
+                    "key {id} has another secret; the last one is good for {overlap_s} s"
+                ));
                 let now = trace::now();
                 registry.change(id, |key| {
-                    key.secrets.iter_mut().for_each(|(_, validity)| validity.ended_at(now + overlap + CLOCK_SKEW));
-                    key.secrets.push((answer.key, Validity { from: now, ..Validity::default() }));
+                    key.secrets
+                        .iter_mut()
+                        .for_each(|(_, validity)| validity.ended_at(now + overlap + CLOCK_SKEW));
+                    key.secrets.push((
+                        answer.key,
+                        Validity {
+                            from: now,
+                            ..Validity::default()
+                        },
+                    ));
                 });
                 return;
             }
@@ -90,11 +142,19 @@ async fn rotate(client: &Client, id: &str, registry: &KeyRegistry) {
 
 async fn revoke(client: &Client, id: &str, registry: &KeyRegistry) {
     let asked = trace::now();
-    registry.change(id, |key| key.secrets.iter_mut().for_each(|(_, validity)| validity.ends_from(asked)));
+    registry.change(id, |key| {
+        key.secrets
+            .iter_mut()
+            .for_each(|(_, validity)| validity.ends_from(asked))
+    });
     let request = RevokeKeyRequest { key: id.into() };
     loop {
         let (mut admin, request) = (client.admin.clone(), request.clone());
-        match call(CALL_TIMEOUT, request, |request| async move { admin.revoke_key(request).await }).await {
+        match call(CALL_TIMEOUT, request, |request| async move {
+            admin.revoke_key(request).await
+        })
+        .await
+        {
             Ok(_) => break,
             Err(status) => assert!(passing("revoke_key", &status), "key {id}: {status:?}"),
         }
@@ -103,5 +163,9 @@ async fn revoke(client: &Client, id: &str, registry: &KeyRegistry) {
     coverage::met("revoke-key");
     trace::event(format!("key {id} is revoked"));
     let now = trace::now();
-    registry.change(id, |key| key.secrets.iter_mut().for_each(|(_, validity)| validity.ended_at(now)));
+    registry.change(id, |key| {
+        key.secrets
+            .iter_mut()
+            .for_each(|(_, validity)| validity.ended_at(now))
+    });
 }

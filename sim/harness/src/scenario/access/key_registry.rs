@@ -39,7 +39,10 @@ impl KeyRegistry {
     /// Reserves a valid key for the caller.
     pub(super) fn take(&self) -> Option<String> {
         let mut keys = self.keys();
-        let mut free: Vec<&mut Key> = keys.iter_mut().filter(|key| key.is_valid() && !key.is_taken).collect();
+        let mut free: Vec<&mut Key> = keys
+            .iter_mut()
+            .filter(|key| key.is_valid() && !key.is_taken)
+            .collect();
         let at = draw(0..free.len().max(1) as u64) as usize;
         let key = free.get_mut(at)?;
         key.is_taken = true;
@@ -55,7 +58,11 @@ impl KeyRegistry {
     /// Any secret, and its place; more often a new one than an old one.
     pub(super) fn draw(&self) -> Option<Credential> {
         let keys = self.keys();
-        let oldest = if draw(0..4) == 0 { 0 } else { keys.len().saturating_sub(8) };
+        let oldest = if draw(0..4) == 0 {
+            0
+        } else {
+            keys.len().saturating_sub(8)
+        };
         let key = keys.get(draw(oldest as u64..keys.len().max(1) as u64) as usize)?;
         key.credential(draw(0..key.secrets.len() as u64) as usize)
     }
@@ -71,7 +78,10 @@ impl KeyRegistry {
     /// When a secret was valid, as is known now.
     pub(super) fn validity(&self, credential: &Credential) -> Validity {
         let keys = self.keys();
-        let key = keys.iter().find(|key| key.id == credential.id).expect("keys stay in the registry");
+        let key = keys
+            .iter()
+            .find(|key| key.id == credential.id)
+            .expect("keys stay in the registry");
         key.secrets[credential.secret].1
     }
 }
@@ -79,11 +89,18 @@ impl KeyRegistry {
 impl Key {
     fn credential(&self, secret: usize) -> Option<Credential> {
         let (text, _) = self.secrets.get(secret)?;
-        Some(Credential { id: self.id.clone(), secret, text: text.clone(), grant: self.grant })
+        Some(Credential {
+            id: self.id.clone(),
+            secret,
+            text: text.clone(),
+            grant: self.grant,
+        })
     }
 
     fn is_valid(&self) -> bool {
-        self.secrets.last().is_some_and(|(_, validity)| validity.ends.is_none())
+        self.secrets
+            .last()
+            .is_some_and(|(_, validity)| validity.ends.is_none())
     }
 }
 

@@ -54,12 +54,29 @@ impl Driver {
     pub(super) fn start(arguments: [u64; 3]) -> io::Result<Self> {
         let here = std::env::current_dir()?;
         let top = here.ancestors().find(|folder| folder.join(SCRIPT).exists());
-        let top = top.ok_or_else(|| io::Error::other("the working directory must be in a checkout of Mainstay"))?;
+        let top = top.ok_or_else(|| {
+            io::Error::other("the working directory must be in a checkout of Mainstay")
+        })?;
         let mut python = process::Command::new(top.join("tests/venv"));
-        python.arg("python").arg(top.join(SCRIPT)).args(arguments.map(|number| number.to_string()));
-        let mut process = python.env("PYTHONHASHSEED", "0").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
-        let (answers, commands) = process.stdin.take().zip(process.stdout.take()).expect("both are pipes");
-        Ok(Self { process, commands: BufReader::new(commands), answers })
+        python
+            .arg("python")
+            .arg(top.join(SCRIPT))
+            .args(arguments.map(|number| number.to_string()));
+        let mut process = python
+            .env("PYTHONHASHSEED", "0")
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()?;
+        let (answers, commands) = process
+            .stdin
+            .take()
+            .zip(process.stdout.take())
+            .expect("both are pipes");
+        Ok(Self {
+            process,
+            commands: BufReader::new(commands),
+            answers,
+        })
     }
 
     pub(super) fn read(&mut self) -> io::Result<(Command, Vec<u8>)> {
@@ -67,16 +84,24 @@ impl Driver {
         self.commands.read_line(&mut line)?;
         let (size, command) = serde_json::from_str(&line)?;
         let mut body = vec![0; size];
-        self.commands.read_exact(&mut body).map(|()| (command, body))
+        self.commands
+            .read_exact(&mut body)
+            .map(|()| (command, body))
     }
 
     pub(super) fn wake(&mut self, ended: Option<&(u64, Result<Bytes, Status>)>) -> io::Result<()> {
         let (ended, body) = match ended {
             None => (None, &[][..]),
             Some((id, Ok(response))) => (Some((id, 0, "")), &response[..]),
-            Some((id, Err(status))) => (Some((id, status.code() as i32, status.message())), status.details()),
+            Some((id, Err(status))) => (
+                Some((id, status.code() as i32, status.message())),
+                status.details(),
+            ),
         };
-        let line = format!("{}\n", json!([body.len(), SimRuntime::wall_clock().as_nanos(), ended]));
+        let line = format!(
+            "{}\n",
+            json!([body.len(), SimRuntime::wall_clock().as_nanos(), ended])
+        );
         self.answers.write_all(&[line.as_bytes(), body].concat())
     }
 }

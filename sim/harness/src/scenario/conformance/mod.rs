@@ -12,7 +12,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use mainstay_api::admin::SplitShardRequest;
 use mainstay_api::grpc::Frame;
-use mainstay_api::temporal::workflowservice::v1::{CountWorkflowExecutionsRequest, RegisterNamespaceRequest};
+use mainstay_api::temporal::workflowservice::v1::{
+    CountWorkflowExecutionsRequest, RegisterNamespaceRequest,
+};
 use mainstay_base::{Prng, features};
 use mainstay_deployments::Settings;
 use mainstay_runtime::AsyncRuntime;
@@ -62,23 +64,35 @@ pub(crate) async fn play(world: &World, ledger: &Ledger, shape: &Shape, part: u6
     world.kill_workers();
     // As in tests/conformance/run.py.
     let (drainage_grace, drainage_interval) = (Duration::from_secs(15), Duration::from_secs(1));
-    world.config.deployments.set(Settings { drainage_grace, drainage_interval, ..Settings::default() });
+    world.config.deployments.set(Settings {
+        drainage_grace,
+        drainage_interval,
+        ..Settings::default()
+    });
     SimRuntime::sleep(SETTLED_AFTER).await;
     balance::check(&world.nodes, world.groups()).await;
     let differences = serve(world, shape.seed, part).await;
-    let differences = differences.unwrap_or_else(|error| panic!("the conformance scenarios cannot be played: {error}"));
+    let differences = differences
+        .unwrap_or_else(|error| panic!("the conformance scenarios cannot be played: {error}"));
     // A released level keeps its mistakes. Such a run is played for its logs.
     if shape.level < features::NEWEST {
         return;
     }
-    ensure(differences.is_empty(), Invariant::ResponsesAsRecorded, || differences.join("\n"));
+    ensure(
+        differences.is_empty(),
+        Invariant::ResponsesAsRecorded,
+        || differences.join("\n"),
+    );
     await_split(world).await;
     engine_bug::check_no_other(world);
     memory::check_follows_rows(&world.nodes, false).await;
     world.nodes.iter().for_each(|node| world.check_rows(node));
     replicas_agree::check(&Vec::from_iter(&world.nodes), world.groups()).await;
     log_replay::check(&Vec::from_iter(&world.nodes), world.groups()).await;
-    world.nodes.iter().for_each(|node| slots::check(ledger, node, world.shards));
+    world
+        .nodes
+        .iter()
+        .for_each(|node| slots::check(ledger, node, world.shards));
     memory::check_is_released(&world.nodes, false).await;
     metrics::check(&world.nodes, world.groups(), false).await;
     membership::check_drain(world).await;
@@ -91,7 +105,14 @@ async fn serve(world: &World, seed: u64, part: u64) -> io::Result<Vec<String>> {
     let (tell, mut told) = mpsc::unbounded_channel();
     loop {
         match driver.read()? {
-            (Command::Begin { name, has_switches, is_durable }, _) => {
+            (
+                Command::Begin {
+                    name,
+                    has_switches,
+                    is_durable,
+                },
+                _,
+            ) => {
                 trace::event(format!("conformance: {name}"));
                 (allows_faults, are_switches_on) = (is_durable, has_switches);
                 if !is_durable {
@@ -100,7 +121,9 @@ async fn serve(world: &World, seed: u64, part: u64) -> io::Result<Vec<String>> {
             }
             (Command::Call(call), request) => {
                 if call.path.ends_with("/RegisterNamespace") {
-                    namespaces.extend(RegisterNamespaceRequest::decode(&request[..]).map(|it| it.namespace));
+                    namespaces.extend(
+                        RegisterNamespaceRequest::decode(&request[..]).map(|it| it.namespace),
+                    );
                 }
                 configuration::switch_optional_features(&namespaces, are_switches_on);
                 if allows_faults && calls.is_empty() && draw(0..CALLS_PER_FAULT) == 0 {
@@ -114,16 +137,26 @@ async fn serve(world: &World, seed: u64, part: u64) -> io::Result<Vec<String>> {
                     }
                 }
                 let node = draw(0..clients.len() as u64) as usize;
-                trace::event(format!("call {} to node{}: {}", call.id, node + 1, call.path));
+                trace::event(format!(
+                    "call {} to node{}: {}",
+                    call.id,
+                    node + 1,
+                    call.path
+                ));
                 let (id, client, tell) = (call.id, clients[node].clone(), tell.clone());
                 calls.insert(
                     id,
-                    world.clients.spawn(async move { _ = tell.send((id, send(&client, call, &request).await)) }),
+                    world.clients.spawn(async move {
+                        _ = tell.send((id, send(&client, call, &request).await))
+                    }),
                 );
             }
             (Command::Cancel { id }, _) => calls.remove(&id).iter().for_each(|call| call.abort()),
             (Command::Wait { ns }, _) => {
-                let ended = SimRuntime::timeout(Duration::from_nanos(ns), told.recv()).await.ok().flatten();
+                let ended = SimRuntime::timeout(Duration::from_nanos(ns), told.recv())
+                    .await
+                    .ok()
+                    .flatten();
                 driver.wake(ended.filter(|(id, _)| calls.remove(id).is_some()).as_ref())?;
             }
             (Command::End { differences }, _) => return Ok(differences),
@@ -140,41 +173,70 @@ fn allows_split(world: &World) -> bool {
 async fn begin_split(world: &World, client: &Client) {
     let (mut admin, shard) = (client.admin.clone(), draw(1..world.groups().into()) as u32);
     trace::event(format!("shard {shard} is to be split"));
-    let asking = world.clients.spawn(async move { admin.split_shard(SplitShardRequest { shard }).await });
-    asking.await.expect("the operator lives").expect("a calm cluster splits a shard");
+    let asking = world
+        .clients
+        .spawn(async move { admin.split_shard(SplitShardRequest { shard }).await });
+    asking
+        .await
+        .expect("the operator lives")
+        .expect("a calm cluster splits a shard");
 }
 
 async fn await_split(world: &World) {
     let until = trace::now() + SPLIT_WITHIN;
     while world.is_split_under_way() {
-        ensure(trace::now() < until, Invariant::SlotsHaveOneShard, || "a split does not end".into());
+        ensure(trace::now() < until, Invariant::SlotsHaveOneShard, || {
+            "a split does not end".into()
+        });
         SimRuntime::sleep(Duration::from_millis(100)).await;
     }
 }
 
 /// A client of each node, once that serves all shards.
 async fn connect(world: &World) -> Vec<Client> {
-    let clients: Vec<Client> = world.nodes.iter().map(|node| Client::new(&[node.address], 0, "conformance")).collect();
+    let clients: Vec<Client> = world
+        .nodes
+        .iter()
+        .map(|node| Client::new(&[node.address], 0, "conformance"))
+        .collect();
     let connecting = world.clients.spawn(async move {
-        let request = CountWorkflowExecutionsRequest { namespace: NAMESPACE.into(), query: String::new() };
+        let request = CountWorkflowExecutionsRequest {
+            namespace: NAMESPACE.into(),
+            query: String::new(),
+        };
         for client in &clients {
-            while client.stub.clone().count_workflow_executions(request.clone()).await.is_err() {
+            while client
+                .stub
+                .clone()
+                .count_workflow_executions(request.clone())
+                .await
+                .is_err()
+            {
                 SimRuntime::sleep(Duration::from_millis(5)).await;
             }
         }
         clients
     });
     let connected = SimRuntime::timeout(SETTLED_AFTER, connecting).await;
-    connected.expect("every node serves").expect("the client lives")
+    connected
+        .expect("every node serves")
+        .expect("the client lives")
 }
 
 async fn send(client: &Client, call: Call, message: &[u8]) -> Result<Bytes, Status> {
-    let (mut request, timeout) = (Request::new(Frame::of_encoded(message)), Duration::from_nanos(call.timeout_ns));
+    let (mut request, timeout) = (
+        Request::new(Frame::of_encoded(message)),
+        Duration::from_nanos(call.timeout_ns),
+    );
     request.set_timeout(timeout);
     for (name, value) in call.metadata {
         let name = MetadataKey::from_bytes(name.as_bytes()).expect("a valid name");
-        request.metadata_mut().append(name, value.parse().expect("a valid value"));
+        request
+            .metadata_mut()
+            .append(name, value.parse().expect("a valid value"));
     }
     let answer = SimRuntime::timeout(timeout, client.send(&call.path, request)).await;
-    answer.unwrap_or_else(|_| Err(Status::deadline_exceeded(""))).map(tonic::Response::into_inner)
+    answer
+        .unwrap_or_else(|_| Err(Status::deadline_exceeded("")))
+        .map(tonic::Response::into_inner)
 }

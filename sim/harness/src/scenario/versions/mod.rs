@@ -22,7 +22,10 @@ use crate::violation::{Invariant, ensure};
 use retirement::{call_back, retire};
 
 pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
-    let (nodes, span) = (if prng.below(3) == 0 { 1 } else { 3 }, Duration::from_secs(15));
+    let (nodes, span) = (
+        if prng.below(3) == 0 { 1 } else { 3 },
+        Duration::from_secs(15),
+    );
     let mut shape = Shape::of(prng, seed, span).on(prng, nodes);
     shape.habits.versioned = true;
     let count = prng.below(9);
@@ -49,7 +52,12 @@ pub async fn make_current(client: &Client, build: &str) {
         identity: client.identity.clone(),
         ..Default::default()
     };
-    while !is_made(insist!(client.stub, CALL_TIMEOUT, set_worker_deployment_current_version, request.clone())) {
+    while !is_made(insist!(
+        client.stub,
+        CALL_TIMEOUT,
+        set_worker_deployment_current_version,
+        request.clone()
+    )) {
         SimRuntime::sleep(Duration::from_millis(draw(20..400))).await;
     }
     coverage::met("promote-version");
@@ -65,7 +73,12 @@ async fn ramp(client: &Client, build: &str, percentage: u64) {
         identity: client.identity.clone(),
         ..Default::default()
     };
-    while !is_made(insist!(client.stub, CALL_TIMEOUT, set_worker_deployment_ramping_version, request.clone())) {
+    while !is_made(insist!(
+        client.stub,
+        CALL_TIMEOUT,
+        set_worker_deployment_ramping_version,
+        request.clone()
+    )) {
         SimRuntime::sleep(Duration::from_millis(draw(20..400))).await;
     }
     coverage::met("ramp-version");
@@ -74,14 +87,29 @@ async fn ramp(client: &Client, build: &str, percentage: u64) {
 
 /// When a build became current, which also ends its ramp.
 async fn promoted_at(client: &Client, build: &str) -> Timestamp {
-    let request =
-        api::DescribeWorkerDeploymentRequest { namespace: NAMESPACE.into(), deployment_name: DEPLOYMENT.into() };
+    let request = api::DescribeWorkerDeploymentRequest {
+        namespace: NAMESPACE.into(),
+        deployment_name: DEPLOYMENT.into(),
+    };
     loop {
-        let described = insist!(client.stub, CALL_TIMEOUT, describe_worker_deployment, request.clone());
-        let info = described.expect("it has versions").worker_deployment_info.unwrap_or_default();
+        let described = insist!(
+            client.stub,
+            CALL_TIMEOUT,
+            describe_worker_deployment,
+            request.clone()
+        );
+        let info = described
+            .expect("it has versions")
+            .worker_deployment_info
+            .unwrap_or_default();
         let routing = info.routing_config.unwrap_or_default();
-        let (current, ramping) = (routing.current_deployment_version, routing.ramping_deployment_version);
-        ensure(current != ramping, Invariant::VersionsHold, || format!("{current:?} is current, and ramps up too"));
+        let (current, ramping) = (
+            routing.current_deployment_version,
+            routing.ramping_deployment_version,
+        );
+        ensure(current != ramping, Invariant::VersionsHold, || {
+            format!("{current:?} is current, and ramps up too")
+        });
         // A node that lags shows the change later.
         if current.is_some_and(|current| current.build_id == build) {
             return retirement::time(routing.current_version_changed_time);
@@ -103,7 +131,11 @@ pub async fn promote(client: Client, workers: NodeId, ledger: Arc<Ledger>) {
         SimRuntime::sleep(Duration::from_millis(draw(100..2_500))).await;
         make_current(&client, build).await;
         let at = promoted_at(&client, build).await;
-        ledger.promises().promotions.push(Promotion { build, percentage, at });
+        ledger.promises().promotions.push(Promotion {
+            build,
+            percentage,
+            at,
+        });
         if draw(0..2) == 0 {
             retire(&client, workers, &ledger, before).await;
         } else {

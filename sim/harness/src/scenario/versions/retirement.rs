@@ -5,7 +5,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mainstay_api::temporal::deployment::v1::{WorkerDeploymentVersion, WorkerDeploymentVersionInfo};
+use mainstay_api::temporal::deployment::v1::{
+    WorkerDeploymentVersion, WorkerDeploymentVersionInfo,
+};
 use mainstay_api::temporal::enums::v1::VersionDrainageStatus;
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_base::Timestamp;
@@ -31,7 +33,10 @@ pub(super) fn time(given: Option<prost_types::Timestamp>) -> Timestamp {
 }
 
 fn named(deployment: &str, build: &str) -> Option<WorkerDeploymentVersion> {
-    Some(WorkerDeploymentVersion { deployment_name: deployment.into(), build_id: build.into() })
+    Some(WorkerDeploymentVersion {
+        deployment_name: deployment.into(),
+        build_id: build.into(),
+    })
 }
 
 async fn describe(client: &Client, build: &str) -> Option<WorkerDeploymentVersionInfo> {
@@ -40,7 +45,12 @@ async fn describe(client: &Client, build: &str) -> Option<WorkerDeploymentVersio
         deployment_version: named(DEPLOYMENT, build),
         ..Default::default()
     };
-    match insist!(client.stub, CALL_TIMEOUT, describe_worker_deployment_version, request.clone()) {
+    match insist!(
+        client.stub,
+        CALL_TIMEOUT,
+        describe_worker_deployment_version,
+        request.clone()
+    ) {
         Ok(answer) => answer.worker_deployment_version_info,
         Err(status) if status.code() == Code::NotFound => None,
         Err(status) => panic!("a version cannot be described: {status:?}"),
@@ -54,7 +64,13 @@ async fn delete_version(client: &Client, deployment: &str, build: &str) -> Resul
         identity: client.identity.clone(),
         ..Default::default()
     };
-    insist!(client.stub, CALL_TIMEOUT, delete_worker_deployment_version, request.clone()).map(drop)
+    insist!(
+        client.stub,
+        CALL_TIMEOUT,
+        delete_worker_deployment_version,
+        request.clone()
+    )
+    .map(drop)
 }
 
 /// New workers take the place of all that run: those of builds that are on duty.
@@ -67,11 +83,20 @@ fn replace(workers: NodeId) {
 pub async fn retire(client: &Client, workers: NodeId, ledger: &Ledger, build: &'static str) {
     let mut looks = 0..LOOKS;
     let info = loop {
-        let info = describe(client, build).await.expect("only this operator deletes versions");
+        let info = describe(client, build)
+            .await
+            .expect("only this operator deletes versions");
         let drainage = info.drainage_info.unwrap_or_default();
         if drainage.status() == VersionDrainageStatus::Drained {
-            let (since, at) = (time(info.routing_changed_time), time(drainage.last_changed_time));
-            ledger.promises().ended.drained.push(DrainedVersion { build, since, at });
+            let (since, at) = (
+                time(info.routing_changed_time),
+                time(drainage.last_changed_time),
+            );
+            ledger
+                .promises()
+                .ended
+                .drained
+                .push(DrainedVersion { build, since, at });
             break info;
         }
         if looks.next().is_none() {
@@ -85,9 +110,11 @@ pub async fn retire(client: &Client, workers: NodeId, ledger: &Ledger, build: &'
         return;
     }
     while let Err(status) = delete_version(client, DEPLOYMENT, build).await {
-        ensure(status.message().contains("it has active pollers"), Invariant::VersionsEnd, || {
-            format!("version {build} is drained and cannot be deleted: {status:?}")
-        });
+        ensure(
+            status.message().contains("it has active pollers"),
+            Invariant::VersionsEnd,
+            || format!("version {build} is drained and cannot be deleted: {status:?}"),
+        );
         if ledger.promises().ended.off_duty.insert(build) {
             replace(workers);
         }
@@ -95,7 +122,11 @@ pub async fn retire(client: &Client, workers: NodeId, ledger: &Ledger, build: &'
     }
     coverage::met("delete-version");
     trace::event(format!("version {build} is deleted"));
-    ledger.promises().ended.deleted.insert(build, info.create_time);
+    ledger
+        .promises()
+        .ended
+        .deleted
+        .insert(build, info.create_time);
 }
 
 /// The workers of all builds run again.
@@ -115,7 +146,12 @@ pub async fn come_and_go(client: Client) {
             identity: client.identity.clone(),
             request_id: format!("deployment-{turn}"),
         };
-        let made = insist!(client.stub, CALL_TIMEOUT, create_worker_deployment, request.clone());
+        let made = insist!(
+            client.stub,
+            CALL_TIMEOUT,
+            create_worker_deployment,
+            request.clone()
+        );
         made.unwrap_or_else(|status| panic!("a deployment cannot be made: {status:?}"));
         let request = api::CreateWorkerDeploymentVersionRequest {
             namespace: NAMESPACE.into(),
@@ -124,11 +160,21 @@ pub async fn come_and_go(client: Client) {
             request_id: format!("version-{turn}"),
             ..Default::default()
         };
-        let made = insist!(client.stub, CALL_TIMEOUT, create_worker_deployment_version, request.clone());
+        let made = insist!(
+            client.stub,
+            CALL_TIMEOUT,
+            create_worker_deployment_version,
+            request.clone()
+        );
         made.unwrap_or_else(|status| panic!("a version cannot be made: {status:?}"));
         let refused = delete_passing(&client).await.expect_err("it has a version");
-        assert!(refused.message().contains("deployment has versions"), "{refused:?}");
-        delete_version(&client, PASSING, "1").await.expect("nobody needs the version");
+        assert!(
+            refused.message().contains("deployment has versions"),
+            "{refused:?}"
+        );
+        delete_version(&client, PASSING, "1")
+            .await
+            .expect("nobody needs the version");
         delete_passing(&client).await.expect("it has no version");
         coverage::met("delete-deployment");
     }
@@ -140,7 +186,13 @@ async fn delete_passing(client: &Client) -> Result<(), Status> {
         deployment_name: PASSING.into(),
         identity: client.identity.clone(),
     };
-    insist!(client.stub, CALL_TIMEOUT, delete_worker_deployment, request.clone()).map(drop)
+    insist!(
+        client.stub,
+        CALL_TIMEOUT,
+        delete_worker_deployment,
+        request.clone()
+    )
+    .map(drop)
 }
 
 /// Waits until each node says what was made of the deployments.
@@ -149,21 +201,40 @@ pub async fn check(addresses: Vec<SocketAddr>, ledger: Arc<Ledger>) {
     for address in addresses {
         let client = Client::new(&[address], 0, "reader");
         let describe = async |name: &str| {
-            let request =
-                api::DescribeWorkerDeploymentRequest { namespace: NAMESPACE.into(), deployment_name: name.into() };
-            insist!(client.stub, CALL_TIMEOUT, describe_worker_deployment, request.clone())
+            let request = api::DescribeWorkerDeploymentRequest {
+                namespace: NAMESPACE.into(),
+                deployment_name: name.into(),
+            };
+            insist!(
+                client.stub,
+                CALL_TIMEOUT,
+                describe_worker_deployment,
+                request.clone()
+            )
         };
         let is_settled = async || {
-            let gone = describe(PASSING).await.is_err_and(|status| status.code() == Code::NotFound);
-            let info = describe(DEPLOYMENT).await.expect("it has versions").worker_deployment_info.unwrap_or_default();
-            let current = info.routing_config.and_then(|routing| routing.current_deployment_version);
+            let gone = describe(PASSING)
+                .await
+                .is_err_and(|status| status.code() == Code::NotFound);
+            let info = describe(DEPLOYMENT)
+                .await
+                .expect("it has versions")
+                .worker_deployment_info
+                .unwrap_or_default();
+            let current = info
+                .routing_config
+                .and_then(|routing| routing.current_deployment_version);
             // Workers that came back have made a new version of the same name.
             let is_old = |build: &str, made: &Option<prost_types::Timestamp>| {
                 let named = |summary: &&_| is_of(summary, build);
-                info.version_summaries.iter().find(named).is_some_and(|summary| summary.create_time == *made)
+                info.version_summaries
+                    .iter()
+                    .find(named)
+                    .is_some_and(|summary| summary.create_time == *made)
             };
             let forgotten = deleted.iter().all(|(build, made)| !is_old(build, made));
-            gone && forgotten && current.is_some_and(|current| current.build_id == BUILDS[BUILDS.len() - 1])
+            gone && forgotten
+                && current.is_some_and(|current| current.build_id == BUILDS[BUILDS.len() - 1])
         };
         while !is_settled().await {
             SimRuntime::sleep(LOOK_EVERY).await;
@@ -171,8 +242,12 @@ pub async fn check(addresses: Vec<SocketAddr>, ledger: Arc<Ledger>) {
     }
 }
 
-type Summary = mainstay_api::temporal::deployment::v1::worker_deployment_info::WorkerDeploymentVersionSummary;
+type Summary =
+    mainstay_api::temporal::deployment::v1::worker_deployment_info::WorkerDeploymentVersionSummary;
 
 fn is_of(summary: &Summary, build: &str) -> bool {
-    summary.deployment_version.as_ref().is_some_and(|version| version.build_id == build)
+    summary
+        .deployment_version
+        .as_ref()
+        .is_some_and(|version| version.build_id == build)
 }

@@ -21,14 +21,22 @@ const RETENTION: Duration = Duration::from_secs(2);
 
 pub(super) async fn work(namespace: &Namespace) {
     set_location(namespace, "sim://histories").await;
-    namespace.add_search_attributes(&[("Number", IndexedValueType::Int)]).await;
+    namespace
+        .add_search_attributes(&[("Number", IndexedValueType::Int)])
+        .await;
     switch(namespace, ArchivalState::Enabled).await;
     let runs = join_all((0..draw(4..12)).map(|number| expire(namespace, number))).await;
     let least = draw(0..runs.len() as u64) as usize;
-    for (query, expected) in [(String::new(), &runs[..]), (format!("Number >= {least}"), &runs[least..])] {
+    for (query, expected) in [
+        (String::new(), &runs[..]),
+        (format!("Number >= {least}"), &runs[least..]),
+    ] {
         let listed = list(namespace, query).await;
-        let is_right = listed.len() == expected.len() && expected.iter().all(|run| listed.contains(run));
-        ensure(is_right, Invariant::HistoriesAreArchived, || format!("expected {expected:?}, got {listed:?}"));
+        let is_right =
+            listed.len() == expected.len() && expected.iter().all(|run| listed.contains(run));
+        ensure(is_right, Invariant::HistoriesAreArchived, || {
+            format!("expected {expected:?}, got {listed:?}")
+        });
     }
 
     // Without a location a run stays, until its namespace no longer archives.
@@ -47,8 +55,18 @@ pub(super) async fn work(namespace: &Namespace) {
 }
 
 async fn set_location(namespace: &Namespace, address: &str) {
-    let archival = Some(ArchivalRecord { address: address.into(), key_file: key_file(), every_s: draw(1..4) });
-    while let Err(status) = retry!(namespace, admin.put_archival, PutArchivalRequest { archival: archival.clone() }) {
+    let archival = Some(ArchivalRecord {
+        address: address.into(),
+        key_file: key_file(),
+        every_s: draw(1..4),
+    });
+    while let Err(status) = retry!(
+        namespace,
+        admin.put_archival,
+        PutArchivalRequest {
+            archival: archival.clone()
+        }
+    ) {
         if !status.message().starts_with("sim://") {
             namespace.refused("put_archival", &status);
         }
@@ -64,15 +82,21 @@ async fn switch(namespace: &Namespace, state: ArchivalState) {
     succeed!(
         namespace,
         stub.update_namespace,
-        api::UpdateNamespaceRequest { namespace: namespace.name.into(), config, ..Default::default() }
+        api::UpdateNamespaceRequest {
+            namespace: namespace.name.into(),
+            config,
+            ..Default::default()
+        }
     );
 }
 
 /// After a pause.
 async fn is_kept(namespace: &Namespace, run: &WorkflowExecution) -> bool {
     SimRuntime::sleep(Duration::from_millis(draw(500..3_000))).await;
-    let request =
-        api::DescribeWorkflowExecutionRequest { namespace: namespace.name.into(), execution: Some(run.clone()) };
+    let request = api::DescribeWorkflowExecutionRequest {
+        namespace: namespace.name.into(),
+        execution: Some(run.clone()),
+    };
     retry!(namespace, stub.describe_workflow_execution, request).is_ok()
 }
 
@@ -80,20 +104,30 @@ async fn is_kept(namespace: &Namespace, run: &WorkflowExecution) -> bool {
 async fn expire(namespace: &Namespace, number: u64) -> WorkflowExecution {
     SimRuntime::sleep(Duration::from_millis(draw(0..8_000))).await;
     let mut request = namespace.start_request(&format!("run-{number}"));
-    request.search_attributes =
-        Some(SearchAttributes { indexed_fields: [("Number".into(), json(number.to_string()))].into() });
+    request.search_attributes = Some(SearchAttributes {
+        indexed_fields: [("Number".into(), json(number.to_string()))].into(),
+    });
     let run = namespace.start(request).await;
     for signal in 0..draw(0..3) {
-        succeed!(namespace, stub.signal_workflow_execution, namespace.signal_request(&run, &signal.to_string()));
+        succeed!(
+            namespace,
+            stub.signal_workflow_execution,
+            namespace.signal_request(&run, &signal.to_string())
+        );
     }
     let open = namespace.history(&run).await;
     namespace.terminate(&run).await;
     loop {
-        let (is_kept, events) = (is_kept(namespace, &run).await, namespace.history(&run).await);
-        let is_whole = events
-            .split_last()
-            .is_some_and(|(last, rest)| rest == open && last.event_type() == EventType::WorkflowExecutionTerminated);
-        ensure(is_whole, Invariant::HistoriesAreArchived, || format!("{run:?} had {open:?}, and has {events:?}"));
+        let (is_kept, events) = (
+            is_kept(namespace, &run).await,
+            namespace.history(&run).await,
+        );
+        let is_whole = events.split_last().is_some_and(|(last, rest)| {
+            rest == open && last.event_type() == EventType::WorkflowExecutionTerminated
+        });
+        ensure(is_whole, Invariant::HistoriesAreArchived, || {
+            format!("{run:?} had {open:?}, and has {events:?}")
+        });
         if !is_kept {
             return run;
         }
@@ -109,15 +143,24 @@ async fn list(namespace: &Namespace, query: String) -> Vec<WorkflowExecution> {
         ..Default::default()
     };
     loop {
-        let page = succeed!(namespace, stub.list_archived_workflow_executions, request.clone());
+        let page = succeed!(
+            namespace,
+            stub.list_archived_workflow_executions,
+            request.clone()
+        );
         listed.extend(page.executions);
         if page.next_page_token.is_empty() {
             break;
         }
         request.next_page_token = page.next_page_token;
     }
-    ensure(listed.is_sorted_by_key(|info| -nanos(info.close_time)), Invariant::HistoriesAreArchived, || {
-        format!("out of order: {listed:?}")
-    });
-    listed.into_iter().filter_map(|info| info.execution).collect()
+    ensure(
+        listed.is_sorted_by_key(|info| -nanos(info.close_time)),
+        Invariant::HistoriesAreArchived,
+        || format!("out of order: {listed:?}"),
+    );
+    listed
+        .into_iter()
+        .filter_map(|info| info.execution)
+        .collect()
 }

@@ -48,9 +48,23 @@ impl<'a> Backlog<'a> {
     /// The tenant's queue of this number. The first has the queue name and the workflow ids of the main workload, and
     /// all tenants use the same names, so a task that strays finds a poll.
     pub(super) fn new(namespace: &'a Namespace, number: usize) -> Self {
-        let queue = if number == 0 { TASK_QUEUE.into() } else { format!("{TASK_QUEUE}-{number}") };
+        let queue = if number == 0 {
+            TASK_QUEUE.into()
+        } else {
+            format!("{TASK_QUEUE}-{number}")
+        };
         let (runs, delivered) = (Vec::new(), BTreeSet::new());
-        Self { namespace, queue, number, runs, size: 0, delivered, polls: 0, failures: 0, is_disturbed: false }
+        Self {
+            namespace,
+            queue,
+            number,
+            runs,
+            size: 0,
+            delivered,
+            polls: 0,
+            failures: 0,
+            is_disturbed: false,
+        }
     }
 
     /// Schedules an activity for each of these priorities.
@@ -60,9 +74,13 @@ impl<'a> Backlog<'a> {
             let id = workflow_id((self.number * WORKFLOWS + workflow) as u64);
             let mut request = self.namespace.start_request(&id);
             request.task_queue = named_queue(&self.queue);
-            let own = priorities.iter().enumerate().filter(|(activity, _)| activity % WORKFLOWS == workflow);
-            let commands: Vec<_> =
-                own.map(|(activity, priority)| self.schedule(activity, priority.clone(), false)).collect();
+            let own = priorities
+                .iter()
+                .enumerate()
+                .filter(|(activity, _)| activity % WORKFLOWS == workflow);
+            let commands: Vec<_> = own
+                .map(|(activity, priority)| self.schedule(activity, priority.clone(), false))
+                .collect();
             runs.push((self.namespace.start(request).await, commands));
         }
         self.runs = runs.iter().map(|(run, _)| run.clone()).collect();
@@ -76,29 +94,54 @@ impl<'a> Backlog<'a> {
         let own_queue = format!("{}-eager", self.queue);
         let mut request = self.namespace.start_request(&own_queue);
         request.task_queue = named_queue(&own_queue);
-        let (run, command) = (self.namespace.start(request).await, self.schedule(0, None, true));
-        let eager = self.namespace.complete_first_tasks(&own_queue, vec![(run.clone(), vec![command])]).await;
+        let (run, command) = (
+            self.namespace.start(request).await,
+            self.schedule(0, None, true),
+        );
+        let eager = self
+            .namespace
+            .complete_first_tasks(&own_queue, vec![(run.clone(), vec![command])])
+            .await;
         self.namespace.terminate(&run).await;
         eager > 0
     }
 
-    fn schedule(&self, activity: usize, priority: Option<Priority>, request_eager_execution: bool) -> Command {
+    fn schedule(
+        &self,
+        activity: usize,
+        priority: Option<Priority>,
+        request_eager_execution: bool,
+    ) -> Command {
         let attributes = ScheduleActivityTaskCommandAttributes {
             activity_id: activity.to_string(),
-            activity_type: Some(ActivityType { name: ACTIVITY_TYPE.into() }),
+            activity_type: Some(ActivityType {
+                name: ACTIVITY_TYPE.into(),
+            }),
             task_queue: named_queue(&self.queue),
             start_to_close_timeout: START_TO_CLOSE.try_into().ok(),
             priority,
             request_eager_execution,
             ..Default::default()
         };
-        let attributes = Some(Attributes::ScheduleActivityTaskCommandAttributes(attributes));
-        Command { command_type: CommandType::ScheduleActivityTask as i32, attributes, ..Command::default() }
+        let attributes = Some(Attributes::ScheduleActivityTaskCommandAttributes(
+            attributes,
+        ));
+        Command {
+            command_type: CommandType::ScheduleActivityTask as i32,
+            attributes,
+            ..Command::default()
+        }
     }
 
     /// How many activities no poll has got yet.
     pub(super) fn left(&self) -> usize {
-        self.size - self.delivered.iter().map(|(activity, _)| activity).collect::<BTreeSet<_>>().len()
+        self.size
+            - self
+                .delivered
+                .iter()
+                .map(|(activity, _)| activity)
+                .collect::<BTreeSet<_>>()
+                .len()
     }
 
     /// The queue as its owner sees it.
@@ -114,7 +157,11 @@ impl<'a> Backlog<'a> {
     }
 
     /// Sends so many polls at once, and waits for all of them.
-    pub(super) async fn poll(&mut self, polls: usize, max_tasks_per_second: Option<f64>) -> Vec<Delivery> {
+    pub(super) async fn poll(
+        &mut self,
+        polls: usize,
+        max_tasks_per_second: Option<f64>,
+    ) -> Vec<Delivery> {
         let namespace = self.namespace;
         let mut sent = Vec::new();
         for _ in 0..polls {
@@ -124,10 +171,17 @@ impl<'a> Backlog<'a> {
                 namespace: namespace.name.into(),
                 task_queue: named_queue(&self.queue),
                 identity: identity.clone(),
-                task_queue_metadata: Some(TaskQueueMetadata { max_tasks_per_second }),
+                task_queue_metadata: Some(TaskQueueMetadata {
+                    max_tasks_per_second,
+                }),
                 ..Default::default()
             };
-            sent.push(async move { (identity, once!(namespace, stub.poll_activity_task_queue, request)) });
+            sent.push(async move {
+                (
+                    identity,
+                    once!(namespace, stub.poll_activity_task_queue, request),
+                )
+            });
         }
         let mut deliveries = Vec::new();
         for (identity, answer) in join_all(sent).await {
@@ -151,17 +205,32 @@ impl<'a> Backlog<'a> {
         let (name, run) = (self.namespace.name, task.workflow_execution.as_ref());
         let activity: usize = task.activity_id.parse().unwrap_or(usize::MAX);
         let is_own = activity < self.size && run == self.runs.get(activity % WORKFLOWS);
-        ensure(is_own && task.workflow_namespace == name, Invariant::TasksStayInTheirQueue, || {
-            format!(
-                "{} of {name} has activity {} of {run:?} in {}",
-                self.queue, task.activity_id, task.workflow_namespace
-            )
-        });
-        ensure(self.delivered.insert((activity, task.attempt)), Invariant::SingleStart, || {
-            format!("attempt {} of activity {activity} of {run:?} in {name} was handed out again", task.attempt)
-        });
+        ensure(
+            is_own && task.workflow_namespace == name,
+            Invariant::TasksStayInTheirQueue,
+            || {
+                format!(
+                    "{} of {name} has activity {} of {run:?} in {}",
+                    self.queue, task.activity_id, task.workflow_namespace
+                )
+            },
+        );
+        ensure(
+            self.delivered.insert((activity, task.attempt)),
+            Invariant::SingleStart,
+            || {
+                format!(
+                    "attempt {} of activity {activity} of {run:?} in {name} was handed out again",
+                    task.attempt
+                )
+            },
+        );
         self.is_disturbed |= task.attempt > 1;
-        Delivery { activity, identity, task }
+        Delivery {
+            activity,
+            identity,
+            task,
+        }
     }
 
     pub(super) async fn complete(&self, delivery: &Delivery) {
@@ -170,11 +239,15 @@ impl<'a> Backlog<'a> {
             task_token: delivery.task.task_token.clone(),
             ..Default::default()
         };
-        match retry!(self.namespace, stub.respond_activity_task_completed, request) {
+        match retry!(
+            self.namespace,
+            stub.respond_activity_task_completed,
+            request
+        ) {
             // The attempt may have timed out, or an earlier try has ended it.
-            Err(status) if status.code() != Code::NotFound => {
-                self.namespace.refused("respond_activity_task_completed", &status)
-            }
+            Err(status) if status.code() != Code::NotFound => self
+                .namespace
+                .refused("respond_activity_task_completed", &status),
             _ => {}
         }
     }

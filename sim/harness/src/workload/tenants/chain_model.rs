@@ -65,16 +65,30 @@ impl ChainModel {
             1 | 2 => Step::ContinueAsNew,
             3 => Step::Reset,
             4 => Step::Pause,
-            _ => Step::Activity { attempts: 1 + prng.below(2) as i32, heartbeats: prng.below(6) as u32 },
+            _ => Step::Activity {
+                attempts: 1 + prng.below(2) as i32,
+                heartbeats: prng.below(6) as u32,
+            },
         });
-        Self { steps: steps.collect() }
+        Self {
+            steps: steps.collect(),
+        }
     }
 
     pub(super) async fn work(&self, namespace: &Namespace) {
         let mut request = namespace.start_request("chain");
         request.workflow_execution_timeout = NEVER.try_into().ok();
-        let current = ModelRun { execution: namespace.start(request).await, signals: Vec::new() };
-        let mut chain = Chain { namespace, earlier: Vec::new(), current, requests: 0, is_certain: true };
+        let current = ModelRun {
+            execution: namespace.start(request).await,
+            signals: Vec::new(),
+        };
+        let mut chain = Chain {
+            namespace,
+            earlier: Vec::new(),
+            current,
+            requests: 0,
+            is_certain: true,
+        };
         chain.decide(None).await;
         for step in &self.steps {
             coverage::met("chain-model-step");
@@ -83,7 +97,10 @@ impl ChainModel {
                 Step::ContinueAsNew => chain.continue_as_new().await,
                 Step::Reset => chain.reset().await,
                 Step::Pause => chain.pause().await,
-                Step::Activity { attempts, heartbeats } => chain.activity(attempts, heartbeats).await,
+                Step::Activity {
+                    attempts,
+                    heartbeats,
+                } => chain.activity(attempts, heartbeats).await,
             }
             if !chain.is_certain {
                 break;
@@ -119,8 +136,15 @@ impl Chain<'_> {
 
     /// To the workflow, not to a run.
     async fn send(&self, signal: &str) {
-        let workflow = WorkflowExecution { run_id: String::new(), ..self.current.execution.clone() };
-        succeed!(self.namespace, stub.signal_workflow_execution, self.namespace.signal_request(&workflow, signal));
+        let workflow = WorkflowExecution {
+            run_id: String::new(),
+            ..self.current.execution.clone()
+        };
+        succeed!(
+            self.namespace,
+            stub.signal_workflow_execution,
+            self.namespace.signal_request(&workflow, signal)
+        );
     }
 
     async fn signal(&mut self) {
@@ -130,7 +154,12 @@ impl Chain<'_> {
     }
 
     async fn repeat_signal(&self) {
-        let sent: Vec<&String> = self.earlier.iter().chain([&self.current]).flat_map(|run| &run.signals).collect();
+        let sent: Vec<&String> = self
+            .earlier
+            .iter()
+            .chain([&self.current])
+            .flat_map(|run| &run.signals)
+            .collect();
         self.send(sent[draw(0..sent.len() as u64) as usize]).await;
     }
 
@@ -144,7 +173,11 @@ impl Chain<'_> {
             ..Command::default()
         }));
         let events = loop {
-            let task = succeed!(namespace, stub.poll_workflow_task_queue, namespace.poll_request(TASK_QUEUE));
+            let task = succeed!(
+                namespace,
+                stub.poll_workflow_task_queue,
+                namespace.poll_request(TASK_QUEUE)
+            );
             if task.task_token.is_empty() {
                 continue;
             }
@@ -154,7 +187,11 @@ impl Chain<'_> {
                 commands: commands.clone(),
                 ..Default::default()
             };
-            self.is_in_time(retry!(namespace, stub.respond_workflow_task_completed, request));
+            self.is_in_time(retry!(
+                namespace,
+                stub.respond_workflow_task_completed,
+                request
+            ));
             let events = namespace.history(&run.execution).await;
             if completed_tasks(&events).any(|event_id| event_id > task.started_event_id) {
                 break events;
@@ -165,9 +202,16 @@ impl Chain<'_> {
             _ => None,
         });
         let signals: Vec<&String> = signals.collect();
-        ensure(signals.iter().copied().eq(&run.signals), Invariant::AcknowledgedEffects, || {
-            format!("{:?} has the signals {signals:?}, and should have {:?}", run.execution, run.signals)
-        });
+        ensure(
+            signals.iter().copied().eq(&run.signals),
+            Invariant::AcknowledgedEffects,
+            || {
+                format!(
+                    "{:?} has the signals {signals:?}, and should have {:?}",
+                    run.execution, run.signals
+                )
+            },
+        );
         events
     }
 
@@ -181,30 +225,64 @@ impl Chain<'_> {
     }
 
     async fn describe(&self) -> api::DescribeWorkflowExecutionResponse {
-        let (namespace, execution) = (self.namespace.name.into(), Some(self.current.execution.clone()));
-        let request = api::DescribeWorkflowExecutionRequest { namespace, execution };
+        let (namespace, execution) = (
+            self.namespace.name.into(),
+            Some(self.current.execution.clone()),
+        );
+        let request = api::DescribeWorkflowExecutionRequest {
+            namespace,
+            execution,
+        };
         succeed!(self.namespace, stub.describe_workflow_execution, request)
     }
 
     async fn deadline(&self) -> Option<prost_types::Timestamp> {
-        self.describe().await.workflow_extended_info?.execution_expiration_time
+        self.describe()
+            .await
+            .workflow_extended_info?
+            .execution_expiration_time
     }
 
     async fn continue_as_new(&mut self) {
         let before = self.deadline().await;
         let attributes = ContinueAsNewWorkflowExecutionCommandAttributes::default();
         let attributes = Attributes::ContinueAsNewWorkflowExecutionCommandAttributes(attributes);
-        let last = self.decide(Some((CommandType::ContinueAsNewWorkflowExecution, attributes))).await.pop();
-        let Some(Event::WorkflowExecutionContinuedAsNewEventAttributes(it)) = last.and_then(|last| last.attributes)
+        let last = self
+            .decide(Some((
+                CommandType::ContinueAsNewWorkflowExecution,
+                attributes,
+            )))
+            .await
+            .pop();
+        let Some(Event::WorkflowExecutionContinuedAsNewEventAttributes(it)) =
+            last.and_then(|last| last.attributes)
         else {
-            violated(Invariant::AcknowledgedEffects, format!("{:?} did not continue as new", self.current.execution))
+            violated(
+                Invariant::AcknowledgedEffects,
+                format!("{:?} did not continue as new", self.current.execution),
+            )
         };
-        let execution = WorkflowExecution { run_id: it.new_execution_run_id, ..self.current.execution.clone() };
-        self.earlier.push(std::mem::replace(&mut self.current, ModelRun { execution, signals: Vec::new() }));
+        let execution = WorkflowExecution {
+            run_id: it.new_execution_run_id,
+            ..self.current.execution.clone()
+        };
+        self.earlier.push(std::mem::replace(
+            &mut self.current,
+            ModelRun {
+                execution,
+                signals: Vec::new(),
+            },
+        ));
         let after = self.deadline().await;
-        ensure(before.is_some() && after == before, Invariant::ChainsFollowPolicies, || {
-            format!("the workflow was to time out at {before:?}, and after it continued as new at {after:?}")
-        });
+        ensure(
+            before.is_some() && after == before,
+            Invariant::ChainsFollowPolicies,
+            || {
+                format!(
+                    "the workflow was to time out at {before:?}, and after it continued as new at {after:?}"
+                )
+            },
+        );
     }
 
     /// The new run has the signals of its base and of all runs that followed that.
@@ -216,18 +294,35 @@ impl Chain<'_> {
         let request = api::ResetWorkflowExecutionRequest {
             namespace: self.namespace.name.into(),
             workflow_execution: Some(replaced[0].execution.clone()),
-            workflow_task_finish_event_id: completed_tasks(&events).next().expect("each step completes a task"),
+            workflow_task_finish_event_id: completed_tasks(&events)
+                .next()
+                .expect("each step completes a task"),
             request_id,
             ..Default::default()
         };
         let run_id = succeed!(self.namespace, stub.reset_workflow_execution, request).run_id;
-        let signals = replaced.iter().flat_map(|run| run.signals.clone()).collect();
-        self.current = ModelRun { execution: WorkflowExecution { run_id, ..self.current.execution.clone() }, signals };
+        let signals = replaced
+            .iter()
+            .flat_map(|run| run.signals.clone())
+            .collect();
+        self.current = ModelRun {
+            execution: WorkflowExecution {
+                run_id,
+                ..self.current.execution.clone()
+            },
+            signals,
+        };
         self.earlier.clear();
     }
 
     async fn pause(&mut self) {
-        let (namespace, WorkflowExecution { workflow_id, run_id }) = (self.namespace, self.current.execution.clone());
+        let (
+            namespace,
+            WorkflowExecution {
+                workflow_id,
+                run_id,
+            },
+        ) = (self.namespace, self.current.execution.clone());
         let pause = api::PauseWorkflowExecutionRequest {
             namespace: namespace.name.into(),
             workflow_id: workflow_id.clone(),
@@ -250,9 +345,16 @@ impl Chain<'_> {
             self.note("unpause_workflow_execution", unpaused);
         }
         if self.is_certain {
-            ensure(self.describe().await.pending_workflow_task.is_some(), Invariant::EverythingCompletes, || {
-                format!("{:?} got a signal during its pause, and has no task after it", self.current.execution)
-            });
+            ensure(
+                self.describe().await.pending_workflow_task.is_some(),
+                Invariant::EverythingCompletes,
+                || {
+                    format!(
+                        "{:?} got a signal during its pause, and has no task after it",
+                        self.current.execution
+                    )
+                },
+            );
         }
     }
 
@@ -267,24 +369,46 @@ impl Chain<'_> {
     async fn activity(&mut self, attempts: i32, heartbeats: u32) {
         let attributes = ScheduleActivityTaskCommandAttributes {
             activity_id: self.request_id(),
-            activity_type: Some(ActivityType { name: ACTIVITY_TYPE.into() }),
+            activity_type: Some(ActivityType {
+                name: ACTIVITY_TYPE.into(),
+            }),
             task_queue: task_queue(),
             start_to_close_timeout: NEVER.try_into().ok(),
             heartbeat_timeout: HEARTBEAT_TIMEOUT.try_into().ok(),
-            retry_policy: Some(RetryPolicy { maximum_attempts: attempts, ..RetryPolicy::default() }),
+            retry_policy: Some(RetryPolicy {
+                maximum_attempts: attempts,
+                ..RetryPolicy::default()
+            }),
             ..Default::default()
         };
         let attributes = Attributes::ScheduleActivityTaskCommandAttributes(attributes);
-        let known = self.decide(Some((CommandType::ScheduleActivityTask, attributes))).await.len();
+        let known = self
+            .decide(Some((CommandType::ScheduleActivityTask, attributes)))
+            .await
+            .len();
         let (namespace, mut stale, mut last_heartbeat_ns) = (self.namespace, None, 0);
         while let Some(task) = self.next_attempt().await {
-            ensure(task.attempt <= attempts, Invariant::ChainsFollowPolicies, || {
-                format!("an activity with {attempts} attempts has attempt {}", task.attempt)
-            });
+            ensure(
+                task.attempt <= attempts,
+                Invariant::ChainsFollowPolicies,
+                || {
+                    format!(
+                        "an activity with {attempts} attempts has attempt {}",
+                        task.attempt
+                    )
+                },
+            );
             if let Some(token) = stale.replace(task.task_token.clone()) {
-                ensure(!self.complete(token).await, Invariant::StaleTokensRefused, || {
-                    format!("the token of the attempt before {} has completed the activity", task.attempt)
-                });
+                ensure(
+                    !self.complete(token).await,
+                    Invariant::StaleTokensRefused,
+                    || {
+                        format!(
+                            "the token of the attempt before {} has completed the activity",
+                            task.attempt
+                        )
+                    },
+                );
             }
             if task.attempt < attempts {
                 let request = api::RespondActivityTaskFailedRequest {
@@ -293,18 +417,28 @@ impl Chain<'_> {
                     failure: Some(retryable_failure()),
                     ..Default::default()
                 };
-                self.is_in_time(retry!(namespace, stub.respond_activity_task_failed, request));
+                self.is_in_time(retry!(
+                    namespace,
+                    stub.respond_activity_task_failed,
+                    request
+                ));
             } else {
                 last_heartbeat_ns = self.send_heartbeats(&task.task_token, heartbeats).await;
                 self.complete(task.task_token).await;
             }
         }
         let events = namespace.history(&self.current.execution).await;
-        for timed_out in events.iter().skip(known).filter(|event| is_heartbeat_timeout(event)) {
+        for timed_out in events
+            .iter()
+            .skip(known)
+            .filter(|event| is_heartbeat_timeout(event))
+        {
             let silence_ns = nanos(timed_out.event_time) - last_heartbeat_ns;
-            ensure(silence_ns >= HEARTBEAT_TIMEOUT.as_nanos() as i64, Invariant::TimeoutsAreDue, || {
-                format!("an activity timed out {silence_ns} ns after its last heartbeat")
-            });
+            ensure(
+                silence_ns >= HEARTBEAT_TIMEOUT.as_nanos() as i64,
+                Invariant::TimeoutsAreDue,
+                || format!("an activity timed out {silence_ns} ns after its last heartbeat"),
+            );
         }
     }
 
@@ -318,7 +452,11 @@ impl Chain<'_> {
             };
             match once!(self.namespace, stub.poll_activity_task_queue, request) {
                 Ok(task) if !task.task_token.is_empty() => return Some(task),
-                Err(status) if !self.namespace.may_retry("poll_activity_task_queue", &status) => {
+                Err(status)
+                    if !self
+                        .namespace
+                        .may_retry("poll_activity_task_queue", &status) =>
+                {
                     self.namespace.refused("poll_activity_task_queue", &status)
                 }
                 _ => SimRuntime::sleep(HEARTBEAT_EVERY).await,
@@ -337,34 +475,59 @@ impl Chain<'_> {
                 task_token: token.clone(),
                 ..Default::default()
             };
-            if !self.is_in_time(retry!(self.namespace, stub.record_activity_task_heartbeat, request)) {
+            if !self.is_in_time(retry!(
+                self.namespace,
+                stub.record_activity_task_heartbeat,
+                request
+            )) {
                 break;
             }
             let pending = self.describe().await.pending_activities.pop();
-            last_ns = last_ns.max(nanos(pending.and_then(|activity| activity.last_heartbeat_time)));
+            last_ns = last_ns.max(nanos(
+                pending.and_then(|activity| activity.last_heartbeat_time),
+            ));
         }
         last_ns
     }
 
     async fn complete(&self, task_token: Bytes) -> bool {
         let namespace = self.namespace.name.into();
-        let request = api::RespondActivityTaskCompletedRequest { namespace, task_token, ..Default::default() };
-        self.is_in_time(retry!(self.namespace, stub.respond_activity_task_completed, request))
+        let request = api::RespondActivityTaskCompletedRequest {
+            namespace,
+            task_token,
+            ..Default::default()
+        };
+        self.is_in_time(retry!(
+            self.namespace,
+            stub.respond_activity_task_completed,
+            request
+        ))
     }
 }
 
 /// The event ids of the completions of workflow tasks.
 fn completed_tasks(events: &[HistoryEvent]) -> impl Iterator<Item = i64> {
-    events.iter().filter(|event| event.event_type() == EventType::WorkflowTaskCompleted).map(|event| event.event_id)
+    events
+        .iter()
+        .filter(|event| event.event_type() == EventType::WorkflowTaskCompleted)
+        .map(|event| event.event_id)
 }
 
 fn retryable_failure() -> Failure {
     let info = mainstay_api::temporal::failure::v1::ApplicationFailureInfo::default();
-    Failure { failure_info: Some(FailureInfo::ApplicationFailureInfo(info)), ..Failure::default() }
+    Failure {
+        failure_info: Some(FailureInfo::ApplicationFailureInfo(info)),
+        ..Failure::default()
+    }
 }
 
 fn is_heartbeat_timeout(event: &HistoryEvent) -> bool {
-    let Some(Event::ActivityTaskTimedOutEventAttributes(it)) = &event.attributes else { return false };
-    let info = it.failure.as_ref().and_then(|failure| failure.failure_info.as_ref());
+    let Some(Event::ActivityTaskTimedOutEventAttributes(it)) = &event.attributes else {
+        return false;
+    };
+    let info = it
+        .failure
+        .as_ref()
+        .and_then(|failure| failure.failure_info.as_ref());
     matches!(info, Some(FailureInfo::TimeoutFailureInfo(it)) if it.timeout_type() == TimeoutType::Heartbeat)
 }

@@ -34,16 +34,28 @@ pub struct Closing {
 
 impl Closing {
     pub(super) fn draw(prng: &mut Prng) -> Self {
-        Self { busy_for: Duration::from_millis(prng.below(3_000)) }
+        Self {
+            busy_for: Duration::from_millis(prng.below(3_000)),
+        }
     }
 
     pub(super) async fn work(&self, namespace: &Namespace) {
-        let run = namespace.start(namespace.start_request(&workflow_id(0))).await;
+        let run = namespace
+            .start(namespace.start_request(&workflow_id(0)))
+            .await;
         let first = next_task(namespace).await;
-        succeed!(namespace, stub.signal_workflow_execution, namespace.signal_request(&run, "unhandled"));
+        succeed!(
+            namespace,
+            stub.signal_workflow_execution,
+            namespace.signal_request(&run, "unhandled")
+        );
         match complete(namespace, first, vec![commands::complete("")]).await {
-            Ok(()) => violated(Invariant::AcknowledgedEffects, format!("{run:?} completed with an unhandled signal")),
-            Err(status) if status.message() == "UnhandledCommand" || status.code() == Code::NotFound => {}
+            Ok(()) => violated(
+                Invariant::AcknowledgedEffects,
+                format!("{run:?} completed with an unhandled signal"),
+            ),
+            Err(status)
+                if status.message() == "UnhandledCommand" || status.code() == Code::NotFound => {}
             Err(status) => namespace.refused("respond_workflow_task_completed", &status),
         }
         let second = next_task(namespace).await;
@@ -58,7 +70,11 @@ impl Closing {
         }
         let job = await_job(namespace).await;
         namespace.terminate(&run).await;
-        let events = namespace.history(&run).await.into_iter().filter_map(|event| event.attributes);
+        let events = namespace
+            .history(&run)
+            .await
+            .into_iter()
+            .filter_map(|event| event.attributes);
         let signals = events
             .filter(
                 |event| matches!(event, Event::WorkflowExecutionSignaledEventAttributes(it) if it.signal_name == JOB),
@@ -66,23 +82,33 @@ impl Closing {
             .count();
         // A job gives up a target that stays busy, and says so. An earlier try may have signaled it all the same.
         let is_signaled = signals == 1 || (signals == 0 && job.failure_operation_count > 0);
-        ensure(job.state() == BatchOperationState::Completed && is_signaled, Invariant::JobsEnd, || {
-            format!("{run:?} has {signals} signals of the job {job:?}")
-        });
+        ensure(
+            job.state() == BatchOperationState::Completed && is_signaled,
+            Invariant::JobsEnd,
+            || format!("{run:?} has {signals} signals of the job {job:?}"),
+        );
     }
 }
 
 /// The token of the run's next workflow task.
 async fn next_task(namespace: &Namespace) -> Bytes {
     loop {
-        let task = succeed!(namespace, stub.poll_workflow_task_queue, namespace.poll_request(TASK_QUEUE));
+        let task = succeed!(
+            namespace,
+            stub.poll_workflow_task_queue,
+            namespace.poll_request(TASK_QUEUE)
+        );
         if !task.task_token.is_empty() {
             return task.task_token;
         }
     }
 }
 
-async fn complete(namespace: &Namespace, task_token: Bytes, commands: Vec<Command>) -> Result<(), Status> {
+async fn complete(
+    namespace: &Namespace,
+    task_token: Bytes,
+    commands: Vec<Command>,
+) -> Result<(), Status> {
     let request = api::RespondWorkflowTaskCompletedRequest {
         namespace: namespace.name.into(),
         task_token,
@@ -94,7 +120,11 @@ async fn complete(namespace: &Namespace, task_token: Bytes, commands: Vec<Comman
 
 async fn begin_job(namespace: &Namespace) {
     coverage::met("batch");
-    let signal = BatchOperationSignal { signal: JOB.into(), identity: JOB.into(), ..Default::default() };
+    let signal = BatchOperationSignal {
+        signal: JOB.into(),
+        identity: JOB.into(),
+        ..Default::default()
+    };
     let request = api::StartBatchOperationRequest {
         namespace: namespace.name.into(),
         visibility_query: "ExecutionStatus = 'Running'".into(),
@@ -105,13 +135,18 @@ async fn begin_job(namespace: &Namespace) {
     };
     match retry!(namespace, stub.start_batch_operation, request) {
         // An earlier try may have begun it.
-        Err(status) if status.code() != Code::AlreadyExists => namespace.refused("start_batch_operation", &status),
+        Err(status) if status.code() != Code::AlreadyExists => {
+            namespace.refused("start_batch_operation", &status)
+        }
         _ => {}
     }
 }
 
 async fn await_job(namespace: &Namespace) -> api::DescribeBatchOperationResponse {
-    let request = api::DescribeBatchOperationRequest { namespace: namespace.name.into(), job_id: JOB.into() };
+    let request = api::DescribeBatchOperationRequest {
+        namespace: namespace.name.into(),
+        job_id: JOB.into(),
+    };
     loop {
         let job = succeed!(namespace, stub.describe_batch_operation, request.clone());
         if job.state() != BatchOperationState::Running {

@@ -64,29 +64,47 @@ struct Stream {
 
 impl ExactlyOnce {
     pub(super) fn draw(prng: &mut Prng) -> Self {
-        Self { senders: 2 + prng.below(2), lasts: Duration::from_secs(6 + prng.below(4)) }
+        Self {
+            senders: 2 + prng.below(2),
+            lasts: Duration::from_secs(6 + prng.below(4)),
+        }
     }
 
     pub(super) async fn work(&self, namespace: &Namespace) {
         let senders = join_all((0..self.senders).map(|number| {
             let id = format!("sender-{number}");
             let task_queue = named_queue(&id);
-            namespace.start(api::StartWorkflowExecutionRequest { task_queue, ..namespace.start_request(&id) })
+            namespace.start(api::StartWorkflowExecutionRequest {
+                task_queue,
+                ..namespace.start_request(&id)
+            })
         }));
         let senders = senders.await;
         let connections = (0..CONNECTIONS).map(|_| namespace.reconnected()).collect();
         let lengths = senders.iter().map(|_| AtomicI64::default()).collect();
-        let stream = &Stream { begun: trace::now(), connections, senders, lengths, refused: Mutex::default() };
+        let stream = &Stream {
+            begun: trace::now(),
+            connections,
+            senders,
+            lengths,
+            refused: Mutex::default(),
+        };
         let millis = self.lasts.as_millis() as u64;
-        let rounds = (0..self.senders * millis / ROUND_EVERY.as_millis() as u64).map(|round| async move {
-            SimRuntime::sleep(Duration::from_millis(draw(0..millis))).await;
-            let reads = join_all((0..stream.senders.len()).map(|sender| stream.read(sender)));
-            join(stream.round(round), reads).await.0
-        });
-        let receivers = (0..self.lasts.saturating_sub(RECEIVER_STARTS_AFTER).as_secs()).map(|number| async move {
-            SimRuntime::sleep(Duration::from_secs(number) + RECEIVER_STARTS_AFTER).await;
-            stream.connection().start(namespace.start_request(&workflow_id(number))).await
-        });
+        let rounds =
+            (0..self.senders * millis / ROUND_EVERY.as_millis() as u64).map(|round| async move {
+                SimRuntime::sleep(Duration::from_millis(draw(0..millis))).await;
+                let reads = join_all((0..stream.senders.len()).map(|sender| stream.read(sender)));
+                join(stream.round(round), reads).await.0
+            });
+        let receivers = (0..self.lasts.saturating_sub(RECEIVER_STARTS_AFTER).as_secs()).map(
+            |number| async move {
+                SimRuntime::sleep(Duration::from_secs(number) + RECEIVER_STARTS_AFTER).await;
+                stream
+                    .connection()
+                    .start(namespace.start_request(&workflow_id(number)))
+                    .await
+            },
+        );
         let (acknowledged, receivers) = join(join_all(rounds), join_all(receivers)).await;
         let runs = [stream.senders.clone(), receivers].concat();
         join_all(runs.iter().map(|run| namespace.terminate(run))).await;
@@ -105,7 +123,12 @@ impl Stream {
         let (namespace, sender) = (self.connection(), round as usize % self.senders.len());
         let run = &self.senders[sender];
         let poll = namespace.poll_request(&run.workflow_id);
-        let token = match once!(namespace, stub.poll_workflow_task_queue, poll, POLL_DEADLINE) {
+        let token = match once!(
+            namespace,
+            stub.poll_workflow_task_queue,
+            poll,
+            POLL_DEADLINE
+        ) {
             Ok(task) => Some(task.task_token).filter(|token| !token.is_empty()),
             Err(status) if namespace.may_retry("poll_workflow_task_queue", &status) => None,
             Err(status) => namespace.refused("poll_workflow_task_queue", &status),
@@ -123,15 +146,23 @@ impl Stream {
             };
             match once!(namespace, stub.respond_workflow_task_completed, request) {
                 // The task has timed out, or has failed under too many buffered signals.
-                Err(status) if status.code() == Code::NotFound => lock(&self.refused).extend(signals),
+                Err(status) if status.code() == Code::NotFound => {
+                    lock(&self.refused).extend(signals)
+                }
                 Err(status) if !namespace.may_retry("respond_workflow_task_completed", &status) => {
                     namespace.refused("respond_workflow_task_completed", &status)
                 }
                 _ => {}
             }
         };
-        let burst = (0..draw(1..16)).map(|number| self.signal(run, format!("signal-{round}-{number}")));
-        join(completed, join_all(burst)).await.1.into_iter().flatten().collect()
+        let burst =
+            (0..draw(1..16)).map(|number| self.signal(run, format!("signal-{round}-{number}")));
+        join(completed, join_all(burst))
+            .await
+            .1
+            .into_iter()
+            .flatten()
+            .collect()
     }
 
     /// Monotonic reads: none shows less than one that had ended before it began.
@@ -143,7 +174,12 @@ impl Stream {
         };
         let seen = self.lengths[sender].load(Ordering::Relaxed);
         let length = match once!(namespace, stub.describe_workflow_execution, request) {
-            Ok(described) => described.workflow_execution_info.unwrap_or_default().history_length,
+            Ok(described) => {
+                described
+                    .workflow_execution_info
+                    .unwrap_or_default()
+                    .history_length
+            }
             Err(status) if namespace.may_retry("describe_workflow_execution", &status) => return,
             Err(status) => namespace.refused("describe_workflow_execution", &status),
         };
@@ -155,11 +191,19 @@ impl Stream {
 
     /// Signals to the newest receiver and to an earlier one. Now and then a child whose id is another sender's.
     fn commands(&self, round: u64, sender: usize) -> Vec<Command> {
-        let (newest, own) = ((trace::now() - self.begun).as_secs(), &self.senders[sender].workflow_id);
+        let (newest, own) = (
+            (trace::now() - self.begun).as_secs(),
+            &self.senders[sender].workflow_id,
+        );
         let receivers = BTreeSet::from([newest, newest.saturating_sub(draw(1..4))]);
-        let signal = |receiver| commands::signal_other(own, &format!("{round}.{receiver}"), receiver);
+        let signal =
+            |receiver| commands::signal_other(own, &format!("{round}.{receiver}"), receiver);
         let other = &self.senders[(sender + 1) % self.senders.len()];
-        receivers.into_iter().map(signal).chain((draw(0..8) == 0).then(|| duplicate_child(other))).collect()
+        receivers
+            .into_iter()
+            .map(signal)
+            .chain((draw(0..8) == 0).then(|| duplicate_child(other)))
+            .collect()
     }
 
     /// Returns the name if the signal is acknowledged.
@@ -167,7 +211,10 @@ impl Stream {
         coverage::met("signal-without-request-id");
         let namespace = self.connection();
         let signal = namespace.signal_request(run, &name);
-        let request = api::SignalWorkflowExecutionRequest { request_id: String::new(), ..signal };
+        let request = api::SignalWorkflowExecutionRequest {
+            request_id: String::new(),
+            ..signal
+        };
         match once!(namespace, stub.signal_workflow_execution, request) {
             Ok(_) => Some(name),
             Err(status) if namespace.may_retry("signal_workflow_execution", &status) => None,
@@ -178,7 +225,9 @@ impl Stream {
 
 fn signal_name(command: &Command) -> Option<String> {
     match &command.attributes {
-        Some(Attributes::SignalExternalWorkflowExecutionCommandAttributes(it)) => Some(it.signal_name.clone()),
+        Some(Attributes::SignalExternalWorkflowExecutionCommandAttributes(it)) => {
+            Some(it.signal_name.clone())
+        }
         _ => None,
     }
 }
@@ -187,7 +236,9 @@ fn signal_name(command: &Command) -> Option<String> {
 fn duplicate_child(existing: &WorkflowExecution) -> Command {
     let attributes = StartChildWorkflowExecutionCommandAttributes {
         workflow_id: existing.workflow_id.clone(),
-        workflow_type: Some(WorkflowType { name: WORKFLOW_TYPE.into() }),
+        workflow_type: Some(WorkflowType {
+            name: WORKFLOW_TYPE.into(),
+        }),
         workflow_id_reuse_policy: WorkflowIdReusePolicy::RejectDuplicate as i32,
         ..Default::default()
     };
@@ -208,9 +259,16 @@ fn check(acknowledged: &[String], refused: &[String], histories: &[Vec<HistoryEv
                     *counts.entry(&it.signal_name).or_default() += 1;
                 }
                 Some(Event::SignalExternalWorkflowExecutionInitiatedEventAttributes(it)) => {
-                    ensure(!refused.contains(&it.signal_name), Invariant::Linearizable, || {
-                        format!("the completion that sent {} was answered with NOT_FOUND", it.signal_name)
-                    });
+                    ensure(
+                        !refused.contains(&it.signal_name),
+                        Invariant::Linearizable,
+                        || {
+                            format!(
+                                "the completion that sent {} was answered with NOT_FOUND",
+                                it.signal_name
+                            )
+                        },
+                    );
                     sent.insert(event.event_id, &it.signal_name);
                 }
                 Some(Event::ExternalWorkflowExecutionSignaledEventAttributes(it)) => {
@@ -220,7 +278,10 @@ fn check(acknowledged: &[String], refused: &[String], histories: &[Vec<HistoryEv
                     failed.extend(sent.get(&it.initiated_event_id).copied());
                 }
                 Some(Event::ChildWorkflowExecutionStartedEventAttributes(it)) => {
-                    let detail = format!("{:?} started as a child, and its id was taken", it.workflow_execution);
+                    let detail = format!(
+                        "{:?} started as a child, and its id was taken",
+                        it.workflow_execution
+                    );
                     violated(Invariant::ChildrenFollowParents, detail)
                 }
                 _ => {}
@@ -229,11 +290,19 @@ fn check(acknowledged: &[String], refused: &[String], histories: &[Vec<HistoryEv
     }
     arrived.retain(|name| !counts.contains_key(name));
     let repeated: Vec<_> = counts.iter().filter(|(_, count)| **count > 1).collect();
-    ensure(arrived.is_empty() && repeated.is_empty(), Invariant::AcknowledgedEffects, || {
-        format!("of the signals, {arrived:?} are lost, and {repeated:?} are there more than once")
-    });
+    ensure(
+        arrived.is_empty() && repeated.is_empty(),
+        Invariant::AcknowledgedEffects,
+        || {
+            format!(
+                "of the signals, {arrived:?} are lost, and {repeated:?} are there more than once"
+            )
+        },
+    );
     failed.retain(|name| counts.contains_key(name));
-    ensure(failed.is_empty(), Invariant::ExternalRequestsArriveOnce, || {
-        format!("{failed:?} are told to have failed, and arrived")
-    });
+    ensure(
+        failed.is_empty(),
+        Invariant::ExternalRequestsArriveOnce,
+        || format!("{failed:?} are told to have failed, and arrived"),
+    );
 }

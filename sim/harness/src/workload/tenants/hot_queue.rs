@@ -49,7 +49,11 @@ pub(super) async fn work(namespace: &Namespace) {
         if number < namespace.machines() {
             pollers.await;
         } else {
-            select2(pollers, SimRuntime::sleep(START_EVERY * draw(0..WORKFLOWS.into()) as u32)).await;
+            select2(
+                pollers,
+                SimRuntime::sleep(START_EVERY * draw(0..WORKFLOWS.into()) as u32),
+            )
+            .await;
         }
     });
     select2(join_all(workers), run_workflows(namespace)).await;
@@ -62,7 +66,9 @@ pub(super) async fn work(namespace: &Namespace) {
 async fn run_workflows(namespace: &Namespace) {
     let starts = (0..WORKFLOWS).map(|number| async move {
         SimRuntime::sleep(START_EVERY * number).await;
-        namespace.start(namespace.start_request(&format!("hot-{number}"))).await
+        namespace
+            .start(namespace.start_request(&format!("hot-{number}")))
+            .await
     });
     join_all(starts).await;
     while namespace.count("ExecutionStatus = 'Completed'").await.count < WORKFLOWS.into() {
@@ -70,25 +76,43 @@ async fn run_workflows(namespace: &Namespace) {
     }
 }
 
-async fn poll(namespace: &Namespace, worker: u8, has_backlog: bool, deliveries: &Mutex<Deliveries>) {
+async fn poll(
+    namespace: &Namespace,
+    worker: u8,
+    has_backlog: bool,
+    deliveries: &Mutex<Deliveries>,
+) {
     let request = api::PollWorkflowTaskQueueRequest {
         identity: format!("worker-{worker}"),
         ..namespace.poll_request(TASK_QUEUE)
     };
     loop {
         let task = succeed!(namespace, stub.poll_workflow_task_queue, request.clone());
-        let Some(id) = task.workflow_execution.map(|run| run.workflow_id) else { continue };
-        let is_new = lock(deliveries).tasks.insert((id.clone(), task.started_event_id, task.attempt));
+        let Some(id) = task.workflow_execution.map(|run| run.workflow_id) else {
+            continue;
+        };
+        let is_new =
+            lock(deliveries)
+                .tasks
+                .insert((id.clone(), task.started_event_id, task.attempt));
         ensure(is_new, Invariant::SingleStart, || {
-            format!("attempt {} of the task of {id} was handed out again", task.attempt)
+            format!(
+                "attempt {} of the task of {id} was handed out again",
+                task.attempt
+            )
         });
-        lock(deliveries).times.entry(id).or_insert((nanos(task.scheduled_time), nanos(task.started_time)));
+        lock(deliveries)
+            .times
+            .entry(id)
+            .or_insert((nanos(task.scheduled_time), nanos(task.started_time)));
         if has_backlog && lock(deliveries).times.len() > SLOW_FROM {
             SimRuntime::sleep(SLOW_TASK).await;
         }
         let complete = Command {
             command_type: CommandType::CompleteWorkflowExecution as i32,
-            attributes: Some(Attributes::CompleteWorkflowExecutionCommandAttributes(Default::default())),
+            attributes: Some(Attributes::CompleteWorkflowExecutionCommandAttributes(
+                Default::default(),
+            )),
             ..Command::default()
         };
         let response = api::RespondWorkflowTaskCompletedRequest {
@@ -109,10 +133,18 @@ async fn poll(namespace: &Namespace, worker: u8, has_backlog: bool, deliveries: 
 
 /// A task that the owner has sent to a poll of the worker that left is offered again only after seconds.
 fn check_order(times: &BTreeMap<String, (i64, i64)>) {
-    let is_overtaken =
-        |old: &(i64, i64)| times.values().any(|new| old.0 + OVERTAKEN_NS < new.0 && new.1 + OVERTAKEN_NS < old.1);
-    let overtaken: Vec<_> = times.iter().filter(|(_, times)| is_overtaken(times)).collect();
-    ensure(overtaken.len() <= POLLERS.into(), Invariant::DispatchFollowsPriority, || {
-        format!("these tasks of a hot queue were overtaken: {overtaken:?}")
-    });
+    let is_overtaken = |old: &(i64, i64)| {
+        times
+            .values()
+            .any(|new| old.0 + OVERTAKEN_NS < new.0 && new.1 + OVERTAKEN_NS < old.1)
+    };
+    let overtaken: Vec<_> = times
+        .iter()
+        .filter(|(_, times)| is_overtaken(times))
+        .collect();
+    ensure(
+        overtaken.len() <= POLLERS.into(),
+        Invariant::DispatchFollowsPriority,
+        || format!("these tasks of a hot queue were overtaken: {overtaken:?}"),
+    );
 }

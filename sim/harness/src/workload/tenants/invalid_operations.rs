@@ -72,22 +72,33 @@ pub enum Operation {
 impl InvalidOperations {
     /// A fenced cluster may be released.
     pub(super) fn allow_for_fence(&mut self) {
-        self.operations.retain(|operation| *operation != Operation::ReleaseUnheldCluster);
+        self.operations
+            .retain(|operation| *operation != Operation::ReleaseUnheldCluster);
     }
 
     pub(super) fn draw(prng: &mut Prng) -> Self {
         let count = 4 + prng.below(12);
-        let operations = (0..count).map(|_| Operation::ALL[prng.below(Operation::ALL.len() as u64) as usize]).collect();
-        Self { operations, pause: Duration::from_millis(prng.below(1_000)) }
+        let operations = (0..count)
+            .map(|_| Operation::ALL[prng.below(Operation::ALL.len() as u64) as usize])
+            .collect();
+        Self {
+            operations,
+            pause: Duration::from_millis(prng.below(1_000)),
+        }
     }
 
     pub(super) async fn work(&self, namespace: &Namespace) {
         for operation in &self.operations {
             coverage::met("invalid-operation");
             let answer = operation.send(&namespace.reconnected()).await;
-            let is_refused = answer.as_ref().is_err_and(|status| status.code() == operation.refusal());
+            let is_refused = answer
+                .as_ref()
+                .is_err_and(|status| status.code() == operation.refusal());
             ensure(is_refused, Invariant::InvalidOperationsAreRefused, || {
-                format!("{operation:?} must get {:?}, and got {answer:?}", operation.refusal())
+                format!(
+                    "{operation:?} must get {:?}, and got {answer:?}",
+                    operation.refusal()
+                )
             });
             SimRuntime::sleep(self.pause).await;
         }
@@ -133,25 +144,59 @@ impl Operation {
             Self::SplitMetadataGroup => split(namespace, 0).await,
             Self::MoveBetweenUnknownNodes => move_away(namespace, UNKNOWN.into()).await,
             Self::MoveToUnknownNode => move_away(namespace, some_member(namespace).await).await,
-            Self::RemoveUnknownNode => change(namespace, MemberChange::Remove, UNKNOWN.into(), false).await,
-            Self::DrainUnknownNode => change(namespace, MemberChange::Drain, UNKNOWN.into(), false).await,
-            Self::PromoteUnknownNode => change(namespace, MemberChange::Promote, UNKNOWN.into(), false).await,
+            Self::RemoveUnknownNode => {
+                change(namespace, MemberChange::Remove, UNKNOWN.into(), false).await
+            }
+            Self::DrainUnknownNode => {
+                change(namespace, MemberChange::Drain, UNKNOWN.into(), false).await
+            }
+            Self::PromoteUnknownNode => {
+                change(namespace, MemberChange::Promote, UNKNOWN.into(), false).await
+            }
             Self::ReplaceByUnknownNode => {
-                change(namespace, MemberChange::Replace, some_member(namespace).await, false).await
+                change(
+                    namespace,
+                    MemberChange::Replace,
+                    some_member(namespace).await,
+                    false,
+                )
+                .await
             }
             Self::ForceWithWrongClusterId => {
-                change(namespace, MemberChange::Remove, some_member(namespace).await, true).await
+                change(
+                    namespace,
+                    MemberChange::Remove,
+                    some_member(namespace).await,
+                    true,
+                )
+                .await
             }
-            Self::ReleaseUnheldCluster => {
-                retry!(namespace, admin.release_cluster, admin::ReleaseClusterRequest::default()).map(drop)
-            }
-            Self::UpgradeWithoutAction => {
-                retry!(namespace, admin.upgrade_cluster, admin::UpgradeClusterRequest::default()).map(drop)
-            }
-            Self::RevokeUnknownKey => {
-                retry!(namespace, admin.revoke_key, admin::RevokeKeyRequest { key: UNKNOWN.into() }).map(drop)
-            }
-            Self::RegisterTwice => retry!(namespace, stub.register_namespace, namespace.register_request()).map(drop),
+            Self::ReleaseUnheldCluster => retry!(
+                namespace,
+                admin.release_cluster,
+                admin::ReleaseClusterRequest::default()
+            )
+            .map(drop),
+            Self::UpgradeWithoutAction => retry!(
+                namespace,
+                admin.upgrade_cluster,
+                admin::UpgradeClusterRequest::default()
+            )
+            .map(drop),
+            Self::RevokeUnknownKey => retry!(
+                namespace,
+                admin.revoke_key,
+                admin::RevokeKeyRequest {
+                    key: UNKNOWN.into()
+                }
+            )
+            .map(drop),
+            Self::RegisterTwice => retry!(
+                namespace,
+                stub.register_namespace,
+                namespace.register_request()
+            )
+            .map(drop),
             Self::RegisterWithShortRetention => {
                 let request = api::RegisterNamespaceRequest {
                     namespace: UNKNOWN.into(),
@@ -161,20 +206,27 @@ impl Operation {
                 retry!(namespace, stub.register_namespace, request).map(drop)
             }
             Self::DeleteSystemNamespace => {
-                let request =
-                    operator::DeleteNamespaceRequest { namespace: "temporal-system".into(), ..Default::default() };
+                let request = operator::DeleteNamespaceRequest {
+                    namespace: "temporal-system".into(),
+                    ..Default::default()
+                };
                 retry!(namespace, operator.delete_namespace, request).map(drop)
             }
             Self::AddReservedAttribute => {
-                let search_attributes = [("WorkflowId".to_string(), IndexedValueType::Keyword as i32)].into();
-                let request =
-                    operator::AddSearchAttributesRequest { namespace: namespace.name.into(), search_attributes };
+                let search_attributes =
+                    [("WorkflowId".to_string(), IndexedValueType::Keyword as i32)].into();
+                let request = operator::AddSearchAttributesRequest {
+                    namespace: namespace.name.into(),
+                    search_attributes,
+                };
                 retry!(namespace, operator.add_search_attributes, request).map(drop)
             }
             Self::RemoveSystemAttribute => {
                 let search_attributes = vec!["WorkflowId".to_string()];
-                let request =
-                    operator::RemoveSearchAttributesRequest { namespace: namespace.name.into(), search_attributes };
+                let request = operator::RemoveSearchAttributesRequest {
+                    namespace: namespace.name.into(),
+                    search_attributes,
+                };
                 retry!(namespace, operator.remove_search_attributes, request).map(drop)
             }
         }
@@ -183,16 +235,39 @@ impl Operation {
 
 /// The name of a member. That of a single server is empty.
 async fn some_member(namespace: &Namespace) -> String {
-    let status = succeed!(namespace, admin.get_cluster_status, admin::GetClusterStatusRequest {});
-    status.nodes.into_iter().find_map(|node| node.member).unwrap_or_default().name
+    let status = succeed!(
+        namespace,
+        admin.get_cluster_status,
+        admin::GetClusterStatusRequest {}
+    );
+    status
+        .nodes
+        .into_iter()
+        .find_map(|node| node.member)
+        .unwrap_or_default()
+        .name
 }
 
 async fn split(namespace: &Namespace, shard: u32) -> Result<(), Status> {
-    retry!(namespace, admin.split_shard, admin::SplitShardRequest { shard }).map(drop)
+    retry!(
+        namespace,
+        admin.split_shard,
+        admin::SplitShardRequest { shard }
+    )
+    .map(drop)
 }
 
 async fn move_away(namespace: &Namespace, from: String) -> Result<(), Status> {
-    retry!(namespace, admin.move_shard, admin::MoveShardRequest { shard: 1, from, to: UNKNOWN.into() }).map(drop)
+    retry!(
+        namespace,
+        admin.move_shard,
+        admin::MoveShardRequest {
+            shard: 1,
+            from,
+            to: UNKNOWN.into()
+        }
+    )
+    .map(drop)
 }
 
 async fn change(
@@ -202,6 +277,12 @@ async fn change(
     force_quorum_loss: bool,
 ) -> Result<(), Status> {
     let (by, cluster) = (UNKNOWN.into(), UNKNOWN.into());
-    let request = admin::ChangeMemberRequest { change: change as i32, node, by, force_quorum_loss, cluster };
+    let request = admin::ChangeMemberRequest {
+        change: change as i32,
+        node,
+        by,
+        force_quorum_loss,
+        cluster,
+    };
     retry!(namespace, admin.change_member, request).map(drop)
 }

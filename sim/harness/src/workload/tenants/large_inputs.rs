@@ -6,7 +6,9 @@ use std::time::Duration;
 use futures_util::future::{join, join_all};
 use mainstay_api::temporal::common::v1::{ActivityType, Payload, Payloads};
 use mainstay_api::temporal::enums::v1::ScheduleOverlapPolicy::AllowAll;
-use mainstay_api::temporal::schedule::v1::{BackfillRequest, SchedulePatch, schedule_action::Action};
+use mainstay_api::temporal::schedule::v1::{
+    BackfillRequest, SchedulePatch, schedule_action::Action,
+};
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_base::Prng;
 
@@ -28,12 +30,20 @@ pub struct LargeInputs {
 
 pub(super) fn input(bytes: usize) -> Option<Payloads> {
     let data = (0..bytes).map(|at| at as u8).collect();
-    Some(Payloads { payloads: vec![Payload { data, ..Payload::default() }] })
+    Some(Payloads {
+        payloads: vec![Payload {
+            data,
+            ..Payload::default()
+        }],
+    })
 }
 
 impl LargeInputs {
     pub(super) fn draw(prng: &mut Prng) -> Self {
-        Self { bytes: 2_000 + prng.below(14_000) as usize, times: 30 + prng.below(20) as i64 }
+        Self {
+            bytes: 2_000 + prng.below(14_000) as usize,
+            times: 30 + prng.below(20) as i64,
+        }
     }
 
     pub(super) async fn work(&self, namespace: &Namespace) {
@@ -41,17 +51,46 @@ impl LargeInputs {
     }
 
     async fn backfill(&self, namespace: &Namespace) {
-        let each_second = ScheduleChanges { interval: Duration::from_secs(1), has_jitter: false, updates: Vec::new() };
+        let each_second = ScheduleChanges {
+            interval: Duration::from_secs(1),
+            has_jitter: false,
+            updates: Vec::new(),
+        };
         let mut schedule = each_second.definition(ID, AllowAll, true);
-        if let Some(Action::StartWorkflow(workflow)) = &mut schedule.action.get_or_insert_default().action {
+        if let Some(Action::StartWorkflow(workflow)) =
+            &mut schedule.action.get_or_insert_default().action
+        {
             workflow.input = input(self.bytes / 2);
         }
-        let [start_time, end_time] =
-            [1, self.times].map(|times| Some(prost_types::Timestamp { seconds: 1_000_000 + times, nanos: 0 }));
-        let backfill_request = vec![BackfillRequest { start_time, end_time, overlap_policy: 0 }];
-        create(namespace, ID, schedule, Some(SchedulePatch { backfill_request, ..SchedulePatch::default() })).await;
+        let [start_time, end_time] = [1, self.times].map(|times| {
+            Some(prost_types::Timestamp {
+                seconds: 1_000_000 + times,
+                nanos: 0,
+            })
+        });
+        let backfill_request = vec![BackfillRequest {
+            start_time,
+            end_time,
+            overlap_policy: 0,
+        }];
+        create(
+            namespace,
+            ID,
+            schedule,
+            Some(SchedulePatch {
+                backfill_request,
+                ..SchedulePatch::default()
+            }),
+        )
+        .await;
         let mut failures = 0;
-        while describe(namespace, ID).await.info.unwrap_or_default().action_count < self.times {
+        while describe(namespace, ID)
+            .await
+            .info
+            .unwrap_or_default()
+            .action_count
+            < self.times
+        {
             back_off(&mut failures).await;
         }
         let runs = namespace.list("", 100).await;
@@ -61,7 +100,12 @@ impl LargeInputs {
             Invariant::SchedulesActOnce,
             || format!("{self:?} has started {ids:?}"),
         );
-        join_all(runs.iter().flat_map(|run| &run.execution).map(|run| namespace.terminate(run))).await;
+        join_all(
+            runs.iter()
+                .flat_map(|run| &run.execution)
+                .map(|run| namespace.terminate(run)),
+        )
+        .await;
     }
 
     /// Each attempt reports once and times out.
@@ -78,8 +122,11 @@ impl LargeInputs {
             ..Default::default()
         };
         succeed!(namespace, stub.start_activity_execution, start);
-        let poll =
-            api::PollActivityTaskQueueRequest { namespace: name(), task_queue: named_queue(ID), ..Default::default() };
+        let poll = api::PollActivityTaskQueueRequest {
+            namespace: name(),
+            task_queue: named_queue(ID),
+            ..Default::default()
+        };
         let mut attempts = 0;
         while attempts < ATTEMPTS {
             let task = succeed!(namespace, stub.poll_activity_task_queue, poll.clone());
@@ -87,9 +134,11 @@ impl LargeInputs {
                 continue;
             }
             attempts += 1;
-            ensure(task.input == input(self.bytes), Invariant::AcknowledgedEffects, || {
-                format!("attempt {} of {self:?} has another input", task.attempt)
-            });
+            ensure(
+                task.input == input(self.bytes),
+                Invariant::AcknowledgedEffects,
+                || format!("attempt {} of {self:?} has another input", task.attempt),
+            );
             let heartbeat = api::RecordActivityTaskHeartbeatRequest {
                 namespace: name(),
                 task_token: task.task_token,

@@ -44,15 +44,26 @@ pub(super) async fn work(namespace: &Namespace) {
     }))
     .await;
     let sent = trace::now();
-    let shed = join_all(results.into_iter().map(|result| send_once(namespace, result))).await;
+    let shed = join_all(
+        results
+            .into_iter()
+            .map(|result| send_once(namespace, result)),
+    )
+    .await;
     let shed: Vec<_> = shed.into_iter().flatten().collect();
-    ensure(!is_compressed || shed.is_empty(), Invariant::WorkIsBounded, || "a compressed result was shed".to_owned());
+    ensure(
+        !is_compressed || shed.is_empty(),
+        Invariant::WorkIsBounded,
+        || "a compressed result was shed".to_owned(),
+    );
     next_token(namespace).await;
     let waited = trace::now() - sent;
     // After a fault the poll may have reached another node.
-    ensure(shed.is_empty() || waited >= RETRIED_WITHIN || !is_calm_since(began), Invariant::WorkIsBounded, || {
-        format!("an activity was handed out {waited:?} after a result was shed")
-    });
+    ensure(
+        shed.is_empty() || waited >= RETRIED_WITHIN || !is_calm_since(began),
+        Invariant::WorkIsBounded,
+        || format!("an activity was handed out {waited:?} after a result was shed"),
+    );
     for result in shed {
         match retry!(namespace, stub.respond_activity_task_completed, result) {
             Err(status) if status.code() != Code::NotFound || is_calm_since(began) => {
@@ -97,9 +108,16 @@ async fn send_once(
     result: api::RespondActivityTaskCompletedRequest,
 ) -> Option<api::RespondActivityTaskCompletedRequest> {
     let send = |request| namespace.client.send(PATH, with_header(namespace, request));
-    let status = call(CALL_TIMEOUT, Frame::of_encoded(&result.encode_to_vec()), send).await.err()?;
-    (namespace.may_retry("respond_activity_task_completed", &status) && status.message().contains("large results"))
-        .then_some(result)
+    let status = call(
+        CALL_TIMEOUT,
+        Frame::of_encoded(&result.encode_to_vec()),
+        send,
+    )
+    .await
+    .err()?;
+    (namespace.may_retry("respond_activity_task_completed", &status)
+        && status.message().contains("large results"))
+    .then_some(result)
 }
 
 async fn terminate(namespace: &Namespace, number: usize) {

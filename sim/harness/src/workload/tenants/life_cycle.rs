@@ -9,7 +9,9 @@ use mainstay_api::temporal::enums::v1::ScheduleOverlapPolicy;
 use mainstay_api::temporal::namespace::v1::{NamespaceInfo, UpdateNamespaceInfo};
 use mainstay_api::temporal::operatorservice::v1::DeleteNamespaceRequest;
 use mainstay_api::temporal::schedule::v1::schedule_action::Action;
-use mainstay_api::temporal::schedule::v1::{IntervalSpec, Schedule, ScheduleAction, SchedulePolicies, ScheduleSpec};
+use mainstay_api::temporal::schedule::v1::{
+    IntervalSpec, Schedule, ScheduleAction, SchedulePolicies, ScheduleSpec,
+};
 use mainstay_api::temporal::workflow::v1::NewWorkflowExecutionInfo;
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_base::Prng;
@@ -66,7 +68,11 @@ macro_rules! create {
 
 impl LifeCycle {
     pub(super) fn draw(prng: &mut Prng) -> Self {
-        Self { open: 1 + prng.below(8), closed: prng.below(6), lives: Duration::from_millis(prng.below(5_000)) }
+        Self {
+            open: 1 + prng.below(8),
+            closed: prng.below(6),
+            lives: Duration::from_millis(prng.below(5_000)),
+        }
     }
 
     pub(super) async fn work(&self, namespace: &Namespace) {
@@ -86,10 +92,27 @@ impl LifeCycle {
         for number in 0..self.open + self.closed {
             let workflow_id = workflow_id(number);
             let request = namespace.start_request(&workflow_id);
-            let run_id = create!(namespace, contents, workflow_id, start_workflow_execution, request).run_id;
-            contents.runs.push(WorkflowExecution { workflow_id, run_id });
+            let run_id = create!(
+                namespace,
+                contents,
+                workflow_id,
+                start_workflow_execution,
+                request
+            )
+            .run_id;
+            contents.runs.push(WorkflowExecution {
+                workflow_id,
+                run_id,
+            });
         }
-        join_all(contents.runs.iter().skip(self.open as usize).map(|run| namespace.terminate(run))).await;
+        join_all(
+            contents
+                .runs
+                .iter()
+                .skip(self.open as usize)
+                .map(|run| namespace.terminate(run)),
+        )
+        .await;
         let request = api::CreateScheduleRequest {
             namespace: namespace.name.into(),
             schedule_id: SCHEDULE.into(),
@@ -106,11 +129,16 @@ impl LifeCycle {
 fn schedule() -> Schedule {
     let workflow = NewWorkflowExecutionInfo {
         workflow_id: SCHEDULE.into(),
-        workflow_type: Some(WorkflowType { name: WORKFLOW_TYPE.into() }),
+        workflow_type: Some(WorkflowType {
+            name: WORKFLOW_TYPE.into(),
+        }),
         task_queue: task_queue(),
         ..Default::default()
     };
-    let interval = vec![IntervalSpec { interval: SCHEDULE_INTERVAL.try_into().ok(), phase: None }];
+    let interval = vec![IntervalSpec {
+        interval: SCHEDULE_INTERVAL.try_into().ok(),
+        phase: None,
+    }];
     let policies = SchedulePolicies {
         overlap_policy: ScheduleOverlapPolicy::AllowAll as i32,
         // A clock that jumps by an hour must not start thousands of workflows.
@@ -118,8 +146,13 @@ fn schedule() -> Schedule {
         ..SchedulePolicies::default()
     };
     Schedule {
-        spec: Some(ScheduleSpec { interval, ..ScheduleSpec::default() }),
-        action: Some(ScheduleAction { action: Some(Action::StartWorkflow(workflow)) }),
+        spec: Some(ScheduleSpec {
+            interval,
+            ..ScheduleSpec::default()
+        }),
+        action: Some(ScheduleAction {
+            action: Some(Action::StartWorkflow(workflow)),
+        }),
         policies: Some(policies),
         state: None,
     }
@@ -130,19 +163,34 @@ async fn update(namespace: &Namespace) -> String {
     coverage::met("update-namespace");
     let request = api::UpdateNamespaceRequest {
         namespace: namespace.name.into(),
-        update_info: Some(UpdateNamespaceInfo { description: DESCRIPTION.into(), ..Default::default() }),
+        update_info: Some(UpdateNamespaceInfo {
+            description: DESCRIPTION.into(),
+            ..Default::default()
+        }),
         ..Default::default()
     };
-    let updated = succeed!(namespace, stub.update_namespace, request).namespace_info.unwrap_or_default();
-    ensure(updated.description == DESCRIPTION, Invariant::AcknowledgedEffects, || {
-        format!("an update gave {updated:?}")
-    });
+    let updated = succeed!(namespace, stub.update_namespace, request)
+        .namespace_info
+        .unwrap_or_default();
+    ensure(
+        updated.description == DESCRIPTION,
+        Invariant::AcknowledgedEffects,
+        || format!("an update gave {updated:?}"),
+    );
     updated.id
 }
 
 /// None if the node that is asked does not know it.
-pub(super) async fn describe(namespace: &Namespace, request: api::DescribeNamespaceRequest) -> Option<NamespaceInfo> {
-    match insist!(namespace.client.stub, CALL_TIMEOUT, describe_namespace, request) {
+pub(super) async fn describe(
+    namespace: &Namespace,
+    request: api::DescribeNamespaceRequest,
+) -> Option<NamespaceInfo> {
+    match insist!(
+        namespace.client.stub,
+        CALL_TIMEOUT,
+        describe_namespace,
+        request
+    ) {
         Ok(described) => described.namespace_info,
         Err(status) if status.code() == Code::NotFound => None,
         Err(status) => namespace.refused("describe_namespace", &status),
@@ -153,14 +201,27 @@ pub(super) async fn describe(namespace: &Namespace, request: api::DescribeNamesp
 async fn delete(namespace: &Namespace, id: &str) {
     coverage::met("delete-namespace");
     // By id, so that a try that arrives late cannot delete the new one.
-    let request = DeleteNamespaceRequest { namespace_id: id.into(), ..Default::default() };
-    match insist!(namespace.client.operator, CALL_TIMEOUT, delete_namespace, request) {
+    let request = DeleteNamespaceRequest {
+        namespace_id: id.into(),
+        ..Default::default()
+    };
+    match insist!(
+        namespace.client.operator,
+        CALL_TIMEOUT,
+        delete_namespace,
+        request
+    ) {
         // An earlier try may have deleted it.
-        Err(status) if status.code() != Code::NotFound => namespace.refused("delete_namespace", &status),
+        Err(status) if status.code() != Code::NotFound => {
+            namespace.refused("delete_namespace", &status)
+        }
         _ => {}
     }
     trace::event(format!("namespace {id} is deleted"));
-    let by_id = api::DescribeNamespaceRequest { id: id.into(), ..Default::default() };
+    let by_id = api::DescribeNamespaceRequest {
+        id: id.into(),
+        ..Default::default()
+    };
     while describe(namespace, by_id.clone()).await.is_some() {
         SimRuntime::sleep(LOOK_EVERY).await;
     }
@@ -168,7 +229,10 @@ async fn delete(namespace: &Namespace, id: &str) {
 }
 
 async fn register_again(namespace: &Namespace) -> NamespaceInfo {
-    let by_name = api::DescribeNamespaceRequest { namespace: namespace.name.into(), ..Default::default() };
+    let by_name = api::DescribeNamespaceRequest {
+        namespace: namespace.name.into(),
+        ..Default::default()
+    };
     let mut failures = 0;
     loop {
         // A node that lags still has the old one, and says that it exists already.
@@ -187,38 +251,67 @@ fn must(holds: bool, detail: impl FnOnce() -> String) {
 impl Contents {
     /// Whether a late request may have started this run in the new namespace.
     fn explains(&self, run: &WorkflowExecution) -> bool {
-        let id = if run.workflow_id.starts_with(SCHEDULE) { SCHEDULE } else { &run.workflow_id };
+        let id = if run.workflow_id.starts_with(SCHEDULE) {
+            SCHEDULE
+        } else {
+            &run.workflow_id
+        };
         !self.runs.contains(run) && self.in_flight.iter().any(|late| late == id)
     }
 }
 
 async fn check_empty(namespace: &Namespace, registered: &NamespaceInfo, old: &Contents) {
     coverage::met("check-reused-namespace");
-    for run in namespace.list("", 100).await.into_iter().filter_map(|info| info.execution) {
-        must(old.explains(&run), || format!("{registered:?} lists {run:?}"));
+    for run in namespace
+        .list("", 100)
+        .await
+        .into_iter()
+        .filter_map(|info| info.execution)
+    {
+        must(old.explains(&run), || {
+            format!("{registered:?} lists {run:?}")
+        });
     }
     let count = namespace.count("").await.count;
-    must(count == 0 || !old.in_flight.is_empty(), || format!("{registered:?} counts {count} workflows"));
-    let request = api::ListSchedulesRequest { namespace: namespace.name.into(), ..Default::default() };
+    must(count == 0 || !old.in_flight.is_empty(), || {
+        format!("{registered:?} counts {count} workflows")
+    });
+    let request = api::ListSchedulesRequest {
+        namespace: namespace.name.into(),
+        ..Default::default()
+    };
     for schedule in succeed!(namespace, stub.list_schedules, request).schedules {
-        must(old.in_flight.contains(&schedule.schedule_id), || format!("{registered:?} lists {schedule:?}"));
+        must(old.in_flight.contains(&schedule.schedule_id), || {
+            format!("{registered:?} lists {schedule:?}")
+        });
     }
 }
 
 /// The id of an old workflow is free again, and only the new run's task is in the queue.
 async fn check_dispatch(namespace: &Namespace, old: &Contents) {
-    let run = namespace.start(namespace.start_request(&workflow_id(0))).await;
-    must(!old.runs.contains(&run), || format!("a start in the new namespace found {run:?} of the old one"));
+    let run = namespace
+        .start(namespace.start_request(&workflow_id(0)))
+        .await;
+    must(!old.runs.contains(&run), || {
+        format!("a start in the new namespace found {run:?} of the old one")
+    });
     let mut is_dispatched = false;
     loop {
-        let task = succeed!(namespace, stub.poll_workflow_task_queue, namespace.poll_request(TASK_QUEUE), EMPTY_POLL);
+        let task = succeed!(
+            namespace,
+            stub.poll_workflow_task_queue,
+            namespace.poll_request(TASK_QUEUE),
+            EMPTY_POLL
+        );
         match task.workflow_execution {
             Some(given) if given == run => {
                 is_dispatched = true;
                 namespace.terminate(&run).await;
             }
             Some(given) => {
-                must(old.explains(&given), || format!("the new namespace has a task of {given:?}"));
+                must(old.explains(&given), || {
+                    format!("the new namespace has a task of {given:?}")
+                });
                 break;
             }
             None if is_dispatched => return,
@@ -226,8 +319,14 @@ async fn check_dispatch(namespace: &Namespace, old: &Contents) {
         }
     }
     // A late request has arrived. Another deletion ends what it began, and an empty namespace takes the name.
-    let by_name = api::DescribeNamespaceRequest { namespace: namespace.name.into(), ..Default::default() };
-    let id = succeed!(namespace, stub.describe_namespace, by_name).namespace_info.unwrap_or_default().id;
+    let by_name = api::DescribeNamespaceRequest {
+        namespace: namespace.name.into(),
+        ..Default::default()
+    };
+    let id = succeed!(namespace, stub.describe_namespace, by_name)
+        .namespace_info
+        .unwrap_or_default()
+        .id;
     delete(namespace, &id).await;
     let mut namespace = namespace.clone();
     namespace.former_id = Some(id);

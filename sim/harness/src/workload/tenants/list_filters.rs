@@ -37,7 +37,9 @@ impl Value {
             Self::Keyword(text) => format!("'{}'", text.replace('\'', pick(&["''", "\\'"]))),
             Self::Ordered(_, spellings) => pick(&Vec::from_iter(spellings)).clone(),
             Self::Constant(text) => text.clone(),
-            Self::Keywords(_) | Self::Words(_) | Self::Never => unreachable!("{self:?} is no operand"),
+            Self::Keywords(_) | Self::Words(_) | Self::Never => {
+                unreachable!("{self:?} is no operand")
+            }
         }
     }
 }
@@ -46,21 +48,39 @@ impl Filter {
     pub(super) fn draw(rows: &[Cells], depth: u32) -> Self {
         match if depth == 0 { 0 } else { draw(0..8) } {
             0..3 => {
-                let cells = rows.iter().flatten().filter(|(_, value)| **value != Value::Never);
+                let cells = rows
+                    .iter()
+                    .flatten()
+                    .filter(|(_, value)| **value != Value::Never);
                 Self::of_column(rows, pick(&Vec::from_iter(cells)).0)
             }
             3 => {
                 let Self { text, matches } = Self::draw(rows, depth - 1);
-                Self { text: format!("NOT ({text})"), matches: matches.into_iter().map(|it| Some(!it?)).collect() }
+                Self {
+                    text: format!("NOT ({text})"),
+                    matches: matches.into_iter().map(|it| Some(!it?)).collect(),
+                }
             }
             _ => {
                 let (word, decisive) = pick(&[("AND", false), ("and", false), ("OR", true)]);
                 let [one, other] = [(); 2].map(|()| Self::draw(rows, depth - 1));
                 let join = |(a, b): (Option<bool>, _)| {
-                    if [a, b].contains(&Some(decisive)) { Some(decisive) } else { a.and(b) }
+                    if [a, b].contains(&Some(decisive)) {
+                        Some(decisive)
+                    } else {
+                        a.and(b)
+                    }
                 };
-                let matches = one.matches.into_iter().zip(other.matches).map(join).collect();
-                Self { text: format!("({} {word} {})", one.text, other.text), matches }
+                let matches = one
+                    .matches
+                    .into_iter()
+                    .zip(other.matches)
+                    .map(join)
+                    .collect();
+                Self {
+                    text: format!("({} {word} {})", one.text, other.text),
+                    matches,
+                }
             }
         }
     }
@@ -68,13 +88,29 @@ impl Filter {
     /// Its operands are values of rows, so that it meets the boundaries.
     fn of_column(rows: &[Cells], column: &str) -> Self {
         let cells: Vec<Option<&Value>> = rows.iter().map(|row| row.get(column)).collect();
-        let values: Vec<&Value> = cells.iter().flatten().copied().filter(|value| **value != Value::Never).collect();
+        let values: Vec<&Value> = cells
+            .iter()
+            .flatten()
+            .copied()
+            .filter(|value| **value != Value::Never)
+            .collect();
         let ([one, other], is_negated) = ([(); 2].map(|()| pick(&values)), draw(0..4) == 0);
-        let (not, equals) = if is_negated { ("NOT ", pick(&["!=", "<>"])) } else { ("", "=") };
-        let name = if draw(0..4) == 0 { format!("`{column}`") } else { column.to_owned() };
+        let (not, equals) = if is_negated {
+            ("NOT ", pick(&["!=", "<>"]))
+        } else {
+            ("", "=")
+        };
+        let name = if draw(0..4) == 0 {
+            format!("`{column}`")
+        } else {
+            column.to_owned()
+        };
         let filter = |text: String, test: &dyn Fn(Option<&Value>) -> Option<bool>| Self {
             text: format!("{name} {text}"),
-            matches: cells.iter().map(|cell| Some(test(*cell)? != is_negated)).collect(),
+            matches: cells
+                .iter()
+                .map(|cell| Some(test(*cell)? != is_negated))
+                .collect(),
         };
         let has = |cell: Option<&Value>, any: &[&str]| {
             Some(
@@ -82,31 +118,50 @@ impl Filter {
             )
         };
         match (draw(0..8), one, other) {
-            (0, ..) => filter(format!("IS {not}NULL"), &|cell| Some(matches!(cell, None | Some(Value::Never)))),
-            (form, Value::Keywords(first) | Value::Words(first), Value::Keywords(second) | Value::Words(second)) => {
+            (0, ..) => filter(format!("IS {not}NULL"), &|cell| {
+                Some(matches!(cell, None | Some(Value::Never)))
+            }),
+            (
+                form,
+                Value::Keywords(first) | Value::Words(first),
+                Value::Keywords(second) | Value::Words(second),
+            ) => {
                 let words @ [first, second] = [pick(first), pick(second)];
                 match one {
-                    _ if form < 4 => filter(format!("{equals} '{first}'"), &|cell| has(cell, &[first])),
-                    Value::Words(_) => {
-                        filter(format!("{equals} '{first} {}'", second.to_uppercase()), &|cell| has(cell, &words))
+                    _ if form < 4 => {
+                        filter(format!("{equals} '{first}'"), &|cell| has(cell, &[first]))
                     }
-                    _ => filter(format!("{not}IN ('{first}', '{second}')"), &|cell| has(cell, &words)),
+                    Value::Words(_) => filter(
+                        format!("{equals} '{first} {}'", second.to_uppercase()),
+                        &|cell| has(cell, &words),
+                    ),
+                    _ => filter(format!("{not}IN ('{first}', '{second}')"), &|cell| {
+                        has(cell, &words)
+                    }),
                 }
             }
-            (1, ..) => filter(format!("{not}IN ({}, {})", one.literal(), other.literal()), &|cell| {
-                Some([one, other].contains(&cell?))
-            }),
+            (1, ..) => filter(
+                format!("{not}IN ({}, {})", one.literal(), other.literal()),
+                &|cell| Some([one, other].contains(&cell?)),
+            ),
             (2 | 3, ..) | (_, Value::Constant(_), _) => {
-                filter(format!("{equals} {}", one.literal()), &|cell| Some(cell? == one))
+                filter(format!("{equals} {}", one.literal()), &|cell| {
+                    Some(cell? == one)
+                })
             }
-            (4, ..) => filter(format!("{not}BETWEEN {} AND {}", one.literal(), other.literal()), &|cell| {
-                Some((one..=other).contains(&cell?))
-            }),
+            (4, ..) => filter(
+                format!("{not}BETWEEN {} AND {}", one.literal(), other.literal()),
+                &|cell| Some((one..=other).contains(&cell?)),
+            ),
             (5, Value::Keyword(text), _) => {
                 let prefix = &text[..=draw(0..text.len() as u64) as usize];
-                filter(format!("{not}STARTS_WITH {}", Value::Keyword(prefix.into()).literal()), &|cell| {
-                    Some(matches!(cell?, Value::Keyword(own) if own.starts_with(prefix)))
-                })
+                filter(
+                    format!(
+                        "{not}STARTS_WITH {}",
+                        Value::Keyword(prefix.into()).literal()
+                    ),
+                    &|cell| Some(matches!(cell?, Value::Keyword(own) if own.starts_with(prefix))),
+                )
             }
             _ => {
                 let (signs, orders) = pick(&[
@@ -115,9 +170,10 @@ impl Filter {
                     ([">", "<="], [Greater; 2]),
                     ([">=", "<"], [Greater, Equal]),
                 ]);
-                filter(format!("{} {}", signs[usize::from(is_negated)], one.literal()), &|cell| {
-                    Some(orders.contains(&cell?.cmp(one)))
-                })
+                filter(
+                    format!("{} {}", signs[usize::from(is_negated)], one.literal()),
+                    &|cell| Some(orders.contains(&cell?.cmp(one))),
+                )
             }
         }
     }

@@ -209,7 +209,10 @@ impl Tenant {
             Kind::Migration,
             Kind::Archival,
         ];
-        let kinds = Kind::draw_general(prng).into_iter().chain(special).chain(Model::ALL.map(Kind::Model));
+        let kinds = Kind::draw_general(prng)
+            .into_iter()
+            .chain(special)
+            .chain(Model::ALL.map(Kind::Model));
         kinds.map(|kind| Self { at, kind }).collect()
     }
 
@@ -220,11 +223,18 @@ impl Tenant {
 
     /// The tenant of a script.
     pub(crate) fn calls(script: String) -> Self {
-        Self { at: LOCKSTEP_FROM, kind: Kind::Calls(script) }
+        Self {
+            at: LOCKSTEP_FROM,
+            kind: Kind::Calls(script),
+        }
     }
 
     pub(crate) fn script(&self) -> Option<&str> {
-        if let Kind::Calls(script) = &self.kind { Some(script) } else { None }
+        if let Kind::Calls(script) = &self.kind {
+            Some(script)
+        } else {
+            None
+        }
     }
 
     /// The names of the topics of generated calls.
@@ -241,7 +251,12 @@ impl Tenant {
     ) -> Self {
         Self {
             at: LOCKSTEP_FROM,
-            kind: Kind::Generated(Generated::in_lockstep(topic, lasts, is_varied, has_small_limits)),
+            kind: Kind::Generated(Generated::in_lockstep(
+                topic,
+                lasts,
+                is_varied,
+                has_small_limits,
+            )),
         }
     }
 
@@ -279,22 +294,34 @@ impl Tenant {
 
     /// The tenant of large results.
     pub fn draw_large_results(prng: &mut Prng, span: Duration) -> Self {
-        Self { at: Duration::from_micros(prng.below(span.as_micros() as u64)), kind: Kind::LargeResults }
+        Self {
+            at: Duration::from_micros(prng.below(span.as_micros() as u64)),
+            kind: Kind::LargeResults,
+        }
     }
 
     /// The tenant of a hot task queue.
     pub fn draw_hot_queue(prng: &mut Prng, span: Duration) -> Self {
-        Self { at: Duration::from_micros(prng.below(span.as_micros() as u64)), kind: Kind::HotQueue }
+        Self {
+            at: Duration::from_micros(prng.below(span.as_micros() as u64)),
+            kind: Kind::HotQueue,
+        }
     }
 
     /// The tenant of `mainstay migrate`.
     pub fn draw_migration(prng: &mut Prng, span: Duration) -> Self {
-        Self { at: Duration::from_micros(prng.below(span.as_micros() as u64 / 4)), kind: Kind::Migration }
+        Self {
+            at: Duration::from_micros(prng.below(span.as_micros() as u64 / 4)),
+            kind: Kind::Migration,
+        }
     }
 
     /// The tenant of archival.
     pub fn draw_archival(prng: &mut Prng, span: Duration) -> Self {
-        Self { at: Duration::from_micros(prng.below(span.as_micros() as u64 / 4)), kind: Kind::Archival }
+        Self {
+            at: Duration::from_micros(prng.below(span.as_micros() as u64 / 4)),
+            kind: Kind::Archival,
+        }
     }
 
     /// Whether it needs an object store for histories.
@@ -313,15 +340,26 @@ impl Tenant {
 
     /// The tenants that send each request field and each command with an invalid value.
     pub(crate) fn invalid_fields() -> Vec<Self> {
-        let sweep = Kind::Generated(Generated { sweeps: true, ..Generated::default() });
-        [sweep, Kind::Model(Model::Commands)].map(|kind| Self { at: Duration::ZERO, kind }).into()
+        let sweep = Kind::Generated(Generated {
+            sweeps: true,
+            ..Generated::default()
+        });
+        [sweep, Kind::Model(Model::Commands)]
+            .map(|kind| Self {
+                at: Duration::ZERO,
+                kind,
+            })
+            .into()
     }
 
     /// The tenants of some reference models.
     pub fn draw_models(prng: &mut Prng, span: Duration) -> Vec<Self> {
         let drawn = Model::ALL.into_iter().filter_map(|model| {
             let at = Duration::from_micros(prng.below(span.as_micros() as u64));
-            (prng.below(7) == 0).then_some(Self { at, kind: Kind::Model(model) })
+            (prng.below(7) == 0).then_some(Self {
+                at,
+                kind: Kind::Model(model),
+            })
         });
         drawn.collect()
     }
@@ -329,7 +367,10 @@ impl Tenant {
     /// Whether its workflows stay open until [`Self::go_on`], so that their rows can be checked before.
     #[must_use]
     pub fn leaves_work(&self) -> bool {
-        matches!(self.kind, Kind::Generated(_) | Kind::Model(_) | Kind::Migration | Kind::Archival)
+        matches!(
+            self.kind,
+            Kind::Generated(_) | Kind::Model(_) | Kind::Migration | Kind::Archival
+        )
     }
 
     /// Leaves out what is invalid only while the cluster has no fence.
@@ -356,15 +397,21 @@ impl Tenant {
         match self.kind {
             Kind::Nexus(it) => it.go_on(addresses).await,
             Kind::Generated(it) => {
-                deletion::delete_namespace(&Namespace::new(generated::NAMESPACE, addresses), it.has_callbacks).await
+                deletion::delete_namespace(
+                    &Namespace::new(generated::NAMESPACE, addresses),
+                    it.has_callbacks,
+                )
+                .await
             }
             Kind::Migration => {
                 for name in [self.kind.name(), migration::TARGET] {
-                    deletion::delete_namespace(&Namespace::new(name, addresses.clone()), false).await;
+                    deletion::delete_namespace(&Namespace::new(name, addresses.clone()), false)
+                        .await;
                 }
             }
             Kind::Model(_) | Kind::Archival => {
-                deletion::delete_namespace(&Namespace::new(self.kind.name(), addresses), false).await
+                deletion::delete_namespace(&Namespace::new(self.kind.name(), addresses), false)
+                    .await
             }
             _ => {}
         }
@@ -373,7 +420,8 @@ impl Tenant {
     /// Whether its commands may exceed the reserve that a full disk has in the simulator.
     #[must_use]
     pub fn writes_megabytes(&self) -> bool {
-        self.kind == Kind::LargeResults || matches!(&self.kind, Kind::Limits(limits) if limits.writes_megabytes())
+        self.kind == Kind::LargeResults
+            || matches!(&self.kind, Kind::Limits(limits) if limits.writes_megabytes())
     }
 
     /// Its namespace with the limits that the nodes must have for it, if those are not the defaults.
@@ -382,8 +430,16 @@ impl Tenant {
         if matches!(&self.kind, Kind::Generated(it) if it.has_small_limits) {
             return Some((self.kind.name().into(), generated::small_limits()));
         }
-        let Kind::Limits(limits) = &self.kind else { return None };
-        Some((self.kind.name().into(), mainstay_base::Limits { blob_size: limits.blob_size()?, ..Default::default() }))
+        let Kind::Limits(limits) = &self.kind else {
+            return None;
+        };
+        Some((
+            self.kind.name().into(),
+            mainstay_base::Limits {
+                blob_size: limits.blob_size()?,
+                ..Default::default()
+            },
+        ))
     }
 
     /// Whether its workflows send messages to each other for several seconds.
@@ -414,7 +470,10 @@ impl Tenant {
     pub async fn work(self, addresses: Vec<SocketAddr>) {
         SimRuntime::sleep(self.at).await;
         let name = self.kind.name();
-        trace::event(format!("tenant {name} begins: {:.500}", format!("{:?}", self.kind)));
+        trace::event(format!(
+            "tenant {name} begins: {:.500}",
+            format!("{:?}", self.kind)
+        ));
         let namespace = Namespace::new(name, addresses);
         namespace.register().await;
         match self.kind {
@@ -445,7 +504,10 @@ impl Tenant {
         }
         let running = namespace.list("ExecutionStatus = 'Running'", 100).await;
         ensure(running.is_empty(), Invariant::AcknowledgedEffects, || {
-            format!("tenant {name} has ended all its workflows, and these run: {:?}", namespace::ids(&running))
+            format!(
+                "tenant {name} has ended all its workflows, and these run: {:?}",
+                namespace::ids(&running)
+            )
         });
         trace::event(format!("tenant {name} is done"));
     }

@@ -30,9 +30,18 @@ impl MovingSlots {
     pub async fn prepare(addresses: Vec<SocketAddr>) -> Self {
         let namespace = Namespace::new("moving-slots", addresses);
         namespace.register().await;
-        let request = api::DescribeNamespaceRequest { namespace: namespace.name.into(), ..Default::default() };
-        let namespace_id = succeed!(namespace, stub.describe_namespace, request).namespace_info.unwrap_or_default().id;
-        Self { namespace, namespace_id }
+        let request = api::DescribeNamespaceRequest {
+            namespace: namespace.name.into(),
+            ..Default::default()
+        };
+        let namespace_id = succeed!(namespace, stub.describe_namespace, request)
+            .namespace_info
+            .unwrap_or_default()
+            .id;
+        Self {
+            namespace,
+            namespace_id,
+        }
     }
 
     /// Signals workflows in the slots of a split until those are frozen. Afterwards no signal may be missing.
@@ -43,8 +52,12 @@ impl MovingSlots {
             told.store(true, Ordering::Relaxed);
             true
         });
-        let moves = |id: &String| (split.from..split.to).contains(&u32::from(Slot::of(&self.namespace_id, id).get()));
-        let ids = (0_u32..).map(|number| format!("to-{}-{number}", split.target)).filter(moves);
+        let moves = |id: &String| {
+            (split.from..split.to).contains(&u32::from(Slot::of(&self.namespace_id, id).get()))
+        };
+        let ids = (0_u32..)
+            .map(|number| format!("to-{}-{number}", split.target))
+            .filter(moves);
         let ids: Vec<String> = ids.take(draw(1..4) as usize).collect();
         let mut writers = Vec::new();
         for id in &ids {
@@ -59,15 +72,26 @@ impl MovingSlots {
         let mut missing = BTreeSet::new();
         while missing.len() < SIGNALS_MAX && !is_frozen.load(Ordering::Relaxed) {
             let name = format!("signal-{}", missing.len());
-            succeed!(namespace, stub.signal_workflow_execution, namespace.signal_request(&run, &name));
+            succeed!(
+                namespace,
+                stub.signal_workflow_execution,
+                namespace.signal_request(&run, &name)
+            );
             missing.insert(name);
         }
         namespace.terminate(&run).await;
         for event in namespace.history(&run).await {
             if let Some(Event::WorkflowExecutionSignaledEventAttributes(it)) = event.attributes {
-                ensure(missing.remove(&it.signal_name), Invariant::AcknowledgedEffects, || {
-                    format!("{run:?} has {} more than once after a split", it.signal_name)
-                });
+                ensure(
+                    missing.remove(&it.signal_name),
+                    Invariant::AcknowledgedEffects,
+                    || {
+                        format!(
+                            "{run:?} has {} more than once after a split",
+                            it.signal_name
+                        )
+                    },
+                );
             }
         }
         ensure(missing.is_empty(), Invariant::AcknowledgedEffects, || {

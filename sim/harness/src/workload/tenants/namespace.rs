@@ -18,7 +18,9 @@ use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{SimRuntime, draw, jitter, trace};
 use tonic::{Code, Status};
 
-use crate::client::{Bearer, CALL_TIMEOUT, Client, WORKFLOW_TYPE, decode, insist, is_calm_since, passing, task_queue};
+use crate::client::{
+    Bearer, CALL_TIMEOUT, Client, WORKFLOW_TYPE, decode, insist, is_calm_since, passing, task_queue,
+};
 use crate::coverage;
 use crate::fault::recent;
 use crate::violation::{Invariant, ensure, violated};
@@ -31,11 +33,19 @@ const BACKOFF: [u64; 2] = [100, 3_000];
 /// Tries a call once. `$stub` is a field of [`Client`].
 macro_rules! once {
     ($namespace:expr, $stub:ident.$method:ident, $message:expr) => {
-        $crate::workload::tenants::namespace::once!($namespace, $stub.$method, $message, $crate::client::CALL_TIMEOUT)
+        $crate::workload::tenants::namespace::once!(
+            $namespace,
+            $stub.$method,
+            $message,
+            $crate::client::CALL_TIMEOUT
+        )
     };
     ($namespace:expr, $stub:ident.$method:ident, $message:expr, $deadline:expr) => {{
         let mut stub = $namespace.client.$stub.clone();
-        $crate::client::call($deadline, $message, |request| async move { stub.$method(request).await }).await
+        $crate::client::call($deadline, $message, |request| async move {
+            stub.$method(request).await
+        })
+        .await
     }};
 }
 pub(super) use once;
@@ -88,8 +98,19 @@ impl Namespace {
     }
 
     fn of(bearer: Bearer, name: &'static str, addresses: Vec<SocketAddr>) -> Self {
-        let client = Client::of(bearer, &addresses, draw(0..addresses.len() as u64) as usize, name);
-        Self { name, client, former_id: None, addresses, bearer }
+        let client = Client::of(
+            bearer,
+            &addresses,
+            draw(0..addresses.len() as u64) as usize,
+            name,
+        );
+        Self {
+            name,
+            client,
+            former_id: None,
+            addresses,
+            bearer,
+        }
     }
 
     /// Another namespace of the same cluster.
@@ -99,7 +120,10 @@ impl Namespace {
 
     /// The same over a new connection, which tries this node first.
     pub(super) fn at_node(&self, node: u8) -> Self {
-        Self { client: Client::of(self.bearer, &self.addresses, node.into(), self.name), ..self.clone() }
+        Self {
+            client: Client::of(self.bearer, &self.addresses, node.into(), self.name),
+            ..self.clone()
+        }
     }
 
     /// How many machines its cluster has.
@@ -109,16 +133,22 @@ impl Namespace {
 
     /// The same over a new connection, to any node.
     pub(super) fn reconnected(&self) -> Self {
-        Self { former_id: self.former_id.clone(), ..self.sibling(self.name) }
+        Self {
+            former_id: self.former_id.clone(),
+            ..self.sibling(self.name)
+        }
     }
 
     /// Whether a call in this namespace, which is registered, may be repeated after this answer.
     pub(super) fn may_retry(&self, method: &str, status: &Status) -> bool {
         let said = status.message();
-        let is_result = method.contains("respond_activity_task") || method.contains("record_activity_task");
-        ensure(!is_result || !said.contains("disk is full"), Invariant::FullDiskRefuses, || {
-            format!("an attempt was handed out, and {method} was refused: {said}")
-        });
+        let is_result =
+            method.contains("respond_activity_task") || method.contains("record_activity_task");
+        ensure(
+            !is_result || !said.contains("disk is full"),
+            Invariant::FullDiskRefuses,
+            || format!("an attempt was handed out, and {method} was refused: {said}"),
+        );
         if String::from_utf8_lossy(status.details()).contains("NamespaceNotFoundFailure") {
             // A node that has not heard of the deletion yet takes the name for the former namespace.
             let is_of_former = self.former_id.as_ref().is_some_and(|id| said.contains(id));
@@ -130,7 +160,8 @@ impl Namespace {
         }
         let may_lag = !is_calm_since(trace::now().saturating_sub(CALL_TIMEOUT));
         // A change of a namespace reaches a node that lags only later. Tenants name no attribute that they did not add.
-        if said.contains("no mapping defined for search attribute") || said.contains("is not a valid search attribute")
+        if said.contains("no mapping defined for search attribute")
+            || said.contains("is not a valid search attribute")
         {
             coverage::met("stale-search-attributes");
             sometimes!("excuse: a node that lags does not know a search attribute");
@@ -142,13 +173,17 @@ impl Namespace {
             return may_lag;
         }
         // As with Temporal, from a workflow task's third attempt until it completes. A restore alone takes two.
-        if said.contains("update due to Workflow Task in failed state") && self.name == super::nexus::HANDLERS {
+        if said.contains("update due to Workflow Task in failed state")
+            && self.name == super::nexus::HANDLERS
+        {
             return true;
         }
         // These tenants begin before an upgrade is finalized, and a node that lags learns of that later still.
-        let is_too_new =
-            ["are upgraded", "are not enabled", "pagination is disabled"].iter().any(|text| said.contains(text));
-        if is_too_new && [super::activities::NAMESPACE, super::nexus::HANDLERS].contains(&self.name) {
+        let is_too_new = ["are upgraded", "are not enabled", "pagination is disabled"]
+            .iter()
+            .any(|text| said.contains(text));
+        if is_too_new && [super::activities::NAMESPACE, super::nexus::HANDLERS].contains(&self.name)
+        {
             sometimes!("excuse: a feature waits for an upgrade");
             return may_lag && recent::any_since(Duration::ZERO, |fault| fault == "old-level");
         }
@@ -157,7 +192,12 @@ impl Namespace {
 
     /// Ends the run, as a valid request was refused for good.
     pub(super) fn refused(&self, method: &str, status: &Status) -> ! {
-        let detail = format!("{method} in {} answered {:?}: {}", self.name, status.code(), status.message());
+        let detail = format!(
+            "{method} in {} answered {:?}: {}",
+            self.name,
+            status.code(),
+            status.message()
+        );
         violated(Invariant::ValidRequestsSucceed, detail)
     }
 
@@ -171,17 +211,30 @@ impl Namespace {
 
     pub(super) async fn register(&self) {
         coverage::met("register-namespace");
-        match insist!(self.client.stub, CALL_TIMEOUT, register_namespace, self.register_request()) {
+        match insist!(
+            self.client.stub,
+            CALL_TIMEOUT,
+            register_namespace,
+            self.register_request()
+        ) {
             // An earlier try may have registered it.
-            Err(status) if status.code() != Code::AlreadyExists => self.refused("register_namespace", &status),
+            Err(status) if status.code() != Code::AlreadyExists => {
+                self.refused("register_namespace", &status)
+            }
             _ => {}
         }
     }
 
     pub(super) async fn add_search_attributes(&self, attributes: &[(&str, IndexedValueType)]) {
         coverage::met("add-search-attributes");
-        let search_attributes = attributes.iter().map(|(name, kind)| (name.to_string(), *kind as i32)).collect();
-        let request = AddSearchAttributesRequest { namespace: self.name.into(), search_attributes };
+        let search_attributes = attributes
+            .iter()
+            .map(|(name, kind)| (name.to_string(), *kind as i32))
+            .collect();
+        let request = AddSearchAttributesRequest {
+            namespace: self.name.into(),
+            search_attributes,
+        };
         succeed!(self, operator.add_search_attributes, request);
     }
 
@@ -191,7 +244,9 @@ impl Namespace {
         api::StartWorkflowExecutionRequest {
             namespace: self.name.into(),
             workflow_id: workflow_id.into(),
-            workflow_type: Some(WorkflowType { name: WORKFLOW_TYPE.into() }),
+            workflow_type: Some(WorkflowType {
+                name: WORKFLOW_TYPE.into(),
+            }),
             task_queue: task_queue(),
             request_id: "start".into(),
             workflow_id_reuse_policy: WorkflowIdReusePolicy::RejectDuplicate as i32,
@@ -199,12 +254,22 @@ impl Namespace {
         }
     }
 
-    pub(super) async fn start(&self, request: api::StartWorkflowExecutionRequest) -> WorkflowExecution {
+    pub(super) async fn start(
+        &self,
+        request: api::StartWorkflowExecutionRequest,
+    ) -> WorkflowExecution {
         let workflow_id = request.workflow_id.clone();
-        WorkflowExecution { workflow_id, run_id: succeed!(self, stub.start_workflow_execution, request).run_id }
+        WorkflowExecution {
+            workflow_id,
+            run_id: succeed!(self, stub.start_workflow_execution, request).run_id,
+        }
     }
 
-    pub(super) fn signal_request(&self, run: &WorkflowExecution, name: &str) -> api::SignalWorkflowExecutionRequest {
+    pub(super) fn signal_request(
+        &self,
+        run: &WorkflowExecution,
+        name: &str,
+    ) -> api::SignalWorkflowExecutionRequest {
         api::SignalWorkflowExecutionRequest {
             namespace: self.name.into(),
             workflow_execution: Some(run.clone()),
@@ -222,7 +287,9 @@ impl Namespace {
         };
         match retry!(self, stub.terminate_workflow_execution, request) {
             // An earlier try may have closed it.
-            Err(status) if status.code() != Code::NotFound => self.refused("terminate_workflow_execution", &status),
+            Err(status) if status.code() != Code::NotFound => {
+                self.refused("terminate_workflow_execution", &status)
+            }
             _ => {}
         }
     }
@@ -244,9 +311,18 @@ impl Namespace {
         }
     }
 
-    pub(super) fn list_request(&self, query: &str, page_size: i32) -> api::ListWorkflowExecutionsRequest {
+    pub(super) fn list_request(
+        &self,
+        query: &str,
+        page_size: i32,
+    ) -> api::ListWorkflowExecutionsRequest {
         let (namespace, query) = (self.name.into(), query.into());
-        api::ListWorkflowExecutionsRequest { namespace, query, page_size, next_page_token: Bytes::new() }
+        api::ListWorkflowExecutionsRequest {
+            namespace,
+            query,
+            page_size,
+            next_page_token: Bytes::new(),
+        }
     }
 
     pub(super) async fn list(&self, query: &str, page_size: i32) -> Vec<WorkflowExecutionInfo> {
@@ -262,7 +338,10 @@ impl Namespace {
     }
 
     pub(super) async fn count(&self, query: &str) -> api::CountWorkflowExecutionsResponse {
-        let request = api::CountWorkflowExecutionsRequest { namespace: self.name.into(), query: query.into() };
+        let request = api::CountWorkflowExecutionsRequest {
+            namespace: self.name.into(),
+            query: query.into(),
+        };
         succeed!(self, stub.count_workflow_executions, request)
     }
 
@@ -283,18 +362,32 @@ impl Namespace {
         runs: Vec<(WorkflowExecution, Vec<Command>)>,
     ) -> usize {
         let mut eager = 0;
-        let mut pending: BTreeSet<String> = runs.iter().map(|(run, _)| run.run_id.clone()).collect();
+        let mut pending: BTreeSet<String> =
+            runs.iter().map(|(run, _)| run.run_id.clone()).collect();
         while !pending.is_empty() {
-            let task = succeed!(self, stub.poll_workflow_task_queue, self.poll_request(queue));
-            let Some(run) = task.workflow_execution else { continue };
+            let task = succeed!(
+                self,
+                stub.poll_workflow_task_queue,
+                self.poll_request(queue)
+            );
+            let Some(run) = task.workflow_execution else {
+                continue;
+            };
             let Some((_, commands)) = runs.iter().find(|(own, _)| *own == run) else {
-                violated(Invariant::TasksStayInTheirQueue, format!("{queue} of {} has a task of {run:?}", self.name))
+                violated(
+                    Invariant::TasksStayInTheirQueue,
+                    format!("{queue} of {} has a task of {run:?}", self.name),
+                )
             };
             let is_first = task.previous_started_event_id == 0;
             let request = api::RespondWorkflowTaskCompletedRequest {
                 namespace: self.name.into(),
                 task_token: task.task_token,
-                commands: if is_first { commands.clone() } else { Vec::new() },
+                commands: if is_first {
+                    commands.clone()
+                } else {
+                    Vec::new()
+                },
                 ..Default::default()
             };
             let is_completed = match retry!(self, stub.respond_workflow_task_completed, request) {
@@ -305,7 +398,9 @@ impl Namespace {
                 // The task has timed out, or an earlier try has ended it.
                 Err(status) if status.code() == Code::NotFound => {
                     let events = self.history(&run).await;
-                    events.iter().any(|event| event.event_type() == EventType::WorkflowTaskCompleted)
+                    events
+                        .iter()
+                        .any(|event| event.event_type() == EventType::WorkflowTaskCompleted)
                 }
                 Err(status) => self.refused("respond_workflow_task_completed", &status),
             };
@@ -329,22 +424,34 @@ pub(super) fn pick<T: Copy>(values: &[T]) -> T {
 }
 
 pub(super) fn named_queue(name: &str) -> Option<TaskQueue> {
-    Some(TaskQueue { name: name.into(), ..TaskQueue::default() })
+    Some(TaskQueue {
+        name: name.into(),
+        ..TaskQueue::default()
+    })
 }
 
 /// Nanoseconds since 1970; 0 for none.
 pub(super) fn nanos(time: Option<prost_types::Timestamp>) -> i64 {
-    time.map_or(0, |time| time.seconds * 1_000_000_000 + i64::from(time.nanos))
+    time.map_or(0, |time| {
+        time.seconds * 1_000_000_000 + i64::from(time.nanos)
+    })
 }
 
 pub(super) fn json(text: String) -> Payload {
     let encoding = ("encoding".to_string(), Bytes::from_static(b"json/plain"));
-    Payload { metadata: [encoding].into(), data: text.into(), ..Payload::default() }
+    Payload {
+        metadata: [encoding].into(),
+        data: text.into(),
+        ..Payload::default()
+    }
 }
 
 /// The workflow ids of a list, in its order.
 pub(super) fn ids(listed: &[WorkflowExecutionInfo]) -> Vec<String> {
-    listed.iter().map(|info| info.execution.clone().unwrap_or_default().workflow_id).collect()
+    listed
+        .iter()
+        .map(|info| info.execution.clone().unwrap_or_default().workflow_id)
+        .collect()
 }
 
 /// The same, sorted.

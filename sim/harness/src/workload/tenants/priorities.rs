@@ -51,7 +51,11 @@ struct Class {
 
 impl Class {
     fn level(self) -> i32 {
-        if self.priority == 0 { DEFAULT_PRIORITY } else { self.priority }
+        if self.priority == 0 {
+            DEFAULT_PRIORITY
+        } else {
+            self.priority
+        }
     }
 
     fn weight(self) -> u64 {
@@ -70,11 +74,18 @@ impl Class {
 impl Priorities {
     pub(super) fn draw(prng: &mut Prng) -> Self {
         let (queues, activities) = (2 + prng.below(2) as usize, 6 + prng.below(7) as usize);
-        Self { queues, activities, levels: 1 + prng.below(6), is_fair: prng.below(3) != 0 }
+        Self {
+            queues,
+            activities,
+            levels: 1 + prng.below(6),
+            is_fair: prng.below(3) != 0,
+        }
     }
 
     pub(super) async fn work(&self, namespace: &Namespace) {
-        let checked = join_all((0..self.queues).map(|number| self.drain(namespace.reconnected(), number))).await;
+        let checked =
+            join_all((0..self.queues).map(|number| self.drain(namespace.reconnected(), number)))
+                .await;
         if !checked.contains(&true) {
             // The failover may be over by now.
             self.drain(namespace.reconnected(), self.queues).await;
@@ -91,15 +102,29 @@ impl Priorities {
         let classes: Vec<Class> = (0..self.activities).map(class).collect();
         let before = Topology::read(&namespace).await;
         let mut backlog = Backlog::new(&namespace, number);
-        backlog.fill(&classes.iter().map(|class| class.message()).collect::<Vec<_>>()).await;
+        backlog
+            .fill(
+                &classes
+                    .iter()
+                    .map(|class| class.message())
+                    .collect::<Vec<_>>(),
+            )
+            .await;
         let order = take_while_ordered(&mut backlog).await;
         let is_checked = order.len() > 1 && Topology::is_unchanged(&namespace, before).await;
         if is_checked {
             coverage::met("check-dispatch-order");
             let overtaken = overtaken(&classes, &order);
-            ensure(overtaken.is_none(), Invariant::DispatchFollowsPriority, || {
-                format!("{} dispatched {order:?} of {classes:?}: {overtaken:?}", backlog.queue)
-            });
+            ensure(
+                overtaken.is_none(),
+                Invariant::DispatchFollowsPriority,
+                || {
+                    format!(
+                        "{} dispatched {order:?} of {classes:?}: {overtaken:?}",
+                        backlog.queue
+                    )
+                },
+            );
         }
         while backlog.left() > 0 {
             for delivery in backlog.poll(1, None).await {
@@ -113,7 +138,9 @@ impl Priorities {
 }
 
 fn waiting(described: &api::DescribeTaskQueueResponse) -> usize {
-    described.stats.map_or(0, |stats| stats.approximate_backlog_count as usize)
+    described
+        .stats
+        .map_or(0, |stats| stats.approximate_backlog_count as usize)
 }
 
 /// Takes one task after the other, for as long as the owner is seen to choose among all that are left. Answers the
@@ -129,12 +156,15 @@ async fn take_while_ordered(backlog: &mut Backlog<'_>) -> Vec<usize> {
     }
     let (begun, mut order) = (trace::now(), Vec::new());
     while backlog.left() > 0 {
-        let Some(delivery) = backlog.poll(1, None).await.pop() else { break };
+        let Some(delivery) = backlog.poll(1, None).await.pop() else {
+            break;
+        };
         coverage::met("prioritized-task");
         let (described, ()) = join(backlog.describe(), backlog.complete(&delivery)).await;
         order.push(delivery.activity);
         // A task that was lost on its way to a poll is missing here. An owner that has restarted has forgotten polls.
-        let is_complete = waiting(&described) == backlog.left() && described.pollers.len() == order.len();
+        let is_complete =
+            waiting(&described) == backlog.left() && described.pollers.len() == order.len();
         if backlog.is_disturbed || !is_complete || trace::now() - begun > OFFERED_ONCE_FOR {
             order.pop();
             break;
@@ -149,8 +179,9 @@ fn overtaken(classes: &[Class], order: &[usize]) -> Option<(usize, usize)> {
     order.iter().enumerate().find_map(|(place, activity)| {
         let (gone, chosen) = (&order[..place], classes[*activity]);
         let turn = |class: Class| {
-            let is_alike =
-                |other: &&usize| classes[**other].level() == class.level() && classes[**other].key == class.key;
+            let is_alike = |other: &&usize| {
+                classes[**other].level() == class.level() && classes[**other].key == class.key
+            };
             gone.iter().filter(is_alike).count() as u64 + 1
         };
         let precedes = |other: Class| {
@@ -158,7 +189,8 @@ fn overtaken(classes: &[Class], order: &[usize]) -> Option<(usize, usize)> {
             other.level() < chosen.level() || (other.level() == chosen.level() && is_due)
         };
         let mut left = (0..classes.len()).filter(|other| !gone.contains(other));
-        left.find(|other| precedes(classes[*other])).map(|other| (*activity, other))
+        left.find(|other| precedes(classes[*other]))
+            .map(|other| (*activity, other))
     })
 }
 
@@ -168,14 +200,20 @@ mod tests {
 
     #[test]
     fn a_lower_number_goes_first_and_none_means_three() {
-        let classes = [4, 0, 1].map(|priority| Class { priority, key: None });
+        let classes = [4, 0, 1].map(|priority| Class {
+            priority,
+            key: None,
+        });
         assert_eq!(overtaken(&classes, &[2, 1, 0]), None);
         assert_eq!(overtaken(&classes, &[2, 0]), Some((0, 1)));
     }
 
     #[test]
     fn keys_take_turns_by_their_weights() {
-        let classes = [0, 0, 1, 1, 1].map(|key| Class { priority: 1, key: Some(key) });
+        let classes = [0, 0, 1, 1, 1].map(|key| Class {
+            priority: 1,
+            key: Some(key),
+        });
         assert_eq!(overtaken(&classes, &[2, 0, 3, 4, 1]), None);
         assert_eq!(overtaken(&classes, &[2, 3, 4]), Some((4, 0)));
     }

@@ -60,9 +60,19 @@ pub enum Source {
 
 impl RateLimits {
     pub(super) fn draw(prng: &mut Prng) -> Self {
-        let sources = [Source::Workers, Source::Operator, Source::OperatorOverWorkers, Source::FairnessKey];
+        let sources = [
+            Source::Workers,
+            Source::Operator,
+            Source::OperatorOverWorkers,
+            Source::FairnessKey,
+        ];
         let (source, has_eager_activity) = (sources[prng.below(4) as usize], prng.below(2) == 0);
-        Self { rate: 1 + prng.below(5) as u32, source, pollers: 1 + prng.below(4) as usize, has_eager_activity }
+        Self {
+            rate: 1 + prng.below(5) as u32,
+            source,
+            pollers: 1 + prng.below(4) as usize,
+            has_eager_activity,
+        }
     }
 
     pub(super) async fn work(&self, namespace: &Namespace) {
@@ -76,8 +86,16 @@ impl RateLimits {
     /// Fills a queue and empties it. Answers whether the rate could be checked.
     async fn drain(&self, namespace: &Namespace, number: usize) -> bool {
         let mut backlog = Backlog::new(namespace, number);
-        let key = Priority { fairness_key: "key".into(), ..Priority::default() };
-        backlog.fill(&vec![(self.source == Source::FairnessKey).then_some(key); self.rate as usize * SECONDS]).await;
+        let key = Priority {
+            fairness_key: "key".into(),
+            ..Priority::default()
+        };
+        backlog
+            .fill(&vec![
+                (self.source == Source::FairnessKey).then_some(key);
+                self.rate as usize * SECONDS
+            ])
+            .await;
         if self.source != Source::Workers {
             self.configure(namespace, &backlog.queue).await;
         }
@@ -104,17 +122,25 @@ impl RateLimits {
         let is_bypassed = self.has_eager_activity && backlog.gets_eager_activity().await;
         // An owner that has restarted has forgotten polls, and has a full bucket again.
         let matched = match_times(&backlog.describe().await, &received);
-        let is_checked = matched.len() == received.len() && Topology::is_unchanged(namespace, before).await;
+        let is_checked =
+            matched.len() == received.len() && Topology::is_unchanged(namespace, before).await;
         if is_checked {
             coverage::met("check-dispatch-rate");
-            ensure(is_within(self.rate, &matched), Invariant::RateLimitsHold, || {
-                format!("{self:?}: by the owner's clock, tasks were dispatched at {matched:?}")
-            });
+            ensure(
+                is_within(self.rate, &matched),
+                Invariant::RateLimitsHold,
+                || format!("{self:?}: by the owner's clock, tasks were dispatched at {matched:?}"),
+            );
             // Less exact, but it does not take the server's word.
             let mut counted = (1..).zip(&received);
-            let is_slow = counted.all(|(count, (_, after))| allows(self.rate, count, after.mul_f64(FASTEST_CLOCK)));
-            ensure(is_slow, Invariant::RateLimitsHold, || format!("{self:?}: tasks were received after {received:?}"));
-            ensure(!is_bypassed, Invariant::RateLimitsHold, || format!("{self:?}: an eager activity was handed out"));
+            let is_slow = counted
+                .all(|(count, (_, after))| allows(self.rate, count, after.mul_f64(FASTEST_CLOCK)));
+            ensure(is_slow, Invariant::RateLimitsHold, || {
+                format!("{self:?}: tasks were received after {received:?}")
+            });
+            ensure(!is_bypassed, Invariant::RateLimitsHold, || {
+                format!("{self:?}: an eager activity was handed out")
+            });
         }
         backlog.terminate().await;
         is_checked
@@ -123,7 +149,9 @@ impl RateLimits {
     async fn configure(&self, namespace: &Namespace, queue: &str) {
         coverage::met("configure-task-queue");
         let limit = |rate: u32| RateLimitUpdate {
-            rate_limit: Some(RateLimit { requests_per_second: rate as f32 }),
+            rate_limit: Some(RateLimit {
+                requests_per_second: rate as f32,
+            }),
             reason: String::new(),
         };
         let request = api::UpdateTaskQueueConfigRequest {
@@ -131,28 +159,42 @@ impl RateLimits {
             task_queue: queue.into(),
             task_queue_type: TaskQueueType::Activity as i32,
             update_queue_rate_limit: Some(limit(self.queue_rate())),
-            update_fairness_key_rate_limit_default: (self.source == Source::FairnessKey).then(|| limit(self.rate)),
+            update_fairness_key_rate_limit_default: (self.source == Source::FairnessKey)
+                .then(|| limit(self.rate)),
             ..Default::default()
         };
         succeed!(namespace, stub.update_task_queue_config, request);
     }
 
     fn queue_rate(&self) -> u32 {
-        if self.source == Source::FairnessKey { HIGH_RATE } else { self.rate }
+        if self.source == Source::FairnessKey {
+            HIGH_RATE
+        } else {
+            self.rate
+        }
     }
 
     fn is_configured(&self, described: &api::DescribeTaskQueueResponse) -> bool {
         described.effective_rate_limit.is_some_and(|limit| {
-            limit.rate_limit_source() == RateLimitSource::Api && limit.requests_per_second == self.queue_rate() as f32
+            limit.rate_limit_source() == RateLimitSource::Api
+                && limit.requests_per_second == self.queue_rate() as f32
         })
     }
 }
 
 /// When the polls that received a task were matched, by the owner's clock and in order: that is their last access.
-fn match_times(described: &api::DescribeTaskQueueResponse, received: &[(String, Duration)]) -> Vec<Duration> {
-    let served = described.pollers.iter().filter(|poller| received.iter().any(|(name, _)| *name == poller.identity));
+fn match_times(
+    described: &api::DescribeTaskQueueResponse,
+    received: &[(String, Duration)],
+) -> Vec<Duration> {
+    let served = described
+        .pollers
+        .iter()
+        .filter(|poller| received.iter().any(|(name, _)| *name == poller.identity));
     let times = served.filter_map(|poller| poller.last_access_time);
-    let mut times: Vec<Duration> = times.map(|time| Duration::new(time.seconds as u64, time.nanos as u32)).collect();
+    let mut times: Vec<Duration> = times
+        .map(|time| Duration::new(time.seconds as u64, time.nanos as u32))
+        .collect();
     times.sort_unstable();
     times
 }
@@ -164,8 +206,11 @@ fn allows(rate: u32, count: u32, span: Duration) -> bool {
 
 /// Whether that holds between any two of these times.
 fn is_within(rate: u32, times: &[Duration]) -> bool {
-    let holds_from =
-        |first: usize| (1..).zip(&times[first..]).all(|(count, last)| allows(rate, count, *last - times[first]));
+    let holds_from = |first: usize| {
+        (1..)
+            .zip(&times[first..])
+            .all(|(count, last)| allows(rate, count, *last - times[first]))
+    };
     (0..times.len()).all(holds_from)
 }
 
@@ -175,8 +220,16 @@ mod tests {
 
     #[test]
     fn a_burst_is_one_second_of_the_rate_however_long_the_queue_was_idle() {
-        let is_allowed =
-            |millis: &[u64]| is_within(2, &millis.iter().copied().map(Duration::from_millis).collect::<Vec<_>>());
+        let is_allowed = |millis: &[u64]| {
+            is_within(
+                2,
+                &millis
+                    .iter()
+                    .copied()
+                    .map(Duration::from_millis)
+                    .collect::<Vec<_>>(),
+            )
+        };
         assert!(is_allowed(&[0, 0, 500, 1_000, 9_000, 9_000]));
         assert!(!is_allowed(&[0, 0, 499]));
         assert!(!is_allowed(&[0, 9_000, 9_000, 9_000]));

@@ -9,8 +9,8 @@ use mainstay_api::temporal::common::v1::WorkflowType;
 use mainstay_api::temporal::enums::v1::ScheduleOverlapPolicy as Overlap;
 use mainstay_api::temporal::schedule::v1::schedule_action::Action;
 use mainstay_api::temporal::schedule::v1::{
-    BackfillRequest, IntervalSpec, Schedule, ScheduleAction, SchedulePatch, SchedulePolicies, ScheduleSpec,
-    ScheduleState,
+    BackfillRequest, IntervalSpec, Schedule, ScheduleAction, SchedulePatch, SchedulePolicies,
+    ScheduleSpec, ScheduleState,
 };
 use mainstay_api::temporal::workflow::v1::{NewWorkflowExecutionInfo, WorkflowExecutionInfo};
 use mainstay_api::temporal::workflowservice::v1 as api;
@@ -46,8 +46,13 @@ type Period = std::ops::RangeInclusive<i64>;
 impl ScheduleChanges {
     pub(super) fn draw(prng: &mut Prng) -> Self {
         let (interval, has_jitter) = (Duration::from_secs(1 + prng.below(3)), prng.below(3) != 0);
-        let updates = (0..2 + prng.below(5)).map(|_| (Duration::from_millis(prng.below(4_000)), prng.below(3) == 0));
-        Self { interval, has_jitter, updates: updates.collect() }
+        let updates = (0..2 + prng.below(5))
+            .map(|_| (Duration::from_millis(prng.below(4_000)), prng.below(3) == 0));
+        Self {
+            interval,
+            has_jitter,
+            updates: updates.collect(),
+        }
     }
 
     pub(super) async fn work(&self, namespace: &Namespace) {
@@ -55,10 +60,27 @@ impl ScheduleChanges {
     }
 
     async fn change(&self, namespace: &Namespace) {
-        create(namespace, CHANGED, self.definition(CHANGED, Overlap::AllowAll, false), None).await;
-        let mut since = Some(nanos(describe(namespace, CHANGED).await.info.unwrap_or_default().create_time));
+        create(
+            namespace,
+            CHANGED,
+            self.definition(CHANGED, Overlap::AllowAll, false),
+            None,
+        )
+        .await;
+        let mut since = Some(nanos(
+            describe(namespace, CHANGED)
+                .await
+                .info
+                .unwrap_or_default()
+                .create_time,
+        ));
         let mut periods = Vec::new();
-        for (number, (wait, is_paused)) in self.updates.iter().chain([&(self.interval, true)]).enumerate() {
+        for (number, (wait, is_paused)) in self
+            .updates
+            .iter()
+            .chain([&(self.interval, true)])
+            .enumerate()
+        {
             SimRuntime::sleep(*wait).await;
             let at = update(namespace, &format!("update-{number}"), *is_paused).await;
             if *is_paused {
@@ -71,22 +93,36 @@ impl ScheduleChanges {
         // An action is shown once its workflow has started.
         let actions = loop {
             let described = describe(namespace, CHANGED).await;
-            let taken = ACTIONS_MAX - described.schedule.and_then(|it| it.state).unwrap_or_default().remaining_actions;
+            let taken = ACTIONS_MAX
+                - described
+                    .schedule
+                    .and_then(|it| it.state)
+                    .unwrap_or_default()
+                    .remaining_actions;
             let actions = described.info.unwrap_or_default().recent_actions;
             if actions.len() as i64 == taken {
                 break actions;
             }
             back_off(&mut failures).await;
         };
-        let mut times: Vec<i64> = actions.iter().map(|action| nanos(action.schedule_time)).collect();
+        let mut times: Vec<i64> = actions
+            .iter()
+            .map(|action| nanos(action.schedule_time))
+            .collect();
         times.sort_unstable();
         let runs = running(namespace, CHANGED).await;
-        let is_right = runs.len() == times.len() && follows(self.interval.as_nanos() as i64, &periods, &times);
+        let is_right =
+            runs.len() == times.len() && follows(self.interval.as_nanos() as i64, &periods, &times);
         ensure(is_right, Invariant::SchedulesActOnce, || {
-            format!("{self:?} was active in {periods:?}, acted at {times:?}, and has {} workflows", runs.len())
+            format!(
+                "{self:?} was active in {periods:?}, acted at {times:?}, and has {} workflows",
+                runs.len()
+            )
         });
         for run in runs {
-            namespace.terminate(&run.execution.unwrap_or_default()).await;
+            namespace
+                .terminate(&run.execution.unwrap_or_default())
+                .await;
         }
     }
 
@@ -96,20 +132,42 @@ impl ScheduleChanges {
             let seconds = (1_000_000 + intervals) * self.interval.as_secs() as i64;
             Some(prost_types::Timestamp { seconds, nanos: 0 })
         };
-        let request = BackfillRequest { start_time: time(1), end_time: time(BACKFILLED), overlap_policy: 0 };
-        let patch = SchedulePatch { backfill_request: vec![request], ..SchedulePatch::default() };
-        let plain = Self { has_jitter: false, ..self.clone() };
-        create(namespace, BUFFERED, plain.definition(BUFFERED, Overlap::BufferAll, true), Some(patch)).await;
+        let request = BackfillRequest {
+            start_time: time(1),
+            end_time: time(BACKFILLED),
+            overlap_policy: 0,
+        };
+        let patch = SchedulePatch {
+            backfill_request: vec![request],
+            ..SchedulePatch::default()
+        };
+        let plain = Self {
+            has_jitter: false,
+            ..self.clone()
+        };
+        create(
+            namespace,
+            BUFFERED,
+            plain.definition(BUFFERED, Overlap::BufferAll, true),
+            Some(patch),
+        )
+        .await;
         let (mut seen, mut failures) = (BTreeSet::new(), 0);
         while seen.len() < BACKFILLED as usize {
             let mut runs = running(namespace, BUFFERED).await;
-            ensure(runs.len() <= 1, Invariant::SchedulesActOnce, || format!("buffered actions overlap: {runs:?}"));
+            ensure(runs.len() <= 1, Invariant::SchedulesActOnce, || {
+                format!("buffered actions overlap: {runs:?}")
+            });
             let Some(run) = runs.pop().and_then(|run| run.execution) else {
                 back_off(&mut failures).await;
                 continue;
             };
             namespace.terminate(&run).await;
-            ensure(seen.insert(run.workflow_id), Invariant::SchedulesActOnce, || format!("one of {seen:?} ran twice"));
+            ensure(
+                seen.insert(run.workflow_id),
+                Invariant::SchedulesActOnce,
+                || format!("one of {seen:?} ran twice"),
+            );
         }
     }
 
@@ -124,12 +182,20 @@ impl ScheduleChanges {
         };
         Schedule {
             spec: Some(ScheduleSpec {
-                interval: vec![IntervalSpec { interval, phase: None }],
+                interval: vec![IntervalSpec {
+                    interval,
+                    phase: None,
+                }],
                 jitter: interval.filter(|_| self.has_jitter),
                 ..ScheduleSpec::default()
             }),
-            action: Some(ScheduleAction { action: Some(Action::StartWorkflow(workflow)) }),
-            policies: Some(SchedulePolicies { overlap_policy: overlap as i32, ..SchedulePolicies::default() }),
+            action: Some(ScheduleAction {
+                action: Some(Action::StartWorkflow(workflow)),
+            }),
+            policies: Some(SchedulePolicies {
+                overlap_policy: overlap as i32,
+                ..SchedulePolicies::default()
+            }),
             state: Some(ScheduleState {
                 paused,
                 limited_actions: true,
@@ -140,7 +206,12 @@ impl ScheduleChanges {
     }
 }
 
-pub(super) async fn create(namespace: &Namespace, id: &str, schedule: Schedule, initial_patch: Option<SchedulePatch>) {
+pub(super) async fn create(
+    namespace: &Namespace,
+    id: &str,
+    schedule: Schedule,
+    initial_patch: Option<SchedulePatch>,
+) {
     let request = api::CreateScheduleRequest {
         namespace: namespace.name.into(),
         schedule_id: id.into(),
@@ -153,7 +224,10 @@ pub(super) async fn create(namespace: &Namespace, id: &str, schedule: Schedule, 
 }
 
 pub(super) async fn describe(namespace: &Namespace, id: &str) -> api::DescribeScheduleResponse {
-    let request = api::DescribeScheduleRequest { namespace: namespace.name.into(), schedule_id: id.into() };
+    let request = api::DescribeScheduleRequest {
+        namespace: namespace.name.into(),
+        schedule_id: id.into(),
+    };
     succeed!(namespace, stub.describe_schedule, request)
 }
 
@@ -180,18 +254,32 @@ async fn update(namespace: &Namespace, note: &str, is_paused: bool) -> i64 {
 }
 
 async fn running(namespace: &Namespace, id: &str) -> Vec<WorkflowExecutionInfo> {
-    namespace.list(&format!("WorkflowType = '{id}' AND ExecutionStatus = 'Running'"), 100).await
+    namespace
+        .list(
+            &format!("WorkflowType = '{id}' AND ExecutionStatus = 'Running'"),
+            100,
+        )
+        .await
 }
 
 /// Whether each of these sorted times is in a period, and a period has one in each interval from its first whole one
 /// to its last action.
 fn follows(interval: i64, periods: &[Period], times: &[i64]) -> bool {
     let is_complete = |period: &Period| {
-        let slots: Vec<i64> = times.iter().filter(|time| period.contains(time)).map(|time| time / interval).collect();
-        let begins_in_time = slots.first().is_none_or(|first| *first <= period.start() / interval + 1);
+        let slots: Vec<i64> = times
+            .iter()
+            .filter(|time| period.contains(time))
+            .map(|time| time / interval)
+            .collect();
+        let begins_in_time = slots
+            .first()
+            .is_none_or(|first| *first <= period.start() / interval + 1);
         begins_in_time && slots.windows(2).all(|pair| pair[1] == pair[0] + 1)
     };
-    times.iter().all(|time| periods.iter().any(|period| period.contains(time))) && periods.iter().all(is_complete)
+    times
+        .iter()
+        .all(|time| periods.iter().any(|period| period.contains(time)))
+        && periods.iter().all(is_complete)
 }
 
 #[cfg(test)]

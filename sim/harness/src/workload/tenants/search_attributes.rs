@@ -6,7 +6,9 @@ use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
 use mainstay_api::temporal::command::v1::command::Attributes;
-use mainstay_api::temporal::command::v1::{Command, UpsertWorkflowSearchAttributesCommandAttributes};
+use mainstay_api::temporal::command::v1::{
+    Command, UpsertWorkflowSearchAttributesCommandAttributes,
+};
 use mainstay_api::temporal::common::v1::{self as common, WorkflowExecution};
 use mainstay_api::temporal::enums::v1::{CommandType, IndexedValueType};
 use mainstay_api::temporal::workflow::v1::WorkflowExecutionInfo;
@@ -34,8 +36,12 @@ const WORDS: [&str; 4] = ["blue", "green", "red", "reddish"];
 /// The index keeps integers as floats, in which the last two are equal.
 const SIZES: [i64; 7] = [-20, -1, 0, 2, 10, 1 << 53, (1 << 53) + 1];
 /// In the order of time, which is not that of their texts.
-const TIMES: [&str; 4] =
-    ["1999-12-31T23:59:59Z", "2024-03-01T01:00:00+02:00", "2024-02-29T23:30:00Z", "2024-02-29T23:30:00.5Z"];
+const TIMES: [&str; 4] = [
+    "1999-12-31T23:59:59Z",
+    "2024-03-01T01:00:00+02:00",
+    "2024-02-29T23:30:00Z",
+    "2024-02-29T23:30:00.5Z",
+];
 const WEIGHTS: [f64; 4] = [-1.5, 0.0, 0.25, 3.0];
 /// The task queue of the workflows that no worker takes.
 const IDLE_QUEUE: &str = "idle";
@@ -117,8 +123,11 @@ impl Row {
             Some(format!("\"Tags: {}.\"", self.tags.join(", "))),
         ];
         let fields = ATTRIBUTES.iter().zip(values);
-        let fields = fields.map(|((name, _), value)| (name.to_string(), json(value.unwrap_or("null".into()))));
-        common::SearchAttributes { indexed_fields: fields.collect() }
+        let fields = fields
+            .map(|((name, _), value)| (name.to_string(), json(value.unwrap_or("null".into()))));
+        common::SearchAttributes {
+            indexed_fields: fields.collect(),
+        }
     }
 
     /// What the server has chosen comes from its unfiltered list.
@@ -128,36 +137,81 @@ impl Row {
         let cells = [
             ("Color", self.color.and_then(keyword)),
             ("Size", self.size.map(number)),
-            ("Urgent", self.urgent.map(|urgent| Value::Constant(urgent.to_string()))),
-            ("Tags", (!self.tags.is_empty()).then(|| Value::Keywords(self.tags.clone()))),
-            ("Note", Some(Value::Words([&["tags"], &self.tags[..]].concat()))),
-            ("Due", self.due.map(|due| time(TIMES[due].parse().expect("it is a time")))),
+            (
+                "Urgent",
+                self.urgent
+                    .map(|urgent| Value::Constant(urgent.to_string())),
+            ),
+            (
+                "Tags",
+                (!self.tags.is_empty()).then(|| Value::Keywords(self.tags.clone())),
+            ),
+            (
+                "Note",
+                Some(Value::Words([&["tags"], &self.tags[..]].concat())),
+            ),
+            (
+                "Due",
+                self.due
+                    .map(|due| time(TIMES[due].parse().expect("it is a time"))),
+            ),
             (
                 "Weight",
-                self.weight.map(|it| Value::Ordered((it * 100.0) as i64, vec![it.to_string(), format!("{it:e}")])),
+                self.weight.map(|it| {
+                    Value::Ordered((it * 100.0) as i64, vec![it.to_string(), format!("{it:e}")])
+                }),
             ),
-            ("ExecutionStatus", Some(Value::Constant(format!("'{}'", self.status)))),
+            (
+                "ExecutionStatus",
+                Some(Value::Constant(format!("'{}'", self.status))),
+            ),
             ("WorkflowId", keyword(&self.id)),
             ("WorkflowType", keyword(WORKFLOW_TYPE)),
-            ("RunId", listed.execution.as_ref().and_then(|run| keyword(&run.run_id))),
+            (
+                "RunId",
+                listed
+                    .execution
+                    .as_ref()
+                    .and_then(|run| keyword(&run.run_id)),
+            ),
             ("TaskQueue", keyword(&listed.task_queue)),
             ("StartTime", listed.start_time.map(time)),
             ("ExecutionTime", listed.execution_time.map(time)),
-            ("CloseTime", Some(listed.close_time.map_or(Value::Never, time))),
+            (
+                "CloseTime",
+                Some(listed.close_time.map_or(Value::Never, time)),
+            ),
             ("ExecutionDuration", listed.execution_duration.map(duration)),
-            ("HistoryLength", listed.close_time.map(|_| number(listed.history_length))),
+            (
+                "HistoryLength",
+                listed.close_time.map(|_| number(listed.history_length)),
+            ),
         ];
-        cells.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
+        cells
+            .into_iter()
+            .filter_map(|(name, value)| Some((name, value?)))
+            .collect()
     }
 
     /// Draws new values. `Urgent` is not named, and so must stay.
     fn upsert(&mut self) -> Command {
-        *self = Self { urgent: self.urgent, ..Self::draw(self.id.clone()) };
+        *self = Self {
+            urgent: self.urgent,
+            ..Self::draw(self.id.clone())
+        };
         let mut changed = self.attributes();
         changed.indexed_fields.remove("Urgent");
-        let upsert = UpsertWorkflowSearchAttributesCommandAttributes { search_attributes: Some(changed) };
-        let attributes = Some(Attributes::UpsertWorkflowSearchAttributesCommandAttributes(upsert));
-        Command { command_type: CommandType::UpsertWorkflowSearchAttributes as i32, attributes, ..Command::default() }
+        let upsert = UpsertWorkflowSearchAttributesCommandAttributes {
+            search_attributes: Some(changed),
+        };
+        let attributes = Some(Attributes::UpsertWorkflowSearchAttributesCommandAttributes(
+            upsert,
+        ));
+        Command {
+            command_type: CommandType::UpsertWorkflowSearchAttributes as i32,
+            attributes,
+            ..Command::default()
+        }
     }
 }
 
@@ -167,24 +221,53 @@ fn time(time: prost_types::Timestamp) -> Value {
     let in_zone = |minutes: i32| {
         format!(
             "'{}'",
-            time.display_with_offset(jiff::tz::Offset::from_seconds(minutes * 60).expect("it is less than a day"))
+            time.display_with_offset(
+                jiff::tz::Offset::from_seconds(minutes * 60).expect("it is less than a day")
+            )
         )
     };
-    Value::Ordered(micros, vec![format!("'{time}'"), in_zone(-210), in_zone(345), format!("{micros}000")])
+    Value::Ordered(
+        micros,
+        vec![
+            format!("'{time}'"),
+            in_zone(-210),
+            in_zone(345),
+            format!("{micros}000"),
+        ],
+    )
 }
 
 fn duration(span: prost_types::Duration) -> Value {
     let prost_types::Duration { seconds, nanos } = span;
-    let (all, minutes, seconds) = (seconds * 1_000_000_000 + i64::from(nanos), seconds / 60, seconds % 60);
-    let units = format!("'{minutes}m{seconds}s{}ms{}us{}ns'", nanos / 1_000_000, nanos / 1_000 % 1_000, nanos % 1_000);
-    Value::Ordered(all, vec![all.to_string(), if all < 0 { format!("'{all}ns'") } else { units }])
+    let (all, minutes, seconds) = (
+        seconds * 1_000_000_000 + i64::from(nanos),
+        seconds / 60,
+        seconds % 60,
+    );
+    let units = format!(
+        "'{minutes}m{seconds}s{}ms{}us{}ns'",
+        nanos / 1_000_000,
+        nanos / 1_000 % 1_000,
+        nanos % 1_000
+    );
+    Value::Ordered(
+        all,
+        vec![
+            all.to_string(),
+            if all < 0 { format!("'{all}ns'") } else { units },
+        ],
+    )
 }
 
 impl Column {
     /// Rows without a value come last in both directions.
     fn compare(self, descends: bool, one: &Row, other: &Row) -> Ordering {
         fn by<T: Ord>(descends: bool, one: Option<T>, other: Option<T>) -> Ordering {
-            let values = if descends { other.cmp(&one) } else { one.cmp(&other) };
+            let values = if descends {
+                other.cmp(&one)
+            } else {
+                one.cmp(&other)
+            };
             one.is_none().cmp(&other.is_none()).then(values)
         }
         match self {
@@ -207,8 +290,15 @@ impl SearchAttributes {
 
     pub(super) async fn work(&self, namespace: &Namespace) {
         namespace.add_search_attributes(&ATTRIBUTES).await;
-        let mut rows: Vec<Row> = (0..self.workflows).map(|number| Row::draw(format!("row-{number:02}"))).collect();
-        let all = [Change::Nothing, Change::Terminate, Change::Upsert, Change::UpsertAndComplete];
+        let mut rows: Vec<Row> = (0..self.workflows)
+            .map(|number| Row::draw(format!("row-{number:02}")))
+            .collect();
+        let all = [
+            Change::Nothing,
+            Change::Terminate,
+            Change::Upsert,
+            Change::UpsertAndComplete,
+        ];
         let changes: Vec<Change> = rows.iter().map(|_| pick(&all)).collect();
         let starts = rows.iter().zip(&changes).map(|(row, change)| {
             let mut request = namespace.start_request(&row.id);
@@ -243,15 +333,31 @@ impl SearchAttributes {
 
     async fn check(&self, namespace: &Namespace, rows: &[Row]) {
         let (mut listed, all) = (namespace.list("", 100).await, Vec::from_iter(rows));
-        must_equal("", &sorted_ids(&listed), &rows.iter().map(|row| row.id.clone()).collect(), &all);
+        must_equal(
+            "",
+            &sorted_ids(&listed),
+            &rows.iter().map(|row| row.id.clone()).collect(),
+            &all,
+        );
         listed.sort_by_key(|info| info.execution.clone().map(|run| run.workflow_id));
-        let cells: Vec<Cells> = rows.iter().zip(&listed).map(|(row, info)| row.cells(info)).collect();
+        let cells: Vec<Cells> = rows
+            .iter()
+            .zip(&listed)
+            .map(|(row, info)| row.cells(info))
+            .collect();
         let mut filters = vec![(String::new(), all)];
         for _ in 0..self.filters + UNORDERED_FILTERS {
             let Filter { text, matches } = Filter::draw(&cells, 2);
-            filters.push((text, rows.iter().zip(matches).filter_map(|(row, is_in)| is_in?.then_some(row)).collect()));
+            filters.push((
+                text,
+                rows.iter()
+                    .zip(matches)
+                    .filter_map(|(row, is_in)| is_in?.then_some(row))
+                    .collect(),
+            ));
         }
-        let has_orders = !self.orders_only_open_runs || rows.iter().all(|row| row.status == "Running");
+        let has_orders =
+            !self.orders_only_open_runs || rows.iter().all(|row| row.status == "Running");
         for (number, (filter, matching)) in filters.iter().enumerate() {
             let usual = check_list(namespace, filter, matching).await;
             if number <= self.filters && has_orders {
@@ -275,15 +381,28 @@ fn must_equal<T: PartialEq + std::fmt::Debug>(query: &str, shown: &T, model: &T,
 async fn check_list<'a>(namespace: &Namespace, filter: &str, matching: &[&'a Row]) -> Vec<&'a Row> {
     coverage::met("list-by-attributes");
     let listed = namespace.list(filter, draw(2..10) as i32).await;
-    must_equal(filter, &sorted_ids(&listed), &matching.iter().map(|row| row.id.clone()).collect(), matching);
-    ids(&listed).iter().filter_map(|id| matching.iter().copied().find(|row| row.id == *id)).collect()
+    must_equal(
+        filter,
+        &sorted_ids(&listed),
+        &matching.iter().map(|row| row.id.clone()).collect(),
+        matching,
+    );
+    ids(&listed)
+        .iter()
+        .filter_map(|id| matching.iter().copied().find(|row| row.id == *id))
+        .collect()
 }
 
 /// `rows` are in the default order, which ties keep.
 async fn check_order(namespace: &Namespace, filter: &str, mut rows: Vec<&Row>) {
     coverage::met("list-in-order");
     let mut columns = vec![Column::Color, Column::Size, Column::Due, Column::WorkflowId];
-    let mut key = |_| (columns.remove(draw(0..columns.len() as u64) as usize), pick(&[false, true]));
+    let mut key = |_| {
+        (
+            columns.remove(draw(0..columns.len() as u64) as usize),
+            pick(&[false, true]),
+        )
+    };
     let keys: Vec<(Column, bool)> = (0..draw(1..3)).map(&mut key).collect();
     for (column, descends) in keys.iter().rev() {
         rows.sort_by(|one, other| column.compare(*descends, one, other));
@@ -294,40 +413,84 @@ async fn check_order(namespace: &Namespace, filter: &str, mut rows: Vec<&Row>) {
         .collect();
     let query = format!("{filter} ORDER BY {}", terms.join(", "));
     let listed = namespace.list(query.trim(), draw(1..5) as i32).await;
-    must_equal(&query, &ids(&listed), &rows.iter().map(|row| row.id.clone()).collect(), &rows);
+    must_equal(
+        &query,
+        &ids(&listed),
+        &rows.iter().map(|row| row.id.clone()).collect(),
+        &rows,
+    );
 }
 
 /// The model has no times, so the list is compared with its own.
 async fn check_time_order(namespace: &Namespace, filter: &str, matching: &[&Row]) {
-    let (column, (direction, sign)) = (pick(&["StartTime", "CloseTime"]), pick(&[("ASC", 1), ("DESC", -1)]));
+    let (column, (direction, sign)) = (
+        pick(&["StartTime", "CloseTime"]),
+        pick(&[("ASC", 1), ("DESC", -1)]),
+    );
     let query = format!("{filter} ORDER BY {column} {direction}");
     let listed = namespace.list(query.trim(), draw(1..5) as i32).await;
-    must_equal(&query, &sorted_ids(&listed), &matching.iter().map(|row| row.id.clone()).collect(), matching);
-    let times: Vec<_> =
-        listed.iter().map(|row| if column == "StartTime" { row.start_time } else { row.close_time }).collect();
+    must_equal(
+        &query,
+        &sorted_ids(&listed),
+        &matching.iter().map(|row| row.id.clone()).collect(),
+        matching,
+    );
+    let times: Vec<_> = listed
+        .iter()
+        .map(|row| {
+            if column == "StartTime" {
+                row.start_time
+            } else {
+                row.close_time
+            }
+        })
+        .collect();
     let mut sorted = times.clone();
     sorted.sort_by_key(|time| {
-        sign * time.map_or(i64::MAX, |time| time.seconds * 1_000_000 + i64::from(time.nanos) / 1_000)
+        sign * time.map_or(i64::MAX, |time| {
+            time.seconds * 1_000_000 + i64::from(time.nanos) / 1_000
+        })
     });
     must_equal(&query, &times, &sorted, matching);
 }
 
 async fn check_counts(namespace: &Namespace, filter: &str, matching: &[&Row]) {
     coverage::met("count-groups");
-    must_equal(filter, &namespace.count(filter).await.count, &(matching.len() as i64), matching);
+    must_equal(
+        filter,
+        &namespace.count(filter).await.count,
+        &(matching.len() as i64),
+        matching,
+    );
     let by_color = pick(&[false, true]);
     let mut model: BTreeMap<String, i64> = BTreeMap::new();
     for row in matching {
-        let value = if by_color { row.color.unwrap_or_default() } else { row.status };
+        let value = if by_color {
+            row.color.unwrap_or_default()
+        } else {
+            row.status
+        };
         *model.entry(format!("{value:?}")).or_default() += 1;
     }
-    let query = format!("{filter} GROUP BY {}", if by_color { "Color" } else { "ExecutionStatus" });
+    let query = format!(
+        "{filter} GROUP BY {}",
+        if by_color { "Color" } else { "ExecutionStatus" }
+    );
     let counted = namespace.count(query.trim()).await;
     let mut shown = Vec::new();
     for group in counted.groups {
-        let value: String = group.group_values.iter().map(|value| String::from_utf8_lossy(&value.data)).collect();
+        let value: String = group
+            .group_values
+            .iter()
+            .map(|value| String::from_utf8_lossy(&value.data))
+            .collect();
         shown.push((value, group.count));
     }
     shown.sort();
-    must_equal(&query, &(counted.count, shown), &(matching.len() as i64, model.into_iter().collect()), matching);
+    must_equal(
+        &query,
+        &(counted.count, shown),
+        &(matching.len() as i64, model.into_iter().collect()),
+        matching,
+    );
 }

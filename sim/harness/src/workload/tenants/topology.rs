@@ -25,22 +25,46 @@ pub(super) struct Topology {
 impl Topology {
     /// None while a live member is silent, a group has no leader, or a shard is being split.
     pub(super) async fn read(namespace: &Namespace) -> Option<Self> {
-        let status = succeed!(namespace, admin.get_cluster_status, GetClusterStatusRequest {});
-        let is_missed = |node: &NodeStatus| !node.answers && node.member.as_ref().is_some_and(|member| member.alive);
-        if status.nodes.iter().any(is_missed) || status.splits.iter().any(|split| split.phase() != Phase::Done) {
+        let status = succeed!(
+            namespace,
+            admin.get_cluster_status,
+            GetClusterStatusRequest {}
+        );
+        let is_missed = |node: &NodeStatus| {
+            !node.answers && node.member.as_ref().is_some_and(|member| member.alive)
+        };
+        if status.nodes.iter().any(is_missed)
+            || status
+                .splits
+                .iter()
+                .any(|split| split.phase() != Phase::Done)
+        {
             return None;
         }
-        let mut topology = Self { epoch: status.epoch, processes: Vec::new(), leaders: Vec::new() };
+        let mut topology = Self {
+            epoch: status.epoch,
+            processes: Vec::new(),
+            leaders: Vec::new(),
+        };
         let mut groups = BTreeSet::new();
         for node in status.nodes {
             let member = node.member.unwrap_or_default();
-            topology.processes.push((member.node_id, member.incarnation));
+            topology
+                .processes
+                .push((member.node_id, member.incarnation));
             groups.extend(node.groups.iter().map(|group| group.group));
             let led = node.groups.iter().filter(|group| group.leads);
-            topology.leaders.extend(led.map(|group| (group.group, group.term, member.node_id)));
+            topology
+                .leaders
+                .extend(led.map(|group| (group.group, group.term, member.node_id)));
         }
         topology.leaders.sort_unstable();
-        topology.leaders.iter().map(|(group, ..)| *group).eq(groups).then_some(topology)
+        topology
+            .leaders
+            .iter()
+            .map(|(group, ..)| *group)
+            .eq(groups)
+            .then_some(topology)
     }
 
     /// Whether the cluster has been at rest since `before` was read.

@@ -46,13 +46,14 @@ impl Waiters {
     }
 
     pub(super) async fn work(&self, namespace: &Namespace) {
-        let requests = (0..self.workflows).map(|number| namespace.start_request(&format!("awaited-{number}")));
+        let requests =
+            (0..self.workflows).map(|number| namespace.start_request(&format!("awaited-{number}")));
         let runs = join_all(requests.map(|request| namespace.start(request))).await;
         // One connection, so all polls are at one node, and move to the next one together.
         let shared = namespace.reconnected();
         let (until, is_closing) = (trace::now() + self.held_for, AtomicBool::new(false));
-        let histories =
-            (0..self.history_polls).map(|number| await_close(&shared, &runs[number % runs.len()], &is_closing));
+        let histories = (0..self.history_polls)
+            .map(|number| await_close(&shared, &runs[number % runs.len()], &is_closing));
         let tasks = (0..self.task_polls).map(|number| poll_in_vain(&shared, number, until));
         let closing = async {
             SimRuntime::sleep(self.held_for).await;
@@ -74,29 +75,60 @@ async fn await_close(namespace: &Namespace, run: &WorkflowExecution, is_closing:
     };
     loop {
         coverage::met("await-close-event");
-        let page = succeed!(namespace, stub.get_workflow_execution_history, request.clone(), POLL_TIMEOUT);
-        let events: Vec<EventType> = decode(page.history.as_ref()).iter().map(|event| event.event_type()).collect();
+        let page = succeed!(
+            namespace,
+            stub.get_workflow_execution_history,
+            request.clone(),
+            POLL_TIMEOUT
+        );
+        let events: Vec<EventType> = decode(page.history.as_ref())
+            .iter()
+            .map(|event| event.event_type())
+            .collect();
         if events.is_empty() && !page.next_page_token.is_empty() {
             request.next_page_token = page.next_page_token;
             continue;
         }
         let is_closing = is_closing.load(Ordering::Relaxed);
-        ensure(is_closing && events == [EventType::WorkflowExecutionTerminated], Invariant::WaitersSeeTheClose, || {
-            format!("a wait for {run:?} ended with {events:?}; its termination was requested: {is_closing}")
-        });
+        ensure(
+            is_closing && events == [EventType::WorkflowExecutionTerminated],
+            Invariant::WaitersSeeTheClose,
+            || {
+                format!(
+                    "a wait for {run:?} ended with {events:?}; its termination was requested: {is_closing}"
+                )
+            },
+        );
         return;
     }
 }
 
 async fn poll_in_vain(namespace: &Namespace, number: usize, until: Duration) {
     let (queue, mut failures) = (format!("empty-{}", number % 4), 0);
-    while let Some(left) = until.checked_sub(trace::now()).filter(|left| *left > SHORTEST_POLL) {
+    while let Some(left) = until
+        .checked_sub(trace::now())
+        .filter(|left| *left > SHORTEST_POLL)
+    {
         coverage::met("poll-empty-queue");
-        match once!(namespace, stub.poll_workflow_task_queue, namespace.poll_request(&queue), left) {
-            Ok(task) => ensure(task.task_token.is_empty(), Invariant::TasksStayInTheirQueue, || {
-                format!("{queue} of {} has a task of {:?}", namespace.name, task.workflow_execution)
-            }),
-            Err(status) if namespace.may_retry("poll_workflow_task_queue", &status) => back_off(&mut failures).await,
+        match once!(
+            namespace,
+            stub.poll_workflow_task_queue,
+            namespace.poll_request(&queue),
+            left
+        ) {
+            Ok(task) => ensure(
+                task.task_token.is_empty(),
+                Invariant::TasksStayInTheirQueue,
+                || {
+                    format!(
+                        "{queue} of {} has a task of {:?}",
+                        namespace.name, task.workflow_execution
+                    )
+                },
+            ),
+            Err(status) if namespace.may_retry("poll_workflow_task_queue", &status) => {
+                back_off(&mut failures).await
+            }
             Err(status) => namespace.refused("poll_workflow_task_queue", &status),
         }
     }

@@ -18,7 +18,12 @@ const HALVES: [Range<u16>; 2] = [0..2_048, 2_048..4_096];
 /// Ten entries a second keep a shard busy.
 async fn cluster(nodes: u64, cores: u32) -> Cluster {
     let cluster = Cluster::new(nodes).await;
-    cluster.scaling.set(Scaling { delay: DELAY, entry_cost: Duration::from_millis(90), cores, ..Scaling::default() });
+    cluster.scaling.set(Scaling {
+        delay: DELAY,
+        entry_cost: Duration::from_millis(90),
+        cores,
+        ..Scaling::default()
+    });
     // The first sample is taken by the default settings.
     Rt::sleep(Duration::from_secs(30)).await;
     cluster
@@ -26,7 +31,10 @@ async fn cluster(nodes: u64, cores: u32) -> Cluster {
 
 async fn start_in(node: &Node<Rt>, slots: Range<u16>) -> String {
     let is_there = |id: &String| slots.contains(&Slot::of(&namespace(node).id, id).get());
-    let id = (0..u32::MAX).map(|number| format!("w{number}")).find(is_there).expect("one is hashed there");
+    let id = (0..u32::MAX)
+        .map(|number| format!("w{number}"))
+        .find(is_there)
+        .expect("one is hashed there");
     start_workflow(node, &id).await;
     id
 }
@@ -41,7 +49,12 @@ async fn signal(node: &Node<Rt>, ids: &[&String], span: Duration) {
 }
 
 async fn splits(node: &Node<Rt>) -> Vec<(u32, String)> {
-    node.cluster_status().await.splits.into_iter().map(|split| (split.source, split.reason)).collect()
+    node.cluster_status()
+        .await
+        .splits
+        .into_iter()
+        .map(|split| (split.source, split.reason))
+        .collect()
 }
 
 #[test]
@@ -59,7 +72,10 @@ fn busy_shard_is_split_once_and_not_for_a_hot_workflow_or_a_spike() {
         assert_eq!(splits(node).await, [], "spikes");
         signal(node, &[&hot, &other], 6 * DELAY).await;
         let splits = splits(node).await;
-        assert!(matches!(&splits[..], [(1, reason)] if reason.contains("busy")), "{splits:?}");
+        assert!(
+            matches!(&splits[..], [(1, reason)] if reason.contains("busy")),
+            "{splits:?}"
+        );
         cluster.stop().await;
     });
 }
@@ -77,7 +93,10 @@ fn flapping_node_causes_no_split_until_it_stays() {
         }
         assert_eq!(splits(cluster.node(0)).await, []);
         Rt::sleep(4 * DELAY).await;
-        assert_eq!(splits(cluster.node(0)).await.first(), Some(&(1, "4 nodes need 8 shards, and had 4".into())));
+        assert_eq!(
+            splits(cluster.node(0)).await.first(),
+            Some(&(1, "4 nodes need 8 shards, and had 4".into()))
+        );
         cluster.stop().await;
     });
 }
@@ -87,14 +106,20 @@ fn load_moves_end_also_under_another_metadata_leader() {
     simulate(async {
         let mut cluster = cluster(3, 4).await;
         // By weight, one node leads the first and the last shard.
-        let (first, last) =
-            (start_in(cluster.node(2), 0..4_096).await, start_in(cluster.node(2), 12_288..16_384).await);
+        let (first, last) = (
+            start_in(cluster.node(2), 0..4_096).await,
+            start_in(cluster.node(2), 12_288..16_384).await,
+        );
         let mut seen = Vec::new();
         for _ in 0..2 {
             signal(cluster.node(2), &[&first, &last], 3 * DELAY).await;
             let status = cluster.node(2).cluster_status().await;
-            let leader =
-                |shard| status.nodes.iter().position(|it| it.groups.iter().any(|it| it.group == shard && it.leads));
+            let leader = |shard| {
+                status
+                    .nodes
+                    .iter()
+                    .position(|it| it.groups.iter().any(|it| it.group == shard && it.leads))
+            };
             assert_ne!(leader(1), leader(4), "{:?}", status.replicas);
             seen.push(status.replicas.clone());
             let metadata_leader = leader(0).expect("one leads");
@@ -102,7 +127,10 @@ fn load_moves_end_also_under_another_metadata_leader() {
             Rt::sleep(DELAY / 2).await;
             cluster.restart(metadata_leader).await;
         }
-        assert!(matches!(&seen[0][..], [moved] if moved.reason.contains("took the leadership")), "{seen:?}");
+        assert!(
+            matches!(&seen[0][..], [moved] if moved.reason.contains("took the leadership")),
+            "{seen:?}"
+        );
         assert_eq!(seen[0], seen[1]);
         cluster.stop().await;
     });
@@ -112,7 +140,10 @@ fn load_moves_end_also_under_another_metadata_leader() {
 fn split_beyond_the_most_shards_is_reported_instead() {
     simulate(async {
         let mut cluster = cluster(3, 2).await;
-        cluster.scaling.set(Scaling { shards_max: 4, ..cluster.scaling.get() });
+        cluster.scaling.set(Scaling {
+            shards_max: 4,
+            ..cluster.scaling.get()
+        });
         cluster.join(3, 4).await;
         Rt::sleep(4 * DELAY).await;
         let status = cluster.node(0).cluster_status().await;
@@ -120,7 +151,9 @@ fn split_beyond_the_most_shards_is_reported_instead() {
         assert_eq!(status.splits, []);
         assert_eq!(
             remarks,
-            ["shard 1 should be split (4 nodes need 8 shards, and had 4), but automatic splits stop at 4 shards"]
+            [
+                "shard 1 should be split (4 nodes need 8 shards, and had 4), but automatic splits stop at 4 shards"
+            ]
         );
         cluster.stop().await;
     });

@@ -13,11 +13,21 @@ fn restore_point_that_is_given_up_holds_no_writes() {
     simulate(async {
         let cluster = Cluster::new(3).await;
         start_workflow(cluster.node(0), "before").await;
-        assert!(cluster.node(0).archive_restore_point().now_or_never().is_none());
+        assert!(
+            cluster
+                .node(0)
+                .archive_restore_point()
+                .now_or_never()
+                .is_none()
+        );
         Rt::sleep(Duration::from_millis(200)).await;
         let began = Instant::now();
         start_workflow(cluster.node(0), "after").await;
-        assert!(began.elapsed() < Duration::from_secs(1), "{:?}", began.elapsed());
+        assert!(
+            began.elapsed() < Duration::from_secs(1),
+            "{:?}",
+            began.elapsed()
+        );
         cluster.stop().await;
     });
 }

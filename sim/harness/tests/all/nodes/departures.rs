@@ -29,37 +29,72 @@ impl Divergence {
     async fn new() -> Self {
         let mut cluster = Cluster::new(NODES as u64).await;
         Rt::sleep(SETTLED_WITHIN).await;
-        let rows = |cluster: &Cluster, shard| (0..NODES).map(|at| cluster.rows(at, shard)).sum::<usize>();
+        let rows =
+            |cluster: &Cluster, shard| (0..NODES).map(|at| cluster.rows(at, shard)).sum::<usize>();
         let before: Vec<usize> = (0..=SHARDS).map(|shard| rows(&cluster, shard)).collect();
         start_workflow(cluster.node(0), "w").await;
         Rt::sleep(Duration::from_secs(2)).await;
-        let shard = (1..=SHARDS).find(|shard| rows(&cluster, *shard) > before[*shard as usize]).expect("one has it");
+        let shard = (1..=SHARDS)
+            .find(|shard| rows(&cluster, *shard) > before[*shard as usize])
+            .expect("one has it");
         let status = cluster.node(0).cluster_status().await;
-        let leader = status.nodes.iter().find(|node| node.groups.iter().any(|it| it.group == shard && it.leads));
-        let sound = leader.and_then(|node| node.member.as_ref()).expect("one leads").node_id as usize - 1;
-        (0..NODES).filter(|at| *at != sound).for_each(|at| cluster.hosts[at].failpoint.set(Some("w".into())));
+        let leader = status
+            .nodes
+            .iter()
+            .find(|node| node.groups.iter().any(|it| it.group == shard && it.leads));
+        let sound = leader
+            .and_then(|node| node.member.as_ref())
+            .expect("one leads")
+            .node_id as usize
+            - 1;
+        (0..NODES)
+            .filter(|at| *at != sound)
+            .for_each(|at| cluster.hosts[at].failpoint.set(Some("w".into())));
         execute(cluster.node(sound), "w", Op::Terminate(Default::default())).await;
         cluster.kill(sound).await;
         Rt::sleep(Duration::from_secs(5)).await;
-        cluster.hosts.iter().for_each(|host| host.failpoint.set(None));
-        Self { cluster, shard, sound, other: (sound + 1) % NODES }
+        cluster
+            .hosts
+            .iter()
+            .for_each(|host| host.failpoint.set(None));
+        Self {
+            cluster,
+            shard,
+            sound,
+            other: (sound + 1) % NODES,
+        }
     }
 
     /// None while the shard has no leader.
     async fn voters(&self) -> Option<Vec<u64>> {
         let status = self.cluster.node(self.other).cluster_status().await;
         let mut replicas = status.nodes.into_iter().flat_map(|node| node.groups);
-        replicas.find(|it| it.group == self.shard && it.leads).map(|it| it.voters)
+        replicas
+            .find(|it| it.group == self.shard && it.leads)
+            .map(|it| it.voters)
     }
 
     async fn has_left(&self) -> bool {
-        self.voters().await.is_some_and(|voters| !voters.contains(&(self.sound as u64 + 1)))
+        self.voters()
+            .await
+            .is_some_and(|voters| !voters.contains(&(self.sound as u64 + 1)))
     }
 
     async fn remove(&self) {
-        let (change, node) = (MemberChange::Remove as i32, format!("node-{}", self.sound + 1));
-        let request = ChangeMemberRequest { change, node, ..Default::default() };
-        self.cluster.node(self.other).change_member(request).await.expect("is accepted");
+        let (change, node) = (
+            MemberChange::Remove as i32,
+            format!("node-{}", self.sound + 1),
+        );
+        let request = ChangeMemberRequest {
+            change,
+            node,
+            ..Default::default()
+        };
+        self.cluster
+            .node(self.other)
+            .change_member(request)
+            .await
+            .expect("is accepted");
     }
 
     async fn finish(mut self) {
@@ -72,7 +107,10 @@ impl Divergence {
         if self.cluster.hosts[self.sound].node.is_some() {
             self.cluster.kill(self.sound).await;
         }
-        assert_eq!(events(self.cluster.node(self.other), "w").await, EVENTS_IF_TERMINATED);
+        assert_eq!(
+            events(self.cluster.node(self.other), "w").await,
+            EVENTS_IF_TERMINATED
+        );
         self.cluster.stop().await;
     }
 }
@@ -82,10 +120,20 @@ fn replica_move_waits_for_the_node_that_applied_an_entry() {
     simulate(async {
         let mut case = Divergence::new().await;
         let voters = case.voters().await.expect("one leads");
-        let spare = (1..=NODES as u64).find(|id| !voters.contains(id)).expect("one has no replica");
+        let spare = (1..=NODES as u64)
+            .find(|id| !voters.contains(id))
+            .expect("one has no replica");
         let (from, to) = (format!("node-{}", case.sound + 1), format!("node-{spare}"));
-        let request = MoveShardRequest { shard: case.shard, from, to };
-        case.cluster.node(case.other).move_shard(request).await.expect("is decided");
+        let request = MoveShardRequest {
+            shard: case.shard,
+            from,
+            to,
+        };
+        case.cluster
+            .node(case.other)
+            .move_shard(request)
+            .await
+            .expect("is decided");
         Rt::sleep(SETTLED_WITHIN).await;
         case.cluster.restart(case.sound).await;
         case.finish().await;
@@ -111,7 +159,12 @@ fn removal_gives_up_a_node_that_never_answers() {
         case.remove().await;
         Rt::sleep(Duration::from_secs(300) + SETTLED_WITHIN).await;
         // It succeeds only if the workflow is open and no longer isolated.
-        execute(case.cluster.node(case.other), "w", Op::Terminate(Default::default())).await;
+        execute(
+            case.cluster.node(case.other),
+            "w",
+            Op::Terminate(Default::default()),
+        )
+        .await;
         case.finish().await;
     });
 }

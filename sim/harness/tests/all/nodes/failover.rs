@@ -9,22 +9,32 @@ use mainstay_node::{Node, Service};
 use mainstay_runtime::AsyncRuntime;
 
 use super::cluster::{
-    Cluster, WAIT, close, closed, complete, do_activity, events, execution, namespace, queue, schedule_activity,
-    start_workflow, workflow_task,
+    Cluster, WAIT, close, closed, complete, do_activity, events, execution, namespace, queue,
+    schedule_activity, start_workflow, workflow_task,
 };
 use super::host::{JoinHandle, Rt, simulate};
 
 fn ask(node: &Node<Rt>) -> JoinHandle<Result<api::QueryWorkflowResponse, mainstay_engine::Error>> {
     let node = node.clone();
     Rt::spawn(async move {
-        let query = Some(WorkflowQuery { query_type: "q".into(), ..WorkflowQuery::default() });
-        let request = api::QueryWorkflowRequest { execution: Some(execution("w")), query, ..Default::default() };
+        let query = Some(WorkflowQuery {
+            query_type: "q".into(),
+            ..WorkflowQuery::default()
+        });
+        let request = api::QueryWorkflowRequest {
+            execution: Some(execution("w")),
+            query,
+            ..Default::default()
+        };
         node.query(namespace(&node), request, WAIT).await
     })
 }
 
 fn answered() -> api::RespondQueryTaskCompletedRequest {
-    api::RespondQueryTaskCompletedRequest { completed_type: QueryResultType::Answered as i32, ..Default::default() }
+    api::RespondQueryTaskCompletedRequest {
+        completed_type: QueryResultType::Answered as i32,
+        ..Default::default()
+    }
 }
 
 #[test]
@@ -35,11 +45,23 @@ fn a_query_finds_its_worker_at_any_node() {
         let task = workflow_task(cluster.node(1)).await;
         complete(cluster.node(1), task, Vec::new()).await;
         for number in 0..3 {
-            let (asker, worker) = (cluster.node(number).clone(), cluster.node((number + 1) % 3).clone());
+            let (asker, worker) = (
+                cluster.node(number).clone(),
+                cluster.node((number + 1) % 3).clone(),
+            );
             let asked = ask(&asker);
             let task = workflow_task(&worker).await;
-            assert_eq!(task.response.query.as_ref().map(|query| query.query_type.as_str()), Some("q"));
-            worker.answer_query(namespace(&worker), task.token, answered()).await.expect("is heard");
+            assert_eq!(
+                task.response
+                    .query
+                    .as_ref()
+                    .map(|query| query.query_type.as_str()),
+                Some("q")
+            );
+            worker
+                .answer_query(namespace(&worker), task.token, answered())
+                .await
+                .expect("is heard");
             asked.await.expect("does not panic").expect("is answered");
         }
         cluster.stop().await;
@@ -57,11 +79,23 @@ fn a_query_that_a_worker_has_is_not_given_to_another() {
         let task = workflow_task(cluster.node(1)).await;
         // It takes over some of the task queues.
         cluster.join(3, 4).await;
-        let request = api::PollWorkflowTaskQueueRequest { task_queue: queue(), ..Default::default() };
-        let other =
-            cluster.node(0).poll_workflow_task(namespace(cluster.node(0)), request, Duration::from_secs(5)).await;
-        assert!(other.expect("is polled").is_none(), "a second worker has the query");
-        cluster.node(1).answer_query(namespace(cluster.node(1)), task.token, answered()).await.expect("is heard");
+        let request = api::PollWorkflowTaskQueueRequest {
+            task_queue: queue(),
+            ..Default::default()
+        };
+        let other = cluster
+            .node(0)
+            .poll_workflow_task(namespace(cluster.node(0)), request, Duration::from_secs(5))
+            .await;
+        assert!(
+            other.expect("is polled").is_none(),
+            "a second worker has the query"
+        );
+        cluster
+            .node(1)
+            .answer_query(namespace(cluster.node(1)), task.token, answered())
+            .await
+            .expect("is heard");
         asked.await.expect("does not panic").expect("is answered");
         cluster.stop().await;
     });
@@ -79,7 +113,10 @@ fn any_one_node_may_die() {
             let dies = cluster.busiest().await;
             let (one, other) = ((dies + 1) % 3, (dies + 2) % 3);
             // The next leader answers the calls that are under way when the node dies.
-            let waits = Rt::spawn(closed(cluster.node(one).clone(), Box::leak(before.clone().into_boxed_str())));
+            let waits = Rt::spawn(closed(
+                cluster.node(one).clone(),
+                Box::leak(before.clone().into_boxed_str()),
+            ));
             let polls = cluster.node(one).clone();
             let polled = Rt::spawn(async move { do_activity(&polls).await });
             cluster.kill(dies).await;
@@ -87,7 +124,10 @@ fn any_one_node_may_die() {
             let during = format!("during {round}");
             start_workflow(cluster.node(other), &during).await;
             let took = died.elapsed();
-            assert!(took < Duration::from_secs(5), "a start took {took:?} after the leader died");
+            assert!(
+                took < Duration::from_secs(5),
+                "a start took {took:?} after the leader died"
+            );
             polled.await.expect("the activity is done");
             let mut left = vec![before.clone(), during.clone()];
             while !left.is_empty() {
@@ -153,8 +193,11 @@ fn a_node_joins_later_and_serves() {
         let task = workflow_task(cluster.node(3)).await;
         complete(cluster.node(3), task, close()).await;
         assert_eq!(events(cluster.node(3), "w").await, 5);
-        let page =
-            cluster.node(3).list(namespace(cluster.node(3)), String::new(), 10, Vec::new()).await.expect("lists");
+        let page = cluster
+            .node(3)
+            .list(namespace(cluster.node(3)), String::new(), 10, Vec::new())
+            .await
+            .expect("lists");
         assert_eq!(page.executions.len(), 1);
         cluster.stop().await;
     });

@@ -14,7 +14,11 @@ pub async fn start(config: Config, stores: Stores) -> Result<Node<Rt>, StartErro
     Box::pin(Node::start(config, stores)).await
 }
 
-pub async fn start_in(config: Config, stores: Stores, clustering: ClusterContext<Rt>) -> Result<Node<Rt>, StartError> {
+pub async fn start_in(
+    config: Config,
+    stores: Stores,
+    clustering: ClusterContext<Rt>,
+) -> Result<Node<Rt>, StartError> {
     Box::pin(Node::start_in(config, stores, clustering)).await
 }
 
@@ -24,7 +28,9 @@ pub fn simulate(test: impl Future<Output = ()> + Send + 'static) {
 
 fn run_boxed(test: futures_util::future::BoxFuture<'static, ()>) {
     let outcome = run(&Settings::new(1), async || {
-        let machine = Handle::current().create_node().build_at(Ipv4Addr::LOCALHOST.into());
+        let machine = Handle::current()
+            .create_node()
+            .build_at(Ipv4Addr::LOCALHOST.into());
         machine.spawn(test).await.expect("the test ends");
     });
     assert_eq!(outcome.result, Ok(()));

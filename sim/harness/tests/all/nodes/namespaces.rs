@@ -18,23 +18,39 @@ fn every_shard_forgets_a_deleted_namespace_whoever_leads_it() {
     simulate(async {
         let cluster = Cluster::new(3).await;
         let known = namespace(cluster.node(0));
-        let has_record = |at: usize, group: u32| cluster.rows_ending_with(at, group, known.id.as_bytes()) > 0;
+        let has_record =
+            |at: usize, group: u32| cluster.rows_ending_with(at, group, known.id.as_bytes()) > 0;
         let begun = Instant::now();
         let mut number = 0;
         while !(1..=SHARDS).all(|group| has_record(0, group)) {
-            assert!(begun.elapsed() < WITHIN, "a shard is not told of the namespace");
+            assert!(
+                begun.elapsed() < WITHIN,
+                "a shard is not told of the namespace"
+            );
             start_workflow(cluster.node(0), &format!("w-{number}")).await;
             number += 1;
         }
-        let deleted = NamespaceRecord { state: NamespaceState::Deleted as i32, ..NamespaceRecord::clone(&known) };
-        cluster.node(0).put_namespace(deleted).await.expect("is stored");
+        let deleted = NamespaceRecord {
+            state: NamespaceState::Deleted as i32,
+            ..NamespaceRecord::clone(&known)
+        };
+        cluster
+            .node(0)
+            .put_namespace(deleted)
+            .await
+            .expect("is stored");
         loop {
             let replicas = (0..3).flat_map(|at| (0..=SHARDS).map(move |group| (at, group)));
-            let left: Vec<(usize, u32)> = replicas.filter(|(at, group)| has_record(*at, *group)).collect();
+            let left: Vec<(usize, u32)> = replicas
+                .filter(|(at, group)| has_record(*at, *group))
+                .collect();
             if left.is_empty() {
                 break;
             }
-            assert!(begun.elapsed() < WITHIN, "these nodes and groups keep the namespace: {left:?}");
+            assert!(
+                begun.elapsed() < WITHIN,
+                "these nodes and groups keep the namespace: {left:?}"
+            );
             Rt::sleep(Duration::from_millis(200)).await;
         }
         cluster.stop().await;

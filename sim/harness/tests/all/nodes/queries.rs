@@ -14,7 +14,8 @@ use mainstay_node::{Node, Service};
 use mainstay_runtime::AsyncRuntime;
 
 use super::cluster::{
-    Cluster, WAIT, alone, command, complete, execute, execution, namespace, queue, start_workflow, workflow_task,
+    Cluster, WAIT, alone, command, complete, execute, execution, namespace, queue, start_workflow,
+    workflow_task,
 };
 use super::host::{JoinHandle, Rt, simulate};
 
@@ -27,24 +28,45 @@ async fn start_later(node: &Node<Rt>, workflow_id: &str, delay: Duration) {
         workflow_type: Some(WorkflowType { name: "t".into() }),
         task_queue: queue(),
         request_id: format!("start {workflow_id}"),
-        workflow_start_delay: Some(prost_types::Duration { seconds: delay.as_secs() as i64, nanos: 0 }),
+        workflow_start_delay: Some(prost_types::Duration {
+            seconds: delay.as_secs() as i64,
+            nanos: 0,
+        }),
         ..Default::default()
     };
-    execute(node, workflow_id, Op::StartWorkflow(StartWorkflow { request: Some(request) })).await;
+    execute(
+        node,
+        workflow_id,
+        Op::StartWorkflow(StartWorkflow {
+            request: Some(request),
+        }),
+    )
+    .await;
 }
 
 fn ask(node: &Node<Rt>, workflow_id: &str, within: Duration) -> JoinHandle<Answer> {
     let (node, workflow_id) = (node.clone(), workflow_id.to_owned());
     Rt::spawn(async move {
-        let query = Some(WorkflowQuery { query_type: "q".into(), ..WorkflowQuery::default() });
-        let request =
-            api::QueryWorkflowRequest { execution: Some(execution(&workflow_id)), query, ..Default::default() };
+        let query = Some(WorkflowQuery {
+            query_type: "q".into(),
+            ..WorkflowQuery::default()
+        });
+        let request = api::QueryWorkflowRequest {
+            execution: Some(execution(&workflow_id)),
+            query,
+            ..Default::default()
+        };
         node.query(namespace(&node), request, within).await
     })
 }
 
 fn number() -> Option<Payloads> {
-    Some(Payloads { payloads: vec![Payload { data: "42".into(), ..Payload::default() }] })
+    Some(Payloads {
+        payloads: vec![Payload {
+            data: "42".into(),
+            ..Payload::default()
+        }],
+    })
 }
 
 /// Completes a workflow task with the queries that it carries, or answers a query task.
@@ -57,13 +79,29 @@ async fn answer(node: &Node<Rt>, task: WorkflowTask) {
             ..Default::default()
         };
         // The caller of the query may have gone.
-        let _answered = node.answer_query(namespace(node), task.token, request).await;
+        let _answered = node
+            .answer_query(namespace(node), task.token, request)
+            .await;
         return;
     }
-    let result = |_| WorkflowQueryResult { result_type: answered, answer: number(), ..Default::default() };
-    let query_results = task.response.queries.keys().map(|id| (id.clone(), result(id))).collect();
-    let request = api::RespondWorkflowTaskCompletedRequest { query_results, ..Default::default() };
-    node.complete_workflow_task(namespace(node), task.token, request, Vec::new()).await.expect("completes");
+    let result = |_| WorkflowQueryResult {
+        result_type: answered,
+        answer: number(),
+        ..Default::default()
+    };
+    let query_results = task
+        .response
+        .queries
+        .keys()
+        .map(|id| (id.clone(), result(id)))
+        .collect();
+    let request = api::RespondWorkflowTaskCompletedRequest {
+        query_results,
+        ..Default::default()
+    };
+    node.complete_workflow_task(namespace(node), task.token, request, Vec::new())
+        .await
+        .expect("completes");
 }
 
 /// A worker that does this until it is aborted.
@@ -71,8 +109,14 @@ fn work(node: &Node<Rt>) -> JoinHandle<()> {
     let node = node.clone();
     Rt::spawn(async move {
         loop {
-            let request = api::PollWorkflowTaskQueueRequest { task_queue: queue(), ..Default::default() };
-            if let Ok(Some(task)) = node.poll_workflow_task(namespace(&node), request, WAIT).await {
+            let request = api::PollWorkflowTaskQueueRequest {
+                task_queue: queue(),
+                ..Default::default()
+            };
+            if let Ok(Some(task)) = node
+                .poll_workflow_task(namespace(&node), request, WAIT)
+                .await
+            {
                 answer(&node, task).await;
             }
         }
@@ -94,9 +138,19 @@ fn queries_wait_for_a_start_that_comes_in_time() {
         let worker = work(&node);
         let queries = (0..20).map(|_| ask(&node, "w", WAIT)).collect();
         let begun = Instant::now();
-        let late = ask(&node, "w", Duration::from_secs(1)).await.expect("does not panic");
-        assert_eq!(late, Err(Error::WorkflowNotReady("Workflow task is not scheduled yet.".into())));
-        assert!(begun.elapsed() < Duration::from_millis(500), "who cannot wait so long is told at once");
+        let late = ask(&node, "w", Duration::from_secs(1))
+            .await
+            .expect("does not panic");
+        assert_eq!(
+            late,
+            Err(Error::WorkflowNotReady(
+                "Workflow task is not scheduled yet.".into()
+            ))
+        );
+        assert!(
+            begun.elapsed() < Duration::from_millis(500),
+            "who cannot wait so long is told at once"
+        );
         all_are_answered(queries).await;
         worker.abort();
         node.stop().await;
@@ -112,11 +166,19 @@ fn queries_wait_for_the_run_that_continues() {
         let attributes = commands::ContinueAsNewWorkflowExecutionCommandAttributes {
             workflow_type: Some(WorkflowType { name: "t".into() }),
             task_queue: queue(),
-            backoff_start_interval: Some(prost_types::Duration { seconds: 1, nanos: 0 }),
+            backoff_start_interval: Some(prost_types::Duration {
+                seconds: 1,
+                nanos: 0,
+            }),
             ..Default::default()
         };
         let attributes = Attributes::ContinueAsNewWorkflowExecutionCommandAttributes(attributes);
-        complete(&node, task, command(CommandType::ContinueAsNewWorkflowExecution, attributes)).await;
+        complete(
+            &node,
+            task,
+            command(CommandType::ContinueAsNewWorkflowExecution, attributes),
+        )
+        .await;
         let queries = (0..20).map(|_| ask(&node, "w", WAIT)).collect();
         let worker = work(&node);
         all_are_answered(queries).await;
@@ -130,7 +192,10 @@ fn waiting_queries_survive_a_change_of_leader() {
     simulate(async {
         let mut cluster = Cluster::new(3).await;
         let lost = cluster.busiest().await;
-        let (asker, other) = (cluster.node((lost + 1) % 3).clone(), cluster.node((lost + 2) % 3).clone());
+        let (asker, other) = (
+            cluster.node((lost + 1) % 3).clone(),
+            cluster.node((lost + 2) % 3).clone(),
+        );
         let ids: Vec<String> = (0..8).map(|number| format!("w{number}")).collect();
         for id in &ids {
             start_later(&asker, id, Duration::from_secs(5)).await;
@@ -150,12 +215,17 @@ async fn fail(node: &Node<Rt>, task: WorkflowTask) {
         cause: WorkflowTaskFailedCause::WorkflowWorkerUnhandledFailure as i32,
         ..Default::default()
     };
-    let op = FailWorkflowTask { token: Some(task.token), request: Some(request) };
+    let op = FailWorkflowTask {
+        token: Some(task.token),
+        request: Some(request),
+    };
     execute(node, "w", Op::FailWorkflowTask(op)).await;
 }
 
 fn refused() -> Answer {
-    Err(Error::WorkflowNotReady("Unable to query workflow due to Workflow Task in failed state.".into()))
+    Err(Error::WorkflowNotReady(
+        "Unable to query workflow due to Workflow Task in failed state.".into(),
+    ))
 }
 
 #[test]
@@ -168,8 +238,15 @@ fn a_query_of_a_workflow_whose_tasks_fail_in_silence_is_refused_soon() {
         // SDKs do not report a second failure. They let the task time out.
         let _held = workflow_task(&node).await;
         let begun = Instant::now();
-        assert_eq!(ask(&node, "w", WAIT).await.expect("does not panic"), refused());
-        assert!(begun.elapsed() < Duration::from_secs(5), "{:?}", begun.elapsed());
+        assert_eq!(
+            ask(&node, "w", WAIT).await.expect("does not panic"),
+            refused()
+        );
+        assert!(
+            begun.elapsed() < Duration::from_secs(5),
+            "{:?}",
+            begun.elapsed()
+        );
         node.stop().await;
     });
 }
@@ -193,7 +270,11 @@ fn signals_between_failures_do_not_hide_them() {
         }
         let begun = Instant::now();
         assert_eq!(query.await.expect("does not panic"), refused());
-        assert!(begun.elapsed() < Duration::from_secs(1), "{:?}", begun.elapsed());
+        assert!(
+            begun.elapsed() < Duration::from_secs(1),
+            "{:?}",
+            begun.elapsed()
+        );
         node.stop().await;
     });
 }
@@ -220,7 +301,12 @@ fn query_leaves_its_queue_when_its_caller_goes_away() {
         let node = alone().await;
         start_workflow(&node, "w").await;
         complete(&node, workflow_task(&node).await, Vec::new()).await;
-        let is_queued = || node.audit_memory().expect("reads").in_use.contains("queries in queues");
+        let is_queued = || {
+            node.audit_memory()
+                .expect("reads")
+                .in_use
+                .contains("queries in queues")
+        };
         let asked = ask(&node, "w", WAIT);
         Rt::sleep(Duration::from_secs(1)).await;
         assert!(is_queued());

@@ -28,13 +28,19 @@ fn poll(node: &Node<Rt>, worker: &str) -> JoinHandle<usize> {
             node.poll_activity_task(namespace(&node), activity, Default::default(), WAIT),
         )
         .await;
-        usize::from(workflow.expect("polls").is_some()) + usize::from(activity.expect("polls").is_some())
+        usize::from(workflow.expect("polls").is_some())
+            + usize::from(activity.expect("polls").is_some())
     })
 }
 
 async fn go(node: &Node<Rt>, worker: &str) {
-    let request = api::ShutdownWorkerRequest { worker_instance_key: worker.into(), ..Default::default() };
-    node.shutdown_worker(namespace(node), request).await.expect("is heard");
+    let request = api::ShutdownWorkerRequest {
+        worker_instance_key: worker.into(),
+        ..Default::default()
+    };
+    node.shutdown_worker(namespace(node), request)
+        .await
+        .expect("is heard");
 }
 
 async fn polls_end(told: &Node<Rt>, polled: &[&Node<Rt>]) {
@@ -46,8 +52,16 @@ async fn polls_end(told: &Node<Rt>, polled: &[&Node<Rt>]) {
     for poll in polls {
         assert_eq!(poll.await.expect("does not panic"), 0);
     }
-    assert_eq!(poll(polled[0], "going").await.expect("does not panic"), 0, "one that was on its way");
-    assert!(begun.elapsed() < Duration::from_secs(2), "{:?}", begun.elapsed());
+    assert_eq!(
+        poll(polled[0], "going").await.expect("does not panic"),
+        0,
+        "one that was on its way"
+    );
+    assert!(
+        begun.elapsed() < Duration::from_secs(2),
+        "{:?}",
+        begun.elapsed()
+    );
     assert!(!stays.is_finished());
     start_workflow(told, "w").await;
     let task = Rt::timeout(Duration::from_secs(5), async {
@@ -66,7 +80,11 @@ async fn polls_end(told: &Node<Rt>, polled: &[&Node<Rt>]) {
 }
 
 fn described() -> api::DescribeTaskQueueRequest {
-    api::DescribeTaskQueueRequest { task_queue: queue(), report_stats: true, ..Default::default() }
+    api::DescribeTaskQueueRequest {
+        task_queue: queue(),
+        report_stats: true,
+        ..Default::default()
+    }
 }
 
 #[test]
@@ -82,7 +100,11 @@ fn the_polls_of_a_worker_that_goes_end() {
 fn the_polls_of_a_worker_that_goes_end_at_every_node() {
     simulate(async {
         let cluster = Cluster::new(3).await;
-        polls_end(cluster.node(0), &[cluster.node(0), cluster.node(1), cluster.node(2)]).await;
+        polls_end(
+            cluster.node(0),
+            &[cluster.node(0), cluster.node(1), cluster.node(2)],
+        )
+        .await;
         cluster.stop().await;
     });
 }

@@ -31,16 +31,35 @@ fn a_waiting_worker_gets_the_update_with_the_first_task() {
                 request_id: format!("start {number}"),
                 ..Default::default()
             };
-            let meta = Some(Meta { update_id: "u".into(), identity: String::new() });
-            let input = Some(Input { name: "put".into(), ..Input::default() });
+            let meta = Some(Meta {
+                update_id: "u".into(),
+                identity: String::new(),
+            });
+            let input = Some(Input {
+                name: "put".into(),
+                ..Input::default()
+            });
             let update = api::UpdateWorkflowExecutionRequest {
                 workflow_execution: Some(execution(&workflow_id)),
-                request: Some(Request { meta, input, ..Request::default() }),
+                request: Some(Request {
+                    meta,
+                    input,
+                    ..Request::default()
+                }),
                 ..Default::default()
             };
-            let asked = node.update_with_start(namespace(&node), start, update, WaitLimit::of_server(Duration::ZERO));
+            let asked = node.update_with_start(
+                namespace(&node),
+                start,
+                update,
+                WaitLimit::of_server(Duration::ZERO),
+            );
             let (task, _reached) = futures_util::future::join(polls, asked).await;
-            assert_eq!(task.expect("does not panic").response.messages.len(), 1, "{workflow_id}");
+            assert_eq!(
+                task.expect("does not panic").response.messages.len(),
+                1,
+                "{workflow_id}"
+            );
         }
         node.stop().await;
     });

@@ -33,7 +33,11 @@ fn a_token_or_a_certificate_is_given() {
     for right in ["try --rules a --token b", "try --rules a --cert b"] {
         assert_eq!(read(right).expect(right), Path::new("a"));
     }
-    for wrong in ["try --rules a", "try --token b", "try --rules a --token b --cert c"] {
+    for wrong in [
+        "try --rules a",
+        "try --token b",
+        "try --rules a --token b --cert c",
+    ] {
         assert!(read(wrong).is_err(), "{wrong}");
     }
 }
@@ -53,8 +57,16 @@ line 7, common_name = "{ns}-worker": does not apply
 ada has billing:read, ops:write
 "#
     );
-    let late = token(&rules, &format!("{HEADER}.{CLAIMS}.x"), Timestamp::from_parts(1_900_000_000, 0)).expect("reads");
-    assert!(late.starts_with("The token of ada would be refused now: the token has expired. If it"), "{late}");
+    let late = token(
+        &rules,
+        &format!("{HEADER}.{CLAIMS}.x"),
+        Timestamp::from_parts(1_900_000_000, 0),
+    )
+    .expect("reads");
+    assert!(
+        late.starts_with("The token of ada would be refused now: the token has expired. If it"),
+        "{late}"
+    );
     assert!(token(&rules, "mainstay", NOW).is_err());
 }
 
@@ -63,7 +75,9 @@ fn a_certificate_is_explained() {
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().join("a.crt");
     let mut params = CertificateParams::new(Vec::new()).expect("has no names");
-    params.distinguished_name.push(DnType::CommonName, "billing-worker");
+    params
+        .distinguished_name
+        .push(DnType::CommonName, "billing-worker");
     let key = KeyPair::generate().expect("a key");
     fs::write(&path, params.self_signed(&key).expect("signs").pem()).expect("writes");
     let told = certificate(&Rules::parse(RULES).expect("reads"), &path, NOW).expect("reads");

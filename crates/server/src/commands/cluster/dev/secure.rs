@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use mainstay_api::admin::{
-    CreateKeyRequest, EnforceAccessRequest, GetClusterStatusRequest, GetClusterStatusResponse, ListKeysRequest,
+    CreateKeyRequest, EnforceAccessRequest, GetClusterStatusRequest, GetClusterStatusResponse,
+    ListKeysRequest,
 };
 use mainstay_base::features::OPERATION_PUT_ACCESS;
 use mainstay_runtime::AsyncRuntime;
@@ -32,7 +33,9 @@ pub struct SecureSetup {
 impl SecureSetup {
     /// Makes what is missing, and renews what expires soon.
     pub fn prepare(data: &Path, nodes: &[String]) -> Result<Self, Failure> {
-        let secured = Self { certificates: data.join("certs") };
+        let secured = Self {
+            certificates: data.join("certs"),
+        };
         let certificates = &secured.certificates;
         if !files::certificate(certificates, files::CA).exists() {
             make::authorities(certificates)?;
@@ -42,9 +45,20 @@ impl SecureSetup {
             if make::is_good_for_long(&to) {
                 continue;
             }
-            let directory = Directory { dir: certificates.clone() };
-            let issue = IssueFlags { directory, ttl: YEAR, renew: true };
-            make::node(&CreateNode { name: name.clone(), host: Vec::new(), to: Some(to), issue })?;
+            let directory = Directory {
+                dir: certificates.clone(),
+            };
+            let issue = IssueFlags {
+                directory,
+                ttl: YEAR,
+                renew: true,
+            };
+            make::node(&CreateNode {
+                name: name.clone(),
+                host: Vec::new(),
+                to: Some(to),
+                issue,
+            })?;
         }
         Ok(secured)
     }
@@ -56,28 +70,65 @@ impl SecureSetup {
     /// Enforces authentication, creates the first API key if there is none, and says how to connect. `data` is a node's
     /// directory, whose admin socket needs no key.
     pub async fn open(&self, data: &Path, address: &str) -> Result<String, Failure> {
-        let socket = ConnectFlags { data_dir: Some(data.to_owned()), ..ConnectFlags::default() };
+        let socket = ConnectFlags {
+            data_dir: Some(data.to_owned()),
+            ..ConnectFlags::default()
+        };
         let target = Target::new(&socket, None)?;
-        let refused = |status: Status| format!("the cluster's first key cannot be made: {}", target.explain(&status));
+        let refused = |status: Status| {
+            format!(
+                "the cluster's first key cannot be made: {}",
+                target.explain(&status)
+            )
+        };
         let (mut admin, cluster) = ready(&target).await?;
-        let known = admin.list_keys(ListKeysRequest {}).await.map_err(refused)?.into_inner().keys;
-        let key = if known.iter().any(|key| key.name == KEY && key.revoked_ns == 0) {
+        let known = admin
+            .list_keys(ListKeysRequest {})
+            .await
+            .map_err(refused)?
+            .into_inner()
+            .keys;
+        let key = if known
+            .iter()
+            .any(|key| key.name == KEY && key.revoked_ns == 0)
+        {
             None
         } else {
             let grants = vec!["cluster:admin".to_owned()];
-            let request = CreateKeyRequest { name: KEY.to_owned(), grants, ttl_s: 0, calls_per_second: 0 };
-            Some(admin.create_key(request).await.map_err(refused)?.into_inner().key)
+            let request = CreateKeyRequest {
+                name: KEY.to_owned(),
+                grants,
+                ttl_s: 0,
+                calls_per_second: 0,
+            };
+            Some(
+                admin
+                    .create_key(request)
+                    .await
+                    .map_err(refused)?
+                    .into_inner()
+                    .key,
+            )
         };
-        let enforce = EnforceAccessRequest { enforce: true, dry_run: false };
+        let enforce = EnforceAccessRequest {
+            enforce: true,
+            dry_run: false,
+        };
         admin.enforce_access(enforce).await.map_err(refused)?;
         Ok(status::nodes(&cluster) + &self.told(data, address, key.as_deref()))
     }
 
     fn told(&self, data: &Path, address: &str, key: Option<&str>) -> String {
         let ca = files::certificate(&self.certificates, files::CA);
-        let mut told = format!("\naddress    {address}, with TLS\nCA         {}\n", ca.display());
+        let mut told = format!(
+            "\naddress    {address}, with TLS\nCA         {}\n",
+            ca.display()
+        );
         let _ = match key {
-            Some(key) => writeln!(told, "key        {key}\n           may do everything, and is shown only now"),
+            Some(key) => writeln!(
+                told,
+                "key        {key}\n           may do everything, and is shown only now"
+            ),
             None => writeln!(
                 told,
                 "key        that of the first start; `mainstay auth key rotate {KEY} --data-dir {}` makes another",
@@ -91,8 +142,16 @@ impl SecureSetup {
              export TEMPORAL_ADDRESS={address} TEMPORAL_TLS_SERVER_CA_CERT_PATH={}\nexport TEMPORAL_API_KEY={key}\n",
             ca.display()
         );
-        let way = Way { address, ca: Some(&ca), certificate: None, key: Some(key) };
-        for (name, lines) in sdk::lines(&way).iter().filter(|(name, _)| *name != "temporal") {
+        let way = Way {
+            address,
+            ca: Some(&ca),
+            certificate: None,
+            key: Some(key),
+        };
+        for (name, lines) in sdk::lines(&way)
+            .iter()
+            .filter(|(name, _)| *name != "temporal")
+        {
             let _ = write!(told, "\n{name}:\n{lines}\n");
         }
         told + "\n"
@@ -117,5 +176,10 @@ async fn ready(target: &Target) -> Result<(Admin, GetClusterStatusResponse), Fai
 async fn reach(target: &Target) -> Result<(Admin, GetClusterStatusResponse), Failure> {
     let mut admin = target.admin().await?;
     let cluster = admin.get_cluster_status(GetClusterStatusRequest {}).await;
-    Ok((admin, cluster.map_err(|status| target.explain(&status))?.into_inner()))
+    Ok((
+        admin,
+        cluster
+            .map_err(|status| target.explain(&status))?
+            .into_inner(),
+    ))
 }

@@ -32,7 +32,9 @@ pub(super) async fn run(namespace: &Namespace) {
         succeed!(namespace, stub.terminate_activity_execution, terminate);
         runs.push(run_id);
     }
-    ensure(runs[0] != runs[1] && runs[0] == runs[2], Invariant::AttemptsEndOnce, || {
-        format!("two starts and a retry of the first got the runs {runs:?}")
-    });
+    ensure(
+        runs[0] != runs[1] && runs[0] == runs[2],
+        Invariant::AttemptsEndOnce,
+        || format!("two starts and a retry of the first got the runs {runs:?}"),
+    );
 }

@@ -42,7 +42,11 @@ pub(super) struct Ledger {
 
 impl Ledger {
     pub(super) fn new(max_running: usize, max_running_per_key: Option<usize>) -> Self {
-        Self { max_running, max_running_per_key, seen: Mutex::default() }
+        Self {
+            max_running,
+            max_running_per_key,
+            seen: Mutex::default(),
+        }
     }
 
     pub(super) fn now(&self) -> u64 {
@@ -57,12 +61,20 @@ impl Ledger {
         let mut seen = lock(&self.seen);
         let is_new = seen.given.insert((task.activity_id.clone(), task.attempt));
         ensure(is_new, Invariant::AttemptsEndOnce, || {
-            format!("attempt {} of {} was given twice", task.attempt, task.activity_id)
+            format!(
+                "attempt {} of {} was given twice",
+                task.attempt, task.activity_id
+            )
         });
-        let is_ruled = task.activity_type.as_ref().is_some_and(|kind| kind.name == Fate::Ruled.name());
-        ensure(!is_ruled || seen.is_rule_lifted, Invariant::ConcurrencyLimitsHold, || {
-            format!("{} runs against a rule", task.activity_id)
-        });
+        let is_ruled = task
+            .activity_type
+            .as_ref()
+            .is_some_and(|kind| kind.name == Fate::Ruled.name());
+        ensure(
+            !is_ruled || seen.is_rule_lifted,
+            Invariant::ConcurrencyLimitsHold,
+            || format!("{} runs against a rule", task.activity_id),
+        );
     }
 
     pub(super) fn lift_rule(&self) {
@@ -70,18 +82,27 @@ impl Ledger {
     }
 
     pub(super) fn was_live(&self, task: &Task, from: u64, to: u64) {
-        let (attempt, key) =
-            ((task.activity_id.clone(), task.attempt), task.priority.clone().unwrap_or_default().fairness_key);
+        let (attempt, key) = (
+            (task.activity_id.clone(), task.attempt),
+            task.priority.clone().unwrap_or_default().fairness_key,
+        );
         let live = &mut lock(&self.seen).live;
         live.retain(|span| span.attempt != attempt);
-        live.push(Span { attempt, key, from, to });
+        live.push(Span {
+            attempt,
+            key,
+            from,
+            to,
+        });
     }
 
     /// A completion was acknowledged.
     pub(super) fn completed(&self, activity_id: &str, result: Payloads) {
         let mut seen = lock(&self.seen);
         let earlier = seen.completed.insert(activity_id.into(), result);
-        ensure(earlier.is_none(), Invariant::AttemptsEndOnce, || format!("{activity_id} was completed twice"));
+        ensure(earlier.is_none(), Invariant::AttemptsEndOnce, || {
+            format!("{activity_id} was completed twice")
+        });
         seen.check_outcome(activity_id);
     }
 
@@ -96,7 +117,10 @@ impl Ledger {
     pub(super) fn was_saturated(&self) -> bool {
         let seen = lock(&self.seen);
         let holding = |span: &&Span| span.attempt.0.starts_with("hold-");
-        seen.live.iter().filter(holding).any(|span| seen.live_at(span.from).filter(holding).count() >= self.max_running)
+        seen.live
+            .iter()
+            .filter(holding)
+            .any(|span| seen.live_at(span.from).filter(holding).count() >= self.max_running)
     }
 
     pub(super) fn check_limits(&self) {
@@ -104,7 +128,8 @@ impl Ledger {
         for span in &seen.live {
             let live: Vec<&Span> = seen.live_at(span.from).collect();
             let of_key = live.iter().filter(|other| other.key == span.key).count();
-            let holds = live.len() <= self.max_running && self.max_running_per_key.is_none_or(|most| of_key <= most);
+            let holds = live.len() <= self.max_running
+                && self.max_running_per_key.is_none_or(|most| of_key <= most);
             ensure(holds, Invariant::ConcurrencyLimitsHold, || {
                 format!(
                     "the limits are {} and {:?} per key, and live at once were {live:?}",
@@ -117,14 +142,25 @@ impl Ledger {
 
 impl Seen {
     fn live_at(&self, moment: u64) -> impl Iterator<Item = &Span> {
-        self.live.iter().filter(move |span| (span.from..=span.to).contains(&moment))
+        self.live
+            .iter()
+            .filter(move |span| (span.from..=span.to).contains(&moment))
     }
 
     fn check_outcome(&self, activity_id: &str) {
-        if let (Some(acknowledged), Some(outcome)) = (self.completed.get(activity_id), self.closed.get(activity_id)) {
-            ensure(outcome.as_ref() == Some(acknowledged), Invariant::AttemptsEndOnce, || {
-                format!("{activity_id} was completed with {acknowledged:?}, and its outcome is {outcome:?}")
-            });
+        if let (Some(acknowledged), Some(outcome)) = (
+            self.completed.get(activity_id),
+            self.closed.get(activity_id),
+        ) {
+            ensure(
+                outcome.as_ref() == Some(acknowledged),
+                Invariant::AttemptsEndOnce,
+                || {
+                    format!(
+                        "{activity_id} was completed with {acknowledged:?}, and its outcome is {outcome:?}"
+                    )
+                },
+            );
         }
     }
 }

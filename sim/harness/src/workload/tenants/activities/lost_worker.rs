@@ -22,18 +22,38 @@ pub(super) async fn run(namespace: &Namespace, is_wanted: bool) {
         return;
     }
     let data = [("mainstay.lostWorkerTimeout".to_owned(), "2s".to_owned())].into();
-    let update_info = Some(UpdateNamespaceInfo { data, ..UpdateNamespaceInfo::default() });
+    let update_info = Some(UpdateNamespaceInfo {
+        data,
+        ..UpdateNamespaceInfo::default()
+    });
     succeed!(
         namespace,
         stub.update_namespace,
-        api::UpdateNamespaceRequest { namespace: NAMESPACE.into(), update_info, ..Default::default() }
+        api::UpdateNamespaceRequest {
+            namespace: NAMESPACE.into(),
+            update_info,
+            ..Default::default()
+        }
     );
     // It changes nothing, and returns when all shards have the namespace.
-    let nothing = mainstay_api::admin::SetTaskQueueLimitsRequest { task_queue: QUEUE.into(), clear: true, ..change() };
+    let nothing = mainstay_api::admin::SetTaskQueueLimitsRequest {
+        task_queue: QUEUE.into(),
+        clear: true,
+        ..change()
+    };
     succeed!(namespace, admin.set_task_queue_limits, nothing);
-    let job = Job { id: "watched".into(), key: String::new(), fate: Fate::Completes, after: Duration::ZERO };
+    let job = Job {
+        id: "watched".into(),
+        key: String::new(),
+        fate: Fate::Completes,
+        after: Duration::ZERO,
+    };
     start(namespace, &job, QUEUE, Duration::from_hours(240)).await;
-    select(pin!(outcome(namespace, &job.id)), select(pin!(work(namespace)), pin!(report(namespace)))).await;
+    select(
+        pin!(outcome(namespace, &job.id)),
+        select(pin!(work(namespace)), pin!(report(namespace))),
+    )
+    .await;
     coverage::met("lost-worker");
 }
 

@@ -11,10 +11,14 @@ use std::time::Duration;
 use futures_util::future::{join_all, join3, select};
 use mainstay_api::admin::{GetTaskQueueLimitsRequest, SetTaskQueueLimitsRequest, TaskQueueLimits};
 use mainstay_api::temporal::activity::v1::activity_execution_outcome::Value;
-use mainstay_api::temporal::common::v1::{ActivityType, Payloads, Priority, RetryPolicy, WorkflowExecution};
+use mainstay_api::temporal::common::v1::{
+    ActivityType, Payloads, Priority, RetryPolicy, WorkflowExecution,
+};
 use mainstay_api::temporal::enums::v1::{ActivityExecutionStatus as Status, ActivityIdReusePolicy};
 use mainstay_api::temporal::rules::v1::workflow_rule_spec::{ActivityStartingTrigger, Trigger};
-use mainstay_api::temporal::rules::v1::{WorkflowRuleAction, WorkflowRuleSpec, workflow_rule_action};
+use mainstay_api::temporal::rules::v1::{
+    WorkflowRuleAction, WorkflowRuleSpec, workflow_rule_action,
+};
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_base::{Prng, features};
 use mainstay_runtime::{AsyncRuntime, Instant};
@@ -68,13 +72,20 @@ struct Job {
 
 impl Job {
     fn priority(&self) -> Option<Priority> {
-        Some(Priority { fairness_key: self.key.clone(), ..Priority::default() })
+        Some(Priority {
+            fairness_key: self.key.clone(),
+            ..Priority::default()
+        })
     }
 }
 
 fn retry_policy() -> Option<RetryPolicy> {
     let initial_interval = Duration::from_millis(200).try_into().ok();
-    Some(RetryPolicy { initial_interval, backoff_coefficient: 1.0, ..RetryPolicy::default() })
+    Some(RetryPolicy {
+        initial_interval,
+        backoff_coefficient: 1.0,
+        ..RetryPolicy::default()
+    })
 }
 
 /// The limits and the work.
@@ -93,7 +104,9 @@ pub struct Activities {
 
 impl Activities {
     pub(super) fn draw(prng: &mut Prng, level: u32) -> Self {
-        use Fate::{Canceled, Completes, Deleted, FailsOnce, Paused, Ruled, Terminated, TimesOutOnce};
+        use Fate::{
+            Canceled, Completes, Deleted, FailsOnce, Paused, Ruled, Terminated, TimesOutOnce,
+        };
         let job = |prng: &mut Prng, id: String, fates: &[Fate]| Job {
             id,
             key: ["", "a", "b"][prng.below(3) as usize].into(),
@@ -113,9 +126,17 @@ impl Activities {
             Deleted,
             Paused,
         ];
-        let standalone = (0..8 + prng.below(16)).map(|number| job(prng, format!("job-{number}"), &fates)).collect();
-        let fates = [Completes, Completes, Completes, FailsOnce, Terminated, Ruled];
-        let workflow = |number| (0..3).map(|at| job(prng, format!("workflow-{number}/{at}"), &fates)).collect();
+        let standalone = (0..8 + prng.below(16))
+            .map(|number| job(prng, format!("job-{number}"), &fates))
+            .collect();
+        let fates = [
+            Completes, Completes, Completes, FailsOnce, Terminated, Ruled,
+        ];
+        let workflow = |number| {
+            (0..3)
+                .map(|at| job(prng, format!("workflow-{number}/{at}"), &fates))
+                .collect()
+        };
         Self {
             standalone,
             workflows: (0..3).map(workflow).collect(),
@@ -140,20 +161,40 @@ impl Activities {
         succeed!(namespace, admin.set_task_queue_limits, limits);
         let ledger = Ledger::new(self.max_running, self.max_running_per_key);
         let clients = async {
-            let standalone = join_all(self.standalone.iter().map(|job| run_standalone(namespace, &ledger, job)));
-            let workflows = join_all(self.workflows.iter().map(|jobs| run_workflow(namespace, &ledger, jobs)));
+            let standalone = join_all(
+                self.standalone
+                    .iter()
+                    .map(|job| run_standalone(namespace, &ledger, job)),
+            );
+            let workflows = join_all(
+                self.workflows
+                    .iter()
+                    .map(|jobs| run_workflow(namespace, &ledger, jobs)),
+            );
             select(
-                pin!(join3(standalone, workflows, lost_worker::run(namespace, self.loses_worker))),
+                pin!(join3(
+                    standalone,
+                    workflows,
+                    lost_worker::run(namespace, self.loses_worker)
+                )),
                 pin!(self.operate(namespace)),
             )
             .await;
-            select(pin!(self.saturate(namespace, &ledger)), pin!(keep_resumed(namespace))).await;
+            select(
+                pin!(self.saturate(namespace, &ledger)),
+                pin!(keep_resumed(namespace)),
+            )
+            .await;
             within_patience(namespace, "a permit has not returned", || async {
                 usage(namespace).await.running == Some(0)
             })
             .await;
         };
-        select(pin!(clients), pin!(workers::run(namespace, &ledger, self.max_running + 3))).await;
+        select(
+            pin!(clients),
+            pin!(workers::run(namespace, &ledger, self.max_running + 3)),
+        )
+        .await;
         ledger.check_limits();
         self.check_list(namespace).await;
     }
@@ -166,7 +207,10 @@ impl Activities {
             succeed!(
                 namespace,
                 admin.set_task_queue_limits,
-                SetTaskQueueLimitsRequest { paused: Some(true), ..change() }
+                SetTaskQueueLimitsRequest {
+                    paused: Some(true),
+                    ..change()
+                }
             );
         }
         keep_resumed(namespace).await;
@@ -176,14 +220,21 @@ impl Activities {
     async fn saturate(&self, namespace: &Namespace, ledger: &Ledger) {
         let keys = std::iter::repeat_n("first".to_owned(), 4)
             .chain((0..self.max_running).map(|number| format!("other-{number}")));
-        let job = |(number, key)| Job { id: format!("hold-{number}"), key, fate: Fate::Holds, after: Duration::ZERO };
+        let job = |(number, key)| Job {
+            id: format!("hold-{number}"),
+            key,
+            fate: Fate::Holds,
+            after: Duration::ZERO,
+        };
         let jobs: Vec<Job> = keys.enumerate().map(job).collect();
         for job in &jobs {
             start(namespace, job, QUEUE, START_TO_CLOSE).await;
         }
-        within_patience(namespace, "tasks wait while permits and polls are free", || {
-            std::future::ready(ledger.was_saturated())
-        })
+        within_patience(
+            namespace,
+            "tasks wait while permits and polls are free",
+            || std::future::ready(ledger.was_saturated()),
+        )
         .await;
         coverage::met("saturated-queue");
         for job in &jobs {
@@ -201,13 +252,20 @@ impl Activities {
         let mut listed = Vec::new();
         loop {
             let page = succeed!(namespace, stub.list_activity_executions, request.clone());
-            listed.extend(page.executions.into_iter().map(|row| (row.activity_id, row.close_time.is_some())));
+            listed.extend(
+                page.executions
+                    .into_iter()
+                    .map(|row| (row.activity_id, row.close_time.is_some())),
+            );
             if page.next_page_token.is_empty() {
                 break;
             }
             request.next_page_token = page.next_page_token;
         }
-        let kept = self.standalone.iter().filter(|job| job.fate != Fate::Deleted);
+        let kept = self
+            .standalone
+            .iter()
+            .filter(|job| job.fate != Fate::Deleted);
         let mut expected: Vec<_> = kept.map(|job| (job.id.clone(), true)).collect();
         listed.sort();
         expected.sort();
@@ -227,7 +285,10 @@ fn change() -> SetTaskQueueLimitsRequest {
 }
 
 async fn usage(namespace: &Namespace) -> TaskQueueLimits {
-    let request = GetTaskQueueLimitsRequest { namespace: NAMESPACE.into(), task_queue: QUEUE.into() };
+    let request = GetTaskQueueLimitsRequest {
+        namespace: NAMESPACE.into(),
+        task_queue: QUEUE.into(),
+    };
     succeed!(namespace, admin.get_task_queue_limits, request)
 }
 
@@ -239,17 +300,26 @@ async fn keep_resumed(namespace: &Namespace) {
             succeed!(
                 namespace,
                 admin.set_task_queue_limits,
-                SetTaskQueueLimitsRequest { paused: Some(false), ..change() }
+                SetTaskQueueLimitsRequest {
+                    paused: Some(false),
+                    ..change()
+                }
             );
         }
     }
 }
 
 /// Waits for a condition, for as long as there are failovers and then for [`PATIENCE`].
-async fn within_patience<F: Future<Output = bool>>(namespace: &Namespace, otherwise: &str, is_met: impl Fn() -> F) {
+async fn within_patience<F: Future<Output = bool>>(
+    namespace: &Namespace,
+    otherwise: &str,
+    is_met: impl Fn() -> F,
+) {
     loop {
-        let (before, until) =
-            (Topology::read(namespace).await, <SimRuntime as AsyncRuntime>::Instant::now() + PATIENCE);
+        let (before, until) = (
+            Topology::read(namespace).await,
+            <SimRuntime as AsyncRuntime>::Instant::now() + PATIENCE,
+        );
         while <SimRuntime as AsyncRuntime>::Instant::now() < until {
             if is_met().await {
                 return;
@@ -258,9 +328,11 @@ async fn within_patience<F: Future<Output = bool>>(namespace: &Namespace, otherw
         }
         let shown = usage(namespace).await;
         trace::event(format!("{otherwise}: {shown:?}"));
-        ensure(!Topology::is_unchanged(namespace, before).await, Invariant::PermitsAreUsed, || {
-            format!("{otherwise}: {shown:?}")
-        });
+        ensure(
+            !Topology::is_unchanged(namespace, before).await,
+            Invariant::PermitsAreUsed,
+            || format!("{otherwise}: {shown:?}"),
+        );
     }
 }
 
@@ -270,7 +342,9 @@ async fn start(namespace: &Namespace, job: &Job, queue: &str, start_to_close: Du
         namespace: NAMESPACE.into(),
         request_id: "start".into(),
         activity_id: job.id.clone(),
-        activity_type: Some(ActivityType { name: job.fate.name() }),
+        activity_type: Some(ActivityType {
+            name: job.fate.name(),
+        }),
         task_queue: named_queue(queue),
         start_to_close_timeout: start_to_close.try_into().ok(),
         retry_policy: retry_policy(),
@@ -289,8 +363,9 @@ async fn outcome(namespace: &Namespace, activity_id: &str) -> Value {
         run_id: String::new(),
     };
     loop {
-        if let Some(value) =
-            succeed!(namespace, stub.poll_activity_execution, request.clone()).outcome.and_then(|it| it.value)
+        if let Some(value) = succeed!(namespace, stub.poll_activity_execution, request.clone())
+            .outcome
+            .and_then(|it| it.value)
         {
             return value;
         }
@@ -303,7 +378,10 @@ async fn status(namespace: &Namespace, activity_id: &str) -> Status {
         activity_id: activity_id.into(),
         ..Default::default()
     };
-    succeed!(namespace, stub.describe_activity_execution, request).info.unwrap_or_default().status()
+    succeed!(namespace, stub.describe_activity_execution, request)
+        .info
+        .unwrap_or_default()
+        .status()
 }
 
 async fn run_standalone(namespace: &Namespace, ledger: &Ledger, job: &Job) {
@@ -322,8 +400,7 @@ async fn run_standalone(namespace: &Namespace, ledger: &Ledger, job: &Job) {
     let mut is_terminated = false;
     match job.fate {
         Fate::Terminated => {
-            is_terminated =
-                send!(terminate_activity_execution, TerminateActivityExecutionRequest, request_id: "stop".into())
+            is_terminated = send!(terminate_activity_execution, TerminateActivityExecutionRequest, request_id: "stop".into())
         }
         Fate::Canceled => {
             _ = send!(request_cancel_activity_execution, RequestCancelActivityExecutionRequest, request_id: "stop".into());
@@ -332,37 +409,71 @@ async fn run_standalone(namespace: &Namespace, ledger: &Ledger, job: &Job) {
             _ = send!(delete_activity_execution, DeleteActivityExecutionRequest);
             return;
         }
-        Fate::Paused if send!(pause_activity_execution, PauseActivityExecutionRequest, request_id: "pause".into()) => {
+        Fate::Paused if send!(pause_activity_execution, PauseActivityExecutionRequest, request_id: "pause".into()) =>
+        {
             // A try of the pause may arrive at any later time.
-            while matches!(status(namespace, &job.id).await, Status::Running | Status::Paused) {
+            while matches!(
+                status(namespace, &job.id).await,
+                Status::Running | Status::Paused
+            ) {
                 SimRuntime::sleep(LOOK_EVERY).await;
-                let _is_unpaused = send!(unpause_activity_execution, UnpauseActivityExecutionRequest);
+                let _is_unpaused =
+                    send!(unpause_activity_execution, UnpauseActivityExecutionRequest);
             }
         }
         _ => {}
     }
-    let (value, status) = (outcome(namespace, &job.id).await, status(namespace, &job.id).await);
+    let (value, status) = (
+        outcome(namespace, &job.id).await,
+        status(namespace, &job.id).await,
+    );
     let fits = match job.fate {
-        Fate::Terminated => status == if is_terminated { Status::Terminated } else { Status::Completed },
-        Fate::Canceled => matches!(status, Status::Completed | Status::Canceled | Status::Failed | Status::TimedOut),
+        Fate::Terminated => {
+            status
+                == if is_terminated {
+                    Status::Terminated
+                } else {
+                    Status::Completed
+                }
+        }
+        Fate::Canceled => matches!(
+            status,
+            Status::Completed | Status::Canceled | Status::Failed | Status::TimedOut
+        ),
         _ => status == Status::Completed,
     };
-    ensure(fits, Invariant::AttemptsEndOnce, || format!("{job:?} is {status:?} with {value:?}"));
-    ledger.closed(&job.id, if let Value::Result(result) = &value { Some(result) } else { None });
+    ensure(fits, Invariant::AttemptsEndOnce, || {
+        format!("{job:?} is {status:?} with {value:?}")
+    });
+    ledger.closed(
+        &job.id,
+        if let Value::Result(result) = &value {
+            Some(result)
+        } else {
+            None
+        },
+    );
 }
 
 async fn create_rule(namespace: &Namespace) {
     coverage::met("workflow-rule");
     let spec = WorkflowRuleSpec {
         id: "rule".into(),
-        trigger: Some(Trigger::ActivityStart(ActivityStartingTrigger { predicate: "ActivityType = 'Ruled'".into() })),
+        trigger: Some(Trigger::ActivityStart(ActivityStartingTrigger {
+            predicate: "ActivityType = 'Ruled'".into(),
+        })),
         actions: vec![WorkflowRuleAction {
-            variant: Some(workflow_rule_action::Variant::ActivityPause(Default::default())),
+            variant: Some(workflow_rule_action::Variant::ActivityPause(
+                Default::default(),
+            )),
         }],
         ..WorkflowRuleSpec::default()
     };
-    let request =
-        api::CreateWorkflowRuleRequest { namespace: NAMESPACE.into(), spec: Some(spec), ..Default::default() };
+    let request = api::CreateWorkflowRuleRequest {
+        namespace: NAMESPACE.into(),
+        spec: Some(spec),
+        ..Default::default()
+    };
     match retry!(namespace, stub.create_workflow_rule, request) {
         Err(status) if !status.message().contains("already exists") => {
             namespace.refused("create_workflow_rule", &status)
@@ -375,19 +486,40 @@ async fn create_rule(namespace: &Namespace) {
 async fn run_workflow(namespace: &Namespace, ledger: &Ledger, jobs: &[Job]) {
     SimRuntime::sleep(jobs[0].after).await;
     let id = jobs[0].id.split('/').next().unwrap_or_default();
-    let input = Some(Payloads { payloads: vec![json(serde_json::to_string(jobs).expect("a plan is JSON"))] });
-    let run = namespace.start(api::StartWorkflowExecutionRequest { input, ..namespace.start_request(id) }).await;
+    let input = Some(Payloads {
+        payloads: vec![json(serde_json::to_string(jobs).expect("a plan is JSON"))],
+    });
+    let run = namespace
+        .start(api::StartWorkflowExecutionRequest {
+            input,
+            ..namespace.start_request(id)
+        })
+        .await;
     SimRuntime::sleep(jobs[1].after).await;
     if jobs.iter().any(|job| job.fate == Fate::Terminated) {
         return namespace.terminate(&run).await;
     }
-    let describe = api::DescribeWorkflowExecutionRequest { namespace: NAMESPACE.into(), execution: Some(run.clone()) };
+    let describe = api::DescribeWorkflowExecutionRequest {
+        namespace: NAMESPACE.into(),
+        execution: Some(run.clone()),
+    };
     loop {
-        let described = succeed!(namespace, stub.describe_workflow_execution, describe.clone());
-        if described.workflow_execution_info.is_some_and(|info| info.close_time.is_some()) {
+        let described = succeed!(
+            namespace,
+            stub.describe_workflow_execution,
+            describe.clone()
+        );
+        if described
+            .workflow_execution_info
+            .is_some_and(|info| info.close_time.is_some())
+        {
             return;
         }
-        if described.pending_activities.iter().any(|activity| activity.paused) {
+        if described
+            .pending_activities
+            .iter()
+            .any(|activity| activity.paused)
+        {
             lift_rule(namespace, ledger, &run).await;
         }
         SimRuntime::sleep(LOOK_EVERY).await;
@@ -400,7 +532,10 @@ async fn lift_rule(namespace: &Namespace, ledger: &Ledger, run: &WorkflowExecuti
     let _deleted = retry!(
         namespace,
         stub.delete_workflow_rule,
-        api::DeleteWorkflowRuleRequest { namespace: NAMESPACE.into(), rule_id: "rule".into() }
+        api::DeleteWorkflowRuleRequest {
+            namespace: NAMESPACE.into(),
+            rule_id: "rule".into()
+        }
     );
     let activity = Some(api::unpause_activity_request::Activity::UnpauseAll(true));
     let request = api::UnpauseActivityRequest {

@@ -24,7 +24,11 @@ pub(super) struct IdentityProvider;
 pub(super) fn set_rules(text: &str) -> Value {
     match Rules::parse(&text.replace(" ; ", "\n")) {
         Ok(rules) => {
-            let literal = Vec::from_iter(rules.literal_grants().map(|(line, grant)| format!("{line} {grant}")));
+            let literal = Vec::from_iter(
+                rules
+                    .literal_grants()
+                    .map(|(line, grant)| format!("{line} {grant}")),
+            );
             let shown = json!({"jwt": format!("{:?}", rules.jwt), "literal": literal});
             RULES.with_borrow_mut(|known| *known = (rules, known.1 + 1));
             shown
@@ -35,7 +39,13 @@ pub(super) fn set_rules(text: &str) -> Value {
 
 fn caller(kind: CallerKind, name: &str, verdicts: &[Verdict<'_>]) -> Caller {
     observations::note(&format!("verdicts on {name}: {verdicts:?}"));
-    Caller { kind, name: name.into(), key_id: String::new(), grants: sum(verdicts), until: None }
+    Caller {
+        kind,
+        name: name.into(),
+        key_id: String::new(),
+        grants: sum(verdicts),
+        until: None,
+    }
 }
 
 impl IdentityProvider {
@@ -44,15 +54,29 @@ impl IdentityProvider {
         let Ok(Value::Object(claims)) = parse(token) else {
             return Err(AuthError::Rejected("it has no claims".into()));
         };
-        let texts = |name: &str| Vec::from_iter(claims.get(name).and_then(Value::as_str).map(str::to_owned));
+        let texts = |name: &str| {
+            Vec::from_iter(claims.get(name).and_then(Value::as_str).map(str::to_owned))
+        };
         if let Some(common_name) = texts("cn").pop() {
             let (organisations, uris, dns_names) = (texts("o"), texts("uri"), texts("dns"));
-            let certificate = Certificate { common_name, organisations, uris, dns_names, ..Certificate::default() };
-            return self.certificate(&certificate).ok_or_else(|| AuthError::Rejected("no rule applies".into()));
+            let certificate = Certificate {
+                common_name,
+                organisations,
+                uris,
+                dns_names,
+                ..Certificate::default()
+            };
+            return self
+                .certificate(&certificate)
+                .ok_or_else(|| AuthError::Rejected("no rule applies".into()));
         }
-        let lasts_ns = claims.get("seconds").and_then(Value::as_i64).map(|seconds| seconds * NANOS_PER_SECOND);
+        let lasts_ns = claims
+            .get("seconds")
+            .and_then(Value::as_i64)
+            .map(|seconds| seconds * NANOS_PER_SECOND);
         let until = lasts_ns.map(|ns| Timestamp::from_nanos(now.as_nanos() + ns));
-        self.caller_from_claims(&claims).map(|caller| Caller { until, ..caller })
+        self.caller_from_claims(&claims)
+            .map(|caller| Caller { until, ..caller })
     }
 }
 
@@ -63,14 +87,23 @@ impl Authenticator for IdentityProvider {
 
     fn certificate(&self, certificate: &Certificate) -> Option<Caller> {
         let name = &certificate.common_name;
-        let caller = RULES
-            .with_borrow(|(rules, _)| caller(CallerKind::Certificate, name, &rules.explain_certificate(certificate)));
+        let caller = RULES.with_borrow(|(rules, _)| {
+            caller(
+                CallerKind::Certificate,
+                name,
+                &rules.explain_certificate(certificate),
+            )
+        });
         Some(caller).filter(|caller| !caller.grants.is_empty())
     }
 
     fn caller_from_claims(&self, claims: &Claims) -> Result<Caller, AuthError> {
-        let name = claims.get("sub").and_then(Value::as_str).ok_or(AuthError::Unavailable("no keys yet".into()))?;
-        Ok(RULES.with_borrow(|(rules, _)| caller(CallerKind::Jwt, name, &rules.explain_claims(claims))))
+        let name = claims
+            .get("sub")
+            .and_then(Value::as_str)
+            .ok_or(AuthError::Unavailable("no keys yet".into()))?;
+        Ok(RULES
+            .with_borrow(|(rules, _)| caller(CallerKind::Jwt, name, &rules.explain_claims(claims))))
     }
 
     fn epoch(&self) -> u64 {

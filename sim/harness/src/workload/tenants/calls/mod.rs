@@ -57,10 +57,20 @@ pub(super) async fn work(namespace: &Namespace, script: &str) {
     // The script says which errors are right.
     let _not_calm = recent::begin("script");
     let (variables, differences) = (Arc::default(), Arc::default());
-    let mut session = Session { namespace: namespace.at_node(0), headers: BTreeMap::new(), variables, differences };
-    let mut nodes = Vec::from_iter((0..namespace.machines()).map(|node| namespace.at_node(node).client));
+    let mut session = Session {
+        namespace: namespace.at_node(0),
+        headers: BTreeMap::new(),
+        variables,
+        differences,
+    };
+    let mut nodes =
+        Vec::from_iter((0..namespace.machines()).map(|node| namespace.at_node(node).client));
     let (takes_turns, mut background) = (!script.contains("\nnode "), Vec::new());
-    for line in script.replace("\n ", " ").lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
+    for line in script
+        .replace("\n ", " ")
+        .lines()
+        .filter(|line| !line.is_empty() && !line.starts_with('#'))
+    {
         match line.split_once(' ').unwrap_or((line, "")) {
             ("shape", _) => {}
             ("let", definition) => lock(&session.variables).define(definition),
@@ -83,9 +93,11 @@ pub(super) async fn work(namespace: &Namespace, script: &str) {
     server::forget_clock();
     machines::forget();
     let differences = lock(&session.differences);
-    ensure(differences.is_empty() || script.starts_with(UNCHECKED), Invariant::ModelsHold, || {
-        format!("\n{}", differences.join("\n"))
-    });
+    ensure(
+        differences.is_empty() || script.starts_with(UNCHECKED),
+        Invariant::ModelsHold,
+        || format!("\n{}", differences.join("\n")),
+    );
 }
 
 fn refusal(status: &Status) -> Value {
@@ -93,30 +105,43 @@ fn refusal(status: &Status) -> Value {
 }
 
 fn number<T: std::str::FromStr>(text: &str) -> Result<T, Mistake> {
-    text.trim().parse().map_err(|_| format!("expected a number, got {text:?}"))
+    text.trim()
+        .parse()
+        .map_err(|_| format!("expected a number, got {text:?}"))
 }
 
 /// From 0. `text` is its number from 1, or its name.
 fn node_of(text: &str) -> Result<u8, Mistake> {
     let place = number::<u8>(text.trim_matches('"').trim_start_matches("node"))?;
-    place.checked_sub(1).ok_or_else(|| "nodes count from 1".into())
+    place
+        .checked_sub(1)
+        .ok_or_else(|| "nodes count from 1".into())
 }
 
 fn marks_with(text: &str) -> u64 {
-    marks::counts().into_iter().filter(|(name, _)| name.contains(text)).map(|(_, times)| times).sum()
+    marks::counts()
+        .into_iter()
+        .filter(|(name, _)| name.contains(text))
+        .map(|(_, times)| times)
+        .sum()
 }
 
 impl Session {
     async fn play(&mut self, line: &str) {
-        let (times, line) = match line.strip_prefix("repeat ").and_then(|rest| rest.split_once(' ')) {
+        let (times, line) = match line
+            .strip_prefix("repeat ")
+            .and_then(|rest| rest.split_once(' '))
+        {
             Some((times, line)) => (number(times).unwrap_or(1), line),
             None => (1, line),
         };
         for time in 0..times {
             lock(&self.variables).learn(&json!({"n": time}));
             if let Err(difference) = self.check(line).await {
-                return lock(&self.differences)
-                    .push(format!("{:.1?} {line:.150}\n    {difference:.500}", trace::now()));
+                return lock(&self.differences).push(format!(
+                    "{:.1?} {line:.150}\n    {difference:.500}",
+                    trace::now()
+                ));
             }
         }
     }
@@ -125,12 +150,23 @@ impl Session {
         let expanded = lock(&self.variables).expand(line)?;
         let (action, expected) = expanded.rsplit_once(" => ").unwrap_or((&expanded, "{}"));
         let answer = Box::pin(self.act(action)).await?;
-        if let Some((low, high)) =
-            expected.split_once("..").filter(|_| expected.starts_with(|it: char| it.is_ascii_digit()))
+        if let Some((low, high)) = expected
+            .split_once("..")
+            .filter(|_| expected.starts_with(|it: char| it.is_ascii_digit()))
         {
-            let range = number(low)?..=if high.is_empty() { u64::MAX } else { number(high)? };
-            let is_within = answer["value"].as_u64().is_some_and(|value| range.contains(&value));
-            return if is_within { Ok(()) } else { Err(format!("expected {expected}, got {answer}")) };
+            let range = number(low)?..=if high.is_empty() {
+                u64::MAX
+            } else {
+                number(high)?
+            };
+            let is_within = answer["value"]
+                .as_u64()
+                .is_some_and(|value| range.contains(&value));
+            return if is_within {
+                Ok(())
+            } else {
+                Err(format!("expected {expected}, got {answer}"))
+            };
         }
         let pattern = match parse(expected)? {
             Value::Number(value) => json!({"value": value}),
@@ -138,7 +174,11 @@ impl Session {
             Value::String(code) => json!({"refused": code}),
             pattern => merged(json!({"refused": null}), pattern),
         };
-        if matches(&answer, &pattern) { Ok(()) } else { Err(format!("expected {expected}, got {answer}")) }
+        if matches(&answer, &pattern) {
+            Ok(())
+        } else {
+            Err(format!("expected {expected}, got {answer}"))
+        }
     }
 
     async fn act(&mut self, action: &str) -> Result<Value, Mistake> {
@@ -151,12 +191,17 @@ impl Session {
             "clock" => server::use_clock(first, second).await?,
             "received" => receiver::received(),
             "audit" | "metric" | "rows" => machines::act(word, rest).await?,
-            "count" if rest.starts_with("work:") => return Err("work is counted only when the run has ended".into()),
+            "count" if rest.starts_with("work:") => {
+                return Err("work is counted only when the run has ended".into());
+            }
             "count" => json!({"value": observations::sum_of(rest) + marks_with(rest)}),
             "took" => {
                 let began = trace::now();
                 let answer = Box::pin(self.act(rest)).await?;
-                return Ok(merged(answer, json!({"value": trace::now().saturating_sub(began).as_millis() as u64})));
+                return Ok(merged(
+                    answer,
+                    json!({"value": trace::now().saturating_sub(began).as_millis() as u64}),
+                ));
             }
             "rules" => identity_provider::set_rules(rest),
             _ => return self.act_unobserved(word, rest).await,
@@ -175,30 +220,58 @@ impl Session {
             "leader" => return self.find_leader(number(rest)?).await,
             "keep" => lock(&self.variables).define(rest),
             "wait" => SimRuntime::sleep(Duration::from_secs_f64(number(rest)?)).await,
-            "until" => SimRuntime::sleep(Duration::from_secs_f64(number(rest)?).saturating_sub(trace::now())).await,
+            "until" => {
+                SimRuntime::sleep(
+                    Duration::from_secs_f64(number(rest)?).saturating_sub(trace::now()),
+                )
+                .await
+            }
             "header" if rest.is_empty() => self.headers.clear(),
             "header" => drop(self.headers.insert(first.into(), second.into())),
             "node" => self.namespace = self.namespace.at_node(node_of(rest)?),
             "namespace" => self.namespace.name = rest.to_owned().leak(),
             "set" => settings::set(self.namespace.name, first, second)?,
             "backup-files" => backup_files::check(&self.namespace.client).await,
-            _ => return self.call(METHODS.get(word).ok_or_else(|| format!("there is no method {word}"))?, rest).await,
+            _ => {
+                return self
+                    .call(
+                        METHODS
+                            .get(word)
+                            .ok_or_else(|| format!("there is no method {word}"))?,
+                        rest,
+                    )
+                    .await;
+            }
         }
         Ok(json!({}))
     }
 
     /// `$leader`, and `$follower1` and so on, become the names of the group's voters.
     async fn find_leader(&self, group: u32) -> Result<Value, Mistake> {
-        let status = self.namespace.client.clone().admin.get_cluster_status(GetClusterStatusRequest {}).await;
-        let nodes = status.map_err(|status| status.to_string())?.into_inner().nodes;
+        let status = self
+            .namespace
+            .client
+            .clone()
+            .admin
+            .get_cluster_status(GetClusterStatusRequest {})
+            .await;
+        let nodes = status
+            .map_err(|status| status.to_string())?
+            .into_inner()
+            .nodes;
         let voters = nodes.iter().filter_map(|node| {
-            let replica = node.groups.iter().find(|it| it.group == group && (it.voter || it.leads))?;
+            let replica = node
+                .groups
+                .iter()
+                .find(|it| it.group == group && (it.voter || it.leads))?;
             Some((replica.leads, &node.member.as_ref()?.name))
         });
         let (leaders, mut followers): (Vec<_>, Vec<_>) = voters.partition(|(leads, _)| *leads);
         followers.sort();
         let mut answer = json!({"leader": leaders.first().map(|(_, name)| name)});
-        (1..).zip(followers).for_each(|(place, (_, name))| answer[format!("follower{place}")] = json!(name));
+        (1..)
+            .zip(followers)
+            .for_each(|(place, (_, name))| answer[format!("follower{place}")] = json!(name));
         lock(&self.variables).learn(&answer);
         Ok(answer)
     }
@@ -206,24 +279,30 @@ impl Session {
     async fn call(&self, method: &MethodDescriptor, fields: &str) -> Result<Value, Mistake> {
         let mut fields = parse(&format!("{{{fields}}}"))?;
         let request_id = format!("request-{}", lock(&self.variables).next_request());
-        for (field, value) in [("namespace", self.namespace.name), ("identity", "script"), ("request_id", &request_id)]
-        {
+        for (field, value) in [
+            ("namespace", self.namespace.name),
+            ("identity", "script"),
+            ("request_id", &request_id),
+        ] {
             if method.input().get_field_by_name(field).is_some() && fields.get(field).is_none() {
                 fields[field] = value.into();
             }
         }
-        let message = DynamicMessage::deserialize(method.input(), fields).map_err(|error| error.to_string())?;
+        let message = DynamicMessage::deserialize(method.input(), fields)
+            .map_err(|error| error.to_string())?;
         let mut request = Request::new(Frame::of_encoded(&message.encode_to_vec()));
         request.set_timeout(DEADLINE);
         for (name, value) in &self.headers {
-            let name = MetadataKey::from_bytes(name.as_bytes()).map_err(|error| error.to_string())?;
+            let name =
+                MetadataKey::from_bytes(name.as_bytes()).map_err(|error| error.to_string())?;
             match value.parse().ok().filter(|_| !value.is_empty()) {
                 Some(value) => request.metadata_mut().insert(name, value),
                 None => request.metadata_mut().remove(name),
             };
         }
         let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
-        let sent = SimRuntime::timeout(GIVE_UP_AFTER, self.namespace.client.send(&path, request)).await;
+        let sent =
+            SimRuntime::timeout(GIVE_UP_AFTER, self.namespace.client.send(&path, request)).await;
         Ok(match sent.map_err(|_| "there is no answer")? {
             Ok(response) => {
                 let response = DynamicMessage::decode(method.output(), response.into_inner());

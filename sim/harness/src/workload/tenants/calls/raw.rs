@@ -24,7 +24,10 @@ const BODY_SHOWN_MAX: usize = 2_000;
 /// A header without a value is left out.
 fn request(method: &str, url: &str, headers: &BTreeMap<String, String>) -> http::request::Builder {
     let headers = headers.iter().filter(|(_, value)| !value.is_empty());
-    headers.fold(http::Request::builder().method(method).uri(url), |request, (name, value)| request.header(name, value))
+    headers.fold(
+        http::Request::builder().method(method).uri(url),
+        |request, (name, value)| request.header(name, value),
+    )
 }
 
 /// `%` and two hexadecimal digits are a byte.
@@ -33,14 +36,20 @@ pub(super) fn bytes(text: &str) -> Bytes {
     let first = parts.next().unwrap_or_default().bytes();
     let escaped = parts.flat_map(|part| {
         let (digits, rest) = part.split_at_checked(2).unwrap_or((part, ""));
-        u8::from_str_radix(digits, 16).into_iter().chain(rest.bytes())
+        u8::from_str_radix(digits, 16)
+            .into_iter()
+            .chain(rest.bytes())
     });
     first.chain(escaped).collect()
 }
 
 pub(super) fn shown(body: &[u8]) -> String {
     let text = body.escape_ascii().to_string();
-    if body.len() > BODY_SHOWN_MAX { format!("{} bytes with the digest {}", body.len(), seed_of(&text)) } else { text }
+    if body.len() > BODY_SHOWN_MAX {
+        format!("{} bytes with the digest {}", body.len(), seed_of(&text))
+    } else {
+        text
+    }
 }
 
 pub(super) async fn grpc(
@@ -51,15 +60,24 @@ pub(super) async fn grpc(
 ) -> Result<Value, Mistake> {
     let mut all = BTreeMap::from([("content-type".into(), "application/grpc".into())]);
     all.extend(headers.clone());
-    let request = request("POST", &format!("http://mainstay{path}"), &all).body(Body::new(Full::new(bytes(body))));
-    let response = client.send_http(request.map_err(|error| error.to_string())?).await;
+    let request = request("POST", &format!("http://mainstay{path}"), &all)
+        .body(Body::new(Full::new(bytes(body))));
+    let response = client
+        .send_http(request.map_err(|error| error.to_string())?)
+        .await;
     let (head, mut body) = response.map_err(|status| status.to_string())?.into_parts();
     let (mut status, mut received) = (Status::from_header_map(&head.headers), Vec::new());
     while let Ok(Some(Ok(frame))) = SimRuntime::timeout(SILENCE_MAX, body.frame()).await {
         received.extend(frame.data_ref().into_iter().flatten());
-        status = frame.trailers_ref().and_then(Status::from_header_map).or(status);
+        status = frame
+            .trailers_ref()
+            .and_then(Status::from_header_map)
+            .or(status);
     }
-    let encoding = head.headers.get("grpc-encoding").and_then(|it| it.to_str().ok());
+    let encoding = head
+        .headers
+        .get("grpc-encoding")
+        .and_then(|it| it.to_str().ok());
     Ok(match status {
         Some(status) if status.code() != Code::Ok => refusal(&status),
         _ => {
@@ -69,12 +87,23 @@ pub(super) async fn grpc(
 }
 
 /// `target`: the path and the body. It goes to the first node.
-pub(super) async fn nexus(method: &str, headers: &BTreeMap<String, String>, target: &str) -> Result<Value, Mistake> {
+pub(super) async fn nexus(
+    method: &str,
+    headers: &BTreeMap<String, String>,
+    target: &str,
+) -> Result<Value, Mistake> {
     let (path, body) = target.split_once(' ').unwrap_or((target, ""));
     let request = request(method, &(http_origin(&(1..=1)) + path), headers).body(bytes(body));
-    let response = NexusClient.send(request.map_err(|error| error.to_string())?, usize::MAX).await;
+    let response = NexusClient
+        .send(request.map_err(|error| error.to_string())?, usize::MAX)
+        .await;
     let (head, body) = response.map_err(|error| format!("{error:?}"))?.into_parts();
-    let headers =
-        head.headers.iter().filter(|(name, _)| *name != "date").map(|(name, value)| format!("{name}: {value:?}"));
-    Ok(json!({"status": head.status.as_u16(), "headers": Vec::from_iter(headers), "body": shown(&body)}))
+    let headers = head
+        .headers
+        .iter()
+        .filter(|(name, _)| *name != "date")
+        .map(|(name, value)| format!("{name}: {value:?}"));
+    Ok(
+        json!({"status": head.status.as_u16(), "headers": Vec::from_iter(headers), "body": shown(&body)}),
+    )
 }

@@ -29,10 +29,25 @@ impl AuditSink for AuditLog {
     fn record(&self, event: &AuditEvent<'_>) {
         observations::count(&format!("audit events: {:?}", event.kind), 1);
         if event.kind == MethodKind::Change || event.refusal.is_some() {
-            let AuditEvent { method, namespace, subject, change, workflow_id, run_id, refusal, failure, .. } = event;
-            let (caller, has_address) = (event.caller.map(|it| (it.kind, &it.name)), event.address.is_some());
+            let AuditEvent {
+                method,
+                namespace,
+                subject,
+                change,
+                workflow_id,
+                run_id,
+                refusal,
+                failure,
+                ..
+            } = event;
+            let (caller, has_address) = (
+                event.caller.map(|it| (it.kind, &it.name)),
+                event.address.is_some(),
+            );
             let texts = [method, namespace, subject, change, workflow_id, run_id];
-            observations::note(&format!("audit: {caller:?} {has_address} {texts:?} {refusal:?} {failure:?}"));
+            observations::note(&format!(
+                "audit: {caller:?} {has_address} {texts:?} {refusal:?} {failure:?}"
+            ));
         }
     }
 }
@@ -43,7 +58,13 @@ struct ChaosJournal;
 impl Journal for ChaosJournal {
     fn note(&self, note: &Note) {
         let text = format!("{note:?}");
-        observations::count(&format!("journal: {}", text.split([' ', '(']).next().unwrap_or_default()), 1);
+        observations::count(
+            &format!(
+                "journal: {}",
+                text.split([' ', '(']).next().unwrap_or_default()
+            ),
+            1,
+        );
         observations::note(&format!("journal: {text}"));
     }
 
@@ -55,7 +76,8 @@ impl Journal for ChaosJournal {
 /// `script`: that of the run's calls, if it has one.
 pub(crate) fn preparation(script: &str, config: &Config, chaos: Option<Plan>) -> Preparation {
     let has_test_clock = script.contains("\nclock ");
-    let (deployments, calls_per_second) = (config.deployments.clone(), super::settings::begin(config));
+    let (deployments, calls_per_second) =
+        (config.deployments.clone(), super::settings::begin(config));
     Arc::new(move |node, settings| {
         settings.auth.authenticator = Some(Arc::new(IdentityProvider));
         settings.auth.audit = Some(Arc::new(AuditLog));
@@ -65,7 +87,12 @@ pub(crate) fn preparation(script: &str, config: &Config, chaos: Option<Plan>) ->
         settings.slow_call = Some(Duration::from_secs(1)).into();
         (settings.ui_address, settings.compress_responses) = ("http://mainstay/".into(), true);
         if let Some(plan) = chaos.clone() {
-            settings.interceptors.push(Arc::new(Chaos::<SimRuntime>::new(plan, Some(Arc::new(ChaosJournal)))));
+            settings
+                .interceptors
+                .push(Arc::new(Chaos::<SimRuntime>::new(
+                    plan,
+                    Some(Arc::new(ChaosJournal)),
+                )));
         }
         CLOCK.set(has_test_clock.then(|| TestClock::start(node, 1)));
     })
@@ -78,21 +105,32 @@ pub(super) fn forget_clock() {
 
 /// Answers how many whole minutes the clock has skipped, and how many whole seconds the action took.
 pub(super) async fn use_clock(action: &str, seconds: &str) -> Result<Value, Mistake> {
-    let (clock, began) = (CLOCK.with_borrow(Clone::clone).ok_or("there is no test clock")?, trace::now());
+    let (clock, began) = (
+        CLOCK
+            .with_borrow(Clone::clone)
+            .ok_or("there is no test clock")?,
+        trace::now(),
+    );
     match action {
         "lock" => clock.lock(),
         "unlock" => clock.unlock(),
         "now" => {}
         "sleep" | "skip" => {
-            let end_ns =
-                clock.now().as_nanos().saturating_add(number::<i64>(seconds)?.saturating_mul(NANOS_PER_SECOND));
+            let end_ns = clock
+                .now()
+                .as_nanos()
+                .saturating_add(number::<i64>(seconds)?.saturating_mul(NANOS_PER_SECOND));
             match clock.sleep_until(Timestamp::from_nanos(end_ns), action == "skip") {
                 Ok(ended) => ended.await.map_err(|error| error.to_string())?,
-                Err(error) => return Ok(json!({"refused": "InvalidArgument", "message": error.to_string()})),
+                Err(error) => {
+                    return Ok(json!({"refused": "InvalidArgument", "message": error.to_string()}));
+                }
             }
         }
         _ => return Err(format!("the clock cannot {action}")),
     }
     let skipped_ns = clock.now().as_nanos() - SimRuntime::wall_clock().as_nanos();
-    Ok(json!({"minutes": (skipped_ns / NANOS_PER_SECOND + 30) / 60, "took": (trace::now() - began).as_secs()}))
+    Ok(
+        json!({"minutes": (skipped_ns / NANOS_PER_SECOND + 30) / 60, "took": (trace::now() - began).as_secs()}),
+    )
 }

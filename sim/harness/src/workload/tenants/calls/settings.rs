@@ -73,9 +73,22 @@ pub(super) fn set(namespace: &str, name: &str, value: &str) -> Result<(), Mistak
             let disabled = changed!(
                 Switches::ALL.disabled,
                 fields,
-                [schedules, batch_jobs, queries, updates, eager_starts, eager_activities]
+                [
+                    schedules,
+                    batch_jobs,
+                    queries,
+                    updates,
+                    eager_starts,
+                    eager_activities
+                ]
             );
-            configuration::set_switches(namespace, Switches { disabled, ..Switches::ALL });
+            configuration::set_switches(
+                namespace,
+                Switches {
+                    disabled,
+                    ..Switches::ALL
+                },
+            );
         }
         ("nexus", fields) => {
             let live = CONFIG.with_borrow(|config| config.nexus.settings.clone());
@@ -93,7 +106,9 @@ pub(super) fn set(namespace: &str, name: &str, value: &str) -> Result<(), Mistak
                 ]
             )));
         }
-        ("features", "on" | "off") => configuration::switch_optional_features(&[namespace.into()], value == "on"),
+        ("features", "on" | "off") => {
+            configuration::switch_optional_features(&[namespace.into()], value == "on")
+        }
         ("deployments", "small") => {
             deployments(Settings {
                 deployments_max: 2,
@@ -103,9 +118,17 @@ pub(super) fn set(namespace: &str, name: &str, value: &str) -> Result<(), Mistak
                 ..usual
             });
         }
-        ("deployments", "off") => deployments(Settings { enabled: false, ..usual }),
-        ("deployment-reads", reads) => deployments(Settings { reads_per_second: number(reads)?, ..usual }),
-        ("calls-per-second", calls) => CALLS_PER_SECOND.with(|live| number(calls).map(|calls| live.set(calls)))?,
+        ("deployments", "off") => deployments(Settings {
+            enabled: false,
+            ..usual
+        }),
+        ("deployment-reads", reads) => deployments(Settings {
+            reads_per_second: number(reads)?,
+            ..usual
+        }),
+        ("calls-per-second", calls) => {
+            CALLS_PER_SECOND.with(|live| number(calls).map(|calls| live.set(calls)))?
+        }
         _ => return Err(format!("there is no setting {name} {value}")),
     }
     Ok(())

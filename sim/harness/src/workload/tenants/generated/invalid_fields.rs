@@ -4,7 +4,9 @@
 use futures_util::future::join_all;
 use mainstay_base::limits::{ACTIVITY_CALLBACKS_MAX, ID_LENGTH_MAX};
 use mainstay_sim_runtime::trace;
-use prost::encoding::{DecodeContext, bytes, decode_key, double, float, message, skip_field, uint64};
+use prost::encoding::{
+    DecodeContext, bytes, decode_key, double, float, message, skip_field, uint64,
+};
 use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
 use tonic::Code;
 
@@ -36,16 +38,29 @@ struct Case {
 /// Returns how the answers differ from the file.
 pub(super) async fn sweep(tenant: &Generated, namespace: &Namespace, method: &str) -> Vec<String> {
     let (memory, descriptor) = (Memory::default(), &METHODS[method]);
-    let listed = REFUSED.lines().filter_map(|line| line.strip_prefix(method)?.strip_prefix(' '));
+    let listed = REFUSED
+        .lines()
+        .filter_map(|line| line.strip_prefix(method)?.strip_prefix(' '));
     let listed = Vec::from_iter(listed.flat_map(str::split_whitespace));
     let is_refused = async |request: &[u8]| {
-        namespace.client.call_encoded(descriptor, request, DEADLINE).await.is_err_and(|status| {
-            let _ = status.code() == Code::Unimplemented || passing(method, &status);
-            status.code() == Code::InvalidArgument
-        })
+        namespace
+            .client
+            .call_encoded(descriptor, request, DEADLINE)
+            .await
+            .is_err_and(|status| {
+                let _ = status.code() == Code::Unimplemented || passing(method, &status);
+                status.code() == Code::InvalidArgument
+            })
     };
-    let check = async |Case { name, valid, changed }: &Case| {
-        let (is_listed, depends) = (listed.contains(&name.as_str()), listed.contains(&&*format!("{DEPENDS}{name}")));
+    let check = async |Case {
+                           name,
+                           valid,
+                           changed,
+                       }: &Case| {
+        let (is_listed, depends) = (
+            listed.contains(&name.as_str()),
+            listed.contains(&&*format!("{DEPENDS}{name}")),
+        );
         let answer = match is_refused(changed).await {
             true if is_refused(valid).await => return None,
             true => "refused",
@@ -56,30 +71,61 @@ pub(super) async fn sweep(tenant: &Generated, namespace: &Namespace, method: &st
         (!depends && is_listed != (answer == "refused")).then_some(line)
     };
     let mut differences = Vec::new();
-    for cases in cases(&Generator::new(&memory, method, tenant), &descriptor.input(), 0).chunks(CONCURRENT_CALLS) {
-        differences.extend(join_all(cases.iter().map(check)).await.into_iter().flatten());
+    for cases in cases(
+        &Generator::new(&memory, method, tenant),
+        &descriptor.input(),
+        0,
+    )
+    .chunks(CONCURRENT_CALLS)
+    {
+        differences.extend(
+            join_all(cases.iter().map(check))
+                .await
+                .into_iter()
+                .flatten(),
+        );
     }
     differences
 }
 
 fn cases(generator: &Generator<'_>, kind: &MessageDescriptor, depth: u32) -> Vec<Case> {
     let (required, mut all) = (generator.message(kind, depth), Vec::new());
-    for field in kind.fields().filter(|field| field.name() != "namespace" && !field.is_map() && !has(&NEVER, field)) {
+    for field in kind
+        .fields()
+        .filter(|field| field.name() != "namespace" && !field.is_map() && !has(&NEVER, field))
+    {
         // The server refuses a message that is encoded twice, whatever is in it.
         let others = without(&required, field.number());
-        let nest = |content: &[u8]| encoded(|out| bytes::encode(field.number(), &content.to_vec(), out));
+        let nest =
+            |content: &[u8]| encoded(|out| bytes::encode(field.number(), &content.to_vec(), out));
         let mut values = values(&field);
         if let Kind::Message(inner) = field.kind()
             && !inner.package_name().starts_with("google")
         {
             values.extend([('?', nest(&[])), ('^', Vec::new())]);
-            values.extend(field.is_list().then(|| ('*', nest(&generator.message(&inner, depth + 1)).repeat(MANY))));
+            values.extend(field.is_list().then(|| {
+                (
+                    '*',
+                    nest(&generator.message(&inner, depth + 1)).repeat(MANY),
+                )
+            }));
             let is_entered = depth < DEPTH_MAX && !OPAQUE.contains(&inner.name());
-            for Case { name, valid, changed } in
-                is_entered.then(|| cases(generator, &inner, depth + 1)).into_iter().flatten()
+            for Case {
+                name,
+                valid,
+                changed,
+            } in is_entered
+                .then(|| cases(generator, &inner, depth + 1))
+                .into_iter()
+                .flatten()
             {
-                let [valid, changed] = [valid, changed].map(|content| [others.clone(), nest(&content)].concat());
-                all.push(Case { name: format!("{}.{name}", field.name()), valid, changed });
+                let [valid, changed] =
+                    [valid, changed].map(|content| [others.clone(), nest(&content)].concat());
+                all.push(Case {
+                    name: format!("{}.{name}", field.name()),
+                    valid,
+                    changed,
+                });
             }
         }
         all.extend(values.into_iter().map(|(sign, value)| Case {
@@ -96,15 +142,28 @@ fn values(field: &FieldDescriptor) -> Vec<(char, Vec<u8>)> {
     let text = |length: usize| encoded(|out| bytes::encode(number, &vec![b'x'; length], out));
     let negative = match field.kind() {
         Kind::String | Kind::Bytes => {
-            return vec![('?', text(0)), ('=', text(ID_LENGTH_MAX)), ('+', text(ID_LENGTH_MAX + 1))];
+            return vec![
+                ('?', text(0)),
+                ('=', text(ID_LENGTH_MAX)),
+                ('+', text(ID_LENGTH_MAX + 1)),
+            ];
         }
         Kind::Bool => return vec![('!', encoded(|out| uint64::encode(number, &1, out)))],
         Kind::Double => encoded(|out| double::encode(number, &-1.0, out)),
         Kind::Float => encoded(|out| float::encode(number, &-1.0, out)),
-        Kind::Int32 | Kind::Int64 | Kind::Enum(_) => encoded(|out| uint64::encode(number, &u64::MAX, out)),
-        Kind::Message(kind) if kind.name() == "Duration" => {
-            encoded(|out| message::encode(number, &prost_types::Duration { seconds: -1, nanos: 0 }, out))
+        Kind::Int32 | Kind::Int64 | Kind::Enum(_) => {
+            encoded(|out| uint64::encode(number, &u64::MAX, out))
         }
+        Kind::Message(kind) if kind.name() == "Duration" => encoded(|out| {
+            message::encode(
+                number,
+                &prost_types::Duration {
+                    seconds: -1,
+                    nanos: 0,
+                },
+                out,
+            )
+        }),
         _ => return Vec::new(),
     };
     vec![('-', negative), ('^', Vec::new())]
@@ -115,7 +174,8 @@ fn without(mut message: &[u8], number: u32) -> Vec<u8> {
     while !message.is_empty() {
         let rest = message;
         let (own, wire_type) = decode_key(&mut message).expect("it was generated");
-        skip_field(wire_type, own, &mut message, DecodeContext::default()).expect("it was generated");
+        skip_field(wire_type, own, &mut message, DecodeContext::default())
+            .expect("it was generated");
         if own != number {
             kept.extend(&rest[..rest.len() - message.len()]);
         }

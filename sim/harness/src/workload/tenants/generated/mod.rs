@@ -47,14 +47,42 @@ const PAGES_MAX: usize = 4;
 /// Parts of the names of methods, or whole names after `=`, which are called most. A run prefers those of one topic, so that its calls meet
 /// each other's entities.
 pub(super) const TOPICS: &[(&str, &[&str])] = &[
-    ("workflows", &["WorkflowExecution", "QueryWorkflow", "MultiOperation", "Sticky"]),
+    (
+        "workflows",
+        &[
+            "WorkflowExecution",
+            "QueryWorkflow",
+            "MultiOperation",
+            "Sticky",
+        ],
+    ),
     ("activities", &["Activity", "StartWorkflow", "WorkflowRule"]),
     ("schedules", &["Schedule"]),
-    ("namespaces", &["Namespace", "SearchAttributes", "StartWorkflow"]),
+    (
+        "namespaces",
+        &["Namespace", "SearchAttributes", "StartWorkflow"],
+    ),
     ("nexus", &["Nexus", "StartWorkflow"]),
-    ("deployments", &["WorkerDeployment", "StartWorkflow", "WorkflowExecutionOptions"]),
+    (
+        "deployments",
+        &[
+            "WorkerDeployment",
+            "StartWorkflow",
+            "WorkflowExecutionOptions",
+        ],
+    ),
     ("batches", &["Batch", "StartWorkflow", "StartActivity"]),
-    ("workers", &["TaskQueue", "Workers", "WorkerHeartbeat", "DescribeWorker", "Shutdown", "StartWorkflow"]),
+    (
+        "workers",
+        &[
+            "TaskQueue",
+            "Workers",
+            "WorkerHeartbeat",
+            "DescribeWorker",
+            "Shutdown",
+            "StartWorkflow",
+        ],
+    ),
     (
         "lists",
         &[
@@ -71,7 +99,13 @@ pub(super) const TOPICS: &[(&str, &[&str])] = &[
     ),
     (
         "calendars",
-        &["=UpdateSchedule", "=ListScheduleMatchingTimes", "=DescribeSchedule", "=CreateSchedule", "StartWorkflow"],
+        &[
+            "=UpdateSchedule",
+            "=ListScheduleMatchingTimes",
+            "=DescribeSchedule",
+            "=CreateSchedule",
+            "StartWorkflow",
+        ],
     ),
 ];
 
@@ -100,7 +134,14 @@ const LEFT_OUT: &str = "ChangeMember CreateBackup CreateKey DeleteNamespace Depr
 const WORKERS: [(&str, &[&str]); 3] = [
     (
         "PollWorkflowTaskQueue",
-        &[COMPLETION, COMPLETION, COMPLETION, COMPLETION, COMPLETION, "RespondWorkflowTaskFailed"],
+        &[
+            COMPLETION,
+            COMPLETION,
+            COMPLETION,
+            COMPLETION,
+            COMPLETION,
+            "RespondWorkflowTaskFailed",
+        ],
     ),
     (
         "PollActivityTaskQueue",
@@ -112,7 +153,14 @@ const WORKERS: [(&str, &[&str]); 3] = [
             "RespondActivityTaskCanceled",
         ],
     ),
-    ("PollNexusTaskQueue", &["RespondNexusTaskCompleted", "RespondNexusTaskCompleted", "RespondNexusTaskFailed"]),
+    (
+        "PollNexusTaskQueue",
+        &[
+            "RespondNexusTaskCompleted",
+            "RespondNexusTaskCompleted",
+            "RespondNexusTaskFailed",
+        ],
+    ),
 ];
 const COMPLETION: &str = "RespondWorkflowTaskCompleted";
 
@@ -158,48 +206,106 @@ struct Caller<'a> {
 
 impl Generated {
     pub(super) fn draw(prng: &mut Prng) -> Self {
-        let (lasts, topic) = (Duration::from_secs(8 + prng.below(12)), prng.below(TOPICS.len() as u64) as usize);
+        let (lasts, topic) = (
+            Duration::from_secs(8 + prng.below(12)),
+            prng.below(TOPICS.len() as u64) as usize,
+        );
         let (optional_percent, has_callbacks) = (5 + prng.below(25), prng.below(3) == 0);
-        let (extreme_percent, cancels) = ([0, 0, 3, 15][prng.below(4) as usize], prng.below(2) == 0);
+        let (extreme_percent, cancels) =
+            ([0, 0, 3, 15][prng.below(4) as usize], prng.below(2) == 0);
         let is_varied = prng.below(2) == 0;
-        Self { lasts, topic, optional_percent, has_callbacks, extreme_percent, cancels, is_varied, ..Self::default() }
+        Self {
+            lasts,
+            topic,
+            optional_percent,
+            has_callbacks,
+            extreme_percent,
+            cancels,
+            is_varied,
+            ..Self::default()
+        }
     }
 
-    pub(super) fn in_lockstep(topic: usize, lasts: Duration, is_varied: bool, has_small_limits: bool) -> Self {
+    pub(super) fn in_lockstep(
+        topic: usize,
+        lasts: Duration,
+        is_varied: bool,
+        has_small_limits: bool,
+    ) -> Self {
         let optional_percent = if is_varied { 12 } else { 22 };
         let (extreme_percent, has_callbacks) = (if has_small_limits { 2 } else { 0 }, !is_varied);
-        let usual = Self { lasts, topic, optional_percent, has_callbacks, extreme_percent, ..Self::default() };
-        Self { is_varied, has_small_limits, is_lockstep: true, ..usual }
+        let usual = Self {
+            lasts,
+            topic,
+            optional_percent,
+            has_callbacks,
+            extreme_percent,
+            ..Self::default()
+        };
+        Self {
+            is_varied,
+            has_small_limits,
+            is_lockstep: true,
+            ..usual
+        }
     }
 
     pub(super) async fn work(&self, namespace: &Namespace) {
-        namespace.add_search_attributes(&texts::ATTRIBUTES.map(|(name, kind, ..)| (name, kind))).await;
-        let (memory, methods, until) = (&Mutex::default(), &self.methods(), trace::now() + self.lasts);
-        let caller = |number| Caller { namespace: namespace.reconnected(), memory, tenant: self, number };
+        namespace
+            .add_search_attributes(&texts::ATTRIBUTES.map(|(name, kind, ..)| (name, kind)))
+            .await;
+        let (memory, methods, until) = (
+            &Mutex::default(),
+            &self.methods(),
+            trace::now() + self.lasts,
+        );
+        let caller = |number| Caller {
+            namespace: namespace.reconnected(),
+            memory,
+            tenant: self,
+            number,
+        };
         caller(0).call("CreateNexusEndpoint", &[]).await;
         if self.sweeps {
             let mut differences = Vec::new();
             for method in BTreeSet::from_iter(methods) {
                 differences.extend(invalid_fields::sweep(self, namespace, method).await);
             }
-            return ensure(differences.is_empty(), Invariant::InvalidOperationsAreRefused, || {
-                format!("against refused-fields.txt, these are {}", differences.join(", "))
-            });
+            return ensure(
+                differences.is_empty(),
+                Invariant::InvalidOperationsAreRefused,
+                || {
+                    format!(
+                        "against refused-fields.txt, these are {}",
+                        differences.join(", ")
+                    )
+                },
+            );
         }
         let callers = (0..CALLERS).map(caller).map(|caller| async move {
             while trace::now() < until {
                 caller.pause(1..150).await;
                 let method = pick(methods);
                 // A turn has time for more of what changes nothing.
-                if self.is_lockstep && ["List", "Count", "Explain"].iter().any(|it| method.starts_with(it)) {
+                if self.is_lockstep
+                    && ["List", "Count", "Explain"]
+                        .iter()
+                        .any(|it| method.starts_with(it))
+                {
                     join_all([(); 3].map(|()| caller.call(method, &[]))).await;
                 }
                 let (call, cancels) = (caller.call(method, &[]), self.cancels && draw(0..8) == 0);
-                let patience = if cancels { Duration::from_millis(draw(1..200)) } else { 2 * DEADLINE };
+                let patience = if cancels {
+                    Duration::from_millis(draw(1..200))
+                } else {
+                    2 * DEADLINE
+                };
                 let _cancelled = SimRuntime::timeout(patience, call).await;
             }
         });
-        let workers = (CALLERS..).zip(WORKERS).map(|(number, (poll, answers))| caller(number).serve(poll, answers));
+        let workers = (CALLERS..)
+            .zip(WORKERS)
+            .map(|(number, (poll, answers))| caller(number).serve(poll, answers));
         select(join_all(callers), join_all(workers)).await;
         check_histories(namespace).await;
     }
@@ -209,15 +315,42 @@ impl Generated {
         let has = |name: &str, parts: &[&str]| parts.iter().any(|part| name.contains(part));
         let (_, topic) = TOPICS[self.topic % TOPICS.len()];
         let weight = |name: &str| match has(name, topic) {
-            _ if topic.iter().any(|part| part.strip_prefix('=') == Some(name)) => 150,
-            _ if has(name, &["Compute", "Trigger", "Archived", "NexusCallers", "DeleteNexusEndpoint"]) => 1,
+            _ if topic
+                .iter()
+                .any(|part| part.strip_prefix('=') == Some(name)) =>
+            {
+                150
+            }
+            _ if has(
+                name,
+                &[
+                    "Compute",
+                    "Trigger",
+                    "Archived",
+                    "NexusCallers",
+                    "DeleteNexusEndpoint",
+                ],
+            ) =>
+            {
+                1
+            }
             true if has(name, &["Start", "CreateSchedule"]) => 40,
-            true if has(name, &["Delete", "Terminate", "List", "Count", "Poll", "Create"]) => 5,
+            true if has(
+                name,
+                &["Delete", "Terminate", "List", "Count", "Poll", "Create"],
+            ) =>
+            {
+                5
+            }
             true => 15,
             false => 1,
         };
-        let names = METHODS.keys().filter(|name| !LEFT_OUT.split(' ').any(|it| it == *name));
-        names.flat_map(|name| vec![name.as_str(); weight(name)]).collect()
+        let names = METHODS
+            .keys()
+            .filter(|name| !LEFT_OUT.split(' ').any(|it| it == *name));
+        names
+            .flat_map(|name| vec![name.as_str(); weight(name)])
+            .collect()
     }
 }
 
@@ -227,22 +360,41 @@ impl Caller<'_> {
         if !self.tenant.is_lockstep {
             return SimRuntime::sleep(Duration::from_millis(draw(millis))).await;
         }
-        let (step, wait) = observations::until_step(|step| TURNS[step as usize % TURNS.len()] == self.number);
+        let (step, wait) =
+            observations::until_step(|step| TURNS[step as usize % TURNS.len()] == self.number);
         SimRuntime::sleep(wait).await;
         script::seek(step);
     }
 
-    async fn read_pages(&self, method: &MethodDescriptor, request: &[u8], mut page: DynamicMessage) -> Option<()> {
+    async fn read_pages(
+        &self,
+        method: &MethodDescriptor,
+        request: &[u8],
+        mut page: DynamicMessage,
+    ) -> Option<()> {
         for _ in 0..PAGES_MAX {
-            let token = page.get_field_by_name("next_page_token")?.as_bytes().filter(|it| !it.is_empty())?.to_vec();
+            let token = page
+                .get_field_by_name("next_page_token")?
+                .as_bytes()
+                .filter(|it| !it.is_empty())?
+                .to_vec();
             let mut next = request.to_vec();
             prost::encoding::bytes::encode(
-                method.input().get_field_by_name("next_page_token")?.number(),
+                method
+                    .input()
+                    .get_field_by_name("next_page_token")?
+                    .number(),
                 &token,
                 &mut next,
             );
-            let answer = self.namespace.client.call_encoded(method, &next, DEADLINE).await;
-            page = answer.inspect_err(|status| _ = passing(method.name(), status)).ok()?;
+            let answer = self
+                .namespace
+                .client
+                .call_encoded(method, &next, DEADLINE)
+                .await;
+            page = answer
+                .inspect_err(|status| _ = passing(method.name(), status))
+                .ok()?;
         }
         Some(())
     }
@@ -250,12 +402,20 @@ impl Caller<'_> {
     /// `given`: encoded fields that are merged into the generated ones.
     async fn call(&self, name: &str, given: &[u8]) -> Option<DynamicMessage> {
         let method = &METHODS[name];
-        let request = Generator::new(&lock(self.memory), name, self.tenant).message(&method.input(), 0);
+        let request =
+            Generator::new(&lock(self.memory), name, self.tenant).message(&method.input(), 0);
         let request = [&request, given].concat();
         // Also if it is not logged: each new hash map changes the order in later ones, and so the run.
-        let text = DynamicMessage::decode(method.input(), &request[..]).expect("it was generated").to_string();
+        let text = DynamicMessage::decode(method.input(), &request[..])
+            .expect("it was generated")
+            .to_string();
         tracing::debug!("{name}: {text}");
-        match self.namespace.client.call_encoded(method, &request, DEADLINE).await {
+        match self
+            .namespace
+            .client
+            .call_encoded(method, &request, DEADLINE)
+            .await
+        {
             Ok(response) => {
                 trace::event(format!("generated {name}: ok"));
                 lock(self.memory).learn(name, &response);
@@ -265,7 +425,11 @@ impl Caller<'_> {
                 Some(response)
             }
             Err(status) => {
-                trace::event(format!("generated {name}: {:?} {}", status.code(), status.message()));
+                trace::event(format!(
+                    "generated {name}: {:?} {}",
+                    status.code(),
+                    status.message()
+                ));
                 let _ = status.code() == Code::Unimplemented || passing(name, &status);
                 None
             }
@@ -275,23 +439,46 @@ impl Caller<'_> {
     async fn serve(self, poll: &str, answers: &[&str]) {
         loop {
             self.pause(10..100).await;
-            let Some(task) = self.call(poll, &[]).await.filter(|task| task.has_field_by_name("task_token")) else {
+            let Some(task) = self
+                .call(poll, &[])
+                .await
+                .filter(|task| task.has_field_by_name("task_token"))
+            else {
                 continue;
             };
-            self.pause(1..if self.tenant.is_lockstep { 2 } else { pick(&[2, 2, 60, 1_000]) }).await;
-            let answer = if task.has_field_by_name("query") { "RespondQueryTaskCompleted" } else { pick(answers) };
+            self.pause(
+                1..if self.tenant.is_lockstep {
+                    2
+                } else {
+                    pick(&[2, 2, 60, 1_000])
+                },
+            )
+            .await;
+            let answer = if task.has_field_by_name("query") {
+                "RespondQueryTaskCompleted"
+            } else {
+                pick(answers)
+            };
             let mut given = DynamicMessage::new(METHODS[answer].input());
             given.set_field_by_name(
                 "task_token",
-                task.get_field_by_name("task_token").expect("it has one").into_owned(),
+                task.get_field_by_name("task_token")
+                    .expect("it has one")
+                    .into_owned(),
             );
             let mut given = given.encode_to_vec();
             if answer == COMPLETION {
-                let task: api::PollWorkflowTaskQueueResponse = task.transcode_to().expect("it is one");
-                let Answers { commands, messages } = Answers::of(&Progress::default(), &task.messages);
+                let task: api::PollWorkflowTaskQueueResponse =
+                    task.transcode_to().expect("it is one");
+                let Answers { commands, messages } =
+                    Answers::of(&Progress::default(), &task.messages);
                 given.extend(
-                    api::RespondWorkflowTaskCompletedRequest { commands, messages, ..Default::default() }
-                        .encode_to_vec(),
+                    api::RespondWorkflowTaskCompletedRequest {
+                        commands,
+                        messages,
+                        ..Default::default()
+                    }
+                    .encode_to_vec(),
                 );
             }
             self.call(answer, &given).await;
@@ -300,17 +487,31 @@ impl Caller<'_> {
 }
 
 async fn check_histories(namespace: &Namespace) {
-    let closed = namespace.list_request("ExecutionStatus != 'Running' AND ExecutionStatus != 'Paused'", 20);
+    let closed = namespace.list_request(
+        "ExecutionStatus != 'Running' AND ExecutionStatus != 'Paused'",
+        20,
+    );
     for run in succeed!(namespace, stub.list_workflow_executions, closed).executions {
         let (name, execution) = (NAMESPACE.into(), run.execution.clone());
-        let request = api::GetWorkflowExecutionHistoryRequest { namespace: name, execution, ..Default::default() };
+        let request = api::GetWorkflowExecutionHistoryRequest {
+            namespace: name,
+            execution,
+            ..Default::default()
+        };
         // A batch job may delete it.
         let page = retry!(namespace, stub.get_workflow_execution_history, request).ok();
-        let Some(page) = page.filter(|page| page.next_page_token.is_empty()) else { continue };
+        let Some(page) = page.filter(|page| page.next_page_token.is_empty()) else {
+            continue;
+        };
         let events = decode(page.history.as_ref());
         if let Err(offence) = event_grammar::check(&events) {
-            events.iter().for_each(|event| trace::event(format!("{event:?}")));
-            violated(Invariant::EventGrammar, format!("{:?}: {offence}", run.execution));
+            events
+                .iter()
+                .for_each(|event| trace::event(format!("{event:?}")));
+            violated(
+                Invariant::EventGrammar,
+                format!("{:?}: {offence}", run.execution),
+            );
         }
     }
 }

@@ -11,23 +11,55 @@ type Choices = &'static str;
 const WORDS: Choices = r#"'a'¦'b'¦"a"¦''¦'c'¦'ab'¦'a b'¦'A'¦'ΟΔΟΣ é'¦'it''s'¦'a\'\n\\'"#;
 const TIMES: Choices = "'2027-03-27T23:59:45Z'¦'2027-03-28T00:00:00Z'¦'2027-03-28T02:00:10.5+02:00'¦'2020-01-01T00:00:00Z'¦1806191990000000000¦'2027-03-28'";
 const INTEGERS: Choices = "0¦1¦2¦3¦-1¦+5¦9223372036854775807¦9223372036854775808¦0x10¦'2'";
-const SPANS: Choices = "'2s'¦'1m30s'¦'1.5h'¦'00:00:03'¦'1:60:00'¦'-2d'¦'500ms'¦'3000000000'¦2000000000¦'+1us'¦'s'";
-const STATUSES: Choices = "'Running'¦'Terminated'¦'Completed'¦'TimedOut'¦'Paused'¦'ContinuedAsNew'¦1¦5¦'running'";
+const SPANS: Choices =
+    "'2s'¦'1m30s'¦'1.5h'¦'00:00:03'¦'1:60:00'¦'-2d'¦'500ms'¦'3000000000'¦2000000000¦'+1us'¦'s'";
+const STATUSES: Choices =
+    "'Running'¦'Terminated'¦'Completed'¦'TimedOut'¦'Paused'¦'ContinuedAsNew'¦1¦5¦'running'";
 
 /// Custom search attributes, each with its values as JSON and in a filter.
 pub(super) const ATTRIBUTES: [(&str, Type, Choices, Choices); 7] = [
-    ("a", Type::Keyword, r#""a"¦"b"¦"ab"¦""¦["a"]¦"it's"¦null¦1"#, WORDS),
-    ("b", Type::Text, r#""a"¦"a b"¦"A, c!"¦"οδος É"¦["b"]¦true"#, WORDS),
-    ("i", Type::Int, r#"0¦1¦2¦3¦-1¦[2]¦9223372036854775807¦1.5¦"1""#, INTEGERS),
-    ("d", Type::Double, "0¦1.5¦2¦-0.5¦1e300¦[3.0]¦{}", "1.5¦2¦-0.5¦.5¦1e2¦1E-1¦0"),
+    (
+        "a",
+        Type::Keyword,
+        r#""a"¦"b"¦"ab"¦""¦["a"]¦"it's"¦null¦1"#,
+        WORDS,
+    ),
+    (
+        "b",
+        Type::Text,
+        r#""a"¦"a b"¦"A, c!"¦"οδος É"¦["b"]¦true"#,
+        WORDS,
+    ),
+    (
+        "i",
+        Type::Int,
+        r#"0¦1¦2¦3¦-1¦[2]¦9223372036854775807¦1.5¦"1""#,
+        INTEGERS,
+    ),
+    (
+        "d",
+        Type::Double,
+        "0¦1.5¦2¦-0.5¦1e300¦[3.0]¦{}",
+        "1.5¦2¦-0.5¦.5¦1e2¦1E-1¦0",
+    ),
     (
         "t",
         Type::Datetime,
         r#""2027-03-28T00:00:00Z"¦"2020-01-01T00:00:00Z"¦"2028-02-29T01:00:00.25+01:00"¦"2027-02-29T00:00:00Z"¦"2027-04-31T00:00:00Z""#,
         TIMES,
     ),
-    ("o", Type::Bool, "true¦false¦true¦[false]¦0", "true¦false¦TRUE¦1¦'true'"),
-    ("l", Type::KeywordList, r#"["a"]¦["a","b"]¦["c","ab"]¦[]¦"b"¦[1]"#, WORDS),
+    (
+        "o",
+        Type::Bool,
+        "true¦false¦true¦[false]¦0",
+        "true¦false¦TRUE¦1¦'true'",
+    ),
+    (
+        "l",
+        Type::KeywordList,
+        r#"["a"]¦["a","b"]¦["c","ab"]¦[]¦"b"¦[1]"#,
+        WORDS,
+    ),
 ];
 
 /// The columns of the lists of methods whose names have this part, with their values.
@@ -35,7 +67,10 @@ const COLUMNS: [(&str, &[(Choices, Choices)]); 5] = [
     (
         "Rule",
         &[
-            ("ActivityType¦ActivityId¦WorkflowId¦WorkflowType¦TaskQueue¦LastFailure¦ActivityStatus", WORDS),
+            (
+                "ActivityType¦ActivityId¦WorkflowId¦WorkflowType¦TaskQueue¦LastFailure¦ActivityStatus",
+                WORDS,
+            ),
             ("Attempts¦BackoffInterval", INTEGERS),
             ("ExecutionStatus", STATUSES),
             ("StartTime¦StartedTime", TIMES),
@@ -51,7 +86,13 @@ const COLUMNS: [(&str, &[(Choices, Choices)]); 5] = [
             ("StartTime¦HeartbeatTime", TIMES),
         ],
     ),
-    ("Schedule", &[("ScheduleId¦WorkflowId", WORDS), ("TemporalSchedulePaused", "true¦false")]),
+    (
+        "Schedule",
+        &[
+            ("ScheduleId¦WorkflowId", WORDS),
+            ("TemporalSchedulePaused", "true¦false"),
+        ],
+    ),
     (
         "Activity",
         &[
@@ -63,7 +104,10 @@ const COLUMNS: [(&str, &[(Choices, Choices)]); 5] = [
     (
         "",
         &[
-            ("WorkflowId¦WorkflowId¦WorkflowType¦`TaskQueue`¦RunId¦ParentWorkflowId¦RootWorkflowId¦BuildIds", WORDS),
+            (
+                "WorkflowId¦WorkflowId¦WorkflowType¦`TaskQueue`¦RunId¦ParentWorkflowId¦RootWorkflowId¦BuildIds",
+                WORDS,
+            ),
             ("StartTime¦CloseTime¦ExecutionTime", TIMES),
             ("ExecutionStatus", STATUSES),
             ("HistoryLength¦StateTransitionCount", INTEGERS),
@@ -88,15 +132,31 @@ fn one_in(texts: u64) -> bool {
 pub(super) fn attribute() -> (&'static str, &'static str) {
     let (name, _, values, _) = pick(&ATTRIBUTES);
     // The first ones are valid.
-    (name, if one_in(4) { one(values) } else { pick(&Vec::from_iter(values.split('¦').take(3))) })
+    (
+        name,
+        if one_in(4) {
+            one(values)
+        } else {
+            pick(&Vec::from_iter(values.split('¦').take(3)))
+        },
+    )
 }
 
 fn column(method: &str) -> (&'static str, Choices) {
-    let own = COLUMNS.iter().find(|(part, _)| method.contains(part)).map_or(COLUMNS[4].1, |(_, columns)| columns);
-    let ((name, _, _, of_attribute), (names, values)) =
-        (pick(&ATTRIBUTES), pick(if one_in(20) { COLUMNS[4].1 } else { own }));
+    let own = COLUMNS
+        .iter()
+        .find(|(part, _)| method.contains(part))
+        .map_or(COLUMNS[4].1, |(_, columns)| columns);
+    let ((name, _, _, of_attribute), (names, values)) = (
+        pick(&ATTRIBUTES),
+        pick(if one_in(20) { COLUMNS[4].1 } else { own }),
+    );
     let has_attributes = !["Rule", "Workers"].iter().any(|part| method.contains(part));
-    if has_attributes && one_in(2) { (name, of_attribute) } else { (one(names), values) }
+    if has_attributes && one_in(2) {
+        (name, of_attribute)
+    } else {
+        (one(names), values)
+    }
 }
 
 fn condition(method: &str, depth: u32) -> String {
@@ -112,7 +172,10 @@ fn condition(method: &str, depth: u32) -> String {
         3 => format!("{} or {}", inner(), inner()),
         4 => format!("({} OR {})", inner(), inner()),
         5 => format!("{not}({})", inner()),
-        6 | 7 => format!("{name} {not}IN ({})", Vec::from_iter((0..draw(1..4)).map(|_| value())).join(", ")),
+        6 | 7 => format!(
+            "{name} {not}IN ({})",
+            Vec::from_iter((0..draw(1..4)).map(|_| value())).join(", ")
+        ),
         8 => format!("{name} {not}BETWEEN {} AND {}", value(), value()),
         9 => format!("{name} {not}STARTS_WITH {}", value()),
         10 => format!("{name} IS {not}NULL"),
@@ -122,11 +185,21 @@ fn condition(method: &str, depth: u32) -> String {
 
 pub(super) fn filter(method: &str) -> String {
     let order = || format!("{} {}", column(method).0, one("ASC¦desc¦"));
-    let (filter, lists) = (if one_in(5) { String::new() } else { condition(method, 0) }, !method.starts_with("Count"));
+    let (filter, lists) = (
+        if one_in(5) {
+            String::new()
+        } else {
+            condition(method, 0)
+        },
+        !method.starts_with("Count"),
+    );
     match draw(0..12) {
         0 => format!("{filter} {}", one(ODD_ENDS)),
         1..4 if lists && method.contains("Exec") || method == "ExplainQuery" && one_in(2) => {
-            format!("{filter} ORDER BY {}", Vec::from_iter((0..pick(&[1, 1, 1, 2, 6])).map(|_| order())).join(", "))
+            format!(
+                "{filter} ORDER BY {}",
+                Vec::from_iter((0..pick(&[1, 1, 1, 2, 6])).map(|_| order())).join(", ")
+            )
         }
         1..5 if !lists => format!("{filter} GROUP BY {}", column(method).0),
         _ => filter,
@@ -152,11 +225,26 @@ pub(super) fn zone() -> &'static str {
 }
 
 pub(super) fn cron() -> String {
-    let fields = |names: &[&str]| Vec::from_iter(names.iter().map(|name| calendar_field(name))).join(" ");
+    let fields =
+        |names: &[&str]| Vec::from_iter(names.iter().map(|name| calendar_field(name))).join(" ");
     let rule = match draw(0..10) {
-        0 => one("@daily¦@hourly¦@weekly¦@monthly¦@yearly¦@midnight¦@never¦* * *¦0 0 30 2 *¦0 0 ? * ?").into(),
-        1 | 2 => format!("@every {}", one("5s¦1m30s¦1.5h¦1d¦10s/3s¦7000ms¦5000000us¦0¦-5s¦5¦s¦1.2.3s¦+6s")),
-        3 => fields(&["second", "minute", "hour", "day_of_month", "month", "", "year"]),
+        0 => one(
+            "@daily¦@hourly¦@weekly¦@monthly¦@yearly¦@midnight¦@never¦* * *¦0 0 30 2 *¦0 0 ? * ?",
+        )
+        .into(),
+        1 | 2 => format!(
+            "@every {}",
+            one("5s¦1m30s¦1.5h¦1d¦10s/3s¦7000ms¦5000000us¦0¦-5s¦5¦s¦1.2.3s¦+6s")
+        ),
+        3 => fields(&[
+            "second",
+            "minute",
+            "hour",
+            "day_of_month",
+            "month",
+            "",
+            "year",
+        ]),
         4 => fields(&["minute", "hour", "day_of_month", "month", "", "year"]),
         _ => fields(&["minute", "hour", "day_of_month", "month", ""]),
     };

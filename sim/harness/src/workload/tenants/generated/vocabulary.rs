@@ -30,11 +30,14 @@ pub(super) static REQUIRED: Fields = LazyLock::new(|| {
 });
 
 /// With the first the namespace would end. The second follows from the attributes.
-pub(super) static NEVER: Fields = LazyLock::new(|| ["UpdateNamespaceInfo.state", "command_type"].into());
+pub(super) static NEVER: Fields =
+    LazyLock::new(|| ["UpdateNamespaceInfo.state", "command_type"].into());
 
 /// Mostly set where values are varied.
 pub(super) static VARIED: Fields = LazyLock::new(|| {
-    "query predicate StartWorkflowExecutionRequest.search_attributes cron_string page_size".split(' ').collect()
+    "query predicate StartWorkflowExecutionRequest.search_attributes cron_string page_size"
+        .split(' ')
+        .collect()
 });
 
 /// They mostly make a request invalid.
@@ -50,7 +53,9 @@ static RARE: Fields = LazyLock::new(|| {
 pub(super) fn has(fields: &Fields, field: &FieldDescriptor) -> bool {
     let full = field.full_name();
     fields.contains(field.name())
-        || fields.contains(&full[full.len() - field.name().len() - 1 - field.parent_message().name().len()..])
+        || fields.contains(
+            &full[full.len() - field.name().len() - 1 - field.parent_message().name().len()..],
+        )
 }
 
 /// So many times rarer than other optional fields.
@@ -69,19 +74,26 @@ pub(super) fn weight(method: &str, field: &FieldDescriptor) -> usize {
     }
 }
 
-pub(super) fn text(method: &str, field: &FieldDescriptor, pick: impl Fn(&[&'static str]) -> &'static str) -> String {
+pub(super) fn text(
+    method: &str,
+    field: &FieldDescriptor,
+    pick: impl Fn(&[&'static str]) -> &'static str,
+) -> String {
     let choices: &[&str] = match (field.parent_message().name(), field.name()) {
         (_, "request_id") => return format!("request-{}", draw(0..200)),
         (_, "job_id") => return draw(0..20).to_string(),
         (_, "workflow_id") if method == "ExecuteMultiOperation" => &["a"],
         (_, "namespace" | "endpoint") | ("EndpointSpec", "name") => &[NAMESPACE],
-        ("StickyExecutionAttributes" | "TaskQueue", _) | (_, "task_queue" | "deployment_name" | "identity") => &["a"],
+        ("StickyExecutionAttributes" | "TaskQueue", _)
+        | (_, "task_queue" | "deployment_name" | "identity") => &["a"],
         (_, "workflow_id" | "activity_id" | "timer_id" | "update_id") => &["a", "a", "b", "c", "d"],
         (_, "query") if method.contains("Worker") => &["TaskQueue = 'a'", "BuildId != 'a'"],
         (_, "query") if method.starts_with("Count") => &["a = 'a'", "GROUP BY ExecutionStatus"],
-        (_, "query" | "visibility_query") => {
-            &["ExecutionStatus = 'Running'", "a IS NULL", "a IN ('a', 'b') OR b = 'a'"]
-        }
+        (_, "query" | "visibility_query") => &[
+            "ExecutionStatus = 'Running'",
+            "a IS NULL",
+            "a IN ('a', 'b') OR b = 'a'",
+        ],
         (_, "predicate") => &["ActivityType = 'a'", "ActivityId != 'a'"],
         (_, "cron_schedule" | "cron_string") => &["@every 3s", "* * * * *"],
         ("CalendarSpec", "second") => &["*/5"],
@@ -89,11 +101,16 @@ pub(super) fn text(method: &str, field: &FieldDescriptor, pick: impl Fn(&[&'stat
         (_, "timezone_name") => &["UTC", "Europe/Berlin"],
         (_, "version" | "pinned_version") => &["a.a", "a.b"],
         // No simulated machine has the address 10.0.9.9.
-        (_, "url") if field.parent_message().name() == "Nexus" => &["temporal://system", "http://10.0.9.9:1/a"],
-        (_, "url") => &["http://10.0.9.9:1/a", "temporal://system"],
-        (_, "paths") if method.contains("Workflow") => {
-            &["versioning_override", "priority", "priority.priority_key", "time_skipping_config"]
+        (_, "url") if field.parent_message().name() == "Nexus" => {
+            &["temporal://system", "http://10.0.9.9:1/a"]
         }
+        (_, "url") => &["http://10.0.9.9:1/a", "temporal://system"],
+        (_, "paths") if method.contains("Workflow") => &[
+            "versioning_override",
+            "priority",
+            "priority.priority_key",
+            "time_skipping_config",
+        ],
         (_, "paths") => &[
             "task_queue.name",
             "schedule_to_close_timeout",
@@ -112,7 +129,11 @@ pub(super) fn text(method: &str, field: &FieldDescriptor, pick: impl Fn(&[&'stat
 }
 
 pub(super) fn number(field: &FieldDescriptor) -> u64 {
-    if field.name().ends_with("_id") { pick(&[3, 4, 4, 5, 5, 6, 9, 10]) } else { draw(1..4) }
+    if field.name().ends_with("_id") {
+        pick(&[3, 4, 4, 5, 5, 6, 9, 10])
+    } else {
+        draw(1..4)
+    }
 }
 
 pub(super) fn seconds(field: &FieldDescriptor) -> i64 {
@@ -127,5 +148,9 @@ pub(super) fn seconds(field: &FieldDescriptor) -> i64 {
 }
 
 pub(super) fn seconds_from_now(field: &FieldDescriptor) -> i64 {
-    if ["start_time", "earliest_time"].contains(&field.name()) { pick(&[-10, -3, 2]) } else { pick(&[2, 5, 10]) }
+    if ["start_time", "earliest_time"].contains(&field.name()) {
+        pick(&[-10, -3, 2])
+    } else {
+        pick(&[2, 5, 10])
+    }
 }

@@ -21,9 +21,19 @@ use crate::workload::tenants::namespace::Namespace;
 struct Connections([Client; 2]);
 
 impl Host for Connections {
-    fn send(&self, side: Side, path: String, request: Request<Frame>) -> BoxFuture<'_, Result<Bytes, Status>> {
+    fn send(
+        &self,
+        side: Side,
+        path: String,
+        request: Request<Frame>,
+    ) -> BoxFuture<'_, Result<Bytes, Status>> {
         let client = &self.0[usize::from(side == Side::Target)];
-        Box::pin(async move { call(CALL_TIMEOUT, request.into_inner(), |request| client.send(&path, request)).await })
+        Box::pin(async move {
+            call(CALL_TIMEOUT, request.into_inner(), |request| {
+                client.send(&path, request)
+            })
+            .await
+        })
     }
 
     fn sleep(&self, duration: Duration) -> BoxFuture<'_, ()> {
@@ -42,9 +52,21 @@ impl Host for Connections {
         SimRuntime::random()
     }
 
-    fn show(&self, Progress { subject, done, total, time_left, .. }: Progress<'_>) {
+    fn show(
+        &self,
+        Progress {
+            subject,
+            done,
+            total,
+            time_left,
+            ..
+        }: Progress<'_>,
+    ) {
         observations::note(&format!("progress: {done} of {total} {subject}"));
-        observations::count(&format!("progress: milliseconds left of {subject}"), time_left.as_millis() as u64);
+        observations::count(
+            &format!("progress: milliseconds left of {subject}"),
+            time_left.as_millis() as u64,
+        );
     }
 }
 
@@ -62,36 +84,59 @@ pub(super) enum Step {
 pub(super) async fn migrate(source: &Namespace, target: &Namespace, step: Step) -> String {
     let mut was_killed = false;
     loop {
-        let (began, lifetime) = (trace::now(), if draw(0..3) == 0 { 1 << draw(3..13) } else { u64::from(u32::MAX) });
-        let Ok(ended) = SimRuntime::timeout(Duration::from_millis(lifetime), Box::pin(run(source, target, step))).await
+        let (began, lifetime) = (
+            trace::now(),
+            if draw(0..3) == 0 {
+                1 << draw(3..13)
+            } else {
+                u64::from(u32::MAX)
+            },
+        );
+        let Ok(ended) = SimRuntime::timeout(
+            Duration::from_millis(lifetime),
+            Box::pin(run(source, target, step)),
+        )
+        .await
         else {
             was_killed = true;
             continue;
         };
         trace::event(format!("migrate {step:?}: {ended:?}"));
         let is_explained = match &ended {
-            Ok(blockers) if blockers.is_empty() || (step == Step::Finish && !blockers.contains("still lists")) => {
+            Ok(blockers)
+                if blockers.is_empty()
+                    || (step == Step::Finish && !blockers.contains("still lists")) =>
+            {
                 return blockers.clone();
             }
             // The servers' clocks may be ahead.
             Ok(blockers) => blockers.contains("it still uses the source") || !is_calm_since(began),
             Err(Error::Call { status, .. })
                 if was_killed
-                    && ["has another", "deleted meanwhile"].iter().any(|it| status.message().contains(it)) =>
+                    && ["has another", "deleted meanwhile"]
+                        .iter()
+                        .any(|it| status.message().contains(it)) =>
             {
                 true
             }
             Err(Error::Call { method, status, .. }) => {
-                !is_calm_since(began) && (passing(method, status) || status.message().contains("has another"))
+                !is_calm_since(began)
+                    && (passing(method, status) || status.message().contains("has another"))
             }
             Err(Error::Refused(_)) => false,
         };
-        ensure(is_explained, Invariant::ValidRequestsSucceed, || format!("migrate {step:?}: {ended:?}"));
+        ensure(is_explained, Invariant::ValidRequestsSucceed, || {
+            format!("migrate {step:?}: {ended:?}")
+        });
         SimRuntime::sleep(Duration::from_millis(500)).await;
     }
 }
 
-async fn load(source: &Namespace, target: &Namespace, is_dry_run: bool) -> Result<Migration, Error> {
+async fn load(
+    source: &Namespace,
+    target: &Namespace,
+    is_dry_run: bool,
+) -> Result<Migration, Error> {
     let options = Options {
         source: source.name.into(),
         target: target.name.into(),
@@ -100,13 +145,24 @@ async fn load(source: &Namespace, target: &Namespace, is_dry_run: bool) -> Resul
         closed_since: Some(Timestamp::from_nanos(1)),
         is_dry_run,
     };
-    Migration::load(Arc::new(Connections([source, target].map(|it| it.reconnected().client))), options).await
+    Migration::load(
+        Arc::new(Connections(
+            [source, target].map(|it| it.reconnected().client),
+        )),
+        options,
+    )
+    .await
 }
 
 /// One process that takes the steps which a script names. Answers its report.
 pub(crate) async fn try_steps(source: &Namespace, steps: &str) -> Value {
     let played = async {
-        let mut migration = load(source, &source.sibling(super::TARGET), steps.starts_with("dry-run")).await?;
+        let mut migration = load(
+            source,
+            &source.sibling(super::TARGET),
+            steps.starts_with("dry-run"),
+        )
+        .await?;
         for step in steps.split(' ') {
             match step {
                 "dry-run" | "status" => {}
@@ -122,12 +178,22 @@ pub(crate) async fn try_steps(source: &Namespace, steps: &str) -> Value {
                 skipped => drop(migration.skip(skipped.trim_start_matches("skip:")).await?),
             }
         }
-        let Report { estimated_pause_seconds, pause_seconds, .. } = migration.report();
+        let Report {
+            estimated_pause_seconds,
+            pause_seconds,
+            ..
+        } = migration.report();
         let [estimated_pause_seconds, pause_seconds] =
             [estimated_pause_seconds, pause_seconds].map(|it| it.map(f64::ceil));
-        Ok(json!(Report { estimated_pause_seconds, pause_seconds, ..migration.report() }))
+        Ok(json!(Report {
+            estimated_pause_seconds,
+            pause_seconds,
+            ..migration.report()
+        }))
     };
-    played.await.unwrap_or_else(|error: Error| json!({"refused": "FailedPrecondition", "message": error.to_string()}))
+    played.await.unwrap_or_else(
+        |error: Error| json!({"refused": "FailedPrecondition", "message": error.to_string()}),
+    )
 }
 
 async fn run(source: &Namespace, target: &Namespace, step: Step) -> Result<String, Error> {
@@ -151,5 +217,12 @@ async fn run(source: &Namespace, target: &Namespace, step: Step) -> Result<Strin
             }
         }
     }
-    Ok(migration.report().blockers.listed.iter().map(|blocker| format!("{blocker:?}")).collect::<Vec<_>>().concat())
+    Ok(migration
+        .report()
+        .blockers
+        .listed
+        .iter()
+        .map(|blocker| format!("{blocker:?}"))
+        .collect::<Vec<_>>()
+        .concat())
 }

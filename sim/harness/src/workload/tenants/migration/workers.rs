@@ -20,10 +20,12 @@ use bytes::Bytes;
 use futures_util::future::{Either, join, select};
 use mainstay_api::temporal::command::v1::{
     Command, ContinueAsNewWorkflowExecutionCommandAttributes as Continue,
-    ScheduleActivityTaskCommandAttributes as Schedule, StartChildWorkflowExecutionCommandAttributes as StartChild,
-    command::Attributes,
+    ScheduleActivityTaskCommandAttributes as Schedule,
+    StartChildWorkflowExecutionCommandAttributes as StartChild, command::Attributes,
 };
-use mainstay_api::temporal::common::v1::{ActivityType, RetryPolicy, WorkflowExecution, WorkflowType};
+use mainstay_api::temporal::common::v1::{
+    ActivityType, RetryPolicy, WorkflowExecution, WorkflowType,
+};
 use mainstay_api::temporal::enums::v1::{CommandType, EventType as E};
 use mainstay_api::temporal::failure::v1::{Failure, failure::FailureInfo};
 use mainstay_api::temporal::history::v1::{HistoryEvent, history_event::Attributes as Event};
@@ -61,7 +63,13 @@ pub(super) struct Workers<'a> {
 
 impl<'a> Workers<'a> {
     pub(super) fn new(namespace: &'a Namespace, ledger: &'a Ledger) -> Self {
-        Self { namespace, ledger, is_held: false.into(), keeps_tokens: false.into(), is_stopping: false.into() }
+        Self {
+            namespace,
+            ledger,
+            is_held: false.into(),
+            keeps_tokens: false.into(),
+            is_stopping: false.into(),
+        }
     }
 
     /// Works beside `other`, and then stops gracefully.
@@ -72,7 +80,9 @@ impl<'a> Workers<'a> {
             self.is_stopping.store(true, Ordering::Relaxed);
             output
         };
-        join(other, Box::pin(join(self.decide(), self.run_activities()))).await.0
+        join(other, Box::pin(join(self.decide(), self.run_activities())))
+            .await
+            .0
     }
 
     async fn unless_stopped<T>(&self, poll: impl Future<Output = T>) -> Option<T> {
@@ -81,19 +91,28 @@ impl<'a> Workers<'a> {
                 SimRuntime::sleep(Duration::from_millis(200)).await;
             }
         };
-        if let Either::Right((task, _)) = select(pin!(stopped), pin!(poll)).await { Some(task) } else { None }
+        if let Either::Right((task, _)) = select(pin!(stopped), pin!(poll)).await {
+            Some(task)
+        } else {
+            None
+        }
     }
 
     fn note_task(&self, run: &WorkflowExecution) {
-        ensure(!self.is_held.load(Ordering::Relaxed), Invariant::CopiesFollowOriginals, || {
-            format!("a held namespace gave out a task of {run:?}")
-        });
+        ensure(
+            !self.is_held.load(Ordering::Relaxed),
+            Invariant::CopiesFollowOriginals,
+            || format!("a held namespace gave out a task of {run:?}"),
+        );
     }
 
     /// The task may have timed out, or an earlier try may have ended it.
     fn is_accepted<T>(&self, response: Result<T, Status>) -> bool {
         match response {
-            Err(status) if status.code() != Code::NotFound && !status.message().contains("UnhandledCommand") => {
+            Err(status)
+                if status.code() != Code::NotFound
+                    && !status.message().contains("UnhandledCommand") =>
+            {
                 self.namespace.refused("the answer to a task", &status)
             }
             response => response.is_ok(),
@@ -102,9 +121,17 @@ impl<'a> Workers<'a> {
 
     async fn decide(&self) {
         let namespace = self.namespace;
-        let poll = || async { succeed!(namespace, stub.poll_workflow_task_queue, namespace.poll_request(TASK_QUEUE)) };
+        let poll = || async {
+            succeed!(
+                namespace,
+                stub.poll_workflow_task_queue,
+                namespace.poll_request(TASK_QUEUE)
+            )
+        };
         while let Some(task) = self.unless_stopped(poll()).await {
-            let Some(run) = &task.workflow_execution else { continue };
+            let Some(run) = &task.workflow_execution else {
+                continue;
+            };
             self.note_task(run);
             let request = api::RespondWorkflowTaskCompletedRequest {
                 namespace: namespace.name.into(),
@@ -112,7 +139,11 @@ impl<'a> Workers<'a> {
                 task_token: task.task_token,
                 ..Default::default()
             };
-            self.is_accepted(retry!(namespace, stub.respond_workflow_task_completed, request));
+            self.is_accepted(retry!(
+                namespace,
+                stub.respond_workflow_task_completed,
+                request
+            ));
         }
     }
 
@@ -123,16 +154,23 @@ impl<'a> Workers<'a> {
             task_queue: task_queue(),
             ..Default::default()
         };
-        while let Some(task) =
-            self.unless_stopped(async { succeed!(namespace, stub.poll_activity_task_queue, request.clone()) }).await
+        while let Some(task) = self
+            .unless_stopped(async {
+                succeed!(namespace, stub.poll_activity_task_queue, request.clone())
+            })
+            .await
         {
-            let Some(run) = &task.workflow_execution else { continue };
+            let Some(run) = &task.workflow_execution else {
+                continue;
+            };
             self.note_task(run);
             let name = format!("{} {}", run.run_id, task.activity_id);
             let continues = task.attempt > 1 && text(task.heartbeat_details.as_ref()) == name;
-            let is_due =
-                !lock(&ledger.completed).contains(&name) && (continues || !lock(&ledger.failed).contains(&name));
-            ensure(is_due, Invariant::CopiesFollowOriginals, || format!("an activity has lost its progress: {task:?}"));
+            let is_due = !lock(&ledger.completed).contains(&name)
+                && (continues || !lock(&ledger.failed).contains(&name));
+            ensure(is_due, Invariant::CopiesFollowOriginals, || {
+                format!("an activity has lost its progress: {task:?}")
+            });
             if task.activity_id.starts_with('o') && self.keeps_tokens.load(Ordering::Relaxed) {
                 lock(&ledger.outside).push(task);
             } else if task.attempt > 1 {
@@ -143,11 +181,18 @@ impl<'a> Workers<'a> {
                 let request = api::RespondActivityTaskFailedRequest {
                     namespace: namespace.name.into(),
                     task_token: task.task_token,
-                    failure: Some(Failure { failure_info, ..Failure::default() }),
+                    failure: Some(Failure {
+                        failure_info,
+                        ..Failure::default()
+                    }),
                     last_heartbeat_details: payloads(&name),
                     ..Default::default()
                 };
-                let is_accepted = self.is_accepted(retry!(namespace, stub.respond_activity_task_failed, request));
+                let is_accepted = self.is_accepted(retry!(
+                    namespace,
+                    stub.respond_activity_task_failed,
+                    request
+                ));
                 lock(&ledger.failed).extend(is_accepted.then_some(name));
             }
         }
@@ -159,7 +204,11 @@ impl<'a> Workers<'a> {
             task_token,
             ..Default::default()
         };
-        self.is_accepted(retry!(self.namespace, stub.respond_activity_task_completed, request))
+        self.is_accepted(retry!(
+            self.namespace,
+            stub.respond_activity_task_completed,
+            request
+        ))
     }
 }
 
@@ -172,27 +221,48 @@ pub(super) fn signals(events: &[HistoryEvent]) -> Vec<String> {
 }
 
 fn next_command(run: &WorkflowExecution, events: &[HistoryEvent]) -> Option<Command> {
-    let Some(Event::WorkflowExecutionStartedEventAttributes(started)) = &events[0].attributes else { return None };
+    let Some(Event::WorkflowExecutionStartedEventAttributes(started)) = &events[0].attributes
+    else {
+        return None;
+    };
     let plan = text(started.input.as_ref());
-    let count = |kinds: &[E]| events.iter().filter(|event| kinds.contains(&event.event_type())).count();
+    let count = |kinds: &[E]| {
+        events
+            .iter()
+            .filter(|event| kinds.contains(&event.event_type()))
+            .count()
+    };
     let done = count(&[
         E::ActivityTaskCompleted,
         E::TimerFired,
         E::ChildWorkflowExecutionCompleted,
         E::ChildWorkflowExecutionTimedOut,
     ]);
-    if count(&[E::ActivityTaskScheduled, E::TimerStarted, E::StartChildWorkflowExecutionInitiated]) > done {
+    if count(&[
+        E::ActivityTaskScheduled,
+        E::TimerStarted,
+        E::StartChildWorkflowExecutionInitiated,
+    ]) > done
+    {
         return None;
     }
     let seconds = |seconds| Duration::from_secs(seconds).try_into().ok();
-    let retry_policy = RetryPolicy { initial_interval: seconds(2), backoff_coefficient: 1.0, ..RetryPolicy::default() };
+    let retry_policy = RetryPolicy {
+        initial_interval: seconds(2),
+        backoff_coefficient: 1.0,
+        ..RetryPolicy::default()
+    };
     Some(match plan.chars().nth(done) {
         Some(step @ ('a' | 'o')) => {
             let schedule = Schedule {
                 activity_id: format!("{step}{done}"),
                 activity_type: Some(ActivityType { name: "any".into() }),
                 task_queue: task_queue(),
-                start_to_close_timeout: seconds(if step == 'o' { OUTSIDE_TIMEOUT.as_secs() } else { 5 }),
+                start_to_close_timeout: seconds(if step == 'o' {
+                    OUTSIDE_TIMEOUT.as_secs()
+                } else {
+                    5
+                }),
                 retry_policy: Some(retry_policy),
                 ..Schedule::default()
             };
@@ -205,11 +275,20 @@ fn next_command(run: &WorkflowExecution, events: &[HistoryEvent]) -> Option<Comm
         Some(step @ ('c' | 'x')) => {
             let start = StartChild {
                 workflow_id: format!("{}/{}", run.workflow_id, plan.len() - done),
-                workflow_type: Some(WorkflowType { name: WORKFLOW_TYPE.into() }),
-                task_queue: if step == 'c' { task_queue() } else { named_queue("nobody") },
+                workflow_type: Some(WorkflowType {
+                    name: WORKFLOW_TYPE.into(),
+                }),
+                task_queue: if step == 'c' {
+                    task_queue()
+                } else {
+                    named_queue("nobody")
+                },
                 input: payloads("ant"),
                 workflow_run_timeout: seconds(draw(1..5)).filter(|_| step == 'x'),
-                retry_policy: Some(RetryPolicy { maximum_attempts: 2, ..retry_policy }),
+                retry_policy: Some(RetryPolicy {
+                    maximum_attempts: 2,
+                    ..retry_policy
+                }),
                 ..StartChild::default()
             };
             commands::command(
@@ -218,7 +297,10 @@ fn next_command(run: &WorkflowExecution, events: &[HistoryEvent]) -> Option<Comm
             )
         }
         Some('n') => {
-            let next = Continue { input: payloads(&plan[done + 1..]), ..Continue::default() };
+            let next = Continue {
+                input: payloads(&plan[done + 1..]),
+                ..Continue::default()
+            };
             commands::command(
                 CommandType::ContinueAsNewWorkflowExecution,
                 Attributes::ContinueAsNewWorkflowExecutionCommandAttributes(next),

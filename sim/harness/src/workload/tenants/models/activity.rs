@@ -4,7 +4,9 @@ use mainstay_sim_runtime::draw;
 use serde_json::{Value, json};
 use tonic::Code;
 
-use super::episode::{Episode, NEVER, command, events, expect, items, merged, one_in, payloads, unique};
+use super::episode::{
+    Episode, NEVER, command, events, expect, items, merged, one_in, payloads, unique,
+};
 
 #[derive(Default)]
 struct State {
@@ -31,7 +33,14 @@ struct Activity<'a> {
 }
 
 pub(super) async fn play(episode: &Episode<'_>, is_standalone: bool) -> Option<()> {
-    let (state, input) = (State { attempt: 1, attempts_max: draw(2..6), ..State::default() }, payloads());
+    let (state, input) = (
+        State {
+            attempt: 1,
+            attempts_max: draw(2..6),
+            ..State::default()
+        },
+        payloads(),
+    );
     let policy = json!({"initial_interval": "0.1s", "maximum_interval": "0.5s", "maximum_attempts": state.attempts_max, "non_retryable_error_types": ["fatal"]});
     let options = json!({
         "activity_id": episode.id, "activity_type": episode.named(), "task_queue": episode.named(), "input": input,
@@ -41,9 +50,16 @@ pub(super) async fn play(episode: &Episode<'_>, is_standalone: bool) -> Option<(
         episode.call("StartActivityExecution", options).await?;
     } else {
         episode.start(&episode.id).await?;
-        episode.decide(&[command("schedule_activity_task", options)]).await?;
+        episode
+            .decide(&[command("schedule_activity_task", options)])
+            .await?;
     }
-    let mut activity = Activity { episode, is_standalone, input, state };
+    let mut activity = Activity {
+        episode,
+        is_standalone,
+        input,
+        state,
+    };
     for _ in 0..25 {
         activity.step().await?;
         if let Some((end, outcome)) = &activity.state.end {
@@ -70,44 +86,78 @@ impl Activity<'_> {
     async fn report(&self, method: &str, more: Value) -> Option<Value> {
         match one_in(3) {
             true => self.control(&format!("{method}ById"), more).await,
-            false => self.episode.call(method, merged(json!({"task_token": self.state.token}), more)).await,
+            false => {
+                self.episode
+                    .call(
+                        method,
+                        merged(json!({"task_token": self.state.token}), more),
+                    )
+                    .await
+            }
         }
     }
 
     async fn step(&mut self) -> Option<()> {
-        let State { is_paused, is_cancel_requested, .. } = self.state;
+        let State {
+            is_paused,
+            is_cancel_requested,
+            ..
+        } = self.state;
         match (draw(0..20), self.state.token.is_some()) {
             (0..3, _) if !is_cancel_requested => {
-                self.control(if is_paused { "UnpauseActivityExecution" } else { "PauseActivityExecution" }, json!({}))
-                    .await?;
+                self.control(
+                    if is_paused {
+                        "UnpauseActivityExecution"
+                    } else {
+                        "PauseActivityExecution"
+                    },
+                    json!({}),
+                )
+                .await?;
                 self.state.is_paused = !is_paused;
                 self.dispatch_anew();
             }
             (3, _) if !self.state.backs_off && !is_cancel_requested => {
                 self.state.attempts_max = self.state.attempt + draw(0..3);
-                let options = json!({"retry_policy": {"maximum_attempts": self.state.attempts_max}});
+                let options =
+                    json!({"retry_policy": {"maximum_attempts": self.state.attempts_max}});
                 let request = json!({"activity_options": options, "update_mask": "retryPolicy.maximumAttempts"});
-                expect(&self.control("UpdateActivityExecutionOptions", request).await?["activity_options"], &options);
+                expect(
+                    &self
+                        .control("UpdateActivityExecutionOptions", request)
+                        .await?["activity_options"],
+                    &options,
+                );
                 self.dispatch_anew();
             }
             (4, _) if !is_cancel_requested => self.cancel().await?,
             (5, _) if self.state.stale_token.is_some() => {
                 let request = json!({"task_token": self.state.stale_token});
-                self.episode.expect_refusal("RespondActivityTaskCompleted", request, Code::NotFound).await?;
+                self.episode
+                    .expect_refusal("RespondActivityTaskCompleted", request, Code::NotFound)
+                    .await?;
             }
             (6..11, false) => {
                 let (keep_paused, forgets) = (one_in(2), one_in(2));
-                self.control("ResetActivityExecution", json!({"keep_paused": keep_paused, "reset_heartbeat": forgets}))
-                    .await?;
-                (self.state.attempt, self.state.backs_off, self.state.is_paused) = (1, false, is_paused && keep_paused);
+                self.control(
+                    "ResetActivityExecution",
+                    json!({"keep_paused": keep_paused, "reset_heartbeat": forgets}),
+                )
+                .await?;
+                (
+                    self.state.attempt,
+                    self.state.backs_off,
+                    self.state.is_paused,
+                ) = (1, false, is_paused && keep_paused);
                 self.dispatch_anew();
                 if forgets {
                     self.state.heartbeat = Value::Null;
                 }
             }
-            (_, false) if is_paused || self.state.backs_off => {
-                expect(&self.episode.poll("Activity").await?, &json!({"task_token": null}))
-            }
+            (_, false) if is_paused || self.state.backs_off => expect(
+                &self.episode.poll("Activity").await?,
+                &json!({"task_token": null}),
+            ),
             (_, false) => {
                 let task = self.episode.take("Activity").await?;
                 expect(
@@ -116,13 +166,26 @@ impl Activity<'_> {
                 );
                 self.state.token = Some(task["task_token"].clone());
             }
-            (6, true) => self.close("Completed", "completed", json!({"result": payloads()})).await?,
-            (7..12, true) if is_cancel_requested => self.close("Canceled", "canceled", json!({})).await?,
+            (6, true) => {
+                self.close("Completed", "completed", json!({"result": payloads()}))
+                    .await?
+            }
+            (7..12, true) if is_cancel_requested => {
+                self.close("Canceled", "canceled", json!({})).await?
+            }
             (7..14, true) => self.fail().await?,
             (_, true) => {
                 self.state.heartbeat = payloads();
-                let told = self.report("RecordActivityTaskHeartbeat", json!({"details": self.state.heartbeat})).await?;
-                expect(&told, &json!({"cancel_requested": is_cancel_requested, "activity_reset": false}));
+                let told = self
+                    .report(
+                        "RecordActivityTaskHeartbeat",
+                        json!({"details": self.state.heartbeat}),
+                    )
+                    .await?;
+                expect(
+                    &told,
+                    &json!({"cancel_requested": is_cancel_requested, "activity_reset": false}),
+                );
                 if !is_cancel_requested {
                     expect(&told, &json!({"activity_paused": is_paused}));
                 }
@@ -139,7 +202,8 @@ impl Activity<'_> {
     }
 
     async fn close(&mut self, method: &str, end: &'static str, outcome: Value) -> Option<()> {
-        self.report(&format!("RespondActivityTask{method}"), outcome.clone()).await?;
+        self.report(&format!("RespondActivityTask{method}"), outcome.clone())
+            .await?;
         self.state.end = Some((end, outcome));
         Some(())
     }
@@ -148,14 +212,17 @@ impl Activity<'_> {
         let (is_fatal, is_final, backs_off) = (one_in(15), one_in(15), one_in(4));
         let info = json!({"type": if is_fatal { "fatal" } else { "other" }, "non_retryable": is_final, "next_retry_delay": backs_off.then_some(NEVER)});
         let failure = json!({"message": unique(), "application_failure_info": info});
-        self.report("RespondActivityTaskFailed", json!({"failure": failure})).await?;
+        self.report("RespondActivityTaskFailed", json!({"failure": failure}))
+            .await?;
         let state = &mut self.state;
         // As on Temporal, a workflow's activity that fails while it is paused gets one more attempt.
-        let is_last = state.attempt >= state.attempts_max && (self.is_standalone || !state.is_paused);
+        let is_last =
+            state.attempt >= state.attempts_max && (self.is_standalone || !state.is_paused);
         if is_fatal || is_final || state.is_cancel_requested || is_last {
             state.end = Some(("failed", json!({"failure": failure})));
         }
-        (state.attempt, state.backs_off, state.last_failure) = (state.attempt + 1, backs_off, failure);
+        (state.attempt, state.backs_off, state.last_failure) =
+            (state.attempt + 1, backs_off, failure);
         state.stale_token = state.token.take();
         Some(())
     }
@@ -163,14 +230,23 @@ impl Activity<'_> {
     async fn cancel(&mut self) -> Option<()> {
         let episode = self.episode;
         if self.is_standalone {
-            episode.call("RequestCancelActivityExecution", json!({"activity_id": episode.id})).await?;
+            episode
+                .call(
+                    "RequestCancelActivityExecution",
+                    json!({"activity_id": episode.id}),
+                )
+                .await?;
         } else {
             let history = episode.history(&episode.id).await;
-            let scheduled =
-                items(&history).iter().find(|event| event["event_type"] == "EVENT_TYPE_ACTIVITY_TASK_SCHEDULED");
-            let attributes = json!({"scheduled_event_id": scheduled.map(|event| &event["event_id"])});
+            let scheduled = items(&history)
+                .iter()
+                .find(|event| event["event_type"] == "EVENT_TYPE_ACTIVITY_TASK_SCHEDULED");
+            let attributes =
+                json!({"scheduled_event_id": scheduled.map(|event| &event["event_id"])});
             episode.signal("cancel").await?;
-            episode.decide(&[command("request_cancel_activity_task", attributes)]).await?;
+            episode
+                .decide(&[command("request_cancel_activity_task", attributes)])
+                .await?;
         }
         self.state.is_cancel_requested = true;
         self.state.end = self.state.token.is_none().then(|| ("canceled", json!({})));
@@ -181,9 +257,17 @@ impl Activity<'_> {
         let id = &self.episode.id;
         if self.is_standalone {
             let request = json!({"activity_id": id, "include_outcome": true, "include_heartbeat_details": true, "include_last_failure": true});
-            return self.episode.read("DescribeActivityExecution", &request).await;
+            return self
+                .episode
+                .read("DescribeActivityExecution", &request)
+                .await;
         }
-        self.episode.read("DescribeWorkflowExecution", &json!({"execution": {"workflow_id": id}})).await
+        self.episode
+            .read(
+                "DescribeWorkflowExecution",
+                &json!({"execution": {"workflow_id": id}}),
+            )
+            .await
     }
 
     async fn compare(&self) -> Option<()> {
@@ -200,8 +284,11 @@ impl Activity<'_> {
         } else {
             (&described["pending_activities"][0], "state")
         };
-        if name == "SCHEDULED" && !state.backs_off && shown[key] == "PENDING_ACTIVITY_STATE_STARTED" {
-            return self.episode.give_up("a poll that had ended has taken the attempt");
+        if name == "SCHEDULED" && !state.backs_off && shown[key] == "PENDING_ACTIVITY_STATE_STARTED"
+        {
+            return self
+                .episode
+                .give_up("a poll that had ended has taken the attempt");
         }
         expect(
             shown,
@@ -216,17 +303,39 @@ impl Activity<'_> {
     async fn compare_end(&self, end: &str, outcome: &Value) -> Option<()> {
         let (episode, described) = (self.episode, self.describe().await);
         if self.is_standalone {
-            let info = json!({"status": format!("ACTIVITY_EXECUTION_STATUS_{}", end.to_uppercase())});
+            let info =
+                json!({"status": format!("ACTIVITY_EXECUTION_STATUS_{}", end.to_uppercase())});
             expect(&described, &json!({"info": info, "outcome": outcome}));
             let query = json!({"query": format!("ActivityId = '{}'", episode.id)});
-            expect(&episode.pages("ListActivityExecutions", query, "/executions").await, &json!([info]));
+            expect(
+                &episode
+                    .pages("ListActivityExecutions", query, "/executions")
+                    .await,
+                &json!([info]),
+            );
         } else {
             expect(&described, &json!({"pending_activities": []}));
             // The workflow must hear of it.
             episode.decide(&[]).await?;
-            expect(&events(&episode.history(&episode.id).await, &format!("activity_task_{end}")), &json!([outcome]));
+            expect(
+                &events(
+                    &episode.history(&episode.id).await,
+                    &format!("activity_task_{end}"),
+                ),
+                &json!([outcome]),
+            );
         }
-        let code = if self.is_standalone { Code::FailedPrecondition } else { Code::NotFound };
-        episode.expect_refusal("RespondActivityTaskCompletedById", self.by_id(json!({})), code).await
+        let code = if self.is_standalone {
+            Code::FailedPrecondition
+        } else {
+            Code::NotFound
+        };
+        episode
+            .expect_refusal(
+                "RespondActivityTaskCompletedById",
+                self.by_id(json!({})),
+                code,
+            )
+            .await
     }
 }

@@ -26,7 +26,12 @@ struct Kind {
 }
 
 fn kinds() -> Vec<Kind> {
-    let kind = |name, cause, valid, flaws: &str| Kind { name, cause, valid, flaws: flaws.replace("RETRIES", RETRIES) };
+    let kind = |name, cause, valid, flaws: &str| Kind {
+        name,
+        cause,
+        valid,
+        flaws: flaws.replace("RETRIES", RETRIES),
+    };
     let (any, nobody) = (json!({"name": "any"}), json!({"name": "nobody"}));
     vec![
         kind(
@@ -43,7 +48,12 @@ fn kinds() -> Vec<Kind> {
             json!({"timer_id": "a", "start_to_fire_timeout": NEVER}),
             "timer_id? timer_id+ start_to_fire_timeout-",
         ),
-        kind("cancel_timer", "BAD_CANCEL_TIMER_ATTRIBUTES", json!({"timer_id": "good"}), "timer_id? timer_id!"),
+        kind(
+            "cancel_timer",
+            "BAD_CANCEL_TIMER_ATTRIBUTES",
+            json!({"timer_id": "good"}),
+            "timer_id? timer_id!",
+        ),
         kind(
             "record_marker",
             "BAD_RECORD_MARKER_ATTRIBUTES",
@@ -88,14 +98,18 @@ fn with_flaw(valid: &Value, flaw: &str) -> [Value; 2] {
     let (path, sign) = flaw.split_at(flaw.len() - 1);
     let with = |value: Value| {
         let mut attributes = valid.clone();
-        *path.split('.').fold(&mut attributes, |object, key| &mut object[key]) = value;
+        *path
+            .split('.')
+            .fold(&mut attributes, |object, key| &mut object[key]) = value;
         attributes
     };
     match sign {
         "+" => [1, 0].map(|more| with("x".repeat(ID_LENGTH_MAX + more).into())),
         "#" => [1, 0].map(|more| with("é".repeat(ID_LENGTH_MAX / 2 + more).into())),
         "*" => [1, 0].map(|more| with(blob(BLOB_BYTES - FRAMING_BYTES + more))),
-        "-" if path.ends_with("timeout") || path.ends_with("interval") => [with("-1s".into()), valid.clone()],
+        "-" if path.ends_with("timeout") || path.ends_with("interval") => {
+            [with("-1s".into()), valid.clone()]
+        }
         "-" => [with((-1).into()), valid.clone()],
         "?" => [with("".into()), valid.clone()],
         _ => [with("malformed".into()), valid.clone()],
@@ -104,15 +118,29 @@ fn with_flaw(valid: &Value, flaw: &str) -> [Value; 2] {
 
 pub(super) async fn play(episode: &Episode<'_>) -> Option<()> {
     let (history_size, transaction_size) = (HISTORY_BYTES as i64, 2 * HISTORY_BYTES as u64);
-    let limits = Limits { blob_size: BLOB_BYTES as u64, history_size, transaction_size, ..Limits::default() };
+    let limits = Limits {
+        blob_size: BLOB_BYTES as u64,
+        history_size,
+        transaction_size,
+        ..Limits::default()
+    };
     set_limits(episode.namespace(), limits);
     let kinds = kinds();
     // The empty flaw stands for a command without attributes.
-    let cases = kinds.iter().flat_map(|kind| kind.flaws.split(' ').chain([""]).map(move |flaw| (kind, flaw)));
-    let cases = cases.filter(|(_, flaw)| has(features::POLLABLE_QUEUES) || !flaw.starts_with("task_queue"));
+    let cases = kinds.iter().flat_map(|kind| {
+        kind.flaws
+            .split(' ')
+            .chain([""])
+            .map(move |flaw| (kind, flaw))
+    });
+    let cases =
+        cases.filter(|(_, flaw)| has(features::POLLABLE_QUEUES) || !flaw.starts_with("task_queue"));
     for (number, (kind, flaw)) in episode.share_of(cases.enumerate()) {
-        let [bad, good] =
-            if flaw.is_empty() { [Value::Null, kind.valid.clone()] } else { with_flaw(&kind.valid, flaw) };
+        let [bad, good] = if flaw.is_empty() {
+            [Value::Null, kind.valid.clone()]
+        } else {
+            with_flaw(&kind.valid, flaw)
+        };
         let (mut part, is_fatal) = (episode.part(number), flaw.ends_with('*'));
         part.start(&part.id).await?;
         refuse(&part, &[command(kind.name, bad)], kind.cause, is_fatal).await?;
@@ -131,7 +159,10 @@ pub(super) async fn play(episode: &Episode<'_>) -> Option<()> {
 }
 
 fn timer() -> Value {
-    command("start_timer", json!({"timer_id": "good", "start_to_fire_timeout": NEVER}))
+    command(
+        "start_timer",
+        json!({"timer_id": "good", "start_to_fire_timeout": NEVER}),
+    )
 }
 
 /// Sends these commands behind a good one, and returns the message of the refusal, if there is one.
@@ -140,15 +171,27 @@ async fn send(episode: &Episode<'_>, commands: &[Value]) -> Option<Option<String
     if task["attempt"] != 1 {
         return episode.give_up("the first task has timed out");
     }
-    let request = json!({"task_token": task["task_token"], "commands": ([&[timer()], commands].concat())});
-    match episode.attempt("RespondWorkflowTaskCompleted", request).await? {
+    let request =
+        json!({"task_token": task["task_token"], "commands": ([&[timer()], commands].concat())});
+    match episode
+        .attempt("RespondWorkflowTaskCompleted", request)
+        .await?
+    {
         Err(status) if status.code() != Code::InvalidArgument => episode.give_up(status.message()),
         answer => Some(answer.err().map(|status| status.message().to_owned())),
     }
 }
 
-async fn refuse(episode: &Episode<'_>, commands: &[Value], cause: &str, is_fatal: bool) -> Option<String> {
-    let (message, history) = (send(episode, commands).await?, episode.history(&episode.id).await);
+async fn refuse(
+    episode: &Episode<'_>,
+    commands: &[Value],
+    cause: &str,
+    is_fatal: bool,
+) -> Option<String> {
+    let (message, history) = (
+        send(episode, commands).await?,
+        episode.history(&episode.id).await,
+    );
     let failed = json!([{"cause": format!("WORKFLOW_TASK_FAILED_CAUSE_{cause}"), "failure": {"message": message}}]);
     expect(&events(&history, "workflow_task_failed"), &failed);
     expect(&events(&history, "timer_started"), &json!([]));
@@ -162,29 +205,66 @@ async fn refuse(episode: &Episode<'_>, commands: &[Value], cause: &str, is_fatal
 async fn exceed_pending(episode: &Episode<'_>, kinds: &[Kind]) -> Option<()> {
     let (name, id, cause) = [
         ("schedule_activity_task", "activity_id", "ACTIVITIES"),
-        ("start_child_workflow_execution", "workflow_id", "CHILD_WORKFLOWS"),
-        ("signal_external_workflow_execution", "signal_name", "SIGNALS"),
-        ("request_cancel_external_workflow_execution", "workflow_id", "REQUEST_CANCEL"),
+        (
+            "start_child_workflow_execution",
+            "workflow_id",
+            "CHILD_WORKFLOWS",
+        ),
+        (
+            "signal_external_workflow_execution",
+            "signal_name",
+            "SIGNALS",
+        ),
+        (
+            "request_cancel_external_workflow_execution",
+            "workflow_id",
+            "REQUEST_CANCEL",
+        ),
     ][draw(0..4) as usize];
     let mut attributes = kinds.iter().find(|kind| kind.name == name)?.valid.clone();
     let commands = Vec::from_iter((0..=PENDING_MAX).map(|number| {
         attributes[id] = number.to_string().into();
         command(name, attributes.clone())
     }));
-    let message = refuse(episode, &commands, &format!("PENDING_{cause}_LIMIT_EXCEEDED"), false).await?;
-    expect(&message.contains(&format!(", {PENDING_MAX},")).into(), &true.into());
+    let message = refuse(
+        episode,
+        &commands,
+        &format!("PENDING_{cause}_LIMIT_EXCEEDED"),
+        false,
+    )
+    .await?;
+    expect(
+        &message.contains(&format!(", {PENDING_MAX},")).into(),
+        &true.into(),
+    );
     Some(())
 }
 
 /// A completion that is too large leaves nothing. One that makes the history too large is the last.
 async fn exceed_history(episode: &Episode<'_>) -> Option<()> {
     let (is_too_large, bytes) = (draw(0..2) == 0, BLOB_BYTES - FRAMING_BYTES);
-    let marker = command("record_marker", json!({"marker_name": "a", "details": {"a": blob(bytes)}}));
+    let marker = command(
+        "record_marker",
+        json!({"marker_name": "a", "details": {"a": blob(bytes)}}),
+    );
     let count = HISTORY_BYTES / bytes * if is_too_large { 2 } else { 1 };
-    expect(&send(episode, &vec![marker; count]).await?.is_some().into(), &is_too_large.into());
+    expect(
+        &send(episode, &vec![marker; count]).await?.is_some().into(),
+        &is_too_large.into(),
+    );
     let history = episode.history(&episode.id).await;
-    let reason = if is_too_large { "Transaction size exceeds limit." } else { "Workflow history size exceeds limit." };
-    expect(&events(&history, "workflow_execution_terminated"), &json!([{"reason": reason}]));
-    expect(&items(&events(&history, "marker_recorded")).len().into(), &if is_too_large { 0 } else { count }.into());
+    let reason = if is_too_large {
+        "Transaction size exceeds limit."
+    } else {
+        "Workflow history size exceeds limit."
+    };
+    expect(
+        &events(&history, "workflow_execution_terminated"),
+        &json!([{"reason": reason}]),
+    );
+    expect(
+        &items(&events(&history, "marker_recorded")).len().into(),
+        &if is_too_large { 0 } else { count }.into(),
+    );
     Some(())
 }

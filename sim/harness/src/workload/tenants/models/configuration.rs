@@ -31,9 +31,25 @@ pub(super) fn has(feature: u32) -> bool {
 
 /// Turns everything on or off that is off by default. Other namespaces of a simulated cluster have it on.
 pub(crate) fn switch_optional_features(namespaces: &[String], is_on: bool) {
-    let switches = if is_on { Switches::ALL } else { Switches::default() };
-    let settings = NamespaceSettings { rps: 0, deployment_reads: 0, workflow_pause: is_on, switches };
-    FILE.with_borrow(|(overrides, _)| overrides.set(namespaces.iter().map(|name| (name.clone(), settings)).collect()));
+    let switches = if is_on {
+        Switches::ALL
+    } else {
+        Switches::default()
+    };
+    let settings = NamespaceSettings {
+        rps: 0,
+        deployment_reads: 0,
+        workflow_pause: is_on,
+        switches,
+    };
+    FILE.with_borrow(|(overrides, _)| {
+        overrides.set(
+            namespaces
+                .iter()
+                .map(|name| (name.clone(), settings))
+                .collect(),
+        )
+    });
 }
 
 pub(crate) fn set_limits(namespace: &str, limits: Limits) {
@@ -51,8 +67,16 @@ fn configure(namespace: &str, limits: Limits, switches: Switches) {
 pub(crate) fn set_switches(namespace: &str, switches: Switches) {
     FILE.with_borrow(|(overrides, _)| {
         overrides.set(
-            [(namespace.into(), NamespaceSettings { rps: 0, deployment_reads: 0, workflow_pause: true, switches })]
-                .into(),
+            [(
+                namespace.into(),
+                NamespaceSettings {
+                    rps: 0,
+                    deployment_reads: 0,
+                    workflow_pause: true,
+                    switches,
+                },
+            )]
+            .into(),
         );
     });
 }
@@ -81,20 +105,38 @@ pub(super) async fn play(episode: &Episode<'_>) -> Option<()> {
     ended
 }
 
-async fn check(episode: &Episode<'_>, limits: Limits, Switches { disabled, .. }: Switches) -> Option<()> {
-    for (method, is_off) in [("ListSchedules", disabled.schedules), ("ListBatchOperations", disabled.batch_jobs)] {
-        expect(&episode.read(method, &json!({})).await, &json!({"refused": is_off.then_some("PermissionDenied")}));
+async fn check(
+    episode: &Episode<'_>,
+    limits: Limits,
+    Switches { disabled, .. }: Switches,
+) -> Option<()> {
+    for (method, is_off) in [
+        ("ListSchedules", disabled.schedules),
+        ("ListBatchOperations", disabled.batch_jobs),
+    ] {
+        expect(
+            &episode.read(method, &json!({})).await,
+            &json!({"refused": is_off.then_some("PermissionDenied")}),
+        );
     }
     let mut start = json!({"workflow_id": episode.id, "workflow_type": episode.named(), "task_queue": episode.named(), "request_eager_execution": true, "time_skipping_config": {"enabled": true}});
     // The JSON text "a".
     let keyword = json!({"metadata": {"encoding": "anNvbi9wbGFpbg=="}, "data": "ImEi"});
     for (more, is_too_large) in [
-        (json!({"input": {"payloads": [{"data": "a".repeat(400)}]}}), limits.blob_size < 300),
-        (json!({"search_attributes": {"indexed_fields": {"BatcherUser": keyword}}}), limits.attribute_size < 3),
+        (
+            json!({"input": {"payloads": [{"data": "a".repeat(400)}]}}),
+            limits.blob_size < 300,
+        ),
+        (
+            json!({"search_attributes": {"indexed_fields": {"BatcherUser": keyword}}}),
+            limits.attribute_size < 3,
+        ),
     ] {
         let larger = merged(start.clone(), more);
         if is_too_large {
-            episode.expect_refusal("StartWorkflowExecution", larger, Code::InvalidArgument).await?;
+            episode
+                .expect_refusal("StartWorkflowExecution", larger, Code::InvalidArgument)
+                .await?;
         } else {
             start = larger;
         }
@@ -110,26 +152,47 @@ async fn check(episode: &Episode<'_>, limits: Limits, Switches { disabled, .. }:
             json!({"workflow_execution": execution, "signal_name": "a", "request_id": "signal"}),
         )
         .await?;
-    let backlink =
-        (limits.signal_backlinks_size > 0).then(|| json!({"event_type": "EVENT_TYPE_WORKFLOW_EXECUTION_SIGNALED"}));
+    let backlink = (limits.signal_backlinks_size > 0)
+        .then(|| json!({"event_type": "EVENT_TYPE_WORKFLOW_EXECUTION_SIGNALED"}));
     expect(
-        &episode.read("DescribeWorkflowExecution", &json!({"execution": execution})).await,
+        &episode
+            .read(
+                "DescribeWorkflowExecution",
+                &json!({"execution": execution}),
+            )
+            .await,
         &json!({"workflow_extended_info": {"request_id_infos": {"signal": backlink}}}),
     );
     if started["eager_workflow_task"].is_null() {
         episode.take("Workflow").await?;
     }
     let history = episode.history(&episode.id).await;
-    let defaults = if has(features::CONFIGURED_DEFAULTS) { limits } else { Limits::default() };
-    let (timeout, skips) =
-        (if defaults.task_timeout_ns == 0 { "10s" } else { "90s" }, if defaults.session_skips == 0 { 200 } else { 7 });
+    let defaults = if has(features::CONFIGURED_DEFAULTS) {
+        limits
+    } else {
+        Limits::default()
+    };
+    let (timeout, skips) = (
+        if defaults.task_timeout_ns == 0 {
+            "10s"
+        } else {
+            "90s"
+        },
+        if defaults.session_skips == 0 { 200 } else { 7 },
+    );
     expect(
         &events(&history, "workflow_execution_started"),
         &json!([{"workflow_task_timeout": timeout, "time_skipping_config": {"max_session_skip_count": skips}}]),
     );
     if disabled.eager_starts {
-        let suggests = limits.history_count_suggest.min(limits.history_size_suggest) == 1;
-        expect(&events(&history, "workflow_task_started")[0], &json!({"suggest_continue_as_new": suggests}));
+        let suggests = limits
+            .history_count_suggest
+            .min(limits.history_size_suggest)
+            == 1;
+        expect(
+            &events(&history, "workflow_task_started")[0],
+            &json!({"suggest_continue_as_new": suggests}),
+        );
     }
     Some(())
 }

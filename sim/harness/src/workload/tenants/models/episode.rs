@@ -47,7 +47,10 @@ pub fn items(list: &Value) -> &[Value] {
 }
 
 pub fn merged(mut object: Value, more: Value) -> Value {
-    more.as_object().into_iter().flatten().for_each(|(key, value)| object[key] = value.clone());
+    more.as_object()
+        .into_iter()
+        .flatten()
+        .for_each(|(key, value)| object[key] = value.clone());
     object
 }
 
@@ -57,44 +60,70 @@ pub fn command(kind: &str, attributes: Value) -> Value {
 
 /// The attributes of the events of one kind.
 pub fn events(history: &Value, kind: &str) -> Value {
-    items(history).iter().filter_map(|event| event.get(format!("{kind}_event_attributes"))).cloned().collect()
+    items(history)
+        .iter()
+        .filter_map(|event| event.get(format!("{kind}_event_attributes")))
+        .cloned()
+        .collect()
 }
 
 pub fn json_of(response: &DynamicMessage) -> Value {
-    let options = SerializeOptions::new().use_proto_field_name(true).stringify_64_bit_integers(false);
-    response.serialize_with_options(serde_json::value::Serializer, &options).expect("it has a JSON form")
+    let options = SerializeOptions::new()
+        .use_proto_field_name(true)
+        .stringify_64_bit_integers(false);
+    response
+        .serialize_with_options(serde_json::value::Serializer, &options)
+        .expect("it has a JSON form")
 }
 
 /// An object may have more keys than its pattern, and default values are left out.
 pub fn matches(shown: &Value, pattern: &Value) -> bool {
     match pattern {
-        Value::Object(fields) => fields.iter().all(|(key, value)| matches(&shown[key], value)),
+        Value::Object(fields) => fields
+            .iter()
+            .all(|(key, value)| matches(&shown[key], value)),
         Value::Array(list) => {
-            items(shown).len() == list.len() && items(shown).iter().zip(list).all(|(a, b)| matches(a, b))
+            items(shown).len() == list.len()
+                && items(shown).iter().zip(list).all(|(a, b)| matches(a, b))
         }
-        _ => shown == pattern || (shown.is_null() && (*pattern == 0 || *pattern == false || *pattern == "")),
+        _ => {
+            shown == pattern
+                || (shown.is_null() && (*pattern == 0 || *pattern == false || *pattern == ""))
+        }
     }
 }
 
 #[track_caller]
 pub fn expect(shown: &Value, pattern: &Value) {
     let place = std::panic::Location::caller();
-    ensure(matches(shown, pattern), Invariant::ModelsHold, || format!("{place}: expected {pattern}, got {shown}"));
+    ensure(matches(shown, pattern), Invariant::ModelsHold, || {
+        format!("{place}: expected {pattern}, got {shown}")
+    });
 }
 
 impl<'a> Episode<'a> {
     pub fn new(connections: &'a [Namespace], number: u32) -> Self {
-        Self { connections, id: format!("episode{number}"), number, began: trace::now() }
+        Self {
+            connections,
+            id: format!("episode{number}"),
+            number,
+            began: trace::now(),
+        }
     }
 
     /// One with other entities and queues.
     pub fn part(&self, number: usize) -> Self {
-        Self { id: format!("{}-{number}", self.id), ..*self }
+        Self {
+            id: format!("{}-{number}", self.id),
+            ..*self
+        }
     }
 
     /// Its share of a list that the episodes of a run divide.
     pub fn share_of<T>(&self, all: impl Iterator<Item = T>) -> Vec<T> {
-        all.skip(self.number as usize).step_by(super::EPISODES_MAX as usize).collect()
+        all.skip(self.number as usize)
+            .step_by(super::EPISODES_MAX as usize)
+            .collect()
     }
 
     pub fn namespace(&self) -> &'static str {
@@ -121,24 +150,35 @@ impl<'a> Episode<'a> {
 
     /// Ends the episode for a reason that only a fault explains.
     pub fn give_up<T>(&self, reason: &str) -> Option<T> {
-        ensure(!self.is_calm(), Invariant::ModelsHold, || format!("{} {}: {reason}", self.namespace(), self.id));
+        ensure(!self.is_calm(), Invariant::ModelsHold, || {
+            format!("{} {}: {reason}", self.namespace(), self.id)
+        });
         None
     }
 
     /// One try. It adds the namespace, an identity and a request id.
     pub async fn attempt(&self, name: &str, mut request: Value) -> Option<Result<Value, Status>> {
         let (method, shown) = (&METHODS[name], format!("{:.2000}", request.to_string()));
-        for (field, value) in [("namespace", Some(self.namespace())), ("identity", Some("model")), ("request_id", None)]
-        {
+        for (field, value) in [
+            ("namespace", Some(self.namespace())),
+            ("identity", Some("model")),
+            ("request_id", None),
+        ] {
             if method.input().get_field_by_name(field).is_some() && request.get(field).is_none() {
                 request[field] = value.map_or_else(unique, str::to_owned).into();
             }
         }
-        let request =
-            DynamicMessage::deserialize(method.input(), request).unwrap_or_else(|error| panic!("{name}: {error}"));
-        let deadline = if name.starts_with("Poll") { POLL_DEADLINE } else { CALL_TIMEOUT };
+        let request = DynamicMessage::deserialize(method.input(), request)
+            .unwrap_or_else(|error| panic!("{name}: {error}"));
+        let deadline = if name.starts_with("Poll") {
+            POLL_DEADLINE
+        } else {
+            CALL_TIMEOUT
+        };
         let client = &self.connections[jitter(0..self.connections.len() as u64) as usize].client;
-        let answer = client.call_encoded(method, &request.encode_to_vec(), deadline).await;
+        let answer = client
+            .call_encoded(method, &request.encode_to_vec(), deadline)
+            .await;
         trace::event(format!(
             "{}: {name} {shown}: {}",
             self.namespace(),
@@ -151,13 +191,20 @@ impl<'a> Episode<'a> {
     }
 
     pub async fn call(&self, name: &str, request: Value) -> Option<Value> {
-        Some(self.attempt(name, request).await?.unwrap_or_else(|status| self.connections[0].refused(name, &status)))
+        Some(
+            self.attempt(name, request)
+                .await?
+                .unwrap_or_else(|status| self.connections[0].refused(name, &status)),
+        )
     }
 
     pub async fn expect_refusal(&self, name: &str, request: Value, code: Code) -> Option<()> {
         match self.attempt(name, request).await? {
             Err(status) if status.code() == code => Some(()),
-            other => violated(Invariant::ModelsHold, format!("{name}: expected {code:?}, got {other:?}")),
+            other => violated(
+                Invariant::ModelsHold,
+                format!("{name}: expected {code:?}, got {other:?}"),
+            ),
         }
     }
 
@@ -167,7 +214,9 @@ impl<'a> Episode<'a> {
         loop {
             match self.attempt(name, request.clone()).await {
                 Some(answer) => {
-                    return answer.unwrap_or_else(|status| json!({"refused": format!("{:?}", status.code())}));
+                    return answer.unwrap_or_else(
+                        |status| json!({"refused": format!("{:?}", status.code())}),
+                    );
                 }
                 None => back_off(&mut failures).await,
             }
@@ -180,7 +229,8 @@ impl<'a> Episode<'a> {
         loop {
             let shown = self.read(name, request).await;
             if matches(&shown, pattern)
-                || (trace::now() > began + EFFECT_WITHIN && is_calm_since(trace::now() - EFFECT_WITHIN))
+                || (trace::now() > began + EFFECT_WITHIN
+                    && is_calm_since(trace::now() - EFFECT_WITHIN))
             {
                 expect(&shown, pattern);
                 return shown;
@@ -191,7 +241,11 @@ impl<'a> Episode<'a> {
 
     /// One short poll of the episode's queue of this kind.
     pub async fn poll(&self, kind: &str) -> Option<Value> {
-        self.call(&format!("Poll{kind}TaskQueue"), json!({"task_queue": self.named()})).await
+        self.call(
+            &format!("Poll{kind}TaskQueue"),
+            json!({"task_queue": self.named()}),
+        )
+        .await
     }
 
     /// A task that must come, unless a fault has lost it on its way between nodes.
@@ -222,15 +276,28 @@ impl<'a> Episode<'a> {
 
     /// Answers a task. Only under faults may it have timed out.
     pub async fn respond(&self, name: &str, task: &Value, answer: Value) -> Option<Value> {
-        match self.attempt(name, merged(json!({"task_token": task["task_token"]}), answer)).await? {
+        match self
+            .attempt(
+                name,
+                merged(json!({"task_token": task["task_token"]}), answer),
+            )
+            .await?
+        {
             Err(status) if status.code() == Code::NotFound => self.give_up(status.message()),
-            answer => Some(answer.unwrap_or_else(|status| self.connections[0].refused(name, &status))),
+            answer => {
+                Some(answer.unwrap_or_else(|status| self.connections[0].refused(name, &status)))
+            }
         }
     }
 
     /// Completes the next workflow task.
     pub async fn decide(&self, commands: &[Value]) -> Option<Value> {
-        self.respond("RespondWorkflowTaskCompleted", &self.take("Workflow").await?, json!({"commands": commands})).await
+        self.respond(
+            "RespondWorkflowTaskCompleted",
+            &self.take("Workflow").await?,
+            json!({"commands": commands}),
+        )
+        .await
     }
 
     /// The items at a JSON pointer in all pages.
@@ -240,14 +307,20 @@ impl<'a> Episode<'a> {
             let page = self.read(name, &request).await;
             expect(&page, &json!({"refused": null}));
             all.extend_from_slice(page.pointer(pointer).map_or(&[], items));
-            let Some(token) = page.get("next_page_token") else { return all.into() };
+            let Some(token) = page.get("next_page_token") else {
+                return all.into();
+            };
             request["next_page_token"] = token.clone();
         }
     }
 
     pub async fn history(&self, workflow_id: &str) -> Value {
-        self.pages("GetWorkflowExecutionHistory", json!({"execution": {"workflow_id": workflow_id}}), "/history/events")
-            .await
+        self.pages(
+            "GetWorkflowExecutionHistory",
+            json!({"execution": {"workflow_id": workflow_id}}),
+            "/history/events",
+        )
+        .await
     }
 }
 
@@ -258,9 +331,17 @@ mod tests {
     #[test]
     fn patterns_ignore_other_keys_and_nothing_else() {
         let shown = json!({"a": [1, 2], "b": "x"});
-        assert!(matches(&shown, &json!({"a": [1, 2], "c": 0, "d": {"e": []}})));
-        for other in [json!({"a": [1]}), json!({"a": [2, 1]}), json!({"b": null}), json!({"b": ""}), json!({"c": true})]
-        {
+        assert!(matches(
+            &shown,
+            &json!({"a": [1, 2], "c": 0, "d": {"e": []}})
+        ));
+        for other in [
+            json!({"a": [1]}),
+            json!({"a": [2, 1]}),
+            json!({"b": null}),
+            json!({"b": ""}),
+            json!({"c": true}),
+        ] {
             assert!(!matches(&shown, &other), "{other}");
         }
     }

@@ -18,8 +18,11 @@ pub(super) async fn play(episode: &Episode<'_>) -> Option<()> {
         let id = format!("{}-{number}", episode.id);
         let start = json!({"activity_id": id, "activity_type": episode.named(), "task_queue": episode.named(), "start_to_close_timeout": NEVER, "priority": {"fairness_key": "key"}});
         episode.call("StartActivityExecution", start).await?;
-        let shown = episode.read("DescribeActivityExecution", &json!({"activity_id": id})).await;
-        let scheduled: prost_types::Timestamp = shown["info"]["schedule_time"].as_str()?.parse().ok()?;
+        let shown = episode
+            .read("DescribeActivityExecution", &json!({"activity_id": id}))
+            .await;
+        let scheduled: prost_types::Timestamp =
+            shown["info"]["schedule_time"].as_str()?.parse().ok()?;
         waiting.push((scheduled.seconds, scheduled.nanos, id));
     }
     waiting.sort();
@@ -34,7 +37,9 @@ pub(super) async fn play(episode: &Episode<'_>) -> Option<()> {
         expect(&task, &json!({"activity_id": id}));
         let completed = async {
             SimRuntime::sleep(Duration::from_millis(draw(0..1_500))).await;
-            episode.respond("RespondActivityTaskCompleted", &task, json!({})).await
+            episode
+                .respond("RespondActivityTaskCompleted", &task, json!({}))
+                .await
         };
         if at + 1 == waiting.len() {
             return completed.await.map(drop);

@@ -103,9 +103,16 @@ impl Model {
     }
 
     pub(super) async fn work(self, namespace: &Namespace) {
-        let (until, connections) = (trace::now() + WORKS_FOR, [(); 3].map(|()| namespace.reconnected()));
+        let (until, connections) = (
+            trace::now() + WORKS_FOR,
+            [(); 3].map(|()| namespace.reconnected()),
+        );
         // These have one namespace, or one endpoint.
-        let episodes = if matches!(self, Self::Settings | Self::Nexus) { 1 } else { EPISODES_MAX };
+        let episodes = if matches!(self, Self::Settings | Self::Nexus) {
+            1
+        } else {
+            EPISODES_MAX
+        };
         for number in (0..episodes).take_while(|_| trace::now() < until) {
             script::seek(number.into());
             let episode = &Episode::new(&connections, number);
@@ -127,7 +134,10 @@ impl Model {
                 Self::Successors => successors::play(episode).await,
             };
             sometimes!(ended.is_some(), "model: episode completed");
-            sometimes!(ended.is_none(), "excuse: a model gives up after a call of unknown outcome");
+            sometimes!(
+                ended.is_none(),
+                "excuse: a model gives up after a call of unknown outcome"
+            );
         }
     }
 }

@@ -10,12 +10,28 @@ use crate::workload::tenants::namespace::pick;
 
 /// The first backoff is a second.
 const RETRY_WITHIN: Duration = Duration::from_secs(3);
-const RETRYABLE: [&str; 4] = ["INTERNAL", "UNAVAILABLE", "RESOURCE_EXHAUSTED", "UPSTREAM_TIMEOUT"];
-const FINAL: [&str; 5] = ["BAD_REQUEST", "UNAUTHENTICATED", "UNAUTHORIZED", "NOT_FOUND", "NOT_IMPLEMENTED"];
+const RETRYABLE: [&str; 4] = [
+    "INTERNAL",
+    "UNAVAILABLE",
+    "RESOURCE_EXHAUSTED",
+    "UPSTREAM_TIMEOUT",
+];
+const FINAL: [&str; 5] = [
+    "BAD_REQUEST",
+    "UNAUTHENTICATED",
+    "UNAUTHORIZED",
+    "NOT_FOUND",
+    "NOT_IMPLEMENTED",
+];
 
 pub(super) async fn play(episode: &Episode<'_>) -> Option<()> {
     let target = json!({"worker": {"namespace": episode.namespace(), "task_queue": episode.id}});
-    episode.call("CreateNexusEndpoint", json!({"spec": {"name": episode.namespace(), "target": target}})).await?;
+    episode
+        .call(
+            "CreateNexusEndpoint",
+            json!({"spec": {"name": episode.namespace(), "target": target}}),
+        )
+        .await?;
     for _ in 0..4 {
         operation(episode).await?;
     }
@@ -25,59 +41,114 @@ pub(super) async fn play(episode: &Episode<'_>) -> Option<()> {
 /// Under faults an answer may be lost, and an earlier request come again.
 async fn take(episode: &Episode<'_>, kind: &str, name: &str) -> Option<Value> {
     let task = episode.take("Nexus").await?;
-    if task["request"][kind]["operation"] == name { Some(task) } else { episode.give_up("a request comes again") }
+    if task["request"][kind]["operation"] == name {
+        Some(task)
+    } else {
+        episode.give_up("a request comes again")
+    }
 }
 
 async fn operation(episode: &Episode<'_>) -> Option<()> {
-    let (id, payload) = (unique(), json!({"metadata": {"encoding": "YmluYXJ5L3BsYWlu"}, "data": unique()}));
+    let (id, payload) = (
+        unique(),
+        json!({"metadata": {"encoding": "YmluYXJ5L3BsYWlu"}, "data": unique()}),
+    );
     let (by_id, request) = (
         json!({"operation_id": id}),
         json!({
             "operation_id": id, "endpoint": episode.namespace(), "service": "service", "operation": id, "input": payload,
         }),
     );
-    if let Err(status) = episode.attempt("StartNexusOperationExecution", request).await? {
+    if let Err(status) = episode
+        .attempt("StartNexusOperationExecution", request)
+        .await?
+    {
         return episode.give_up(status.message());
     }
     let error = |kinds| json!({"error": {"error_type": pick::<&str>(kinds), "failure": {"message": "refused"}}});
     let mut task = take(episode, "start_operation", &id).await?;
     if draw(0..3) == 0 {
-        episode.respond("RespondNexusTaskFailed", &task, error(&RETRYABLE)).await?;
+        episode
+            .respond("RespondNexusTaskFailed", &task, error(&RETRYABLE))
+            .await?;
         let failed = trace::now();
         let first = std::mem::replace(&mut task, take(episode, "start_operation", &id).await?);
         if trace::now() > failed + RETRY_WITHIN {
             return episode.give_up("one failure has opened the circuit breaker");
         }
-        expect(&task["request"]["start_operation"]["request_id"], &first["request"]["start_operation"]["request_id"]);
+        expect(
+            &task["request"]["start_operation"]["request_id"],
+            &first["request"]["start_operation"]["request_id"],
+        );
     }
-    expect(&task["request"]["start_operation"], &json!({"service": "service", "payload": payload}));
-    let started =
-        |answer| episode.respond("RespondNexusTaskCompleted", &task, json!({"response": {"start_operation": answer}}));
-    let failed =
-        |state: &str| started(json!({"operation_error": {"operation_state": state, "failure": {"message": "no"}}}));
+    expect(
+        &task["request"]["start_operation"],
+        &json!({"service": "service", "payload": payload}),
+    );
+    let started = |answer| {
+        episode.respond(
+            "RespondNexusTaskCompleted",
+            &task,
+            json!({"response": {"start_operation": answer}}),
+        )
+    };
+    let failed = |state: &str| {
+        started(
+            json!({"operation_error": {"operation_state": state, "failure": {"message": "no"}}}),
+        )
+    };
     let (_, status) = match draw(0..6) {
-        0 => (started(json!({"sync_success": {"payload": payload}})).await?, "COMPLETED"),
+        0 => (
+            started(json!({"sync_success": {"payload": payload}})).await?,
+            "COMPLETED",
+        ),
         1 => (failed("failed").await?, "FAILED"),
         2 => (failed("canceled").await?, "CANCELED"),
-        3 => (episode.respond("RespondNexusTaskFailed", &task, error(&FINAL)).await?, "FAILED"),
+        3 => (
+            episode
+                .respond("RespondNexusTaskFailed", &task, error(&FINAL))
+                .await?,
+            "FAILED",
+        ),
         _ => {
             started(json!({"async_success": {"operation_token": id}})).await?;
-            episode.call("RequestCancelNexusOperationExecution", by_id.clone()).await?;
-            let cancel = take(episode, "cancel_operation", &id).await?;
-            expect(&cancel["request"]["cancel_operation"], &json!({"operation_token": id}));
             episode
-                .respond("RespondNexusTaskCompleted", &cancel, json!({"response": {"cancel_operation": {}}}))
+                .call("RequestCancelNexusOperationExecution", by_id.clone())
                 .await?;
-            (episode.call("TerminateNexusOperationExecution", by_id).await?, "TERMINATED")
+            let cancel = take(episode, "cancel_operation", &id).await?;
+            expect(
+                &cancel["request"]["cancel_operation"],
+                &json!({"operation_token": id}),
+            );
+            episode
+                .respond(
+                    "RespondNexusTaskCompleted",
+                    &cancel,
+                    json!({"response": {"cancel_operation": {}}}),
+                )
+                .await?;
+            (
+                episode
+                    .call("TerminateNexusOperationExecution", by_id)
+                    .await?,
+                "TERMINATED",
+            )
         }
     };
     let is_repeated = !episode.poll("Nexus").await?["task_token"].is_null();
-    let described =
-        episode.read("DescribeNexusOperationExecution", &json!({"operation_id": id, "include_outcome": true})).await;
+    let described = episode
+        .read(
+            "DescribeNexusOperationExecution",
+            &json!({"operation_id": id, "include_outcome": true}),
+        )
+        .await;
     if is_repeated || described["info"]["close_time"].is_null() {
         return episode.give_up("the handler's answer has not ended the operation");
     }
     let info = json!({"status": format!("NEXUS_OPERATION_EXECUTION_STATUS_{status}")});
-    expect(&described, &json!({"info": info, "result": (status == "COMPLETED").then_some(payload)}));
+    expect(
+        &described,
+        &json!({"info": info, "result": (status == "COMPLETED").then_some(payload)}),
+    );
     Some(())
 }

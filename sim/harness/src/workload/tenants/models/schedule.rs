@@ -41,8 +41,19 @@ impl Counts {
 }
 
 pub(super) async fn play(episode: &Episode<'_>) -> Option<()> {
-    let policy = pick(&["SKIP", "BUFFER_ONE", "BUFFER_ALL", "CANCEL_OTHER", "TERMINATE_OTHER", "ALLOW_ALL"]);
-    let (by_id, mut counts, mut running) = (json!({"schedule_id": episode.id}), Counts::default(), Value::Null);
+    let policy = pick(&[
+        "SKIP",
+        "BUFFER_ONE",
+        "BUFFER_ALL",
+        "CANCEL_OTHER",
+        "TERMINATE_OTHER",
+        "ALLOW_ALL",
+    ]);
+    let (by_id, mut counts, mut running) = (
+        json!({"schedule_id": episode.id}),
+        Counts::default(),
+        Value::Null,
+    );
     let call = |method, more| episode.call(method, merged(by_id.clone(), more));
     let mut schedule = json!({
         "spec": {"interval": [{"interval": "3000000000s"}]}, "policies": {"overlap_policy": format!("SCHEDULE_OVERLAP_POLICY_{policy}")},
@@ -53,13 +64,20 @@ pub(super) async fn play(episode: &Episode<'_>) -> Option<()> {
         match draw(0..8) {
             0 | 1 if counts.running > 0 => {
                 episode
-                    .call("TerminateWorkflowExecution", json!({"workflow_execution": running[0]["execution"]}))
+                    .call(
+                        "TerminateWorkflowExecution",
+                        json!({"workflow_execution": running[0]["execution"]}),
+                    )
                     .await?;
                 counts.close_one(policy);
             }
             2 => {
                 let (pauses, note) = (one_in(2), unique());
-                call("PatchSchedule", json!({"patch": {if pauses { "pause" } else { "unpause" }: note}})).await?;
+                call(
+                    "PatchSchedule",
+                    json!({"patch": {if pauses { "pause" } else { "unpause" }: note}}),
+                )
+                .await?;
                 schedule["state"] = json!({"paused": pauses, "notes": note});
             }
             3 => {
@@ -69,20 +87,46 @@ pub(super) async fn play(episode: &Episode<'_>) -> Option<()> {
             _ => {
                 // The second is in the workflow id.
                 SimRuntime::sleep(Duration::from_millis(1_600)).await;
-                call("PatchSchedule", json!({"patch": {"trigger_immediately": {}}})).await?;
+                call(
+                    "PatchSchedule",
+                    json!({"patch": {"trigger_immediately": {}}}),
+                )
+                .await?;
                 counts.trigger(policy);
             }
         }
-        let Counts { buffered, actions, skipped, .. } = counts;
-        let mut info = json!({"buffer_size": buffered, "action_count": actions, "overlap_skipped": skipped});
+        let Counts {
+            buffered,
+            actions,
+            skipped,
+            ..
+        } = counts;
+        let mut info =
+            json!({"buffer_size": buffered, "action_count": actions, "overlap_skipped": skipped});
         if policy != "ALLOW_ALL" {
             info["running_workflows"] = vec![json!({}); counts.running].into();
         }
-        episode.eventually("DescribeSchedule", &by_id, &json!({"schedule": schedule, "info": info})).await;
+        episode
+            .eventually(
+                "DescribeSchedule",
+                &by_id,
+                &json!({"schedule": schedule, "info": info}),
+            )
+            .await;
         let query = format!("TemporalScheduledById = '{}'", episode.id);
-        episode.eventually("CountWorkflowExecutions", &json!({"query": query}), &json!({"count": actions})).await;
+        episode
+            .eventually(
+                "CountWorkflowExecutions",
+                &json!({"query": query}),
+                &json!({"count": actions}),
+            )
+            .await;
         running = episode
-            .pages("ListWorkflowExecutions", json!({"query": query + " AND CloseTime IS NULL"}), "/executions")
+            .pages(
+                "ListWorkflowExecutions",
+                json!({"query": query + " AND CloseTime IS NULL"}),
+                "/executions",
+            )
             .await;
         expect(&items(&running).len().into(), &counts.running.into());
         if policy == "CANCEL_OTHER" && buffered > 0 {
@@ -90,12 +134,23 @@ pub(super) async fn play(episode: &Episode<'_>) -> Option<()> {
                 json!({"execution": running[0]["execution"]}),
                 json!({"workflow_extended_info": {"cancel_requested": true}}),
             );
-            episode.eventually("DescribeWorkflowExecution", &run, &asked).await;
+            episode
+                .eventually("DescribeWorkflowExecution", &run, &asked)
+                .await;
         } else if let Some(id) = running[0]["execution"]["workflow_id"].as_str() {
-            expect(&events(&episode.history(id).await, "workflow_execution_cancel_requested"), &json!([]));
+            expect(
+                &events(
+                    &episode.history(id).await,
+                    "workflow_execution_cancel_requested",
+                ),
+                &json!([]),
+            );
         }
     }
     call("DeleteSchedule", json!({})).await?;
-    expect(&episode.read("DescribeSchedule", &by_id).await, &json!({"refused": "NotFound"}));
+    expect(
+        &episode.read("DescribeSchedule", &by_id).await,
+        &json!({"refused": "NotFound"}),
+    );
     Some(())
 }

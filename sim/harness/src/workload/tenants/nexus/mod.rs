@@ -16,7 +16,9 @@ use mainstay_api::temporal::common::v1::{Payloads, WorkflowExecution, WorkflowTy
 use mainstay_api::temporal::enums::v1::{EventType, NexusOperationIdReusePolicy};
 use mainstay_api::temporal::nexus::v1::endpoint_target::{External, Variant, Worker};
 use mainstay_api::temporal::nexus::v1::{EndpointSpec, EndpointTarget};
-use mainstay_api::temporal::operatorservice::v1::{CreateNexusEndpointRequest, ListNexusEndpointsRequest};
+use mainstay_api::temporal::operatorservice::v1::{
+    CreateNexusEndpointRequest, ListNexusEndpointsRequest,
+};
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_base::Prng;
 use mainstay_runtime::AsyncRuntime;
@@ -78,7 +80,10 @@ impl Behaviour {
     }
 
     fn named(name: &str) -> Self {
-        Self::ALL.into_iter().find(|it| it.name() == name).unwrap_or(Self::Signals)
+        Self::ALL
+            .into_iter()
+            .find(|it| it.name() == name)
+            .unwrap_or(Self::Signals)
     }
 }
 
@@ -126,7 +131,11 @@ impl Nexus {
         let caller = |_| {
             let is_standalone = prng.below(4) == 0;
             // Clients neither cancel nor signal here.
-            let kinds = if is_standalone { 5 } else { Behaviour::ALL.len() as u64 };
+            let kinds = if is_standalone {
+                5
+            } else {
+                Behaviour::ALL.len() as u64
+            };
             let count = 1 + prng.below(4);
             let call = |_| Call {
                 behaviour: Behaviour::ALL[prng.below(kinds) as usize],
@@ -140,51 +149,102 @@ impl Nexus {
                 is_of_partner: has_partner && may_be_called && prng.below(3) == 0,
             }
         };
-        Self { callers: (0..6).map(caller).collect() }
+        Self {
+            callers: (0..6).map(caller).collect(),
+        }
     }
 
     /// Whether there is a second cluster.
     pub(super) fn has_partner(&self) -> bool {
-        self.callers.iter().any(|caller| caller.is_of_partner || caller.calls.iter().any(|call| call.is_remote))
+        self.callers
+            .iter()
+            .any(|caller| caller.is_of_partner || caller.calls.iter().any(|call| call.is_remote))
     }
 
     pub(super) async fn work(self, callers: &Namespace) {
-        let own = Side { callers: callers.clone(), handlers: callers.sibling(HANDLERS) };
-        let of_partner = |name| Namespace::without_keys(name, vec![SocketAddr::from(([10, 0, 0, PARTNER], 7233))]);
-        let other = self.has_partner().then(|| Side { callers: of_partner(CALLERS), handlers: of_partner(HANDLERS) });
+        let own = Side {
+            callers: callers.clone(),
+            handlers: callers.sibling(HANDLERS),
+        };
+        let of_partner = |name| {
+            Namespace::without_keys(name, vec![SocketAddr::from(([10, 0, 0, PARTNER], 7233))])
+        };
+        let other = self.has_partner().then(|| Side {
+            callers: of_partner(CALLERS),
+            handlers: of_partner(HANDLERS),
+        });
         let own_path = own.set_up().await;
         if let Some(other) = &other {
-            let other_url = mainstay_sim_node::http_origin(&(PARTNER..=PARTNER)) + &other.set_up().await;
-            own.endpoint(REMOTE, Variant::External(External { url: other_url })).await;
+            let other_url =
+                mainstay_sim_node::http_origin(&(PARTNER..=PARTNER)) + &other.set_up().await;
+            own.endpoint(REMOTE, Variant::External(External { url: other_url }))
+                .await;
             // It also allows callbacks to the first cluster.
             let url = mainstay_sim_node::http_origin(&(1..=callers.machines())) + &own_path;
-            other.endpoint(REMOTE, Variant::External(External { url })).await;
+            other
+                .endpoint(REMOTE, Variant::External(External { url }))
+                .await;
         }
         let sides: Vec<&Side> = [&own].into_iter().chain(&other).collect();
         let calling = async {
-            let side_of = |caller: &Caller| other.as_ref().filter(|_| caller.is_of_partner).unwrap_or(&own);
-            join_all(self.callers.iter().enumerate().map(|(number, caller)| side_of(caller).call(number, caller)))
-                .await;
+            let side_of = |caller: &Caller| {
+                other
+                    .as_ref()
+                    .filter(|_| caller.is_of_partner)
+                    .unwrap_or(&own)
+            };
+            join_all(
+                self.callers
+                    .iter()
+                    .enumerate()
+                    .map(|(number, caller)| side_of(caller).call(number, caller)),
+            )
+            .await;
             oracle::await_and_check(&sides).await;
         };
-        select(pin!(calling), join_all(sides.iter().map(|side| workers::run(side)))).await;
+        select(
+            pin!(calling),
+            join_all(sides.iter().map(|side| workers::run(side))),
+        )
+        .await;
     }
 
     /// Everything that a backup has ends in the cluster that was restored from it. Not so with a partner, which has told the old cluster.
     pub(super) async fn go_on(self, addresses: Vec<SocketAddr>) {
         let callers = Namespace::new(CALLERS, addresses);
         let request = ListNexusEndpointsRequest::default();
-        let endpoints = insist!(callers.client.operator, CALL_TIMEOUT, list_nexus_endpoints, request.clone());
+        let endpoints = insist!(
+            callers.client.operator,
+            CALL_TIMEOUT,
+            list_nexus_endpoints,
+            request.clone()
+        );
         // Other tenants create endpoints, too.
-        let mut specs = endpoints.expect("endpoints can be listed").endpoints.into_iter().filter_map(|it| it.spec);
+        let mut specs = endpoints
+            .expect("endpoints can be listed")
+            .endpoints
+            .into_iter()
+            .filter_map(|it| it.spec);
         if self.has_partner() || !specs.any(|spec| spec.name == LOCAL) {
             return;
         }
-        let side = Side { handlers: callers.sibling(HANDLERS), callers };
-        if !side.callers.list("ExecutionStatus = 'Running'", 100).await.is_empty() {
+        let side = Side {
+            handlers: callers.sibling(HANDLERS),
+            callers,
+        };
+        if !side
+            .callers
+            .list("ExecutionStatus = 'Running'", 100)
+            .await
+            .is_empty()
+        {
             mainstay_base::sometimes!("nexus: callers go on in a restored cluster");
         }
-        select(pin!(oracle::await_and_check(&[&side])), pin!(workers::run(&side))).await;
+        select(
+            pin!(oracle::await_and_check(&[&side])),
+            pin!(workers::run(&side)),
+        )
+        .await;
     }
 }
 
@@ -193,8 +253,14 @@ impl Side {
     async fn set_up(&self) -> String {
         self.callers.register().await;
         self.handlers.register().await;
-        self.endpoint(LOCAL, Variant::Worker(Worker { namespace: HANDLERS.into(), task_queue: TASK_QUEUE.into() }))
-            .await
+        self.endpoint(
+            LOCAL,
+            Variant::Worker(Worker {
+                namespace: HANDLERS.into(),
+                task_queue: TASK_QUEUE.into(),
+            }),
+        )
+        .await
     }
 
     async fn endpoint(&self, name: &str, target: Variant) -> String {
@@ -202,17 +268,23 @@ impl Side {
         let spec = EndpointSpec {
             name: name.into(),
             description: None,
-            target: Some(EndpointTarget { variant: Some(target) }),
+            target: Some(EndpointTarget {
+                variant: Some(target),
+            }),
         };
         let mut failures = 0;
         loop {
             match retry!(
                 self.callers,
                 operator.create_nexus_endpoint,
-                CreateNexusEndpointRequest { spec: Some(spec.clone()) }
+                CreateNexusEndpointRequest {
+                    spec: Some(spec.clone())
+                }
             ) {
                 // Until the upgrade is finalized.
-                Err(status) if status.message().contains("feature level") => back_off(&mut failures).await,
+                Err(status) if status.message().contains("feature level") => {
+                    back_off(&mut failures).await
+                }
                 // An earlier try may have made it.
                 Err(status) if status.code() != Code::AlreadyExists => {
                     self.callers.refused("create_nexus_endpoint", &status)
@@ -220,8 +292,15 @@ impl Side {
                 _ => break,
             }
         }
-        let request = ListNexusEndpointsRequest { name: name.into(), ..Default::default() };
-        succeed!(self.callers, operator.list_nexus_endpoints, request).endpoints.pop().expect("it was made").url_prefix
+        let request = ListNexusEndpointsRequest {
+            name: name.into(),
+            ..Default::default()
+        };
+        succeed!(self.callers, operator.list_nexus_endpoints, request)
+            .endpoints
+            .pop()
+            .expect("it was made")
+            .url_prefix
     }
 
     async fn call(&self, number: usize, caller: &Caller) {
@@ -235,8 +314,12 @@ impl Side {
         }
         let plan = json(serde_json::to_string(&caller.calls).expect("a plan is JSON"));
         let request = api::StartWorkflowExecutionRequest {
-            workflow_type: Some(WorkflowType { name: workers::CALLER.into() }),
-            input: Some(Payloads { payloads: vec![plan] }),
+            workflow_type: Some(WorkflowType {
+                name: workers::CALLER.into(),
+            }),
+            input: Some(Payloads {
+                payloads: vec![plan],
+            }),
             ..self.callers.start_request(&id)
         };
         let run = self.callers.start(request).await;
@@ -266,8 +349,10 @@ impl Side {
         let finished = loop {
             SimRuntime::sleep(Duration::from_millis(draw(100..2_000))).await;
             let events = self.callers.history(&run).await;
-            if let Some(event) =
-                events.iter().filter(|event| event.event_type() == EventType::WorkflowTaskCompleted).nth(1)
+            if let Some(event) = events
+                .iter()
+                .filter(|event| event.event_type() == EventType::WorkflowTaskCompleted)
+                .nth(1)
             {
                 break event.event_id;
             }

@@ -23,18 +23,32 @@ pub(super) async fn update(
     completion_callbacks: Vec<Callback>,
 ) -> Option<Outcome> {
     coverage::met("update-callback");
-    let workflow_type = Some(WorkflowType { name: Behaviour::Updates.name() });
+    let workflow_type = Some(WorkflowType {
+        name: Behaviour::Updates.name(),
+    });
     let run = namespace
-        .start(api::StartWorkflowExecutionRequest { workflow_type, ..namespace.start_request(workflow_id) })
+        .start(api::StartWorkflowExecutionRequest {
+            workflow_type,
+            ..namespace.start_request(workflow_id)
+        })
         .await;
     let wish = Wish::Later(Duration::from_millis(draw(1..2_000)));
     let request = api::UpdateWorkflowExecutionRequest {
         namespace: namespace.name.into(),
         workflow_execution: Some(run),
-        wait_policy: Some(WaitPolicy { lifecycle_stage: Stage::Accepted as i32 }),
+        wait_policy: Some(WaitPolicy {
+            lifecycle_stage: Stage::Accepted as i32,
+        }),
         request: Some(Request {
-            meta: Some(Meta { update_id, identity: String::new() }),
-            input: Some(Input { name: "update".into(), args: payloads(&wish.text()), header: None }),
+            meta: Some(Meta {
+                update_id,
+                identity: String::new(),
+            }),
+            input: Some(Input {
+                name: "update".into(),
+                args: payloads(&wish.text()),
+                header: None,
+            }),
             completion_callbacks,
             ..Request::default()
         }),
@@ -59,10 +73,14 @@ pub(super) async fn start_activity(
         namespace: namespace.name.into(),
         request_id: "start".into(),
         activity_id,
-        activity_type: Some(ActivityType { name: "echo".into() }),
+        activity_type: Some(ActivityType {
+            name: "echo".into(),
+        }),
         task_queue: task_queue(),
         start_to_close_timeout: Duration::from_secs(5).try_into().ok(),
-        input: Some(Payloads { payloads: vec![json(result)] }),
+        input: Some(Payloads {
+            payloads: vec![json(result)],
+        }),
         completion_callbacks,
         ..Default::default()
     };

@@ -32,7 +32,9 @@ pub(super) enum Outcome {
 }
 
 pub(super) fn text(payload: Option<&Payload>) -> String {
-    payload.map(|payload| String::from_utf8_lossy(&payload.data).into_owned()).unwrap_or_default()
+    payload
+        .map(|payload| String::from_utf8_lossy(&payload.data).into_owned())
+        .unwrap_or_default()
 }
 
 /// What a handler answers to an input.
@@ -46,14 +48,27 @@ pub(super) fn result_of(behaviour: Behaviour, label: &str) -> String {
 
 /// The Scheduled event of the operation that an event ends, and how.
 pub(super) fn ended(event: &HistoryEvent) -> Option<(i64, Outcome)> {
-    let cause = |failure: &Option<Failure>| failure.clone().and_then(|it| it.cause).unwrap_or_default().message;
+    let cause = |failure: &Option<Failure>| {
+        failure
+            .clone()
+            .and_then(|it| it.cause)
+            .unwrap_or_default()
+            .message
+    };
     Some(match event.attributes.as_ref()? {
-        Event::NexusOperationCompletedEventAttributes(it) => {
-            (it.scheduled_event_id, Outcome::Completed(text(it.result.as_ref())))
+        Event::NexusOperationCompletedEventAttributes(it) => (
+            it.scheduled_event_id,
+            Outcome::Completed(text(it.result.as_ref())),
+        ),
+        Event::NexusOperationFailedEventAttributes(it) => {
+            (it.scheduled_event_id, Outcome::Failed(cause(&it.failure)))
         }
-        Event::NexusOperationFailedEventAttributes(it) => (it.scheduled_event_id, Outcome::Failed(cause(&it.failure))),
-        Event::NexusOperationCanceledEventAttributes(it) => (it.scheduled_event_id, Outcome::Canceled),
-        Event::NexusOperationTimedOutEventAttributes(it) => (it.scheduled_event_id, Outcome::TimedOut),
+        Event::NexusOperationCanceledEventAttributes(it) => {
+            (it.scheduled_event_id, Outcome::Canceled)
+        }
+        Event::NexusOperationTimedOutEventAttributes(it) => {
+            (it.scheduled_event_id, Outcome::TimedOut)
+        }
         _ => return None,
     })
 }
@@ -69,22 +84,34 @@ fn check_outcome(operation: &str, label: &str, outcomes: &[Outcome]) {
         Behaviour::AwaitsCancellation => Outcome::Canceled,
         Behaviour::Vanishes => Outcome::TimedOut,
         Behaviour::Signals => {
-            return must(matches!(outcomes, [Outcome::Completed(_)]), || format!("a signal ended as {outcomes:?}"));
+            return must(matches!(outcomes, [Outcome::Completed(_)]), || {
+                format!("a signal ended as {outcomes:?}")
+            });
         }
         _ => Outcome::Completed(result_of(behaviour, label)),
     };
-    must(outcomes == [expected], || format!("{operation} {label} ended as {outcomes:?}"));
+    must(outcomes == [expected], || {
+        format!("{operation} {label} ended as {outcomes:?}")
+    });
 }
 
 /// A forgotten operation keeps this from returning.
 pub(super) async fn await_and_check(sides: &[&Side]) {
     // Callers first: when they have ended, they start nothing more.
-    let namespaces = sides.iter().map(|side| &side.callers).chain(sides.iter().map(|side| &side.handlers));
+    let namespaces = sides
+        .iter()
+        .map(|side| &side.callers)
+        .chain(sides.iter().map(|side| &side.handlers));
     for namespace in namespaces.clone() {
         for looks in 1_u32.. {
             let mut open = ids(&namespace.list("ExecutionStatus = 'Running'", 100).await);
             open.extend(standalone(namespace, "ExecutionStatus = 'Running'").await);
-            if open.is_empty() && namespace.list("ExecutionStatus = 'Running'", 100).await.is_empty() {
+            if open.is_empty()
+                && namespace
+                    .list("ExecutionStatus = 'Running'", 100)
+                    .await
+                    .is_empty()
+            {
                 break;
             }
             if looks.is_multiple_of(30) {
@@ -113,8 +140,16 @@ async fn standalone(namespace: &Namespace, query: &str) -> Vec<String> {
     };
     let mut listed = Vec::new();
     loop {
-        let page = succeed!(namespace, stub.list_nexus_operation_executions, request.clone());
-        listed.extend(page.operations.into_iter().map(|operation| operation.operation_id));
+        let page = succeed!(
+            namespace,
+            stub.list_nexus_operation_executions,
+            request.clone()
+        );
+        listed.extend(
+            page.operations
+                .into_iter()
+                .map(|operation| operation.operation_id),
+        );
         if page.next_page_token.is_empty() {
             return listed;
         }
@@ -132,36 +167,62 @@ async fn check_standalone(namespace: &Namespace, operation_id: String) {
     let described = succeed!(namespace, stub.describe_nexus_operation_execution, request);
     let info = described.info.unwrap_or_default();
     let outcome = match (info.status(), described.outcome) {
-        (Status::Completed, Some(Described::Result(result))) => Some(Outcome::Completed(text(Some(&result)))),
-        (Status::Failed, Some(Described::Failure(failure))) => Some(Outcome::Failed(failure.message)),
+        (Status::Completed, Some(Described::Result(result))) => {
+            Some(Outcome::Completed(text(Some(&result))))
+        }
+        (Status::Failed, Some(Described::Failure(failure))) => {
+            Some(Outcome::Failed(failure.message))
+        }
         _ => None,
     };
     check_outcome(&info.operation, &info.operation_id, outcome.as_slice());
 }
 
-async fn check_run(namespace: &Namespace, run: WorkflowExecutionInfo, first_runs: &mut BTreeSet<String>) {
-    let (status, execution, kind) =
-        (run.status(), run.execution.unwrap_or_default(), run.r#type.unwrap_or_default().name);
+async fn check_run(
+    namespace: &Namespace,
+    run: WorkflowExecutionInfo,
+    first_runs: &mut BTreeSet<String>,
+) {
+    let (status, execution, kind) = (
+        run.status(),
+        run.execution.unwrap_or_default(),
+        run.r#type.unwrap_or_default().name,
+    );
     let events = namespace.history(&execution).await;
     if kind == CALLER {
         return check_caller(&events, status == WorkflowExecutionStatus::Terminated);
     }
     let behaviour = Behaviour::named(&kind);
     let is_first = matches!(&events[0].attributes, Some(Event::WorkflowExecutionStartedEventAttributes(it)) if it.continued_execution_run_id.is_empty());
-    let is_only = !is_first || behaviour == Behaviour::Shares || first_runs.insert(execution.workflow_id.clone());
-    let signals = events.iter().filter(|event| event.event_type() == EventType::WorkflowExecutionSignaled).count();
-    must(is_only && signals == usize::from(behaviour == Behaviour::Signals), || {
-        format!("{execution:?} was started or signalled twice")
-    });
-    let request =
-        api::DescribeWorkflowExecutionRequest { namespace: namespace.name.into(), execution: Some(execution.clone()) };
+    let is_only = !is_first
+        || behaviour == Behaviour::Shares
+        || first_runs.insert(execution.workflow_id.clone());
+    let signals = events
+        .iter()
+        .filter(|event| event.event_type() == EventType::WorkflowExecutionSignaled)
+        .count();
+    must(
+        is_only && signals == usize::from(behaviour == Behaviour::Signals),
+        || format!("{execution:?} was started or signalled twice"),
+    );
+    let request = api::DescribeWorkflowExecutionRequest {
+        namespace: namespace.name.into(),
+        execution: Some(execution.clone()),
+    };
     let callbacks = succeed!(namespace, stub.describe_workflow_execution, request).callbacks;
-    let is_due =
-        |callback: &mainstay_api::temporal::workflow::v1::CallbackInfo| callback.state() != CallbackState::Standby;
-    let has_ended = !matches!(status, WorkflowExecutionStatus::ContinuedAsNew | WorkflowExecutionStatus::Running);
-    must(callbacks.iter().all(|callback| is_due(callback) == has_ended), || {
-        format!("{execution:?} is {status:?} with {callbacks:?}")
-    });
+    let is_due = |callback: &mainstay_api::temporal::workflow::v1::CallbackInfo| {
+        callback.state() != CallbackState::Standby
+    };
+    let has_ended = !matches!(
+        status,
+        WorkflowExecutionStatus::ContinuedAsNew | WorkflowExecutionStatus::Running
+    );
+    must(
+        callbacks
+            .iter()
+            .all(|callback| is_due(callback) == has_ended),
+        || format!("{execution:?} is {status:?} with {callbacks:?}"),
+    );
 }
 
 fn starts(event: &HistoryEvent, scheduled_event_id: i64) -> bool {
@@ -171,7 +232,10 @@ fn starts(event: &HistoryEvent, scheduled_event_id: i64) -> bool {
 /// `was_reset`: then its operations may have ended in the next run instead.
 fn check_caller(events: &[HistoryEvent], was_reset: bool) {
     let mut outcomes = BTreeMap::<i64, Vec<Outcome>>::new();
-    events.iter().filter_map(ended).for_each(|(id, outcome)| outcomes.entry(id).or_default().push(outcome));
+    events
+        .iter()
+        .filter_map(ended)
+        .for_each(|(id, outcome)| outcomes.entry(id).or_default().push(outcome));
     for event in events {
         if let Some(Event::NexusOperationScheduledEventAttributes(it)) = &event.attributes {
             let own = outcomes.remove(&event.event_id).unwrap_or_default();
@@ -181,11 +245,14 @@ fn check_caller(events: &[HistoryEvent], was_reset: bool) {
                     Behaviour::named(&it.operation),
                     Behaviour::Completes | Behaviour::ContinuesAsNew | Behaviour::FailsLater
                 );
-                must(!is_async || events.iter().any(|other| starts(other, event.event_id)), || {
-                    format!("{it:?} has ended without a start")
-                });
+                must(
+                    !is_async || events.iter().any(|other| starts(other, event.event_id)),
+                    || format!("{it:?} has ended without a start"),
+                );
             }
         }
     }
-    must(outcomes.is_empty(), || format!("{outcomes:?} end no operation"));
+    must(outcomes.is_empty(), || {
+        format!("{outcomes:?} end no operation")
+    });
 }
