@@ -8,7 +8,7 @@
 pub const FIRST: u32 = 1;
 
 /// The highest level that this binary knows.
-pub const NEWEST: u32 = 4;
+pub const NEWEST: u32 = 5;
 
 /// A request that is repeated is known by its workflow, whichever of the workflow's runs did what it asked.
 pub const REQUESTS_PER_WORKFLOW: u32 = 2;
@@ -203,8 +203,17 @@ pub const FENCING: u32 = 4;
 /// Histories can move to an object store at the end of their retention.
 pub const ARCHIVAL: u32 = 4;
 
+/// A message below its low-water mark is answered as such, and not as done. A sender that still holds it sends it under a new id.
+pub const BELOW_MARK_OUTCOME: u32 = 5;
+
 /// Which release was the first to know each level.
-const RELEASES: [(u32, &str); 4] = [(1, "0.1.0"), (2, "0.1.1"), (3, "0.1.2"), (4, "0.2.0")];
+const RELEASES: [(u32, &str); 5] = [
+    (1, "0.1.0"),
+    (2, "0.1.1"),
+    (3, "0.1.2"),
+    (4, "0.2.0"),
+    (5, "0.3.0"),
+];
 
 /// The oldest release that knows a level, if this binary has heard of it.
 #[must_use]
