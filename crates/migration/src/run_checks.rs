@@ -148,7 +148,7 @@ impl Migration {
                     queues.extend(a.task_queue.map(|queue| queue.name))
                 }
                 Some(A::NexusOperationScheduledEventAttributes(a)) => {
-                    drop(endpoints.insert(a.endpoint))
+                    endpoints.insert(a.endpoint);
                 }
                 Some(A::StartChildWorkflowExecutionInitiatedEventAttributes(a))
                     if !["", &self.options.source].contains(&a.namespace.as_str())

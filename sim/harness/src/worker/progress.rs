@@ -117,13 +117,13 @@ impl Progress {
             }
             Event::TimerStartedEventAttributes(it) => drop(self.timers.insert(it.timer_id.clone())),
             Event::TimerFiredEventAttributes(it) => {
-                drop(self.timers_over.insert(it.timer_id.clone()))
+                self.timers_over.insert(it.timer_id.clone());
             }
             Event::TimerCanceledEventAttributes(it) => {
-                drop(self.timers_over.insert(it.timer_id.clone()))
+                self.timers_over.insert(it.timer_id.clone());
             }
             Event::MarkerRecordedEventAttributes(it) => {
-                drop(self.markers.insert(it.marker_name.clone()))
+                self.markers.insert(it.marker_name.clone());
             }
             Event::WorkflowExecutionSignaledEventAttributes(_) => self.signals += 1,
             Event::WorkflowExecutionCancelRequestedEventAttributes(_) => {

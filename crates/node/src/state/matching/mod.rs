@@ -943,7 +943,7 @@ impl TaskIndex {
             MatchedTask::Row { group, row } => drop(self.by_row.remove(&(*group, row.sequence))),
             MatchedTask::RemoteQuery(query) => drop(self.by_query.remove(&query.id)),
             MatchedTask::Speculative(offer) => {
-                drop(self.by_speculative.remove(&offer.key.unwrap_or_default()))
+                self.by_speculative.remove(&offer.key.unwrap_or_default());
             }
             MatchedTask::Query(_) | MatchedTask::Started(_) => {}
         }
