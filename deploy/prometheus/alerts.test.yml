@@ -56,6 +56,28 @@ tests:
               summary: "Workflows set aside because the server keeps failing to process them: 1"
               description: "`mainstay cluster check` lists them. Terminate them, or upgrade and run `mainstay workflow resume`."
 
+  - name: leaders that correct their caches
+    interval: 15s
+    input_series:
+      - series: mainstay_leader_cache_mismatches_total{job="mainstay", instance="a:9233"}
+        values: 0x8 1x32
+      - series: mainstay_messages_below_mark_total{job="mainstay", instance="b:9233"}
+        values: 0x8 2x32
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: MainstayLeaderCacheWrong
+      - eval_time: 5m
+        alertname: MainstayLeaderCacheWrong
+        exp_alerts:
+          - exp_labels: { severity: warning, job: mainstay, instance: "a:9233" }
+            exp_annotations:
+              summary: a:9233 had lost track of a task or a message, and has corrected that
+              description: This is a bug in the server. Work was delayed, and signals may have changed their order. Please report the error in its log.
+          - exp_labels: { severity: warning, job: mainstay, instance: "b:9233" }
+            exp_annotations:
+              summary: b:9233 had lost track of a task or a message, and has corrected that
+              description: This is a bug in the server. Work was delayed, and signals may have changed their order. Please report the error in its log.
+
   - name: a server whose clock jumped ahead
     interval: 15s
     input_series:

@@ -72,6 +72,13 @@ groups:
           summary: "{{ $labels.instance }} failed to apply a command and discarded it"
           description: This is a bug in the server. Its log names the workflow and the reason; please report both.
 
+      - alert: MainstayLeaderCacheWrong
+        expr: increase(mainstay_leader_cache_mismatches_total{job=~".*"}[15m]) > 0 or increase(mainstay_messages_below_mark_total{job=~".*"}[15m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} had lost track of a task or a message, and has corrected that"
+          description: This is a bug in the server. Work was delayed, and signals may have changed their order. Please report the error in its log.
+
       - alert: MainstayErrors
         expr: sum by (job) (rate(service_errors{job=~".*", service_name="frontend"}[5m]) and on (job, instance) mainstay:up{job=~".*"}) / sum by (job) (rate(service_requests{job=~".*", service_name="frontend"}[5m]) and on (job, instance) mainstay:up{job=~".*"}) > 0.01
         for: 5m

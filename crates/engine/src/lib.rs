@@ -41,6 +41,7 @@ pub use note::{Note, ScheduleNote};
 pub use relations::children::{request_id as request_id_of_child, row as child_row};
 pub use repairs::{Repair, repair};
 pub use state::event::ends_run;
+pub use state::outbox::is_below_mark;
 pub use state::requests::row_of_start;
 pub use state::run::listed_run;
 pub use state::run_clock::{shard_ns, skipped_ns};

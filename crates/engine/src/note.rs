@@ -27,6 +27,13 @@ pub enum Note {
         /// When it started, in the shard's time.
         started_ns: i64,
     },
+    /// A low-water mark had passed a message that its sender still held. It is sent again under a new id.
+    MessageBelowMark {
+        /// The id of the entity that sent it.
+        sender: String,
+        /// The id of the entity that it is for.
+        receiver: String,
+    },
     /// A workflow task timed out.
     WorkflowTaskTimedOut {
         /// Of the workflow.

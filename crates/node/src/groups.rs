@@ -59,6 +59,32 @@ pub(crate) async fn another_leader<R: Runtime>(node: &Node<R>, number: u32, than
     }
 }
 
+/// Tells whether the rows of a replica were whole during a read. They are not while a snapshot is installed, in a
+/// quarantine, or once the replica has moved away.
+#[derive(Clone, Copy)]
+pub(crate) struct UnchangedReplica {
+    group: u32,
+    installs: u64,
+}
+
+impl UnchangedReplica {
+    /// To be called before the first row is read.
+    pub(crate) fn from_now<R: Runtime>(node: &Node<R>, group: u32) -> Result<Self, Error> {
+        let installs = node.group(group)?.installs().ok_or(Error::Moved)?;
+        Ok(Self { group, installs })
+    }
+
+    /// To be called after the last row was read. If it fails, what was read must not be used.
+    pub(crate) fn ensure<R: Runtime>(self, node: &Node<R>) -> Result<(), Error> {
+        let is_unchanged = node.group(self.group)?.installs() == Some(self.installs);
+        if is_unchanged {
+            Ok(())
+        } else {
+            Err(Error::Moved)
+        }
+    }
+}
+
 /// Stops using the replica of a group here. Returns whether it can be rebuilt.
 pub(crate) fn quarantine<R: Runtime>(node: &Node<R>, group: u32, reason: &str) -> bool {
     node.group(group)

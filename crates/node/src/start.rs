@@ -7,7 +7,6 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use mainstay_api::record::NamespaceRecord;
-use mainstay_api::record::split_record::Phase;
 use mainstay_api::temporal::enums::v1::NamespaceState;
 use mainstay_base::{Knob, features};
 use mainstay_consensus::Log;
@@ -31,7 +30,7 @@ use crate::entities::speculative_tasks;
 use crate::group_opener::GroupOpener;
 use crate::groups;
 use crate::jobs::{batches, delete_namespace, drainage, namespace_holds};
-use crate::leader::{discards, outbox, takeover, timers};
+use crate::leader::{cache_check, discards, loader, outbox, takeover, timers};
 use crate::metadata::{access, namespaces};
 use crate::nexus::outbound;
 use crate::node::{AccessLease, Inner, NODE_ID, Node};
@@ -60,7 +59,8 @@ impl<R: Runtime> Node<R> {
     pub async fn start(config: Config, stores: Stores) -> Result<Self, StartError> {
         let node = open(config, stores, None).await?;
         for group in 0..node.group_count() {
-            takeover::gain(&node, group)?;
+            takeover::take_over(&node, group)?;
+            loader::load_if_requested(&node, group).await?;
         }
         ensure_configured_namespaces(&node).await?;
         node.state().has_met.store(true, Ordering::Release);
@@ -341,6 +341,8 @@ fn begin<R: Runtime>(node: &Node<R>) {
     (1..node.group_count()).for_each(|group| begin_shard(node, group));
     R::spawn_supervised("discards", discards::run(node.clone(), METADATA_GROUP));
     R::spawn_supervised("leadership", takeover::follow(node.clone(), METADATA_GROUP));
+    R::spawn_supervised("loader", loader::run(node.clone(), METADATA_GROUP));
+    R::spawn_supervised("cache check", cache_check::run(node.clone()));
     R::spawn_supervised("new groups", follow(node.clone()));
     R::spawn_supervised("fence", crate::backup::fence::run(node.clone()));
     R::spawn_supervised("splits", splits::run(node.clone()));
@@ -370,6 +372,7 @@ fn begin<R: Runtime>(node: &Node<R>) {
 
 fn begin_shard<R: Runtime>(node: &Node<R>, group: u32) {
     R::spawn_supervised("leadership", takeover::follow(node.clone(), group));
+    R::spawn_supervised("loader", loader::run(node.clone(), group));
     R::spawn_supervised("timers", timers::run(node.clone(), group));
     R::spawn_supervised("outbox", outbox::run(node.clone(), group));
     R::spawn_supervised("discards", discards::run(node.clone(), group));
@@ -450,9 +453,8 @@ async fn ensure_configured_namespaces<R: Runtime>(node: &Node<R>) -> Result<(), 
     Ok(())
 }
 
-/// Opens the groups of new splits, and reloads outboxes when slots have moved, until the node stops.
+/// Opens the groups of new splits until the node stops.
 pub(crate) async fn follow<R: Runtime>(node: Node<R>) {
-    let mut known = 0;
     while !node.is_stopped() {
         let changed = node.state().slots.changed.notified();
         let placement = node.state().slots.placement();
@@ -472,14 +474,6 @@ pub(crate) async fn follow<R: Runtime>(node: Node<R>) {
                 // If this fails, another voter stands after its election timeout.
                 let _stood = group.stand_first().await;
             }
-        }
-        let served = placement
-            .splits()
-            .iter()
-            .filter(|split| split.phase() != Phase::Copying)
-            .count();
-        if std::mem::replace(&mut known, served) != served {
-            splits::reload_outboxes(&node);
         }
         node.sleep_or_wake(IDLE_FOR.get(), changed).await;
     }

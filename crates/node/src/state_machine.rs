@@ -201,8 +201,8 @@ impl Machine for ShardMachine {
         self.shard.digest_of(&*view)
     }
 
-    /// The rows were replaced by the leader's. This replica does not lead, so only what every replica remembers is read
-    /// again.
+    /// The rows were replaced by the leader's. What every replica remembers is read again. If this node still takes itself
+    /// for the leader, it has missed effects, so that cache is invalidated.
     fn replaced(&self) -> Result<(), StorageError> {
         self.state.load(self.group, &self.shard, (self.clock)())
     }

@@ -631,6 +631,27 @@ pub const METRICS: &[Metric] = &[
         "Log entries that failed to apply on this node and were discarded. Each is a bug; the server log has the cause.",
     ),
     metric(
+        "mainstay_leader_cache_checks_total",
+        Kind::Counter,
+        &[],
+        When::Always,
+        "Background comparisons of a shard's tasks and messages in the leader's memory with its rows that found no difference.",
+    ),
+    metric(
+        "mainstay_leader_cache_mismatches_total",
+        Kind::Counter,
+        &[],
+        When::Always,
+        "Times that a leader's memory differed from its rows and was loaded again. Each is a bug; the server log has the difference.",
+    ),
+    metric(
+        "mainstay_messages_below_mark_total",
+        Kind::Counter,
+        &[],
+        When::Always,
+        "Messages between workflows that their receiver took for delivered too early, and that were sent again. Each is a bug.",
+    ),
+    metric(
         "mainstay_retention_delay_seconds",
         Kind::Gauge,
         &[],

@@ -93,7 +93,8 @@ pub(crate) fn write(overlay: &mut Overlay<'_>, change: &Change) -> Result<(), St
 }
 
 /// The id of a message; none for a slot that does not exist, which no engine sends from.
-pub(crate) fn message_id(message: &EntityMessage) -> Option<MessageId> {
+#[must_use]
+pub fn message_id(message: &EntityMessage) -> Option<MessageId> {
     let source_slot = u16::try_from(message.source_slot).ok()?;
     Some(MessageId {
         source_slot,

@@ -56,6 +56,17 @@ pub fn fit(level: u32, command: &mut Command) -> Result<(), Error> {
             .messages
             .retain(|message| !message.outcome.as_ref().is_some_and(is_deferred));
     }
+    if level < features::BELOW_MARK_OUTCOME
+        && let Some(Op::AcknowledgeMessages(acknowledged)) = &mut command.op
+    {
+        // The destination has heard of the level before this node. The message stays in the outbox, and is answered so again.
+        acknowledged.messages.retain(|message| {
+            !message
+                .outcome
+                .as_ref()
+                .is_some_and(mainstay_engine::is_below_mark)
+        });
+    }
     if level < features::CONDITIONAL_MEMBER_CHANGES
         && let Some(Op::PutMember(put)) = &mut command.op
     {

@@ -20,6 +20,7 @@ mod ordered;
 mod ordered_scan;
 mod outcomes;
 mod overlay;
+mod pages;
 mod reader;
 mod reconcile;
 mod reindex;
@@ -35,7 +36,7 @@ pub use control::replicas::replicas_of;
 pub use control::restored::{last_loss_ns, settled};
 pub use control::splits::{Placement, SPLITS_MAX};
 pub use cursor::{Cursor, ListPlace, Lists, Section};
-pub use index::{ListPosition, ListSpace};
+pub use index::{ListPosition, ListSpace, message_id};
 pub use isolation::{
     Discard, IsolatedEntities, confirmed_by, is_background, is_deferred, takes_force,
 };
@@ -45,6 +46,7 @@ pub use level::fit;
 pub use moving::Differences;
 pub use ordered::{OrderedPage, OrderedPosition, OrderedRows, PageError, SCANNED_MAX, SORTED_MAX};
 pub use outcomes::{KEPT_NS, command_id};
+pub use pages::{Page, PageLimit, PagePosition};
 pub use reconcile::{Reconciliation, RecoveredShard, is_torn, reconcile};
 pub use serving::{ServedSlots, slot_of_row, slot_of_task, slot_of_timer};
 

@@ -93,6 +93,12 @@ impl ServedSlots {
         !self.0.arriving && self.0.left.is_empty()
     }
 
+    /// Whether both serve the same slots. How far a split has copied or deleted rows may differ.
+    #[must_use]
+    pub fn serves_same_slots(&self, other: &Self) -> bool {
+        self == other || (0..SLOT_COUNT).all(|slot| self.serves(slot) == other.serves(slot))
+    }
+
     /// Whether it may have rows of slots that it does not serve.
     #[must_use]
     pub fn is_splitting(&self) -> bool {

@@ -13,6 +13,10 @@
 //! outlive the entities that they are about and end with the source's low-water mark. They are kept by source slot: a shard that is split
 //! copies them to both halves, where those of the other half's entities are never asked for and end the same way.
 //!
+//! **A wrong mark.** The answer to such a late copy is an outcome of its own, *below the mark*. If the source still holds the message
+//! when it applies that answer, the mark was wrong, and nothing says whether the message was executed. It is sent again under a new
+//! id then. The receiver knows a repetition by the request id or the run that the message names, as after the loss of a majority.
+//!
 //! **Withdrawing.** What was sent cannot be unsent, only replaced under its id: then the one that arrives first is executed, and the
 //! outcome tells which it was. A message that its own entry put into the outbox was seen by nobody, and is just removed.
 //!
@@ -30,11 +34,11 @@ use mainstay_base::mark::{self, Fact};
 use mainstay_base::{features, sometimes};
 
 use crate::relations::{self, children};
-use crate::state::outbox::done;
+use crate::state::outbox::{below_mark, done, is_below_mark};
 use crate::state::store::{EntityKey, MessageId};
 use crate::state::transaction::{PACED_BYTES, Transaction};
 use crate::workflow::{early_limits, time_skipping};
-use crate::{ApplyResult, Error, Stop, empty, reply_of, schedule};
+use crate::{ApplyResult, Error, Note, Stop, empty, reply_of, schedule};
 
 fn id(source_slot: u32, sequence: u64) -> ApplyResult<MessageId> {
     let source_slot =
@@ -60,10 +64,15 @@ pub(crate) fn deliver(
             .copied()
             .unwrap_or(0)
             .max(tx.low_water_mark(id.source_slot)?);
-        if let Some(outcome) = tx.outcome(id)?.filter(|_| id.sequence >= lowest) {
+        if id.sequence < lowest {
+            sometimes!("messages: late copy below its low-water mark");
+            if tx.has(features::BELOW_MARK_OUTCOME) {
+                outcomes[at] = below_mark();
+            }
+        } else if let Some(outcome) = tx.outcome(id)? {
             sometimes!("messages: redelivery answered with the recorded outcome");
             outcomes[at] = outcome;
-        } else if id.sequence >= lowest {
+        } else {
             let entity = EntityKey {
                 namespace_id: message.namespace_id.clone(),
                 workflow_id: message.workflow_id.clone(),
@@ -167,6 +176,11 @@ pub(crate) fn acknowledge(
     for (source, messages) in settled {
         tx.switch(source);
         for (id, (message, outcome)) in messages {
+            if is_below_mark(&outcome) {
+                send_again(tx, id, message)?;
+                continue;
+            }
+
             mark::tell(|| Fact::Acknowledged {
                 slot: id.source_slot,
                 sequence: id.sequence,
@@ -178,6 +192,35 @@ pub(crate) fn acknowledge(
         time_skipping::skip_idle(tx)?;
     }
     Ok(empty())
+}
+
+/// Gives a message that a low-water mark has passed a new id, above that mark.
+fn send_again(
+    tx: &mut Transaction<'_>,
+    id: MessageId,
+    mut message: EntityMessage,
+) -> ApplyResult<()> {
+    tx.notes.push(Note::MessageBelowMark {
+        sender: message.source_workflow_id.clone(),
+        receiver: message.workflow_id.clone(),
+    });
+
+    tx.remove_message(id);
+    message.sequence = tx.next_message_id().sequence;
+
+    // A run that waits for the outcome knows the message by its sequence, so that it can take it back.
+    match &message.body {
+        Some(Body::StartChild(_) | Body::WithdrawStart(_)) => {
+            children::renumber(tx, &message, id.sequence)?
+        }
+        Some(Body::SignalExternal(_) | Body::CancelExternal(_)) => {
+            relations::external::renumber(tx, &message)?
+        }
+        _ => {}
+    }
+
+    tx.put_message(message);
+    Ok(())
 }
 
 /// Tells the source what came of its message.

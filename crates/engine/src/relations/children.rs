@@ -241,6 +241,26 @@ pub(crate) fn start_answered(
     Ok(())
 }
 
+/// The start of a child has another sequence than `earlier_sequence` now.
+pub(crate) fn renumber(
+    tx: &mut Transaction<'_>,
+    start: &EntityMessage,
+    earlier_sequence: u64,
+) -> ApplyResult<()> {
+    let run_id = start.source_run_id.parse();
+    let Some(run) = run_id.map_or(Ok(None), |id| Run::find(tx, id))? else {
+        return Ok(());
+    };
+
+    if let Some(mut child) = get(tx, &run, start.initiated_event_id)?
+        && child.sequence == earlier_sequence
+    {
+        child.sequence = start.sequence;
+        put(tx, &run, &child);
+    }
+    Ok(())
+}
+
 /// For its parent, a child that is lost has ended.
 fn lose(tx: &mut Transaction<'_>, run: Run, child: ChildRecord) -> ApplyResult<()> {
     let (run_id, close) = (

@@ -137,6 +137,20 @@ pub(crate) fn drop_pending(
     Ok(())
 }
 
+/// A signal or a cancel request has another sequence now.
+pub(crate) fn renumber(tx: &mut Transaction<'_>, message: &EntityMessage) -> ApplyResult<()> {
+    let Some(run) = open_run(tx, &message.source_run_id)? else {
+        return Ok(());
+    };
+
+    let row = numbered(Table::External, run.id, message.initiated_event_id);
+    if let Some(mut pending) = tx.get::<ExternalRecord>(&row)? {
+        pending.sequence = message.sequence;
+        tx.put(row, &pending);
+    }
+    Ok(())
+}
+
 /// The run whose item was answered, if it still waits for that; the item is removed.
 fn answered(tx: &mut Transaction<'_>, message: &EntityMessage) -> ApplyResult<Option<Run>> {
     let Some(mut run) = open_run(tx, &message.source_run_id)? else {

@@ -91,6 +91,19 @@ pub(crate) fn done() -> MessageOutcome {
     }
 }
 
+/// The outcome of a message that was not executed, because it is below its low-water mark.
+pub(crate) fn below_mark() -> MessageOutcome {
+    MessageOutcome {
+        outcome: Some(Outcome::BelowMark(Done {})),
+    }
+}
+
+/// Whether a destination could not say what came of a message, because it is below its low-water mark.
+#[must_use]
+pub fn is_below_mark(outcome: &MessageOutcome) -> bool {
+    matches!(outcome.outcome, Some(Outcome::BelowMark(_)))
+}
+
 /// The run of the entity at hand with this id, if it exists and is open.
 pub(crate) fn open_run(tx: &Transaction<'_>, run_id: &str) -> ApplyResult<Option<Run>> {
     match Run::load(tx, run_id) {

@@ -65,17 +65,18 @@ fn the_first_level_is_what_the_first_release_does() {
     let early = folder("golden-level-1");
     let is_recording = std::env::var_os("MAINSTAY_RECORD").is_some();
     let mut wrong = Vec::new();
-    // At that level no endpoint, callback, standalone operation, clock or fork reaches a log.
-    let needs_level_3 = |file: &PathBuf| {
+    // At that level no endpoint, callback, standalone operation, clock or fork reaches a log, and a message below its
+    // low-water mark counts as done.
+    let needs_later_level = |file: &PathBuf| {
         file.file_name().is_some_and(|name| {
-            ["nexus_", "clock_", "fork"]
+            ["nexus_", "clock_", "fork", "message_below_mark"]
                 .iter()
                 .any(|it| name.to_string_lossy().starts_with(it))
         })
     };
     for file in scripts(&folder("golden"))
         .into_iter()
-        .filter(|file| !needs_level_3(file))
+        .filter(|file| !needs_later_level(file))
     {
         let newest = fs::read_to_string(&file).unwrap();
         let fresh = support::script::run(features::FIRST, &newest);

@@ -18,9 +18,7 @@ use mainstay_shard::METADATA_GROUP;
 use mainstay_shard::replicas_of;
 
 use crate::cluster::status;
-use crate::groups;
 use crate::node::Node;
-use crate::queues::offers;
 use crate::routing::propose;
 use crate::service::Service;
 use crate::state::leader_plan::leader_of_able;
@@ -136,11 +134,11 @@ fn act_on<R: Runtime>(node: &Node<R>, before: &ClusterRecord, cluster: &ClusterR
         .assigned_epoch
         .store(cluster.epoch, Ordering::Release);
     members.queues_assigned.notify_waiters();
+
+    // The new owners of queues know none of their tasks, so leaders offer them all again.
     for group in 0..node.group_count() {
-        if node.state().leads(group)
-            && let Err(error) = offers::offer_again(node, group)
-        {
-            groups::cannot_read(node, group, &error);
+        if let Some(mut locked) = node.state().lock_group(group) {
+            locked.request_load();
         }
     }
 }

@@ -17,7 +17,6 @@ use mainstay_runtime::{Instant, Runtime, select2};
 use crate::groups;
 use crate::metrics::{Role, SHARED_NAME};
 use crate::node::Node;
-use crate::queues::offers;
 use crate::routing::leader_calls;
 use crate::routing::propose::{self, Proposal};
 
@@ -48,12 +47,6 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>, group: u32) {
     };
     let mut backoff = BACKOFF.get();
     while !node.is_stopped() {
-        if state.discards.take_resumed()
-            && state.leads()
-            && let Err(error) = offers::offer_again(&node, group)
-        {
-            groups::cannot_read(&node, group, &error);
-        }
         let changed = state.discards.changed.notified();
         if settle(&node, group).await == Ok(true) {
             backoff = BACKOFF.get();

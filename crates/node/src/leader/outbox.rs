@@ -18,14 +18,15 @@ use mainstay_api::record::entity_message::Body;
 use mainstay_api::record::{EntityMessage, MessageOutcome};
 use mainstay_base::{Backoff, Knob, features, sometimes};
 use mainstay_engine::{EntityKey, Error, MessageId};
-use mainstay_runtime::{Instant, Runtime};
+use mainstay_runtime::{Instant, Runtime, select2};
 use mainstay_shard::is_deferred;
 use prost::Message;
 
+use crate::leader::cache_check;
 use crate::metrics::message_operation;
 use crate::node::Node;
 use crate::routing::{full_disks, propose};
-use crate::state::outbox::Batch;
+use crate::state::group::outbox::{Batch, Outbox};
 
 const BATCH_BYTES: Knob<usize> = Knob::new("outbox: bytes of a batch", 1 << 20, &[64, 1_024]);
 
@@ -65,24 +66,54 @@ impl Envelope {
     }
 }
 
-/// Runs until the node stops.
+/// The messages of a batch, as they are sent.
+#[derive(Default)]
+struct Delivery {
+    envelopes: Vec<Envelope>,
+    messages: Vec<EntityMessage>,
+    /// The message at which reading has stopped because it has no row.
+    missing: Option<MessageId>,
+}
+
+/// Uses the outbox of a shard under the group's lock, once its messages are filed by the newest table of slots.
+fn with_outbox<R: Runtime, T: Default>(
+    node: &Node<R>,
+    source: u32,
+    action: impl FnOnce(&mut Outbox) -> T,
+) -> T {
+    let Some(mut locked) = node.state().lock_group(source) else {
+        return T::default();
+    };
+    let outbox = locked.outbox_mut();
+    outbox.refile(node.state().slots.placement());
+    action(outbox)
+}
+
+/// Starts a delivery for each destination that has something to get, until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>, source: u32) {
+    let Some(state) = node.state().group(source) else {
+        return;
+    };
     let mut tell_low_water_marks = false;
+
     while node.until_released().await {
-        let Some(state) = node.state().group(source) else {
-            return;
-        };
-        let added = state.outbox.added.notified();
-        for destination in state.outbox.begin(tell_low_water_marks) {
+        // A split gives some messages another destination.
+        let changed = select2(
+            state.outbox_changed.notified(),
+            node.state().slots.changed.notified(),
+        );
+
+        for destination in with_outbox(&node, source, |outbox| {
+            outbox.begin_deliveries(tell_low_water_marks)
+        }) {
             R::spawn_supervised(
                 "outbox delivery",
                 drain(node.clone(), source, destination, tell_low_water_marks),
             );
         }
-        tell_low_water_marks = node
-            .within(R::Instant::now() + LOW_WATER_MARKS_AFTER.get(), added)
-            .await
-            .is_none();
+
+        let pause_ends = R::Instant::now() + LOW_WATER_MARKS_AFTER.get();
+        tell_low_water_marks = node.within(pause_ends, changed).await.is_none();
     }
 }
 
@@ -95,12 +126,11 @@ async fn drain<R: Runtime>(
 ) {
     let mut backoff = BACKOFF.get();
     while node.until_released().await {
-        let Some(state) = node.state().group(source) else {
-            return;
-        };
-        let Some(batch) = state.outbox.next(destination, tell_low_water_marks) else {
-            return;
-        };
+        let batch = with_outbox(&node, source, |outbox| {
+            outbox.next_batch(destination, tell_low_water_marks)
+        });
+        let Some(batch) = batch else { return };
+
         match exchange(&node, source, destination, batch).await {
             Ok(()) => {
                 backoff = BACKOFF.get();
@@ -127,7 +157,19 @@ async fn exchange<R: Runtime>(
     destination: u32,
     batch: Batch,
 ) -> Result<(), Error> {
-    let (envelopes, messages) = read(node, source, destination, &batch.ids)?;
+    let Delivery {
+        envelopes,
+        messages,
+        missing,
+    } = read(node, source, destination, &batch.ids)?;
+    if let Some(id) = missing.filter(|_| messages.is_empty()) {
+        let is_settled = Box::pin(cache_check::check_missing_message(node, source, id)).await;
+        return if is_settled {
+            Ok(())
+        } else {
+            Err(Error::Moved)
+        };
+    }
     if envelopes.is_empty() && batch.floors.is_empty() {
         return Ok(());
     }
@@ -171,9 +213,9 @@ async fn exchange<R: Runtime>(
             .for_each(|operation| tasks.failed(operation));
     }
     let reply = reply?;
-    if let Some(state) = node.state().group(source) {
-        state.outbox.told(destination, &batch.floors);
-    }
+    with_outbox(node, source, |outbox| {
+        outbox.marks_told(destination, &batch.floors)
+    });
     let Some(reply::Reply::MessageOutcomes(answered)) = reply.reply else {
         return Err(Error::Internal("unexpected response to a delivery".into()));
     };
@@ -269,58 +311,60 @@ fn park<R: Runtime>(
     id: MessageId,
     receiver: Option<EntityKey>,
 ) {
-    let Some(backoff) = node
-        .state()
-        .group(source)
-        .and_then(|state| state.outbox.park(destination, id, receiver))
-    else {
+    let Some(backoff) = with_outbox(node, source, |outbox| {
+        outbox.park(destination, id, receiver)
+    }) else {
         return;
     };
     let node = node.clone();
     R::spawn_supervised("outbox retry", async move {
         node.sleep(backoff).await;
+        with_outbox(&node, source, |outbox| outbox.unpark(destination));
         if let Some(state) = node.state().group(source) {
-            state.outbox.unpark(destination);
+            state.outbox_changed.notify_one();
         }
     });
 }
 
-/// The messages of a batch, as far as they fit, still exist, and are not behind a parked one.
+/// Reads the messages of a batch, as far as they fit and are not behind a parked one or a missing one.
 fn read<R: Runtime>(
     node: &Node<R>,
     source: u32,
     destination: u32,
     ids: &[MessageId],
-) -> Result<(Vec<Envelope>, Vec<EntityMessage>), Error> {
-    let (shard, Some(state)) = (node.shard(source)?, node.state().group(source)) else {
-        return Err(Error::Moved);
-    };
-    let blocked = state.outbox.blocked(destination);
-    let (mut envelopes, mut messages, mut bytes) = (Vec::new(), Vec::with_capacity(ids.len()), 0);
+) -> Result<Delivery, Error> {
+    let shard = node.shard(source)?;
+    let blocked = with_outbox(node, source, |outbox| outbox.blocked_receivers(destination));
+    let mut delivery = Delivery::default();
+    let mut bytes = 0;
+
     for id in ids {
+        // It is not passed over: if the replica is being replaced it still exists, and later messages must not overtake it.
         let Some(message) = shard.message(*id).map_err(crate::unreadable)? else {
-            // The message was acknowledged while the outbox was loaded.
-            state.outbox.removed(*id);
-            continue;
+            delivery.missing = Some(*id);
+            break;
         };
+
         let envelope = Envelope::of(*id, &message);
         if blocked.contains(&envelope.receiver) {
             park(node, source, destination, *id, None);
             continue;
         }
+
         bytes += message.encoded_len();
-        if bytes > BATCH_BYTES.get() && !messages.is_empty() {
+        if bytes > BATCH_BYTES.get() && !delivery.messages.is_empty() {
             sometimes!("outbox: batch cut at its byte limit");
             break;
         }
+
         // At earlier levels each answer to a backfill's start makes up to 500 more, so an entry must have only one.
         let is_last = matches!(&message.body, Some(Body::StartScheduled(start)) if start.by.is_none())
             && node.level().now() < features::PACED_WORK;
-        envelopes.push(envelope);
-        messages.push(message);
+        delivery.envelopes.push(envelope);
+        delivery.messages.push(message);
         if is_last {
             break;
         }
     }
-    Ok((envelopes, messages))
+    Ok(delivery)
 }

@@ -82,12 +82,15 @@ pub fn command_name(kind: CommandType) -> String {
     camel(kind.as_str_name().trim_start_matches("COMMAND_TYPE_"))
 }
 
-/// Changes of leaderships and of the cluster's members, and entries that failed.
+/// Changes of leaderships and of the cluster's members, entries that failed, and caches that were wrong.
 pub(crate) struct Shards {
     pub(crate) gained: Counter,
     pub(crate) lost: Counter,
     pub(crate) members_changed: Counter,
     pub(crate) apply_failures: Counter,
+    pub(crate) cache_checks: Counter,
+    pub(crate) cache_mismatches: Counter,
+    pub(crate) messages_below_mark: Counter,
 }
 
 impl Shards {
@@ -97,6 +100,9 @@ impl Shards {
             lost: counter!("sharditem_removed_count", "service_name" => "history"),
             members_changed: counter!("membership_changed_count", "service_name" => "history"),
             apply_failures: counter!("mainstay_apply_failures_total"),
+            cache_checks: counter!("mainstay_leader_cache_checks_total"),
+            cache_mismatches: counter!("mainstay_leader_cache_mismatches_total"),
+            messages_below_mark: counter!("mainstay_messages_below_mark_total"),
         }
     }
 }

@@ -226,7 +226,7 @@ impl Outcomes {
                     ScheduleNote::BufferOverrun => namespace.overruns.increment(1),
                 }
             }
-            Note::AttemptUnwanted { .. } => {}
+            Note::AttemptUnwanted { .. } | Note::MessageBelowMark { .. } => {}
         }
     }
 

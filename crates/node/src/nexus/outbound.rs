@@ -54,9 +54,7 @@ async fn carry_out<R: Runtime>(node: Node<R>, call: QueuedCall) {
     if queues.ended(&call) && attempted.is_err() {
         sometimes!("nexus: call put off without a result");
         node.sleep(PROPOSE_AGAIN_MAX.get()).await;
-        if node.state().leads(call.group) {
-            queues.add(call.group, call.row);
-        }
+        queues.retry(call);
     }
 }
 

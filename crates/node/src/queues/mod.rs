@@ -7,7 +7,6 @@ mod eager_activities;
 pub(crate) mod fencing;
 pub(crate) mod heartbeats;
 pub(crate) mod lost_workers;
-pub(crate) mod offers;
 pub(crate) mod permits;
 pub(crate) mod poll;
 pub(crate) mod send_offers;

@@ -1,16 +1,16 @@
 //! Offers spilled tasks as their windows get room, and tells the owners of queues how many are left.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use mainstay_api::record::{TaskRow, task_row::Kind};
+use mainstay_api::record::TaskRow;
 use mainstay_base::{Knob, sometimes};
-use mainstay_matching::{QueueKey, QueueKind};
+use mainstay_matching::QueueKey;
 use mainstay_runtime::{Instant, Runtime};
 
 use crate::groups;
 use crate::node::Node;
-use crate::state::task_windows::{CLASSIFIED_MAX, Sequences};
+use crate::state::task_windows::{CLASSIFIED_MAX, Sequences, key_of_task};
 
 const REPORT_EVERY: Knob<Duration> = Knob::near(
     "queues task windows: report every",
@@ -26,15 +26,13 @@ const CLASSIFY_PAUSE: Knob<Duration> = Knob::near(
     "queues task windows: classify pause",
     Duration::from_millis(1),
 );
-/// Offered tasks of a group that are compared with their rows at each report.
-const VERIFIED_MAX: usize = 128;
 /// Tasks of a class that are offered at each report if their queue may no longer spill.
 const RELEASED_MAX: usize = 4_096;
 
 /// Runs until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     let windows = &node.state().task_windows;
-    let (mut verified_until, mut next_report) = (BTreeMap::new(), None);
+    let mut next_report = None;
     while !node.is_stopped() {
         windows
             .refills()
@@ -42,9 +40,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
             .for_each(|refill| offer(&node, refill));
         if next_report.is_none_or(|at| at <= R::Instant::now()) {
             let spilling = report(&node);
-            spilling
-                .iter()
-                .for_each(|group| verify(&node, *group, verified_until.entry(*group).or_default()));
+
             next_report = (!spilling.is_empty()).then(|| R::Instant::now() + REPORT_EVERY.get());
         }
         let classified: usize = windows
@@ -117,21 +113,6 @@ fn classify<R: Runtime>(
     classified.count()
 }
 
-/// A new leader reads its rows while entries are applied, so it may count a task as offered that has just gone. That would take its room
-/// for ever.
-fn verify<R: Runtime>(node: &Node<R>, group: u32, from: &mut u64) {
-    let offered = node
-        .state()
-        .task_windows
-        .offered_from(group, *from, VERIFIED_MAX);
-    *from = offered
-        .get(VERIFIED_MAX - 1)
-        .map_or(0, |(last, _)| last + 1);
-    offered
-        .into_iter()
-        .for_each(|(sequence, queue)| drop(read(node, group, &queue, sequence)));
-}
-
 /// The row of an offered task. Without one the task leaves its window.
 fn read<R: Runtime>(
     node: &Node<R>,
@@ -139,19 +120,7 @@ fn read<R: Runtime>(
     queue: &QueueKey,
     sequence: u64,
 ) -> Option<TaskRow> {
-    let kind = if queue.kind == QueueKind::Activity {
-        Kind::Activity
-    } else {
-        Kind::Workflow
-    };
-    let (namespace_id, task_queue) = (queue.namespace_id.clone(), queue.name.clone());
-    let key = TaskRow {
-        kind: kind as i32,
-        namespace_id,
-        task_queue,
-        sequence,
-        ..TaskRow::default()
-    };
+    let key = key_of_task(queue, sequence);
     let row = node
         .shard(group)
         .ok()?

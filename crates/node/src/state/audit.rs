@@ -209,8 +209,8 @@ impl NodeState {
             "message",
             &messages,
             &self
-                .group(group)
-                .map(|it| it.outbox.ids())
+                .lock_group(group)
+                .map(|locked| locked.outbox().ids())
                 .unwrap_or_default(),
         );
         Ok(())

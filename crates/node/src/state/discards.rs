@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use mainstay_api::record::SetAsideRecord;
 use mainstay_engine::EntityKey;
@@ -24,8 +23,7 @@ pub(crate) struct Discards {
     failures: Mutex<BTreeMap<EntityKey, (u32, String)>>,
     /// A leadership epoch of this node, and the first entry that it discarded in it.
     first_as_leader: Mutex<Option<(u64, u64)>>,
-    has_resumed: AtomicBool,
-    /// Notified when an entry was discarded, or an entity resumed.
+    /// Notified when an entry was discarded, or the rows were replaced.
     pub(crate) changed: Notify,
 }
 
@@ -74,16 +72,6 @@ impl Discards {
             namespace_id: record.namespace_id,
             workflow_id: record.workflow_id,
         });
-    }
-
-    pub(super) fn resumed(&self) {
-        self.has_resumed.store(true, Ordering::Release);
-        self.changed.notify_one();
-    }
-
-    /// Whether an entity was resumed since the last call.
-    pub(crate) fn take_resumed(&self) -> bool {
-        self.has_resumed.swap(false, Ordering::AcqRel)
     }
 }
 

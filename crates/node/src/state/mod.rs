@@ -1,8 +1,8 @@
 //! What a node keeps in memory. The effects of applied entries change it: tasks are offered, timers armed, waiting
 //! calls woken.
 //!
-//! Safety depends on none of it. When this node begins to lead a group, all of it is made again from the group's rows
-//! (`leader::takeover`). For groups that this node does not lead, it holds only what every replica knows.
+//! It is a cache of rows. Whatever follows the rows of a group is changed through that group's lock ([`group`]). For groups
+//! that this node does not lead, it holds only what every replica knows.
 //!
 //! Nothing here needs a runtime, so everything can be tested by plain calls.
 
@@ -18,13 +18,13 @@ pub(crate) mod disk_space;
 pub(crate) mod full_disks;
 pub(crate) mod group;
 pub(crate) mod health;
+pub(crate) mod history_end;
 pub(crate) mod lagging_workers;
 pub(crate) mod leader_plan;
 pub(crate) mod leaving_workers;
 pub(crate) mod log_retention;
 pub(crate) mod matching;
 pub(crate) mod nexus;
-pub(crate) mod outbox;
 pub(crate) mod queries;
 pub(crate) mod queue_configs;
 pub(crate) mod remote_checkpoints;
@@ -45,18 +45,10 @@ use std::sync::{Arc, Mutex};
 
 use mainstay_api::admin::NodeLoad;
 use mainstay_api::record::split_record::Phase;
-use mainstay_api::record::task_row::Kind;
-use mainstay_api::record::{
-    RestoredRecord, SetAsideRecord, SplitRecord, TaskRow, VisibilityRecord,
-};
-use mainstay_api::temporal::enums::v1::ArchivalState;
-use mainstay_base::{RunId, Timestamp, features};
-use mainstay_engine::{EntityKey, MessageId, Note, is_claim, outbound};
+use mainstay_api::record::{RestoredRecord, SplitRecord};
+use mainstay_base::features;
 use mainstay_matching::QueueKey;
-use mainstay_nexus::token::SigningKey;
-use mainstay_shard::METADATA_GROUP;
-use mainstay_shard::{Effect, Placement, ServedSlots, Shard};
-use mainstay_storage::StorageError;
+use mainstay_shard::{Placement, ServedSlots};
 use tokio::sync::Notify;
 
 use crate::feature_level::FeatureLevel;
@@ -150,6 +142,8 @@ impl NodeState {
             shards < groups,
             "the metadata group and each shard have a place"
         );
+        let slots = Slots::new(shards);
+        let placement = slots.placement();
         let registry = Arc::<Registry>::default();
         let deployments = Arc::<KnownDeployments>::default();
         Self {
@@ -180,7 +174,7 @@ impl NodeState {
             task_windows: task_windows::TaskWindows::default(),
             leaving: LeavingWorkers::default(),
             batches: Jobs::default(),
-            slots: Slots::new(shards),
+            slots,
             replica_assignments: ReplicaAssignments::default(),
             leader_plan: leader_plan::LeaderPlanCache::default(),
             sampled_load: Mutex::default(),
@@ -190,7 +184,9 @@ impl NodeState {
             remote_checkpoints: RemoteCheckpoints::default(),
             unusable: Mutex::default(),
             health: health::Health::default(),
-            groups: (0..groups).map(|_| GroupState::default()).collect(),
+            groups: (0..groups)
+                .map(|_| GroupState::new(Arc::clone(&placement)))
+                .collect(),
             command_limiter: Limiter::for_commands(),
             list_limiter: Limiter::for_lists(),
             in_flight: AtomicUsize::new(0),
@@ -212,7 +208,7 @@ impl NodeState {
         self.groups.get(group as usize)
     }
 
-    /// Whether this node leads a group, and has taken up all that the group's rows ask for.
+    /// Whether this node acts as the leader of a group. Its tasks and messages may still be loading.
     pub(crate) fn leads(&self, group: u32) -> bool {
         self.group(group).is_some_and(GroupState::leads)
     }
@@ -258,274 +254,9 @@ impl NodeState {
         })
     }
 
-    /// Begins or ends the leadership of a group. Effects of the group are carried out only while this node leads.
-    pub(crate) fn set_leads(&self, group: u32, leads: bool, now: Timestamp) {
-        let Some(state) = self.group(group) else {
-            return;
-        };
-        state.outbox.clear();
-        self.nexus.calls.remove_group(group);
-        self.task_windows.remove_group(group);
-        self.dispatch.forget_local_matches(group);
-        match (state.set_leads(leads), leads) {
-            (false, true) => self.meter.shards.gained.increment(1),
-            (true, false) => self.meter.shards.lost.increment(1),
-            _ => {}
-        }
-        // Updates and speculative tasks lived in the memory of the earlier leader alone. They are void, also if this node leads again.
-        for (entity, run, task) in self.updates.abandon(group) {
-            task.into_iter()
-                .for_each(|id| self.dispatch.retract_speculative(id, now));
-            self.watchers.wake(entity, run);
-        }
-        state.next_timer.read_all_again();
-        if leads {
-            self.batches.wake(group);
-        }
-    }
-
-    fn run_changed(&self, entity: EntityKey, run: RunId) {
-        self.meter
-            .outcomes
-            .transition(&self.registry, &entity.namespace_id);
-        self.updates.touch(&entity, run);
-        self.watchers.wake(entity, run);
-    }
-
-    fn noted(&self, note: Note) {
-        match note {
-            Note::AttemptUnwanted {
-                namespace_id,
-                control_queue,
-                token,
-                started_ns,
-            } => self
-                .unwanted_attempts
-                .add(namespace_id, control_queue, (token, started_ns)),
-            counted => self.meter.outcomes.noted(&self.registry, &counted),
-        }
-    }
-
-    fn run_closed(&self, row: VisibilityRecord) {
-        if let Ok(run) = row.run_id.parse() {
-            let entity = EntityKey {
-                namespace_id: row.namespace_id.clone(),
-                workflow_id: row.workflow_id.clone(),
-            };
-            self.close_watchers.wake(entity, run);
-        }
-        self.meter.outcomes.closed(&self.registry, row);
-    }
-
-    /// Reads from a group's rows what every replica of the group remembers. `now` is of the node's clock, which the task queues go by:
-    /// the time of the rows may be years ahead of it at a node that joins.
-    pub(crate) fn load(
-        &self,
-        group: u32,
-        shard: &Shard,
-        now: Timestamp,
-    ) -> Result<(), StorageError> {
-        let mut namespaces = Vec::new();
-        shard.namespaces(&mut |record| {
-            namespaces.push(record);
-            true
-        })?;
-        let earlier = self.registry.all();
-        self.registry.loaded(group, namespaces);
-        if group == METADATA_GROUP {
-            for deleted in earlier
-                .iter()
-                .filter(|namespace| self.registry.by_id(&namespace.id).is_none())
-            {
-                self.forget_queues(&deleted.id, now);
-            }
-            self.load_queue_configurations(shard, now)?;
-            self.members.applied(shard.members()?);
-            self.replica_assignments.applied(shard.replicas()?);
-            self.access
-                .loaded(shard.access_keys()?, shard.access_settings()?);
-            let rerouted = self.deployments.loaded(shard.deployments()?);
-            self.dispatch.reroute(&rerouted, now);
-            let (endpoints, key) = shard.nexus_endpoints()?;
-            self.nexus.loaded(endpoints, &key);
-            self.slots.applied(&shard.splits()?);
-            // A new group has applied who its members are, and no entry yet.
-            if shard.now()? > 0 {
-                self.level.learn(shard.level()?);
-                self.restored.learn_fence(shard.fence()?);
-                self.learn_restored(shard.restored()?);
-            }
-        }
-        if let Some(state) = self.group(group) {
-            state.set_serving(shard.serving()?);
-            state.discards.changed.notify_one();
-        }
-        Ok(())
-    }
-
-    /// Does what the effects of an applied entry ask for. Most effects concern only the leader.
-    pub(crate) fn carry_out(&self, group: u32, effects: Vec<Effect>, now: Timestamp) {
-        // In this order, since another thread may take the group up again between the two.
-        let is_reloading = self.group(group).is_some_and(|state| state.is_reloading());
-        let mut leads = self.leads(group);
-        let has_queued_tasks = leads || is_reloading;
-        for effect in effects {
-            match effect {
-                Effect::NamespacePut(record) => {
-                    if group == METADATA_GROUP {
-                        self.limit_queues(&record, now);
-                    }
-                    let had_archival = record.archival() == ArchivalState::Disabled;
-                    self.registry.applied(group, *record);
-                    if had_archival {
-                        self.read_timers_again();
-                    }
-                }
-                Effect::TaskQueueConfigured(namespace_id, row_id, value) => {
-                    self.configure_queue(&namespace_id, &row_id, value, now);
-                }
-                Effect::MembersChanged(cluster) => {
-                    self.meter.shards.members_changed.increment(1);
-                    self.members.applied(*cluster);
-                }
-                // Other groups follow the metadata group.
-                Effect::LevelRaised(level) if group == METADATA_GROUP => self.level.learn(level),
-                Effect::ReplicasChanged(record) => self.replica_assignments.applied(*record),
-                Effect::KeyPut(key) => self.access.key_put(*key),
-                Effect::KeysDropped(ids) => self.access.keys_dropped(&ids),
-                Effect::AccessPut(settings) => self.access.settings_put(*settings),
-                Effect::ClusterReleased(record) => self.learn_restored(Some(*record)),
-                Effect::FenceChanged(fence) if group == METADATA_GROUP => {
-                    self.restored.learn_fence(*fence);
-                    self.read_timers_again();
-                }
-                Effect::DeploymentPut(record) => {
-                    self.dispatch.reroute(&self.deployments.put(*record), now);
-                }
-                Effect::DeploymentRemoved(namespace_id, name) => {
-                    self.dispatch
-                        .reroute(&self.deployments.removed(&namespace_id, &name), now);
-                }
-                Effect::NexusEndpointPut(record) => {
-                    self.nexus.change_endpoints(|all| all.put(*record))
-                }
-                Effect::NexusEndpointRemoved(id) => {
-                    self.nexus.change_endpoints(|all| all.remove(&id))
-                }
-                Effect::NexusKeyPut(key) => self
-                    .nexus
-                    .change_endpoints(|all| all.key = SigningKey::new(&key)),
-                Effect::SplitsChanged(record) => self.slots.applied(&record),
-                Effect::ServingChanged(serving) => {
-                    if let Some(state) = self.group(group) {
-                        state.set_serving(*serving);
-                    }
-                    if std::mem::take(&mut leads) {
-                        self.take_up_again(group, now);
-                    }
-                }
-                Effect::NamespaceRemoved(id) => {
-                    if group == METADATA_GROUP {
-                        self.forget_queues(&id, now);
-                    }
-                    self.registry.removed(group, &id);
-                }
-                Effect::Discarded(discard) => {
-                    if let Some(state) = self.group(group) {
-                        state
-                            .discards
-                            .discarded(*discard, leads.then(|| state.leadership_epoch()));
-                    }
-                }
-                Effect::DiscardsConfirmed(set_aside) => self.confirmed(group, set_aside),
-                // Taking a group up again finds only the rows that are left, so it would leave this one in its queue.
-                Effect::TaskRemoved(row) if has_queued_tasks && row.kind() != Kind::Permit => {
-                    self.task_removed(group, &row, now)
-                }
-                _ if !leads => {}
-                Effect::Resumed => {
-                    if let Some(state) = self.group(group) {
-                        state.next_timer.read_all_again();
-                        state.discards.resumed();
-                    }
-                }
-                Effect::TaskAdded(row) if row.kind() == Kind::Permit => {
-                    self.dispatch.permit_taken(group, &row, now)
-                }
-                Effect::TaskAdded(row) => self.task_added(group, row, now),
-                Effect::TaskRemoved(permit) => self.dispatch.permit_returned(group, &permit, now),
-                Effect::TimerAdded(due_ns) => {
-                    if let Some(state) = self.group(group) {
-                        state.next_timer.added(due_ns);
-                    }
-                }
-                Effect::RunChanged(entity, run) => self.run_changed(entity, run),
-                Effect::RunDeleted(entity, run) => {
-                    self.close_watchers.wake(entity.clone(), run);
-                    self.run_changed(entity, run);
-                }
-                Effect::MessageAdded { id, slot } => self.message_added(group, id, slot),
-                Effect::MessageRemoved(id) => {
-                    if let Some(state) = self.group(group) {
-                        state.outbox.removed(id);
-                    }
-                }
-                Effect::BatchChanged => self.batches.wake(group),
-                Effect::RunClosed(row) => self.run_closed(*row),
-                Effect::LevelRaised(_) | Effect::FenceChanged(_) => {}
-                Effect::Noted(note) => self.noted(note),
-            }
-        }
-    }
-
-    /// Queues a task row: for workers, or for this node if it is a call. Does nothing if it is queued already.
-    pub(crate) fn task_added(&self, group: u32, row: TaskRow, now: Timestamp) {
-        debug_assert_ne!(row.sequence, 0, "records take the sequence 0 for no task");
-        if outbound::is_call(&row) {
-            self.nexus.calls.add(group, row);
-        } else if !is_claim(&row)
-            && (row.sticky
-                || self
-                    .task_windows
-                    .admit(group, &row, |queue| self.may_spill(queue)))
-        {
-            self.dispatch.offer_new_row(group, row, now);
-        }
-    }
-
     /// Whether tasks of a queue may wait in their rows alone.
     pub(crate) fn may_spill(&self, queue: &QueueKey) -> bool {
         self.level.now() >= features::TASK_WINDOWS && !self.dispatch.is_ramping(queue)
-    }
-
-    /// Takes a task row out of its queue.
-    pub(crate) fn task_removed(&self, group: u32, row: &TaskRow, now: Timestamp) {
-        if outbound::is_call(row) {
-            self.nexus.calls.remove(group, row);
-        } else if !is_claim(row) {
-            if !row.sticky {
-                self.task_windows.remove(group, row);
-            }
-            self.dispatch.retract_row(group, row, now);
-        }
-    }
-
-    /// Discarded entries were confirmed: the timers that waited for that go on.
-    fn confirmed(&self, group: u32, set_aside: Vec<SetAsideRecord>) {
-        let Some(state) = self.group(group) else {
-            return;
-        };
-        for record in set_aside {
-            tracing::error!(
-                component = "shard",
-                "shard-id" = group,
-                "wf-id" = ?record.workflow_id,
-                reason = ?record.reason,
-                "a workflow keeps failing and was set aside; after a fix: mainstay workflow resume"
-            );
-            state.discards.set_aside(record);
-        }
-        state.next_timer.read_all_again();
     }
 
     /// The metadata group says whether the cluster was restored, and whether it works yet.
@@ -539,28 +270,6 @@ impl NodeState {
         self.groups
             .iter()
             .for_each(|group| group.next_timer.read_all_again());
-    }
-
-    /// The group serves other slots from here on. This node drops what it has in memory about the group and takes it up
-    /// again, as a new leader does.
-    fn take_up_again(&self, group: u32, now: Timestamp) {
-        self.set_leads(group, false, now);
-        if let Some(state) = self.group(group) {
-            state.begin_reloading();
-        }
-    }
-
-    /// The group's outbox has a new message for an entity in this slot.
-    pub(crate) fn message_added(&self, group: u32, id: MessageId, slot: u16) {
-        debug_assert_ne!(
-            group, METADATA_GROUP,
-            "only entities send messages, and they are in shards"
-        );
-        if let Some(state) = self.group(group) {
-            state
-                .outbox
-                .added(id, self.slots.placement().group_of(slot));
-        }
     }
 }
 
@@ -591,13 +300,14 @@ mod tests {
     use mainstay_api::log::command::Op;
     use mainstay_api::log::{BeginArrival, Command, EndArrival, Entry};
     use mainstay_api::record::{NamespaceRecord, SplitsRecord};
-    use mainstay_shard::Shard;
+    use mainstay_base::Timestamp;
+    use mainstay_shard::{METADATA_GROUP, Shard};
     use mainstay_storage::MemoryState;
     use prost::Message;
 
     use super::*;
 
-    fn with_all_rows() -> ServedSlots {
+    fn with_all_rows() -> Shard {
         let shard = Shard::new(3, Arc::new(MemoryState::default()));
         let ops = [
             Op::BeginArrival(BeginArrival { session: 1 }),
@@ -618,7 +328,7 @@ mod tests {
             .zip(ops.map(|op| entry(op).encode_to_vec().into()))
             .collect();
         shard.apply(&entries, Bytes::new()).expect("applies");
-        shard.serving().expect("reads")
+        shard
     }
 
     #[test]
@@ -667,9 +377,8 @@ mod tests {
             (1, vec![1, 2])
         );
         state
-            .group(3)
-            .expect("there may be four")
-            .set_serving(with_all_rows());
+            .load(3, &with_all_rows(), Timestamp::from_nanos(0))
+            .expect("reads");
         assert_eq!(
             (
                 state.shown_placement().group_of(5_000),

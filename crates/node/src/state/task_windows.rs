@@ -8,10 +8,10 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};
 
-use mainstay_api::record::{TaskRow, TaskVersioning};
+use mainstay_api::record::{TaskRow, TaskVersioning, task_row::Kind};
 use mainstay_base::limits::PRIORITY_LEVELS_CEILING;
 use mainstay_base::{Knob, sometimes};
-use mainstay_matching::{QueueKey, version_key};
+use mainstay_matching::{QueueKey, QueueKind, version_key};
 use tokio::sync::Notify;
 
 use crate::lock;
@@ -217,6 +217,22 @@ impl OfGroup {
                 .map(|sequence| (*sequence, (Arc::clone(queue), id))),
         );
         taken
+    }
+}
+
+/// A task row with only the fields of its key, by which the whole row can be read.
+pub(crate) fn key_of_task(queue: &QueueKey, sequence: u64) -> TaskRow {
+    let kind = if queue.kind == QueueKind::Activity {
+        Kind::Activity
+    } else {
+        Kind::Workflow
+    };
+    TaskRow {
+        kind: kind as i32,
+        namespace_id: queue.namespace_id.clone(),
+        task_queue: queue.name.clone(),
+        sequence,
+        ..TaskRow::default()
     }
 }
 
@@ -457,6 +473,20 @@ impl TaskWindows {
             }
         }
         all
+    }
+
+    /// Whether a task is known here, as offered or as spilled.
+    pub(super) fn contains(&self, group: u32, row: &TaskRow) -> bool {
+        let groups = lock(&self.groups);
+        let Some(of_group) = groups.get(&group) else {
+            return false;
+        };
+        if of_group.offered.contains_key(&row.sequence) {
+            return true;
+        }
+
+        let window = of_group.windows.get(&queue_of(row, &row.task_queue));
+        window.is_some_and(|window| window.find(row, true).is_some())
     }
 
     /// Up to `most` offered tasks of a group from a sequence on, each with its queue.

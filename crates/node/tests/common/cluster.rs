@@ -23,7 +23,7 @@ use mainstay_node::{
 use mainstay_runtime::{AsyncRuntime, Runtime};
 use mainstay_storage::{MemoryLog, MemoryState, StateStore};
 
-use super::faulty::{Damage, Faulty};
+use super::faulty::{Damage, Faulty, Hidden};
 use super::host::{self, Rt};
 
 pub(crate) const WAIT: Duration = Duration::from_secs(20);
@@ -33,6 +33,7 @@ pub(crate) struct Host {
     log: Arc<MemoryLog>,
     pub(crate) state: Arc<MemoryState>,
     pub(crate) damage: Damage,
+    pub(crate) hidden: Hidden,
     pub(crate) failpoint: Failpoint,
     pub(crate) address: std::net::SocketAddr,
     pub(crate) node: Option<Node<Rt>>,
@@ -46,6 +47,7 @@ impl Host {
             log,
             state,
             damage: Damage::default(),
+            hidden: Hidden::default(),
             failpoint: Failpoint::default(),
             address,
             node: None,
@@ -135,6 +137,7 @@ impl Cluster {
         let state = Faulty {
             disk: host.state.clone(),
             damage: host.damage.clone(),
+            hidden: host.hidden.clone(),
             row_takes: self.row_takes,
         };
         let stores = Stores {

@@ -1,4 +1,4 @@
-//! A store in which some rows are damaged until they are overwritten, or that is slow.
+//! A store in which some rows are damaged until they are overwritten, or hidden from scans, or that is slow.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -42,15 +42,32 @@ impl Damage {
     }
 }
 
+/// Scans pass over the rows with this prefix of their key, so that a leader's cache comes to lack them.
+#[derive(Clone, Default)]
+pub struct Hidden(Arc<Mutex<Option<Vec<u8>>>>);
+
+impl Hidden {
+    pub fn set(&self, prefix: Option<Vec<u8>>) {
+        *lock(&self.0) = prefix;
+    }
+
+    fn hides(&self, key: &[u8]) -> bool {
+        lock(&self.0)
+            .as_ref()
+            .is_some_and(|prefix| key.starts_with(prefix))
+    }
+}
+
 /// The store with the rows.
 pub struct Faulty {
     pub disk: Arc<MemoryState>,
     pub damage: Damage,
+    pub hidden: Hidden,
     /// How long writing a row takes. With that a node is slow on every machine.
     pub row_takes: Duration,
 }
 
-struct FaultyView<'a>(Box<dyn StateView + 'a>, Damage);
+struct FaultyView<'a>(Box<dyn StateView + 'a>, Damage, Hidden);
 
 impl StateView for FaultyView<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
@@ -60,7 +77,9 @@ impl StateView for FaultyView<'_> {
 
     fn scan(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
         self.1.check_range(from, to)?;
-        self.0.scan(from, to, visit)
+        self.0.scan(from, to, &mut |key, value| {
+            self.2.hides(key) || visit(key, value)
+        })
     }
 
     fn scan_reverse(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
@@ -99,13 +118,18 @@ impl StateStore for Faulty {
     }
 
     fn view(&self) -> Box<dyn StateView + '_> {
-        Box::new(FaultyView(self.disk.view(), self.damage.clone()))
+        Box::new(FaultyView(
+            self.disk.view(),
+            self.damage.clone(),
+            self.hidden.clone(),
+        ))
     }
 
     fn export(&self) -> Result<Box<dyn StateView>, StorageError> {
         Ok(Box::new(FaultyView(
             self.disk.export()?,
             self.damage.clone(),
+            self.hidden.clone(),
         )))
     }
 

@@ -10,6 +10,7 @@ use futures_util::future::join_all;
 use mainstay_base::sometimes;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_node::{MemoryAudit, SimNode};
+use mainstay_sim_runtime::metrics::Scrape;
 use mainstay_sim_runtime::{SimRuntime, marks, trace};
 
 use crate::violation::{Invariant, ensure};
@@ -19,6 +20,23 @@ const GONE_WITHIN: Duration = Duration::from_secs(90);
 const LOOK_EVERY: Duration = Duration::from_millis(700);
 
 type Audits<'a> = [(&'a str, MemoryAudit)];
+
+/// A node corrects a wrong cache or low-water mark by itself, which would hide the mistake from all other oracles.
+///
+/// # Panics
+/// If a node had to.
+pub fn check_needed_no_correction() {
+    let scrape = Scrape::of_run();
+    for metric in [
+        "mainstay_leader_cache_mismatches_total",
+        "mainstay_messages_below_mark_total",
+    ] {
+        let count = scrape.sum(metric);
+        ensure(count == 0.0, Invariant::MemoryFollowsRows, || {
+            format!("{metric} is {count}; `--log error` says why")
+        });
+    }
+}
 
 /// While workers still work.
 pub async fn check_follows_rows(nodes: &[SimNode], had_faults: bool) {

@@ -176,6 +176,7 @@ async fn judge(shape: Shape, kept: Kept) -> Report {
     });
     let report = cluster(&shape, kept).await;
     oracle::contracts::check();
+    oracle::memory::check_needed_no_correction();
     for name in shape.chosen_knobs.keys().filter(|_| shape.script.is_some()) {
         assert!(
             knob::changed().contains_key(name.as_str()),

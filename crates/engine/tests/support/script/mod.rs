@@ -237,6 +237,7 @@ impl Script {
             "known" => self.known(line),
             "deliver" => self.deliver(line),
             "acknowledge" => self.acknowledge(),
+            "pass-outbox" => self.pass_outbox(),
             "poll" => self.poll(line),
             "poll-again" => self.poll_again(),
             "complete" => self.complete(line),
@@ -825,6 +826,21 @@ impl Script {
         if line.rest.is_empty() {
             self.acknowledge();
         }
+    }
+
+    /// `pass-outbox` tells wrong low-water marks, which pass all messages in the outbox.
+    fn pass_outbox(&mut self) {
+        let past = |message: &EntityMessage| log::MessageFloor {
+            source_slot: message.source_slot,
+            sequence: message.sequence + 1,
+        };
+        let floors = self.machine.outbox().iter().map(past).collect();
+        let delivery = log::DeliverMessages {
+            floors,
+            messages: Vec::new(),
+        };
+        let (_, changes) = self.machine.apply("", Op::DeliverMessages(delivery));
+        changes.iter().for_each(|change| self.show_change(change));
     }
 
     fn acknowledge(&mut self) {

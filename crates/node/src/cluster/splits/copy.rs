@@ -9,9 +9,11 @@ use mainstay_base::{Knob, sometimes};
 use mainstay_consensus::Leadership;
 use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime};
-use mainstay_shard::{ChangeTracker, ServedSlots};
+use mainstay_shard::{ChangeTracker, ServedSlots, Shard};
+use mainstay_storage::StorageError;
 
 use super::{LOOK_EVERY, command};
+use crate::groups::UnchangedReplica;
 use crate::node::Node;
 use crate::routing::propose::{self, Proposal};
 use crate::routing::reads;
@@ -94,8 +96,7 @@ pub(super) async fn move_slots<R: Runtime>(
     let end = EndArrival {
         session: session.id,
         now_ns: source.now().map_err(unreadable)?,
-        sequence_base: source.serving().map_err(unreadable)?.sequence_base()
-            + node.applied(split.source)?,
+        sequence_base: highest_sequence_index(source).map_err(unreadable)?,
     };
     sometimes!("split: about to hand over");
     session.propose(Op::EndArrival(end)).await?;
@@ -111,6 +112,13 @@ pub(super) async fn move_slots<R: Runtime>(
         "all rows are imported"
     );
     Ok(())
+}
+
+/// The highest index of which a shard may have made a sequence. Those of the new shard must lie above it.
+///
+/// The index comes from the rows. Raft's metrics are updated by another task, after the freeze was answered.
+fn highest_sequence_index(source: &Shard) -> Result<u64, StorageError> {
+    Ok(source.serving()?.sequence_base() + groups::applied_position(source.applied())?)
 }
 
 impl<R: Runtime> Session<'_, R> {
@@ -237,7 +245,8 @@ impl<R: Runtime> Session<'_, R> {
         let (mut next, mut count) = (Some(Vec::new()), 0);
         self.ensure_imported().await?;
         while let Some(position) = next {
-            let (node, installs) = (self.node.clone(), self.node.group(target)?.installs());
+            let node = self.node.clone();
+            let replica = UnchangedReplica::from_now(self.node, target);
             let compare = move || {
                 node.shard(source)?
                     .differences(node.shard(target)?, slots, &position)
@@ -245,7 +254,10 @@ impl<R: Runtime> Session<'_, R> {
             };
             let found = R::disk(compare).await?;
             // While a snapshot is installed, rows that the target must lose may be missing here.
-            if installs.is_none() || self.node.group(target)?.installs() != installs {
+            if replica
+                .and_then(|replica| replica.ensure(self.node))
+                .is_err()
+            {
                 return Err(Error::Aborted(
                     "the new shard's replica here was replaced during the comparison".into(),
                 ));

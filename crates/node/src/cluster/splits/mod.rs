@@ -28,7 +28,6 @@ use mainstay_shard::METADATA_GROUP;
 use mainstay_shard::replicas_of;
 
 use crate::cluster::replica_planner;
-use crate::leader::takeover;
 use crate::node::Node;
 use crate::routing::{leader_calls, propose, reads};
 use crate::{groups, unreadable};
@@ -196,19 +195,6 @@ fn voters_of<R: Runtime>(node: &Node<R>, group: u32) -> Result<Vec<SplitVoter>, 
     }
     voters.sort_by_key(|voter| (Some(voter.node_id) != leader, voter.node_id));
     Ok(voters)
-}
-
-/// Loads the outboxes of all groups that this node leads again, because some messages have another destination now.
-pub(crate) fn reload_outboxes<R: Runtime>(node: &Node<R>) {
-    for group in (1..node.group_count()).filter(|group| node.state().leads(*group)) {
-        if let Some(state) = node.state().group(group) {
-            sometimes!("split: outbox reloaded for new slots");
-            state.outbox.clear();
-        }
-        if let Err(error) = takeover::load_outbox(node, group) {
-            groups::cannot_read(node, group, &error);
-        }
-    }
 }
 
 /// Goes on with a split, as the leader of its source.

@@ -94,6 +94,8 @@ struct Inner {
     queues: BTreeMap<Destination, Queue>,
     /// The tickets of the rows that are wanted, by group and sequence.
     tickets: BTreeMap<(u32, u64), u64>,
+    /// Rows whose call has ended. Each is about to be removed, or its call to be retried.
+    ended: BTreeSet<(u32, u64)>,
     last_ticket: u64,
     /// From when a destination may have a call to start.
     due: BTreeSet<(Duration, Destination)>,
@@ -116,10 +118,23 @@ fn monotonic(now: Timestamp) -> Duration {
 impl CallQueues {
     /// Queues the call of a row, unless it waits or is under way already.
     pub(crate) fn add(&self, group: u32, row: TaskRow) {
+        self.enqueue(&mut lock(&self.inner), group, row);
+    }
+
+    /// Queues a call again that has ended without a result. Does nothing if its row or the leadership has gone meanwhile.
+    pub(crate) fn retry(&self, call: QueuedCall) {
         let mut inner = lock(&self.inner);
+        if inner.ended.contains(&(call.group, call.row.sequence)) {
+            self.enqueue(&mut inner, call.group, call.row);
+        }
+    }
+
+    fn enqueue(&self, inner: &mut Inner, group: u32, row: TaskRow) {
         if inner.tickets.contains_key(&(group, row.sequence)) {
             return;
         }
+
+        inner.ended.remove(&(group, row.sequence));
         inner.last_ticket += 1;
         let (
             ticket,
@@ -151,6 +166,7 @@ impl CallQueues {
     /// A row is gone. If its call is under way, it goes on without effect.
     pub(crate) fn remove(&self, group: u32, row: &TaskRow) {
         let mut inner = lock(&self.inner);
+        inner.ended.remove(&(group, row.sequence));
         if let Some(ticket) = inner.tickets.remove(&(group, row.sequence))
             && let Some(queue) = inner
                 .queues
@@ -164,6 +180,7 @@ impl CallQueues {
     pub(crate) fn remove_group(&self, group: u32) {
         let mut inner = lock(&self.inner);
         inner.tickets.retain(|(of, _), _| *of != group);
+        inner.ended.retain(|(of, _)| *of != group);
         inner
             .queues
             .values_mut()
@@ -182,6 +199,13 @@ impl CallQueues {
             .range((group, 0)..=(group, u64::MAX))
             .map(|((_, sequence), _)| *sequence)
             .collect()
+    }
+
+    /// Whether a row is known here, whatever has become of its call.
+    pub(crate) fn contains(&self, group: u32, row: &TaskRow) -> bool {
+        let inner = lock(&self.inner);
+        let key = (group, row.sequence);
+        inner.tickets.contains_key(&key) || inner.ended.contains(&key)
     }
 
     /// Whether anything waits for the result of a call.
@@ -280,6 +304,7 @@ impl CallQueues {
         let is_wanted = inner.tickets.get(&key) == Some(&call.ticket);
         if is_wanted {
             inner.tickets.remove(&key);
+            inner.ended.insert(key);
         }
         let Some(queue) = inner.queues.get_mut(&destination) else {
             return is_wanted;
@@ -367,6 +392,23 @@ mod tests {
         queues.responded(&dead, true, at(6));
         queues.ended(&trial[0]);
         assert_eq!(sequences(&queues, 6), [7, 8]);
+    }
+
+    #[test]
+    fn retry_queues_no_call_whose_row_or_leadership_has_gone() {
+        let queues = CallQueues::default();
+        for (group, sequence) in [(1, 7), (1, 8), (2, 9)] {
+            queues.add(group, row("e", sequence));
+        }
+        let (calls, _) = queues.take(at(1));
+        assert!(calls.iter().all(|call| queues.ended(call)));
+        assert!(queues.contains(1, &row("e", 7)));
+
+        queues.remove(1, &row("e", 8));
+        queues.remove_group(2);
+        calls.into_iter().for_each(|call| queues.retry(call));
+
+        assert_eq!(sequences(&queues, 1), [7]);
     }
 
     #[test]

@@ -1,0 +1,100 @@
+//! The loader of a group: reads the tasks and messages in its rows into the leader's cache, a page at a time.
+//!
+//! A load is requested by a takeover, and whenever all tasks must be offered again: their queues have other owners, or an
+//! isolated entity was resumed.
+
+use mainstay_base::sometimes;
+use mainstay_consensus::let_others_run;
+use mainstay_runtime::{Runtime, select2};
+use mainstay_shard::{METADATA_GROUP, PagePosition};
+use mainstay_storage::StorageError;
+
+use crate::entities::speculative_tasks;
+use crate::groups;
+use crate::leader::row_scan::{PAGE_LIMIT, RowScan, ScanError, ignore_superseded};
+use crate::node::Node;
+use crate::state::group::Generation;
+
+/// Carries out the loads of a group until the node stops.
+pub(crate) async fn run<R: Runtime>(node: Node<R>, group: u32) {
+    let Some(state) = node.state().group(group) else {
+        return;
+    };
+
+    while !node.is_stopped() {
+        if let Err(error) = load_if_requested(&node, group).await {
+            groups::cannot_read(&node, group, &error);
+        }
+        select2(state.load_requested.notified(), node.stopping()).await;
+    }
+}
+
+/// Carries out the load that was requested last, unless it is superseded on its way.
+pub(crate) async fn load_if_requested<R: Runtime>(
+    node: &Node<R>,
+    group: u32,
+) -> Result<(), StorageError> {
+    let locked = node.state().lock_group(group);
+    let Some(generation) = locked.and_then(|mut locked| locked.begin_load()) else {
+        return Ok(());
+    };
+
+    let loaded = load(node, group, generation).await;
+    sometimes!(
+        matches!(loaded, Err(ScanError::Superseded)),
+        "load: superseded before its end"
+    );
+    ignore_superseded(loaded)
+}
+
+async fn load<R: Runtime>(
+    node: &Node<R>,
+    group: u32,
+    generation: Generation,
+) -> Result<(), ScanError> {
+    let scan = RowScan::begin(node, group, generation)?;
+
+    // Only entities have tasks and send messages, and they are in shards.
+    if group != METADATA_GROUP {
+        offer_tasks(&scan).await?;
+
+        let is_outbox_loaded = scan.lock()?.outbox().is_loaded();
+        if !is_outbox_loaded {
+            load_outbox(&scan).await?;
+        }
+    }
+
+    scan.lock()?.finish_load();
+    Ok(())
+}
+
+/// Offers all tasks of a shard to their queues. Those that wait there already are ignored.
+async fn offer_tasks<R: Runtime>(scan: &RowScan<'_, R>) -> Result<(), ScanError> {
+    let RowScan { node, group, .. } = *scan;
+    let dispatch = &node.state().dispatch;
+    let owners_epoch = dispatch.owners().epoch;
+    dispatch.doubt_permits(group, node.now());
+
+    let mut next = Some(PagePosition::FIRST);
+    while let Some(position) = next {
+        let page = scan.shard.task_page(&position, PAGE_LIMIT.get())?;
+        let_others_run().await;
+        scan.lock()?.load_tasks(page.rows, node.now());
+        next = page.next;
+    }
+
+    let shards = node.state().slots.placement().serving().len() as u32;
+    dispatch.tell_all_offered(group, shards, owners_epoch, node.now());
+    Ok(speculative_tasks::offer_speculative_again(node, group)?)
+}
+
+async fn load_outbox<R: Runtime>(scan: &RowScan<'_, R>) -> Result<(), ScanError> {
+    let mut next = Some(PagePosition::FIRST);
+    while let Some(position) = next {
+        let page = scan.shard.message_page(&position, PAGE_LIMIT.get())?;
+        let_others_run().await;
+        scan.lock()?.load_messages(&page.rows);
+        next = page.next;
+    }
+    Ok(())
+}

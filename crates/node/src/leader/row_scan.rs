@@ -1,0 +1,95 @@
+//! A scan of a group's rows on behalf of its leader's cache, which a load and a check have in common.
+//!
+//! Rows are read without the group's lock, and anything may happen before the scan uses them. So it gets the lock only
+//! while its generation lasts and the rows are still those that it began with.
+
+use mainstay_base::Knob;
+use mainstay_runtime::Runtime;
+use mainstay_shard::{PageLimit, Shard};
+use mainstay_storage::StorageError;
+
+use crate::groups::UnchangedReplica;
+use crate::node::Node;
+use crate::state::group::{Generation, LockedGroup};
+
+/// A page is read on a worker thread, and used while applying entries waits.
+pub(super) const PAGE_LIMIT: Knob<PageLimit> = Knob::new(
+    "leader cache: page of a scan",
+    PageLimit {
+        rows: 512,
+        bytes: 1 << 20,
+    },
+    &[
+        PageLimit {
+            rows: 2,
+            bytes: 1 << 20,
+        },
+        PageLimit {
+            rows: 512,
+            bytes: 2_048,
+        },
+    ],
+);
+
+/// Why a scan has ended early.
+#[derive(Debug)]
+pub(super) enum ScanError {
+    /// The cache or the rows are no longer those that it began with. Whatever changed them sees to the next load.
+    Superseded,
+    Unreadable(StorageError),
+}
+
+impl From<StorageError> for ScanError {
+    fn from(error: StorageError) -> Self {
+        Self::Unreadable(error)
+    }
+}
+
+/// Takes a superseded scan for a success, since nothing is left to do for it.
+pub(super) fn ignore_superseded(result: Result<(), ScanError>) -> Result<(), StorageError> {
+    match result {
+        Ok(()) | Err(ScanError::Superseded) => Ok(()),
+        Err(ScanError::Unreadable(error)) => Err(error),
+    }
+}
+
+/// A scan of one group, for one generation of its cache.
+pub(super) struct RowScan<'a, R: Runtime> {
+    pub(super) node: &'a Node<R>,
+    pub(super) group: u32,
+    pub(super) shard: &'a Shard,
+    generation: Generation,
+    /// While a snapshot is installed rows are missing, and the generation ends only when it is complete.
+    replica: UnchangedReplica,
+}
+
+impl<'a, R: Runtime> RowScan<'a, R> {
+    pub(super) fn begin(
+        node: &'a Node<R>,
+        group: u32,
+        generation: Generation,
+    ) -> Result<Self, ScanError> {
+        let replica = UnchangedReplica::from_now(node, group).map_err(|_| ScanError::Superseded)?;
+        let shard = node.shard(group).map_err(|_| ScanError::Superseded)?;
+        Ok(Self {
+            node,
+            group,
+            shard,
+            generation,
+            replica,
+        })
+    }
+
+    /// Locks the group, to use the rows that were read before this call.
+    pub(super) fn lock(&self) -> Result<LockedGroup<'a>, ScanError> {
+        if self.replica.ensure(self.node).is_err() || self.node.is_stopped() {
+            return Err(ScanError::Superseded);
+        }
+
+        let locked = self
+            .node
+            .state()
+            .lock_generation(self.group, self.generation);
+        locked.ok_or(ScanError::Superseded)
+    }
+}

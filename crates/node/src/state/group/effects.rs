@@ -1,0 +1,199 @@
+//! Changes a node's memory as the effects of an applied entry ask.
+
+use mainstay_api::record::task_row::Kind;
+use mainstay_api::record::{NamespaceRecord, SetAsideRecord, VisibilityRecord};
+use mainstay_api::temporal::enums::v1::ArchivalState;
+use mainstay_base::{RunId, Timestamp};
+use mainstay_engine::{EntityKey, Note};
+use mainstay_nexus::token::SigningKey;
+use mainstay_shard::{Effect, METADATA_GROUP};
+
+use super::LockedGroup;
+use super::locked::Role;
+use crate::state::NodeState;
+
+impl NodeState {
+    /// Carries out the effects of an applied entry, whose rows are written already.
+    pub(crate) fn carry_out(&self, group: u32, effects: Vec<Effect>, now: Timestamp) {
+        let Some(mut locked) = self.lock_group(group) else {
+            return;
+        };
+        for effect in effects {
+            locked.carry_out(effect, now);
+        }
+    }
+}
+
+impl LockedGroup<'_> {
+    fn carry_out(&mut self, effect: Effect, now: Timestamp) {
+        let Self {
+            node, group, state, ..
+        } = *self;
+        let role = self.cache.role;
+
+        match effect {
+            // These concern every replica.
+            Effect::NamespacePut(record) => self.namespace_put(*record, now),
+            Effect::NamespaceRemoved(id) => {
+                if group == METADATA_GROUP {
+                    node.forget_queues(&id, now);
+                }
+                node.registry.removed(group, &id);
+            }
+            Effect::TaskQueueConfigured(namespace_id, row_id, value) => {
+                node.configure_queue(&namespace_id, &row_id, value, now);
+            }
+            Effect::MembersChanged(cluster) => {
+                node.meter.shards.members_changed.increment(1);
+                node.members.applied(*cluster);
+            }
+            Effect::ReplicasChanged(record) => node.replica_assignments.applied(*record),
+            Effect::KeyPut(key) => node.access.key_put(*key),
+            Effect::KeysDropped(ids) => node.access.keys_dropped(&ids),
+            Effect::AccessPut(settings) => node.access.settings_put(*settings),
+            Effect::ClusterReleased(record) => node.learn_restored(Some(*record)),
+            Effect::DeploymentPut(record) => {
+                node.dispatch.reroute(&node.deployments.put(*record), now);
+            }
+            Effect::DeploymentRemoved(namespace_id, name) => {
+                let rerouted = node.deployments.removed(&namespace_id, &name);
+                node.dispatch.reroute(&rerouted, now);
+            }
+            Effect::NexusEndpointPut(record) => node.nexus.change_endpoints(|all| all.put(*record)),
+            Effect::NexusEndpointRemoved(id) => node.nexus.change_endpoints(|all| all.remove(&id)),
+            Effect::NexusKeyPut(key) => node
+                .nexus
+                .change_endpoints(|all| all.key = SigningKey::new(&key)),
+            Effect::SplitsChanged(record) => node.slots.applied(&record),
+            Effect::ServingChanged(serving) => self.set_serving(*serving, now),
+            Effect::Discarded(discard) => {
+                let epoch = (role == Role::Leader).then(|| state.leadership_epoch());
+                state.discards.discarded(*discard, epoch);
+            }
+            Effect::DiscardsConfirmed(set_aside) => self.discards_confirmed(set_aside),
+
+            // Shards have these too, but the node goes by the metadata group.
+            Effect::LevelRaised(_) | Effect::FenceChanged(_) if group != METADATA_GROUP => {}
+            Effect::LevelRaised(level) => node.level.learn(level),
+            Effect::FenceChanged(fence) => {
+                node.restored.learn_fence(*fence);
+                node.read_timers_again();
+            }
+
+            // The load after an invalidation finds only the rows that are left, so it would leave this one in its queue.
+            Effect::TaskRemoved(row) if role != Role::Follower && row.kind() != Kind::Permit => {
+                self.cache.load.note_deleted_task(&row);
+                self.remove_task(&row, now);
+            }
+
+            // All others concern only the leader.
+            _ if role != Role::Leader => {}
+            Effect::TaskAdded(permit) if permit.kind() == Kind::Permit => {
+                node.dispatch.permit_taken(group, &permit, now);
+            }
+            Effect::TaskRemoved(permit) => node.dispatch.permit_returned(group, &permit, now),
+            Effect::TaskAdded(row) => self.add_task(row, now),
+            Effect::TimerAdded(due_ns) => state.next_timer.added(due_ns),
+            Effect::MessageAdded { id, slot } => {
+                debug_assert_ne!(
+                    group, METADATA_GROUP,
+                    "only entities send messages, and they are in shards"
+                );
+                self.cache.outbox.add(id, slot);
+                state.outbox_changed.notify_one();
+            }
+            Effect::MessageRemoved(id) => {
+                self.cache.load.note_deleted_message(id);
+                self.cache.outbox.remove(id);
+            }
+            Effect::Resumed => {
+                // The timers and tasks of an isolated entity were passed over.
+                state.next_timer.read_all_again();
+                self.request_load();
+            }
+            Effect::RunChanged(entity, run) => self.run_changed(entity, run),
+            Effect::RunDeleted(entity, run) => {
+                node.close_watchers.wake(entity.clone(), run);
+                self.run_changed(entity, run);
+            }
+            Effect::RunClosed(row) => self.run_closed(*row),
+            Effect::BatchChanged => node.batches.wake(group),
+            Effect::Noted(note) => self.noted(note),
+        }
+    }
+
+    fn namespace_put(&self, record: NamespaceRecord, now: Timestamp) {
+        if self.group == METADATA_GROUP {
+            self.node.limit_queues(&record, now);
+        }
+
+        // Retention timers were passed over while the namespace archived its runs.
+        let had_archival = record.archival() == ArchivalState::Disabled;
+        self.node.registry.applied(self.group, record);
+        if had_archival {
+            self.node.read_timers_again();
+        }
+    }
+
+    /// Discarded entries were confirmed: the timers that waited for that go on.
+    fn discards_confirmed(&self, set_aside: Vec<SetAsideRecord>) {
+        for record in set_aside {
+            tracing::error!(
+                component = "shard",
+                "shard-id" = self.group,
+                "wf-id" = ?record.workflow_id,
+                reason = ?record.reason,
+                "a workflow keeps failing and was set aside; after a fix: mainstay workflow resume"
+            );
+            self.state.discards.set_aside(record);
+        }
+        self.state.next_timer.read_all_again();
+    }
+
+    fn run_changed(&self, entity: EntityKey, run: RunId) {
+        let node = self.node;
+        node.meter
+            .outcomes
+            .transition(&node.registry, &entity.namespace_id);
+        node.updates.touch(&entity, run);
+        node.watchers.wake(entity, run);
+    }
+
+    fn run_closed(&self, row: VisibilityRecord) {
+        let node = self.node;
+        if let Ok(run) = row.run_id.parse() {
+            let entity = EntityKey {
+                namespace_id: row.namespace_id.clone(),
+                workflow_id: row.workflow_id.clone(),
+            };
+            node.close_watchers.wake(entity, run);
+        }
+        node.meter.outcomes.closed(&node.registry, row);
+    }
+
+    fn noted(&self, note: Note) {
+        let node = self.node;
+        match note {
+            Note::AttemptUnwanted {
+                namespace_id,
+                control_queue,
+                token,
+                started_ns,
+            } => {
+                node.unwanted_attempts
+                    .add(namespace_id, control_queue, (token, started_ns));
+            }
+            Note::MessageBelowMark { sender, receiver } => {
+                node.meter.shards.messages_below_mark.increment(1);
+                tracing::error!(
+                    component = "outbox",
+                    "shard-id" = self.group,
+                    "wf-id" = ?sender,
+                    ?receiver,
+                    "a low-water mark had passed a waiting message, which is sent again; please report this as a bug"
+                );
+            }
+            counted => node.meter.outcomes.noted(&node.registry, &counted),
+        }
+    }
+}

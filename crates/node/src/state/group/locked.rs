@@ -1,0 +1,241 @@
+//! The lock of a group's memory, and this node's role in the group.
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, MutexGuard};
+
+use mainstay_api::record::TaskRow;
+use mainstay_base::Timestamp;
+use mainstay_engine::{is_claim, outbound};
+use mainstay_shard::{Placement, ServedSlots};
+
+use super::GroupState;
+use super::leader_load::Load;
+use super::outbox::Outbox;
+use crate::lock;
+use crate::state::NodeState;
+
+/// What this node does with the effects of a group's entries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Role {
+    /// It carries out only those that concern every replica.
+    Follower,
+    /// It carries out all of them.
+    Leader,
+    /// It was the leader until its cache stopped matching the rows. It acts as a follower until `leader::takeover` has
+    /// asked Raft which of the two it is.
+    Invalidated,
+}
+
+/// Names one filling of a leader's cache. Work that reads rows without the lock carries it, and is refused when it comes
+/// back with an old one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Generation(u64);
+
+/// The part of a group's memory that only a [`LockedGroup`] can reach.
+pub(super) struct LeaderCache {
+    pub(super) role: Role,
+    pub(super) generation: Generation,
+    pub(super) load: Load,
+    pub(super) outbox: Outbox,
+}
+
+impl LeaderCache {
+    pub(super) fn new(placement: Arc<Placement>) -> Self {
+        Self {
+            role: Role::Follower,
+            generation: Generation(0),
+            load: Load::Idle,
+            outbox: Outbox::new(placement),
+        }
+    }
+
+    /// Supersedes whatever reads rows for the current generation.
+    pub(super) fn next_generation(&mut self) {
+        self.generation.0 += 1;
+    }
+}
+
+/// The sole right to change what this node caches of a group's rows: its role, served slots, tasks, calls and outbox.
+///
+/// Its lock comes before those of the task queues and of everything else in [`NodeState`]. No thread holds two groups at
+/// once. Applying entries waits for it, so tasks and messages are read from the store without it.
+pub(crate) struct LockedGroup<'a> {
+    pub(super) node: &'a NodeState,
+    pub(super) group: u32,
+    pub(super) state: &'a GroupState,
+    pub(super) cache: MutexGuard<'a, LeaderCache>,
+}
+
+impl NodeState {
+    /// Locks the memory of a group. None if no group can have this number.
+    pub(crate) fn lock_group(&self, group: u32) -> Option<LockedGroup<'_>> {
+        let state = self.group(group)?;
+        Some(LockedGroup {
+            node: self,
+            group,
+            state,
+            cache: lock(&state.cache),
+        })
+    }
+
+    /// Locks the memory of a group for work that began in this generation. None if that is over.
+    pub(crate) fn lock_generation(
+        &self,
+        group: u32,
+        generation: Generation,
+    ) -> Option<LockedGroup<'_>> {
+        self.lock_group(group)
+            .filter(|locked| locked.cache.generation == generation)
+    }
+}
+
+impl LockedGroup<'_> {
+    /// Begins to act as the leader, with an empty cache, and requests its load. Effects are carried out from here on, so
+    /// the load cannot miss a row: one that it does not see is written later, and reported by its effect.
+    pub(crate) fn become_leader(&mut self, now: Timestamp) {
+        self.change_role(Role::Leader, now);
+        self.request_load();
+        self.node.batches.wake(self.group);
+    }
+
+    /// Stops acting as the leader. Returns whether this node did, or was about to again.
+    pub(crate) fn become_follower(&mut self, now: Timestamp) -> bool {
+        let was_leader = self.cache.role != Role::Follower;
+        if was_leader {
+            self.change_role(Role::Follower, now);
+        }
+        was_leader
+    }
+
+    /// Drops a leader's cache, because it does not match the rows. The group is then taken over as by a new leader.
+    pub(super) fn invalidate(&mut self, now: Timestamp) {
+        if self.cache.role == Role::Leader {
+            self.change_role(Role::Invalidated, now);
+            self.state.invalidated.notify_one();
+        }
+    }
+
+    /// Empties the cache, and begins another generation and another leadership epoch.
+    fn change_role(&mut self, role: Role, now: Timestamp) {
+        let Self {
+            node, group, state, ..
+        } = *self;
+
+        self.cache.role = role;
+        self.cache.next_generation();
+        self.cache.load = Load::Idle;
+        self.cache.outbox.clear();
+        node.nexus.calls.remove_group(group);
+        node.task_windows.remove_group(group);
+        node.dispatch.forget_local_matches(group);
+
+        let leads = role == Role::Leader;
+        let has_led = state.leads.swap(leads, Ordering::AcqRel);
+        state.leadership_epoch.fetch_add(1, Ordering::AcqRel);
+        state.leadership_changed.notify_waiters();
+        match (has_led, leads) {
+            (false, true) => node.meter.shards.gained.increment(1),
+            (true, false) => node.meter.shards.lost.increment(1),
+            _ => {}
+        }
+
+        // Updates and speculative tasks lived in the memory of the earlier leader alone. They are void, also if this node
+        // leads again.
+        for (entity, run, speculative_task) in node.updates.abandon(group) {
+            if let Some(id) = speculative_task {
+                node.dispatch.retract_speculative(id, now);
+            }
+            node.watchers.wake(entity, run);
+        }
+        state.next_timer.read_all_again();
+    }
+
+    /// Which slots the group serves, by the effects so far.
+    pub(crate) fn serving(&self) -> Arc<ServedSlots> {
+        self.state.serving()
+    }
+
+    /// A leader caches the tasks and messages of the served slots, so its cache does not outlive a change of them.
+    pub(super) fn set_serving(&mut self, serving: ServedSlots, now: Timestamp) {
+        *lock(&self.state.serving) = Arc::new(serving);
+        self.invalidate(now);
+    }
+
+    pub(crate) fn outbox(&self) -> &Outbox {
+        &self.cache.outbox
+    }
+
+    pub(crate) fn outbox_mut(&mut self) -> &mut Outbox {
+        &mut self.cache.outbox
+    }
+
+    /// Queues a task row: for workers, or for this node if it is a call. Does nothing if it is queued already.
+    pub(super) fn add_task(&self, row: TaskRow, now: Timestamp) {
+        debug_assert_ne!(row.sequence, 0, "records take the sequence 0 for no task");
+        let Self { node, group, .. } = *self;
+
+        match TaskCache::of(&row) {
+            TaskCache::Calls => node.nexus.calls.add(group, row),
+            TaskCache::StickyQueue => node.dispatch.offer_new_row(group, row, now),
+            TaskCache::Window => {
+                if node
+                    .task_windows
+                    .admit(group, &row, |queue| node.may_spill(queue))
+                {
+                    node.dispatch.offer_new_row(group, row, now);
+                }
+            }
+            TaskCache::None => {}
+        }
+    }
+
+    /// Takes a task row out of its queue.
+    pub(super) fn remove_task(&self, row: &TaskRow, now: Timestamp) {
+        let Self { node, group, .. } = *self;
+
+        match TaskCache::of(row) {
+            TaskCache::Calls => node.nexus.calls.remove(group, row),
+            TaskCache::StickyQueue => node.dispatch.retract_row(group, row, now),
+            TaskCache::Window => {
+                node.task_windows.remove(group, row);
+                node.dispatch.retract_row(group, row, now);
+            }
+            TaskCache::None => {}
+        }
+    }
+
+    /// Whether a task row is in the leader's cache. None for the rows of which a leader keeps no list.
+    pub(crate) fn has_task(&self, row: &TaskRow) -> Option<bool> {
+        match TaskCache::of(row) {
+            TaskCache::Calls => Some(self.node.nexus.calls.contains(self.group, row)),
+            TaskCache::Window => Some(self.node.task_windows.contains(self.group, row)),
+            TaskCache::StickyQueue | TaskCache::None => None,
+        }
+    }
+}
+
+/// Where a leader keeps a task row.
+enum TaskCache {
+    /// A call that the node makes itself.
+    Calls,
+    /// A task for workers.
+    Window,
+    /// A task for one worker. It needs no window, since a timer moves it to the normal queue.
+    StickyQueue,
+    /// A claim of a running attempt, which is no work for anybody.
+    None,
+}
+
+impl TaskCache {
+    fn of(row: &TaskRow) -> Self {
+        if outbound::is_call(row) {
+            Self::Calls
+        } else if is_claim(row) {
+            Self::None
+        } else if row.sticky {
+            Self::StickyQueue
+        } else {
+            Self::Window
+        }
+    }
+}

@@ -1,0 +1,70 @@
+//! Reads from a group's rows what every replica remembers: when the group is opened, and when its rows were replaced.
+
+use mainstay_base::Timestamp;
+use mainstay_shard::{METADATA_GROUP, Shard};
+use mainstay_storage::StorageError;
+
+use crate::state::NodeState;
+
+impl NodeState {
+    /// Reads what every replica of a group remembers, and invalidates a leader's cache of it.
+    ///
+    /// `now` is of the node's clock, which the task queues go by: the time of the rows may be years ahead of it at a node
+    /// that joins.
+    pub(crate) fn load(
+        &self,
+        group: u32,
+        shard: &Shard,
+        now: Timestamp,
+    ) -> Result<(), StorageError> {
+        // The group may be applying entries already. These few rows are read under the lock, so that the effect of a newer
+        // entry cannot come between a read and its use, and be overwritten.
+        let Some(mut locked) = self.lock_group(group) else {
+            return Ok(());
+        };
+
+        let mut namespaces = Vec::new();
+        shard.namespaces(&mut |record| {
+            namespaces.push(record);
+            true
+        })?;
+        let earlier_namespaces = self.registry.all();
+        self.registry.loaded(group, namespaces);
+
+        if group == METADATA_GROUP {
+            for namespace in earlier_namespaces {
+                if self.registry.by_id(&namespace.id).is_none() {
+                    self.forget_queues(&namespace.id, now);
+                }
+            }
+            self.load_metadata(shard, now)?;
+        }
+
+        locked.set_serving(shard.serving()?, now);
+        locked.state.discards.changed.notify_one();
+        Ok(())
+    }
+
+    fn load_metadata(&self, shard: &Shard, now: Timestamp) -> Result<(), StorageError> {
+        self.load_queue_configurations(shard, now)?;
+        self.members.applied(shard.members()?);
+        self.replica_assignments.applied(shard.replicas()?);
+        self.access
+            .loaded(shard.access_keys()?, shard.access_settings()?);
+
+        let rerouted = self.deployments.loaded(shard.deployments()?);
+        self.dispatch.reroute(&rerouted, now);
+
+        let (endpoints, key) = shard.nexus_endpoints()?;
+        self.nexus.loaded(endpoints, &key);
+        self.slots.applied(&shard.splits()?);
+
+        // A new group has applied who its members are, and no entry yet.
+        if shard.now()? > 0 {
+            self.level.learn(shard.level()?);
+            self.restored.learn_fence(shard.fence()?);
+            self.learn_restored(shard.restored()?);
+        }
+        Ok(())
+    }
+}

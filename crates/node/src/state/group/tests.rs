@@ -1,0 +1,165 @@
+//! Orders of applying, loading and changes of leadership, played by hand.
+
+use futures_util::FutureExt;
+use mainstay_api::record::task_row::Kind;
+use mainstay_api::record::{EntityMessage, TaskRow};
+use mainstay_base::Timestamp;
+use mainstay_engine::MessageId;
+use mainstay_shard::{Effect, Shard};
+use mainstay_storage::MemoryState;
+
+use super::*;
+use crate::state::NodeState;
+
+const SHARD: u32 = 1;
+const NOW: Timestamp = Timestamp::from_nanos(0);
+
+fn node() -> NodeState {
+    NodeState::new(4, 1, 1, false, Arc::default())
+}
+
+fn locked(node: &NodeState) -> LockedGroup<'_> {
+    node.lock_group(SHARD).expect("there is such a group")
+}
+
+fn begin_leading(node: &NodeState) -> Generation {
+    let mut group = locked(node);
+    group.become_leader(NOW);
+    group.begin_load().expect("a new leader loads")
+}
+
+fn id(sequence: u64) -> MessageId {
+    MessageId {
+        source_slot: 7,
+        sequence,
+    }
+}
+
+fn message(sequence: u64) -> EntityMessage {
+    EntityMessage {
+        source_slot: 7,
+        sequence,
+        ..EntityMessage::default()
+    }
+}
+
+fn task(sequence: u64) -> TaskRow {
+    TaskRow {
+        kind: Kind::Activity as i32,
+        task_queue: "q".into(),
+        sequence,
+        ..TaskRow::default()
+    }
+}
+
+#[test]
+fn each_change_of_leadership_begins_an_epoch() {
+    let node = node();
+    let state = node.group(SHARD).expect("there is such a group");
+    let changed = state.leadership_changed.notified();
+
+    locked(&node).become_leader(NOW);
+    assert!(state.leads() && changed.now_or_never().is_some());
+
+    let epoch = state.leadership_epoch();
+    locked(&node).become_leader(NOW);
+    assert_ne!(
+        state.leadership_epoch(),
+        epoch,
+        "who waited for the end of the first term is woken"
+    );
+
+    assert!(locked(&node).become_follower(NOW) && !state.leads());
+    assert!(!locked(&node).become_follower(NOW));
+}
+
+#[test]
+fn load_of_an_earlier_leadership_cannot_finish() {
+    let node = node();
+    let stale = begin_leading(&node);
+    locked(&node).load_messages(&[message(1)]);
+
+    locked(&node).become_follower(NOW);
+    assert!(node.lock_generation(SHARD, stale).is_none());
+    let current = begin_leading(&node);
+
+    assert!(node.lock_generation(SHARD, stale).is_none());
+    assert!(node.lock_generation(SHARD, current).is_some());
+    assert!(!locked(&node).outbox().is_loaded());
+}
+
+#[test]
+fn load_adds_no_row_that_was_deleted_while_its_page_was_read() {
+    let node = node();
+    begin_leading(&node);
+
+    node.carry_out(SHARD, vec![Effect::TaskRemoved(task(1))], NOW);
+    locked(&node).load_tasks(vec![task(1), task(2)], NOW);
+    node.carry_out(SHARD, vec![Effect::MessageRemoved(id(1))], NOW);
+    locked(&node).load_messages(&[message(1), message(2)]);
+
+    let group = locked(&node);
+    assert_eq!(
+        [1, 2].map(|sequence| group.has_task(&task(sequence))),
+        [Some(false), Some(true)]
+    );
+    assert_eq!(group.outbox().ids(), [id(2)].into());
+}
+
+#[test]
+fn request_for_a_load_supersedes_the_one_under_way_and_keeps_a_loaded_outbox() {
+    let node = node();
+    let first = begin_leading(&node);
+    locked(&node).request_load();
+    assert!(node.lock_generation(SHARD, first).is_none());
+
+    let mut group = locked(&node);
+    group.begin_load().expect("was requested");
+    group.load_messages(&[message(1)]);
+    group.finish_load();
+    group.request_load();
+
+    assert!(group.outbox().is_loaded() && group.outbox().contains(id(1)));
+    assert_eq!(group.loaded_generation(), None);
+}
+
+#[test]
+fn snapshot_invalidates_the_cache_of_a_node_that_still_takes_itself_for_the_leader() {
+    let node = node();
+    begin_leading(&node);
+    locked(&node).finish_load();
+
+    // The snapshot may have brought message 20, for which no effect comes.
+    let replaced = Shard::new(SHARD, Arc::new(MemoryState::default()));
+    node.load(SHARD, &replaced, NOW).expect("reads");
+    let effects = vec![
+        Effect::MessageAdded {
+            id: id(30),
+            slot: 0,
+        },
+        Effect::MessageRemoved(id(30)),
+    ];
+    node.carry_out(SHARD, effects, NOW);
+
+    assert_eq!(
+        locked(&node).outbox_mut().begin_deliveries(true),
+        [0; 0],
+        "a mark of 31 would be told"
+    );
+    assert!(!node.leads(SHARD));
+}
+
+#[test]
+fn the_timer_task_is_woken_by_earlier_timers_alone() {
+    let timer = NextTimer::default();
+    timer.armed_ns.store(100, Ordering::Release);
+    timer.added(200);
+    assert!(timer.earlier.notified().now_or_never().is_none());
+    timer.added(50);
+    assert!(timer.earlier.notified().now_or_never().is_some());
+    assert_eq!(
+        timer.lowest_ns.load(Ordering::Acquire),
+        50,
+        "where the next read of the index begins"
+    );
+}
