@@ -30,6 +30,7 @@ use crate::entities::history;
 use crate::node::Node;
 use crate::routing::{propose, queue_calls};
 use crate::service::Namespace;
+use crate::state::history_end::HistoryEnd;
 use crate::state::matching::queries::OfferedQuery;
 use crate::state::queries::{OfRun, PendingQuery, QueryEvent, QueryOutcome};
 use crate::state::slots::Place;
@@ -125,8 +126,13 @@ pub(crate) async fn ask<R: Runtime>(
         return Ok(rejected(record.status()));
     }
     let id = RunId::from_random(R::random()).to_string();
-    let (pending, mut heard) =
-        PendingQuery::new(id, entity.clone(), run, request.query.unwrap_or_default());
+    let (pending, mut heard) = PendingQuery::new(
+        id,
+        entity.clone(),
+        run,
+        request.query.unwrap_or_default(),
+        HistoryEnd::required_by(&record),
+    );
     let _registered = node.state().queries.register(Arc::clone(&pending));
     let answer = await_answer(node, group, &pending, &mut heard, deadline).await?;
     match answer {

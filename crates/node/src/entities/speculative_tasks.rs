@@ -62,11 +62,15 @@ pub(crate) struct CompletionGuard<'a, R: Runtime> {
     node: &'a Node<R>,
     entity: &'a EntityKey,
     run: RunId,
+    was_locked: bool,
 }
 
 impl<R: Runtime> Drop for CompletionGuard<'_, R> {
     fn drop(&mut self) {
-        self.node.state().updates.release(self.entity, self.run);
+        self.node
+            .state()
+            .updates
+            .release(self.entity, self.run, self.was_locked);
     }
 }
 
@@ -111,8 +115,13 @@ pub(crate) fn lock_updates<'a, R: Runtime>(
     entity: &'a EntityKey,
     run: RunId,
 ) -> CompletionGuard<'a, R> {
-    node.state().updates.lock_run(entity, run);
-    CompletionGuard { node, entity, run }
+    let was_locked = node.state().updates.lock_run(entity, run);
+    CompletionGuard {
+        node,
+        entity,
+        run,
+        was_locked,
+    }
 }
 
 /// The time for an event that is created here and not by applying an entry. It is never earlier than the shard's last

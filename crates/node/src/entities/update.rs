@@ -256,8 +256,7 @@ fn find_or_admit<R: Runtime>(
         check_open(&record)?;
         full_disks::ensure_room(node, || group)?;
         let update = counted(node, &entity.namespace_id, request)?;
-        updates.admit(group, entity, run, &record, Arc::clone(&update))?;
-        update
+        updates.admit(group, entity, run, &record, update)?
     };
     speculative_tasks::settle(node, entity, run)?;
     Ok(AwaitedUpdate {

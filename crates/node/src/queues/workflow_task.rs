@@ -34,6 +34,7 @@ use crate::routing::queue_calls::ASK_WITHIN;
 use crate::routing::{full_disks, leader_calls};
 use crate::service::{WorkflowTask, WorkflowTaskCompletion};
 use crate::state::completion_pages::Page;
+use crate::state::history_end::HistoryEnd;
 use crate::state::queries::PendingQuery;
 
 /// Makes a task of a query that a poller took. The node at which the query's caller waits makes it. None if the caller
@@ -144,11 +145,12 @@ fn prolonged_task_of<R: Runtime>(
     prolonged: &BTreeSet<String>,
     beside: usize,
 ) -> Result<WorkflowTask, Error> {
+    let history_end = HistoryEnd::of_task(&started);
     let token = started.token.unwrap_or_default();
     let mut response = *started.response.unwrap_or_default();
     let (entity, run) = entity_of(&token)?;
     let group = node.route(&entity);
-    response.queries = node.state().queries.attach(&entity, run);
+    response.queries = node.state().queries.attach(&entity, run, history_end);
     speculative_tasks::forget_accepted(node, &entity, run)?;
     let updates = &node.state().updates;
     response.messages = updates.send(
@@ -156,6 +158,7 @@ fn prolonged_task_of<R: Runtime>(
         run,
         token.started_ns,
         token.started_event_id,
+        history_end,
         prolonged,
     );
     let range = Range {

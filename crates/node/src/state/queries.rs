@@ -15,11 +15,12 @@ use mainstay_api::temporal::common::v1::Payloads;
 use mainstay_api::temporal::enums::v1::WorkflowExecutionStatus;
 use mainstay_api::temporal::failure::v1::Failure;
 use mainstay_api::temporal::query::v1::WorkflowQuery;
-use mainstay_base::RunId;
+use mainstay_base::{RunId, sometimes};
 use mainstay_engine::EntityKey;
 use tokio::sync::mpsc;
 
 use crate::lock;
+use crate::state::history_end::HistoryEnd;
 
 /// The result of a query.
 #[derive(Clone, Debug, PartialEq)]
@@ -57,6 +58,8 @@ pub(crate) struct PendingQuery {
     pub(crate) entity: EntityKey,
     pub(crate) run: RunId,
     pub(crate) query: WorkflowQuery,
+    /// Only a workflow task with this much history may carry it.
+    required_history: HistoryEnd,
     /// What decides who may answer it, once it is offered as a task.
     pub(crate) of_run: OnceLock<OfRun>,
     events: mpsc::UnboundedSender<QueryEvent>,
@@ -74,6 +77,7 @@ impl PendingQuery {
         entity: EntityKey,
         run: RunId,
         query: WorkflowQuery,
+        required_history: HistoryEnd,
     ) -> (Arc<Self>, mpsc::UnboundedReceiver<QueryEvent>) {
         let (events, receiver) = mpsc::unbounded_channel();
         let of_run = OnceLock::new();
@@ -84,6 +88,7 @@ impl PendingQuery {
                 entity,
                 run,
                 query,
+                required_history,
                 of_run,
                 events,
                 is_taken,
@@ -216,14 +221,22 @@ impl PendingQueries {
         lock(&self.known).unbuffer(pending);
     }
 
-    /// The queries that a starting workflow task carries.
-    pub(crate) fn attach(&self, entity: &EntityKey, run: RunId) -> BTreeMap<String, WorkflowQuery> {
-        let waiting = self.waiting(entity, run);
-        let open = waiting
-            .into_iter()
-            .filter(|pending| !pending.is_answered.load(Ordering::Acquire));
-        open.map(|pending| (pending.id.clone(), pending.query.clone()))
-            .collect()
+    /// The queries that a starting workflow task with this much history carries.
+    pub(crate) fn attach(
+        &self,
+        entity: &EntityKey,
+        run: RunId,
+        history: HistoryEnd,
+    ) -> BTreeMap<String, WorkflowQuery> {
+        let mut carried = BTreeMap::new();
+        for pending in self.waiting(entity, run) {
+            if history < pending.required_history {
+                sometimes!("query: left out of a task that lacks earlier events");
+            } else if !pending.is_answered.load(Ordering::Acquire) {
+                carried.insert(pending.id.clone(), pending.query.clone());
+            }
+        }
+        carried
     }
 
     fn waiting(&self, entity: &EntityKey, run: RunId) -> Vec<Arc<PendingQuery>> {
@@ -286,6 +299,7 @@ mod tests {
             entity,
             RunId::from_bytes([1; 16]),
             WorkflowQuery::default(),
+            HistoryEnd::EMPTY,
         )
     }
 
@@ -300,7 +314,7 @@ mod tests {
         assert!(queries.buffer(&first, 2) && queries.buffer(&second, 2));
         assert!(queries.buffer(&first, 2), "the same query is carried once");
         assert!(!queries.buffer(&pending("c").0, 2), "there are two");
-        let carried = queries.attach(&first.entity, first.run);
+        let carried = queries.attach(&first.entity, first.run, HistoryEnd::EMPTY);
         assert_eq!(carried.keys().collect::<Vec<_>>(), ["a", "b"]);
 
         let completion = queries.claim(&first.entity, first.run);
@@ -326,7 +340,12 @@ mod tests {
         let registered = queries.register(Arc::clone(&query));
         assert!(queries.buffer(&query, 1) && queries.find("a").is_some());
         drop(registered);
-        assert!(queries.find("a").is_none() && queries.attach(&query.entity, query.run).is_empty());
+        assert!(
+            queries.find("a").is_none()
+                && queries
+                    .attach(&query.entity, query.run, HistoryEnd::EMPTY)
+                    .is_empty()
+        );
         drop(events);
         assert!(!query.taken(), "a poller is given another task");
     }

@@ -27,6 +27,7 @@ use prost::Message as _;
 use tokio::sync::Notify;
 
 use crate::lock;
+use crate::state::history_end::HistoryEnd;
 
 /// How an update ended without an event.
 #[derive(Clone, Debug, PartialEq)]
@@ -91,15 +92,18 @@ struct QueuedUpdate {
     again: bool,
     /// Whether a reset brought it back, so that the history contains it.
     in_history: bool,
+    /// Only a workflow task with this much history may carry it.
+    required_history: HistoryEnd,
 }
 
 impl QueuedUpdate {
-    fn admitted(update: Arc<Update>) -> Self {
+    fn admitted(update: Arc<Update>, required_history: HistoryEnd) -> Self {
         Self {
             update,
             sent_ns: 0,
             again: false,
             in_history: false,
+            required_history,
         }
     }
 }
@@ -197,7 +201,7 @@ impl Updates {
             .unwrap_or_default()
     }
 
-    /// Admits an update to an open run, if the limits allow it.
+    /// Admits an update to an open run, if the limits allow it. Returns the update that waits under its id from now on.
     pub(crate) fn admit(
         &self,
         group: u32,
@@ -205,18 +209,30 @@ impl Updates {
         run: RunId,
         record: &RunRecord,
         update: Arc<Update>,
-    ) -> Result<(), Error> {
+    ) -> Result<Arc<Update>, Error> {
         let mut tracked = lock(&self.tracked);
         let key = (entity.clone(), run);
-        if let Some(of_run) = tracked.runs.get(&key) {
-            check_limits(record, &of_run.waiting, &update)?;
-        } else {
-            check_limits(record, &[], &update)?;
+        let waiting = tracked
+            .runs
+            .get(&key)
+            .map_or(&[][..], |of_run| &of_run.waiting);
+
+        // The start of the run may have admitted an earlier try of it since the caller has looked.
+        if let Some(earlier) = waiting
+            .iter()
+            .find(|earlier| earlier.update.id == update.id)
+        {
+            return Ok(Arc::clone(&earlier.update));
         }
+        check_limits(record, waiting, &update)?;
+
         let of_run = tracked.runs.entry(key).or_default();
         of_run.group = group;
-        of_run.waiting.push(QueuedUpdate::admitted(update));
-        Ok(())
+        of_run.waiting.push(QueuedUpdate::admitted(
+            Arc::clone(&update),
+            HistoryEnd::required_by(record),
+        ));
+        Ok(update)
     }
 
     /// Forgets the updates that neither a caller nor a worker has, of one namespace or of all. As on Temporal, nothing was promised of them.
@@ -256,7 +272,12 @@ impl Updates {
             sent_ns,
             again: false,
             in_history: true,
+            required_history: HistoryEnd::EMPTY,
         });
+        drop(tracked);
+
+        // The run may have closed since the caller has read it, when there was nothing here to touch.
+        self.touch(entity, run);
     }
 
     /// Keeps an update until the start with this request id creates its run.
@@ -330,11 +351,12 @@ impl Updates {
         let is_new = |one: &mut UpdateAtStart| is_of_run(one) && ids.insert(one.update.id.clone());
         let begun = starting
             .extract_if(.., is_new)
-            .map(|one| QueuedUpdate::admitted(one.update));
+            .map(|one| QueuedUpdate::admitted(one.update, HistoryEnd::EMPTY));
         of_run.waiting.extend(begun);
     }
 
-    /// The messages for a task that starts now: the run's undecided updates, which count as sent from here on.
+    /// The messages for a task that starts now: the run's undecided updates for which it has enough history. They count as
+    /// sent from here on.
     /// `prolonged`: updates that the worker still has from the task before. They are not sent again.
     pub(crate) fn send(
         &self,
@@ -342,6 +364,7 @@ impl Updates {
         run: RunId,
         started_ns: i64,
         started_event_id: i64,
+        history: HistoryEnd,
         prolonged: &BTreeSet<String>,
     ) -> Vec<Message> {
         let mut tracked = lock(&self.tracked);
@@ -351,15 +374,26 @@ impl Updates {
         let Some(of_run) = tracked.runs.get_mut(&(entity.clone(), run)) else {
             return Vec::new();
         };
+
+        let mut messages = Vec::new();
         for waiting in &mut of_run.waiting {
-            (waiting.sent_ns, waiting.again) = (started_ns, false);
+            if history < waiting.required_history {
+                sometimes!("update: left out of a task that lacks earlier events");
+                continue;
+            }
+
+            // The poll of a task that has timed out may be answered after that of the next one.
+            if waiting.sent_ns > started_ns {
+                continue;
+            }
+
+            waiting.sent_ns = started_ns;
+            waiting.again = false;
+            if !waiting.in_history && !prolonged.contains(&waiting.update.id) {
+                messages.push(waiting.update.message(started_event_id - 1));
+            }
         }
-        let is_new = |waiting: &&QueuedUpdate| {
-            !waiting.in_history && !prolonged.contains(&waiting.update.id)
-        };
-        let new = of_run.waiting.iter().filter(is_new);
-        new.map(|waiting| waiting.update.message(started_event_id - 1))
-            .collect()
+        messages
     }
 
     /// The history contains these updates as accepted, so they are no longer kept here.
@@ -576,14 +610,20 @@ impl Updates {
     }
 
     /// Marks a run whose completion is being applied. Until [`Updates::release`] nobody else looks after its updates.
-    pub(crate) fn lock_run(&self, entity: &EntityKey, run: RunId) {
-        if let Some(of_run) = lock(&self.tracked).runs.get_mut(&(entity.clone(), run)) {
-            of_run.held += 1;
-        }
+    /// Returns false if the run has none, so that nothing was marked.
+    pub(crate) fn lock_run(&self, entity: &EntityKey, run: RunId) -> bool {
+        let mut tracked = lock(&self.tracked);
+        let Some(of_run) = tracked.runs.get_mut(&(entity.clone(), run)) else {
+            return false;
+        };
+        of_run.held += 1;
+        true
     }
 
-    pub(crate) fn release(&self, entity: &EntityKey, run: RunId) {
-        if let Some(of_run) = lock(&self.tracked).runs.get_mut(&(entity.clone(), run)) {
+    /// `was_locked`: what [`Updates::lock_run`] has returned.
+    pub(crate) fn release(&self, entity: &EntityKey, run: RunId, was_locked: bool) {
+        if was_locked && let Some(of_run) = lock(&self.tracked).runs.get_mut(&(entity.clone(), run))
+        {
             of_run.held = of_run.held.saturating_sub(1);
         }
         self.touch(entity, run);
@@ -608,7 +648,8 @@ impl Updates {
             .waiting
             .retain(|waiting| !look.accepted.contains(&waiting.update.id));
         let open = look.record.filter(|record| record.close_ns == 0);
-        if open.is_none() {
+        // The completion that has closed the run may have rejected some of them. The run is looked at again after it.
+        if open.is_none() && of_run.held == 0 {
             consequence.ended = !of_run.waiting.is_empty();
             of_run
                 .waiting
@@ -761,7 +802,7 @@ mod tests {
             updates.forget_start(&again),
             "its caller follows the one that waits"
         );
-        let sent = updates.send(&entity, run, 5, 3, &BTreeSet::new());
+        let sent = updates.send(&entity, run, 5, 3, HistoryEnd::EMPTY, &BTreeSet::new());
         assert_eq!(
             sent.iter()
                 .map(|message| message.protocol_instance_id.as_str())
@@ -791,26 +832,112 @@ mod tests {
             updates.wait_since(&entity, run, 5),
             "the next task must carry it"
         );
-        assert_eq!(ids(updates.send(&entity, run, 5, 3, &none)), ["u"]);
+        assert_eq!(
+            ids(updates.send(&entity, run, 5, 3, HistoryEnd::EMPTY, &none)),
+            ["u"]
+        );
         assert!(!updates.wait_since(&entity, run, 5));
 
         updates.end_sent(&entity, run, 5, |_, _| None);
         assert_eq!(
-            ids(updates.send(&entity, run, 6, 7, &none)),
+            ids(updates.send(&entity, run, 6, 7, HistoryEnd::EMPTY, &none)),
             ["u"],
             "its task ended without an answer"
         );
         let prolonged = BTreeSet::from(["u".to_string()]);
         assert!(
-            updates.send(&entity, run, 7, 9, &prolonged).is_empty(),
+            updates
+                .send(&entity, run, 7, 9, HistoryEnd::EMPTY, &prolonged)
+                .is_empty(),
             "its worker still has it"
         );
 
         updates.forget(&entity, run, &prolonged);
         assert!(
             updates.ids(&entity, run).is_empty()
-                && updates.send(&entity, run, 8, 11, &none).is_empty()
+                && updates
+                    .send(&entity, run, 8, 11, HistoryEnd::EMPTY, &none)
+                    .is_empty()
         );
+    }
+
+    fn one_run() -> (Updates, EntityKey, RunId) {
+        let entity = EntityKey {
+            namespace_id: "n".into(),
+            workflow_id: "w".into(),
+        };
+        (Updates::default(), entity, RunId::from_bytes([1; 16]))
+    }
+
+    #[test]
+    fn admit_joins_an_update_that_the_start_of_its_run_has_admitted() {
+        let (updates, entity, run) = one_run();
+        let first = update("u");
+        updates.expect_start(&entity, "r", Arc::clone(&first));
+        updates.started(1, &entity, run, "r");
+
+        let admitted = updates.admit(1, &entity, run, &RunRecord::default(), update("u"));
+
+        assert!(admitted.is_ok_and(|admitted| Arc::ptr_eq(&admitted, &first)));
+        assert_eq!(updates.ids(&entity, run), ["u"]);
+    }
+
+    #[test]
+    fn send_for_an_older_task_takes_no_update_from_a_newer_one() {
+        let (updates, entity, run) = one_run();
+        updates
+            .admit(1, &entity, run, &RunRecord::default(), update("u"))
+            .expect("is within the limits");
+        let none = BTreeSet::new();
+
+        assert_eq!(
+            updates
+                .send(&entity, run, 20, 7, HistoryEnd::EMPTY, &none)
+                .len(),
+            1
+        );
+        assert_eq!(
+            updates.send(&entity, run, 10, 3, HistoryEnd::EMPTY, &none),
+            []
+        );
+        assert_eq!(updates.sent_with(&entity, run, 20).len(), 1);
+    }
+
+    #[test]
+    fn settle_leaves_the_fate_of_updates_to_the_completion_that_closes_their_run() {
+        let (updates, entity, run) = one_run();
+        let (rejected, ignored) = (update("rejected"), update("ignored"));
+        for update in [&rejected, &ignored] {
+            updates
+                .admit(1, &entity, run, &RunRecord::default(), Arc::clone(update))
+                .expect("is within the limits");
+        }
+        updates.send(&entity, run, 5, 3, HistoryEnd::EMPTY, &BTreeSet::new());
+        let closed = Look {
+            record: None,
+            accepted: BTreeSet::new(),
+            now: mainstay_base::Timestamp::default(),
+        };
+        let abort = Error::not_found("closed");
+
+        let was_locked = updates.lock_run(&entity, run);
+        updates.settle(&entity, run, &closed, &abort);
+        updates.end_said(&entity, run, 5, |id| {
+            (id == "rejected").then(|| Fate::Rejected(Failure::default()))
+        });
+        updates.release(&entity, run, was_locked);
+        assert_eq!(updates.take_touched().len(), 1);
+        updates.settle(&entity, run, &closed, &abort);
+
+        assert_eq!(rejected.fate(), Some(Fate::Rejected(Failure::default())));
+        assert_eq!(ignored.fate(), Some(Fate::Aborted(abort)));
+    }
+
+    #[test]
+    fn follow_has_the_run_looked_at_again() {
+        let (updates, entity, run) = one_run();
+        updates.follow(1, &entity, run, update("u"), 0);
+        assert_eq!(updates.take_touched(), [(entity, run)].into());
     }
 
     #[test]
