@@ -320,12 +320,12 @@ impl<R: Runtime, M: Machine> Applier<R, M> {
         Ok(())
     }
 
-    /// Deletes the rows, but not the applied position. The replica is in quarantine.
+    /// Deletes the rows, but not the applied position. The replica stays in quarantine.
     pub async fn make_dormant(&mut self) -> Result<(), StorageError> {
-        assert!(
-            self.quarantine.is_active(),
-            "a replica that serves was to lose its rows"
-        );
+        // This call may have waited behind an install, whose end has lifted the caller's quarantine.
+        self.quarantine.make_dormant();
+        self.changes.notify();
+
         let (group, range) = (self.log.id(), self.machine.range());
         R::disk(move || install::make_dormant(group, &range)).await?;
         self.machine.replaced()
