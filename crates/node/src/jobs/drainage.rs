@@ -16,6 +16,7 @@ use mainstay_shard::METADATA_GROUP;
 use crate::lists;
 use crate::node::Node;
 use crate::routing::propose;
+use crate::routing::version_facts::PinnedVersion;
 
 /// The longest rest between two looks, and the shortest.
 const REST: Knob<[Duration; 2]> = Knob::new(
@@ -77,24 +78,13 @@ async fn look<R: Runtime>(
     version: &DeploymentVersionRecord,
     drainage: &DeploymentDrainage,
 ) -> Result<(), Error> {
-    let id = &deployment.namespace_id;
-    let namespace = node
-        .state()
-        .registry
-        .by_id(id)
-        .ok_or_else(|| Error::NamespaceNotFound(id.clone()))?;
-    let name = Version::new(deployment.name.clone(), version.build_id.clone()).to_string();
-    let filter = format!(
-        "TemporalWorkerDeploymentVersion = {} AND TemporalWorkflowVersioningBehavior = 'Pinned' AND \
-         (ExecutionStatus = 'Running' OR ExecutionStatus = 'Paused')",
-        quoted(&name)
-    );
-    let pinned = lists::count_rows(node, EntityKind::Workflow, namespace, filter)
-        .await?
-        .count;
+    let namespace_id = &deployment.namespace_id;
+    let named = Version::new(deployment.name.clone(), version.build_id.clone());
+    let found_none = count_pinned(node, namespace_id, &named).await? == 0;
+
     let look = LookForPinned {
         draining_since_ns: drainage.changed_ns,
-        found_none: pinned == 0,
+        found_none,
     };
     let change = ChangeDeployment {
         name: deployment.name.clone(),
@@ -104,13 +94,39 @@ async fn look<R: Runtime>(
     };
     let op = Some(Op::ChangeDeployment(change));
     let command = Command {
-        namespace_id: id.clone(),
+        namespace_id: namespace_id.clone(),
         op,
         ..Command::default()
     };
-    propose::propose(node, METADATA_GROUP, command)
-        .await
-        .map(drop)
+    propose::propose(node, METADATA_GROUP, command).await?;
+
+    // A workflow that was pinned since the count has seen the version still draining, and has told nobody.
+    if found_none && count_pinned(node, namespace_id, &named).await? > 0 {
+        PinnedVersion::new(namespace_id.clone(), named)
+            .resume_drainage(node)
+            .await?;
+    }
+    Ok(())
+}
+
+/// Counts the open workflows that are pinned to a version.
+async fn count_pinned<R: Runtime>(
+    node: &Node<R>,
+    namespace_id: &str,
+    version: &Version,
+) -> Result<i64, Error> {
+    let namespace = node.state().registry.by_id(namespace_id);
+    let namespace = namespace.ok_or_else(|| Error::NamespaceNotFound(namespace_id.to_owned()))?;
+    let filter = format!(
+        "TemporalWorkerDeploymentVersion = {} AND TemporalWorkflowVersioningBehavior = 'Pinned' AND \
+         (ExecutionStatus = 'Running' OR ExecutionStatus = 'Paused')",
+        quoted(&version.to_string())
+    );
+    Ok(
+        lists::count_rows(node, EntityKind::Workflow, namespace, filter)
+            .await?
+            .count,
+    )
 }
 
 #[cfg(test)]

@@ -18,9 +18,10 @@ use mainstay_base::features;
 use mainstay_deployments::{Version, status_of};
 use mainstay_engine::{EntityKey, Error, version_named_by, versioning_of_tasks};
 use mainstay_runtime::Runtime;
+use mainstay_shard::METADATA_GROUP;
 
 use crate::node::Node;
-use crate::routing::metadata;
+use crate::routing::{metadata, reads};
 use crate::state::matching::versions::{self, OfTask};
 
 /// A version to which people pin a workflow.
@@ -30,44 +31,64 @@ pub(crate) struct PinnedVersion {
 }
 
 impl PinnedVersion {
-    /// The deployment learns of it if the version had no workflows left.
+    pub(crate) fn new(namespace_id: String, version: Version) -> Self {
+        Self {
+            namespace_id,
+            version,
+        }
+    }
+
+    /// A workflow was pinned to the version. Its deployment learns of that if it takes the version for one without workflows.
     pub(crate) fn tell<R: Runtime>(self, node: &Node<R>) {
+        if !matches!(
+            self.status(node),
+            Some(Status::Inactive | Status::Draining | Status::Drained)
+        ) {
+            return;
+        }
+
+        let node = node.for_itself();
+        R::spawn_supervised("version pin", async move {
+            // If that fails, the version counts as drained until somebody looks: the workflow runs all the same.
+            let _told = self.resume_drainage(&node).await;
+        });
+    }
+
+    /// Has the version count as draining, if it is inactive or drained by now.
+    ///
+    /// A version may be found drained while a workflow is pinned to it. Each side writes first and then reads what the other
+    /// has written, this one here and `jobs::drainage` by a second count, so at least one of them notices.
+    pub(crate) async fn resume_drainage<R: Runtime>(self, node: &Node<R>) -> Result<(), Error> {
+        reads::catch_up(node, METADATA_GROUP).await?;
+        if !matches!(self.status(node), Some(Status::Inactive | Status::Drained)) {
+            return Ok(());
+        }
+
+        let change = ChangeDeployment {
+            name: self.version.deployment,
+            build_id: self.version.build,
+            limits: node.config().deployments.get().limits(),
+            change: Some(change_deployment::Change::Pin(Default::default())),
+            ..ChangeDeployment::default()
+        };
+        let command = Command {
+            namespace_id: self.namespace_id,
+            op: Some(Op::ChangeDeployment(change)),
+            ..Command::default()
+        };
+        metadata::commit(node, command).await.map(drop)
+    }
+
+    fn status<R: Runtime>(&self, node: &Node<R>) -> Option<Status> {
         let deployment = node
             .state()
             .deployments
-            .get(&self.namespace_id, &self.version.deployment);
-        let versions = deployment
+            .get(&self.namespace_id, &self.version.deployment)?;
+        let version = deployment
+            .versions
             .iter()
-            .flat_map(|deployment| &deployment.versions);
-        let mut own = versions.filter(|version| version.build_id == self.version.build);
-        let rests = |version| {
-            let status = deployment
-                .as_ref()
-                .map(|deployment| status_of(deployment, version));
-            matches!(status, Some(Status::Inactive | Status::Drained))
-        };
-        if own.any(rests) {
-            let change = ChangeDeployment {
-                name: self.version.deployment,
-                build_id: self.version.build,
-                limits: node.config().deployments.get().limits(),
-                change: Some(change_deployment::Change::Pin(Default::default())),
-                ..ChangeDeployment::default()
-            };
-            let (node, op) = (node.for_itself(), Some(Op::ChangeDeployment(change)));
-            R::spawn_supervised("version pin", async move {
-                // If that fails, the version counts as drained until somebody looks: the workflow runs all the same.
-                let _told = metadata::commit(
-                    &node,
-                    Command {
-                        namespace_id: self.namespace_id,
-                        op,
-                        ..Command::default()
-                    },
-                )
-                .await;
-            });
-        }
+            .find(|version| version.build_id == self.version.build)?;
+        Some(status_of(&deployment, version))
     }
 }
 
