@@ -1,11 +1,12 @@
 //! The namespaces in memory, and which revision of each every shard's log has.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 
 use mainstay_api::record::NamespaceRecord;
 use mainstay_engine::Error;
 use mainstay_shard::METADATA_GROUP;
+use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 
 use crate::lock;
 use crate::service::Namespace;
@@ -36,6 +37,8 @@ impl NamespaceIndex {
 #[derive(Default)]
 pub(crate) struct Registry {
     known: Mutex<NamespaceIndex>,
+    /// See [`Registry::await_turn_to_put`]. By group and namespace id, for as long as a task has or awaits the turn.
+    puts: Mutex<BTreeMap<(u32, String), Weak<AsyncMutex<()>>>>,
 }
 
 impl Registry {
@@ -115,6 +118,26 @@ impl Registry {
             .filter_map(|id| known.by_id.get(id))
             .cloned()
             .collect()
+    }
+
+    /// Waits until no other task of this node puts the namespace into the group's log. The turn lasts from the choice of a
+    /// revision until it is applied: otherwise an older revision could follow a newer one, and take back its limits.
+    pub(crate) async fn await_turn_to_put(&self, group: u32, id: &str) -> OwnedMutexGuard<()> {
+        let turn = {
+            let mut puts = lock(&self.puts);
+            puts.retain(|_, turn| turn.strong_count() > 0);
+
+            let entry = puts.entry((group, id.to_owned())).or_default();
+            let turn = entry.upgrade().unwrap_or_default();
+            *entry = Arc::downgrade(&turn);
+            turn
+        };
+        turn.lock_owned().await
+    }
+
+    /// The revision of a namespace that a shard's log has.
+    pub(crate) fn revision_in(&self, group: u32, id: &str) -> Option<u64> {
+        lock(&self.known).revisions.get(id)?.get(&group).copied()
     }
 
     /// Whether a group's log has a later revision of a namespace than this node knows.

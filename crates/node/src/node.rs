@@ -373,7 +373,8 @@ impl<R: Runtime> Node<R> {
         }
     }
 
-    /// The last entry of a group that this node has applied.
+    /// An entry of a group up to which this node has written the rows and carried out the effects. It may lag behind both,
+    /// so it is only a lower bound: `groups::applied_position` has the position of the rows.
     pub(crate) fn applied(&self, group: u32) -> Result<u64, Error> {
         Ok(self.group(group)?.metrics().applied.unwrap_or_default())
     }

@@ -191,16 +191,25 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         })
     }
 
+    /// The last index of the log, with every entry that was handed to Raft before this call. [`Group::metrics`] may lag.
+    ///
+    /// # Errors
+    /// [`Error::Stopped`].
+    pub async fn last_index(&self) -> Result<u64, Error> {
+        // openraft handles requests in order.
+        let last = self
+            .0
+            .raft
+            .with_raft_state(|state| state.log_ids.last().map_or(0, |last| last.index));
+        last.await.map_err(|_| Error::Stopped)
+    }
+
     /// Returns when everything that was proposed is applied here: the last index of the log.
     async fn all_applied(&self) -> Result<u64, Error> {
         self.0.barrier.drained().await;
-        // A caller that went away left an entry behind that nobody counts. openraft handles requests in order, so it
-        // has that entry by now.
+        // A caller that went away left an entry behind that nobody counts.
+        let last = self.last_index().await?;
         let raft = &self.0.raft;
-        let last = raft
-            .with_raft_state(|state| state.log_ids.last().map_or(0, |last| last.index))
-            .await;
-        let last = last.map_err(|_| Error::Stopped)?;
         let applied = |metrics: &RaftMetrics<Types<R, M::Reply>>| {
             metrics.running_state.is_err()
                 || metrics

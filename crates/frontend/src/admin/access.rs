@@ -108,7 +108,8 @@ impl<R: Runtime, S: Service> Admin<R, S> {
     ) -> CallResult<()> {
         let mut tries = CHANGE_TRIES;
         loop {
-            let mut settings = self.0.service.access().settings.clone();
+            // A linearizable read: by a copy that lags, the change could look as if it had been made already.
+            let mut settings = self.0.service.newest_access().await?.settings.clone();
             let before = settings.clone();
             change(&mut settings);
             if settings == before {

@@ -23,7 +23,7 @@ use mainstay_shard::{ListSpace, OrderedPosition, Placement};
 use mainstay_visibility::Query;
 use prost::Message;
 
-use crate::groups;
+use crate::groups::UnchangedReplica;
 use crate::lists::cancellation::{self, Cancellation};
 use crate::lists::request::{self, ListKind, ListRequest, Part, RowPage};
 use crate::lists::{ordered, page, shown};
@@ -346,7 +346,9 @@ fn rows_at<R: Runtime>(
     let reading = node.clone();
     async move {
         let page = cancellation::scan(&node, ask.namespace.id.clone(), move |cancellation| {
-            read_page(&reading, &ask, &part, cancellation)
+            read_whole_replicas(&reading, &part, || {
+                read_page(&reading, &ask, &part, cancellation)
+            })
         })
         .await;
         node.state()
@@ -390,8 +392,10 @@ fn read_page<R: Runtime>(
             | ListKind::Targets
             | ListKind::NexusOperations
             | ListKind::Activities => Some(Bytes::new()),
-            ListKind::Schedules => shown::shown_schedule(node, &ask.namespace, &row)?,
-            ListKind::Batches => shown::shown_batch(node, &ask.namespace, &row),
+            ListKind::Schedules => {
+                shown::shown_schedule(node, &part.placement, &ask.namespace, &row)?
+            }
+            ListKind::Batches => shown::shown_batch(node, &part.placement, &ask.namespace, &row),
         };
         // The schedule or job was deleted after its row was read.
         read.rows.extend(shown.map(|shown| RowRead {
@@ -399,21 +403,26 @@ fn read_page<R: Runtime>(
             shown,
         }));
     }
-    are_whole(node, part)?;
     cut_to_size(&query, ask, node.now().as_nanos(), read)
 }
 
-/// Refuses rows of a replica that was quarantined meanwhile. A replica is quarantined before its first row is deleted.
-fn are_whole<R: Runtime>(node: &Node<R>, part: &Part) -> Result<(), Error> {
-    if part
+/// Reads from the replicas of a part, and refuses the result unless all of them were whole meanwhile.
+fn read_whole_replicas<R: Runtime, T>(
+    node: &Node<R>,
+    part: &Part,
+    read: impl FnOnce() -> Result<T, Error>,
+) -> Result<T, Error> {
+    let replicas = part
         .groups
         .iter()
-        .any(|group| groups::is_quarantined(node, *group))
-    {
-        Err(Error::Moved)
-    } else {
-        Ok(())
-    }
+        .map(|group| UnchangedReplica::from_now(node, *group));
+    let replicas: Vec<UnchangedReplica> = replicas.collect::<Result<_, _>>()?;
+
+    let result = read();
+    replicas
+        .into_iter()
+        .try_for_each(|replica| replica.ensure(node))?;
+    result
 }
 
 /// Counts rows in replicas of this node.
@@ -427,16 +436,16 @@ fn count_at<R: Runtime>(
     async move {
         let counted = cancellation::scan(&node, ask.namespace.id.clone(), move |cancellation| {
             let query = ask.query(true)?;
-            let lists = page::lists(&reading, &ask.namespace.id, &part)?;
-            let counted = crate::lists::count::count(
-                &lists,
-                &query,
-                ask.lists,
-                ask.lists.spaces(&query),
-                cancellation,
-            )?;
-            are_whole(&reading, &part)?;
-            Ok(counted)
+            read_whole_replicas(&reading, &part, || {
+                let lists = page::lists(&reading, &ask.namespace.id, &part)?;
+                crate::lists::count::count(
+                    &lists,
+                    &query,
+                    ask.lists,
+                    ask.lists.spaces(&query),
+                    cancellation,
+                )
+            })
         })
         .await;
         node.state()

@@ -19,7 +19,7 @@ use mainstay_runtime::{Instant, Runtime, Select2, select2};
 use mainstay_shard::METADATA_GROUP;
 use prost::Message;
 
-use crate::groups;
+use crate::groups::{self, UnchangedReplica};
 use crate::metrics::Role;
 use crate::node::Node;
 use crate::peer_messages::Wire;
@@ -181,9 +181,13 @@ pub(crate) async fn carry_out<R: Runtime, C: LeaderCall>(
 ) -> Result<C::Response, Error> {
     let work: Pin<Box<dyn Future<Output = Result<C::Response, Error>> + Send + '_>> = if C::READS {
         Box::pin(async move {
+            let replica = UnchangedReplica::from_now(node, attempt.group)?;
             confirm(node, attempt.group).await?;
             ensure_served(node, call.place(), attempt.group)?;
-            call.run(node, attempt).await
+
+            // The leadership may end at any moment, and a snapshot may then replace the rows under the reader.
+            let response = call.run(node, attempt).await;
+            replica.ensure(node).and(response)
         })
     } else {
         Box::pin(call.run(node, attempt))

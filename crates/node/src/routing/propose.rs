@@ -338,6 +338,22 @@ async fn propose_as_leader<R: Runtime>(
             }
         }
     }
+    let mut _namespace_turn = None;
+    if group != METADATA_GROUP
+        && let Some(Op::PutNamespace(PutNamespace {
+            namespace: Some(namespace),
+        })) = &command.op
+    {
+        let registry = &node.state().registry;
+        let turn = Box::pin(registry.await_turn_to_put(group, &namespace.id)).await;
+        if registry.revision_in(group, &namespace.id) > Some(namespace.revision) {
+            // A later change has overtaken this one.
+            drop(turn);
+            Box::pin(ensure_namespace(node, group, &namespace.id)).await?;
+            return Ok(mainstay_engine::empty());
+        }
+        _namespace_turn = Some(turn);
+    }
     let bytes = command.encoded_len();
     // Before the permit, so that small calls do not queue behind large ones that wait here.
     let memory = node
@@ -370,9 +386,9 @@ async fn await_registrations<R: Runtime>(node: &Node<R>) -> Result<(), Error> {
     drop(node.state().members.registrations.write().await);
     let last = node
         .group(METADATA_GROUP)?
-        .metrics()
-        .last
-        .unwrap_or_default();
+        .last_index()
+        .await
+        .map_err(|error| refusal(&error, node.is_single_node()))?;
     match reads::await_applied(node, METADATA_GROUP, last).await? {
         true => Ok(()),
         false => Err(Error::Unavailable(
@@ -542,6 +558,15 @@ pub(crate) async fn ensure_namespace<R: Runtime>(
     group: u32,
     namespace_id: &str,
 ) -> Result<(), Error> {
+    if let Ok(None) = node.state().registry.missing(group, namespace_id) {
+        return Ok(());
+    }
+
+    let _turn = node
+        .state()
+        .registry
+        .await_turn_to_put(group, namespace_id)
+        .await;
     let mut missing = node.state().registry.missing(group, namespace_id);
     if let Err(Error::NamespaceNotFound(_)) = missing {
         sometimes!("namespaces: leader had not heard of a namespace");

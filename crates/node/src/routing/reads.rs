@@ -103,10 +103,11 @@ impl LeaderCall for CommittedIndex {
         } else {
             0
         };
-        Ok(ReadIndex {
-            index: node.applied(attempt.group)?,
-            now_ns,
-        })
+
+        // From the rows, since Raft's metrics may lack an entry that was acknowledged already.
+        let index = groups::applied_position(node.shard(attempt.group)?.applied())
+            .map_err(crate::unreadable)?;
+        Ok(ReadIndex { index, now_ns })
     }
 }
 

@@ -2,12 +2,14 @@
 
 use std::time::{Duration, Instant};
 
+use mainstay_api::log::{PutNamespace, command::Op};
 use mainstay_api::record::NamespaceRecord;
 use mainstay_api::temporal::enums::v1::NamespaceState;
 use mainstay_node::Service;
 use mainstay_runtime::AsyncRuntime;
+use mainstay_shard::Shard;
 
-use super::cluster::{Cluster, namespace, start_workflow};
+use super::cluster::{Cluster, execute, namespace, start_workflow};
 use super::host::{Rt, simulate};
 
 const SHARDS: u32 = 4;
@@ -53,6 +55,40 @@ fn every_shard_forgets_a_deleted_namespace_whoever_leads_it() {
             );
             Rt::sleep(Duration::from_millis(200)).await;
         }
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn late_put_of_an_old_revision_leaves_a_shard_the_newer_one() {
+    simulate(async {
+        let cluster = Cluster::new(1).await;
+        let node = cluster.node(0);
+        start_workflow(node, "w").await;
+        let current = namespace(node);
+
+        let old = NamespaceRecord {
+            revision: current.revision - 1,
+            ..NamespaceRecord::clone(&current)
+        };
+        execute(
+            node,
+            "w",
+            Op::PutNamespace(PutNamespace {
+                namespace: Some(old),
+            }),
+        )
+        .await;
+
+        let mut revisions = Vec::new();
+        for group in 1..=SHARDS {
+            let read = Shard::new(group, cluster.state(0)).namespaces(&mut |record| {
+                revisions.push(record.revision);
+                true
+            });
+            read.expect("reads");
+        }
+        assert_eq!(revisions, [current.revision]);
         cluster.stop().await;
     });
 }
