@@ -82,7 +82,7 @@ enum Task {
         #[arg(default_value_t = 1)]
         seed: u64,
     },
-    /// Play fixed cases, and compare their responses, metrics, log messages and work with the recorded ones.
+    /// Play fixed cases: scripts of calls and faults that state what must happen.
     Baseline(baseline::Options),
     /// Make a failing seed smaller: fewer faults and operations, the same violation.
     Minimize {

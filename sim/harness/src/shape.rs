@@ -88,7 +88,7 @@ pub struct Shape {
 
     /// Whether the nodes inject the faults of `mainstay test` into workflows.
     pub has_chaos: bool,
-    /// In a script: those faults by this plan, with a journal that is observed.
+    /// In a script: those faults by this plan, with a journal whose notes it can count.
     pub chaos_plan: Option<mainstay_chaos::Plan>,
     /// Whether the majority is lost in the end.
     pub loses_majority: bool,
@@ -154,7 +154,7 @@ impl Default for Shape {
     }
 }
 
-/// Clients make the same requests with any seed, and the run is observed.
+/// Clients make the same requests with any seed, and the wall clock begins at a fixed time.
 #[derive(Clone, Copy, Debug, serde::Serialize, serde::Deserialize)]
 pub struct Script {
     /// Of all that clients draw.
@@ -168,7 +168,7 @@ pub struct Script {
 pub enum Extent {
     /// Until the clients are done. They act at fixed times and disks are fast, so that nothing races.
     Lockstep,
-    /// Until the clients are done, while an operator watches.
+    /// Until the clients are done, with the usual disks.
     Work,
     /// Also the oracles and restores that follow.
     Whole,

@@ -165,8 +165,6 @@ pub enum Invariant {
     SplitsHaveCauses,
     /// A calm cluster does no more work than was recorded.
     CostsStayWithinBudget,
-    /// The cases of the baseline behave as when they were recorded.
-    BehaviourIsAsRecorded,
 }
 
 impl Invariant {

@@ -21,7 +21,7 @@ use mainstay_storage::{
     StorageError, Usage, Visit,
 };
 
-use crate::metrics::DiskOperation;
+use crate::metrics::DISK_OPERATIONS;
 use crate::{FATAL, draw, trace};
 
 /// Behind every key of a state.
@@ -337,8 +337,8 @@ struct Fence {
 
 impl Fence {
     /// Before any operation.
-    fn check(&self, operation: DiskOperation) -> Result<(), StorageError> {
-        operation.note();
+    fn check(&self) -> Result<(), StorageError> {
+        DISK_OPERATIONS.set(DISK_OPERATIONS.get() + 1);
         let mut inner = self.disk.inner();
         if inner.owner != self.me {
             return Err(StorageError::Io(
@@ -359,10 +359,9 @@ impl Fence {
     /// Does a write or a sync, unless the process dies in its middle: before it was done, or after and nobody is told.
     fn change<T>(
         &self,
-        kind: DiskOperation,
         operation: impl FnOnce() -> Result<T, StorageError>,
     ) -> Result<T, StorageError> {
-        self.check(kind)?;
+        self.check()?;
         let sprung = {
             let mut inner = self.disk.inner();
             match inner.trap.as_mut() {
@@ -448,19 +447,19 @@ impl Fence {
 
 impl StateView for Viewed<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        self.fence.check(DiskOperation::Get)?;
+        self.fence.check()?;
         self.fence.damaged(key)?;
         self.view.get(key)
     }
 
     fn scan(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
-        self.fence.check(DiskOperation::Scan)?;
+        self.fence.check()?;
         self.fence.whole(from, to)?;
         self.view.scan(from, to, visit)
     }
 
     fn scan_reverse(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
-        self.fence.check(DiskOperation::Scan)?;
+        self.fence.check()?;
         self.fence.whole(from, to)?;
         self.view.scan_reverse(from, to, visit)
     }
@@ -481,15 +480,13 @@ struct Viewed<'a> {
 impl LogStore for Owned<MemoryLog> {
     fn write(&self, ops: &[LogOp]) -> Result<(), StorageError> {
         self.fence.admit(ops.iter().map(LogOp::size).sum())?;
-        self.fence
-            .change(DiskOperation::LogWrite, || self.store.write(ops))
+        self.fence.change(|| self.store.write(ops))
     }
 
     fn sync(&self) -> Result<(), StorageError> {
         let lies = self.fence.disk.inner().lies;
-        self.fence.change(DiskOperation::LogSync, || {
-            if lies { Ok(()) } else { self.store.sync() }
-        })
+        self.fence
+            .change(|| if lies { Ok(()) } else { self.store.sync() })
     }
 
     fn scan(
@@ -498,7 +495,7 @@ impl LogStore for Owned<MemoryLog> {
         range: Range<u64>,
         visit: &mut dyn FnMut(u64, Bytes) -> bool,
     ) -> Result<(), StorageError> {
-        self.fence.check(DiskOperation::LogRead)?;
+        self.fence.check()?;
         let damaged = self.fence.disk.inner().media.damaged_entries.clone();
         let mut met = false;
         self.store.scan(group, range, &mut |index, entry| {
@@ -515,41 +512,41 @@ impl LogStore for Owned<MemoryLog> {
     }
 
     fn bounds(&self, group: u32) -> Result<LogBounds, StorageError> {
-        self.fence.check(DiskOperation::LogRead)?;
+        self.fence.check()?;
         self.store.bounds(group)
     }
 
     fn vote(&self, group: u32) -> Result<Option<Bytes>, StorageError> {
-        self.fence.check(DiskOperation::LogRead)?;
+        self.fence.check()?;
         self.store.vote(group)
     }
 
     fn committed(&self, group: u32) -> Result<Option<Bytes>, StorageError> {
-        self.fence.check(DiskOperation::LogRead)?;
+        self.fence.check()?;
         self.store.committed(group)
     }
 
     fn usage(&self) -> Result<Usage, StorageError> {
-        self.fence.check(DiskOperation::Usage)?;
+        self.fence.check()?;
         Ok(self.fence.usage(self.store.usage()?))
     }
 }
 
 impl StateView for Owned<MemoryState> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        self.fence.check(DiskOperation::Get)?;
+        self.fence.check()?;
         self.fence.damaged(key)?;
         self.store.get(key)
     }
 
     fn scan(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
-        self.fence.check(DiskOperation::Scan)?;
+        self.fence.check()?;
         self.fence.whole(from, to)?;
         self.store.scan(from, to, visit)
     }
 
     fn scan_reverse(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
-        self.fence.check(DiskOperation::Scan)?;
+        self.fence.check()?;
         self.fence.whole(from, to)?;
         self.store.scan_reverse(from, to, visit)
     }
@@ -558,17 +555,15 @@ impl StateView for Owned<MemoryState> {
 impl StateStore for Owned<MemoryState> {
     fn write(&self, batch: StateBatch) -> Result<(), StorageError> {
         self.fence.admit(batch.size())?;
-        self.fence
-            .change(DiskOperation::StateWrite, || self.store.write(batch))
+        self.fence.change(|| self.store.write(batch))
     }
 
     fn flush(&self) -> Result<(), StorageError> {
-        self.fence
-            .change(DiskOperation::Flush, || self.store.flush())
+        self.fence.change(|| self.store.flush())
     }
 
     fn get_persisted(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        self.fence.check(DiskOperation::Get)?;
+        self.fence.check()?;
         self.store.get_persisted(key)
     }
 
@@ -580,11 +575,11 @@ impl StateStore for Owned<MemoryState> {
     }
 
     fn reclaim(&self) -> Result<(), StorageError> {
-        self.fence.check(DiskOperation::Reclaim)
+        self.fence.check()
     }
 
     fn export(&self) -> Result<Box<dyn StateView>, StorageError> {
-        self.fence.check(DiskOperation::Export)?;
+        self.fence.check()?;
         Ok(Box::new(Viewed {
             view: self.store.export()?,
             fence: self.fence.clone(),
@@ -592,7 +587,7 @@ impl StateStore for Owned<MemoryState> {
     }
 
     fn usage(&self) -> Result<Usage, StorageError> {
-        self.fence.check(DiskOperation::Usage)?;
+        self.fence.check()?;
         Ok(self.fence.usage(self.store.usage()?))
     }
 }

@@ -34,49 +34,7 @@ thread_local! {
     /// The last one of each machine runs.
     static PROCESSES: RefCell<BTreeMap<NodeId, Vec<Process>>> = RefCell::default();
     pub(crate) static TASK_POLLS: Cell<u64> = const { Cell::new(0) };
-    static DISK_OPERATIONS: RefCell<[u64; DiskOperation::ALL.len()]> = const { RefCell::new([0; DiskOperation::ALL.len()]) };
-}
-
-/// What a store is asked to do.
-#[derive(Clone, Copy, Debug)]
-#[allow(missing_docs, reason = "they are the methods of the stores")]
-pub enum DiskOperation {
-    LogRead,
-    LogWrite,
-    LogSync,
-    Get,
-    Scan,
-    StateWrite,
-    Flush,
-    Export,
-    Reclaim,
-    Usage,
-}
-
-impl DiskOperation {
-    /// Each at the index of its number.
-    pub const ALL: [Self; 10] = [
-        Self::LogRead,
-        Self::LogWrite,
-        Self::LogSync,
-        Self::Get,
-        Self::Scan,
-        Self::StateWrite,
-        Self::Flush,
-        Self::Export,
-        Self::Reclaim,
-        Self::Usage,
-    ];
-
-    /// How often it has reached any disk.
-    #[must_use]
-    pub fn count(self) -> u64 {
-        DISK_OPERATIONS.with_borrow(|counts| counts[self as usize])
-    }
-
-    pub(crate) fn note(self) {
-        DISK_OPERATIONS.with_borrow_mut(|counts| counts[self as usize] += 1);
-    }
+    pub(crate) static DISK_OPERATIONS: Cell<u64> = const { Cell::new(0) };
 }
 
 /// The calling machine's metrics begin anew.
@@ -97,7 +55,7 @@ pub fn task_polls() -> u64 {
 /// Reads, writes and syncs that have reached any disk.
 #[must_use]
 pub fn disk_operations() -> u64 {
-    DISK_OPERATIONS.with_borrow(|counts| counts.iter().sum())
+    DISK_OPERATIONS.get()
 }
 
 /// Series at one moment.

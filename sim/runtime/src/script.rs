@@ -13,7 +13,6 @@ use mainstay_base::Prng;
 const EPOCH: Duration = Duration::from_millis(1_806_191_970_500);
 
 struct Script {
-    seed: u64,
     machine: Option<NodeId>,
     prng: Prng,
 }
@@ -25,7 +24,6 @@ thread_local! {
 /// Call it before anything reads a clock.
 pub fn begin(seed: u64) {
     SCRIPT.set(Some(Script {
-        seed,
         machine: None,
         prng: Prng::new(seed.into()),
     }));
@@ -37,15 +35,6 @@ pub fn assign(machine: NodeId) {
         script
             .iter_mut()
             .for_each(|script| script.machine = Some(machine))
-    });
-}
-
-/// What is drawn next depends only on this number, and not on how much was drawn before.
-pub fn seek(step: u64) {
-    SCRIPT.with_borrow_mut(|script| {
-        script.iter_mut().for_each(|script| {
-            script.prng = Prng::new(u128::from(step) << 64 | u128::from(script.seed))
-        });
     });
 }
 

@@ -12,7 +12,7 @@ use crate::Failure;
 
 /// A run that takes this much CPU time counts as one that never ends: most take a few seconds.
 const RUN_MAX: Duration = Duration::from_secs(60);
-/// So does one that takes this many times as long as without the mutant. A case of the baseline is played 14 times if it deviates.
+/// So does one that takes this many times as long as without the mutant.
 const SLOWDOWN_MAX: u32 = 30;
 /// Unless it was given less than this.
 const HANG_MIN: Duration = Duration::from_secs(10);

@@ -84,7 +84,7 @@ pub fn cases(binary: &Path) -> Result<Vec<String>, Failure> {
         .collect())
 }
 
-/// Compares one of them with its recording.
+/// Plays one of them.
 pub fn check(
     binary: &Path,
     mutant: Option<&str>,

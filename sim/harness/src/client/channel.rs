@@ -26,7 +26,6 @@ use tonic::{Code, Status};
 
 use super::credentials::MayBeDenied;
 use super::{Bearer, errors, tally};
-use crate::observations;
 use crate::usage::{self, Use};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -144,36 +143,8 @@ impl Channel {
         if !may_be_denied {
             self.bearer.check(&path, response.headers());
         }
-        let response = response.map(|body| Body::new(body.map_err(|e| unavailable("answer", e))));
-        if !observations::is_on() || self.bearer == Bearer::Worker {
-            return Ok(response);
-        }
-        observations::count(
-            &format!("tenths of a millisecond: {method}"),
-            (trace::now() - began).as_micros() as u64 / 100,
-        );
-        refusal
-            .iter()
-            .for_each(|status| observations::note_response(method, message, Err(status)));
-        Ok(response.map(|body| observed(body, method.into(), message.into())))
+        Ok(response.map(|body| Body::new(body.map_err(|e| unavailable("answer", e)))))
     }
-}
-
-/// Notes a response of one uncompressed message when all of it has arrived.
-fn observed(body: Body, method: String, request: Vec<u8>) -> Body {
-    let mut received = Vec::new();
-    Body::new(body.map_frame(move |frame| {
-        let Some(data) = frame.data_ref() else {
-            return frame;
-        };
-        received.extend_from_slice(data);
-        if let Some(([0, length @ ..], message)) = received.split_first_chunk::<HEADER_BYTES>()
-            && u32::from_be_bytes(*length) as usize == message.len()
-        {
-            observations::note_response(&method, &request, Ok(message));
-        }
-        frame
-    }))
 }
 
 impl tower_service::Service<http::Request<Body>> for Channel {

@@ -83,43 +83,22 @@ pub(super) fn check(group: u32, shard: &Shard) -> Checked {
 /// By defect: the kinds of rows in which `mainstay data check` does not notice it.
 pub(crate) type Unnoticed = BTreeMap<&'static str, BTreeSet<&'static str>>;
 
-/// Loses, garbles, damages and mixes up the first and the last row of each kind, each time in a copy, and tells what the tools find.
-pub(crate) fn check_each_kind_of_row(
-    group: u32,
-    shard: &Shard,
-    tell: &mut dyn FnMut(&str),
-) -> Checked<Unnoticed> {
+/// Loses, garbles and damages the first and the last row of each kind, each time in a copy, and checks the copy.
+pub(crate) fn check_each_kind_of_row(group: u32, shard: &Shard) -> Checked<Unnoticed> {
     // An export of a running node's state would write its dirty rows past its cache.
     let rows = raw_rows(shard)?;
     let store = state_with(rows.clone())?;
     let shard = &Shard::new(group, Arc::clone(&store) as _);
     let kinds = by_kind(&rows);
-    tell(&format!("audit: {:?}", shard.audit(&mut |_| {})));
     let mut unnoticed = Unnoticed::new();
-    for ((kind, space), keys, key) in kinds
+    for (kind, key) in kinds
         .iter()
-        .flat_map(|(kind, keys)| ends(keys).map(move |key| (kind, keys, key)))
+        .flat_map(|((kind, _), keys)| ends(keys).map(move |key| (kind, key)))
     {
         check_damage(group, shard, key)?;
         let (mut loss, mut garbage) = (StateBatch::new(), StateBatch::new());
         loss.delete(&key[..]);
         garbage.put(&key[..], vec![u8::MAX; 3]);
-        // As a write that went to the wrong place. Settings are of different types.
-        if let Some(other) = ends(keys)
-            .find(|other| rows[*other] != rows[key])
-            .filter(|_| *kind != "a setting")
-        {
-            let (state, mut change) = (
-                DefectiveState::over(&*store, Defect::None),
-                StateBatch::new(),
-            );
-            change.put(&key[..], rows[other].clone());
-            state.write(change)?;
-            let counts = Shard::new(group, state).audit(&mut |_| {}).counts;
-            tell(&format!(
-                "{kind} in space {space} has the value of another: {counts:?}"
-            ));
-        }
         let damage = (Defect::Row(key.clone()), StateBatch::new());
         for (what, (defect, change)) in [
             ("lost", (Defect::None, loss)),
@@ -134,22 +113,6 @@ pub(crate) fn check_each_kind_of_row(
                 .entry(what)
                 .or_default()
                 .extend(found.problems.is_empty().then_some(*kind));
-            let rebuilt = copy
-                .rebuild_lists()
-                .map(|rows| (rows, copy.audit(&mut |_| {}).counts));
-            let (kinds, named) = (
-                Vec::from_iter(found.problems.iter().map(|(about, _)| about)),
-                found.damaged.len(),
-            );
-            tell(&format!(
-                "{kind} in space {space} is {what}: {:?} {kinds:?} {named}; rebuilt lists: {rebuilt:?}",
-                found.counts
-            ));
-            // Apart, since a text may have a key with random bytes.
-            tell(&format!(
-                "{kind} in space {space} is {what}: {:?}",
-                found.problems.first()
-            ));
         }
     }
     Ok(unnoticed)

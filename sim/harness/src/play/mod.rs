@@ -6,7 +6,6 @@ mod probing;
 mod recorded_log;
 mod scripted;
 mod settle;
-mod watching;
 
 use std::ops::Range;
 use std::pin::pin;
@@ -14,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use futures_util::future::{Either, OptionFuture, join, join_all, select};
+use futures_util::future::{Either, join, join_all, select};
 use mainstay_base::{failpoint, features, knob, sometimes};
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_node::SimNode;
@@ -72,8 +71,6 @@ pub struct Report {
     pub coverage: coverage::Table,
     /// Which methods and request fields were used.
     pub usage: usage::Usage,
-    /// Empty unless the run is scripted.
-    pub observations: observations::Observations,
     /// The sizes of its entries, batches and logs.
     pub bytes: byte_bounds::Measurements,
     /// The log of each group, if it was asked for.
@@ -172,7 +169,7 @@ async fn judge(shape: Shape, kept: Kept) -> Report {
     let _logs = shape.script.map(|it| {
         script::begin(it.seed);
         conventions::encrypt();
-        observations::begin(it.extent == Extent::Lockstep)
+        observations::begin()
     });
     let report = cluster(&shape, kept).await;
     oracle::contracts::check();
@@ -191,7 +188,6 @@ async fn judge(shape: Shape, kept: Kept) -> Report {
     }
     Report {
         usage: usage::take(),
-        observations: observations::take(),
         ..report
     }
 }
@@ -226,14 +222,11 @@ async fn cluster(shape: &Shape, kept: Kept) -> Report {
             ..Report::default()
         };
     }
-    let Some(script) = shape.script else {
+    if shape.script.is_none() {
         return work_and_verify(shape, &world, ledger, kept).await;
-    };
-    let watching =
-        OptionFuture::from((script.extent != Extent::Lockstep).then(|| watching::watch(&world)));
-    let beside = pin!(join(scripted::serve(&world), watching));
+    }
     match select(
-        beside,
+        pin!(scripted::serve(&world)),
         Box::pin(work_and_verify(shape, &world, ledger, kept)),
     )
     .await
@@ -399,12 +392,6 @@ async fn work_and_verify(shape: &Shape, world: &World, ledger: Arc<Ledger>, kept
         .is_some_and(|script| script.extent != Extent::Whole)
     {
         patiently(shape, join_all(working)).await;
-        watching::set_gauges(world).await;
-        world
-            .nodes
-            .iter()
-            .find(|node| node.is_up())
-            .inspect(|node| observations::count_rows(&*node.disk.state()));
         return report;
     }
     let done = async {

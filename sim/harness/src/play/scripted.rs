@@ -12,7 +12,6 @@ use mainstay_storage::StateBatch;
 use serde_json::{Value, json};
 
 use crate::fault::{Fault, Kind};
-use crate::observations;
 use crate::oracle::repairs;
 use crate::workload::tenants::calls::machines::{self, Order, RowChange};
 use crate::world::World;
@@ -72,7 +71,7 @@ async fn carry_out(world: &World, order: Order) -> Result<Value, String> {
         }
         Order::Audit { node, group } => {
             let shard = Shard::new(group, machine(node)?.disk.state());
-            let unnoticed = repairs::check_each_kind_of_row(group, &shard, &mut observations::note);
+            let unnoticed = repairs::check_each_kind_of_row(group, &shard);
             Ok(json!(unnoticed.map_err(|error| error.to_string())?))
         }
         Order::Rows {

@@ -36,74 +36,48 @@ fn costs_are_as_recorded() {
     assert_eq!(code(&ran), 0, "{}", said(&ran));
 }
 
-/// The gate plays the scripts, since they also state what must happen.
 #[test]
-fn baseline_is_as_recorded() {
-    let prefix = if crate::sample::is_long() {
-        ""
-    } else {
-        "script-"
-    };
-    let ran = sim(&["baseline", prefix, "--in", "baseline", "--jobs", "2"]);
+fn baseline_cases_pass() {
+    let ran = sim(&["baseline", "--in", "baseline", "--jobs", "2"]);
+
     let text = said(&ran);
-    assert_eq!(
-        code(&ran),
-        0,
+    let failures = Vec::from_iter(text.lines().filter(|line| !line.contains(": passed in ")));
+    assert_eq!(code(&ran), 0, "{}", failures.join("\n"));
+}
+
+#[test]
+fn baseline_judges_a_script_by_its_expectations() {
+    let folder = directory("baseline");
+    std::fs::create_dir_all(folder.join("scripts")).expect("a directory");
+    let play = |script: &str| {
+        std::fs::write(folder.join("scripts/own.txt"), script).expect("written");
+        sim(&[
+            "baseline",
+            "script-own",
+            "--in",
+            folder.to_str().expect("text"),
+        ])
+    };
+
+    let right = play("DescribeNamespace namespace: none => NotFound\n");
+    let wrong = play("DescribeNamespace => NotFound\n");
+    std::fs::remove_dir_all(&folder).expect("removed");
+
+    assert_eq!(code(&right), 0, "{}", said(&right));
+    assert_eq!(code(&wrong), 1, "{}", said(&wrong));
+    assert!(
+        said(&wrong).contains("expected NotFound"),
         "{}",
-        Vec::from_iter(text.lines().filter(|it| !it.contains("as recorded"))).join("\n")
+        said(&wrong)
     );
 }
 
 #[test]
-fn baseline_names_a_changed_response_until_it_is_recorded() {
-    let folder = directory("baseline");
-    let write = |name: &str, text: &str| std::fs::write(folder.join(name), text).expect("written");
-    std::fs::create_dir_all(folder.join("scripts")).expect("a directory");
-    ["recordings.txt", "names.txt"]
-        .into_iter()
-        .for_each(|name| write(name, ""));
-    let run = |more: &[&str]| {
-        let ran = sim(&[
-            &[
-                "baseline",
-                "script-own",
-                "--in",
-                folder.to_str().expect("text"),
-            ],
-            more,
-        ]
-        .concat());
-        (code(&ran), said(&ran))
-    };
-    write(
-        "scripts/own.txt",
-        "UpdateNamespace update_info: {description: a}\n",
-    );
-    let (new, recorded, other_seeds) = (run(&[]), run(&["--record"]), run(&["--seed", "50"]));
-    write(
-        "scripts/own.txt",
-        "UpdateNamespace update_info: {description: b}\n",
-    );
-    let changed = run(&[]);
-    write("scripts/own.txt", "DescribeNamespace => NotFound\n");
-    let wrong = run(&["--record"]);
-    std::fs::remove_dir_all(&folder).expect("removed");
-    assert!(
-        new.0 == 1 && new.1.contains("it is not recorded"),
-        "{new:?}"
-    );
-    assert!(
-        recorded.0 == 0 && other_seeds.0 == 0,
-        "{recorded:?} {other_seeds:?}"
-    );
-    assert!(
-        changed.0 == 1 && changed.1.contains("is missing"),
-        "{changed:?}"
-    );
-    assert!(
-        wrong.0 == 1 && wrong.1.contains("expected NotFound"),
-        "{wrong:?}"
-    );
+fn baseline_says_that_there_is_nothing_to_record() {
+    let ran = sim(&["baseline", "--record"]);
+
+    assert_eq!(code(&ran), 2, "{}", said(&ran));
+    assert!(said(&ran).contains("nothing to record"), "{}", said(&ran));
 }
 
 #[test]

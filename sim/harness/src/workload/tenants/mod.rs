@@ -38,7 +38,7 @@ mod waiters;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use mainstay_base::{Prng, features};
+use mainstay_base::Prng;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{SimRuntime, trace};
 
@@ -197,30 +197,6 @@ impl Tenant {
         chosen.collect()
     }
 
-    /// All but generated calls and scripts.
-    pub(crate) fn of_each_kind(prng: &mut Prng, at: Duration) -> Vec<Self> {
-        let special = [
-            Kind::Nexus(Nexus::draw(prng, true)),
-            Kind::Activities(Activities::draw(prng, features::NEWEST)),
-            Kind::TimeSkipping(TimeSkipping::draw(prng)),
-            Kind::LargeInputs(LargeInputs::draw(prng)),
-            Kind::LargeResults,
-            Kind::HotQueue,
-            Kind::Migration,
-            Kind::Archival,
-        ];
-        let kinds = Kind::draw_general(prng)
-            .into_iter()
-            .chain(special)
-            .chain(Model::ALL.map(Kind::Model));
-        kinds.map(|kind| Self { at, kind }).collect()
-    }
-
-    /// That of its namespace.
-    pub(crate) fn name(&self) -> &'static str {
-        self.kind.name()
-    }
-
     /// The tenant of a script.
     pub(crate) fn calls(script: String) -> Self {
         Self {
@@ -243,20 +219,10 @@ impl Tenant {
     }
 
     /// Generated calls for the baseline.
-    pub(crate) fn generated_in_lockstep(
-        topic: usize,
-        lasts: Duration,
-        is_varied: bool,
-        has_small_limits: bool,
-    ) -> Self {
+    pub(crate) fn generated_with_small_limits(topic: usize) -> Self {
         Self {
             at: LOCKSTEP_FROM,
-            kind: Kind::Generated(Generated::in_lockstep(
-                topic,
-                lasts,
-                is_varied,
-                has_small_limits,
-            )),
+            kind: Kind::Generated(Generated::with_small_limits(topic)),
         }
     }
 

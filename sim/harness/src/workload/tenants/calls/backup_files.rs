@@ -13,7 +13,6 @@ use mainstay_shard::{METADATA_GROUP, Shard};
 use mainstay_storage::{MemoryLog, MemoryState, StateView};
 
 use crate::client::Client;
-use crate::observations;
 use crate::oracle::repairs::state_with;
 use crate::violation::{Invariant, ensure, violated};
 
@@ -49,6 +48,10 @@ fn demand(holds: bool, what: &str) {
     });
 }
 
+fn refused<T>(what: &str, result: Result<T, Problem>) {
+    demand(result.is_err(), &format!("{what} is refused"));
+}
+
 pub(super) async fn check(client: &Client) {
     let mut stream = right(
         client
@@ -74,7 +77,7 @@ pub(super) async fn check(client: &Client) {
         let directory = drill.folder.join(name);
         right(drill.write(&directory, 0, key));
         drill.check_rows(&directory, key);
-        drill.refused("a second backup", drill.write(&directory, 0, key));
+        refused("a second backup", drill.write(&directory, 0, key));
         drill.check_damage(&directory, key);
     }
     drill.check_keys(&drill.folder.join("encrypted"));
@@ -125,16 +128,6 @@ impl Drill {
             "it counts the rows",
         );
         Ok(())
-    }
-
-    fn refused<T>(&self, what: &str, result: Result<T, Problem>) {
-        let Err(problem) = result else {
-            return demand(false, &format!("{what} is refused"));
-        };
-        let text = problem
-            .to_string()
-            .replace(&*self.folder.to_string_lossy(), "");
-        observations::count(&format!("{what}: {text}"), 1);
     }
 
     fn restore(directory: &Path, key: Option<&Key>) -> Result<Arc<MemoryState>, Problem> {
@@ -214,12 +207,12 @@ impl Drill {
                 Vec::new(),
             ] {
                 right(fs::write(&path, damaged));
-                self.refused("a damaged file", verify(directory, key));
-                self.refused("a damaged file without a key", verify(directory, None));
-                self.refused("its restore", Self::restore(directory, key));
+                refused("a damaged file", verify(directory, key));
+                refused("a damaged file without a key", verify(directory, None));
+                refused("its restore", Self::restore(directory, key));
             }
             right(fs::remove_file(&path));
-            self.refused("a missing file", verify(directory, key));
+            refused("a missing file", verify(directory, key));
             right(fs::write(&path, sound));
         }
     }
@@ -242,12 +235,12 @@ impl Drill {
         spellings
             .iter()
             .for_each(|spelling| drop(right(verify(directory, Some(&right(self.key(spelling)))))));
-        self.refused(
+        refused(
             "another key",
             verify(directory, Some(&right(self.key(&[b'a'; 32])))),
         );
-        self.refused("a short key", self.key(&[b'a'; 31]));
-        self.refused("no key", Self::restore(directory, None));
+        refused("a short key", self.key(&[b'a'; 31]));
+        refused("no key", Self::restore(directory, None));
         // In hexadecimal digits the case means nothing, and a backup may have been written with any spelling.
         let (lower, other) = (
             format!("\u{feff}{}\r\n", SECRET.to_lowercase()),
@@ -264,25 +257,25 @@ impl Drill {
     fn check_unfinished(&self) {
         let directory = self.folder.join("unfinished");
         let mut writer = right(self.begin(&directory, 0, None));
-        self.refused("a second writer", self.begin(&directory, 0, None));
+        refused("a second writer", self.begin(&directory, 0, None));
         right(writer.take(self.parts[self.parts.len() - 2].clone()));
-        self.refused("a part out of order", writer.take(self.parts[0].clone()));
-        self.refused("a backup in progress", verify(&directory, None));
-        self.refused("an early end", writer.finish());
-        self.refused("a missing backup", verify(&directory, None));
+        refused("a part out of order", writer.take(self.parts[0].clone()));
+        refused("a backup in progress", verify(&directory, None));
+        refused("an early end", writer.finish());
+        refused("a missing backup", verify(&directory, None));
         demand(
             !directory.exists(),
             "nothing is left of an unfinished backup",
         );
         right(fs::create_dir_all(directory.join("lost+found")));
-        self.refused("an empty directory", verify(&directory, None));
+        refused("an empty directory", verify(&directory, None));
         drop(right(self.begin(&directory, 0, None)));
         demand(
             right(fs::read_dir(&directory)).count() == 1,
             "a directory that was there stays",
         );
-        self.refused("a missing parent", Writer::examine(&directory.join("a/b")));
-        self.refused(
+        refused("a missing parent", Writer::examine(&directory.join("a/b")));
+        refused(
             "a file as the folder",
             series::examine(&self.folder.join("key")),
         );

@@ -10,8 +10,8 @@ use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::SimRuntime;
 use serde_json::{Value, json};
 
+use super::STEP;
 use super::variables::parse;
-use crate::observations::{self, STEP};
 
 thread_local! {
     /// With their epoch.
@@ -38,7 +38,6 @@ pub(super) fn set_rules(text: &str) -> Value {
 }
 
 fn caller(kind: CallerKind, name: &str, verdicts: &[Verdict<'_>]) -> Caller {
-    observations::note(&format!("verdicts on {name}: {verdicts:?}"));
     Caller {
         kind,
         name: name.into(),

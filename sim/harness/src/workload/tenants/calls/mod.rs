@@ -38,8 +38,11 @@ use variables::{Variables, parse};
 /// Short, since polls wait for nearly all of it.
 const DEADLINE: Duration = Duration::from_millis(3_300);
 const GIVE_UP_AFTER: Duration = Duration::from_secs(70);
-/// At the start of a script: its lines are only observed, since they were written for another shape.
-pub(crate) const UNCHECKED: &str = "# unchecked\n";
+/// Lines begin only at multiples of this. A second is 16 of them and the golden ratio, so no timer of a few whole
+/// seconds fires close to a call.
+const STEP: Duration = Duration::from_micros(60_175);
+/// The texts in the responses of these methods are counted, so that a script can expect a part of a sentence.
+const REPORTING_METHODS: [&str; 2] = ["CheckCluster", "GetClusterStatus"];
 
 /// Why a line cannot be played.
 type Mistake = String;
@@ -76,7 +79,7 @@ pub(super) async fn work(namespace: &Namespace, script: &str) {
             ("let", definition) => lock(&session.variables).define(definition),
             ("join", _) => drop(join_all(background.drain(..)).await),
             (word, rest) => {
-                SimRuntime::sleep(observations::until_step(|_| true).1).await;
+                SimRuntime::sleep(until_next_step()).await;
                 if takes_turns {
                     nodes.rotate_left(1);
                     session.namespace.client = nodes[0].clone();
@@ -93,11 +96,25 @@ pub(super) async fn work(namespace: &Namespace, script: &str) {
     server::forget_clock();
     machines::forget();
     let differences = lock(&session.differences);
-    ensure(
-        differences.is_empty() || script.starts_with(UNCHECKED),
-        Invariant::ModelsHold,
-        || format!("\n{}", differences.join("\n")),
-    );
+    ensure(differences.is_empty(), Invariant::ModelsHold, || {
+        format!("\n{}", differences.join("\n"))
+    });
+}
+
+fn until_next_step() -> Duration {
+    let now = trace::now();
+    let next_step = now.as_micros() / STEP.as_micros() + 1;
+
+    STEP * next_step as u32 - now
+}
+
+fn count_texts(response: &Value) {
+    match response {
+        Value::String(text) => observations::count(text),
+        Value::Array(items) => items.iter().for_each(count_texts),
+        Value::Object(fields) => fields.values().for_each(count_texts),
+        Value::Null | Value::Bool(_) | Value::Number(_) => {}
+    }
 }
 
 fn refusal(status: &Status) -> Value {
@@ -150,6 +167,10 @@ impl Session {
         let expanded = lock(&self.variables).expand(line)?;
         let (action, expected) = expanded.rsplit_once(" => ").unwrap_or((&expanded, "{}"));
         let answer = Box::pin(self.act(action)).await?;
+        trace::event(format!(
+            "script: {line:.150} gives {:.2000}",
+            answer.to_string()
+        ));
         if let Some((low, high)) = expected
             .split_once("..")
             .filter(|_| expected.starts_with(|it: char| it.is_ascii_digit()))
@@ -191,10 +212,7 @@ impl Session {
             "clock" => server::use_clock(first, second).await?,
             "received" => receiver::received(),
             "audit" | "metric" | "rows" => machines::act(word, rest).await?,
-            "count" if rest.starts_with("work:") => {
-                return Err("work is counted only when the run has ended".into());
-            }
-            "count" => json!({"value": observations::sum_of(rest) + marks_with(rest)}),
+            "count" => json!({"value": observations::occurrences_of(rest) + marks_with(rest)}),
             "took" => {
                 let began = trace::now();
                 let answer = Box::pin(self.act(rest)).await?;
@@ -204,15 +222,14 @@ impl Session {
                 ));
             }
             "rules" => identity_provider::set_rules(rest),
-            _ => return self.act_unobserved(word, rest).await,
+            _ => return self.set_up_or_call(word, rest).await,
         };
-        observations::note(&format!("{word} {first:.30} => {answer}"));
         lock(&self.variables).learn(&answer);
         Ok(answer)
     }
 
-    /// The client's channel observes a method's response.
-    async fn act_unobserved(&mut self, word: &str, rest: &str) -> Result<Value, Mistake> {
+    /// The lines that arrange something for later lines, and the calls of methods.
+    async fn set_up_or_call(&mut self, word: &str, rest: &str) -> Result<Value, Mistake> {
         let (first, second) = rest.split_once(' ').unwrap_or((rest, ""));
         match word {
             "receiver" => receiver::respond_with(rest, &self.headers).await?,
@@ -307,6 +324,9 @@ impl Session {
             Ok(response) => {
                 let response = DynamicMessage::decode(method.output(), response.into_inner());
                 let response = json_of(&response.map_err(|error| error.to_string())?);
+                if REPORTING_METHODS.contains(&method.name()) {
+                    count_texts(&response);
+                }
                 lock(&self.variables).learn(&response);
                 response
             }

@@ -1,4 +1,4 @@
-//! What the servers of a scripted run have beyond the usual: an audit log, an identity provider, and the clock of a test server.
+//! What the servers of a scripted run have beyond the usual: an identity provider, a journal of injected faults, and the clock of a test server.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -8,7 +8,6 @@ use bytes::Bytes;
 use mainstay_base::Timestamp;
 use mainstay_base::time::NANOS_PER_SECOND;
 use mainstay_chaos::{Chaos, Journal, Note, Plan};
-use mainstay_frontend::auth::{AuditEvent, AuditSink, MethodKind};
 use mainstay_node::{Config, TestClock};
 use mainstay_runtime::Runtime;
 use mainstay_sim_node::Preparation;
@@ -23,54 +22,20 @@ thread_local! {
     static CLOCK: RefCell<Option<Arc<TestClock>>> = const { RefCell::new(None) };
 }
 
-struct AuditLog;
-
-impl AuditSink for AuditLog {
-    fn record(&self, event: &AuditEvent<'_>) {
-        observations::count(&format!("audit events: {:?}", event.kind), 1);
-        if event.kind == MethodKind::Change || event.refusal.is_some() {
-            let AuditEvent {
-                method,
-                namespace,
-                subject,
-                change,
-                workflow_id,
-                run_id,
-                refusal,
-                failure,
-                ..
-            } = event;
-            let (caller, has_address) = (
-                event.caller.map(|it| (it.kind, &it.name)),
-                event.address.is_some(),
-            );
-            let texts = [method, namespace, subject, change, workflow_id, run_id];
-            observations::note(&format!(
-                "audit: {caller:?} {has_address} {texts:?} {refusal:?} {failure:?}"
-            ));
-        }
-    }
-}
-
+/// Counts the notes by their kind, as `journal: Fault`.
 #[derive(Debug)]
 struct ChaosJournal;
 
 impl Journal for ChaosJournal {
     fn note(&self, note: &Note) {
         let text = format!("{note:?}");
-        observations::count(
-            &format!(
-                "journal: {}",
-                text.split([' ', '(']).next().unwrap_or_default()
-            ),
-            1,
-        );
-        observations::note(&format!("journal: {text}"));
+        let kind = text.split([' ', '(']).next().unwrap_or_default();
+
+        observations::count(&format!("journal: {kind}"));
+        trace::event(format!("journal: {text}"));
     }
 
-    fn events(&self, _run_id: &str, events: Vec<Bytes>) {
-        observations::count("journal: events", events.len() as u64);
-    }
+    fn events(&self, _run_id: &str, _events: Vec<Bytes>) {}
 }
 
 /// `script`: that of the run's calls, if it has one.
@@ -80,7 +45,6 @@ pub(crate) fn preparation(script: &str, config: &Config, chaos: Option<Plan>) ->
         (config.deployments.clone(), super::settings::begin(config));
     Arc::new(move |node, settings| {
         settings.auth.authenticator = Some(Arc::new(IdentityProvider));
-        settings.auth.audit = Some(Arc::new(AuditLog));
         settings.protected_namespaces = vec!["protected".to_owned()].into();
         settings.namespace_rps = calls_per_second.clone();
         settings.deployments = deployments.clone();

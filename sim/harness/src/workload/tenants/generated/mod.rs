@@ -19,7 +19,7 @@ use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_base::sync::lock;
 use mainstay_base::{Limits, Prng};
 use mainstay_runtime::AsyncRuntime;
-use mainstay_sim_runtime::{SimRuntime, draw, script, trace};
+use mainstay_sim_runtime::{SimRuntime, draw, trace};
 use prost::Message;
 use prost_reflect::{DynamicMessage, MethodDescriptor};
 use tonic::Code;
@@ -27,7 +27,6 @@ use tonic::Code;
 use super::namespace::{Namespace, pick, retry, succeed};
 use crate::client::{decode, passing};
 use crate::descriptors::METHODS;
-use crate::observations;
 use crate::oracle::event_grammar;
 use crate::violation::{Invariant, ensure, violated};
 use crate::worker::progress::Progress;
@@ -40,8 +39,6 @@ const CALLERS: usize = 4;
 /// Short, since many calls wait for what never happens.
 const DEADLINE: Duration = Duration::from_millis(2_500);
 
-/// In lockstep the steps go round among callers, by their numbers, and workers, whose numbers follow.
-const TURNS: [usize; 10] = [0, 4, 1, 5, 2, 4, 3, 5, 6, 4];
 const PAGES_MAX: usize = 4;
 
 /// Parts of the names of methods, or whole names after `=`, which are called most. A run prefers those of one topic, so that its calls meet
@@ -191,17 +188,12 @@ pub struct Generated {
     /// Whether its namespace has [`small_limits`].
     #[serde(default)]
     pub has_small_limits: bool,
-    /// Whether callers and workers take turns at fixed times.
-    #[serde(default)]
-    pub is_lockstep: bool,
 }
 
 struct Caller<'a> {
     namespace: Namespace,
     memory: &'a Mutex<Memory>,
     tenant: &'a Generated,
-    /// Its place in [`TURNS`].
-    number: usize,
 }
 
 impl Generated {
@@ -226,27 +218,15 @@ impl Generated {
         }
     }
 
-    pub(super) fn in_lockstep(
-        topic: usize,
-        lasts: Duration,
-        is_varied: bool,
-        has_small_limits: bool,
-    ) -> Self {
-        let optional_percent = if is_varied { 12 } else { 22 };
-        let (extreme_percent, has_callbacks) = (if has_small_limits { 2 } else { 0 }, !is_varied);
-        let usual = Self {
-            lasts,
-            topic,
-            optional_percent,
-            has_callbacks,
-            extreme_percent,
-            ..Self::default()
-        };
+    pub(super) fn with_small_limits(topic: usize) -> Self {
         Self {
-            is_varied,
-            has_small_limits,
-            is_lockstep: true,
-            ..usual
+            lasts: Duration::from_secs(20),
+            topic,
+            optional_percent: 12,
+            extreme_percent: 2,
+            is_varied: true,
+            has_small_limits: true,
+            ..Self::default()
         }
     }
 
@@ -259,13 +239,12 @@ impl Generated {
             &self.methods(),
             trace::now() + self.lasts,
         );
-        let caller = |number| Caller {
+        let caller = || Caller {
             namespace: namespace.reconnected(),
             memory,
             tenant: self,
-            number,
         };
-        caller(0).call("CreateNexusEndpoint", &[]).await;
+        caller().call("CreateNexusEndpoint", &[]).await;
         if self.sweeps {
             let mut differences = Vec::new();
             for method in BTreeSet::from_iter(methods) {
@@ -282,18 +261,10 @@ impl Generated {
                 },
             );
         }
-        let callers = (0..CALLERS).map(caller).map(|caller| async move {
+        let callers = (0..CALLERS).map(|_| caller()).map(|caller| async move {
             while trace::now() < until {
-                caller.pause(1..150).await;
+                pause(1..150).await;
                 let method = pick(methods);
-                // A turn has time for more of what changes nothing.
-                if self.is_lockstep
-                    && ["List", "Count", "Explain"]
-                        .iter()
-                        .any(|it| method.starts_with(it))
-                {
-                    join_all([(); 3].map(|()| caller.call(method, &[]))).await;
-                }
                 let (call, cancels) = (caller.call(method, &[]), self.cancels && draw(0..8) == 0);
                 let patience = if cancels {
                     Duration::from_millis(draw(1..200))
@@ -303,9 +274,7 @@ impl Generated {
                 let _cancelled = SimRuntime::timeout(patience, call).await;
             }
         });
-        let workers = (CALLERS..)
-            .zip(WORKERS)
-            .map(|(number, (poll, answers))| caller(number).serve(poll, answers));
+        let workers = WORKERS.map(|(poll, answers)| caller().serve(poll, answers));
         select(join_all(callers), join_all(workers)).await;
         check_histories(namespace).await;
     }
@@ -354,18 +323,12 @@ impl Generated {
     }
 }
 
-impl Caller<'_> {
-    /// For a drawn number of milliseconds, or until its turn.
-    async fn pause(&self, millis: Range<u64>) {
-        if !self.tenant.is_lockstep {
-            return SimRuntime::sleep(Duration::from_millis(draw(millis))).await;
-        }
-        let (step, wait) =
-            observations::until_step(|step| TURNS[step as usize % TURNS.len()] == self.number);
-        SimRuntime::sleep(wait).await;
-        script::seek(step);
-    }
+/// Sleeps for a drawn number of milliseconds.
+async fn pause(millis: Range<u64>) {
+    SimRuntime::sleep(Duration::from_millis(draw(millis))).await;
+}
 
+impl Caller<'_> {
     async fn read_pages(
         &self,
         method: &MethodDescriptor,
@@ -438,7 +401,7 @@ impl Caller<'_> {
 
     async fn serve(self, poll: &str, answers: &[&str]) {
         loop {
-            self.pause(10..100).await;
+            pause(10..100).await;
             let Some(task) = self
                 .call(poll, &[])
                 .await
@@ -446,14 +409,7 @@ impl Caller<'_> {
             else {
                 continue;
             };
-            self.pause(
-                1..if self.tenant.is_lockstep {
-                    2
-                } else {
-                    pick(&[2, 2, 60, 1_000])
-                },
-            )
-            .await;
+            pause(1..pick(&[2, 2, 60, 1_000])).await;
             let answer = if task.has_field_by_name("query") {
                 "RespondQueryTaskCompleted"
             } else {

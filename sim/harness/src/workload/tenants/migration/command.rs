@@ -14,7 +14,6 @@ use serde_json::{Value, json};
 use tonic::{Request, Status};
 
 use crate::client::{CALL_TIMEOUT, Client, call, is_calm_since, passing};
-use crate::observations;
 use crate::violation::{Invariant, ensure};
 use crate::workload::tenants::namespace::Namespace;
 
@@ -52,22 +51,7 @@ impl Host for Connections {
         SimRuntime::random()
     }
 
-    fn show(
-        &self,
-        Progress {
-            subject,
-            done,
-            total,
-            time_left,
-            ..
-        }: Progress<'_>,
-    ) {
-        observations::note(&format!("progress: {done} of {total} {subject}"));
-        observations::count(
-            &format!("progress: milliseconds left of {subject}"),
-            time_left.as_millis() as u64,
-        );
-    }
+    fn show(&self, _: Progress<'_>) {}
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

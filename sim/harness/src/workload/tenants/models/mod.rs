@@ -22,7 +22,7 @@ mod workflow;
 use std::time::Duration;
 
 use mainstay_base::sometimes;
-use mainstay_sim_runtime::{script, trace};
+use mainstay_sim_runtime::trace;
 
 use super::namespace::Namespace;
 use episode::Episode;
@@ -114,7 +114,6 @@ impl Model {
             EPISODES_MAX
         };
         for number in (0..episodes).take_while(|_| trace::now() < until) {
-            script::seek(number.into());
             let episode = &Episode::new(&connections, number);
             let ended = match self {
                 Self::Activity => activity::play(episode, false).await,
