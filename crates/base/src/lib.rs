@@ -12,6 +12,7 @@ pub mod knob;
 pub mod limits;
 pub mod live;
 pub mod mark;
+pub mod preemption;
 pub mod prng;
 pub mod reason;
 pub mod seal;

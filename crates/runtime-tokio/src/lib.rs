@@ -7,6 +7,7 @@
 mod inline_io;
 mod net;
 mod peers;
+mod sleeps;
 
 use std::any::Any;
 use std::cell::RefCell;
@@ -26,6 +27,7 @@ use tokio::task::{JoinError, JoinHandle};
 
 pub use net::{Listener, Stream};
 pub use peers::{PeerIdentity, set_peer_identity};
+pub use sleeps::enable_sleeps_from_environment;
 
 /// Random numbers that one system call fetches. A workflow needs about twenty.
 const RANDOM_AT_ONCE: usize = 32;
@@ -58,7 +60,7 @@ impl AsyncRuntime for TokioRuntime {
     {
         // tokio's task code is compiled for each type of future. Boxed, that is once for each type of result.
         let future: Pin<Box<dyn Future<Output = T::Output> + Send>> = Box::pin(future);
-        Inner::spawn(future)
+        Inner::spawn(sleeps::preemptible(future))
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {

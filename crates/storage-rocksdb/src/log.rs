@@ -7,9 +7,10 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use bytes::{Buf, Bytes};
+use mainstay_base::sync::lock;
 use mainstay_storage::{LogBounds, LogOp, LogStore, StorageError, StoreFigures, Usage};
 use rocksdb::{DB, ReadOptions, WriteBatch};
 
@@ -154,7 +155,7 @@ impl RocksLog {
 
     /// From now on each sync is noted there, too.
     pub(crate) fn note_in(&self, mark: Mark) {
-        *self.mark.lock().unwrap_or_else(PoisonError::into_inner) = Some(mark);
+        *lock(&self.mark) = Some(mark);
     }
 
     fn value(&self, group: u32, kind: u8) -> Result<Option<Bytes>, StorageError> {
@@ -167,7 +168,7 @@ impl RocksLog {
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u32, LogBounds>> {
         // The bounds are whole also after a panic: they change by one assignment, after the write.
-        self.bounds.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.bounds)
     }
 
     fn bounds_in(
@@ -279,12 +280,7 @@ impl LogStore for RocksLog {
         // Read before: what is noted is never more than what is durable.
         let last = self.db.latest_sequence_number();
         self.db.flush_wal(self.synced).map_err(failed)?;
-        if let Some(mark) = self
-            .mark
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .as_mut()
-        {
+        if let Some(mark) = lock(&self.mark).as_mut() {
             mark.synced(last);
         }
         Ok(())

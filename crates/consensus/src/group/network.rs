@@ -9,11 +9,12 @@
 
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{FutureExt, Stream, StreamExt, stream};
+use mainstay_base::sync::lock;
 use mainstay_base::{Knob, measure, sometimes};
 use mainstay_runtime::{Instant, Quota, Reservation, Runtime, Select2, select2};
 use openraft::base::{BoxFuture, BoxStream};
@@ -99,7 +100,7 @@ struct PurgeTarget {
 
 impl PendingPurge {
     fn with<T>(&self, with: impl FnOnce(&mut PurgeTarget) -> T) -> T {
-        with(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        with(&mut lock(&self.0))
     }
 
     /// The log is to be purged up to an index. If the last such request was not carried out yet, those entries are not
@@ -132,15 +133,12 @@ impl<R: Runtime> Default for LastSendTimes<R> {
 
 impl<R: Runtime> LastSendTimes<R> {
     fn now(&self, node: u64) {
-        self.0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .insert(node, R::Instant::now());
+        lock(&self.0).insert(node, R::Instant::now());
     }
 
     /// When the last one of these nodes had its turn; none if one of them never had.
     pub fn to_all(&self, mut nodes: impl Iterator<Item = u64>) -> Option<R::Instant> {
-        let sent = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let sent = lock(&self.0);
         let first = *sent.get(&nodes.next()?)?;
         nodes.try_fold(first, |least, node| {
             sent.get(&node).map(|at| least.min(*at))
@@ -154,7 +152,7 @@ pub(crate) struct LastAck(Mutex<Option<(LeaderId, Option<LogId>)>>);
 
 impl LastAck {
     fn with<T>(&self, leader: LeaderId, look: impl FnOnce(&mut Option<LogId>) -> T) -> T {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = lock(&self.0);
         if known.is_none_or(|(of, _)| of != leader) {
             *known = Some((leader, None));
         }
@@ -166,7 +164,7 @@ impl LastAck {
     }
 
     fn forget(&self) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *lock(&self.0) = None;
     }
 
     /// Whether an entry was acknowledged, so that its lack means that it was lost.

@@ -4,9 +4,10 @@
 //! One round of heartbeats confirms this for all readers that waited when the round began. Readers that come meanwhile
 //! wait for the next round. Reads do not rely on a leader's lease, because clocks are not trusted.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use mainstay_base::sometimes;
+use mainstay_base::sync::lock;
 use mainstay_runtime::Runtime;
 use openraft::errors::{Fatal, LinearizableReadError, RaftError};
 use openraft::raft::ReadPolicy;
@@ -45,12 +46,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         }
         let (tell, told) = oneshot::channel();
         let start = {
-            let mut waiting = self
-                .0
-                .readers
-                .0
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner);
+            let mut waiting = lock(&self.0.readers.0);
             debug_assert!(
                 waiting.busy || waiting.next.is_empty(),
                 "who came before waits, and nobody does a round"
@@ -70,11 +66,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
 async fn rounds<R: Runtime, M: Machine>(group: Arc<Inner<R, M>>) {
     loop {
         let readers = {
-            let mut waiting = group
-                .readers
-                .0
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner);
+            let mut waiting = lock(&group.readers.0);
             debug_assert!(waiting.busy, "one task does the rounds");
             waiting.busy = !waiting.next.is_empty();
             std::mem::take(&mut waiting.next)

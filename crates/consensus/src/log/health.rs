@@ -2,9 +2,10 @@
 //! the whole node stops.
 
 use std::io;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 
+use mainstay_base::sync::lock;
 use mainstay_runtime::Runtime;
 use mainstay_storage::StorageError;
 
@@ -37,10 +38,7 @@ impl Health {
             self.fatal(&error.to_string());
         }
         let told = io::Error::other(error.to_string());
-        self.first
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .get_or_insert(error);
+        lock(&self.first).get_or_insert(error);
         told
     }
 
@@ -51,9 +49,6 @@ impl Health {
 
     /// What failed first, if anything did.
     pub fn first(&self) -> Option<StorageError> {
-        self.first
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        lock(&self.first).clone()
     }
 }

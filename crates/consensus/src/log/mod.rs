@@ -20,7 +20,7 @@ use std::collections::BTreeSet;
 use std::future::Future;
 use std::marker::PhantomData;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use mainstay_base::sync::lock;
@@ -232,7 +232,7 @@ impl<R: Runtime> Syncs<R> {
     }
 
     fn with<T>(&self, with: impl FnOnce(&mut Recent<R>) -> T) -> T {
-        with(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        with(&mut lock(&self.0))
     }
 
     fn begin(&self, now: R::Instant) {

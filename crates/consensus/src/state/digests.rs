@@ -4,9 +4,10 @@
 //! The leader then asks all replicas for their digests (`group/compare.rs`).
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use bytes::{BufMut, Bytes};
+use mainstay_base::sync::lock;
 use mainstay_storage::StorageError;
 
 use crate::wire::codec::Input;
@@ -26,7 +27,7 @@ pub(crate) struct Digests(Mutex<BTreeMap<u64, u64>>);
 
 impl Digests {
     pub fn add(&self, index: u64, digest: u64) {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = lock(&self.0);
         let other = known.insert(index, digest);
         debug_assert!(
             other.is_none(),
@@ -38,11 +39,7 @@ impl Digests {
     }
 
     pub fn at(&self, index: u64) -> Option<u64> {
-        self.0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .get(&index)
-            .copied()
+        lock(&self.0).get(&index).copied()
     }
 }
 

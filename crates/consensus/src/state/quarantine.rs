@@ -7,7 +7,7 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use mainstay_base::sync::lock;
 use tokio::sync::Notify;
@@ -42,7 +42,7 @@ struct State {
 impl Quarantine {
     /// The flag and the reason change together, while this is held: a quarantine that begins as another one ends is not lost.
     fn lock(&self) -> MutexGuard<'_, State> {
-        let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let state = lock(&self.state);
         debug_assert_eq!(
             self.is_active(),
             state.reason.is_some(),

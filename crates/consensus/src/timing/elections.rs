@@ -13,10 +13,11 @@
 //! The followers of a group stand one after the other, and each group begins with another of them. So votes are not
 //! split, and the groups of the dead node are spread over the nodes that are left.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use mainstay_base::Knob;
+use mainstay_base::sync::lock;
 use mainstay_runtime::{Instant, Runtime, Select2, select2};
 
 use crate::peer::WeakPeers;
@@ -94,7 +95,7 @@ impl<R: Runtime> HeartbeatTimer<R> {
     }
 
     fn with<T>(&self, with: impl FnOnce(&mut Times<R>) -> T) -> T {
-        with(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        with(&mut lock(&self.0))
     }
 
     /// The leader was heard of, or this replica voted for a new one.

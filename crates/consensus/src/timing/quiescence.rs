@@ -14,11 +14,12 @@
 //! asks a majority whether it still leads, because it has not heard of them while it slept.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes};
 use mainstay_base::Knob;
+use mainstay_base::sync::lock;
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_storage::StorageError;
 
@@ -78,7 +79,7 @@ impl<R: Runtime> Quiescence<R> {
     }
 
     fn state<T>(&self, with: impl FnOnce(&mut State<R>) -> T) -> T {
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = lock(&self.0);
         debug_assert_eq!(
             state.quiesced,
             state.until.is_some(),

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
+use mainstay_base::sync::lock;
 use mainstay_runtime::Runtime;
 use mainstay_storage::StorageError;
 
@@ -78,7 +79,7 @@ impl Router {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u32, Arc<dyn Replica>>> {
-        self.replicas.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.replicas)
     }
 
     /// From now on calls reach the group.

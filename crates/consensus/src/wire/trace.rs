@@ -3,8 +3,9 @@
 //! It is in memory only, and it is emptied when the proposal ends: an entry that stays in memory keeps no span open,
 //! and what happens to it later belongs to no trace. Where nobody exports traces there is nothing to carry.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
+use mainstay_base::sync::lock;
 use tracing::Span;
 
 /// The target of spans that are traces.
@@ -30,18 +31,14 @@ impl Trace {
 
     /// The proposal's span, if it has not ended.
     pub fn parent(&self) -> Option<Span> {
-        self.0
-            .as_ref()?
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        lock(self.0.as_ref()?).clone()
     }
 }
 
 impl Drop for TraceGuard {
     fn drop(&mut self) {
         if let Some(held) = &self.0.0 {
-            *held.lock().unwrap_or_else(PoisonError::into_inner) = None;
+            *lock(held) = None;
         }
     }
 }
