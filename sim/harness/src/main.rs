@@ -10,8 +10,8 @@ use clap::{Parser, Subcommand};
 use mainstay_sim::runner::batch::{self, Batch, Code};
 use mainstay_sim::runner::report::{self, Line};
 use mainstay_sim::runner::{
-    Seeds, What, api_coverage, baseline, costs, marks, minimize, mutation_test, name, output, page,
-    scale_out, search, shape, stored, subprocess,
+    Seeds, What, api_coverage, baseline, costs, judge, marks, minimize, mutation_test, name,
+    output, page, scale_out, search, shape, stored, subprocess,
 };
 use mainstay_sim::{Kept, Mutant, Shape, coverage, fault, play, play_with, say};
 use mainstay_sim_runtime::{Handle, trace};
@@ -113,6 +113,11 @@ enum Task {
     },
     /// Count messages, bytes and entries for each workflow on clusters of several sizes.
     ScaleOut(scale_out::Sizes),
+    /// Apply the oracles to the histories that a round of the stress test has exported.
+    Judge {
+        /// The directory of the round.
+        directory: PathBuf,
+    },
     /// The child process of a series.
     #[command(name = subprocess::COMMAND, hide = true)]
     Subprocess {
@@ -204,6 +209,7 @@ fn main() -> ExitCode {
         Task::Costs { seed } => costs::run(seed),
         Task::Baseline(options) => baseline::run(&options).unwrap_or_else(refuse),
         Task::ScaleOut(sizes) => scale_out::run(&sizes),
+        Task::Judge { directory } => judge::run(&directory).unwrap_or_else(refuse),
         Task::Subprocess { twice } => {
             subprocess::serve(twice).map_or_else(refuse, |()| Code::Clean)
         }

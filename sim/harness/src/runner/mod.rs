@@ -4,6 +4,7 @@ pub mod api_coverage;
 pub mod baseline;
 pub mod batch;
 pub mod costs;
+pub mod judge;
 pub mod marks;
 pub mod minimize;
 pub mod mutation_test;
