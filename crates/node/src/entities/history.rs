@@ -324,6 +324,10 @@ pub(crate) fn page<R: Runtime>(
     };
     let mut read = read_events(node, group, entity, run, &range)?;
     let next = read.is_full.then(|| read.position(run, bound));
+    if next.is_none() && read.next < bound {
+        // The run may have been deleted since its record was read. A part must not pass for the whole history.
+        read_record(node, group, entity, run)?;
+    }
     if next.is_none() && !query.skip_unwritten {
         read.events.extend(mainstay_engine::unwritten(record));
     }
