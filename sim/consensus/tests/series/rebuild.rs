@@ -1,4 +1,4 @@
-//! A replica that enters quarantine again while it is being rebuilt.
+//! A replica that enters quarantine again, or becomes dormant, while it is being rebuilt.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -44,6 +44,34 @@ fn rebuild_has_one_task_however_often_the_quarantine_begins() {
             cluster.group(replica).quarantined().is_none()
         })
         .await;
+        assert_eq!(cluster.agree().await, rows);
+    });
+}
+
+#[test]
+fn replica_stays_dormant_though_an_install_ends_after_it_became_so() {
+    play(1..=1, || async {
+        let cluster = Cluster::of(3, 3, Config::default()).await;
+        cluster.propose("before").await;
+        let rows = cluster.agree().await;
+        let replica = cluster.leader().await % 3 + 1;
+        let group = cluster.group(replica);
+        cluster.slow(
+            replica,
+            Duration::from_millis(50)..Duration::from_millis(60),
+        );
+
+        // One of these moments is within the install.
+        for moment in (0..30).map(|step| Duration::from_millis(40) * step) {
+            assert!(group.quarantine("a test says so"));
+            sleep(moment).await;
+
+            group.make_dormant().await.expect("gives up its state");
+            assert!(group.is_dormant(), "after {moment:?}");
+
+            group.end_dormancy();
+            until("the replica is rebuilt", || group.quarantined().is_none()).await;
+        }
         assert_eq!(cluster.agree().await, rows);
     });
 }
