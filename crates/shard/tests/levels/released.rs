@@ -24,7 +24,7 @@ use crate::fields::{self, ENTRY, Fields, Noting};
 use crate::{crafted, deployments, listed, recorded};
 
 /// The highest feature level that a release has. The digests and stored fields of all levels up to it are frozen.
-pub const RELEASED: u32 = 3;
+pub const RELEASED: u32 = 4;
 
 const _: () = assert!(
     features::NEWEST == RELEASED || features::NEWEST == RELEASED + 1,
@@ -200,13 +200,22 @@ fn logs_of_releases_give_the_same_rows() {
 }
 
 /// What no entry of the field's level writes, and why.
-const NEVER: [(&str, &str); 12] = [
+const NEVER: [(&str, &str); 15] = [
     (
         "mainstay.record.v1.RestoredRecord.archive",
         "a restore writes this row, and entries only change it",
     ),
     ("mainstay.record.v1.RestoredRecord.archive_end", "the same"),
     ("mainstay.record.v1.RestoredRecord.cluster_id", "the same"),
+    (
+        "mainstay.record.v1.RestoredRecord.earlier_cluster_ids",
+        "the same",
+    ),
+    (
+        "mainstay.record.v1.RestoredRecord.earlier_loss_ns",
+        "the same",
+    ),
+    ("mainstay.record.v1.RestoredRecord.is_lossless", "the same"),
     ("mainstay.record.v1.RestoredRecord.released_ns", "the same"),
     ("mainstay.record.v1.RestoredRecord.taken_ns", "the same"),
     (

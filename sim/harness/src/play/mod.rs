@@ -392,6 +392,9 @@ async fn work_and_verify(shape: &Shape, world: &World, ledger: Arc<Ledger>, kept
         .is_some_and(|script| script.extent != Extent::Whole)
     {
         patiently(shape, join_all(working)).await;
+        if kept.logs {
+            report.logs = recorded_log::of(world);
+        }
         return report;
     }
     let done = async {
