@@ -224,6 +224,11 @@ async fn go_on_with<R: Runtime>(
             .saturating_sub(served_since.map_or(Duration::ZERO, |since| since.elapsed())),
     )
     .await;
+    if node.is_stopped() {
+        // That has ended the sleep early, and lists at other nodes may still read the rows.
+        return Ok(());
+    }
+
     while !node
         .shard(split.source)?
         .serving()
