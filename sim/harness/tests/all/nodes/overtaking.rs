@@ -34,7 +34,7 @@ async fn start_eagerly(node: &Node<Rt>) -> WorkflowTaskStarted {
         }),
     )
     .await;
-    reply
+    *reply
         .eager_workflow_task
         .expect("the first task is started")
 }
