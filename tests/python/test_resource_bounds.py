@@ -134,6 +134,23 @@ def test_memory_budget_that_is_too_small_is_refused() -> None:
     assert "--memory-budget must be at least 256" in refused(mainstay("server", "start-dev", "--memory-budget", "1MiB"))
 
 
+def test_worker_threads_are_a_setting(tmp_path: Path) -> None:
+    # More than the default is on any machine.
+    threads = 200
+    server = Server(log=tmp_path / "log")
+    server.variables = (("MAINSTAY_WORKER_THREADS", str(threads)),)
+    with server:
+        assert len(list(Path(f"/proc/{server.process.pid}/task").iterdir())) > threads
+        PlainClient(server).start()
+
+
+@pytest.mark.parametrize("threads", ["1", "1025"])
+def test_worker_threads_out_of_range_are_refused(threads: str) -> None:
+    answer = mainstay("server", "start-dev", "--worker-threads", threads)
+    assert answer.returncode == 2
+    assert f"'--worker-threads <N>': {threads} is not in 2..=1024" in answer.stderr
+
+
 def test_backlog_of_queues_without_labels_is_reported_as_other(tmp_path: Path) -> None:
     port = free_port()
     with Server("--metrics-port", str(port), log=tmp_path / "log") as server:

@@ -6,8 +6,8 @@ use mainstay_runtime::AsyncRuntime;
 use mainstay_runtime_tokio::TokioRuntime;
 
 use crate::output::tell;
+use crate::serve::settings::default_worker_threads;
 use crate::serve::signals::{stop_requested, stop_signal};
-use crate::serve::workers;
 use crate::{FAILED, Failure, USAGE};
 
 /// As the simulator has it.
@@ -31,7 +31,7 @@ impl From<Failure> for Stop {
 
 /// Runs work that answers whether all is well. A signal drops it, and with it the processes that it has started.
 pub fn run(work: impl Future<Output = Result<bool, Stop>>) -> ExitCode {
-    let ended = TokioRuntime::new(workers()).block_on(async {
+    let ended = TokioRuntime::new(default_worker_threads()).block_on(async {
         let stop =
             stop_signal(false).map_err(|error| format!("signals cannot be handled: {error}"))?;
         tokio::select! {

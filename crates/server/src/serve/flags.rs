@@ -220,7 +220,7 @@ pub struct NewCluster {
     pub replicas: u32,
 }
 
-/// How much disk space and memory a server may take.
+/// How much disk space and memory, and how many threads, a server may take.
 #[derive(Debug, Default, Args)]
 pub struct Budgets {
     /// The disk space that the data may use, such as 500MiB or 20GB. Beyond it new work is rejected; reads and deletes
@@ -231,6 +231,10 @@ pub struct Budgets {
     /// the container or systemd unit, or else 2GiB.
     #[arg(long, value_name = "SIZE")]
     pub memory_budget: Option<ByteSize>,
+    /// The number of threads that handle requests and run the shards, from 2 to 1024. Default: one for each core, at least 2
+    /// and at most 64.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(2..=1024))]
+    pub worker_threads: Option<u16>,
 }
 
 /// The flag that names a file with settings.

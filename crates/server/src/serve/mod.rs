@@ -80,7 +80,12 @@ pub fn run(settings: Settings) -> Result<(), Failure> {
         .iter()
         .for_each(|warning| tracing::warn!(component = "settings", "{warning}"));
     settings.memory.map_or(Ok(()), memory_pressure::watch)?;
-    let mut runtime = TokioRuntime::new(workers());
+
+    if let Some(one_in) = mainstay_runtime_tokio::enable_sleeps_from_environment()? {
+        tracing::warn!("a stress test makes one in {one_in} locks and polls of tasks sleep");
+    }
+
+    let mut runtime = TokioRuntime::new(settings.worker_threads);
     let outcome = runtime.block_on(serve(settings));
     let (done, wait) = mpsc::channel();
     thread::spawn(move || {
@@ -90,13 +95,6 @@ pub fn run(settings: Settings) -> Result<(), Failure> {
     let _ = wait.recv_timeout(REST);
     // Now the stores are closed, and a temporary directory can be removed.
     outcome.map(DataDirectory::close)
-}
-
-/// One for each CPU. Beyond this many, the parts of a node that are serial would leave them idle.
-pub fn workers() -> usize {
-    thread::available_parallelism()
-        .map_or(2, usize::from)
-        .clamp(2, 64)
 }
 
 /// Says on stdout where something is. A server runs on if nobody can read that.

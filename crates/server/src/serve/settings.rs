@@ -45,6 +45,8 @@ pub struct Settings {
     pub budget: Budget,
     /// In bytes, if a flag or the cgroup limits it.
     pub memory: Option<u64>,
+    /// The number of tokio's worker threads.
+    pub worker_threads: usize,
     pub namespaces: Vec<String>,
     /// Of the namespaces above.
     pub search_attributes: BTreeMap<String, IndexedValueType>,
@@ -107,6 +109,13 @@ fn scaling() -> Scaling {
     }
 }
 
+/// One for each CPU. Beyond this many, the parts of a node that are serial would leave them idle.
+pub fn default_worker_threads() -> usize {
+    std::thread::available_parallelism()
+        .map_or(2, usize::from)
+        .clamp(2, 64)
+}
+
 impl Settings {
     /// From either start command.
     pub fn of(global: &Global, command: ServerCommand) -> Result<Self, Failure> {
@@ -167,6 +176,7 @@ impl Settings {
             replicas: REPLICAS,
             budget: budget(&flags.budgets)?,
             memory: memory(&flags.budgets)?,
+            worker_threads: worker_threads(&flags.budgets),
             namespaces: namespaces(flags.namespace),
             search_attributes: search_attributes(&flags.search_attribute)?,
             cluster: None,
@@ -246,6 +256,7 @@ impl Settings {
             },
             budget: budget(&flags.budgets)?,
             memory: memory(&flags.budgets)?,
+            worker_threads: worker_threads(&flags.budgets),
             namespaces: namespaces(Vec::new()),
             search_attributes: BTreeMap::new(),
             cluster,
@@ -301,6 +312,12 @@ fn memory(flags: &Budgets) -> Result<Option<u64>, Failure> {
             .map(|size| size.as_u64())
             .or(ResourceLimits::of(std::process::id()).memory)),
     }
+}
+
+fn worker_threads(flags: &Budgets) -> usize {
+    flags
+        .worker_threads
+        .map_or_else(default_worker_threads, usize::from)
 }
 
 fn cluster(flags: &Start) -> Result<Option<ClusterSettings>, Failure> {

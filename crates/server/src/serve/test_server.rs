@@ -20,9 +20,10 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 use super::dynamic_config::{DynamicConfig, Tuning, development_defaults};
+use super::settings::default_worker_threads;
 use super::settings::search_attributes;
 use super::signals::{stop_requested, stop_signal};
-use super::{announce, not_bound, workers};
+use super::{announce, not_bound};
 use crate::data_dir::new_cluster_id;
 use crate::global_flags::Global;
 use crate::telemetry::LogLevel;
@@ -193,7 +194,7 @@ pub fn run(global: &Global, flags: &StartTest) -> Result<(), Failure> {
         false,
     )?;
     let own = chaos.into_iter().chain([Arc::new(DefaultTimeout) as _]);
-    TokioRuntime::new(workers()).block_on(async {
+    TokioRuntime::new(default_worker_threads()).block_on(async {
         let stop =
             stop_signal(false).map_err(|error| format!("signals cannot be handled: {error}"))?;
         let server = TestServer::start(
