@@ -188,7 +188,7 @@ pub fn test(words: &[String], report: &mut Report) -> Result<(), Failure> {
         let of_tier = || suites.iter().filter(|suite| suite.tier == tier);
         let is_named = tier == Tier::Quick && selection.has_step(SERVER);
         let mut server = given.clone();
-        if server.is_none() && (is_named || of_tier().any(|suite| suite.needs == Needs::Server)) {
+        if server.is_none() && (is_named || of_tier().any(|suite| suite.takes_server())) {
             report.run(step, |_| {
                 Ok(build_server(profile).map(|built| server = Some(built)))
             });

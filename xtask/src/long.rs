@@ -7,7 +7,7 @@ use crate::bounded::run;
 use crate::cargo::{Profile, build_server, command, without_rocksdb};
 use crate::report::Missing;
 use crate::suites::{PYTEST, WITH_RELEASED_SERVER, in_venv, with_apt_lock};
-use crate::{Failure, libfuzzer, platforms, released, setup, sim};
+use crate::{Failure, libfuzzer, platforms, released, setup, sim, stress};
 
 /// For each step.
 const WITHIN: Duration = Duration::from_secs(3_600);
@@ -99,6 +99,7 @@ pub fn run_all() -> Result<(), Failure> {
             WITHIN,
         )?;
     }
+    stress::hour(&binary)?;
     let mut migration = in_venv(&PYTEST);
     migration.args(["-s", "tests/migration"]);
     run(

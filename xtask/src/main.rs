@@ -29,6 +29,7 @@ mod scheduler;
 mod server;
 mod setup;
 mod sim;
+mod stress;
 mod suites;
 mod target;
 mod tidy;

@@ -12,7 +12,7 @@ use crate::counts::Counts;
 use crate::report::{Missing, Outcome, Report, quoted};
 use crate::rust_tests::{self, Packages};
 use crate::scheduler::Priority;
-use crate::{Failure, code_size, demo, fuzz, lint, released, setup, sim};
+use crate::{Failure, code_size, demo, fuzz, lint, released, setup, sim, stress};
 
 /// Twice what the longest one takes on a slow machine whose compilers are at work.
 const WITHIN: Duration = Duration::from_secs(2_400);
@@ -104,6 +104,11 @@ impl Suite {
         self.prepares.is_empty() && self.priority != Priority::Optional
     }
 
+    /// Whether a server must be built for it.
+    pub fn takes_server(&self) -> bool {
+        matches!(self.work, Work::Against(_))
+    }
+
     const fn after(self, after: &'static [&'static str]) -> Self {
         Self { after, ..self }
     }
@@ -129,7 +134,7 @@ impl Suite {
 ///
 /// Those of the workspace follow each other. Cargo does one thing at a time in a build directory, and a compiler of low
 /// priority that held its lock would make a suite wait in the place of one that could run.
-pub const SUITES: [Suite; 28] = [
+pub const SUITES: [Suite; 29] = [
     Suite::of_workspace("simulator", simulator).low_priority(),
     Suite::of_workspace("compile rust", |_| Ok(compile(&rust_tests::BUILD)))
         .prepares(&["rust", "simulator sample"])
@@ -137,7 +142,7 @@ pub const SUITES: [Suite; 28] = [
     Suite::of_workspace("compile tools", |_| {
         Ok(compile(&["build", "--workspace", "--bins"]))
     })
-    .prepares(&["fuzz", "bench"]),
+    .prepares(&["fuzz", "bench", "stress"]),
     Suite::of_workspace("compile released", compile_released).prepares(&["rolling upgrade"]),
     Suite::of_workspace("rust", |counts| {
         Ok(rust_tests::run(Packages::Product, counts))
@@ -149,6 +154,15 @@ pub const SUITES: [Suite; 28] = [
     })
     .after(&["compile rust"])
     .quick(),
+    // It tests the server, but its oracles are the simulator's, which must be compiled.
+    Suite {
+        needs: Needs::BuildDirectory,
+        ..Suite::of_server("stress", |server, counts| {
+            needs("go", "Go 1.26 or newer")?;
+            Ok(stress::sample(server, counts))
+        })
+        .after(&["compile tools"])
+    },
     Suite::of_workspace("code size", |_| Ok(code_size::check())).after(&["compile tools"]),
     Suite::of_workspace("doctests", doctests).after(&["compile tools"]),
     Suite::of_workspace("fuzz", |_| {
