@@ -507,8 +507,13 @@ mod tests {
             workflow_id: "w".into(),
         };
         let run = RunId::from_random(1);
-        let (pending, mut heard) =
-            PendingQuery::new("q".into(), entity.clone(), run, Default::default());
+        let (pending, mut heard) = PendingQuery::new(
+            "q".into(),
+            entity.clone(),
+            run,
+            Default::default(),
+            HistoryEnd::EMPTY,
+        );
         let queries = PendingQueries::default();
         assert!(queries.buffer(&pending, 1));
         drop(queries.claim(&entity, run));
