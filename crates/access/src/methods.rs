@@ -245,7 +245,10 @@ pub const ADMIN_SERVICE: Table = &[
             "PutMigration",
         ],
     ),
-    (Needs::Namespace(Rights::ADMIN), &["ResumeWorkflow"]),
+    (
+        Needs::Namespace(Rights::ADMIN),
+        &["RepairWorkflow", "ResumeWorkflow"],
+    ),
     (
         Needs::Cluster(Rights::READ),
         &["CheckCluster", "GetClusterStatus", "GetNexusCallers"],

@@ -6,7 +6,7 @@
 use mainstay_base::features::{
     ACTIVITY_CONTROLS, ARCHIVAL, BACKUPS, FAULT_ISOLATION, FENCING, FIRST, MIGRATIONS, NEXUS,
     OPERATION_CHANGE_DEPLOYMENT, OPERATION_IMPORT_WORKFLOW, OPERATION_PUT_ACCESS,
-    OPERATION_PUT_ARCHIVE, OPERATION_RAISE_LEVEL, STANDALONE_ACTIVITIES,
+    OPERATION_PUT_ARCHIVE, OPERATION_RAISE_LEVEL, OPERATION_REPAIR_RELATION, STANDALONE_ACTIVITIES,
 };
 
 use crate::log::command::Op;
@@ -152,6 +152,7 @@ fn row(op: &Op) -> OpSpec {
         Op::ForgetRun(_) => engine(FIRST, "ForgetRun", UPDATE),
         Op::DeliverMessages(_) => engine(FIRST, "DeliverMessages", UPDATE).idempotent(),
         Op::AcknowledgeMessages(_) => engine(FIRST, "AcknowledgeMessages", UPDATE).idempotent(),
+        Op::RepairRelation(_) => engine(OPERATION_REPAIR_RELATION, "RepairWorkflow", UPDATE),
         Op::CreateSchedule(_) => engine(FIRST, "CreateSchedule", SCHEDULE).new_work(),
         Op::UpdateSchedule(_) => engine(FIRST, "UpdateSchedule", SCHEDULE).new_work(),
         Op::PatchSchedule(request) if request.patch.as_ref().is_some_and(only_pauses) => engine(FIRST, "PatchSchedule", SCHEDULE).new_work().stopping(),

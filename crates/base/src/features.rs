@@ -206,6 +206,9 @@ pub const ARCHIVAL: u32 = 4;
 /// A message below its low-water mark is answered as such, and not as done. A sender that still holds it sends it under a new id.
 pub const BELOW_MARK_OUTCOME: u32 = 5;
 
+/// `RepairRelation`, the operation that makes up for a lost message between workflows.
+pub const OPERATION_REPAIR_RELATION: u32 = 5;
+
 /// Which release was the first to know each level.
 const RELEASES: [(u32, &str); 5] = [
     (1, "0.1.0"),

@@ -39,8 +39,9 @@ pub use migration::ensure_not_held;
 pub use nexus::standalone;
 pub use note::{Note, ScheduleNote};
 pub use relations::children::{request_id as request_id_of_child, row as child_row};
+pub use relations::external::request_id_of_resent;
 pub use repairs::{Repair, repair};
-pub use state::event::ends_run;
+pub use state::event::{HISTORY_SERVICE, ends_run};
 pub use state::outbox::is_below_mark;
 pub use state::requests::row_of_start;
 pub use state::run::listed_run;
@@ -50,7 +51,7 @@ pub use state::run_version::{
 };
 pub use state::search_attributes;
 pub use state::store::{Change, EntityKey, Fault, MessageId, Row, Store, Table};
-pub use state::transaction::details_row;
+pub use state::transaction::{details_row, last_sequence_of_entry};
 pub use state::updates::{closed_before_completion, row as update_row};
 pub use tasks::activities::claims::{is_claim, not_permitted};
 pub use tasks::activities::inputs::row as activity_input_row;
@@ -260,6 +261,7 @@ fn dispatch(tx: &mut Transaction<'_>, command: &log::Command) -> ApplyResult<Rep
         }
         Op::DeliverMessages(c) => messages::deliver(tx, c),
         Op::AcknowledgeMessages(c) => messages::acknowledge(tx, c),
+        Op::RepairRelation(c) => repairs::apply(tx, c),
         _ => Err(Error::Internal(format!("the engine has no handler for {}", spec.metric)).into()),
     }
 }

@@ -4,21 +4,30 @@
 //! Nothing that both can find out by themselves is repaired here. Outcomes of messages are forgotten on both sides, so what is in an outbox is
 //! executed again, and known by its request id if it was before. What is left is what no outbox has any more. It is put there again, or marked.
 //! Who compares the entities is above the engine.
+//!
+//! The same repairs make up for messages that were acknowledged and never executed. Those come
+//! through the log of a running cluster ([`apply`]), some time after the comparison, and may come
+//! twice. So each of them does nothing once its entity no longer needs it.
 
 use std::sync::Arc;
 
-use mainstay_api::record::{ChildRecord, CloseChild, ReleaseChild, entity_message::Body};
+use mainstay_api::log::{RepairRelation, Reply, repair_relation::Kind};
+use mainstay_api::record::{
+    ChildRecord, CloseChild, ReleaseChild, StartChild, entity_message::Body,
+};
+use mainstay_api::temporal::enums::v1::ParentClosePolicy as Policy;
 use mainstay_base::RunId;
 
 use crate::messages::child::release;
+use crate::relations::{children, external};
 use crate::schedule;
 use crate::state::event::Attributes;
 use crate::state::outbox::{self, Address};
 use crate::state::run::Run;
-use crate::state::store::{Change, EntityKey, Fault, Store};
+use crate::state::store::{Change, EntityKey, Fault, MessageId, Store};
 use crate::state::transaction::Transaction;
 use crate::workflow::report;
-use crate::{ApplyResult, Context, Stop, relations::children};
+use crate::{ApplyResult, Context, Error, Stop, empty};
 
 /// What an entity has to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,6 +66,84 @@ pub enum Repair {
         /// The action.
         number: i64,
     },
+    /// A parent waits for the answer to a start that is in no outbox.
+    ResendStart {
+        /// The parent.
+        run: RunId,
+        /// The event that asked for the child.
+        initiated_event_id: i64,
+    },
+    /// A parent waits for a child that will not report to it by itself. If the child is gone, the
+    /// parent records it as terminated.
+    AskChild {
+        /// The parent.
+        run: RunId,
+        /// The event that asked for the child.
+        initiated_event_id: i64,
+    },
+    /// A signal or a cancel request has not reached its receiver.
+    ResendRequest {
+        /// The sender.
+        run: RunId,
+        /// The event that sent it.
+        initiated_event_id: i64,
+    },
+    /// The workflow of a schedule's action does not know that it must make way.
+    StopAction {
+        /// The action.
+        number: i64,
+    },
+    /// A schedule waits for a workflow that can no longer report its end.
+    ForgetAction {
+        /// The action.
+        number: i64,
+    },
+}
+
+/// Carries out the repair that an operator has asked for.
+pub(crate) fn apply(tx: &mut Transaction<'_>, command: &RepairRelation) -> ApplyResult<Reply> {
+    let run: RunId = command
+        .run_id
+        .parse()
+        .map_err(|_| Error::invalid("Invalid RunId."))?;
+    let number = command.number;
+    let initiated_event_id = number;
+
+    let repair = match command.kind() {
+        Kind::Unspecified => return Err(Error::invalid("the kind of repair is not set").into()),
+        Kind::ResendStart => Repair::ResendStart {
+            run,
+            initiated_event_id,
+        },
+        Kind::Release => Repair::Release { run },
+        Kind::CloseChild => Repair::CloseChild {
+            run,
+            initiated_event_id,
+        },
+        Kind::TellEnd => Repair::TellEnd { run },
+        Kind::AskChild => Repair::AskChild {
+            run,
+            initiated_event_id,
+        },
+        Kind::ResendRequest => Repair::ResendRequest {
+            run,
+            initiated_event_id,
+        },
+        Kind::StopAction => Repair::StopAction { number },
+        Kind::ForgetAction => Repair::ForgetAction { number },
+    };
+
+    // A schedule that was deleted and created again numbers its actions anew.
+    let exists = match command.kind() {
+        Kind::StopAction | Kind::ForgetAction => schedule::is_alive(tx, &run.to_string())?,
+        _ => Run::find(tx, run)?.is_some(),
+    };
+    if !exists {
+        return Err(Error::not_found(format!("run {run} no longer exists")).into());
+    }
+
+    carry_out(tx, repair)?;
+    Ok(empty())
 }
 
 /// Repairs one thing. The context must be one that no entry had and none will have.
@@ -86,14 +173,7 @@ fn carry_out(tx: &mut Transaction<'_>, repair: Repair) -> ApplyResult<()> {
             let Some((run, child)) = child(tx, run, initiated_event_id)? else {
                 return Ok(());
             };
-            let Some(event) = report::event(tx, &run, initiated_event_id)? else {
-                return Ok(());
-            };
-            let metadata = event.user_metadata;
-            if let Some(Attributes::StartChildWorkflowExecutionInitiatedEventAttributes(a)) =
-                event.attributes
-            {
-                let mut start = children::start_of(tx, &run, initiated_event_id, &a, metadata);
+            if let Some(mut start) = start_of(tx, &run, initiated_event_id)? {
                 start.run_id.clone_from(&child.run_id);
                 send(tx, &run, &child, Body::StartChild(start));
             }
@@ -111,6 +191,11 @@ fn carry_out(tx: &mut Transaction<'_>, repair: Repair) -> ApplyResult<()> {
             let Some((run, child)) = child(tx, run, initiated_event_id)? else {
                 return Ok(());
             };
+            // The receiver would take any policy but a cancel request for a termination.
+            if run.is_open() || child.policy() == Policy::Abandon {
+                return Ok(());
+            }
+
             let close = CloseChild {
                 first_run_id: child.run_id.clone(),
                 policy: child.policy,
@@ -129,8 +214,97 @@ fn carry_out(tx: &mut Transaction<'_>, repair: Repair) -> ApplyResult<()> {
             }
         }
         Repair::StartAction { number } => schedule::start_again(tx, number)?,
+        Repair::ResendStart {
+            run,
+            initiated_event_id,
+        } => resend_start(tx, run, initiated_event_id)?,
+        Repair::AskChild {
+            run,
+            initiated_event_id,
+        } => {
+            if let Some((run, child)) = child(tx, run, initiated_event_id)?
+                && run.is_open()
+                && !child.run_id.is_empty()
+            {
+                children::ask(tx, &run, &child);
+            }
+        }
+        Repair::ResendRequest {
+            run,
+            initiated_event_id,
+        } => resend_request(tx, run, initiated_event_id)?,
+        Repair::StopAction { number } => schedule::stop_again(tx, number)?,
+        Repair::ForgetAction { number } => schedule::forget_action(tx, number)?,
     }
     Ok(())
+}
+
+/// The start has the request id of the lost one, so a child that did start is not started twice.
+fn resend_start(tx: &mut Transaction<'_>, run: RunId, initiated_event_id: i64) -> ApplyResult<()> {
+    let Some((run, mut child)) = child(tx, run, initiated_event_id)? else {
+        return Ok(());
+    };
+    let message_id = MessageId {
+        source_slot: tx.slot(),
+        sequence: child.sequence,
+    };
+    let awaits_answer = run.is_open() && child.run_id.is_empty();
+    if !awaits_answer || tx.message(message_id)?.is_some() {
+        return Ok(());
+    }
+    let Some(start) = start_of(tx, &run, initiated_event_id)? else {
+        return Ok(());
+    };
+
+    // The parent finds the message by this sequence if it closes before the answer comes.
+    child.sequence = send(tx, &run, &child, Body::StartChild(start));
+    tx.put(children::row(run.id, initiated_event_id), &child);
+    Ok(())
+}
+
+fn resend_request(
+    tx: &mut Transaction<'_>,
+    run: RunId,
+    initiated_event_id: i64,
+) -> ApplyResult<()> {
+    let Some(run) = Run::find(tx, run)? else {
+        return Ok(());
+    };
+
+    // The search for an event goes back from its id, which must not be far beyond the history.
+    let is_in_history = (1..run.record.next_event_id).contains(&initiated_event_id);
+    let event = if is_in_history {
+        report::event(tx, &run, initiated_event_id)?
+    } else {
+        None
+    };
+    let Some(initiated) = event.and_then(|event| event.attributes) else {
+        return Err(Error::invalid(format!("the run has no event {initiated_event_id}")).into());
+    };
+
+    external::resend(tx, &run, initiated_event_id, &initiated)
+}
+
+/// The start that an Initiated event of the run asks for.
+fn start_of(
+    tx: &Transaction<'_>,
+    run: &Run,
+    initiated_event_id: i64,
+) -> ApplyResult<Option<StartChild>> {
+    let Some(event) = report::event(tx, run, initiated_event_id)? else {
+        return Ok(None);
+    };
+    let Some(Attributes::StartChildWorkflowExecutionInitiatedEventAttributes(a)) = event.attributes
+    else {
+        return Ok(None);
+    };
+    Ok(Some(children::start_of(
+        tx,
+        run,
+        initiated_event_id,
+        &a,
+        event.user_metadata,
+    )))
 }
 
 fn child(
@@ -145,7 +319,8 @@ fn child(
     Ok(child.map(|child| (run, child)))
 }
 
-fn send(tx: &mut Transaction<'_>, run: &Run, child: &ChildRecord, body: Body) {
+/// Returns the sequence of the message.
+fn send(tx: &mut Transaction<'_>, run: &Run, child: &ChildRecord, body: Body) -> u64 {
     let namespace_id = tx.entity.namespace_id.clone();
     let initiated_event_id = child.initiated_event_id;
     let to = Address {
@@ -153,5 +328,5 @@ fn send(tx: &mut Transaction<'_>, run: &Run, child: &ChildRecord, body: Body) {
         workflow_id: &child.workflow_id,
         initiated_event_id,
     };
-    outbox::send(tx, run, &to, body);
+    outbox::send(tx, run, &to, body)
 }

@@ -176,6 +176,7 @@ fn ensure_known(level: u32, op: &Op) -> Result<(), Error> {
         Op::PutAccess(_) => too_low("API keys and other settings of access need", needed),
         Op::PutFence(_) => too_low("a fence needs", needed),
         Op::PutArchival(_) => too_low("archival needs", needed),
+        Op::RepairRelation(_) => too_low("the repair of lost messages needs", needed),
         Op::ChangeDeployment(_) => too_low("worker deployments need", needed),
         Op::ChangeNexusEndpoint(_) => too_low("Nexus needs", needed),
         Op::CompleteNexusOperation(_) | Op::StartNexusOperation(_) | Op::ImportCopy(_) => lagging(),

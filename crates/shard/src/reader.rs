@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use mainstay_api::RawHistory;
 use mainstay_api::record::{ExecutionRecord, RunRecord};
+use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_api::wire::{NamedMessage, decode_stored};
 use mainstay_base::RunId;
 use mainstay_engine::{EntityKey, Row, Table};
@@ -10,7 +11,7 @@ use mainstay_storage::StorageError;
 use prost::Message;
 
 use crate::keys::after;
-use crate::{Shard, corrupt};
+use crate::{Shard, corrupt, decode};
 
 /// Batches that are looked up one by one. For more, a scan costs less.
 const LOOKED_UP: usize = 4;
@@ -160,6 +161,41 @@ impl Shard {
             self.store().scan(&from, &to, &mut each)?;
         }
         failed.map_or(Ok(()), Err)
+    }
+
+    /// One event of a run's history.
+    ///
+    /// # Errors
+    /// As [`Shard::record`].
+    pub fn event(
+        &self,
+        entity: &EntityKey,
+        run: RunId,
+        event_id: i64,
+    ) -> Result<Option<HistoryEvent>, StorageError> {
+        if event_id < 1 {
+            return Ok(None);
+        }
+
+        // The event is in the last batch that does not begin after it.
+        let mut found: Option<Batch> = None;
+        self.history(
+            entity,
+            run,
+            0,
+            event_id.saturating_add(1),
+            true,
+            &mut |batch| {
+                found = Some(batch);
+                false
+            },
+        )?;
+
+        let encoded = found
+            .and_then(|(first, batch)| batch.events.into_iter().nth((event_id - first) as usize));
+        encoded
+            .map(|encoded| decode("an event", &encoded))
+            .transpose()
     }
 
     /// Looks up the first batches one by one: workers and waiting clients ask for the newest events, which are in memory. Returns where a scan has

@@ -17,7 +17,6 @@ use mainstay_api::temporal::history::v1::{
 };
 use mainstay_base::features;
 
-use crate::ApplyResult;
 use crate::state::convert::or_default;
 use crate::state::event::Attributes;
 use crate::state::outbox::{self, Address, open_run};
@@ -25,9 +24,9 @@ use crate::state::run::Run;
 use crate::state::store::{MessageId, Table};
 use crate::state::transaction::{Transaction, numbered};
 use crate::tasks::workflow_task;
+use crate::{ApplyResult, Error};
 
 /// Sends the signal that an Initiated event describes.
-#[allow(deprecated)]
 pub(crate) fn send_signal(
     tx: &mut Transaction<'_>,
     run: &mut Run,
@@ -35,15 +34,7 @@ pub(crate) fn send_signal(
     a: &SignalInitiated,
 ) {
     let execution = or_default(&a.workflow_execution);
-    let signal = SignalExternal {
-        run_id: execution.run_id.clone(),
-        signal_name: a.signal_name.clone(),
-        input: a.input.clone(),
-        header: a.header.clone(),
-        request_id: tx.prng.request_id().to_string(),
-        control: a.control.clone(),
-        child_workflow_only: a.child_workflow_only,
-    };
+    let signal = signal_of(a, tx.prng.request_id().to_string());
     send(
         tx,
         run,
@@ -62,12 +53,7 @@ pub(crate) fn send_cancel(
     a: &CancelInitiated,
 ) {
     let execution = or_default(&a.workflow_execution);
-    let cancel = CancelExternal {
-        run_id: execution.run_id.clone(),
-        request_id: tx.prng.request_id().to_string(),
-        reason: a.reason.clone(),
-        child_workflow_only: a.child_workflow_only,
-    };
+    let cancel = cancel_of(a, tx.prng.request_id().to_string());
     send(
         tx,
         run,
@@ -76,6 +62,75 @@ pub(crate) fn send_cancel(
         Body::CancelExternal(cancel),
     );
     run.record.external_cancel_count += 1;
+}
+
+#[allow(deprecated)]
+fn signal_of(a: &SignalInitiated, request_id: String) -> SignalExternal {
+    SignalExternal {
+        run_id: or_default(&a.workflow_execution).run_id.clone(),
+        signal_name: a.signal_name.clone(),
+        input: a.input.clone(),
+        header: a.header.clone(),
+        request_id,
+        control: a.control.clone(),
+        child_workflow_only: a.child_workflow_only,
+    }
+}
+
+fn cancel_of(a: &CancelInitiated, request_id: String) -> CancelExternal {
+    CancelExternal {
+        run_id: or_default(&a.workflow_execution).run_id.clone(),
+        request_id,
+        reason: a.reason.clone(),
+        child_workflow_only: a.child_workflow_only,
+    }
+}
+
+/// The request id of a signal that a repair sends. It is the same each time, so the receiver
+/// ignores a repair that is repeated.
+#[must_use]
+pub fn request_id_of_resent(sender_run_id: &str, initiated_event_id: i64) -> String {
+    format!("{sender_run_id}:{initiated_event_id}:resent")
+}
+
+/// Sends a signal or a cancel request again that was lost. The sender's history has an outcome for
+/// it already, so the new outcome is not recorded.
+pub(crate) fn resend(
+    tx: &mut Transaction<'_>,
+    run: &Run,
+    initiated_event_id: i64,
+    initiated: &Attributes,
+) -> ApplyResult<()> {
+    let pending_row = numbered(Table::External, run.id, initiated_event_id);
+    let is_unanswered = tx.get::<ExternalRecord>(&pending_row)?.is_some();
+    if is_unanswered {
+        return Ok(());
+    }
+
+    let request_id = request_id_of_resent(&run.record.run_id, initiated_event_id);
+    let (receiver, body) = match initiated {
+        Attributes::SignalExternalWorkflowExecutionInitiatedEventAttributes(a) => (
+            &a.workflow_execution,
+            Body::SignalExternal(signal_of(a, request_id)),
+        ),
+        Attributes::RequestCancelExternalWorkflowExecutionInitiatedEventAttributes(a) => (
+            &a.workflow_execution,
+            Body::CancelExternal(cancel_of(a, request_id)),
+        ),
+        _ => {
+            let text = format!("event {initiated_event_id} sends no signal and no cancel request");
+            return Err(Error::invalid(text).into());
+        }
+    };
+
+    let namespace_id = tx.entity.namespace_id.clone();
+    let to = Address {
+        namespace_id: &namespace_id,
+        workflow_id: &or_default(receiver).workflow_id,
+        initiated_event_id,
+    };
+    outbox::send(tx, run, &to, body);
+    Ok(())
 }
 
 fn send(

@@ -440,3 +440,47 @@ pub(crate) fn start_again(tx: &mut Transaction<'_>, number: i64) -> ApplyResult<
     );
     Ok(())
 }
+
+/// Asks the workflow of an action again to make way, if the schedule has asked it to and still
+/// waits for it.
+pub(crate) fn stop_again(tx: &mut Transaction<'_>, number: i64) -> ApplyResult<()> {
+    let Some(schedule) = Schedule::find(tx)?.filter(|schedule| !schedule.is_closed()) else {
+        return Ok(());
+    };
+    let running = &schedule.record.running;
+    let Some(action) = running.iter().find(|action| action.number == number) else {
+        return Ok(());
+    };
+    if action.stop() == ScheduleStop::Unspecified {
+        return Ok(());
+    }
+
+    let stop = StopScheduled {
+        first_run_id: action.run_id.clone(),
+        stop: action.stop,
+        identity: schedule.identity(tx)?,
+    };
+    schedule.send(tx, &action.workflow_id, Body::StopScheduled(stop));
+    Ok(())
+}
+
+/// Stops waiting for the workflow of an action that can no longer report its end. The action counts
+/// as terminated, which neither pauses the schedule nor changes its last result.
+pub(crate) fn forget_action(tx: &mut Transaction<'_>, number: i64) -> ApplyResult<()> {
+    let Some(mut schedule) = Schedule::find(tx)?.filter(|schedule| !schedule.is_closed()) else {
+        return Ok(());
+    };
+    let running = &schedule.record.running;
+    if !running.iter().any(|action| action.number == number) {
+        return Ok(());
+    }
+
+    let closed = ScheduledClosed {
+        status: Status::Terminated as i32,
+        ..ScheduledClosed::default()
+    };
+    schedule.closed(number, &closed);
+    schedule.go_on(tx)?;
+    schedule.save(tx);
+    Ok(())
+}

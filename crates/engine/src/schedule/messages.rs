@@ -148,6 +148,11 @@ pub(crate) fn start_answered(
     Ok(())
 }
 
+/// Whether the schedule of the entity at hand exists, in the life with this run id.
+pub(crate) fn is_alive(tx: &Transaction<'_>, run_id: &str) -> ApplyResult<bool> {
+    Ok(alive(tx, run_id)?.is_some())
+}
+
 /// The schedule of the entity at hand, in the life that a message belongs to.
 fn alive(tx: &Transaction<'_>, run_id: &str) -> ApplyResult<Option<Schedule>> {
     Ok(Schedule::find(tx)?

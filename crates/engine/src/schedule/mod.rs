@@ -23,11 +23,13 @@ mod requests;
 pub use copy::running_number;
 pub use describe::{describe, is_starting, list_entry, matching_times};
 
-pub(crate) use actions::start_again;
+pub(crate) use actions::{forget_action, start_again, stop_again};
 pub(crate) use clock::fire;
 pub(crate) use commands::{create, delete, erase, patch, update};
 pub(crate) use copy::put as put_copy;
-pub(crate) use messages::{start_answered, start_workflow, stop_workflow, workflow_closed};
+pub(crate) use messages::{
+    is_alive, start_answered, start_workflow, stop_workflow, workflow_closed,
+};
 
 use mainstay_api::record::{
     ListSpace, ScheduleDefinition, ScheduleRecord, TimerRow, VisibilityRecord, timer_row::Kind,

@@ -9,7 +9,7 @@ use prost::Message;
 use prost::encoding::WireType;
 
 /// Who is named in events where nobody asked: the part of Temporal that acts by itself.
-pub(crate) const HISTORY_SERVICE: &str = "history-service";
+pub const HISTORY_SERVICE: &str = "history-service";
 
 /// An event that has no id yet.
 #[derive(Clone, Debug)]

@@ -604,6 +604,15 @@ pub fn details_row(run: RunId) -> Row {
     }
 }
 
+/// The highest sequence that a message can have which was sent by the entry that wrote the event
+/// with this `task_id`. It holds for events from [`features::FAITHFUL_DETAILS`] on.
+///
+/// [`features::FAITHFUL_DETAILS`]: mainstay_base::features::FAITHFUL_DETAILS
+#[must_use]
+pub fn last_sequence_of_entry(task_id: i64) -> u64 {
+    task_id.unsigned_abs() | ((1 << SEQUENCE_BITS) - 1)
+}
+
 /// A row whose id is a number that sorts as such.
 pub(crate) fn numbered(table: Table, run: RunId, id: i64) -> Row {
     Row {

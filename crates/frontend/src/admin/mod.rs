@@ -120,6 +120,22 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         Ok(ResumeWorkflowResponse {})
     }
 
+    async fn repair_workflow(
+        &self,
+        _: &Caller,
+        request: RepairWorkflowRequest,
+    ) -> CallResult<RepairWorkflowResponse> {
+        let namespace = self.0.namespace(&request.namespace)?;
+        // Not `validate::workflow_id`: schedules are repaired, too, and their ids are reserved.
+        validate::required("WorkflowId", &request.workflow_id)?;
+
+        let repair = Op::RepairRelation(request.repair.unwrap_or_default());
+        self.0
+            .execute(&namespace, &request.workflow_id, repair)
+            .await?;
+        Ok(RepairWorkflowResponse {})
+    }
+
     async fn get_nexus_callers(
         &self,
         _: &Caller,
@@ -218,6 +234,7 @@ register! {
     put_archive(PutArchiveRequest) -> PutArchiveResponse,
     put_migration(PutMigrationRequest) -> PutMigrationResponse,
     release_cluster(ReleaseClusterRequest) -> ReleaseClusterResponse,
+    repair_workflow(RepairWorkflowRequest) -> RepairWorkflowResponse,
     report_backup(ReportBackupRequest) -> ReportBackupResponse,
     resume_workflow(ResumeWorkflowRequest) -> ResumeWorkflowResponse,
     revoke_key(RevokeKeyRequest) -> RevokeKeyResponse,

@@ -3,12 +3,14 @@
 
 use mainstay_api::log::command::Op;
 use mainstay_api::log::{
-    ChangeDeployment, Command, CompleteWorkflowTask, QueueVersion, change_deployment,
+    ChangeDeployment, Command, CompleteWorkflowTask, QueueVersion, RepairRelation,
+    change_deployment, repair_relation::Kind as RepairKind,
 };
 use mainstay_api::record::{QueueTarget, RunRecord};
 use mainstay_api::temporal::command::v1::command::Attributes;
 use mainstay_api::temporal::deployment::v1::WorkerDeploymentVersion;
 use mainstay_api::temporal::enums::v1::{TaskQueueType, WorkerDeploymentVersionStatus as Status};
+use mainstay_api::temporal::history::v1::history_event::Attributes as EventAttributes;
 use mainstay_api::temporal::schedule::v1::{Schedule, schedule_action::Action};
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflow::v1::VersioningOverride;
@@ -173,6 +175,10 @@ pub(crate) fn complete<R: Runtime>(
             asked = asked_by(complete, record);
             None
         }
+        Some(Op::RepairRelation(repair)) if repair.kind() == RepairKind::ResendStart => {
+            asked.extend(asked_by_resent_start(node, group, &entity, repair));
+            None
+        }
         _ => None,
     };
     command.queue_versions = asked
@@ -300,6 +306,35 @@ fn target<R: Runtime>(node: &Node<R>, entity: &EntityKey, record: &RunRecord) ->
         version: version.as_ref().map(Version::message),
         revision,
     }
+}
+
+/// The version that a child may begin on whose start is sent again, with its task queue. What cannot
+/// be read the engine reports.
+fn asked_by_resent_start<R: Runtime>(
+    node: &Node<R>,
+    group: u32,
+    entity: &EntityKey,
+    repair: &RepairRelation,
+) -> Option<(String, WorkerDeploymentVersion)> {
+    let parent = read(node, group, entity, &repair.run_id)?;
+    let run = repair.run_id.parse().ok()?;
+    let event = node
+        .shard(group)
+        .ok()?
+        .event(entity, run, repair.number)
+        .ok()??;
+    let Some(EventAttributes::StartChildWorkflowExecutionInitiatedEventAttributes(child)) =
+        event.attributes
+    else {
+        return None;
+    };
+
+    let own = child
+        .versioning_override
+        .as_ref()
+        .and_then(version_named_by);
+    let version = own.or_else(|| versioning_of_tasks(&parent)?.version)?;
+    Some((child.task_queue?.name, version))
 }
 
 /// The versions that new runs may begin on which a completed task asks for, with their task queues.
