@@ -94,7 +94,7 @@ pub enum Command {
         #[command(subcommand)]
         command: DataCommand,
     },
-    /// Forks a workflow, imports a lost one from a backup, or resumes one that was set aside.
+    /// Forks a workflow, imports a lost one from a backup, repairs lost messages, or resumes a workflow that was set aside.
     Workflow {
         #[command(subcommand)]
         command: WorkflowCommand,

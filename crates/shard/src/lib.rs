@@ -15,6 +15,7 @@ mod keys;
 mod kinds;
 mod level;
 mod listed;
+mod lost_messages;
 mod moving;
 mod ordered;
 mod ordered_scan;
@@ -24,6 +25,7 @@ mod pages;
 mod reader;
 mod reconcile;
 mod reindex;
+mod relatives;
 mod serving;
 mod slot_usage;
 
@@ -43,6 +45,7 @@ pub use isolation::{
 pub use keys::is_looked_up;
 pub use kinds::kind_of_row;
 pub use level::fit;
+pub use lost_messages::{LocalReplicas, Loss, LostMessage, Remedy, Undecided, find_lost_messages};
 pub use moving::Differences;
 pub use ordered::{OrderedPage, OrderedPosition, OrderedRows, PageError, SCANNED_MAX, SORTED_MAX};
 pub use outcomes::{KEPT_NS, command_id};

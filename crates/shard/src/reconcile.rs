@@ -12,27 +12,25 @@
 //! have it.
 
 use bytes::Bytes;
-use mainstay_api::RawHistory;
 use mainstay_api::record::split_record::Phase;
 use mainstay_api::record::{ChildRecord, ExecutionRecord, RunDetails, RunRecord, ScheduleRecord};
 use mainstay_api::temporal::enums::v1::{
     ParentClosePolicy as Policy, WorkflowExecutionStatus as Status,
 };
-use mainstay_api::temporal::history::v1::{HistoryEvent, history_event::Attributes};
 use mainstay_base::{RunId, Slot, Timestamp, sometimes};
 use mainstay_engine::{
-    self as engine, Context, EntityKey, MessageId, Repair, Row, Table, child_row, details_row,
+    self as engine, Context, EntityKey, Repair, Row, Table, child_row, details_row,
     request_id_of_child,
 };
 use mainstay_storage::{StateBatch, StorageError};
 use prost::Message;
 
 use crate::overlay::Overlay;
+use crate::relatives::{
+    CLOCKS_DIFFER_NS, Home, event, is_in_outbox, is_superseded, last_of_chain, time_of,
+};
 use crate::serving::ServedSlots;
 use crate::{Placement, Shard, corrupt, decode, index};
-
-/// How far the clocks of two leaders may be apart.
-const CLOCKS_DIFFER_NS: i64 = 300_000_000_000;
 
 /// A shard with all that its log had.
 pub struct RecoveredShard {
@@ -139,13 +137,6 @@ struct Comparison<'a> {
     placement: &'a Placement,
     found: Reconciliation,
     repairs: Vec<(usize, EntityKey, Repair)>,
-}
-
-/// A place where an entity is.
-struct Home<'a> {
-    group: usize,
-    shard: &'a Shard,
-    entity: EntityKey,
 }
 
 impl<'a> Comparison<'a> {
@@ -390,18 +381,6 @@ impl<'a> Comparison<'a> {
     }
 }
 
-/// Whether a reset has ended a run. That need not be the run that was reset.
-fn is_superseded(home: &Home<'_>, run: RunId, record: &RunRecord) -> Result<bool, StorageError> {
-    Ok(
-        match event(home, run, record.next_event_id - 1)?.and_then(|event| event.attributes) {
-            Some(Attributes::WorkflowExecutionTerminatedEventAttributes(terminated)) => {
-                terminated.identity == engine::RESETTER
-            }
-            _ => false,
-        },
-    )
-}
-
 /// Whether a run was reset to one that has the same child, and answers for it.
 fn is_handed_on(home: &Home<'_>, run: RunId, child: &ChildRecord) -> Result<bool, StorageError> {
     let details: RunDetails = home
@@ -415,50 +394,6 @@ fn is_handed_on(home: &Home<'_>, run: RunId, child: &ChildRecord) -> Result<bool
         .shard
         .record(&home.entity, &child_row(heir, child.initiated_event_id))?;
     Ok(!child.run_id.is_empty() && same.is_some_and(|same| same.run_id == child.run_id))
-}
-
-fn is_in_outbox(home: &Home<'_>, sequence: u64) -> Result<bool, StorageError> {
-    let source_slot = Slot::of(&home.entity.namespace_id, &home.entity.workflow_id).get();
-    Ok(home
-        .shard
-        .message(MessageId {
-            source_slot,
-            sequence,
-        })?
-        .is_some())
-}
-
-/// The last run of the chain that begins with this one; none if nothing is left of it.
-fn last_of_chain(
-    home: &Home<'_>,
-    first: RunId,
-) -> Result<Option<(RunId, RunRecord)>, StorageError> {
-    let read = |id: RunId| {
-        Ok::<_, StorageError>(home.shard.run(&home.entity, id)?.map(|record| (id, record)))
-    };
-    let current = home.shard.execution(&home.entity)?;
-    let is_same =
-        |execution: &ExecutionRecord| execution.first_execution_run_id == first.to_string();
-    if let Some(id) = current
-        .filter(is_same)
-        .and_then(|execution| execution.current_run_id.parse().ok())
-    {
-        return read(id);
-    }
-    // The runs of a migration could name each other.
-    let (mut last, mut seen) = (read(first)?, std::collections::BTreeSet::new());
-    while let Some((id, _)) = last {
-        let details: RunDetails = home
-            .shard
-            .record(&home.entity, &details_row(id))?
-            .unwrap_or_default();
-        let next = details.successor_run_id.parse().map_or(Ok(None), read)?;
-        if next.is_none() || !seen.insert(id) {
-            break;
-        }
-        last = next;
-    }
-    Ok(last)
 }
 
 /// The latest time at which the child's shard can have told the parent of the start.
@@ -478,26 +413,7 @@ fn heard_of_start(
 }
 
 fn time_of_event(home: &Home<'_>, run: RunId, event_id: i64) -> Result<i64, StorageError> {
-    let time = event(home, run, event_id)?.and_then(|event| event.event_time);
-    Ok(time.map_or(0, |time| {
-        time.seconds
-            .saturating_mul(1_000_000_000)
-            .saturating_add(i64::from(time.nanos))
-    }))
-}
-
-fn event(home: &Home<'_>, run: RunId, event_id: i64) -> Result<Option<HistoryEvent>, StorageError> {
-    let mut found: Option<(i64, RawHistory)> = None;
-    home.shard
-        .history(&home.entity, run, 0, event_id + 1, true, &mut |batch| {
-            found = Some(batch);
-            false
-        })?;
-    let encoded =
-        found.and_then(|(first, batch)| batch.events.into_iter().nth((event_id - first) as usize));
-    encoded
-        .map(|encoded| decode("an event", &encoded))
-        .transpose()
+    Ok(event(home, run, event_id)?.as_ref().map_or(0, time_of))
 }
 
 impl Shard {

@@ -34,6 +34,8 @@ pub enum About {
     Work,
     /// What lists, counts and filters are made from; it can be made again.
     Lists,
+    /// The start of a child is lost. [`crate::find_lost_messages`] finds that too, with a remedy.
+    Messages,
 }
 
 /// What an audit found.
@@ -48,7 +50,7 @@ pub struct Audit {
     /// The first problems, in sentences.
     pub problems: Vec<(About, String)>,
     /// How many there are of each kind, by [`About`].
-    pub counts: [u64; 4],
+    pub counts: [u64; 5],
     /// Workflows, by namespace id and workflow id, of which something cannot be read: the first [`DAMAGED_MAX`].
     pub damaged: BTreeSet<(String, String)>,
 }
@@ -67,7 +69,8 @@ impl Audit {
 }
 
 impl Audit {
-    fn forget(&mut self, kinds: &[About]) {
+    /// Drops the problems of these kinds.
+    pub fn forget(&mut self, kinds: &[About]) {
         self.problems.retain(|(about, _)| !kinds.contains(about));
         kinds
             .iter()
@@ -120,7 +123,7 @@ impl Shard {
         if !self.serving().is_ok_and(|serving| !serving.is_splitting()) {
             auditor
                 .found
-                .forget(&[About::History, About::Work, About::Lists]);
+                .forget(&[About::History, About::Work, About::Lists, About::Messages]);
         } else if auditor.found.counts[About::Rows as usize] > 0 {
             // What cannot be read is missing in the lists, too.
             auditor.found.forget(&[About::Lists]);

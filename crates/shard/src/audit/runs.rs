@@ -269,6 +269,7 @@ impl Run {
                 if child.run_id.is_empty() {
                     self.expect_message(
                         shard,
+                        About::Messages,
                         child.sequence,
                         &format!("the start of child {}", child.workflow_id),
                     )?;
@@ -277,7 +278,7 @@ impl Run {
             Table::External => {
                 let request: ExternalRecord = decode("a request to another workflow", value)?;
                 let what = format!("the request of event {}", request.initiated_event_id);
-                self.expect_message(shard, request.sequence, &what)?;
+                self.expect_message(shard, About::Work, request.sequence, &what)?;
             }
             Table::NexusOperation => {
                 let operation: NexusOperationRecord = decode("an operation", value)?;
@@ -435,6 +436,7 @@ impl Run {
     fn expect_message(
         &mut self,
         shard: &Shard,
+        about: About,
         sequence: u64,
         what: &str,
     ) -> Result<(), StorageError> {
@@ -448,7 +450,7 @@ impl Run {
                 .is_none()
         {
             self.problems.push((
-                About::Work,
+                about,
                 format!("{what} has no message, and would wait for ever"),
             ));
         }

@@ -6,20 +6,20 @@ use std::process::ExitCode;
 
 use mainstay_consensus::offline;
 use mainstay_node::range_of;
-use mainstay_shard::{About, Audit, DAMAGED_MAX};
+use mainstay_shard::{About, Audit, DAMAGED_MAX, Shard};
 use mainstay_storage::{LogStore, StorageError};
 
-use super::findings::{Findings, Severity, number};
+use super::findings::{Findings, Severity, number, quoted};
+use super::{CheckFlags, lost_messages};
 use crate::Failure;
 use crate::data_dir::offline::{OfflineDirectory, Rows};
 use crate::data_dir::{self, stores};
 use crate::global_flags::Global;
 use crate::output::{Progress, print, printable_json, wants_json};
-use crate::telemetry::line::is_unprintable;
 
-pub fn run(global: &Global, path: &Path) -> Result<ExitCode, Failure> {
+pub fn run(global: &Global, flags: &CheckFlags) -> Result<ExitCode, Failure> {
     let is_json = wants_json(global)?;
-    let found = check(path)?;
+    let found = check(&flags.data.directory, flags.lost_messages.as_deref())?;
     print(if is_json {
         printable_json(&found.json()) + "\n"
     } else {
@@ -114,7 +114,7 @@ impl Advice {
     }
 }
 
-fn check(path: &Path) -> Result<Findings, Failure> {
+fn check(path: &Path, repair_file: Option<&Path>) -> Result<Findings, Failure> {
     let mut found = Findings {
         title: path.display().to_string(),
         ..Findings::default()
@@ -172,7 +172,8 @@ fn check(path: &Path) -> Result<Findings, Failure> {
             if let Some(log) = log {
                 check_log(log, &rows, &advice, &mut found);
             }
-            check_state(&rows, &advice, &mut found);
+            let shards = check_state(&rows, &advice, &mut found);
+            lost_messages::check(&held, &rows, &shards, repair_file, &mut found)?;
         }
         Err(error) => found.add(
             Severity::Damage,
@@ -227,7 +228,8 @@ fn is_behind(log: &dyn LogStore, rows: &Rows, group: u32) -> Result<bool, Storag
     Ok(is_used && offline::applied(shard.applied()?)?.index > offline::stand(log, group)?.last)
 }
 
-fn check_state(rows: &Rows, advice: &Advice, found: &mut Findings) {
+/// Checks each group by itself. Returns those that can be compared with each other.
+fn check_state(rows: &Rows, advice: &Advice, found: &mut Findings) -> BTreeMap<u32, Shard> {
     for (group, error) in &rows.behind {
         let next = if matches!(error, StorageError::TooNew(_)) {
             "start that release".into()
@@ -243,6 +245,7 @@ fn check_state(rows: &Rows, advice: &Advice, found: &mut Findings) {
     let (mut all, mut progress) = (0, Progress::new());
     let (mut open, mut closed, before) = (0, 0, found.wrong.len());
     let mut damaged = Vec::new();
+    let mut comparable = BTreeMap::new();
     for group in rows.groups() {
         let shard = rows.shard(group);
         match offline::set_aside(group, &range_of(&shard)) {
@@ -266,10 +269,14 @@ fn check_state(rows: &Rows, advice: &Advice, found: &mut Findings) {
             }
             Err(error) => found.add(Severity::Damage, error.to_string(), advice.shard(group)),
         }
-        let audit =
+        let mut audit =
             shard.audit(&mut |rows| progress.tell(|| format!("{} rows read", number(all + rows))));
         (all, open, closed) = (all + audit.rows, open + audit.open, closed + audit.closed);
         damaged.extend(audit.damaged.iter().cloned());
+        if is_comparable(rows, group, &audit, advice) {
+            audit.forget(&[About::Messages]);
+            comparable.insert(group, rows.shard(group));
+        }
         tell_problems(group, &audit, advice, found);
         // The audit has told of rows that cannot be read.
         let _read = shard.set_aside(&mut |record| {
@@ -301,6 +308,19 @@ fn check_state(rows: &Rows, advice: &Advice, found: &mut Findings) {
         "runs",
         format!("{} open, {} closed", number(open), number(closed)),
     ));
+    comparable
+}
+
+/// Whether the absence of a row from this shard means that it was never written, or was erased.
+fn is_comparable(rows: &Rows, group: u32, audit: &Audit, advice: &Advice) -> bool {
+    let has_followed_log = rows.behind.iter().all(|(behind, _)| *behind != group);
+    let is_readable = [About::Rows, About::History]
+        .iter()
+        .all(|about| audit.counts[*about as usize] == 0);
+    // A node of a large cluster has replicas of only some shards.
+    let is_here = advice.node.is_none() || matches!(rows.shard(group).applied(), Ok(Some(_)));
+
+    has_followed_log && is_readable && is_here
 }
 
 /// Names the workflows that cannot be read. A single node can go on without them.
@@ -381,26 +401,6 @@ fn tell_damaged(
     }
 }
 
-/// A word as a shell reads it.
-fn quoted(word: &str) -> String {
-    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "-_./:@".contains(letter);
-    if !word.is_empty() && word.chars().all(is_plain) {
-        word.to_owned()
-    } else if word.contains(is_unprintable) {
-        // Printed escaped between plain quotes, it would name another workflow.
-        let byte = |byte: u8| {
-            if is_plain(byte.into()) {
-                char::from(byte).to_string()
-            } else {
-                format!("\\x{byte:02x}")
-            }
-        };
-        format!("$'{}'", word.bytes().map(byte).collect::<String>())
-    } else {
-        format!("'{}'", word.replace('\'', "'\\''"))
-    }
-}
-
 fn tell_problems(group: u32, audit: &Audit, advice: &Advice, found: &mut Findings) {
     for (about, text) in &audit.problems {
         let (severity, next) = match about {
@@ -422,6 +422,11 @@ fn tell_problems(group: u32, audit: &Audit, advice: &Advice, found: &mut Finding
                 ),
             ),
             About::History | About::Work => (Severity::Damage, advice.shard(group)),
+            About::Messages => (
+                Severity::Damage,
+                "check again after the other repairs: then lost messages can be repaired, too"
+                    .into(),
+            ),
         };
         found.add(severity, format!("{}: {text}", name(group)), next);
     }
@@ -440,18 +445,5 @@ fn name(group: u32) -> String {
         "the metadata".into()
     } else {
         format!("shard {group}")
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_id_can_be_pasted_into_a_shell() {
-        assert_eq!(
-            ["a-1", "a'b", "a\u{1b}'\n"].map(quoted),
-            ["a-1", r"'a'\''b'", r"$'a\x1b\x27\x0a'"]
-        );
     }
 }

@@ -3,11 +3,12 @@
 use serde_json::{Value, json};
 
 use crate::output::printable;
+use crate::telemetry::line::is_unprintable;
 
 /// How bad something is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
-    /// Nothing is lost.
+    /// Nothing is lost, or nothing that a repair could bring back.
     Remark,
     /// The node does not start, or lacks something.
     Damage,
@@ -115,6 +116,26 @@ pub fn number(number: u64) -> String {
     text
 }
 
+/// A word as a shell reads it.
+pub fn quoted(word: &str) -> String {
+    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "-_./:@".contains(letter);
+    if !word.is_empty() && word.chars().all(is_plain) {
+        word.to_owned()
+    } else if word.contains(is_unprintable) {
+        // Printed escaped between plain quotes, it would name another workflow.
+        let byte = |byte: u8| {
+            if is_plain(byte.into()) {
+                char::from(byte).to_string()
+            } else {
+                format!("\\x{byte:02x}")
+            }
+        };
+        format!("$'{}'", word.bytes().map(byte).collect::<String>())
+    } else {
+        format!("'{}'", word.replace('\'', "'\\''"))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -135,6 +156,14 @@ mod tests {
                 .ends_with("remark: a\ndamage: b\nremark: c\nwhat to do:\n- do x\n- do y\n"),
             "{}",
             found.text()
+        );
+    }
+
+    #[test]
+    fn an_id_can_be_pasted_into_a_shell() {
+        assert_eq!(
+            ["a-1", "a'b", "a\u{1b}'\n"].map(quoted),
+            ["a-1", r"'a'\''b'", r"$'a\x1b\x27\x0a'"]
         );
     }
 

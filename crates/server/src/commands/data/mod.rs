@@ -7,7 +7,9 @@ mod check;
 mod copy;
 mod findings;
 mod history;
+mod lost_messages;
 mod repair;
+pub(super) mod repair_file;
 mod show;
 
 use std::path::PathBuf;
@@ -20,6 +22,8 @@ use crate::client::FlagValue;
 use crate::global_flags::Global;
 use crate::output::tell;
 
+pub(super) use repair::agrees;
+
 #[cfg(test)]
 pub use check::{exit_codes, json_example as check_example};
 #[cfg(test)]
@@ -29,7 +33,7 @@ pub use show::json_example as show_example;
 pub enum DataCommand {
     /// Checks all data for corruption, as when a node does not start, and says what to do. Exits with 0 if all is well,
     /// 1 for remarks, 2 for damage.
-    Check(Directory),
+    Check(CheckFlags),
     /// Shows the node's identity, shards, namespaces and largest histories.
     Show(Directory),
     /// Prints the history of a workflow as JSON, which SDKs can replay.
@@ -44,6 +48,16 @@ pub struct Directory {
     /// The data directory of a stopped node.
     #[arg(value_name = "DIRECTORY")]
     pub directory: PathBuf,
+}
+
+/// Flags of `data check`.
+#[derive(Debug, Args)]
+pub struct CheckFlags {
+    #[command(flatten)]
+    pub data: Directory,
+    /// Writes all lost messages between workflows to this file, for `mainstay workflow repair`.
+    #[arg(long, value_name = "FILE")]
+    pub lost_messages: Option<PathBuf>,
 }
 
 /// Flags of `data history`.
@@ -101,7 +115,7 @@ pub struct Repairs {
 /// Does what one of the commands says.
 pub fn run(global: &Global, command: &DataCommand) -> ExitCode {
     let done = match command {
-        DataCommand::Check(flags) => check::run(global, &flags.directory),
+        DataCommand::Check(flags) => check::run(global, flags),
         DataCommand::Show(flags) => show::run(global, &flags.directory).map(|()| ExitCode::SUCCESS),
         DataCommand::History(flags) => history::run(flags).map(|()| ExitCode::SUCCESS),
         DataCommand::Repair(flags) => repair::run(flags).map(|()| ExitCode::SUCCESS),

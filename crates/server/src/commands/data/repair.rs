@@ -9,7 +9,7 @@ use mainstay_base::Slot;
 use mainstay_consensus::offline;
 use mainstay_engine::EntityKey;
 use mainstay_node::range_of;
-use mainstay_shard::{METADATA_GROUP, Shard};
+use mainstay_shard::{About, METADATA_GROUP, Shard};
 use mainstay_storage::{LogStore, StateStore, StorageError};
 use mainstay_storage_rocksdb::{Place, RocksLog, RocksState};
 
@@ -54,7 +54,8 @@ pub fn run(flags: &RepairFlags) -> Result<(), Failure> {
     Ok(())
 }
 
-fn agrees() -> Result<bool, Failure> {
+/// Asks the operator to confirm.
+pub fn agrees() -> Result<bool, Failure> {
     if !io::stdin().is_terminal() {
         return Err(
             "there is no terminal to confirm on; add --yes if this is what you want".into(),
@@ -351,7 +352,9 @@ fn salvage(
     }
     drop_all(&state, dropped)?;
     for group in METADATA_GROUP..=placement.shards() {
-        let found = Shard::new(group, Arc::clone(&state)).audit(&mut |_| {});
+        let mut found = Shard::new(group, Arc::clone(&state)).audit(&mut |_| {});
+        // These are repaired in the running server, so they must not keep it from starting.
+        found.forget(&[About::Messages]);
         if let Some((_, problem)) = found.problems.into_iter().next() {
             return Err(problem);
         }

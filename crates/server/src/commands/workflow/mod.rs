@@ -4,6 +4,7 @@
 mod fork;
 pub(super) mod import;
 mod last_task;
+mod repair;
 mod resume;
 
 use clap::Subcommand;
@@ -18,6 +19,9 @@ pub enum WorkflowCommand {
     /// Continues an open workflow from its history, as `mainstay data history` or `temporal workflow show -o json`
     /// prints it.
     Import(import::ImportFlags),
+    /// Sends the lost messages between workflows again that `mainstay data check` has found, so that
+    /// waiting parents, children and schedules go on.
+    Repair(repair::RepairFlags),
     /// Resumes a workflow that was set aside because the server kept failing on it.
     Resume(resume::ResumeFlags),
 }
@@ -27,6 +31,7 @@ pub fn run(command: &WorkflowCommand) -> Result<(), Failure> {
     match command {
         WorkflowCommand::Fork(flags) => fork::run(flags),
         WorkflowCommand::Import(flags) => import::run(flags),
+        WorkflowCommand::Repair(flags) => repair::run(flags),
         WorkflowCommand::Resume(flags) => resume::run(flags),
     }
 }

@@ -1,0 +1,178 @@
+//! The part of `data check` that compares workflows with each other, and reports lost messages.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use mainstay_shard::{LocalReplicas, LostMessage, Shard, Undecided, find_lost_messages};
+
+use super::findings::{Findings, Severity, number, quoted};
+use super::repair_file::{Finding, RepairFileError, Risk, Writer};
+use crate::Failure;
+use crate::data_dir::offline::{OfflineDirectory, Rows};
+use crate::output::Progress;
+
+/// Lost messages that are printed. The others are counted, and the file has them all.
+const PRINTED_MAX: u64 = 100;
+/// The file in the advice, if the operator has named none.
+const EXAMPLE_FILE: &str = "lost.jsonl";
+
+/// Searches `shards` for lost messages, and writes them to `file` if one is given.
+pub fn check(
+    held: &OfflineDirectory,
+    rows: &Rows,
+    shards: &BTreeMap<u32, Shard>,
+    file: Option<&Path>,
+    found: &mut Findings,
+) -> Result<(), Failure> {
+    let writer = file
+        .map(Writer::create)
+        .transpose()
+        .map_err(|error| error.to_string())?;
+    let mut report = Report {
+        directory: &held.path,
+        file,
+        rows,
+        found,
+        writer,
+        write_error: None,
+        count: 0,
+        worst_unprinted: None,
+    };
+
+    let replicas = LocalReplicas {
+        shards,
+        placement: &rows.placement,
+        are_consistent: held.is_single(),
+    };
+    let mut progress = Progress::new();
+    let searched = find_lost_messages(
+        &replicas,
+        &mut |rows| progress.tell(|| format!("{} rows compared", number(rows))),
+        &mut |lost| report.add(lost),
+    );
+
+    match searched {
+        Ok(undecided) => report.summarize(undecided),
+        Err(error) => report.found.add(
+            Severity::Damage,
+            format!("the search for lost messages has stopped: {error}"),
+            "check the disk, and check again after the other repairs",
+        ),
+    }
+    report.finish().map_err(|error| error.to_string())
+}
+
+/// Passes lost messages on to the findings and to the file.
+struct Report<'a> {
+    directory: &'a Path,
+    file: Option<&'a Path>,
+    rows: &'a Rows,
+    found: &'a mut Findings,
+    writer: Option<Writer>,
+    write_error: Option<RepairFileError>,
+    count: u64,
+    worst_unprinted: Option<Severity>,
+}
+
+impl Report<'_> {
+    fn add(&mut self, lost: LostMessage) {
+        let finding = Finding::new(self.rows.name_of(&lost.namespace_id), lost);
+        if let Some(writer) = &mut self.writer
+            && self.write_error.is_none()
+        {
+            self.write_error = writer.add(&finding).err();
+        }
+
+        // What cannot be repaired would otherwise be called damage until its retention ends.
+        let (severity, next) = match &finding.repair {
+            Some(repair) => (Severity::Damage, self.advice(repair.risk)),
+            None => (
+                Severity::Remark,
+                "it is too late to repair these remarks: see whether the results of their workflows are right".to_owned(),
+            ),
+        };
+
+        self.count += 1;
+        if self.count <= PRINTED_MAX {
+            self.found.add(severity, finding.describe(), next);
+        } else {
+            self.worst_unprinted = self.worst_unprinted.max(Some(severity));
+        }
+    }
+
+    fn advice(&self, risk: Risk) -> String {
+        let file = self
+            .file
+            .map_or(EXAMPLE_FILE.into(), |file| quoted(&file.to_string_lossy()));
+        let flag = risk
+            .flag()
+            .map(|flag| format!(" {flag}"))
+            .unwrap_or_default();
+
+        let purpose = match risk {
+            Risk::None => "to let waiting workflows and schedules go on",
+            Risk::LateRequest => "if signals and cancel requests may arrive late",
+            Risk::UnknownResult => "if parents may take their missing children for terminated",
+        };
+        format!(
+            "{purpose}, {}: mainstay workflow repair {file}{flag}",
+            self.first_steps()
+        )
+    }
+
+    fn first_steps(&self) -> String {
+        if self.file.is_some() {
+            return "start the server, and then".to_owned();
+        }
+        let directory = quoted(&self.directory.to_string_lossy());
+        format!(
+            "run `mainstay data check {directory} --lost-messages {EXAMPLE_FILE}`, start the server, and then"
+        )
+    }
+
+    fn summarize(&mut self, undecided: Undecided) {
+        if let Some(severity) = self.worst_unprinted {
+            let text = format!(
+                "{} more messages were lost",
+                number(self.count - PRINTED_MAX)
+            );
+            self.found.add(severity, text, self.advice(Risk::None));
+        }
+
+        let lost = match self.count {
+            0 => "no lost message between workflows was found".to_owned(),
+            1 => "1 message between workflows was lost".to_owned(),
+            count => format!("{} messages between workflows were lost", number(count)),
+        };
+        self.found.facts.push(("lost", lost));
+
+        let Undecided {
+            elsewhere,
+            lagging,
+            oversized,
+        } = undecided;
+        if elsewhere + lagging > 0 {
+            let text = format!(
+                "{} relations lead to shards that cannot be used here, and {} disagree where a replica may lag; \
+                 to decide them, restore a backup into a new directory and check that",
+                number(elsewhere),
+                number(lagging)
+            );
+            self.found.facts.push(("lost", text));
+        }
+        if oversized > 0 {
+            let text = format!(
+                "{} signals and cancel requests went to workflows with too many runs and signals to compare",
+                number(oversized)
+            );
+            self.found.facts.push(("lost", text));
+        }
+    }
+
+    fn finish(self) -> Result<(), RepairFileError> {
+        if let Some(error) = self.write_error {
+            return Err(error);
+        }
+        self.writer.map_or(Ok(()), Writer::finish)
+    }
+}

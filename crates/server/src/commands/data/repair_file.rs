@@ -1,0 +1,198 @@
+//! The file of lost messages, which `data check` writes and `workflow repair` reads.
+//!
+//! It has one JSON object in each line, so that neither command holds it in memory, and an operator
+//! can delete the lines of what should not be repaired.
+
+use std::fmt;
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, BufWriter, Write};
+use std::path::{Path, PathBuf};
+
+use mainstay_api::admin::RepairWorkflowRequest;
+use mainstay_api::log::{RepairRelation, repair_relation::Kind};
+use mainstay_shard::{Loss, LostMessage};
+use serde::{Deserialize, Serialize};
+
+/// Why the file cannot be used.
+#[derive(Debug)]
+pub enum RepairFileError {
+    Write(PathBuf, io::Error),
+    Read(PathBuf, io::Error),
+    Malformed {
+        path: PathBuf,
+        line: usize,
+        reason: String,
+    },
+}
+
+impl fmt::Display for RepairFileError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Write(path, error) => write!(f, "cannot write {}: {error}", path.display()),
+            Self::Read(path, error) => write!(f, "cannot read {}: {error}", path.display()),
+            Self::Malformed { path, line, reason } => write!(
+                f,
+                "line {line} of {} is not one that `mainstay data check --lost-messages` writes: {reason}",
+                path.display()
+            ),
+        }
+    }
+}
+
+/// One line.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Finding {
+    pub namespace: String,
+    pub text: String,
+    /// None if it is too late for a repair.
+    pub repair: Option<Repair>,
+}
+
+/// What makes up for a lost message.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Repair {
+    workflow_id: String,
+    run_id: String,
+    #[serde(with = "kind_name")]
+    kind: Kind,
+    number: i64,
+    pub risk: Risk,
+}
+
+/// Why a repair needs the operator's consent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Risk {
+    None,
+    /// A signal or a cancel request arrives late, and may have been sent by other means since.
+    LateRequest,
+    /// A parent takes a child for terminated that may have done its work.
+    UnknownResult,
+}
+
+impl Risk {
+    pub fn of(loss: Loss) -> Self {
+        match loss {
+            Loss::Signal | Loss::CancelRequest => Self::LateRequest,
+            Loss::MissingChild => Self::UnknownResult,
+            Loss::ChildStart
+            | Loss::ChildRelease
+            | Loss::ParentClose
+            | Loss::ChildEnd
+            | Loss::ChildInquiry
+            | Loss::ScheduleStop
+            | Loss::ScheduledEnd => Self::None,
+        }
+    }
+
+    /// The flag of `workflow repair` that gives the consent.
+    pub fn flag(self) -> Option<&'static str> {
+        match self {
+            Self::None => None,
+            Self::LateRequest => Some("--resend-signals"),
+            Self::UnknownResult => Some("--end-missing-children"),
+        }
+    }
+}
+
+impl Finding {
+    pub fn new(namespace: String, lost: LostMessage) -> Self {
+        let repair = lost.remedy.map(|remedy| Repair {
+            workflow_id: remedy.workflow_id,
+            kind: remedy.repair.kind(),
+            run_id: remedy.repair.run_id,
+            number: remedy.repair.number,
+            risk: Risk::of(lost.loss),
+        });
+        Self {
+            namespace,
+            text: lost.text,
+            repair,
+        }
+    }
+
+    /// What was lost, for people.
+    pub fn describe(&self) -> String {
+        format!("namespace {}: {}", self.namespace, self.text)
+    }
+}
+
+impl Repair {
+    pub fn request(&self, namespace: &str) -> RepairWorkflowRequest {
+        RepairWorkflowRequest {
+            namespace: namespace.to_owned(),
+            workflow_id: self.workflow_id.clone(),
+            repair: Some(RepairRelation {
+                kind: self.kind as i32,
+                run_id: self.run_id.clone(),
+                number: self.number,
+            }),
+        }
+    }
+}
+
+/// Writes the kind of a repair by its name in the protocol.
+mod kind_name {
+    use serde::{Deserialize, Deserializer, Serializer, de::Error};
+
+    use super::Kind;
+
+    pub fn serialize<S: Serializer>(kind: &Kind, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(kind.as_str_name())
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Kind, D::Error> {
+        let name = String::deserialize(deserializer)?;
+        Kind::from_str_name(&name).ok_or_else(|| D::Error::custom(format!("unknown kind {name:?}")))
+    }
+}
+
+/// A file that is being written.
+pub struct Writer {
+    path: PathBuf,
+    file: BufWriter<File>,
+}
+
+impl Writer {
+    pub fn create(path: &Path) -> Result<Self, RepairFileError> {
+        let file =
+            File::create(path).map_err(|error| RepairFileError::Write(path.into(), error))?;
+        Ok(Self {
+            path: path.into(),
+            file: BufWriter::new(file),
+        })
+    }
+
+    pub fn add(&mut self, finding: &Finding) -> Result<(), RepairFileError> {
+        serde_json::to_writer(&mut self.file, finding)
+            .map_err(io::Error::from)
+            .and_then(|()| self.file.write_all(b"\n"))
+            .map_err(|error| RepairFileError::Write(self.path.clone(), error))
+    }
+
+    pub fn finish(mut self) -> Result<(), RepairFileError> {
+        self.file
+            .flush()
+            .map_err(|error| RepairFileError::Write(self.path, error))
+    }
+}
+
+/// Reads the findings one by one, and passes over empty lines.
+pub fn read(
+    path: &Path,
+) -> Result<impl Iterator<Item = Result<Finding, RepairFileError>>, RepairFileError> {
+    let unreadable = |error| RepairFileError::Read(path.into(), error);
+    let file = File::open(path).map_err(unreadable)?;
+
+    let lines = BufReader::new(file).lines().zip(1..);
+    let lines = lines.filter(|(text, _)| !matches!(text, Ok(text) if text.trim().is_empty()));
+    Ok(lines.map(move |(text, line)| {
+        serde_json::from_str(&text.map_err(unreadable)?).map_err(|error| {
+            RepairFileError::Malformed {
+                path: path.into(),
+                line,
+                reason: error.to_string(),
+            }
+        })
+    }))
+}

@@ -1,0 +1,135 @@
+//! `workflow repair FILE`: has a running server make up for the lost messages that `data check` has
+//! found.
+//!
+//! Each repair is an entry in the log of one shard, so all replicas carry it out.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use mainstay_runtime::AsyncRuntime;
+use mainstay_runtime_tokio::TokioRuntime;
+use tonic::Code;
+
+use crate::Failure;
+use crate::client::{ClientFlags, Target};
+use crate::commands::data::agrees;
+use crate::commands::data::repair_file::{self, Risk};
+use crate::output::{printable, say};
+
+/// Flags of `workflow repair`.
+#[derive(Debug, Args)]
+pub struct RepairFlags {
+    /// The file that `mainstay data check --lost-messages` has written.
+    #[arg(value_name = "FILE")]
+    pub file: PathBuf,
+    /// Also delivers lost signals and cancel requests. They arrive after those that were sent later.
+    #[arg(long)]
+    pub resend_signals: bool,
+    /// Also tells parents that their children which no longer exist were terminated. A parent may then
+    /// start the same work again.
+    #[arg(long)]
+    pub end_missing_children: bool,
+    /// Shows what would be repaired, and changes nothing.
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Skips the confirmation.
+    #[arg(long, short = 'y')]
+    pub yes: bool,
+    #[command(flatten)]
+    pub client: ClientFlags,
+}
+
+impl RepairFlags {
+    fn accepts(&self, risk: Risk) -> bool {
+        match risk {
+            Risk::None => true,
+            Risk::LateRequest => self.resend_signals,
+            Risk::UnknownResult => self.end_missing_children,
+        }
+    }
+}
+
+pub fn run(flags: &RepairFlags) -> Result<(), Failure> {
+    let target = Target::new(&flags.client.connect, None)?;
+
+    if show_plan(flags)? == 0 {
+        say("there is nothing to repair");
+        return Ok(());
+    }
+    if flags.dry_run {
+        say("nothing was changed (--dry-run)");
+        return Ok(());
+    }
+    if !flags.yes && !agrees()? {
+        return Err("nothing was changed".into());
+    }
+
+    TokioRuntime::new(1).block_on(repair(flags, &target))
+}
+
+/// Prints what will become of each line, and returns the number of repairs. So a malformed line is
+/// noticed before anything is changed.
+fn show_plan(flags: &RepairFlags) -> Result<usize, Failure> {
+    let mut planned = 0;
+
+    for finding in repair_file::read(&flags.file).map_err(|error| error.to_string())? {
+        let finding = finding.map_err(|error| error.to_string())?;
+        let verdict = match &finding.repair {
+            None => "too late to repair".to_owned(),
+            Some(repair) if flags.accepts(repair.risk) => {
+                planned += 1;
+                "to repair".to_owned()
+            }
+            Some(repair) => format!("skipped without {}", repair.risk.flag().unwrap_or_default()),
+        };
+        say(format_args!(
+            "{verdict}: {}",
+            printable(&finding.describe())
+        ));
+    }
+    Ok(planned)
+}
+
+async fn repair(flags: &RepairFlags, target: &Target) -> Result<(), Failure> {
+    let mut admin = target.admin().await?;
+    let mut repaired = 0;
+    let mut gone = 0;
+
+    for finding in repair_file::read(&flags.file).map_err(|error| error.to_string())? {
+        let finding = finding.map_err(|error| error.to_string())?;
+        let Some(repair) = finding
+            .repair
+            .as_ref()
+            .filter(|repair| flags.accepts(repair.risk))
+        else {
+            continue;
+        };
+
+        match admin
+            .repair_workflow(repair.request(&finding.namespace))
+            .await
+        {
+            Ok(_) => repaired += 1,
+            // Retention may have erased a run since the check, which does not concern the others.
+            Err(refusal) if refusal.code() == Code::NotFound => {
+                gone += 1;
+                let text = format!("{}: {}", finding.describe(), target.explain(&refusal));
+                say(format_args!("not repaired: {}", printable(&text)));
+            }
+            Err(refusal) => {
+                return Err(format!(
+                    "{}. {repaired} were repaired before that; it is safe to run this command again",
+                    target.explain(&refusal)
+                ));
+            }
+        }
+    }
+
+    say(format_args!("{repaired} repaired"));
+    if gone > 0 {
+        return Err(format!(
+            "{gone} were not found: is this the server whose data was checked? If so, run `mainstay data check` again"
+        ));
+    }
+    Ok(())
+}

@@ -1,0 +1,401 @@
+//! Lost messages between parents and children.
+
+use std::collections::BTreeSet;
+
+use mainstay_api::log::repair_relation::Kind;
+use mainstay_api::record::{ChildRecord, RunRecord};
+use mainstay_api::temporal::enums::v1::{
+    ParentClosePolicy as Policy, WorkflowExecutionStatus as Status,
+};
+use mainstay_api::temporal::history::v1::history_event::Attributes;
+use mainstay_base::RunId;
+use mainstay_engine::{HISTORY_SERVICE, child_row, request_id_of_child, shard_ns};
+use mainstay_storage::StorageError;
+
+use super::{Loss, Remedy, ScannedRun, Search, Suspicion};
+use crate::relatives::{CLOCKS_DIFFER_NS, Home, event, is_in_outbox, is_superseded, last_of_chain};
+
+/// The state of a chain of runs, for an entity that waits for its end.
+pub(super) enum ChainState {
+    /// This run is open.
+    Open(RunId, RunRecord),
+    /// This run has ended the chain, and has reported that.
+    Ended(RunId, RunRecord),
+    /// A reset to another chain has terminated it, which reports nothing.
+    Superseded,
+    /// Its last run is erased.
+    Gone,
+}
+
+impl ChainState {
+    pub(super) fn of(home: &Home<'_>, first: RunId) -> Result<Self, StorageError> {
+        let Some((last, record)) = last_of_chain(home, first)? else {
+            return Ok(Self::Gone);
+        };
+
+        Ok(if record.close_ns == 0 {
+            Self::Open(last, record)
+        } else if !home.details(last)?.successor_run_id.is_empty() {
+            Self::Gone
+        } else if is_superseded(home, last, &record)? {
+            Self::Superseded
+        } else {
+            Self::Ended(last, record)
+        })
+    }
+}
+
+/// How a workflow was told to stop.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum StopOrder {
+    Cancel,
+    Terminate,
+}
+
+impl Search<'_> {
+    /// Compares what a run knows of a child with the child.
+    pub(super) fn compare_child(
+        &mut self,
+        parent: &ScannedRun<'_>,
+        child: &ChildRecord,
+    ) -> Result<(), StorageError> {
+        let is_parent_open = parent.record.close_ns == 0;
+        if is_parent_open && child.run_id.is_empty() {
+            return self.check_start(parent, child);
+        }
+        if child.closed.is_some() {
+            return Ok(());
+        }
+
+        let Some(child_home) = self.home_of(&parent.home, &child.workflow_id) else {
+            return Ok(());
+        };
+        let first = match child.run_id.parse() {
+            Ok(first) => Some(first),
+            // A closed parent does not record the answer to a start. If there is no such child, its
+            // start may also have been withdrawn or refused.
+            Err(_) => {
+                let request_id =
+                    request_id_of_child(&parent.record.run_id, child.initiated_event_id);
+                child_home
+                    .shard
+                    .run_of_start(&child_home.entity, &request_id)?
+            }
+        };
+        let Some(first) = first else {
+            return Ok(());
+        };
+
+        match ChainState::of(&child_home, first)? {
+            ChainState::Open(last, record) => {
+                self.compare_open_child(parent, child, &child_home, last, &record)
+            }
+            ChainState::Ended(last, record) if is_parent_open => {
+                self.suspect_end(parent, child, &child_home, last, &record)
+            }
+            ChainState::Gone if is_parent_open => self.suspect(Suspicion {
+                sender: &child_home,
+                receiver: &parent.home,
+                sent_task_id: None,
+                loss: Loss::MissingChild,
+                text: format!(
+                    "workflow {:?} waits for its child {:?}, which no longer exists",
+                    parent.home.entity.workflow_id, child.workflow_id
+                ),
+                remedy: Remedy::new(
+                    &parent.home,
+                    Kind::AskChild,
+                    parent.id,
+                    child.initiated_event_id,
+                ),
+            }),
+            _ => Ok(()),
+        }
+    }
+
+    /// A start that has no answer must be in the outbox. Both are rows of the parent's shard.
+    fn check_start(
+        &mut self,
+        parent: &ScannedRun<'_>,
+        child: &ChildRecord,
+    ) -> Result<(), StorageError> {
+        if is_in_outbox(&parent.home, child.sequence)? {
+            return Ok(());
+        }
+
+        let text = format!(
+            "workflow {:?} waits for the start of its child {:?}",
+            parent.home.entity.workflow_id, child.workflow_id
+        );
+        let remedy = Remedy::new(
+            &parent.home,
+            Kind::ResendStart,
+            parent.id,
+            child.initiated_event_id,
+        );
+        self.report(&parent.home, Loss::ChildStart, text, Some(remedy));
+        Ok(())
+    }
+
+    fn compare_open_child(
+        &mut self,
+        parent: &ScannedRun<'_>,
+        child: &ChildRecord,
+        child_home: &Home<'_>,
+        last: RunId,
+        record: &RunRecord,
+    ) -> Result<(), StorageError> {
+        // A run that a reset has made shares the children of its base, but only the base releases
+        // and closes them.
+        if child_home.details(last)?.parent_run_id != parent.record.run_id {
+            return Ok(());
+        }
+
+        // A reset takes back the starts that are not recorded, and leaves the other children alone.
+        let is_recorded = !child.run_id.is_empty();
+        let must_stop = parent.record.close_ns != 0
+            && child.policy() != Policy::Abandon
+            && !(is_recorded && may_be_superseded(parent)?);
+        if must_stop {
+            return self.suspect_close(parent, child, child_home, last);
+        }
+        if !record.awaits_parent {
+            return Ok(());
+        }
+
+        let sent_task_id = match child.started_event_id {
+            0 => None,
+            event_id => task_id_of(&parent.home, parent.id, event_id)?,
+        };
+        self.suspect_release(&parent.home, child_home, last, sent_task_id)
+    }
+
+    fn suspect_close(
+        &mut self,
+        parent: &ScannedRun<'_>,
+        child: &ChildRecord,
+        child_home: &Home<'_>,
+        last: RunId,
+    ) -> Result<(), StorageError> {
+        let (order, verb) = match child.policy() {
+            Policy::RequestCancel => (StopOrder::Cancel, "cancelled"),
+            _ => (StopOrder::Terminate, "terminated"),
+        };
+        let closed_ns = shard_ns(&parent.record, parent.record.close_ns);
+        let has_closed_here = closed_ns > parent.namespace.migrated_until_ns;
+        if !has_closed_here || !has_missed_stop(child_home, last, order, closed_ns)? {
+            return Ok(());
+        }
+
+        // The answer to a withdrawn start sends a message, too, and writes no event.
+        let sent_task_id = if child.run_id.is_empty() {
+            None
+        } else {
+            task_id_of(&parent.home, parent.id, parent.record.next_event_id - 1)?
+        };
+        self.suspect(Suspicion {
+            sender: &parent.home,
+            receiver: child_home,
+            sent_task_id,
+            loss: Loss::ParentClose,
+            text: format!(
+                "workflow {:?} was not {verb} when its parent {:?} closed",
+                child.workflow_id, parent.home.entity.workflow_id
+            ),
+            remedy: Remedy::new(
+                &parent.home,
+                Kind::CloseChild,
+                parent.id,
+                child.initiated_event_id,
+            ),
+        })
+    }
+
+    fn suspect_release(
+        &mut self,
+        parent_home: &Home<'_>,
+        child_home: &Home<'_>,
+        child_run: RunId,
+        sent_task_id: Option<i64>,
+    ) -> Result<(), StorageError> {
+        self.suspect(Suspicion {
+            sender: parent_home,
+            receiver: child_home,
+            sent_task_id,
+            loss: Loss::ChildRelease,
+            text: format!(
+                "workflow {:?}, a child of {:?}, never got its first workflow task",
+                child_home.entity.workflow_id, parent_home.entity.workflow_id
+            ),
+            remedy: Remedy::new(child_home, Kind::Release, child_run, 0),
+        })
+    }
+
+    fn suspect_end(
+        &mut self,
+        parent: &ScannedRun<'_>,
+        child: &ChildRecord,
+        child_home: &Home<'_>,
+        last: RunId,
+        record: &RunRecord,
+    ) -> Result<(), StorageError> {
+        let details = child_home.details(last)?;
+        if !record.is_child || details.parent_workflow_id != parent.home.entity.workflow_id {
+            return Ok(());
+        }
+
+        // A child reports to the run that started it. After a reset that run may be erased, so the
+        // run that waits now must ask.
+        let reports_to_this_run = details.parent_run_id == parent.record.run_id;
+        let (remedy, sent_task_id) = if reports_to_this_run {
+            let task_id = task_id_of(child_home, last, record.next_event_id - 1)?;
+            (Remedy::new(child_home, Kind::TellEnd, last, 0), task_id)
+        } else {
+            (
+                Remedy::new(
+                    &parent.home,
+                    Kind::AskChild,
+                    parent.id,
+                    child.initiated_event_id,
+                ),
+                None,
+            )
+        };
+        self.suspect(Suspicion {
+            sender: child_home,
+            receiver: &parent.home,
+            sent_task_id,
+            loss: Loss::ChildEnd,
+            text: format!(
+                "workflow {:?} waits for its child {:?}, which has ended",
+                parent.home.entity.workflow_id, child.workflow_id
+            ),
+            remedy,
+        })
+    }
+
+    /// Finds a child that waits for a parent which has no row of it, mostly because the parent's
+    /// retention has ended. The others are found from their parent's side.
+    pub(super) fn compare_parent(&mut self, child: &ScannedRun<'_>) -> Result<(), StorageError> {
+        if !child.record.awaits_parent || child.record.close_ns != 0 {
+            return Ok(());
+        }
+
+        // After a quorum loss, an orphan waits until its parent asks for it again.
+        let details = child.home.details(child.id)?;
+        if details.is_orphan {
+            return Ok(());
+        }
+        let Ok(parent_run) = details.parent_run_id.parse() else {
+            return Ok(());
+        };
+        let Some(parent_home) = self.home_of(&child.home, &details.parent_workflow_id) else {
+            return Ok(());
+        };
+
+        let row = child_row(parent_run, details.parent_initiated_event_id);
+        let known: Option<ChildRecord> = parent_home.shard.record(&parent_home.entity, &row)?;
+        if known.is_some() {
+            return Ok(());
+        }
+        self.suspect_release(&parent_home, &child.home, child.id, None)
+    }
+
+    /// Checks a child that an imported run has recorded as terminated. That is what it records if
+    /// its inquiry after the child is answered with nothing but "done".
+    pub(super) fn compare_terminated_child(
+        &mut self,
+        parent: &ScannedRun<'_>,
+        workflow_id: &str,
+        run: RunId,
+    ) -> Result<(), StorageError> {
+        let Some(child_home) = self.home_of(&parent.home, workflow_id) else {
+            return Ok(());
+        };
+        let Some(record) = child_home.shard.run(&child_home.entity, run)? else {
+            return Ok(());
+        };
+        let is_its_child =
+            child_home.details(run)?.parent_workflow_id == parent.home.entity.workflow_id;
+        if !is_its_child || record.status() == Status::Terminated {
+            return Ok(());
+        }
+
+        // On a replica that lags, an open run may yet be terminated.
+        if record.close_ns == 0 && !self.has_caught_up(&parent.home, &child_home, None)? {
+            self.undecided.lagging += 1;
+            return Ok(());
+        }
+
+        let text = format!(
+            "the imported workflow {:?} has recorded its child {workflow_id:?} as terminated, which it was not",
+            parent.home.entity.workflow_id
+        );
+        self.report(&parent.home, Loss::ChildInquiry, text, None);
+        Ok(())
+    }
+}
+
+/// Whether a reset or an import may have taken the place of a closed run, whose children then live
+/// on.
+fn may_be_superseded(run: &ScannedRun<'_>) -> Result<bool, StorageError> {
+    let last_event = event(&run.home, run.id, run.record.next_event_id - 1)?;
+    let Some(Attributes::WorkflowExecutionTerminatedEventAttributes(terminated)) =
+        last_event.and_then(|event| event.attributes)
+    else {
+        return Ok(false);
+    };
+
+    // An import terminates in the name of its caller, so it looks like a client's termination that
+    // was followed by another run.
+    let execution = run.home.shard.execution(&run.home.entity)?;
+    let is_current =
+        execution.is_some_and(|execution| execution.current_run_id == run.record.run_id);
+    Ok(!is_current && terminated.identity != HISTORY_SERVICE)
+}
+
+/// Whether the runs of an open chain prove that an order to stop, which was sent at `sent_ns` or
+/// later, has not reached it.
+pub(super) fn has_missed_stop(
+    home: &Home<'_>,
+    last: RunId,
+    order: StopOrder,
+    sent_ns: i64,
+) -> Result<bool, StorageError> {
+    // The runs of a migration could name each other.
+    let mut visited = BTreeSet::new();
+    let mut run = last;
+
+    while visited.insert(run) {
+        let Some(record) = home.shard.run(&home.entity, run)? else {
+            return Ok(false);
+        };
+
+        // A workflow may ignore a cancel request, and its next run does not inherit it.
+        if order == StopOrder::Cancel && record.cancel_requested {
+            return Ok(false);
+        }
+        if record.start_ns.saturating_add(CLOCKS_DIFFER_NS) <= sent_ns {
+            return Ok(true);
+        }
+
+        // A reset or an import may have revived a chain that did stop.
+        let details = home.details(run)?;
+        if details.original_execution_run_id != record.run_id {
+            return Ok(false);
+        }
+        match details.continued_from_run_id.parse() {
+            Ok(previous) => run = previous,
+            Err(_) => return Ok(true),
+        }
+    }
+    Ok(false)
+}
+
+pub(super) fn task_id_of(
+    home: &Home<'_>,
+    run: RunId,
+    event_id: i64,
+) -> Result<Option<i64>, StorageError> {
+    Ok(event(home, run, event_id)?.map(|event| event.task_id))
+}

@@ -1,0 +1,358 @@
+//! Lost signals and cancel requests: the sender's history calls them delivered, and the receiver
+//! lacks them.
+//!
+//! A request that names no run went to whichever run was current between its Initiated event and
+//! the event of its outcome. Its absence proves a loss only if every run of that period is still
+//! retained.
+//!
+//! Signals are matched by sender, name and input. Equal signals cannot be told apart, so they are
+//! counted, and the last ones are named as lost.
+
+use std::collections::BTreeMap;
+
+use mainstay_api::RawHistory;
+use mainstay_api::log::repair_relation::Kind;
+use mainstay_api::temporal::common::v1::WorkflowExecution;
+use mainstay_api::temporal::history::v1::{HistoryEvent, history_event::Attributes};
+use mainstay_base::RunId;
+use mainstay_engine::{last_sequence_of_entry, request_id_of_resent, shard_ns};
+use mainstay_storage::StorageError;
+
+use super::receivers::{Receiver, ends_copied_events, signal_fingerprint};
+use super::{Loss, Remedy, ScannedRun, Search};
+use crate::decode;
+use crate::relatives::{CLOCKS_DIFFER_NS, Home, time_of};
+
+/// What the history of one run says that it has sent. The limit on a history bounds its size.
+pub(super) struct SentRequests {
+    sender: WorkflowExecution,
+    /// By the id of the Initiated event.
+    requests: BTreeMap<i64, Request>,
+    /// The `task_id` of the event that marks the reset or import which made this run.
+    copied_task_id: Option<i64>,
+    /// The children that such a run has recorded as terminated.
+    terminated_children: Vec<WorkflowExecution>,
+}
+
+struct Request {
+    event_id: i64,
+    task_id: i64,
+    receiver: WorkflowExecution,
+    /// None for a cancel request.
+    signal: Option<SentSignal>,
+    initiated_ns: i64,
+    /// None unless the sender has recorded a success.
+    acknowledged_ns: Option<i64>,
+}
+
+struct SentSignal {
+    name: String,
+    fingerprint: u64,
+}
+
+/// A request of which the receiver's retained runs would show a trace if it had arrived.
+#[derive(Clone, Copy)]
+struct Traceable<'a> {
+    request: &'a Request,
+    /// The workflow that it was meant for still runs.
+    can_be_resent: bool,
+}
+
+impl SentRequests {
+    pub(super) fn of(run: &ScannedRun<'_>) -> Self {
+        Self {
+            sender: WorkflowExecution {
+                workflow_id: run.home.entity.workflow_id.clone(),
+                run_id: run.record.run_id.clone(),
+            },
+            requests: BTreeMap::new(),
+            copied_task_id: None,
+            terminated_children: Vec::new(),
+        }
+    }
+
+    pub(super) fn take_batch(&mut self, value: &[u8]) -> Result<(), StorageError> {
+        let batch: RawHistory = decode("a batch of history", value)?;
+        for encoded in &batch.events {
+            self.take_event(encoded)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn take_event(&mut self, encoded: &[u8]) -> Result<(), StorageError> {
+        let event: HistoryEvent = decode("an event", encoded)?;
+        let Some(attributes) = &event.attributes else {
+            return Ok(());
+        };
+
+        match attributes {
+            Attributes::SignalExternalWorkflowExecutionInitiatedEventAttributes(a) => {
+                let signal = SentSignal {
+                    name: a.signal_name.clone(),
+                    fingerprint: signal_fingerprint(&self.sender, &a.signal_name, a.input.as_ref()),
+                };
+                self.add(&event, a.workflow_execution.as_ref(), Some(signal));
+            }
+            Attributes::RequestCancelExternalWorkflowExecutionInitiatedEventAttributes(a) => {
+                self.add(&event, a.workflow_execution.as_ref(), None);
+            }
+            Attributes::ExternalWorkflowExecutionSignaledEventAttributes(a) => {
+                self.acknowledge(a.initiated_event_id, &event);
+            }
+            Attributes::ExternalWorkflowExecutionCancelRequestedEventAttributes(a) => {
+                self.acknowledge(a.initiated_event_id, &event);
+            }
+            Attributes::ChildWorkflowExecutionTerminatedEventAttributes(a) => {
+                // A fork ends the children that it leaves behind, in the entry that makes it.
+                let entry = last_sequence_of_entry(event.task_id);
+                let is_later = |task_id| last_sequence_of_entry(task_id) != entry;
+                if self.copied_task_id.is_some_and(is_later) {
+                    self.terminated_children
+                        .extend(a.workflow_execution.clone());
+                }
+            }
+            // What came before was sent by another run, perhaps in another cluster.
+            _ if ends_copied_events(attributes) => {
+                self.requests.clear();
+                self.terminated_children.clear();
+                self.copied_task_id = Some(event.task_id);
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn add(
+        &mut self,
+        event: &HistoryEvent,
+        receiver: Option<&WorkflowExecution>,
+        signal: Option<SentSignal>,
+    ) {
+        let request = Request {
+            event_id: event.event_id,
+            task_id: event.task_id,
+            receiver: receiver.cloned().unwrap_or_default(),
+            signal,
+            initiated_ns: time_of(event),
+            acknowledged_ns: None,
+        };
+        self.requests.insert(event.event_id, request);
+    }
+
+    fn acknowledge(&mut self, initiated_event_id: i64, event: &HistoryEvent) {
+        if let Some(request) = self.requests.get_mut(&initiated_event_id) {
+            request.acknowledged_ns = Some(time_of(event));
+        }
+    }
+}
+
+impl Search<'_> {
+    /// Compares what a run has sent with its receivers.
+    pub(super) fn compare_requests(
+        &mut self,
+        sender: &ScannedRun<'_>,
+        sent: SentRequests,
+    ) -> Result<(), StorageError> {
+        for child in &sent.terminated_children {
+            if let Ok(run) = child.run_id.parse() {
+                self.compare_terminated_child(sender, &child.workflow_id, run)?;
+            }
+        }
+
+        let mut by_receiver: BTreeMap<&str, Vec<&Request>> = BTreeMap::new();
+        for request in sent.requests.values() {
+            let was_sent_here = earliest_ns(sender, request) > sender.namespace.migrated_until_ns;
+            if was_sent_here && request.acknowledged_ns.is_some() {
+                by_receiver
+                    .entry(&request.receiver.workflow_id)
+                    .or_default()
+                    .push(request);
+            }
+        }
+
+        for (workflow_id, requests) in by_receiver {
+            if let Some(home) = self.home_of(&sender.home, workflow_id) {
+                self.compare_receiver(sender, &home, &requests)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn compare_receiver(
+        &mut self,
+        sender: &ScannedRun<'_>,
+        home: &Home<'_>,
+        requests: &[&Request],
+    ) -> Result<(), StorageError> {
+        let Some(receiver) = self.receivers.get(home)? else {
+            self.undecided.oversized += requests.len() as u64;
+            return Ok(());
+        };
+
+        let mut lost = Vec::new();
+        let mut equal_signals: BTreeMap<u64, Vec<Traceable<'_>>> = BTreeMap::new();
+        for request in requests {
+            let traceable = match request.receiver.run_id.parse() {
+                Ok(run) => trace_in_run(home, run, request)?,
+                Err(_) => trace_in_workflow(sender, home, &receiver, request)?,
+            };
+            let Some(traceable) = traceable else {
+                continue;
+            };
+
+            if let Some(signal) = &request.signal {
+                equal_signals
+                    .entry(signal.fingerprint)
+                    .or_default()
+                    .push(traceable);
+            } else if self.has_caught_up(&sender.home, home, Some(request.task_id))? {
+                lost.push(traceable);
+            } else {
+                self.undecided.lagging += 1;
+            }
+        }
+
+        for (fingerprint, signals) in equal_signals {
+            let arrived = receiver.count_of(fingerprint);
+            if arrived < signals.len() && !receiver.has_dropped_signals {
+                lost.extend(self.lost_signals(sender, home, &receiver, &signals, arrived)?);
+            }
+        }
+
+        // Repairs are carried out in the order of the findings, and signals should keep theirs.
+        lost.sort_by_key(|traceable| traceable.request.event_id);
+        for traceable in &lost {
+            self.report_request(sender, traceable);
+        }
+        Ok(())
+    }
+
+    /// Picks as many of several equal signals as have certainly not arrived.
+    fn lost_signals<'r>(
+        &mut self,
+        sender: &ScannedRun<'_>,
+        home: &Home<'_>,
+        receiver: &Receiver,
+        signals: &[Traceable<'r>],
+        arrived: usize,
+    ) -> Result<Vec<Traceable<'r>>, StorageError> {
+        let mut due = Vec::new();
+        for signal in signals {
+            if self.has_caught_up(&sender.home, home, Some(signal.request.task_id))? {
+                due.push(*signal);
+            }
+        }
+        let lost = due.len().saturating_sub(arrived);
+        self.undecided.lagging += (signals.len() - arrived - lost) as u64;
+
+        // The receiver would ignore a signal that an earlier repair has sent already.
+        due.retain(|signal| {
+            let request_id = request_id_of_resent(&sender.record.run_id, signal.request.event_id);
+            !receiver.has_resent(&request_id)
+        });
+        Ok(due.split_off(due.len().saturating_sub(lost)))
+    }
+
+    fn report_request(&mut self, sender: &ScannedRun<'_>, lost: &Traceable<'_>) {
+        let request = lost.request;
+        let (loss, what) = match &request.signal {
+            Some(signal) => (Loss::Signal, format!("the signal {:?}", signal.name)),
+            None => (Loss::CancelRequest, "the cancel request".to_owned()),
+        };
+        let text = format!(
+            "workflow {:?} did not get {what} of workflow {:?} (run {}, event {})",
+            request.receiver.workflow_id,
+            sender.home.entity.workflow_id,
+            sender.id,
+            request.event_id
+        );
+
+        let remedy = lost.can_be_resent.then(|| {
+            Remedy::new(
+                &sender.home,
+                Kind::ResendRequest,
+                sender.id,
+                request.event_id,
+            )
+        });
+        self.report(&sender.home, loss, text, remedy);
+    }
+}
+
+/// The earliest time by the shard's clock at which a request can have been sent.
+fn earliest_ns(sender: &ScannedRun<'_>, request: &Request) -> i64 {
+    shard_ns(&sender.record, request.initiated_ns)
+}
+
+/// Looks for the run that a request names. A cancel request that may have arrived is left out.
+fn trace_in_run<'a>(
+    home: &Home<'_>,
+    run: RunId,
+    request: &'a Request,
+) -> Result<Option<Traceable<'a>>, StorageError> {
+    let Some(record) = home.shard.run(&home.entity, run)? else {
+        return Ok(None);
+    };
+    let is_open = record.close_ns == 0;
+
+    // Cancelling a closed run is a success that leaves no trace.
+    if request.signal.is_none() {
+        let acknowledged_ns = request.acknowledged_ns.unwrap_or(i64::MAX);
+        let closed_ns = shard_ns(&record, record.close_ns);
+        let was_open = is_open || closed_ns > acknowledged_ns.saturating_add(CLOCKS_DIFFER_NS);
+        if !was_open || record.cancel_requested {
+            return Ok(None);
+        }
+    }
+
+    Ok(Some(Traceable {
+        request,
+        can_be_resent: is_open,
+    }))
+}
+
+/// The same for a request that names no run.
+fn trace_in_workflow<'a>(
+    sender: &ScannedRun<'_>,
+    home: &Home<'_>,
+    receiver: &Receiver,
+    request: &'a Request,
+) -> Result<Option<Traceable<'a>>, StorageError> {
+    let sent_ns = earliest_ns(sender, request);
+    let acknowledged_ns = request.acknowledged_ns.unwrap_or(i64::MAX);
+    let Some(period) = receiver.period_before(sent_ns) else {
+        return Ok(None);
+    };
+
+    // The two shards have different clocks. That matters where an erased run may have been open
+    // just before the period.
+    let window_from_ns = sent_ns.saturating_sub(CLOCKS_DIFFER_NS);
+    let retention_ns = sender.namespace.retention_ns;
+    let may_have_expired =
+        retention_ns > 0 && home.shard.now()? >= window_from_ns.saturating_add(retention_ns);
+    if (period.has_predecessor || may_have_expired) && period.from_ns > window_from_ns {
+        return Ok(None);
+    }
+
+    // It also matters where the request may have succeeded just after the period: in an erased
+    // successor, or as the cancellation of a closed run.
+    let is_cancel = request.signal.is_none();
+    let margin_ns = if period.has_successor || is_cancel {
+        CLOCKS_DIFFER_NS
+    } else {
+        0
+    };
+    if period.until_ns <= acknowledged_ns.saturating_add(margin_ns) {
+        return Ok(None);
+    }
+
+    // A second cancel request leaves no trace of its own, so any of that time counts.
+    if is_cancel && receiver.cancelled_until_ns >= Some(window_from_ns) {
+        return Ok(None);
+    }
+
+    Ok(Some(Traceable {
+        request,
+        can_be_resent: period.until_ns == i64::MAX,
+    }))
+}

@@ -1,0 +1,108 @@
+//! Reads for the comparison of related entities in different shards, which both the reconciliation
+//! after a quorum loss and the search for lost messages need.
+
+use mainstay_api::record::{ExecutionRecord, RunDetails, RunRecord};
+use mainstay_api::temporal::history::v1::{HistoryEvent, history_event::Attributes};
+use mainstay_base::{RunId, Slot};
+use mainstay_engine::{self as engine, EntityKey, MessageId, details_row};
+use mainstay_storage::StorageError;
+
+use crate::Shard;
+
+/// How far the clocks of two leaders may be apart.
+pub(crate) const CLOCKS_DIFFER_NS: i64 = 300_000_000_000;
+
+/// A place where an entity is.
+pub(crate) struct Home<'a> {
+    pub(crate) group: usize,
+    pub(crate) shard: &'a Shard,
+    pub(crate) entity: EntityKey,
+}
+
+impl Home<'_> {
+    pub(crate) fn slot(&self) -> u16 {
+        Slot::of(&self.entity.namespace_id, &self.entity.workflow_id).get()
+    }
+
+    /// The details of a run. They are empty if there is no such run.
+    pub(crate) fn details(&self, run: RunId) -> Result<RunDetails, StorageError> {
+        let details = self.shard.record(&self.entity, &details_row(run))?;
+        Ok(details.unwrap_or_default())
+    }
+}
+
+/// Whether a reset has ended a run. That need not be the run that was reset.
+pub(crate) fn is_superseded(
+    home: &Home<'_>,
+    run: RunId,
+    record: &RunRecord,
+) -> Result<bool, StorageError> {
+    Ok(
+        match event(home, run, record.next_event_id - 1)?.and_then(|event| event.attributes) {
+            Some(Attributes::WorkflowExecutionTerminatedEventAttributes(terminated)) => {
+                terminated.identity == engine::RESETTER
+            }
+            _ => false,
+        },
+    )
+}
+
+/// Whether the message of an entity with this sequence is still unanswered.
+pub(crate) fn is_in_outbox(home: &Home<'_>, sequence: u64) -> Result<bool, StorageError> {
+    let source_slot = home.slot();
+    Ok(home
+        .shard
+        .message(MessageId {
+            source_slot,
+            sequence,
+        })?
+        .is_some())
+}
+
+/// The last run of the chain that begins with this one; none if nothing is left of it.
+pub(crate) fn last_of_chain(
+    home: &Home<'_>,
+    first: RunId,
+) -> Result<Option<(RunId, RunRecord)>, StorageError> {
+    let read = |id: RunId| {
+        Ok::<_, StorageError>(home.shard.run(&home.entity, id)?.map(|record| (id, record)))
+    };
+    let current = home.shard.execution(&home.entity)?;
+    let is_same =
+        |execution: &ExecutionRecord| execution.first_execution_run_id == first.to_string();
+    if let Some(id) = current
+        .filter(is_same)
+        .and_then(|execution| execution.current_run_id.parse().ok())
+    {
+        return read(id);
+    }
+    // The runs of a migration could name each other.
+    let (mut last, mut seen) = (read(first)?, std::collections::BTreeSet::new());
+    while let Some((id, _)) = last {
+        let details = home.details(id)?;
+        let next = details.successor_run_id.parse().map_or(Ok(None), read)?;
+        if next.is_none() || !seen.insert(id) {
+            break;
+        }
+        last = next;
+    }
+    Ok(last)
+}
+
+/// One event of a run.
+pub(crate) fn event(
+    home: &Home<'_>,
+    run: RunId,
+    event_id: i64,
+) -> Result<Option<HistoryEvent>, StorageError> {
+    home.shard.event(&home.entity, run, event_id)
+}
+
+/// The time of an event by its run's clock, in nanoseconds.
+pub(crate) fn time_of(event: &HistoryEvent) -> i64 {
+    event.event_time.map_or(0, |time| {
+        time.seconds
+            .saturating_mul(1_000_000_000)
+            .saturating_add(i64::from(time.nanos))
+    })
+}
