@@ -180,6 +180,8 @@ def test_repair(tmp_path: Path) -> None:
         terminal.run(page.take("Check a data directory"))
         terminal.run(page.take("Repair a cluster node"))
         assert "shard 7 is quarantined" in terminal.run("! mainstay data check node-3")
+        assert "no lost message" in terminal.run(page.take("Find lost messages", {"/var/lib/mainstay": "KEPT"}))
+        assert "nothing to repair" in terminal.run(page.take("Repair lost messages"))
         terminal.run(page.take("Export a history from a stopped node"))
         assert json.loads((tmp_path / "history.json").read_text())["events"]
 
