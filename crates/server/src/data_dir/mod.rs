@@ -534,7 +534,9 @@ pub fn write_identity(path: &Path, identity: &Identity) -> io::Result<()> {
     };
     let mut text = format!("# {TITLE}\nformat = {format}\n");
     if format == FORMAT {
-        text += &format!("level = {level}\nrelease = {RELEASE}\n");
+        // An older binary that refuses the directory tells the operator to start this release.
+        let release = features::first_release_with(*level).unwrap_or(RELEASE);
+        text += &format!("level = {level}\nrelease = {release}\n");
     }
     text += &format!("cluster = {cluster_id}\nnode = {node_id}\nshards = {shards}\n");
     if !name.is_empty() {

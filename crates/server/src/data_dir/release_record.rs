@@ -1,7 +1,7 @@
 //! What a data directory remembers about the releases that ran on it: the file `release` beside `identity`.
 //!
 //! ```text
-//! release = 0.1.1         which one ran last
+//! release = 0.1.1+2       which one ran last, and the newest feature level that it knows
 //! ran = 7200              for how many seconds, without another release in between
 //! lock = 1797717355…      when that one took the lock, in nanoseconds
 //! held = no               whether an operator keeps the way back to the release before
@@ -16,13 +16,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use mainstay_base::features;
 use mainstay_node::ReleaseRecord;
 
 use crate::Failure;
 use crate::data_dir::{IdentityFile, cannot, value_of, write_whole};
 
 const FILE: &str = "release";
-const RELEASE: &str = env!("CARGO_PKG_VERSION");
+
+/// The version alone does not tell binaries apart: between releases, a build with a new level has the version of
+/// the last release. It must not inherit the time which that one has run, or it would raise the level at once.
+fn this_binary() -> String {
+    features::describe_binary(env!("CARGO_PKG_VERSION"), features::NEWEST)
+}
 
 /// The record of one data directory.
 #[derive(Debug)]
@@ -48,7 +54,7 @@ impl ReleaseFile {
     ) -> Self {
         // Without the file, or with one that cannot be read, the count begins anew.
         let text = std::fs::read_to_string(directory.join(FILE)).unwrap_or_default();
-        let is_unbroken = value_of(&text, "release") == Some(RELEASE)
+        let is_unbroken = value_of(&text, "release") == Some(&this_binary())
             && value_of(&text, "lock").and_then(|at| at.parse().ok()) == Some(before);
         let ran = value_of(&text, "ran")
             .and_then(|seconds| seconds.parse().ok())
@@ -73,8 +79,9 @@ impl ReleaseFile {
             if held { "yes" } else { "no" },
         );
         let inherited = if self.is_inherited() { "yes" } else { "no" };
+        let release = this_binary();
         let text = format!(
-            "release = {RELEASE}\nran = {ran}\nlock = {lock}\nheld = {held}\ninherited = {inherited}\n"
+            "release = {release}\nran = {ran}\nlock = {lock}\nheld = {held}\ninherited = {inherited}\n"
         );
         write_whole(&self.directory, FILE, &text)
     }

@@ -166,7 +166,11 @@ fn a_level_locks_out_older_releases_for_good() {
         text()
     );
     directory.record().lock(2).expect("locks");
-    assert!(text().contains("format = 3\nlevel = 2\n"), "{}", text());
+    assert!(
+        text().contains("format = 3\nlevel = 2\nrelease = 0.1.1\n"),
+        "{}",
+        text()
+    );
     // What is written later about the cluster does not lower it.
     directory.identity_writer()(&named("a")).expect("writes");
     directory.close();
@@ -179,7 +183,7 @@ fn a_level_locks_out_older_releases_for_good() {
     );
     let newer = text()
         .replace("level = 2", "level = 7")
-        .replace(RELEASE, "0.1.9");
+        .replace("0.1.1", "0.1.9");
     fs::write(parent.path().join(IDENTITY), newer).expect("writes");
     let sentence = DataDirectory::open(parent.path(), &named("a")).expect_err("unknown level");
     assert!(
@@ -206,6 +210,23 @@ fn another_release_in_between_ends_the_count_of_days() {
     directory.close();
     // A release that does not know the file takes the lock.
     fs::write(parent.path().join(LOCK), "1\n").expect("writes");
+    assert!(open().record().ran() < Duration::from_secs(60));
+}
+
+#[test]
+fn same_version_with_a_new_level_begins_its_own_count_of_days() {
+    let parent = tempfile::tempdir().expect("a directory");
+    let note = parent.path().join("release");
+    let open = || DataDirectory::open(parent.path(), &new()).expect("opens");
+    open().close();
+
+    // This is what a release leaves that notes only its version, and has run for a day.
+    let of_release = fs::read_to_string(&note)
+        .expect("reads")
+        .replace(&format!("+{}\n", features::NEWEST), "\n")
+        .replace("ran = 0", "ran = 86400");
+    fs::write(&note, of_release).expect("writes");
+
     assert!(open().record().ran() < Duration::from_secs(60));
 }
 
