@@ -107,12 +107,13 @@ def test_the_released_manifests_are_upgraded_with_their_volumes(plane: ControlPl
         assert [it["configMap"]["name"] for it in pod["spec"]["volumes"] if "configMap" in it] == ["mainstay"]
 
 
-def test_released_chart_is_upgraded_with_its_volumes(plane: ControlPlane, tmp_path: Path) -> None:
-    archive = subprocess.run(["git", "archive", "1ea8f0be:deploy/helm/mainstay"], cwd=TOP, capture_output=True, check=False)
+@pytest.mark.parametrize("commit", ["1ea8f0be", "c0be0ffa"], ids=["0.1.2", "0.2.0"])
+def test_released_chart_is_upgraded_with_its_volumes(plane: ControlPlane, tmp_path: Path, commit: str) -> None:
+    archive = subprocess.run(["git", "archive", f"{commit}:deploy/helm/mainstay"], cwd=TOP, capture_output=True, check=False)
     if archive.returncode:
-        pytest.skip("this checkout lacks the commit 1ea8f0be")
+        pytest.skip(f"this checkout lacks the commit {commit}")
     subprocess.run(["tar", "x"], cwd=tmp_path, input=archive.stdout, check=True)
-    namespace = with_machines(plane, "chart")
+    namespace = with_machines(plane, f"chart-{commit}")
     plane.run("helm", "install", "mainstay", tmp_path, f"--namespace={namespace.name}")
     start_pods(namespace)
     before = data(namespace)

@@ -1,6 +1,6 @@
 """Records what servers of a feature level store. Once for each level, with a server that has it:
 
-    MAINSTAY_BIN=/path/to/released/mainstay tests/venv python tests/released/record.py level-4
+    MAINSTAY_BIN=/path/to/released/mainstay tests/venv python tests/released/record.py level-5
 
 The server is stopped once in between, so that there are both tables and logs, and killed at the end.
 """
@@ -19,6 +19,7 @@ if __name__ == "__main__":
 import answers
 import keys
 import level_3
+import level_4
 import work
 from recording import ALL, Recording, kill, start
 from temporalio.api.failure.v1 import Failure
@@ -45,14 +46,17 @@ async def record(recording: Recording) -> None:
             await work.prepare(client)
             await work.leave_closed(client)
             await level_3.leave_closed(client)
+            await level_4.leave_migrated(client)
             for node in nodes:
                 await asyncio.to_thread(node.stop)
             await asyncio.to_thread(start, nodes)
             texts = await keys.leave(nodes[0].address)
+            await level_4.leave_open(client)
             await level_3.leave_open(client)
             await work.leave_open(client)
             told = await answers.read(client) | {"keys": keys.listed(nodes[0].address), "key_texts": texts}
             told["level_3"] = await level_3.read(client)
+            told["level_4"] = await level_4.read(client)
         finally:
             kill(nodes)
         recording.write(data, told)

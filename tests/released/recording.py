@@ -18,7 +18,8 @@ from cluster.nodes import Nodes
 from support import Server, binary
 
 ALL = Path(__file__).parent / "recordings"
-RELEASES = {1: (0, 1, 0), 2: (0, 1, 1), 3: (0, 1, 2)}
+FEATURES = Path(__file__).parents[2] / "crates/base/src/features.rs"
+RELEASES = {1: (0, 1, 0), 2: (0, 1, 1), 3: (0, 1, 2), 4: (0, 2, 0)}
 """The first release of each recorded feature level."""
 
 
@@ -83,8 +84,8 @@ def level_of(version: str) -> int:
 
 
 def first_release_with(level: int) -> str:
-    """A level that is not recorded yet comes with today's server."""
-    return ".".join(map(str, RELEASES[level])) if level in RELEASES else version_of(binary())
+    """Today's server also names the release of a level that has none yet. Its own version may still be that of the latest release."""
+    return re.search(rf'\({level}, "([0-9.]+)"\)', FEATURES.read_text())[1]
 
 
 def without_notes(member: tarfile.TarInfo) -> tarfile.TarInfo | None:

@@ -43,7 +43,7 @@ async def test_a_raised_limit_takes_effect_when_the_level_rises(tmp_path: Path) 
 
 
 async def test_a_cluster_gets_nexus_when_its_level_rises(tmp_path: Path) -> None:
-    """`test_there_and_back.py` raises no level while the latest release knows the newest one."""
+    """`test_there_and_back.py` begins with the latest release, which has Nexus already."""
     Recording(ALL / "level-2" / "three-nodes").unpack(tmp_path)
     nodes = RollingCluster(tmp_path, Path(binary()))
     try:

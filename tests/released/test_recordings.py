@@ -12,6 +12,7 @@ from pathlib import Path
 import answers
 import keys
 import level_3
+import level_4
 import pytest
 import work
 from answers import Answers
@@ -19,7 +20,7 @@ from recording import Recording, kill, recordings, start
 from support import eventually, free_port
 from temporalio.api.common.v1 import WorkflowExecution
 from temporalio.api.operatorservice.v1 import ListNexusEndpointsRequest
-from temporalio.api.workflowservice.v1 import UnpauseActivityRequest
+from temporalio.api.workflowservice.v1 import ListNamespacesRequest, UnpauseActivityRequest
 from temporalio.client import Client, WorkflowFailureError
 from temporalio.worker import Replayer, UnsandboxedWorkflowRunner
 
@@ -72,6 +73,19 @@ async def test_what_level_3_added_reads_as_before_and_completes(opened: Opened) 
     assert all(opened.told["level_3"].values())
     assert not answers.all_losses(opened.told["level_3"], await level_3.read(client))
     await asyncio.wait_for(level_3.finish(client), COMPLETES_WITHIN_S)
+
+
+async def test_what_level_4_added_reads_as_before_and_completes(opened: Opened) -> None:
+    """Earlier recordings have none of it."""
+    client = await opened.connect()
+    if opened.level < 4:
+        namespaces = (await client.workflow_service.list_namespaces(ListNamespacesRequest())).namespaces
+        assert level_4.NAMESPACE not in [namespace.namespace_info.name for namespace in namespaces]
+        return
+
+    assert all(opened.told["level_4"].values())
+    assert not answers.all_losses(opened.told["level_4"], await level_4.read(client))
+    await asyncio.wait_for(level_4.finish(client), COMPLETES_WITHIN_S)
 
 
 async def test_api_keys_are_good_or_revoked_as_before(opened: Opened) -> None:

@@ -20,6 +20,7 @@ from pathlib import Path
 import answers
 import billing
 import level_3
+import level_4
 import pytest
 import work
 from cluster.faults import say
@@ -54,7 +55,7 @@ async def test_an_earlier_release_opens_what_this_one_left(tmp_path: Path, recor
     """Each server works on the directories for a while and is killed; the next one finds what the last one told."""
     recording.unpack(tmp_path)
     told = recording.answers()
-    added = told.get("level_3")
+    added = {module: told[module.__name__] for module in (level_3, level_4) if module.__name__ in told}
     for turn, program in enumerate(["", OLD, ""]):
         nodes = recording.servers(tmp_path, program=program)
         try:
@@ -67,11 +68,11 @@ async def test_an_earlier_release_opens_what_this_one_left(tmp_path: Path, recor
                 for number in range(4 * turn, 4 * turn + 4):
                     if number not in (5, 6):  # one is asked to cancel, the other has a paused activity
                         assert work.expected(number) <= set(await asyncio.wait_for(work.finish(client, number), 30))
-            if recording.level >= 3:
-                assert not answers.all_losses(added, await level_3.read(client)), program or "today"
+            for module, before in added.items():
+                assert not answers.all_losses(before, await module.read(client)), program or "today"
                 if turn == 0:
-                    await asyncio.wait_for(level_3.finish(client), 2 * SETTLE_S)
-                added = await level_3.read(client)
+                    await asyncio.wait_for(module.finish(client), 2 * SETTLE_S)
+                added[module] = await module.read(client)
             told = await answers.read(client)
         finally:
             kill(nodes)

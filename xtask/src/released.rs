@@ -30,12 +30,18 @@ const SECOND: Release = Release {
     package: "mainstay",
 };
 /// Feature level 3.
-pub const LATEST: Release = Release {
+const THIRD: Release = Release {
     version: "0.1.2",
     commit: "1ea8f0be1f37d5564089e27d655408c282e4a8c3",
     package: "mainstay",
 };
-pub const ALL: [Release; 3] = [FIRST, SECOND, LATEST];
+/// Feature level 4.
+pub const LATEST: Release = Release {
+    version: "0.2.0",
+    commit: "c0be0ffa54dd744c1f33f753ec3702f528215c7b",
+    package: "mainstay",
+};
+pub const ALL: [Release; 4] = [FIRST, SECOND, THIRD, LATEST];
 
 pub const LOG_DIGESTS: &str = "log_digests";
 

@@ -13,7 +13,7 @@ use crate::{Failure, released, run};
 /// So many play each conformance scenario once.
 pub const ROUND: u64 = 200;
 pub const SEEDS: u64 = 2 * ROUND;
-const LATEST_LEVEL: u32 = 3;
+const LATEST_LEVEL: u32 = 4;
 /// An entry begins with its index and its length.
 const INDEX_BYTES: usize = 8;
 const ENTRY_HEAD_BYTES: usize = 12;
