@@ -7,7 +7,7 @@ from pathlib import Path
 import grpc
 import pytest
 from plain_client import PlainClient
-from recording import servers
+from recording import level_of, servers, version_of
 from support import until
 from support.long_suite import long
 from test_backups import done, mainstay
@@ -31,6 +31,9 @@ def test_released_server_reads_blob_files_after_a_downgrade(tmp_path: Path) -> N
 
 @long
 def test_backfill_that_killed_a_released_server_is_finished(tmp_path: Path) -> None:
+    if level_of(version_of(OLD)) >= 4:
+        pytest.skip("from feature level 4 on a backfill is paced, so this release does not run out of memory")
+
     with servers(tmp_path, False, program=OLD)[0] as old:
         with contextlib.suppress(grpc.RpcError):
             PlainClient(old).create_schedule("filled", 1_500_000, 720)
