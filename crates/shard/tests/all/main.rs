@@ -4,5 +4,6 @@ mod access;
 mod bounded;
 mod deployments;
 mod isolation;
+mod lost_messages;
 mod retries;
 mod split;
