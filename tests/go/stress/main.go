@@ -79,7 +79,7 @@ func parseOptions(arguments []string) (*options, error) {
 		"for each number of nodes, go on until this many splits had a deep outbox, and fail if twice the duration is not enough")
 	flags.IntVar(&o.splits, "splits", 6, "splits in a round")
 	flags.IntVar(&o.backlog, "backlog", 2000, "activities in the backlog of a round")
-	flags.IntVar(&o.flood, "flood", 9000, "signals that flood an outbox at each split on one node; a cluster gets a third")
+	flags.IntVar(&o.flood, "flood", 15_000, "signals that flood an outbox at each split on one node; a cluster gets a third")
 	flags.BoolVar(&o.isSample, "sample", false, "the gate's short rounds, whatever -splits, -backlog and -flood say")
 	flags.DurationVar(&o.timeout, "timeout", 5*time.Minute, "after this time a call, a workflow or a split counts as hanging")
 	flags.IntVar(&o.workerThreads, "worker-threads", min(4*runtime.NumCPU(), 1024), "worker threads of each server")

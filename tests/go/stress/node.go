@@ -17,8 +17,8 @@ import (
 	"time"
 )
 
-// A thread at this nice value gets a third of the CPU time of the others. With less, a busy machine would starve it.
-const slowThreadNiceness = 5
+// A thread at this nice value gets about a tenth of the CPU time of the others.
+const slowThreadNiceness = 10
 
 // A node is one server, which keeps its directory and its ports over restarts.
 type node struct {
@@ -114,9 +114,9 @@ func (n *node) followLog(process *process, log io.Reader, observer observer) {
 		var line logLine
 		_ = json.Unmarshal([]byte(text), &line)
 
-		// A server also repairs a wrong cache by itself, and then only this line tells of it. Libraries log errors that are
-		// normal during a fault.
-		isOwnError := line.Level == "error" && strings.HasPrefix(line.Logger, "mainstay")
+		// A server also repairs a wrong cache by itself, and then only this line tells of it. Failed calls and the errors of
+		// libraries are normal during a fault, and the client judges the statuses that it gets.
+		isOwnError := line.Level == "error" && strings.HasPrefix(line.Logger, "mainstay") && line.Message != "a call failed"
 
 		switch {
 		case hasPanicked || isOwnError:

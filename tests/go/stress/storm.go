@@ -3,11 +3,11 @@ package main
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"go.temporal.io/sdk/client"
@@ -19,21 +19,21 @@ const (
 	sinkQueue = "sinks"
 	// The large tasks of floods must not hold up those of parents.
 	floodQueue = "floods"
-	// A workflow takes 10,000 signals. These sinks have room for all waves of the largest flood, and for the parents.
+	// A workflow takes 10,000 signals. These sinks have room for the largest floods, and for the parents.
 	sinksPerRange   = 6
 	maxFloodSignals = 25_000
 
 	// Many small floods cost less than a few large ones: with assertions, a server counts a run's pending signals at each change.
 	floodSize = 150
-	// A flood that has ended is replaced, until there have been this many times as many as run at once.
-	floodWaves = 2
 
-	parentCount    = 6
-	maxParentSteps = 100
+	parentCount    = 8
+	maxParentSteps = 150
+	// A child costs several commits, and with one in each step the parents would slow each other down.
+	stepsPerChild = 5
 	// A parent with this many events has taken its first step.
 	eventsOfBusyParent = 12
 	signalsPerStep     = 3
-	parentStepPause    = 5 * time.Millisecond
+	parentStepPause    = time.Millisecond
 )
 
 // A storm is the heavy load around one split or move. It is aimed at the slots that move:
@@ -50,7 +50,6 @@ type storm struct {
 	// The goroutines that drive floods and parents.
 	senders sync.WaitGroup
 	parents []client.WorkflowRun
-	isOver  atomic.Bool
 }
 
 // stormTargets tells a workflow where to send.
@@ -60,7 +59,7 @@ type stormTargets struct {
 	ChildSlots  slotRange
 }
 
-// startStorm returns when about half of the floods have filled the outbox, and the parents are sending.
+// startStorm returns when the floods have filled the outbox, and the parents are sending.
 // The caller must call stop, also after an error.
 func (r *round) startStorm(number int, moving slotRange, shards []shardStatus) (*storm, error) {
 	s := &storm{round: r, family: fmt.Sprint("storm-", number)}
@@ -86,8 +85,11 @@ func (r *round) startStorm(number int, moving slotRange, shards []shardStatus) (
 		s.parents = append(s.parents, run)
 	}
 
-	middleFlood := s.startFloods(chooseFloodSlots(shards))
-	if err := s.awaitEvents(middleFlood, floodSize); err != nil {
+	lastFlood, err := s.startFloods(chooseFloodSlots(shards))
+	if err != nil {
+		return s, err
+	}
+	if err := s.awaitEvents(lastFlood, floodSize); err != nil {
 		return s, err
 	}
 
@@ -111,28 +113,30 @@ func chooseFloodSlots(shards []shardStatus) slotRange {
 	return shard.upperHalf()
 }
 
-// startFloods keeps floods under way until the storm is over, and returns the id of one in the middle of the first wave.
-func (s *storm) startFloods(slots slotRange) string {
-	concurrentFloods := int32(s.size.floodSignals / floodSize)
-	maxFloods := floodWaves * concurrentFloods
-
-	floodID := func(number int32) string {
-		return slots.workflowID(s.namespaceID, fmt.Sprint(s.family, floodInfix, number))
-	}
-	// Messages to these sinks must wait while their slots are frozen, and then the outbox is at its deepest.
+// startFloods returns when all floods have started, with the id of the last one. A server takes their signals in much faster
+// than it delivers them, so most still wait at the split.
+func (s *storm) startFloods(slots slotRange) (string, error) {
+	// Messages to these sinks must wait while their slots are frozen. That leaves the server's time to the parents.
 	movingSinks := s.sinks[:sinksPerRange]
 
-	var begun atomic.Int32
-	for range concurrentFloods {
-		s.senders.Go(func() {
-			for number := begun.Add(1); number <= maxFloods && !s.isOver.Load(); number = begun.Add(1) {
-				if !s.check(s.execute(floodID(number), floodQueue, Flood, movingSinks)) {
-					return
-				}
+	var starts sync.WaitGroup
+	var id string
+	failures := make([]error, s.size.floodSignals/floodSize)
+	for number := range failures {
+		floodID := slots.workflowID(s.namespaceID, fmt.Sprint(s.family, floodInfix, number))
+		id = floodID
+
+		starts.Go(func() {
+			run, err := s.start(floodID, floodQueue, Flood, movingSinks)
+			failures[number] = err
+			if err == nil {
+				s.senders.Go(func() { s.check(s.await(run)) })
 			}
 		})
 	}
-	return floodID((concurrentFloods + 1) / 2)
+	starts.Wait()
+
+	return id, errors.Join(failures...)
 }
 
 // awaitEvents waits until the history of a workflow has so many events.
@@ -148,7 +152,6 @@ func (s *storm) awaitEvents(id string, count int64) error {
 
 // stop lets the storm die down in the background. The returned channel is closed when all its workflows have ended.
 func (s *storm) stop() <-chan struct{} {
-	s.isOver.Store(true)
 	ended := make(chan struct{})
 
 	s.load.Go(func() {
@@ -194,9 +197,11 @@ func Parent(ctx workflow.Context, targets stormTargets) error {
 		}
 
 		// A child's start, its release and its result are messages too, and the last goes out from the moving slots.
-		childID := targets.ChildSlots.workflowID(targets.NamespaceID, fmt.Sprint(id, ".child-", step))
-		childCtx := workflow.WithChildOptions(ctx, workflow.ChildWorkflowOptions{WorkflowID: childID})
-		pending = append(pending, workflow.ExecuteChildWorkflow(childCtx, Echo, childID))
+		if step%stepsPerChild == 0 {
+			childID := targets.ChildSlots.workflowID(targets.NamespaceID, fmt.Sprint(id, ".child-", step))
+			childCtx := workflow.WithChildOptions(ctx, workflow.ChildWorkflowOptions{WorkflowID: childID})
+			pending = append(pending, workflow.ExecuteChildWorkflow(childCtx, Echo, childID))
+		}
 
 		if err := workflow.Sleep(ctx, parentStepPause); err != nil {
 			return err
