@@ -503,6 +503,10 @@ impl World {
     }
 
     fn drop_all(&mut self) {
+        self.drop_in_steps(|_| ());
+    }
+
+    fn drop_in_steps(&mut self, mut after_each: impl FnMut(&Shard)) {
         while !self.hosts[&SOURCE]
             .shard
             .serving()
@@ -514,6 +518,7 @@ impl World {
                 rows_max: 7,
             });
             self.at(SOURCE, op).expect("drops");
+            after_each(&self.hosts[&SOURCE].shard);
         }
     }
 
@@ -653,6 +658,22 @@ fn rows_are_at_one_of_the_two_and_together_as_before() {
         together.len()
     );
     world.check();
+}
+
+#[test]
+fn audit_finds_no_damage_in_runs_that_a_split_has_deleted_in_part() {
+    let mut world = World::new(1);
+    (0..100).for_each(|_| world.step());
+    let split = world.begin();
+    world
+        .at(TARGET, Op::BeginArrival(log::BeginArrival { session: 5 }))
+        .expect("begins");
+    world.hold(&split);
+    world.copy_all(&split, 5, &mut 0);
+    world.end(5);
+    world.serve(split);
+
+    world.drop_in_steps(|source| assert_eq!(source.audit(&mut |_| ()).problems, []));
 }
 
 #[test]
