@@ -11,7 +11,7 @@ use mainstay_base::Slot;
 use mainstay_node::service::HistoryQuery;
 use mainstay_node::{Node, Service};
 use mainstay_runtime::AsyncRuntime;
-use mainstay_sim_runtime::metrics::Scrape;
+use mainstay_sim_runtime::metrics::{self, Scrape};
 use prost::Message;
 
 use super::cluster::{
@@ -53,6 +53,7 @@ async fn count_events(node: &Node<Rt>, workflow_id: &str, kind: EventType) -> us
 #[test]
 fn cache_check_finds_a_task_that_a_load_has_missed() {
     simulate(async {
+        metrics::begin_process();
         let mut cluster = Cluster::new(1).await;
         start_workflow(cluster.node(0), "w").await;
         let group = 1 + u32::from(slot_of(cluster.node(0), "w")) * SHARDS
@@ -92,6 +93,7 @@ fn cache_check_finds_a_task_that_a_load_has_missed() {
 #[test]
 fn message_below_a_wrong_mark_is_reported_and_arrives_once() {
     simulate(async {
+        metrics::begin_process();
         let node = alone().await;
         start_workflow(&node, "receiver").await;
         complete(&node, workflow_task(&node).await, Vec::new()).await;
