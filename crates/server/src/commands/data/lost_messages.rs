@@ -15,6 +15,9 @@ use crate::output::Progress;
 const PRINTED_MAX: u64 = 100;
 /// The file in the advice, if the operator has named none.
 const EXAMPLE_FILE: &str = "lost.jsonl";
+/// The advice for losses without a repair.
+const TOO_LATE: &str =
+    "it is too late to repair these remarks: see whether the results of their workflows are right";
 
 /// Searches `shards` for lost messages, and writes them to `file` if one is given.
 pub fn check(
@@ -86,10 +89,7 @@ impl Report<'_> {
         // What cannot be repaired would otherwise be called damage until its retention ends.
         let (severity, next) = match &finding.repair {
             Some(repair) => (Severity::Damage, self.advice(repair.risk)),
-            None => (
-                Severity::Remark,
-                "it is too late to repair these remarks: see whether the results of their workflows are right".to_owned(),
-            ),
+            None => (Severity::Remark, TOO_LATE.to_owned()),
         };
 
         self.count += 1;
@@ -136,7 +136,11 @@ impl Report<'_> {
                 "{} more messages were lost",
                 number(self.count - PRINTED_MAX)
             );
-            self.found.add(severity, text, self.advice(Risk::None));
+            let next = match severity {
+                Severity::Damage => self.advice(Risk::None),
+                Severity::Remark => TOO_LATE.to_owned(),
+            };
+            self.found.add(severity, text, next);
         }
 
         let lost = match self.count {
