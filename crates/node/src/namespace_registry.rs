@@ -33,12 +33,15 @@ impl NamespaceIndex {
     }
 }
 
+/// Held by the one task that may put a namespace into a group's log.
+type Turn = AsyncMutex<()>;
+
 /// Namespaces in memory.
 #[derive(Default)]
 pub(crate) struct Registry {
     known: Mutex<NamespaceIndex>,
     /// See [`Registry::await_turn_to_put`]. By group and namespace id, for as long as a task has or awaits the turn.
-    puts: Mutex<BTreeMap<(u32, String), Weak<AsyncMutex<()>>>>,
+    puts: Mutex<BTreeMap<(u32, String), Weak<Turn>>>,
 }
 
 impl Registry {

@@ -77,10 +77,8 @@ unsafe extern "C" fn pthread_create(
 static LEAVE: LazyLock<pthread_key_t> = LazyLock::new(|| {
     let mut key = 0;
     // SAFETY: `key` can be written.
-    assert_eq!(
-        unsafe { libc::pthread_key_create(&raw mut key, Some(leave)) },
-        0
-    );
+    let result = unsafe { libc::pthread_key_create(&raw mut key, Some(leave)) };
+    assert_eq!(result, 0);
     key
 });
 
