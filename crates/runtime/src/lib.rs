@@ -15,7 +15,7 @@ pub use openraft_rt::{AsyncRuntime, Instant, OptionalSend, Select2};
 pub use quota::{Quota, Reservation};
 pub use replayed::PrefixedStream;
 pub use select::{Selecting, select2};
-pub use supervision::panic_message;
+pub use supervision::{panic_message, supervised};
 pub use yields::YieldPolicy;
 
 use std::future::Future;
@@ -90,7 +90,7 @@ pub trait Runtime: AsyncRuntime<JoinError: Send> + Send + Sync + Sized + 'static
         name: &'static str,
         task: impl Future<Output = T> + Send + 'static,
     ) -> Self::JoinHandle<T> {
-        supervision::spawn::<Self, T>(name, Box::pin(task))
+        Self::spawn(supervised::<Self, T>(name, Box::pin(task)))
     }
 
     /// Spawns work for one request or connection. A panic fails only that: otherwise a client that retries would end every node.

@@ -7,18 +7,18 @@ use std::pin::Pin;
 
 use crate::Runtime;
 
-/// The task is boxed so that this is compiled once for each type of result.
-pub(crate) fn spawn<R: Runtime, T: Send + 'static>(
+/// Wraps a task so that a panic in it ends the process. The task is boxed so that this is compiled once for each type of result.
+pub fn supervised<R: Runtime, T: Send + 'static>(
     name: &'static str,
     mut task: Pin<Box<dyn Future<Output = T> + Send>>,
-) -> R::JoinHandle<T> {
-    R::spawn(poll_fn(move |context| {
+) -> impl Future<Output = T> + Send + 'static {
+    poll_fn(move |context| {
         catch_unwind(AssertUnwindSafe(|| task.as_mut().poll(context))).unwrap_or_else(|panic| {
             // In a task of its own: a simulated node crashes by a panic, and must not give a second reason.
             drop(R::spawn(async move { R::fatal(&panic_message(name)) }));
             resume_unwind(panic)
         })
-    }))
+    })
 }
 
 /// The reason with which a process ends after a panic in this task.

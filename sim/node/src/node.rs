@@ -11,7 +11,8 @@ use mainstay_base::sync::lock;
 use mainstay_node::MemoryAudit;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{
-    Attach, Crash, Disk, FATAL, Handle, NodeHandle, SimRuntime, set_clock, set_disk_delay, trace,
+    Attach, Crash, Disk, FATAL, Handle, NodeHandle, SimRuntime, delays, set_clock, set_disk_delay,
+    trace,
 };
 use tokio::sync::{Notify, oneshot};
 
@@ -87,7 +88,8 @@ impl SimNode {
         });
         let termination = Current::default();
         let (own_machine, own_termination) = (machine.clone(), termination.clone());
-        let start = move || process::run(own_machine.clone(), own_termination.begin());
+        let start =
+            move || delays::delayed(process::run(own_machine.clone(), own_termination.begin()));
         let world = Handle::current();
         let handle = world
             .create_node()

@@ -9,6 +9,8 @@
 //!
 //! A test can also make an operation fail, limit the space, damage stored bits, and crash the process in the middle of
 //! an operation.
+//!
+//! Each row and log entry that a process reads or writes is charged to it, and takes time in a run with [`delays`].
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -22,7 +24,7 @@ use mainstay_storage::{
 };
 
 use crate::metrics::DiskOperation;
-use crate::{FATAL, draw, trace};
+use crate::{FATAL, delays, draw, trace};
 
 /// Behind every key of a state.
 const END_OF_KEYS: [u8; 8] = [0xff; 8];
@@ -446,23 +448,37 @@ impl Fence {
     }
 }
 
+/// Charges for a row that was looked up, whether it exists or not.
+fn charge_value(value: &Option<Bytes>) {
+    delays::charge_bytes(value.as_ref().map_or(0, Bytes::len) as u64);
+}
+
+/// Charges for the seek of a scan, and wraps its visitor so that each row is charged for too.
+fn charging(visit: Visit<'_>) -> impl FnMut(&[u8], &[u8]) -> bool {
+    delays::charge_rows(1);
+    move |key, value| {
+        delays::charge_bytes(value.len() as u64);
+        visit(key, value)
+    }
+}
+
 impl StateView for Viewed<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
         self.fence.check(DiskOperation::Get)?;
         self.fence.damaged(key)?;
-        self.view.get(key)
+        self.view.get(key).inspect(charge_value)
     }
 
     fn scan(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
         self.fence.check(DiskOperation::Scan)?;
         self.fence.whole(from, to)?;
-        self.view.scan(from, to, visit)
+        self.view.scan(from, to, &mut charging(visit))
     }
 
     fn scan_reverse(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
         self.fence.check(DiskOperation::Scan)?;
         self.fence.whole(from, to)?;
-        self.view.scan_reverse(from, to, visit)
+        self.view.scan_reverse(from, to, &mut charging(visit))
     }
 }
 
@@ -480,7 +496,9 @@ struct Viewed<'a> {
 
 impl LogStore for Owned<MemoryLog> {
     fn write(&self, ops: &[LogOp]) -> Result<(), StorageError> {
-        self.fence.admit(ops.iter().map(LogOp::size).sum())?;
+        let bytes = ops.iter().map(LogOp::size).sum();
+        self.fence.admit(bytes)?;
+        delays::charge_bytes(bytes);
         self.fence
             .change(DiskOperation::LogWrite, || self.store.write(ops))
     }
@@ -502,6 +520,7 @@ impl LogStore for Owned<MemoryLog> {
         let damaged = self.fence.disk.inner().media.damaged_entries.clone();
         let mut met = false;
         self.store.scan(group, range, &mut |index, entry| {
+            delays::charge_bytes(entry.len() as u64);
             met = damaged.contains(&(group, index));
             !met && visit(index, entry)
         })?;
@@ -539,25 +558,27 @@ impl StateView for Owned<MemoryState> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
         self.fence.check(DiskOperation::Get)?;
         self.fence.damaged(key)?;
-        self.store.get(key)
+        self.store.get(key).inspect(charge_value)
     }
 
     fn scan(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
         self.fence.check(DiskOperation::Scan)?;
         self.fence.whole(from, to)?;
-        self.store.scan(from, to, visit)
+        self.store.scan(from, to, &mut charging(visit))
     }
 
     fn scan_reverse(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
         self.fence.check(DiskOperation::Scan)?;
         self.fence.whole(from, to)?;
-        self.store.scan_reverse(from, to, visit)
+        self.store.scan_reverse(from, to, &mut charging(visit))
     }
 }
 
 impl StateStore for Owned<MemoryState> {
     fn write(&self, batch: StateBatch) -> Result<(), StorageError> {
-        self.fence.admit(batch.size())?;
+        let bytes = batch.size();
+        self.fence.admit(bytes)?;
+        delays::charge_bytes(bytes);
         self.fence
             .change(DiskOperation::StateWrite, || self.store.write(batch))
     }

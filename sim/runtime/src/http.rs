@@ -4,7 +4,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::time::{Duration, Instant};
 
-use crate::Sleep;
+use crate::{Sleep, delays};
 
 /// Spawns hyper's tasks on the current node.
 #[derive(Clone, Copy, Debug, Default)]
@@ -16,7 +16,7 @@ where
     F::Output: Send + 'static,
 {
     fn execute(&self, future: F) {
-        drop(madsim::task::spawn(future));
+        drop(madsim::task::spawn(delays::delayed(future)));
     }
 }
 

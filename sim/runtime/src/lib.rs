@@ -9,6 +9,7 @@ compile_error!(
     "RUSTFLAGS replaces the flags of .cargo/config.toml, so it must contain `--cfg madsim`"
 );
 
+pub mod delays;
 mod disk;
 pub mod http;
 pub mod marks;

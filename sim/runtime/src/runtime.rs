@@ -4,6 +4,7 @@
 //! generator that is global to the process, so openraft's simulated one stands in. Blocking work runs inline: there is
 //! one thread.
 
+use std::any::type_name;
 use std::convert::Infallible;
 use std::future::Future;
 use std::io;
@@ -11,11 +12,11 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use mainstay_base::Timestamp;
-use mainstay_runtime::{AsyncRuntime, OptionalSend, Runtime};
+use mainstay_runtime::{AsyncRuntime, OptionalSend, Runtime, supervised};
 use openraft_rt_tokio::{TokioMpsc, TokioMutex, TokioOneshot};
 
 use crate::tasks::Task;
-use crate::{Elapsed, Listener, SimInstant, Sleep, Stream, Timeout, world};
+use crate::{Elapsed, Listener, SimInstant, Sleep, Stream, Timeout, delays, world};
 
 /// How soon an operation goes on when its disk does.
 const HUNG_POLL: Duration = Duration::from_millis(50);
@@ -62,7 +63,7 @@ impl AsyncRuntime for SimRuntime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        madsim::task::spawn(Task::new(Box::pin(future)))
+        madsim::task::spawn(Task::new(type_name::<T>(), Box::pin(future)))
     }
 
     fn sleep(span: Duration) -> Sleep {
@@ -114,7 +115,7 @@ impl AsyncRuntime for SimRuntime {
         F: FnOnce() -> T + Send + 'static,
         T: Send + 'static,
     {
-        Ok(operation())
+        Ok(delays::run_blocking(operation).await)
     }
 }
 
@@ -158,9 +159,19 @@ impl Runtime for SimRuntime {
         while world::is_disk_hung() {
             Sleep::exact(HUNG_POLL).await;
         }
-        let done = operation();
+        let done = delays::run_blocking(operation).await;
         Sleep::exact(delay / 2).await;
         done
+    }
+
+    /// The same as the trait's own, but the task keeps the name of its type, which supervision would hide from the delays.
+    fn spawn_joinable<T: Send + 'static>(
+        name: &'static str,
+        task: impl Future<Output = T> + Send + 'static,
+    ) -> Self::JoinHandle<T> {
+        let type_name = std::any::type_name_of_val(&task);
+        let task = supervised::<Self, T>(name, Box::pin(task));
+        madsim::task::spawn(Task::new(type_name, Box::pin(task)))
     }
 
     fn fatal(reason: &str) -> ! {

@@ -9,6 +9,7 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::task::{Context, Poll};
 
+use crate::delays::Gate;
 use crate::metrics::TASK_POLLS;
 use crate::world;
 
@@ -33,11 +34,15 @@ thread_local! {
     static LEFT: RefCell<Vec<Weak<dyn Ends>>> = const { RefCell::new(Vec::new()) };
 }
 
-/// A future that [`end_all`] ends.
-pub(crate) struct Task<T>(Arc<Held<T>>);
+/// A future that [`end_all`] ends, and whose polls may be [delayed](crate::delays).
+pub(crate) struct Task<T> {
+    held: Arc<Held<T>>,
+    gate: Gate,
+}
 
 impl<T: 'static> Task<T> {
-    pub fn new(future: BoxFuture<T>) -> Self {
+    /// `type_name` is that of the future before it was boxed or wrapped. It tells where the task comes from.
+    pub fn new(type_name: &'static str, future: BoxFuture<T>) -> Self {
         let held = Arc::new(Held(Mutex::new(Some(future))));
         let weak: Weak<dyn Ends> = Arc::downgrade(&held) as Weak<dyn Ends>;
         LEFT.with_borrow_mut(|left| {
@@ -47,7 +52,10 @@ impl<T: 'static> Task<T> {
             }
             left.push(weak);
         });
-        Self(held)
+        Self {
+            held,
+            gate: Gate::new(type_name),
+        }
     }
 }
 
@@ -56,7 +64,7 @@ impl<T> Drop for Task<T> {
     /// Those futures are left to [`end_all`].
     fn drop(&mut self) {
         if world::is_between_tasks() {
-            std::mem::forget(Arc::clone(&self.0));
+            std::mem::forget(Arc::clone(&self.held));
         }
     }
 }
@@ -66,8 +74,10 @@ impl<T> Future for Task<T> {
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
         TASK_POLLS.set(TASK_POLLS.get() + 1);
-        match &mut *self.0.0.lock().unwrap_or_else(PoisonError::into_inner) {
-            Some(future) => future.as_mut().poll(context),
+
+        let Self { held, gate } = self.get_mut();
+        match &mut *held.0.lock().unwrap_or_else(PoisonError::into_inner) {
+            Some(future) => gate.poll(context, future.as_mut()),
             None => Poll::Pending,
         }
     }

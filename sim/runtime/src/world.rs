@@ -19,7 +19,7 @@ use mainstay_base::{Timestamp, knob};
 use crate::net::{self, Conditions};
 use crate::trace::{self, Trace};
 use crate::watchdog;
-use crate::{marks, script, tasks};
+use crate::{delays, marks, script, tasks};
 
 /// The beginning of the panic message when a node stops itself. A node built with `restart_on_panic_matching(FATAL)`
 /// then dies and starts again after some seconds, as under a supervisor. Any other panic is a failure of the run.
@@ -84,6 +84,8 @@ pub struct Outcome<T> {
     pub marks: marks::Counts,
     /// The knobs that did not have production's value.
     pub knobs: BTreeMap<&'static str, String>,
+    /// The delays of tasks, for each place that has spawned one while delays were injected.
+    pub delays: Vec<delays::Summary>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -288,6 +290,7 @@ where
         simulated: Duration::ZERO,
         marks: marks::Counts::new(),
         knobs: BTreeMap::new(),
+        delays: Vec::new(),
     };
     match watchdog::receive(
         &receiver,
@@ -328,6 +331,7 @@ fn run_here<T, F: Future<Output = T>>(
         std::panic::catch_unwind(AssertUnwindSafe(run))
     });
     let (trace, marks, knobs) = (trace::end(), marks::end(), knob::changed());
+    let delays = delays::end();
     // In the world, since sockets and timers that are dropped say so there.
     let clean = || runtime.block_on(async { tasks::end_all() });
     let _panicked = std::panic::catch_unwind(AssertUnwindSafe(clean));
@@ -341,6 +345,7 @@ fn run_here<T, F: Future<Output = T>>(
             simulated,
             marks,
             knobs,
+            delays,
         },
         Err(_) => {
             // Its tasks may panic again when dropped.
@@ -356,6 +361,7 @@ fn run_here<T, F: Future<Output = T>>(
                 simulated,
                 marks,
                 knobs,
+                delays,
             }
         }
     }
