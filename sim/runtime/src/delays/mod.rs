@@ -47,8 +47,11 @@ pub struct Plan {
     pub slow_places: Places,
     /// The delays of those tasks.
     pub slow_task: Option<Rule>,
-    /// After a drawn delay, a task gets no other for so many times as long. A busy task would never catch up otherwise.
-    pub cooldown_factor: u32,
+    /// In the long run, a task spends at most one part in so many of its time in drawn delays. A busy task would never catch
+    /// up otherwise. This is the rate of a token bucket that each task has.
+    pub time_share: u32,
+    /// The size of that bucket: a task that has rested may be delayed so much in a row before its share counts.
+    pub burst: Duration,
     /// How long it takes to read or write one row.
     pub row_time: Duration,
 }
@@ -225,8 +228,8 @@ pub(crate) struct Gate {
     sleep: Option<Sleep>,
     /// When the rows of the last poll are paid for.
     busy_until: Duration,
-    /// When the cooldown after the last drawn delay ends.
-    spared_until: Duration,
+    /// When the task's token bucket is full again.
+    refilled_at: Duration,
 }
 
 impl Gate {
@@ -242,7 +245,7 @@ impl Gate {
             place,
             sleep: None,
             busy_until: Duration::ZERO,
-            spared_until: Duration::ZERO,
+            refilled_at: Duration::ZERO,
         }
     }
 
@@ -282,10 +285,11 @@ impl Gate {
             }
 
             let mut delay = self.busy_until.saturating_sub(now);
-            if now >= self.spared_until
-                && let Some(drawn) = injector.draw(place)
-            {
-                self.spared_until = now + drawn + drawn * injector.plan.cooldown_factor;
+            let share = injector.plan.time_share;
+            let has_tokens =
+                self.refilled_at.saturating_sub(now) <= injector.plan.burst.saturating_mul(share);
+            if has_tokens && let Some(drawn) = injector.draw(place) {
+                self.refilled_at = self.refilled_at.max(now) + drawn * share;
                 delay = delay.max(drawn);
             }
             if delay.is_zero() {

@@ -64,7 +64,9 @@ pub(super) fn name_of(type_name: &str) -> String {
         }
     }
 
-    outermost.map_or_else(|| paths.swap_remove(0), |(_, function)| function)
+    let name = outermost.map_or_else(|| paths.swap_remove(0), |(_, function)| function);
+    // A segment such as `<impl Node>` has left nothing but its colons.
+    name.replace("::::", "::")
 }
 
 #[cfg(test)]
@@ -83,6 +85,7 @@ mod tests {
                 "tracing::Instrumented<raft::Core<A, fn() -> B<C>>::main::{{closure}}>",
                 "raft::Core::main",
             ),
+            ("node::<impl Node<R>>::start::{{closure}}", "node::start"),
             ("hyper::H2Stream<Box<dyn Future>, Body>", "hyper::H2Stream"),
         ] {
             assert_eq!(name_of(type_name), place);
