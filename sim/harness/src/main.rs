@@ -322,6 +322,16 @@ fn replay(case: &Case, quiet: bool, (file, logs): (Option<&Path>, Option<&Path>)
     for (knob, value) in outcome.knobs.iter().filter(|_| !quiet) {
         say!("knob {knob}: {value}");
     }
+    for delayed in outcome.delays.iter().filter(|it| !quiet && it.count > 0) {
+        say!(
+            "delays of {}{}: {} for {:?} in all, up to {:?}",
+            delayed.place,
+            if delayed.is_slow { " (slow)" } else { "" },
+            delayed.count,
+            delayed.total,
+            delayed.longest
+        );
+    }
     say!(
         "trace {:032x}, {} bytes on wires",
         outcome.trace.hash,
@@ -370,6 +380,9 @@ fn smaller(case: &Case, save: Option<&Path>) -> Result<Code, stored::Error> {
     let began = Instant::now();
     let outcome = play(&least, true);
     say!("what is left of seed {seed}:");
+    if let Some(delays) = &least.delays {
+        say!("  {delays:?}");
+    }
     for fault in &least.faults {
         say!("  {fault:?}");
     }

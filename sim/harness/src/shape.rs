@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use mainstay_base::{Prng, features, knob};
 use mainstay_sim_runtime::Settings;
+use mainstay_sim_runtime::delays;
 use mainstay_sim_runtime::net::Conditions;
 
 use crate::fault::{Fault, Kind};
@@ -63,6 +64,8 @@ pub struct Shape {
     pub rest: Duration,
     /// What breaks.
     pub faults: Vec<Fault>,
+    /// How the tasks of the nodes are delayed, if they are.
+    pub delays: Option<delays::Plan>,
     /// What clients do.
     pub operations: Vec<Operation>,
     /// Workloads in other namespaces.
@@ -129,6 +132,7 @@ impl Default for Shape {
             clients: 1,
             rest: Duration::ZERO,
             faults: Vec::new(),
+            delays: None,
             operations: Vec::new(),
             tenants: Vec::new(),
             beyond: false,

@@ -39,6 +39,8 @@ pub enum Invariant {
     ListsFollowHistories,
     /// A query sees every signal that was acknowledged before it was asked.
     FreshQueries,
+    /// An update is accepted behind every signal that was acknowledged before it was sent.
+    FreshUpdates,
     /// A run's result is what its history says.
     ResultFollowsHistory,
     /// After the last fault everything completes.

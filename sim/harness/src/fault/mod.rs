@@ -1,6 +1,7 @@
 //! The faults of a run: what breaks, when, and for how long. They are drawn before the run begins, so that a failing
 //! run can be repeated with fewer of them.
 
+pub mod delays;
 mod draw;
 pub mod recent;
 pub mod timeline;

@@ -11,6 +11,8 @@ use std::time::Duration;
 use mainstay_base::sync::lock;
 use mainstay_sim_runtime::trace;
 
+use super::delays::undelayed;
+
 /// What a fault impairs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Scope {
@@ -147,11 +149,11 @@ impl Timeline {
         lock(&self.0).periods.last().cloned().unwrap_or_default()
     }
 
-    /// Whether no fault was active for so long.
+    /// Whether no fault was active for so long, not counting delays of tasks.
     #[must_use]
     pub fn was_calm_for(&self, span: Duration) -> bool {
         let period = self.now();
-        period.faults.is_empty() && period.since + span <= trace::now()
+        period.faults.is_empty() && undelayed(period.since..trace::now()) >= span
     }
 
     /// How many faults are active that will end.
@@ -167,7 +169,7 @@ impl Timeline {
         !lock(&self.0).permanent.is_empty()
     }
 
-    /// The longest part of a span that lies within one period of which `counts` is true.
+    /// The longest part of a span that lies within one period of which `counts` is true, not counting delays of tasks.
     pub fn longest(&self, span: &Range<Duration>, counts: impl Fn(&Period) -> bool) -> Duration {
         let periods: Vec<Period> = [Period::default()]
             .into_iter()
@@ -182,10 +184,8 @@ impl Timeline {
             .iter()
             .zip(ends)
             .filter(|(period, _)| counts(period));
-        let parts = counted.map(|(period, end)| {
-            end.min(span.end)
-                .saturating_sub(period.since.max(span.start))
-        });
+        let parts =
+            counted.map(|(period, end)| undelayed(period.since.max(span.start)..end.min(span.end)));
         parts.max().unwrap_or_default()
     }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use mainstay_base::sometimes;
 use mainstay_sim_runtime::trace;
 
+use crate::fault::delays::{self, undelayed};
 use crate::fault::recent;
 use crate::fault::timeline::{Period, Timeline};
 use crate::violation::{Invariant, ensure};
@@ -27,6 +28,8 @@ const BOUNDS: [(Duration, &[&str]); 2] = [
             "worker-link",
             "workers-die",
             "store-outage",
+            // Their own time is not counted, and they get no more than that.
+            delays::NAME,
         ],
     ),
     // One node is silent to all others.
@@ -75,7 +78,7 @@ fn bound_since(began: Duration) -> Duration {
 
 /// Judges the probes of the cluster's members, each with its node's number. `pairs`: those on which the faults can be blamed, where two may fail.
 pub fn check(period: &Period, pairs: &[[usize; 2]], probes: &[(usize, Observation)]) {
-    let lasted = |since: Duration| trace::now().saturating_sub(since.max(period.since));
+    let lasted = |since: Duration| undelayed(since.max(period.since)..trace::now());
     let is_late = |since: Duration| lasted(since) > bound_since(since);
     let stalled = Vec::from_iter(
         probes
@@ -127,7 +130,7 @@ pub fn check_dispatch(timeline: &Timeline, workflow_id: &str, span: &Range<Durat
     let period = timeline.now();
     let is_calm = period.faults.is_empty() && period.since + BOUND < span.start;
     ensure(
-        !is_calm || span.end.saturating_sub(span.start) < DISPATCH_WITHIN,
+        !is_calm || undelayed(span.clone()) < DISPATCH_WITHIN,
         Invariant::PromptDispatch,
         || {
             format!(

@@ -10,6 +10,7 @@ use mainstay_base::mark::{self, Fact};
 use mainstay_sim_runtime::{NodeId, marks, trace};
 
 use super::server_time;
+use crate::fault::delays;
 use crate::observations;
 use crate::violation::{Invariant, violated};
 
@@ -38,6 +39,7 @@ pub fn begin(machines: Vec<NodeId>) {
             let Some(node) = facts.machines.iter().position(|id| *id == marks::machine()) else {
                 return;
             };
+            delays::charge_apply(node, &fact);
             if !facts.admits(node, fact) {
                 facts.breach.get_or_insert_with(|| {
                     format!("at {:?} node {node} is wrong: {fact:?}", trace::now())
@@ -77,6 +79,18 @@ impl Facts {
         }
         true
     }
+}
+
+/// Whether any node has applied an entry of this group.
+#[must_use]
+pub fn has_applied(group: u32) -> bool {
+    FACTS.with_borrow(|facts| {
+        facts
+            .applied
+            .range((group, 0)..=(group, u64::MAX))
+            .next()
+            .is_some()
+    })
 }
 
 /// # Panics

@@ -1,14 +1,22 @@
-//! Makes a failing shape smaller: fewer faults, fewer operations, the same invariant violated.
+//! Makes a failing shape smaller: fewer faults, operations and delays, the same invariant violated.
 //!
 //! Parts are taken away by halves, then quarters, then one by one. Less work also changes how tasks interleave, so a
 //! part may be needed only for the way it shifts the rest; what is left still fails.
+
+use std::time::Duration;
+
+use mainstay_sim_runtime::delays::{Places, Plan};
 
 use crate::play::play;
 use crate::shape::Shape;
 use crate::violation::kind;
 
 /// Features and conditions that a failure may not need.
-const SIMPLER: [fn(&mut Shape); 9] = [
+const SIMPLER: [fn(&mut Shape); 13] = [
+    |shape| shape.delays = None,
+    |shape| change_delays(shape, |plan| plan.any_task = None),
+    |shape| change_delays(shape, |plan| plan.slow_task = None),
+    |shape| change_delays(shape, |plan| plan.row_time = Duration::ZERO),
     |shape| shape.knobs = (0, 0),
     |shape| (shape.loss, shape.short_io) = (0, 0),
     |shape| shape.upgrades = false,
@@ -19,6 +27,43 @@ const SIMPLER: [fn(&mut Shape); 9] = [
     |shape| shape.purges = None,
     |shape| shape.probes = false,
 ];
+
+fn change_delays(shape: &mut Shape, change: impl FnOnce(&mut Plan)) {
+    if let Some(plan) = &mut shape.delays {
+        change(plan);
+    }
+}
+
+/// Replaces a drawn sample of slow places by the names of those that spawned a task. That is the same run, but places can
+/// be taken away from it one by one, and those that are left say which tasks race.
+fn name_slow_places(shape: &mut Shape) {
+    if shape.delays.is_none() {
+        return;
+    }
+
+    let places = play(shape, false).delays;
+    change_delays(shape, |plan| {
+        let slow = places
+            .into_iter()
+            .filter(|place| place.is_slow && plan.slow_task.is_some());
+        plan.slow_places = Places::Named(slow.map(|place| place.place).collect());
+    });
+}
+
+fn count_slow_places(shape: &Shape) -> usize {
+    match shape.delays.as_ref().map(|plan| &plan.slow_places) {
+        Some(Places::Named(names)) => names.len(),
+        _ => 0,
+    }
+}
+
+fn remove_slow_places(shape: &mut Shape, range: std::ops::Range<usize>) {
+    change_delays(shape, |plan| {
+        if let Places::Named(names) = &mut plan.slow_places {
+            names.drain(range);
+        }
+    });
+}
 
 /// How a shape fails, if it does.
 #[must_use]
@@ -42,6 +87,7 @@ pub fn minimize(shape: &Shape, told: &mut dyn FnMut(&Shape)) -> Option<Shape> {
             best = simpler;
         }
     }
+    name_slow_places(&mut best);
     loop {
         let before = (best.faults.len(), best.operations.len());
         shrink(
@@ -63,6 +109,13 @@ pub fn minimize(shape: &Shape, told: &mut dyn FnMut(&Shape)) -> Option<Shape> {
             &wanted,
             |it| it.operations.len(),
             |it, range| drop(it.operations.drain(range)),
+            told,
+        );
+        shrink(
+            &mut best,
+            &wanted,
+            count_slow_places,
+            remove_slow_places,
             told,
         );
         if (best.faults.len(), best.operations.len()) == before {

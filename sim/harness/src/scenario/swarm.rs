@@ -9,7 +9,7 @@ use mainstay_base::{Prng, features, mark};
 use mainstay_sim_runtime::Crash;
 
 use super::{access, archive, engine_bug, lost_majority, members, upgrade, wrong_clock};
-use crate::fault::{Blow, Fault, Kind};
+use crate::fault::{Blow, Fault, Kind, delays};
 use crate::shape::{Autoscaling, Shape};
 use crate::workload::operation::{Mix, Operation};
 use crate::workload::tenants::Tenant;
@@ -205,6 +205,11 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
         &mut Prng::new(u128::from(seed) << 64 | 18),
         span,
     );
+    add_races(
+        &mut shape,
+        &mut Prng::new(u128::from(seed) << 64 | 20),
+        span,
+    );
     if shape.faults.iter().any(|fault| fault.kind.fills_disk()) {
         // The simulated reserve is a megabyte, where a real one holds a second of the largest commands.
         shape.tenants.retain(|tenant| !tenant.writes_megabytes());
@@ -235,6 +240,45 @@ fn add_nexus(shape: &mut Shape, prng: &mut Prng, span: Duration) {
     };
     shape.faults.extend(one_in(prng, 2).then_some(fault));
     shape.tenants.push(tenant);
+}
+
+/// Adds delays of tasks, and the tenants that keep many tasks busy with the same rows. Those find little without
+/// delays, so they are rarer there.
+fn add_races(shape: &mut Shape, prng: &mut Prng, span: Duration) {
+    let has_delays = one_in(prng, 2);
+    if has_delays {
+        // Work that begins at the end of the span meets delays too. Postponed models find a calm cluster again.
+        shape.delays = Some(delays::draw(prng, span + Duration::from_secs(4)));
+    }
+
+    // The same runs have no other tenants either.
+    if shape.level == features::FIRST || shape.has_chaos || has_engine_bug(shape) {
+        return;
+    }
+    let rarity = if has_delays { 3 } else { 12 };
+
+    // Its split could begin at any time, and a cluster that is about to be replaced must not be in one.
+    let is_replaced = shape.loses_majority || shape.promotes;
+    if one_in(prng, rarity) && !is_replaced {
+        let at = draw_start(shape, prng, span);
+        let tenant = Tenant::draw_fan_out(prng, at, shape.shards);
+        shape.tenants.push(tenant);
+    }
+    if one_in(prng, rarity) {
+        let at = draw_start(shape, prng, span);
+        shape.tenants.push(Tenant::draw_signal_order(prng, at));
+    }
+}
+
+/// Draws when a short workload begins: in half of the runs just before a fault, so that it meets a change of leader.
+fn draw_start(shape: &Shape, prng: &mut Prng, span: Duration) -> Duration {
+    if shape.faults.is_empty() || one_in(prng, 2) {
+        return Duration::from_micros(prng.below(span.as_micros() as u64));
+    }
+
+    let fault = &shape.faults[prng.below(shape.faults.len() as u64) as usize];
+    let lead = Duration::from_millis(prng.below(1_500));
+    fault.at.min(span).saturating_sub(lead)
 }
 
 fn add_scaling(shape: &mut Shape, prng: &mut Prng, span: Duration) {

@@ -23,7 +23,9 @@ use mainstay_deployments::Settings;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_shard::Placement;
 use mainstay_sim_node::{Archivers, ArchivistBug, Cluster, Config, SimNode};
-use mainstay_sim_runtime::{Attach, Crash, Disk, Handle, NodeHandle, SimRuntime, script, trace};
+use mainstay_sim_runtime::{
+    Attach, Crash, Disk, Handle, NodeHandle, SimRuntime, delays, script, trace,
+};
 
 use crate::fault::timeline::Timeline;
 use crate::ledger::Ledger;
@@ -185,6 +187,9 @@ impl World {
             node
         };
         let nodes: Vec<SimNode> = (1..).zip(&shape.clocks).map(boot).collect();
+        if let Some(plan) = shape.delays.clone() {
+            delays::begin(plan, shape.seed, nodes.iter().map(|node| node.handle.id()));
+        }
         // A machine that nobody switched on yet.
         nodes[founders..]
             .iter()

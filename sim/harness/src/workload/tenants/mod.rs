@@ -12,6 +12,7 @@ mod chain_model;
 mod closing;
 mod deletion;
 mod exactly_once;
+mod fan_out;
 mod generated;
 mod hot_queue;
 mod invalid_operations;
@@ -30,6 +31,7 @@ mod priorities;
 mod rate_limits;
 mod schedule_changes;
 mod search_attributes;
+mod signal_order;
 
 mod time_skipping;
 mod topology;
@@ -47,6 +49,7 @@ use activities::Activities;
 use chain_model::ChainModel;
 use closing::Closing;
 use exactly_once::ExactlyOnce;
+use fan_out::FanOut;
 use generated::Generated;
 use invalid_operations::InvalidOperations;
 use large_inputs::LargeInputs;
@@ -60,6 +63,7 @@ use priorities::Priorities;
 use rate_limits::RateLimits;
 use schedule_changes::ScheduleChanges;
 use search_attributes::SearchAttributes;
+use signal_order::SignalOrder;
 
 use time_skipping::TimeSkipping;
 use waiters::Waiters;
@@ -120,6 +124,10 @@ pub enum Kind {
     Migration,
     /// Runs that move to an object store after a retention of seconds.
     Archival,
+    /// Parents that start children and signal other workflows without a pause, while a shard is split.
+    FanOut(FanOut),
+    /// Queries and updates that follow signals closely.
+    SignalOrder(SignalOrder),
     /// Calls of all methods, generated from their descriptors.
     Generated(Generated),
     /// Random steps on one kind of entity, each compared with a reference model.
@@ -162,6 +170,8 @@ impl Kind {
             Self::Migration => "migration",
             Self::Archival => "archival",
             Self::HotQueue => "hot-queue",
+            Self::FanOut(_) => "fan-out",
+            Self::SignalOrder(_) => "signal-order",
             Self::Generated(_) => generated::NAMESPACE,
             Self::Model(model) => model.name(),
             Self::Calls(_) => "script",
@@ -197,7 +207,7 @@ impl Tenant {
         chosen.collect()
     }
 
-    /// All but generated calls and scripts.
+    /// All but generated calls, scripts, and those that exist for races between tasks.
     pub(crate) fn of_each_kind(prng: &mut Prng, at: Duration) -> Vec<Self> {
         let special = [
             Kind::Nexus(Nexus::draw(prng, true)),
@@ -305,6 +315,22 @@ impl Tenant {
         Self {
             at: Duration::from_micros(prng.below(span.as_micros() as u64)),
             kind: Kind::HotQueue,
+        }
+    }
+
+    /// The tenant of fan-out, in a cluster that is founded with so many shards.
+    pub fn draw_fan_out(prng: &mut Prng, at: Duration, shards: u32) -> Self {
+        Self {
+            at,
+            kind: Kind::FanOut(FanOut::draw(prng, shards)),
+        }
+    }
+
+    /// The tenant of queries and updates that follow signals.
+    pub fn draw_signal_order(prng: &mut Prng, at: Duration) -> Self {
+        Self {
+            at,
+            kind: Kind::SignalOrder(SignalOrder::draw(prng)),
         }
     }
 
@@ -496,6 +522,8 @@ impl Tenant {
             Kind::LargeResults => large_results::work(&namespace).await,
             Kind::Migration => migration::work(&namespace).await,
             Kind::HotQueue => hot_queue::work(&namespace).await,
+            Kind::FanOut(it) => it.work(&namespace).await,
+            Kind::SignalOrder(it) => it.work(&namespace).await,
             Kind::TimeSkipping(it) => it.work(&namespace).await,
             Kind::Archival => return archival::work(&namespace).await,
             Kind::Generated(it) => return it.work(&namespace).await,
