@@ -56,6 +56,17 @@ pub fn fit(level: u32, command: &mut Command) -> Result<(), Error> {
             .messages
             .retain(|message| !message.outcome.as_ref().is_some_and(is_deferred));
     }
+    if level < features::BELOW_MARK_OUTCOME
+        && let Some(Op::AcknowledgeMessages(acknowledged)) = &mut command.op
+    {
+        // The destination has heard of the level before this node. The message stays in the outbox, and is answered so again.
+        acknowledged.messages.retain(|message| {
+            !message
+                .outcome
+                .as_ref()
+                .is_some_and(mainstay_engine::is_below_mark)
+        });
+    }
     if level < features::CONDITIONAL_MEMBER_CHANGES
         && let Some(Op::PutMember(put)) = &mut command.op
     {
@@ -165,6 +176,7 @@ fn ensure_known(level: u32, op: &Op) -> Result<(), Error> {
         Op::PutAccess(_) => too_low("API keys and other settings of access need", needed),
         Op::PutFence(_) => too_low("a fence needs", needed),
         Op::PutArchival(_) => too_low("archival needs", needed),
+        Op::RepairRelation(_) => too_low("the repair of lost messages needs", needed),
         Op::ChangeDeployment(_) => too_low("worker deployments need", needed),
         Op::ChangeNexusEndpoint(_) => too_low("Nexus needs", needed),
         Op::CompleteNexusOperation(_) | Op::StartNexusOperation(_) | Op::ImportCopy(_) => lagging(),

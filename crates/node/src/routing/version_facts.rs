@@ -3,12 +3,14 @@
 
 use mainstay_api::log::command::Op;
 use mainstay_api::log::{
-    ChangeDeployment, Command, CompleteWorkflowTask, QueueVersion, change_deployment,
+    ChangeDeployment, Command, CompleteWorkflowTask, QueueVersion, RepairRelation,
+    change_deployment, repair_relation::Kind as RepairKind,
 };
 use mainstay_api::record::{QueueTarget, RunRecord};
 use mainstay_api::temporal::command::v1::command::Attributes;
 use mainstay_api::temporal::deployment::v1::WorkerDeploymentVersion;
 use mainstay_api::temporal::enums::v1::{TaskQueueType, WorkerDeploymentVersionStatus as Status};
+use mainstay_api::temporal::history::v1::history_event::Attributes as EventAttributes;
 use mainstay_api::temporal::schedule::v1::{Schedule, schedule_action::Action};
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflow::v1::VersioningOverride;
@@ -18,9 +20,10 @@ use mainstay_base::features;
 use mainstay_deployments::{Version, status_of};
 use mainstay_engine::{EntityKey, Error, version_named_by, versioning_of_tasks};
 use mainstay_runtime::Runtime;
+use mainstay_shard::METADATA_GROUP;
 
 use crate::node::Node;
-use crate::routing::metadata;
+use crate::routing::{metadata, reads};
 use crate::state::matching::versions::{self, OfTask};
 
 /// A version to which people pin a workflow.
@@ -30,44 +33,64 @@ pub(crate) struct PinnedVersion {
 }
 
 impl PinnedVersion {
-    /// The deployment learns of it if the version had no workflows left.
+    pub(crate) fn new(namespace_id: String, version: Version) -> Self {
+        Self {
+            namespace_id,
+            version,
+        }
+    }
+
+    /// A workflow was pinned to the version. Its deployment learns of that if it takes the version for one without workflows.
     pub(crate) fn tell<R: Runtime>(self, node: &Node<R>) {
+        if !matches!(
+            self.status(node),
+            Some(Status::Inactive | Status::Draining | Status::Drained)
+        ) {
+            return;
+        }
+
+        let node = node.for_itself();
+        R::spawn_supervised("version pin", async move {
+            // If that fails, the version counts as drained until somebody looks: the workflow runs all the same.
+            let _told = self.resume_drainage(&node).await;
+        });
+    }
+
+    /// Has the version count as draining, if it is inactive or drained by now.
+    ///
+    /// A version may be found drained while a workflow is pinned to it. Each side writes first and then reads what the other
+    /// has written, this one here and `jobs::drainage` by a second count, so at least one of them notices.
+    pub(crate) async fn resume_drainage<R: Runtime>(self, node: &Node<R>) -> Result<(), Error> {
+        reads::catch_up(node, METADATA_GROUP).await?;
+        if !matches!(self.status(node), Some(Status::Inactive | Status::Drained)) {
+            return Ok(());
+        }
+
+        let change = ChangeDeployment {
+            name: self.version.deployment,
+            build_id: self.version.build,
+            limits: node.config().deployments.get().limits(),
+            change: Some(change_deployment::Change::Pin(Default::default())),
+            ..ChangeDeployment::default()
+        };
+        let command = Command {
+            namespace_id: self.namespace_id,
+            op: Some(Op::ChangeDeployment(change)),
+            ..Command::default()
+        };
+        metadata::commit(node, command).await.map(drop)
+    }
+
+    fn status<R: Runtime>(&self, node: &Node<R>) -> Option<Status> {
         let deployment = node
             .state()
             .deployments
-            .get(&self.namespace_id, &self.version.deployment);
-        let versions = deployment
+            .get(&self.namespace_id, &self.version.deployment)?;
+        let version = deployment
+            .versions
             .iter()
-            .flat_map(|deployment| &deployment.versions);
-        let mut own = versions.filter(|version| version.build_id == self.version.build);
-        let rests = |version| {
-            let status = deployment
-                .as_ref()
-                .map(|deployment| status_of(deployment, version));
-            matches!(status, Some(Status::Inactive | Status::Drained))
-        };
-        if own.any(rests) {
-            let change = ChangeDeployment {
-                name: self.version.deployment,
-                build_id: self.version.build,
-                limits: node.config().deployments.get().limits(),
-                change: Some(change_deployment::Change::Pin(Default::default())),
-                ..ChangeDeployment::default()
-            };
-            let (node, op) = (node.for_itself(), Some(Op::ChangeDeployment(change)));
-            R::spawn_supervised("version pin", async move {
-                // If that fails, the version counts as drained until somebody looks: the workflow runs all the same.
-                let _told = metadata::commit(
-                    &node,
-                    Command {
-                        namespace_id: self.namespace_id,
-                        op,
-                        ..Command::default()
-                    },
-                )
-                .await;
-            });
-        }
+            .find(|version| version.build_id == self.version.build)?;
+        Some(status_of(&deployment, version))
     }
 }
 
@@ -150,6 +173,10 @@ pub(crate) fn complete<R: Runtime>(
         }
         Some(Op::CompleteWorkflowTask(complete)) => {
             asked = asked_by(complete, record);
+            None
+        }
+        Some(Op::RepairRelation(repair)) if repair.kind() == RepairKind::ResendStart => {
+            asked.extend(asked_by_resent_start(node, group, &entity, repair));
             None
         }
         _ => None,
@@ -279,6 +306,35 @@ fn target<R: Runtime>(node: &Node<R>, entity: &EntityKey, record: &RunRecord) ->
         version: version.as_ref().map(Version::message),
         revision,
     }
+}
+
+/// The version that a child may begin on whose start is sent again, with its task queue. What cannot
+/// be read the engine reports.
+fn asked_by_resent_start<R: Runtime>(
+    node: &Node<R>,
+    group: u32,
+    entity: &EntityKey,
+    repair: &RepairRelation,
+) -> Option<(String, WorkerDeploymentVersion)> {
+    let parent = read(node, group, entity, &repair.run_id)?;
+    let run = repair.run_id.parse().ok()?;
+    let event = node
+        .shard(group)
+        .ok()?
+        .event(entity, run, repair.number)
+        .ok()??;
+    let Some(EventAttributes::StartChildWorkflowExecutionInitiatedEventAttributes(child)) =
+        event.attributes
+    else {
+        return None;
+    };
+
+    let own = child
+        .versioning_override
+        .as_ref()
+        .and_then(version_named_by);
+    let version = own.or_else(|| versioning_of_tasks(&parent)?.version)?;
+    Some((child.task_queue?.name, version))
 }
 
 /// The versions that new runs may begin on which a completed task asks for, with their task queues.

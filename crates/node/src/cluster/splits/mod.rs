@@ -28,7 +28,6 @@ use mainstay_shard::METADATA_GROUP;
 use mainstay_shard::replicas_of;
 
 use crate::cluster::replica_planner;
-use crate::leader::takeover;
 use crate::node::Node;
 use crate::routing::{leader_calls, propose, reads};
 use crate::{groups, unreadable};
@@ -198,19 +197,6 @@ fn voters_of<R: Runtime>(node: &Node<R>, group: u32) -> Result<Vec<SplitVoter>, 
     Ok(voters)
 }
 
-/// Loads the outboxes of all groups that this node leads again, because some messages have another destination now.
-pub(crate) fn reload_outboxes<R: Runtime>(node: &Node<R>) {
-    for group in (1..node.group_count()).filter(|group| node.state().leads(*group)) {
-        if let Some(state) = node.state().group(group) {
-            sometimes!("split: outbox reloaded for new slots");
-            state.outbox.clear();
-        }
-        if let Err(error) = takeover::load_outbox(node, group) {
-            groups::cannot_read(node, group, &error);
-        }
-    }
-}
-
 /// Goes on with a split, as the leader of its source.
 async fn go_on_with<R: Runtime>(
     node: &Node<R>,
@@ -238,6 +224,11 @@ async fn go_on_with<R: Runtime>(
             .saturating_sub(served_since.map_or(Duration::ZERO, |since| since.elapsed())),
     )
     .await;
+    if node.is_stopped() {
+        // That has ended the sleep early, and lists at other nodes may still read the rows.
+        return Ok(());
+    }
+
     while !node
         .shard(split.source)?
         .serving()
