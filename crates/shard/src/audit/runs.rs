@@ -181,6 +181,19 @@ fn check_schedule(auditor: &mut Auditor<'_>, entity: &EntityKey, value: &[u8]) {
 
 fn finish(auditor: &mut Auditor<'_>, run: Option<Run>) {
     let Some(mut run) = run else { return };
+
+    // A split copies and deletes rows some at a time, so a run of a slot that the shard does not serve may be there in part.
+    let slot = Slot::of(&run.entity.namespace_id, &run.entity.workflow_id).get();
+    let is_in_transit = || {
+        auditor
+            .shard
+            .serving()
+            .is_ok_and(|serving| serving.is_splitting() && !serving.serves(slot))
+    };
+    if run.record.is_none() && is_in_transit() {
+        return;
+    }
+
     run.compare();
     match &run.record {
         Some(record) if record.close_ns == 0 => auditor.found.open += 1,
