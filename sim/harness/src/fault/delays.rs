@@ -48,12 +48,15 @@ pub(crate) fn draw(prng: &mut Prng, until: Duration) -> Plan {
 
     let slow_places = Places::Drawn {
         seed: prng.next_u64(),
-        one_in: pick(prng, &[3, 6, 12]),
+        one_in: pick(prng, &[2, 3, 10]),
     };
-    let longest = pick(prng, &[DELAY_MAX / 30, DELAY_MAX / 3, DELAY_MAX]);
+    let longest = pick(
+        prng,
+        &[DELAY_MAX / 10, DELAY_MAX / 10, DELAY_MAX / 3, DELAY_MAX],
+    );
     let slow_task = Rule {
-        one_in: pick(prng, &[1, 1, 4]),
-        shortest: longest / pick(prng, &[8, 8, 1_000]),
+        one_in: pick(prng, &[1, 1, 1, 4]),
+        shortest: longest / pick(prng, &[4, 4, 8, 1_000]),
         longest,
     };
     let has_slow_places = any_task.is_none() || prng.below(4) != 0;
@@ -64,7 +67,7 @@ pub(crate) fn draw(prng: &mut Prng, until: Duration) -> Plan {
         slow_places,
         slow_task: has_slow_places.then_some(slow_task),
         time_share: pick(prng, &[2, 5, 5]),
-        burst: longest * 2,
+        burst: (longest * 10).min(3 * DELAY_MAX),
         row_time: Duration::from_micros(pick(prng, &[0, 2, 20, 200])),
     }
 }

@@ -11,7 +11,7 @@ use mainstay_sim_runtime::Crash;
 use super::{access, archive, engine_bug, lost_majority, members, upgrade, wrong_clock};
 use crate::fault::{Blow, Fault, Kind, delays};
 use crate::shape::{Autoscaling, Shape};
-use crate::workload::operation::{Mix, Operation};
+use crate::workload::operation::{Action, Mix, Operation};
 use crate::workload::tenants::Tenant;
 
 fn one_in(prng: &mut Prng, runs: u64) -> bool {
@@ -255,16 +255,23 @@ fn add_races(shape: &mut Shape, prng: &mut Prng, span: Duration) {
     if shape.level == features::FIRST || shape.has_chaos || has_engine_bug(shape) {
         return;
     }
-    let rarity = if has_delays { 3 } else { 12 };
 
     // Its split could begin at any time, and a cluster that is about to be replaced must not be in one.
     let is_replaced = shape.loses_majority || shape.promotes;
-    if one_in(prng, rarity) && !is_replaced {
-        let at = draw_start(shape, prng, span);
+    if one_in(prng, if has_delays { 2 } else { 12 }) && !is_replaced {
+        // Its split would be refused for a long time after another one, so it comes first.
+        let first_split = shape
+            .operations
+            .iter()
+            .find(|operation| matches!(operation.action, Action::Split { .. }));
+        let latest = first_split.map_or(span, |split| {
+            split.at.saturating_sub(Duration::from_secs(2))
+        });
+        let at = draw_start(shape, prng, span).min(latest);
         let tenant = Tenant::draw_fan_out(prng, at, shape.shards);
         shape.tenants.push(tenant);
     }
-    if one_in(prng, rarity) {
+    if one_in(prng, if has_delays { 3 } else { 12 }) {
         let at = draw_start(shape, prng, span);
         shape.tenants.push(Tenant::draw_signal_order(prng, at));
     }

@@ -1,7 +1,7 @@
 //! Fan-out: parents start children and signal other workflows without a pause, while a shard is split.
 //!
 //! A split changes the destination of messages that already wait in outboxes. The other workloads send so few that an
-//! outbox is nearly always empty at that moment. Here each parent sends a burst, which makes its outbox deep, and
+//! outbox is nearly always empty at that moment. Here each parent sends bursts, which make its outbox deep, and
 //! more with every workflow task, so that old and new messages are under way together.
 //!
 //! Faults and delays can hold up a split for seconds, and fan-out for so long would make a run dear. So the parents spend
@@ -45,7 +45,7 @@ const CHILDREN: &str = "children";
 const TASK_TIMEOUT: Duration = Duration::from_secs(3);
 /// The parents wait no longer for each step of a split, which may have been refused.
 const SPLIT_TIMEOUT: Duration = Duration::from_secs(8);
-const LOOK_EVERY: Duration = Duration::from_millis(2);
+const LOOK_EVERY: Duration = Duration::from_millis(1);
 /// After so long a parent sends no more, however few of its tasks faults and delays have let through.
 const SENDS_FOR: Duration = Duration::from_secs(8);
 
@@ -54,7 +54,7 @@ const SENDS_FOR: Duration = Duration::from_secs(8);
 pub struct FanOut {
     /// The number of parents.
     pub parents: u64,
-    /// The signals that each parent sends with its first workflow task.
+    /// The signals that each parent sends with the first workflow task of each half.
     pub burst: u64,
     /// The workflow tasks that each parent completes.
     pub tasks: u64,
@@ -70,7 +70,7 @@ impl FanOut {
     pub(super) fn draw(prng: &mut Prng, shards: u32) -> Self {
         Self {
             parents: 1 + prng.below(2),
-            burst: 10 + prng.below(140),
+            burst: 10 + prng.below(70),
             tasks: 30 + prng.below(30),
             signals: 2 + prng.below(4),
             child_every: 2 + prng.below(6),
@@ -84,18 +84,31 @@ impl FanOut {
         let parents = (0..self.parents).map(|number| start_parent(namespace, number));
         let (receivers, parents) = join(join_all(receivers), join_all(parents)).await;
 
+        // The first tasks are in hand before the split begins, so that no poll comes between it and the bursts.
+        let first_tasks = join_all(
+            parents
+                .iter()
+                .map(|parent| poll(namespace, &parent.workflow_id)),
+        )
+        .await;
         let freeze = Freeze::watch();
         if let Some(new_shard) = self.split(namespace).await {
             let _late = SimRuntime::timeout(SPLIT_TIMEOUT, await_first_entry(new_shard)).await;
         }
 
-        let fan_out = join_all(parents.iter().map(|parent| async {
-            let half = self.tasks / 2;
-            self.send(namespace, parent, 0..half).await;
-            freeze.wait().await;
-            self.send(namespace, parent, half..self.tasks).await;
-            await_outcomes(namespace, parent).await;
-        }));
+        let fan_out = join_all(
+            parents
+                .iter()
+                .zip(first_tasks)
+                .map(|(parent, first_task)| async {
+                    let half = self.tasks / 2;
+                    self.send(namespace, parent, 0..half, Some(first_task))
+                        .await;
+                    freeze.wait().await;
+                    self.send(namespace, parent, half..self.tasks, None).await;
+                    await_outcomes(namespace, parent).await;
+                }),
+        );
         select2(fan_out, complete_children(namespace)).await;
 
         let open = [parents, receivers].concat();
@@ -114,21 +127,30 @@ impl FanOut {
     }
 
     /// Works on these tasks of a parent. Each completion asks for the next task, so that there is no pause between them.
-    async fn send(&self, namespace: &Namespace, parent: &WorkflowExecution, tasks: Range<u64>) {
+    async fn send(
+        &self,
+        namespace: &Namespace,
+        parent: &WorkflowExecution,
+        tasks: Range<u64>,
+        mut next_task: Option<api::PollWorkflowTaskQueueResponse>,
+    ) {
         let deadline = trace::now() + SENDS_FOR;
-        let mut next_task = None;
-
         for number in tasks.clone() {
             let task = match next_task.take() {
                 Some(task) => task,
                 None => poll(namespace, &parent.workflow_id).await,
             };
 
+            let signals = if number == tasks.start {
+                self.burst
+            } else {
+                self.signals
+            };
             let is_last = number + 1 == tasks.end || trace::now() >= deadline;
             let request = api::RespondWorkflowTaskCompletedRequest {
                 namespace: namespace.name.into(),
                 task_token: task.task_token,
-                commands: self.commands(parent, number),
+                commands: self.commands(parent, number, signals),
                 force_create_new_workflow_task: true,
                 return_new_workflow_task: !is_last,
                 ..Default::default()
@@ -144,8 +166,7 @@ impl FanOut {
         ));
     }
 
-    fn commands(&self, parent: &WorkflowExecution, task: u64) -> Vec<Command> {
-        let signals = if task == 0 { self.burst } else { self.signals };
+    fn commands(&self, parent: &WorkflowExecution, task: u64, signals: u64) -> Vec<Command> {
         let mut commands = Vec::new();
         for number in 0..signals {
             let step = format!("{task}.{number}");
