@@ -19,6 +19,9 @@ pub const NAME: &str = "delays";
 /// A heartbeat interval. With less delay than this, no follower misses its leader.
 const DISTURBING_FROM: Duration = Duration::from_millis(200);
 
+/// With this share of its time, a busy task is hardly slowed down once its burst is used up.
+const SMALL_SHARE: u32 = 200;
+
 thread_local! {
     /// The last entry that each node has applied in each group.
     static APPLIED: RefCell<BTreeMap<(usize, u32), u64>> = RefCell::default();
@@ -28,8 +31,58 @@ fn pick<T: Copy>(prng: &mut Prng, values: &[T]) -> T {
     values[prng.below(values.len() as u64) as usize]
 }
 
-/// Draws delays that end at this time. Each of the three kinds is absent in some plans.
+/// Draws delays that end at this time.
+///
+/// A race needs contrast: one task is late while the others go on at full speed. If many busy tasks are slow, the whole
+/// cluster is, and little changes its order. So two of the three kinds of plans give busy tasks hardly any delay.
 pub(crate) fn draw(prng: &mut Prng, until: Duration) -> Plan {
+    let draw_kind = pick(prng, &[draw_outliers, draw_late_background, draw_mixture]);
+    Plan {
+        until,
+        row_time: Duration::from_micros(pick(prng, &[0, 2, 20, 200])),
+        ..draw_kind(prng)
+    }
+}
+
+/// Now and then any task loses its core for as long as several calls take. That mostly hits the tasks of requests,
+/// since each of them has a token bucket of its own.
+fn draw_outliers(prng: &mut Prng) -> Plan {
+    let longest = pick(prng, &[DELAY_MAX / 3, DELAY_MAX]);
+    Plan {
+        any_task: Some(Rule {
+            one_in: pick(prng, &[20, 50]),
+            shortest: longest / 16,
+            longest,
+        }),
+        time_share: SMALL_SHARE,
+        burst: longest,
+        ..Plan::default()
+    }
+}
+
+/// Half of the long-lived tasks are late whenever they are woken. Busy ones soon use up their bursts, which leaves
+/// those that wait for rare events.
+fn draw_late_background(prng: &mut Prng) -> Plan {
+    let longest = pick(prng, &[DELAY_MAX / 10, DELAY_MAX / 5]);
+    Plan {
+        slow_places: Places::Drawn {
+            seed: prng.next_u64(),
+            one_in: 2,
+        },
+        slow_task: Some(Rule {
+            one_in: 1,
+            shortest: longest / 4,
+            longest,
+        }),
+        slow_from_age: Duration::from_secs(1),
+        time_share: SMALL_SHARE,
+        burst: longest * 10,
+        ..Plan::default()
+    }
+}
+
+/// A few places are slow, however busy they are, and any task may have delays from a microsecond on.
+fn draw_mixture(prng: &mut Prng) -> Plan {
     // The longer the delays of any task are, the rarer they must be, or the cluster would do nothing but elect leaders.
     let any_task = pick(
         prng,
@@ -40,35 +93,26 @@ pub(crate) fn draw(prng: &mut Prng, until: Duration) -> Plan {
             Some((300, DELAY_MAX)),
         ],
     );
-    let any_task = any_task.map(|(one_in, longest)| Rule {
-        one_in,
-        shortest: Duration::from_micros(1),
-        longest,
-    });
-
-    let slow_places = Places::Drawn {
-        seed: prng.next_u64(),
-        one_in: pick(prng, &[2, 3, 10]),
-    };
-    let longest = pick(
-        prng,
-        &[DELAY_MAX / 10, DELAY_MAX / 10, DELAY_MAX / 3, DELAY_MAX],
-    );
-    let slow_task = Rule {
-        one_in: pick(prng, &[1, 1, 1, 4]),
-        shortest: longest / pick(prng, &[4, 4, 8, 1_000]),
-        longest,
-    };
-    let has_slow_places = any_task.is_none() || prng.below(4) != 0;
+    let longest = pick(prng, &[DELAY_MAX / 10, DELAY_MAX / 3, DELAY_MAX]);
 
     Plan {
-        until,
-        any_task,
-        slow_places,
-        slow_task: has_slow_places.then_some(slow_task),
-        time_share: pick(prng, &[2, 5, 5]),
+        any_task: any_task.map(|(one_in, longest)| Rule {
+            one_in,
+            shortest: Duration::from_micros(1),
+            longest,
+        }),
+        slow_places: Places::Drawn {
+            seed: prng.next_u64(),
+            one_in: pick(prng, &[6, 12]),
+        },
+        slow_task: Some(Rule {
+            one_in: pick(prng, &[1, 1, 4]),
+            shortest: longest / pick(prng, &[4, 8, 1_000]),
+            longest,
+        }),
+        time_share: pick(prng, &[2, 5, 20]),
         burst: (longest * 10).min(3 * DELAY_MAX),
-        row_time: Duration::from_micros(pick(prng, &[0, 2, 20, 200])),
+        ..Plan::default()
     }
 }
 

@@ -267,7 +267,16 @@ fn add_races(shape: &mut Shape, prng: &mut Prng, span: Duration) {
         let latest = first_split.map_or(span, |split| {
             split.at.saturating_sub(Duration::from_secs(2))
         });
-        let at = draw_start(shape, prng, span).min(latest);
+        let mut at = draw_start(shape, prng, span).min(latest);
+
+        // Amid faults the parents mostly stand still while the slots change hands. Races need no fault.
+        let calm = shape.healed_at().max(span) + Duration::from_secs(3);
+        if let Some(plan) = &mut shape.delays
+            && !one_in(prng, 3)
+        {
+            at = calm;
+            plan.until = calm + Duration::from_secs(5);
+        }
         let tenant = Tenant::draw_fan_out(prng, at, shape.shards);
         shape.tenants.push(tenant);
     }

@@ -47,6 +47,9 @@ pub struct Plan {
     pub slow_places: Places,
     /// The delays of those tasks.
     pub slow_task: Option<Rule>,
+    /// A younger task is not slow, whatever its place. That spares the tasks of requests, so that work goes on at full
+    /// speed while a background task is late.
+    pub slow_from_age: Duration,
     /// In the long run, a task spends at most one part in so many of its time in drawn delays. A busy task would never catch
     /// up otherwise. This is the rate of a token bucket that each task has.
     pub time_share: u32,
@@ -129,9 +132,10 @@ impl Injector {
         index
     }
 
-    /// Draws the delay before a poll of a task of this place.
-    fn draw(&mut self, place: usize) -> Option<Duration> {
-        let slow_rule = self.plan.slow_task.filter(|_| self.places[place].is_slow);
+    /// Draws the delay before a poll of a task of this place and age.
+    fn draw(&mut self, place: usize, age: Duration) -> Option<Duration> {
+        let is_slow = self.places[place].is_slow && age >= self.plan.slow_from_age;
+        let slow_rule = self.plan.slow_task.filter(|_| is_slow);
         [slow_rule, self.plan.any_task]
             .into_iter()
             .flatten()
@@ -224,6 +228,7 @@ pub async fn delayed<F: Future>(future: F) -> F::Output {
 pub(crate) struct Gate {
     /// The index of the task's place. None if the task is never delayed, or no longer.
     place: Option<usize>,
+    spawned_at: Duration,
     /// The delay that the task is in.
     sleep: Option<Sleep>,
     /// When the rows of the last poll are paid for.
@@ -243,6 +248,7 @@ impl Gate {
         });
         Self {
             place,
+            spawned_at: place.map_or(Duration::ZERO, |_| trace::now()),
             sleep: None,
             busy_until: Duration::ZERO,
             refilled_at: Duration::ZERO,
@@ -288,7 +294,7 @@ impl Gate {
             let share = injector.plan.time_share;
             let has_tokens =
                 self.refilled_at.saturating_sub(now) <= injector.plan.burst.saturating_mul(share);
-            if has_tokens && let Some(drawn) = injector.draw(place) {
+            if has_tokens && let Some(drawn) = injector.draw(place, now - self.spawned_at) {
                 self.refilled_at = self.refilled_at.max(now) + drawn * share;
                 delay = delay.max(drawn);
             }

@@ -401,7 +401,7 @@ impl Tenant {
                         .await;
                 }
             }
-            Kind::Model(_) | Kind::Archival => {
+            Kind::Model(_) | Kind::Archival | Kind::FanOut(_) => {
                 deletion::delete_namespace(&Namespace::new(self.kind.name(), addresses), false)
                     .await
             }

@@ -1,14 +1,16 @@
 //! A query or an update sees every signal that was acknowledged before it was sent.
 //!
-//! Several callers signal one workflow, and each follows its signal with a query or an update. So the signals of one
+//! Many callers signal one workflow, and each follows its signal with a query or an update. So the signals of one
 //! caller start workflow tasks, behind which those of the others are buffered. A query or an update that joins such a
 //! task would run on a history without the signal. Each call goes to any node, and so also to a new leader.
+//!
+//! The load is an open loop. Callers that waited for their last answer would all wait for the very task that is late.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::time::Duration;
 
-use futures_util::future::{join, join_all};
+use futures_util::future::join_all;
 use mainstay_api::temporal::common::v1::WorkflowExecution;
 use mainstay_api::temporal::enums::v1::{
     QueryResultType, UpdateWorkflowExecutionLifecycleStage as Stage,
@@ -21,7 +23,8 @@ use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_base::Prng;
 use mainstay_base::sync::lock;
 use mainstay_runtime::{AsyncRuntime, select2};
-use mainstay_sim_runtime::{SimRuntime, draw, trace};
+use mainstay_sim_runtime::{SimRuntime, draw};
+use tokio::sync::Semaphore;
 use tonic::{Code, Status};
 
 use super::namespace::{Namespace, once, retry, succeed};
@@ -34,20 +37,18 @@ use crate::worker::updates::{Answers, Wish};
 
 /// A task that a fault has swallowed is soon tried again.
 const TASK_TIMEOUT: Duration = Duration::from_secs(3);
-/// After so long a caller begins no more rounds, however few of them faults and delays have let through.
-const CALLS_FOR: Duration = Duration::from_secs(12);
+/// Fewer than the server allows for one workflow. Further callers send queries.
+const UPDATES_IN_FLIGHT: usize = 6;
 /// With a second poller, a task is started while the response to the last completion is still on its way.
 const POLLERS: usize = 2;
 
 /// The parameters of this tenant.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct SignalOrder {
-    /// The number of concurrent callers.
+    /// How many callers send a signal, and then a query or an update.
     pub callers: u64,
-    /// How often each sends a signal, and then a query or an update.
-    pub rounds: u64,
-    /// The longest pause before a round, in milliseconds.
-    pub pause_millis: u64,
+    /// They begin at random times within this span.
+    pub span: Duration,
 }
 
 /// The workflow, and what its callers know.
@@ -58,14 +59,16 @@ struct Calls {
     acknowledged: Mutex<BTreeSet<String>>,
     /// For each update id, the signals that were acknowledged when it was sent.
     before_update: Mutex<BTreeMap<String, BTreeSet<String>>>,
+    update_permits: Semaphore,
 }
 
 impl SignalOrder {
     pub(super) fn draw(prng: &mut Prng) -> Self {
+        let callers = 30 + prng.below(30);
+        let interval_millis = [30, 60, 120][prng.below(3) as usize];
         Self {
-            callers: 2 + prng.below(3),
-            rounds: 6 + prng.below(10),
-            pause_millis: [30, 150, 600][prng.below(3) as usize],
+            callers,
+            span: Duration::from_millis(callers * interval_millis),
         }
     }
 
@@ -81,9 +84,10 @@ impl SignalOrder {
                 .collect(),
             acknowledged: Mutex::default(),
             before_update: Mutex::default(),
+            update_permits: Semaphore::new(UPDATES_IN_FLIGHT),
         };
 
-        let callers = join_all((0..self.callers).map(|caller| self.call(&calls, caller)));
+        let callers = join_all((0..self.callers).map(|caller| calls.call(caller, self.span)));
         let pollers = join_all((0..POLLERS).map(|_| calls.work_on_tasks()));
         select2(callers, pollers).await;
 
@@ -91,29 +95,26 @@ impl SignalOrder {
         let history = namespace.history(&calls.run).await;
         check_updates(&history, &lock(&calls.before_update));
     }
-
-    async fn call(&self, calls: &Calls, caller: u64) {
-        let deadline = trace::now() + CALLS_FOR;
-        for round in 0..self.rounds {
-            if trace::now() >= deadline {
-                return;
-            }
-            SimRuntime::sleep(Duration::from_millis(draw(0..self.pause_millis + 1))).await;
-
-            let name = format!("{caller}.{round}");
-            calls.signal(&name).await;
-            match draw(0..3) {
-                0 => calls.query().await,
-                1 => calls.update(&name).await,
-                _ => _ = join(calls.query(), calls.update(&name)).await,
-            }
-        }
-    }
 }
 
 impl Calls {
     fn connection(&self) -> &Namespace {
         &self.connections[draw(0..self.connections.len() as u64) as usize]
+    }
+
+    async fn call(&self, caller: u64, span: Duration) {
+        let begins_after = draw(0..span.as_micros() as u64 + 1);
+        SimRuntime::sleep(Duration::from_micros(begins_after)).await;
+
+        let name = format!("caller-{caller}");
+        self.signal(&name).await;
+        if draw(0..2) == 0
+            && let Ok(_permit) = self.update_permits.try_acquire()
+        {
+            self.update(&name).await;
+        } else {
+            self.query().await;
+        }
     }
 
     async fn signal(&self, name: &str) {
