@@ -47,10 +47,10 @@ pub(crate) fn draw(prng: &mut Prng, until: Duration) -> Plan {
 /// Now and then any task loses its core for as long as several calls take. That mostly hits the tasks of requests,
 /// since each of them has a token bucket of its own.
 fn draw_outliers(prng: &mut Prng) -> Plan {
-    let longest = pick(prng, &[DELAY_MAX / 3, DELAY_MAX]);
+    let longest = pick(prng, &[DELAY_MAX / 3, DELAY_MAX / 3, DELAY_MAX]);
     Plan {
         any_task: Some(Rule {
-            one_in: pick(prng, &[20, 50]),
+            one_in: pick(prng, &[8, 16, 40]),
             shortest: longest / 16,
             longest,
         }),

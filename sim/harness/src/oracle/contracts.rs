@@ -81,15 +81,15 @@ impl Facts {
     }
 }
 
-/// Whether any node has applied an entry of this group.
+/// Returns the index of the last entry of a group that any node has applied.
 #[must_use]
-pub fn has_applied(group: u32) -> bool {
+pub fn last_applied(group: u32) -> Option<u64> {
     FACTS.with_borrow(|facts| {
-        facts
+        let last = facts
             .applied
             .range((group, 0)..=(group, u64::MAX))
-            .next()
-            .is_some()
+            .next_back();
+        last.map(|((_, index), _)| *index)
     })
 }
 

@@ -5,7 +5,8 @@
 //! more with every workflow task, so that old and new messages are under way together.
 //!
 //! Faults and delays can hold up a split for seconds, and fan-out for so long would make a run dear. So the parents spend
-//! half of their tasks when the new shard begins to work, and the other half when the slots are frozen.
+//! their tasks in three waves: when the new shard begins to work, when the slots are frozen, and when the table of slots
+//! changes.
 //!
 //! A lost signal shows in the histories. A lost start, release or result of a child leaves its parent waiting, so the
 //! run does not complete.
@@ -25,6 +26,7 @@ use mainstay_api::temporal::history::v1::history_event::Attributes as Event;
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_base::Prng;
 use mainstay_runtime::{AsyncRuntime, select2};
+use mainstay_shard::METADATA_GROUP;
 use mainstay_sim_runtime::{SimRuntime, draw, marks, trace};
 use prost::Message;
 use tokio::sync::Semaphore;
@@ -54,7 +56,7 @@ const SENDS_FOR: Duration = Duration::from_secs(8);
 pub struct FanOut {
     /// The number of parents.
     pub parents: u64,
-    /// The signals that each parent sends with the first workflow task of each half.
+    /// The signals that each parent sends with the first workflow task of each wave.
     pub burst: u64,
     /// The workflow tasks that each parent completes.
     pub tasks: u64,
@@ -70,7 +72,7 @@ impl FanOut {
     pub(super) fn draw(prng: &mut Prng, shards: u32) -> Self {
         Self {
             parents: 1 + prng.below(2),
-            burst: 10 + prng.below(70),
+            burst: 10 + prng.below(50),
             tasks: 30 + prng.below(30),
             signals: 2 + prng.below(4),
             child_every: 2 + prng.below(6),
@@ -91,24 +93,40 @@ impl FanOut {
                 .map(|parent| poll(namespace, &parent.workflow_id)),
         )
         .await;
-        let freeze = Freeze::watch();
+        let frozen = Latch::at_mark("split: slots frozen");
+        let copied = Latch::at_mark("split: new shard ready but not yet published");
         if let Some(new_shard) = self.split(namespace).await {
-            let _late = SimRuntime::timeout(SPLIT_TIMEOUT, await_first_entry(new_shard)).await;
+            await_entry(new_shard, None).await;
+            trace::event(format!(
+                "fan-out begins amid the split to shard {new_shard}"
+            ));
         }
 
-        let fan_out = join_all(
-            parents
-                .iter()
-                .zip(first_tasks)
-                .map(|(parent, first_task)| async {
-                    let half = self.tasks / 2;
-                    self.send(namespace, parent, 0..half, Some(first_task))
-                        .await;
-                    freeze.wait().await;
-                    self.send(namespace, parent, half..self.tasks, None).await;
-                    await_outcomes(namespace, parent).await;
-                }),
-        );
+        let published = Latch::new();
+        let await_publication = async {
+            copied.wait().await;
+            await_entry(
+                METADATA_GROUP,
+                oracle::contracts::last_applied(METADATA_GROUP),
+            )
+            .await;
+            published.open();
+        };
+        let fan_out = parents
+            .iter()
+            .zip(first_tasks)
+            .map(|(parent, first_task)| async {
+                let third = self.tasks / 3;
+                self.send(namespace, parent, 0..third, Some(first_task))
+                    .await;
+                frozen.wait().await;
+                self.send(namespace, parent, third..2 * third, None).await;
+                published.wait().await;
+                self.send(namespace, parent, 2 * third..self.tasks, None)
+                    .await;
+                await_outcomes(namespace, parent).await;
+            });
+        let fan_out = join(join_all(fan_out), await_publication);
         select2(fan_out, complete_children(namespace)).await;
 
         let open = [parents, receivers].concat();
@@ -181,30 +199,41 @@ impl FanOut {
     }
 }
 
-/// Waits until any replica of a new shard has applied an entry. The copy of its rows follows within milliseconds.
-async fn await_first_entry(shard: u32) {
-    while !oracle::contracts::has_applied(shard) {
+/// Waits until any replica of a group has applied an entry after this one, or until the timeout.
+async fn await_entry(group: u32, after: Option<u64>) {
+    let deadline = trace::now() + SPLIT_TIMEOUT;
+    while oracle::contracts::last_applied(group) <= after && trace::now() < deadline {
         SimRuntime::sleep(LOOK_EVERY).await;
     }
-    trace::event(format!("fan-out begins amid the split to shard {shard}"));
 }
 
-/// Tells when a split has frozen its slots. It is a latch: a semaphore without permits, which is closed at that moment.
-struct Freeze(Arc<Semaphore>);
+/// Tells that a split has come to some step. It is a semaphore without permits, which is closed at that moment.
+#[derive(Clone)]
+struct Latch(Arc<Semaphore>);
 
-impl Freeze {
-    fn watch() -> Self {
-        let latch = Arc::new(Semaphore::new(0));
-        let latch_of_mark = Arc::clone(&latch);
-        marks::break_at("split: slots frozen", move |_| {
-            latch_of_mark.close();
-            true
-        });
-        Self(latch)
+impl Latch {
+    fn new() -> Self {
+        Self(Arc::new(Semaphore::new(0)))
     }
 
+    /// Makes a latch that opens when any node reaches this coverage mark.
+    fn at_mark(mark: &str) -> Self {
+        let latch = Self::new();
+        let latch_of_mark = latch.clone();
+        marks::break_at(mark, move |_| {
+            latch_of_mark.open();
+            true
+        });
+        latch
+    }
+
+    fn open(&self) {
+        self.0.close();
+    }
+
+    /// Waits until it is open, or until the timeout.
     async fn wait(&self) {
-        let _closed_or_late = SimRuntime::timeout(SPLIT_TIMEOUT, self.0.acquire()).await;
+        let _open_or_late = SimRuntime::timeout(SPLIT_TIMEOUT, self.0.acquire()).await;
     }
 }
 

@@ -64,8 +64,8 @@ struct Calls {
 
 impl SignalOrder {
     pub(super) fn draw(prng: &mut Prng) -> Self {
-        let callers = 30 + prng.below(30);
-        let interval_millis = [30, 60, 120][prng.below(3) as usize];
+        let callers = 50 + prng.below(50);
+        let interval_millis = [40, 60, 100][prng.below(3) as usize];
         Self {
             callers,
             span: Duration::from_millis(callers * interval_millis),
