@@ -271,11 +271,12 @@ fn add_races(shape: &mut Shape, prng: &mut Prng, span: Duration) {
 
         // Amid faults the parents mostly stand still while the slots change hands. Races need no fault.
         let calm = shape.healed_at().max(span) + Duration::from_secs(3);
-        if let Some(plan) = &mut shape.delays
-            && !one_in(prng, 3)
-        {
-            at = calm;
-            plan.until = calm + Duration::from_secs(5);
+        if let Some(plan) = &mut shape.delays {
+            if !one_in(prng, 3) {
+                at = calm;
+            }
+            // Under delays it takes many seconds until the slots change hands, and that moment must still have them.
+            plan.until = plan.until.max(at + Duration::from_secs(15));
         }
         let tenant = Tenant::draw_fan_out(prng, at, shape.shards);
         shape.tenants.push(tenant);
