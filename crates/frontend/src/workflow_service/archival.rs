@@ -5,7 +5,10 @@ use mainstay_api::temporal::enums::v1::ArchivalState::{self, Disabled, Enabled, 
 use mainstay_api::temporal::workflowservice::v1::{
     ListArchivedWorkflowExecutionsRequest, ListArchivedWorkflowExecutionsResponse,
 };
-use mainstay_node::service::{ArchivalService, ListPage, Service};
+use mainstay_engine::Error;
+use mainstay_node::service::{
+    ArchivalService, HistoryPage, HistoryQuery, ListPage, Namespace, Service,
+};
 use mainstay_runtime::Runtime;
 
 use super::visibility::page_size;
@@ -18,11 +21,36 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     }
 
     /// Where the runs of a namespace are, if it has ever archived some.
-    pub(super) fn archival_of(&self, namespace: &NamespaceRecord) -> Option<&dyn ArchivalService> {
-        self.config
-            .archival
-            .as_deref()
-            .filter(|_| namespace.archival() != Unspecified)
+    async fn archival_of(
+        &self,
+        namespace: &NamespaceRecord,
+    ) -> Result<Option<&dyn ArchivalService>, Error> {
+        let Some(archival) = self.config.archival.as_deref() else {
+            return Ok(None);
+        };
+        let has_archived = |record: &NamespaceRecord| record.archival() != Unspecified;
+        if has_archived(namespace) {
+            return Ok(Some(archival));
+        }
+
+        // After a partition, this node may learn that a run has left its shard before it learns that the namespace archives.
+        self.service.catch_up_on_namespaces().await?;
+        let current = self.service.namespace_by_id(&namespace.id);
+        Ok(current
+            .is_some_and(|record| has_archived(&record))
+            .then_some(archival))
+    }
+
+    /// A page of a run that has left the cluster. None if it was not archived.
+    pub(super) async fn archived_history(
+        &self,
+        namespace: Namespace,
+        query: HistoryQuery,
+    ) -> Result<Option<HistoryPage>, Error> {
+        match self.archival_of(&namespace).await? {
+            Some(archival) => archival.history(namespace, query).await,
+            None => Ok(None),
+        }
     }
 
     pub(super) async fn list_archived_workflow_executions(
@@ -31,7 +59,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     ) -> CallResult<ListArchivedWorkflowExecutionsResponse> {
         let r = call.request;
         let namespace = self.namespace(&r.namespace)?;
-        let Some(archival) = self.archival_of(&namespace) else {
+        let Some(archival) = self.archival_of(&namespace).await? else {
             let subject = if self.archival_address().is_some() {
                 "Namespace"
             } else {

@@ -52,10 +52,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 .within(self.config.history_timeout.min(call.valid_for)),
         };
         // Only by its run id, as on Temporal, so that a missing workflow costs no request to the object store.
-        let archival = self
-            .archival_of(&namespace)
-            .filter(|_| !request.skip_archival && !run_id.is_empty());
-        let fallback = archival.map(|archival| archival.history(namespace.clone(), query.clone()));
+        let may_be_archived = !request.skip_archival && !run_id.is_empty();
+        let fallback = may_be_archived.then(|| (namespace.clone(), query.clone()));
         let read = self.service.history(namespace, query);
         let read = if request.wait_new_event {
             // Always with a token: an empty page without one would say that the history is over.
@@ -79,8 +77,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             read.await
         };
         let (mut page, archived) = match (read, fallback) {
-            (Err(missing @ Error::NotFound(_)), Some(fallback)) => {
-                (fallback.await?.ok_or(missing)?, true)
+            (Err(missing @ Error::NotFound(_)), Some((namespace, query))) => {
+                // Boxed, because every wait for a result would otherwise carry this rare future's size.
+                let archived = Box::pin(self.archived_history(namespace, query)).await?;
+                (archived.ok_or(missing)?, true)
             }
             (read, _) => (read?, false),
         };
