@@ -51,7 +51,7 @@ impl PinnedVersion {
 
         let node = node.for_itself();
         R::spawn_supervised("version pin", async move {
-            // If that fails, the version counts as drained until somebody looks: the workflow runs all the same.
+            // If that fails, `jobs::drainage` finds the workflow when it next counts those of unused versions.
             let _told = self.resume_drainage(&node).await;
         });
     }

@@ -10,7 +10,7 @@ use mainstay_api::temporal::deployment::v1::{
 };
 use mainstay_api::temporal::enums::v1::VersionDrainageStatus;
 use mainstay_api::temporal::workflowservice::v1 as api;
-use mainstay_base::Timestamp;
+use mainstay_base::{Timestamp, sometimes};
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{Handle, NodeId, SimRuntime, draw, trace};
 use tonic::{Code, Status};
@@ -110,6 +110,12 @@ pub async fn retire(client: &Client, workers: NodeId, ledger: &Ledger, build: &'
         return;
     }
     while let Err(status) = delete_version(client, DEPLOYMENT, build).await {
+        // A reset has brought a pinned workflow back since.
+        if status.message().contains("it is draining") {
+            sometimes!("versions: a drained version drains again");
+            return trace::event(format!("version {build} drains again"));
+        }
+
         ensure(
             status.message().contains("it has active pollers"),
             Invariant::VersionsEnd,
