@@ -13,7 +13,7 @@ use mainstay_api::record::TaskRow;
 use mainstay_base::Knob;
 use mainstay_engine::MessageId;
 use mainstay_runtime::Runtime;
-use mainstay_shard::{PagePosition, message_id, slot_of_task};
+use mainstay_shard::{Page, PagePosition, message_id, slot_of_task};
 use mainstay_storage::StorageError;
 
 use crate::groups;
@@ -54,6 +54,17 @@ impl CachedRow {
         match self {
             Self::Task(row) => Ok(scan.shard.task(row)?.is_some()),
             Self::Message(id) => Ok(scan.shard.message(*id)?.is_some()),
+        }
+    }
+
+    /// A task of an isolated entity leaves its queue when it is polled, and keeps its row until the entity is resumed.
+    fn may_be_withheld<R: Runtime>(&self, scan: &RowScan<'_, R>) -> Result<bool, StorageError> {
+        match self {
+            Self::Task(row) => scan
+                .shard
+                .isolated_entities()?
+                .has(&row.namespace_id, &row.workflow_id),
+            Self::Message(_) => Ok(false),
         }
     }
 
@@ -124,38 +135,43 @@ async fn check_served_slots<R: Runtime>(scan: &RowScan<'_, R>) -> Result<(), Sca
 async fn check_message_rows<R: Runtime>(scan: &RowScan<'_, R>) -> Result<(), ScanError> {
     let serving = scan.lock()?.serving();
 
-    let mut next = Some(PagePosition::FIRST);
-    while let Some(position) = next {
-        let page = scan.shard.message_page(&position, PAGE_LIMIT.get())?;
-        let ids = page
-            .rows
-            .into_iter()
-            .filter_map(|message| message_id(&message));
+    check_pages_are_cached(scan, |position| {
+        let page = scan.shard.message_page(position, PAGE_LIMIT.get())?;
+        let ids = page.rows.iter().filter_map(message_id);
         let served = ids.filter(|id| serving.serves(id.source_slot));
-        check_are_cached(scan, served.map(CachedRow::Message).collect()).await?;
-
-        scan.node.sleep(PAGE_PAUSE.get()).await;
-        next = page.next;
-    }
-    Ok(())
+        Ok(Page {
+            rows: served.map(CachedRow::Message).collect(),
+            next: page.next,
+        })
+    })
+    .await
 }
 
 /// Each task row must be in a window, or among the calls.
 async fn check_task_rows<R: Runtime>(scan: &RowScan<'_, R>) -> Result<(), ScanError> {
     let serving = scan.lock()?.serving();
 
+    check_pages_are_cached(scan, |position| {
+        let page = scan.shard.task_page(position, PAGE_LIMIT.get())?;
+        let rows = page.rows.into_iter();
+        let served = rows.filter(|row| serving.serves(slot_of_task(row)));
+        Ok(Page {
+            rows: served.map(|row| CachedRow::Task(Box::new(row))).collect(),
+            next: page.next,
+        })
+    })
+    .await
+}
+
+/// Looks for the rows of all pages in the cache, with a pause after each page.
+async fn check_pages_are_cached<R: Runtime>(
+    scan: &RowScan<'_, R>,
+    read_page: impl Fn(&PagePosition) -> Result<Page<CachedRow>, StorageError>,
+) -> Result<(), ScanError> {
     let mut next = Some(PagePosition::FIRST);
     while let Some(position) = next {
-        let page = scan.shard.task_page(&position, PAGE_LIMIT.get())?;
-        let served = page
-            .rows
-            .into_iter()
-            .filter(|row| serving.serves(slot_of_task(row)));
-        check_are_cached(
-            scan,
-            served.map(|row| CachedRow::Task(Box::new(row))).collect(),
-        )
-        .await?;
+        let page = read_page(&position)?;
+        check_are_cached(scan, page.rows).await?;
 
         scan.node.sleep(PAGE_PAUSE.get()).await;
         next = page.next;
@@ -188,20 +204,24 @@ async fn check_are_cached<R: Runtime>(
     scan: &RowScan<'_, R>,
     rows: Vec<CachedRow>,
 ) -> Result<(), ScanError> {
-    let suspects = with_presence_in_cache(scan, rows, false)?;
+    let suspects = missing_in_cache(scan, rows)?;
     if suspects.is_empty() {
         return Ok(());
     }
 
     // A suspect may have been added a moment ago, or deleted since it was read.
     await_effects(scan).await?;
-    for row in with_presence_in_cache(scan, suspects, false)? {
-        if row.is_in_store(scan)? {
-            return Err(report_mismatch(
-                scan,
-                &format!("{} is not in the cache", row.describe()),
-            ));
+    for row in missing_in_cache(scan, suspects)? {
+        if !row.is_in_store(scan)? || row.may_be_withheld(scan)? {
+            continue;
         }
+
+        // If its entity was resumed a moment ago, that effect ends the generation.
+        await_effects(scan).await?;
+        return Err(report_mismatch(
+            scan,
+            &format!("{} is not in the cache", row.describe()),
+        ));
     }
     Ok(())
 }
@@ -223,7 +243,7 @@ async fn check_are_stored<R: Runtime>(
 
     // A suspect may have been deleted a moment ago.
     await_effects(scan).await?;
-    match with_presence_in_cache(scan, suspects, true)?.first() {
+    match first_in_cache(scan, suspects)? {
         Some(row) => Err(report_mismatch(
             scan,
             &format!("{} has no row", row.describe()),
@@ -232,15 +252,23 @@ async fn check_are_stored<R: Runtime>(
     }
 }
 
-/// Keeps the rows that are in the cache, or those that are not.
-fn with_presence_in_cache<R: Runtime>(
+fn missing_in_cache<R: Runtime>(
     scan: &RowScan<'_, R>,
     mut rows: Vec<CachedRow>,
-    is_present: bool,
 ) -> Result<Vec<CachedRow>, ScanError> {
     let locked = scan.lock()?;
-    rows.retain(|row| row.is_in_cache(&locked) == Some(is_present));
+    rows.retain(|row| row.is_in_cache(&locked) == Some(false));
     Ok(rows)
+}
+
+fn first_in_cache<R: Runtime>(
+    scan: &RowScan<'_, R>,
+    rows: Vec<CachedRow>,
+) -> Result<Option<CachedRow>, ScanError> {
+    let locked = scan.lock()?;
+    Ok(rows
+        .into_iter()
+        .find(|row| row.is_in_cache(&locked) == Some(true)))
 }
 
 /// Waits until the effects of all entries were carried out whose rows are written by now.
