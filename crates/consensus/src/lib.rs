@@ -37,7 +37,7 @@ pub use peer::{Handler, PeerError, Peers};
 pub use salvage::Salvage;
 pub use scheduling::let_others_run;
 pub use state::given::begin_with_rows;
-pub use state::install::is_being_replaced;
+pub use state::install::{is_being_replaced, is_dormant_in};
 pub use state::machine::{Entry, Machine, StateRange};
 pub use state::snapshot::{put_row, read_part, rows};
 

@@ -172,6 +172,14 @@ pub fn is_being_replaced(view: &dyn StateView, group: u32) -> Result<bool, Stora
     Ok(view.get(&key(group, INSTALLING, 0))?.is_some())
 }
 
+/// Whether the replica of a group is dormant in this view. It then keeps its applied position without its rows.
+///
+/// # Errors
+/// If that cannot be read.
+pub fn is_dormant_in(view: &dyn StateView, group: u32) -> Result<bool, StorageError> {
+    Ok(view.get(&key(group, DORMANT, 0))?.is_some())
+}
+
 /// The install that a crash interrupted, if there is one.
 pub(crate) fn interrupted(
     group: u32,

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mainstay_api::peer::{self, ViewLent, ViewRows, call};
-use mainstay_consensus::{is_being_replaced, read_part};
+use mainstay_consensus::{is_being_replaced, is_dormant_in, read_part};
 use mainstay_engine::Error;
 use mainstay_runtime::Runtime;
 use mainstay_storage::StateView;
@@ -41,6 +41,12 @@ pub(crate) fn position_in<R: Runtime>(
             "the replica of shard {group} is being replaced"
         )));
     }
+    if is_dormant_in(checkpoint, group).map_err(unreadable)? {
+        return Err(Error::Aborted(format!(
+            "the replica of shard {group} has moved to another node"
+        )));
+    }
+
     let shard = node.shard(group)?;
     groups::ensure_confirmed(node, group, checkpoint)?;
     let (.., mark) = shard.range();

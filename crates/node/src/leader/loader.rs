@@ -3,6 +3,8 @@
 //! A load is requested by a takeover, and whenever all tasks must be offered again: their queues have other owners, or an
 //! isolated entity was resumed.
 
+use std::time::Duration;
+
 use mainstay_base::sometimes;
 use mainstay_consensus::let_others_run;
 use mainstay_runtime::{Runtime, select2};
@@ -14,6 +16,9 @@ use crate::groups;
 use crate::leader::row_scan::{PAGE_LIMIT, RowScan, ScanError, ignore_superseded};
 use crate::node::Node;
 use crate::state::group::Generation;
+
+/// The pause before a load is repeated that found the replica unusable.
+const RETRY_AFTER: Duration = Duration::from_millis(200);
 
 /// Carries out the loads of a group until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>, group: u32) {
@@ -40,11 +45,25 @@ pub(crate) async fn load_if_requested<R: Runtime>(
     };
 
     let loaded = load(node, group, generation).await;
-    sometimes!(
-        matches!(loaded, Err(ScanError::Superseded)),
-        "load: superseded before its end"
-    );
+    if matches!(loaded, Err(ScanError::Superseded)) {
+        sometimes!("load: superseded before its end");
+        retry_if_abandoned(node, group, generation).await;
+    }
     ignore_superseded(loaded)
+}
+
+/// A load also ends if the replica is unusable, as in a quarantine. That need not end the generation, and then no other
+/// task would request the next load.
+async fn retry_if_abandoned<R: Runtime>(node: &Node<R>, group: u32, generation: Generation) {
+    let is_current = node.state().lock_generation(group, generation).is_some();
+    if !is_current {
+        return;
+    }
+
+    node.sleep(RETRY_AFTER).await;
+    if let Some(mut locked) = node.state().lock_generation(group, generation) {
+        locked.request_load();
+    }
 }
 
 async fn load<R: Runtime>(

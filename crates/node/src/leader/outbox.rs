@@ -164,6 +164,8 @@ async fn exchange<R: Runtime>(
     } = read(node, source, destination, &batch.ids)?;
     if let Some(id) = missing.filter(|_| messages.is_empty()) {
         let is_settled = Box::pin(cache_check::check_missing_message(node, source, id)).await;
+
+        // Otherwise the replica is being replaced or the cache reloaded. The error makes the delivery back off.
         return if is_settled {
             Ok(())
         } else {

@@ -34,7 +34,7 @@ pub(super) const PAGE_LIMIT: Knob<PageLimit> = Knob::new(
 /// Why a scan has ended early.
 #[derive(Debug)]
 pub(super) enum ScanError {
-    /// The cache or the rows are no longer those that it began with. Whatever changed them sees to the next load.
+    /// The cache or the rows are no longer those that it began with.
     Superseded,
     Unreadable(StorageError),
 }

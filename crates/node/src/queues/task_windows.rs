@@ -8,7 +8,7 @@ use mainstay_base::{Knob, sometimes};
 use mainstay_matching::QueueKey;
 use mainstay_runtime::{Instant, Runtime};
 
-use crate::groups;
+use crate::groups::{self, UnchangedReplica};
 use crate::node::Node;
 use crate::state::task_windows::{CLASSIFIED_MAX, Sequences, key_of_task};
 
@@ -121,13 +121,17 @@ fn read<R: Runtime>(
     sequence: u64,
 ) -> Option<TaskRow> {
     let key = key_of_task(queue, sequence);
+    let replica = UnchangedReplica::from_now(node, group);
     let row = node
         .shard(group)
         .ok()?
         .task(&key)
         .inspect_err(|error| groups::cannot_read(node, group, error))
         .ok()?;
-    if row.is_none() {
+
+    // While a snapshot is installed, rows are missing that still exist. The next load may have added this one by now.
+    let was_whole = replica.is_ok_and(|replica| replica.ensure(node).is_ok());
+    if row.is_none() && was_whole {
         node.state().task_windows.remove(group, &key);
     }
     row

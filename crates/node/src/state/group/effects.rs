@@ -91,6 +91,7 @@ impl LockedGroup<'_> {
             Effect::TaskAdded(permit) if permit.kind() == Kind::Permit => {
                 node.dispatch.permit_taken(group, &permit, now);
             }
+            // Only permits get here. The removal of any other task was matched above.
             Effect::TaskRemoved(permit) => node.dispatch.permit_returned(group, &permit, now),
             Effect::TaskAdded(row) => self.add_task(row, now),
             Effect::TimerAdded(due_ns) => state.next_timer.added(due_ns),
