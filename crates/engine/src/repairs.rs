@@ -87,6 +87,8 @@ pub enum Repair {
         run: RunId,
         /// The event that sent it.
         initiated_event_id: i64,
+        /// The run that lacked it at the comparison. Another workflow may have taken its id since.
+        receiver: RunId,
     },
     /// The workflow of a schedule's action does not know that it must make way.
     StopAction {
@@ -128,6 +130,10 @@ pub(crate) fn apply(tx: &mut Transaction<'_>, command: &RepairRelation) -> Apply
         Kind::ResendRequest => Repair::ResendRequest {
             run,
             initiated_event_id,
+            receiver: command
+                .receiver_run_id
+                .parse()
+                .map_err(|_| Error::invalid("receiver_run_id must be a run id"))?,
         },
         Kind::StopAction => Repair::StopAction { number },
         Kind::ForgetAction => Repair::ForgetAction { number },
@@ -232,7 +238,8 @@ fn carry_out(tx: &mut Transaction<'_>, repair: Repair) -> ApplyResult<()> {
         Repair::ResendRequest {
             run,
             initiated_event_id,
-        } => resend_request(tx, run, initiated_event_id)?,
+            receiver,
+        } => resend_request(tx, run, initiated_event_id, receiver)?,
         Repair::StopAction { number } => schedule::stop_again(tx, number)?,
         Repair::ForgetAction { number } => schedule::forget_action(tx, number)?,
     }
@@ -266,6 +273,7 @@ fn resend_request(
     tx: &mut Transaction<'_>,
     run: RunId,
     initiated_event_id: i64,
+    receiver: RunId,
 ) -> ApplyResult<()> {
     let Some(run) = Run::find(tx, run)? else {
         return Ok(());
@@ -282,7 +290,7 @@ fn resend_request(
         return Err(Error::invalid(format!("the run has no event {initiated_event_id}")).into());
     };
 
-    external::resend(tx, &run, initiated_event_id, &initiated)
+    external::resend(tx, &run, initiated_event_id, &initiated, receiver)
 }
 
 /// The start that an Initiated event of the run asks for.

@@ -206,6 +206,13 @@ impl Shard {
             let value = self
                 .store()
                 .get(&[&self.keys().number()[..], &key].concat())?;
+
+            // A frozen shard still takes low-water marks, which delete outcomes, and those changes are not tracked any
+            // more. With neither the outcome nor the mark, the target would execute a late copy of the message again.
+            if value.is_none() {
+                keys.extend(mark_that_replaces(&key));
+            }
+
             let is_wanted = match &value {
                 Some(value) => slots.has(&key, value)?,
                 // A key does not always tell its slot, and the target lacks the rows of other slots anyway.
@@ -236,6 +243,16 @@ impl Shard {
             })
         })?;
         failed.map_or(Ok(()), Err)
+    }
+}
+
+/// For the key of a message's outcome, returns that of its source slot's low-water mark.
+fn mark_that_replaces(key: &[u8]) -> Option<Vec<u8>> {
+    match *key {
+        [keys::MESSAGE_OUTCOME, slot_high, slot_low, ..] => {
+            Some(vec![keys::MESSAGE_LOW_WATER_MARK, slot_high, slot_low])
+        }
+        _ => None,
     }
 }
 

@@ -15,7 +15,7 @@ use mainstay_api::temporal::history::v1::{
     SignalExternalWorkflowExecutionFailedEventAttributes,
     SignalExternalWorkflowExecutionInitiatedEventAttributes as SignalInitiated,
 };
-use mainstay_base::features;
+use mainstay_base::{RunId, features};
 
 use crate::state::convert::or_default;
 use crate::state::event::Attributes;
@@ -100,6 +100,7 @@ pub(crate) fn resend(
     run: &Run,
     initiated_event_id: i64,
     initiated: &Attributes,
+    receiver_run: RunId,
 ) -> ApplyResult<()> {
     let pending_row = numbered(Table::External, run.id, initiated_event_id);
     let is_unanswered = tx.get::<ExternalRecord>(&pending_row)?.is_some();
@@ -108,14 +109,21 @@ pub(crate) fn resend(
     }
 
     let request_id = request_id_of_resent(&run.record.run_id, initiated_event_id);
+    let run_id = receiver_run.to_string();
     let (receiver, body) = match initiated {
         Attributes::SignalExternalWorkflowExecutionInitiatedEventAttributes(a) => (
             &a.workflow_execution,
-            Body::SignalExternal(signal_of(a, request_id)),
+            Body::SignalExternal(SignalExternal {
+                run_id,
+                ..signal_of(a, request_id)
+            }),
         ),
         Attributes::RequestCancelExternalWorkflowExecutionInitiatedEventAttributes(a) => (
             &a.workflow_execution,
-            Body::CancelExternal(cancel_of(a, request_id)),
+            Body::CancelExternal(CancelExternal {
+                run_id,
+                ..cancel_of(a, request_id)
+            }),
         ),
         _ => {
             let text = format!("event {initiated_event_id} sends no signal and no cancel request");

@@ -99,6 +99,7 @@ impl Remedy {
                 kind: kind as i32,
                 run_id: run_id.to_string(),
                 number,
+                receiver_run_id: String::new(),
             },
         }
     }

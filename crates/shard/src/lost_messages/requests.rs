@@ -6,7 +6,8 @@
 //! retained.
 //!
 //! Signals are matched by sender, name and input. Equal signals cannot be told apart, so they are
-//! counted, and the last ones are named as lost.
+//! counted, and the first ones are named as lost. Checks at different times then name the same ones,
+//! which a receiver takes only once.
 
 use std::collections::BTreeMap;
 
@@ -221,8 +222,10 @@ impl Search<'_> {
 
         // Repairs are carried out in the order of the findings, and signals should keep theirs.
         lost.sort_by_key(|traceable| traceable.request.event_id);
+        let execution = home.shard.execution(&home.entity)?;
+        let current_run_id = execution.unwrap_or_default().current_run_id;
         for traceable in &lost {
-            self.report_request(sender, traceable);
+            self.report_request(sender, traceable, &current_run_id);
         }
         Ok(())
     }
@@ -250,10 +253,23 @@ impl Search<'_> {
             let request_id = request_id_of_resent(&sender.record.run_id, signal.request.event_id);
             !receiver.has_resent(&request_id)
         });
-        Ok(due.split_off(due.len().saturating_sub(lost)))
+        due.truncate(lost);
+
+        // If some were meant for a workflow that has closed, the lost one may be among those.
+        if signals.iter().any(|signal| !signal.can_be_resent) {
+            for signal in &mut due {
+                signal.can_be_resent = false;
+            }
+        }
+        Ok(due)
     }
 
-    fn report_request(&mut self, sender: &ScannedRun<'_>, lost: &Traceable<'_>) {
+    fn report_request(
+        &mut self,
+        sender: &ScannedRun<'_>,
+        lost: &Traceable<'_>,
+        current_run_id: &str,
+    ) {
         let request = lost.request;
         let (loss, what) = match &request.signal {
             Some(signal) => (Loss::Signal, format!("the signal {:?}", signal.name)),
@@ -268,12 +284,14 @@ impl Search<'_> {
         );
 
         let remedy = lost.can_be_resent.then(|| {
-            Remedy::new(
+            let mut remedy = Remedy::new(
                 &sender.home,
                 Kind::ResendRequest,
                 sender.id,
                 request.event_id,
-            )
+            );
+            current_run_id.clone_into(&mut remedy.repair.receiver_run_id);
+            remedy
         });
         self.report(&sender.home, loss, text, remedy);
     }

@@ -114,7 +114,8 @@ pub(super) async fn move_slots<R: Runtime>(
     Ok(())
 }
 
-/// The highest index of which a shard may have made a sequence. Those of the new shard must lie above it.
+/// Sequences are made from log indexes. Returns the highest index that the source can have used, which the new shard adds
+/// to its own indexes, so that its sequences lie above all earlier ones.
 ///
 /// The index comes from the rows. Raft's metrics are updated by another task, after the freeze was answered.
 fn highest_sequence_index(source: &Shard) -> Result<u64, StorageError> {

@@ -56,6 +56,8 @@ pub struct Repair {
     #[serde(with = "kind_name")]
     kind: Kind,
     number: i64,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    receiver_run_id: String,
     pub risk: Risk,
 }
 
@@ -71,8 +73,10 @@ pub enum Risk {
 }
 
 impl Risk {
-    pub fn of(loss: Loss) -> Self {
+    fn of(loss: Loss, repair: Kind) -> Self {
         match loss {
+            // Retention may erase the child before its parent asks for it.
+            _ if repair == Kind::AskChild => Self::UnknownResult,
             Loss::Signal | Loss::CancelRequest => Self::LateRequest,
             Loss::MissingChild => Self::UnknownResult,
             Loss::ChildStart
@@ -100,9 +104,10 @@ impl Finding {
         let repair = lost.remedy.map(|remedy| Repair {
             workflow_id: remedy.workflow_id,
             kind: remedy.repair.kind(),
+            risk: Risk::of(lost.loss, remedy.repair.kind()),
             run_id: remedy.repair.run_id,
             number: remedy.repair.number,
-            risk: Risk::of(lost.loss),
+            receiver_run_id: remedy.repair.receiver_run_id,
         });
         Self {
             namespace,
@@ -126,6 +131,7 @@ impl Repair {
                 kind: self.kind as i32,
                 run_id: self.run_id.clone(),
                 number: self.number,
+                receiver_run_id: self.receiver_run_id.clone(),
             }),
         }
     }

@@ -20,6 +20,10 @@ use self::world::{
     signal, signal_run, start_child,
 };
 
+/// The first bytes of keys within a shard.
+const MESSAGE_OUTCOMES: u8 = 9;
+const LOW_WATER_MARKS: u8 = 10;
+
 /// A parent that has asked for a child in the other shard. The start is still in its outbox.
 fn parent_and_child(policy: Policy) -> (World, String, String) {
     let parent = id_in(1, "parent");
@@ -362,6 +366,95 @@ fn a_signal_is_not_sent_to_a_later_workflow_with_the_same_id() {
 }
 
 #[test]
+fn a_repair_spares_a_workflow_that_has_taken_the_id_since_the_check() {
+    for loss in [Loss::Signal, Loss::CancelRequest] {
+        let (mut world, sender, receiver) = sender_and_receiver();
+        let request = match loss {
+            Loss::Signal => signal(&receiver, "a"),
+            _ => cancel(&receiver),
+        };
+        world.work(&sender, [request]);
+        world.deliver_but_lose(|_| true);
+        let remedy = world
+            .expect(loss, [&sender, &receiver])
+            .remedy
+            .expect("the receiver is open");
+
+        world.wake(&receiver);
+        world.work(&receiver, [complete()]);
+        world.start(&receiver);
+        let events = world.history(&receiver);
+
+        world.level = features::OPERATION_REPAIR_RELATION;
+        world
+            .try_at(&sender, Op::RepairRelation(remedy.repair))
+            .expect("the sender exists");
+        world.deliver();
+        assert_eq!(world.history(&receiver), events);
+    }
+}
+
+#[test]
+fn a_signal_is_not_sent_again_for_an_equal_one_that_an_earlier_workflow_has_lost() {
+    let (mut world, sender, receiver) = sender_and_receiver();
+    let first_run = world.run_id(&receiver);
+    world.work(&sender, [signal_run(&receiver, &first_run, "a")]);
+    world.deliver_but_lose(is_signal);
+    world.wake(&receiver);
+    world.work(&receiver, [complete()]);
+
+    world.start(&receiver);
+    let second_run = world.run_id(&receiver);
+    world.work(&sender, [signal_run(&receiver, &second_run, "a")]);
+    world.deliver();
+
+    let lost = world.expect(Loss::Signal, [&sender, &receiver]);
+    assert_eq!(lost.remedy, None);
+}
+
+#[test]
+fn checks_at_different_times_name_the_same_one_of_equal_signals() {
+    let (mut world, sender, receiver) = sender_and_receiver();
+    world.work(&sender, ["a", "a"].map(|input| signal(&receiver, input)));
+    world.deliver_but_lose(is_signal);
+    let earlier = world.expect(Loss::Signal, [&sender, &receiver]);
+
+    world.work(&sender, [signal(&receiver, "a")]);
+    world.deliver();
+    assert_eq!(world.expect(Loss::Signal, [&sender, &receiver]), earlier);
+}
+
+#[test]
+fn a_split_copies_the_mark_that_has_replaced_a_tracked_outcome() {
+    let (mut world, sender, receiver) = sender_and_receiver();
+    let all_slots = (0, u32::from(mainstay_base::SLOT_COUNT));
+
+    // The first message is executed while changes are tracked. Its mark is there already.
+    world.work(&sender, [signal(&receiver, "a")]);
+    let first = world.next_message().expect("the signal waits");
+    let outcome_key = [
+        &[MESSAGE_OUTCOMES][..],
+        &(first.source_slot as u16).to_be_bytes(),
+        &first.sequence.to_be_bytes(),
+    ]
+    .concat();
+    let copied_spaces = |world: &World| -> Vec<u8> {
+        let mut keys = [outcome_key.clone()].into();
+        let rows = world.shards[&2]
+            .changed_rows(all_slots, &mut keys)
+            .expect("the store is sound");
+        rows.iter().map(|row| row.key[0]).collect()
+    };
+    world.deliver();
+    assert_eq!(copied_spaces(&world), [MESSAGE_OUTCOMES]);
+
+    // After the freeze, the mark of the next message deletes that outcome.
+    world.work(&sender, [signal(&receiver, "b")]);
+    world.deliver();
+    assert_eq!(copied_spaces(&world), [LOW_WATER_MARKS]);
+}
+
+#[test]
 fn a_lost_cancel_request_arrives() {
     let (mut world, sender, receiver) = sender_and_receiver();
     world.work(&sender, [cancel(&receiver)]);
@@ -462,6 +555,7 @@ fn a_repair_needs_its_level_and_a_run_with_the_event() {
             kind: kind as i32,
             run_id: run_id.into(),
             number,
+            receiver_run_id: run_id.into(),
         })
     };
 
