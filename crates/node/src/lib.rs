@@ -6,7 +6,7 @@
 //!
 //! Each folder uses only those below it:
 //!
-//! 1. `start`, `shutdown`, `salvage`, `memory_audit`
+//! 1. `start`, `shutdown`, `salvage`, `memory_audit`, `outbox_mistakes`
 //! 2. `service_impl` and `peer_server`: calls of the frontend and of other nodes
 //! 3. `calls`: the dispatch of other nodes' calls
 //! 4. `cluster`, `jobs`, `upkeep`
@@ -38,6 +38,7 @@ pub mod metrics;
 mod namespace_registry;
 mod nexus;
 mod node;
+mod outbox_mistakes;
 mod peer_messages;
 mod peer_server;
 mod queues;

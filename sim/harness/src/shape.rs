@@ -13,6 +13,7 @@ use mainstay_sim_runtime::Settings;
 use mainstay_sim_runtime::delays;
 use mainstay_sim_runtime::net::Conditions;
 
+use crate::fault::outbox_mistakes::OutboxMistakes;
 use crate::fault::{Fault, Kind};
 use crate::mutants::Mutant;
 use crate::worker::Habits;
@@ -66,6 +67,8 @@ pub struct Shape {
     pub faults: Vec<Fault>,
     /// How the tasks of the nodes are delayed, if they are.
     pub delays: Option<delays::Plan>,
+    /// The mistakes that leaders are made to commit amid fan-out.
+    pub outbox_mistakes: Option<OutboxMistakes>,
     /// What clients do.
     pub operations: Vec<Operation>,
     /// Workloads in other namespaces.
@@ -133,6 +136,7 @@ impl Default for Shape {
             rest: Duration::ZERO,
             faults: Vec::new(),
             delays: None,
+            outbox_mistakes: None,
             operations: Vec::new(),
             tenants: Vec::new(),
             beyond: false,

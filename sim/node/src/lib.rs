@@ -9,6 +9,7 @@ mod cluster;
 mod directory;
 mod http;
 mod node;
+mod outbox_mistakes;
 mod process;
 mod release;
 
@@ -21,4 +22,5 @@ pub use mainstay_node::Config;
 /// What a node finds when it compares its memory with its rows.
 pub use mainstay_node::MemoryAudit;
 pub use node::{SimNode, USUAL_DISK};
+pub use outbox_mistakes::OutboxMistake;
 pub use process::RESERVE_BYTES;

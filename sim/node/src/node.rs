@@ -18,6 +18,7 @@ use tokio::sync::{Notify, oneshot};
 
 use crate::cluster::{Cluster, PORT, address};
 use crate::directory::{Directory, SavedDirectory};
+use crate::outbox_mistakes::OutboxMistake;
 use crate::process::{self, Machine, Termination};
 use crate::release::Release;
 
@@ -85,6 +86,8 @@ impl SimNode {
             has_started: false.into(),
             auditor: Mutex::default(),
             audit_asked: Notify::new(),
+            ordered_mistake: Mutex::default(),
+            mistake_ordered: Notify::new(),
         });
         let termination = Current::default();
         let (own_machine, own_termination) = (machine.clone(), termination.clone());
@@ -229,6 +232,12 @@ impl SimNode {
             .await
             .ok()?
             .ok()
+    }
+
+    /// Has the process make a mistake in an outbox, if it gets the chance in time.
+    pub fn order_mistake(&self, mistake: OutboxMistake) {
+        *lock(&self.machine.ordered_mistake) = Some(mistake);
+        self.machine.mistake_ordered.notify_one();
     }
 
     /// Lets the process freeze, as a stopped virtual machine does.

@@ -26,6 +26,7 @@ use crate::archiver;
 use crate::cluster::{Cluster, PEER_PORTS, PORT, address};
 use crate::directory::Directory;
 use crate::http::{self, HTTP_PORT, http_origin};
+use crate::outbox_mistakes::{self, OutboxMistake};
 
 /// What a node keeps free of its disk.
 pub const RESERVE_BYTES: u64 = 1 << 20;
@@ -54,6 +55,9 @@ pub(crate) struct Machine {
     /// Who waits for an audit of the running process's memory.
     pub(crate) auditor: Mutex<Option<oneshot::Sender<MemoryAudit>>>,
     pub(crate) audit_asked: Notify,
+    /// The mistake that the running process is to make.
+    pub(crate) ordered_mistake: Mutex<Option<OutboxMistake>>,
+    pub(crate) mistake_ordered: Notify,
 }
 
 /// One process, until it is killed or has stopped in order.
@@ -117,8 +121,12 @@ pub(crate) async fn run(machine: Arc<Machine>, termination: Arc<Termination>) {
         .for_each(|prepare| prepare(&node, &mut settings));
     let stop = termination.asked.notified();
     let router = mainstay_frontend::Router::new(node.clone(), settings);
+    let harness_requests = select2(
+        machine.answer_audits(&node),
+        Box::pin(outbox_mistakes::make_when_ordered(&machine, &node)),
+    );
     let beside = select2(
-        select2(select2(archiving, moving), machine.answer_audits(&node)),
+        select2(select2(archiving, moving), harness_requests),
         Box::pin(http::serve(http_listener, router.clone())),
     );
     select2(

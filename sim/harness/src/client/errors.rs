@@ -7,6 +7,7 @@ use mainstay_sim_runtime::{has_any_disk_failed, trace};
 use tonic::{Code, Status};
 
 use crate::engine_panic;
+use crate::fault::delays::undelayed;
 use crate::fault::recent;
 use crate::violation::{Invariant, violated};
 
@@ -74,8 +75,10 @@ pub(super) fn check_retryable(method: &str, status: &Status, began: Duration) {
     ]
     .contains(&method);
     let says_any = |texts: &[&str]| texts.iter().any(|text| says(status, text));
-    let is_of_burst =
-        status.code() == Code::DeadlineExceeded && trace::now() < began + SHORT_DEADLINE;
+    let is_short = trace::now() < began + SHORT_DEADLINE;
+    let is_of_burst = status.code() == Code::DeadlineExceeded && is_short;
+    // The server has timeouts of its own within a call, which end it with other codes.
+    let is_held_up = !is_short && undelayed(began..trace::now()) < SHORT_DEADLINE;
     let exceeds_limit = status.code() == Code::ResourceExhausted
         && says_any(&[
             "query buffer is full",
@@ -87,6 +90,7 @@ pub(super) fn check_retryable(method: &str, status: &Status, began: Duration) {
         Code::DeadlineExceeded if awaits_worker => {
             sometimes!("excuse: no worker answers a query or an update in time")
         }
+        _ if is_held_up => sometimes!("excuse: delays of tasks use up the time of a call"),
         _ if is_of_burst || exceeds_limit => {
             sometimes!("excuse: callers exceed a limit of concurrent work")
         }

@@ -12,12 +12,17 @@ use std::time::Duration;
 use mainstay_base::Prng;
 use mainstay_base::mark::Fact;
 use mainstay_sim_runtime::delays::{self, DELAY_MAX, Places, Plan, Rule};
+use mainstay_sim_runtime::{marks, trace};
 
-/// The name under which [`recent`](super::recent) reports delays.
-pub const NAME: &str = "delays";
+use super::recent;
 
-/// A heartbeat interval. With less delay than this, no follower misses its leader.
-const DISTURBING_FROM: Duration = Duration::from_millis(200);
+/// The name under which [`recent`](super::recent) reports a change of leader that came after delays.
+pub const LATE_LEADER: &str = "late-leader";
+
+/// The shortest election timeout. With less delay than this, no follower gives up on its leader.
+const COSTS_LEADERSHIP_FROM: Duration = Duration::from_millis(400);
+/// An election, or a transfer of leadership that fails, takes no longer.
+const ELECTION_TAKES: Duration = Duration::from_secs(3);
 
 /// With this share of its time, a busy task is hardly slowed down once its burst is used up.
 const SMALL_SHARE: u32 = 200;
@@ -137,7 +142,14 @@ pub fn undelayed(span: Range<Duration>) -> Duration {
     length.saturating_sub(delays::injected(span))
 }
 
-/// Whether tasks were delayed so much since then that a leader may have changed, with all that follows from it.
-pub(super) fn may_have_disturbed_since(time: Duration) -> bool {
-    delays::injected(time..Duration::MAX) >= DISTURBING_FROM
+/// Notes each change of leader that delays can explain as a fault, since it drops calls and reorders tasks as a crash
+/// does. Delays that depose no leader excuse nothing but their own time.
+pub(crate) fn watch_elections() {
+    marks::break_at("election: became leader", |_| {
+        let before = trace::now().saturating_sub(ELECTION_TAKES)..trace::now();
+        if delays::injected(before) >= COSTS_LEADERSHIP_FROM {
+            drop(recent::begin(LATE_LEADER));
+        }
+        false
+    });
 }

@@ -3,6 +3,7 @@
 
 pub mod delays;
 mod draw;
+pub mod outbox_mistakes;
 pub mod recent;
 pub mod timeline;
 

@@ -7,8 +7,6 @@ use std::time::Duration;
 
 use mainstay_sim_runtime::trace;
 
-use super::delays;
-
 thread_local! {
     /// The name and the end of each. Empty in tests that inject their own faults.
     static FAULTS: RefCell<Vec<(&'static str, Duration)>> = const { RefCell::new(Vec::new()) };
@@ -39,13 +37,8 @@ pub fn begin(name: &'static str) -> Disturbance {
     })
 }
 
-/// Whether a fault that counts may have been active at or after this time. Delays of tasks are one if they were long enough
-/// to cost a leader its place.
+/// Whether a fault that counts may have been active at or after this time.
 pub fn any_since(time: Duration, counts: impl Fn(&str) -> bool) -> bool {
-    if counts(delays::NAME) && delays::may_have_disturbed_since(time) {
-        return true;
-    }
-
     FAULTS.with_borrow(|faults| {
         faults.is_empty()
             || faults

@@ -28,8 +28,8 @@ const BOUNDS: [(Duration, &[&str]); 2] = [
             "worker-link",
             "workers-die",
             "store-outage",
-            // Their own time is not counted, and they get no more than that.
-            delays::NAME,
+            // The time of the delays is not counted, and the election gets no more than that.
+            delays::LATE_LEADER,
         ],
     ),
     // One node is silent to all others.

@@ -7,10 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use mainstay_base::mark::{self, Fact};
+use mainstay_engine::MessageId;
 use mainstay_sim_runtime::{NodeId, marks, trace};
 
 use super::server_time;
-use crate::fault::delays;
+use crate::fault::{delays, outbox_mistakes};
 use crate::observations;
 use crate::violation::{Invariant, violated};
 
@@ -62,7 +63,12 @@ impl Facts {
             Fact::Delivered { slot, sequence } => _ = self.delivered.insert((slot, sequence)),
             Fact::Called { service, body } => observations::count_peer_call(service, body),
             Fact::Acknowledged { slot, sequence } => {
-                return self.delivered.contains(&(slot, sequence));
+                let id = MessageId {
+                    source_slot: slot,
+                    sequence,
+                };
+                return self.delivered.contains(&(slot, sequence))
+                    || outbox_mistakes::may_have_lost(id);
             }
             Fact::Read {
                 group,

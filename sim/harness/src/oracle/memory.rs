@@ -13,6 +13,7 @@ use mainstay_sim_node::{MemoryAudit, SimNode};
 use mainstay_sim_runtime::metrics::Scrape;
 use mainstay_sim_runtime::{SimRuntime, marks, trace};
 
+use crate::fault::outbox_mistakes;
 use crate::violation::{Invariant, ensure};
 
 /// Longer than the long poll of a worker that is gone.
@@ -24,8 +25,12 @@ type Audits<'a> = [(&'a str, MemoryAudit)];
 /// A node corrects a wrong cache or low-water mark by itself, which would hide the mistake from all other oracles.
 ///
 /// # Panics
-/// If a node had to.
+/// If a node had to, though no mistake was planted.
 pub fn check_needed_no_correction() {
+    if outbox_mistakes::has_hit_any() {
+        return;
+    }
+
     let scrape = Scrape::of_run();
     for metric in [
         "mainstay_leader_cache_mismatches_total",

@@ -15,6 +15,7 @@ pub mod jobs;
 pub mod linearizable;
 pub mod lists_follow_histories;
 pub mod log_replay;
+pub(crate) mod lost_messages;
 pub mod memory;
 pub mod metrics;
 pub mod never_early;

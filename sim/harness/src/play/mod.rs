@@ -4,6 +4,7 @@ pub mod byte_bounds;
 mod divergence;
 mod probing;
 mod recorded_log;
+mod repairs;
 mod scripted;
 mod settle;
 
@@ -13,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use futures_util::future::{Either, join, join_all, select};
+use futures_util::future::{Either, join, join_all, join3, select};
 use mainstay_base::{failpoint, features, knob, sometimes};
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_node::SimNode;
@@ -23,7 +24,7 @@ use mainstay_sim_runtime::{
 
 use crate::client::Client;
 use crate::conventions::BUILDS;
-use crate::fault::{Kind, recent};
+use crate::fault::{Kind, delays, recent};
 use crate::journal::Journal;
 use crate::ledger::Ledger;
 use crate::oracle::{self, Remembered, Run};
@@ -205,6 +206,9 @@ async fn cluster(shape: &Shape, kept: Kept) -> Report {
     ledger.promises().tolerance = oracle::never_early::TOLERANCE + shape.trusted_jump();
     ledger.promises().clock_behind = shape.behind();
     recent::watch();
+    if shape.delays.is_some() {
+        delays::watch_elections();
+    }
     let _damage = shape.beyond.then(|| recent::begin("damage"));
     let _slow_disks = shape.disks.is_some().then(|| recent::begin("slow-disk"));
     let _loss = (shape.loss > 0).then(|| recent::begin("loss"));
@@ -308,9 +312,11 @@ async fn work_and_verify(shape: &Shape, world: &World, ledger: Arc<Ledger>, kept
         .iter()
         .filter(|tenant| tenant.has_partner())
         .map(|tenant| partner::run(tenant.at));
-    let breaking = join(
+    let mistakes = shape.outbox_mistakes.map(|it| it.order(&world.nodes));
+    let breaking = join3(
         join_all(shape.faults.iter().map(|fault| fault.strike(world))),
         join_all(partners),
+        join_all(mistakes),
     );
     let breaking = async {
         if shape.access {
@@ -398,11 +404,12 @@ async fn work_and_verify(shape: &Shape, world: &World, ledger: Arc<Ledger>, kept
         return report;
     }
     let done = async {
-        let mut clients = pin!(join_all(working));
+        let repairing = repairs::repair_planted_losses(shape, world);
+        let mut clients = pin!(join(join_all(working), repairing).map(|(ended, ())| ended));
         // An update of a workflow that is paused waits, and its client with it.
-        let ended = match SimRuntime::timeout(GOES_ON_AFTER, &mut clients).await {
-            Ok(ended) => ended,
-            Err(_) => {
+        let ended = match select(&mut clients, pin!(SimRuntime::sleep(GOES_ON_AFTER))).await {
+            Either::Left((ended, _)) => ended,
+            Either::Right(((), clients)) => {
                 go_on(world, &ledger).await;
                 clients.await
             }
@@ -416,6 +423,7 @@ async fn work_and_verify(shape: &Shape, world: &World, ledger: Arc<Ledger>, kept
         trace::event("all clients are done");
         if !shape.beyond {
             oracle::memory::check_follows_rows(&world.nodes, !shape.faults.is_empty()).await;
+            oracle::lost_messages::check_none_is_found(&world.nodes, world.shards);
         }
         let untidy = shape.tenants.iter().filter(|tenant| tenant.leaves_work());
         if untidy.clone().next().is_some() {

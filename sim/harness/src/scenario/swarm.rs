@@ -9,6 +9,7 @@ use mainstay_base::{Prng, features, mark};
 use mainstay_sim_runtime::Crash;
 
 use super::{access, archive, engine_bug, lost_majority, members, upgrade, wrong_clock};
+use crate::fault::outbox_mistakes::{Fate, OutboxMistakes};
 use crate::fault::{Blow, Fault, Kind, delays};
 use crate::shape::{Autoscaling, Shape};
 use crate::workload::operation::{Action, Mix, Operation};
@@ -280,11 +281,34 @@ fn add_races(shape: &mut Shape, prng: &mut Prng, span: Duration) {
         }
         let tenant = Tenant::draw_fan_out(prng, at, shape.shards);
         shape.tenants.push(tenant);
+        add_outbox_mistakes(shape, &mut Prng::new(u128::from(shape.seed) << 64 | 21), at);
     }
     if one_in(prng, if has_delays { 3 } else { 12 }) {
         let at = draw_start(shape, prng, span);
         shape.tenants.push(Tenant::draw_signal_order(prng, at));
     }
+}
+
+/// Most runs with fan-out get none, since a planted mistake excuses the corrections by which a real one would show.
+fn add_outbox_mistakes(shape: &mut Shape, prng: &mut Prng, from: Duration) {
+    if shape.level < features::BELOW_MARK_OUTCOME || !one_in(prng, 4) {
+        return;
+    }
+
+    // A restored cluster would have the losses without the repairs.
+    let is_copied = shape.archives || shape.backups.is_some();
+    let fate = if is_copied || one_in(prng, 2) {
+        Fate::Forgotten
+    } else {
+        Fate::Lost
+    };
+    shape.outbox_mistakes = Some(OutboxMistakes { from, fate });
+
+    // With production's interval no check would come within the run.
+    shape.chosen_knobs.insert(
+        "leader cache: interval of checks".into(),
+        pick(prng, &[0, 1]),
+    );
 }
 
 /// Draws when a short workload begins: in half of the runs just before a fault, so that it meets a change of leader.

@@ -5,7 +5,7 @@ use std::sync::{Arc, MutexGuard};
 
 use mainstay_api::record::TaskRow;
 use mainstay_base::Timestamp;
-use mainstay_engine::{is_claim, outbound};
+use mainstay_engine::{MessageId, is_claim, outbound};
 use mainstay_shard::{Placement, ServedSlots};
 
 use super::GroupState;
@@ -167,6 +167,11 @@ impl LockedGroup<'_> {
 
     pub(crate) fn outbox_mut(&mut self) -> &mut Outbox {
         &mut self.cache.outbox
+    }
+
+    /// Takes a message out of the outbox though its row stays. Only simulations do this.
+    pub(crate) fn forget_message(&mut self, id: MessageId) {
+        self.cache.outbox.remove(id);
     }
 
     /// Queues a task row: for workers, or for this node if it is a call. Does nothing if it is queued already.

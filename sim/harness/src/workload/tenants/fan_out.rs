@@ -35,6 +35,7 @@ use tonic::Code;
 use super::namespace::{Namespace, back_off, named_queue, retry, succeed};
 use crate::client::WORKFLOW_TYPE;
 use crate::conventions::workflow_id;
+use crate::fault::outbox_mistakes;
 use crate::oracle::{self, Run};
 use crate::violation::{Invariant, violated};
 use crate::worker::commands;
@@ -129,6 +130,7 @@ impl FanOut {
         let fan_out = join(join_all(fan_out), await_publication);
         select2(fan_out, complete_children(namespace)).await;
 
+        outbox_mistakes::await_repairs().await;
         let open = [parents, receivers].concat();
         join_all(open.iter().map(|run| namespace.terminate(run))).await;
         check(namespace, &open).await;

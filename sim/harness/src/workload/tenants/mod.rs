@@ -44,6 +44,7 @@ use mainstay_base::Prng;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{SimRuntime, trace};
 
+use crate::fault::outbox_mistakes;
 use crate::violation::{Invariant, ensure};
 use activities::Activities;
 use chain_model::ChainModel;
@@ -170,7 +171,7 @@ impl Kind {
             Self::Migration => "migration",
             Self::Archival => "archival",
             Self::HotQueue => "hot-queue",
-            Self::FanOut(_) => "fan-out",
+            Self::FanOut(_) => outbox_mistakes::NAMESPACE,
             Self::SignalOrder(_) => "signal-order",
             Self::Generated(_) => generated::NAMESPACE,
             Self::Model(model) => model.name(),

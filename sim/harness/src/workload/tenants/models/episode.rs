@@ -11,6 +11,7 @@ use tonic::{Code, Status};
 
 use crate::client::{CALL_TIMEOUT, is_calm_since, passing};
 use crate::descriptors::METHODS;
+use crate::fault::delays::undelayed;
 use crate::fault::recent;
 use crate::violation::{Invariant, ensure, violated};
 use crate::workload::tenants::namespace::{Namespace, back_off};
@@ -229,7 +230,7 @@ impl<'a> Episode<'a> {
         loop {
             let shown = self.read(name, request).await;
             if matches(&shown, pattern)
-                || (trace::now() > began + EFFECT_WITHIN
+                || (undelayed(began..trace::now()) > EFFECT_WITHIN
                     && is_calm_since(trace::now() - EFFECT_WITHIN))
             {
                 expect(&shown, pattern);
@@ -250,8 +251,8 @@ impl<'a> Episode<'a> {
 
     /// A task that must come, unless a fault has lost it on its way between nodes.
     pub async fn take(&self, kind: &str) -> Option<Value> {
-        let until = trace::now() + EFFECT_WITHIN;
-        while trace::now() < until {
+        let began = trace::now();
+        while undelayed(began..trace::now()) < EFFECT_WITHIN {
             let task = self.poll(kind).await?;
             if !task["task_token"].is_null() {
                 return Some(task);

@@ -1,0 +1,64 @@
+//! The search of `mainstay data check` for lost messages, on the rows of a running cluster. It must find each loss that
+//! was planted, and nothing else.
+
+use std::collections::BTreeMap;
+
+use mainstay_consensus::applied_index;
+use mainstay_shard::{LocalReplicas, LostMessage, METADATA_GROUP, Shard, find_lost_messages};
+use mainstay_sim_node::SimNode;
+use mainstay_sim_runtime::marks;
+
+use super::{contracts, replicas_agree, slots, state_follows_history};
+use crate::violation::{Invariant, ensure};
+
+/// Searches the newest replica of each shard. Together those are consistent, as a restored backup is. Returns none if a
+/// shard has no such replica at the moment, or a split is under way.
+pub(crate) fn search(nodes: &[SimNode], first_shards: u32) -> Option<Vec<LostMessage>> {
+    let nodes: Vec<&SimNode> = nodes.iter().filter(|node| node.is_up()).collect();
+    let placement = slots::table(&newest_holder(METADATA_GROUP, &nodes)?.disk, first_shards);
+    if placement.under_way().is_some() {
+        return None;
+    }
+
+    let mut shards = BTreeMap::new();
+    for group in 1..=placement.shards() {
+        let node = newest_holder(group, &nodes)?;
+        shards.insert(group, Shard::new(group, node.disk.state()));
+    }
+
+    let replicas = LocalReplicas {
+        shards: &shards,
+        placement: &placement,
+        are_consistent: true,
+    };
+    let mut found = Vec::new();
+    marks::unobserved(|| find_lost_messages(&replicas, &mut |_| (), &mut |lost| found.push(lost)))
+        .ok()?;
+    Some(found)
+}
+
+/// Returns a node whose replica has every entry of the group that was applied anywhere.
+fn newest_holder<'a>(group: u32, nodes: &[&'a SimNode]) -> Option<&'a SimNode> {
+    let is_newest = |node: &&SimNode| {
+        let state = node.disk.state();
+        let position = Shard::new(group, state.clone()).applied().ok().flatten();
+        let applied = position.and_then(|position| applied_index(position).ok().flatten());
+
+        applied >= contracts::last_applied(group)
+            && !state_follows_history::is_being_replaced(&state, group)
+    };
+    replicas_agree::holders(group, nodes)
+        .into_iter()
+        .find(is_newest)
+}
+
+/// Whatever the workloads and faults of a run did, the search must not take it for a loss.
+///
+/// # Panics
+/// If it does, or a message really is lost.
+pub(crate) fn check_none_is_found(nodes: &[SimNode], first_shards: u32) {
+    let found = search(nodes, first_shards).unwrap_or_default();
+    ensure(found.is_empty(), Invariant::RepairsAreExact, || {
+        format!("the search for lost messages finds {found:?}")
+    });
+}
