@@ -203,5 +203,7 @@ func (l *lane) run(ctx context.Context, shouldStop func() bool) error {
 		if elapsed >= 2*l.duration {
 			return fmt.Errorf("only %d of %d splits had a deep outbox after %s", deepSplits, l.deepSplits, elapsed.Round(time.Second))
 		}
+
+		fmt.Printf("%s after %s: %s\n", l.name, elapsed.Round(time.Second), &l.tally)
 	}
 }

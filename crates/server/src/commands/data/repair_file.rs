@@ -202,3 +202,57 @@ pub fn read(
         })
     }))
 }
+
+#[cfg(test)]
+mod tests {
+    use mainstay_shard::Remedy;
+
+    use super::*;
+
+    /// The repair as `workflow repair` reads it from the line that `data check` writes.
+    fn through_a_line(loss: Loss, repair: &RepairRelation) -> Repair {
+        let lost = LostMessage {
+            namespace_id: String::new(),
+            loss,
+            text: String::new(),
+            remedy: Some(Remedy {
+                workflow_id: "parent".into(),
+                repair: repair.clone(),
+            }),
+        };
+        let line = serde_json::to_string(&Finding::new("shop".into(), lost)).unwrap();
+
+        serde_json::from_str::<Finding>(&line)
+            .unwrap()
+            .repair
+            .unwrap()
+    }
+
+    #[test]
+    fn a_line_keeps_the_run_that_is_to_get_a_signal() {
+        let repair = RepairRelation {
+            kind: Kind::ResendRequest as i32,
+            run_id: "sender".into(),
+            number: 5,
+            receiver_run_id: "receiver".into(),
+        };
+
+        let read = through_a_line(Loss::Signal, &repair);
+        assert_eq!(read.request("shop").repair, Some(repair));
+        assert_eq!(read.risk.flag(), Some("--resend-signals"));
+    }
+
+    #[test]
+    fn asking_for_a_child_needs_consent_since_retention_may_have_erased_it() {
+        let flag = |kind: Kind| {
+            let repair = RepairRelation {
+                kind: kind as i32,
+                ..RepairRelation::default()
+            };
+            through_a_line(Loss::ChildEnd, &repair).risk.flag()
+        };
+
+        assert_eq!(flag(Kind::AskChild), Some("--end-missing-children"));
+        assert_eq!(flag(Kind::TellEnd), None);
+    }
+}
