@@ -67,17 +67,17 @@ async fn a_barrier_waits_for_entries_whose_callers_went_away() {
     let group = start(1, &Arc::default(), &Arc::default())
         .await
         .expect("starts");
+    let mut abandoned = 0;
     for count in 1..=50 {
-        assert!(
-            group
-                .propose(Bytes::from_static(b"left alone"))
-                .now_or_never()
-                .is_none()
-        );
+        // If this thread stops within the poll, the others may finish the proposal before it goes on.
+        let proposal = group.propose(Bytes::from_static(b"left alone"));
+        abandoned += usize::from(proposal.now_or_never().is_none());
+
         let barrier = group.raise_barrier(LONG).await.expect("is raised");
         assert_eq!(group.machine().all().len(), count);
         assert_eq!(group.lift_barrier(barrier.token).await, Ok(true));
     }
+    assert!(abandoned > 0, "no caller went away before its answer");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
