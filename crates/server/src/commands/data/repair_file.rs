@@ -220,12 +220,10 @@ mod tests {
                 repair: repair.clone(),
             }),
         };
-        let line = serde_json::to_string(&Finding::new("shop".into(), lost)).unwrap();
+        let line = serde_json::to_string(&Finding::new("shop".into(), lost)).expect("is written");
 
-        serde_json::from_str::<Finding>(&line)
-            .unwrap()
-            .repair
-            .unwrap()
+        let finding: Finding = serde_json::from_str(&line).expect("is read");
+        finding.repair.expect("has a repair")
     }
 
     #[test]
