@@ -26,6 +26,9 @@ pub fn hour(server: &Path) -> Result<(), Failure> {
     let mut driver = driver(server)?;
     driver.args(["-duration", "1h", "-deep-splits", "100"]);
 
+    // Smaller floods and longer rounds than the default let two cores get through those splits in the hour.
+    driver.args(["-flood", "7500", "-splits", "12"]);
+
     run(&mut driver, HOUR_TIMEOUT)
 }
 
