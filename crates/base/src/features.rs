@@ -209,6 +209,9 @@ pub const BELOW_MARK_OUTCOME: u32 = 5;
 /// `RepairRelation`, the operation that makes up for a lost message between workflows.
 pub const OPERATION_REPAIR_RELATION: u32 = 5;
 
+/// A shard creates no entity in a namespace that it knows as deleted, or has removed.
+pub const NO_STARTS_AFTER_DELETION: u32 = 5;
+
 /// Which release was the first to know each level.
 const RELEASES: [(u32, &str); 5] = [
     (1, "0.1.0"),

@@ -199,6 +199,10 @@ fn dispatch(tx: &mut Transaction<'_>, command: &log::Command) -> ApplyResult<Rep
         // Earlier releases reply so, and count the entry as applied.
         return Err(newer().into());
     }
+    if creates_entity(op) {
+        tx.ensure_namespace_takes_starts()?;
+    }
+
     match op {
         Op::StartWorkflow(c) => start::start_workflow(tx, c),
         Op::SignalWorkflow(c) => signals::signal(tx, c),
@@ -264,6 +268,21 @@ fn dispatch(tx: &mut Transaction<'_>, command: &log::Command) -> ApplyResult<Rep
         Op::RepairRelation(c) => repairs::apply(tx, c),
         _ => Err(Error::Internal(format!("the engine has no handler for {}", spec.metric)).into()),
     }
+}
+
+/// Whether the operation can create an entity where there was none. Messages that can do so are checked one by one.
+fn creates_entity(op: &Op) -> bool {
+    matches!(
+        op,
+        Op::StartWorkflow(_)
+            | Op::SignalWithStart(_)
+            | Op::ImportWorkflow(_)
+            | Op::ImportCopy(_)
+            | Op::StartNexusOperation(_)
+            | Op::StartStandaloneActivity(_)
+            | Op::StartBatch(_)
+            | Op::CreateSchedule(_)
+    )
 }
 
 fn newer() -> Error {

@@ -62,6 +62,8 @@ fn started(
     start: &StartChild,
 ) -> ApplyResult<String> {
     tx.namespace()?;
+    tx.ensure_namespace_takes_starts()?;
+
     if let Some(run_id) = adopted(tx, message)? {
         return Ok(run_id);
     }

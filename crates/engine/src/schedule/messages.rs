@@ -46,6 +46,8 @@ pub(crate) fn start_workflow(
     tx: &mut Transaction<'_>,
     message: &StartScheduled,
 ) -> ApplyResult<MessageOutcome> {
+    tx.ensure_namespace_takes_starts()?;
+
     let request = or_default(&message.request);
     let policies = Policies {
         reuse: Reuse::AllowDuplicate,

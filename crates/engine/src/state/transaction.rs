@@ -12,8 +12,9 @@ use mainstay_api::record::{
 };
 use mainstay_api::temporal::common::v1::Principal;
 use mainstay_api::temporal::deployment::v1::WorkerDeploymentVersion;
+use mainstay_api::temporal::enums::v1::NamespaceState;
 use mainstay_api::wire::{NamedMessage, decode_stored};
-use mainstay_base::{Knob, Prng, RunId, Slot, failpoint, limits};
+use mainstay_base::{Knob, Prng, RunId, Slot, failpoint, features, limits};
 use prost::Message;
 
 use crate::state::store::{Change, EntityKey, Fault, MessageId, Row, Store, Table};
@@ -369,6 +370,19 @@ impl<'a> Transaction<'a> {
         let record =
             found.ok_or_else(|| Error::NamespaceNotFound(self.entity.namespace_id.clone()))?;
         Ok(Arc::clone(known.insert(record)))
+    }
+
+    /// Refuses a new entity in a namespace that is deleted. A start can wait for any time, in an outbox or for admission, and
+    /// nothing would erase what it creates after the deletion's last pass.
+    pub(crate) fn ensure_namespace_takes_starts(&self) -> Result<(), Stop> {
+        if !self.has(features::NO_STARTS_AFTER_DELETION) {
+            return Ok(());
+        }
+
+        if self.namespace()?.state() == NamespaceState::Deleted {
+            return Err(Error::NamespaceNotFound(self.entity.namespace_id.clone()).into());
+        }
+        Ok(())
     }
 
     pub(crate) fn put_namespace(&mut self, record: NamespaceRecord) {

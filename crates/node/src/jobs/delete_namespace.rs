@@ -1,7 +1,7 @@
 //! Deletes what is in deleted namespaces, a little at a time, and their record at the end.
 //!
-//! Each shard's leader deletes what its lists show: runs, schedules, batch jobs and standalone Nexus operations. A workflow may still start if its
-//! start was on its way when the namespace was deleted. So the record is deleted only after two passes that found
+//! Each shard's leader deletes what its lists show: runs, schedules, batch jobs and standalone Nexus operations. A workflow may still start until its
+//! shard learns of the deletion, and below feature level 5 even later. So the record is deleted only after two passes that found
 //! nothing. A pass goes on where the last one ended, because the store would have to skip the deleted rows otherwise.
 
 use std::collections::BTreeMap;
@@ -172,6 +172,12 @@ async fn forget_namespace<R: Runtime>(node: &Node<R>, namespace: &Namespace) -> 
     if !node.state().leads(METADATA_GROUP) {
         return Ok(());
     }
+
+    // A shard that knows of the deletion takes no more starts, so lists that are empty after this stay empty.
+    for group in 1..node.group_count() {
+        propose::propose(node, group, propose::put(namespace)).await?;
+    }
+
     // This node may lack replicas of some shards, so it asks all shards.
     let operations =
         (node.level().now() >= features::NEXUS).then_some((ListKind::NexusOperations, ""));

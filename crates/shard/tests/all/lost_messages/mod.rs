@@ -2,6 +2,7 @@
 //! receiver never executes it. The search names the loss, and its remedy lets the workflows end.
 
 mod healthy;
+mod late_starts;
 mod world;
 
 use mainstay_api::log::{RepairRelation, command::Op, repair_relation::Kind};

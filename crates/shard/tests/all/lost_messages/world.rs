@@ -12,7 +12,8 @@ use mainstay_api::record::{
 use mainstay_api::temporal::command::v1::{self as commands, command::Attributes};
 use mainstay_api::temporal::common::v1::{Payload, Payloads, WorkflowExecution, WorkflowType};
 use mainstay_api::temporal::enums::v1::{
-    CommandType, EventType, ParentClosePolicy, ScheduleOverlapPolicy, WorkflowExecutionStatus,
+    CommandType, EventType, NamespaceState, ParentClosePolicy, ScheduleOverlapPolicy,
+    WorkflowExecutionStatus,
 };
 use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_api::temporal::schedule::v1 as schedules;
@@ -182,6 +183,31 @@ impl World {
             world.at_shard(group, Op::PutNamespace(log::PutNamespace { namespace }));
         }
         world
+    }
+
+    /// Tells all shards that the namespace is deleted.
+    pub fn delete_namespace(&mut self) {
+        let namespace = NamespaceRecord {
+            id: NAMESPACE.into(),
+            revision: 2,
+            state: NamespaceState::Deleted as i32,
+            ..Default::default()
+        };
+        for group in 1..=SHARDS {
+            let namespace = Some(namespace.clone());
+            self.at_shard(group, Op::PutNamespace(log::PutNamespace { namespace }));
+        }
+    }
+
+    /// Removes the namespace's record from all shards, which is the last step of a deletion.
+    pub fn remove_namespace(&mut self) {
+        for group in 1..=SHARDS {
+            let namespace_id = NAMESPACE.into();
+            self.at_shard(
+                group,
+                Op::RemoveNamespace(log::RemoveNamespace { namespace_id }),
+            );
+        }
     }
 
     fn group_of(&self, workflow_id: &str) -> u32 {
