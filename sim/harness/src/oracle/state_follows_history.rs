@@ -8,15 +8,16 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use mainstay_api::record::{EntityMessage, RunDetails, entity_message::Body};
+use mainstay_api::record::{ChildRecord, EntityMessage, RunDetails, entity_message::Body};
 use mainstay_base::Slot;
-use mainstay_engine::{EntityKey, Store, Table};
+use mainstay_engine::{EntityKey, MessageId, Store, Table};
 use mainstay_shard::{ListSpace, METADATA_GROUP, Placement, Shard};
 use mainstay_sim_runtime::Disk;
 use mainstay_storage::StateStore;
 
 use self::store::{MemStore, message_id, task_key, timer_key};
 use crate::client::NAMESPACE;
+use crate::fault::outbox_mistakes;
 use crate::violation::{Invariant, ensure};
 
 #[path = "../../../../crates/engine/tests/support/activity_rows.rs"]
@@ -126,19 +127,54 @@ pub(super) fn check_shard(group: u32, shard: &Shard, when: &str) -> Option<MemSt
         .ok()
         .filter(|serving| !serving.is_splitting())?;
     let (store, mut problems) = load(shard);
+    let planted = problems_of_planted_losses(&store);
     problems.extend(
         rebuild::check_all(&store)
             .into_iter()
-            .filter(|it| !ELSEWHERE.iter().any(|end| it.ends_with(end))),
+            .filter(|it| !ELSEWHERE.iter().any(|end| it.ends_with(end)))
+            .filter(|it| !planted.contains(it)),
     );
     ensure(problems.is_empty(), Invariant::StateFollowsHistory, || {
         format!("group {group} {when}: {}", problems.join("; "))
     });
-    let repaired = super::repairs::check(group, shard);
-    ensure(repaired.is_ok(), Invariant::RepairsAreExact, || {
-        format!("group {group} {when}: {repaired:?}")
-    });
+
+    // The tools for damaged data are tried on a sound shard, so that each alarm is due to the damage of that trial.
+    if planted.is_empty() {
+        let repaired = super::repairs::check(group, shard);
+        ensure(repaired.is_ok(), Invariant::RepairsAreExact, || {
+            format!("group {group} {when}: {repaired:?}")
+        });
+    }
     Some(store)
+}
+
+/// Returns what the rows show of each start of a child that a leader was made to lose. Its parent lacks the message until an
+/// operator repairs it, which [`check`] demands at the end.
+fn problems_of_planted_losses(store: &MemStore) -> Vec<String> {
+    let mut problems = Vec::new();
+    if !outbox_mistakes::has_hit_any() {
+        return problems;
+    }
+
+    for entity in store.rows.keys() {
+        let source_slot = Slot::of(&entity.namespace_id, &entity.workflow_id).get();
+        for run in store.runs(entity) {
+            let children: Vec<(_, ChildRecord)> = store.records(entity, Table::Child, run);
+            for (_, child) in children {
+                let start = MessageId {
+                    source_slot,
+                    sequence: child.sequence,
+                };
+                if child.run_id.is_empty() && outbox_mistakes::may_have_lost(start) {
+                    problems.push(format!(
+                        "run {run}: child {} waits for its start, and no message asks for it",
+                        child.workflow_id
+                    ));
+                }
+            }
+        }
+    }
+    problems
 }
 
 /// Answers the shards that could be checked.
