@@ -285,10 +285,13 @@ impl<'a> Episode<'a> {
             .await?
         {
             Err(status) if status.code() == Code::NotFound => self.give_up(status.message()),
-            answer => {
-                Some(answer.unwrap_or_else(|status| self.connections[0].refused(name, &status)))
-            }
+            answer => Some(answer.unwrap_or_else(|status| self.refused(name, &status))),
         }
+    }
+
+    /// Fails the run for a refusal that nothing explains.
+    pub fn refused(&self, name: &str, status: &Status) -> ! {
+        self.connections[0].refused(name, status)
     }
 
     /// Completes the next workflow task.

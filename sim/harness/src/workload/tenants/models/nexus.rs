@@ -2,8 +2,11 @@
 
 use std::time::Duration;
 
+use mainstay_base::sometimes;
+use mainstay_sim_runtime::metrics::Scrape;
 use mainstay_sim_runtime::{draw, trace};
 use serde_json::{Value, json};
+use tonic::Code;
 
 use super::episode::{Episode, expect, unique};
 use crate::workload::tenants::namespace::pick;
@@ -38,17 +41,57 @@ pub(super) async fn play(episode: &Episode<'_>) -> Option<()> {
     Some(())
 }
 
-/// Under faults an answer may be lost, and an earlier request come again.
-async fn take(episode: &Episode<'_>, kind: &str, name: &str) -> Option<Value> {
-    let task = episode.take("Nexus").await?;
-    if task["request"][kind]["operation"] == name {
-        Some(task)
-    } else {
-        episode.give_up("a request comes again")
+/// The handler of one operation.
+///
+/// Under faults an answer may be lost, and an earlier request come again. So it may in a calm cluster: a leader that hands
+/// over its shard to balance the load drops its calls, and the next one repeats them.
+struct Handler<'a> {
+    episode: &'a Episode<'a>,
+    takeovers_at_start: f64,
+}
+
+impl Handler<'_> {
+    async fn take(&self, kind: &str, name: &str) -> Option<Value> {
+        let task = self.episode.take("Nexus").await?;
+        if task["request"][kind]["operation"] == name {
+            Some(task)
+        } else {
+            self.give_up("a request comes again")
+        }
+    }
+
+    async fn respond(&self, method: &str, task: &Value, mut answer: Value) -> Option<Value> {
+        answer["task_token"] = task["task_token"].clone();
+        let refusal = match self.episode.attempt(method, answer).await? {
+            Ok(reply) => return Some(reply),
+            Err(status) if status.code() == Code::NotFound => status,
+            Err(status) => self.episode.refused(method, &status),
+        };
+
+        // A call that was dropped must come again.
+        self.episode.take("Nexus").await?;
+        self.give_up(refusal.message())
+    }
+
+    /// Ends the episode for a reason that only a fault or another leader explains.
+    fn give_up<T>(&self, reason: &str) -> Option<T> {
+        if self.episode.is_calm() && takeovers() > self.takeovers_at_start {
+            sometimes!("rare excuse: a handover repeats a Nexus call");
+            return None;
+        }
+        self.episode.give_up(reason)
     }
 }
 
+fn takeovers() -> f64 {
+    Scrape::of_run().sum("sharditem_created_count")
+}
+
 async fn operation(episode: &Episode<'_>) -> Option<()> {
+    let handler = Handler {
+        episode,
+        takeovers_at_start: takeovers(),
+    };
     let (id, payload) = (
         unique(),
         json!({"metadata": {"encoding": "YmluYXJ5L3BsYWlu"}, "data": unique()}),
@@ -66,15 +109,15 @@ async fn operation(episode: &Episode<'_>) -> Option<()> {
         return episode.give_up(status.message());
     }
     let error = |kinds| json!({"error": {"error_type": pick::<&str>(kinds), "failure": {"message": "refused"}}});
-    let mut task = take(episode, "start_operation", &id).await?;
+    let mut task = handler.take("start_operation", &id).await?;
     if draw(0..3) == 0 {
-        episode
+        handler
             .respond("RespondNexusTaskFailed", &task, error(&RETRYABLE))
             .await?;
         let failed = trace::now();
-        let first = std::mem::replace(&mut task, take(episode, "start_operation", &id).await?);
+        let first = std::mem::replace(&mut task, handler.take("start_operation", &id).await?);
         if trace::now() > failed + RETRY_WITHIN {
-            return episode.give_up("one failure has opened the circuit breaker");
+            return handler.give_up("one failure has opened the circuit breaker");
         }
         expect(
             &task["request"]["start_operation"]["request_id"],
@@ -86,7 +129,7 @@ async fn operation(episode: &Episode<'_>) -> Option<()> {
         &json!({"service": "service", "payload": payload}),
     );
     let started = |answer| {
-        episode.respond(
+        handler.respond(
             "RespondNexusTaskCompleted",
             &task,
             json!({"response": {"start_operation": answer}}),
@@ -105,7 +148,7 @@ async fn operation(episode: &Episode<'_>) -> Option<()> {
         1 => (failed("failed").await?, "FAILED"),
         2 => (failed("canceled").await?, "CANCELED"),
         3 => (
-            episode
+            handler
                 .respond("RespondNexusTaskFailed", &task, error(&FINAL))
                 .await?,
             "FAILED",
@@ -115,12 +158,12 @@ async fn operation(episode: &Episode<'_>) -> Option<()> {
             episode
                 .call("RequestCancelNexusOperationExecution", by_id.clone())
                 .await?;
-            let cancel = take(episode, "cancel_operation", &id).await?;
+            let cancel = handler.take("cancel_operation", &id).await?;
             expect(
                 &cancel["request"]["cancel_operation"],
                 &json!({"operation_token": id}),
             );
-            episode
+            handler
                 .respond(
                     "RespondNexusTaskCompleted",
                     &cancel,
@@ -143,7 +186,7 @@ async fn operation(episode: &Episode<'_>) -> Option<()> {
         )
         .await;
     if is_repeated || described["info"]["close_time"].is_null() {
-        return episode.give_up("the handler's answer has not ended the operation");
+        return handler.give_up("the handler's answer has not ended the operation");
     }
     let info = json!({"status": format!("NEXUS_OPERATION_EXECUTION_STATUS_{status}")});
     expect(
