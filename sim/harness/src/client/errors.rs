@@ -15,6 +15,10 @@ use crate::violation::{Invariant, violated};
 const RECOVERY: Duration = Duration::from_secs(10);
 /// Only the calls of a burst have such deadlines.
 const SHORT_DEADLINE: Duration = Duration::from_millis(500);
+/// A node trusts its copy of the API keys for so long after a renewal.
+const ACCESS_LEASE: Duration = Duration::from_secs(10);
+/// The pause between two renewals, and the time that one takes without delays.
+const RENEWAL_CYCLE: Duration = Duration::from_secs(3);
 
 /// Whether a call may be repeated after this answer.
 ///
@@ -55,6 +59,12 @@ fn is_of_failing_disk(status: &Status) -> bool {
     let is_explained = says(status, "cannot be read") && has_any_disk_failed() && is_recent;
     sometimes!(is_explained, "excuse: a read fails while a disk does");
     is_explained
+}
+
+/// Whether delays of tasks have left a node less of its lease than it needs to renew it once.
+fn have_delays_used_up_lease() -> bool {
+    let now = trace::now();
+    undelayed(now.saturating_sub(ACCESS_LEASE)..now) < RENEWAL_CYCLE
 }
 
 /// Whether the cluster had recovered from all faults by then, and has had none since.
@@ -107,6 +117,9 @@ pub(super) fn check_retryable(method: &str, status: &Status, began: Duration) {
                 && says(status, "namespace migrated is held") =>
         {
             sometimes!("excuse: a namespace is held for a migration");
+        }
+        Code::Unavailable if says(status, "has lost contact") && have_delays_used_up_lease() => {
+            sometimes!("rare excuse: delays of tasks use up a node's lease of the API keys")
         }
         Code::Unavailable if says(status, "archival: sim://") => {
             sometimes!("excuse: the store of archived histories fails")
