@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use mainstay_base::sometimes;
+use mainstay_base::{Knob, sometimes};
 use mainstay_consensus::let_others_run;
 use mainstay_runtime::{Runtime, select2};
 use mainstay_shard::{METADATA_GROUP, PagePosition};
@@ -18,7 +18,8 @@ use crate::node::Node;
 use crate::state::group::Generation;
 
 /// The pause before a load is repeated that found the replica unusable.
-const RETRY_AFTER: Duration = Duration::from_millis(200);
+const RETRY_AFTER: Knob<Duration> =
+    Knob::near("leader loader: retry after", Duration::from_millis(200));
 
 /// Carries out the loads of a group until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>, group: u32) {
@@ -60,7 +61,7 @@ async fn retry_if_abandoned<R: Runtime>(node: &Node<R>, group: u32, generation: 
         return;
     }
 
-    node.sleep(RETRY_AFTER).await;
+    node.sleep(RETRY_AFTER.get()).await;
     if let Some(mut locked) = node.state().lock_generation(group, generation) {
         locked.request_load();
     }
