@@ -6,9 +6,9 @@
 //! election, and it refuses every candidate whose log ends before it. It has forgotten its votes, too, so it does not
 //! follow a leader from before that entry.
 //!
-//! A node that has not answered may be the only one that knows. So the replica waits a while for one that is starting, and
-//! asks again before it stands for election and when a new candidate or leader calls. That ends once it leads or follows:
-//! from then on an answer could only be of a log that has diverged.
+//! A node that has not answered may be the only one that knows. So the replica waits a while for one that is starting or
+//! slow, and asks again before it stands for election and when a new candidate or leader calls. That ends once it leads or
+//! follows: from then on an answer could only be of a log that has diverged.
 //!
 //! This never keeps a group from electing a leader, since no candidate without a committed entry may win.
 
@@ -131,32 +131,45 @@ impl CommitFloor {
 
     /// Asks all nodes, and then again those that run and have not answered.
     async fn round<R: Runtime>(&self, peers: &Peers<R>, group: u32) {
-        let (begun, mut nodes) = (R::Instant::now(), peers.nodes());
-        let (mut answered, mut has_waited) = (BTreeSet::new(), false);
+        let begun = R::Instant::now();
+        let mut nodes = peers.nodes();
+        let mut timeout = ASK_WITHIN.get();
+        let mut answered = BTreeSet::new();
+        let mut has_waited = false;
+
         loop {
             let mut starting = BTreeSet::new();
+            let mut slow = BTreeSet::new();
             for (node, outcome) in self
-                .learn(peers, nodes, question(group, true), ASK_WITHIN.get())
+                .learn(peers, nodes, question(group, true), timeout)
                 .await
             {
                 match outcome {
                     Ok(()) => _ = answered.insert(node),
                     // A node listens before it has opened its groups, and a restart breaks its connections.
                     Err(PeerError::Refused(_) | PeerError::Lost(_)) => _ = starting.insert(node),
-                    Err(PeerError::Unreachable(_) | PeerError::TimedOut) => {}
+                    // The question was sent, so the node has accepted a connection and runs.
+                    Err(PeerError::TimedOut) => _ = slow.insert(node),
+                    Err(PeerError::Unreachable(_)) => {}
                 }
             }
+
             {
                 let mut inquiry = lock(&self.inquiry);
                 let Some(inquiry) = inquiry.as_mut() else {
                     return;
                 };
+
+                let is_running = |node: &u64| {
+                    starting.contains(node) || slow.contains(node) || inquiry.awaited.contains(node)
+                };
                 nodes = peers.nodes();
-                nodes.retain(|node| {
-                    !answered.contains(node)
-                        && (starting.contains(node) || inquiry.awaited.contains(node))
-                });
-                if nodes.is_empty() || inquiry.waited + begun.elapsed() >= WAIT_MAX.get() {
+                nodes.retain(|node| !answered.contains(node) && is_running(node));
+
+                let time_left = WAIT_MAX
+                    .get()
+                    .saturating_sub(inquiry.waited + begun.elapsed());
+                if nodes.is_empty() || time_left.is_zero() {
                     if has_waited {
                         inquiry.waited += begun.elapsed();
                     }
@@ -165,7 +178,14 @@ impl CommitFloor {
                     inquiry.is_asking = false;
                     return;
                 }
+
+                // A slow node would miss the same timeout again, so it gets all the time that the round has left.
+                timeout = ASK_WITHIN.get();
+                if !slow.is_empty() {
+                    timeout += time_left;
+                }
             }
+
             sometimes!(
                 !starting.is_empty(),
                 "election: commits of a starting node awaited"

@@ -250,7 +250,6 @@ fn add_races(shape: &mut Shape, prng: &mut Prng, span: Duration) {
     if has_delays {
         // Work that begins at the end of the span meets delays too. Postponed models find a calm cluster again.
         shape.delays = Some(delays::draw(prng, span + Duration::from_secs(4)));
-        spare_old_copies(shape);
     }
 
     // The same runs have no other tenants either.
@@ -287,29 +286,6 @@ fn add_races(shape: &mut Shape, prng: &mut Prng, span: Duration) {
     if one_in(prng, if has_delays { 3 } else { 12 }) {
         let at = draw_start(shape, prng, span);
         shape.tenants.push(Tenant::draw_signal_order(prng, at));
-    }
-}
-
-/// Beside a laggard, an old copy loses writes unless a third node answers it within a second and a half, as the manual says.
-/// A few long delays use that up, so a run that has them gets its old copy without the laggard.
-fn spare_old_copies(shape: &mut Shape) {
-    let has_long_delays = shape
-        .delays
-        .iter()
-        .flat_map(|plan| [plan.any_task, plan.slow_task])
-        .flatten()
-        .any(|rule| rule.longest > Duration::from_millis(100));
-    if !has_long_delays {
-        return;
-    }
-
-    for fault in &mut shape.faults {
-        if matches!(
-            fault.kind,
-            Kind::OldCopyBesideLaggard | Kind::OldCopyDuringRestarts
-        ) {
-            fault.kind = Kind::OldCopy;
-        }
     }
 }
 
