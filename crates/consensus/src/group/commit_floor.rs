@@ -278,3 +278,53 @@ impl CommitFloor {
         out.freeze()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use mainstay_runtime::AsyncRuntime;
+    use mainstay_runtime_tokio::TokioRuntime;
+
+    use super::*;
+    use crate::peer::{Handler, ResponseFuture};
+
+    const COMMITTED: LogId = LogId {
+        leader_id: LeaderId {
+            term: 2,
+            node_id: 2,
+        },
+        index: 10,
+    };
+
+    /// A node that knows of [`COMMITTED`], and misses the timeout of every first question.
+    struct SlowNode;
+
+    impl Handler for SlowNode {
+        fn handle(&self, _from: u64, _question: Bytes) -> ResponseFuture {
+            Box::pin(async {
+                TokioRuntime::sleep(ASK_WITHIN.get() + RETRY_AFTER.get()).await;
+                Ok(CommitFloor::default().answer(Some(COMMITTED)))
+            })
+        }
+    }
+
+    #[test]
+    fn the_answer_of_a_slow_node_is_awaited() {
+        TokioRuntime::new(2).block_on(async {
+            let address = "127.0.0.1:0".parse().expect("an address");
+            let listener = TokioRuntime::bind(address).await.expect("binds");
+            let address = TokioRuntime::local_address(&listener).expect("is bound");
+            let slow = Peers::<TokioRuntime>::without_services(2, "cluster".into());
+            slow.register(RAFT_SERVICE, Arc::new(SlowNode));
+            slow.serve(listener);
+            let starting = Peers::<TokioRuntime>::without_services(1, "cluster".into());
+            starting.set_address(2, address.to_string());
+
+            let floor = Arc::<CommitFloor>::default();
+            floor.ask(&starting, 1);
+            floor.until_known().await;
+
+            assert!(!floor.is_reached_by(None), "an empty log could be elected");
+            assert!(floor.is_reached_by(Some(COMMITTED)));
+        });
+    }
+}
